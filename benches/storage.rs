@@ -112,7 +112,7 @@ async fn start(
     let store = LogStore::new(StoreSetup { world: world.clone(), conf, metrics, reserve, disk });
     let weak = Rc::downgrade(owner);
     store.start(weak, owner.clone());
-    store.note_replayed(store.replay_journals().await.expect("the journal can be replayed"));
+    store.note_replayed(store.replay_journals().await.expect("the journal can be replayed").remove(0));
     let opening = if was_clean { LogOpening::Recover } else { LogOpening::Create };
     for &key in keys {
         let epoch_max = LeaderEpoch(0);

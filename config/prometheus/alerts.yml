@@ -26,14 +26,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has an error of the kind {{ $labels.kind }}. `ringlog doctor` explains it."
       - alert: RinglogWarning
-        # A maintenance is intended, and a journal exists to absorb peaks.
-        expr: ringlog_findings{level="warning", kind!~"maintenance|journal"} > 0
+        # A maintenance is intended.
+        expr: ringlog_findings{level="warning", kind!="maintenance"} > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has a warning of the kind {{ $labels.kind }}. `ringlog doctor` explains it."
       - alert: RinglogLastingWarning
-        expr: ringlog_findings{level="warning", kind=~"maintenance|journal"} > 0
+        expr: ringlog_findings{level="warning", kind="maintenance"} > 0
         for: 1h
         labels: { severity: warning }
         annotations:

@@ -1,38 +1,38 @@
-//! The fuzz target for the files of a shard's journal, and its seeds.
+//! The fuzz target for the files of the journal and the pages of a segment's index, and its seeds.
 
 use super::disk::with_correct_frame;
 use bytes::Bytes;
-use ringlog_base::limits::BLOCK_BYTES;
-use ringlog_base::{PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::limits::{BLOCK_BYTES, SEGMENT_HEADER_BYTES};
+use ringlog_base::{LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
+use ringlog_log::checkpoint::{Checkpoint, SegmentInfo, StoredSegment};
 use ringlog_log::journal::{
-    ChainName, Directory, ENTRY_HEADER_BYTES, EntryHeader, FoundEntry, JournalHead, JournalName, LogSummary,
-    Part, Piece, Survey, decode_index, decode_summaries, encode_summaries, ring,
+    ChainHead, ChainId, Directory, ENTRY_HEADER_BYTES, EntryHeader, FileIndex, FoundEntry, Generation,
+    JournalHead, JournalName, Manifest, Part, Piece, Survey, index_chunk,
 };
+use ringlog_log::layout::{Extent, Layout, PAGE_BYTES, Page, PageId};
+use ringlog_log::plan::Erasures;
 use ringlog_log::segment::SegmentHeader;
-use ringlog_wire::batch::{BatchBuilder, Codec};
+use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec};
+use std::collections::BTreeMap;
 
-/// The ID of the seeds' journal. The entries of a ring were masked with the ID, and 0 leaves them as they are.
-const JOURNAL: u64 = 0;
+const JOURNAL: u64 = 0xfeed;
+const CHAIN: ChainId = ChainId { run: 3, shard: 1, lane: 2 };
 const KEY: TopicPartition = TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(2) };
+const PAGE: PageId = PageId { partition: KEY, base_offset: 0, number: 0 };
 
-/// An index begins with the size of the file's entries.
-const INDEX_HEADER_BYTES: usize = 8;
-/// The bytes of a ring's progress file that its CRC covers.
-const PROGRESS_BYTES: usize = 48;
+/// The first record of an index follows a frame, and the byte that marks the last chunk.
+const FIRST_RECORD: usize = 17;
 
 /// Decodes the input as each kind of file, as given and with its CRCs corrected. The entries that are found are then
 /// examined as a restart does.
 pub fn journal_files(data: &[u8]) {
-    let (mut entry, mut index, mut progress) = (data.to_vec(), data.to_vec(), data.to_vec());
+    let (mut entry, mut index) = (data.to_vec(), data.to_vec());
     correct_entry(&mut entry, true);
-    let mut at = INDEX_HEADER_BYTES;
-    while let Some(len) = index.get_mut(at..).and_then(|rest| correct_entry(rest, false)) {
-        at += len;
+    // The heads of batches lie between the records of an index, so each place is tried.
+    for at in FIRST_RECORD..index.len() {
+        correct_entry(&mut index[at..], false);
     }
-    if let Some(crc) = progress.get_mut(PROGRESS_BYTES..PROGRESS_BYTES + 4) {
-        crc.copy_from_slice(&crc32c::crc32c(&data[..PROGRESS_BYTES]).to_be_bytes());
-    }
-    for bytes in [data.to_vec(), entry, index, progress, with_correct_frame(data)] {
+    for bytes in [data.to_vec(), entry, with_correct_frame(&index), with_correct_frame(data)] {
         decode_all(&bytes.into());
     }
     let name = std::str::from_utf8(data).unwrap_or_default();
@@ -41,47 +41,148 @@ pub fn journal_files(data: &[u8]) {
     }
 }
 
-/// Corrects the CRC of the entry at the start of `bytes`, and returns its length. An index has entries without data.
-fn correct_entry(bytes: &mut [u8], has_data: bool) -> Option<usize> {
-    let len = |at: usize| Some(u32::from_be_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
-    let from = ENTRY_HEADER_BYTES + if has_data { len(48)? } else { 0 };
-    let directory = bytes.get(from..from + len(52)?)?;
-    let (crc, end) = (
-        crc32c::crc32c_append(crc32c::crc32c(&bytes[12..ENTRY_HEADER_BYTES]), directory),
-        from + directory.len(),
-    );
+/// Corrects the CRC of the entry at the start of `bytes`, if one is there. An index has entries without data.
+fn correct_entry(bytes: &mut [u8], has_data: bool) -> Option<()> {
+    let (_, directory_at, _) = FoundEntry::peek(bytes)?;
+    let len = u32::from_be_bytes(*bytes[..ENTRY_HEADER_BYTES].last_chunk()?) as usize;
+    let directory = bytes.get(if has_data { directory_at } else { ENTRY_HEADER_BYTES }..)?.get(..len)?;
+    let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[12..ENTRY_HEADER_BYTES]), directory);
     bytes[8..12].copy_from_slice(&crc.to_be_bytes());
-    Some(end)
+    Some(())
 }
 
 /// Returns whether a decoder accepts the bytes.
 fn decode_all(bytes: &Bytes) -> bool {
-    let (head, summaries) = (JournalHead::decode(bytes), decode_summaries(JOURNAL, bytes).ok());
-    if let Some(head) = head {
-        assert_eq!(JournalHead::decode(&head.encode().into()), Some(head));
+    let (head, manifest) = (JournalHead::decode(bytes), Manifest::decode(bytes));
+    let mut chains = Vec::new();
+    if let Some(head) = &head {
+        assert_eq!(JournalHead::decode(&head.encode().into()).as_ref(), Some(head));
+        chains.extend(&head.chains);
     }
-    if let Some(summaries) = &summaries {
+    if let Some(manifest) = &manifest {
+        assert_eq!(Manifest::decode(&manifest.encode().into()).as_ref(), Some(manifest));
+        chains.extend(&manifest.chains);
+    }
+    // A broker only asks what it has read for deadlines, and writes those of its own files.
+    let erasures = Erasures::decode(bytes).map(|it| it.deadline(CHAIN.file(1)));
+    let page = Page::decode(bytes, PAGE).ok();
+    if let Some(Page { entries, end }) = &page {
+        let pages = Bytes::from(Page::encode_all(PAGE, entries, *end));
+        let decode =
+            |(number, at)| Page::decode(&pages.slice(at..), PageId { number, ..PAGE }).expect("ours").entries;
         assert_eq!(
-            decode_summaries(JOURNAL, &encode_summaries(JOURNAL, summaries).into()).as_ref(),
-            Ok(summaries)
+            &(0..).zip((0..pages.len()).step_by(PAGE_BYTES)).flat_map(decode).collect::<Vec<_>>(),
+            entries
         );
     }
-    let entry = FoundEntry::decode(bytes, 0);
+    let entry = FoundEntry::decode(bytes);
     if let Some(entry) = &entry {
         assert_eq!(
-            FoundEntry::peek(bytes).map(|(header, size)| (header, size as u64)),
+            FoundEntry::peek(bytes).map(|(header, _, size)| (header, size)),
             Some((entry.header, entry.size))
         );
     }
-    let of_ring = ring::claimed_size(bytes).and_then(|_| ring::decode(bytes, 0).ok()).map(|it| it.entry);
-    let entries: Vec<_> = decode_index(bytes).into_iter().flatten().chain(entry).chain(of_ring).collect();
-    let head = head.or(ring::decode_progress(bytes));
-    let is_accepted = head.is_some() || summaries.is_some() || !entries.is_empty();
-    let mut survey = Survey::new(head.unwrap_or_default());
-    entries.into_iter().for_each(|entry| survey.note_entry(entry));
+    let entries: Vec<_> = FileIndex::new(bytes.clone()).flatten().chain(entry).collect();
+    if let Some(last) = entries.last() {
+        chains.push(ChainHead { durable: last.end(), ..ChainHead::empty(last.header.address.chain(), 1) });
+    }
+    for chain in chains {
+        [false, true].into_iter().for_each(|has_ended| replay(chain, has_ended, &entries));
+    }
+    head.is_some() || manifest.is_some() || erasures.is_some() || page.is_some() || !entries.is_empty()
+}
+
+/// Examines the entries of a chain, and takes the pieces of each log from them.
+fn replay(head: ChainHead, has_ended: bool, entries: &[FoundEntry]) {
+    let mut logs = BTreeMap::new();
+    let mut survey = Survey::new(head, has_ended, &mut logs);
+    let own = entries.iter().filter(|entry| entry.header.address.chain() == head.chain());
+    own.for_each(|entry| survey.note_entry(entry.clone()));
     survey.finish();
-    assert!(survey.files.iter().all(|file| file.start < file.end && file.end <= survey.end));
-    is_accepted
+    let end = survey.end;
+    assert!(end >= head.oldest && end >= head.durable && survey.lost.end <= Some(end));
+    for log in logs.values() {
+        for segments in [log.segments(|_| true), log.since(&checkpoint()), log.since(&Checkpoint::default())]
+        {
+            assert!(segments.is_sorted_by(|a, b| a.header.base_offset < b.header.base_offset));
+            for pieces in segments.iter().map(|segment| &segment.pieces) {
+                assert!(pieces.is_sorted_by_key(|piece| piece.position));
+                assert!(!pieces.is_empty() && pieces.iter().all(|piece| piece.extent.end() <= end));
+            }
+        }
+    }
+}
+
+fn batch(offset: i64) -> Bytes {
+    BatchBuilder::new(Codec::None, 1).record(1, None, Some(b"value")).build_at(offset, LeaderEpoch(2))
+}
+
+fn length(bytes: &[u8]) -> u32 {
+    u32::try_from(bytes.len()).expect("a small batch")
+}
+
+/// A checkpoint of the seeds' log, with two batches in different files of the journal.
+pub(super) fn checkpoint() -> Checkpoint {
+    let mut layout = Layout::new(0);
+    for number in 0..2 {
+        let (batch, position) = (batch(number.into()), layout.end());
+        layout.push(Extent { address: CHAIN.file(number).at(56), len: length(&batch), crc: 7 });
+        layout.note_batch(&BatchMeta::read(&batch).expect("a batch of ours"), position);
+    }
+    let info = SegmentInfo { next_offset: 2, end: layout.end(), ..SegmentInfo::default() };
+    let segments = vec![StoredSegment { info, layout: layout.stored(info.end) }];
+    Checkpoint {
+        segments,
+        generation: Generation(1),
+        covered: vec![CHAIN.file(1).at(0)],
+        ..Checkpoint::default()
+    }
+}
+
+/// The last of three entries without its padding, and the records of all three for an index.
+fn entries() -> (Vec<u8>, Vec<u8>) {
+    let (mut entry, mut records) = (Vec::new(), Vec::new());
+    for nth in 0..3_u8 {
+        let (batch, address) = (batch(nth.into()), CHAIN.start().plus(usize::from(nth) * BLOCK_BYTES));
+        let part = |base_offset| Part {
+            segment: SegmentHeader::plain(KEY, base_offset, 1),
+            generation: Generation(1),
+            position: (SEGMENT_HEADER_BYTES + usize::from(nth) * batch.len()) as u64,
+            next: Some(base_offset + i64::from(nth) + 1),
+        };
+        let piece = |part, begins_batch, ends_batch, bytes| Piece {
+            part,
+            begins_batch,
+            ends_batch,
+            len: length(bytes),
+            crc: crc32c::crc32c(bytes),
+        };
+        let (head, rest) = batch.split_at(batch.len() - 3);
+        let directory = Directory {
+            parts: vec![part(0), part(10)],
+            pieces: vec![
+                piece(0, true, true, &batch),
+                piece(1, true, false, head),
+                piece(1, false, true, rest),
+            ],
+            follows: address,
+            previous: vec![KEY],
+            previous_follows: CHAIN.start(),
+            oldest: CHAIN.start(),
+        };
+        entry = [&[0; ENTRY_HEADER_BYTES][..], &batch, &batch].concat();
+        let len = entry.len() + directory.size();
+        entry.resize(BLOCK_BYTES, 0);
+        directory.seal(EntryHeader { journal: JOURNAL, address, durable: address }, &mut entry, &mut records);
+        entry.truncate(len);
+    }
+    (entry, records)
+}
+
+/// A frame without the zeros after it, which mutations would mostly hit.
+fn unpadded(mut file: Vec<u8>) -> Vec<u8> {
+    file.truncate(16 + u32::from_be_bytes(file[8..12].try_into().expect("four bytes")) as usize);
+    file
 }
 
 /// One file of each kind, and a name.
@@ -90,54 +191,18 @@ fn decode_all(bytes: &Bytes) -> bool {
 /// If no decoder accepts one of the files.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
-    let (mut index, mut entry) = ((3 * BLOCK_BYTES as u64).to_be_bytes().to_vec(), vec![7; BLOCK_BYTES]);
-    for nth in 0..3_u8 {
-        let part = |base_offset| Part {
-            segment: SegmentHeader::plain(KEY, base_offset, 1),
-            position: BLOCK_BYTES as u64 + 20 * u64::from(nth),
-            next: Some(base_offset + i64::from(nth)),
-        };
-        let directory = Directory {
-            parts: vec![part(0), part(10)],
-            pieces: [0, 1, 0, 1].map(|part| Piece { part, len: 10 }).to_vec(),
-            previous: vec![KEY],
-            previous_size: BLOCK_BYTES as u64,
-        };
-        let address = u64::from(nth) * BLOCK_BYTES as u64;
-        directory.seal(
-            EntryHeader { journal: JOURNAL, file: 1, address, durable: address },
-            &mut entry,
-            &mut index,
-        );
-    }
-    entry.truncate(300);
-    let head =
-        JournalHead { journal: JOURNAL, oldest: 1, durable: 2, reported: 0, shards: 4, is_closed: true };
-    let summary = LogSummary { checkpoint_crc: 1, durable: 2, checkpoint: Bytes::from_static(b"checkpoint") };
-    let mut progress = [&b"RINGPRG\x01"[..], &[0; PROGRESS_BYTES - 8]].concat();
-    progress.extend(crc32c::crc32c(&progress).to_be_bytes());
+    let ((entry, records), segment) = (entries(), &checkpoint().segments[0]);
+    let chains =
+        vec![ChainHead { durable: CHAIN.file(2).at(4096), reported: 5, ..ChainHead::empty(CHAIN, 4) }];
     let mut seeds = vec![
         entry,
-        index,
-        head.encode(),
-        encode_summaries(JOURNAL, &[(KEY, summary)]),
-        progress,
-        ring_entry(),
+        unpadded(index_chunk(&records, true)),
+        JournalHead { journal: JOURNAL, run: CHAIN.run, is_closed: true, chains: chains.clone() }.encode(),
+        Manifest { journal: JOURNAL, run: CHAIN.run + 1, shards: 4, chains }.encode(),
+        Erasures::of(&[(CHAIN.file(0), 1000), (CHAIN.file(1), 1000), (CHAIN.file(5), 9000)]).encode(),
+        unpadded(Page::encode_all(PAGE, &segment.layout.entries, segment.info.end)),
     ];
     assert!(seeds.iter().all(|seed| decode_all(&Bytes::copy_from_slice(seed))), "each seed is a valid file");
-    seeds.push(JournalName::Data(3, ChainName { journal: 0xabc, number: 12 }).to_string().into_bytes());
+    seeds.push(JournalName::Data(CHAIN.file(12)).to_string().into_bytes());
     seeds
-}
-
-/// The first entry of a ring, with one batch. No encoder of this format is left.
-fn ring_entry() -> Vec<u8> {
-    let batch = BatchBuilder::new(Codec::None, 1).record(1, None, Some(b"value")).build();
-    // The frame, the journal's ID, two sequence numbers, the position, and the number of previous partitions.
-    let mut bytes = [&b"RINGJNL\x01"[..], &[0; 8 + 4 * 8 + 4]].concat();
-    // The segment's partition, base offset and creation time, and whether it has gaps.
-    bytes.extend([0; 20 + 8 + 8 + 1]);
-    bytes.extend((BLOCK_BYTES as u64).to_be_bytes());
-    bytes.extend(u32::try_from(batch.len()).expect("a small batch").to_be_bytes());
-    bytes.extend_from_slice(&batch);
-    with_correct_frame(&bytes)
 }

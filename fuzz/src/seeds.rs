@@ -75,7 +75,7 @@ pub fn seeds(target: &str, golden: &Path) -> Vec<Vec<u8>> {
             SegmentName::plain(1234).file_name().into_bytes(),
             SegmentName { base_offset: 1234, next_offset: Some(5678) }.file_name().into_bytes(),
         ],
-        "checkpoint" => vec![unpadded(&checkpoint())],
+        "checkpoint" => vec![checkpoint()],
         "journal" => {
             let whole = frame(&quorum_log(), NodeId(1));
             let body =
@@ -318,7 +318,8 @@ fn segment(compacted: Option<CompactionSummary>) -> SegmentHeader {
 }
 
 fn checkpoint() -> Vec<u8> {
-    let mut checkpoint = Checkpoint { log_start: 3, durable: 9, ..Checkpoint::default() };
+    let mut checkpoint =
+        Checkpoint { log_start: 3, local_start: 3, durable: 9, ..super::journal::checkpoint() };
     checkpoint.epochs.assign(LeaderEpoch(1), 3);
     let meta = BatchMeta::read(&batch(Codec::None, 0)).expect("a batch of ours");
     checkpoint.producers.apply(&meta, 3, 1000);
@@ -328,12 +329,6 @@ fn checkpoint() -> Vec<u8> {
         1000,
     );
     checkpoint.encode()
-}
-
-/// A checkpoint without its padding.
-fn unpadded(file: &[u8]) -> Vec<u8> {
-    let length = u32::from_be_bytes(file[8..12].try_into().expect("four bytes"));
-    file[..16 + length as usize].to_vec()
 }
 
 fn quorum_log() -> LogContent {

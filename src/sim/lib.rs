@@ -10,8 +10,8 @@
 #![cfg(test)]
 
 mod admin;
+mod bad_disks;
 pub mod broker;
-mod busy_journal;
 pub mod client;
 mod cluster;
 mod committed;

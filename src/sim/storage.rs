@@ -5,7 +5,6 @@
 //! | `machine`, `model` | the engines, and what their logs must contain |
 //! | `crashes` | random changes, with crashes at any disk operation |
 //! | `backlog` | the life of the journal's files, and starts and stops with unsorted batches |
-//! | `ring` | the journal of earlier builds |
 //! | `damaged_logs`, `damaged_journal` | damage to segments, and to the files of the journal |
 //! | this file | full, failing and hanging disks; retention |
 
@@ -15,7 +14,6 @@ mod damaged_journal;
 mod damaged_logs;
 mod machine;
 mod model;
-mod ring;
 
 use super::disk::DiskFault;
 use futures_lite::future::or;
@@ -59,11 +57,12 @@ fn one_failed_write_or_flush_takes_all_logs_offline() {
         Machine::run(2, async |machine| {
             machine.start().await;
             machine.append_durably(key(2), SMALL).await;
-            machine.exec.sleep(PATIENCE).await;
+            machine.exec.sleep(MOMENT).await;
             machine.disk.inject_fault(operations % 2, DiskFault::FailsOnce);
             match operations {
                 0 | 1 => machine.append(key(0), SMALL),
-                _ => _ = machine.store(key(2)).flush_to_files(key(2)).await,
+                // The idle disk is used for sorting.
+                _ => machine.exec.sleep(PATIENCE).await,
             }
             machine.exec.sleep(MOMENT).await;
             machine.append(key(1), SMALL);
@@ -81,15 +80,16 @@ fn one_failed_write_or_flush_takes_all_logs_offline() {
 fn a_closed_log_waits_for_its_own_writes_and_its_successor_starts_empty() {
     for is_sorting in [false, true] {
         Machine::run(3, async |machine| {
-            machine.start().await;
+            machine.start_without_sorting().await;
             let store = machine.store(key(0));
             machine.append_durably(key(0), SMALL).await;
             machine.exec.sleep(MOMENT).await;
             machine.disk.inject_fault(0, DiskFault::Stalls);
-            machine.append(key(0), SMALL);
             if is_sorting {
-                or(async { _ = store.flush_to_files(key(0)).await }, machine.exec.sleep(MOMENT)).await;
+                machine.begin_sorting();
+                machine.exec.sleep(PATIENCE).await;
             }
+            machine.append(key(0), SMALL);
             machine.exec.sleep(PATIENCE).await;
             assert_eq!(machine.take_trouble(), ["hangs"]);
             // This log has no I/O in progress, so closing it doesn't wait for the disk.
@@ -122,7 +122,7 @@ fn retention_moves_the_start_durably_and_a_clean_stop_keeps_the_rest() {
         machine.start().await;
         let store = machine.store(key(0));
         (0..6).for_each(|_| machine.append(key(0), 30_000));
-        store.flush_to_files(key(0)).await;
+        machine.sort().await;
         store.configure(key(0), LogConf { retention_bytes: Some(60_000), ..CONF });
         machine.exec.sleep(MOMENT).await;
         let start = machine.look(key(0), |log| log.batches[4].0.base_offset);

@@ -9,11 +9,10 @@ use ringlog_seeds::Seeds;
 
 #[test]
 fn acknowledged_records_survive_every_seed() {
-    let runs = Seeds::new(12, 500).with_failed(include_str!("seeds.txt")).run(run);
-    // The small journals make commits wait for sorting. With journals of 8 MiB, a run has 2.2 transactions.
-    runs.assert_mean_above(1.0, "transactions", |run| run.transactions as u64);
+    let runs = Seeds::new(24, 500).with_failed(include_str!("seeds.txt")).run(run);
+    runs.assert_mean_above(2.0, "transactions", |run| run.transactions as u64);
     runs.assert_mean_above(4.0, "commits of groups", |run| run.commits as u64);
-    runs.assert_mean_above(3.0, "commits of groups with both protocols", |run| run.mixed_commits as u64);
+    runs.assert_mean_above(4.0, "commits of groups with both protocols", |run| run.mixed_commits as u64);
     runs.assert_mean_above(20.0, "reads of the backlog", |run| run.backlog_reads);
     runs.assert_mean_above(50.0, "acknowledged records", |run| run.acknowledged as u64);
 }

@@ -109,7 +109,7 @@ pub(super) fn draw_settings(exec: &Exec, layers: &mut ConfigLayers) {
         layers.set(key, &value.to_string(), ValueSource::Flag("the run".to_owned()));
     };
     set("memory.bytes", 192 << 10 << exec.below(8));
-    set("journal.bytes", [512 << 10, 64 << 10, 128 << 10][usize::try_from(exec.below(3)).expect("below 3")]);
+    set("journal.bytes", [512 << 10, 64 << 10, 128 << 10, 8 << 20][exec.below(4) as usize]);
     // With short timeouts, members time out while others work.
     set("group.min.session.timeout.ms", 1);
     set("group.consumer.session.timeout.ms", 300);

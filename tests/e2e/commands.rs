@@ -365,6 +365,11 @@ fn a_cluster_tells_how_it_is() {
         (&brokers["brokers"][0]["address"], &brokers["brokers"][0]["leads"]),
         (&json!(address), &json!(2))
     );
+    cluster.expect("produce t", "1\n");
+    let disks = cluster.json(&format!("cluster disks --admin {}", cluster.broker.admin_address()));
+    for part in ["record_bytes", "other_bytes", "free_bytes"] {
+        assert!(disks["disks"][0][part].as_i64().is_some_and(|bytes| bytes > 0), "{disks}");
+    }
     assert_eq!(cluster.json("cluster quorum")["nodes"][0]["role"], "leader");
     let warning = cluster.refused("cluster maintenance on 1");
     assert!(warning.contains("broker 1 still leads 2 partitions"), "{warning}");

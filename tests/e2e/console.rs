@@ -115,6 +115,8 @@ fn the_console_shows_and_changes_a_broker() {
     assert_eq!((&cluster["partitions"], &cluster["offline"]), (&json!(2), &json!(0)), "{cluster}");
     assert_eq!(cluster["brokers"][0]["id"], cluster["controller"]);
     assert!(cluster["brokers"][0]["free_bytes"].as_i64().is_some_and(|bytes| bytes > 0), "{cluster}");
+    let report = console.get("findings");
+    assert!(report["disks"][0]["record_bytes"].as_i64().is_some_and(|bytes| bytes > 0), "{report}");
 
     let quota = json!({ "entity": { "user": null }, "quotas": { "producer_byte_rate": 1024 } });
     console.change_after_preview("quotas", quota, "quotas");

@@ -1,5 +1,5 @@
-//! Opens the data directory before any shard runs: locks it, checks which node and cluster it belongs to, and finds out
-//! whether the last shutdown was clean.
+//! Opens the data directory before any shard runs: locks it, checks which node and cluster it belongs to, finds out
+//! whether the last shutdown was clean, and converts the directory of 0.2.0.
 
 #![expect(
     clippy::disallowed_methods,
@@ -8,21 +8,25 @@
 )]
 
 use ringlog_base::{BrokerEpoch, TopicId};
+use ringlog_convert::{Conversion, LastUse};
 use serde::{Deserialize, Serialize};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// The file that identifies a data directory. Only its format ever changes.
+/// The file that identifies a data directory. Only a conversion changes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NodeIdentity {
-    /// Layout of the directory: `FORMAT_SORTED` or `FORMAT_JOURNALED`.
+    /// Layout of the directory: `FORMAT`, or one of `OLD_FORMATS`.
     pub(crate) format: u32,
     /// `node.id` of the broker that created the directory.
     pub(crate) node_id: i32,
     /// ID of the cluster: 16 bytes in Kafka's base64 form.
     pub(crate) cluster_id: String,
+    /// A conversion has begun. 0.2.0 refuses a file with a field that it doesn't know.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_being_converted: bool,
 }
 
 /// A data directory that only this process uses.
@@ -39,11 +43,11 @@ pub(crate) struct DataDir {
     _lock: ringlog_rt::DirLock,
 }
 
-/// All records are in segment files, or in a journal that earlier builds can read.
-const FORMAT_SORTED: u32 = 1;
-/// Records may be only in a chain of journal files. Earlier builds would lose them, and refuse this format.
-const FORMAT_JOURNALED: u32 = 2;
+const FORMAT: u32 = 3;
+/// The formats of 0.2.0: without and with a journal.
+const OLD_FORMATS: [u32; 2] = [1, 2];
 
+const LOG_DIR: &str = "log";
 const IDENTITY_FILE: &str = "ringlog.toml";
 /// A copy of the identity file. If either file is damaged or missing, the other replaces it.
 const IDENTITY_COPY: &str = "ringlog.toml.copy";
@@ -60,42 +64,41 @@ impl DataDir {
     /// Locks a data directory for this process, and creates the directory if it doesn't exist.
     ///
     /// # Errors
-    /// A message for the operator: the directory is in use, belongs to another node or cluster, or can't be written.
+    /// A message for the operator: the directory is in use, belongs to another node or cluster, or can't be written or
+    /// converted.
     pub(crate) fn open(path: &Path, node_id: i32, cluster_id: Option<&str>) -> Result<Self, String> {
         let at =
             |what: &str, error: std::io::Error| format!("data directory {}: {what}: {error}", path.display());
         refuse_kafka(path)?;
         std::fs::create_dir_all(path).map_err(|error| at("can't be created", error))?;
         let lock = ringlog_rt::DirLock::acquire(path)?;
-        let (identity, is_new) = match read_identity(path)? {
-            Some(text) => {
-                let identity = check_identity(path, &text, node_id, cluster_id)?;
-                restore_identity(path, &text);
-                (identity, false)
-            }
-            None => {
-                let cluster_id = cluster_id.map_or_else(new_cluster_id, str::to_owned);
-                let identity = NodeIdentity { format: FORMAT_SORTED, node_id, cluster_id };
-                let text = toml::to_string(&identity)
-                    .map_err(|error| format!("can't write {IDENTITY_FILE}: {error}"))?;
-                for name in [IDENTITY_FILE, IDENTITY_COPY] {
-                    write_durably(path, name, &with_checksum(&text))
-                        .map_err(|error| at("can't be written", error))?;
-                }
-                (identity, !path.join("log").exists())
-            }
+        let (stored, logs) = (read_identity(path)?, path.join(LOG_DIR));
+        let is_new = stored.is_none() && !logs.exists();
+        let mut identity = match &stored {
+            Some(text) => check_identity(path, text, node_id, cluster_id)?,
+            None => NodeIdentity {
+                format: if ringlog_convert::has_old_files(&logs) { OLD_FORMATS[1] } else { FORMAT },
+                node_id,
+                cluster_id: cluster_id.map_or_else(new_cluster_id, str::to_owned),
+                is_being_converted: false,
+            },
         };
         let marker = read_marker(path);
         let (clean_epoch, was_clean) = (marker.as_deref().and_then(parse_epoch), marker.is_some());
-        if identity.format == FORMAT_JOURNALED && !has_journal(&path.join("log")) {
-            let what = "the last process has left no journal files; if they were removed, the newest records are lost";
-            tracing::error!(dir = %path.display(), "{what}");
+        match stored {
+            _ if identity.format != FORMAT => {
+                identity = convert(path, identity, was_clean).map_err(|why| {
+                    format!("data directory {}: can't be converted from Ringlog 0.2.0: {why}", path.display())
+                })?;
+            }
+            Some(text) => restore_identity(path, &text),
+            None => write_identity(path, &identity).map_err(|error| at("can't be written", error))?,
         }
         Ok(DataDir { path: path.to_owned(), identity, was_clean, clean_epoch, is_new, _lock: lock })
     }
 
-    /// Removes the marker of the last clean shutdown, and closes the directory to earlier builds. Call this when nothing
-    /// can stop the start any more, and before the first write. Otherwise a crash could leave a stale marker behind.
+    /// Removes the marker of the last clean shutdown. Call this when nothing can stop the start any more, and before the
+    /// first write. Otherwise a crash could leave a stale marker behind.
     ///
     /// # Errors
     /// The marker can't be removed durably.
@@ -111,7 +114,6 @@ impl DataDir {
             // clean-shutdown marker is stale.
             let _ = std::fs::write(running, "\n");
         }
-        set_format(path, FORMAT_JOURNALED)?;
         sync_dir(path)
     }
 
@@ -125,12 +127,29 @@ impl DataDir {
             (with_checksum(&format!("{EPOCH_PREFIX}{epoch}\n")), self.path.join(RUNNING_MARKER));
         // The file may be missing, or on a bad sector.
         overwrite(&running, &text).or_else(|_| write_durably(&self.path, RUNNING_MARKER, &text))?;
-        if !has_journal(&self.path.join("log")) {
-            set_format(&self.path, FORMAT_SORTED)?;
-        }
         std::fs::rename(running, self.path.join(CLEAN_MARKER))?;
         sync_dir(&self.path)
     }
+}
+
+/// Converts the directory of 0.2.0, or goes on with an interrupted conversion. Returns the new identity.
+fn convert(path: &Path, old: NodeIdentity, was_clean: bool) -> Result<NodeIdentity, String> {
+    let last_use = match (old.is_being_converted, was_clean) {
+        (true, _) => LastUse::Converting,
+        (false, true) => LastUse::Stopped,
+        (false, false) => LastUse::Crashed,
+    };
+    tracing::info!(dir = %path.display(), "converting the data directory of Ringlog 0.2.0");
+    let (_, free_bytes) = ringlog_rt::disk_space(path).map_err(|error| error.to_string())?;
+    let conversion = Conversion::plan(&path.join(LOG_DIR), last_use, free_bytes)?;
+    let new = NodeIdentity { format: FORMAT, is_being_converted: false, ..old.clone() };
+    write_identity(path, &NodeIdentity { is_being_converted: true, ..old })
+        .and_then(|()| conversion.run())
+        .and_then(|()| write_identity(path, &new))
+        .map_err(|error| format!("{error}; the next start goes on with the conversion"))?;
+    let copied_bytes = conversion.backlog_bytes();
+    tracing::info!(copied_bytes, "the data directory is converted: Ringlog 0.2.0 can't use it any more");
+    Ok(new)
 }
 
 /// Refuses a new data directory that is Apache Kafka's data directory, or lies inside it. Kafka wouldn't start again
@@ -185,12 +204,12 @@ fn read_identity(path: &Path) -> Result<Option<String>, String> {
         (Ok(None), Ok(None)) => return Ok(None),
         (Err(why), _) | (_, Err(why)) => why,
     };
-    // A file without a checksum is accepted too, because earlier builds wrote none and a hand-written file has none.
+    // A file without a checksum is accepted too, because a hand-written file has none.
     let is_plain = |text: &String| !text.contains('#') && text.contains("cluster_id");
     std::fs::read_to_string(&file).ok().filter(is_plain).map(Some).ok_or_else(|| {
         format!(
-            "{} can't be read ({why}), and there is no sound copy. Write it again with three lines: format = 1, \
-             node_id = N, and cluster_id = \"ID\" as the other nodes have it",
+            "{} can't be read ({why}), and there is no sound copy. Write it again with three lines: format = {FORMAT} (2 \
+             if Ringlog 0.2.0 has used the directory last), node_id = N, and cluster_id = \"ID\" as the other nodes have it",
             file.display()
         )
     })
@@ -201,11 +220,13 @@ fn read_identity(path: &Path) -> Result<Option<String>, String> {
 fn restore_identity(path: &Path, text: &str) {
     for name in [IDENTITY_FILE, IDENTITY_COPY] {
         let file = path.join(name);
-        match read_checked(&file) {
-            Ok(Some(there)) if there == text => continue,
-            // Earlier builds wrote no copy.
-            Ok(None) if name == IDENTITY_COPY => {}
-            _ => tracing::warn!(file = %file.display(), "a small file is damaged and is written again"),
+        if read_checked(&file).is_ok_and(|there| there.as_deref() == Some(text)) {
+            continue;
+        }
+        // A first start that was interrupted has written one file, and nothing else.
+        let was_used = [LOG_DIR, RUNNING_MARKER, CLEAN_MARKER].iter().any(|name| path.join(name).exists());
+        if file.exists() || was_used {
+            tracing::warn!(file = %file.display(), "a small file is damaged and is written again");
         }
         if let Err(error) = write_durably(path, name, &with_checksum(text)) {
             tracing::debug!(file = %file.display(), %error, "the identity isn't written");
@@ -213,27 +234,9 @@ fn restore_identity(path: &Path, text: &str) {
     }
 }
 
-/// Whether a log directory may have the files of a journal.
-fn has_journal(dir: &Path) -> bool {
-    let is_journal = |name: &str| name.starts_with("journal-") && !name.ends_with(".stray");
-    match std::fs::read_dir(dir) {
-        Ok(mut all) => {
-            all.any(|entry| entry.map_or(true, |it| is_journal(&it.file_name().to_string_lossy())))
-        }
-        Err(error) => error.kind() != ErrorKind::NotFound,
-    }
-}
-
-/// Changes the format in the identity file and its copy. They are overwritten, because the disk may be full.
-fn set_format(path: &Path, format: u32) -> std::io::Result<()> {
-    let text = read_identity(path).ok().flatten().unwrap_or_default();
-    let identity: NodeIdentity = toml::from_str(&text).map_err(std::io::Error::other)?;
-    let text =
-        with_checksum(&toml::to_string(&NodeIdentity { format, ..identity }).map_err(std::io::Error::other)?);
-    let change = |name| overwrite(&path.join(name), &text).or_else(|_| write_durably(path, name, &text));
-    // Either file replaces the other at the next start, but earlier builds may read only the first.
-    let _ = change(IDENTITY_COPY);
-    change(IDENTITY_FILE)
+fn write_identity(path: &Path, identity: &NodeIdentity) -> std::io::Result<()> {
+    let text = with_checksum(&toml::to_string(identity).map_err(std::io::Error::other)?);
+    [IDENTITY_FILE, IDENTITY_COPY].into_iter().try_for_each(|name| write_durably(path, name, &text))
 }
 
 /// Replaces the content of a small file that exists, which needs no space.
@@ -277,11 +280,11 @@ fn check_identity(
     let place = path.join(IDENTITY_FILE);
     let identity: NodeIdentity =
         toml::from_str(text).map_err(|error| format!("{}: {error}", place.display()))?;
-    if ![FORMAT_SORTED, FORMAT_JOURNALED].contains(&identity.format) {
+    if identity.format != FORMAT && !OLD_FORMATS.contains(&identity.format) {
+        let format = identity.format;
         return Err(format!(
-            "{}: format {} is not one this build knows (1 or 2)",
-            place.display(),
-            identity.format
+            "{}: format {format} is not one this build knows (1 to {FORMAT})",
+            place.display()
         ));
     }
     if identity.node_id != node_id {
@@ -379,29 +382,35 @@ mod tests {
     }
 
     #[test]
-    fn earlier_builds_are_kept_out_while_there_may_be_a_journal() {
+    fn an_old_format_is_converted_only_after_a_clean_stop_and_never_returns() {
         with_stopped("format", |path, identity| {
-            let formats = || {
-                let read = |name| read_checked(&path.join(name)).unwrap().unwrap();
-                [IDENTITY_FILE, IDENTITY_COPY]
-                    .map(|name| toml::from_str::<NodeIdentity>(&read(name)).unwrap().format)
-            };
-            let journal = path.join("log/journal-0");
-            assert_eq!(formats(), [1, 1]);
+            let stored =
+                || [IDENTITY_FILE, IDENTITY_COPY].map(|name| std::fs::read(path.join(name)).unwrap());
+            let (new, old) = (stored(), NodeIdentity { format: 2, ..identity.clone() });
+            let logs = path.join(LOG_DIR);
+            std::fs::create_dir_all(logs.join("AAAAAAAAAAAAAAAAAAAAAQ-0")).unwrap();
+            write_identity(path, &old).unwrap();
+            let dir = DataDir::open(path, 1, None).unwrap();
+            assert!(dir.was_clean && dir.identity == identity && logs.join("manifest").exists());
             DataDir::remove_clean_marker(path).unwrap();
-            assert_eq!(formats(), [2, 2], "a crash may leave a journal");
-            std::fs::create_dir_all(path.join("log")).unwrap();
-            std::fs::write(&journal, "").unwrap();
-            DataDir::open(path, 1, None).unwrap().mark_clean(None).unwrap();
-            assert_eq!(formats(), [2, 2], "a clean stop has left a backlog");
+            dir.mark_clean(None).unwrap();
+            drop(dir);
+            assert_eq!(stored(), new);
+
             DataDir::remove_clean_marker(path).unwrap();
-            std::fs::remove_file(&journal).unwrap();
-            DataDir::open(path, 1, None).unwrap().mark_clean(None).unwrap();
-            assert_eq!(formats(), [1, 1]);
+            ["manifest", "manifest.copy"]
+                .into_iter()
+                .for_each(|it| std::fs::remove_file(logs.join(it)).unwrap());
+            write_identity(path, &old).unwrap();
+            let before = stored();
+            assert!(DataDir::open(path, 1, None).unwrap_err().contains("wasn't stopped cleanly"));
+            assert_eq!(stored(), before);
+            write_identity(path, &NodeIdentity { is_being_converted: true, ..old }).unwrap();
             assert_eq!(DataDir::open(path, 1, None).unwrap().identity, identity);
-            set_format(path, 3).unwrap();
+
+            write_identity(path, &NodeIdentity { format: 4, ..identity }).unwrap();
             assert!(
-                DataDir::open(path, 1, None).unwrap_err().contains("format 3 is not one this build knows")
+                DataDir::open(path, 1, None).unwrap_err().contains("format 4 is not one this build knows")
             );
         });
     }
@@ -422,7 +431,7 @@ mod tests {
     fn the_marker_tells_the_epoch() {
         assert_eq!(parse_epoch(&format!("{EPOCH_PREFIX}17\n")), Some(BrokerEpoch(17)));
         assert_eq!(parse_epoch(&format!("{EPOCH_PREFIX}-1\n")), None, "it wasn't in a cluster");
-        assert_eq!(parse_epoch("1\n"), None, "as earlier builds wrote it");
+        assert_eq!(parse_epoch("1\n"), None);
     }
 
     #[test]

@@ -24,9 +24,6 @@ const MEMORY: Duration = Duration::from_secs(60);
 const FLUSH_WINDOW: Duration = Duration::from_secs(5);
 const SLOW_FLUSH_MS: u64 = 150;
 
-/// Urgent sorting keeps a full journal at about 75 % of its limit.
-const JOURNAL_NEAR_LIMIT_PERCENT: u64 = 70;
-
 /// What all shards of a process report from.
 #[derive(Clone)]
 pub(crate) struct ProcessFacts {
@@ -89,7 +86,6 @@ struct Samples {
     connections: [Rise; 3],
     refusals: [Rise; PoolKind::ALL.len()],
     flushes: FlushWatch,
-    journal_near_limit_since: Option<Duration>,
 }
 
 /// Samples the counters of one shard.
@@ -127,9 +123,6 @@ impl Watch {
         ];
         samples.connections.iter_mut().zip(limited).for_each(|(rise, count)| rise.observe(now, count));
         samples.flushes.observe(now, shard.flushes_total.get(), shard.flush_seconds_total.get());
-        let is_near_limit = shard.journal_used_ratio.get() > JOURNAL_NEAR_LIMIT_PERCENT;
-        samples.journal_near_limit_since =
-            is_near_limit.then(|| samples.journal_near_limit_since.unwrap_or(now));
         let Some(process) = &self.process else { return };
         for (rise, (kind, _)) in samples.refusals.iter_mut().zip(PoolKind::ALL) {
             rise.observe(now, process.pools.of(kind).refusals());
@@ -154,9 +147,9 @@ impl Watch {
         }
         found.extend(samples.flushes.condition(now));
         let since = |at: Duration| u64::try_from(now.saturating_sub(at).as_millis()).unwrap_or(u64::MAX);
-        found.push(Condition::Journal {
-            unsorted_bytes: self.tables.shard.journal_unsorted_bytes.get(),
-            near_limit_ms: samples.journal_near_limit_since.map_or(0, since),
+        found.push(Condition::JournalSpace {
+            dead_bytes: self.tables.shard.journal_dead_bytes.get(),
+            spare_bytes: self.tables.shard.journal_spare_bytes.get(),
         });
         let Some(process) = &self.process else { return found };
         for (_, (kind, name)) in

@@ -120,7 +120,7 @@ pub enum ToPartitions {
     },
     /// How far each log was durable, according to the journals. This message arrives before the first `ApplyMetadata`,
     /// which opens the logs.
-    JournalsReplayed(Arc<Replayed>),
+    JournalsReplayed(Box<Replayed>),
     /// The metadata has changed. Open, assign and remove replicas accordingly, and answer when that is done.
     ApplyMetadata {
         from: Origin,

@@ -1,6 +1,5 @@
 //! The errors of operations on logs.
 
-use crate::log::DamagedSegment;
 use ringlog_io::IoError;
 use std::fmt;
 use std::path::PathBuf;
@@ -19,8 +18,6 @@ pub enum StorageError {
     },
     /// The batch before this position has a valid CRC, but its records can't be decoded.
     Undecodable { path: PathBuf, position: u64 },
-    /// A log can't be opened before this segment is repaired.
-    NeedsRepair(Box<DamagedSegment>),
     /// A segment file belongs to another partition than its directory.
     WrongPartition(PathBuf),
 }
@@ -54,9 +51,6 @@ impl fmt::Display for StorageError {
             }
             StorageError::Undecodable { path, position } => {
                 write!(f, "the records before byte {position} of {} can't be decoded", path.display())
-            }
-            StorageError::NeedsRepair(segment) => {
-                StorageError::Corrupt { path: segment.path.clone(), position: segment.position }.fmt(f)
             }
             StorageError::WrongPartition(path) => {
                 write!(f, "{} is no segment of this partition", path.display())

@@ -62,10 +62,21 @@ pub(crate) fn sealed<F: Files>(files: &F, bytes: &[u8]) -> <F::Buf as WriteBuf>:
 /// Creates a file with this content, and zeros up to the end of its last block. The caller flushes it.
 pub(crate) async fn write_whole<F: Files>(files: &F, path: &Path, bytes: &[u8]) -> Result<F::File, IoError> {
     let file = files.create(path).await?;
-    for (index, chunk) in bytes.chunks(CHUNK_BYTES_MAX).enumerate() {
-        file.write((index * CHUNK_BYTES_MAX) as u64, &sealed(files, chunk)).await?;
-    }
+    write_at(files, &file, 0, bytes).await?;
     Ok(file)
+}
+
+/// Writes bytes at the start of a block, and zeros up to the end of their last block. The caller flushes the file.
+pub(crate) async fn write_at<F: Files>(
+    files: &F,
+    file: &F::File,
+    position: u64,
+    bytes: &[u8],
+) -> Result<(), IoError> {
+    for (chunk, position) in bytes.chunks(CHUNK_BYTES_MAX).zip((position..).step_by(CHUNK_BYTES_MAX)) {
+        file.write(position, &sealed(files, chunk)).await?;
+    }
+    Ok(())
 }
 
 /// Whether one flush of the file system should replace separate flushes of `count` files. That flush also waits for

@@ -1,24 +1,39 @@
 //! Where readers get the bytes of a segment.
 //!
-//! Fetches, timestamp searches, compaction, the scrubber and repairs know a segment only as a `ByteSource`. They verify
-//! and cache what they get, and don't know whether it was in the segment's file or in the journal.
+//! Fetches, timestamp searches, compaction, the scrubber, repairs and sorting know a segment only as a `ByteSource`. They
+//! verify and cache what they get, and don't know whether it was in the segment's file or in the journal.
+//!
+//! A piece of the journal counts only if it matches the CRC in the segment's index. If it doesn't, the segment's file may
+//! have it. If neither has it, it reads as zeros, so that no reader ever sees the bytes of another partition.
 
 use crate::journal::Journal;
-use crate::log::Rope;
+use crate::log::{CacheQueue, CachedRange, Rope, open_if_present};
 use bytes::Bytes;
-use ringlog_base::limits::{BLOCK_BYTES, SEGMENT_HEADER_BYTES};
+use ringlog_base::TopicPartition;
+use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX};
 use ringlog_io::{File, Files, IoError, SealedBuf, WriteBuf};
-use ringlog_log::journal::Placement;
-use std::cell::RefCell;
+use ringlog_log::journal::FileId;
+use ringlog_log::layout::{Extent, IndexEntry, Layout, PAGE_BYTES, Page, PageId, PageSearch, Span};
+use ringlog_log::segment::SegmentName;
+use std::cell::{Cell, RefCell};
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::rc::Rc;
+
+/// The error number with which Linux reports a failed checksum.
+const EBADMSG: i32 = 74;
+
+/// The number of pages that a segment keeps in the cache, for as many readers at different places.
+const PAGES_KEPT: usize = 4;
 
 /// An operation of a source. It is boxed so that one log can have sources of several types.
 pub(crate) type Reading<'a, T> = Pin<Box<dyn Future<Output = Result<T, IoError>> + 'a>>;
 
-/// The bytes of one segment, by their positions in its file. A source can only be read.
+/// A condition that holds for all entries of an index up to some point.
+pub(crate) type IsBefore<'a> = &'a dyn Fn(&IndexEntry) -> bool;
+
+/// The bytes of one segment, by their positions. A source can only be read.
 pub(crate) trait ByteSource {
     /// Prepares reads. From then on the bytes in the file stay readable, even if the segment is removed from its log.
     fn open(&self) -> Reading<'_, ()>;
@@ -26,50 +41,268 @@ pub(crate) trait ByteSource {
     /// Reads up to `len` bytes at any position. Returns fewer only at the end.
     fn read(&self, position: u64, len: usize) -> Reading<'_, Bytes>;
 
+    /// The last batch in the index that meets a condition, or else the first batch.
+    fn find<'a>(&'a self, is_before: IsBefore<'a>) -> Reading<'a, IndexEntry>;
+
+    /// The index entries of the pieces in the journal that have bytes between two positions.
+    fn pieces(&self, positions: Range<u64>) -> Reading<'_, Vec<IndexEntry>>;
+
     /// Extends a rope by appended bytes that are still in memory, up to the position `to`. They need no verification.
     fn extend_from_memory(&self, rope: &mut Rope, to: u64);
 }
 
-/// A segment's file, which is opened when it is first needed. Its writer and its readers share it.
-pub(crate) type SharedFile<F> = Rc<RefCell<Option<<F as Files>::File>>>;
+/// A file that is opened when it is first needed.
+pub(crate) struct LazyFile<F: Files> {
+    pub(crate) path: PathBuf,
+    pub(crate) open: RefCell<Option<F::File>>,
+}
 
-/// A segment of a log: its file, and the bytes after it that are only in the journal.
+impl<F: Files> LazyFile<F> {
+    fn new(path: PathBuf) -> Self {
+        LazyFile { path, open: RefCell::new(None) }
+    }
+
+    /// `None` if the file is missing or unreadable.
+    pub(crate) async fn get(&self, files: &F) -> Result<Option<F::File>, IoError> {
+        let open = self.open.borrow().clone();
+        if open.is_some() {
+            return Ok(open);
+        }
+        let file = open_if_present(files, &self.path).await?;
+        Ok(file.map(|file| self.open.borrow_mut().get_or_insert(file).clone()))
+    }
+
+    /// Opens the file, and creates it if necessary.
+    pub(crate) async fn get_or_create(&self, files: &F) -> Result<F::File, IoError> {
+        if let Some(file) = self.get(files).await? {
+            return Ok(file);
+        }
+        let file = files.create(&self.path).await?;
+        Ok(self.open.borrow_mut().insert(file).clone())
+    }
+}
+
+/// The files and the layout of a segment. The segment shares them with the reads and jobs in progress.
+pub(crate) struct SegmentFiles<F: Files> {
+    /// The first page of the index, which names the segment.
+    pub(crate) id: PageId,
+    pub(crate) data: LazyFile<F>,
+    pub(crate) index: LazyFile<F>,
+    pub(crate) layout: Rc<RefCell<Layout>>,
+    /// The pages that were read last, the latest at the end.
+    pages: RefCell<Vec<(u32, Rc<CachedRange>)>>,
+    /// The number of calls of `tick` since the files were last used.
+    idle_ticks: Cell<u32>,
+}
+
+impl<F: Files> SegmentFiles<F> {
+    pub(crate) fn new(dir: &Path, partition: TopicPartition, name: SegmentName, layout: Layout) -> Rc<Self> {
+        Rc::new(SegmentFiles {
+            id: PageId { partition, base_offset: name.base_offset, number: 0 },
+            data: LazyFile::new(dir.join(name.file_name())),
+            index: LazyFile::new(dir.join(SegmentName::index_file_name(name.base_offset))),
+            layout: Rc::new(RefCell::new(layout)),
+            pages: RefCell::default(),
+            idle_ticks: Cell::new(0),
+        })
+    }
+
+    /// The same segment for a user who opens the files anew, in another directory or with another layout.
+    pub(crate) fn reopened(&self, dir: &Path, layout: Layout) -> Rc<Self> {
+        let name = self.data.path.file_name().and_then(|name| SegmentName::parse(name.to_str()?));
+        Self::new(dir, self.id.partition, name.expect("the file has a segment's name"), layout)
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        self.data.path.parent().expect("a segment is in a directory")
+    }
+
+    /// Closes the files, and drops what readers have left, at the call that finds them unused for `idle_max` calls.
+    pub(crate) fn tick(&self, idle_max: u32) {
+        if self.idle_ticks.replace(self.idle_ticks.get().saturating_add(1)) == idle_max {
+            self.data.open.take();
+            self.index.open.take();
+            self.pages.take();
+            self.layout.borrow_mut().forget_read();
+        }
+    }
+}
+
+/// What `SegmentSource::fill` has met.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Filled {
+    /// The number of reads from the journal.
+    pub(crate) reads: u32,
+    /// The position of the first piece that is lost.
+    pub(crate) damaged_at: Option<u64>,
+}
+
+/// A segment of a log: its file, and its spans in the journal.
 #[derive(Clone)]
 pub(crate) struct SegmentSource<F: Files> {
     pub(crate) journal: Rc<Journal<F>>,
-    pub(crate) file: SharedFile<F>,
-    pub(crate) path: PathBuf,
-    pub(crate) placement: Rc<RefCell<Placement>>,
+    pub(crate) files: Rc<SegmentFiles<F>>,
+    /// The piece in which the last read has ended. A reader that goes on needs the rest of it.
+    last_piece: RefCell<Option<(Extent, Bytes)>>,
+    /// The file isn't this segment's, so all its bytes count as lost.
+    pub(crate) ignores_file: bool,
 }
 
 impl<F: Files> SegmentSource<F> {
-    /// Returns the segment's file, which is opened if it isn't open yet.
-    pub(crate) async fn open_file(&self) -> Result<F::File, IoError> {
-        let open = self.file.borrow().clone();
-        if let Some(file) = open {
-            return Ok(file);
+    pub(crate) fn new(journal: &Rc<Journal<F>>, files: Rc<SegmentFiles<F>>) -> Self {
+        SegmentSource { journal: journal.clone(), files, last_piece: RefCell::new(None), ignores_file: false }
+    }
+
+    /// The segment's file; `None` if it is missing.
+    pub(crate) async fn file(&self) -> Result<Option<F::File>, IoError> {
+        self.files.idle_ticks.set(0);
+        if self.ignores_file { Ok(None) } else { self.files.data.get(&self.journal.files).await }
+    }
+
+    fn damaged_index(&self) -> IoError {
+        IoError::Failed { operation: "read", path: self.files.index.path.clone(), code: EBADMSG }
+    }
+
+    /// Reads a page of the index. A page that is missing or damaged counts as a bad sector.
+    pub(crate) async fn page(&self, number: u32) -> Result<Page, IoError> {
+        let (files, id) = (&self.files, PageId { number, ..self.files.id });
+        files.idle_ticks.set(0);
+        let kept = files.pages.borrow_mut().extract_if(.., |(kept, _)| *kept == number).last();
+        let (range, bytes) = match kept
+            .and_then(|(_, range)| range.slice(0, PAGE_BYTES).map(|bytes| (range, bytes)))
+        {
+            Some((range, bytes)) => (Some(range), bytes),
+            None => {
+                let file = files.index.get(&self.journal.files).await?.ok_or_else(|| self.damaged_index())?;
+                (None, file.read(u64::from(number) * PAGE_BYTES as u64, PAGE_BYTES).await?)
+            }
+        };
+        let page = Page::decode(&bytes, id).map_err(|_| self.damaged_index())?;
+        let (cache, mut pages) = (&self.journal.cache, files.pages.borrow_mut());
+        pages.push((number, range.unwrap_or_else(|| cache.insert(0, bytes, PAGE_BYTES, CacheQueue::Main))));
+        if pages.len() > PAGES_KEPT {
+            cache.evict(&pages.remove(0).1);
         }
-        let file = self.journal.files.open(&self.path).await?;
-        Ok(self.file.borrow_mut().get_or_insert(file).clone())
+        Ok(page)
+    }
+
+    /// The last page whose first entry meets a condition, with its number.
+    pub(crate) async fn find_page(&self, is_before: IsBefore<'_>) -> Result<Option<(u32, Page)>, IoError> {
+        let pages = self.files.layout.borrow().pages();
+        if pages == 0 {
+            return Ok(None);
+        }
+        let guess = self.files.pages.borrow().last().map_or(0, |(number, _)| *number);
+        let (mut search, mut found) = (PageSearch::new(pages, guess), None);
+        while let Some(number) = search.probe() {
+            let page = self.page(number).await?;
+            if search.narrow(number, &page, is_before) {
+                found = Some((number, page));
+            }
+        }
+        Ok(found)
+    }
+
+    /// The first piece of a span that doesn't meet a condition. The condition must hold for its pieces up to some point.
+    pub(crate) async fn first_piece_not(
+        &self,
+        span: &Span,
+        is_before: IsBefore<'_>,
+    ) -> Result<Option<IndexEntry>, IoError> {
+        let Range { start, end } = span.positions;
+        let in_segment = |it: &IndexEntry| it.position < start || (it.position < end && is_before(it));
+        let mut at = self.find(&in_segment).await?.position.max(start);
+        while at < end {
+            let upto = end.min(at + READ_BYTES_MAX as u64);
+            if let Some(found) = self.pieces(at..upto).await?.into_iter().find(|it| !in_segment(it)) {
+                return Ok(Some(found));
+            }
+            at = upto;
+        }
+        Ok(None)
+    }
+
+    async fn find_entry(&self, is_before: IsBefore<'_>) -> Result<IndexEntry, IoError> {
+        self.files.idle_ticks.set(0);
+        if let Some(entry) = self.files.layout.borrow().find(is_before) {
+            return Ok(entry);
+        }
+        let mut next = self.find_page(is_before).await?;
+        while let Some((number, page)) = next {
+            if let Some(entry) = page.entries.iter().rfind(|it| it.begins_batch && is_before(it)) {
+                return Ok(*entry);
+            }
+            next = match number.checked_sub(1) {
+                Some(earlier) => Some((earlier, self.page(earlier).await?)),
+                None => None,
+            };
+        }
+        Ok(IndexEntry::start(self.files.id.base_offset))
+    }
+
+    async fn find_pieces(&self, Range { start, end }: Range<u64>) -> Result<Vec<IndexEntry>, IoError> {
+        let (layout, mut pieces, mut at) = (&self.files.layout, Vec::new(), start);
+        loop {
+            let next =
+                layout.borrow().spans().iter().map(|span| span.positions.clone()).find(|it| it.end > at);
+            at = next.map_or(end, |next| next.start).max(at);
+            let is_wanted = |it: &&IndexEntry| {
+                it.extent.is_some()
+                    && it.end() > at
+                    && it.position < end
+                    && layout.borrow().span_at(it.position).is_some()
+            };
+            if at >= end || layout.borrow().has_entries_from(at) {
+                pieces.extend(
+                    layout.borrow().entries_from(at).take_while(|it| it.position < end).filter(is_wanted),
+                );
+                return Ok(pieces);
+            }
+            let page = self.find_page(&|it| it.position <= at).await?.filter(|(_, page)| page.end > at);
+            let (_, page) = page.ok_or_else(|| self.damaged_index())?;
+            pieces.extend(page.entries.iter().filter(is_wanted));
+            at = page.end;
+        }
     }
 
     /// Fills `out` with the bytes from a position on. Bytes that neither the file nor the journal has are zeros.
-    pub(crate) async fn fill(&self, from: u64, out: &mut [u8]) -> Result<(), IoError> {
-        let (to, mut in_file) = (from + out.len() as u64, Vec::<Range<u64>>::new());
-        let mut covered = from;
-        let reads = {
-            let placement = self.placement.borrow();
-            let extents = placement.extents(from.max(placement.sorted), to).inspect(|extent| {
-                in_file.extend(Some(covered..extent.position).filter(|gap| !gap.is_empty()));
-                covered = extent.position + extent.len as u64;
-            });
-            self.journal.copy_extents(extents, from, out)?
-        };
-        reads.run(from, out).await?;
-        in_file.extend(Some(covered..to).filter(|gap| !gap.is_empty()));
-        for gap in in_file {
-            let into = &mut out[index(gap.start - from)..index(gap.end - from)];
-            let found = self.open_file().await?.read(gap.start, into.len()).await?;
+    pub(crate) async fn fill(&self, from: u64, out: &mut [u8]) -> Result<Filled, IoError> {
+        let to = from + out.len() as u64;
+        let (entries, known) = (self.find_pieces(from..to).await?, self.last_piece.take());
+        let extents: Vec<Extent> = entries.iter().filter_map(|entry| entry.extent).collect();
+        let known = known.filter(|(extent, _)| extents.first() == Some(extent)).map(|(_, bytes)| Some(bytes));
+        let (pieces, reads) = self.journal.read_pieces(&extents[usize::from(known.is_some())..]).await?;
+        let (mut covered, mut filled) = (from, Filled { reads, damaged_at: None });
+        for ((entry, extent), mut piece) in entries.iter().zip(extents).zip(known.into_iter().chain(pieces)) {
+            let (start, end) = (entry.position.max(from), entry.end().min(to));
+            self.fill_from_file(covered, &mut out[index(covered - from)..index(start - from)]).await?;
+            if piece.is_none()
+                && let Some(file) = self.file().await?
+            {
+                piece =
+                    file.read(entry.position, extent.len as usize).await.ok().filter(|it| extent.matches(it));
+            }
+            let into = &mut out[index(start - from)..index(end - from)];
+            match &piece {
+                Some(bytes) => into.copy_from_slice(&bytes[index(start - entry.position)..][..into.len()]),
+                None => {
+                    into.fill(0);
+                    filled.damaged_at.get_or_insert(start);
+                }
+            }
+            self.last_piece.replace(piece.filter(|_| end < entry.end()).map(|bytes| (extent, bytes)));
+            covered = end;
+        }
+        self.fill_from_file(covered, &mut out[index(covered - from)..]).await?;
+        Ok(filled)
+    }
+
+    async fn fill_from_file(&self, from: u64, out: &mut [u8]) -> Result<(), IoError> {
+        for (into, position) in out.chunks_mut(READ_BYTES_MAX).zip((from..).step_by(READ_BYTES_MAX)) {
+            let found = match self.file().await? {
+                Some(file) => file.read(position, into.len()).await?,
+                None => Bytes::new(),
+            };
             into[..found.len()].copy_from_slice(&found);
             into[found.len()..].fill(0);
         }
@@ -77,58 +310,82 @@ impl<F: Files> SegmentSource<F> {
     }
 
     async fn read_bytes(&self, position: u64, len: usize) -> Result<Bytes, IoError> {
-        let (sorted, end) = (self.placement.borrow().sorted, self.placement.borrow().end());
-        let len = index(end.saturating_sub(position).min(len as u64));
-        if len == 0 {
+        let to = self.files.layout.borrow().end().min(position + len as u64);
+        if to <= position {
             return Ok(Bytes::new());
         }
-        if position + len as u64 <= sorted {
-            return self.open_file().await?.read(position, len).await;
+        let (len, is_journaled) =
+            (index(to - position), |it: &Span| it.positions.start < to && position < it.positions.end);
+        if len <= READ_BYTES_MAX
+            && !self.files.layout.borrow().spans().iter().any(is_journaled)
+            && let Some(file) = self.file().await?
+            && let Some(bytes) = Some(file.read(position, len).await?).filter(|bytes| bytes.len() == len)
+        {
+            return Ok(bytes);
         }
         let size = len.next_multiple_of(BLOCK_BYTES);
         let mut buf = self.journal.files.alloc(size);
-        // A read may begin in the header, which isn't in the journal.
-        let in_header = SEGMENT_HEADER_BYTES.saturating_sub(index(position)).min(len);
-        let (header, batches) = buf.bytes_mut()[..len].split_at_mut(in_header);
-        header.fill(0);
-        self.fill(position + header.len() as u64, batches).await?;
+        self.fill(position, &mut buf.bytes_mut()[..len]).await?;
         Ok(buf.seal(size).share(0..len))
+    }
+
+    /// Reads all pages of the index.
+    pub(crate) async fn check_index(&self) -> Result<(), IoError> {
+        let pages = self.files.layout.borrow().pages();
+        for number in 0..pages {
+            self.page(number).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns a source that doesn't need the index file, because it has searched the journal for the pieces of its spans.
+    pub(crate) async fn without_index(&self) -> Result<Self, IoError> {
+        let (old, id) = (self.files.layout.borrow().clone(), self.files.id);
+        let files = old.spans().iter().map(Span::files);
+        let mut ids: Vec<FileId> = files
+            .flat_map(|it| {
+                (it.start().number..=it.end().number).map(move |number| it.start().chain.file(number))
+            })
+            .collect();
+        ids.sort_unstable();
+        ids.dedup();
+        let found = self.journal.search(ids, id.partition, |it, _| it.base_offset == id.base_offset).await?;
+        let is_own = |position, extent: Extent| {
+            old.span_at(position).is_some_and(|span| span.addresses.contains(&extent.address))
+        };
+        let mut layout = Layout::new(id.base_offset);
+        for (position, extent) in found.extents(is_own) {
+            layout.extend_in_file(position);
+            if layout.end() == position {
+                layout.push(extent);
+            }
+        }
+        layout.extend_in_file(old.end());
+        Ok(SegmentSource { files: self.files.reopened(self.files.dir(), layout), ..self.clone() })
     }
 }
 
 impl<F: Files> ByteSource for SegmentSource<F> {
     fn open(&self) -> Reading<'_, ()> {
-        let has_file = self.placement.borrow().sorted > SEGMENT_HEADER_BYTES as u64;
-        Box::pin(async move { if has_file { self.open_file().await.map(drop) } else { Ok(()) } })
+        let needs_file = self.files.layout.borrow().needs_file();
+        Box::pin(async move { if needs_file { self.file().await.map(drop) } else { Ok(()) } })
     }
 
     fn read(&self, position: u64, len: usize) -> Reading<'_, Bytes> {
         Box::pin(self.read_bytes(position, len))
     }
 
+    fn find<'a>(&'a self, is_before: IsBefore<'a>) -> Reading<'a, IndexEntry> {
+        Box::pin(self.find_entry(is_before))
+    }
+
+    fn pieces(&self, positions: Range<u64>) -> Reading<'_, Vec<IndexEntry>> {
+        Box::pin(self.find_pieces(positions))
+    }
+
     fn extend_from_memory(&self, rope: &mut Rope, to: u64) {
-        self.journal.extend_from_memory(&self.placement.borrow(), rope, to);
+        self.journal.extend_from_memory(&self.files.layout.borrow(), rope, to);
     }
-}
-
-/// A file that is open already.
-struct OpenFile<T>(T);
-
-impl<T: File> ByteSource for OpenFile<T> {
-    fn open(&self) -> Reading<'_, ()> {
-        Box::pin(async { Ok(()) })
-    }
-
-    fn read(&self, position: u64, len: usize) -> Reading<'_, Bytes> {
-        Box::pin(self.0.read(position, len))
-    }
-
-    fn extend_from_memory(&self, _: &mut Rope, _: u64) {}
-}
-
-/// The source for a file that the caller has opened by its name.
-pub(crate) fn of_file(file: impl File) -> Rc<dyn ByteSource> {
-    Rc::new(OpenFile(file))
 }
 
 fn index(position: u64) -> usize {

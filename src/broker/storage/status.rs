@@ -72,6 +72,10 @@ impl LogStatus {
         self.0.claims[work as usize].get() > 0
     }
 
+    pub(crate) fn is_idle(&self) -> bool {
+        self.0.claims.iter().all(|claims| claims.get() == 0)
+    }
+
     /// Waits until one kind of work has ended.
     pub(crate) async fn wait_for(&self, work: Work) {
         self.0.released.until(|| !self.has(work)).await;

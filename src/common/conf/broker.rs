@@ -171,7 +171,7 @@ pub struct BrokerConf {
     pub flush_scope: FlushScopeChoice,
     /// Maximum number of partitions that one fetch reads from the disk at the same time.
     pub fetch_disk_reads: usize,
-    /// The size up to which each shard's journal may grow.
+    /// The most dead bytes that each shard's journal may keep.
     pub journal_bytes: u64,
     /// How long a busy broker's journal may keep deleted records.
     pub journal_erase_within: Duration,

@@ -61,10 +61,10 @@ pub enum Condition {
     SlowFlushes {
         mean_ms: u64,
     },
-    /// `near_limit_ms` says for how long the journal has been near its limit; 0 if the journal has room.
-    Journal {
-        unsorted_bytes: u64,
-        near_limit_ms: u64,
+    /// The space of a shard's journal that no record needs: it holds deleted or copied records, or is allocated ahead.
+    JournalSpace {
+        dead_bytes: u64,
+        spare_bytes: u64,
     },
     /// A file was found damaged or missing since the broker started.
     DamageFound,
@@ -72,7 +72,8 @@ pub enum Condition {
     LogDamaged {
         partition: String,
     },
-    /// No replica had the records from offset `from` up to, but not including, `upto`.
+    /// No replica had the records from offset `from` up to, but not including, `upto`. If both are equal, the log may
+    /// have lost any number of records from there on, and has given their offsets to new records.
     RecordsLost {
         partition: String,
         from: i64,

@@ -12,8 +12,6 @@ type Millis = Gauge<3>;
 type GaugeMicros = Gauge<6>;
 /// A ratio in millionths.
 type Millionths = Gauge<6>;
-/// A ratio in percent.
-type Percent = Gauge<2>;
 
 table! {
     /// Metrics of one shard. Counters start at 0 when the process starts.
@@ -50,8 +48,9 @@ table! {
     Counter flushes_total = "Flushes to the device. One flush covers several partitions.";
     Counter flushed_partitions_total = "Partitions flushed. A partition counts once for each flush.";
     Micros flush_seconds_total = "Total time spent on flushes, writes included.";
-    Percent journal_used_ratio = "How near the journal is to its limits, from 0 to 1. From 0.75 on, sorting slows producers.";
-    Gauge journal_unsorted_bytes = "Size of the part of the journal that isn't sorted into segment files yet.";
+    Gauge journal_unsorted_bytes = "Size of the records that are stored only in the journal. They may stay there for life.";
+    Gauge journal_dead_bytes = "Space in the journal's files that holds deleted or copied records, and isn't freed yet.";
+    Gauge journal_spare_bytes = "Space that the journal has allocated ahead, or keeps for reuse.";
     Counter journal_sorted_bytes_total = "Bytes that were copied from the journal to segment files.";
     Counter journals_damaged_total = "Journals that were damaged, stale or missing when the broker started.";
     GaugeMicros disk_flush_seconds = "Time that the disk has lately needed for a small durable write; 0 if unknown.";
@@ -68,7 +67,7 @@ table! {
     Gauge logs_damaged = "Logs that wait for a repair.";
     Counter repaired_segments_total = "Damaged segments that were written anew.";
     Counter repair_copied_bytes_total = "Record bytes that repairs fetched from other replicas.";
-    Gauge offsets_lost = "Offsets whose records were damaged and on no other replica. It survives restarts.";
+    Gauge offsets_lost = "Offsets whose records were damaged and on no other replica. A lost end of unknown length counts as 1. It survives restarts.";
     Counter scrubbed_bytes_total = "Bytes that the scrubber has read and verified.";
     Millis scrub_last_timestamp_seconds = "End of the scrubber's last pass, since 1970; 0 before the first.";
     Gauge coordinator_acting = "1 on the active controller, 0 on all other nodes.";

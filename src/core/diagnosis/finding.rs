@@ -57,7 +57,6 @@ kinds! {
     FollowerBehind "follower_behind",
     Maintenance "maintenance",
     Versions "versions",
-    Journal "journal",
     CompactionStopped "compaction_stopped",
     ClientTls "client_tls",
     ClientLogin "client_login",

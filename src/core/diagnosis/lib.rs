@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `facts`, `finding` | the input and the output |
 //! | `nodes`, `addresses`, `storage`, `clocks` | problems of nodes |
+//! | `disk_use` | what fills the disk of a broker |
 //! | `partitions` | adds the state of the partitions to the findings that explain it |
 //! | `clients`, `groups`, `shares`, `load` | problems of clients |
 //! | `design` | problems of the cluster's layout |
@@ -17,6 +18,7 @@ mod addresses;
 mod clients;
 mod clocks;
 mod design;
+mod disk_use;
 mod facts;
 mod finding;
 mod groups;
@@ -30,6 +32,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
+pub use disk_use::DiskUse;
 pub use facts::{Facts, Reading};
 pub use finding::{Finding, Kind, Level, names};
 pub use groups::{ABANDONED_MS, SMALL_LAG, STANDING_MS};

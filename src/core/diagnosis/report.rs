@@ -1,6 +1,7 @@
 //! What a broker tells `ringlog doctor`, and how `doctor` adds what only a client can see.
 
 use crate::clocks::{self, Clocks};
+use crate::disk_use::DiskUse;
 use crate::facts::Facts;
 use crate::finding::{Finding, Kind};
 use crate::{addresses, in_order, judge};
@@ -19,6 +20,9 @@ pub struct Report {
     pub cluster: String,
     /// The addresses that the brokers advertise.
     pub addresses: Vec<String>,
+    /// The disks of the nodes that have answered. A report of 0.2.0 has none.
+    #[serde(default)]
+    pub disks: Vec<DiskUse>,
     clocks: Clocks,
     /// The node's wall clock when it finished the report.
     finished_ms: i64,
@@ -29,7 +33,8 @@ impl Report {
     pub fn new(facts: &Facts, finished_ms: i64) -> Self {
         let addresses = facts.layout.brokers.iter().flat_map(|broker| broker.addresses.clone()).collect();
         let cluster = facts.layout.cluster.clone();
-        Report { findings: judge(facts), cluster, addresses, clocks: Clocks::of(facts), finished_ms }
+        let disks = facts.nodes.keys().filter_map(|id| DiskUse::of(facts, *id)).collect();
+        Report { findings: judge(facts), cluster, addresses, disks, clocks: Clocks::of(facts), finished_ms }
     }
 
     /// Whether the node knows no active controller. It may be cut off, and another node may know better.

@@ -1,5 +1,6 @@
 //! Disks that are full, slow or broken, and logs that are damaged or have lost records.
 
+use crate::disk_use::{DiskUse, bytes_on};
 use crate::facts::{Facts, is_internal};
 use crate::finding::{Finding, Kind, Level, names, size, time};
 use ringlog_base::plural;
@@ -12,9 +13,6 @@ const URGENT_PERCENT: u64 = 5;
 
 /// A broker that can't append with less than this much free space lacks space, whatever the percentage.
 const SEGMENT_ROOM_BYTES: u64 = 100_000_000;
-
-/// A journal may be near its limit for this long, because it exists to absorb peaks.
-const JOURNAL_PATIENCE_MS: u64 = 60_000;
 
 /// The effect on users when a broker's replicas can't append records.
 const WITHOUT_ROOM: &str = "Other in-sync replicas take over. Where there are too few, producers get errors and groups \
@@ -54,11 +52,6 @@ fn of_condition(id: i32, condition: &Condition) -> Option<Finding> {
                  drain {id}` moves the replicas away."
             ),
         ),
-        Condition::Journal { near_limit_ms: ms @ JOURNAL_PATIENCE_MS.., .. } => Kind::Journal.warning(
-            format!("The journal of broker {id} has been near its limit for {}.", time(*ms)),
-            "Sorting can't wait any more, and slows producers. No records are at risk.",
-            "Produce less, use a faster disk or more brokers, or raise journal.bytes for longer peaks.",
-        ),
         Condition::CompactionStopped { logs } => Kind::CompactionStopped.warning(
             format!("Broker {id} no longer compacts {}: a batch can't be decoded.", plural(*logs, "log")),
             "These logs keep growing.",
@@ -96,9 +89,12 @@ fn loss(id: i32, Incident { kind, name, ago_ms, .. }: &Incident) -> Option<Findi
 }
 
 fn damage(id: i32, conditions: &[Condition]) -> Vec<Finding> {
-    let (mut lost, mut waiting, mut found) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut lost, mut ends, mut waiting, mut found) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for condition in conditions {
         match condition {
+            Condition::RecordsLost { partition, from, upto } if from == upto => {
+                ends.push(format!("{partition} on broker {id} from offset {from} on"));
+            }
             Condition::RecordsLost { partition, from, upto } => {
                 lost.push(format!("offsets {from} to {} of {partition} on broker {id}", upto - 1));
             }
@@ -112,6 +108,15 @@ fn damage(id: i32, conditions: &[Condition]) -> Vec<Finding> {
             "They were damaged on the disk, and no other replica had them. Consumers skip these offsets.",
             "Produce them again from their source, and give the topic more replicas. Then delete the files that end \
              in .lost from the partition's directory.",
+        ));
+    }
+    if !ends.is_empty() {
+        found.push(Kind::RecordsLost.error(
+            format!("Records may be lost: the former end of {}.", names(ends)),
+            "The journal was damaged, and no other replica had them. New records get the same offsets, so a group that \
+             had read further misses some of them.",
+            "Produce the missing records again, reset such groups, and give the topic more replicas. Then delete the \
+             files that end in .lost from the partition's directory.",
         ));
     }
     if !waiting.is_empty() {
@@ -135,22 +140,12 @@ fn damage(id: i32, conditions: &[Condition]) -> Vec<Finding> {
 
 /// The finding about a broker whose fullest disk has little space, or whose replicas can't append.
 fn space(facts: &Facts, id: i32, conditions: &[Condition]) -> Option<Finding> {
-    let (mut refusing, mut journal, mut disks) = (None, 0, Vec::new());
-    for condition in conditions {
-        match condition {
-            Condition::NoRoom { partitions } => *refusing.get_or_insert(0) += partitions,
-            Condition::Journal { unsorted_bytes, .. } => journal += unsorted_bytes,
-            Condition::Disk { dir, total_bytes: total @ 1.., free_bytes } => {
-                disks.push((free_bytes.saturating_mul(100) / total, *free_bytes, dir));
-            }
-            _ => {}
-        }
-    }
-    let is_low = |(percent, free, _): &(u64, u64, _)| {
-        *percent < LOW_PERCENT || refusing.is_some() && *free < SEGMENT_ROOM_BYTES
+    let is_refusing = conditions.iter().any(|it| matches!(it, Condition::NoRoom { .. }));
+    let is_low = |disk: &DiskUse| {
+        disk.free_percent() < LOW_PERCENT || is_refusing && disk.free_bytes < SEGMENT_ROOM_BYTES
     };
-    let Some((percent, free, dir)) = disks.into_iter().min().filter(is_low) else {
-        return refusing.map(|_| {
+    let Some(disk) = DiskUse::of(facts, id).filter(is_low) else {
+        return is_refusing.then(|| {
             Kind::NoFiles.error(
                 format!("Broker {id} can't append: it can't create files, although its disk has space."),
                 WITHOUT_ROOM,
@@ -159,45 +154,41 @@ fn space(facts: &Facts, id: i32, conditions: &[Condition]) -> Option<Finding> {
             )
         });
     };
-    let left = format!("{} left, {percent} %", size(free));
-    let (problem, effect) = match refusing {
-        Some(_) => (format!("is full ({left}), so replicas there can't append"), WITHOUT_ROOM),
-        None => (
+    let (percent, dir) = (disk.free_percent(), &disk.dir);
+    let left = format!("{} left, {percent} %", size(disk.free_bytes));
+    let (problem, effect) = match is_refusing {
+        true => (format!("is full ({left}), so replicas there can't append"), WITHOUT_ROOM),
+        false => (
             format!("is almost full ({left})"),
             "When it is full, its replicas fall out of sync, and producers get errors where no others take over.",
         ),
     };
-    let (users, advice) = space_users(facts, id, journal);
-    let level = if refusing.is_some() || percent < URGENT_PERCENT { Level::Error } else { Level::Warning };
+    let (users, advice) = space_users(facts, &disk);
+    let level = if is_refusing || percent < URGENT_PERCENT { Level::Error } else { Level::Warning };
     let problem = format!("The disk with {dir} of broker {id} {problem}.");
     Some(Kind::DiskSpace.error(problem, format!("{effect}{users}"), advice).at(level))
 }
 
 /// Says what fills a broker's disk, and how to free it.
-fn space_users(facts: &Facts, id: i32, journal_bytes: u64) -> (String, String) {
-    let mut topics = Vec::new();
-    for topic in &facts.layout.topics {
-        let here = topic.partitions.iter().filter(|partition| partition.replicas.contains(&id));
-        topics.extend(Some((here.map(|it| it.bytes).sum::<u64>(), topic)).filter(|(bytes, _)| *bytes > 0));
-    }
+fn space_users(facts: &Facts, disk: &DiskUse) -> (String, String) {
+    let topics = facts.layout.topics.iter().map(|topic| (bytes_on(disk.broker, topic), topic));
+    let mut topics: Vec<_> = topics.filter(|(bytes, _)| *bytes > 0).collect();
     topics.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
     let largest = topics.iter().take(3).map(|(bytes, topic)| format!("{} ({})", topic.name, size(*bytes)));
-    let mut users = match topics.is_empty() {
+    let users = match topics.is_empty() {
         true => " No topic is known to have records there.".to_owned(),
-        false => format!(" The largest topics there: {}.", names(largest)),
+        false => {
+            format!(" The disk has {}. The largest topics there: {}.", disk.parts_text(), names(largest))
+        }
     };
-    if journal_bytes > 0 {
-        users +=
-            &format!(" The journal has {} that aren't sorted yet, and allocates ahead.", size(journal_bytes));
-    }
-    // A `retention.bytes` above 0, or a moved start offset, never frees a partition's only segment.
+    // The advice leaves out retention.bytes and delete-records, which don't free a partition's only segment.
     let advice = match topics.iter().find(|(_, topic)| !is_internal(topic)) {
         Some((_, topic)) => format!(
             "Add space, delete other files on that disk, or keep less. `ringlog topic alter {} --set retention.ms=1h` \
              frees the segments whose newest record is older than an hour. Only whole segments are freed \
-             (segment.bytes, 1 GiB by default), so a partition with one segment keeps all or nothing: `--set \
-             retention.bytes=0` deletes all records of the topic. Both need cleanup.policy=delete, and `--unset` \
-             ends them.",
+             (segment.bytes, 1 GiB by default), so a partition with one segment keeps all or nothing: stop its \
+             producers, and retention.ms=1s deletes all its records. Retention needs cleanup.policy=delete, and \
+             `--unset` restores the default.",
             topic.name
         ),
         None => "Add space, or delete other files on that disk.".to_owned(),

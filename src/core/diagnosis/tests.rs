@@ -4,6 +4,8 @@ use ringlog_metrics::condition::{Condition, ConnectionLimit, PartitionNames};
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind, Incidents, Pause};
 use ringlog_metrics::layout::{Broker, Layout, LogPosition, Partition, ReadProgress, ShareStatus, Topic};
 
+const GB: u64 = 1_000_000_000;
+
 /// Three healthy brokers, and a topic whose partitions have these replicas and need two in sync.
 fn cluster(replicas: &[&[i32]]) -> Facts {
     let broker = |id| Broker { id, addresses: vec![format!("b{id}:9092")], is_active: true };
@@ -375,4 +377,43 @@ fn share_groups_are_judged_by_what_waits_for_their_members() {
     warns(ShareStatus { expired: 9, expired_ago_ms: Some(1), ..busy() }, Kind::GroupOverrun, &["9 records"]);
     let dead_letter_problem = Some("the dead letter topic d doesn't exist".into());
     warns(ShareStatus { dead_letter_problem, ..busy() }, Kind::DeadLetters, &["topic create d --set"]);
+}
+
+/// Broker 1 has two shards, and a disk of 100 GB of which 2 GB are free. Each of its two replicas has this size.
+fn with_nearly_full_disk(partition_bytes: u64) -> Facts {
+    let mut facts = cluster(&[&[1, 2, 3], &[3, 1, 2], &[2, 3]]);
+    facts.layout.topics[0].partitions.iter_mut().for_each(|partition| partition.bytes = partition_bytes);
+    let journal = Condition::JournalSpace { dead_bytes: 4 * GB, spare_bytes: GB / 2 };
+    let disk = Condition::Disk { dir: "/d".into(), total_bytes: 100 * GB, free_bytes: 2 * GB };
+    facts.nodes.insert(1, vec![disk, journal.clone(), journal]);
+    facts
+}
+
+#[test]
+fn the_parts_of_a_disk_add_up_to_its_size() {
+    let parts = |partition_bytes| {
+        let [disk] = &Report::new(&with_nearly_full_disk(partition_bytes), 0).disks[..] else {
+            panic!("one broker has reported its disk")
+        };
+        [disk.record_bytes, disk.dead_bytes, disk.spare_bytes, disk.other_bytes, disk.free_bytes]
+            .map(|it| it / GB)
+    };
+    assert_eq!(parts(30 * GB), [60, 8, 1, 29, 2]);
+    assert_eq!(parts(70 * GB), [89, 8, 1, 0, 2], "the replicas are smaller than those of other brokers");
+}
+
+#[test]
+fn the_finding_about_a_full_disk_says_what_fills_it() {
+    let found = judge(&with_nearly_full_disk(30 * GB));
+    let found = found.iter().find(|it| it.kind == Kind::DiskSpace).expect("the disk is nearly full");
+    let parts =
+        "60 GB of records, 8 GB deleted but not yet freed, 1 GB allocated ahead, 29 GB of other files";
+    assert!(found.effect.contains(parts) && found.effect.contains("t (60 GB)"), "{found:?}");
+}
+
+#[test]
+fn a_lost_end_of_unknown_length_names_no_range() {
+    let lost = |upto| with(healthy(), 1, Condition::RecordsLost { partition: "t-0".into(), from: 5, upto });
+    only(&lost(8), Kind::RecordsLost, Level::Error, &["are lost: offsets 5 to 7 of t-0", "skip"]);
+    only(&lost(5), Kind::RecordsLost, Level::Error, &["may be lost", "from offset 5 on", "same offsets"]);
 }

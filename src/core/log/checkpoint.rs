@@ -1,25 +1,55 @@
 //! The checkpoint file of a partition. It stores the log start offset, the offset up to which the log was durable, and
-//! the state of the log up to there: segments, producers with their transactions, and leader epochs. With it a restart
-//! doesn't have to read the whole log.
+//! the state of the log up to there: segments and the places of their bytes, producers with their transactions, and
+//! leader epochs. A restart takes the rest of the log from the newest entries of the journal.
+//!
+//! The file has a magic number, a length and a CRC-32C, and then tagged fields. So does each segment's field. A reader
+//! skips the tags that it doesn't know.
 
+use super::codec::{self, framed, put_field, put_signed, put_varint};
+use super::codec::{read_fields, read_signed, read_varint, unframed};
 use super::epochs::EpochCache;
-use super::journal::{Cut, JournalMark};
+use super::journal::{Address, ChainId, Generation};
+use super::layout::{Span, StoredLayout, decode_entries, encode_entries};
 use super::producers::ProducerStates;
 use bytes::Bytes;
+use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_base::{LeaderEpoch, Offset};
 use ringlog_wire::{DecodeError, Reader, Writer};
 
 /// The file's name in the partition's directory.
 pub const CHECKPOINT_FILE_NAME: &str = "checkpoint";
-const MAGIC: i64 = 0x5249_4e47_434b_5033;
+
+/// This empty file in a partition's directory says that the directory must have a checkpoint. Without it, a log whose
+/// checkpoint is gone could look like a new log.
+pub const CHECKPOINTED_FILE_NAME: &str = "checkpointed";
+
+const MAGIC: &[u8; 8] = b"RINGCKP4";
+
+const TAG_LOG_START: u32 = 0;
+const TAG_LOCAL_START: u32 = 1;
+const TAG_DURABLE: u32 = 2;
+const TAG_HIGH_WATERMARK: u32 = 3;
+const TAG_FIRST_DIRTY: u32 = 4;
+const TAG_GENERATION: u32 = 5;
+const TAG_TRUNCATING: u32 = 6;
+const TAG_EPOCH: u32 = 7;
+const TAG_PRODUCERS: u32 = 8;
+const TAG_SEGMENT: u32 = 9;
+const TAG_COVERED: u32 = 10;
+
+/// The tags within a segment's field.
+const TAG_INFO: u32 = 0;
+const TAG_SPAN: u32 = 1;
+const TAG_PAGES: u32 = 2;
+const TAG_ENTRIES: u32 = 3;
 
 /// The state of the durable part of a segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SegmentInfo {
     pub base_offset: Offset,
     /// Offset after the last durable record.
     pub next_offset: Offset,
-    /// File position after the last durable batch.
+    /// Position after the last durable batch.
     pub end: u64,
     /// Largest timestamp in the segment. `i64::MIN` if it is empty.
     pub largest_timestamp: i64,
@@ -29,11 +59,20 @@ pub struct SegmentInfo {
     pub has_offset_gaps: bool,
 }
 
+/// A segment in a checkpoint.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoredSegment {
+    pub info: SegmentInfo,
+    pub layout: StoredLayout,
+}
+
 /// A partition's checkpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checkpoint {
     /// The log start offset.
     pub log_start: Offset,
+    /// The first offset that this disk must have. It is the log start offset as long as a log has no other tier.
+    pub local_start: Offset,
     /// Everything below this offset was durable when the checkpoint was written. A bad batch below it is damage, not a
     /// torn write.
     pub durable: Offset,
@@ -42,158 +81,222 @@ pub struct Checkpoint {
     /// Leader epochs, as of `durable`.
     pub epochs: EpochCache,
     /// Segments below `durable`, oldest first.
-    pub segments: Vec<SegmentInfo>,
+    pub segments: Vec<StoredSegment>,
     /// The first offset that compaction hasn't cleaned. Below it each key occurs once.
     pub first_dirty: Offset,
     /// The high watermark when the checkpoint was written.
     pub high_watermark: Offset,
-    /// Where the log's unsorted bytes begin in the journal. Its earlier bytes there are in the segment files, or were
-    /// deleted. `None` if there was no journal.
-    pub first_entry: Option<JournalMark>,
-    /// The truncations whose removed batches may follow `first_entry` in the journal.
-    pub cuts: Vec<Cut>,
+    /// Only pieces of this generation continue the log.
+    pub generation: Generation,
+    /// For each chain of the log's shard, the address below which the checkpoint covers all pieces of the log.
+    pub covered: Vec<Address>,
+    /// The directory may still have the files of truncated batches, after the last segment's end.
+    pub is_truncating: bool,
 }
 
 impl Checkpoint {
-    /// The state of the segment with this base offset.
+    /// The segment with this base offset.
     #[must_use]
-    pub fn segment(&self, base_offset: Offset) -> Option<&SegmentInfo> {
-        let index = self.segments.binary_search_by_key(&base_offset, |facts| facts.base_offset).ok()?;
+    pub fn segment(&self, base_offset: Offset) -> Option<&StoredSegment> {
+        let index = self.segments.binary_search_by_key(&base_offset, |it| it.info.base_offset).ok()?;
         Some(&self.segments[index])
     }
 
-    /// The CRC in an encoded checkpoint, which identifies its content.
+    /// Whether the log needs no entry of a chain below an address to know its pieces.
     #[must_use]
-    pub fn crc_of(encoded: &[u8]) -> u32 {
-        encoded.get(12..).and_then(<[u8]>::first_chunk).map_or(0, |crc| u32::from_be_bytes(*crc))
+    pub fn covers(&self, end: Address) -> bool {
+        self.covered
+            .iter()
+            .any(|it| it.chain().run > end.chain().run || (it.chain() == end.chain() && *it >= end))
     }
 
     /// Encodes the checkpoint. A file has zeros after it, up to the end of the block.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut w = Writer::new();
-        w.i64(self.log_start);
-        w.i64(self.durable);
-        w.array_len(Some(self.epochs.entries().len()), true);
+        let mut body = Vec::new();
+        for (tag, number) in [
+            (TAG_LOG_START, self.log_start),
+            (TAG_LOCAL_START, self.local_start),
+            (TAG_DURABLE, self.durable),
+            (TAG_HIGH_WATERMARK, self.high_watermark),
+            (TAG_FIRST_DIRTY, self.first_dirty),
+            (TAG_GENERATION, self.generation.0.cast_signed()),
+            (TAG_TRUNCATING, self.is_truncating.into()),
+        ] {
+            put_field(&mut body, tag, |bytes| put_signed(bytes, number));
+        }
         for (epoch, start) in self.epochs.entries() {
-            w.i32(epoch.0);
-            w.i64(*start);
+            let numbers = [epoch.0.into(), *start];
+            put_field(&mut body, TAG_EPOCH, |bytes| numbers.into_iter().for_each(|it| put_signed(bytes, it)));
         }
+        for address in &self.covered {
+            put_field(&mut body, TAG_COVERED, |bytes| {
+                address.chain().encode(bytes);
+                address.encode_in_chain(bytes);
+            });
+        }
+        let mut w = Writer::new();
         self.producers.encode(&mut w);
-        w.array_len(Some(self.segments.len()), true);
-        for segment in &self.segments {
-            w.i64(segment.base_offset);
-            w.i64(segment.next_offset);
-            w.i64(segment.end.cast_signed());
-            w.i64(segment.largest_timestamp);
-            w.i64(segment.created_ms);
-        }
-        w.i64(self.first_dirty);
-        w.i64(self.high_watermark);
         self.producers.encode_undo_log(&mut w);
-        self.segments.iter().for_each(|segment| w.bool(segment.has_offset_gaps));
-        if let Some(JournalMark { journal, address }) = self.first_entry {
-            w.i64(journal.cast_signed());
-            w.i64(address.cast_signed());
-            for cut in &self.cuts {
-                w.i64(cut.address.cast_signed());
-                w.i64(cut.base);
-                w.i64(cut.position.cast_signed());
-            }
-        }
-        let body = w.into_pieces().concat();
-        let mut file = MAGIC.to_be_bytes().to_vec();
-        file.extend_from_slice(&u32::try_from(body.len()).expect("a checkpoint is small").to_be_bytes());
-        file.extend_from_slice(&crc32c::crc32c(&body).to_be_bytes());
-        file.extend_from_slice(&body);
-        file
+        put_field(&mut body, TAG_PRODUCERS, |bytes| *bytes = w.into_pieces().concat());
+        self.segments.iter().for_each(|it| put_field(&mut body, TAG_SEGMENT, |bytes| it.encode(bytes)));
+        framed(MAGIC, &body)
     }
 
     /// Decodes a checkpoint.
     ///
     /// # Errors
-    /// The content is damaged, or another version wrote it.
+    /// The content is damaged, or has another format.
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
-        let mut r = Reader::new(bytes);
-        if r.i64()? != MAGIC {
-            return Err(DecodeError::Version);
-        }
-        let (length, crc) = (r.u32()?, r.u32()?);
-        let body = r.take(usize::try_from(length).map_err(|_| DecodeError::Length)?)?;
-        if crc32c::crc32c(&body) != crc {
-            return Err(DecodeError::Value);
-        }
-        let mut r = Reader::new(body);
-        let mut checkpoint = Checkpoint { log_start: r.i64()?, durable: r.i64()?, ..Checkpoint::default() };
-        for _ in 0..r.array_len(true)?.ok_or(DecodeError::Length)? {
-            checkpoint.epochs.assign(LeaderEpoch(r.i32()?), r.i64()?);
-        }
-        checkpoint.producers = ProducerStates::decode(&mut r)?;
-        for _ in 0..r.array_len(true)?.ok_or(DecodeError::Length)? {
-            checkpoint.segments.push(SegmentInfo {
-                base_offset: r.i64()?,
-                next_offset: r.i64()?,
-                end: r.i64()?.cast_unsigned(),
-                largest_timestamp: r.i64()?,
-                created_ms: r.i64()?,
-                has_offset_gaps: false,
+        let mut it = Checkpoint::default();
+        read_fields(&mut unframed(MAGIC, &bytes)?, |tag, r| {
+            match tag {
+                TAG_LOG_START => it.log_start = read_signed(r)?,
+                TAG_LOCAL_START => it.local_start = read_signed(r)?,
+                TAG_DURABLE => it.durable = read_signed(r)?,
+                TAG_HIGH_WATERMARK => it.high_watermark = read_signed(r)?,
+                TAG_FIRST_DIRTY => it.first_dirty = read_signed(r)?,
+                TAG_GENERATION => it.generation = Generation(read_signed(r)?.cast_unsigned()),
+                TAG_TRUNCATING => it.is_truncating = read_signed(r)? != 0,
+                TAG_EPOCH => {
+                    let epoch = i32::try_from(read_signed(r)?).map_err(|_| DecodeError::Value)?;
+                    it.epochs.assign(LeaderEpoch(epoch), read_signed(r)?);
+                }
+                TAG_PRODUCERS => {
+                    it.producers = ProducerStates::decode(r)?;
+                    it.producers.decode_undo_log(r)?;
+                }
+                TAG_COVERED => {
+                    let chain = ChainId::decode(r)?;
+                    it.covered.push(Address::decode_in_chain(r, chain)?);
+                }
+                TAG_SEGMENT => it.segments.push(StoredSegment::decode(r)?),
+                _ => {}
+            }
+            Ok(())
+        })?;
+        Ok(it)
+    }
+}
+
+impl StoredSegment {
+    fn encode(&self, bytes: &mut Vec<u8>) {
+        let StoredSegment { info, layout } = self;
+        put_field(bytes, TAG_INFO, |bytes| {
+            for number in [info.base_offset, info.next_offset, info.largest_timestamp, info.created_ms] {
+                put_signed(bytes, number);
+            }
+            put_varint(bytes, info.end);
+            bytes.push(info.has_offset_gaps.into());
+        });
+        for Span { positions, addresses, pieces } in &layout.spans {
+            put_field(bytes, TAG_SPAN, |bytes| {
+                [positions.start, positions.end, *pieces].into_iter().for_each(|it| put_varint(bytes, it));
+                addresses.start.chain().encode(bytes);
+                [addresses.start, addresses.end].into_iter().for_each(|it| it.encode_in_chain(bytes));
             });
         }
-        // Checkpoints from before compaction was implemented end here.
-        checkpoint.first_dirty = if r.remaining() > 0 { r.i64()? } else { 0 };
-        // Checkpoints from before replication was implemented end here.
-        checkpoint.high_watermark = checkpoint.durable;
-        if r.remaining() > 0 {
-            checkpoint.high_watermark = r.i64()?;
-            checkpoint.producers.decode_undo_log(&mut r)?;
-            for segment in &mut checkpoint.segments {
-                segment.has_offset_gaps = r.bool()?;
+        let pages = [layout.pages.into(), layout.paged_end];
+        put_field(bytes, TAG_PAGES, |bytes| pages.into_iter().for_each(|it| put_varint(bytes, it)));
+        put_field(bytes, TAG_ENTRIES, |bytes| encode_entries(&layout.entries, bytes));
+    }
+
+    fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        let StoredSegment { mut info, mut layout } = StoredSegment::default();
+        read_fields(r, |tag, r| {
+            match tag {
+                TAG_INFO => {
+                    (info.base_offset, info.next_offset) = (read_signed(r)?, read_signed(r)?);
+                    (info.largest_timestamp, info.created_ms) = (read_signed(r)?, read_signed(r)?);
+                    (info.end, info.has_offset_gaps) = (codec::position(read_varint(r)?)?, r.bool()?);
+                }
+                TAG_SPAN => {
+                    let (positions, pieces) = (read_varint(r)?..read_varint(r)?, read_varint(r)?);
+                    let chain = ChainId::decode(r)?;
+                    let addresses = Address::decode_in_chain(r, chain)?..Address::decode_in_chain(r, chain)?;
+                    layout.spans.push(Span { positions, addresses, pieces });
+                }
+                TAG_PAGES => (layout.pages, layout.paged_end) = (read_varint(r)?, read_varint(r)?),
+                TAG_ENTRIES => layout.entries = decode_entries(r)?,
+                _ => {}
             }
-        }
-        // Checkpoints from before there was a journal end here.
-        if r.remaining() > 0 {
-            let (journal, address) = (r.i64()?.cast_unsigned(), r.i64()?.cast_unsigned());
-            checkpoint.first_entry = Some(JournalMark { journal, address });
-        }
-        while r.remaining() > 0 {
-            let (address, base, position) = (r.i64()?.cast_unsigned(), r.i64()?, r.i64()?.cast_unsigned());
-            checkpoint.cuts.push(Cut { address, base, position });
-        }
-        Ok(checkpoint)
+            Ok(())
+        })?;
+        let spans = layout.spans.iter().flat_map(|span| [span.positions.start, span.positions.end]);
+        let is_in_order =
+            [SEGMENT_HEADER_BYTES as u64].into_iter().chain(spans).chain([info.end]).is_sorted();
+        let is_within = layout.entries.last().map_or(0, |last| last.end()).max(layout.paged_end) <= info.end;
+        if is_in_order && is_within { Ok(StoredSegment { info, layout }) } else { Err(DecodeError::Value) }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::layout::{Extent, IndexEntry};
 
-    #[test]
-    fn checkpoints_round_trip_and_no_flipped_bit_passes() {
-        let mut checkpoint = Checkpoint {
-            log_start: 3,
-            durable: 9,
-            first_dirty: 5,
-            high_watermark: 7,
-            first_entry: Some(JournalMark { journal: u64::MAX, address: 8 }),
-            cuts: vec![Cut { address: 9, base: 5, position: 4500 }],
-            ..Checkpoint::default()
+    fn checkpoint() -> Checkpoint {
+        let address = ChainId { run: 3, shard: 1, lane: 2 }.file(8).at(56);
+        let extent = Extent { address, len: 500, crc: 77 };
+        let layout = StoredLayout {
+            spans: vec![Span { positions: 4500..5000, addresses: address..extent.end(), pieces: 1 }],
+            pages: 2,
+            paged_end: 4500,
+            entries: vec![IndexEntry { position: 4500, extent: Some(extent), ..IndexEntry::start(5) }],
         };
-        checkpoint.epochs.assign(LeaderEpoch(1), 3);
-        let facts = SegmentInfo {
+        let (largest_timestamp, has_offset_gaps) = (i64::MIN, true);
+        let info = SegmentInfo {
             base_offset: 3,
             next_offset: 9,
             end: 5000,
-            largest_timestamp: i64::MIN,
+            largest_timestamp,
             created_ms: 7,
-            has_offset_gaps: true,
+            has_offset_gaps,
         };
-        checkpoint.segments.push(facts);
-        let file = checkpoint.encode();
-        assert_eq!(Checkpoint::decode(file.clone().into()), Ok(checkpoint.clone()));
-        for byte in 0..100 {
+        let mut checkpoint = Checkpoint {
+            log_start: 3,
+            local_start: 4,
+            durable: 9,
+            first_dirty: 5,
+            high_watermark: 7,
+            generation: Generation(u64::MAX),
+            is_truncating: true,
+            covered: vec![address],
+            segments: vec![StoredSegment { info, layout }],
+            ..Checkpoint::default()
+        };
+        checkpoint.epochs.assign(LeaderEpoch(1), 3);
+        checkpoint
+    }
+
+    #[test]
+    fn checkpoints_round_trip_and_no_flipped_bit_passes() {
+        let file = checkpoint().encode();
+        assert_eq!(Checkpoint::decode(file.clone().into()), Ok(checkpoint()));
+        for byte in 0..file.len() {
             let mut bad = file.clone();
             bad[byte] ^= 1;
             assert!(Checkpoint::decode(bad.into()).is_err(), "{byte}");
         }
+    }
+
+    #[test]
+    fn fields_of_a_later_version_are_skipped() {
+        let mut body = Vec::new();
+        put_field(&mut body, 1000, |bytes| bytes.extend_from_slice(b"a later version's"));
+        body.extend_from_slice(&checkpoint().encode()[codec::FRAME_BYTES..]);
+        assert_eq!(Checkpoint::decode(framed(MAGIC, &body).into()), Ok(checkpoint()));
+    }
+
+    #[test]
+    fn a_later_version_may_add_to_a_segment_and_to_a_known_field() {
+        let mut body =
+            Checkpoint { segments: Vec::new(), ..checkpoint() }.encode().split_off(codec::FRAME_BYTES);
+        put_field(&mut body, TAG_SEGMENT, |bytes| {
+            put_field(bytes, 1000, |bytes| bytes.extend_from_slice(b"a later version's"));
+            checkpoint().segments[0].encode(bytes);
+        });
+        put_field(&mut body, TAG_DURABLE, |bytes| [9, 77].into_iter().for_each(|it| put_signed(bytes, it)));
+        assert_eq!(Checkpoint::decode(framed(MAGIC, &body).into()), Ok(checkpoint()));
     }
 }

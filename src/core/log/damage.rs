@@ -1,8 +1,8 @@
 //! Decides what to do about bytes that should be a record batch, but aren't a valid batch (`docs/adr/0014-damage.md`).
 //!
 //! There are two possible causes:
-//! - A power failure interrupted the write. Some sectors of the batch then still have their old content, which is
-//!   always zeros. The batch was never acknowledged.
+//! - A power failure interrupted the write. Some sectors of the batch in the segment's file then still have their old
+//!   content, which is zeros. A piece of the journal that fails its own CRC reads as zeros too.
 //! - The file is damaged. A checksum only detects damage, so the batch has to come from another replica.
 
 use super::scan::Scan;

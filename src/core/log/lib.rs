@@ -1,12 +1,14 @@
-//! The log's logic without I/O: segment format, index, producer state and transactions, leader epochs, recovery and
-//! repair, retention, and compaction.
+//! The log's logic without I/O: the formats of the journal, of segments and of their indexes, producer state and
+//! transactions, leader epochs, recovery and repair, retention, compaction, and the planning of background work.
 
 pub mod checkpoint;
+mod codec;
 pub mod compact;
 pub mod damage;
 pub mod epochs;
-pub mod index;
 pub mod journal;
+pub mod layout;
+pub mod plan;
 pub mod producers;
 pub mod retention;
 pub mod scan;

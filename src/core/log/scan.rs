@@ -47,14 +47,8 @@ impl Scan {
             return Err(ScanStop::End);
         }
         let meta = BatchMeta::read(bytes).ok_or(ScanStop::Invalid)?;
-        let next_offset = meta.last_offset().checked_add(1).ok_or(ScanStop::Invalid)?;
-        let follows = meta.magic == 2
-            && (meta.base_offset == self.next_offset
-                || self.has_offset_gaps && meta.base_offset > self.next_offset)
-            && (self.epoch..=self.epoch_max).contains(&meta.leader_epoch)
-            && meta.last_offset_delta >= 0
-            && meta.count >= i32::from(!self.has_offset_gaps);
-        if !follows {
+        let mut after = *self;
+        if !after.take_header(&meta) {
             return Err(ScanStop::Invalid);
         }
         if meta.bytes > bytes.len() {
@@ -63,9 +57,21 @@ impl Scan {
         if !meta.crc_fits(bytes) {
             return Err(ScanStop::Invalid);
         }
-        self.next_offset = next_offset;
-        self.epoch = meta.leader_epoch;
+        *self = after;
         Ok(meta)
+    }
+
+    /// Moves on to the batch after this header, if the header follows the previous batch. Returns whether it does.
+    pub fn take_header(&mut self, meta: &BatchMeta) -> bool {
+        let follows = meta.magic == 2
+            && (meta.base_offset == self.next_offset
+                || self.has_offset_gaps && meta.base_offset > self.next_offset)
+            && (self.epoch..=self.epoch_max).contains(&meta.leader_epoch)
+            && meta.last_offset_delta >= 0
+            && meta.count >= i32::from(!self.has_offset_gaps);
+        let Some(next_offset) = meta.last_offset().checked_add(1).filter(|_| follows) else { return false };
+        (self.next_offset, self.epoch) = (next_offset, meta.leader_epoch);
+        true
     }
 }
 

@@ -1,14 +1,15 @@
 //! Divides a disk between the commits, for which clients wait, and all other work
-//! (`docs/adr/0042-journal-chain.md`). Each shard has a scheduler. It learns from the commits of all shards how fast
+//! (`docs/adr/0048-write-once.md`). Each shard has a scheduler. It learns from the commits of all shards how fast
 //! the disk is, whether the disk has time to spare, and whether the disk limits its operations.
 //!
-//! | work | idle disk | disk with time to spare | busy disk |
-//! |---|---|---|---|
-//! | commits | | at once, or at the rate that a limit on operations allows | all that the others leave |
-//! | reads for consumers, followers and moves | all | few at a time | few at a time |
-//! | sorting | all that readers leave | half of the time, at a rate that commits don't notice; a tenth beside readers of backlogs | none, unless urgent |
-//! | compaction | half of the time | half of the time | a tenth of the time |
-//! | scrubbing | a twentieth of the time | a twentieth of the time | a hundredth of the time |
+//! | work | disk with time to spare | busy disk |
+//! |---|---|---|
+//! | commits | at once, or at the rate that a limit on operations allows | all that the others leave |
+//! | reads for consumers, followers and moves | few at a time beside commits | few at a time |
+//! | sorting that can wait | half of the time, at a rate that even a small volume doesn't notice | none |
+//! | sorting that frees space or erases records | half of the time | a third of the time |
+//! | compaction | half of the time | a tenth of the time |
+//! | scrubbing | a twentieth of the time | a hundredth of the time |
 
 use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, READ_BYTES_MAX};
 use std::collections::VecDeque;
@@ -47,8 +48,10 @@ const COMMITS_PER_SECOND_MIN: u64 = 400;
 /// Sorting takes a saturated shard so little time that it goes on, if commits write less than this each second.
 const CHEAP_BYTES_PER_SECOND: u64 = 100_000_000;
 
-/// Beside commits, sorting begins at one and a half times their rate, but at least at this rate.
-const SORTING_BYTES_PER_SECOND_MIN: u64 = 16 << 20;
+/// The limits of all shards together on work that can wait. They are a quarter and a sixth of the smallest common cloud
+/// volume, because a volume seems fast until its ration is used up, and then all commits stall.
+const SPARE_BYTES_PER_SECOND: u64 = 32 << 20;
+const SPARE_OPERATIONS_PER_SECOND: u32 = 500;
 
 /// The totals of one shard's commits since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,6 +64,8 @@ pub struct CommitTotals {
     pub stalled_us: u64,
     /// The limit on commits per second that the shard has learned; 0 for none.
     pub limit: u64,
+    /// The bytes that the shard's readers have needed from the disk.
+    pub read_bytes: u64,
 }
 
 /// How much of the disk the commits need.
@@ -76,8 +81,10 @@ pub enum DiskLoad {
 /// Work that pauses after each of its steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Background {
-    /// Sorting, and the erasing of journal files.
-    Sorting,
+    /// Sorting that can wait, and the zeroing of journal files.
+    Spare,
+    /// Sorting that frees space or erases records.
+    Reclaiming,
     Compaction,
     Scrubbing,
 }
@@ -87,6 +94,7 @@ pub enum Background {
 struct Window {
     commits_per_second: u64,
     bytes_per_second: u64,
+    read_bytes_per_second: u64,
     /// The highest shares of any shard.
     busy_percent: u64,
     stalled_percent: u64,
@@ -113,12 +121,6 @@ pub struct DiskScheduler {
     load: DiskLoad,
     limit: CommitLimit,
     next_commit: Duration,
-    sorting_bytes_per_second: u64,
-    /// Whether sorting has used the disk in the current window, and the bytes that readers have read in it.
-    has_sorted: bool,
-    read_bytes: u64,
-    /// Whether readers have read a backlog in the last window.
-    is_read_heavily: bool,
 }
 
 impl DiskScheduler {
@@ -141,9 +143,10 @@ impl DiskScheduler {
         self.own
     }
 
-    /// Records that readers have needed the disk.
-    pub fn note_read(&mut self, bytes: u64) {
-        self.read_bytes += bytes;
+    /// Records that readers have needed the disk, and returns the shard's totals for the other shards.
+    pub fn note_read(&mut self, bytes: u64) -> CommitTotals {
+        self.own.read_bytes += bytes;
+        self.own
     }
 
     /// Whether `end_window` is due.
@@ -161,6 +164,8 @@ impl DiskScheduler {
             let before = self.at_window_start.get(index).copied().unwrap_or_default();
             window.commits_per_second += (totals.commits - before.commits) * 1_000_000 / length;
             window.bytes_per_second += (totals.bytes - before.bytes) * 1_000 / length.div_ceil(1_000);
+            window.read_bytes_per_second +=
+                (totals.read_bytes - before.read_bytes) * 1_000 / length.div_ceil(1_000);
             window.busy_percent = window.busy_percent.max((totals.busy_us - before.busy_us) * 100 / length);
             window.stalled_percent =
                 window.stalled_percent.max((totals.stalled_us - before.stalled_us) * 100 / length);
@@ -181,23 +186,19 @@ impl DiskScheduler {
             (quartile(&self.small_times, 1), quartile(&self.large_rates, 3));
 
         let is_cheap = (1..CHEAP_BYTES_PER_SECOND).contains(&window.bytes_per_second);
-        let read_bytes = std::mem::take(&mut self.read_bytes);
-        self.is_read_heavily =
-            transfer_time(read_bytes as usize, self.speed()) * 4 >= Duration::from_micros(length);
         self.load = if window.busy_percent >= BUSY_PERCENT || (is_saturated && !is_cheap) {
             DiskLoad::Busy
-        } else if window.shards > 0 || read_bytes > 0 {
+        } else if window.shards > 0 || window.read_bytes_per_second > 0 {
             DiskLoad::Light
         } else {
             DiskLoad::Idle
         };
-        // A volume that rations its bytes seems fast until the ration is used up, and then all commits stall.
-        let least = SORTING_BYTES_PER_SECOND_MIN.max(window.bytes_per_second * 3 / 2)
-            / u64::from(window.shards.max(1));
-        let rate = self.sorting_bytes_per_second;
-        let grows = std::mem::take(&mut self.has_sorted) && window.stalled_percent == 0;
-        self.sorting_bytes_per_second =
-            least.max(if grows { self.speed().min(rate + rate / 4) } else { rate / 2 });
+    }
+
+    /// The bytes that the commits and the readers of all shards have needed in each second of the last window.
+    #[must_use]
+    pub fn traffic(&self) -> (u64, u64) {
+        (self.last.bytes_per_second, self.last.read_bytes_per_second)
     }
 
     #[must_use]
@@ -252,15 +253,10 @@ impl DiskScheduler {
         usize::try_from(bytes).unwrap_or(usize::MAX) / BLOCK_BYTES * BLOCK_BYTES
     }
 
-    /// The size of one write in the background.
+    /// The size of one write in the background. A commit may begin at any time, also on an idle disk.
     #[must_use]
     pub fn step_bytes(&self) -> usize {
-        match self.load {
-            DiskLoad::Idle => CHUNK_BYTES_MAX,
-            DiskLoad::Light | DiskLoad::Busy => {
-                self.unnoticed_bytes().clamp(LARGE_BYTES_MIN, CHUNK_BYTES_MAX)
-            }
-        }
+        self.unnoticed_bytes().clamp(LARGE_BYTES_MIN, CHUNK_BYTES_MAX)
     }
 
     /// The bytes that this shard's readers may be reading from the disk at a time. `None` if no commits have to be
@@ -272,26 +268,21 @@ impl DiskScheduler {
     }
 
     /// The pause after a step of background work that has transferred `bytes` in `operations` operations.
-    pub fn pause_after(
-        &mut self,
-        work: Background,
-        bytes: usize,
-        operations: u32,
-        took: Duration,
-    ) -> Duration {
-        let factor = match (work, self.load) {
-            (Background::Sorting, DiskLoad::Idle) => return Duration::ZERO,
-            (Background::Sorting, _) if self.is_read_heavily => 9,
-            (Background::Sorting, _) | (Background::Compaction, DiskLoad::Idle | DiskLoad::Light) => 1,
-            (Background::Compaction, DiskLoad::Busy) => 9,
-            (Background::Scrubbing, DiskLoad::Idle | DiskLoad::Light) => 19,
-            (Background::Scrubbing, DiskLoad::Busy) => 99,
+    #[must_use]
+    pub fn pause_after(&self, work: Background, bytes: usize, operations: u32, took: Duration) -> Duration {
+        let factor = match (work, self.load == DiskLoad::Busy) {
+            (Background::Spare, _) | (Background::Reclaiming | Background::Compaction, false) => 1,
+            (Background::Reclaiming, true) => 2,
+            (Background::Compaction, true) => 9,
+            (Background::Scrubbing, false) => 19,
+            (Background::Scrubbing, true) => 99,
         };
         let mut pause = took * factor;
-        if work == Background::Sorting {
-            self.has_sorted = true;
-            let rate = self.sorting_bytes_per_second.max(1 << 20);
-            pause = pause.max(transfer_time(bytes, rate).saturating_sub(took));
+        if work == Background::Spare {
+            let shards = u32::try_from(self.at_window_start.len().max(1)).unwrap_or(u32::MAX);
+            let for_operations = Duration::from_secs(1) * operations / SPARE_OPERATIONS_PER_SECOND;
+            let at_limits = transfer_time(bytes, SPARE_BYTES_PER_SECOND).max(for_operations) * shards;
+            pause = pause.max(at_limits.saturating_sub(took));
         }
         // Background work gets half of the tenth that a limit leaves free. A commit is a write and a flush.
         pause.max(self.commit_interval() * 10 * operations)
@@ -478,20 +469,17 @@ mod tests {
     }
 
     #[test]
-    fn sorting_gives_way_to_a_reader_of_a_backlog_but_not_to_a_few_reads() {
+    fn the_readers_of_all_shards_count_as_traffic() {
         let mut scheduler = DiskScheduler::default();
-        for (window, read_bytes, factor) in [(1, 100 << 20, 9), (2, 1 << 20, 1)] {
-            scheduler.note_read(read_bytes);
-            scheduler.end_window(WINDOW * window, vec![scheduler.own], false);
-            assert_eq!(scheduler.pause_after(Background::Sorting, 0, 1, FLUSH), FLUSH * factor);
-        }
+        let totals = scheduler.note_read(1000);
+        scheduler.end_window(WINDOW, vec![totals, totals], false);
+        assert_eq!((scheduler.traffic(), scheduler.load()), ((0, 8000), DiskLoad::Light));
     }
 
     #[test]
     fn the_commits_of_other_shards_count_too() {
         let (mut scheduler, own) = (DiskScheduler::default(), CommitTotals::default());
-        let other =
-            CommitTotals { commits: 100, bytes: 100 << 20, busy_us: micros(WINDOW), stalled_us: 0, limit: 0 };
+        let other = CommitTotals { commits: 100, bytes: 100 << 20, busy_us: micros(WINDOW), ..own };
         scheduler.end_window(WINDOW, vec![own, other], false);
         assert_eq!(scheduler.load(), DiskLoad::Busy);
         assert_eq!(scheduler.pause_after(Background::Compaction, 0, 1, FLUSH), FLUSH * 9);
@@ -508,18 +496,15 @@ mod tests {
     }
 
     #[test]
-    fn sorting_beside_commits_speeds_up_until_they_stall() {
-        let (mut scheduler, mut totals) = (DiskScheduler::default(), CommitTotals::default());
-        let mut pause_in_next_window = |stalled_us| {
-            totals = CommitTotals {
-                commits: totals.commits + 10,
-                stalled_us: totals.stalled_us + stalled_us,
-                ..totals
-            };
-            scheduler.end_window(scheduler.window_start + WINDOW, vec![totals], false);
-            scheduler.pause_after(Background::Sorting, 1 << 20, 1, Duration::ZERO)
-        };
-        let pauses = [0, 0, 0, 0, 0, 20_000].map(&mut pause_in_next_window);
-        assert!(pauses[..5].is_sorted_by(|a, b| a > b) && pauses[5] > pauses[4] * 3 / 2, "{pauses:?}");
+    fn work_that_can_wait_keeps_to_its_limits_on_an_idle_disk() {
+        let mut scheduler = DiskScheduler::default();
+        scheduler.end_window(WINDOW, vec![scheduler.own; 2], false);
+        let pause =
+            |bytes, operations| scheduler.pause_after(Background::Spare, bytes, operations, Duration::ZERO);
+        assert_eq!(
+            [pause(16 << 20, 1), pause(0, 250)],
+            [Duration::from_secs(1); 2],
+            "two shards divide the limits"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! The format of segment files: one header block, then record batches exactly as they are sent to clients.
+//! The format of segment files: one header block, then record batches exactly as they are sent to clients. A file has
+//! holes, or doesn't exist, where the segment's bytes are in the journal (`layout`).
 
 use ringlog_base::limits::{BLOCK_BYTES, SEGMENT_HEADER_BYTES};
 use ringlog_base::{Offset, PartitionIndex, TopicId, TopicPartition};
@@ -128,6 +129,18 @@ impl SegmentName {
             None => format!("{:020}.seg", self.base_offset),
             Some(next_offset) => format!("{:020}-{next_offset:020}.seg", self.base_offset),
         }
+    }
+
+    /// The name of the file with the segment's index (`layout`). A segment that compaction wrote has none.
+    #[must_use]
+    pub fn index_file_name(base_offset: Offset) -> String {
+        format!("{base_offset:020}.index")
+    }
+
+    /// Parses the base offset from the name of an index file. `None` for any other name.
+    #[must_use]
+    pub fn parse_index(name: &str) -> Option<Offset> {
+        offset(name.strip_suffix(".index")?)
     }
 
     /// Parses a file name. `None` if it isn't the name of a segment.

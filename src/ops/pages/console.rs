@@ -183,7 +183,10 @@ impl ConsolePages {
     fn view(&self, request: &PageRequest<'_>) -> Option<Page> {
         let query = Query::parse(request.query);
         let value = match request.rest {
-            "findings" => json!({ "findings": findings::report(&*self.node).findings }),
+            "findings" => {
+                let report = findings::report(&*self.node);
+                json!({ "findings": report.findings, "disks": report.disks })
+            }
             "traffic" => self.traffic(),
             "history" => self.history().points(self.begun.elapsed(), query.get("topic")),
             "lag" => lag(&*self.node, query.get("group")),

@@ -368,7 +368,7 @@ fn settings(exec: &Exec) -> ConfigLayers {
         layers.set(key, &value.to_string(), ValueSource::Flag("the run".to_owned()));
     };
     set("memory.bytes", 192 << 10 << exec.below(8));
-    set("journal.bytes", [512 << 10, 64 << 10, 128 << 10][usize::try_from(exec.below(3)).expect("below 3")]);
+    set("journal.bytes", [512 << 10, 64 << 10, 128 << 10, 8 << 20][exec.below(4) as usize]);
     let lag_max = 200 << exec.below(6);
     set("replica.lag.time.max.ms", lag_max);
     // An idle follower counts as caught up at the start of its pending fetch. So fetches must wait less than the

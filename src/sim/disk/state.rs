@@ -67,10 +67,14 @@ impl Names {
                 self.files.retain(|file, _| !file.starts_with(path));
                 self.dirs.retain(|dir| !dir.starts_with(path));
             }
+            NameChange::Rename(from, to) if self.files.contains_key(from) => {
+                let inode = self.files.remove(from);
+                self.files.extend(inode.map(|inode| (to.clone(), inode)));
+            }
             NameChange::Rename(from, to) => {
                 let moved = |path: &PathBuf| {
                     let rest = path.strip_prefix(from).ok()?;
-                    // `join` with an empty path would append a slash to the file's name.
+                    // `join` with an empty path would append a slash to the directory's name.
                     Some(if rest.as_os_str().is_empty() { to.clone() } else { to.join(rest) })
                 };
                 let files = std::mem::take(&mut self.files).into_iter();

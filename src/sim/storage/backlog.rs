@@ -21,7 +21,7 @@ impl Machine {
     async fn crash_with_backlog(&self) {
         self.start_without_sorting().await;
         self.append_to_all(24).await;
-        assert_eq!((self.files(".index").len(), self.files(".seg").len()), (2, 0));
+        assert!(self.files(".data").len() >= 3 && self.files(".seg").is_empty());
         self.crash(false);
     }
 
@@ -69,17 +69,41 @@ fn a_backlog_is_sorted_and_its_journal_removed_although_the_power_fails() {
     cut_power_at_each_step(Machine::crash_with_backlog, async |machine| {
         machine.start().await;
         machine.stop().await;
-        assert!(!machine.disk.has_file("journal-0") && machine.files(".data").is_empty());
+        assert!(machine.files(".data").is_empty());
     });
 }
 
 #[test]
-fn a_backlog_is_sorted_for_another_number_of_shards_although_the_power_fails() {
+fn another_number_of_shards_needs_no_copy_and_no_space() {
+    for (before, after) in [(1, 3), (3, 1), (2, 3)] {
+        Machine::run(1, async |machine| {
+            machine.conf.borrow_mut().shards = before;
+            machine.start_without_sorting().await;
+            machine.append_to_all(24).await;
+            machine.crash(false);
+            machine.conf.borrow_mut().shards = after;
+            machine.disk.leave_free(Some(0));
+            machine.start_without_sorting().await;
+            assert!(machine.files(".seg").is_empty());
+            machine.disk.leave_free(None);
+            machine.exec.sleep(PATIENCE).await;
+            machine.append_to_all(3).await;
+            machine.crash(true);
+            machine.start().await;
+            machine.exec.sleep(PATIENCE).await;
+            machine.stop().await;
+            assert!(machine.files(".data").is_empty(), "the last shard that needs a file removes it");
+        });
+    }
+}
+
+#[test]
+fn a_start_with_another_number_of_shards_survives_a_power_cut() {
     cut_power_at_each_step(Machine::crash_with_backlog, async |machine| {
-        let before = machine.files(".data");
         machine.conf.borrow_mut().shards = 2;
-        machine.start_engines().await;
-        assert!(machine.files(".data").iter().all(|path| !before.contains(path)));
+        machine.start().await;
+        machine.append_to_all(3).await;
+        machine.exec.sleep(PATIENCE).await;
     });
 }
 
@@ -98,7 +122,9 @@ fn a_batch_that_lacks_its_last_entry_is_no_damage_once_it_is_sorted() {
             );
             machine.exec.sleep(MOMENT).await;
             machine.crash(true);
-            machine.conf.borrow_mut().shards = 2;
+            machine.start().await;
+            machine.sort().await;
+            machine.crash(true);
             machine.start_without_sorting().await;
         });
     }
@@ -134,58 +160,76 @@ fn a_clean_stop_keeps_a_backlog_that_it_has_no_time_to_sort() {
         // The marker of the clean stop is outdated, and the head of the journal says so.
         machine.conf.borrow_mut().was_clean = true;
         machine.start_engines().await;
-        assert!(format!("{:?}", machine.store(key(0)).replay_journals().await).contains("was_unclean: true"));
+        assert!(format!("{:?}", machine.store(key(0)).replay_journals().await).contains("was_clean: false"));
         machine.open_logs().await;
     });
 }
 
 #[test]
-fn a_restart_reads_indexes_and_summaries_instead_of_the_backlog() {
-    const JOURNAL_BYTES: u64 = 4 << 20;
-    Machine::run(3, async |machine| {
-        machine.conf.borrow_mut().journal_bytes = JOURNAL_BYTES;
+fn a_restart_reads_no_more_of_a_large_journal_than_of_a_small_one() {
+    let [small, large] = [300, 3_000].map(|batches| {
+        Machine::run(3, async |machine| {
+            machine.start_without_sorting().await;
+            for key in keys() {
+                machine.store(key).configure(key, LogConf { segment_bytes: 1 << 30, ..CONF });
+            }
+            for key in keys().into_iter().cycle().take(batches) {
+                machine.store(key).append_room().wait().await;
+                machine.append_durably(key, 3_000).await;
+            }
+            machine.crash(false);
+            let read = machine.bytes_read_by_start().await;
+            machine.check_batches(key(0)).await;
+            read
+        })
+    });
+    // The end of the last file differs, and so does the moment of the last checkpoints.
+    assert!(large < small + (128 << 10), "{large} bytes against {small}");
+}
+
+/// Appends to a topic that expires at once and to a topic that stays, while the shard has no time to spare.
+#[test]
+fn records_of_different_lifetimes_get_different_files_and_are_written_once() {
+    Machine::run(6, async |machine| {
+        machine.start().await;
+        machine.exec.saturate();
+        machine.store(key(2)).configure(key(2), LogConf { retention_bytes: Some(100_000), ..CONF });
+        let mut sorted_at_first = 0;
+        for round in 0..200 {
+            machine.append(key(0), 20_000);
+            machine.append_durably(key(2), 20_000).await;
+            machine.store(key(2)).request_retention();
+            machine.exec.sleep(MOMENT / 2).await;
+            if round == 50 {
+                sorted_at_first = machine.metrics().journal_sorted_bytes_total.get();
+            }
+        }
+        assert_eq!(machine.metrics().journal_sorted_bytes_total.get(), sorted_at_first);
+        let bytes = machine.size_of(".data").await;
+        assert!(bytes < 200 * 20_000 * 3 / 2, "{bytes} bytes");
+        machine.crash(true);
         machine.start_without_sorting().await;
-        for key in keys() {
-            machine.store(key).configure(key, LogConf { segment_bytes: JOURNAL_BYTES, ..CONF });
-        }
-        // The summaries are due after half of the journal.
-        for key in keys().into_iter().cycle().take(22) {
-            machine.append_durably(key, 100_000).await;
-        }
-        machine.exec.sleep(PATIENCE).await;
-        machine.crash(false);
-        // The open file and the spare file have no index.
-        let read = machine.bytes_read_by_start().await.saturating_sub(JOURNAL_BYTES / 2);
-        assert!(read < 700_000, "{read} bytes");
-        for key in keys() {
-            machine.check_batches(key).await;
-        }
     });
 }
 
 #[test]
-fn batches_that_span_files_do_not_keep_the_journal_growing() {
-    const JOURNAL_BYTES: u64 = 256 << 10;
+fn retention_frees_a_full_disk_although_each_log_has_one_segment() {
     Machine::run(6, async |machine| {
-        machine.conf.borrow_mut().journal_bytes = JOURNAL_BYTES;
+        machine.conf.borrow_mut().journal_bytes = 4 << 20;
+        machine.start().await;
+        let (store, conf) = (machine.store(key(0)), LogConf { segment_bytes: 1 << 30, ..CONF });
+        store.configure(key(0), conf.clone());
+        machine.disk.leave_free(Some(12 << 20));
+        while !store.lacks_room() {
+            machine.append(key(0), 500_000);
+            machine.exec.sleep(MOMENT).await;
+        }
+        store.configure(key(0), LogConf { retention_ms: Some(1_000), ..conf });
+        machine.exec.sleep(2 * PATIENCE).await;
+        assert_eq!(machine.take_trouble(), ["stalled", "resumed"]);
+        machine.append_durably(key(0), 500_000).await;
+        machine.crash(true);
         machine.start_without_sorting().await;
-        let (store, mut batches) = (machine.store(key(0)), 0);
-        while batches < 20 && store.append_room().has_room() {
-            machine.append(key(0), 70_000);
-            store.commit();
-            machine.exec.sleep(PATIENCE / 10).await;
-            batches += 1;
-        }
-        let files = machine.files(".data");
-        let mut bytes = 0;
-        for file in &files {
-            bytes += machine.content(file).await.len() as u64;
-        }
-        assert!(bytes < 2 * JOURNAL_BYTES, "{bytes} bytes after {batches} batches");
-        machine.begin_sorting();
-        store.append_room().wait().await;
-        machine.wait_until_durable(key(0)).await;
-        machine.check_batches(key(0)).await;
     });
 }
 
@@ -193,12 +237,20 @@ fn batches_that_span_files_do_not_keep_the_journal_growing() {
 fn files_are_used_again_and_their_old_entries_stay_void() {
     Machine::run(4, async |machine| {
         machine.start().await;
-        machine.append_to_all(60).await;
-        let created = machine.disk.created_journal_files();
-        for round in 0..3 {
-            machine.append_to_all(20 + round).await;
+        for key in keys() {
+            machine.store(key).configure(key, LogConf { retention_bytes: Some(0), ..CONF });
         }
-        assert!(machine.files(".data").len() <= 4 && machine.disk.created_journal_files() == created);
+        let append = async |batches| {
+            for _ in 0..batches {
+                machine.append_to_all(4).await;
+                machine.store(key(0)).request_retention();
+            }
+        };
+        append(60).await;
+        let created = machine.disk.created_journal_files();
+        append(20).await;
+        assert_eq!(machine.disk.created_journal_files(), created);
+        assert!(machine.files(".data").len() <= 6);
         machine.crash(true);
         machine.start_without_sorting().await;
     });
@@ -208,6 +260,7 @@ fn files_are_used_again_and_their_old_entries_stay_void() {
 fn records_that_expire_first_are_never_sorted() {
     Machine::run(5, async |machine| {
         machine.start().await;
+        machine.exec.saturate();
         let store = machine.store(key(0));
         store.configure(key(0), LogConf { retention_bytes: Some(50_000), ..CONF });
         for _ in 0..40 {
@@ -246,7 +299,7 @@ fn a_busy_shard_sorts_only_files_of_which_little_is_needed() {
         Machine::run(8, async |machine| {
             machine.conf.borrow_mut().journal_bytes = 1 << 20;
             machine.start_without_sorting().await;
-            for _ in 0..4 {
+            for _ in 0..16 {
                 machine.append(key(1), 100);
                 machine.append_durably(key(0), 100_000).await;
             }

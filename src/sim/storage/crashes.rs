@@ -19,13 +19,16 @@ struct Coverage {
     /// The journal files with entries that the restarts have found.
     backlog_files: u64,
     sorted_bytes: u64,
+    /// The restarts that have found files in two lanes, and index pages of segments.
+    lanes: u64,
+    pages: u64,
 }
 
 impl Machine {
     /// Changes the logs at random, mostly without waiting for the changes.
     async fn change_logs(&self) {
         let exec = &self.exec;
-        // Without frequent truncations and requests to sort, the backlog grows up to the journal's limit.
+        // Without frequent truncations and deletions, most batches stay in the journal.
         let choices = if exec.chance(50) { 100 } else { 76 };
         loop {
             let key = key(exec.below(3) as i32);
@@ -54,7 +57,7 @@ impl Machine {
                 self.delete_records(key, self.look(key, |log| log.boundary(between(start, durable))))
             }
             75 | 80..88 => self.truncate(key, Truncation::To(between(start.max(end - 20), end))),
-            88..95 => drop(poll_once(store.flush_to_files(key)).await),
+            88..95 => drop(poll_once(store.flush(key)).await),
             95..97 => self.truncate(key, Truncation::Restart(between(end, end + 50))),
             97..99 => {
                 self.close_log(key).await;
@@ -62,7 +65,7 @@ impl Machine {
                 self.create(key).await;
             }
             _ => {
-                store.flush_to_files(key).await;
+                store.flush(key).await;
                 self.close_log(key).await;
                 self.set_aside(key).await;
             }
@@ -116,6 +119,12 @@ impl Machine {
         if exec.chance(30) {
             self.store(key(2)).configure(key(2), LogConf { retention_bytes: Some(50_000), ..CONF });
         }
+        // Lanes are revised each second, and the disk counts as idle after two.
+        for _ in 0..exec.below(4).saturating_sub(1) {
+            or(self.change_logs(), exec.sleep(exec.micros(2_000, 20_000))).await;
+            self.replace_removed().await;
+            exec.sleep(exec.micros(900_000, 2_200_000)).await;
+        }
         if !self.disk.has_fault() && exec.chance(70) {
             self.disk.inject_fault(exec.below(250), DiskFault::Hangs);
         }
@@ -125,6 +134,15 @@ impl Machine {
             // The open file of the journal is closed and sorted.
             2 => exec.sleep(Duration::from_secs(32)).await,
             _ => {}
+        }
+    }
+
+    /// Completes the replacement of a log, if that was interrupted.
+    async fn replace_removed(&self) {
+        for key in keys().into_iter().filter(|key| self.look(*key, |log| log.is_removed)) {
+            self.close_log(key).await;
+            self.store(key).delete(key).await;
+            self.create(key).await;
         }
     }
 
@@ -144,6 +162,8 @@ async fn run(machine: &Machine) -> Coverage {
             conf.journal_bytes = [64 << 10, 256 << 10, 512 << 10, 2 << 20][exec.below(4) as usize];
             conf.tail_cache_bytes = 16 << 10 << exec.below(7);
             conf.append_bytes = 512 << 10;
+            // With a short deadline, each deletion has its neighbours sorted at once.
+            conf.erase_within = Duration::from_millis([0, 20, 3_600_000][exec.below(3) as usize]);
         }
         or(machine.live(), machine.wait_for_hang()).await;
         machine.assert_undamaged();
@@ -151,10 +171,24 @@ async fn run(machine: &Machine) -> Coverage {
         let durable = |key| machine.model.logs.borrow().get(&key).map_or(0, |log| log.batches.len() as u64);
         coverage.durable_batches += keys().into_iter().map(durable).sum::<u64>();
         machine.crash(exec.chance(60));
-        coverage.backlog_files += machine.files(".index").len() as u64;
+        coverage.backlog_files += machine.indexes(true).len() as u64;
+        coverage.pages += u64::from(!machine.indexes(false).is_empty());
+        coverage.lanes +=
+            u64::from(machine.files(".data").iter().any(|it| it.to_string_lossy().contains("-2.")));
     }
     machine.start_without_sorting().await;
     assert_eq!(machine.take_trouble(), [""; 0]);
+    machine.crash(false);
+    // One operation of the only shard fails, and the disk works again. No later batch may be reported as durable.
+    machine.conf.borrow_mut().shards = 1;
+    machine.start().await;
+    machine.disk.inject_fault(exec.below(12), DiskFault::FailsOnce);
+    for key in keys().repeat(4) {
+        machine.append(key, exec.below(9_000));
+        exec.sleep(exec.micros(1, 3_000)).await;
+    }
+    machine.crash(true);
+    machine.start_without_sorting().await;
     coverage
 }
 
@@ -164,4 +198,6 @@ fn what_is_reported_as_durable_or_removed_stays_so_after_a_crash() {
     runs.assert_mean_above(40.0, "batches", |run| run.durable_batches);
     runs.assert_mean_above(1.0, "full journal files at restarts", |run| run.backlog_files);
     runs.assert_mean_above(200_000.0, "sorted bytes", |run| run.sorted_bytes);
+    runs.assert_mean_above(0.1, "restarts with several lanes", |run| run.lanes);
+    runs.assert_mean_above(0.5, "restarts with index pages", |run| run.pages);
 }

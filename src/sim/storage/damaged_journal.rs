@@ -1,11 +1,15 @@
 //! Damage to the files of a journal. No log may serve a wrong batch, or lack a durable batch without saying so. Damage
-//! to the head, an index or the summaries costs nothing.
+//! to the head, an index or the manifest costs nothing.
 
-use super::machine::{MOMENT, Machine, key, keys};
+use super::machine::{MOMENT, Machine, PATIENCE, key, keys};
+use crate::disk::DiskFault;
+use ringlog_base::ids::owner_shard;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::{File, Files};
+use ringlog_log::journal::ENTRY_HEADER_BYTES;
 use ringlog_seeds::Seeds;
 use ringlog_storage::{LogOpening, OpenError};
+use ringlog_wire::batch::{BatchBuilder, Codec};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
@@ -61,10 +65,6 @@ impl Machine {
 
     /// Checks that the logs take appends, and that the next start finds no damage.
     async fn go_on(&self) {
-        // A start that has lost an index reads the file, and reports damage that was repaired long ago.
-        for path in self.files(".index") {
-            self.disk.open(&path).await.unwrap().sync().await.unwrap();
-        }
         self.append_to_all(3).await;
         self.crash(true);
         self.start_engines().await;
@@ -96,6 +96,10 @@ enum Harm {
     Flipped {
         block: u64,
     },
+    /// The disk has lost the write of a block, which still has an entry of another log.
+    Foreign {
+        block: u64,
+    },
 }
 
 async fn write_and_harm(machine: &Machine, harm: Harm) {
@@ -114,6 +118,11 @@ async fn write_and_harm(machine: &Machine, harm: Harm) {
         Harm::Stale => machine.overwrite(path, 6 * BLOCK, &[0; 3 * BLOCK_BYTES]).await,
         Harm::Zeroed { block } => machine.overwrite(path, block * BLOCK, &[0]).await,
         Harm::Unreadable { block } => machine.disk.make_unreadable(path, block * BLOCK..(block + 1) * BLOCK),
+        Harm::Foreign { block } => {
+            let (mut content, at) = (machine.content(path).await, block as usize * BLOCK_BYTES);
+            content.copy_within(at + BLOCK_BYTES..at + 2 * BLOCK_BYTES, at);
+            machine.overwrite(path, 0, &content).await;
+        }
         Harm::Flipped { block } => {
             let mut content = machine.content(path).await;
             content[block as usize * BLOCK_BYTES + 500] ^= 1;
@@ -139,6 +148,7 @@ fn each_log_knows_what_the_journal_has_lost() {
         // The sector may have had an entry that the head doesn't know yet.
         (Harm::Unreadable { block: 9 }, [Lacks(0, 0); 3]),
         (Harm::Unreadable { block: 20 }, [Whole; 3]),
+        (Harm::Foreign { block: 4 }, [Whole, Lacks(1, 0), Whole]),
         (Harm::Flipped { block: 4 }, [Whole, Lacks(1, 0), Whole]),
         (Harm::Flipped { block: 8 }, [Whole, Whole, Lacks(1, 0)]),
     ];
@@ -156,8 +166,9 @@ fn each_log_knows_what_the_journal_has_lost() {
 
 #[test]
 fn another_replica_replaces_what_the_journal_has_lost() {
-    for (harm, fate) in
-        [(Harm::Zeroed { block: 4 }, Fate::Refused), (Harm::Flipped { block: 4 }, Fate::Whole)]
+    // A hole shows which batches are missing, but nothing says how many followed the last one.
+    let (hole, end) = (Harm::Zeroed { block: 4 }, Harm::Zeroed { block: 7 });
+    for (harm, fate) in [(hole, Fate::Whole), (end, Fate::Refused), (Harm::Flipped { block: 4 }, Fate::Whole)]
     {
         Machine::run(2, async |machine| {
             write_and_harm(machine, harm).await;
@@ -185,8 +196,9 @@ async fn run(machine: &Machine) -> &'static str {
         machine.start_without_sorting().await;
         machine.stop().await;
     }
-    let kind = [".data", ".data", ".data", ".index", ".summaries", "journal-0"][exec.below(6) as usize];
-    let files = machine.files(kind);
+    let kinds = [".data", ".data", ".data", "journal index", "segment index", "manifest", "journal-0"];
+    let kind = kinds[exec.below(kinds.len() as u64) as usize];
+    let files = if kind.ends_with("index") { machine.indexes(kind == kinds[3]) } else { machine.files(kind) };
     if let Some(path) = files.get(exec.below(files.len().max(1) as u64) as usize) {
         println!("{:?} in {}", machine.disk.damage(path), path.display());
     }
@@ -199,14 +211,14 @@ async fn run(machine: &Machine) -> &'static str {
 
 #[test]
 fn damage_to_any_file_is_repaired_or_reported() {
-    Seeds::new(16, 1500).run(|seed| Machine::run(seed, run)).assert_kinds(4);
+    Seeds::new(24, 1500).run(|seed| Machine::run(seed, run)).assert_kinds(5);
 }
 
 #[test]
 fn damage_to_the_journal_of_a_running_engine_is_repaired() {
     for is_unreadable in [false, true] {
         Machine::run(3, async |machine| {
-            machine.start().await;
+            machine.start_without_sorting().await;
             machine.append_to_all(15).await;
             let path = &machine.files(".data")[0];
             match is_unreadable {
@@ -220,4 +232,100 @@ fn damage_to_the_journal_of_a_running_engine_is_repaired() {
             assert_eq!(machine.start_damaged().await, [Fate::Whole; 3]);
         });
     }
+}
+
+/// A batch doesn't name its partition, so its own CRC also fits in the place of another log's batch.
+#[test]
+fn a_batch_of_another_log_is_never_served() {
+    for is_running in [false, true] {
+        Machine::run(4, async |machine| {
+            machine.start_without_sorting().await;
+            for (key, byte) in [(key(0), 0), (key(1), 1)] {
+                machine.append_batch(
+                    key,
+                    0,
+                    BatchBuilder::new(Codec::None, 1).record(1, None, Some(&[byte; 900])),
+                );
+                machine.wait_until_durable(key).await;
+            }
+            machine.append_to_all(15).await;
+            let (path, len) =
+                (&machine.files(".data")[0], machine.look(key(0), |log| log.batches[0].0.bytes));
+            let (mut content, from) = (machine.content(path).await, BLOCK_BYTES + ENTRY_HEADER_BYTES);
+            content.copy_within(from..from + len, ENTRY_HEADER_BYTES);
+            machine.overwrite(path, 0, &content).await;
+            machine.model.is_alone.set(true);
+            if is_running {
+                assert!(machine.read(key(0), 0).await.is_err());
+                machine.scrub(key(0)).await;
+            }
+            machine.crash(false);
+            assert_eq!(machine.start_damaged().await, [Fate::Lacks(1, 0), Fate::Whole, Fate::Whole]);
+        });
+    }
+}
+
+#[test]
+fn a_damaged_copy_in_the_journal_never_replaces_the_sorted_batch() {
+    let mut has_both = false;
+    for operations in 0..30 {
+        Machine::run(operations, async |machine| {
+            machine.start_without_sorting().await;
+            machine.append_durably(key(0), 10_000).await;
+            machine.exec.sleep(MOMENT).await;
+            machine.disk.inject_fault(operations, DiskFault::Hangs);
+            machine.begin_sorting();
+            machine.exec.sleep(PATIENCE).await;
+            machine.crash(false);
+            let (batch, journal) =
+                (machine.look(key(0), |log| log.batches[0].1.clone()), machine.files(".data"));
+            let Some(segment) = machine.files(".seg").pop() else { return };
+            if machine.content(&segment).await.get(BLOCK_BYTES..).is_some_and(|it| it.starts_with(&batch)) {
+                has_both |= !machine.disk.has_file(&format!("{}/checkpoint", key(0)));
+                machine.overwrite(&journal[0], BLOCK, &[0]).await;
+                machine.model.is_alone.set(true);
+                assert_eq!(machine.start_damaged().await, [Fate::Whole; 3]);
+            }
+        });
+    }
+    assert!(has_both, "a process has ended between sorting and the checkpoint");
+}
+
+#[test]
+fn the_logs_of_a_shard_whose_journal_is_missing_report_their_loss() {
+    for (prefix, has_lost) in [("journal-1", [false, true]), ("journal-", [true, true])] {
+        Machine::run(5, async |machine| {
+            machine.conf.borrow_mut().shards = 2;
+            machine.start_without_sorting().await;
+            machine.append_to_all(3).await;
+            machine.crash(false);
+            for path in machine.files("").iter().filter(|it| it.to_string_lossy().contains(prefix)) {
+                machine.disk.remove(path).await.unwrap();
+            }
+            machine.model.is_alone.set(true);
+            let expected = keys().map(|key| has_lost[usize::from(owner_shard(key, 2).0)]);
+            assert!(expected.contains(&true), "the shard has a log");
+            assert_eq!(machine.start_damaged().await.map(|fate| fate != Fate::Whole), expected);
+            machine.stop().await;
+            machine.start_engines().await;
+            for (key, has_lost) in keys().into_iter().zip(expected) {
+                machine.open(key, LogOpening::Recover, false).await.unwrap();
+                assert_eq!(machine.lost(key), Vec::from_iter(has_lost.then_some(0..0)), "the report lasts");
+            }
+        });
+    }
+}
+
+#[test]
+fn the_last_copy_of_a_log_finds_its_batches_without_its_checkpoint() {
+    Machine::run(6, async |machine| {
+        machine.start_without_sorting().await;
+        machine.append_to_all(24).await;
+        machine.stop().await;
+        machine.disk.remove(&machine.files(&format!("{}/checkpoint", key(0)))[0]).await.unwrap();
+        machine.model.is_alone.set(true);
+        assert_eq!(machine.start_damaged().await, [Fate::Whole; 3]);
+        assert_eq!(machine.metrics().damage_found_total.get(), 1);
+        machine.go_on().await;
+    });
 }

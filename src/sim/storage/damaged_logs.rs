@@ -3,10 +3,10 @@
 
 use super::machine::{Machine, PATIENCE, key};
 use crate::disk::Damage;
-use ringlog_base::TopicPartition;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, SECTOR_BYTES, SEGMENT_HEADER_BYTES};
+use ringlog_base::{LeaderEpoch, TopicPartition};
 use ringlog_seeds::Seeds;
-use ringlog_storage::{LogOpening, OpenError};
+use ringlog_storage::LogOpening;
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ async fn run(machine: &Machine) -> Damage {
     }
     machine.append_durably(key, 3_000).await;
     if exec.chance(50) {
-        machine.store(key).flush_to_files(key).await;
+        machine.sort().await;
     }
     machine.crash(true);
     assert_eq!(machine.start_and_repair(true).await, lost_bytes, "after a restart");
@@ -73,45 +73,51 @@ fn the_scrubber_finds_damage_in_a_running_log_and_a_copy_repairs_it() {
     Machine::run(5, async |machine| {
         machine.start().await;
         (0..4).for_each(|_| machine.append(key(0), 30_000));
-        machine.store(key(0)).flush_to_files(key(0)).await;
+        machine.sort().await;
+        machine.exec.sleep(Duration::from_secs(65)).await;
         machine.disk.make_unreadable(&machine.files(".seg")[0], 8192..12288);
         machine.scrub(key(0)).await;
+        assert_eq!(machine.metrics().damage_found_total.get(), 1);
         machine.stop().await;
         machine.start_without_sorting().await;
     });
 }
 
-/// Only the journal, or later its summaries, shows that the damaged batch was durable.
 #[test]
-fn damage_in_sorted_batches_after_the_checkpoint_is_no_torn_write() {
-    for has_left_the_journal in [false, true] {
-        Machine::run(6, async |machine| {
-            machine.start().await;
-            // The batch contains sectors of zeros, so it looks like a torn write.
-            let batch = BatchBuilder::new(Codec::None, 1).record(1, None, Some(&[0; 2 * SECTOR_BYTES]));
-            machine.append_batch(key(0), 0, batch);
-            machine.store(key(0)).flush_to_files(key(0)).await;
-            if has_left_the_journal {
-                machine.exec.sleep(Duration::from_secs(35)).await;
-            } else {
-                // A start with another number of shards sorts the journal, and removes it.
-                machine.crash(false);
-                machine.conf.borrow_mut().shards = 2;
-                machine.start_engines().await;
-            }
-            let path = &machine.files(".seg")[0];
-            let mut content = machine.content(path).await;
-            content[SEGMENT_HEADER_BYTES + BATCH_HEADER_BYTES + 2] ^= 1;
-            machine.overwrite(path, 0, &content).await;
-            if has_left_the_journal {
-                machine.crash(false);
-                machine.start_engines().await;
-            }
-            let request = machine.request(key(0), LogOpening::Recover);
-            assert_eq!(machine.store(key(0)).open(request).await.err(), Some(OpenError::Repairing));
-            machine.crash(true);
-            machine.start_and_repair(false).await;
-            assert!(machine.model.supplied_bytes.get() > 0, "the next start knows it without the journal");
-        });
-    }
+fn damage_in_the_last_sorted_batch_is_no_torn_write() {
+    Machine::run(6, async |machine| {
+        machine.start().await;
+        // The batch contains sectors of zeros, so it looks like a torn write.
+        let batch = BatchBuilder::new(Codec::None, 1).record(1, None, Some(&[0; 2 * SECTOR_BYTES]));
+        machine.append_batch(key(0), 0, batch);
+        machine.sort().await;
+        let path = &machine.files(".seg")[0];
+        let mut content = machine.content(path).await;
+        content[SEGMENT_HEADER_BYTES + BATCH_HEADER_BYTES + 2] ^= 1;
+        machine.overwrite(path, 0, &content).await;
+        machine.crash(false);
+        machine.start_and_repair(false).await;
+        assert!(machine.model.supplied_bytes.get() > 0);
+    });
+}
+
+#[test]
+fn a_batch_after_the_end_of_a_log_does_not_return_when_the_log_reaches_it() {
+    Machine::run(7, async |machine| {
+        let batch = || BatchBuilder::new(Codec::None, 1).record(1, None, Some(&[7; 5000]));
+        machine.start().await;
+        machine.append_batch(key(0), 0, batch());
+        machine.sort().await;
+        machine.crash(true);
+        // The file gets zeros in place of the second batch, and then a valid third batch.
+        let (path, third) = (&machine.files(".seg")[0], batch().build_at(2, LeaderEpoch(0)));
+        let mut content = machine.content(path).await;
+        content.resize(SEGMENT_HEADER_BYTES + 2 * third.len(), 0);
+        machine.overwrite(path, 0, &[&content[..], &third[..]].concat()).await;
+        machine.start_without_sorting().await;
+        machine.append_batch(key(0), 0, batch());
+        machine.wait_until_durable(key(0)).await;
+        machine.crash(true);
+        machine.start_without_sorting().await;
+    });
 }

@@ -42,8 +42,9 @@ pub(super) const CONF: LogConf = LogConf {
     compaction: None,
 };
 
+/// The last log is of another topic, so that it may get another lane.
 pub(super) fn key(index: i32) -> TopicPartition {
-    TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(index) }
+    TopicPartition { topic: TopicId([7 + u8::from(index == 2); 16]), partition: PartitionIndex(index) }
 }
 
 /// The logs of a machine.
@@ -122,7 +123,7 @@ impl Machine {
         };
         let stores: Vec<_> = (0..conf.shards).map(start).collect();
         let replayed = stores[0].replay_journals().await.unwrap();
-        stores.iter().for_each(|store| store.note_replayed(replayed.clone()));
+        stores.iter().zip(replayed).for_each(|(store, replayed)| store.note_replayed(replayed));
         self.stores.replace(stores);
     }
 
@@ -155,6 +156,21 @@ impl Machine {
     pub(super) async fn start(&self) {
         self.start_without_sorting().await;
         self.begin_sorting();
+    }
+
+    /// Leaves the disk idle until the segment files have all batches, and the checkpoints say so. For one shard.
+    pub(super) async fn sort(&self) {
+        self.exec.sleep(2 * PATIENCE).await;
+        assert_eq!(self.metrics().journal_unsorted_bytes.get(), 0, "an idle disk is used for sorting");
+    }
+
+    /// The size of the files whose names have this ending.
+    pub(super) async fn size_of(&self, ending: &str) -> u64 {
+        let mut bytes = 0;
+        for path in self.files(ending) {
+            bytes += self.disk.open(&path).await.unwrap().size().await.unwrap();
+        }
+        bytes
     }
 
     pub(super) fn assert_undamaged(&self) {
@@ -336,9 +352,16 @@ impl Machine {
         self.model.trouble.take()
     }
 
-    /// The journal's files of one kind: `.data`, `.index` or `.summaries`. Files of the chain are in their order.
+    /// The files whose names have this ending. The files of a chain are in their order.
     pub(super) fn files(&self, ending: &str) -> Vec<PathBuf> {
         self.disk.files_ending_in(ending)
+    }
+
+    /// The indexes of the journal's files, or else those of segments.
+    pub(super) fn indexes(&self, of_journal: bool) -> Vec<PathBuf> {
+        let mut all = self.files(".index");
+        all.retain(|path| (path.parent() == Some(Path::new(LOG_DIR))) == of_journal);
+        all
     }
 
     /// Durably writes to a file, and fills the last block with zeros. The file is created if it is missing.

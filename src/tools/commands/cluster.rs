@@ -1,6 +1,8 @@
-//! `ringlog cluster health`, `brokers` and `quorum`: show the state of a running cluster.
+//! `ringlog cluster health`, `brokers`, `disks` and `quorum`: show the state of a running cluster.
 
+use super::activity::AdminFlags;
 use super::advice::{check, explain};
+use super::doctor;
 use super::elect::{self, Elect};
 use super::maintenance::{self, Maintenance};
 use super::placement::{self, Drain, Forget, Move, MoveFlags, Moves};
@@ -12,6 +14,7 @@ use super::voters::{self, Voters};
 use clap::Subcommand;
 use ringlog_base::ErrorCode;
 use ringlog_client::{ClientError, api};
+use ringlog_diagnosis::DiskUse;
 use ringlog_wire::generated::describe_quorum_request::{DescribeQuorumRequest, PartitionData, TopicData};
 use ringlog_wire::generated::describe_quorum_response::{
     DescribeQuorumResponse, Node, PartitionData as Quorum, ReplicaState,
@@ -31,6 +34,15 @@ pub enum ClusterCommand {
     Health(BrokerFlags),
     /// List the brokers, with the partitions that they lead, and their disk space.
     Brokers(BrokerFlags),
+    /// Show what fills each broker's disk: records, dead bytes, space that is allocated ahead, and other files.
+    ///
+    /// Dead bytes belong to records that are deleted, but whose space isn't freed yet. The command needs Ringlog brokers.
+    Disks {
+        #[command(flatten)]
+        brokers: BrokerFlags,
+        #[command(flatten)]
+        admin: AdminFlags,
+    },
     /// Show the quorum that keeps the metadata: its leader, and how far the others are behind.
     Quorum(BrokerFlags),
     /// List the voters of the quorum, or add or remove one.
@@ -63,6 +75,7 @@ impl ClusterCommand {
         match self {
             ClusterCommand::Health(flags)
             | ClusterCommand::Brokers(flags)
+            | ClusterCommand::Disks { brokers: flags, .. }
             | ClusterCommand::Quorum(flags) => flags,
             ClusterCommand::Version(command) => &command.brokers,
             ClusterCommand::Maintenance(command) => &command.brokers,
@@ -81,6 +94,7 @@ pub(crate) async fn run(session: &mut Session, command: &ClusterCommand) -> Resu
     match command {
         ClusterCommand::Health(_) => health(session).await,
         ClusterCommand::Brokers(_) => brokers(session).await,
+        ClusterCommand::Disks { admin, .. } => disks(session, admin).await,
         ClusterCommand::Quorum(_) => quorum(session).await,
         ClusterCommand::Version(command) => version::run(session, command).await,
         ClusterCommand::Maintenance(command) => maintenance::run(session, command).await,
@@ -187,6 +201,40 @@ fn disk_use(dirs: &DescribeLogDirsResponse) -> (Option<i64>, Option<i64>) {
     (Some(partitions.map(|partition| partition.partition_size).sum()), free)
 }
 
+async fn disks(session: &mut Session, flags: &AdminFlags) -> Result<Report, ClientError> {
+    let (answer, admin) =
+        (session.metadata(None).await?, flags.admin.clone().or_else(|| session.admin.clone()));
+    let brokers: Vec<i32> = answer.brokers.iter().map(|broker| broker.node_id).collect();
+    Ok(match doctor::disk_uses(session, &answer, admin.as_deref()).await {
+        Ok(disks) => disks_report(&brokers, &disks),
+        Err(why) => {
+            let problem = format!("no Ringlog broker answers ({why}); name its admin.listen with --admin");
+            Report { problems: vec![problem], ..Report::default() }
+        }
+    })
+}
+
+fn disks_report(brokers: &[i32], disks: &[DiskUse]) -> Report {
+    let columns =
+        &["broker", "record bytes", "dead bytes", "spare bytes", "other bytes", "free bytes", "directory"];
+    let mut table = Table::new("disks", columns);
+    let cell = |bytes: u64| Cell::Bytes(i64::try_from(bytes).unwrap_or(i64::MAX));
+    for disk in disks {
+        table.row([
+            disk.broker.into(),
+            cell(disk.record_bytes),
+            cell(disk.dead_bytes),
+            cell(disk.spare_bytes),
+            cell(disk.other_bytes),
+            cell(disk.free_bytes),
+            disk.dir.as_str().into(),
+        ]);
+    }
+    let silent = brokers.iter().filter(|id| !disks.iter().any(|disk| disk.broker == **id));
+    let problems = silent.map(|id| format!("broker {id} hasn't reported its disk")).collect();
+    Report { problems, ..Report::default() }.table(table)
+}
+
 pub(crate) fn quorum_request() -> DescribeQuorumRequest {
     let topic = TopicData {
         topic_name: METADATA_TOPIC.into(),
@@ -241,6 +289,15 @@ async fn quorum(session: &mut Session) -> Result<Report, ClientError> {
 mod tests {
     use super::*;
     use ringlog_wire::generated::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
+
+    #[test]
+    fn a_broker_whose_disk_is_unknown_is_named() {
+        let disk = DiskUse { broker: 1, dead_bytes: 7, ..DiskUse::default() };
+        let report = disks_report(&[1, 2], &[disk]);
+        let json: serde_json::Value = serde_json::from_str(&report.json()).unwrap();
+        assert_eq!(json["disks"][0]["dead_bytes"], 7);
+        assert_eq!(report.problems, ["broker 2 hasn't reported its disk"]);
+    }
 
     #[test]
     fn only_partitions_with_a_problem_are_shown() {

@@ -169,7 +169,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             ToPartitions::Verified { batches, version, reply } => {
                 self.release_batches(&batches, version, &reply, out);
             }
-            ToPartitions::JournalsReplayed(replayed) => self.store.note_replayed(replayed),
+            ToPartitions::JournalsReplayed(replayed) => self.store.note_replayed(*replayed),
             ToPartitions::ApplyMetadata { from, scope } => {
                 self.node.world().spawn(MetadataApplier::new(self.clone()).apply(from, scope))
             }

@@ -54,7 +54,7 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
 
     /// Takes a replica out of service, after its directory has received the records that were only in the journal.
     async fn close_with_all_records(&self, key: TopicPartition) {
-        if !self.partitions.store.flush_to_files(key).await {
+        if !self.partitions.store.flush(key).await {
             let what = "a log is set aside without its newest records, which its files couldn't take in time";
             tracing::warn!(partition = %self.node.name_of(key), "{what}");
         }

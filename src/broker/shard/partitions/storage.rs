@@ -110,9 +110,9 @@ impl<B: BrokerRuntime> Partitions<B> {
     /// A file can't be read or written.
     pub(crate) async fn replay_journals(&self) -> Result<(), StorageError> {
         let (replayed, mut out) = (self.store.replay_journals().await?, self.node.outbox());
-        self.node
-            .every_shard()
-            .for_each(|shard| out.send(shard, ToPartitions::JournalsReplayed(replayed.clone())));
+        for (shard, replayed) in self.node.every_shard().zip(replayed) {
+            out.send(shard, ToPartitions::JournalsReplayed(Box::new(replayed)));
+        }
         self.node.route(out);
         Ok(())
     }

@@ -1,51 +1,67 @@
-//! The files of a journal. Entries fill one file after the other. A file whose entries no log needs any more gets a
-//! new number and is used again: a flush is fastest if the blocks were written before, and freeing blocks takes time.
+//! The files that a lane writes in this run. Entries fill one file after the other. An entry gets its address when it is
+//! opened, and its write waits if its file doesn't exist yet.
 
-use super::Journal;
+use super::Lane;
+use super::tail::Entry;
 use crate::StorageError;
 use ringlog_io::{File, Files, SealedBuf, WriteBuf};
-use ringlog_log::journal::ENTRY_BYTES_MAX;
-use std::collections::VecDeque;
-use std::rc::Rc;
+use ringlog_log::journal::{Address, ChainId, ENTRY_BYTES_MAX, FileId, index_chunk};
+use ringlog_log::plan::{FileState, JournalFile};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
-/// An index is dropped if it exceeds this fraction (1/16) of its file. A restart then reads the file instead.
-const INDEX_SHARE: u64 = 16;
+/// A file's index is written in chunks for this many bytes of entries, or for half of a smaller file. A restart reads
+/// the entries after the last chunk.
+const BYTES_PER_CHUNK: u64 = 8 << 20;
 
-/// An index begins with the size of the file's entries.
-const INDEX_HEADER_BYTES: usize = 8;
+/// An index ends where it would exceed this fraction (1/3) of the entries, because reading those is as fast.
+const INDEX_SHARE: usize = 3;
 
-/// A file of the chain, or a spare file.
+/// A file of a chain, which may still wait for its first entry.
 pub(crate) struct ChainFile<F: Files> {
-    pub(crate) number: u64,
-    /// Each read and write in progress has a reference. The file isn't used again before they have ended.
-    pub(crate) file: Rc<F::File>,
+    /// `None` once all its entries are written.
+    pub(crate) file: Option<F::File>,
     /// The allocated size.
     pub(crate) size: u64,
+    /// The position after the last durable entry.
+    pub(crate) end: u32,
     /// The blocks below this position were written at some time, so a write there changes no metadata.
     pub(crate) written: u64,
     /// The blocks below this position may have records of the file's earlier uses.
     pub(crate) stale: u64,
-    /// The address of the file's first byte, and the address after its last entry.
-    pub(crate) start: u64,
-    pub(crate) end: u64,
-    pub(crate) extents: usize,
-    /// When the file got its first entry, or became a spare file.
-    pub(crate) since: Duration,
     /// The blocks below this position were freed.
-    pub(crate) freed: u64,
+    pub(crate) freed: u32,
+    /// When the file got its first entry, or before that when it was prepared.
+    pub(crate) since: Duration,
+    /// Zeros are being written to the file, so its first entry has to wait.
+    pub(crate) is_zeroing: bool,
+    /// The size of the file's index.
+    pub(crate) index_bytes: u64,
 }
 
 impl<F: Files> ChainFile<F> {
     /// A file with allocated blocks that were never written.
-    pub(crate) fn new(number: u64, file: F::File, size: u64, since: Duration) -> Self {
-        let file = Rc::new(file);
-        ChainFile { number, file, size, written: 0, stale: 0, start: 0, end: 0, extents: 0, since, freed: 0 }
+    pub(crate) fn new(file: F::File, size: u64, since: Duration) -> Self {
+        let file = Some(file);
+        ChainFile {
+            file,
+            size,
+            end: 0,
+            written: 0,
+            stale: 0,
+            freed: 0,
+            since,
+            is_zeroing: false,
+            index_bytes: 0,
+        }
     }
 
-    /// Whether no read or write is in progress.
-    pub(crate) fn is_idle(&self) -> bool {
-        Rc::strong_count(&self.file) == 1
+    /// The space after the last entry, unless it is too little to be cut off when the file is closed.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        Some(self.size - u64::from(self.end))
+            .filter(|rest| *rest > (ENTRY_BYTES_MAX as u64).min(self.size / 8))
+            .unwrap_or(0)
     }
 
     /// Whether nearly all blocks were written before.
@@ -54,99 +70,131 @@ impl<F: Files> ChainFile<F> {
     }
 }
 
-/// The index of a closed file. It is written when the file's entries are durable.
-pub(crate) struct DueIndex {
-    pub(crate) number: u64,
-    /// The address after the file's last entry.
-    pub(crate) end: u64,
+/// A chunk of a file's index. It is written when its entries are durable.
+pub(crate) struct DueChunk {
+    /// The address after its last entry.
+    pub(crate) end: Address,
     pub(crate) bytes: Vec<u8>,
 }
 
-pub(crate) struct Chain<F: Files> {
-    /// The files with entries, oldest first.
-    pub(crate) files: VecDeque<ChainFile<F>>,
-    /// The files that follow, in the order of their numbers.
-    pub(crate) spares: VecDeque<ChainFile<F>>,
-    pub(crate) next_number: u64,
-    /// The index of the last file, as long as that takes entries.
-    open_index: Option<Vec<u8>>,
-    pub(crate) due_indexes: VecDeque<DueIndex>,
-    /// The sums of the sizes and of the extents of `files`.
-    pub(crate) bytes: u64,
-    pub(crate) extents: usize,
+/// The records for the next chunk of an index.
+#[derive(Default)]
+struct OpenChunk {
+    records: Vec<u8>,
+    /// The bytes of their entries, and the address after the last.
+    entry_bytes: usize,
+    end: Option<Address>,
+    /// The index of this file has ended early.
+    abandoned: Option<FileId>,
 }
 
-impl<F: Files> Default for Chain<F> {
-    fn default() -> Self {
-        let (files, spares, due_indexes) = Default::default();
-        Chain { files, spares, next_number: 0, open_index: None, due_indexes, bytes: 0, extents: 0 }
-    }
+pub(crate) struct Chain<F: Files> {
+    /// The journal's ID.
+    journal: u64,
+    pub(crate) id: ChainId,
+    /// No file is smaller.
+    file_bytes: u64,
+    /// The files that exist, by their numbers.
+    pub(crate) files: BTreeMap<u32, ChainFile<F>>,
+    /// The number of the file that gets the next entry, and whether it has an entry.
+    pub(crate) number: u32,
+    pub(crate) has_entries: bool,
+    /// The number of the next file to prepare.
+    pub(crate) next_number: u32,
+    /// The files below this number have lost their indexes and their unused blocks.
+    pub(crate) trimmed_below: u32,
+    /// The highest number of a file that the planner has given up, or 0.
+    pub(crate) last_freed: u32,
+    /// Whether logs may use the lane, so that it needs files.
+    pub(crate) is_open: bool,
+    /// The open file is closed as soon as the next file is ready.
+    pub(crate) wants_close: bool,
+    /// The mean size of the latest entries.
+    pub(crate) entry_bytes: usize,
+    /// The address from which a restart reads the chain: by the durable head, and as the logs need it now.
+    pub(crate) oldest: Address,
+    pub(crate) needed_from: Address,
+    chunk: OpenChunk,
+    pub(crate) due_chunks: VecDeque<DueChunk>,
 }
 
 impl<F: Files> Chain<F> {
-    /// The file that takes entries.
-    pub(crate) fn open_file(&self) -> Option<&ChainFile<F>> {
-        self.files.back().filter(|_| self.open_index.is_some())
-    }
-
-    /// The files that take no more entries, oldest first.
-    pub(crate) fn closed(&self) -> std::collections::vec_deque::Iter<'_, ChainFile<F>> {
-        self.files.range(..self.files.len() - usize::from(self.open_index.is_some()))
-    }
-
-    /// Whether the files are larger than a limit, and sorting can change that.
-    pub(crate) fn exceeds(&self, limit_bytes: u64) -> bool {
-        self.bytes > limit_bytes && self.closed().next().is_some()
-    }
-
-    pub(crate) fn spare_bytes(&self) -> u64 {
-        self.spares.iter().map(|spare| spare.size).sum()
-    }
-
-    /// Lets the last file take no more entries.
-    pub(crate) fn close_file(&mut self) {
-        let (Some(mut bytes), Some(last)) = (self.open_index.take(), self.files.back()) else { return };
-        if bytes.len() as u64 <= last.size / INDEX_SHARE {
-            bytes[..INDEX_HEADER_BYTES].copy_from_slice(&(last.end - last.start).to_be_bytes());
-            self.due_indexes.push_back(DueIndex { number: last.number, end: last.end, bytes });
+    pub(super) fn new(journal: u64, id: ChainId, file_bytes: u64) -> Self {
+        Chain {
+            journal,
+            id,
+            file_bytes,
+            files: BTreeMap::new(),
+            number: 0,
+            has_entries: false,
+            next_number: 0,
+            trimmed_below: 0,
+            last_freed: 0,
+            is_open: id.lane == 0,
+            wants_close: false,
+            entry_bytes: 0,
+            oldest: id.start(),
+            needed_from: id.start(),
+            chunk: OpenChunk::default(),
+            due_chunks: VecDeque::new(),
         }
     }
 
-    /// Continues the chain with the next spare file, from an address on. Returns false if no spare file is ready.
-    pub(crate) fn open_next(&mut self, start: u64, now: Duration) -> bool {
-        let Some(spare) = self.spares.pop_front_if(|spare| spare.is_idle()) else { return false };
-        self.push(ChainFile { start, end: start, extents: 0, since: now, ..spare });
-        self.open_index = Some(vec![0; INDEX_HEADER_BYTES]);
-        true
+    /// The address for an entry of at least `bytes` bytes, and the room there. `after` is the end of the last entry.
+    pub(super) fn place(&mut self, after: Address, bytes: usize) -> (Address, usize) {
+        let size = |chain: &Self| chain.files.get(&chain.number).map_or(chain.file_bytes, |file| file.size);
+        if self.has_entries && u64::from(after.position) + bytes as u64 > size(self) {
+            self.close_file();
+        }
+        let position = if std::mem::replace(&mut self.has_entries, true) { after.position } else { 0 };
+        let room = usize::try_from(size(self) - u64::from(position)).expect("a file is small");
+        (self.id.file(self.number).at(position), room)
     }
 
-    pub(super) fn push(&mut self, file: ChainFile<F>) {
-        (self.bytes, self.extents) = (self.bytes + file.size, self.extents + file.extents);
-        self.files.push_back(file);
+    /// Lets the open file get no further entry.
+    pub(crate) fn close_file(&mut self) {
+        self.number += u32::from(std::mem::take(&mut self.has_entries));
+        self.wants_close = false;
     }
 
-    /// Takes the oldest file out of the chain, if it is closed and idle, and has only entries below an address.
-    pub(crate) fn retire(&mut self, below: u64) -> Option<ChainFile<F>> {
-        self.closed().next().filter(|oldest| oldest.end <= below && oldest.is_idle())?;
-        let oldest = self.files.pop_front()?;
-        (self.bytes, self.extents) = (self.bytes - oldest.size, self.extents - oldest.extents);
-        self.due_indexes.pop_front_if(|index| index.number == oldest.number);
-        Some(oldest)
+    /// The files that wait for their first entry.
+    pub(crate) fn ready(&self) -> impl DoubleEndedIterator<Item = (&u32, &ChainFile<F>)> {
+        self.files.range(self.number + u32::from(self.has_entries)..)
     }
 
-    /// The file that has an address.
-    pub(super) fn file_at(&self, address: u64) -> Option<&ChainFile<F>> {
-        self.files
-            .get(self.files.partition_point(|file| file.end <= address))
-            .filter(|file| file.start <= address)
+    /// Whether a file with this number exists, or will.
+    pub(crate) fn has_or_gets(&self, number: u32) -> bool {
+        number >= self.next_number || self.files.contains_key(&number)
+    }
+
+    /// Whether the entry that has become durable at these addresses may have made work on the files due.
+    pub(crate) fn needs_attention(&self, Range { start, end }: Range<Address>) -> bool {
+        let quarter = self.files.get(&start.file.number).map_or(0, |file| file.size / 4);
+        let passes = |position: u64| (u64::from(start.position)..u64::from(end.position)).contains(&position);
+        passes(0)
+            || passes(quarter)
+            || start.file.number < self.number
+            || self.due_chunks.front().is_some_and(|it| it.end <= end)
+    }
+
+    fn end_chunk(&mut self, is_last: bool) {
+        let chunk = &mut self.chunk;
+        let Some(end) = chunk.end.filter(|_| is_last || chunk.entry_bytes > 0) else { return };
+        if chunk.records.len() > chunk.entry_bytes / INDEX_SHARE {
+            chunk.abandoned = Some(end.file);
+        }
+        if chunk.abandoned != Some(end.file) {
+            self.due_chunks.push_back(DueChunk { end, bytes: index_chunk(&chunk.records, is_last) });
+        }
+        chunk.records.clear();
+        (chunk.entry_bytes, chunk.end) = (0, Some(end).filter(|_| !is_last));
     }
 }
 
 /// The write of one entry.
 pub(crate) struct EntryWrite<F: Files> {
-    pub(crate) address: u64,
-    file: Rc<F::File>,
-    position: u64,
+    pub(crate) address: Address,
+    file: F::File,
     sealed: <F::Buf as WriteBuf>::Sealed,
 }
 
@@ -160,31 +208,76 @@ impl<F: Files> EntryWrite<F> {
     /// # Errors
     /// The write failed. Unless space ran out, the log directory must not be used any more.
     pub(crate) async fn run(&self) -> Result<(), StorageError> {
-        Ok(self.file.write_durable(self.position, &self.sealed).await?)
+        Ok(self.file.write_durable(self.address.position.into(), &self.sealed).await?)
     }
 }
 
-impl<F: Files> Journal<F> {
-    /// Seals the next entry, and gives it its place in the open file.
-    pub(crate) fn begin_write(&self, now: Duration) -> EntryWrite<F> {
-        let (chain, mut tail) = (&mut *self.chain.borrow_mut(), self.tail.borrow_mut());
-        let (file, index) = chain.files.back_mut().zip(chain.open_index.as_mut()).expect("a file is open");
-        let sealed = tail.seal((self.id.get(), file.number), index, now);
-        let entry = tail.last_sealed();
-        assert_eq!(entry.address, file.end, "an entry begins where the previous entry ends");
-        file.end = entry.end();
-        file.extents += entry.extents();
-        chain.extents += entry.extents();
-        let write = EntryWrite {
-            address: entry.address,
-            file: file.file.clone(),
-            position: entry.address - file.start,
-            sealed,
-        };
-        if index.len() as u64 > file.size / INDEX_SHARE {
-            // The index will be dropped, so it needn't grow any further.
-            index.truncate(usize::try_from(file.size / INDEX_SHARE + 1).expect("shorter than the index"));
+impl<F: Files> Lane<F> {
+    /// Seals the next entry. `None` if its file isn't ready.
+    pub(crate) fn begin_write(&mut self, now: Duration) -> Option<EntryWrite<F>> {
+        let Lane { tail, chain } = self;
+        let address = tail.next()?.0.address;
+        let file = chain.files.get_mut(&address.file.number).filter(|file| !file.is_zeroing)?;
+        file.since = if address.position == 0 { now } else { file.since };
+        let file = file.file.clone().expect("a file stays open until its entries are written");
+        if chain.chunk.end.is_some_and(|end| end.file != address.file) {
+            chain.end_chunk(true);
         }
-        write
+        let sealed = tail.seal(chain.journal, &mut chain.chunk.records, now);
+        chain.entry_bytes = (chain.entry_bytes * 7 + sealed.len()) / 8;
+        (chain.chunk.entry_bytes, chain.chunk.end) =
+            (chain.chunk.entry_bytes + sealed.len(), Some(address.plus(sealed.len())));
+        if chain.chunk.entry_bytes as u64 >= BYTES_PER_CHUNK.min(chain.file_bytes / 2) {
+            chain.end_chunk(false);
+        }
+        Some(EntryWrite { address, file, sealed })
+    }
+
+    /// Takes the oldest entry out of the tail, if it has become durable.
+    pub(crate) fn pop_durable(&mut self) -> Option<Entry<F>> {
+        let entry = self.tail.pop_durable()?;
+        let file = self.chain.files.get_mut(&entry.address.file.number).expect("the entry was written to it");
+        file.end = entry.end().position;
+        Some(entry)
+    }
+
+    /// The next file, if it doesn't exist and a batch of this size might have to wait for it.
+    pub(crate) fn missing_file(&self, bytes: usize) -> Option<FileId> {
+        let Lane { tail, chain } = self;
+        let used = if chain.has_entries { tail.end().position.into() } else { 0 };
+        let room =
+            chain.files.range(chain.number..).map(|(_, file)| file.size).sum::<u64>().saturating_sub(used);
+        let overhead = chain.file_bytes.min(ENTRY_BYTES_MAX as u64) / 2;
+        (room < bytes as u64 + overhead).then(|| chain.id.file(chain.next_number))
+    }
+
+    /// The files below this number have all their entries.
+    fn complete_below(&self) -> u32 {
+        self.tail.first_file().unwrap_or(self.chain.number)
+    }
+
+    /// Closes the descriptors of the files that have all their entries, and completes the last index.
+    pub(crate) fn finish_files(&mut self) {
+        let below = self.complete_below();
+        if self.chain.chunk.end.is_some_and(|end| end.file.number < below) {
+            self.chain.end_chunk(true);
+        }
+        self.chain.files.range_mut(..below).rev().map_while(|(_, it)| it.file.take()).for_each(drop);
+    }
+
+    /// The files with entries, for the planner. None of them has a deadline yet.
+    pub(crate) fn describe(&self, now: Duration) -> impl Iterator<Item = JournalFile> {
+        let (chain, complete_below) = (&self.chain, self.complete_below());
+        chain.files.iter().filter(|(_, file)| file.end > 0).map(move |(&number, file)| {
+            let id = chain.id.file(number);
+            let state = match number < complete_below {
+                true if chain.oldest >= id.at(file.end) => FileState::Covered,
+                false if number == chain.number => FileState::Open(now.saturating_sub(file.since)),
+                _ => FileState::Replayed(if chain.oldest.file == id { chain.oldest.position } else { 0 }),
+            };
+            let (end, freed) = (file.end, file.freed);
+            let bytes = file.size - file.spare_bytes() - u64::from(freed);
+            JournalFile { id, state, end, freed, bytes, erase_by_ms: None, others_bytes: 0 }
+        })
     }
 }

@@ -1,307 +1,453 @@
-//! Finds out what the previous process has left in a journal. The batches stay where they are. Only the indexes are
-//! read, and the few files that have no index yet, so a start is quick however much is unsorted.
+//! Finds out what earlier runs have left in the journal, before any shard opens a log. The batches stay where they are,
+//! also if the number of shards has changed. Only the entries that checkpoints may not cover are read, and mostly just
+//! their indexes, so a start takes no longer with a large journal than with a small one.
+//!
+//! A crash meanwhile does no harm, because the next start comes to the same conclusions.
 
+use super::inherited::{Inherited, InheritedFile, write_manifest};
 use super::walk::Walk;
-use super::{ChainFile, Journal};
 use crate::StorageError;
-use crate::files::{read_whole, remove_if_exists, sealed};
-use crate::log::open_if_present;
+use crate::files::{read_whole, remove_dir_if_exists, remove_if_exists, shares_flush, write_whole};
+use crate::log::{open_if_present, read_checkpoint};
 use bytes::Bytes;
 use ringlog_base::ids::owner_shard;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_base::{ShardId, TopicPartition};
 use ringlog_io::{File, Files, IoError};
 use ringlog_log::journal::{
-    ChainName, FoundEntry, JournalHead, JournalName, JournaledLog, LostEntries, Survey, decode_index,
-    decode_summaries,
+    Address, ChainHead, ChainId, ENTRY_BYTES_MAX, FileId, FileIndex, JournalHead, JournalName, JournaledLog,
+    LostEntries, MANIFEST_FILE_NAMES, Manifest, Survey,
 };
-use ringlog_log::segment::block_floor;
-use std::collections::BTreeMap;
-use std::path::Path;
-use std::time::Duration;
+use ringlog_log::plan::Erasures;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-/// This empty file in a partition's directory marks that a damaged journal contained acknowledged records of the
-/// partition. Recovery handles it like any other damage.
+/// This empty file in a partition's directory marks that a damaged journal may have had the partition's newest records.
 pub(crate) const LOST_FILE_NAME: &str = "lost-records";
 
-/// How far a file is searched after its last entry, unless entries are known to be missing.
-const SEARCH_BYTES: u64 = 8 << 20;
+/// The extension of a file or a directory while it is being created or removed.
+pub(crate) const UNFINISHED_EXTENSION: &str = "new";
 
-/// What a start has found in a journal.
-#[derive(Debug, Default)]
-pub(crate) struct Loaded {
-    /// The head that describes the journal now. `None` if there was no journal.
-    pub(crate) head: Option<JournalHead>,
+/// How far a file is searched after its last entry, unless entries are known to be missing. It exceeds the entries that
+/// are written at a time.
+const SEARCH_BYTES: u64 = 5 * ENTRY_BYTES_MAX as u64;
+
+/// What the first shard tells a shard about the log directory.
+#[derive(Debug)]
+pub struct Replayed {
+    pub(crate) inherited: Arc<Inherited>,
+    /// The pieces of the shard's logs that checkpoints may not cover.
     pub(crate) logs: BTreeMap<TopicPartition, JournaledLog>,
-    pub(crate) is_damaged: bool,
+    /// The shard's directories of logs, each with the reason for which it was set aside, or with none.
+    pub(crate) dirs: Vec<(TopicPartition, String)>,
+    /// The size of the file system.
+    pub(crate) disk_bytes: u64,
+    /// The whole file system was flushed, so everything that the previous process has written is durable.
+    pub(crate) is_synced: bool,
+    /// The previous process has stopped cleanly, and the heads agree.
+    pub(crate) was_clean: bool,
 }
 
-/// Reads a small file. `None` if it is missing or unreadable.
+/// The log directory, and what is known about its use.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReplayPlan<'a> {
+    pub(crate) dir: &'a Path,
+    /// The previous process claims to have stopped cleanly.
+    pub(crate) was_clean: bool,
+    /// The number of shards from now on.
+    pub(crate) shards: u16,
+    /// The ID that the journal gets if it is new.
+    pub(crate) new_id: u64,
+    /// The deadline for files of which it isn't known whether they have deleted records.
+    pub(crate) erase_by_ms: i64,
+}
+
+/// A start in progress.
+struct Start<'a, F: Files> {
+    files: &'a F,
+    plan: ReplayPlan<'a>,
+    names: Vec<String>,
+    /// The files with entries, and the files that were prepared for entries.
+    data: BTreeSet<FileId>,
+    journal: Option<u64>,
+    logs: BTreeMap<TopicPartition, JournaledLog>,
+    /// The number of damaged chains and missing heads.
+    damaged: u64,
+}
+
+/// Reads the journal. Returns what each shard has to know, and the number of damaged parts. The manifest of the new run
+/// isn't written yet (`publish`).
 ///
 /// # Errors
-/// There are no file descriptors left.
-pub(super) async fn read_small(files: &impl Files, path: &Path) -> Result<Option<Bytes>, IoError> {
-    match async { read_whole(&files.open(path).await?).await }.await {
-        Err(error) if error.is_shortage() => Err(error),
-        read => Ok(read.ok()),
-    }
-}
-
-/// Writes a journal's head durably, and returns its file. An existing head is overwritten, which needs no space.
-pub(crate) async fn write_head<F: Files>(
-    journal: &Journal<F>,
-    head: &JournalHead,
-) -> Result<F::File, IoError> {
-    let (files, path, block) = (&journal.files, journal.head_path(), sealed(&journal.files, &head.encode()));
-    let (file, is_new) = match files.open(&path).await {
-        Err(IoError::NotFound(_)) => {
-            files.create_dir(&journal.dir).await?;
-            (files.create(&path).await?, true)
-        }
-        opened => (opened?, false),
+/// A file operation failed.
+pub(crate) async fn replay<F: Files>(
+    files: &F,
+    plan: ReplayPlan<'_>,
+) -> Result<(Vec<Replayed>, u64), StorageError> {
+    let names = match files.list(plan.dir).await {
+        Err(IoError::NotFound(_)) => Vec::new(),
+        names => names?,
     };
-    let written = file.write_durable(0, &block).await;
-    if is_new && written.is_err() {
-        files.remove(&path).await?;
+    let data = names.iter().filter_map(|name| match JournalName::parse(name) {
+        Some(JournalName::Data(id)) => Some(id),
+        _ => None,
+    });
+    let mut start =
+        Start { files, plan, data: data.collect(), names, journal: None, logs: BTreeMap::new(), damaged: 0 };
+    let (heads, manifest) = (start.read_heads().await?, start.read_manifest().await?);
+    let runs = heads.values().filter_map(|(head, _)| Some(head.as_ref()?.run));
+    let last_run =
+        runs.chain(start.data.last().map(|id| id.chain.run)).chain(manifest.as_ref().map(|it| it.run)).max();
+    start.journal =
+        manifest.as_ref().map(|it| it.journal).or(heads.values().find_map(|it| Some(it.0.as_ref()?.journal)));
+    // A manifest that is older than other files is a stale copy.
+    let manifest = manifest.filter(|it| Some(it.run) == last_run);
+    let (mut chains, mut was_clean) = (Vec::new(), plan.was_clean);
+    for (head, has_ended) in start.chains_to_read(manifest.as_ref(), &heads, &mut was_clean).await? {
+        chains.push(start.read_chain(head, has_ended).await?);
     }
-    written?;
-    files.sync_dir(&journal.dir).await?;
-    Ok(file)
+    start.remove_unused(&chains).await?;
+    chains.retain(|head| head.oldest < head.durable);
+    chains.sort_by_key(ChainHead::chain);
+    let is_synced = !was_clean && start.flush_file_system().await?;
+    if !start.names.is_empty() {
+        // The previous process may have created or removed files and directories without flushing this directory.
+        files.sync_dir(plan.dir).await?;
+    }
+
+    let deadline = |id: FileId| {
+        let known = heads
+            .values()
+            .map(|(_, erasures)| erasures.as_ref().map_or(Some(plan.erase_by_ms), |it| it.deadline(id)));
+        known.flatten().min()
+    };
+    let inherited = start.data.iter().map(|id| InheritedFile::new(*id, plan.shards, deadline(*id))).collect();
+    let (journal, run) = (start.journal.unwrap_or(plan.new_id), last_run.unwrap_or(0) + 1);
+    let inherited =
+        Arc::new(Inherited::new(Manifest { journal, run, shards: plan.shards, chains }, inherited));
+    let disk_bytes = files.space().await.map_or(u64::MAX, |(total, _)| total);
+    let for_shard = |_| {
+        let (logs, dirs) = Default::default();
+        Replayed { inherited: inherited.clone(), logs, dirs, disk_bytes, is_synced, was_clean }
+    };
+    let mut replayed: Vec<Replayed> = (0..plan.shards).map(for_shard).collect();
+    let owner = |key| usize::from(owner_shard(key, plan.shards).0);
+    start.dirs().for_each(|(key, reason)| replayed[owner(key)].dirs.push((key, reason.to_owned())));
+    start.logs.into_iter().for_each(|(key, log)| drop(replayed[owner(key)].logs.insert(key, log)));
+    Ok((replayed, start.damaged))
 }
 
-/// The entries of one file of the chain.
-struct FileEntries<F: Files> {
+/// Lets a run begin: creates the heads that it lacks, and then writes its manifest.
+///
+/// # Errors
+/// A file can't be written. The call can be repeated.
+pub(crate) async fn publish(files: &impl Files, dir: &Path, inherited: &Inherited) -> Result<(), IoError> {
+    files.create_dir(dir).await?;
+    for shard in 0..inherited.manifest.shards {
+        let path = dir.join(JournalName::Head(shard).to_string());
+        let size = match open_if_present(files, &path).await? {
+            Some(file) => file.size().await?,
+            None => 0,
+        };
+        if size < 2 * BLOCK_BYTES as u64 {
+            let blocks = [vec![0; BLOCK_BYTES], Erasures::default().encode()].concat();
+            write_whole(files, &path, &blocks).await?.sync().await?;
+            files.sync_dir(dir).await?;
+        }
+    }
+    write_manifest(files, dir, &inherited.manifest).await?;
+    crate::files::sync_parent(files, dir).await?;
+    inherited.note_published();
+    Ok(())
+}
+
+/// The heads that exist, each with its deadlines. `None` stands for damage, or for a head that was never written.
+type Heads = BTreeMap<u16, (Option<JournalHead>, Option<Erasures>)>;
+
+impl<F: Files> Start<'_, F> {
+    fn path(&self, name: JournalName) -> PathBuf {
+        self.plan.dir.join(name.to_string())
+    }
+
+    /// The directories of logs, each with the reason for which it was set aside, or with none.
+    fn dirs(&self) -> impl Iterator<Item = (TopicPartition, &str)> {
+        let named = self.names.iter().map(|name| name.split_once('.').unwrap_or((name, "")));
+        named
+            .filter(|(_, reason)| *reason != UNFINISHED_EXTENSION)
+            .filter_map(|(key, reason)| Some((key.parse().ok()?, reason)))
+    }
+
+    /// Reads a small file. It has no bytes if it is missing or unreadable.
+    async fn read_small(&self, path: &Path) -> Result<Bytes, IoError> {
+        match open_if_present(self.files, path).await? {
+            Some(file) => Ok(read_whole(&file).await.unwrap_or_default()),
+            None => Ok(Bytes::new()),
+        }
+    }
+
+    async fn read_heads(&self) -> Result<Heads, IoError> {
+        let mut heads = Heads::new();
+        for name in self.names.iter().filter_map(|name| JournalName::parse(name)) {
+            let JournalName::Head(shard) = name else { continue };
+            let mut blocks = [Bytes::new(), Bytes::new()];
+            if let Some(file) = open_if_present(self.files, &self.path(name)).await? {
+                // The head must be durable before the files below it are removed.
+                file.sync().await?;
+                for (block, position) in blocks.iter_mut().zip([0, BLOCK_BYTES as u64]) {
+                    *block = file.read(position, BLOCK_BYTES).await.unwrap_or_default();
+                }
+            }
+            heads.insert(shard, (JournalHead::decode(&blocks[0]), Erasures::decode(&blocks[1])));
+        }
+        Ok(heads)
+    }
+
+    async fn read_manifest(&self) -> Result<Option<Manifest>, IoError> {
+        let mut copies = Vec::new();
+        for name in MANIFEST_FILE_NAMES {
+            let path = self.plan.dir.join(name);
+            let copy = Manifest::decode(&self.read_small(&path).await?);
+            if copy.is_none() && self.data.first().is_some() {
+                warn_of_small_file(&path);
+            }
+            copies.extend(copy);
+        }
+        Ok(Manifest::newest(copies))
+    }
+
+    /// The chains that may have uncovered entries, each with whether its end is known. Reports the journals that are
+    /// missing as a whole.
+    async fn chains_to_read(
+        &mut self,
+        manifest: Option<&Manifest>,
+        heads: &Heads,
+        was_clean: &mut bool,
+    ) -> Result<Vec<(ChainHead, bool)>, StorageError> {
+        let mut chains: Vec<_> =
+            manifest.iter().flat_map(|it| &it.chains).map(|head| (*head, true)).collect();
+        let (run, shards) = manifest.map_or((0, 0), |it| (it.run, it.shards));
+        let all: BTreeSet<ChainId> =
+            self.data.iter().map(|id| id.chain).filter(|chain| chain.run >= run).collect();
+        let mut headless: Vec<ChainId> = all.iter().copied().filter(|_| manifest.is_none()).collect();
+        for shard in 0..shards {
+            let own = || all.iter().copied().filter(|chain| chain.shard == shard);
+            let path = self.path(JournalName::Head(shard));
+            match heads.get(&shard).map(|(head, _)| head.as_ref().filter(|head| head.run == run)) {
+                Some(Some(head)) => {
+                    *was_clean &= head.is_closed;
+                    chains.extend(head.chains.iter().map(|head| (*head, false)));
+                }
+                _ if own().next().is_some() => {
+                    warn_of_small_file(&path);
+                    headless.extend(own());
+                }
+                // The shard hasn't written anything in that run.
+                Some(None) => *was_clean = false,
+                // The checkpoints of a clean stop say which files their logs need.
+                None if self.plan.was_clean => warn_of_small_file(&path),
+                None => {
+                    self.report_missing(&path, ChainHead::empty(ChainId { run, shard, lane: 0 }, shards))
+                        .await?
+                }
+            }
+        }
+        if manifest.is_none() && self.data.is_empty() && self.dirs().next().is_some() && !self.plan.was_clean
+        {
+            let head = ChainHead::empty(ChainId { run: u32::MAX, ..ChainId::default() }, 0);
+            self.report_missing(&self.plan.dir.join(MANIFEST_FILE_NAMES[0]), head).await?;
+        }
+        for chain in headless {
+            *was_clean = false;
+            chains.push((self.guess_head(chain, shards).await?, false));
+        }
+        Ok(chains)
+    }
+
+    async fn report_missing(&mut self, path: &Path, head: ChainHead) -> Result<(), StorageError> {
+        tracing::error!(journal = %path.display(), "a journal is missing, and with it the newest records of its partitions");
+        self.damaged += 1;
+        let end = Some(head.chain().file(u32::MAX).end());
+        self.mark_logs(&head, &LostEntries { end, others: true, ..LostEntries::default() }).await
+    }
+
+    /// Takes the start of a chain's uncovered entries from its newest entry. The files before it may have been freed
+    /// since that entry was written.
+    async fn guess_head(&mut self, chain: ChainId, shards: u16) -> Result<ChainHead, IoError> {
+        let (mut head, mut wanted) = (ChainHead::empty(chain, shards), None);
+        let ids: Vec<FileId> = self.data.range(chain.file(0)..=chain.file(u32::MAX)).rev().copied().collect();
+        for id in ids {
+            if wanted.is_some_and(|wanted| head.oldest <= wanted || id.next() != head.durable.file) {
+                break;
+            }
+            let Some(file) = open_if_present(self.files, &self.path(JournalName::Data(id))).await? else {
+                continue;
+            };
+            let (mut walk, mut first, mut last) = (Walk::new(file, self.journal, id).await?, None, None);
+            // The start of the file may have been freed.
+            while let Some(entry) = walk.next(first.map_or(u64::MAX, |_| walk.at + SEARCH_BYTES), false).await
+            {
+                self.journal = Some(entry.header.journal);
+                first = first.or(Some(entry.directory.follows));
+                last = Some(entry.directory.oldest);
+            }
+            if let Some(first) = first {
+                wanted = wanted.or(last);
+                (head.oldest, head.durable) = (first, id.at(0));
+            }
+        }
+        let oldest = head.oldest.max(wanted.unwrap_or(head.oldest));
+        Ok(ChainHead { oldest, durable: oldest, ..head })
+    }
+
+    /// Adds the pieces of a chain to their logs, and reports new damage. Returns the chain's head with its true end.
+    async fn read_chain(&mut self, head: ChainHead, has_ended: bool) -> Result<ChainHead, StorageError> {
+        let (mut logs, mut walked) = (std::mem::take(&mut self.logs), Vec::new());
+        let mut survey = Survey::new(head, has_ended, &mut logs);
+        let last = if has_ended { head.durable.file } else { head.chain().file(u32::MAX) };
+        for &id in self.data.range(head.oldest.file..=last.max(head.oldest.file)) {
+            walked.extend(self.read_file(id, &head, &mut survey).await?.map(|walk| (id, walk)));
+        }
+        survey.finish();
+        let Survey { end, mut lost, damaged, fingerprint, .. } = survey;
+        self.logs = logs;
+        for (id, Walked { file, unreadable }) in walked.iter().filter(|_| !has_ended) {
+            // A bad sector may hide an entry after the newest entry that was found.
+            let next = if *id == end.file { end } else { id.at(0) };
+            if next >= end && unreadable.contains(&next.position.into()) && !self.plan.was_clean {
+                (lost.end, lost.others) = (Some(id.end()), true);
+            }
+            if *id == end.file {
+                // Valid entries may follow an incomplete entry, and no search must find them. Old records may follow too.
+                file.truncate(end.position.into()).await?;
+            }
+            if *id <= end.file {
+                // The previous process may have ended between a write and its flush.
+                file.sync().await?;
+            }
+        }
+        let is_new_loss = lost.end.is_some() && (!has_ended || fingerprint != head.reported);
+        if is_new_loss || (damaged > 0 && !has_ended) {
+            let (journal, partitions, others) =
+                (self.path(JournalName::Data(end.file)), lost.partitions.len(), lost.others);
+            let (journal, has_lost_entries) = (journal.display(), is_new_loss);
+            tracing::error!(%journal, damaged_entries = damaged, has_lost_entries, partitions, others, "the journal is damaged");
+            self.damaged += 1;
+        }
+        if is_new_loss {
+            self.mark_logs(&head, &lost).await?;
+        }
+        Ok(ChainHead { durable: end, reported: fingerprint, ..head })
+    }
+
+    /// Passes the entries of a file to the survey: from its index, and after that from the file itself. Returns the
+    /// file if it had to be read.
+    async fn read_file(
+        &self,
+        id: FileId,
+        head: &ChainHead,
+        survey: &mut Survey<'_>,
+    ) -> Result<Option<Walked<F>>, IoError> {
+        let Some(file) = open_if_present(self.files, &self.path(JournalName::Data(id))).await? else {
+            return Ok(None);
+        };
+        let mut walk = Walk::new(file.clone(), self.journal, id).await?;
+        let mut index = FileIndex::new(self.read_small(&self.path(JournalName::Index(id))).await?);
+        let mut is_sound = true;
+        for entry in index.by_ref().flatten() {
+            is_sound = Some(entry.header.journal) == self.journal
+                && (entry.header.address.file, u64::from(entry.header.address.position)) == (id, walk.at)
+                && u64::from(entry.end().position) <= walk.size();
+            if !is_sound {
+                break;
+            }
+            walk.at = entry.end().position.into();
+            survey.note_indexed(entry);
+        }
+        if is_sound && index.is_complete {
+            return Ok(None);
+        }
+        walk.at = walk.at.max(if head.oldest.file == id { head.oldest.position.into() } else { 0 });
+        let limit = |at: u64, promised: Address| match promised.file.cmp(&id) {
+            std::cmp::Ordering::Greater => u64::MAX,
+            std::cmp::Ordering::Equal => at.max(promised.position.into()) + SEARCH_BYTES,
+            std::cmp::Ordering::Less => at + SEARCH_BYTES,
+        };
+        while let Some(entry) = walk.next(limit(walk.at, survey.promised()), true).await {
+            survey.note_entry(entry);
+        }
+        Ok(Some(Walked { file, unreadable: walk.unreadable }))
+    }
+
+    /// Creates a marker file in each log that may have lost its newest records with some entries. A log that has later
+    /// pieces shows a loss by a hole, and a log whose checkpoint covers the entries doesn't need them to know its end.
+    async fn mark_logs(&self, head: &ChainHead, lost: &LostEntries) -> Result<(), StorageError> {
+        let Some(end) = lost.end else { return Ok(()) };
+        let used_chain =
+            |key| head.shards == 0 || owner_shard(key, head.shards) == ShardId(head.chain().shard);
+        for (key, _) in self.dirs().filter(|(_, reason)| reason.is_empty()) {
+            let has_later = || self.logs.get(&key).is_some_and(|log| log.has_piece_from(end));
+            if !(lost.partitions.contains(&key) || (lost.others && used_chain(key))) || has_later() {
+                continue;
+            }
+            let dir = self.plan.dir.join(key.to_string());
+            match read_checkpoint(self.files, &dir).await {
+                Ok(Some(checkpoint)) if checkpoint.covers(end) => {}
+                Err(error) if !error.is_damage() => return Err(error),
+                _ => {
+                    self.files.create(&dir.join(LOST_FILE_NAME)).await?;
+                    self.files.sync_dir(&dir).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes what interrupted operations have left, the files after the end of each chain, and the indexes that no
+    /// restart reads.
+    async fn remove_unused(&mut self, chains: &[ChainHead]) -> Result<(), IoError> {
+        let chains: BTreeMap<ChainId, &ChainHead> = chains.iter().map(|head| (head.chain(), head)).collect();
+        let is_after_end = |id: FileId| chains.get(&id.chain).is_some_and(|head| id.at(0) >= head.durable);
+        let is_read = |id: FileId| chains.get(&id.chain).is_some_and(|head| id >= head.oldest.file);
+        for name in &self.names {
+            let path = self.plan.dir.join(name);
+            let is_unfinished = path.extension().is_some_and(|extension| extension == UNFINISHED_EXTENSION);
+            match JournalName::parse(name) {
+                Some(JournalName::Data(id)) if is_after_end(id) => {
+                    remove_if_exists(self.files, &path).await?;
+                    self.data.remove(&id);
+                }
+                Some(JournalName::Index(id)) if is_after_end(id) || !is_read(id) => {
+                    remove_if_exists(self.files, &path).await?
+                }
+                None if is_unfinished && name.starts_with(MANIFEST_FILE_NAMES[0]) => {
+                    remove_if_exists(self.files, &path).await?
+                }
+                None if is_unfinished => remove_dir_if_exists(self.files, &path).await?,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Flushes the file system, if that spares recovery the flushes of many partitions. Returns whether it did.
+    async fn flush_file_system(&self) -> Result<bool, IoError> {
+        match open_if_present(self.files, &self.path(JournalName::Head(0))).await? {
+            Some(file) if shares_flush(self.files, self.dirs().count()) => {
+                file.sync_file_system().await.map(|()| true)
+            }
+            _ => Ok(false),
+        }
+    }
+}
+
+/// A file whose entries were read.
+struct Walked<F: Files> {
     file: F::File,
-    size: u64,
-    /// The entries weren't listed by an index, so they may not be flushed.
-    was_walked: bool,
     /// The positions of the blocks that couldn't be read.
     unreadable: Vec<u64>,
 }
 
-/// One pass over the files of a journal.
-struct Pass<'a, F: Files> {
-    journal: &'a Journal<F>,
-    survey: Survey,
-    search_bytes: u64,
-    found: BTreeMap<u64, FileEntries<F>>,
-}
-
-impl<'a, F: Files> Pass<'a, F> {
-    async fn run(
-        journal: &'a Journal<F>,
-        head: JournalHead,
-        numbers: &[u64],
-        search_bytes: u64,
-    ) -> Result<Self, IoError> {
-        let mut pass = Pass { journal, survey: Survey::new(head), search_bytes, found: BTreeMap::new() };
-        for &number in numbers {
-            pass.read_file(number).await?;
-        }
-        pass.survey.finish();
-        Ok(pass)
-    }
-
-    async fn read_file(&mut self, number: u64) -> Result<(), IoError> {
-        let (files, id) = (&self.journal.files, self.journal.id.get());
-        let Some(file) = open_if_present(files, &self.journal.data_path(number)).await? else {
-            return Ok(());
-        };
-        let size = block_floor(file.size().await?);
-        let is_here = |it: &FoundEntry| {
-            (it.header.journal, it.header.file) == (id, number) && it.position + it.size <= size
-        };
-        let index = read_small(files, &self.journal.index_path(number)).await?;
-        let indexed =
-            index.and_then(|index| decode_index(&index)).filter(|entries| entries.iter().all(is_here));
-        let (mut walk, was_walked) = (Walk::new(&file, size), indexed.is_none());
-        indexed.into_iter().flatten().for_each(|entry| self.survey.note_entry(entry));
-        let mut last_end = 0;
-        while was_walked && !walk.is_at_end() && walk.at - last_end < self.search_bytes {
-            let (at, claimed) = (walk.at, FoundEntry::peek(walk.bytes(BLOCK_BYTES).await));
-            let entry = match claimed.filter(|(header, _)| (header.journal, header.file) == (id, number)) {
-                Some((_, size)) => FoundEntry::decode(walk.bytes(size).await, at),
-                None => None,
-            };
-            walk.at += entry.as_ref().map_or(BLOCK_BYTES as u64, |entry| entry.size);
-            if let Some(entry) = entry {
-                last_end = walk.at;
-                self.survey.note_entry(entry);
-            }
-        }
-        self.found.insert(number, FileEntries { file, size, was_walked, unreadable: walk.unreadable });
-        Ok(())
-    }
-
-    /// Whether a bad sector may hide an entry after the newest entry that was found.
-    fn may_hide_newer(&self) -> bool {
-        let last = self.survey.files.last();
-        self.found.iter().any(|(number, file)| match last {
-            Some(last) if *number < last.number => false,
-            Some(last) if *number == last.number => file.unreadable.contains(&(last.end - last.start)),
-            _ => file.unreadable.contains(&0),
-        })
-    }
-}
-
-/// Loads the journal with this head, and lets it continue after its last entry. `names` are the files of the log
-/// directory. With `None` for the head, the journal is taken from the names alone.
-///
-/// The logs that have lost records get their marker files. Files that no log needs are removed. The caller must write
-/// the returned head before the journal takes entries.
-pub(crate) async fn load<F: Files>(
-    journal: &Journal<F>,
-    head: Option<JournalHead>,
-    names: &[String],
-) -> Result<Loaded, StorageError> {
-    let (files, own) = (&journal.files, names_of(journal.shard, names));
-    let chain_name = |name: &JournalName| if let JournalName::Data(_, it) = name { Some(*it) } else { None };
-    let data: Vec<ChainName> = own.iter().filter_map(chain_name).collect();
-    let Some(id) = head.map(|head| head.journal).or(data.first().map(|name| name.journal)) else {
-        return Ok(Loaded::default());
-    };
-    journal.id.set(id);
-    let numbers: Vec<u64> = data.iter().filter(|name| name.journal == id).map(|name| name.number).collect();
-    let mut head = match head {
-        Some(head) => head,
-        None => JournalHead {
-            journal: id,
-            oldest: first_address(journal, &numbers).await?,
-            ..JournalHead::default()
-        },
-    };
-    let mut pass = Pass::run(journal, head, &numbers, SEARCH_BYTES).await?;
-    if pass.survey.lost != LostEntries::default() {
-        pass = Pass::run(journal, head, &numbers, u64::MAX).await?;
-    }
-    pass.survey.lost.others |= !head.is_closed && pass.may_hide_newer();
-    let Pass { survey: Survey { end, mut logs, files: spans, lost, damaged, .. }, mut found, .. } = pass;
-    let is_damaged = damaged > 0 || lost != LostEntries::default();
-    if is_damaged {
-        report_damage(&journal.head_path(), &lost, damaged);
-        mark_logs(journal, head.shards, &lost, names).await?;
-        head.reported = end;
-    }
-
-    let (mut chain, found_last) = (Vec::new(), spans.last().map(|last| last.number));
-    for span in &spans {
-        let FileEntries { file, size, was_walked, unreadable } =
-            found.remove(&span.number).expect("it had entries");
-        let is_last = found_last == Some(span.number);
-        if is_last && was_walked {
-            // Valid entries may follow an incomplete entry, and no later start must find them.
-            file.truncate(span.end - span.start).await?;
-        }
-        if was_walked {
-            // The previous process may have ended between a write and its flush.
-            file.sync().await?;
-        }
-        // A file that has a bad sector, or was shortened, is removed instead of being used again.
-        let stale = if unreadable.is_empty() && !(is_last && was_walked) { size } else { u64::MAX };
-        let (start, end, extents) = (span.start, span.end, span.extents);
-        chain.push(ChainFile {
-            start,
-            end,
-            extents,
-            stale,
-            ..ChainFile::new(span.number, file, size, Duration::ZERO)
-        });
-    }
-    drop(found);
-    // The head must be durable before the files below it are removed.
-    if let Some(file) = open_if_present(files, &journal.head_path()).await? {
-        file.sync().await?;
-    }
-    remove_unused(journal, &own, |number| spans.binary_search_by_key(&number, |span| span.number).is_ok())
-        .await?;
-    let summaries = read_small(files, &journal.summaries_path()).await?;
-    for (key, summary) in summaries.and_then(|bytes| decode_summaries(id, &bytes).ok()).into_iter().flatten()
-    {
-        logs.entry(key).or_default().summary = Some(summary);
-    }
-    let mut own = journal.chain.borrow_mut();
-    chain.into_iter().for_each(|file| own.push(file));
-    own.next_number = numbers.last().map_or(0, |last| last + 1);
-    journal.tail.borrow_mut().durable = end;
-    Ok(Loaded { head: Some(JournalHead { durable: end, ..head }), logs, is_damaged })
-}
-
-/// The names of a shard's journal files.
-pub(super) fn names_of(shard: u16, names: &[String]) -> Vec<JournalName> {
-    names.iter().filter_map(|name| JournalName::parse(name)).filter(|name| name.shard() == shard).collect()
-}
-
-/// Finds the address of the journal's first entry by scanning its files. This is needed if the head file is lost.
-async fn first_address<F: Files>(journal: &Journal<F>, numbers: &[u64]) -> Result<u64, IoError> {
-    let head = JournalHead { reported: u64::MAX, ..JournalHead::default() };
-    let survey = Pass::run(journal, head, numbers, SEARCH_BYTES).await?.survey;
-    Ok(survey.files.first().map_or(survey.end, |first| first.start))
-}
-
-/// Removes the files of the chain that aren't needed. They may have entries after the journal's end, which must not be
-/// found once the journal has continued. Files of another journal are renamed, because nothing says what they are.
-async fn remove_unused<F: Files>(
-    journal: &Journal<F>,
-    names: &[JournalName],
-    is_needed: impl Fn(u64) -> bool,
-) -> Result<(), IoError> {
-    for &name in names {
-        let (JournalName::Data(_, it) | JournalName::Index(_, it)) = name else { continue };
-        let path = journal.path(name);
-        if it.journal != journal.id.get() {
-            let kept = path.with_added_extension("stray");
-            tracing::warn!(kept = %kept.display(), "a file of another journal was set aside and may be deleted");
-            journal.files.rename(&path, &kept).await?;
-        } else if !is_needed(it.number) {
-            remove_if_exists(&journal.files, &path).await?;
-        }
-    }
-    journal.files.sync_dir(&journal.dir).await
-}
-
-pub(super) fn report_damage(journal: &Path, lost: &LostEntries, damaged_entries: u64) {
-    let (journal, lost_bytes, partitions, others) =
-        (journal.display(), lost.bytes, lost.partitions.len(), lost.others);
-    tracing::error!(%journal, damaged_entries, lost_bytes, partitions, others, "the journal is damaged");
-}
-
-/// Creates a marker file in each log that has lost records which were only in the journal. `shards` is the number of
-/// shards of the process that wrote the journal; 0 if that is unknown.
-pub(super) async fn mark_logs<F: Files>(
-    journal: &Journal<F>,
-    shards: u16,
-    lost: &LostEntries,
-    names: &[String],
-) -> Result<(), IoError> {
-    let used_journal = |key| shards == 0 || owner_shard(key, shards) == ShardId(journal.shard);
-    let is_lost = |key: TopicPartition| lost.partitions.contains(&key) || (lost.others && used_journal(key));
-    for name in names.iter().filter(|name| name.parse().is_ok_and(is_lost)) {
-        let dir = journal.dir.join(name);
-        match journal.files.create(&dir.join(LOST_FILE_NAME)).await {
-            Ok(_) => journal.files.sync_dir(&dir).await?,
-            Err(IoError::NotFound(_)) => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(())
-}
-
-/// Removes a journal whose batches are all in their segment files. Its head goes last, and first says that no entry is
-/// needed, so that no file is missed after a crash in between.
-pub(crate) async fn remove_journal<F: Files>(
-    journal: &Journal<F>,
-    head: &JournalHead,
-) -> Result<(), IoError> {
-    let (files, durable) = (&journal.files, journal.durable());
-    write_head(journal, &JournalHead { oldest: durable, durable, shards: head.shards.max(1), ..*head })
-        .await?;
-    *journal.chain.borrow_mut() = super::Chain::default();
-    for name in names_of(journal.shard, &files.list(&journal.dir).await?) {
-        if name != JournalName::Head(journal.shard) {
-            remove_if_exists(files, &journal.path(name)).await?;
-        }
-    }
-    files.sync_dir(&journal.dir).await?;
-    remove_if_exists(files, &journal.head_path()).await?;
-    files.sync_dir(&journal.dir).await
+fn warn_of_small_file(path: &Path) {
+    tracing::warn!(file = %path.display(), "a small file is damaged and is written again");
 }

@@ -1,34 +1,69 @@
-//! The journal of a shard, in memory and in its files. `ringlog_log::journal` defines the formats.
+//! The journal, in memory and in its files. `ringlog_log::journal` defines the formats.
 //!
 //! | file | duty |
 //! |---|---|
-//! | `tail` | the entries that aren't durable yet, into which batches are appended |
-//! | `chain` | the files, and the place of each entry in them |
-//! | `read` | reads by address, from memory or from the files |
-//! | `load`, `walk` | what a start finds of the journal |
-//! | `replay` | sorts and removes journals that the shards can't continue |
+//! | `tail` | the entries of a lane that aren't durable yet, into which batches are appended |
+//! | `chain` | the files that a lane writes in this run |
+//! | `inherited` | the files of earlier runs, which all shards share |
+//! | `holds` | what a log needs of the journal until its next checkpoint |
+//! | `read`, `gate` | verified reads of pieces, from memory or from the files |
+//! | `load`, `walk` | what a start finds in the files |
 
 mod chain;
+mod gate;
+mod holds;
+mod inherited;
 mod load;
 mod read;
-mod replay;
 mod tail;
 mod walk;
 
 pub(crate) use chain::{Chain, ChainFile, EntryWrite};
-pub(crate) use load::{LOST_FILE_NAME, Loaded, load, remove_journal, write_head};
-pub(crate) use read::ReadGate;
-pub use replay::Replayed;
-pub(crate) use replay::{ReplayPlan, UNFINISHED_EXTENSION, replay_journals};
-pub(crate) use tail::{BatchEnd, PartSlot, Tail, Unwritten};
+pub(crate) use gate::ReadGate;
+pub(crate) use holds::{Covering, Holds};
+pub(crate) use inherited::{Inherited, write_manifest};
+pub use load::Replayed;
+pub(crate) use load::{LOST_FILE_NAME, ReplayPlan, UNFINISHED_EXTENSION, publish, replay};
+pub(crate) use tail::{Appended, BatchEnd, PartSlot};
 
-use crate::log::TailCache;
-use read::Memory;
-use ringlog_io::Files;
-use ringlog_log::journal::{ChainName, JournalMark, JournalName};
-use std::cell::{Cell, RefCell};
+use crate::log::{TailCache, open_if_present};
+use read::Reads;
+use ringlog_io::{File, Files, IoError};
+use ringlog_log::journal::{Address, ChainId, FileId, Generation, JournalName, LANES};
+use ringlog_log::layout::Span;
+use ringlog_log::plan::Limits;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
+use tail::Tail;
+
+/// Why appends may have to wait.
+#[derive(Debug, Default)]
+pub(crate) struct Unwritten {
+    /// The appended bytes that aren't durable.
+    pub(crate) bytes: Cell<usize>,
+    /// The entries can't be written for now. Producers should get an error instead of waiting.
+    pub(crate) is_stuck: Cell<bool>,
+    /// The disk has no room for another file of the journal, or soon won't.
+    pub(crate) lacks_room: Cell<bool>,
+    /// The pieces that were appended in this run, and the number at which appends wait for checkpoints or for space.
+    pub(crate) pieces: Cell<u64>,
+    pub(crate) pieces_max: Cell<u64>,
+}
+
+/// One lane of a shard's journal.
+pub(crate) struct Lane<F: Files> {
+    pub(crate) tail: Tail<F>,
+    pub(crate) chain: Chain<F>,
+}
+
+/// What a shard knows about the journal once the start has read it.
+pub(crate) struct Run {
+    pub(crate) inherited: Arc<Inherited>,
+    pub(crate) limits: Limits,
+}
 
 /// A shard's journal. The engine and all logs share it. No method leaves anything borrowed while it waits.
 pub(crate) struct Journal<F: Files> {
@@ -36,64 +71,111 @@ pub(crate) struct Journal<F: Files> {
     pub(crate) cache: TailCache,
     /// The log directory.
     pub(crate) dir: PathBuf,
-    shard: u16,
-    /// The journal's ID, which is known once the journal is loaded.
-    pub(crate) id: Cell<u64>,
-    pub(crate) tail: RefCell<Tail<F>>,
-    pub(crate) chain: RefCell<Chain<F>>,
-    memory: RefCell<Memory>,
+    run: OnceCell<Run>,
+    /// Empty until the run begins.
+    pub(crate) lanes: RefCell<Vec<Lane<F>>>,
+    pub(crate) unwritten: Rc<Unwritten>,
+    generation: Cell<Generation>,
+    /// The files that have got deleted records or outdated copies since the last `take_released`.
+    released: RefCell<Vec<RangeInclusive<FileId>>>,
+    reads: Reads<F>,
     pub(crate) read_gate: Rc<ReadGate>,
 }
 
 impl<F: Files> Journal<F> {
-    /// An empty journal whose entries have at most `entry_bytes_max` bytes. It takes no batches before `load`.
-    pub(crate) fn new(
-        files: &F,
-        cache: TailCache,
-        dir: &Path,
-        shard: u16,
-        entry_bytes_max: usize,
-    ) -> Rc<Self> {
+    /// A journal that takes no batches before `begin_run`.
+    pub(crate) fn new(files: &F, cache: TailCache, dir: &Path) -> Rc<Self> {
         Rc::new(Journal {
             files: files.clone(),
             cache,
             dir: dir.to_owned(),
-            shard,
-            id: Cell::new(0),
-            tail: RefCell::new(Tail::new(files, entry_bytes_max)),
-            chain: RefCell::new(Chain::default()),
-            memory: RefCell::default(),
+            run: OnceCell::new(),
+            lanes: RefCell::default(),
+            unwritten: Rc::new(Unwritten { pieces_max: Cell::new(u64::MAX), ..Unwritten::default() }),
+            generation: Cell::default(),
+            released: RefCell::default(),
+            reads: Reads::default(),
             read_gate: Rc::default(),
         })
     }
 
-    /// The address below which all entries are durable.
-    pub(crate) fn durable(&self) -> u64 {
-        self.tail.borrow().durable
+    /// Gives each lane its chain.
+    pub(crate) fn begin_run(&self, shard: u16, run: Run) {
+        let (manifest, limits) = (&run.inherited.manifest, run.limits);
+        let lane = |lane| {
+            let id = ChainId { run: manifest.run, shard, lane };
+            let tail = Tail::new(&self.files, id, limits.entry_bytes(), self.unwritten.clone());
+            Lane { tail, chain: Chain::new(manifest.journal, id, limits.file_bytes) }
+        };
+        self.lanes.replace((0..).take(LANES).map(lane).collect());
+        self.generation.set(Generation::before_run(manifest.run));
+        assert!(self.run.set(run).is_ok(), "a journal has one run");
     }
 
-    /// A mark for a checkpoint. It is never beyond the durable entries, because a restart uses those addresses again.
-    pub(crate) fn mark(&self, address: Option<u64>) -> JournalMark {
-        JournalMark { journal: self.id.get(), address: address.unwrap_or(u64::MAX).min(self.durable()) }
+    pub(crate) fn has_begun(&self) -> bool {
+        self.run.get().is_some()
     }
 
-    pub(crate) fn head_path(&self) -> PathBuf {
-        self.path(JournalName::Head(self.shard))
+    pub(crate) fn inherited(&self) -> &Inherited {
+        &self.run.get().expect("the run has begun").inherited
     }
 
-    pub(crate) fn summaries_path(&self) -> PathBuf {
-        self.path(JournalName::Summaries(self.shard))
+    pub(crate) fn limits(&self) -> &Limits {
+        &self.run.get().expect("the run has begun").limits
     }
 
-    pub(crate) fn data_path(&self, number: u64) -> PathBuf {
-        self.path(JournalName::Data(self.shard, ChainName { journal: self.id.get(), number }))
+    /// A generation that no piece of a log has, if the log is of the generation `current` or of an earlier one.
+    pub(crate) fn generation_after(&self, current: Generation) -> Generation {
+        self.generation.update(|last| Generation(last.max(current).0 + 1));
+        self.generation.get()
     }
 
-    pub(crate) fn index_path(&self, number: u64) -> PathBuf {
-        self.path(JournalName::Index(self.shard, ChainName { journal: self.id.get(), number }))
+    /// For each lane, the address below which all entries are durable.
+    pub(crate) fn durable(&self) -> Vec<Address> {
+        self.lanes.borrow().iter().map(|lane| lane.tail.durable).collect()
     }
 
-    fn path(&self, name: JournalName) -> PathBuf {
+    /// For each lane, the address below which a checkpoint that begins now covers its log.
+    pub(crate) fn settled(&self) -> Vec<Address> {
+        self.lanes.borrow().iter().map(|lane| lane.tail.settled).collect()
+    }
+
+    /// Whether everything that was appended is durable.
+    pub(crate) fn is_durable(&self) -> bool {
+        self.lanes.borrow().iter().all(|lane| lane.tail.is_empty())
+    }
+
+    /// Whether an entry waits for its write to begin.
+    pub(crate) fn has_unsealed(&self) -> bool {
+        self.lanes.borrow().iter().any(|lane| lane.tail.next().is_some())
+    }
+
+    /// Whether all of some files of an earlier run existed when this run began.
+    pub(crate) fn has_files(&self, ids: RangeInclusive<FileId>) -> bool {
+        let files = &self.inherited().files;
+        let count = files.partition_point(|it| it.id <= *ids.end())
+            - files.partition_point(|it| it.id < *ids.start());
+        count as u64 == u64::from(ids.end().number - ids.start().number) + 1
+    }
+
+    /// Records that a log doesn't need the bytes of a span any more, so that they have to leave the disk in time.
+    pub(crate) fn note_released(&self, span: &Span) {
+        self.released.borrow_mut().extend((span.bytes() > 0).then(|| span.files()));
+    }
+
+    pub(crate) fn take_released(&self) -> Vec<RangeInclusive<FileId>> {
+        self.released.take()
+    }
+
+    /// Frees the blocks at some addresses of one file.
+    pub(crate) async fn deallocate(&self, Range { start, end }: Range<Address>) -> Result<(), IoError> {
+        match open_if_present(&self.files, &self.path(JournalName::Data(start.file))).await? {
+            Some(file) => file.deallocate(start.position.into()..end.position.into()).await,
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn path(&self, name: JournalName) -> PathBuf {
         self.dir.join(name.to_string())
     }
 }

@@ -1,133 +1,174 @@
-//! Reads the bytes of a journal by their addresses, from memory or from the files.
+//! Reads pieces of the journal by their addresses, from memory or from the files. Each piece from a file is checked
+//! against the CRC that its log has for it.
+//!
+//! The pieces of one log are scattered, and a volume may allow only a few thousand reads a second. But readers often
+//! want the neighbours of a piece soon after: a consumer of a whole topic, a new replica, a round of sorting. So the
+//! shard remembers which chunks of the files were wanted. While the same chunks are wanted again and again, it reads
+//! whole chunks and caches them.
 
 use super::Journal;
 use super::tail::Entry;
-use crate::log::{CacheQueue, CachedRange, Rope};
+use crate::log::{CacheQueue, CachedRange, Rope, open_if_present};
 use bytes::{Bytes, BytesMut};
 use ringlog_base::join_all;
 use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_base::notify::Notify;
 use ringlog_io::{File, Files, IoError};
-use ringlog_log::journal::{Extent, Placement};
+use ringlog_log::journal::{Address, FileId, JournalName, LANES};
+use ringlog_log::layout::{Extent, Layout};
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 
-/// Extents with at most this many other bytes between them are read together, which saves an operation.
-const GAP_BYTES_MAX: u64 = 16 << 10;
+/// Pieces with at most this many other bytes between them are read together, which saves an operation.
+const GAP_BYTES_MAX: u32 = 16 << 10;
 
 /// The number of reads that one call has in progress at a time.
 const READS_AT_ONCE: usize = 32;
 
-/// Smaller extents are copied together for a reader, because a response of thousands of pieces is slow to send.
+/// The size and alignment of a chunk. On a common volume, reading it costs about one and a half small reads.
+const CHUNK_BYTES: u32 = 64 << 10;
+
+/// The share of wanted pieces that find their chunk remembered counts over about this many pieces.
+const PIECES_REMEMBERED: u32 = 256;
+
+/// Smaller pieces are copied together for a reader, because a response of thousands of slices is slow to send.
 const SHARED_BYTES_MIN: usize = 1024;
 
-const EIO: i32 = 5;
+/// The most files that are kept open for reads.
+const OPEN_FILES_MAX: usize = 128;
 
-/// Cached ranges of a journal, each with its address, in the order of the addresses.
-#[derive(Default)]
-struct Cached(VecDeque<(u64, Rc<CachedRange>)>);
+/// A chunk that was wanted lately.
+#[derive(Clone)]
+enum Chunk {
+    Remembered,
+    Loading,
+    Cached(Rc<CachedRange>),
+}
 
-impl Cached {
-    /// Up to `len` bytes from an address on.
-    fn bytes(&self, address: u64, len: usize) -> Option<Bytes> {
-        let (start, range) =
-            self.0.get(self.0.partition_point(|(start, _)| *start <= address).checked_sub(1)?)?;
-        range.slice(usize::try_from(address - start).ok()?, len)
+type RecentEntry = (Address, Rc<CachedRange>);
+
+/// The state of the reads of one shard.
+pub(super) struct Reads<F: Files> {
+    /// For each lane, the cached entries that this process has written, in order. They need no verification.
+    recent: RefCell<[VecDeque<RecentEntry>; LANES]>,
+    /// The open files, and whether each was used since the last `close_unused`.
+    open: RefCell<BTreeMap<FileId, (F::File, bool)>>,
+    chunks: RefCell<BTreeMap<Address, Chunk>>,
+    /// The keys of `chunks`, oldest first.
+    order: RefCell<VecDeque<Address>>,
+    /// Of the latest wanted pieces, those whose chunk was remembered and all.
+    hits: Cell<(u32, u32)>,
+    loaded: Notify,
+}
+
+impl<F: Files> Default for Reads<F> {
+    fn default() -> Self {
+        let (recent, open, chunks, order, hits, loaded) = Default::default();
+        Reads { recent, open, chunks, order, hits, loaded }
     }
 }
 
-/// The parts of a journal that are in the cache.
-#[derive(Default)]
-pub(super) struct Memory {
-    /// The entries that this process has written. Their batches need no verification.
-    recent: Cached,
-    /// The part that is being sorted, as it was read from the files.
-    preloaded: Cached,
-}
+/// Chunks that are being read. Other readers wait for them, so a read that is dropped must not leave them so.
+struct Loading<'a, F: Files>(&'a Reads<F>, Vec<Address>);
 
-/// One read from a file, and the extents that it covers.
-struct FileRead<F: Files> {
-    file: Rc<F::File>,
-    /// The address of the file's first byte.
-    file_start: u64,
-    addresses: Range<u64>,
-    extents: Vec<Extent>,
-}
-
-/// The reads for some extents. The files are not used again as long as it exists.
-pub(crate) struct FileReads<F: Files>(Vec<FileRead<F>>);
-
-impl<F: Files> FileReads<F> {
-    /// Copies the extents to `out`, whose first byte has the segment position `from`.
-    pub(crate) async fn run(self, from: u64, out: &mut [u8]) -> Result<(), IoError> {
-        for some in self.0.chunks(READS_AT_ONCE) {
-            let read = |it: &'_ FileRead<F>| {
-                (it.addresses.start - it.file_start, index(it.addresses.end - it.addresses.start))
-            };
-            let outcomes = join_all(some.iter().map(|it| it.file.read(read(it).0, read(it).1))).await;
-            for (it, outcome) in some.iter().zip(outcomes) {
-                for extent in &it.extents {
-                    let (bytes, at) = match &outcome {
-                        Ok(bytes) => (bytes.clone(), index(extent.address - it.addresses.start)),
-                        // The bad sector may be between the extents, among the batches of other logs.
-                        Err(_) => (it.file.read(extent.address - it.file_start, extent.len).await?, 0),
-                    };
-                    // What a file that is too short lacks stays zero, and the CRC of its batch shows the damage.
-                    let found = bytes.get(at..).unwrap_or_default();
-                    let (into, len) = (
-                        &mut out[index(extent.position - from)..][..extent.len],
-                        extent.len.min(found.len()),
-                    );
-                    into[..len].copy_from_slice(&found[..len]);
-                    into[len..].fill(0);
-                }
+impl<F: Files> Drop for Loading<'_, F> {
+    fn drop(&mut self) {
+        let mut chunks = self.0.chunks.borrow_mut();
+        for address in &self.1 {
+            if let Some(chunk @ Chunk::Loading) = chunks.get_mut(address) {
+                *chunk = Chunk::Remembered;
             }
         }
-        Ok(())
+        self.0.loaded.notify();
     }
+}
+
+/// The chunks that have some of these addresses, which are in one file.
+fn chunks_of(addresses: Range<Address>) -> impl Iterator<Item = Address> {
+    let Range { start, end } = addresses;
+    (start.position / CHUNK_BYTES..end.position.div_ceil(CHUNK_BYTES))
+        .map(move |nth| start.file.at(nth * CHUNK_BYTES))
+}
+
+/// Merges ranges into fewer reads, as far as at most `gap` bytes lie between them. Each read comes with the indexes of
+/// its ranges.
+fn merge(
+    ranges: impl Iterator<Item = (usize, Range<Address>)>,
+    gap: u32,
+) -> Vec<(Range<Address>, Vec<usize>)> {
+    let mut reads: Vec<(Range<Address>, Vec<usize>)> = Vec::new();
+    for (index, range) in ranges {
+        let is_near = |(last, _): &&mut (Range<Address>, _)| {
+            (last.end..=last.end.plus(gap as usize)).contains(&range.start)
+                && range.end <= last.start.plus(READ_BYTES_MAX)
+        };
+        match reads.last_mut().filter(is_near) {
+            Some((last, indexes)) => {
+                last.end = range.end;
+                indexes.push(index);
+            }
+            None => reads.push((range, vec![index])),
+        }
+    }
+    reads
 }
 
 impl<F: Files> Journal<F> {
     /// Keeps an entry that has become durable in the cache.
     pub(crate) fn cache_entry(&self, entry: &Entry<F>) {
         let Some((bytes, _)) = entry.sealed() else { return };
-        let held_bytes = bytes.len() + entry.extents() * Placement::EXTENT_BYTES;
+        let held_bytes = bytes.len() + entry.pieces() * Layout::ENTRY_BYTES;
         self.cache.allow_growth(self.files.has_spare_memory());
-        let range = self.cache.insert(entry.address, bytes.clone(), held_bytes, CacheQueue::Main);
-        let recent = &mut self.memory.borrow_mut().recent.0;
+        let range = self.cache.insert(0, bytes.clone(), held_bytes, CacheQueue::Main);
+        let recent = &mut self.reads.recent.borrow_mut()[usize::from(entry.address.chain().lane)];
         while recent.pop_front_if(|(_, oldest)| oldest.is_evicted()).is_some() {}
         recent.push_back((entry.address, range));
     }
 
-    /// The address below which no entry is cached.
-    pub(crate) fn cached_from(&self) -> u64 {
-        let recent = &mut self.memory.borrow_mut().recent.0;
-        while recent.pop_front_if(|(_, oldest)| oldest.is_evicted()).is_some() {}
-        recent.front().map_or(self.durable(), |(address, _)| *address)
+    /// Returns a test of whether an address may be in an entry that is in memory.
+    pub(crate) fn cached(&self) -> impl Fn(Address) -> bool + use<F> {
+        let mut from = self.durable();
+        for (from, recent) in from.iter_mut().zip(self.reads.recent.borrow_mut().iter_mut()) {
+            while recent.pop_front_if(|(_, oldest)| oldest.is_evicted()).is_some() {}
+            *from = recent.front().map_or(*from, |(address, _)| *address);
+        }
+        move |address| from.iter().any(|from| from.chain() == address.chain() && *from <= address)
     }
 
-    /// The bytes of an extent that this process has appended, if they are still in memory.
-    fn appended(&self, extent: Extent) -> Option<Bytes> {
-        let tail = self.tail.borrow();
-        match extent.address >= tail.durable {
-            true => tail.bytes(extent),
-            false => self.memory.borrow().recent.bytes(extent.address, extent.len),
+    /// Bytes of one entry that this process has appended, if they are still in memory.
+    fn appended(&self, address: Address, len: usize) -> Option<Bytes> {
+        let (lane, lanes) = (usize::from(address.chain().lane), self.lanes.borrow());
+        let tail = &lanes.get(lane).filter(|lane| lane.chain.id == address.chain())?.tail;
+        if address >= tail.durable {
+            return tail.bytes(address, len);
         }
+        let recent = &self.reads.recent.borrow()[lane];
+        let (start, range) =
+            recent.get(recent.partition_point(|(start, _)| *start <= address).checked_sub(1)?)?;
+        range.slice((address.position - start.position) as usize, len)
     }
 
     /// Extends a rope by the bytes that this process has appended to a segment, up to the position `to` or the first
     /// byte that isn't in memory.
-    pub(crate) fn extend_from_memory(&self, placement: &Placement, rope: &mut Rope, to: u64) {
+    pub(crate) fn extend_from_memory(&self, layout: &Layout, rope: &mut Rope, to: u64) {
         let (mut end, mut small) = (rope.end(), BytesMut::new());
-        let mut extents = placement.extents(end, to).peekable();
-        while let Some(extent) = extents.next()
-            && extent.position == end
-            && let Some(bytes) = self.appended(extent)
+        let mut entries = layout.entries_from(end).take_while(|entry| entry.position < to).peekable();
+        while let Some(first) = entries.next()
+            && let Some(extent) = first.extent.filter(|_| (first.position..first.end()).contains(&end))
         {
+            // Pieces that touch each other are in the same entry, because a directory lies between two entries.
+            let mut last = (first.end(), extent.end());
+            while let Some(next) =
+                entries.next_if(|it| it.extent.is_some_and(|next| (it.position, next.address) == last))
+            {
+                last = (next.end(), last.1.plus((next.end() - next.position) as usize));
+            }
+            let (skipped, len) = ((end - first.position) as usize, (last.0.min(to).max(end) - end) as usize);
+            let Some(bytes) = self.appended(extent.address.plus(skipped), len) else { break };
             end += bytes.len() as u64;
-            if extent.len < SHARED_BYTES_MIN && (!small.is_empty() || extents.peek().is_some()) {
+            if len < SHARED_BYTES_MIN && (!small.is_empty() || entries.peek().is_some()) {
                 small.extend_from_slice(&bytes);
             } else {
                 rope.append(small.split().freeze());
@@ -137,143 +178,193 @@ impl<F: Files> Journal<F> {
         rope.append(small.freeze());
     }
 
-    /// Copies the extents that are in memory to `out`, whose first byte has the segment position `from`. Returns the
-    /// reads for the other extents.
+    /// Reads pieces. Returns the bytes of each, or `None` if the journal has lost them or has other bytes there. Also
+    /// returns the number of reads that it took.
     ///
     /// # Errors
-    /// The file of an extent is gone, which counts as an unreadable sector.
-    pub(crate) fn copy_extents(
-        &self,
-        extents: impl Iterator<Item = Extent>,
-        from: u64,
-        out: &mut [u8],
-    ) -> Result<FileReads<F>, IoError> {
-        let (mut reads, memory, chain) =
-            (Vec::<FileRead<F>>::new(), self.memory.borrow(), self.chain.borrow());
-        for mut extent in extents {
-            while extent.len > 0
-                && let Some(bytes) =
-                    memory.preloaded.bytes(extent.address, extent.len).or_else(|| self.appended(extent))
-            {
-                out[index(extent.position - from)..][..bytes.len()].copy_from_slice(&bytes);
-                let len = bytes.len() as u64;
-                extent = Extent {
-                    position: extent.position + len,
-                    address: extent.address + len,
-                    len: extent.len - bytes.len(),
-                };
-            }
-            if extent.len == 0 {
-                continue;
-            }
-            let gone = || IoError::Failed { operation: "read", path: self.head_path(), code: EIO };
-            let (file, end) =
-                (chain.file_at(extent.address).ok_or_else(gone)?, extent.address + extent.len as u64);
-            let is_near = |last: &&mut FileRead<F>| {
-                last.file_start == file.start
-                    && (last.addresses.end..=last.addresses.end + GAP_BYTES_MAX).contains(&extent.address)
-                    && end - last.addresses.start <= READ_BYTES_MAX as u64
+    /// There are no file descriptors left.
+    pub(crate) async fn read_pieces(&self, extents: &[Extent]) -> Result<(Vec<Option<Bytes>>, u32), IoError> {
+        let mut found: Vec<_> = extents.iter().map(|it| self.appended(it.address, it.len as usize)).collect();
+        let missing = |found: &[Option<Bytes>]| -> Vec<usize> {
+            (0..found.len()).filter(|index| found[*index].is_none()).collect()
+        };
+        let small = missing(&found).into_iter().map(|index| extents[index]).filter(|it| it.len < CHUNK_BYTES);
+        let wanted: Vec<Address> = small.flat_map(|extent| self.note_wanted(extent)).collect();
+        let (hits, all) = self.reads.hits.get();
+        let mut reads = if hits * 2 > all { self.load_chunks(wanted).await? } else { 0 };
+        for index in missing(&found) {
+            found[index] = self.find_in_chunks(extents[index]).filter(|bytes| extents[index].matches(bytes));
+        }
+        // A bad sector between two pieces fails their common read, so the second attempt reads each piece alone.
+        for gap in [Some(GAP_BYTES_MAX), None] {
+            let ranges = missing(&found)
+                .into_iter()
+                .map(|index| (index, extents[index].address..extents[index].end()));
+            let planned = match gap {
+                Some(gap) => merge(ranges, gap),
+                None => ranges.map(|(index, range)| (range, vec![index])).collect(),
             };
-            match reads.last_mut().filter(is_near) {
-                Some(last) => {
-                    last.addresses.end = end;
-                    last.extents.push(extent);
+            for some in planned.chunks(READS_AT_ONCE) {
+                let outcomes = self.read_ranges(some.iter().map(|(range, _)| range.clone())).await?;
+                for ((range, indexes), bytes) in some.iter().zip(outcomes) {
+                    for &index in indexes {
+                        let from = (extents[index].address.position - range.start.position) as usize;
+                        let piece = bytes.get(from..from + extents[index].len as usize);
+                        found[index] =
+                            piece.filter(|it| extents[index].matches(it)).map(|it| bytes.slice_ref(it));
+                    }
                 }
-                None => reads.push(FileRead {
-                    file: file.file.clone(),
-                    file_start: file.start,
-                    addresses: extent.address..end,
-                    extents: vec![extent],
-                }),
+                reads += some.len() as u32;
             }
         }
-        Ok(FileReads(reads))
+        Ok((found, reads))
     }
 
-    /// Reads the durable entries from an address on into the cache, with one read. Returns the address at which to go on. Bytes
-    /// that can't be read are skipped: the reads of single extents will show which of them are affected.
-    pub(crate) async fn preload(&self, address: u64) -> u64 {
-        let place = self
-            .chain
-            .borrow()
-            .file_at(address)
-            .map(|it| (it.file.clone(), it.start, it.end.min(self.durable())));
-        let Some((file, start, end)) = place else { return address + READ_BYTES_MAX as u64 };
-        let position = address - start;
-        let len = (READ_BYTES_MAX as u64 - position % READ_BYTES_MAX as u64).min(end - address);
-        if let Ok(bytes) = file.read(position, index(len)).await {
-            self.keep_preloaded(address, bytes);
+    /// Reads some ranges at the same time. A range that is missing or unreadable has no bytes.
+    async fn read_ranges(&self, ranges: impl Iterator<Item = Range<Address>>) -> Result<Vec<Bytes>, IoError> {
+        let mut reads = Vec::new();
+        for Range { start, end } in ranges {
+            let file = self.open_for_reads(start.file).await?;
+            let len = (end.position - start.position) as usize;
+            reads.push(async move { file?.read(start.position.into(), len).await.ok() });
         }
-        address + len
+        Ok(join_all(reads).await.into_iter().map(Option::unwrap_or_default).collect())
     }
 
-    /// Adds bytes to the preloaded part, after all bytes that it has.
-    pub(super) fn keep_preloaded(&self, address: u64, bytes: Bytes) {
-        let held_bytes = bytes.len();
-        let range = self.cache.insert(address, bytes, held_bytes, CacheQueue::Main);
-        self.memory.borrow_mut().preloaded.0.push_back((address, range));
-    }
-
-    /// Frees the memory of the preloaded part.
-    pub(crate) fn drop_preloaded(&self) {
-        self.memory.borrow_mut().preloaded.0.drain(..).for_each(|(_, range)| self.cache.evict(&range));
-    }
-}
-
-fn index(bytes: u64) -> usize {
-    usize::try_from(bytes).expect("a read is small")
-}
-
-/// Limits the bytes that the readers of a shard are reading from the disk at a time, so that a commit doesn't wait
-/// behind a long queue of reads.
-#[derive(Debug, Default)]
-pub(crate) struct ReadGate {
-    /// `None` for no limit.
-    pub(crate) bytes_max: Cell<Option<usize>>,
-    /// The bytes of the reads that have passed, since the scheduler last took the number.
-    pub(crate) read_bytes: Cell<u64>,
-    reading: Cell<usize>,
-    /// The reads that wait, in the order of their arrival. Only the first is woken.
-    waiting: RefCell<VecDeque<Weak<Notify>>>,
-}
-
-/// A read that waits at the gate, or has passed it.
-pub(crate) struct Admitted<'a> {
-    gate: &'a ReadGate,
-    turn: Option<Rc<Notify>>,
-    bytes: usize,
-}
-
-impl ReadGate {
-    pub(crate) async fn admit(&self, bytes: usize) -> Admitted<'_> {
-        let turn = Rc::new(Notify::default());
-        self.waiting.borrow_mut().push_back(Rc::downgrade(&turn));
-        let mut read = Admitted { gate: self, turn: Some(turn), bytes: 0 };
-        let fits = |reading| reading == 0 || self.bytes_max.get().is_none_or(|max| reading + bytes <= max);
-        if let Some(turn) = &read.turn {
-            turn.until(|| {
-                self.first().is_some_and(|first| Rc::ptr_eq(&first, turn)) && fits(self.reading.get())
-            })
-            .await;
+    async fn open_for_reads(&self, id: FileId) -> Result<Option<F::File>, IoError> {
+        if let Some((file, is_used)) = self.reads.open.borrow_mut().get_mut(&id) {
+            *is_used = true;
+            return Ok(Some(file.clone()));
         }
-        (read.turn, read.bytes) = (None, bytes);
-        self.read_bytes.update(|sum| sum + bytes as u64);
-        self.reading.update(|reading| reading + bytes);
-        self.first().inspect(|next| next.notify());
-        read
+        let Some(file) = open_if_present(&self.files, &self.path(JournalName::Data(id))).await? else {
+            return Ok(None);
+        };
+        let mut open = self.reads.open.borrow_mut();
+        if open.len() >= OPEN_FILES_MAX {
+            // Readers move on to later files, so the lowest is least likely to be needed again.
+            open.pop_first();
+        }
+        open.insert(id, (file.clone(), true));
+        Ok(Some(file))
     }
 
-    fn first(&self) -> Option<Rc<Notify>> {
-        let mut waiting = self.waiting.borrow_mut();
-        while waiting.pop_front_if(|first| first.strong_count() == 0).is_some() {}
-        waiting.front()?.upgrade()
+    /// Closes the files that weren't read since the last call. An open file keeps its space after it was removed.
+    pub(crate) fn close_unused(&self) {
+        self.reads.open.borrow_mut().retain(|_, (_, is_used)| std::mem::take(is_used));
     }
-}
 
-impl Drop for Admitted<'_> {
-    fn drop(&mut self) {
-        self.turn = None;
-        self.gate.reading.update(|reading| reading - self.bytes);
-        self.gate.first().inspect(|next| next.notify());
+    /// Closes a file that is about to be removed or used again.
+    pub(crate) fn close_for_reads(&self, id: FileId) {
+        self.reads.open.borrow_mut().remove(&id);
+    }
+
+    /// Records that a piece is wanted from the disk, and returns its chunks.
+    fn note_wanted(&self, extent: Extent) -> impl Iterator<Item = Address> {
+        let is_hit = self.remember(extent.address..extent.end());
+        self.reads.hits.update(|(hits, all)| match all < PIECES_REMEMBERED {
+            true => (hits + u32::from(is_hit), all + 1),
+            false => (hits / 2 + u32::from(is_hit), all / 2 + 1),
+        });
+        chunks_of(extent.address..extent.end())
+    }
+
+    /// Remembers the chunks of some addresses, in place of the oldest. Returns whether any was remembered before.
+    fn remember(&self, addresses: Range<Address>) -> bool {
+        let (mut chunks, mut order) = (self.reads.chunks.borrow_mut(), self.reads.order.borrow_mut());
+        let (before, mut count) = (order.len(), 0);
+        for address in chunks_of(addresses) {
+            chunks.entry(address).or_insert_with(|| {
+                order.push_back(address);
+                Chunk::Remembered
+            });
+            count += 1;
+        }
+        let is_hit = order.len() - before < count;
+        while order.len() > self.limits().read_around_bytes / CHUNK_BYTES as usize {
+            if let Some(Chunk::Cached(range)) = order.pop_front().and_then(|oldest| chunks.remove(&oldest)) {
+                self.cache.evict(&range);
+            }
+        }
+        is_hit
+    }
+
+    /// Reads the chunks of some addresses in one file into the cache, unless they are in memory. Returns the number of
+    /// reads, or `None` if the rest of the file needs none.
+    ///
+    /// # Errors
+    /// There are no file descriptors left.
+    pub(crate) async fn preload(&self, addresses: Range<Address>) -> Result<Option<u32>, IoError> {
+        let Some(file) = self.open_for_reads(addresses.start.file).await? else { return Ok(None) };
+        if self.cached()(addresses.start) || file.size().await? <= addresses.start.position.into() {
+            return Ok(None);
+        }
+        self.remember(addresses.clone());
+        self.load_chunks(chunks_of(addresses).collect()).await.map(Some)
+    }
+
+    /// Reads those of some remembered chunks that aren't cached, or waits for the reader that does. Returns the number of
+    /// reads.
+    async fn load_chunks(&self, wanted: Vec<Address>) -> Result<u32, IoError> {
+        let mut loading = Loading(&self.reads, Vec::new());
+        for address in &wanted {
+            if let Some(chunk) = self.reads.chunks.borrow_mut().get_mut(address)
+                && (matches!(chunk, Chunk::Remembered)
+                    || matches!(chunk, Chunk::Cached(range) if range.is_evicted()))
+            {
+                *chunk = Chunk::Loading;
+                loading.1.push(*address);
+            }
+        }
+        // The bytes after a lane's durable entries will change.
+        let durable = self.durable();
+        let range_of = |(index, start): (usize, &Address)| {
+            let limit = durable.iter().find(|it| it.file == start.file).copied().unwrap_or(start.file.end());
+            (index, *start..start.plus(CHUNK_BYTES as usize).min(limit).max(*start))
+        };
+        let planned = merge(loading.1.iter().enumerate().map(range_of).filter(|(_, it)| !it.is_empty()), 0);
+        for some in planned.chunks(READS_AT_ONCE) {
+            let outcomes = self.read_ranges(some.iter().map(|(range, _)| range.clone())).await?;
+            for ((_, indexes), mut bytes) in some.iter().zip(outcomes) {
+                for index in indexes {
+                    let bytes = bytes.split_to(bytes.len().min(CHUNK_BYTES as usize));
+                    if let Some(chunk @ Chunk::Loading) =
+                        self.reads.chunks.borrow_mut().get_mut(&loading.1[*index])
+                    {
+                        *chunk = Chunk::Cached(self.cache.insert(
+                            0,
+                            bytes,
+                            CHUNK_BYTES as usize,
+                            CacheQueue::Main,
+                        ));
+                    }
+                }
+            }
+        }
+        drop(loading);
+        let is_loading = |address| matches!(self.reads.chunks.borrow().get(address), Some(Chunk::Loading));
+        self.reads.loaded.until(|| !wanted.iter().any(is_loading)).await;
+        Ok(planned.len() as u32)
+    }
+
+    /// The bytes of a piece, if its chunks are cached.
+    fn find_in_chunks(&self, extent: Extent) -> Option<Bytes> {
+        let (chunks, mut slices) = (self.reads.chunks.borrow(), Vec::new());
+        for start in chunks_of(extent.address..extent.end()) {
+            let Chunk::Cached(range) = chunks.get(&start)? else { return None };
+            let from = extent.address.max(start).position;
+            slices.push(
+                range.slice((from - start.position) as usize, (extent.end().position - from) as usize)?,
+            );
+        }
+        Some(if slices.len() == 1 { slices.swap_remove(0) } else { slices.concat().into() })
+    }
+
+    /// Frees the memory of the chunks of some addresses.
+    pub(crate) fn drop_chunks(&self, addresses: Range<Address>) {
+        for (_, chunk) in self.reads.chunks.borrow().range(addresses) {
+            if let Chunk::Cached(range) = chunk {
+                self.cache.evict(range);
+            }
+        }
     }
 }

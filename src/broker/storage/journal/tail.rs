@@ -1,13 +1,17 @@
-//! The entries of a journal that aren't durable yet. Each batch is copied once, from the receive buffer into the
-//! aligned buffer of an entry. That buffer is written to the disk, and then serves readers as part of the cache.
+//! The entries of a lane that aren't durable yet. Each batch is copied once, from the receive buffer into the aligned
+//! buffer of an entry. That buffer is written to the disk, and then serves readers as part of the cache.
 
+use super::{Chain, Unwritten};
 use bytes::Bytes;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::{Files, SealedBuf, WriteBuf};
-use ringlog_log::journal::{Directory, ENTRY_HEADER_BYTES, EntryHeader, Extent, Part, Piece, Placement};
+use ringlog_log::journal::{
+    Address, ChainId, Directory, ENTRY_HEADER_BYTES, EntryHeader, Generation, HEAD_BYTES_MAX, LANES,
+    PIECE_BYTES_MAX, Part, Piece,
+};
+use ringlog_log::layout::{Extent, Layout};
 use ringlog_log::segment::SegmentHeader;
-use std::cell::Cell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
@@ -21,7 +25,7 @@ const BUFFER_BYTES_MIN: usize = 4 * BLOCK_BYTES;
 /// The end of a batch in its segment.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchEnd {
-    /// File position after the batch.
+    /// Position after the batch.
     pub(crate) end: u64,
     /// Offset after the batch.
     pub(crate) next: Offset,
@@ -30,16 +34,19 @@ pub(crate) struct BatchEnd {
 }
 
 /// The address of the last entry that a segment was appended to, and the index of the segment's part there.
-pub(crate) type PartSlot = Option<(u64, u16)>;
+pub(crate) type PartSlot = Option<(Address, u16)>;
 
-/// The appended bytes that aren't durable, for back-pressure.
-#[derive(Debug, Default)]
-pub(crate) struct Unwritten {
-    pub(crate) bytes: Cell<usize>,
-    /// The entries can't be written for now. Producers should get an error instead of waiting.
-    pub(crate) is_stuck: Cell<bool>,
-    /// The journal has grown beyond its limit to complete a batch. Further batches could keep it growing.
-    pub(crate) is_over_limit: Cell<bool>,
+/// A batch to append, and the segment that gets it.
+pub(crate) struct Appended<'a> {
+    pub(crate) segment: SegmentHeader,
+    pub(crate) generation: Generation,
+    pub(crate) layout: &'a mut Layout,
+    pub(crate) slot: &'a mut PartSlot,
+    /// The batch's header, and the rest.
+    pub(crate) batch: [&'a [u8]; 2],
+    pub(crate) end: BatchEnd,
+    /// The log's last entry, if that is in another lane and isn't durable.
+    pub(crate) after: Option<Address>,
 }
 
 enum Buffer<F: Files> {
@@ -54,15 +61,17 @@ enum Buffer<F: Files> {
 
 /// An entry that isn't durable, or that follows an entry that isn't.
 pub(crate) struct Entry<F: Files> {
-    pub(crate) address: u64,
+    pub(crate) address: Address,
     buffer: Buffer<F>,
-    /// The bytes of the header and the data.
+    /// The bytes of the header and the data, and the size that the entry may reach.
     filled: usize,
-    /// The entry begins with the rest of a batch.
-    continues: bool,
+    size_max: usize,
     directory: Directory,
     /// For each part, the end of its last complete batch.
     ends: Vec<Option<BatchEnd>>,
+    /// For each other lane, an entry that must be durable before this entry is written. A restart would otherwise find
+    /// later batches of a log without its earlier batches.
+    pub(crate) after: [Option<Address>; LANES],
 }
 
 impl<F: Files> Entry<F> {
@@ -71,17 +80,17 @@ impl<F: Files> Entry<F> {
         (self.filled + self.directory.size()).next_multiple_of(BLOCK_BYTES)
     }
 
-    pub(crate) fn end(&self) -> u64 {
-        self.address + self.size() as u64
+    pub(crate) fn end(&self) -> Address {
+        self.address.plus(self.size())
     }
 
-    pub(crate) fn extents(&self) -> usize {
+    pub(crate) fn pieces(&self) -> usize {
         self.directory.pieces.len()
     }
 
-    /// The segments in which a batch ends, each with the end of its last batch.
-    pub(crate) fn ends(&self) -> impl Iterator<Item = (&SegmentHeader, BatchEnd)> {
-        self.directory.parts.iter().zip(&self.ends).filter_map(|(part, end)| Some((&part.segment, (*end)?)))
+    /// The parts in which a batch ends, each with the end of its last batch.
+    pub(crate) fn ends(&self) -> impl Iterator<Item = (&Part, BatchEnd)> {
+        self.directory.parts.iter().zip(&self.ends).filter_map(|(part, end)| Some((part, (*end)?)))
     }
 
     /// The bytes of a sealed entry, and when its write began.
@@ -92,51 +101,59 @@ impl<F: Files> Entry<F> {
         }
     }
 
-    /// The bytes that another piece may have in an entry of at most `size_max` bytes.
-    fn room(&self, size_max: usize) -> usize {
-        size_max.saturating_sub(self.filled + self.directory.size() + Directory::GROWTH_BYTES_MAX)
+    /// The bytes that another piece may have.
+    fn room(&self) -> usize {
+        self.size_max.saturating_sub(self.filled + self.directory.size() + Directory::GROWTH_BYTES_MAX)
     }
 
-    /// Copies bytes of a segment to the end of the data, and returns their address.
-    fn push(&mut self, files: &F, size_max: usize, part: u16, bytes: &[u8]) -> u64 {
-        let len = u32::try_from(bytes.len()).expect("an entry is small");
-        match self.directory.pieces.last_mut().filter(|last| last.part == part) {
-            Some(last) => last.len += len,
-            None => self.directory.pieces.push(Piece { part, len }),
-        }
+    /// Copies `piece.len` bytes from the start of `rest` to the end of the data.
+    fn push(&mut self, files: &F, piece: Piece, rest: &mut [&[u8]; 2]) -> Extent {
         let from = self.filled;
-        self.filled += bytes.len();
+        self.directory.pieces.push(piece);
+        self.filled += piece.len as usize;
         let size = self.size();
         let Buffer::Open(buf) = &mut self.buffer else { unreachable!("a sealed entry takes no batches") };
         if size > buf.bytes().len() {
-            let mut larger = files.alloc((size * 4).min(size_max));
+            let mut larger = files.alloc((size * 4).min(self.size_max));
             larger.bytes_mut()[..from].copy_from_slice(&buf.bytes()[..from]);
             *buf = larger;
         }
-        buf.bytes_mut()[from..self.filled].copy_from_slice(bytes);
-        self.address + from as u64
+        let mut into = &mut buf.bytes_mut()[from..self.filled];
+        for slice in rest {
+            let (now, filled);
+            (now, *slice) = slice.split_at(slice.len().min(into.len()));
+            (filled, into) = into.split_at_mut(now.len());
+            filled.copy_from_slice(now);
+        }
+        let extent = Extent::of(self.address.plus(from), &buf.bytes()[from..self.filled]);
+        self.directory.pieces.last_mut().expect("it was just added").crc = extent.crc;
+        extent
     }
 }
 
-/// The end of a journal.
+/// The end of a lane.
 pub(crate) struct Tail<F: Files> {
     files: F,
     entry_bytes_max: usize,
-    /// The entries from `durable` on. The last entry takes batches, unless it is sealed.
+    /// The entries after `durable`. The last entry takes batches, unless it is sealed.
     entries: VecDeque<Entry<F>>,
     /// The number of sealed entries. They come first.
     sealed: usize,
     /// The address below which all entries are durable.
-    pub(crate) durable: u64,
-    /// The last entry that became durable. Its lists are used again.
+    pub(crate) durable: Address,
+    /// The address below which all pieces belong to durable batches. It lags while a divided batch isn't durable, and no
+    /// checkpoint covers the entries from there on.
+    pub(crate) settled: Address,
+    /// The last entry that became durable, with its size. Its lists are used again.
     last: Option<(Directory, Vec<Option<BatchEnd>>, usize)>,
-    pub(crate) unwritten: Rc<Unwritten>,
+    unwritten: Rc<Unwritten>,
 }
 
 impl<F: Files> Tail<F> {
-    pub(super) fn new(files: &F, entry_bytes_max: usize) -> Self {
-        let (entries, unwritten) = Default::default();
-        Tail { files: files.clone(), entry_bytes_max, entries, sealed: 0, durable: 0, last: None, unwritten }
+    pub(super) fn new(files: &F, chain: ChainId, entry_bytes_max: usize, unwritten: Rc<Unwritten>) -> Self {
+        let (files, entries) = (files.clone(), VecDeque::new());
+        let (durable, settled) = (chain.start(), chain.start());
+        Tail { files, entry_bytes_max, entries, sealed: 0, durable, settled, last: None, unwritten }
     }
 
     /// Whether everything is durable.
@@ -144,9 +161,14 @@ impl<F: Files> Tail<F> {
         self.entries.is_empty()
     }
 
-    /// An address beyond all bytes that were appended, which is durable as soon as they are.
-    pub(crate) fn end(&self) -> u64 {
+    /// The address after all that was appended.
+    pub(crate) fn end(&self) -> Address {
         self.entries.back().map_or(self.durable, Entry::end)
+    }
+
+    /// The number of the oldest file that still waits for an entry.
+    pub(crate) fn first_file(&self) -> Option<u32> {
+        self.entries.front().map(|first| first.address.file.number)
     }
 
     /// The number of entries whose writes have begun.
@@ -159,94 +181,86 @@ impl<F: Files> Tail<F> {
         self.entries.get(self.sealed).map(|entry| (entry, self.entries.len() > self.sealed + 1))
     }
 
-    /// Whether the next entry continues a batch. No limit may hold that entry back, because the batch's first bytes
-    /// can't be sorted before the whole batch is durable.
-    pub(crate) fn is_within_batch(&self) -> bool {
-        self.next().is_some_and(|(entry, _)| entry.continues)
-    }
-
     /// The partitions that have batches which aren't durable. A partition may occur several times.
     pub(crate) fn partitions(&self) -> impl Iterator<Item = TopicPartition> {
         self.entries.iter().flat_map(|entry| &entry.directory.parts).map(|part| part.segment.partition)
     }
 
-    /// Appends a batch, which consists of two slices, to a segment. Only a batch that is larger than an entry is
-    /// divided between entries.
-    pub(crate) fn append(
-        &mut self,
-        (segment, placement, slot): (&SegmentHeader, &mut Placement, &mut PartSlot),
-        batch: [&[u8]; 2],
-        base_offset: Offset,
-        end: BatchEnd,
-    ) {
-        let (size_max, len) = (self.entry_bytes_max, batch[0].len() + batch[1].len());
+    /// Appends a batch. Only a batch that takes most of an entry is divided between entries.
+    pub(crate) fn append(&mut self, chain: &mut Chain<F>, it: Appended<'_>) {
+        let (mut rest, len) = (it.batch, it.batch[0].len() + it.batch[1].len());
         self.unwritten.bytes.update(|bytes| bytes + len);
-        let (mut offset, mut least) = (Some(base_offset), if len <= size_max / 4 * 3 { len } else { 1 });
-        for mut bytes in batch {
-            while !bytes.is_empty() {
-                if self.entries.len() == self.sealed
-                    || self.entries.back().is_some_and(|it| it.room(size_max) < least)
-                {
-                    self.open_entry(len, offset.is_none());
-                }
-                let entry = self.entries.back_mut().expect("an entry is open");
-                let (now, later) = bytes.split_at(bytes.len().min(entry.room(size_max)));
-                let part = match *slot {
-                    Some((address, part)) if address == entry.address => part,
-                    _ => {
-                        let part =
-                            u16::try_from(entry.ends.len()).expect("an entry has room for fewer parts");
-                        entry.directory.parts.push(Part {
-                            segment: *segment,
-                            position: placement.end(),
-                            next: None,
-                        });
-                        entry.ends.push(None);
-                        slot.insert((entry.address, part)).1
-                    }
-                };
-                placement.push(entry.push(&self.files, size_max, part, now), now.len(), offset.take());
-                if placement.end() == end.end {
-                    entry.directory.parts[usize::from(part)].next = Some(end.next);
-                    entry.ends[usize::from(part)] = Some(end);
-                }
-                (bytes, least) = (later, 1);
+        let (mut left, mut least) =
+            (len, if len <= self.entry_bytes_max / 4 * 3 { len } else { HEAD_BYTES_MAX });
+        while left > 0 {
+            if self.entries.len() == self.sealed
+                || self.entries.back().is_some_and(|last| last.room() < least)
+            {
+                self.open_entry(chain, left, least);
             }
+            let entry = self.entries.back_mut().expect("an entry is open");
+            let part = match *it.slot {
+                Some((address, part)) if address == entry.address => part,
+                _ => u16::try_from(entry.ends.len()).expect("an entry has room for fewer parts"),
+            };
+            let now = left.min(entry.room()).min(PIECE_BYTES_MAX);
+            if it.slot.replace((entry.address, part)) != *it.slot {
+                let (segment, generation, position) = (it.segment, it.generation, it.layout.end());
+                entry.directory.parts.push(Part { segment, generation, position, next: None });
+                entry.ends.push(None);
+            }
+            if let Some(after) = it.after {
+                let known = &mut entry.after[usize::from(after.chain().lane)];
+                *known = it.after.max(*known);
+            }
+            let (begins_batch, ends_batch) = (left == len, left == now);
+            let piece = Piece {
+                part,
+                begins_batch,
+                ends_batch,
+                len: now.try_into().expect("a piece is small"),
+                crc: 0,
+            };
+            let extent = entry.push(&self.files, piece, &mut rest);
+            it.layout.push_beyond(extent, |files| files.start().number >= chain.last_freed);
+            if ends_batch {
+                entry.directory.parts[usize::from(part)].next = Some(it.end.next);
+                entry.ends[usize::from(part)] = Some(it.end);
+            }
+            self.unwritten.pieces.update(|pieces| pieces + 1);
+            (left, least) = (left - now, 1);
         }
     }
 
-    /// Begins an entry that is about to get `bytes` bytes. Its buffer has twice the size of the previous entry.
-    fn open_entry(&mut self, bytes: usize, continues: bool) {
+    /// Begins an entry that is about to get `bytes` bytes, and has room for at least `least` of them. Its buffer has
+    /// twice the size of the previous entry.
+    fn open_entry(&mut self, chain: &mut Chain<F>, bytes: usize, least: usize) {
         let (mut directory, mut ends, mut previous_size) = self.last.take().unwrap_or_default();
-        let mut previous = std::mem::take(&mut directory.previous);
+        let (mut previous, follows) = (std::mem::take(&mut directory.previous), self.end());
         let before = self.entries.back().inspect(|before| previous_size = before.size());
-        let parts = &before.map_or(&directory, |before| &before.directory).parts;
-        let is_listed = parts.len() * BYTES_PER_PREVIOUS <= self.entry_bytes_max;
+        let before = before.map_or(&directory, |before| &before.directory);
+        let is_listed = previous_size > 0 && before.parts.len() * BYTES_PER_PREVIOUS <= self.entry_bytes_max;
         previous.clear();
-        previous.extend(parts.iter().filter(|_| is_listed).map(|part| part.segment.partition));
-        (directory.previous, directory.previous_size) =
-            (previous, if is_listed { previous_size as u64 } else { 0 });
+        previous.extend(before.parts.iter().filter(|_| is_listed).map(|part| part.segment.partition));
+        directory.previous_follows = if is_listed { before.follows } else { follows };
+        (directory.previous, directory.follows, directory.oldest) = (previous, follows, chain.oldest);
         directory.parts.clear();
         directory.pieces.clear();
         ends.clear();
+        let needed = ENTRY_HEADER_BYTES + directory.size() + Directory::GROWTH_BYTES_MAX + least;
+        let (address, room) = chain.place(follows, needed);
+        let size_max = room.min(self.entry_bytes_max);
+        assert!(needed <= size_max, "an empty file has room for any entry");
         let capacity = (previous_size * 2).max(bytes + BLOCK_BYTES).max(BUFFER_BYTES_MIN);
-        let buffer =
-            Buffer::Open(self.files.alloc(capacity.next_multiple_of(BLOCK_BYTES).min(self.entry_bytes_max)));
-        let address = before.map_or(self.durable, Entry::end);
-        self.entries.push_back(Entry {
-            address,
-            buffer,
-            filled: ENTRY_HEADER_BYTES,
-            continues,
-            directory,
-            ends,
-        });
+        let buffer = Buffer::Open(self.files.alloc(capacity.next_multiple_of(BLOCK_BYTES).min(size_max)));
+        let (filled, after) = (ENTRY_HEADER_BYTES, Default::default());
+        self.entries.push_back(Entry { address, buffer, filled, size_max, directory, ends, after });
     }
 
-    /// Completes the next entry for the file with this number, and adds it to the file's index.
+    /// Completes the next entry, and adds its record to the index of its file.
     pub(super) fn seal(
         &mut self,
-        (journal, file): (u64, u64),
+        journal: u64,
         index: &mut Vec<u8>,
         begun: Duration,
     ) -> <F::Buf as WriteBuf>::Sealed {
@@ -255,7 +269,7 @@ impl<F: Files> Tail<F> {
         let Buffer::Open(mut buf) = std::mem::replace(&mut entry.buffer, empty) else {
             unreachable!("the sealed entries come first")
         };
-        let header = EntryHeader { journal, file, address: entry.address, durable: self.durable };
+        let header = EntryHeader { journal, address: entry.address, durable: self.durable };
         let size = entry.directory.seal(header, buf.bytes_mut(), index);
         let sealed = buf.seal(size);
         entry.buffer = Buffer::Sealed { bytes: sealed.share(0..size), begun, is_written: false };
@@ -269,7 +283,7 @@ impl<F: Files> Tail<F> {
     }
 
     /// Records that the write of an entry is durable.
-    pub(crate) fn end_write(&mut self, address: u64) {
+    pub(crate) fn end_write(&mut self, address: Address) {
         let entry = self.entries.iter_mut().find(|entry| entry.address == address);
         if let Some(Entry { buffer: Buffer::Sealed { is_written, .. }, .. }) = entry {
             *is_written = true;
@@ -277,25 +291,31 @@ impl<F: Files> Tail<F> {
     }
 
     /// Takes the first entry if it is written. Its batches are durable then, because a restart finds no gap before them.
-    pub(crate) fn pop_durable(&mut self) -> Option<Entry<F>> {
+    pub(super) fn pop_durable(&mut self) -> Option<Entry<F>> {
         let entry =
             self.entries.pop_front_if(|it| matches!(it.buffer, Buffer::Sealed { is_written: true, .. }))?;
+        assert_eq!(entry.directory.follows, self.durable, "entries become durable in order");
+        match entry.directory.pieces.iter().rfind(|piece| piece.begins_batch || piece.ends_batch) {
+            Some(piece) if piece.ends_batch => self.settled = entry.end(),
+            Some(_) => self.settled = self.durable,
+            None => {}
+        }
         (self.sealed, self.durable) = (self.sealed - 1, entry.end());
         self.unwritten.bytes.update(|bytes| bytes - (entry.filled - ENTRY_HEADER_BYTES));
         Some(entry)
     }
 
-    /// Keeps the lists of an entry from `pop_durable` for the next entry.
+    /// Keeps the lists of an entry that has become durable for the next entry.
     pub(crate) fn recycle(&mut self, entry: Entry<F>) {
         let size = entry.size();
         self.last = Some((entry.directory, entry.ends, size));
     }
 
-    /// The bytes of an extent that isn't durable. They are copied if their entry still takes batches.
-    pub(super) fn bytes(&self, Extent { address, len, .. }: Extent) -> Option<Bytes> {
+    /// Bytes of an entry that isn't durable. They are copied if their entry still takes batches.
+    pub(super) fn bytes(&self, address: Address, len: usize) -> Option<Bytes> {
         let entry =
             self.entries.get(self.entries.partition_point(|it| it.address <= address).checked_sub(1)?)?;
-        let from = usize::try_from(address - entry.address).ok()?;
+        let from = (address.position - entry.address.position) as usize;
         Some(match &entry.buffer {
             Buffer::Open(buf) => Bytes::copy_from_slice(&buf.bytes()[from..from + len]),
             Buffer::Sealed { bytes, .. } => bytes.slice(from..from + len),

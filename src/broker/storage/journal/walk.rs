@@ -1,14 +1,26 @@
-//! Reads a journal's file from its start, and steps over what is damaged or unreadable.
+//! Finds the entries of a journal's file without its index, and steps over what is damaged or unreadable.
 
+use super::Journal;
+use crate::log::open_if_present;
+use ringlog_base::TopicPartition;
 use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX};
-use ringlog_io::File;
+use ringlog_io::{File, Files, IoError};
+use ringlog_log::journal::{FileId, FoundEntry, JournalName, JournaledLog};
+use ringlog_log::segment::{SegmentHeader, block_floor};
+use std::collections::BTreeMap;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
+
+/// The size of a read that should get a directory and the next entry's header.
+const HOP_BYTES: usize = 64 << 10;
 
 /// A position in a file, and the bytes that were read from there on.
 pub(super) struct Walk<T: File> {
     file: T,
-    /// The position of the next block.
+    /// The journal's ID, if it is known.
+    journal: Option<u64>,
+    id: FileId,
+    /// The position of the next block to examine.
     pub(super) at: u64,
     size: u64,
     /// Bytes of the file from `start` on. Unreadable blocks are zeros here.
@@ -19,33 +31,65 @@ pub(super) struct Walk<T: File> {
 }
 
 impl<T: File> Walk<T> {
-    /// `size` must be a multiple of the block size.
-    pub(super) fn new(file: &T, size: u64) -> Self {
-        Walk { file: file.clone(), at: 0, size, window: Vec::new(), start: 0, unreadable: Vec::new() }
+    pub(super) async fn new(file: T, journal: Option<u64>, id: FileId) -> Result<Self, IoError> {
+        let size = block_floor(file.size().await?);
+        Ok(Walk { file, journal, id, at: 0, size, window: Vec::new(), start: 0, unreadable: Vec::new() })
     }
 
-    pub(super) fn is_at_end(&self) -> bool {
-        self.at >= self.size
+    pub(super) fn size(&self) -> u64 {
+        self.size
     }
 
-    /// The next `len` bytes, or fewer at the end of the file.
-    pub(super) async fn bytes(&mut self, len: usize) -> &[u8] {
-        let wanted = self.size.min(self.at + len as u64);
-        while self.window_end() < wanted {
-            self.window.drain(..index(self.at - self.start).min(self.window.len()));
-            self.start = self.at;
-            self.read_more().await;
+    /// The next entry that begins below the position `limit`. With `reads_data` its pieces are verified.
+    pub(super) async fn next(&mut self, limit: u64, reads_data: bool) -> Option<FoundEntry> {
+        let mut step = if reads_data { READ_BYTES_MAX } else { HOP_BYTES };
+        while self.at < self.size.min(limit) {
+            let (at, block) = (self.at, self.bytes(self.at, BLOCK_BYTES, step).await.to_vec());
+            let claimed = FoundEntry::peek(&block).filter(|(header, ..)| {
+                (header.address.file, u64::from(header.address.position)) == (self.id, at)
+                    && self.journal.is_none_or(|journal| journal == header.journal)
+            });
+            let entry = match claimed {
+                Some((_, _, size)) if reads_data => FoundEntry::decode(self.bytes(at, size, step).await),
+                Some((_, directory, size)) => FoundEntry::decode_directory(
+                    &block,
+                    self.bytes(at + directory as u64, size - directory, step).await,
+                ),
+                None => None,
+            };
+            self.at += entry.as_ref().map_or(BLOCK, |entry| entry.size as u64);
+            if entry.is_some() {
+                return entry;
+            }
+            step = READ_BYTES_MAX;
         }
-        &self.window[index(self.at - self.start)..index(wanted - self.start)]
+        None
+    }
+
+    /// The `len` bytes at a position, or fewer at the end of the file. Reads have `step` bytes.
+    async fn bytes(&mut self, from: u64, len: usize, step: usize) -> &[u8] {
+        let to = self.size.min(from + len as u64);
+        if from >= to {
+            return &[];
+        }
+        if !(self.start..=self.window_end()).contains(&from) {
+            (self.start, self.window) = (block_floor(from), Vec::new());
+        }
+        while self.window_end() < to {
+            self.window.drain(..index(block_floor(from) - self.start));
+            self.start = block_floor(from);
+            self.read_more(step).await;
+        }
+        &self.window[index(from - self.start)..index(to - self.start)]
     }
 
     fn window_end(&self) -> u64 {
         self.start + self.window.len() as u64
     }
 
-    async fn read_more(&mut self) {
+    async fn read_more(&mut self, step: usize) {
         let from = self.window_end();
-        let to = self.size.min(from + READ_BYTES_MAX as u64);
+        let to = self.size.min(from + step as u64);
         if self.append(from, to - from).await {
             return;
         }
@@ -67,4 +111,36 @@ impl<T: File> Walk<T> {
 
 fn index(position: u64) -> usize {
     usize::try_from(position).expect("the window is small")
+}
+
+impl<F: Files> Journal<F> {
+    /// Searches the directories of all entries in some files for pieces of a partition, as far as `is_wanted` takes their
+    /// segment and position. That takes a read for each entry, so it is only for a log that has lost its checkpoint or
+    /// an index.
+    ///
+    /// # Errors
+    /// There are no file descriptors left.
+    pub(crate) async fn search(
+        &self,
+        ids: Vec<FileId>,
+        key: TopicPartition,
+        is_wanted: impl Fn(&SegmentHeader, u64) -> bool,
+    ) -> Result<JournaledLog, IoError> {
+        let (mut logs, manifest) = (BTreeMap::new(), &self.inherited().manifest);
+        for id in ids {
+            let Some(file) = open_if_present(&self.files, &self.path(JournalName::Data(id))).await? else {
+                continue;
+            };
+            let mut walk = Walk::new(file, Some(manifest.journal), id).await?;
+            // Entries after the end of a chain were never acknowledged.
+            let ends = self.durable().into_iter().chain(manifest.chains.iter().map(|head| head.durable));
+            let limit = ends.filter(|end| end.file == id).map(|end| end.position.into()).next();
+            while let Some(entry) = walk.next(limit.unwrap_or(u64::MAX), false).await {
+                JournaledLog::add_entry(&mut logs, &entry, |it, position| {
+                    it.partition == key && is_wanted(it, position)
+                });
+            }
+        }
+        Ok(logs.remove(&key).unwrap_or_default())
+    }
 }

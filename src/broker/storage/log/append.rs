@@ -1,14 +1,44 @@
-//! Appends. A batch goes to the end of the journal, and its segment notes the address.
+//! Appends. A batch goes to the end of the log's lane of the journal, and its segment notes the address.
 
 use super::PartitionLog;
-use super::segment::Segment;
-use crate::journal::BatchEnd;
+use crate::journal::{Appended, BatchEnd, Lane};
 use ringlog_base::Offset;
 use ringlog_base::limits::BATCH_HEADER_BYTES;
 use ringlog_io::Files;
+use ringlog_log::journal::{Address, FileId};
 use ringlog_log::retention::rolling_time_ms;
 use ringlog_log::state::Append;
 use ringlog_wire::batch::{BatchMeta, patch_offsets, rewrite_timestamps};
+
+/// Where a log appends, and how much.
+#[derive(Debug, Default)]
+pub(crate) struct LogWriter {
+    /// The lane that the log should use.
+    pub(crate) wanted_lane: u8,
+    /// The entry that has the log's newest piece. Its lane is the log's lane.
+    last_entry: Option<Address>,
+    /// The missing file of the journal for which the log has last begun a segment.
+    rolled_for: Option<FileId>,
+    /// The bytes that were appended since the planner last took the number.
+    pub(crate) appended_bytes: u64,
+    /// When a moved log start offset last freed a segment, by the wall clock.
+    pub(crate) trimmed_ms: Option<i64>,
+}
+
+impl LogWriter {
+    /// The lane for the next batch, and the entry of another lane that the batch has to follow. The log keeps its lane
+    /// while its last entry is still open, so an entry only ever waits for entries that are being written.
+    fn choose<F: Files>(&self, lanes: &[Lane<F>]) -> (usize, Option<Address>) {
+        let Some(last) = self.last_entry.filter(|last| last.chain().lane != self.wanted_lane) else {
+            return (self.wanted_lane.into(), None);
+        };
+        let tail = &lanes[usize::from(last.chain().lane)].tail;
+        match tail.next().is_some_and(|(next, _)| next.address <= last) {
+            true => (last.chain().lane.into(), None),
+            false => (self.wanted_lane.into(), Some(last).filter(|last| *last >= tail.durable)),
+        }
+    }
+}
 
 impl<F: Files> PartitionLog<F> {
     /// Appends a batch with the offset, epoch and timestamp that the replica's state machine has assigned. Consumers
@@ -49,9 +79,8 @@ impl<F: Files> PartitionLog<F> {
             // The empty segment's file contains at most a header, so it can be recreated.
             self.segments.pop_back();
         }
-        let fresh =
-            Segment { has_offset_gaps: true, opened_ms: now_ms, ..Segment::new(&self.dir, base, time_ms) };
-        self.segments.push_back(fresh);
+        let fresh = self.push_segment(base, time_ms);
+        (fresh.has_offset_gaps, fresh.opened_ms) = (true, now_ms);
     }
 
     fn push_batch(&mut self, batch: &[u8], placed: &BatchMeta) -> usize {
@@ -59,19 +88,31 @@ impl<F: Files> PartitionLog<F> {
         let follows = segment.next == placed.base_offset
             || segment.has_offset_gaps && segment.next < placed.base_offset;
         assert!(follows, "batches are appended in the order of their offsets");
-        segment.index.borrow_mut().push(placed, segment.end);
         self.epochs.borrow_mut().assign(placed.leader_epoch, placed.base_offset);
         let mut header = [0; BATCH_HEADER_BYTES];
         header.copy_from_slice(&batch[..BATCH_HEADER_BYTES]);
         patch_offsets(&mut header, placed.base_offset, placed.leader_epoch);
-        (segment.end, segment.next) = (segment.end + batch.len() as u64, placed.last_offset() + 1);
-        let largest_timestamp = segment.index.borrow().largest_timestamp();
-        self.journal.tail.borrow_mut().append(
-            (&segment.header(self.key), &mut segment.placement.borrow_mut(), &mut segment.slot),
-            [&header, &batch[BATCH_HEADER_BYTES..]],
-            placed.base_offset,
-            BatchEnd { end: segment.end, next: segment.next, largest_timestamp },
-        );
+        let (position, header_of_segment) = (segment.end, segment.header());
+        (segment.end, segment.next) = (position + batch.len() as u64, placed.last_offset() + 1);
+        let (lane, after) = self.writer.choose(&self.journal.lanes.borrow());
+        self.holds.note_append(&self.journal, lane);
+        let layout = &mut *segment.files.layout.borrow_mut();
+        let largest_timestamp =
+            layout.largest_timestamp().max(if placed.count > 0 { placed.max_timestamp } else { i64::MIN });
+        let appended = Appended {
+            segment: header_of_segment,
+            generation: self.generation,
+            layout,
+            slot: &mut segment.slot,
+            batch: [&header, &batch[BATCH_HEADER_BYTES..]],
+            end: BatchEnd { end: segment.end, next: segment.next, largest_timestamp },
+            after,
+        };
+        let Lane { tail, chain } = &mut self.journal.lanes.borrow_mut()[lane];
+        tail.append(chain, appended);
+        layout.note_batch(placed, position);
+        self.writer.last_entry = segment.slot.map(|(address, _)| address);
+        self.writer.appended_bytes += batch.len() as u64;
         batch.len()
     }
 
@@ -79,8 +120,8 @@ impl<F: Files> PartitionLog<F> {
     pub(crate) fn note_durable(&mut self, base: Offset, end: BatchEnd) {
         let segment = self.segments.iter_mut().rfind(|segment| segment.base == base);
         let segment = segment.expect("a segment stays until its batches are durable");
-        self.bytes_since_checkpoint += end.end - std::mem::replace(&mut segment.durable, end).end;
-        self.durable = end.next;
+        assert!(end.end > segment.durable.end, "the batches of a log become durable in order");
+        (segment.durable, self.durable) = (end, end.next);
     }
 
     /// Whether everything that was appended is durable.
@@ -97,15 +138,23 @@ impl<F: Files> PartitionLog<F> {
         // Only closed segments can be compacted, and `max.compaction.lag.ms` limits how long that may take (KIP-354).
         let max_lag_ms = self.conf.compaction.map_or(i64::MAX, |policy| policy.max_lag_ms);
         let segment_ms = self.conf.segment_ms.min(max_lag_ms);
+        let may_stall = self.journal.unwritten.lacks_room.get() && self.is_first_to_stall(bytes);
         let active = self.active();
         let full = active.batch_bytes() + bytes as u64 > segment_bytes;
         let age_ms = time_ms.saturating_sub(active.created_ms).max(now_ms.saturating_sub(active.opened_ms));
         if active.is_empty() {
             (active.created_ms, active.opened_ms) = (time_ms, now_ms);
-        } else if full || age_ms > segment_ms {
-            let fresh = Segment { opened_ms: now_ms, ..Segment::new(&self.dir, base, time_ms) };
-            self.segments.push_back(fresh);
+        } else if full || may_stall || age_ms > segment_ms {
+            self.push_segment(base, time_ms).opened_ms = now_ms;
         }
         time_ms
+    }
+
+    /// Whether a batch may be the log's first that has to wait for space. It gets a new segment then: retention can't
+    /// delete a segment with a batch that isn't durable, and may be the only way to get that space.
+    fn is_first_to_stall(&mut self, bytes: usize) -> bool {
+        let lanes = self.journal.lanes.borrow();
+        let missing = lanes[self.writer.choose(&lanes).0].missing_file(bytes);
+        missing.is_some() && std::mem::replace(&mut self.writer.rolled_for, missing) != missing
     }
 }

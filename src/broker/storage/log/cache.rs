@@ -34,6 +34,9 @@ const LIMIT_BYTES_MIN: usize = 192 << 20;
 /// The queues may list this many evicted ranges in addition to one for each cached range.
 const EVICTED_LISTED_MAX: usize = 1024;
 
+/// An evicted range is remembered until the cache has taken this many times the ranges that it holds.
+const REMEMBERED_CACHES: u64 = 4;
+
 /// The queue of a cached range, which decides when it is evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CacheQueue {
@@ -46,7 +49,7 @@ pub(crate) enum CacheQueue {
 /// A cached range of a segment or of the journal.
 #[derive(Debug)]
 pub(crate) struct CachedRange {
-    /// The position in the segment's file, or the address in the journal.
+    /// The position in the segment; 0 for a range of the journal or of an index.
     position: u64,
     len: usize,
     /// The memory that the range uses, rounded up to whole blocks.
@@ -271,6 +274,17 @@ impl CachedRanges {
             }
             range.end() <= position
         });
+    }
+
+    /// Forgets the evicted ranges that were read so long ago that the cache couldn't have kept them.
+    pub(super) fn forget_old(&mut self, cache: &TailCache) {
+        let ranges_max = (cache.0.cached_ranges.get() + cache.0.budget / READ_BYTES_MAX) as u64;
+        let is_old = |it: &CachedRange| {
+            it.is_evicted() && it.used_at.get() + REMEMBERED_CACHES * ranges_max < it.clock.get()
+        };
+        for (position, range) in self.windows.extract_if(.., |_, range| is_old(range)) {
+            self.verified.remove(position, range.end());
+        }
     }
 
     /// Evicts all ranges of the segment.

@@ -1,73 +1,85 @@
-//! Writes a partition's checkpoint to a new file, flushes it, and renames it over the old one. Only one checkpoint of a
-//! partition is written at a time. Whatever depends on it, such as the removal of files, happens afterwards.
+//! Writes a partition's checkpoint: first the new pages of its segments' indexes, then a new file that is flushed and
+//! renamed over the old one. Only one checkpoint of a partition is written at a time. Whatever depends on it, such as the
+//! removal of files, happens afterwards.
 
 use super::scanner::is_unreadable;
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
-use crate::files::{read_whole, remove_if_exists, shares_flush, write_whole};
+use crate::files::{read_whole, remove_if_exists, shares_flush, write_at, write_whole};
+use crate::journal::Covering;
+use crate::source::SegmentFiles;
 use crate::status::{Claim, Work};
 use ringlog_base::{Offset, join_all};
 use ringlog_io::{File, Files, IoError};
-use ringlog_log::checkpoint::{CHECKPOINT_FILE_NAME, Checkpoint};
+use ringlog_log::checkpoint::{CHECKPOINT_FILE_NAME, CHECKPOINTED_FILE_NAME, Checkpoint};
 use ringlog_log::epochs::EpochCache;
-use ringlog_log::journal::LogSummary;
+use ringlog_log::layout::PAGE_BYTES;
 use ringlog_log::producers::ProducerStates;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
 /// The temporary file name of a checkpoint that is being written.
 const FRESH_FILE_NAME: &str = "checkpoint.new";
 
+/// What a log's last checkpoint says.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Checkpointed {
+    pub(crate) log_start: Offset,
+    /// The offset up to which it covers the log.
+    pub(crate) durable: Offset,
+    pub(crate) first_dirty: Offset,
+    /// The directory has the file that says that it must have a checkpoint.
+    pub(super) has_marker: bool,
+}
+
+/// The pages that a checkpoint adds to the index of a segment.
+struct NewPages<F: Files> {
+    files: Rc<SegmentFiles<F>>,
+    first: u32,
+    bytes: Vec<u8>,
+    /// The number of all pages then, and the position at which they end.
+    outcome: (u32, u64),
+}
+
 /// Writes a checkpoint.
-pub(crate) struct CheckpointJob {
+pub(crate) struct CheckpointJob<F: Files> {
     dir: PathBuf,
     content: Vec<u8>,
-    log_start: Offset,
-    durable: Offset,
-    first_dirty: Offset,
-    /// The address of the log's first unsorted byte in the journal.
-    first_address: u64,
-    /// The bytes that this checkpoint covers beyond the previous checkpoint.
-    covered_bytes: u64,
+    pages: Vec<NewPages<F>>,
+    pub(super) outcome: Checkpointed,
+    covering: Covering,
     /// Files of segments that are no longer part of the log.
-    obsolete_files: Vec<PathBuf>,
-    /// `None` if the log isn't open yet, or the checkpoint is a step of a truncation.
+    pub(super) obsolete_files: Vec<PathBuf>,
+    /// The checkpoint has replaced the old one durably.
+    is_durable: bool,
+    /// `None` if the log isn't open, or the checkpoint is a step of a truncation.
     _claim: Option<Claim>,
 }
 
 impl<F: Files> PartitionLog<F> {
-    /// The state of the durable part of the log.
-    fn checkpoint(
+    /// The state of the durable part of the log. All index entries that no page has are in the checkpoint itself.
+    pub(super) fn checkpoint(
         &self,
         producers: &ProducerStates,
         epochs: &EpochCache,
         high_watermark: Offset,
     ) -> Checkpoint {
-        let mut segments: Vec<_> = self.segments.iter().map_while(Segment::facts).collect();
-        // A restart scans everything from the first gap on.
-        let gap = segments.windows(2).position(|pair| pair[0].next_offset != pair[1].base_offset);
-        segments.truncate(gap.map_or(segments.len(), |gap| gap + 1));
         let durable = self.durable.max(self.log_start);
-        // A restart appends to the last block, so it has to scan that block.
-        let active = self.segments.back();
-        if let Some((last, tail)) = segments.last_mut().zip(active.and_then(Segment::tail))
-            && active.is_some_and(|active| active.base == last.base_offset)
-        {
-            (last.next_offset, last.end) = tail;
-        }
         // Records after this offset may be lost in a crash, and another leader may then write there in another epoch.
         let mut epochs = epochs.clone();
         epochs.truncate_end(durable);
-        let first_entry = self.journal.mark(self.first_unsorted());
         Checkpoint {
             log_start: self.log_start,
+            local_start: self.log_start,
             durable,
             producers: producers.as_of(durable),
             epochs,
-            segments,
+            segments: self.segments.iter().map_while(Segment::stored).collect(),
             first_dirty: self.first_dirty,
             high_watermark: high_watermark.min(durable),
-            first_entry: Some(first_entry),
-            cuts: self.cuts.iter().filter(|cut| cut.address > first_entry.address).copied().collect(),
+            generation: self.generation,
+            covered: self.journal.settled(),
+            is_truncating: false,
         }
     }
 
@@ -77,132 +89,130 @@ impl<F: Files> PartitionLog<F> {
         producers: &ProducerStates,
         epochs: &EpochCache,
         high_watermark: Offset,
-    ) -> CheckpointJob {
-        // A sort in progress may still create the file of a segment that was removed.
-        let obsolete =
-            if self.status.has(Work::Sort) { Vec::new() } else { std::mem::take(&mut self.obsolete_files) };
-        CheckpointJob {
-            covered_bytes: self.bytes_since_checkpoint,
+    ) -> CheckpointJob<F> {
+        let (mut checkpoint, mut pages) = (self.checkpoint(producers, epochs, high_watermark), Vec::new());
+        for (stored, Segment { files, .. }) in checkpoint.segments.iter_mut().zip(&self.segments) {
+            let (layout, first) = (&mut stored.layout, files.layout.borrow().pages());
+            let bytes = layout.page_out(files.id, stored.info.end, self.journal.limits().inline_entries());
+            if !bytes.is_empty() {
+                pages.push(NewPages {
+                    files: files.clone(),
+                    first,
+                    bytes,
+                    outcome: (layout.pages, layout.paged_end),
+                });
+            }
+        }
+        let mut job = CheckpointJob {
+            pages,
             _claim: Some(self.status.claim(Work::Checkpoint)),
-            ..CheckpointJob::of(&self.dir, &self.checkpoint(producers, epochs, high_watermark), obsolete)
-        }
-    }
-
-    /// What the log has gained since its checkpoint; `None` if that is nothing, or the checkpoint is being replaced by a
-    /// truncation. With at least `bytes_min` new bytes, the summary has a checkpoint that spares a restart their scan.
-    pub(crate) fn summary(
-        &self,
-        (producers, epochs, high_watermark): (&ProducerStates, &EpochCache, Offset),
-        bytes_min: u64,
-    ) -> Option<LogSummary> {
-        if self.durable <= self.checkpointed_durable || self.is_truncating() {
-            return None;
-        }
-        // A restart would act on a moved start or dirty point, and a later restart might not find the summary again.
-        let has_only_grown = self.checkpointed_start == self.log_start && self.is_first_dirty_checkpointed();
-        let checkpoint = match has_only_grown && self.bytes_since_checkpoint >= bytes_min {
-            true => self.checkpoint(producers, epochs, high_watermark).encode(),
-            false => Vec::new(),
+            ..CheckpointJob::of(&self.dir, &checkpoint)
         };
-        Some(LogSummary {
-            checkpoint_crc: self.checkpoint_crc,
-            durable: self.durable,
-            checkpoint: checkpoint.into(),
-        })
-    }
-
-    /// Updates the log's state after a checkpoint has become durable.
-    pub(crate) fn end_checkpoint(&mut self, job: &CheckpointJob) {
-        self.checkpointed_start = self.checkpointed_start.max(job.log_start);
-        // A restart needs no entry before the checkpoint's first address, even if retention has removed more segments.
-        if let Some((address, _)) = &mut self.removed_unsorted {
-            *address = job.first_address.max(*address);
+        job.covering = self.holds.begin_covering(&self.journal, self.is_durable());
+        job.outcome.has_marker = self.checkpointed.has_marker;
+        // A sort in progress may still create the file of a segment that was removed.
+        if !self.status.has(Work::Sort) {
+            job.obsolete_files = std::mem::take(&mut self.obsolete_files);
         }
-        self.checkpointed_durable = job.durable;
-        self.checkpointed_first_dirty = job.first_dirty;
-        self.bytes_since_checkpoint -= job.covered_bytes;
-        self.checkpoint_crc = job.crc();
-        self.cuts.retain(|cut| cut.address > job.first_address);
+        job
     }
 
-    /// Whether there are files that the next checkpoint removes.
-    pub(crate) fn has_obsolete_files(&self) -> bool {
-        !self.obsolete_files.is_empty()
-    }
-
-    /// Returns the obsolete files of a failed checkpoint to the log, so that the next checkpoint removes them.
-    pub(crate) fn checkpoint_failed(&mut self, job: CheckpointJob) {
+    /// Updates the log's state after an attempt. The next checkpoint removes the obsolete files that are left.
+    pub(crate) fn end_checkpoint(&mut self, job: CheckpointJob<F>) {
         self.obsolete_files.extend(job.obsolete_files);
+        if job.is_durable {
+            self.checkpointed = job.outcome;
+            self.holds.end_covering(job.covering);
+            for NewPages { files, outcome: (pages, end), .. } in job.pages {
+                files.layout.borrow_mut().note_paged(pages, end);
+            }
+        }
     }
 
     /// Whether the last checkpoint covers the whole log.
     #[must_use]
     pub(crate) fn is_checkpointed(&self) -> bool {
-        self.bytes_since_checkpoint == 0
+        self.holds.is_empty()
             && self.obsolete_files.is_empty()
-            && self.checkpointed_start == self.log_start
+            && self.checkpointed.log_start == self.log_start
             && self.is_first_dirty_checkpointed()
             // This offset can lag even without new appends, because recovery after a crash finds durable records that
             // no checkpoint covers.
-            && self.checkpointed_durable >= self.durable
-            // Earlier builds can't read a checkpoint with cuts.
-            && (self.cuts.is_empty() || !self.is_sorted())
+            && self.checkpointed.durable >= self.durable
     }
 
     /// Whether the last checkpoint has the current first dirty offset.
     #[must_use]
     pub(crate) fn is_first_dirty_checkpointed(&self) -> bool {
-        self.checkpointed_first_dirty == self.first_dirty
+        self.checkpointed.first_dirty == self.first_dirty
     }
 }
 
-impl CheckpointJob {
-    /// Writes a checkpoint that covers the whole log.
-    pub(super) fn of(dir: &Path, checkpoint: &Checkpoint, obsolete_files: Vec<PathBuf>) -> Self {
+impl<F: Files> CheckpointJob<F> {
+    /// Writes a checkpoint that needs no new pages.
+    pub(super) fn of(dir: &Path, checkpoint: &Checkpoint) -> Self {
+        let Checkpoint { log_start, durable, first_dirty, .. } = *checkpoint;
         CheckpointJob {
             dir: dir.to_owned(),
             content: checkpoint.encode(),
-            log_start: checkpoint.log_start,
-            durable: checkpoint.durable,
-            first_dirty: checkpoint.first_dirty,
-            first_address: checkpoint.first_entry.map_or(0, |mark| mark.address),
-            covered_bytes: 0,
-            obsolete_files,
+            pages: Vec::new(),
+            outcome: Checkpointed { log_start, durable, first_dirty, has_marker: false },
+            covering: Covering::default(),
+            obsolete_files: Vec::new(),
+            is_durable: false,
             _claim: None,
         }
-    }
-
-    pub(super) fn crc(&self) -> u32 {
-        Checkpoint::crc_of(&self.content)
     }
 
     /// Writes the checkpoint, then removes the obsolete files.
     ///
     /// # Errors
     /// A file operation failed. The old checkpoint may still be in use.
-    pub(crate) async fn run<F: Files>(&mut self, files: &F) -> Result<(), StorageError> {
-        let file = self.write(files).await?;
-        file.sync().await?;
+    pub(crate) async fn run(&mut self, files: &F) -> Result<(), StorageError> {
+        let written = self.write(files).await?;
+        join_all(written.iter().map(File::sync)).await.into_iter().collect::<Result<(), _>>()?;
+        if self.pages.iter().any(|pages| pages.first == 0) {
+            // The checkpoint must not be found without the new index files.
+            files.sync_dir(&self.dir).await?;
+        }
         self.publish(files).await?;
         files.sync_dir(&self.dir).await?;
-        self.remove_obsolete(files).await
+        self.finish(files).await
     }
 
-    /// Writes the content to a new file.
-    async fn write<F: Files>(&self, files: &F) -> Result<F::File, StorageError> {
-        Ok(write_whole(files, &self.dir.join(FRESH_FILE_NAME), &self.content).await?)
+    /// Writes the pages, and the content to a new file. Returns the files that have to be flushed.
+    async fn write(&self, files: &F) -> Result<Vec<F::File>, StorageError> {
+        let mut written = Vec::new();
+        for pages in &self.pages {
+            // A shared descriptor could belong to a file that was removed meanwhile.
+            let path = &pages.files.index.path;
+            let file = match files.open(path).await {
+                Err(IoError::NotFound(_)) => files.create(path).await?,
+                opened => opened?,
+            };
+            write_at(files, &file, u64::from(pages.first) * PAGE_BYTES as u64, &pages.bytes).await?;
+            pages.files.index.open.take();
+            written.push(file);
+        }
+        written.push(write_whole(files, &self.dir.join(FRESH_FILE_NAME), &self.content).await?);
+        Ok(written)
     }
 
     /// Replaces the old checkpoint by the new file, which must be durable.
-    async fn publish<F: Files>(&self, files: &F) -> Result<(), StorageError> {
+    async fn publish(&self, files: &F) -> Result<(), StorageError> {
         let (fresh, old) = (self.dir.join(FRESH_FILE_NAME), self.dir.join(CHECKPOINT_FILE_NAME));
         Ok(files.rename(&fresh, &old).await?)
     }
 
-    async fn remove_obsolete<F: Files>(&mut self, files: &F) -> Result<(), StorageError> {
+    /// Does what must wait until the checkpoint is durable.
+    async fn finish(&mut self, files: &F) -> Result<(), StorageError> {
+        self.is_durable = true;
+        if !self.outcome.has_marker {
+            // The next checkpoint tries again, so an error doesn't matter.
+            self.outcome.has_marker = files.create(&self.dir.join(CHECKPOINTED_FILE_NAME)).await.is_ok();
+        }
         // Remove the oldest first, so that the remaining segments are contiguous after a crash.
         while let Some(path) = self.obsolete_files.first() {
-            // A segment that was never sorted has no file.
             remove_if_exists(files, path).await?;
             self.obsolete_files.remove(0);
         }
@@ -210,17 +220,15 @@ impl CheckpointJob {
     }
 }
 
-/// Reads the checkpoint, and its CRC. `None` if the log has no checkpoint.
+/// Reads the checkpoint. `None` if the log has no checkpoint.
 pub(crate) async fn read_checkpoint<F: Files>(
     files: &F,
     dir: &Path,
-) -> Result<Option<(Checkpoint, u32)>, StorageError> {
+) -> Result<Option<Checkpoint>, StorageError> {
     let path = dir.join(CHECKPOINT_FILE_NAME);
     let read = async { read_whole(&files.open(&path).await?).await };
     let decoded = match read.await {
-        Ok(bytes) => {
-            Checkpoint::decode(bytes.clone()).ok().map(|checkpoint| (checkpoint, Checkpoint::crc_of(&bytes)))
-        }
+        Ok(bytes) => Checkpoint::decode(bytes).ok(),
         Err(IoError::NotFound(_)) => return Ok(None),
         Err(error) if is_unreadable(&error) => None,
         Err(error) => return Err(error.into()),
@@ -233,7 +241,7 @@ pub(crate) async fn read_checkpoint<F: Files>(
 /// at a time.
 pub(crate) async fn write_checkpoints<F: Files>(
     files: &F,
-    jobs: &mut [CheckpointJob],
+    jobs: &mut [CheckpointJob<F>],
 ) -> Vec<Result<(), StorageError>> {
     if !shares_flush(files, jobs.len()) {
         return join_all(jobs.iter_mut().map(|job| job.run(files))).await;
@@ -250,7 +258,7 @@ pub(crate) async fn write_checkpoints<F: Files>(
     let flushed = sync_shared(&written).await;
     for (job, published) in jobs.iter_mut().zip(published) {
         outcomes.push(match published.and(flushed.clone()) {
-            Ok(()) => job.remove_obsolete(files).await,
+            Ok(()) => job.finish(files).await,
             Err(error) => Err(error),
         });
     }
@@ -258,8 +266,8 @@ pub(crate) async fn write_checkpoints<F: Files>(
 }
 
 /// Flushes the file system that contains the files. Files that couldn't be written are ignored.
-async fn sync_shared<T: File>(files: &[Result<T, StorageError>]) -> Result<(), StorageError> {
-    match files.iter().flatten().next() {
+async fn sync_shared<T: File>(files: &[Result<Vec<T>, StorageError>]) -> Result<(), StorageError> {
+    match files.iter().flatten().flatten().next() {
         Some(file) => Ok(file.sync_file_system().await?),
         None => Ok(()),
     }

@@ -1,28 +1,28 @@
 //! Creates the directory of a new log.
 
 use super::checkpoint::CheckpointJob;
-use super::{OpenLog, PartitionLog, RecoveredLog, StorageError};
+use super::{NotRecovered, OpenLog, PartitionLog, RecoveredLog, StorageError};
 use crate::files::{remove_dir_if_exists, sync_parent};
 use crate::journal::{Journal, UNFINISHED_EXTENSION};
 use ringlog_io::{Files, IoError};
 use ringlog_log::checkpoint::Checkpoint;
-use ringlog_log::journal::JournalMark;
+use ringlog_log::journal::Generation;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 impl<F: Files> PartitionLog<F> {
-    /// Creates a partition's directory and an empty log. It has no segment file until its first batches are sorted.
+    /// Creates a partition's directory and an empty log. It has no files until it needs them.
     ///
     /// # Errors
     /// The directory can't be created.
     pub(crate) async fn create(
         journal: &Rc<Journal<F>>,
         open: OpenLog<'_>,
-    ) -> Result<RecoveredLog<F>, StorageError> {
-        match open.first_entry {
-            Some(_) => create_whole_dir(&journal.files, open.dir, open.first_entry, None).await?,
+    ) -> Result<RecoveredLog<F>, NotRecovered<F>> {
+        match open.generation {
+            Some(generation) => create_whole_dir(&journal.files, open.place.dir, generation, None).await?,
             None if open.has_dir => {}
-            None => create_durable_dir(&journal.files, open.dir).await?,
+            None => create_durable_dir(&journal.files, open.place.dir).await?,
         }
         Self::recover(journal, open).await
     }
@@ -48,12 +48,12 @@ pub(crate) async fn create_durable_dir(files: &impl Files, dir: &Path) -> Result
     sync_parent(files, dir).await
 }
 
-/// Creates a log's directory with its first files, which a restart never finds without them. With `first_entry`, a
+/// Creates a log's directory with its first files, which a restart never finds without them. The generation in its
 /// checkpoint keeps the batches of an earlier log of the partition out of this log. `marker` names an empty file.
 pub(super) async fn create_whole_dir<F: Files>(
     files: &F,
     dir: &Path,
-    first_entry: Option<JournalMark>,
+    generation: Generation,
     marker: Option<&str>,
 ) -> Result<(), StorageError> {
     let unfinished = dir.with_extension(UNFINISHED_EXTENSION);
@@ -64,8 +64,8 @@ pub(super) async fn create_whole_dir<F: Files>(
     if let Some(marker) = marker {
         files.create(&unfinished.join(marker)).await?;
     }
-    let checkpoint = Checkpoint { first_entry, ..Checkpoint::default() };
-    CheckpointJob::of(&unfinished, &checkpoint, Vec::new()).run(files).await?;
+    let checkpoint = Checkpoint { generation, ..Checkpoint::default() };
+    CheckpointJob::<F>::of(&unfinished, &checkpoint).run(files).await?;
     files.rename(&unfinished, dir).await?;
     Ok(sync_parent(files, dir).await?)
 }

@@ -10,6 +10,8 @@ mod cache;
 mod checkpoint;
 mod compact;
 mod create;
+mod detached;
+mod found;
 mod ranges;
 mod read;
 mod recover;
@@ -24,38 +26,46 @@ mod timestamp;
 mod truncate;
 
 pub(crate) use cache::{CacheQueue, CachedRange, TailCache};
-pub(crate) use checkpoint::{CheckpointJob, write_checkpoints};
+pub(crate) use checkpoint::{CheckpointJob, read_checkpoint, write_checkpoints};
 pub(crate) use compact::remove_unfinished;
 pub(crate) use compact::{CompactedSegment, CompactionSource, CompactionWriter};
 pub(crate) use create::create_durable_dir;
 pub(crate) use create::create_log_dirs;
+pub(crate) use detached::DetachedLog;
+pub(crate) use found::LogPlace;
 pub use read::ReadPlan;
-pub(crate) use recover::{OpenLog, RecoveredLog};
-pub(crate) use repair::DamagedSegment;
-pub(crate) use repair::{BatchSource, RepairJob, RepairedSegment, salvage};
+pub(crate) use recover::{NotRecovered, OpenLog, RecoveredLog};
+pub(crate) use repair::{BatchSource, RepairJob, RepairedSegment};
 pub use repair::{RepairError, Salvaged, Supplied, Wanted};
 pub(crate) use rope::Rope;
 pub use rope::{Batches, batches_within};
 pub(crate) use scanner::open_if_present;
 pub(crate) use scrub::SegmentCheck;
-pub(crate) use sort::{SortJob, sort_unopened};
+pub(crate) use sort::SortJob;
 pub use timestamp::{TimestampAndOffset, TimestampPlan};
+pub(crate) use truncate::TruncationJob;
 
 use crate::StorageError;
-use crate::journal::Journal;
+use crate::journal::{Holds, Journal};
 use crate::status::{LogStatus, Work};
+use append::LogWriter;
+use checkpoint::Checkpointed;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::Files;
 use ringlog_log::compact::CompactionPolicy;
 use ringlog_log::epochs::EpochCache;
-use ringlog_log::journal::Cut;
+use ringlog_log::journal::{Address, Generation};
+use ringlog_log::layout::Span;
+use ringlog_log::segment::SegmentHeader;
 use segment::Segment;
 use std::cell::RefCell;
 use std::collections::VecDeque;
-
 use std::ops::Range;
 use std::path::PathBuf;
 use std::rc::Rc;
+
+/// A segment closes its files after it wasn't used for this many calls of `PartitionLog::tick`.
+const IDLE_TICKS_MAX: u32 = 30;
 
 /// The settings of a partition's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,30 +98,15 @@ pub(crate) struct PartitionLog<F: Files> {
     lost: Vec<Range<Offset>>,
     /// Everything below this offset is durable, in the files or in the journal.
     pub(crate) durable: Offset,
-    /// The segments with lower base offsets are completely in their files.
-    unsorted_from: Offset,
-    /// Retention has removed unsorted segments: the address of their first byte, and the log start offset after them.
-    removed_unsorted: Option<(u64, Offset)>,
-    /// Retention has spared a segment because the segment isn't sorted yet.
-    pub(crate) is_expiry_waiting: bool,
-    /// The truncations whose removed batches may follow the log's first unsorted byte in the journal.
-    cuts: Vec<Cut>,
-    /// The address of the newest journal entry that may have records which were deleted since the last `take_deleted`.
-    deleted: Option<u64>,
+    /// The first offset that compaction hasn't cleaned.
+    first_dirty: Offset,
+    /// The generation of the pieces that the log appends.
+    pub(crate) generation: Generation,
+    pub(crate) writer: LogWriter,
+    pub(crate) holds: Holds,
     /// Whether the log accepts appends, and which operations on its files are in progress.
     pub(crate) status: LogStatus,
-    /// Durable bytes that the last checkpoint doesn't cover.
-    bytes_since_checkpoint: u64,
-    /// Identifies the last checkpoint (`Checkpoint::crc_of`).
-    checkpoint_crc: u32,
-    /// The log start offset in the last checkpoint.
-    pub(crate) checkpointed_start: Offset,
-    /// The offset up to which the last checkpoint covers the log.
-    pub(crate) checkpointed_durable: Offset,
-    /// The first offset that compaction hasn't cleaned: now, and as of the last checkpoint.
-    first_dirty: Offset,
-    checkpointed_first_dirty: Offset,
-
+    pub(crate) checkpointed: Checkpointed,
     /// Files that are removed after the next checkpoint.
     obsolete_files: Vec<PathBuf>,
 }
@@ -137,24 +132,48 @@ impl<F: Files> PartitionLog<F> {
         self.status.has(Work::Exclusive)
     }
 
-    /// The address of the newest journal entry that has batches which this process has appended.
-    pub(crate) fn newest_entry(&self) -> Option<u64> {
-        self.segments.iter().rev().find_map(Segment::newest_entry)
+    /// Calls a function with each span, and with whether the span can be sorted without waiting for a repair.
+    pub(crate) fn for_each_span(&self, mut visit: impl FnMut(&Span, bool)) {
+        for segment in &self.segments {
+            let is_sortable = segment.damaged_at.is_none() && !self.status.has(Work::Repair);
+            segment.layout().spans().iter().for_each(|span| visit(span, is_sortable));
+        }
     }
 
-    /// Returns the address of the newest journal entry that may have records which were deleted since the last call.
-    pub(crate) fn take_deleted(&mut self) -> Option<u64> {
-        self.deleted.take()
+    /// Frees the memory and the descriptors that only served readers of the cache, or readers that have gone. Call this
+    /// once a second. `is_cached` tells whether an address of the journal is in memory.
+    pub(crate) fn tick(&self, is_cached: &impl Fn(Address) -> bool) {
+        let is_in_use =
+            [Work::Sort, Work::Compaction, Work::Repair].into_iter().any(|work| self.status.has(work));
+        for (index, segment) in self.segments.iter().enumerate() {
+            let may_grow = index + 1 == self.segments.len() || !segment.is_durable();
+            segment.layout_mut().forget(may_grow, is_cached);
+            segment.cached_ranges.borrow_mut().forget_old(&self.journal.cache);
+            if !is_in_use {
+                segment.files.tick(IDLE_TICKS_MAX);
+            }
+        }
+    }
+
+    /// The memory that the indexes of the segments take.
+    pub(crate) fn index_bytes(&self) -> usize {
+        self.segments.iter().map(|segment| segment.layout().memory_bytes()).sum()
     }
 
     /// Takes segments out of the log and out of the cache. Returns the paths of their files.
     fn remove_segments(&mut self, indexes: Range<usize>) -> Vec<PathBuf> {
         let remove = |segment: Segment<F>| {
-            segment.evict(&self.journal.cache);
-            self.deleted = self.deleted.max(segment.newest_entry());
-            segment.path
+            segment.cached_ranges.borrow().evict(&self.journal.cache);
+            self.holds.release(&self.journal, segment.layout().spans().iter().cloned());
+            segment.paths()
         };
-        self.segments.drain(indexes).map(remove).collect()
+        self.segments.drain(indexes).flat_map(remove).collect()
+    }
+
+    /// Begins a new active segment.
+    fn push_segment(&mut self, base: Offset, created_ms: i64) -> &mut Segment<F> {
+        self.segments.push_back(Segment::new(&self.dir, &SegmentHeader::plain(self.key, base, created_ms)));
+        self.active()
     }
 
     fn active(&mut self) -> &mut Segment<F> {

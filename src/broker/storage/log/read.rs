@@ -7,14 +7,14 @@ use super::scanner::{Expected, is_unreadable};
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
 use crate::journal::ReadGate;
-use crate::source::ByteSource;
+use crate::source::{ByteSource, IsBefore};
 use bytes::Bytes;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, BLOCK_BYTES, READ_BYTES_MAX, READS_AT_ONCE_MAX};
-use ringlog_base::{LeaderEpoch, Offset, join_all};
+use ringlog_base::{Offset, join_all};
 use ringlog_io::{Files, IoError};
 use ringlog_log::epochs::EpochCache;
-use ringlog_log::index::{Index, OffsetPosition};
-use ringlog_log::scan::Scan;
+use ringlog_log::journal::PIECE_BYTES_MAX;
+use ringlog_log::layout::{IndexEntry, Layout, OffsetPosition};
 use ringlog_wire::batch::BatchMeta;
 use std::cell::RefCell;
 use std::ops::Range;
@@ -85,18 +85,19 @@ fn select_batches(rope: &Rope, range: ReadRange, segment_end: u64) -> BatchSelec
 }
 
 /// Reads from one segment, from the cache or from its source.
+#[derive(Clone)]
 pub(super) struct SegmentReader {
     source: Rc<dyn ByteSource>,
     /// The segment's path, for error messages.
     pub(super) path: PathBuf,
-    pub(super) index: Rc<RefCell<Index>>,
+    pub(super) layout: Rc<RefCell<Layout>>,
     pub(super) cached_ranges: Rc<RefCell<CachedRanges>>,
     pub(super) cache: TailCache,
     /// The end of what is read: its file position, and the offset there.
     pub(super) end: u64,
     pub(super) next: Offset,
-    /// The end of the durable batches. The later batches are in memory.
-    durable: u64,
+    /// Positions at which pieces of the journal begin, in order. A piece is read as a whole, so windows end there.
+    cuts: Vec<u64>,
     gate: Rc<ReadGate>,
     /// Whether there may be offset gaps between batches.
     pub(super) has_offset_gaps: bool,
@@ -108,11 +109,13 @@ pub(super) struct BatchCursor {
     pub(super) rope: Rope,
     /// The next batch: its offset and its position. If there are offset gaps, its offset may be higher.
     pub(super) place: OffsetPosition,
+    /// The largest timestamp before the next batch.
+    timestamp_before: i64,
 }
 
 impl BatchCursor {
-    pub(super) fn at(place: OffsetPosition) -> Self {
-        BatchCursor { rope: Rope::at(place.1), place }
+    pub(super) fn at(IndexEntry { position, offset, timestamp_before, .. }: IndexEntry) -> Self {
+        BatchCursor { rope: Rope::at(position), place: (offset, position), timestamp_before }
     }
 }
 
@@ -121,13 +124,13 @@ impl SegmentReader {
     pub(super) fn of<F: Files>(segment: &Segment<F>, log: &PartitionLog<F>) -> Self {
         SegmentReader {
             source: Rc::new(segment.source(&log.journal)),
-            path: segment.path.clone(),
-            index: segment.index.clone(),
+            path: segment.path().to_owned(),
+            layout: segment.files.layout.clone(),
             cached_ranges: segment.cached_ranges.clone(),
             cache: log.journal.cache.clone(),
             end: segment.durable.end,
             next: segment.durable.next,
-            durable: segment.durable.end,
+            cuts: Vec::new(),
             gate: log.journal.read_gate.clone(),
             has_offset_gaps: segment.may_have_offset_gaps(),
             epochs: log.epochs.clone(),
@@ -152,7 +155,7 @@ impl SegmentReader {
     }
 
     /// A missing file and a bad sector count as damage, just like wrong bytes.
-    fn failed(&self, error: IoError, position: u64) -> StorageError {
+    pub(super) fn failed(&self, error: IoError, position: u64) -> StorageError {
         let is_damage = matches!(error, IoError::NotFound(_)) || is_unreadable(&error);
         if is_damage { self.corrupt(position) } else { error.into() }
     }
@@ -175,42 +178,30 @@ impl SegmentReader {
         Expected { epochs, epochs_upto: self.next, ..Expected::anything(self.has_offset_gaps, self.next) }
     }
 
-    /// Indexes batches, from the segment's start on, until the condition holds or all are indexed.
-    pub(super) async fn index_until(&self, enough: impl Fn(&Index) -> bool) -> Result<(), StorageError> {
-        loop {
-            let place = match self.index.borrow().unindexed_from() {
-                Some(from) if !enough(&self.index.borrow()) => from,
-                _ => return Ok(()),
-            };
-            self.index_from(place).await?;
-        }
+    /// The last batch in the index that meets a condition, or else the first batch.
+    pub(super) async fn find(&self, is_before: IsBefore<'_>) -> Result<IndexEntry, StorageError> {
+        self.source.find(is_before).await.map_err(|error| self.failed(error, 0))
     }
 
-    /// Verifies and indexes the batches of a single read.
-    async fn index_from(&self, place: OffsetPosition) -> Result<(), StorageError> {
-        let source = self.open().await?;
-        let left = usize::try_from(self.durable.saturating_sub(place.1)).unwrap_or(usize::MAX);
-        let read = source.read(place.1, left.min(READ_BYTES_MAX)).await;
-        let mut bytes = read.map_err(|error| self.failed(error, place.1))?;
-        let longer = BatchMeta::read(&bytes).map(|meta| meta.bytes).filter(|long| *long > bytes.len());
-        if longer.is_some_and(|long| long <= left) {
-            let mut cursor = BatchCursor::at(place);
-            let meta = self.read_header(&mut cursor, READ_BYTES_MAX as u64).await?;
-            self.verify_batch(&mut cursor, &meta).await?;
-            bytes = cursor.rope.slices(place.1, place.1 + meta.bytes as u64).concat().into();
+    /// Ends the reader after the batches that a read from a position returns, if the index knows where that is. Reading
+    /// on to find out would take a read for each piece.
+    async fn limit_to(&mut self, position: u64, range: ReadRange) -> Result<(), StorageError> {
+        let limit = position + range.max_bytes as u64;
+        let pieces = self.source.pieces(position..self.end.min(limit + PIECE_BYTES_MAX as u64)).await;
+        let pieces = pieces.map_err(|error| self.failed(error, position))?;
+        let later = pieces.iter().filter(|it| it.begins_batch && it.offset > range.from);
+        // If the offset is in a gap, the first later batch is the first to return.
+        let ends: Vec<u64> = later.skip(self.has_offset_gaps.into()).map(|it| it.position).collect();
+        let ends = || ends.iter().copied();
+        // Between pieces that don't touch, the segment's file may have more batches that fit.
+        let last = ends()
+            .rfind(|end| *end <= limit)
+            .filter(|_| pieces.iter().any(|it| (it.position..it.end()).contains(&limit)));
+        if pieces.first().is_some_and(|first| first.position == position) && limit < self.end {
+            self.end = last.or(ends().find(|end| *end > limit)).unwrap_or(self.end);
         }
-        let (mut scan, mut used) = (self.scan(place.0), 0);
-        while let Ok(meta) = scan.take(&bytes[used..], true) {
-            self.index.borrow_mut().push(&meta, place.1 + used as u64);
-            used += meta.bytes;
-        }
-        // If an invalid batch follows valid ones, the next call finds it.
-        if used > 0 { Ok(()) } else { Err(self.invalid(place.1)) }
-    }
-
-    fn scan(&self, next_offset: Offset) -> Scan {
-        let (epoch, epoch_max) = (LeaderEpoch(-1), LeaderEpoch(i32::MAX));
-        Scan { next_offset, epoch, epoch_max, has_offset_gaps: self.has_offset_gaps }
+        self.cuts = pieces.iter().map(|piece| piece.position).collect();
+        Ok(())
     }
 
     /// Whether a batch can follow an offset, and has the leader epoch that the log expects at its offset.
@@ -246,8 +237,17 @@ impl SegmentReader {
         if cursor.rope.end() < end || !meta.crc_fits_slices(&cursor.rope.slices(position, end)) {
             return Err(self.invalid(position));
         }
-        self.index.borrow_mut().push(meta, position);
-        cursor.place = (meta.last_offset() + 1, end);
+        let (offset, timestamp) =
+            (meta.last_offset() + 1, if meta.count > 0 { meta.max_timestamp } else { i64::MIN });
+        (cursor.place, cursor.timestamp_before) = ((offset, end), cursor.timestamp_before.max(timestamp));
+        if end < self.end {
+            let timestamp_before = cursor.timestamp_before;
+            self.layout.borrow_mut().note_read(IndexEntry {
+                position: end,
+                timestamp_before,
+                ..IndexEntry::start(offset)
+            });
+        }
         Ok(())
     }
 
@@ -267,14 +267,17 @@ impl SegmentReader {
     }
 
     /// Reads and verifies the batches of a range.
-    async fn read(&self, range: ReadRange) -> Result<Vec<Bytes>, StorageError> {
-        // A read that continues where the last read ended needs no search, because it indexes the batches itself.
-        self.index_until(|index| index.is_reachable(range.from)).await?;
-        let mut cursor = BatchCursor::at(self.index.borrow().locate(range.from));
+    async fn read(mut self, range: ReadRange) -> Result<Vec<Bytes>, StorageError> {
+        let mut cursor = BatchCursor::at(self.find(&|it| it.offset <= range.from).await?);
+        self.limit_to(cursor.place.1, range).await?;
         let mut first = None;
         while cursor.place.1 < self.end {
             let position = cursor.place.1;
             let found = first.is_some_and(|first| first < position);
+            // A search in a segment without an index may pass most of the segment.
+            if first.is_none() && position - cursor.rope.start() > READ_BYTES_MAX as u64 {
+                cursor.rope.release(position);
+            }
             let meta = match self.read_header(&mut cursor, range.max_bytes as u64 + SLACK).await {
                 Err(StorageError::Corrupt { .. }) if found => break,
                 header => header?,
@@ -334,8 +337,12 @@ impl SegmentReader {
             self.gate.bytes_max.get().map_or(READ_BYTES_MAX, |max| READ_BYTES_MAX.min(1 << max.ilog2()));
         let size = step as u64;
         let end = to.next_multiple_of(if to - from < size / 2 { size } else { BLOCK_BYTES as u64 });
-        let windows = (from - from % size..to).step_by(step);
-        let parts = windows.map(|window| from.max(window)..(window + size).min(end).min(self.end));
+        let at_cut = |at: u64| {
+            let cut = self.cuts.get(self.cuts.partition_point(|cut| *cut < at));
+            cut.copied().filter(|cut| cut - at < PIECE_BYTES_MAX as u64).unwrap_or(at)
+        };
+        let after = |start: u64| start..at_cut((start + 1).next_multiple_of(size).min(end)).min(self.end);
+        let parts = std::iter::successors(Some(after(from)), |last| (last.end < to).then(|| after(last.end)));
         parts.filter(|part| cached_ranges.at(part.start).is_none()).take(READS_AT_ONCE_MAX).collect()
     }
 
@@ -377,7 +384,8 @@ impl ReadPlan {
         match &self.0 {
             PlannedRead::Cached { slices, .. } => slices.iter().map(Bytes::len).sum(),
             PlannedRead::Cold { reader, range } => {
-                let left = reader.end.saturating_sub(reader.index.borrow().position_for(range.from));
+                let known = reader.layout.borrow().find(|it| it.offset <= range.from);
+                let left = reader.end.saturating_sub(known.map_or(0, |it| it.position));
                 usize::try_from(left).unwrap_or(usize::MAX).max(1).min(range.max_bytes)
             }
         }
@@ -441,17 +449,14 @@ impl<F: Files> PartitionLog<F> {
     /// Reads batches of one segment, if all of them are in memory. Also returns the offset after them.
     fn read_from_memory(&self, segment: &Segment<F>, range: ReadRange) -> Option<(Vec<Bytes>, Offset)> {
         let ReadRange { from, max_bytes, .. } = range;
-        let (placement, windows) = (segment.placement.borrow(), segment.cached_ranges.borrow());
-        let start = placement.position_in_tail(from).or_else(|| {
-            let index = segment.index.borrow();
-            // The cache may have evicted earlier batches, but never batches that aren't durable.
-            let least = (from >= segment.durable.next).then_some(segment.durable.end);
-            index.is_indexed(from).then(|| index.position_for(from)).max(least)
-        })?;
+        let (layout, windows) = (segment.layout(), segment.cached_ranges.borrow());
+        // The cache may have evicted earlier batches, but never batches that aren't durable.
+        let least = (from >= segment.durable.next).then_some(segment.durable.end);
+        let start = layout.find(|it| it.offset <= from).map(|it| it.position).max(least)?;
         let (stop, mut rope, mut verified) = (segment.end, Rope::at(start), u64::MAX);
         let mut to = (start + max_bytes as u64 + SLACK).min(stop);
         loop {
-            self.journal.extend_from_memory(&placement, &mut rope, to);
+            self.journal.extend_from_memory(&layout, &mut rope, to);
             let at = rope.end();
             if at < to && windows.extend(&mut rope) {
                 verified = verified.min(
@@ -477,6 +482,7 @@ mod tests {
     use super::*;
     use crate::source::Reading;
     use futures_lite::future::block_on;
+    use ringlog_base::LeaderEpoch;
     use ringlog_wire::batch::{BatchBuilder, Codec};
 
     /// An in-memory source that can be read only once.
@@ -493,6 +499,14 @@ mod tests {
             )
         }
 
+        fn find<'a>(&'a self, _: IsBefore<'a>) -> Reading<'a, IndexEntry> {
+            Box::pin(async { Ok(IndexEntry { position: 0, ..IndexEntry::start(0) }) })
+        }
+
+        fn pieces(&self, _: Range<u64>) -> Reading<'_, Vec<IndexEntry>> {
+            Box::pin(async { Ok(Vec::new()) })
+        }
+
         fn extend_from_memory(&self, _: &mut Rope, _: u64) {}
     }
 
@@ -507,18 +521,18 @@ mod tests {
         let reader = SegmentReader {
             source: Rc::new(Memory(RefCell::new(bytes.into()))),
             path: PathBuf::new(),
-            index: Rc::new(RefCell::new(Index::new((0, 0)))),
+            layout: Rc::new(RefCell::new(Layout::new(0))),
             cached_ranges: Rc::default(),
             cache: TailCache::new(1 << 20),
             end,
             next: 3,
-            durable: end,
+            cuts: Vec::new(),
             gate: Rc::default(),
             has_offset_gaps: false,
             epochs: Rc::default(),
         };
         let read = |from, upto| {
-            block_on(reader.read(ReadRange { from, upto, max_bytes: 1 << 10, first_whole: true }))
+            block_on(reader.clone().read(ReadRange { from, upto, max_bytes: 1 << 10, first_whole: true }))
         };
         assert_eq!(read(0, 1).unwrap().concat(), batch(0));
         assert_eq!(read(1, 3).unwrap().concat(), batch(1), "the read ends before the damaged batch");

@@ -1,4 +1,4 @@
-//! Repairs a damaged segment by rewriting it (`docs/adr/0014-damage.md`). Valid batches come from its own file, and
+//! Repairs a damaged segment by rewriting it (`docs/adr/0014-damage.md`). Valid batches come from its own file and the journal, and
 //! damaged batches from other replicas. The new file replaces the old file in a single rename.
 //!
 //! If all batches are restored as they were, the new file equals the original. Otherwise positions in it differ, and it
@@ -6,21 +6,24 @@
 
 use super::compact::{CompactedSegment, CompactionWriter};
 use super::read::SegmentReader;
-use super::scanner::{Expected, Hole, SegmentScanner, open_if_present, read_header};
+use super::scanner::{Expected, Hole, SegmentScanner, is_unreadable, read_header};
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
 use crate::files::write_whole;
-use crate::source;
+use crate::journal::Journal;
+use crate::source::{ByteSource, SegmentSource};
 use bytes::Bytes;
 use ringlog_base::limits::{READ_BYTES_MAX, SEGMENT_HEADER_BYTES};
 use ringlog_base::{LeaderEpoch, Offset};
 use ringlog_io::{File, Files, IoError};
 use ringlog_log::damage::{is_dense, is_placeholder, loss_file_name, placeholder};
+use ringlog_log::layout::IndexEntry;
 use ringlog_log::scan::Scan;
-use ringlog_log::segment::{SegmentHeader, SegmentName, split_superseded};
+use ringlog_log::segment::SegmentHeader;
 use ringlog_wire::batch::BatchMeta;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::rc::Rc;
 
 /// The name of a repaired segment until it is complete.
 pub(super) const REPAIRED_FILE_NAME: &str = "repaired.new";
@@ -30,10 +33,9 @@ const SPARE_BYTES: u64 = 8 << 20;
 
 /// A segment that needs a repair, and what is known about its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DamagedSegment {
-    pub(crate) path: PathBuf,
+pub(super) struct DamagedSegment {
     /// Where the damage was noticed.
-    pub(crate) position: u64,
+    pub(super) position: u64,
     /// The header, if the segment wasn't written by compaction.
     pub(super) header: SegmentHeader,
     /// For a segment that compaction wrote: the end of the offsets that it covers.
@@ -122,11 +124,11 @@ pub(crate) trait BatchSource {
 }
 
 /// The repair of one segment.
+#[derive(Clone)]
 pub(crate) struct RepairJob<F: Files> {
-    files: F,
+    /// If the log has the segment's file open, that stays readable even if it was unlinked.
+    source: SegmentSource<F>,
     segment: DamagedSegment,
-    /// The segment's file, if the log has it open. It stays readable even if it was unlinked.
-    file: Option<F::File>,
 }
 
 /// A repaired segment that is durable under its temporary name.
@@ -152,18 +154,26 @@ struct Rewrite<'a, F: Files, S> {
 }
 
 impl<F: Files> RepairJob<F> {
-    /// The repair of a segment whose log isn't open.
-    pub(crate) fn new(files: &F, segment: DamagedSegment) -> Self {
-        RepairJob { files: files.clone(), segment, file: None }
+    pub(super) fn new(source: SegmentSource<F>, segment: DamagedSegment) -> Self {
+        RepairJob { source, segment }
     }
 
     #[must_use]
     pub(crate) fn path(&self) -> &Path {
-        &self.segment.path
+        &self.source.files.data.path
+    }
+
+    /// The damage that is to be repaired.
+    pub(crate) fn damage(&self) -> StorageError {
+        StorageError::Corrupt { path: self.path().to_owned(), position: self.segment.position }
+    }
+
+    fn files(&self) -> &F {
+        &self.source.journal.files
     }
 
     fn dir(&self) -> &Path {
-        self.segment.path.parent().expect("a segment is in a directory")
+        self.source.files.dir()
     }
 
     /// Writes the repaired segment.
@@ -171,50 +181,60 @@ impl<F: Files> RepairJob<F> {
     /// # Errors
     /// The repair isn't possible now. The old file is unchanged.
     pub(crate) async fn run(&self, source: &impl BatchSource) -> Result<RepairedSegment<F>, RepairError> {
-        let writer = CompactionWriter::new(&self.files, self.dir(), self.segment.header, REPAIRED_FILE_NAME);
+        let writer = CompactionWriter::new(self.files(), self.dir(), self.segment.header, REPAIRED_FILE_NAME);
         let scanner = self.scanner().await?;
         let rewrite =
             Rewrite { job: self, source, scanner, writer, is_exact: true, copied_bytes: 0, lost: Vec::new() };
         let outcome = rewrite.run().await;
         if outcome.is_err() {
             // Errors don't matter, because recovery removes the file too.
-            let _ = self.files.remove(&self.dir().join(REPAIRED_FILE_NAME)).await;
+            let _ = self.files().remove(&self.dir().join(REPAIRED_FILE_NAME)).await;
         }
         outcome
     }
 
     async fn scanner(&self) -> Result<SegmentScanner, StorageError> {
-        let DamagedSegment { path, header: own, end, expected, .. } = &self.segment;
-        let mut file = match &self.file {
-            Some(file) => Some(file.clone()),
-            None => open_if_present(&self.files, path).await?,
-        };
-        let mut size = 0;
-        if let Some(present) = &file {
-            size = present.size().await?;
+        let (DamagedSegment { header: own, end, expected, .. }, mut source) =
+            (&self.segment, self.source.clone());
+        if let Some(file) = source.file().await? {
             // The batches of another partition's file would pass every check.
-            let header = read_header(present).await?;
-            file = file.filter(|_| header.is_none_or(|header| header.partition == own.partition));
+            source.ignores_file =
+                read_header(&file).await?.is_some_and(|header| header.partition != own.partition);
+            if end.is_none() && !source.ignores_file {
+                let size = file.size().await?;
+                source.files.layout.borrow_mut().extend_in_file(size);
+            }
         }
-        let end = end.unwrap_or(size);
+        let end = end.unwrap_or(source.files.layout.borrow().end());
         // A repair that filled the disk would stop the appends of all other partitions.
-        if self.files.space().await?.1 < end + SPARE_BYTES {
-            return Err(IoError::NoSpace(path.clone()).into());
+        if self.files().space().await?.1 < end + SPARE_BYTES {
+            return Err(IoError::NoSpace(self.path().to_owned()).into());
+        }
+        match source.check_index().await {
+            Err(error) if is_unreadable(&error) => source = source.without_index().await?,
+            checked => checked?,
         }
         Ok(SegmentScanner::new(
-            file.map(source::of_file),
+            Rc::new(source),
             (own.base_offset, SEGMENT_HEADER_BYTES as u64),
             end,
             expected.clone(),
         ))
     }
+}
 
-    /// Writes a file that records lost offsets. The file contains the damaged bytes, from which an operator may still
-    /// recover something.
-    async fn record_loss(&self, offsets: &Range<Offset>, damaged: &[u8]) -> Result<(), StorageError> {
-        write_whole(&self.files, &self.dir().join(loss_file_name(offsets)), damaged).await?.sync().await?;
-        Ok(self.files.sync_dir(self.dir()).await?)
-    }
+/// Writes a file that records lost offsets, and returns its name. The file contains the damaged bytes, from which an
+/// operator may still recover something. An empty range stands for an unknown number of records at the end of the log.
+pub(super) async fn record_loss(
+    files: &impl Files,
+    dir: &Path,
+    offsets: &Range<Offset>,
+    damaged: &[u8],
+) -> Result<String, IoError> {
+    let name = loss_file_name(offsets);
+    write_whole(files, &dir.join(&name), damaged).await?.sync().await?;
+    files.sync_dir(dir).await?;
+    Ok(name)
 }
 
 impl<F: Files, S: BatchSource> Rewrite<'_, F, S> {
@@ -233,7 +253,7 @@ impl<F: Files, S: BatchSource> Rewrite<'_, F, S> {
             }
         }
         for (offsets, damaged) in &self.lost {
-            self.job.record_loss(offsets, damaged).await?;
+            record_loss(self.job.files(), self.job.dir(), offsets, damaged).await?;
         }
         let next = segment.compacted_next.unwrap_or(segment.durable).max(self.writer.next_offset());
         let is_original = self.is_exact && next == self.writer.next_offset();
@@ -368,7 +388,7 @@ impl<F: Files> PartitionLog<F> {
     /// Records that a read has found damage. Returns whether the damage was unknown before.
     pub(crate) fn note_damage(&mut self, error: &StorageError) -> bool {
         let StorageError::Corrupt { path, position } = error else { return false };
-        let segment = self.segments.iter_mut().find(|segment| segment.path == *path && !segment.is_empty());
+        let segment = self.segments.iter_mut().find(|segment| segment.path() == path && !segment.is_empty());
         segment.is_some_and(|segment| segment.damaged_at.replace(*position).is_none())
     }
 
@@ -376,28 +396,28 @@ impl<F: Files> PartitionLog<F> {
     #[must_use]
     pub(crate) fn damage(&self) -> Option<StorageError> {
         self.segments.iter().find_map(|segment| {
-            segment.damaged_at.map(|position| StorageError::Corrupt { path: segment.path.clone(), position })
+            segment
+                .damaged_at
+                .map(|position| StorageError::Corrupt { path: segment.path().to_owned(), position })
         })
     }
 
     /// Begins a new segment if the active segment is damaged, because only closed segments can be replaced.
     pub(crate) fn close_damaged_segment(&mut self, now_ms: i64) {
-        let dir = self.dir.clone();
         if !self.is_truncating() && self.active().damaged_at.is_some() {
-            let fresh = Segment::new(&dir, self.active().next, now_ms);
-            self.segments.push_back(fresh);
+            let next = self.active().next;
+            self.push_segment(next, now_ms);
         }
     }
 
-    /// The repair of the oldest damaged segment. `None` while it is active, or some of its batches aren't in its file.
+    /// The repair of the oldest damaged segment. `None` while it is active, or some of its batches aren't durable.
     #[must_use]
     pub(crate) fn repair_job(&self) -> Option<RepairJob<F>> {
         let segment = self.closed_segments().find(|segment| segment.damaged_at.is_some())?;
         let reader = SegmentReader::of(segment, self);
         let damaged = DamagedSegment {
-            path: segment.path.clone(),
             position: segment.damaged_at?,
-            header: segment.header(self.key),
+            header: segment.header(),
             compacted_next: segment.compacted.map(|_| segment.next),
             durable: segment.read_end(),
             end: Some(segment.end),
@@ -408,11 +428,16 @@ impl<F: Files> PartitionLog<F> {
             is_compacted: self.is_compacted(),
             is_cleaned: segment.base < self.first_dirty,
         };
-        Some(RepairJob {
-            files: self.journal.files.clone(),
-            segment: damaged,
-            file: segment.file.borrow().clone(),
-        })
+        Some(RepairJob::new(segment.source(&self.journal), damaged))
+    }
+
+    /// Reads valid batches from an offset on, although the log is damaged.
+    pub(crate) fn salvage(
+        &self,
+        from: Offset,
+    ) -> impl Future<Output = Result<Salvaged, StorageError>> + use<F> {
+        let (journal, segments) = (self.journal.clone(), self.segments.clone());
+        async move { salvage(&journal, segments.iter(), from).await }
     }
 
     /// The offset ranges that this log has lost permanently, except those whose loss files the operator has removed.
@@ -435,33 +460,34 @@ pub enum Salvaged {
     Damaged(Offset),
     /// The log ends before the offset.
     Absent,
-    /// The files end before the offset, but more batches are on their way from the journal.
-    Unsorted,
 }
 
-/// Reads batches from the files of a log that is damaged itself. Replicas with damage in different places can then
+/// Reads batches from the segments of a log that is damaged itself. Replicas with damage in different places can then
 /// repair each other.
 ///
 /// # Errors
-/// The directory can't be listed, or a file operation fails for another reason than damage.
-pub(crate) async fn salvage<F: Files>(files: &F, dir: &Path, from: Offset) -> Result<Salvaged, StorageError> {
-    let names = files.list(dir).await?;
-    let names = names.iter().filter_map(|name| SegmentName::parse(name)).collect();
-    let (names, _) = split_superseded(names);
-    let later = names.partition_point(|name| name.base_offset <= from);
-    let limit = names.get(later).map_or(Offset::MAX, |name| name.base_offset);
+/// A file operation fails for another reason than damage.
+pub(super) async fn salvage<'a, F: Files>(
+    journal: &Rc<Journal<F>>,
+    segments: impl Iterator<Item = &'a Segment<F>>,
+    from: Offset,
+) -> Result<Salvaged, StorageError> {
+    let segments: Vec<_> = segments.filter(|segment| segment.batch_bytes() > 0).collect();
+    let later = segments.partition_point(|segment| segment.base <= from);
+    let limit = segments.get(later).map_or(Offset::MAX, |segment| segment.base);
     let rest = if limit == Offset::MAX { Salvaged::Absent } else { Salvaged::Damaged(limit) };
-    let Some(name) = later.checked_sub(1).map(|index| names[index]) else { return Ok(rest) };
-    let Some(file) = open_if_present(files, &dir.join(name.file_name())).await? else { return Ok(rest) };
-    let (size, header) = (file.size().await?, read_header(&file).await?);
-    let has_offset_gaps = name.next_offset.is_some() || header.is_some_and(|header| header.has_offset_gaps);
-    let start = (name.base_offset, SEGMENT_HEADER_BYTES as u64);
-    let mut scanner = SegmentScanner::new(
-        Some(source::of_file(file)),
-        start,
-        size,
-        Expected::anything(has_offset_gaps, limit),
-    );
+    let Some(segment) = later.checked_sub(1).map(|index| segments[index]) else { return Ok(rest) };
+    let mut source = segment.source(journal);
+    let start = match source.find(&|it| it.offset <= from).await {
+        Err(error) if is_unreadable(&error) => None,
+        found => Some(found?),
+    };
+    if start.is_none() {
+        source = source.without_index().await?;
+    }
+    let IndexEntry { offset, position, .. } = start.unwrap_or(IndexEntry::start(segment.base));
+    let expected = Expected::anything(segment.may_have_offset_gaps(), limit);
+    let mut scanner = SegmentScanner::new(Rc::new(source), (offset, position), segment.durable.end, expected);
     let mut batches = Vec::new();
     while batches.len() < READ_BYTES_MAX {
         match scanner.next().await? {

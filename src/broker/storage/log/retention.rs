@@ -20,7 +20,6 @@ impl<F: Files> PartitionLog<F> {
         if self.status.has(Work::Replacement) || self.is_truncating() {
             return None;
         }
-        self.is_expiry_waiting = false;
         let facts = |segment: &Segment<F>| RetentionCandidate {
             next_offset: segment.next,
             bytes: segment.batch_bytes(),
@@ -33,32 +32,22 @@ impl<F: Files> PartitionLog<F> {
             log_start: self.log_start,
             high_watermark: high_watermark.min(self.durable),
         };
-        let mut count = count_deletable(&segments, &limits, now_ms);
-        // A restart recognizes the incomplete file of a removed segment only if a later segment exists.
-        let can_be_last = |index: usize| {
-            self.segments[index].is_sorted()
-                || self.segments.get(index + 1).is_some_and(|next| next.facts().is_some())
-        };
-        while count > 0 && !can_be_last(count - 1) {
-            (count, self.is_expiry_waiting) = (count - 1, true);
-        }
-        if count == segments.len() {
-            let next = self.active().next;
-            self.segments.push_back(Segment::new(&self.dir, next, now_ms));
-        }
+        let count = count_deletable(&segments, &limits, now_ms);
         if count == 0 {
             return None;
         }
-        let (needed_from, has_unsorted) =
-            (self.needed_from(), self.segments.range(..count).any(|it| !it.is_sorted()));
+        if self.has_deleted_segment() {
+            self.writer.trimmed_ms = Some(now_ms);
+        }
+        if count == segments.len() {
+            let next = self.active().next;
+            self.push_segment(next, now_ms);
+        }
         let removed = self.remove_segments(0..count);
         self.obsolete_files.extend(removed);
-        let first_left = self.segments.front().map_or(0, |segment| segment.base);
-        self.log_start = self.log_start.max(first_left);
-        if has_unsorted {
-            self.removed_unsorted = needed_from.map(|address| (address, first_left));
-        }
-        let expired = self.lost.extract_if(.., |offsets| offsets.end <= self.log_start);
+        self.log_start = self.log_start.max(self.segments.front().map_or(0, |segment| segment.base));
+        let expired =
+            self.lost.extract_if(.., |offsets| offsets.end.max(offsets.start + 1) <= self.log_start);
         self.obsolete_files.extend(expired.map(|offsets| self.dir.join(loss_file_name(&offsets))));
         Some(self.log_start)
     }
@@ -67,7 +56,7 @@ impl<F: Files> PartitionLog<F> {
 impl<F: Files> Segment<F> {
     /// The largest timestamp of the records, or the creation time of an empty segment.
     fn newest_ms(&self) -> i64 {
-        match self.index.borrow().largest_timestamp() {
+        match self.largest_timestamp() {
             i64::MIN => self.created_ms,
             largest => largest,
         }

@@ -1,4 +1,4 @@
-//! Reads a segment file from start to end, verifies each batch, and finds the way past damage. Recovery, compaction,
+//! Reads a segment from start to end, verifies each batch, and finds the way past damage. Recovery, compaction,
 //! the scrubber and repairs use it. Its reads bypass the cache, because no client is likely to need the records soon.
 
 use super::StorageError;
@@ -11,7 +11,7 @@ use ringlog_base::{LeaderEpoch, Offset};
 use ringlog_io::{File, Files, IoError};
 use ringlog_log::damage::{is_torn, plausible_header};
 use ringlog_log::epochs::EpochCache;
-use ringlog_log::index::OffsetPosition;
+use ringlog_log::layout::OffsetPosition;
 use ringlog_log::scan::{Scan, ScanStop};
 use ringlog_log::segment::{SegmentHeader, block_floor};
 use ringlog_wire::batch::BatchMeta;
@@ -28,7 +28,7 @@ const SEARCHED_OFFSETS: i64 = 1 << 40;
 
 /// Whether an error says that the data can't be read, and not that the machine is in trouble: EIO, ENODATA, EBADMSG,
 /// EILSEQ or EUCLEAN, with which Linux reports bad sectors and failed checksums of devices and file systems.
-pub(super) fn is_unreadable(error: &IoError) -> bool {
+pub(crate) fn is_unreadable(error: &IoError) -> bool {
     matches!(error, IoError::Failed { operation: "read" | "open", code: 5 | 61 | 74 | 84 | 117, .. })
 }
 
@@ -74,6 +74,12 @@ impl Expected {
         self.epochs.epoch_at(offset).filter(|_| offset < self.epochs_upto)
     }
 
+    /// The state of a scan that begins with the batch at an offset.
+    pub(super) fn scan_from(&self, next_offset: Offset) -> Scan {
+        let epoch = self.epoch_at(next_offset - 1).unwrap_or(LeaderEpoch(-1));
+        Scan { next_offset, epoch, epoch_max: self.epoch_max, has_offset_gaps: self.has_offset_gaps }
+    }
+
     pub(super) fn admits(&self, meta: &BatchMeta) -> bool {
         meta.last_offset() < self.limit
             && self.epoch_at(meta.base_offset).is_none_or(|epoch| epoch == meta.leader_epoch)
@@ -95,8 +101,7 @@ pub(super) struct Hole {
 
 /// A position in a segment file, and the bytes that were read from there on.
 pub(super) struct SegmentScanner {
-    /// The segment's file; `None` if it is missing.
-    source: Option<Rc<dyn ByteSource>>,
+    source: Rc<dyn ByteSource>,
     /// Nothing is read from this position on.
     end: u64,
     expected: Expected,
@@ -115,18 +120,16 @@ pub(super) struct SegmentScanner {
 impl SegmentScanner {
     /// Creates a scanner that starts at a batch and stops at a file position.
     pub(super) fn new(
-        source: Option<Rc<dyn ByteSource>>,
+        source: Rc<dyn ByteSource>,
         start: OffsetPosition,
         end: u64,
         expected: Expected,
     ) -> Self {
-        let Expected { has_offset_gaps, epoch_max, .. } = expected;
-        let epoch = expected.epoch_at(start.0 - 1).unwrap_or(LeaderEpoch(-1));
         SegmentScanner {
             source,
             end,
+            scan: expected.scan_from(start.0),
             expected,
-            scan: Scan { next_offset: start.0, epoch, epoch_max, has_offset_gaps },
             position: start.1,
             buffer: BytesMut::new(),
             step_bytes: READ_BYTES_MAX,
@@ -226,9 +229,7 @@ impl SegmentScanner {
         let is_unreadable = self.unreadable.range(block_floor(from.1)..reach).next().is_some();
         // `doubt_previous` has noted where the doubtful batches end.
         let doubted = self.previous.take().map(|(position, _)| position).filter(|end| *end > from.1);
-        let is_incomplete =
-            is_torn(&self.buffer, from.1, &self.scan) || header.is_some_and(|it| self.is_cut_short(&it));
-        let is_torn = !is_unreadable && doubted.is_none() && is_incomplete;
+        let is_torn = !is_unreadable && doubted.is_none() && is_torn(&self.buffer, from.1, &self.scan);
         if from.0 >= durable && is_torn && !may_have_holes {
             return Ok(None);
         }
@@ -247,13 +248,6 @@ impl SegmentScanner {
         let after = found.map(|meta| (meta.leader_epoch, self.position));
         self.scan.next_offset = upto.max(from.0);
         Ok((after.is_some() || upto > from.0).then_some(Hole { from, upto, epoch_before, after }))
-    }
-
-    /// Whether the file ends in zeros that begin within the current batch. Sorting leaves a batch like that if the
-    /// batch continues in the journal's next entry. The last byte is zero in most valid batches too.
-    fn is_cut_short(&self, meta: &BatchMeta) -> bool {
-        self.position + (meta.bytes + BLOCK_BYTES) as u64 > self.end
-            && self.buffer.get(meta.bytes - 2..).is_some_and(|rest| rest.iter().all(|byte| *byte == 0))
     }
 
     /// Moves to the first valid batch from the current position on.
@@ -304,7 +298,7 @@ impl SegmentScanner {
         while self.buffer.len() < wanted {
             let from = self.position + self.buffer.len() as u64;
             let left = usize::try_from(self.end.saturating_sub(from)).unwrap_or(usize::MAX);
-            let (Some(source), 1..) = (self.source.clone(), left) else { return Ok(()) };
+            let (source, 1..) = (self.source.clone(), left) else { return Ok(()) };
             let (len, before) = (left.min(self.step_bytes), self.buffer.len());
             match source.read(from, len).await {
                 Ok(piece) => self.buffer.extend_from_slice(&piece),

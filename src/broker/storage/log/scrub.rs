@@ -3,17 +3,17 @@
 
 use super::checkpoint::read_checkpoint;
 use super::read::SegmentReader;
-use super::scanner::{SegmentScanner, open_if_present, read_header};
+use super::scanner::{SegmentScanner, is_unreadable, read_header};
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
 use crate::source::SegmentSource;
 use crate::status::Work;
+use ringlog_base::Offset;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
-use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::Files;
 use ringlog_log::checkpoint::CHECKPOINT_FILE_NAME;
 use ringlog_log::damage::parse_loss_file_name;
-use ringlog_log::index::Index;
+use ringlog_log::layout::{Layout, PAGE_BYTES};
 use std::cell::RefCell;
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -23,11 +23,8 @@ const STEP_BYTES: usize = 256 << 10;
 
 /// The check of one segment.
 pub(crate) struct SegmentCheck<F: Files> {
+    /// The segment as it was when the check began, with files of its own.
     source: SegmentSource<F>,
-    /// Whether some of the batches are sorted. The others are read from the journal.
-    has_file: bool,
-    key: TopicPartition,
-    base: Offset,
     reader: SegmentReader,
 }
 
@@ -38,25 +35,35 @@ impl<F: Files> SegmentCheck<F> {
         self.reader.next
     }
 
-    /// Verifies the header and every batch. `pace` gets the size of each read. If it returns false, the check ends.
+    /// Verifies the header, the index and every batch. `pace` gets the size of each read. If it returns false, the check ends.
     ///
     /// # Errors
     /// The segment is damaged, or can't be opened.
     pub(crate) async fn run(&self, mut pace: impl AsyncFnMut(usize) -> bool) -> Result<(), StorageError> {
-        let reader = &self.reader;
-        if self.has_file {
-            let file = open_if_present(&self.source.journal.files, &reader.path)
-                .await?
-                .ok_or_else(|| reader.corrupt(0))?;
-            let header = read_header(&file).await?;
-            if header.is_none_or(|header| (header.partition, header.base_offset) != (self.key, self.base)) {
+        let (reader, source, id) = (&self.reader, &self.source, self.source.files.id);
+        let needs_file =
+            source.files.layout.borrow().needs_file() || !source.files.layout.borrow().is_stored();
+        if needs_file {
+            let header = read_header(&source.file().await?.ok_or_else(|| reader.corrupt(0))?).await?;
+            if header
+                .is_none_or(|header| (header.partition, header.base_offset) != (id.partition, id.base_offset))
+            {
                 return Err(reader.corrupt(0));
             }
-            *self.source.file.borrow_mut() = Some(file);
         }
-        let (source, start) = (Rc::new(self.source.clone()), (self.base, SEGMENT_HEADER_BYTES as u64));
-        let mut scanner =
-            SegmentScanner::new(Some(source), start, reader.end, reader.expected()).with_step(STEP_BYTES);
+        let pages = source.files.layout.borrow().pages();
+        for number in 0..pages {
+            source
+                .page(number)
+                .await
+                .map_err(|error| if is_unreadable(&error) { reader.corrupt(0) } else { error.into() })?;
+            if !pace(PAGE_BYTES).await {
+                return Ok(());
+            }
+        }
+        let start = (id.base_offset, SEGMENT_HEADER_BYTES as u64);
+        let mut scanner = SegmentScanner::new(Rc::new(source.clone()), start, reader.end, reader.expected())
+            .with_step(STEP_BYTES);
         while !scanner.is_at_end() {
             scanner.next().await?.map_err(|_| reader.corrupt(scanner.place().1))?;
             let read = scanner.take_bytes_read();
@@ -68,11 +75,11 @@ impl<F: Files> SegmentCheck<F> {
     }
 }
 
-/// The check that a segment's file is in its directory.
+/// The check that the files of a segment are in its directory.
 pub(crate) struct NameCheck {
-    path: PathBuf,
+    paths: Vec<PathBuf>,
     /// Identifies the segment.
-    index: Rc<RefCell<Index>>,
+    layout: Rc<RefCell<Layout>>,
 }
 
 /// The check of a log's checkpoint.
@@ -89,7 +96,7 @@ impl<F: Files> CheckpointCheck<F> {
     /// It is damaged, missing, or older than the last one that was written.
     pub(crate) async fn run(&self) -> Result<(), StorageError> {
         let found = read_checkpoint(&self.files, &self.dir).await?;
-        match found.map_or(0, |(checkpoint, _)| checkpoint.durable.max(checkpoint.log_start)) < self.durable {
+        match found.map_or(0, |checkpoint| checkpoint.durable.max(checkpoint.log_start)) < self.durable {
             true => Err(StorageError::Corrupt { path: self.dir.join(CHECKPOINT_FILE_NAME), position: 0 }),
             false => Ok(()),
         }
@@ -99,43 +106,46 @@ impl<F: Files> CheckpointCheck<F> {
 impl<F: Files> PartitionLog<F> {
     /// The segments that have durable batches and aren't known to be damaged, oldest first.
     fn checkable_segments(&self) -> impl Iterator<Item = &Segment<F>> {
-        self.segments.iter().filter(|segment| segment.facts().is_some() && segment.damaged_at.is_none())
+        self.segments.iter().filter(|segment| segment.has_durable() && segment.damaged_at.is_none())
     }
 
     /// The checks of the segments from an offset on.
     pub(crate) fn segment_checks(&self, from: Offset) -> impl Iterator<Item = SegmentCheck<F>> {
         self.checkable_segments().filter(move |segment| segment.base >= from).map(|segment| SegmentCheck {
-            source: SegmentSource { file: Rc::default(), ..segment.source(&self.journal) },
-            has_file: segment.has_file(),
-            key: self.key,
-            base: segment.base,
+            source: SegmentSource::new(
+                &self.journal,
+                segment.files.reopened(&self.dir, segment.layout().clone()),
+            ),
             reader: SegmentReader::of(segment, self),
         })
     }
 
     pub(crate) fn name_checks(&self) -> Vec<NameCheck> {
-        let check =
-            |segment: &Segment<F>| NameCheck { path: segment.path.clone(), index: segment.index.clone() };
-        self.checkable_segments().filter(|segment| segment.has_file()).map(check).collect()
+        let check = |segment: &Segment<F>| NameCheck {
+            paths: segment.needed_paths().map(PathBuf::from).collect(),
+            layout: segment.files.layout.clone(),
+        };
+        self.checkable_segments().map(check).filter(|check| !check.paths.is_empty()).collect()
     }
 
     /// Returns an error if a segment's file is missing from `names`, a directory listing that was taken after `check`
     /// was created.
     pub(crate) fn find_missing(&self, check: &NameCheck, names: &[String]) -> Option<StorageError> {
-        let name = check.path.file_name()?.to_str()?;
-        let is_missing = names.binary_search_by(|other| other.as_str().cmp(name)).is_err();
-        (is_missing && self.keeps_file_of(&check.index))
-            .then(|| StorageError::Corrupt { path: check.path.clone(), position: 0 })
+        let mut needed = check.paths.iter().filter_map(|path| path.file_name()?.to_str());
+        let is_missing = needed.any(|name| names.binary_search_by(|other| other.as_str().cmp(name)).is_err());
+        let segment = self.segment_with(&check.layout).filter(|_| is_missing)?;
+        Some(StorageError::Corrupt { path: segment.path().to_owned(), position: 0 })
     }
 
     /// Whether the checked segment is still part of the log, and isn't being truncated or replaced.
     pub(crate) fn is_unchanged(&self, check: &SegmentCheck<F>) -> bool {
-        self.keeps_file_of(&check.reader.index)
+        self.segment_with(&check.reader.layout).is_some()
     }
 
-    fn keeps_file_of(&self, index: &Rc<RefCell<Index>>) -> bool {
-        let is_same = |segment: &Segment<F>| Rc::ptr_eq(&segment.index, index);
-        !self.is_truncating() && !self.status.has(Work::Replacement) && self.segments.iter().any(is_same)
+    /// The segment that has this layout, unless segments are being truncated or replaced.
+    fn segment_with(&self, layout: &Rc<RefCell<Layout>>) -> Option<&Segment<F>> {
+        let found = self.segments.iter().find(|segment| Rc::ptr_eq(&segment.files.layout, layout));
+        found.filter(|_| !self.is_truncating() && !self.status.has(Work::Replacement))
     }
 
     #[must_use]
@@ -143,14 +153,14 @@ impl<F: Files> PartitionLog<F> {
         CheckpointCheck {
             files: self.journal.files.clone(),
             dir: self.dir.clone(),
-            durable: self.checkpointed_durable,
+            durable: self.checkpointed.durable,
         }
     }
 
     /// Whether the checkpoint hasn't advanced since the check began, and no truncation is in progress.
     #[must_use]
     pub(crate) fn is_checkpoint_unchanged(&self, check: &CheckpointCheck<F>) -> bool {
-        !self.is_truncating() && self.checkpointed_durable == check.durable
+        !self.is_truncating() && self.checkpointed.durable == check.durable
     }
 
     /// Forgets the lost offset ranges whose loss files the operator has removed. `names` is a listing of the directory,

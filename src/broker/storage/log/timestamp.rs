@@ -34,9 +34,8 @@ impl<F: Files> PartitionLog<F> {
     /// that.
     #[must_use]
     pub(crate) fn plan_timestamp(&self, timestamp: i64, from: Offset, upto: Offset) -> TimestampPlan {
-        let may_have = |segment: &&Segment<F>| {
-            segment.next > from && segment.index.borrow().largest_timestamp() >= timestamp
-        };
+        let may_have =
+            |segment: &&Segment<F>| segment.next > from && segment.largest_timestamp() >= timestamp;
         let segments =
             self.segments.iter().filter(may_have).map(|segment| SegmentReader::of_whole(segment, self));
         TimestampPlan { segments: segments.collect(), timestamp, from, upto }
@@ -55,7 +54,7 @@ impl<F: Files> PartitionLog<F> {
     /// The largest timestamp in the log; `i64::MIN` if the log is empty.
     #[must_use]
     pub(crate) fn largest_timestamp(&self) -> i64 {
-        let largest = self.segments.iter().map(|segment| segment.index.borrow().largest_timestamp());
+        let largest = self.segments.iter().map(|segment| segment.largest_timestamp());
         largest.max().unwrap_or(i64::MIN)
     }
 }
@@ -68,10 +67,10 @@ impl TimestampPlan {
     /// The file can't be read, or is damaged.
     pub async fn run(self, world: &impl World) -> Result<Option<TimestampAndOffset>, StorageError> {
         for reader in self.segments {
-            reader.index_until(|index| index.locate_timestamp(self.timestamp).is_some()).await?;
-            let by_time = reader.index.borrow().locate_timestamp(self.timestamp);
-            let Some(by_time) = by_time else { continue };
-            let mut cursor = BatchCursor::at(by_time.max(reader.index.borrow().locate(self.from)));
+            let by_time = reader.find(&|it| it.timestamp_before < self.timestamp).await?;
+            let by_offset = reader.find(&|it| it.offset <= self.from).await?;
+            let mut cursor =
+                BatchCursor::at(if by_time.position > by_offset.position { by_time } else { by_offset });
             while let Some((position, meta)) = reader.next_batch(&mut cursor).await? {
                 let end = position + meta.bytes as u64;
                 if meta.base_offset >= self.upto {

@@ -3,34 +3,35 @@
 //! The truncated batches are valid. If they were still on the device after other batches were appended before them, a
 //! restart could take them for a part of the log. So a truncation removes every trace of them, in this order:
 //!
-//! 1. The checkpoint stops covering them, and declares their copies in the journal void.
-//! 2. Whole segments are removed, the newest first.
+//! 1. A checkpoint ends the log before them. Its new generation makes their pieces in the journal void, and it says that
+//!    the files may still have them.
+//! 2. Whole segments are removed.
 //! 3. The last remaining segment is truncated, and the rest of its last block is filled with zeros.
+//! 4. A second checkpoint says that the files are clean.
 //!
-//! After a crash in between, the log ends somewhere between the old end and the new one.
+//! After a crash in between, recovery completes the steps.
 
 use super::read::{BatchCursor, SegmentReader};
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
 use crate::files::{remove_if_exists, sealed};
-use crate::journal::BatchEnd;
-use crate::log::checkpoint::CheckpointJob;
+use crate::journal::{BatchEnd, Holds};
+use crate::log::checkpoint::{CheckpointJob, Checkpointed};
+use crate::source::SegmentSource;
 use crate::status::{Claim, Work};
 use ringlog_base::Offset;
-use ringlog_base::limits::{BLOCK_BYTES, SEGMENT_HEADER_BYTES};
+use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_io::{File, Files, IoError};
-use ringlog_log::checkpoint::{Checkpoint, SegmentInfo};
+use ringlog_log::checkpoint::Checkpoint;
 use ringlog_log::epochs::EpochCache;
-use ringlog_log::index::Index;
-use ringlog_log::journal::Cut;
+use ringlog_log::layout::{IndexEntry, Layout, Page};
 use ringlog_log::producers::ProducerStates;
 use ringlog_log::segment::{block_ceil, block_floor};
-use std::cell::RefCell;
 use std::path::PathBuf;
 use std::rc::Rc;
 
 /// The boundary between two batches at which a log is truncated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TruncationPoint {
     /// The base offset of the segment that is truncated. If nothing is left of it, it is removed.
     base: Offset,
@@ -38,6 +39,8 @@ pub(crate) struct TruncationPoint {
     position: u64,
     /// The log end offset after the truncation.
     offset: Offset,
+    /// The last page of the segment's index that begins before the position, with its number.
+    page: Option<(u32, Page)>,
 }
 
 impl TruncationPoint {
@@ -53,23 +56,24 @@ impl TruncationPoint {
 }
 
 /// Finds the point at which to truncate.
-pub(crate) struct TruncationPlan {
+pub(crate) struct TruncationPlan<F: Files> {
     at: TruncationPoint,
     /// The segment to search. `None` if no search is needed, because `at` is already the truncation point.
-    reader: Option<SegmentReader>,
+    reader: Option<(SegmentReader, SegmentSource<F>)>,
 }
 
 /// The file operations of a truncation.
 pub(crate) struct TruncationJob<F: Files> {
     files: F,
     dir: PathBuf,
-    checkpoint: CheckpointJob,
-    /// Segment files to remove, the newest first.
+    /// The checkpoint of the truncated log.
+    checkpoint: Checkpoint,
+    /// The files to remove.
     removed: Vec<PathBuf>,
-    /// The file to truncate, and its new end.
-    tail: Option<(PathBuf, u64)>,
-    /// The final checkpoint to write if the log is replaced by an empty log at another offset.
-    restart: Option<CheckpointJob>,
+    /// The last segment that is left, as it is afterwards, unless it is unchanged.
+    tail: Option<Segment<F>>,
+    /// The number of whole segments that are left.
+    kept: usize,
 }
 
 impl<F: Files> PartitionLog<F> {
@@ -81,13 +85,14 @@ impl<F: Files> PartitionLog<F> {
 
     /// Plans the search for the last boundary between batches at or below an offset.
     #[must_use]
-    pub(crate) fn plan_truncation(&self, to: Offset) -> TruncationPlan {
+    pub(crate) fn plan_truncation(&self, to: Offset) -> TruncationPlan<F> {
         let after = self.segments.partition_point(|segment| segment.base <= to);
         let segment = &self.segments[after.saturating_sub(1)];
         let start = TruncationPoint {
             base: segment.base,
             position: SEGMENT_HEADER_BYTES as u64,
             offset: segment.base,
+            page: None,
         };
         if to >= segment.next {
             let end = TruncationPoint { position: segment.end, offset: segment.next, ..start };
@@ -99,213 +104,199 @@ impl<F: Files> PartitionLog<F> {
         }
         TruncationPlan {
             at: TruncationPoint { offset: to, ..start },
-            reader: Some(SegmentReader::of(segment, self)),
+            reader: Some((SegmentReader::of(segment, self), segment.source(&self.journal))),
         }
     }
 
     /// Begins a truncation. `producers` and `epochs` are the state as of the truncation point.
     pub(crate) fn begin_truncation(
-        &mut self,
+        &self,
         point: TruncationPoint,
         producers: ProducerStates,
         epochs: EpochCache,
         high_watermark: Offset,
     ) -> TruncationJob<F> {
-        let kept = self.segments.iter().filter(|segment| segment.base < point.base);
-        let mut segments: Vec<SegmentInfo> = kept.map_while(Segment::facts).collect();
-        let own = self.segments.iter().find(|segment| segment.base == point.base);
-        let own = own.filter(|_| !point.is_segment_start());
-        segments.extend(own.map(|segment| facts_at(segment, point)));
-        let is_kept = |segment: &&Segment<F>| {
-            !segment.is_sorted()
-                && (segment.base, segment.placement.borrow().sorted) < (point.base, point.position)
-        };
-        let first_entry =
-            self.journal.mark(self.segments.iter().find(is_kept).and_then(|_| self.first_unsorted()));
-        self.cuts.push(Cut { address: self.journal.durable(), base: point.base, position: point.position });
-        self.cuts.retain(|cut| cut.address > first_entry.address);
+        let index = self.segments.partition_point(|segment| segment.base < point.base);
+        let own = Some(&self.segments[index]).filter(|_| !point.is_segment_start());
+        let kept = index + usize::from(own.is_some_and(|own| own.end == point.position));
+        let (offset, log_start) = (point.offset, self.log_start.min(point.offset));
+        let tail = own.filter(|_| kept == index).map(|own| own.truncated(point));
         let checkpoint = Checkpoint {
-            log_start: self.log_start.min(point.offset),
-            durable: point.offset,
+            log_start,
+            local_start: log_start,
+            durable: offset,
             producers,
             epochs,
-            segments,
-            first_dirty: self.first_dirty.min(point.offset),
-            high_watermark: high_watermark.min(point.offset),
-            first_entry: Some(first_entry),
-            cuts: self.cuts.clone(),
+            segments: self.segments.range(..kept).chain(&tail).map_while(Segment::stored).collect(),
+            first_dirty: self.first_dirty.min(offset),
+            high_watermark: high_watermark.min(offset),
+            ..Checkpoint::default()
         };
-        // Beyond its sorted bytes, a file may have what an earlier process was sorting when it ended.
-        let own = own.filter(|segment| segment.has_file());
-        let tail =
-            own.map(|segment| (segment.path.clone(), point.position.min(segment.placement.borrow().sorted)));
-        let removed = self.segment_files_from(point.base + Offset::from(tail.is_some()));
-        let checkpoint = CheckpointJob::of(&self.dir, &checkpoint, std::mem::take(&mut self.obsolete_files));
-        self.checkpoint_crc = checkpoint.crc();
-        TruncationJob {
-            files: self.journal.files.clone(),
-            dir: self.dir.clone(),
-            tail,
-            removed,
-            checkpoint,
-            restart: None,
-        }
+        self.truncation_job(checkpoint, kept, tail)
     }
 
     /// Begins to replace the log by an empty log that starts at an offset.
-    pub(crate) fn begin_restart(&mut self, at: Offset) -> TruncationJob<F> {
-        let first = self.segments.front().map_or(at, |segment| segment.base);
-        // If the process ends before all segments are removed, a restart opens the rest of them as the log.
-        let first_entry = Some(self.journal.mark(None));
-        let empty =
-            |at| Checkpoint { log_start: at, high_watermark: at, first_entry, ..Checkpoint::default() };
-        let restart = CheckpointJob::of(&self.dir, &empty(at), Vec::new());
-        (self.checkpoint_crc, self.cuts) = (restart.crc(), Vec::new());
+    pub(crate) fn begin_restart(&self, at: Offset) -> TruncationJob<F> {
+        let first_dirty = self.first_dirty.min(at);
+        let checkpoint = Checkpoint {
+            log_start: at,
+            local_start: at,
+            durable: at,
+            high_watermark: at,
+            first_dirty,
+            ..Checkpoint::default()
+        };
+        self.truncation_job(checkpoint, 0, None)
+    }
+
+    fn truncation_job(
+        &self,
+        checkpoint: Checkpoint,
+        kept: usize,
+        tail: Option<Segment<F>>,
+    ) -> TruncationJob<F> {
+        let (generation, covered) = (self.journal.generation_after(self.generation), self.journal.durable());
+        let removed = self.segments.range(kept + usize::from(tail.is_some())..).flat_map(Segment::paths);
+        // The deadline for the truncated pieces should be durable before they are void.
+        self.segments.range(kept..).for_each(|it| {
+            it.layout().spans().last().into_iter().for_each(|span| self.journal.note_released(span))
+        });
         TruncationJob {
             files: self.journal.files.clone(),
             dir: self.dir.clone(),
-            tail: None,
-            removed: self.segment_files_from(first),
-            checkpoint: CheckpointJob::of(&self.dir, &empty(first), std::mem::take(&mut self.obsolete_files)),
-            restart: Some(restart),
+            checkpoint: Checkpoint { generation, covered, ..checkpoint },
+            removed: removed.chain(self.obsolete_files.iter().cloned()).collect(),
+            tail,
+            kept,
         }
-    }
-
-    fn segment_files_from(&self, base: Offset) -> Vec<PathBuf> {
-        let removed = self.segments.iter().rev().filter(|segment| segment.base >= base);
-        removed.map(|segment| segment.path.clone()).collect()
     }
 
     /// Applies a completed truncation to the state in memory.
-    pub(crate) fn end_truncation(&mut self, point: TruncationPoint, now_ms: i64) {
-        let keep = self.segments.partition_point(|segment| segment.base < point.base);
-        let keep = keep + usize::from(!point.is_segment_start());
-        self.deleted = self.deleted.max(self.newest_entry());
-        self.remove_segments(keep..self.segments.len());
-        match self.segments.back_mut().filter(|segment| segment.base == point.base) {
-            Some(segment) => {
-                segment.evict(&self.journal.cache);
-                segment.truncate_at(point.position, point.offset);
-            }
-            None => self.segments.push_back(Segment::new(&self.dir, point.offset, now_ms)),
+    pub(crate) fn end_truncation(&mut self, job: TruncationJob<F>, now_ms: i64) {
+        let TruncationJob { checkpoint, tail, kept, .. } = job;
+        self.remove_segments(kept..self.segments.len());
+        self.segments.extend(tail);
+        if !self
+            .segments
+            .back()
+            .is_some_and(|last| last.layout().is_stored() && last.next == checkpoint.durable)
+        {
+            self.push_segment(checkpoint.durable, now_ms);
         }
-        self.log_start = self.log_start.min(point.offset);
-        self.reset_end(point.offset);
+        (self.generation, self.holds, self.obsolete_files) =
+            (checkpoint.generation, Holds::default(), Vec::new());
+        if checkpoint.segments.is_empty() {
+            self.epochs.borrow_mut().truncate_end(0);
+        }
+        self.log_start = checkpoint.log_start;
+        self.reset_end(checkpoint.durable);
     }
 
-    /// Resets the log to be empty and to start at an offset. The files must have been replaced already, or never
-    /// written.
-    pub(crate) fn restart_at(&mut self, at: Offset, now_ms: i64) {
-        self.remove_segments(0..self.segments.len());
-        self.segments.push_back(Segment::new(&self.dir, at, now_ms));
+    /// Lets an empty log start at another offset. A restart finds that start by the first batch.
+    pub(crate) fn start_at(&mut self, at: Offset, now_ms: i64) {
+        assert_eq!(self.size_bytes(), 0, "the log is empty");
+        self.segments.clear();
+        self.push_segment(at, now_ms);
         self.log_start = at;
         self.epochs.borrow_mut().truncate_end(0);
         self.reset_end(at);
     }
 
     fn reset_end(&mut self, end: Offset) {
-        (self.durable, self.checkpointed_durable, self.checkpointed_start) = (end, end, self.log_start);
+        (self.durable, self.first_dirty) = (end, self.first_dirty.min(end));
         self.epochs.borrow_mut().truncate_end(end);
-        self.first_dirty = self.first_dirty.min(end);
-        self.checkpointed_first_dirty = self.first_dirty;
-        (self.bytes_since_checkpoint, self.removed_unsorted) = (0, None);
-        self.unsorted_from = self.unsorted_from.min(self.active().base);
-    }
-}
-
-fn facts_at<F: Files>(segment: &Segment<F>, point: TruncationPoint) -> SegmentInfo {
-    SegmentInfo {
-        base_offset: segment.base,
-        next_offset: point.offset,
-        end: point.position,
-        // This may be the timestamp of a truncated record. An upper bound is sufficient.
-        largest_timestamp: segment.index.borrow().largest_timestamp(),
-        created_ms: segment.created_ms,
-        has_offset_gaps: segment.has_offset_gaps,
+        self.checkpointed = Checkpointed {
+            log_start: self.log_start,
+            durable: end,
+            first_dirty: self.first_dirty,
+            ..self.checkpointed
+        };
     }
 }
 
 impl<F: Files> Segment<F> {
-    /// Ends the segment at a batch boundary, from which it takes appends again.
-    fn truncate_at(&mut self, position: u64, next: Offset) {
-        let largest = self.index.borrow().largest_timestamp();
-        let start = (self.base, SEGMENT_HEADER_BYTES as u64);
-        // Reads in progress keep the old index and cache.
-        self.index = Rc::new(RefCell::new(Index::unindexed(start, (next, position), largest)));
-        self.cached_ranges = Rc::default();
-        self.durable = BatchEnd { end: position, next, largest_timestamp: largest };
-        (self.next, self.end) = (next, position);
-        self.placement.borrow_mut().truncate(position);
-        if !self.has_file() {
-            self.file.take();
+    /// The segment up to a batch boundary, from which it takes appends again. Reads in progress keep the old layout and
+    /// the old cached bytes.
+    fn truncated(&self, TruncationPoint { position, offset, page, .. }: TruncationPoint) -> Self {
+        let mut layout: Layout = self.layout().clone();
+        layout.truncate(position, page);
+        Segment {
+            next: offset,
+            end: position,
+            // This may be the timestamp of a truncated record. An upper bound is sufficient.
+            durable: BatchEnd { end: position, next: offset, largest_timestamp: layout.largest_timestamp() },
+            slot: None,
+            files: self.files.reopened(self.files.dir(), layout),
+            cached_ranges: Rc::default(),
+            ..*self
         }
     }
 }
 
-impl TruncationPlan {
+impl<F: Files> TruncationPlan<F> {
     /// Finds the truncation point.
     ///
     /// # Errors
-    /// The file can't be read, or is damaged.
+    /// The segment can't be read, or is damaged.
     pub(crate) async fn run(self) -> Result<TruncationPoint, StorageError> {
-        let Some(reader) = self.reader else { return Ok(self.at) };
+        let Some((reader, source)) = self.reader else { return Ok(self.at) };
         let to = self.at.offset;
-        let mut place = (self.at.base, self.at.position);
-        if !reader.has_offset_gaps {
-            reader.index_until(|index| index.is_indexed(to)).await?;
-            place = reader.index.borrow().locate(to);
+        let mut cursor = BatchCursor::at(match reader.has_offset_gaps {
+            true => IndexEntry::start(self.at.base),
+            false => reader.find(&|it| it.offset <= to).await?,
+        });
+        let (mut offset, mut position) = cursor.place;
+        // If there is an offset gap before the first removed batch, the log ends where the gap begins. A restart couldn't
+        // know that the log had reached further.
+        while reader.next_batch(&mut cursor).await?.is_some_and(|(_, meta)| meta.last_offset() < to) {
+            (offset, position) = cursor.place;
         }
-        let mut cursor = BatchCursor::at(place);
-        while let Some((position, meta)) = reader.next_batch(&mut cursor).await? {
-            if meta.last_offset() >= to {
-                // If there is an offset gap before this batch, the log ends where the gap begins. A restart couldn't
-                // know that the log had reached further.
-                let offset = if reader.has_offset_gaps { place.0 } else { meta.base_offset };
-                return Ok(TruncationPoint { position, offset, ..self.at });
-            }
-            place = cursor.place;
-        }
-        Ok(TruncationPoint { position: place.1, ..self.at })
+        let page =
+            source.find_page(&|it| it.position < position).await.map_err(|error| reader.failed(error, 0))?;
+        Ok(TruncationPoint { position, offset, page, ..self.at })
     }
 }
 
 impl<F: Files> TruncationJob<F> {
-    /// Truncates the log. Afterwards no trace of the truncated batches is left on the device.
+    /// The log end offset afterwards. It can be lower than requested, because batches are kept whole.
+    pub(crate) fn end_offset(&self) -> Offset {
+        self.checkpoint.durable
+    }
+
+    /// Truncates the log. Afterwards no trace of the truncated batches is left in its directory.
     ///
     /// # Errors
-    /// A file operation failed. The log may end anywhere between the old end and the new one.
-    pub(crate) async fn run(mut self) -> Result<(), StorageError> {
-        self.checkpoint.run(&self.files).await?;
-        for path in &self.removed {
-            // A segment that was never sorted has no file.
-            remove_if_exists(&self.files, path).await?;
+    /// A file operation failed. The job can be run again.
+    pub(crate) async fn run(&self) -> Result<(), StorageError> {
+        let (files, dir) = (&self.files, &self.dir);
+        let names = files.list(dir).await?;
+        let is_present = |path: &&PathBuf| names.iter().any(|name| dir.join(name) == **path);
+        let tail = self.tail.as_ref().filter(|tail| is_present(&&tail.files.data.path));
+        if tail.is_some() || self.removed.iter().any(|path| is_present(&path)) {
+            CheckpointJob::<F>::of(dir, &Checkpoint { is_truncating: true, ..self.checkpoint.clone() })
+                .run(files)
+                .await?;
+            for path in self.removed.iter().filter(is_present) {
+                remove_if_exists(files, path).await?;
+            }
+            files.sync_dir(dir).await?;
+            if let Some(tail) = tail {
+                truncate_file(files, &files.open(tail.path()).await?, tail.end).await?;
+            }
         }
-        if !self.removed.is_empty() {
-            self.files.sync_dir(&self.dir).await?;
-        }
-        if let Some((path, position)) = &self.tail {
-            truncate_file(&self.files, &self.files.open(path).await?, *position).await?;
-        }
-        if let Some(checkpoint) = &mut self.restart {
-            checkpoint.run(&self.files).await?;
-        }
-        Ok(())
+        CheckpointJob::<F>::of(dir, &self.checkpoint).run(files).await
     }
 }
 
-/// Whether a file has only zeros after a position, and ends in that block.
-pub(super) async fn has_clean_end(file: &impl File, position: u64) -> Result<bool, IoError> {
-    let is_zeros = async || Ok(file.read(position, BLOCK_BYTES).await?.iter().all(|byte| *byte == 0));
-    if file.size().await? == block_ceil(position) { is_zeros().await } else { Ok(false) }
-}
-
-/// Truncates a file durably, and fills the rest of its last block with zeros.
+/// Ends a file at a position durably, unless it is shorter, and fills the rest of its last block with zeros.
 pub(super) async fn truncate_file<F: Files>(files: &F, file: &F::File, position: u64) -> Result<(), IoError> {
     let block = block_floor(position);
-    let kept = file.read(block, usize::try_from(position - block).expect("less than a block")).await?;
-    file.truncate(block_ceil(position)).await?;
-    if !kept.is_empty() {
-        file.write(block, &sealed(files, &kept)).await?;
+    if file.size().await? > position {
+        let kept = file.read(block, usize::try_from(position - block).expect("less than a block")).await?;
+        file.truncate(block_ceil(position)).await?;
+        if !kept.is_empty() {
+            file.write(block, &sealed(files, &kept)).await?;
+        }
     }
     file.sync().await
 }

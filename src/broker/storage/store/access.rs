@@ -2,7 +2,6 @@
 //! read them.
 
 use super::LogStore;
-use super::table::{StoredLog, Unsorted};
 use crate::journal::Unwritten;
 use crate::log::{LogConf, PartitionLog, ReadPlan, TimestampPlan};
 use ringlog_base::notify::Notify;
@@ -16,39 +15,29 @@ use std::time::Duration;
 
 /// Appends to one log. The engine can't be used otherwise until this is dropped.
 pub struct Appender<'a, F: Files> {
-    key: TopicPartition,
-    stored: RefMut<'a, StoredLog<F>>,
-    unsorted: RefMut<'a, Unsorted>,
+    log: RefMut<'a, PartitionLog<F>>,
 }
 
 impl<F: Files> Appender<'_, F> {
     /// Appends a batch with a new offset, epoch and timestamp. Returns the number of bytes that were copied.
     pub fn append(&mut self, batch: &[u8], meta: &BatchMeta, how: Append, now_ms: i64) -> usize {
-        self.stored.log.append(batch, meta, how, now_ms)
+        self.log.append(batch, meta, how, now_ms)
     }
 
     /// Appends a batch of another log unchanged. There may be a gap before its offset.
     pub fn append_copy(&mut self, batch: &[u8], meta: &BatchMeta, now_ms: i64) {
-        self.stored.log.append_copy(batch, meta, now_ms);
+        self.log.append_copy(batch, meta, now_ms);
     }
 
     /// Lets an empty log start at another offset.
     pub fn start_at(&mut self, offset: Offset, now_ms: i64) {
-        self.stored.log.restart_at(offset, now_ms);
+        self.log.start_at(offset, now_ms);
     }
 
     /// The largest timestamp in the log; `i64::MIN` if the log is empty.
     #[must_use]
     pub fn largest_timestamp(&self) -> i64 {
-        self.stored.log.largest_timestamp()
-    }
-}
-
-impl<F: Files> Drop for Appender<'_, F> {
-    fn drop(&mut self) {
-        if self.stored.needed_from.is_none() {
-            self.stored.track(self.key, &mut self.unsorted);
-        }
+        self.log.largest_timestamp()
     }
 }
 
@@ -84,7 +73,7 @@ impl<F: Files> LogReader<'_, F> {
     /// The log start offset that would survive a restart.
     #[must_use]
     pub fn durable_start(&self) -> Offset {
-        self.0.checkpointed_start
+        self.0.checkpointed.log_start
     }
 
     /// Whether the end of the log is being removed.
@@ -97,13 +86,15 @@ impl<F: Files> LogReader<'_, F> {
 /// The memory that one shard's engine uses.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreMemory {
+    /// The cache, and the indexes of the segments.
     pub cache_bytes: usize,
     pub append_bytes: usize,
     /// The memory that is reserved for the keys of a log while the log is compacted.
     pub compaction_bytes: usize,
 }
 
-/// Back-pressure: appends should wait while too many appended bytes aren't written yet. Clones share the same state.
+/// Back-pressure: appends should wait while too many appended bytes aren't written yet, while checkpoints lag far
+/// behind, or while a nearly full disk is being freed. Clones share the same state.
 #[derive(Clone)]
 pub struct AppendRoom {
     unwritten: Rc<Unwritten>,
@@ -114,8 +105,8 @@ pub struct AppendRoom {
 impl AppendRoom {
     #[must_use]
     pub fn has_room(&self) -> bool {
-        let Unwritten { bytes, is_stuck, is_over_limit } = &*self.unwritten;
-        (bytes.get() < self.unwritten_bytes_max && !is_over_limit.get()) || is_stuck.get()
+        let Unwritten { bytes, is_stuck, pieces, pieces_max, .. } = &*self.unwritten;
+        (bytes.get() < self.unwritten_bytes_max && pieces.get() < pieces_max.get()) || is_stuck.get()
     }
 
     pub async fn wait(&self) {
@@ -127,9 +118,10 @@ impl<W: World> LogStore<W> {
     /// Appends to a log; `None` if it isn't open. The batches become durable after `commit`.
     #[must_use]
     pub fn appender(&self, key: TopicPartition) -> Option<Appender<'_, W::Files>> {
-        let table = self.engine.table.borrow_mut();
-        let (logs, unsorted) = RefMut::map_split(table, |table| (&mut table.logs, &mut table.unsorted));
-        Some(Appender { key, stored: RefMut::filter_map(logs, |logs| logs.get_mut(&key)).ok()?, unsorted })
+        let log = RefMut::filter_map(self.engine.table.borrow_mut(), |table| {
+            Some(&mut table.logs.get_mut(&key)?.log)
+        });
+        Some(Appender { log: log.ok()? })
     }
 
     /// Begins to make the appends durable. Appends that other ready tasks make first join the same commit.
@@ -140,7 +132,7 @@ impl<W: World> LogStore<W> {
     /// Whether a write has begun for everything that was appended.
     #[must_use]
     pub fn is_clean(&self) -> bool {
-        self.engine.journal.tail.borrow().next().is_none() || self.engine.unwritten.is_stuck.get()
+        !self.engine.journal.has_unsealed() || self.engine.journal.unwritten.is_stuck.get()
     }
 
     /// Waits for a condition, which is checked whenever appends have become durable, have stalled or were dropped.
@@ -153,9 +145,9 @@ impl<W: World> LogStore<W> {
         let (engine, conf) = (&self.engine, &self.engine.conf);
         let map_bytes = conf.cleaner_map_bytes / usize::from(conf.shards);
         StoreMemory {
-            cache_bytes: engine.journal.cache.cached_bytes(),
-            append_bytes: engine.unwritten.bytes.get(),
-            compaction_bytes: if engine.is_compacting.get() { map_bytes } else { 0 },
+            cache_bytes: engine.journal.cache.cached_bytes() + self.tasks.index_bytes.get(),
+            append_bytes: engine.journal.unwritten.bytes.get(),
+            compaction_bytes: if self.tasks.is_compacting.get() { map_bytes } else { 0 },
         }
     }
 
@@ -163,7 +155,7 @@ impl<W: World> LogStore<W> {
     pub fn append_room(&self) -> AppendRoom {
         let (engine, conf) = (&self.engine, &self.engine.conf);
         AppendRoom {
-            unwritten: engine.unwritten.clone(),
+            unwritten: engine.journal.unwritten.clone(),
             unwritten_bytes_max: conf.append_bytes / usize::from(conf.shards),
             written: engine.signals.flushed.clone(),
         }

@@ -1,12 +1,11 @@
-//! Checkpoints let recovery skip most of a log. A shard writes one group of checkpoints at a time, so that an older
+//! Checkpoints let recovery skip most of a log, and let the journal free what the log has given up. A shard writes one group of checkpoints at a time, so that an older
 //! checkpoint never replaces a newer checkpoint of the same partition.
 //!
 //! A partition's checkpoint is due:
-//! - when the log start offset has moved,
+//! - when the log start offset has moved, or bytes were sorted,
+//! - when the planner wants it, so that a restart reads little of the journal,
 //! - when the last one is a minute old,
 //! - when the shard closes.
-//!
-//! In between, the journal's summaries keep the scan of a restart short (`journal`).
 
 use super::engine::Engine;
 use crate::StorageError;
@@ -24,6 +23,7 @@ const OLD_PER_SECOND: usize = 5;
 /// Maximum number of checkpoints that are written at the same time, and the same for a broker that stops.
 const GROUP_MAX: usize = 16;
 const LAST_GROUP_MAX: usize = 128;
+
 /// Writes the checkpoints that are due.
 pub(super) struct Checkpointer<W: World> {
     pub(super) engine: Rc<Engine<W>>,
@@ -39,6 +39,7 @@ impl<W: World> Checkpointer<W> {
                 if keys.is_empty() {
                     break;
                 }
+                self.engine.save_deadlines().await;
                 let outcomes = write_checkpoints(self.engine.world.files(), &mut jobs).await;
                 let mut shortages = Vec::new();
                 for ((key, job), outcome) in keys.into_iter().zip(jobs).zip(outcomes) {
@@ -46,9 +47,7 @@ impl<W: World> Checkpointer<W> {
                     shortages.extend(shortage.map(|error| (key, error)));
                 }
                 self.engine.signals.checkpointed.notify();
-                // The journal may have been kept for segments that the checkpoints have given up.
-                self.engine.signals.flushed.notify();
-                self.engine.signals.sort_due.notify();
+                self.engine.signals.plan_due.notify();
                 if let Some((_, error)) = shortages.first() {
                     self.engine.reserve.wait_for_room("a checkpoint", error).await;
                     self.engine
@@ -62,15 +61,18 @@ impl<W: World> Checkpointer<W> {
     }
 
     /// Begins the next group of checkpoints.
-    fn begin_checkpoints(&self) -> Vec<(TopicPartition, CheckpointJob)> {
+    fn begin_checkpoints(&self) -> Vec<(TopicPartition, CheckpointJob<W::Files>)> {
         let table = &mut *self.engine.table.borrow_mut();
-        let max = if self.engine.is_stopping.get() { LAST_GROUP_MAX } else { GROUP_MAX };
+        let max = if self.engine.life.is_stopping.get() { LAST_GROUP_MAX } else { GROUP_MAX };
         let mut begun = Vec::new();
         while begun.len() < max
             && let Some(key) = table.checkpoints_due.pop()
         {
-            // A truncation writes a checkpoint itself.
-            let stored = table.logs.get_mut(&key).filter(|stored| !stored.log.is_truncating());
+            // A truncation writes a checkpoint itself. After a failed flush, the files may lack what the logs believe.
+            let stored = table
+                .logs
+                .get_mut(&key)
+                .filter(|it| !it.log.is_truncating() && !self.engine.life.has_failed.get());
             let Some(stored) = stored else { continue };
             let job = self.engine.with_contents(key, |it| {
                 stored.log.begin_checkpoint(it.producers(), it.epochs(), it.high_watermark())
@@ -84,26 +86,21 @@ impl<W: World> Checkpointer<W> {
     fn end_checkpoint(
         &self,
         key: TopicPartition,
-        job: CheckpointJob,
+        job: CheckpointJob<W::Files>,
         outcome: Result<(), StorageError>,
     ) -> Option<StorageError> {
         {
             let mut table = self.engine.table.borrow_mut();
             // If the partition was deleted meanwhile, so was its directory.
             let stored = table.logs.get_mut(&key)?;
-            match &outcome {
-                Ok(()) => {
-                    stored.log.end_checkpoint(&job);
-                    stored.uncheckpointed_since_ms = None;
-                    table.track(key);
-                }
-                Err(_) => stored.log.checkpoint_failed(job),
-            }
+            stored.log.end_checkpoint(job);
+            stored.uncheckpointed_since_ms = stored.uncheckpointed_since_ms.filter(|_| outcome.is_err());
         }
         match outcome {
             Ok(()) => {}
             Err(error @ StorageError::Io(IoError::Failed { .. })) => self.engine.fail_log_dir(&error),
-            Err(error) if !self.engine.is_stopping.get() && error.is_shortage() => return Some(error),
+            Err(error) if !self.engine.life.is_stopping.get() && error.is_shortage() => return Some(error),
+            Err(error @ StorageError::Io(IoError::NotFound(_))) => self.engine.note_missing_dir(key, &error),
             Err(error) => {
                 let name = self.engine.name_of(key);
                 tracing::warn!(partition = %name, %error, "could not write a checkpoint; trying again later")

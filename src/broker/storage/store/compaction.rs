@@ -4,6 +4,7 @@
 //! segments, in small steps. A run may end early, because of a crash or because the partition is deleted. That does no
 //! harm: the segments that were replaced are valid, and the next run starts again at the same dirty point.
 
+use super::TaskMemory;
 use super::engine::Engine;
 use super::owner::StoreEvent;
 use crate::StorageError;
@@ -62,6 +63,7 @@ struct CompactionRun<W: World> {
 /// Chooses the logs to compact.
 pub(super) struct Compactor<W: World> {
     pub(super) engine: Rc<Engine<W>>,
+    pub(super) tasks: Rc<TaskMemory>,
 }
 
 impl<W: World> Compactor<W> {
@@ -88,9 +90,6 @@ impl<W: World> Compactor<W> {
             if stored.state() != LogState::Online || stored.uncompactable || self.engine.awaits_repair(*key) {
                 continue;
             }
-            if stored.log.is_compaction_waiting() {
-                self.engine.request_sort(*key);
-            }
             let stable =
                 self.engine.with_contents(*key, |it| it.last_stable_offset().min(it.high_watermark()));
             let Some(stable) = stable else { continue };
@@ -104,7 +103,7 @@ impl<W: World> Compactor<W> {
         }
         let uncompactable = table.logs.values().filter(|stored| stored.uncompactable).count();
         self.engine.metrics.set_compaction_state(most, uncompactable);
-        found.filter(|_| !self.engine.is_stopping.get())
+        found.filter(|_| !self.engine.life.is_stopping.get())
     }
 
     /// Compacts a log. Returns false if the run ended early.
@@ -121,9 +120,9 @@ impl<W: World> Compactor<W> {
             pause: Duration::ZERO,
             step_began: begun,
         };
-        self.engine.is_compacting.set(true);
+        self.tasks.is_compacting.set(true);
         let outcome = run.compact().await;
-        self.engine.is_compacting.set(false);
+        self.tasks.is_compacting.set(false);
         let took = self.engine.world.mono().saturating_sub(begun);
         match outcome {
             Ok(()) => {
@@ -198,7 +197,7 @@ impl<W: World> CompactionRun<W> {
             let table = self.engine.table.borrow();
             let stored = table.logs.get(&self.key);
             stored.is_none_or(|stored| {
-                stored.log.checkpointed_durable >= self.plan.upto && stored.log.is_first_dirty_checkpointed()
+                stored.log.checkpointed.durable >= self.plan.upto && stored.log.is_first_dirty_checkpointed()
             })
         };
         if !is_checkpointed() {
@@ -360,7 +359,6 @@ impl<W: World> CompactionRun<W> {
             let stored = table.logs.get_mut(&self.key).ok_or(CompactionError::Stopped)?;
             stored.log.end_replacing(claim, outcome.is_ok().then_some(finished));
         }
-        self.engine.track(self.key);
         outcome.map_err(CompactionError::Write)?;
         // Fetch responses must not list aborted transactions whose markers are gone.
         self.engine.report(StoreEvent::Compacted { log: self.key, upto: clean });
@@ -395,6 +393,8 @@ impl<W: World> CompactionRun<W> {
 
     fn must_stop(&self) -> bool {
         let may_continue = self.engine.with_log(self.key, |log| log.is_compacted() && !log.is_truncating());
-        may_continue != Some(true) || self.engine.awaits_repair(self.key) || self.engine.is_stopping.get()
+        may_continue != Some(true)
+            || self.engine.awaits_repair(self.key)
+            || self.engine.life.is_stopping.get()
     }
 }

@@ -1,8 +1,11 @@
 //! Connects a shard's `DiskScheduler` to the clock, to the other shards, and to the work that it paces.
 
 use super::engine::Engine;
+use super::owner::StoreEvent;
 use ringlog_io::World;
-use ringlog_log::scheduler::{Background, CommitTotals, DiskLoad};
+use ringlog_log::plan::Traffic;
+use ringlog_log::scheduler::{Background, CommitTotals, DiskLoad, DiskScheduler};
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,7 +15,7 @@ const SATURATED_PERCENT: u32 = 85;
 
 /// The state of a shard at the start of the scheduler's window.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Window {
+struct Window {
     start: Duration,
     cpu: Duration,
 }
@@ -20,7 +23,7 @@ pub(super) struct Window {
 /// The totals of one shard, in a cache line of their own. Only that shard writes them.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-struct Published([AtomicU64; 5]);
+struct Published([AtomicU64; 6]);
 
 /// What the shards of a broker know about each other's use of their disk. Clones share it.
 #[derive(Clone, Debug)]
@@ -32,9 +35,13 @@ impl SharedDisk {
         SharedDisk((0..shards).map(|_| Published::default()).collect())
     }
 
-    fn publish(&self, shard: u16, CommitTotals { commits, bytes, busy_us, stalled_us, limit }: CommitTotals) {
+    fn publish(
+        &self,
+        shard: u16,
+        CommitTotals { commits, bytes, busy_us, stalled_us, limit, read_bytes }: CommitTotals,
+    ) {
         for (field, value) in
-            self.0[usize::from(shard)].0.iter().zip([commits, bytes, busy_us, stalled_us, limit])
+            self.0[usize::from(shard)].0.iter().zip([commits, bytes, busy_us, stalled_us, limit, read_bytes])
         {
             field.store(value, Ordering::Relaxed);
         }
@@ -42,44 +49,74 @@ impl SharedDisk {
 
     fn totals(&self) -> Vec<CommitTotals> {
         let read = |shard: &Published| {
-            let [commits, bytes, busy_us, stalled_us, limit] =
+            let [commits, bytes, busy_us, stalled_us, limit, read_bytes] =
                 shard.0.each_ref().map(|field| field.load(Ordering::Relaxed));
-            CommitTotals { commits, bytes, busy_us, stalled_us, limit }
+            CommitTotals { commits, bytes, busy_us, stalled_us, limit, read_bytes }
         };
         self.0.iter().map(read).collect()
     }
 }
 
+/// What one shard knows about its disk.
+pub(super) struct DiskState {
+    pub(super) scheduler: RefCell<DiskScheduler>,
+    shared: SharedDisk,
+    window: Cell<Window>,
+    /// Total and usable bytes of the file system; -1 until they are known.
+    pub(super) space: Cell<(i64, i64)>,
+    /// When the disk last completed a commit, or had nothing to do.
+    last_progress: Cell<Duration>,
+    /// Whether the disk has made no progress for too long.
+    is_hanging: Cell<bool>,
+}
+
+impl DiskState {
+    pub(super) fn new(shared: SharedDisk) -> Self {
+        let (scheduler, window, last_progress, is_hanging) = Default::default();
+        DiskState { scheduler, shared, window, space: Cell::new((-1, -1)), last_progress, is_hanging }
+    }
+}
+
 impl<W: World> Engine<W> {
     pub(super) fn note_commit(&self, bytes: usize, began: Duration, now: Duration) {
-        self.shared_disk.publish(self.conf.shard.0, self.disk.borrow_mut().note_commit(bytes, began, now));
+        self.disk.last_progress.set(now);
+        self.disk
+            .shared
+            .publish(self.conf.shard.0, self.disk.scheduler.borrow_mut().note_commit(bytes, began, now));
         self.update_schedule(now);
     }
 
     /// How much of the disk the commits need.
     pub(super) fn disk_load(&self) -> DiskLoad {
         self.update_schedule(self.world.mono());
-        self.disk.borrow().load()
+        self.disk.scheduler.borrow().load()
+    }
+
+    /// What the commits and the readers of all shards have lately needed.
+    pub(super) fn traffic(&self) -> Traffic {
+        let is_busy = self.disk_load() == DiskLoad::Busy;
+        let (written_bytes_per_second, read_bytes_per_second) = self.disk.scheduler.borrow().traffic();
+        Traffic { written_bytes_per_second, read_bytes_per_second, is_busy }
     }
 
     /// Lets the scheduler draw its conclusions, if its window is over.
     fn update_schedule(&self, now: Duration) {
-        let (mut disk, gate) = (self.disk.borrow_mut(), &self.journal.read_gate);
+        let (mut disk, gate) = (self.disk.scheduler.borrow_mut(), &self.journal.read_gate);
         if !disk.is_window_over(now) {
             return;
         }
         let cpu = self.world.cpu_time();
-        let before = self.window.replace(Window { start: now, cpu });
+        let before = self.disk.window.replace(Window { start: now, cpu });
         let cpu_percent = (cpu.saturating_sub(before.cpu) * 100).div_duration_f32(now - before.start) as u32;
-        disk.note_read(gate.read_bytes.take());
-        disk.end_window(now, self.shared_disk.totals(), cpu_percent >= SATURATED_PERCENT);
+        self.disk.shared.publish(self.conf.shard.0, disk.note_read(gate.read_bytes.take()));
+        disk.end_window(now, self.disk.shared.totals(), cpu_percent >= SATURATED_PERCENT);
         gate.bytes_max.set(disk.read_bytes_max());
         self.metrics.set_disk_speed(
             disk.flush_time(),
             disk.bytes_per_second(),
             disk.commits_per_second_max(),
         );
-        self.signals.sort_due.notify();
+        self.signals.plan_due.notify();
     }
 
     /// The pause that background work has to make after a step which began at `began`.
@@ -92,6 +129,27 @@ impl<W: World> Engine<W> {
     ) -> Duration {
         let now = self.world.mono();
         self.update_schedule(now);
-        self.disk.borrow_mut().pause_after(work, bytes, operations, now - began)
+        self.disk.scheduler.borrow().pause_after(work, bytes, operations, now - began)
+    }
+
+    /// Checks whether the disk makes progress, and reports a change.
+    pub(super) fn detect_disk_hang(&self) {
+        let (disk, now) = (&self.disk, self.world.mono());
+        if self.journal.is_durable() || self.journal.unwritten.is_stuck.get() {
+            disk.last_progress.set(now);
+        }
+        let stalled_for = now.saturating_sub(disk.last_progress.get());
+        let hangs = stalled_for > self.conf.hang_timeout;
+        if disk.is_hanging.replace(hangs) == hangs {
+            return;
+        }
+        match hangs {
+            true => tracing::error!(
+                ?stalled_for,
+                "the disk hangs: asking for other leaders of this broker's partitions"
+            ),
+            false => tracing::info!("the disk works again"),
+        }
+        self.report(StoreEvent::DiskHangs(hangs));
     }
 }

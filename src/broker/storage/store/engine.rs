@@ -1,25 +1,23 @@
 //! The state that the engine's tasks share.
 
-use super::commit::Commits;
-use super::disk::{SharedDisk, Window};
-use super::journal::JournalFiles;
+use super::deadlines::Deadlines;
+use super::disk::DiskState;
+use super::files::FileOrders;
 use super::owner::{LogContents, LogOwner, StoreEvent};
 use super::repair::Repairs;
 use super::shortage::Shortage;
 use super::sorter::Sorting;
 use super::table::Table;
 use super::{StoreConf, StoreSetup};
-use crate::journal::{Journal, Replayed, Unwritten};
+use crate::journal::Journal;
 use crate::log::{PartitionLog, TailCache};
-use crate::status::{LogState, Work};
+use crate::status::{Claim, LogState, LogStatus, Work};
 use crate::{Reserve, StorageError};
 use futures_lite::future::or;
+use ringlog_base::TopicPartition;
 use ringlog_base::notify::Notify;
-use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::World;
-use ringlog_log::journal::{ENTRY_BYTES_MAX, Placement};
-use ringlog_log::scheduler::DiskScheduler;
-use ringlog_log::segment::block_floor;
+use ringlog_log::plan::Limits;
 use ringlog_metrics::{LogLimiter, ShardMetrics};
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -35,124 +33,86 @@ pub(super) struct Engine<W: World> {
     pub(super) reserve: Rc<Reserve<W>>,
     pub(super) owner: OnceCell<Weak<dyn LogOwner>>,
     pub(super) table: RefCell<Table<W::Files>>,
-    pub(super) sizes: Sizes,
     pub(super) journal: Rc<Journal<W::Files>>,
-    pub(super) journal_files: JournalFiles<W::Files>,
-    /// What the first shard has found out about the log directory at the start.
-    pub(super) replayed: RefCell<Arc<Replayed>>,
-    pub(super) unwritten: Rc<Unwritten>,
-    pub(super) commits: Commits,
-    pub(super) sorting: Sorting,
+    pub(super) disk: DiskState,
     pub(super) shortage: Shortage,
-    pub(super) repairs: Repairs,
-    pub(super) disk: RefCell<DiskScheduler>,
-    pub(super) shared_disk: SharedDisk,
-    pub(super) window: Cell<Window>,
-    /// Total and usable bytes of the file system; -1 until they are known.
-    pub(super) space: Cell<(i64, i64)>,
-    /// Whether the journal is loaded, so that logs can be opened.
-    pub(super) is_loaded: Cell<bool>,
+    pub(super) repairs: Repairs<W::Files>,
+    pub(super) deadlines: Deadlines,
+    /// What the planner has decided, for the tasks that perform it.
+    pub(super) file_orders: FileOrders,
+    pub(super) sorting: Sorting,
+    pub(super) life: Life,
+    pub(super) signals: Signals,
+    logged: RefCell<BTreeMap<&'static str, LogLimiter>>,
+}
+
+/// How far the engine has got. Each flag is set once, by one place, and is never cleared.
+#[derive(Default)]
+pub(super) struct Life {
+    /// The previous process has stopped cleanly, or else the file system was flushed since it ended.
+    pub(super) was_clean: Cell<bool>,
+    pub(super) is_synced: Cell<bool>,
+    /// The shard's head names this run, so the run may create files.
+    pub(super) is_head_written: Cell<bool>,
+    /// The start has finished opening the logs.
+    pub(super) is_recovered: Cell<bool>,
+    /// The broker is stopping. Background work ends, and the files are written at full speed.
+    pub(super) is_stopping: Cell<bool>,
+    /// No new work on the journal's files begins.
+    pub(super) is_closing: Cell<bool>,
     /// The log directory has failed, so nothing is written any more.
     pub(super) has_failed: Cell<bool>,
-    /// Whether the start has finished opening the logs.
-    pub(super) is_recovered: Cell<bool>,
-    /// Whether the broker is stopping. Background work then ends, and the files are written at full speed.
-    pub(super) is_stopping: Cell<bool>,
-    pub(super) is_compacting: Cell<bool>,
-    pub(super) signals: Signals,
-    /// A reusable buffer for the list of end offsets in a `StoreEvent`.
-    pub(super) ends: Cell<Vec<(TopicPartition, Offset)>>,
-    logged: RefCell<BTreeMap<&'static str, LogLimiter>>,
+    /// The work in progress on the journal's files.
+    pub(super) work: LogStatus,
 }
 
 /// Notifications between tasks.
 #[derive(Default)]
 pub(super) struct Signals {
+    /// The run has begun, or the logs were opened.
     pub(super) recovered: Notify,
     /// Batches were appended.
     pub(super) commit_due: Notify,
-    /// The journal may need a spare file, or may have a file to retire or to index.
-    pub(super) files_due: Notify,
-    pub(super) erase_due: Notify,
-    pub(super) sort_due: Notify,
-    pub(super) sorted: Notify,
-    /// Appended bytes are durable or sorted, or will never be.
+    /// Appended bytes are durable, or will never be. Or appends may go on.
     pub(super) flushed: Rc<Notify>,
+    /// The planner may have something new to decide, or has done so this many times.
+    pub(super) plan_due: Notify,
+    pub(super) planned: Notify,
+    pub(super) passes: Cell<u64>,
+    pub(super) files_due: Notify,
+    pub(super) zeroing_due: Notify,
+    pub(super) sort_due: Notify,
     pub(super) retention_due: Notify,
     pub(super) checkpoint_due: Notify,
     pub(super) checkpointed: Notify,
     pub(super) compaction_due: Notify,
 }
 
-/// The sizes in a shard's journal, which follow from the settings.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Sizes {
-    /// The size of the largest entry.
-    pub(super) entry_bytes: usize,
-    /// The size of a file, unless the backlog is large.
-    pub(super) file_bytes: u64,
-    /// The length of the longest round of sorting.
-    pub(super) round_bytes: u64,
-    /// Maximum number of extents in the journal's files. It bounds their memory, and the time of a restart.
-    pub(super) extents_max: usize,
-}
-
-impl Sizes {
-    const FILE_BYTES: std::ops::RangeInclusive<u64> = 16 << 10..=32 << 20;
-    const ROUND_BYTES_MAX: u64 = 256 << 20;
-    const EXTENTS: std::ops::RangeInclusive<usize> = 64 << 10..=8 << 20;
-
-    fn of(conf: &StoreConf) -> Self {
-        let file_bytes =
-            block_floor(conf.journal_bytes / 4).clamp(*Self::FILE_BYTES.start(), *Self::FILE_BYTES.end());
-        // A round and the extents may each take an eighth of the cache's size.
-        let memory = conf.tail_cache_bytes / usize::from(conf.shards) / 8;
-        Sizes {
-            entry_bytes: usize::try_from(file_bytes)
-                .map_or(ENTRY_BYTES_MAX, |bytes| bytes.min(ENTRY_BYTES_MAX)),
-            file_bytes,
-            round_bytes: (memory as u64).min(Self::ROUND_BYTES_MAX),
-            extents_max: (memory / Placement::EXTENT_BYTES)
-                .clamp(*Self::EXTENTS.start(), *Self::EXTENTS.end()),
-        }
-    }
-}
-
 impl<W: World> Engine<W> {
-    pub(super) fn new(StoreSetup { world, mut conf, metrics, reserve, disk }: StoreSetup<W>) -> Self {
-        let sizes = Sizes::of(&conf);
-        conf.journal_bytes = conf.journal_bytes.max(4 * sizes.file_bytes);
-        let cache = TailCache::new(conf.tail_cache_bytes / usize::from(conf.shards));
-        let journal = Journal::new(world.files(), cache, &conf.dir, conf.shard.0, sizes.entry_bytes);
-        let unwritten = journal.tail.borrow().unwritten.clone();
+    pub(super) fn new(StoreSetup { world, conf, metrics, reserve, disk }: StoreSetup<W>) -> Self {
+        let cache_bytes = conf.tail_cache_bytes / usize::from(conf.shards);
+        let cache = TailCache::new(cache_bytes - Limits::index_bytes(cache_bytes));
+        let journal = Journal::new(world.files(), cache, &conf.dir);
+        let (shortage, disk) = (Shortage::new(journal.unwritten.clone()), DiskState::new(disk));
+        let (owner, table, repairs, deadlines, file_orders, sorting, life, signals, logged) =
+            Default::default();
         Engine {
             world,
             conf,
             metrics,
             reserve,
-            owner: OnceCell::new(),
-            table: RefCell::default(),
-            sizes,
+            owner,
+            table,
             journal,
-            journal_files: JournalFiles::default(),
-            replayed: RefCell::default(),
-            commits: Commits::default(),
-            sorting: Sorting::default(),
-            shortage: Shortage::new(unwritten.clone()),
-            unwritten,
-            repairs: Repairs::default(),
-            disk: RefCell::default(),
-            shared_disk: disk,
-            window: Cell::default(),
-            space: Cell::new((-1, -1)),
-            is_loaded: Cell::default(),
-            has_failed: Cell::default(),
-            is_recovered: Cell::default(),
-            is_stopping: Cell::default(),
-            is_compacting: Cell::new(false),
-            signals: Signals::default(),
-            ends: Cell::default(),
-            logged: RefCell::default(),
+            disk,
+            shortage,
+            repairs,
+            deadlines,
+            file_orders,
+            sorting,
+            life,
+            signals,
+            logged,
         }
     }
 
@@ -166,19 +126,6 @@ impl<W: World> Engine<W> {
         if let Some(owner) = self.owner() {
             owner.handle(event);
         }
-    }
-
-    /// Reports an event with offsets, unless the list is empty. Keeps the list's buffer for the next event.
-    pub(super) fn report_ends(
-        &self,
-        mut ends: Vec<(TopicPartition, Offset)>,
-        event: impl FnOnce(&[(TopicPartition, Offset)]) -> StoreEvent<'_>,
-    ) {
-        if !ends.is_empty() {
-            self.report(event(&ends));
-        }
-        ends.clear();
-        self.ends.set(ends);
     }
 
     pub(super) fn with_contents<T>(
@@ -200,11 +147,36 @@ impl<W: World> Engine<W> {
         Some(act(&mut stored.log))
     }
 
-    /// Updates what a log needs of the journal, after its segments were sorted or removed.
-    pub(super) fn track(&self, key: TopicPartition) {
-        let deleted = self.table.borrow_mut().logs.get_mut(&key).and_then(|stored| stored.log.take_deleted());
-        self.note_deleted(deleted);
-        self.table.borrow_mut().track(key);
+    /// Registers work on the journal's files, or on a log that isn't open. `None` if the journal is being closed, or the
+    /// log directory has failed.
+    pub(super) fn claim_journal(&self) -> Option<Claim> {
+        (!self.life.is_closing.get() && !self.life.has_failed.get()).then(|| self.life.work.claim(Work::Sort))
+    }
+
+    /// Records that a restart may find pieces of a partition which no log has any more.
+    pub(super) fn note_pieces_of(&self, table: &mut Table<W::Files>, key: TopicPartition) {
+        table.removed.insert(key, self.journal.lanes.borrow().iter().map(|lane| lane.tail.end()).collect());
+    }
+
+    /// Wakes the task that makes appended batches durable, if there are any.
+    pub(super) fn request_commit(&self) {
+        if self.journal.has_unsealed() {
+            self.signals.commit_due.notify();
+        }
+    }
+
+    /// Waits until the planner has looked at the present state.
+    pub(super) async fn plan_now(&self) {
+        // A pass that is in progress has looked at an earlier state.
+        let wanted = self.signals.passes.get() + 2;
+        while self.signals.passes.get() < wanted && !self.life.has_failed.get() {
+            let before = self.signals.passes.get();
+            self.signals.plan_due.notify();
+            self.signals
+                .planned
+                .until(|| self.signals.passes.get() > before || self.life.has_failed.get())
+                .await;
+        }
     }
 
     pub(super) fn name_of(&self, key: TopicPartition) -> String {
@@ -234,7 +206,7 @@ impl<W: World> Engine<W> {
     }
 
     pub(super) async fn recovered(&self) {
-        self.signals.recovered.until(|| self.is_recovered.get()).await;
+        self.signals.recovered.until(|| self.life.is_recovered.get()).await;
     }
 
     pub(super) fn request_checkpoint(&self, key: TopicPartition) {
@@ -245,6 +217,13 @@ impl<W: World> Engine<W> {
     /// Schedules the repair of the segment in which a read has found damage.
     pub(super) fn note_damage(&self, key: TopicPartition, error: &StorageError) {
         if self.table.borrow_mut().logs.get_mut(&key).is_some_and(|stored| stored.log.note_damage(error)) {
+            self.begin_repair(key, error);
+        }
+    }
+
+    /// Has the directory of an open log created again, after a file operation has found it missing.
+    pub(super) fn note_missing_dir(&self, key: TopicPartition, error: &StorageError) {
+        if self.table.borrow().logs.contains_key(&key) && !self.awaits_repair(key) {
             self.begin_repair(key, error);
         }
     }
@@ -266,12 +245,13 @@ impl<W: World> Engine<W> {
     /// Takes the log directory out of service. After an EIO the kernel reports the next flush as successful although
     /// data is lost, so this process must not acknowledge anything more in this directory.
     pub(super) fn fail_log_dir(&self, error: &StorageError) {
-        if self.has_failed.get() {
+        if self.life.has_failed.get() {
             return;
         }
         tracing::error!(%error, "the log directory failed; its partitions are offline until the broker restarts");
-        self.has_failed.set(true);
-        self.unwritten.is_stuck.set(true);
+        self.life.has_failed.set(true);
+        self.journal.unwritten.is_stuck.set(true);
+        self.signals.planned.notify();
         self.signals.flushed.notify();
         for stored in self.table.borrow().logs.values() {
             stored.log.status.set_state(LogState::Offline);

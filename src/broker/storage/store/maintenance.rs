@@ -1,14 +1,11 @@
 //! Work in the background: timers and retention.
 
+use super::TaskMemory;
 use super::engine::Engine;
-use super::journal::FILE_AGE_MAX;
 use super::owner::StoreEvent;
-use super::table::StoredLog;
 use futures_lite::future::or;
 use ringlog_base::TopicPartition;
 use ringlog_io::{TimeSlice, World};
-use ringlog_log::scheduler::DiskLoad;
-use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -18,8 +15,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// The periodic tasks.
 pub(super) struct Maintenance<W: World> {
     pub(super) engine: Rc<Engine<W>>,
-    /// The logs have forgotten the extents of sorted bytes below this address.
-    pub(super) forgotten_below: Cell<u64>,
+    pub(super) tasks: Rc<TaskMemory>,
 }
 
 impl<W: World> Maintenance<W> {
@@ -46,41 +42,24 @@ impl<W: World> Maintenance<W> {
         }
     }
 
-    /// Closes the journal's file if it is old, updates the metrics, and wakes the tasks whose work depends on the time.
+    /// Wakes the tasks whose work depends on the time, and frees what only served readers that have gone.
     async fn tick_journal(&self) {
         let (engine, signals) = (&self.engine, &self.engine.signals);
-        // A busy shard doesn't sort its files anyway, and closing a file early would leave the rest of it unused.
-        let age_max = match engine.disk_load() {
-            DiskLoad::Busy => FILE_AGE_MAX.max(engine.conf.erase_within),
-            _ => FILE_AGE_MAX,
-        };
-        {
-            let mut chain = engine.journal.chain.borrow_mut();
-            if chain.open_file().is_some_and(|open| engine.world.mono() >= open.since + age_max) {
-                chain.close_file();
-            }
-        }
-        engine
-            .metrics
-            .journal_used_ratio
-            .set(usize::try_from(engine.journal_used_percent().min(100)).unwrap_or(0));
-        engine
-            .metrics
-            .journal_unsorted_bytes
-            .set(usize::try_from(engine.unsorted_bytes()).unwrap_or(usize::MAX));
-        for signal in [&signals.files_due, &signals.erase_due, &signals.sort_due, &*signals.flushed] {
+        for signal in [&signals.plan_due, &signals.files_due, &signals.zeroing_due] {
             signal.notify();
         }
-
-        let cached_from = engine.journal.cached_from();
-        if self.forgotten_below.replace(cached_from) != cached_from {
-            let keys: Vec<TopicPartition> = engine.table.borrow().logs.keys().copied().collect();
-            let slice = TimeSlice::begin(&engine.world);
-            for key in keys {
-                engine.with_log(key, |log| log.forget_sorted(cached_from));
-                slice.yield_if_over(&engine.world).await;
+        engine.journal.close_unused();
+        let keys: Vec<TopicPartition> = engine.table.borrow().logs.keys().copied().collect();
+        let (slice, is_cached, mut index_bytes) =
+            (TimeSlice::begin(&engine.world), engine.journal.cached(), 0);
+        for key in keys {
+            if let Some(stored) = engine.table.borrow().logs.get(&key) {
+                stored.log.tick(&is_cached);
+                index_bytes += stored.log.index_bytes();
             }
+            slice.yield_if_over(&engine.world).await;
         }
+        self.tasks.index_bytes.set(index_bytes);
     }
 
     /// Deletes segments that exceed the retention limits or lie below the log start offset, until the shard ends.
@@ -100,17 +79,14 @@ impl<W: World> Maintenance<W> {
     fn apply_retention(&self, key: TopicPartition) {
         let now_ms = self.engine.world.wall_ms();
         let Some(high_watermark) = self.engine.with_contents(key, |it| it.high_watermark()) else { return };
-        let apply = |it: &mut StoredLog<_>| {
-            (it.log.apply_retention(now_ms, high_watermark), it.log.is_expiry_waiting)
-        };
-        let Some((start, is_waiting)) = self.engine.table.borrow_mut().logs.get_mut(&key).map(apply) else {
-            return;
-        };
-        if is_waiting {
-            self.engine.request_sort(key);
-        }
+        let start = self
+            .engine
+            .table
+            .borrow_mut()
+            .logs
+            .get_mut(&key)
+            .and_then(|it| it.log.apply_retention(now_ms, high_watermark));
         if let Some(start) = start {
-            self.engine.track(key);
             self.engine.report(StoreEvent::StartMoved { log: key, start });
             self.engine.request_checkpoint(key);
         }

@@ -2,11 +2,12 @@
 //!
 //! | file | duty |
 //! |---|---|
-//! | `owner`, `access`, `open` | the interface: events and questions; appends and reads; opening and removing logs |
+//! | `owner`, `access`, `open`, `run` | the interface: events and questions; appends and reads; opening and removing logs; the start and the stop |
 //! | `engine`, `table` | the state that the tasks share |
 //! | `commit` | group commit, by writes of journal entries |
-//! | `journal` | creates, retires and erases the journal's files, and writes its head |
-//! | `sorter` | copies batches from the journal to the segment files |
+//! | `planning` | asks the planners of `ringlog_log::plan` what is written, copied, freed or erased next |
+//! | `files`, `inherited`, `head`, `deadlines` | the journal's files: those of this run, those of earlier runs, and the small ones |
+//! | `sorter`, `closed` | copy batches from the journal to the segment files, for open logs and for others |
 //! | `disk` | the shares of the disk |
 //! | `shortage` | what happens when space runs out |
 //! | `checkpoints`, `maintenance`, `compaction`, `truncation` | the other work on files |
@@ -14,15 +15,21 @@
 
 mod access;
 mod checkpoints;
+mod closed;
 mod commit;
 mod compaction;
+mod deadlines;
 mod disk;
 mod engine;
-mod journal;
+mod files;
+mod head;
+mod inherited;
 mod maintenance;
 mod open;
 mod owner;
+mod planning;
 mod repair;
+mod run;
 mod scrubber;
 mod shortage;
 mod sorter;
@@ -36,16 +43,13 @@ pub use owner::{Demand, Fetching, FlushTimes, LogContents, LogOwner, RepairSourc
 pub use repair::DamagedLog;
 
 use crate::Reserve;
-use crate::status::Work;
-use checkpoints::Checkpointer;
 use engine::Engine;
-use journal::JournalKeeper;
-use maintenance::Maintenance;
 use ringlog_base::ShardId;
 use ringlog_io::World;
 use ringlog_metrics::ShardMetrics;
+use std::cell::Cell;
 use std::path::PathBuf;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,9 +63,9 @@ pub struct StoreConf {
     pub shards: u16,
     /// The previous process has closed its engines cleanly.
     pub was_clean: bool,
-    /// The size up to which this shard's journal may grow.
+    /// The most dead bytes that this shard's journal may keep, as far as sorting can free them.
     pub journal_bytes: u64,
-    /// Sorting becomes urgent when deleted records have been in the journal for this long.
+    /// A file of the journal is sorted and freed, at any load, when it has had deleted records for this long.
     pub erase_within: Duration,
     /// How long appends may wait for others, so that the writes are larger.
     pub commit_delay: Duration,
@@ -88,7 +92,7 @@ impl StoreConf {
             shards: 1,
             was_clean: false,
             journal_bytes: u64::MAX,
-            erase_within: Duration::from_mins(15),
+            erase_within: Duration::from_hours(7 * 24),
             commit_delay: Duration::ZERO,
             tail_cache_bytes: 64 << 20,
             append_bytes: 32 << 20,
@@ -116,77 +120,21 @@ pub struct StoreSetup<W: World> {
 /// `end_recovery`, any other operations, `begin_stop` and `close`.
 pub struct LogStore<W: World> {
     engine: Rc<Engine<W>>,
+    tasks: Rc<TaskMemory>,
+}
+
+/// What the tasks tell about their use of memory.
+#[derive(Default)]
+struct TaskMemory {
+    is_compacting: Cell<bool>,
+    /// The memory of the indexes of all segments.
+    index_bytes: Cell<usize>,
 }
 
 impl<W: World> LogStore<W> {
     /// Creates an engine. It does nothing before `start`.
     #[must_use]
     pub fn new(setup: StoreSetup<W>) -> Self {
-        LogStore { engine: Rc::new(Engine::new(setup)) }
-    }
-
-    /// Starts the tasks, which run until the shard ends.
-    pub fn start(&self, owner: Weak<dyn LogOwner>, copies: Rc<dyn RepairSource>) {
-        let (engine, world) = (&self.engine, &self.engine.world);
-        assert!(engine.owner.set(owner).is_ok(), "an engine starts once");
-        let maintenance = || Maintenance { engine: engine.clone(), forgotten_below: 0.into() };
-        world.spawn(engine.clone().commit_task());
-        world.spawn(sorter::Sorter { engine: engine.clone() }.sort_task());
-        world.spawn(maintenance().tick_task());
-        world.spawn(maintenance().retention_task());
-        world.spawn(compaction::Compactor { engine: engine.clone() }.compaction_task());
-        world.spawn(engine.clone().shortage_task());
-        world.spawn(Checkpointer { engine: engine.clone() }.checkpoint_task());
-        world.spawn(repair::repair_task(engine.clone(), copies));
-        scrubber::Scrubber::start(engine);
-    }
-
-    /// Ends compaction, repairs and scrubbing. Appends go on.
-    pub fn begin_stop(&self) {
-        self.engine.is_stopping.set(true);
-        self.engine.request_commit();
-    }
-
-    /// Makes everything durable, writes all checkpoints and closes the journal. A small backlog is sorted first. Returns
-    /// false if a step fails or takes longer than `timeout`. Nothing may be appended any more.
-    pub async fn close(&self, timeout: Duration) -> bool {
-        let engine = &self.engine;
-        self.begin_stop();
-        let mut statuses = engine.repairs.unopened_statuses();
-        statuses.extend(engine.table.borrow().logs.values().map(|stored| stored.log.status.clone()));
-        for work in [Work::Compaction, Work::Repair, Work::Truncation] {
-            let ended = async {
-                for status in &statuses {
-                    status.wait_for(work).await;
-                }
-            };
-            engine.within(timeout, ended).await;
-        }
-        let is_flushed = || engine.journal.tail.borrow().is_empty();
-        engine
-            .within(timeout, engine.signals.flushed.until(|| is_flushed() || engine.has_failed.get()))
-            .await;
-        // The journal keeps needing the segments that retention has removed, until their logs have a checkpoint.
-        let (flushed, checkpointer) = (is_flushed(), Checkpointer { engine: engine.clone() });
-        let mut clean = flushed && checkpointer.checkpoint_all(timeout).await;
-        engine.signals.sort_due.notify();
-        if clean {
-            engine.within(timeout, engine.signals.flushed.until(|| engine.is_last_sort_over())).await;
-        }
-        let keeper = JournalKeeper { engine: engine.clone() };
-        clean &= engine.within(timeout, keeper.stop()).await;
-        clean = clean && checkpointer.checkpoint_all(timeout).await && !engine.has_failed.get();
-        clean &= engine.table.borrow().logs.values().all(|stored| stored.log.is_checkpointed());
-        let close = async {
-            if clean && let Err(error) = keeper.close().await {
-                tracing::warn!(%error, "the journal can't be closed: the next start reads it");
-                clean = false;
-            }
-        };
-        let clean = engine.within(timeout, close).await && clean;
-        if !clean {
-            tracing::warn!(flushed, "not everything could be written in time: the next start takes longer");
-        }
-        clean
+        LogStore { engine: Rc::new(Engine::new(setup)), tasks: Rc::default() }
     }
 }

@@ -1,20 +1,28 @@
-//! Opens, closes and removes logs, and replays the journals before that.
+//! Opens, closes and removes logs.
 
 use super::LogStore;
-use super::journal::JournalKeeper;
+use super::closed;
+use super::engine::Engine;
 use super::repair::Unopened;
-use super::table::StoredLog;
+use super::table::{ClosedLog, LogDir, StoredLog, own_dir};
 use crate::StorageError;
 use crate::files::remove_dir_if_exists;
-use crate::journal::{ReplayPlan, Replayed, replay_journals};
-use crate::log::{LogConf, OpenLog, PartitionLog, RecoveredLog, create_log_dirs, sort_unopened};
+use crate::journal::UNFINISHED_EXTENSION;
+use crate::log::{
+    LogConf, LogPlace, NotRecovered, OpenLog, PartitionLog, RecoveredLog, SortJob, create_log_dirs,
+};
 use crate::status::{Claim, LogState, LogStatus, Work};
+use ringlog_base::limits::CHUNK_BYTES_MAX;
 use ringlog_base::{LeaderEpoch, TopicId, TopicPartition};
 use ringlog_io::{Files, IoError, World};
 use ringlog_log::state::RecoveredState;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::rc::Rc;
+
+/// A log that is set aside gets its bytes from the journal at once if they are at most this many. A larger log gets
+/// them in the background.
+const SORTED_AT_ONCE_BYTES: u64 = 64 << 20;
 
 /// How to open a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,55 +84,17 @@ impl ClosingLogs {
     }
 }
 
-impl<W: World> LogStore<W> {
-    /// Prepares the log directory, and sorts the journals that no shard can continue. One engine does this for all
-    /// shards. Each engine then needs the result (`note_replayed`).
-    ///
-    /// # Errors
-    /// A file can't be read or written.
-    pub async fn replay_journals(&self) -> Result<Arc<Replayed>, StorageError> {
-        let (engine, conf, mut replayed) = (&self.engine, &self.engine.conf, Replayed::default());
-        let plan = ReplayPlan { dir: &conf.dir, was_clean: conf.was_clean, shards: conf.shards };
-        loop {
-            match replay_journals(engine.world.files(), plan, &mut replayed).await {
-                Err(error) if error.is_shortage() => {
-                    engine.reserve.wait_for_room("the replay of the journal", &error).await
-                }
-                outcome => {
-                    engine.metrics.journals_damaged_total.add(replayed.damaged);
-                    return outcome.map(|()| Arc::new(replayed));
-                }
-            }
-        }
-    }
-
-    /// Lets the engine load its journal.
-    pub fn note_replayed(&self, replayed: Arc<Replayed>) {
-        let engine = &self.engine;
-        let head = replayed.heads.get(&engine.conf.shard.0).copied();
-        engine.replayed.replace(replayed);
-        engine.world.spawn(JournalKeeper { engine: engine.clone() }.file_task(head));
-    }
-
-    /// Waits until the journal is loaded and nobody works on what it has of a log that isn't open, and claims that.
-    async fn claim_unopened(&self, key: TopicPartition) -> Option<Claim> {
-        let engine = &self.engine;
-        engine.signals.recovered.until(|| engine.is_loaded.get()).await;
-        let status = engine.table.borrow().unopened.get(&key)?.status.clone();
-        status.wait_for(Work::Sort).await;
+impl<W: World> Engine<W> {
+    /// Waits until the run has begun and only a repair may still work on a log that isn't open, and claims the log.
+    pub(super) async fn claim_closed(&self, dir: &LogDir) -> Option<Claim> {
+        self.signals.recovered.until(|| self.journal.has_begun()).await;
+        let status = self.table.borrow().closed.get(dir)?.status.clone();
+        status.wait_for_all(&[Work::Repair]).await;
         Some(status.claim(Work::Sort))
     }
+}
 
-    /// Lets the journal drop the batches of a log.
-    fn remove_from_journal(&self, key: TopicPartition) -> Option<PartitionLog<W::Files>> {
-        let engine = &self.engine;
-        let end = engine.journal.tail.borrow().end();
-        let log = engine.table.borrow_mut().remove(key, end);
-        engine.note_deleted(log.as_ref().and_then(PartitionLog::newest_entry));
-        engine.signals.flushed.notify();
-        log
-    }
-
+impl<W: World> LogStore<W> {
     /// The logs of all shards that have a directory.
     ///
     /// # Errors
@@ -138,15 +108,16 @@ impl<W: World> LogStore<W> {
 
     /// Signals that all existing logs were opened. Sorting and scrubbing start only now.
     pub fn end_recovery(&self) {
-        self.engine.is_recovered.set(true);
+        self.engine.life.is_recovered.set(true);
         self.engine.signals.recovered.notify();
+        self.engine.signals.plan_due.notify();
     }
 
     /// Creates the directories of new logs with a single flush. Returns how to open the logs, or `None` if the log
     /// directory has failed.
     pub async fn create_dirs(&self, keys: impl Iterator<Item = TopicPartition>) -> Option<LogOpening> {
         let engine = &self.engine;
-        engine.signals.recovered.until(|| engine.is_loaded.get()).await;
+        engine.signals.recovered.until(|| engine.journal.has_begun()).await;
         // Skip partitions that were removed recently. The journal may still have their old batches, so their
         // directories must be created together with a checkpoint.
         let never_here = keys.filter(|key| !engine.table.borrow().was_here(*key));
@@ -162,18 +133,19 @@ impl<W: World> LogStore<W> {
         }
     }
 
-    /// Creates or recovers a log. A log whose recovery has failed before is recovered, whatever the request says.
+    /// Creates or recovers a log. A log that exists is recovered, whatever the request says.
     ///
     /// # Errors
     /// The log isn't open.
     pub async fn open(&self, mut request: OpenRequest) -> Result<OpenedLog, OpenError> {
         let (engine, key) = (&self.engine, request.key);
-        let (unopened, _claim) = (&engine.repairs.unopened, self.claim_unopened(key).await);
-        if engine.has_failed.get() {
+        let (unopened, _claim) = (&engine.repairs.unopened, engine.claim_closed(&own_dir(key)).await);
+        if engine.life.has_failed.get() {
             return Err(OpenError::Failed);
         }
+        let has_log = engine.table.borrow().closed.get(&own_dir(key)).is_some_and(|it| it.has_log);
         request.opening = match unopened.borrow().get(&key) {
-            None if engine.shortage.unrecovered.borrow_mut().remove(&key) => LogOpening::Recover,
+            None if has_log => LogOpening::Recover,
             None => request.opening,
             Some(Unopened { segment: Some(_), .. }) => return Err(OpenError::Repairing),
             Some(_) => LogOpening::Recover,
@@ -182,36 +154,43 @@ impl<W: World> LogStore<W> {
         let mut opened = self.open_files(&request).await;
         // Recovery may use the reserved disk space, because a log that isn't open can't free space through retention.
         while recovers
-            && matches!(opened, Err(StorageError::Io(IoError::NoSpace(_))))
+            && matches!(opened, Err(NotRecovered::Failed(StorageError::Io(IoError::NoSpace(_)))))
             && engine.reserve.shorten().await
         {
             opened = self.open_files(&request).await;
         }
-        engine.track(key);
         let was_damaged = unopened.borrow_mut().remove(&key).is_some();
-        match opened {
-            Ok(recovered) => Ok(self.take_log(key, recovered)),
-            Err(error) if error.is_damage() => {
-                unopened.borrow_mut().insert(key, Unopened::default());
+        let error = match opened {
+            Ok(recovered) => return Ok(self.take_log(key, recovered)),
+            Err(error) => error,
+        };
+        // Recovery may have changed the directory.
+        let status = {
+            let mut table = engine.table.borrow_mut();
+            let closed = table.closed.entry(own_dir(key)).or_default();
+            closed.is_unknown |= closed.detached.as_ref().is_none_or(|log| log.holds().is_empty());
+            closed.has_log |= recovers;
+            closed.status.clone()
+        };
+        match error {
+            NotRecovered::Failed(error) if error.is_damage() => {
+                unopened.borrow_mut().insert(key, Unopened { segment: None, status });
                 if !was_damaged {
                     engine.metrics.count_damage();
                 }
                 Err(OpenError::Damaged(error))
             }
-            Err(ref error @ StorageError::NeedsRepair(ref segment)) => {
-                unopened
-                    .borrow_mut()
-                    .insert(key, Unopened { segment: Some(segment.clone()), ..Unopened::default() });
-                engine.begin_repair(key, error);
+            NotRecovered::NeedsRepair(job) => {
+                engine.begin_repair(key, &job.damage());
+                unopened.borrow_mut().insert(key, Unopened { segment: Some(job), status });
                 Err(OpenError::Repairing)
             }
-            Err(error) => {
+            NotRecovered::Failed(error) => {
                 let name = engine.name_of(key);
                 tracing::error!(partition = %name, %error, "can't open the partition: it is offline");
                 if !error.is_shortage() {
                     return Err(OpenError::Failed);
                 }
-                engine.shortage.unrecovered.borrow_mut().extend(recovers.then_some(key));
                 engine.shortage.note_error(&error);
                 engine.shortage.block(key, engine.world.mono());
                 Err(OpenError::Shortage)
@@ -219,32 +198,41 @@ impl<W: World> LogStore<W> {
         }
     }
 
-    async fn open_files(&self, request: &OpenRequest) -> Result<RecoveredLog<W::Files>, StorageError> {
+    async fn open_files(
+        &self,
+        request: &OpenRequest,
+    ) -> Result<RecoveredLog<W::Files>, NotRecovered<W::Files>> {
         let (engine, key) = (&self.engine, request.key);
         let (dir, recover) = (engine.dir_of(key), request.opening == LogOpening::Recover);
-        // The entries with batches of an earlier log must be durable, or the new log would begin before them.
-        let has_ended =
-            || engine.table.borrow().removed.get(&key).is_none_or(|end| engine.journal.durable() >= *end);
-        engine.signals.flushed.until(|| has_ended() || engine.unwritten.is_stuck.get()).await;
-        if !has_ended() {
-            return Err(IoError::NoSpace(dir).into());
+        let was_open = |it: &ClosedLog<_>| it.detached.clone().filter(|_| recover && it.closed_at.is_some());
+        let detached = engine.table.borrow().closed.get(&own_dir(key)).and_then(was_open);
+        if let Some(log) = detached {
+            closed::sort_uncovered(engine, &own_dir(key), &log).await?;
         }
-        let (replayed, was_here) = (engine.replayed.borrow().clone(), engine.table.borrow().was_here(key));
-        let journaled = engine.table.borrow().unopened.get(&key).filter(|_| recover).map(|it| it.log.clone());
+        let was_here = engine.table.borrow().was_here(key);
+        let journaled = engine
+            .table
+            .borrow()
+            .closed
+            .get(&own_dir(key))
+            .filter(|_| recover)
+            .and_then(|it| it.journaled.clone());
+        let was_clean = !recover || engine.life.was_clean.get();
         let open = OpenLog {
-            dir: &dir,
-            partition: key,
+            place: LogPlace {
+                dir: &dir,
+                key,
+                journaled: journaled.as_deref(),
+                was_clean,
+                now_ms: engine.world.wall_ms(),
+            },
             conf: request.conf.clone(),
-            now_ms: engine.world.wall_ms(),
             epoch_max: request.epoch_max,
             is_last_replica: request.is_last_copy,
             is_relied_on: request.is_relied_on,
-            was_clean: !recover || (engine.conf.was_clean && !replayed.was_unclean),
-            is_synced: recover && replayed.is_synced,
-            journaled: journaled.as_deref(),
-            replayed_end: replayed.ends.get(&key).copied().filter(|_| recover),
+            is_synced: recover && engine.life.is_synced.get(),
             has_dir: request.opening == LogOpening::CreateInDir,
-            first_entry: was_here.then(|| engine.journal.mark(None)),
+            generation: was_here.then(|| engine.journal.generation_after(Default::default())),
         };
         match recover {
             true => PartitionLog::recover(&engine.journal, open).await,
@@ -267,35 +255,31 @@ impl<W: World> LogStore<W> {
             engine.repairs.watch(key);
         }
         let status = log.status.clone();
-        if engine.has_failed.get() {
+        if engine.life.has_failed.get() {
             status.set_state(LogState::Offline);
         }
         let mut table = engine.table.borrow_mut();
-        // The checkpoint has to say that recovery has sorted the batches, or the next start would do that again, and
-        // might undo a repair.
-        let was_sorted = table
-            .unopened
-            .get(&key)
-            .is_some_and(|it| it.needed_from.is_none() && it.log.borrow().end.is_some());
-        table.remove(key, engine.journal.durable());
+        table.closed.remove(&own_dir(key));
         table.logs.insert(key, StoredLog::new(log));
-        table.track(key);
-        drop(table);
-        if was_sorted {
-            engine.request_checkpoint(key);
-        }
         OpenedLog { state, status }
     }
 
-    /// Closes logs, including logs that couldn't be opened. Batches that aren't sorted are dropped (`flush_to_files`), and
-    /// no event reports on them any more.
+    /// Closes logs, including logs that couldn't be opened. Batches that aren't durable are dropped (`flush`), and no
+    /// event reports on them any more. The journal keeps the others until `delete` or `set_aside`.
     pub fn close_logs(&self, keys: &[TopicPartition]) -> ClosingLogs {
-        let mut statuses = Vec::new();
+        let (engine, mut statuses) = (&self.engine, Vec::new());
         for &key in keys {
-            if self.engine.table.borrow().logs.contains_key(&key) {
-                statuses.extend(self.remove_from_journal(key).map(|log| log.status));
+            let mut table = engine.table.borrow_mut();
+            if let Some(StoredLog { log, .. }) = table.logs.remove(&key) {
+                let (status, closed_at) = (log.status.clone(), Some(engine.world.mono()));
+                statuses.push(status.clone());
+                let detached = Some(Rc::new(log.detach()));
+                table.closed.insert(
+                    own_dir(key),
+                    ClosedLog { detached, has_log: true, closed_at, status, ..ClosedLog::default() },
+                );
             }
-            statuses.extend(self.engine.repairs.unopened.borrow_mut().remove(&key).map(|log| log.status));
+            statuses.extend(engine.repairs.unopened.borrow_mut().remove(&key).map(|log| log.status));
         }
         // Tasks may wait for batches or checkpoints of these logs that nobody writes any more.
         self.engine.signals.flushed.notify();
@@ -314,31 +298,72 @@ impl<W: World> LogStore<W> {
 
     /// Deletes the files of a log that is closed.
     pub async fn delete(&self, key: TopicPartition) {
-        let _claim = self.claim_unopened(key).await;
-        self.remove_from_journal(key);
-        if let Err(error) = self.engine.world.files().remove_dir(&self.engine.dir_of(key)).await {
-            let name = self.engine.name_of(key);
+        let (engine, files, own) = (&self.engine, self.engine.world.files(), own_dir(key));
+        let _claim = engine.claim_closed(&own).await;
+        if let Ok(Some(log)) = closed::examine(engine, &own, false).await {
+            log.for_each_span(|span| engine.journal.note_released(span));
+        }
+        engine.save_deadlines().await;
+        // A restart must find neither a part of the directory, nor the directory after the journal has freed its spans.
+        let (dir, doomed) = (engine.dir_of(key), engine.dir_of(key).with_extension(UNFINISHED_EXTENSION));
+        let removed = async {
+            remove_dir_if_exists(files, &doomed).await?;
+            match files.rename(&dir, &doomed).await {
+                Err(error) if error.is_shortage() => files.remove_dir(&dir).await?,
+                outcome => outcome?,
+            }
+            files.sync_dir(&engine.conf.dir).await?;
+            remove_dir_if_exists(files, &doomed).await
+        };
+        if let Err(error) = removed.await {
+            let name = engine.name_of(key);
             tracing::warn!(partition = %name, %error, "could not remove a deleted partition's files");
         }
+        closed::forget(engine, &own);
     }
 
     /// Renames the directory of a log that isn't open: `reason` becomes its extension. Replaces an older directory of
     /// that name. Returns the new path.
     ///
     /// # Errors
-    /// The directory can't be renamed, or can't take the log's batches from the journal.
+    /// The directory can't be renamed, or can't take the log's newest batches from the journal.
     pub async fn set_aside(&self, key: TopicPartition, reason: &str) -> Result<PathBuf, StorageError> {
-        let (dir, _claim) = (self.engine.dir_of(key), self.claim_unopened(key).await);
-        let journaled = self.engine.table.borrow().unopened.get(&key).map(|it| it.log.borrow().clone());
-        if let Some(log) = journaled {
-            sort_unopened(&self.engine.journal, &dir, &log, |mark| mark).await?;
+        let (engine, files, own, aside) =
+            (&self.engine, self.engine.world.files(), own_dir(key), (key, reason.to_owned()));
+        let _claims = (engine.claim_closed(&own).await, engine.claim_closed(&aside).await);
+        let log = closed::examine(engine, &own, closed::is_quick_to_search(engine)).await?;
+        if let Some(log) = &log {
+            closed::sort_uncovered(engine, &own, log).await?;
         }
-        let (files, aside) = (self.engine.world.files(), dir.with_extension(reason));
-        remove_dir_if_exists(files, &aside).await?;
-        files.rename(&dir, &aside).await?;
-        files.sync_dir(&self.engine.conf.dir).await?;
-        self.remove_from_journal(key);
-        self.engine.repairs.unopened.borrow_mut().remove(&key);
-        Ok(aside)
+        let (dir, path) = (engine.dir_of(key), engine.dir_of(key).with_extension(reason));
+        remove_dir_if_exists(files, &path).await?;
+        files.rename(&dir, &path).await?;
+        files.sync_dir(&engine.conf.dir).await?;
+        closed::forget(engine, &aside);
+        let (is_small, status) = (
+            log.as_ref().is_some_and(|it| it.unsorted_bytes() <= SORTED_AT_ONCE_BYTES),
+            LogStatus::default(),
+        );
+        let _claim = status.claim(Work::Sort);
+        {
+            let (mut table, detached) =
+                (engine.table.borrow_mut(), log.map(|it| Rc::new(it.moved_to(&path))));
+            table.closed.remove(&own);
+            engine.note_pieces_of(&mut table, key);
+            let (is_unknown, status) = (detached.is_none(), status.clone());
+            table.closed.insert(
+                aside.clone(),
+                ClosedLog { detached, is_unknown, is_wanted: true, status, ..ClosedLog::default() },
+            );
+        }
+        engine.repairs.unopened.borrow_mut().remove(&key);
+        let write = async |job: &mut SortJob<_>| {
+            while job.write_step(CHUNK_BYTES_MAX).await?.is_some() {}
+            Ok(())
+        };
+        // After an error, the sorter tries again.
+        while is_small && closed::advance(engine, &aside, &status, write).await == Ok(true) {}
+        engine.signals.plan_due.notify();
+        Ok(path)
     }
 }

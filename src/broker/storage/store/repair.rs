@@ -4,18 +4,19 @@
 //! a log closed until it is repaired, because the state of producers and transactions depends on those batches.
 
 use super::LogStore;
+use super::closed;
 use super::engine::Engine;
 use super::owner::{RepairSource, StoreEvent};
+use super::table::own_dir;
 use crate::StorageError;
 use crate::log::{
-    BatchSource, DamagedSegment, RepairError, RepairJob, RepairedSegment, Salvaged, Supplied, Wanted,
-    create_durable_dir, salvage,
+    BatchSource, RepairError, RepairJob, RepairedSegment, Salvaged, Supplied, Wanted, create_durable_dir,
 };
 use crate::status::{LogState, LogStatus, Work};
 use futures_lite::future::or;
 use ringlog_base::notify::Notify;
 use ringlog_base::{Offset, TopicPartition};
-use ringlog_io::{IoError, World};
+use ringlog_io::{Files, IoError, World};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -30,25 +31,30 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The damaged logs of a shard.
-#[derive(Default)]
-pub(super) struct Repairs {
+pub(super) struct Repairs<F: Files> {
     /// For each log, the time of its next repair attempt and the number of failed attempts.
     due: RefCell<BTreeMap<TopicPartition, (Duration, u32)>>,
-    pub(super) unopened: RefCell<BTreeMap<TopicPartition, Unopened>>,
+    pub(super) unopened: RefCell<BTreeMap<TopicPartition, Unopened<F>>>,
     /// The logs that may be damaged or have lost records, so that `damaged_logs` needn't scan all logs.
     watched: RefCell<BTreeSet<TopicPartition>>,
     scheduled: Notify,
 }
 
 /// A damaged log that recovery couldn't open.
-#[derive(Default)]
-pub(super) struct Unopened {
+pub(super) struct Unopened<F: Files> {
     /// The segment to repair first. `None` if the next attempt to open the log may succeed.
-    pub(super) segment: Option<Box<DamagedSegment>>,
+    pub(super) segment: Option<Box<RepairJob<F>>>,
     pub(super) status: LogStatus,
 }
 
-impl Repairs {
+impl<F: Files> Default for Repairs<F> {
+    fn default() -> Self {
+        let (due, unopened, watched, scheduled) = Default::default();
+        Repairs { due, unopened, watched, scheduled }
+    }
+}
+
+impl<F: Files> Repairs<F> {
     pub(super) fn schedule(&self, key: TopicPartition) {
         self.due.borrow_mut().entry(key).or_default();
         self.watch(key);
@@ -113,7 +119,7 @@ impl<W: World> LogStore<W> {
         }
     }
 
-    /// Reads valid batches from the files of a damaged log, even if `set_aside` has renamed its directory.
+    /// Reads valid batches from a damaged log, even if `set_aside` has renamed its directory.
     ///
     /// # Errors
     /// The directory can't be listed, or a file operation fails for another reason than damage.
@@ -123,15 +129,21 @@ impl<W: World> LogStore<W> {
         set_aside_for: Option<&str>,
         from: Offset,
     ) -> Result<Salvaged, StorageError> {
-        let dir = self.engine.dir_of(key).with_extension(set_aside_for.unwrap_or_default());
-        let has_more =
-            set_aside_for.is_none() && self.engine.with_log(key, |log| log.is_sorted()) == Some(false);
-        match salvage(self.engine.world.files(), &dir, from).await? {
-            Salvaged::Absent | Salvaged::Damaged(Offset::MAX) if has_more => {
-                self.engine.request_sort(key);
-                Ok(Salvaged::Unsorted)
-            }
-            salvaged => Ok(salvaged),
+        let (engine, dir) = (&self.engine, (key, set_aside_for.unwrap_or_default().to_owned()));
+        let open = engine
+            .table
+            .borrow()
+            .logs
+            .get(&key)
+            .filter(|_| set_aside_for.is_none())
+            .map(|it| it.log.salvage(from));
+        if let Some(salvage) = open {
+            return salvage.await;
+        }
+        let _claim = engine.claim_closed(&dir).await;
+        match closed::examine(engine, &dir, true).await? {
+            Some(log) => log.salvage(from).await,
+            None => Err(IoError::NotFound(engine.dir_of(key).with_extension(dir.1)).into()),
         }
     }
 }
@@ -139,7 +151,7 @@ impl<W: World> LogStore<W> {
 /// Repairs logs until the engine stops.
 pub(super) async fn repair_task<W: World>(engine: Rc<Engine<W>>, copies: Rc<dyn RepairSource>) {
     let (repairs, world) = (&engine.repairs, &engine.world);
-    while !engine.is_stopping.get() {
+    while !engine.life.is_stopping.get() {
         let next = repairs.due.borrow().iter().map(|(key, (at, failed))| (*at, *key, *failed)).min();
         let Some((at, key, failed)) = next else {
             repairs.scheduled.notified().await;
@@ -175,11 +187,13 @@ impl<W: World> Repair<'_, W> {
     async fn run(&self) -> Result<(), RepairError> {
         let (engine, key) = (self.engine, self.key);
         let (files, unopened) = (engine.world.files(), &engine.repairs.unopened);
-        let claim = |log: &Unopened| Some((log.segment.clone()?, log.status.claim(Work::Repair)));
-        let segment = unopened.borrow().get(&key).and_then(claim);
-        if let Some((segment, _claim)) = segment {
-            let job = RepairJob::new(files, *segment);
+        let due =
+            unopened.borrow().get(&key).and_then(|log| Some((log.segment.clone()?, log.status.clone())));
+        if let Some((job, status)) = due {
+            let _claim = status.claim(Work::Repair);
+            status.wait_for(Work::Sort).await;
             let repaired = job.run(self).await?;
+            engine.table.borrow_mut().closed.entry(own_dir(key)).and_modify(|it| it.is_unknown = true);
             repaired.segment.rename_into_place().await?;
             self.report(&job, &repaired.lost, repaired.copied_bytes);
             unopened.borrow_mut().entry(key).and_modify(|log| log.segment = None);
@@ -196,7 +210,7 @@ impl<W: World> Repair<'_, W> {
         Ok(())
     }
 
-    /// Waits until the next damaged segment is closed and sorted, and no compaction reads it. `None` if no damaged
+    /// Waits until the next damaged segment is closed and durable, and neither compaction nor sorting works on the log. `None` if no damaged
     /// segment is left.
     async fn next_job(&self) -> Result<Option<RepairJob<W::Files>>, RepairError> {
         let (engine, key) = (self.engine, self.key);
@@ -212,7 +226,9 @@ impl<W: World> Repair<'_, W> {
                 }
                 stored.log.close_damaged_segment(engine.world.wall_ms());
                 if let Some(job) = stored.log.repair_job()
-                    && !stored.log.status.has(Work::Compaction)
+                    && ![Work::Compaction, Work::Sort, Work::Checkpoint]
+                        .into_iter()
+                        .any(|work| stored.log.status.has(work))
                 {
                     return Ok(Some(job));
                 }
@@ -220,7 +236,6 @@ impl<W: World> Repair<'_, W> {
             if self.is_stopped() {
                 return Err(RepairError::Stopped);
             }
-            engine.request_sort(key);
             engine.world.sleep(POLL_INTERVAL).await;
         }
     }
@@ -274,7 +289,7 @@ impl<W: World> BatchSource for Repair<'_, W> {
             Some(stored) => stored.state() != LogState::Offline && !stored.log.is_truncating(),
             None => engine.repairs.unopened.borrow().contains_key(&key),
         };
-        !is_wanted || engine.is_stopping.get()
+        !is_wanted || engine.life.is_stopping.get()
     }
 
     fn has_whole_log(&self) -> bool {

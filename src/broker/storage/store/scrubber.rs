@@ -44,7 +44,7 @@ impl<W: World> Scrubber<W> {
     }
 
     fn with_log<T>(&self, key: TopicPartition, look: impl FnOnce(&PartitionLog<W::Files>) -> T) -> Option<T> {
-        if self.engine.is_stopping.get() { None } else { self.engine.with_log(key, |log| look(log)) }
+        if self.engine.life.is_stopping.get() { None } else { self.engine.with_log(key, |log| look(log)) }
     }
 
     async fn scrub_task(self) {
@@ -136,8 +136,8 @@ impl<W: World> Scrubber<W> {
         let names = match engine.world.files().list(&dir).await {
             Ok(names) => names,
             Err(IoError::NotFound(_)) => {
-                if checks.is_empty() && self.with_log(key, |_| ()).is_some() && !engine.awaits_repair(key) {
-                    engine.begin_repair(key, &StorageError::Io(IoError::NotFound(dir)));
+                if checks.is_empty() && self.with_log(key, |_| ()).is_some() {
+                    engine.note_missing_dir(key, &StorageError::Io(IoError::NotFound(dir)));
                 }
                 Vec::new()
             }

@@ -42,9 +42,6 @@ pub(super) struct Shortage {
     is_disk_full: Cell<bool>,
     /// Logs that are stalled or couldn't be opened, and since when.
     blocked: RefCell<BTreeMap<TopicPartition, Duration>>,
-    /// Logs whose recovery failed for lack of space or file descriptors. The next attempt must not treat them as new
-    /// logs.
-    pub(super) unrecovered: RefCell<BTreeSet<TopicPartition>>,
 }
 
 impl Shortage {
@@ -54,7 +51,10 @@ impl Shortage {
 
     /// Notes why the journal can't get a file or write an entry, or with `None` that it can again.
     pub(super) fn note_journal_error(&self, error: Option<&StorageError>) {
-        error.into_iter().for_each(|error| self.note_error(error));
+        if let Some(error) = error {
+            self.note_error(error);
+            self.unwritten.lacks_room.set(true);
+        }
         if self.journal_error.replace(error.cloned()).is_some() && error.is_none() {
             self.unwritten.is_stuck.set(false);
         }
@@ -81,17 +81,16 @@ impl Shortage {
 
     /// Forgets the blocked logs of a deleted topic, and returns them. Those that couldn't be opened have files too.
     pub(super) fn take_of_topic(&self, id: TopicId) -> Vec<TopicPartition> {
-        self.unrecovered.borrow_mut().retain(|key| key.topic != id);
         self.blocked.borrow_mut().extract_if(.., |key, _| key.topic == id).map(|(key, _)| key).collect()
     }
 }
 
 impl<W: World> Engine<W> {
-    /// If the journal lacks room, marks the logs whose appends aren't durable as stalled.
-    pub(super) fn stall_appends(&self) {
+    /// If the journal lacks room, marks the logs whose appends wait in a lane as stalled.
+    pub(super) fn stall_appends(&self, lane: usize) {
         let Some(cause) = self.shortage.journal_error() else { return };
-        self.unwritten.is_stuck.set(true);
-        let waiting: BTreeSet<_> = self.journal.tail.borrow().partitions().collect();
+        self.journal.unwritten.is_stuck.set(true);
+        let waiting: BTreeSet<_> = self.journal.lanes.borrow()[lane].tail.partitions().collect();
         let (mut logs, mut newly) = (Vec::new(), Vec::new());
         for key in waiting {
             let Some(status) = self.with_log(key, |log| log.status.clone()) else { continue };
@@ -110,19 +109,26 @@ impl<W: World> Engine<W> {
         });
     }
 
-    /// The free space that counts as ample.
-    fn ample_bytes(&self) -> i64 {
-        (self.space.get().0 / 20).clamp(RETURN_BYTES_MIN, RETURN_BYTES_MAX)
+    /// Tells the logs whether the journal's next file may find no space.
+    pub(super) fn update_journal_room(&self) {
+        let needed = ROOM_BYTES_MIN + 2 * self.journal.limits().file_bytes.cast_signed();
+        let is_tight = (0..needed).contains(&self.disk.space.get().1);
+        self.journal.unwritten.lacks_room.set(is_tight || self.shortage.journal_error.borrow().is_some());
     }
 
-    /// Whether the disk lacks ample room. Sorting frees the space of expired records, but needs some space first.
+    /// The free space that counts as ample.
+    fn ample_bytes(&self) -> i64 {
+        (self.disk.space.get().0 / 20).clamp(RETURN_BYTES_MIN, RETURN_BYTES_MAX)
+    }
+
+    /// Whether the disk lacks ample room.
     pub(super) fn is_disk_nearly_full(&self) -> bool {
-        (0..self.ample_bytes()).contains(&self.space.get().1)
+        (0..self.ample_bytes()).contains(&self.disk.space.get().1)
     }
 
     /// Whether the disk is full, so that writes are suspended. A broker that is stopping writes anyway.
     pub(super) fn saves_space(&self) -> bool {
-        self.shortage.is_disk_full.get() && !self.is_stopping.get()
+        self.shortage.is_disk_full.get() && !self.life.is_stopping.get()
     }
 
     /// Resumes stalled logs and retries unopened logs when space is available again, until the shard ends.
@@ -133,11 +139,10 @@ impl<W: World> Engine<W> {
                 continue;
             }
             self.update_disk_space().await;
-            if self.space.get().1 >= ROOM_BYTES_MIN {
+            if self.disk.space.get().1 >= ROOM_BYTES_MIN {
                 self.shortage.is_disk_full.set(false);
-                self.sorting.lacks_space.set(false);
-                self.signals.sort_due.notify();
             }
+            self.signals.plan_due.notify();
             self.forget_unblocked();
             if !self.saves_space() {
                 self.retry_blocked();
@@ -150,7 +155,7 @@ impl<W: World> Engine<W> {
             Ok((total, usable)) => {
                 let [total_bytes, usable_bytes] =
                     [total, usable].map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
-                self.space.set((total_bytes, usable_bytes));
+                self.disk.space.set((total_bytes, usable_bytes));
                 self.report(StoreEvent::Space { total_bytes, usable_bytes });
             }
             Err(error) => tracing::debug!(%error, "the log directory's space is unknown"),
@@ -170,13 +175,13 @@ impl<W: World> Engine<W> {
     }
 
     fn retry_blocked(&self) {
-        let has_ample_room = self.space.get().1 >= self.ample_bytes();
+        let has_ample_room = self.disk.space.get().1 >= self.ample_bytes();
         let (now, mut reopened, mut resumed) = (self.world.mono(), Vec::new(), Vec::new());
         for (&key, since) in self.shortage.blocked.borrow_mut().iter_mut() {
             let is_needed = self.demand(key) == Demand::Urgent;
             let has_paused = now >= *since + RETURN_PAUSE;
             match self.table.borrow().logs.get(&key) {
-                None if has_paused && (is_needed || has_ample_room) && !self.is_stopping.get() => {
+                None if has_paused && (is_needed || has_ample_room) && !self.life.is_stopping.get() => {
                     *since = now;
                     reopened.push(key);
                 }

@@ -1,150 +1,82 @@
-//! Sorts the journal into the segment files, in the background. The oldest entries go first, because only their files
-//! can be retired.
+//! Performs the rounds of sorting that the planner proposes, and sorts the logs that aren't open.
 //!
-//! Sorting uses the time that the disk has to spare, and falls behind while commits need the disk. It becomes urgent,
-//! and takes what it needs, if the journal nears one of its limits or has had deleted records for too long.
-//! If most records in the oldest entries were deleted, the few others are sorted at any load, because that frees much
-//! space with little work.
-//!
-//! A round covers a stretch of the journal. It is as long as the memory allows, so that each log gets a large write.
+//! A round visits each log that has a span in its stretch of the journal. The log's next checkpoint then lets the
+//! journal free that stretch.
 
+use super::closed::{self, ClosedWork};
 use super::engine::Engine;
-use super::journal::FILE_AGE_MAX;
-use crate::log::{SortJob, sort_unopened};
-use crate::status::{LogState, Work};
+use crate::log::SortJob;
 use crate::{RETRY_PAUSE, StorageError, files::shares_flush};
 use ringlog_base::limits::{CHUNK_BYTES_MAX, READ_BYTES_MAX};
 use ringlog_base::{TopicPartition, join_all};
-use ringlog_io::{IoError, TimeSlice, World};
-use ringlog_log::scheduler::{Background, DiskLoad};
+use ringlog_io::{IoError, World};
+use ringlog_log::plan::{Pace, Round};
+use ringlog_log::scheduler::Background;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A round is worth its flushes once the logs have this many bytes each.
-const BYTES_PER_LOG: u64 = 256 << 10;
+/// The flush of a log's file and the log's checkpoint take about this many operations.
+const OPERATIONS_PER_LOG: u32 = 10;
 
-/// The pause after a round that only an idle disk has made worthwhile. It limits the flushes for a trickle of records.
-const IDLE_PAUSE_PER_LOG: Duration = Duration::from_millis(100);
-const IDLE_PAUSE_MIN: Duration = Duration::from_secs(2);
+/// A pause ends after this time at the latest, because a truncation or a removal may wait for the job.
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// The length of a round if the disk is nearly full, and the least length otherwise.
-const ROUND_BYTES_MIN: u64 = 256 << 10;
-
-/// A broker that stops sorts its journal if that has at most this many unsorted bytes.
-const LAST_BYTES_MAX: u64 = 256 << 20;
-
-/// Sorting is urgent beyond this share of the journal's limits, in percent.
-const URGENT_PERCENT: u64 = 75;
-
-/// A busy shard sorts a part of the journal of up to this length if at most a fraction (1/4) of it is still needed, and
-/// the journal's oldest needed byte hasn't expired by itself for some time.
-const SPARSE_BYTES_MAX: u64 = 256 << 20;
-const SPARSE_SHARE: u64 = 4;
-const SPARSE_AFTER: Duration = Duration::from_secs(3);
-
-/// A sparse round reads the journal in one pass if it has more than one extent in this many bytes.
-const SPARSE_BYTES_PER_READ: u64 = 32 << 10;
-
-/// The longest pause that a commit makes for sorting.
-const COMMIT_PAUSE_MAX: Duration = Duration::from_millis(20);
-
-/// The flush of a file that has grown takes about this many operations.
-const OPERATIONS_PER_FLUSH: u32 = 3;
-
-/// The logs that are written and then flushed together. Their truncation or removal waits for that.
+/// The logs that are written and then flushed together.
 #[derive(Clone, Copy)]
 struct GroupSize {
     logs: usize,
+    /// The bytes of each log.
     bytes: u64,
     /// The number of writes at a time.
     writes: usize,
 }
 
-const PACED_GROUP: GroupSize = GroupSize { logs: 8, bytes: 4 << 20, writes: 1 };
-const FAST_GROUP: GroupSize = GroupSize { logs: 64, bytes: 32 << 20, writes: 8 };
+const PACED_GROUP: GroupSize = GroupSize { logs: 2, bytes: 4 << 20, writes: 1 };
+const FAST_GROUP: GroupSize = GroupSize { logs: 32, bytes: 16 << 20, writes: 8 };
 
-/// What is due for sorting.
+/// What the planner and the sorter tell each other.
 #[derive(Default)]
 pub(super) struct Sorting {
-    /// Logs for which other work waits, each with the address up to which it has to be sorted.
-    wanted: RefCell<BTreeMap<TopicPartition, u64>>,
-    /// Deadlines for deleted records, each with the address of the newest entry that may have some, in order.
-    deletions: RefCell<VecDeque<(Duration, u64)>>,
-    /// How long the last urgent round took.
-    round_time: Cell<Duration>,
-    /// The earliest time for a round that only an idle disk makes worthwhile.
-    next_idle_round: Cell<Duration>,
-    /// A caller of `flush_to_files` waits until this time at most.
-    pub(super) awaited_until: Cell<Duration>,
-    /// The last attempt ran out of space.
-    pub(super) lacks_space: Cell<bool>,
+    /// The round that the planner would begin now.
+    proposed: RefCell<Option<Round>>,
+    /// The pace of the round in progress.
+    running: Cell<Option<Pace>>,
+    /// The disk is about to be full, and much of it can be freed. Only then may sorting use the reserve.
+    pub(super) is_short: Cell<bool>,
+    /// The free space has to be measured again.
+    pub(super) has_used_space: Cell<bool>,
+    /// The last round has sorted nothing, or has failed.
+    pub(super) is_stuck: Cell<bool>,
+    /// The broker is about to write its last checkpoints.
+    has_ended: Cell<bool>,
 }
 
-impl<W: World> Engine<W> {
-    /// Has the batches that a log has now sorted before all others.
-    pub(super) fn request_sort(&self, key: TopicPartition) {
-        self.sorting.wanted.borrow_mut().insert(key, self.journal.tail.borrow().end());
-        self.signals.sort_due.notify();
+impl Sorting {
+    pub(super) fn propose(&self, round: Option<Round>) {
+        self.proposed.replace(round.filter(|_| !self.has_ended.get()));
     }
 
-    /// Notes that the journal has deleted records, up to the entry with this address.
-    pub(super) fn note_deleted(&self, address: Option<u64>) {
-        let (mut deletions, deadline) =
-            (self.sorting.deletions.borrow_mut(), self.world.mono() + self.conf.erase_within);
-        match (address, deletions.back_mut()) {
-            (None, _) => {}
-            (Some(address), Some(last))
-                if address <= last.1 || deadline < last.0 + Duration::from_secs(1) =>
-            {
-                last.1 = last.1.max(address);
-            }
-            (Some(address), _) => deletions.push_back((deadline, address)),
-        }
+    /// Ends the round in progress after its current group, and lets no other begin.
+    pub(super) fn end(&self) {
+        self.has_ended.set(true);
+        self.proposed.take();
     }
 
-    /// The size of the journal from its first byte that a log needs.
-    pub(super) fn unsorted_bytes(&self) -> u64 {
-        self.journal.durable() - self.needed_from()
+    pub(super) fn is_running(&self) -> bool {
+        self.running.get().is_some()
     }
 
-    /// How near the journal is to the nearer of its limits, in percent.
-    pub(super) fn journal_used_percent(&self) -> u64 {
-        let chain = self.journal.chain.borrow();
-        (chain.bytes * 100 / self.conf.journal_bytes)
-            .max((chain.extents * 100 / self.sizes.extents_max) as u64)
+    /// Whether no round is in progress, and none is proposed.
+    pub(super) fn is_idle(&self) -> bool {
+        !self.is_running() && self.proposed.borrow().is_none()
     }
 
-    /// The pause after a commit of `bytes` bytes. Near its limits or on a nearly full disk, the journal must last
-    /// until the round in progress frees files. Many short pauses then spare producers a wait for the whole round.
-    pub(super) fn pause_for_sorting(&self, bytes: usize) -> Duration {
-        let (used_percent, chain) = (self.journal_used_percent(), self.journal.chain.borrow());
-        let below_limits = (used_percent > URGENT_PERCENT)
-            .then(|| chain.bytes / used_percent * 100_u64.saturating_sub(used_percent));
-        let on_disk = (self.is_disk_nearly_full() && chain.closed().nth(1).is_some())
-            .then(|| self.space.get().1.unsigned_abs() / u64::from(self.conf.shards));
-        let Some(room) = below_limits.into_iter().chain(on_disk).min() else { return Duration::ZERO };
-        self.sorting.round_time.get().mul_f64(bytes as f64 / room.max(1) as f64).min(COMMIT_PAUSE_MAX)
+    /// A round goes on as long as the planner would begin a round at the same pace.
+    fn goes_on(&self) -> bool {
+        self.proposed.borrow().as_ref().map(|round| round.pace) == self.running.get()
     }
-
-    /// Whether a stopping broker has sorted as much as it is going to.
-    pub(super) fn is_last_sort_over(&self) -> bool {
-        let unsorted = self.unsorted_bytes();
-        unsorted == 0 || unsorted > LAST_BYTES_MAX || self.sorting.lacks_space.get() || self.has_failed.get()
-    }
-}
-
-/// The part of the journal that is being sorted.
-#[derive(Clone, Copy, Debug, Default)]
-struct Round {
-    end: u64,
-    /// The next address to read ahead; `u64::MAX` if the extents are read one by one.
-    preloaded: u64,
-    /// When the round began, if it was urgent then.
-    urgent_since: Option<Duration>,
-    /// Few bytes in the round are still needed.
-    is_sparse: bool,
 }
 
 /// The task that sorts.
@@ -155,345 +87,201 @@ pub(super) struct Sorter<W: World> {
 impl<W: World> Sorter<W> {
     /// Sorts until the journal is closed.
     pub(super) async fn sort_task(self) {
-        let engine = &self.engine;
+        let (engine, sorting) = (&self.engine, &self.engine.sorting);
         engine.recovered().await;
-        // The journal's oldest needed address, and since when it has been that.
-        let (mut round, mut oldest) = (Round::default(), (0, Duration::ZERO));
-        let mut has_sorted_wanted = false;
         while let Some(claim) = engine.claim_journal() {
-            let (from, now) = (engine.needed_from(), engine.world.mono());
-            if round.end <= from {
-                round.urgent_since.take().inspect(|since| engine.sorting.round_time.set(now - *since));
-                engine.journal.drop_preloaded();
-            }
-            if oldest.0 != from && !round.is_sparse {
-                oldest = (from, now);
-            }
-            // Wanted logs and an urgent round take turns, so that neither starves the other.
-            let is_turn_of_round = std::mem::take(&mut has_sorted_wanted) && self.is_urgent();
-            let mut jobs = if is_turn_of_round { Vec::new() } else { self.begin_wanted() };
-            has_sorted_wanted = !jobs.is_empty();
-            if jobs.is_empty() && self.may_write() {
-                let is_in_sparse_round = round.is_sparse && round.end > from;
-                if self.has_time() && round.end <= from {
-                    round = self.plan_round().await;
-                } else if !self.has_time() && !is_in_sparse_round && now >= oldest.1 + SPARSE_AFTER {
-                    match self.plan_sparse_round().await {
-                        Some(sparse) => round = sparse,
-                        None => (round.is_sparse, oldest) = (false, (from, now)),
-                    }
-                }
-            }
-            if jobs.is_empty() && self.may_write() && (round.is_sparse || self.has_time()) {
-                if round.preloaded < round.end.min(engine.journal.cached_from()) {
-                    let (began, from) = (engine.world.mono(), round.preloaded);
-                    round.preloaded = engine.journal.preload(from).await;
-                    self.pace(usize::try_from(round.preloaded - from).unwrap_or(0), 1, began).await;
-                    continue;
-                }
-                if self.sort_unopened(round.end).await {
-                    continue;
-                }
-                jobs = self.begin_group(round.end);
-            }
-            if jobs.is_empty() && is_turn_of_round {
-                continue;
-            }
-            let is_idle = jobs.is_empty();
-            let has_worked = !is_idle && self.run_group(jobs).await;
+            let closed = closed::step(engine, async |job| self.write_job(job, Pace::Needed).await).await;
+            let round = sorting.proposed.borrow().clone();
+            let has_sorted = match &round {
+                Some(round) => self.run_round(round).await,
+                None => false,
+            };
             drop(claim);
-            if is_idle {
-                engine.signals.sort_due.notified().await;
-            } else if !has_worked {
-                engine.world.sleep(RETRY_PAUSE).await;
+            if round.is_some() {
+                sorting.is_stuck.set(!has_sorted && closed != ClosedWork::Done && sorting.goes_on());
+                sorting.running.take();
+                sorting.proposed.take();
+                sorting.has_used_space.set(true);
+                engine.signals.plan_due.notify();
+            }
+            match closed {
+                ClosedWork::Done => engine.signals.plan_due.notify(),
+                ClosedWork::Failed => engine.world.sleep(RETRY_PAUSE).await,
+                ClosedWork::None if round.is_some() && sorting.is_stuck.get() => {
+                    engine.world.sleep(PAUSE_MAX).await
+                }
+                ClosedWork::None => engine.signals.sort_due.notified().await,
             }
         }
     }
 
-    /// The address up to which sorting can't wait for the disk to have time; 0 if nothing is urgent.
-    fn urgent_upto(&self) -> u64 {
-        let (engine, chain) = (&self.engine, self.engine.journal.chain.borrow());
-        let (mut deletions, now) = (engine.sorting.deletions.borrow_mut(), engine.world.mono());
-        let first = chain.files.front().map_or(engine.journal.durable(), |first| first.start);
-        while deletions.pop_front_if(|(_, address)| *address < first).is_some() {}
-        if engine.is_stopping.get() && engine.unsorted_bytes() <= LAST_BYTES_MAX {
-            return u64::MAX;
+    /// Returns whether the round has changed a span.
+    async fn run_round(&self, round: &Round) -> bool {
+        let (engine, sorting) = (&self.engine, &self.engine.sorting);
+        tracing::debug!(?round, "sorting");
+        sorting.running.set(Some(round.pace));
+        let goes_on = || sorting.goes_on() && !engine.life.is_closing.get() && !engine.life.has_failed.get();
+        let mut keys = self.logs_in(round);
+        let mut at = round.addresses.start;
+        while round.is_dense && !keys.is_empty() && at < round.addresses.end && goes_on() {
+            let (began, upto) = (engine.world.mono(), at.plus(READ_BYTES_MAX).min(round.addresses.end));
+            let Ok(Some(operations)) = engine.journal.preload(at..upto).await else { break };
+            self.pace(round.pace, READ_BYTES_MAX * operations as usize, operations, began).await;
+            at = upto;
         }
-        if engine.journal_used_percent() > URGENT_PERCENT || engine.is_disk_nearly_full() {
-            return chain.closed().next_back().map_or(0, |last| last.end);
+        let (size, mut has_changed) =
+            (if round.pace == Pace::Urgent { FAST_GROUP } else { PACED_GROUP }, false);
+        while !keys.is_empty() && goes_on() {
+            let begin = |key| {
+                Some((
+                    key,
+                    engine.table.borrow().logs.get(&key)?.log.begin_sort(&round.addresses, size.bytes)?,
+                ))
+            };
+            let jobs = keys.drain(..size.logs.min(keys.len())).filter_map(begin).collect();
+            let Some(changed) = self.run_group(jobs, round.pace, size).await else { break };
+            has_changed |= !changed.is_empty();
+            for key in changed {
+                let has_more = engine
+                    .table
+                    .borrow()
+                    .logs
+                    .get(&key)
+                    .is_some_and(|it| it.log.has_durable_at(&round.addresses));
+                if has_more && goes_on() { keys.push_front(key) } else { engine.request_checkpoint(key) }
+            }
         }
-        let overdue = deletions.iter().take_while(|(deadline, _)| *deadline <= now).last();
-        let file = overdue.and_then(|(_, address)| {
-            chain.closed().find(|file| file.end > *address).or(chain.closed().next_back())
-        });
-        file.map_or(0, |file| file.end)
+        engine.journal.drop_chunks(round.addresses.start..at);
+        has_changed
     }
 
-    fn is_urgent(&self) -> bool {
+    /// The open logs that have spans in a round's stretch. The other logs that do are marked as wanted.
+    fn logs_in(&self, round: &Round) -> VecDeque<TopicPartition> {
+        let table = &mut *self.engine.table.borrow_mut();
+        for it in table.closed.values_mut() {
+            it.detached
+                .iter()
+                .for_each(|log| log.for_each_span(|span| it.is_wanted |= span.overlaps(&round.addresses)));
+        }
+        table
+            .logs
+            .iter()
+            .filter(|(_, it)| it.log.has_durable_at(&round.addresses))
+            .map(|(key, _)| *key)
+            .collect()
+    }
+
+    /// Pauses after a step.
+    async fn pace(&self, pace: Pace, bytes: usize, operations: u32, began: Duration) {
         let engine = &self.engine;
-        self.urgent_upto() > engine.needed_from() || engine.world.mono() < engine.sorting.awaited_until.get()
-    }
-
-    /// On a full disk, sorting would take the space of the reserve. It frees space only if records were deleted.
-    fn may_write(&self) -> bool {
-        !self.engine.saves_space() || !self.engine.sorting.deletions.borrow().is_empty()
-    }
-
-    fn has_time(&self) -> bool {
-        self.is_urgent() || (self.engine.disk_load() != DiskLoad::Busy && !self.engine.is_stopping.get())
-    }
-
-    async fn plan_round(&self) -> Round {
-        let (engine, now) = (&self.engine, self.engine.world.mono());
-        let (from, durable) = (engine.needed_from(), engine.journal.durable());
-        let room =
-            u64::try_from(engine.space.get().1).unwrap_or(u64::MAX) / 4 / u64::from(engine.conf.shards);
-        let bytes_max = engine.sizes.round_bytes.min(room).max(ROUND_BYTES_MIN);
-        let logs = engine.table.borrow().unsorted.len() as u64;
-        let is_worth_it =
-            durable - from >= (logs * BYTES_PER_LOG).min(bytes_max).max(engine.sizes.file_bytes);
-        let end = if is_worth_it || self.begins_idle_round(logs, now) {
-            durable
-        } else {
-            let chain = engine.journal.chain.borrow();
-            let old = chain.closed().take_while(|file| now >= file.since + FILE_AGE_MAX).last();
-            old.map_or(0, |file| file.end)
+        let work = match pace {
+            Pace::Spare if !engine.life.is_stopping.get() => Background::Spare,
+            Pace::Needed if !engine.life.is_stopping.get() => Background::Reclaiming,
+            _ => return engine.world.yield_now().await,
         };
-        let end = end.max(self.urgent_upto()).min(durable).min(from + bytes_max);
-        // One pass over the round takes fewer operations than a read for each extent, unless the extents are few. The
-        // pass covers only what has left the cache, which may happen while the round waits for the disk to have time.
-        let is_dense =
-            end > from && self.count_unsorted(end).await.0 * READ_BYTES_MAX as u64 > 2 * (end - from);
-        let urgent_since = self.is_urgent().then_some(now);
-        Round { end, preloaded: if is_dense { from } else { u64::MAX }, urgent_since, is_sparse: false }
+        engine.world.sleep(engine.pause_after(work, bytes, operations, began).min(PAUSE_MAX)).await;
     }
 
-    /// Whether the few bytes of `logs` logs are sorted now, because the disk has nothing else to do.
-    fn begins_idle_round(&self, logs: u64, now: Duration) -> bool {
-        let (engine, next) = (&self.engine, &self.engine.sorting.next_idle_round);
-        let is_idle = engine.disk_load() == DiskLoad::Idle && engine.journal.tail.borrow().is_empty();
-        let begins = is_idle && logs > 0 && now >= next.get();
-        if begins {
-            let pause = IDLE_PAUSE_PER_LOG * u32::try_from(logs).unwrap_or(u32::MAX);
-            next.set(now + pause.clamp(IDLE_PAUSE_MIN, FILE_AGE_MAX));
-        }
-        begins
-    }
-
-    /// A round over the oldest files, if few of their bytes are still needed.
-    async fn plan_sparse_round(&self) -> Option<Round> {
-        let from = self.engine.needed_from();
-        let closed = self.engine.journal.chain.borrow().closed().next_back()?.end;
-        let end = Some(closed.min(from + SPARSE_BYTES_MAX))
-            .filter(|end| *end > from && !self.engine.is_stopping.get())?;
-        let (extents, bytes) = self.count_unsorted(end).await;
-        let (end_of_round, preloaded) = match extents * SPARSE_BYTES_PER_READ > end - from {
-            true => (end.min(from + self.engine.sizes.round_bytes), from),
-            false => (end, u64::MAX),
-        };
-        let is_sparse = bytes <= (end - from) / SPARSE_SHARE;
-        is_sparse.then_some(Round { end: end_of_round, preloaded, urgent_since: None, is_sparse })
-    }
-
-    /// The extents and the bytes below an address that are only in the journal.
-    async fn count_unsorted(&self, upto: u64) -> (u64, u64) {
-        let engine = &self.engine;
-        let keys: Vec<_> =
-            engine.table.borrow().unsorted.iter().take_while(|it| it.0 < upto).map(|it| it.1).collect();
-        let (slice, mut sum) = (TimeSlice::begin(&engine.world), (0, 0));
-        for key in keys {
-            let (extents, bytes) = engine.with_log(key, |log| log.count_unsorted(upto)).unwrap_or_default();
-            sum = (sum.0 + extents, sum.1 + bytes);
-            slice.yield_if_over(&engine.world).await;
-        }
-        sum
-    }
-
-    fn group_size(&self) -> GroupSize {
-        if self.is_urgent() || self.engine.disk_load() == DiskLoad::Idle { FAST_GROUP } else { PACED_GROUP }
-    }
-
-    /// Begins the jobs of the logs for which other work waits.
-    fn begin_wanted(&self) -> Vec<(TopicPartition, SortJob<W::Files>)> {
-        let (engine, table) = (&self.engine, self.engine.table.borrow());
-        let mut wanted = engine.sorting.wanted.borrow_mut();
-        wanted.retain(|key, upto| {
-            table.logs.get(key).is_some_and(|it| it.needed_from.is_some_and(|from| from < *upto))
-        });
-        let logs = wanted.iter().filter(|_| !engine.saves_space()).map(|(key, upto)| (*key, *upto));
-        self.begin_jobs(logs)
-    }
-
-    /// Begins the jobs of the logs whose unsorted bytes are oldest.
-    fn begin_group(&self, upto: u64) -> Vec<(TopicPartition, SortJob<W::Files>)> {
-        let table = self.engine.table.borrow();
-        self.begin_jobs(
-            table.unsorted.iter().take_while(|(first, _)| *first < upto).map(|(_, key)| (*key, upto)),
-        )
-    }
-
-    fn begin_jobs(
+    /// Writes and flushes a group of jobs. Returns the logs whose spans have changed, or `None` if a job has failed.
+    async fn run_group(
         &self,
-        mut logs: impl Iterator<Item = (TopicPartition, u64)>,
-    ) -> Vec<(TopicPartition, SortJob<W::Files>)> {
-        let (table, mut jobs) = (self.engine.table.borrow(), Vec::new());
-        let GroupSize { logs: logs_max, bytes: mut bytes_left, .. } = self.group_size();
-        while jobs.len() < logs_max
-            && bytes_left >= CHUNK_BYTES_MAX as u64
-            && let Some((key, upto)) = logs.next()
-        {
-            let stored = table.logs.get(&key).filter(|stored| stored.state() != LogState::Offline);
-            if let Some(job) = stored.and_then(|stored| stored.log.begin_sort(upto, bytes_left)) {
-                bytes_left = bytes_left.saturating_sub(job.bytes());
-                jobs.push((key, job));
-            }
-        }
-        jobs
-    }
-
-    /// Pauses after a step, unless sorting is urgent.
-    async fn pace(&self, bytes: usize, operations: u32, began: Duration) {
+        jobs: Vec<(TopicPartition, SortJob<W::Files>)>,
+        pace: Pace,
+        size: GroupSize,
+    ) -> Option<Vec<TopicPartition>> {
         let engine = &self.engine;
-        if engine.commits.lacks_file.get() {
-            engine.commits.last_progress.set(engine.world.mono());
-        }
-        match engine.pause_after(Background::Sorting, bytes, operations, began) {
-            pause if pause.is_zero() || self.is_urgent() => engine.world.yield_now().await,
-            pause => engine.world.sleep(pause.min(RETRY_PAUSE * 5)).await,
-        }
-    }
-
-    /// Writes and flushes a group of jobs. Returns false if a job has failed.
-    async fn run_group(&self, jobs: Vec<(TopicPartition, SortJob<W::Files>)>) -> bool {
-        let (engine, files) = (&self.engine, self.engine.world.files());
         let (waiting, written, failed) =
             (RefCell::new(jobs.into_iter()), RefCell::new(Vec::new()), RefCell::new(Vec::new()));
         let next = || waiting.borrow_mut().next();
         let write_some = |_| async {
             while let Some((key, mut job)) = next() {
-                match self.write_job(&mut job).await {
+                match self.write_job(&mut job, pace).await {
                     Ok(()) => written.borrow_mut().push((key, job)),
                     Err(error) => failed.borrow_mut().push((key, error)),
                 }
             }
         };
-        join_all((0..self.group_size().writes).map(write_some)).await;
+        join_all((0..size.writes).map(write_some)).await;
         let (written, mut failed, began) = (written.into_inner(), failed.into_inner(), engine.world.mono());
-        let outcomes = match engine.is_stopping.get() && shares_flush(files, written.len()) {
-            true => vec![written[0].1.flush_file_system().await; written.len()],
-            false => join_all(written.iter().map(|(_, job)| job.flush(files))).await,
-        };
-        let operations = OPERATIONS_PER_FLUSH * u32::try_from(written.len()).unwrap_or(0);
+        let (outcomes, mut changed) = (self.flush_group(&written).await, Vec::new());
+        let operations = OPERATIONS_PER_LOG * u32::try_from(written.len()).unwrap_or(0);
         for ((key, job), outcome) in written.into_iter().zip(outcomes) {
             match outcome {
-                Ok(()) => self.end_job(key, job),
+                Ok(()) => changed.extend(self.end_job(key, job).then_some(key)),
                 // A flush that has failed may have lost the bytes, but the next attempt writes them again.
                 Err(error) => failed.push((key, error)),
             }
         }
-        engine.sorting.lacks_space.set(false);
         for (key, error) in &failed {
             self.handle_failure(*key, error).await;
         }
-        engine.signals.sorted.notify();
-        engine.signals.flushed.notify();
-        self.pace(0, operations, began).await;
-        failed.is_empty()
-    }
-
-    async fn write_job(&self, job: &mut SortJob<W::Files>) -> Result<(), StorageError> {
-        loop {
-            let step_bytes =
-                if self.is_urgent() { CHUNK_BYTES_MAX } else { self.engine.disk.borrow().step_bytes() };
-            let began = self.engine.world.mono();
-            let Some(bytes) = job.write_step(step_bytes).await? else { return Ok(()) };
-            self.engine.metrics.journal_sorted_bytes_total.add(bytes as u64);
-            self.pace(bytes, 1, began).await;
+        if !failed.is_empty() {
+            changed.into_iter().for_each(|key| engine.request_checkpoint(key));
+            return None;
         }
+        self.pace(pace, 0, operations, began).await;
+        Some(changed)
     }
 
-    fn end_job(&self, key: TopicPartition, job: SortJob<W::Files>) {
+    async fn flush_group(
+        &self,
+        written: &[(TopicPartition, SortJob<W::Files>)],
+    ) -> Vec<Result<(), StorageError>> {
+        let files = self.engine.world.files();
+        if self.engine.life.is_stopping.get() && shares_flush(files, written.len()) {
+            match written[0].1.flush_file_system().await {
+                Ok(false) => {}
+                outcome => return vec![outcome.map(drop); written.len()],
+            }
+        }
+        join_all(written.iter().map(|(_, job)| job.flush(files))).await
+    }
+
+    async fn write_job(&self, job: &mut SortJob<W::Files>, pace: Pace) -> Result<(), StorageError> {
         let engine = &self.engine;
-        let end = |log: &mut crate::log::PartitionLog<_>| {
-            let was_waiting = log.is_compaction_waiting();
-            let damage = log.end_sort(job);
-            if was_waiting && !log.is_compaction_waiting() {
-                engine.signals.compaction_due.notify();
-            }
-            if log.is_sorted() && std::mem::take(&mut log.is_expiry_waiting) {
-                engine.signals.retention_due.notify();
-            }
-            (damage, log.has_obsolete_files())
-        };
-        let Some((damage, has_obsolete_files)) = engine.with_log(key, end) else { return };
-        engine.journal_files.has_sorted.set(true);
-        engine.track(key);
-        damage.iter().for_each(|error| engine.note_damage(key, error));
-        if has_obsolete_files {
-            engine.request_checkpoint(key);
+        loop {
+            let step_bytes = if pace == Pace::Urgent {
+                CHUNK_BYTES_MAX
+            } else {
+                engine.disk.scheduler.borrow().step_bytes()
+            };
+            let began = engine.world.mono();
+            let Some(step) = job.write_step(step_bytes).await? else { return Ok(()) };
+            engine.metrics.journal_sorted_bytes_total.add(step.bytes as u64);
+            self.pace(pace, step.bytes, step.operations, began).await;
         }
+    }
+
+    /// Returns whether the job has changed a span.
+    fn end_job(&self, key: TopicPartition, job: SortJob<W::Files>) -> bool {
+        let engine = &self.engine;
+        let ended = engine.table.borrow_mut().logs.get_mut(&key).map(|stored| stored.log.end_sort(job));
+        let (has_changed, damage) = ended.unwrap_or_default();
+        damage.iter().for_each(|error| engine.note_damage(key, error));
+        has_changed
     }
 
     /// The batches are durable in the journal and can be read there, so a failure to sort them loses nothing.
     async fn handle_failure(&self, key: TopicPartition, error: &StorageError) {
         let engine = &self.engine;
         match error {
-            StorageError::Io(IoError::NotFound(_)) if !engine.awaits_repair(key) => {
-                engine.begin_repair(key, error)
-            }
-            StorageError::Io(IoError::NotFound(_)) => {}
-            error if error.is_shortage() => {
-                if let Some(suppressed) = engine.may_log("sorting") {
-                    let what =
-                        "out of space or file descriptors: acknowledged batches stay in the journal for now";
-                    tracing::error!(partition = %engine.name_of(key), %error, suppressed, "{what}");
-                }
-                engine.shortage.note_error(error);
-                if matches!(error, StorageError::Io(IoError::NoSpace(_)))
-                    && !engine.sorting.lacks_space.replace(true)
-                {
-                    engine.journal.chain.borrow_mut().close_file();
-                    engine.signals.files_due.notify();
-                    if !engine.sorting.deletions.borrow().is_empty() {
-                        engine.reserve.shorten().await;
-                    }
-                }
-            }
+            StorageError::Io(IoError::NotFound(_)) => engine.note_missing_dir(key, error),
+            error if error.is_shortage() => engine.note_sorting_shortage(key, error).await,
             error => engine.fail_log_dir(error),
         }
     }
+}
 
-    /// Sorts a log below an address that the start has found in the journal, and that isn't open. Returns false if there
-    /// is none.
-    async fn sort_unopened(&self, upto: u64) -> bool {
-        let engine = &self.engine;
-        let found = {
-            let table = engine.table.borrow();
-            let due = table
-                .unopened
-                .iter()
-                .find(|(_, it)| it.needed_from.is_some_and(|from| from < upto) && !it.status.has(Work::Sort));
-            due.map(|(key, it)| (*key, it.log.borrow().clone(), it.status.claim(Work::Sort)))
-        };
-        let Some((key, log, claim)) = found else { return false };
-        match sort_unopened(&engine.journal, &engine.dir_of(key), &log, |mark| mark).await {
-            Ok(_) => {
-                engine
-                    .table
-                    .borrow()
-                    .unopened
-                    .get(&key)
-                    .iter()
-                    .for_each(|it| it.log.borrow_mut().segments.clear());
-                engine.track(key);
-                engine.signals.flushed.notify();
-            }
-            Err(error) => {
-                drop(claim);
-                self.handle_failure(key, &error).await;
-                engine.world.sleep(RETRY_PAUSE).await;
-            }
+impl<W: World> Engine<W> {
+    /// Records that sorting has run out of space or file descriptors, and makes room if sorting frees more.
+    pub(super) async fn note_sorting_shortage(&self, key: TopicPartition, error: &StorageError) {
+        if let Some(suppressed) = self.may_log("sorting") {
+            let what = "out of space or file descriptors: acknowledged batches stay in the journal for now";
+            tracing::error!(partition = %self.name_of(key), %error, suppressed, "{what}");
         }
-        true
+        self.shortage.note_error(error);
+        if matches!(error, StorageError::Io(IoError::NoSpace(_))) && self.sorting.is_short.get() {
+            self.reserve.shorten().await;
+        }
     }
 }

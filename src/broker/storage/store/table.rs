@@ -1,71 +1,76 @@
-//! The logs of a shard, and which of them still need the journal.
+//! The logs of a shard, whether they are open or not.
 
-use crate::log::PartitionLog;
-use crate::status::{Claim, LogState, LogStatus};
+use crate::journal::Holds;
+use crate::log::{DetachedLog, PartitionLog};
+use crate::status::{LogState, LogStatus};
 use ringlog_base::TopicPartition;
 use ringlog_io::Files;
-use ringlog_log::journal::JournaledLog;
-use std::cell::RefCell;
+use ringlog_log::journal::{Address, JournaledLog};
+use ringlog_log::layout::Span;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::rc::Rc;
-
-/// The logs that need the journal, each with the address from which it does, ordered by address.
-pub(super) type Unsorted = BTreeSet<(u64, TopicPartition)>;
+use std::time::Duration;
 
 /// An open log, and what the background tasks remember about it.
 pub(super) struct StoredLog<F: Files> {
     pub(super) log: PartitionLog<F>,
-    /// The log's address in `Table::unsorted`.
-    pub(super) needed_from: Option<u64>,
     /// A compaction run has failed. The log isn't compacted again until the broker restarts.
     pub(super) uncompactable: bool,
     /// When the log was first found to differ from its checkpoint, in milliseconds of the monotonic clock.
     pub(super) uncheckpointed_since_ms: Option<u64>,
-    /// The exclusive claim of a truncation that has failed. The files may not match the log in memory, so nothing may
-    /// write to them until the log is closed.
-    pub(super) failed_truncation: Option<Claim>,
 }
 
 impl<F: Files> StoredLog<F> {
     pub(super) fn new(log: PartitionLog<F>) -> Self {
-        StoredLog {
-            log,
-            needed_from: None,
-            uncompactable: false,
-            uncheckpointed_since_ms: None,
-            failed_truncation: None,
-        }
+        StoredLog { log, uncompactable: false, uncheckpointed_since_ms: None }
     }
 
     pub(super) fn state(&self) -> LogState {
         self.log.status.state()
     }
-
-    /// Updates the log's place among the logs that need the journal.
-    pub(super) fn track(&mut self, key: TopicPartition, unsorted: &mut Unsorted) {
-        let address = self.log.needed_from().filter(|_| self.failed_truncation.is_none());
-        move_to(unsorted, key, &mut self.needed_from, address);
-    }
 }
 
-/// What the start has found in the journal of a log that isn't open yet. A log whose truncation has failed is treated
-/// alike, because only its checkpoint knows which of its bytes are still valid.
-pub(super) struct UnopenedLog {
-    pub(super) log: Rc<RefCell<JournaledLog>>,
-    /// The log's address in `Table::unsorted`.
-    pub(super) needed_from: Option<u64>,
-    /// Whoever opens, sorts or removes the log has a claim.
+/// The directory of a log: its partition, and the reason for which it was set aside, or none.
+pub(super) type LogDir = (TopicPartition, String);
+
+/// The directory that a partition's replica uses.
+pub(super) fn own_dir(key: TopicPartition) -> LogDir {
+    (key, String::new())
+}
+
+/// A log that isn't open, and may have bytes in the journal.
+pub(super) struct ClosedLog<F: Files> {
+    /// What the start has found of the partition in the journal, until the directory has it.
+    pub(super) journaled: Option<Rc<JournaledLog>>,
+    /// The segments, as they were last found. `None` if the directory is missing, or wasn't examined yet.
+    pub(super) detached: Option<Rc<DetachedLog<F>>>,
+    /// The directory has a log that nobody has deleted or set aside, so it must not be created anew.
+    pub(super) has_log: bool,
+    /// The directory has to be examined, because `detached` may lack something.
+    pub(super) is_unknown: bool,
+    /// When this process closed the log. Only `detached` knows its newest pieces then.
+    pub(super) closed_at: Option<Duration>,
+    /// The log is to be sorted, or is sorted as far as its damage allows.
+    pub(super) is_wanted: bool,
+    pub(super) is_sorted: bool,
+    /// Whoever opens, sorts, repairs or removes the log has a claim.
     pub(super) status: LogStatus,
+}
+
+impl<F: Files> Default for ClosedLog<F> {
+    fn default() -> Self {
+        let (journaled, detached, has_log, is_unknown, closed_at, is_wanted, is_sorted, status) =
+            Default::default();
+        ClosedLog { journaled, detached, has_log, is_unknown, closed_at, is_wanted, is_sorted, status }
+    }
 }
 
 pub(super) struct Table<F: Files> {
     pub(super) logs: BTreeMap<TopicPartition, StoredLog<F>>,
-    pub(super) unopened: BTreeMap<TopicPartition, UnopenedLog>,
-    pub(super) unsorted: Unsorted,
-    /// Logs that are gone while the journal or its summaries may still mention them, each with an address after its
-    /// last batch.
-    pub(super) removed: BTreeMap<TopicPartition, u64>,
+    pub(super) closed: BTreeMap<LogDir, ClosedLog<F>>,
+    /// Logs that are gone while a restart may still find their pieces, each with the ends of the lanes at that time.
+    pub(super) removed: BTreeMap<TopicPartition, Vec<Address>>,
     pub(super) checkpoints_due: DueLogs,
 }
 
@@ -82,6 +87,10 @@ impl DueLogs {
         self.due.extend(keys);
     }
 
+    pub(super) fn contains(&self, key: TopicPartition) -> bool {
+        self.due.contains(&key)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.due.is_empty()
     }
@@ -96,63 +105,40 @@ impl DueLogs {
 
 impl<F: Files> Default for Table<F> {
     fn default() -> Self {
-        let (logs, unopened, unsorted, removed, checkpoints_due) = Default::default();
-        Table { logs, unopened, unsorted, removed, checkpoints_due }
+        let (logs, closed, removed, checkpoints_due) = Default::default();
+        Table { logs, closed, removed, checkpoints_due }
     }
 }
 
 impl<F: Files> Table<F> {
-    pub(super) fn add_unopened(&mut self, logs: impl IntoIterator<Item = (TopicPartition, JournaledLog)>) {
-        for (key, log) in logs {
-            let log = Rc::new(RefCell::new(log));
-            self.unopened.insert(key, UnopenedLog { log, needed_from: None, status: LogStatus::default() });
-            self.track(key);
-        }
-    }
-
-    /// Updates the place of a log, whether it is open or not, among the logs that need the journal.
-    pub(super) fn track(&mut self, key: TopicPartition) {
-        if let Some(stored) = self.logs.get_mut(&key) {
-            stored.track(key, &mut self.unsorted);
-        }
-        if let Some(it) = self.unopened.get_mut(&key) {
-            move_to(&mut self.unsorted, key, &mut it.needed_from, it.log.borrow().first_address());
-        }
-    }
-
-    /// Takes a log out of the table, whether it is open or not. `end` is an address after its last batch.
-    pub(super) fn remove(&mut self, key: TopicPartition, end: u64) -> Option<PartitionLog<F>> {
-        let (stored, unopened) = (self.logs.remove(&key), self.unopened.remove(&key));
-        let needed_from = unopened.map(|it| it.needed_from).or(stored.as_ref().map(|it| it.needed_from))?;
-        move_to(&mut self.unsorted, key, &mut { needed_from }, None);
-        self.removed.insert(key, end);
-        stored.map(|stored| stored.log)
-    }
-
     /// Whether a new log of a partition could be mixed up with an earlier log in the journal.
     pub(super) fn was_here(&self, key: TopicPartition) -> bool {
-        self.removed.contains_key(&key) || self.unopened.contains_key(&key)
+        let has_pieces = |it: &ClosedLog<F>| it.journaled.is_some() || it.closed_at.is_some();
+        self.removed.contains_key(&key) || self.closed.get(&own_dir(key)).is_some_and(has_pieces)
     }
 
-    /// The removed logs that have no batches from an address on.
-    pub(super) fn removed_before(&self, address: u64) -> Vec<(TopicPartition, u64)> {
-        self.removed.iter().filter(|(_, end)| **end <= address).map(|(key, end)| (*key, *end)).collect()
+    /// Whether a directory has spans that nobody knows yet.
+    pub(super) fn has_unknown(&self) -> bool {
+        self.closed.values().any(|log| log.is_unknown)
     }
 
-    /// Forgets the logs from `removed_before`, unless they were removed again since.
-    pub(super) fn forget_removed(&mut self, logs: &[(TopicPartition, u64)]) {
-        for (key, end) in logs {
-            if self.removed.get(key) == Some(end) {
-                self.removed.remove(key);
-            }
+    /// Calls a function with the holds of every log.
+    pub(super) fn for_each_holds(&self, mut visit: impl FnMut(&Holds)) {
+        self.logs.values().for_each(|stored| visit(&stored.log.holds));
+        self.closed.values().filter_map(|log| log.detached.as_ref()).for_each(|log| visit(&log.holds()));
+    }
+
+    /// The spans of all logs, each with whether it can be sorted. The others only keep their files: a checkpoint still
+    /// has them, or they wait for a repair. The planner would otherwise propose them for ever.
+    pub(super) fn spans(&self) -> Vec<(Span, bool)> {
+        let mut spans = Vec::new();
+        self.for_each_holds(|holds| spans.extend(holds.released.iter().map(|span| (span.clone(), false))));
+        let mut add = |span: &Span, is_sortable| spans.push((span.clone(), is_sortable));
+        self.logs.values().for_each(|stored| stored.log.for_each_span(&mut add));
+        for it in self.closed.values() {
+            it.detached.iter().for_each(|log| log.for_each_span(|span| add(span, !it.is_sorted)));
         }
-    }
-}
-
-fn move_to(unsorted: &mut Unsorted, key: TopicPartition, place: &mut Option<u64>, address: Option<u64>) {
-    if *place != address {
-        std::mem::replace(place, address).map(|before| unsorted.remove(&(before, key)));
-        unsorted.extend(address.map(|address| (address, key)));
+        spans
     }
 }
 

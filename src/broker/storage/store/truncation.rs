@@ -4,13 +4,14 @@ use super::LogStore;
 use super::engine::Engine;
 use super::owner::{StoreEvent, Truncation};
 use crate::StorageError;
+use crate::log::TruncationJob;
 use crate::status::{Claim, LogState, Work};
 use ringlog_base::TopicPartition;
 use ringlog_io::{IoError, World};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The longest wait in `flush_to_files`.
+/// The longest wait in `flush`.
 const FLUSH_WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl<W: World> LogStore<W> {
@@ -19,8 +20,14 @@ impl<W: World> LogStore<W> {
         let claim =
             self.engine.table.borrow().logs.get(&key).map(|stored| stored.log.status.claim(Work::Truncation));
         let Some(claim) = claim else { return };
-        let run =
-            TruncationRun { engine: self.engine.clone(), key, truncation, _claim: claim, exclusive: None };
+        let run = TruncationRun {
+            engine: self.engine.clone(),
+            key,
+            truncation,
+            _claim: claim,
+            exclusive: None,
+            job: None,
+        };
         self.engine.world.spawn(run.run());
     }
 
@@ -32,18 +39,24 @@ impl<W: World> LogStore<W> {
         }
     }
 
-    /// Waits until the segment files of a log have all its batches, or the log is closed. Returns false if the disk is
-    /// full, or that takes too long.
-    pub async fn flush_to_files(&self, key: TopicPartition) -> bool {
+    /// Waits until all batches of a log are durable, or the log is closed. Returns false if the disk is full, or that
+    /// takes too long.
+    pub async fn flush(&self, key: TopicPartition) -> bool {
         let engine = &self.engine;
-        let is_sorted = || engine.with_log(key, |log| log.is_sorted()).unwrap_or(true);
-        engine.sorting.awaited_until.set(engine.world.mono() + FLUSH_WAIT_MAX);
-        engine.request_commit();
-        engine.request_sort(key);
-        let done = engine.signals.flushed.until(|| is_sorted() || engine.saves_space());
-        engine.within(FLUSH_WAIT_MAX, done).await;
-        engine.sorting.awaited_until.take();
-        is_sorted()
+        engine.within(FLUSH_WAIT_MAX, engine.until_durable(key)).await;
+        engine.is_durable(key)
+    }
+}
+
+impl<W: World> Engine<W> {
+    fn is_durable(&self, key: TopicPartition) -> bool {
+        self.with_log(key, |log| log.is_durable()).unwrap_or(true)
+    }
+
+    /// Waits until all batches of a log are durable, or can't be written for now.
+    async fn until_durable(&self, key: TopicPartition) {
+        self.request_commit();
+        self.signals.flushed.until(|| self.is_durable(key) || self.journal.unwritten.is_stuck.get()).await;
     }
 }
 
@@ -55,6 +68,7 @@ struct TruncationRun<W: World> {
     _claim: Claim,
     /// Held from the first attempt to the last, because an attempt that fails may have changed the files.
     exclusive: Option<Claim>,
+    job: Option<TruncationJob<W::Files>>,
 }
 
 impl<W: World> TruncationRun<W> {
@@ -72,18 +86,8 @@ impl<W: World> TruncationRun<W> {
                 }
             }
         };
-        if let Some(claim) = self.exclusive.take().filter(|_| done.is_none()) {
-            let table = &mut *engine.table.borrow_mut();
-            let stored = table.logs.get_mut(&log).filter(|stored| stored.failed_truncation.is_none());
-            let journaled = stored.map(|stored| {
-                stored.failed_truncation = Some(claim);
-                (log, stored.log.journaled())
-            });
-            table.add_unopened(journaled);
-        }
         drop(self);
-        engine.track(log);
-        engine.signals.sort_due.notify();
+        engine.signals.plan_due.notify();
         engine.report(StoreEvent::Truncated { log, done });
     }
 
@@ -103,11 +107,28 @@ impl<W: World> TruncationRun<W> {
 
     /// Returns what was removed; `None` if the log is offline or closed.
     async fn attempt(&mut self) -> Result<Option<Truncation>, StorageError> {
+        if self.job.is_none() {
+            self.job = self.begin_job().await?;
+        }
+        let (engine, Some(job)) = (&self.engine, &self.job) else { return Ok(None) };
+        engine.save_deadlines().await;
+        job.run().await?;
+        let done = match self.truncation {
+            Truncation::To(_) => Truncation::To(job.end_offset()),
+            restart @ Truncation::Restart(_) => restart,
+        };
+        let ended = self
+            .job
+            .take()
+            .and_then(|job| engine.with_log(self.key, |log| log.end_truncation(job, engine.world.wall_ms())));
+        Ok(ended.map(|()| done))
+    }
+
+    /// Waits for exclusive access to the files, and finds out what to remove. `None` if the log is offline or closed.
+    async fn begin_job(&mut self) -> Result<Option<TruncationJob<W::Files>>, StorageError> {
         let (engine, key) = (&self.engine, self.key);
-        engine.request_commit();
-        let is_durable = || engine.with_log(key, |log| log.is_durable()).unwrap_or(true);
-        engine.signals.flushed.until(|| is_durable() || engine.unwritten.is_stuck.get()).await;
-        if !is_durable() {
+        engine.until_durable(key).await;
+        if !engine.is_durable(key) {
             return Err(IoError::NoSpace(engine.dir_of(key)).into());
         }
         let Some((claim, status)) =
@@ -119,31 +140,19 @@ impl<W: World> TruncationRun<W> {
         // Wake a compaction run that waits for a checkpoint, because no checkpoint is written during the truncation.
         engine.signals.checkpointed.notify();
         status.wait_for_all(&[Work::Truncation, Work::Exclusive]).await;
-        let now_ms = engine.world.wall_ms();
-        match self.truncation {
-            Truncation::To(to) => {
-                let Some(plan) = engine.with_log(key, |log| log.plan_truncation(to)) else { return Ok(None) };
-                let point = plan.run().await?;
-                let job = engine.with_contents(key, |contents| {
-                    let (mut producers, mut epochs) =
-                        (contents.producers().clone(), contents.epochs().clone());
-                    producers.truncate_end(point.offset());
-                    epochs.truncate_end(point.offset());
-                    let high_watermark = contents.high_watermark();
-                    engine.with_log(key, |log| log.begin_truncation(point, producers, epochs, high_watermark))
-                });
-                let Some(job) = job.flatten() else { return Ok(None) };
-                job.run().await?;
-                let ended = engine.with_log(key, |log| log.end_truncation(point, now_ms));
-                Ok(ended.map(|()| Truncation::To(point.offset())))
-            }
-            Truncation::Restart(at) => {
-                let Some(job) = engine.with_log(key, |log| log.begin_restart(at)) else {
-                    return Ok(None);
-                };
-                job.run().await?;
-                Ok(engine.with_log(key, |log| log.restart_at(at, now_ms)).map(|()| self.truncation))
-            }
-        }
+        let to = match self.truncation {
+            Truncation::To(to) => to,
+            Truncation::Restart(at) => return Ok(engine.with_log(key, |log| log.begin_restart(at))),
+        };
+        let Some(plan) = engine.with_log(key, |log| log.plan_truncation(to)) else { return Ok(None) };
+        let point = plan.run().await?;
+        let job = engine.with_contents(key, |contents| {
+            let (mut producers, mut epochs) = (contents.producers().clone(), contents.epochs().clone());
+            producers.truncate_end(point.offset());
+            epochs.truncate_end(point.offset());
+            let high_watermark = contents.high_watermark();
+            engine.with_log(key, |log| log.begin_truncation(point, producers, epochs, high_watermark))
+        });
+        Ok(job.flatten())
     }
 }

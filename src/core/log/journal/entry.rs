@@ -1,22 +1,28 @@
-//! The format of a journal entry. All numbers are big-endian.
+//! The format of a journal entry, and of the index of a journal file. All numbers are big-endian.
 //!
-//! | section | content |
+//! | section of an entry | content |
 //! |---|---|
-//! | header | magic number; CRC-32C of the rest of the header and the directory; CRC-32C of the data; `EntryHeader` |
-//! | data | record batches in the order of their appends; the first and the last may continue in other entries |
-//! | directory | `Directory`: which bytes of the data belong to which segment |
+//! | header | magic number; CRC-32C of the rest of the header and the directory; where the entry belongs |
+//! | data | record batches in the order of their appends; a large batch may continue in the next entry |
+//! | directory | `Directory`: which bytes of the data belong to which segment, with a CRC-32C for each piece |
 //! | padding | zeros up to the next block |
 //!
-//! The index of a journal file has the header and the directory of each entry, without the data.
+//! The index of a file has all of each entry that a restart needs: header, directory, and the head of each batch. It is
+//! written in chunks, each with a checksum and padded to whole blocks.
 
-use super::{PARTITION_BYTES, put_len, put_partition, read_len, read_partition, read_u64};
+use super::{Address, ChainId, Generation};
+use crate::codec::{
+    self, PARTITION_BYTES, framed, put_len, put_partition, read_partition, read_u64, unframed,
+};
 use crate::segment::SegmentHeader;
 use bytes::Bytes;
-use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX};
+use ringlog_base::limits::{BATCH_HEADER_BYTES, BLOCK_BYTES, CHUNK_BYTES_MAX};
 use ringlog_base::{Offset, TopicPartition};
+use ringlog_wire::batch::{BatchMeta, EndMarker};
 use ringlog_wire::{DecodeError, Reader};
 
-const MAGIC: &[u8; 8] = b"RINGJNL\x02";
+const MAGIC: &[u8; 8] = b"RINGJNL\x03";
+const INDEX_MAGIC: &[u8; 8] = b"RINGJIX\x01";
 
 /// Size of an entry's header, which the data follows.
 pub const ENTRY_HEADER_BYTES: usize = 56;
@@ -24,43 +30,52 @@ pub const ENTRY_HEADER_BYTES: usize = 56;
 /// Size of the largest entry.
 pub const ENTRY_BYTES_MAX: usize = CHUNK_BYTES_MAX;
 
+/// Size of the largest piece. A reader needs the whole piece to verify it.
+pub const PIECE_BYTES_MAX: usize = 256 << 10;
+
+/// The head of a batch has at most this many bytes. The first piece of a batch has at least the head.
+pub const HEAD_BYTES_MAX: usize = 255;
+
 /// The part of the header that its CRC doesn't cover: the magic number and the CRC itself.
 const UNCHECKED_BYTES: usize = 12;
-const PART_BYTES: usize = PARTITION_BYTES + 8 + 8 + 1 + 8 + 8;
-const PIECE_BYTES: usize = 2 + 4;
+const PART_BYTES: usize = PARTITION_BYTES + 8 + 8 + 8 + 1 + 8 + 8;
+const PIECE_BYTES: usize = 2 + 1 + 4 + 4;
+/// A directory has three addresses and three counts.
+const DIRECTORY_BYTES_MIN: usize = 3 * 8 + 3 * 4;
 
-/// Addresses and file positions above this value are damage, and can't overflow in sums.
-const NUMBER_MAX: u64 = 1 << 62;
-
-/// Where an entry belongs. A file that is used again still has old entries, which have another file number.
+/// Where an entry belongs. A file that is used again still has old entries, which have another address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryHeader {
-    /// The journal's ID.
+    /// The ID of the data directory's journal: a random number. Clients don't know the ID, so they can't produce
+    /// records that a restart would mistake for an entry.
     pub journal: u64,
-    /// The number of the file that the entry was written to.
-    pub file: u64,
-    pub address: u64,
-    /// All entries below this address were durable when this entry was written.
-    pub durable: u64,
+    pub address: Address,
+    /// All entries of the chain below this address were durable when this entry was written.
+    pub durable: Address,
 }
 
-/// The bytes of one segment in an entry. They are consecutive in the segment's file.
+/// The bytes of one segment in an entry. They are consecutive in the segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// The header of the segment's file, which may not exist yet.
+    /// The header of the segment's file, which may not exist.
     pub segment: SegmentHeader,
-    /// Where the first byte belongs in the file.
+    pub generation: Generation,
+    /// Where the first byte belongs in the segment.
     pub position: u64,
     /// The offset after the last batch that ends in this entry. `None` if no batch does.
     pub next: Option<Offset>,
 }
 
-/// Consecutive bytes of an entry's data.
+/// A batch in an entry's data, or a part of a large batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece {
     /// The index of the part that the bytes belong to.
     pub part: u16,
+    pub begins_batch: bool,
+    pub ends_batch: bool,
     pub len: u32,
+    /// The CRC-32C of the bytes. A batch's own CRC would also fit another partition's batch in a stale sector.
+    pub crc: u32,
 }
 
 /// The contents of an entry.
@@ -69,10 +84,14 @@ pub struct Directory {
     pub parts: Vec<Part>,
     /// The pieces, in the order in which they are in the data.
     pub pieces: Vec<Piece>,
+    /// The end of the previous entry of the chain, which may be in the previous file.
+    pub follows: Address,
     /// The partitions of the previous entry, which have lost records if that entry is damaged.
     pub previous: Vec<TopicPartition>,
-    /// The size of the previous entry; 0 if its partitions aren't listed.
-    pub previous_size: u64,
+    /// What the previous entry follows; the same as `follows` if its partitions aren't listed.
+    pub previous_follows: Address,
+    /// `ChainHead::oldest` when the entry was written. A restart uses it if the head is lost.
+    pub oldest: Address,
 }
 
 impl Directory {
@@ -82,22 +101,26 @@ impl Directory {
     /// The size of the encoded directory.
     #[must_use]
     pub fn size(&self) -> usize {
-        20 + self.parts.len() * PART_BYTES
+        DIRECTORY_BYTES_MIN
+            + self.parts.len() * PART_BYTES
             + self.pieces.len() * PIECE_BYTES
             + self.previous.len() * PARTITION_BYTES
     }
 
-    /// Completes an entry whose data is in `entry` after the space for the header, and appends the entry's header and
-    /// directory to `index`. Returns the size of the entry. `entry` must have room for the directory and the padding.
+    /// Completes an entry whose data is in `entry` after the space for the header, and appends its record to `index`.
+    /// Returns the size of the entry. `entry` must have room for the directory and the padding.
     pub fn seal(&self, header: EntryHeader, entry: &mut [u8], index: &mut Vec<u8>) -> usize {
         let data_end = ENTRY_HEADER_BYTES + self.pieces.iter().map(|piece| piece.len as usize).sum::<usize>();
-        let start = index.len();
+        let (start, Address { file, position }) = (index.len(), header.address);
         index.extend_from_slice(MAGIC);
         index.extend_from_slice(&[0; 4]);
-        index.extend_from_slice(&crc32c::crc32c(&entry[ENTRY_HEADER_BYTES..data_end]).to_be_bytes());
-        for number in [header.journal, header.file, header.address, header.durable] {
-            index.extend_from_slice(&number.to_be_bytes());
-        }
+        index.extend_from_slice(&file.chain.run.to_be_bytes());
+        index.extend_from_slice(&header.journal.to_be_bytes());
+        index.extend_from_slice(&u64::from(file.number).to_be_bytes());
+        index.extend_from_slice(&file.chain.shard.to_be_bytes());
+        index.extend_from_slice(&u16::from(file.chain.lane).to_be_bytes());
+        index.extend_from_slice(&position.to_be_bytes());
+        header.durable.encode_in_chain(index);
         put_len(index, data_end - ENTRY_HEADER_BYTES);
         put_len(index, self.size());
         self.encode(index);
@@ -111,13 +134,28 @@ impl Directory {
         entry[..ENTRY_HEADER_BYTES].copy_from_slice(header);
         entry[data_end..end].copy_from_slice(directory);
         entry[end..size].fill(0);
+        for (_, bytes) in self.with_bytes(&entry[ENTRY_HEADER_BYTES..]).filter(|(it, _)| it.begins_batch) {
+            let head = BatchHead::bytes_of(bytes);
+            index.push(u8::try_from(head.len()).expect("a head is short"));
+            index.extend_from_slice(head);
+        }
         size
+    }
+
+    /// Each piece with its bytes. `data` must have all of them.
+    fn with_bytes<'a>(&'a self, mut data: &'a [u8]) -> impl Iterator<Item = (&'a Piece, &'a [u8])> {
+        self.pieces.iter().map(move |piece| {
+            let bytes;
+            (bytes, data) = data.split_at(piece.len as usize);
+            (piece, bytes)
+        })
     }
 
     fn encode(&self, bytes: &mut Vec<u8>) {
         put_len(bytes, self.parts.len());
-        for Part { segment, position, next } in &self.parts {
+        for Part { segment, generation, position, next } in &self.parts {
             put_partition(bytes, segment.partition);
+            bytes.extend_from_slice(&generation.0.to_be_bytes());
             bytes.extend_from_slice(&segment.base_offset.to_be_bytes());
             bytes.extend_from_slice(&segment.created_ms.to_be_bytes());
             bytes.push(u8::from(segment.has_offset_gaps));
@@ -127,29 +165,40 @@ impl Directory {
         put_len(bytes, self.pieces.len());
         for piece in &self.pieces {
             bytes.extend_from_slice(&piece.part.to_be_bytes());
+            bytes.push(u8::from(piece.begins_batch) | u8::from(piece.ends_batch) << 1);
             bytes.extend_from_slice(&piece.len.to_be_bytes());
+            bytes.extend_from_slice(&piece.crc.to_be_bytes());
         }
-        bytes.extend_from_slice(&self.previous_size.to_be_bytes());
+        [self.follows, self.previous_follows, self.oldest]
+            .into_iter()
+            .for_each(|it| it.encode_in_chain(bytes));
         put_len(bytes, self.previous.len());
         for &partition in &self.previous {
             put_partition(bytes, partition);
         }
     }
 
-    fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
+    fn decode(bytes: Bytes, chain: ChainId) -> Result<Self, DecodeError> {
         let (r, mut directory) = (&mut Reader::new(bytes), Directory::default());
         for _ in 0..r.u32()? {
-            let (segment, position) = read_segment_place(r)?;
-            directory.parts.push(Part { segment, position, next: Some(r.i64()?).filter(|next| *next >= 0) });
+            let (partition, generation) = (read_partition(r)?, Generation(read_u64(r)?));
+            let plain = SegmentHeader::plain(partition, r.i64()?, r.i64()?);
+            let segment = SegmentHeader { has_offset_gaps: r.bool()?, ..plain };
+            let (position, next) = (codec::position(read_u64(r)?)?, Some(r.i64()?).filter(|next| *next >= 0));
+            directory.parts.push(Part { segment, generation, position, next });
         }
         for _ in 0..r.u32()? {
-            let piece = Piece { part: r.i16()?.cast_unsigned(), len: r.u32()? };
-            if usize::from(piece.part) >= directory.parts.len() {
+            let (part, flags, len, crc) = (r.i16()?.cast_unsigned(), r.i8()?, r.u32()?, r.u32()?);
+            if usize::from(part) >= directory.parts.len() || !(1..=PIECE_BYTES_MAX).contains(&(len as usize))
+            {
                 return Err(DecodeError::Value);
             }
-            directory.pieces.push(piece);
+            let (begins_batch, ends_batch) = (flags & 1 != 0, flags & 2 != 0);
+            directory.pieces.push(Piece { part, begins_batch, ends_batch, len, crc });
         }
-        directory.previous_size = read_u64(r)?;
+        for address in [&mut directory.follows, &mut directory.previous_follows, &mut directory.oldest] {
+            *address = Address::decode_in_chain(r, chain)?;
+        }
         for _ in 0..r.u32()? {
             directory.previous.push(read_partition(r)?);
         }
@@ -157,20 +206,30 @@ impl Directory {
     }
 }
 
-/// Reads the header of a segment, and a position in its file.
-pub(super) fn read_segment_place(r: &mut Reader) -> Result<(SegmentHeader, u64), DecodeError> {
-    let plain = SegmentHeader::plain(read_partition(r)?, r.i64()?, r.i64()?);
-    Ok((SegmentHeader { has_offset_gaps: r.bool()?, ..plain }, read_bounded(r)?))
+/// What a restart needs of a batch to restore the leader epochs, the producers and their transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BatchHead {
+    pub meta: BatchMeta,
+    pub marker: Option<EndMarker>,
 }
 
-fn read_bounded(r: &mut Reader) -> Result<u64, DecodeError> {
-    Some(read_u64(r)?).filter(|number| *number <= NUMBER_MAX).ok_or(DecodeError::Value)
+impl BatchHead {
+    /// The header at the start of a piece. A control batch is short, and its record is needed too.
+    fn bytes_of(piece: &[u8]) -> &[u8] {
+        let is_control = BatchMeta::read(piece).is_some_and(|meta| meta.is_control());
+        &piece[..piece.len().min(if is_control { HEAD_BYTES_MAX } else { BATCH_HEADER_BYTES })]
+    }
+
+    /// `None` if the bytes don't suffice, so that the batch has to be read.
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let meta = BatchMeta::read(bytes).filter(|meta| !meta.is_control() || meta.bytes == bytes.len())?;
+        Some(BatchHead { meta, marker: EndMarker::read(bytes) })
+    }
 }
 
 /// The fields of an entry's header, before their CRC is checked.
 struct Unchecked {
     crc: u32,
-    data_crc: u32,
     header: EntryHeader,
     data_len: usize,
     directory_len: usize,
@@ -179,42 +238,36 @@ struct Unchecked {
 impl Unchecked {
     fn read(bytes: &[u8]) -> Option<Self> {
         let fields = bytes.get(..ENTRY_HEADER_BYTES)?.strip_prefix(MAGIC)?;
-        let read = |r: &mut Reader| {
-            let (crc, data_crc) = (r.u32()?, r.u32()?);
-            let (journal, file) = (read_u64(r)?, read_u64(r)?);
-            let header = EntryHeader { journal, file, address: read_bounded(r)?, durable: read_bounded(r)? };
-            Ok::<_, DecodeError>(Unchecked {
-                crc,
-                data_crc,
-                header,
-                data_len: read_len(r)?,
-                directory_len: read_len(r)?,
-            })
-        };
-        read(&mut Reader::new(Bytes::copy_from_slice(fields))).ok().filter(|it| it.size() <= ENTRY_BYTES_MAX)
+        let r = &mut Reader::new(Bytes::copy_from_slice(fields));
+        let (crc, run, journal) = (r.u32().ok()?, r.u32().ok()?, read_u64(r).ok()?);
+        let number = u32::try_from(r.i64().ok()?).ok()?;
+        let chain =
+            ChainId { run, shard: r.i16().ok()?.cast_unsigned(), lane: r.i16().ok()?.try_into().ok()? };
+        let address = chain.file(number).at(r.u32().ok()?);
+        let header = EntryHeader { journal, address, durable: Address::decode_in_chain(r, chain).ok()? };
+        let (data_len, directory_len) = (r.u32().ok()? as usize, r.u32().ok()? as usize);
+        Some(Unchecked { crc, header, data_len, directory_len }).filter(|it| it.size() <= ENTRY_BYTES_MAX)
     }
 
     fn size(&self) -> usize {
         (ENTRY_HEADER_BYTES + self.data_len + self.directory_len).next_multiple_of(BLOCK_BYTES)
     }
 
-    /// Checks the header, which is at the start of `bytes`, and the directory, which is at `directory_at`.
-    fn check(&self, bytes: &[u8], directory_at: usize, position: u64) -> Option<FoundEntry> {
-        let encoded = bytes.get(directory_at..directory_at + self.directory_len)?;
-        if crc32c::crc32c_append(crc32c::crc32c(&bytes[UNCHECKED_BYTES..ENTRY_HEADER_BYTES]), encoded)
-            != self.crc
-        {
-            return None;
-        }
-        let directory = Directory::decode(Bytes::copy_from_slice(encoded)).ok()?;
-        let (header, size) = (self.header, self.size() as u64);
-        let len: u64 = directory.pieces.iter().map(|piece| u64::from(piece.len)).sum();
-        (len == self.data_len as u64 && position <= header.address).then_some(FoundEntry {
-            header,
-            position,
-            size,
+    /// Checks the header, which is at the start of `header`, and the directory at the start of `directory`.
+    fn check(&self, header: &[u8], directory: &[u8]) -> Option<FoundEntry> {
+        let encoded = directory.get(..self.directory_len)?;
+        let crc =
+            crc32c::crc32c_append(crc32c::crc32c(&header[UNCHECKED_BYTES..ENTRY_HEADER_BYTES]), encoded);
+        let chain = Some(self.header.address.chain()).filter(|_| crc == self.crc)?;
+        let directory = Directory::decode(Bytes::copy_from_slice(encoded), chain).ok()?;
+        let len: usize = directory.pieces.iter().map(|piece| piece.len as usize).sum();
+        let (heads, damaged) = Default::default();
+        (len == self.data_len && directory.follows <= self.header.address).then_some(FoundEntry {
+            header: self.header,
+            size: self.size(),
             directory,
-            is_intact: true,
+            heads,
+            damaged,
         })
     }
 }
@@ -223,54 +276,98 @@ impl Unchecked {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundEntry {
     pub header: EntryHeader,
-    /// The entry's position in its file.
-    pub position: u64,
     /// The entry's size, a multiple of the block size.
-    pub size: u64,
+    pub size: usize,
     pub directory: Directory,
-    /// False if the data doesn't match its CRC: the write was interrupted, or the data is damaged.
-    pub is_intact: bool,
+    /// For each piece, the head of the batch that it begins, if that is known.
+    pub heads: Vec<Option<BatchHead>>,
+    /// The indexes of the pieces that don't match their CRC: the write was interrupted, or the data is damaged.
+    pub damaged: Vec<usize>,
 }
 
 impl FoundEntry {
-    /// The header and the size that the first block of an entry claims. `None` if no entry begins there.
+    /// The header that the first block of an entry claims, the position of its directory, and its size. `None` if no
+    /// entry begins there.
     #[must_use]
-    pub fn peek(block: &[u8]) -> Option<(EntryHeader, usize)> {
-        Unchecked::read(block).map(|it| (it.header, it.size()))
+    pub fn peek(block: &[u8]) -> Option<(EntryHeader, usize, usize)> {
+        Unchecked::read(block).map(|it| (it.header, ENTRY_HEADER_BYTES + it.data_len, it.size()))
     }
 
-    /// Decodes the entry at the start of `bytes`, which were read from `position` in a file.
+    /// Decodes an entry without its data, from the bytes at its start and those from its directory on.
     #[must_use]
-    pub fn decode(bytes: &[u8], position: u64) -> Option<Self> {
-        let unchecked = Unchecked::read(bytes)?;
-        let data_end = ENTRY_HEADER_BYTES + unchecked.data_len;
-        let entry = unchecked.check(bytes, data_end, position)?;
-        Some(FoundEntry {
-            is_intact: crc32c::crc32c(&bytes[ENTRY_HEADER_BYTES..data_end]) == unchecked.data_crc,
-            ..entry
-        })
+    pub fn decode_directory(header: &[u8], directory: &[u8]) -> Option<Self> {
+        let entry = Unchecked::read(header)?.check(header, directory)?;
+        Some(FoundEntry { heads: vec![None; entry.directory.pieces.len()], ..entry })
+    }
+
+    /// Decodes the entry at the start of `bytes`, and verifies its pieces.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut entry = Self::decode_directory(bytes, bytes.get(Self::peek(bytes)?.1..)?)?;
+        for (index, (piece, bytes)) in entry.directory.with_bytes(&bytes[ENTRY_HEADER_BYTES..]).enumerate() {
+            if crc32c::crc32c(bytes) != piece.crc {
+                entry.damaged.push(index);
+            } else if piece.begins_batch {
+                entry.heads[index] = BatchHead::decode(BatchHead::bytes_of(bytes));
+            }
+        }
+        Some(entry)
+    }
+
+    /// Decodes the record of an index at the start of `bytes`, and moves on to the next record.
+    fn take_record(bytes: &mut &[u8]) -> Option<Self> {
+        let mut entry = Self::decode_directory(bytes, bytes.get(ENTRY_HEADER_BYTES..)?)?;
+        *bytes = bytes.get(ENTRY_HEADER_BYTES + Unchecked::read(bytes)?.directory_len..)?;
+        for (_, head) in entry.directory.pieces.iter().zip(&mut entry.heads).filter(|it| it.0.begins_batch) {
+            let (len, rest) = bytes.split_first()?;
+            let encoded;
+            (encoded, *bytes) = rest.split_at_checked(usize::from(*len))?;
+            *head = BatchHead::decode(encoded);
+        }
+        Some(entry)
     }
 
     /// The address after the entry.
     #[must_use]
-    pub fn end(&self) -> u64 {
-        self.header.address + self.size
+    pub fn end(&self) -> Address {
+        self.header.address.plus(self.size)
     }
 }
 
-/// Decodes the index of a journal file: the size of the file's entries, then their headers and directories. `None` if
-/// the index is incomplete or damaged.
+/// Encodes a chunk of a file's index from the records of some entries. `is_last` says that the file has no later entry.
 #[must_use]
-pub fn decode_index(bytes: &[u8]) -> Option<Vec<FoundEntry>> {
-    let (size, mut rest) = bytes.split_first_chunk()?;
-    let (mut entries, mut position) = (Vec::new(), 0);
-    while position < u64::from_be_bytes(*size) {
-        let unchecked = Unchecked::read(rest)?;
-        entries.push(unchecked.check(rest, ENTRY_HEADER_BYTES, position)?);
-        position += unchecked.size() as u64;
-        rest = &rest[ENTRY_HEADER_BYTES + unchecked.directory_len..];
+pub fn index_chunk(records: &[u8], is_last: bool) -> Vec<u8> {
+    let mut chunk = framed(INDEX_MAGIC, &[&[u8::from(is_last)], records].concat());
+    chunk.resize(chunk.len().next_multiple_of(BLOCK_BYTES), 0);
+    chunk
+}
+
+/// Reads the index of a journal file, chunk by chunk. It ends before the first chunk that is incomplete or damaged.
+#[derive(Debug)]
+pub struct FileIndex {
+    rest: Bytes,
+    /// Whether the chunks so far have listed all entries of the file.
+    pub is_complete: bool,
+}
+
+impl FileIndex {
+    #[must_use]
+    pub fn new(bytes: Bytes) -> Self {
+        FileIndex { rest: bytes, is_complete: false }
     }
-    // A damaged size must not hide the last entries.
-    (position == u64::from_be_bytes(*size) && position > 0 && rest.iter().all(|byte| *byte == 0))
-        .then_some(entries)
+}
+
+impl Iterator for FileIndex {
+    type Item = Vec<FoundEntry>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let body = unframed(INDEX_MAGIC, &self.rest).ok().filter(|_| !self.is_complete)?.rest();
+        let ((is_last, mut records), mut entries) = (body.split_first()?, Vec::new());
+        while !records.is_empty() {
+            entries.push(FoundEntry::take_record(&mut records)?);
+        }
+        let size = (codec::FRAME_BYTES + body.len()).next_multiple_of(BLOCK_BYTES);
+        (self.rest, self.is_complete) = (self.rest.slice(size.min(self.rest.len())..), *is_last != 0);
+        Some(entries)
+    }
 }

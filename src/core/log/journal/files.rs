@@ -1,197 +1,194 @@
-//! The names of a journal's files in the log directory, and the formats of its head and its summaries.
+//! The names of the journal's files in the log directory, and the formats of the manifest and the heads.
+//!
+//! Each file is named by another file, so that a restart notices when it is gone: the manifest names the heads, the heads
+//! and the manifest name the newest files of each chain, and the checkpoints of the logs name the older files.
 
-use super::{put_len, put_partition, read_len, read_partition, read_u64};
+use super::{Address, ChainId, FileId};
+use crate::codec::{framed, put_field, put_varint, read_fields, read_u64, read_varint, unframed};
 use bytes::Bytes;
-use ringlog_base::{Offset, TopicPartition};
 use ringlog_wire::{DecodeError, Reader};
 use std::fmt;
 
-const HEAD_MAGIC: &[u8; 8] = b"RINGJHD\x01";
-const SUMMARIES_MAGIC: &[u8; 8] = b"RINGJSM\x01";
+const HEAD_MAGIC: &[u8; 8] = b"RINGJHD\x02";
+const MANIFEST_MAGIC: &[u8; 8] = b"RINGMAN\x01";
 
-/// Identifies a file of a journal's chain.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ChainName {
-    /// The journal's ID.
-    pub journal: u64,
-    /// Later files have higher numbers. A number is never used twice.
-    pub number: u64,
-}
+/// The file with the `Manifest`, and its copy.
+pub const MANIFEST_FILE_NAMES: [&str; 2] = ["manifest", "manifest.copy"];
 
-/// The name of a file that belongs to the journal of a shard.
+/// The name of a file that belongs to the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JournalName {
-    /// `journal-SHARD` has the `JournalHead`. Earlier builds had their whole journal in this file.
+    /// `journal-SHARD` has the `JournalHead` in its first block, and the shard's `Erasures` in the second.
     Head(u16),
-    /// `journal-SHARD.summaries` has a `LogSummary` of each log that is ahead of its checkpoint.
-    Summaries(u16),
-    /// `journal-SHARD.ID.NUMBER.data` has entries.
-    Data(u16, ChainName),
-    /// `journal-SHARD.ID.NUMBER.index` spares a restart the reading of the entries.
-    Index(u16, ChainName),
-    /// `progress-SHARD` was written by earlier builds.
-    Progress(u16),
+    /// `journal-SHARD.RUN-LANE.NUMBER.data` has entries.
+    Data(FileId),
+    /// `journal-SHARD.RUN-LANE.NUMBER.index` spares a restart the reading of the entries.
+    Index(FileId),
 }
 
 impl JournalName {
-    /// Parses a file name. `None` if the file belongs to no journal.
+    /// Parses a file name. `None` if the file doesn't belong to the journal.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
-        if let Some(shard) = name.strip_prefix("progress-") {
-            return shard.parse().ok().map(JournalName::Progress);
-        }
         let fields: Vec<&str> = name.strip_prefix("journal-")?.split('.').collect();
         let shard = fields[0].parse().ok()?;
-        let chain = || {
-            Some(ChainName {
-                journal: u64::from_str_radix(fields[1], 16).ok()?,
-                number: fields[2].parse().ok()?,
-            })
+        let file = || {
+            let (run, lane) = fields[1].split_once('-')?;
+            Some(
+                ChainId { run: run.parse().ok()?, shard, lane: lane.parse().ok()? }
+                    .file(fields[2].parse().ok()?),
+            )
         };
         let parsed = match fields[1..] {
             [] => JournalName::Head(shard),
-            ["summaries"] => JournalName::Summaries(shard),
-            [_, _, "data"] => JournalName::Data(shard, chain()?),
-            [_, _, "index"] => JournalName::Index(shard, chain()?),
+            [_, _, "data"] => JournalName::Data(file()?),
+            [_, _, "index"] => JournalName::Index(file()?),
             _ => return None,
         };
         (parsed.to_string() == name).then_some(parsed)
-    }
-
-    #[must_use]
-    pub fn shard(self) -> u16 {
-        use JournalName::{Data, Head, Index, Progress, Summaries};
-        let (Head(shard) | Summaries(shard) | Data(shard, _) | Index(shard, _) | Progress(shard)) = self;
-        shard
     }
 }
 
 impl fmt::Display for JournalName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match *self {
-            JournalName::Head(shard) => write!(f, "journal-{shard}"),
-            JournalName::Summaries(shard) => write!(f, "journal-{shard}.summaries"),
-            JournalName::Data(shard, it) => {
-                write!(f, "journal-{shard}.{:016x}.{:012}.data", it.journal, it.number)
-            }
-            JournalName::Index(shard, it) => {
-                write!(f, "journal-{shard}.{:016x}.{:012}.index", it.journal, it.number)
-            }
-            JournalName::Progress(shard) => write!(f, "progress-{shard}"),
-        }
+        let (FileId { chain: ChainId { run, shard, lane }, number }, kind) = match *self {
+            JournalName::Head(shard) => return write!(f, "journal-{shard}"),
+            JournalName::Data(file) => (file, "data"),
+            JournalName::Index(file) => (file, "index"),
+        };
+        write!(f, "journal-{shard}.{run:06}-{lane}.{number:010}.{kind}")
     }
 }
 
-/// Says which entries a restart has to find. The entries alone can't reveal that the oldest or the newest are missing.
-/// The head fits in one sector, so its write is never torn.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// Says which entries of a chain a restart has to find. The entries alone can't reveal that the oldest or the newest
+/// are missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ChainHead {
+    /// The checkpoints of the logs cover all entries below this address, so a restart begins here.
+    pub oldest: Address,
+    /// The entries below this address were durable. A chain of the newest run may have more.
+    pub durable: Address,
+    /// The number of shards in the chain's run, which determines the partitions that used the chain; 0 if unknown.
+    pub shards: u16,
+    /// Identifies the damage that an earlier start has found in the chain, and has reported (`Survey::fingerprint`).
+    pub reported: u32,
+}
+
+impl ChainHead {
+    /// The head of a chain without entries.
+    #[must_use]
+    pub fn empty(chain: ChainId, shards: u16) -> Self {
+        ChainHead { oldest: chain.start(), durable: chain.start(), shards, reported: 0 }
+    }
+
+    #[must_use]
+    pub fn chain(&self) -> ChainId {
+        self.oldest.chain()
+    }
+
+    fn encode(&self, bytes: &mut Vec<u8>) {
+        self.chain().encode(bytes);
+        self.oldest.encode_in_chain(bytes);
+        self.durable.encode_in_chain(bytes);
+        put_varint(bytes, self.shards.into());
+        put_varint(bytes, self.reported.into());
+    }
+
+    fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
+        let chain = ChainId::decode(r)?;
+        let (oldest, durable) = (Address::decode_in_chain(r, chain)?, Address::decode_in_chain(r, chain)?);
+        Ok(ChainHead { oldest, durable, shards: read_varint(r)?, reported: read_varint(r)? })
+    }
+}
+
+const TAG_RUN: u32 = 0;
+const TAG_CHAIN: u32 = 1;
+
+/// The chains that one shard writes in the current run. The head fits in one sector, so its write is never torn.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JournalHead {
     /// The journal's ID.
     pub journal: u64,
-    /// No log needs the bytes below this address.
-    pub oldest: u64,
-    /// The entries below this address were durable. The journal may have more.
-    pub durable: u64,
-    /// Entries that are missing or damaged below this address were reported already.
-    pub reported: u64,
-    /// The broker's number of shards, which determines the partitions that use the journal.
-    pub shards: u16,
+    pub run: u32,
     /// Whether the broker has stopped cleanly since it wrote the last entry.
     pub is_closed: bool,
+    pub chains: Vec<ChainHead>,
 }
 
 impl JournalHead {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let numbers = [
-            self.journal,
-            self.oldest,
-            self.durable,
-            self.reported,
-            self.shards.into(),
-            self.is_closed.into(),
-        ];
-        framed(HEAD_MAGIC, numbers.map(u64::to_be_bytes).as_flattened())
+        let mut body = Vec::new();
+        put_field(&mut body, TAG_RUN, |bytes| {
+            bytes.extend_from_slice(&self.journal.to_be_bytes());
+            put_varint(bytes, self.run.into());
+            bytes.push(self.is_closed.into());
+        });
+        self.chains.iter().for_each(|chain| put_field(&mut body, TAG_CHAIN, |bytes| chain.encode(bytes)));
+        framed(HEAD_MAGIC, &body)
     }
 
     /// Decodes a head. `None` if the bytes are damaged.
     #[must_use]
     pub fn decode(bytes: &Bytes) -> Option<Self> {
-        let r = &mut unframed(HEAD_MAGIC, bytes).ok()?;
-        let mut number = || read_u64(r).ok();
-        Some(JournalHead {
-            journal: number()?,
-            oldest: number()?,
-            durable: number()?,
-            reported: number()?,
-            shards: u16::try_from(number()?).ok().filter(|shards| *shards > 0)?,
-            is_closed: number()? != 0,
-        })
+        let mut head = JournalHead::default();
+        let read = read_fields(&mut unframed(HEAD_MAGIC, bytes).ok()?, |tag, r| {
+            match tag {
+                TAG_RUN => {
+                    (head.journal, head.run, head.is_closed) = (read_u64(r)?, read_varint(r)?, r.bool()?)
+                }
+                TAG_CHAIN => head.chains.push(ChainHead::decode(r)?),
+                _ => {}
+            }
+            Ok(())
+        });
+        read.ok().map(|()| head)
     }
 }
 
-/// What a log has gained since its checkpoint. One file has the summaries of all logs of a shard, because a checkpoint
-/// for each of thousands of logs would take too many writes. A restart can do without the file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogSummary {
-    /// The CRC of the log's checkpoint file; 0 without a file. The summary is void once that file has changed.
-    pub checkpoint_crc: u32,
-    /// Everything below this offset was durable.
-    pub durable: Offset,
-    /// A newer checkpoint, encoded. Empty if the log has too few new batches to need one.
-    pub checkpoint: Bytes,
+/// Says which heads the directory must have, and what a restart needs of earlier runs. A run writes no entry before
+/// the manifest names it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Manifest {
+    /// The journal's ID.
+    pub journal: u64,
+    /// The newest run, and its number of shards. Each of them has a head.
+    pub run: u32,
+    pub shards: u16,
+    /// The chains of earlier runs that have entries which no checkpoint may cover yet. They end at `durable`.
+    pub chains: Vec<ChainHead>,
 }
 
-/// Encodes the summaries of a journal's logs.
-#[must_use]
-pub fn encode_summaries(journal: u64, summaries: &[(TopicPartition, LogSummary)]) -> Vec<u8> {
-    let mut body = journal.to_be_bytes().to_vec();
-    for (key, summary) in summaries {
-        put_partition(&mut body, *key);
-        body.extend_from_slice(&summary.checkpoint_crc.to_be_bytes());
-        body.extend_from_slice(&summary.durable.to_be_bytes());
-        put_len(&mut body, summary.checkpoint.len());
-        body.extend_from_slice(&summary.checkpoint);
+impl Manifest {
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut body = Vec::new();
+        put_field(&mut body, TAG_RUN, |bytes| {
+            bytes.extend_from_slice(&self.journal.to_be_bytes());
+            put_varint(bytes, self.run.into());
+            put_varint(bytes, self.shards.into());
+        });
+        self.chains.iter().for_each(|chain| put_field(&mut body, TAG_CHAIN, |bytes| chain.encode(bytes)));
+        framed(MANIFEST_MAGIC, &body)
     }
-    framed(SUMMARIES_MAGIC, &body)
-}
 
-/// Decodes the summaries of a journal's logs.
-///
-/// # Errors
-/// The bytes are damaged, or belong to another journal.
-pub fn decode_summaries(
-    journal: u64,
-    bytes: &Bytes,
-) -> Result<Vec<(TopicPartition, LogSummary)>, DecodeError> {
-    let (r, mut summaries) = (&mut unframed(SUMMARIES_MAGIC, bytes)?, Vec::new());
-    if read_u64(r)? != journal {
-        return Err(DecodeError::Value);
+    /// Decodes a manifest. `None` if the bytes are damaged.
+    #[must_use]
+    pub fn decode(bytes: &Bytes) -> Option<Self> {
+        let mut it = Manifest::default();
+        let read = read_fields(&mut unframed(MANIFEST_MAGIC, bytes).ok()?, |tag, r| {
+            match tag {
+                TAG_RUN => (it.journal, it.run, it.shards) = (read_u64(r)?, read_varint(r)?, read_varint(r)?),
+                TAG_CHAIN => it.chains.push(ChainHead::decode(r)?),
+                _ => {}
+            }
+            Ok(())
+        });
+        read.ok().map(|()| it)
     }
-    while r.remaining() > 0 {
-        let (key, checkpoint_crc, durable, len) = (read_partition(r)?, r.u32()?, r.i64()?, read_len(r)?);
-        summaries.push((key, LogSummary { checkpoint_crc, durable, checkpoint: r.take(len)? }));
-    }
-    Ok(summaries)
-}
 
-/// Puts a magic number, the body's length and its CRC-32C before a body.
-fn framed(magic: &[u8; 8], body: &[u8]) -> Vec<u8> {
-    let mut bytes = magic.to_vec();
-    put_len(&mut bytes, body.len());
-    bytes.extend_from_slice(&crc32c::crc32c(body).to_be_bytes());
-    bytes.extend_from_slice(body);
-    bytes
-}
-
-/// The body of a frame as `framed` makes it.
-pub(super) fn unframed(magic: &[u8; 8], bytes: &Bytes) -> Result<Reader, DecodeError> {
-    let r = &mut Reader::new(bytes.clone());
-    let (found, len, crc) = (r.take(magic.len())?, read_len(r)?, r.u32()?);
-    let body = r.take(len)?;
-    if found == magic[..] && crc32c::crc32c(&body) == crc {
-        Ok(Reader::new(body))
-    } else {
-        Err(DecodeError::Value)
+    /// The newest of some copies. Within a run, the manifest only ever loses its chains.
+    pub fn newest(copies: impl IntoIterator<Item = Manifest>) -> Option<Manifest> {
+        copies.into_iter().max_by_key(|it| (it.run, it.chains.is_empty()))
     }
 }

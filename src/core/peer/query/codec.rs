@@ -228,7 +228,6 @@ enums! {
         13 DiskFailed,
         14 DiskHangs,
         15 SlowFlushes { mean_ms },
-        16 Journal { unsorted_bytes, near_limit_ms },
         17 DamageFound,
         18 LogDamaged { partition },
         19 RecordsLost { partition, from, upto },
@@ -244,6 +243,7 @@ enums! {
         29 LongRebalance { group, for_ms },
         30 Clock { wall_ms, jump_ms, jump_ago_ms },
         31 Version(version),
+        32 JournalSpace { dead_bytes, spare_bytes },
     }
     ConnectionLimit {
         0 Resources { files_max },

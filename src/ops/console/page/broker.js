@@ -1,7 +1,7 @@
 // One broker: its state, what was found about it, its load, its replicas and its settings.
 import { get, getActivity, repeat } from "./data.js";
 import { byteRate, bytes, count, duration, h, link, number, rate, section, setText, table } from "./dom.js";
-import { findingsList, findingsOf, onFindings, toneOf, troubles } from "./findings.js";
+import { diskOf, findingsList, findingsOf, onFindings, toneOf, troubles } from "./findings.js";
 import { settingsView } from "./settings.js";
 
 const VIEWS = [["load", "Load"], ["replicas", "Replicas"], ["settings", "Settings"]];
@@ -25,6 +25,13 @@ export function fullIn({ full_in_seconds: seconds, free_bytes: free }) {
   if (seconds === null) return null;
   return seconds < 60 ? "< 1 min" : duration(seconds * 1000);
 }
+
+const DISK_PARTS = [
+  ["record_bytes", "of records"], ["dead_bytes", "deleted but not yet freed"], ["spare_bytes", "allocated ahead"],
+  ["other_bytes", "of other files"], ["free_bytes", "free"],
+];
+
+const diskText = (disk) => `Disk: ${DISK_PARTS.map(([part, what]) => `${bytes(disk[part])} ${what}`).join(" · ")}`;
 
 const figure = (id, title, format, classes = "number") => ({
   id, title, value: (row) => row[id], text: (row) => format(row[id]), class: classes,
@@ -83,6 +90,7 @@ function loadView(id) {
 export function brokerPage({ words, isShown, report }) {
   const [id, view = "load"] = [Number(words[1]), words[2]];
   const [state, facts] = [h("span", {}, "Loading"), h("span")];
+  const space = h("p", { class: "facts" });
   const found = findingsList();
   const load = loadView(id);
   const replicas = table({
@@ -93,6 +101,8 @@ export function brokerPage({ words, isShown, report }) {
 
   function draw() {
     found.update(findingsOf(id));
+    space.hidden = !diskOf(id);
+    if (diskOf(id)) setText(space, diskText(diskOf(id)));
     const broker = cluster?.brokers.find((one) => one.id === id);
     if (cluster) setText(state, broker ? brokerState(broker, cluster.controller) : "The cluster has no such broker.");
     if (!broker) return;
@@ -122,7 +132,7 @@ export function brokerPage({ words, isShown, report }) {
   const tab = ([name, title]) => h("a", {
     href: `${link("broker", id)}/${name}`, "aria-current": name === view ? "page" : null,
   }, title);
-  return h("div", {}, h("h1", {}, `Broker ${words[1]}`), h("p", { class: "facts" }, state, facts), found.element,
+  return h("div", {}, h("h1", {}, `Broker ${words[1]}`), h("p", { class: "facts" }, state, facts), space, found.element,
     h("nav", { class: "tabs", "aria-label": "Views of this broker" }, VIEWS.map(tab)),
     ({ load, settings }[view] ?? replicas).element);
 }

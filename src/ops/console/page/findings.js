@@ -7,6 +7,8 @@ const TONES = { error: "bad", warning: "warn", note: "" };
 
 // The findings, causes first. Null while they aren't known, and then `problem` may say why.
 let [findings, problem] = [null, ""];
+// What fills the brokers' disks. It comes with the findings.
+let disks = [];
 let listener = () => {};
 
 // Calls this function now and whenever the findings are read again. There is one listener, the page that is shown.
@@ -16,6 +18,8 @@ export function onFindings(next) {
 }
 
 export const findingsOf = (broker) => (findings ?? []).filter((finding) => finding.brokers.includes(broker));
+
+export const diskOf = (broker) => disks.find((disk) => disk.broker === broker);
 
 // The errors and warnings among findings.
 export const troubles = (some = findings ?? []) => some.filter((finding) => finding.level !== "note");
@@ -48,7 +52,7 @@ export function watchFindings(banner) {
   banner.append(first, rest);
   repeat(async () => {
     // Findings that can't be confirmed any more aren't shown.
-    ({ findings, error: problem = "" } = await get("findings").catch((error) => ({
+    ({ findings, disks = [], error: problem = "" } = await get("findings").catch((error) => ({
       findings: null, error: error.message,
     })));
     const found = troubles();

@@ -19,9 +19,10 @@ use crate::advice::explain;
 use crate::report::pretty_json;
 use ringlog_base::escape::printable;
 use ringlog_client::ClientError;
-use ringlog_diagnosis::{FINDINGS_PAGE, Facts, Finding, Kind, Level, Report, judge};
+use ringlog_diagnosis::{DiskUse, FINDINGS_PAGE, Facts, Finding, Kind, Level, Report, judge};
 use ringlog_io::World as _;
 use ringlog_rt::get_page;
+use ringlog_wire::generated::metadata_response::MetadataResponse;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
@@ -84,6 +85,18 @@ pub(super) async fn run(
     let text =
         if as_json { pretty_json(&BTreeMap::from([("findings", &findings)])) } else { text(&findings) };
     Ok(Diagnosis { text, status: status(&findings) })
+}
+
+/// What fills the brokers' disks, according to a broker's report, or why no broker has answered.
+pub(super) async fn disk_uses(
+    session: &mut Session,
+    metadata: &MetadataResponse,
+    admin: Option<&str>,
+) -> Result<Vec<DiskUse>, String> {
+    let until = session.world.mono() + ASKING_MAX;
+    let mut facts = Facts { bootstrap: session.bootstrap().to_vec(), ..Facts::default() };
+    gather::layout(session, metadata, &mut facts).await;
+    ask_for_report(session, &facts, admin, until).map(|(report, _)| report.disks)
 }
 
 /// Requests a broker's report. Returns it with this machine's wall clock before and after the request.

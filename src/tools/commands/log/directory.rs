@@ -1,6 +1,6 @@
 //! The data directory of a stopped broker.
 
-use super::journal::Journals;
+use super::journal::Journal;
 use super::partition::{Each, LogFacts, LogReader};
 use bytes::Bytes;
 use ringlog_base::{NodeId, Offset, TopicPartition};
@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
 const IDENTITY_FILES: [&str; 2] = ["ringlog.toml", "ringlog.toml.copy"];
+/// The `format` in the identity files that this command can read.
+const FORMAT: i64 = 3;
 const METADATA_FILES: [&str; 2] = ["metadata.journal", "metadata.journal.copy"];
 
 /// A log, and the name of its topic.
@@ -33,7 +35,7 @@ pub(super) struct DataDir {
     log_dir: PathBuf,
     pub(super) was_clean: bool,
     logs: Vec<NamedLog>,
-    journals: Journals,
+    journal: Journal,
     /// The damage that was found so far.
     pub(super) problems: Vec<String>,
     /// What the user should know, although it isn't damage.
@@ -60,10 +62,12 @@ pub(super) fn refuse_running(path: &Path) -> Result<(), String> {
     }
 }
 
-fn node_id(path: &Path) -> Result<NodeId, String> {
+/// The node's ID, and the format of its directory.
+fn read_identity(path: &Path) -> Result<(NodeId, i64), String> {
     let read = |name: &str| {
         let identity: toml::Table = std::fs::read_to_string(path.join(name)).ok()?.parse().ok()?;
-        i32::try_from(identity.get("node_id")?.as_integer()?).ok().map(NodeId)
+        let number = |key: &str| identity.get(key)?.as_integer();
+        Some((NodeId(number("node_id")?.try_into().ok()?), number("format")?))
     };
     IDENTITY_FILES.into_iter().find_map(read).ok_or_else(|| {
         format!(
@@ -111,26 +115,34 @@ impl DataDir {
     /// `names_from` is another data directory whose metadata has the names of the topics.
     pub(super) fn open(path: &Path, names_from: Option<&Path>) -> Result<Self, String> {
         refuse_running(path)?;
-        let (node, log_dir) = (node_id(path)?, path.join("log"));
+        let ((node, format), log_dir) = (read_identity(path)?, path.join("log"));
+        if format != FORMAT {
+            let cure = if format < FORMAT { ", or start and stop the broker to convert it" } else { "" };
+            return Err(format!(
+                "{} has format {format}; read it with the program that wrote it{cure}",
+                path.display()
+            ));
+        }
         let names = match list_folder(&log_dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             listed => listed.map_err(|error| format!("{}: {error}", log_dir.display()))?,
         };
         let was_clean = path.join("clean-shutdown").exists() && !path.join("running").exists();
-        let (mut problems, mut notes) = (Vec::new(), Vec::new());
-        let journals = Journals::read(&log_dir, &names, &mut problems)?;
+        let mut journal = Journal::read(&log_dir, &names, was_clean);
+        let (mut problems, mut notes) =
+            (std::mem::take(&mut journal.problems), std::mem::take(&mut journal.notes));
         let own = read_metadata(path, node, &mut problems);
         let mut keys: BTreeSet<TopicPartition> = names.iter().filter_map(|name| name.parse().ok()).collect();
         // A crash may come before the folder of a new partition is created, but not after its first record.
         for (topic, partition, entry) in own.iter().flat_map(ClusterState::partitions) {
             let key = TopicPartition { topic: topic.id, partition };
-            if entry.isr.contains(&node) && (was_clean || journals.of(key).next().is_some()) {
+            if entry.isr.contains(&node) && (was_clean || journal.of(key).is_some()) {
                 keys.insert(key);
             }
         }
         let metadata = match names_from {
             // That node may be running, so what looks like damage there isn't reported.
-            Some(other) => read_metadata(other, node_id(other)?, &mut Vec::new()),
+            Some(other) => read_metadata(other, read_identity(other)?.0, &mut Vec::new()),
             None => own,
         };
         if metadata.is_none() && !keys.is_empty() {
@@ -148,7 +160,7 @@ impl DataDir {
         };
         let mut logs: Vec<NamedLog> = keys.into_iter().map(named).collect();
         logs.sort_by(|a, b| (&a.topic, a.key.partition).cmp(&(&b.topic, b.key.partition)));
-        Ok(DataDir { log_dir, was_clean, logs, journals, problems, notes })
+        Ok(DataDir { log_dir, was_clean, logs, journal, problems, notes })
     }
 
     /// The logs of a topic, which is given by name or ID, or all logs.
@@ -171,7 +183,7 @@ impl DataDir {
     }
 
     fn reader(&self, log: &NamedLog) -> LogReader<'_> {
-        LogReader::new(self.log_dir.join(log.key.to_string()), log.key, &self.journals, self.was_clean)
+        LogReader::new(self.log_dir.join(log.key.to_string()), log.key, &self.journal)
     }
 
     pub(super) fn log_start(&self, log: &NamedLog) -> Offset {

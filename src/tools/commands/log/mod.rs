@@ -4,13 +4,15 @@
 //! | file | duty |
 //! |---|---|
 //! | `directory` | the data directory: whether a broker uses it, its logs, and the names of their topics |
-//! | `journal` | the bytes that are only in the journals |
+//! | `journal` | the manifest, the heads, and the entries that checkpoints may not cover |
 //! | `partition` | goes through the batches of one log, and tells damage from an interrupted write |
+//! | `source` | the bytes of one segment, from its file and from the journal |
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "this command runs no shard")]
 
 mod directory;
 mod journal;
 mod partition;
+mod source;
 
 use crate::consume::format::{FormatFlags, RecordFormat};
 use crate::consume::print;

@@ -4,25 +4,25 @@
 //! the log ends at the first invalid batch, whose write was interrupted.
 
 use super::directory::list_folder;
-use super::journal::{Journal, Journals};
-use ringlog_base::limits::{BATCH_HEADER_BYTES, FRAME_BYTES_MAX, SEGMENT_HEADER_BYTES};
+use super::journal::{Journal, read_at};
+use super::source::{Extents, Source};
+use ringlog_base::limits::{BATCH_HEADER_BYTES, BLOCK_BYTES, FRAME_BYTES_MAX, SEGMENT_HEADER_BYTES};
 use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
-use ringlog_log::checkpoint::{CHECKPOINT_FILE_NAME, Checkpoint};
+use ringlog_log::checkpoint::{CHECKPOINT_FILE_NAME, CHECKPOINTED_FILE_NAME, Checkpoint};
 use ringlog_log::damage::parse_loss_file_name;
 use ringlog_log::journal::JournaledSegment;
+use ringlog_log::layout::{PageId, StoredLayout};
 use ringlog_log::scan::{Scan, ScanStop};
 use ringlog_log::segment::{SegmentHeader, SegmentName, split_superseded};
 use ringlog_wire::batch::BatchMeta;
 use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
-
-/// Minimum size of a read.
-const WINDOW_BYTES: usize = 1 << 20;
 
 /// The position of a segment's first batch.
 const FIRST_BATCH: u64 = SEGMENT_HEADER_BYTES as u64;
+
+/// A block, and the rest of a batch header that begins in it.
+static ZEROS: [u8; BLOCK_BYTES + BATCH_HEADER_BYTES] = [0; _];
 
 /// Takes a valid batch, and returns whether to go on.
 pub(super) type Each<'a> = &'a mut dyn FnMut(&BatchMeta, &[u8]) -> bool;
@@ -33,7 +33,7 @@ pub(super) struct LogFacts {
     pub(super) start: Offset,
     pub(super) end: Offset,
     pub(super) segments: usize,
-    /// The size of all batches, and of those bytes that the next start would read from the journal.
+    /// The size of all batches, and of those bytes that are in the journal.
     pub(super) bytes: u64,
     pub(super) journal_bytes: u64,
     pub(super) problems: Vec<String>,
@@ -45,74 +45,69 @@ pub(super) struct LogReader<'a> {
     key: TopicPartition,
     names: Vec<String>,
     checkpoint: Checkpoint,
-    /// The segments with bytes in a journal, oldest first.
-    unsorted: Vec<(&'a Journal, JournaledSegment)>,
+    journal: &'a Journal,
+    /// What the journal has after the checkpoint, oldest first.
+    journaled: Vec<JournaledSegment>,
     /// Everything below this offset was durable.
     durable: Offset,
     facts: LogFacts,
 }
 
 impl<'a> LogReader<'a> {
-    pub(super) fn new(dir: PathBuf, key: TopicPartition, journals: &'a Journals, was_clean: bool) -> Self {
+    pub(super) fn new(dir: PathBuf, key: TopicPartition, journal: &'a Journal) -> Self {
         let mut facts = LogFacts::default();
         let names =
             list_folder(&dir).map_err(|error| facts.problems.push(format!("{}: {error}", dir.display())));
         let names = names.unwrap_or_default();
-        let stored = std::fs::read(dir.join(CHECKPOINT_FILE_NAME));
-        // A clean stop writes the checkpoint of every log that has records.
-        let is_expected = names
-            .iter()
-            .any(|name| name == CHECKPOINT_FILE_NAME || was_clean && SegmentName::parse(name).is_some());
-        let crc = stored.as_deref().map_or(0, Checkpoint::crc_of);
-        let checkpoint = stored.ok().and_then(|bytes| Checkpoint::decode(bytes.into()).ok());
-        if checkpoint.is_none() && is_expected {
-            facts
-                .problems
-                .push(format!("{} is damaged or missing", dir.join(CHECKPOINT_FILE_NAME).display()));
-        }
-        if journals.have_lost(key) || names.iter().any(|name| name == "lost-records") {
+        let (path, log) = (dir.join(CHECKPOINT_FILE_NAME), journal.of(key));
+        let has = |wanted: &str| names.iter().any(|name| name == wanted);
+        let checkpoint =
+            match std::fs::read(&path).ok().and_then(|bytes| Checkpoint::decode(bytes.into()).ok()) {
+                None if has(CHECKPOINT_FILE_NAME) || has(CHECKPOINTED_FILE_NAME) => {
+                    facts.problems.push(format!("{} is damaged or missing", path.display()));
+                    let generation = log.and_then(|log| log.newest_generation()).unwrap_or_default();
+                    Checkpoint { generation, ..Checkpoint::default() }
+                }
+                stored => stored.unwrap_or_default(),
+            };
+        if has("lost-records") || journal.losses_of(key).any(|end| !checkpoint.covers(end)) {
             facts.problems.push("the journal has lost records of this partition".to_owned());
         }
         for lost in names.iter().filter_map(|name| parse_loss_file_name(name)) {
-            facts.notes.push(format!(
-                "the offsets {} to {} were lost by earlier damage",
-                lost.start,
-                lost.end - 1
-            ));
+            facts.notes.push(match lost.is_empty() {
+                true => format!("earlier damage may have taken records from offset {} on", lost.start),
+                false => {
+                    format!("the offsets {} to {} were lost by earlier damage", lost.start, lost.end - 1)
+                }
+            });
         }
-        let mut checkpoint = checkpoint.unwrap_or_default();
+        let journaled = log.map(|log| log.since(&checkpoint)).unwrap_or_default();
         let noted = names.iter().filter_map(|name| name.strip_suffix(".durable")?.parse().ok());
-        let (mut durable, mut unsorted) = (noted.fold(checkpoint.durable, Offset::max), Vec::new());
-        for (journal, log) in journals.of(key) {
-            if let Some(summary) = log.summary.as_ref().filter(|summary| summary.checkpoint_crc == crc) {
-                checkpoint = Checkpoint::decode(summary.checkpoint.clone()).unwrap_or(checkpoint);
-                durable = durable.max(summary.durable).max(checkpoint.durable);
-            }
-            let valid = log.valid_part(journal.id, checkpoint.first_entry, &checkpoint.cuts);
-            durable = valid.end.map_or(durable, |(_, next)| durable.max(next));
-            unsorted.extend(valid.segments.into_iter().map(|segment| (journal, segment)));
-        }
-        LogReader { dir, key, names, checkpoint, unsorted, durable, facts }
+        let durable =
+            noted.chain(journaled.last().map(|last| last.next)).fold(checkpoint.durable, Offset::max);
+        LogReader { dir, key, names, checkpoint, journal, journaled, durable, facts }
     }
 
     pub(super) fn log_start(&self) -> Offset {
         self.checkpoint.log_start
     }
 
-    /// The segments of the log, without those that retention or compaction has replaced.
+    /// The segments of the log, without the files that retention, compaction or a truncation has left behind.
     fn segments(&self) -> Vec<SegmentName> {
-        let mut names: Vec<_> = self.names.iter().filter_map(|name| SegmentName::parse(name)).collect();
-        names.extend(self.unsorted.iter().map(|(_, segment)| SegmentName::plain(segment.header.base_offset)));
-        let (mut names, _) = split_superseded(names);
+        let Checkpoint { segments, local_start, is_truncating, .. } = &self.checkpoint;
+        let listed_end = segments.last().map_or(*local_start, |last| last.info.next_offset);
+        let counts = |name: &SegmentName| match name.next_offset {
+            _ if name.base_offset >= listed_end => !is_truncating,
+            Some(next_offset) => next_offset > *local_start,
+            None => false,
+        };
+        let files = self.names.iter().filter_map(|name| SegmentName::parse(name)).filter(counts);
+        let listed =
+            segments.iter().filter(|it| it.info.next_offset > *local_start).map(|it| it.info.base_offset);
+        let bases = listed.chain(self.journaled.iter().map(|it| it.header.base_offset));
+        let (mut names, _) = split_superseded(files.chain(bases.map(SegmentName::plain)).collect());
         names.dedup();
-        let deleted = names.windows(2).take_while(|pair| pair[1].base_offset <= self.log_start()).count();
-        // The segment after the deleted ones has no file while it is empty, but the checkpoint lists it.
-        let bases = self.checkpoint.segments.iter().map(|segment| segment.base_offset);
-        let oldest = bases.filter(|base| *base <= self.log_start()).max().unwrap_or(Offset::MIN);
         names
-            .drain(deleted..)
-            .filter(|name| name.next_offset.is_some() || name.base_offset >= oldest)
-            .collect()
     }
 
     /// Calls `each` with the batches from offset `from` on, and perhaps with earlier ones. What the checkpoint says
@@ -120,8 +115,7 @@ impl<'a> LogReader<'a> {
     pub(super) fn read(mut self, from: Offset, each: Each<'_>) -> LogFacts {
         let names = self.segments();
         // Without a checkpoint, the first segment says where the log starts.
-        let first =
-            names.first().map(|first| first.base_offset).filter(|_| self.checkpoint == Checkpoint::default());
+        let first = names.first().map(|first| first.base_offset).filter(|_| self.checkpoint.durable == 0);
         self.facts.start = first.filter(|_| !self.facts.problems.is_empty()).unwrap_or(self.log_start());
         self.facts.end = self.facts.start;
         for (index, name) in names.iter().enumerate() {
@@ -134,7 +128,8 @@ impl<'a> LogReader<'a> {
             let size = segment.position.saturating_sub(FIRST_BATCH);
             self.facts.segments += 1;
             self.facts.bytes += size;
-            self.facts.journal_bytes += segment.source.journal_bytes(segment.position);
+            self.facts.journal_bytes += segment.source.extents.journal_bytes(0..segment.position);
+            self.facts.problems.extend(segment.source.problems());
             self.facts.end = self.facts.end.max(segment.scan.next_offset);
             if !goes_on {
                 return self.facts;
@@ -161,39 +156,39 @@ impl<'a> LogReader<'a> {
     fn open(&mut self, name: SegmentName, limit: Offset, from: Offset) -> SegmentScan<'a> {
         let (base, path) = (name.base_offset, self.dir.join(name.file_name()));
         let is_plain = name.next_offset.is_none();
-        let unsorted =
-            self.unsorted.iter().find(|(_, it)| is_plain && it.header.base_offset == base).cloned();
-        let known = self.checkpoint.segment(base).filter(|_| is_plain);
+        let journaled = self.journaled.iter().find(|it| is_plain && it.header.base_offset == base);
+        let stored = self.checkpoint.segment(base).filter(|_| is_plain);
+        let (known, pieces) = (stored.map(|it| it.info), journaled.map_or(&[][..], |it| &it.pieces));
+        let extents = Extents::new(
+            self.dir.join(SegmentName::index_file_name(base)),
+            PageId { partition: self.key, base_offset: base, number: 0 },
+            stored.map_or(&StoredLayout::default(), |it| &it.layout),
+            pieces,
+        );
+        let known_end = pieces.last().map(|last| last.end()).or(known.map(|known| known.end));
         let file = File::open(&path).ok();
-        let mut block = [0; SEGMENT_HEADER_BYTES];
-        let header = match &unsorted {
-            Some((_, it)) if it.placement.sorted <= FIRST_BATCH => Some(it.header),
-            _ => file
-                .as_ref()
-                .and_then(|file| file.read_exact_at(&mut block, 0).ok())
-                .and_then(|()| SegmentHeader::decode(&block)),
-        };
+        let header =
+            file.as_ref().and_then(|file| SegmentHeader::decode(&read_at(file, 0, SEGMENT_HEADER_BYTES)?));
         let header = header.filter(|header| (header.partition, header.base_offset) == (self.key, base));
-        if header.is_none() && self.durable > base {
-            self.facts
-                .problems
-                .push(format!("{}: the file is missing, or its header is damaged", path.display()));
+        let needs_file = known_end.is_none_or(|end| extents.journal_bytes(0..end) + FIRST_BATCH < end);
+        if header.is_none() && needs_file && self.durable > base {
+            let problem = format!("{}: the file is missing, or its header is damaged", path.display());
+            self.facts.problems.push(problem);
         }
         let compacted = header.and_then(|header| header.compacted);
-        let end = match (&unsorted, compacted) {
-            (Some((_, it)), _) => it.placement.end().max(known.map_or(0, |known| known.end)),
-            (None, Some(compacted)) => compacted.end,
-            (None, None) => file.as_ref().and_then(|file| file.metadata().ok()).map_or(0, |it| it.len()),
-        };
+        // During a truncation, the file may still have batches after the segment's end.
+        let size =
+            file.as_ref().and_then(|file| file.metadata().ok()).filter(|_| !self.checkpoint.is_truncating);
+        let end = compacted.map(|it| it.end).or(known_end.max(size.map(|it| it.len()))).unwrap_or(0);
         let read_end = compacted.map(|compacted| compacted.read_end);
         let skipped = known.map(|known| (known.end, known.next_offset)).or(read_end.map(|next| (end, next)));
         let (position, next_offset) =
             skipped.filter(|(_, next)| *next <= from).unwrap_or((FIRST_BATCH, base));
-        let has_offset_gaps = !is_plain
-            || header.is_none_or(|it| it.has_offset_gaps)
-            || known.is_some_and(|it| it.has_offset_gaps);
+        let said = [header, journaled.map(|it| it.header)].map(|header| header.map(|it| it.has_offset_gaps));
+        let said = said.into_iter().chain([known.map(|it| it.has_offset_gaps)]).max().flatten();
+        let has_offset_gaps = !is_plain || said.unwrap_or(true);
         SegmentScan {
-            source: Source { file, unsorted, end, window: Vec::new(), start: 0 },
+            source: Source::new(self.journal, file, extents, end),
             scan: Scan {
                 next_offset,
                 epoch: LeaderEpoch(-1),
@@ -228,12 +223,8 @@ impl<'a> LogReader<'a> {
             }
             let found = segment.skip_damage(durable);
             let upto = found.unwrap_or(durable);
-            let source = &segment.source;
-            let in_journal = if source.journal_bytes(position + 1) > source.journal_bytes(position) {
-                " (in the journal)"
-            } else {
-                ""
-            };
+            let is_journaled = segment.source.extents.journal_bytes(position..position + 1) > 0;
+            let in_journal = if is_journaled { " (in the journal)" } else { "" };
             let place = format!("byte {position} of {}{in_journal}", segment.path.display());
             self.facts
                 .problems
@@ -278,7 +269,13 @@ impl SegmentScan<'_> {
         let (damaged_at, expected) = (self.position, self.scan);
         // The epoch of the last batch isn't covered by its checksum, so it may be what is damaged.
         let tolerant = Scan { has_offset_gaps: true, epoch: LeaderEpoch(-1), ..expected };
-        for position in damaged_at + 1..self.source.end {
+        let mut positions = damaged_at + 1..self.source.end;
+        while let Some(position) = positions.next() {
+            // A missing file reads as zeros, and may be large. No header lies wholly in zeros.
+            if position % BLOCK_BYTES as u64 == 0 && self.source.bytes(position, ZEROS.len()) == ZEROS {
+                positions.start = position + BLOCK_BYTES as u64;
+                continue;
+            }
             let meta = BatchMeta::read(self.source.bytes(position, BATCH_HEADER_BYTES));
             let Some(meta) =
                 meta.filter(|it| it.magic == 2 && (expected.next_offset + 1..upto).contains(&it.base_offset))
@@ -295,61 +292,4 @@ impl SegmentScan<'_> {
         (self.position, self.scan) = (damaged_at, expected);
         None
     }
-}
-
-/// The bytes of a segment, wherever they are.
-struct Source<'a> {
-    file: Option<File>,
-    unsorted: Option<(&'a Journal, JournaledSegment)>,
-    end: u64,
-    /// The bytes from position `start` on.
-    window: Vec<u8>,
-    start: u64,
-}
-
-impl Source<'_> {
-    /// The number of bytes below a position that come from the journal.
-    fn journal_bytes(&self, upto: u64) -> u64 {
-        self.unsorted
-            .as_ref()
-            .map_or(0, |(_, it)| upto.min(it.placement.end()).saturating_sub(it.placement.sorted))
-    }
-
-    /// `len` bytes from a position on, or fewer at the end. Bytes that can't be read are zeros, which no batch is.
-    fn bytes(&mut self, position: u64, len: usize) -> &[u8] {
-        let left = usize::try_from(self.end.saturating_sub(position)).unwrap_or(usize::MAX);
-        let len = len.min(left);
-        if position < self.start || position + len as u64 > self.start + self.window.len() as u64 {
-            (self.window, self.start) = (vec![0; len.max(WINDOW_BYTES).min(left)], position);
-            self.fill();
-        }
-        &self.window[index(position - self.start)..][..len]
-    }
-
-    fn fill(&mut self) {
-        let (start, end) = (self.start, self.start + self.window.len() as u64);
-        if let Some(file) = &self.file
-            && file
-                .read_exact_at(&mut self.window, start)
-                .is_err_and(|error| error.kind() != io::ErrorKind::UnexpectedEof)
-        {
-            // One bad sector fails the whole read.
-            for (block, position) in
-                self.window.chunks_mut(SEGMENT_HEADER_BYTES).zip((start..).step_by(SEGMENT_HEADER_BYTES))
-            {
-                let _ = file.read_exact_at(block, position);
-            }
-        }
-        let Some((journal, segment)) = &self.unsorted else { return };
-        for extent in segment.placement.extents(start, end) {
-            let into = &mut self.window[index(extent.position - start)..][..extent.len];
-            if journal.read_at(into, extent.address).is_err() {
-                into.fill(0);
-            }
-        }
-    }
-}
-
-fn index(position: u64) -> usize {
-    usize::try_from(position).expect("a window is small")
 }

@@ -54,8 +54,9 @@ impl<B: BrokerRuntime> Partitions<B> {
 
     pub(in crate::partitions) fn update_damage_metrics(&self) {
         let logs = self.damaged_logs();
-        let lost =
-            logs.iter().flat_map(|log| &log.lost).map(|offsets| offsets.end - offsets.start).sum::<i64>();
+        // An empty range stands for a lost end of unknown length, which must not look like no loss.
+        let ranges = logs.iter().flat_map(|log| &log.lost);
+        let lost = ranges.map(|offsets| (offsets.end - offsets.start).max(1)).sum::<i64>();
         let damaged = logs.iter().filter(|log| log.is_damaged).count();
         self.node.metrics().set_damage_state(damaged, usize::try_from(lost).unwrap_or(usize::MAX));
     }
@@ -160,7 +161,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             Ok(Salvaged::Absent) | Err(StorageError::Io(IoError::NotFound(_))) => {
                 RangeReply::Damaged(Offset::MAX)
             }
-            Ok(Salvaged::Unsorted) | Err(_) => RangeReply::Unavailable,
+            Err(_) => RangeReply::Unavailable,
         }
     }
 }

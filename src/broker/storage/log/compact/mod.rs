@@ -42,20 +42,15 @@ impl<F: Files> PartitionLog<F> {
         self.conf.compaction.is_some()
     }
 
-    /// Segments that take no more appends and are completely in their files.
+    /// Segments that take no more appends and are durable.
     pub(super) fn closed_segments(&self) -> impl Iterator<Item = &Segment<F>> {
-        self.segments.iter().take(self.segments.len() - 1).take_while(|segment| segment.is_sorted())
-    }
-
-    /// Whether compaction waits for a segment that takes no more appends to be sorted.
-    pub(crate) fn is_compaction_waiting(&self) -> bool {
-        self.is_compacted() && self.closed_segments().count() + 1 < self.segments.len()
+        self.segments.iter().take(self.segments.len() - 1).take_while(|segment| segment.is_durable())
     }
 
     /// All segments that can be read now.
     #[must_use]
     pub(crate) fn compaction_sources(&self) -> Vec<CompactionSource> {
-        let durable = self.segments.iter().take_while(|segment| segment.facts().is_some());
+        let durable = self.segments.iter().take_while(|segment| segment.has_durable());
         durable.map(|segment| CompactionSource::of(segment, self)).collect()
     }
 
@@ -82,8 +77,7 @@ impl<F: Files> PartitionLog<F> {
         let to = self.segments.partition_point(|other| other.base < segment.next);
         let replaced = self.remove_segments(from..to);
         // A segment that was compacted before may have the same name. The new file has already replaced it.
-        let obsolete = replaced.into_iter().filter(|path| *path != segment.path);
-        self.obsolete_files.extend(obsolete);
+        self.obsolete_files.extend(replaced.into_iter().filter(|path| !segment.paths().contains(path)));
         self.segments.insert(from, segment);
     }
 
@@ -98,7 +92,7 @@ fn sealed_segment<F: Files>(segment: &Segment<F>) -> SealedSegment {
         base_offset: segment.base,
         next_offset: segment.next,
         bytes: segment.batch_bytes(),
-        largest_timestamp: segment.index.borrow().largest_timestamp(),
+        largest_timestamp: segment.largest_timestamp(),
         created_ms: segment.created_ms,
     }
 }

@@ -43,7 +43,7 @@ impl CompactionSource {
         let (source, start) = (reader.open().await?.clone(), (self.base, SEGMENT_HEADER_BYTES as u64));
         Ok(CompactionReader {
             reader,
-            scanner: SegmentScanner::new(Some(source), start, reader.end, reader.expected()),
+            scanner: SegmentScanner::new(source, start, reader.end, reader.expected()),
         })
     }
 }

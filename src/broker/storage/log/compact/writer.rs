@@ -6,12 +6,10 @@ use ringlog_base::Offset;
 use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, SEGMENT_HEADER_BYTES};
 use ringlog_io::{File, Files, WriteBuf};
 use ringlog_log::checkpoint::SegmentInfo;
-use ringlog_log::index::Index;
+use ringlog_log::layout::Layout;
 use ringlog_log::segment::{CompactionSummary, SegmentHeader, UNFINISHED_FILE_NAME};
 use ringlog_wire::batch::BatchMeta;
-use std::cell::RefCell;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 
 /// Size of one write. It is small because other writes to the device wait for it.
 const WRITE_BYTES: usize = 256 * 1024;
@@ -30,7 +28,7 @@ pub(crate) struct CompactionWriter<F: Files> {
     filled: usize,
     /// The file position at which `buf` is written.
     position: u64,
-    index: Index,
+    layout: Layout,
     read_end: Offset,
 }
 
@@ -59,7 +57,7 @@ impl<F: Files> CompactionWriter<F> {
             buf: files.alloc(WRITE_BYTES),
             filled: 0,
             position: start,
-            index: Index::new((header.base_offset, start)),
+            layout: Layout::new(header.base_offset),
             read_end: header.base_offset,
         }
     }
@@ -88,7 +86,9 @@ impl<F: Files> CompactionWriter<F> {
         let meta = BatchMeta::read(batch).expect("compaction writes whole batches");
         // A repair may only know the log start offset, which can lie within the first batch.
         self.header.base_offset = self.header.base_offset.min(meta.base_offset);
-        self.index.push(&meta, self.end());
+        let position = self.end();
+        self.layout.extend_in_file(position + batch.len() as u64);
+        self.layout.note_batch(&meta, position);
         self.read_end = meta.last_offset() + 1;
         let (mut rest, mut written) = (batch, 0);
         while !rest.is_empty() {
@@ -126,12 +126,12 @@ impl<F: Files> CompactionWriter<F> {
     ///
     /// # Errors
     /// The file can't be written.
-    pub(crate) async fn finish(self, next_offset: Offset) -> Result<CompactedSegment<F>, StorageError> {
-        let (read_end, end, largest_timestamp) = (self.read_end, self.end(), self.index.largest_timestamp());
+    pub(crate) async fn finish(mut self, next_offset: Offset) -> Result<CompactedSegment<F>, StorageError> {
+        let (read_end, end, largest_timestamp) = (self.read_end, self.end(), self.layout.largest_timestamp());
         let compacted = CompactionSummary { next_offset, read_end, end, largest_timestamp };
         let header = SegmentHeader { has_offset_gaps: false, compacted: Some(compacted), ..self.header };
-        let segment = Segment::from_compaction(&self.dir, &header, &compacted);
-        self.finish_as(&header, segment).await
+        self.layout.stop_storing();
+        self.finish_as(&header, next_offset).await
     }
 
     /// Like `finish`, for a segment whose batches are at the same positions as in the original segment.
@@ -139,20 +139,19 @@ impl<F: Files> CompactionWriter<F> {
     /// # Errors
     /// The file can't be written.
     pub(crate) async fn finish_plain(self) -> Result<CompactedSegment<F>, StorageError> {
-        let header @ SegmentHeader { base_offset, created_ms, has_offset_gaps, .. } = self.header;
-        let (next_offset, end, largest_timestamp) =
-            (self.read_end, self.end(), self.index.largest_timestamp());
-        let facts =
-            SegmentInfo { base_offset, next_offset, end, largest_timestamp, created_ms, has_offset_gaps };
-        let segment = Segment::from_checkpoint(&self.dir, &facts);
-        self.finish_as(&header, segment).await
+        let (header, next_offset) = (self.header, self.read_end);
+        self.finish_as(&header, next_offset).await
     }
 
     async fn finish_as(
         mut self,
         header: &SegmentHeader,
-        segment: Segment<F>,
+        next_offset: Offset,
     ) -> Result<CompactedSegment<F>, StorageError> {
+        let SegmentHeader { base_offset, created_ms, has_offset_gaps, .. } = *header;
+        let (end, largest_timestamp) = (self.end(), self.layout.largest_timestamp());
+        let info =
+            SegmentInfo { base_offset, next_offset, end, largest_timestamp, created_ms, has_offset_gaps };
         if self.filled > 0 {
             let len = self.filled.next_multiple_of(BLOCK_BYTES);
             let filled = self.filled;
@@ -162,9 +161,10 @@ impl<F: Files> CompactionWriter<F> {
         let file = self.file().await?;
         write_header(&self.files, &file, header).await?;
         file.sync().await?;
-        let (index, file) = (Rc::new(RefCell::new(self.index)), Rc::new(RefCell::new(Some(file))));
-        let CompactionWriter { files, dir, temporary_name, .. } = self;
-        Ok(CompactedSegment { files, dir, temporary_name, segment: Segment { index, file, ..segment } })
+        let CompactionWriter { files, dir, temporary_name, layout, .. } = self;
+        let segment = Segment::of(&dir, header, &info, layout);
+        segment.files.data.open.replace(Some(file));
+        Ok(CompactedSegment { files, dir, temporary_name, segment })
     }
 }
 
@@ -182,7 +182,7 @@ impl<F: Files> CompactedSegment<F> {
     /// # Errors
     /// The file can't be renamed.
     pub(crate) async fn rename_into_place(&self) -> Result<(), StorageError> {
-        self.files.rename(&self.dir.join(self.temporary_name), &self.segment.path).await?;
+        self.files.rename(&self.dir.join(self.temporary_name), self.segment.path()).await?;
         self.files.sync_dir(&self.dir).await?;
         Ok(())
     }

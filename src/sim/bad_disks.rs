@@ -1,4 +1,4 @@
-//! Tests that a busy journal's space is freed in time, and that a broker starts on a full disk and stops on a failing disk.
+//! Tests that a broker starts on a full disk and stops on a failing disk.
 
 use super::admin::{create_with, delete_topic};
 use super::broker::ProcessEnd;
@@ -9,7 +9,6 @@ use super::producer::request;
 use super::workload::{SimRun, topic_name};
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_conf::{ConfigLayers, ValueSource};
-use ringlog_seeds::Seeds;
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::ProduceResponse;
 use std::rc::Rc;
@@ -17,36 +16,6 @@ use std::time::Duration;
 
 /// The journal has room for this many entries with a small batch each.
 const ENTRIES: usize = 64;
-
-/// How long the tests wait: enough for a few slow writes, but much less than the interval of the periodic check.
-const PATIENCE: Duration = Duration::from_millis(40);
-
-async fn fill_journal(run: Rc<SimRun>) {
-    run.node.start().await;
-    create_with(&run, &topic_name(0), 1, &[]).await;
-    run.exec.sleep(Duration::from_millis(100)).await;
-    let client = run.client().await;
-    let batch = BatchBuilder::new(Codec::None, 1).record(1_767_225_600_000, None, Some(b"value")).build();
-    for expected in [false, true] {
-        for _ in 0..ENTRIES * 2 / 5 {
-            let response: Option<ProduceResponse> = client.call(PRODUCE, &request((0, 0), &batch, -1)).await;
-            assert_eq!(response.unwrap().responses[0].partition_responses[0].error_code, 0);
-        }
-        run.exec.sleep(PATIENCE).await;
-        assert_eq!(run.node.has_segments(), expected);
-    }
-}
-
-#[test]
-fn sorting_begins_as_soon_as_the_last_quarter_of_the_journal_is_used() {
-    Seeds::new(2, 10).run(|seed| {
-        let (exec, mut layers) = (Exec::new(seed), ConfigLayers::default());
-        let journal_bytes = (ENTRIES * BLOCK_BYTES).to_string();
-        layers.set("journal.bytes", &journal_bytes, ValueSource::Flag("the run".to_owned()));
-        let run = SimRun::new(&exec, layers);
-        run.run_to_end(fill_journal(run.clone()));
-    });
-}
 
 /// Runs a test with a broker that has acknowledged a record of this size, and has been idle for a moment.
 fn after_record(bytes: usize, test: impl AsyncFnOnce(&SimRun) + 'static) {

@@ -1,0 +1,76 @@
+//! What a log needs of the journal besides its spans. A restart begins with the log's checkpoint, so the journal must
+//! keep all that the checkpoint refers to, and all entries that follow it.
+
+use super::Journal;
+use ringlog_io::Files;
+use ringlog_log::journal::{Address, LANES};
+use ringlog_log::layout::Span;
+
+/// Pieces of a log in one lane that no checkpoint covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Uncovered {
+    /// Their entries follow this address.
+    pub(crate) from: Address,
+    /// The value of `Unwritten::pieces` when the first of them was appended.
+    pub(crate) since: u64,
+}
+
+/// The holds of one log. Both lists are in the order of time, so a checkpoint ends a prefix of each.
+#[derive(Debug, Default)]
+pub(crate) struct Holds {
+    pub(crate) uncovered: Vec<Uncovered>,
+    /// For each lane, whether it has an element of `uncovered` that no checkpoint in progress covers.
+    has_lane: [bool; LANES],
+    /// The log has pieces of earlier runs that no checkpoint covers.
+    pub(crate) has_inherited: bool,
+    /// The spans that the log has given up, and that its checkpoint may still have.
+    pub(crate) released: Vec<Span>,
+}
+
+/// The holds that a checkpoint ends.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Covering {
+    uncovered: usize,
+    released: usize,
+}
+
+impl Holds {
+    pub(crate) fn new(has_inherited: bool) -> Self {
+        Holds { has_inherited, ..Holds::default() }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.uncovered.is_empty() && self.released.is_empty() && !self.has_inherited
+    }
+
+    /// Records that a piece is about to be appended to a lane.
+    #[inline]
+    pub(crate) fn note_append<F: Files>(&mut self, journal: &Journal<F>, lane: usize) {
+        if !std::mem::replace(&mut self.has_lane[lane], true) {
+            let (from, since) = (journal.lanes.borrow()[lane].tail.settled, journal.unwritten.pieces.get());
+            self.uncovered.push(Uncovered { from, since });
+        }
+    }
+
+    pub(crate) fn release<F: Files>(&mut self, journal: &Journal<F>, spans: impl IntoIterator<Item = Span>) {
+        self.released.extend(spans.into_iter().inspect(|span| journal.note_released(span)));
+    }
+
+    /// Begins a checkpoint of the durable part of the log. `is_durable` says whether that is the whole log.
+    pub(crate) fn begin_covering<F: Files>(&mut self, journal: &Journal<F>, is_durable: bool) -> Covering {
+        let covering = Covering { uncovered: self.uncovered.len(), released: self.released.len() };
+        for (lane, had_it) in std::mem::take(&mut self.has_lane).into_iter().enumerate() {
+            if had_it && !is_durable && !journal.lanes.borrow()[lane].tail.is_empty() {
+                self.note_append(journal, lane);
+            }
+        }
+        covering
+    }
+
+    /// Records that the checkpoint is durable.
+    pub(crate) fn end_covering(&mut self, covering: Covering) {
+        self.uncovered.drain(..covering.uncovered);
+        self.released.drain(..covering.released);
+        self.has_inherited = false;
+    }
+}

@@ -1,0 +1,200 @@
+//! A log that isn't open, but still has bytes in the journal: it waits for a repair, couldn't be opened, or was set
+//! aside. Nobody writes its checkpoints, so it can't give up parts of its spans. It is sorted as a whole instead.
+
+use super::checkpoint::{CheckpointJob, read_checkpoint};
+use super::found::{FoundLog, FoundSegment, LogPlace, write_durable_note};
+use super::repair::{Salvaged, salvage};
+use super::segment::Segment;
+use super::sort::{SortJob, Wanted};
+use super::{PartitionLog, StorageError};
+use crate::journal::{Holds, Journal, LOST_FILE_NAME};
+use crate::status::Claim;
+use ringlog_base::Offset;
+use ringlog_base::limits::CHUNK_BYTES_MAX;
+use ringlog_io::Files;
+use ringlog_log::checkpoint::Checkpoint;
+use ringlog_log::layout::Span;
+use std::cell::{Ref, RefCell};
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+pub(crate) struct DetachedLog<F: Files> {
+    journal: Rc<Journal<F>>,
+    dir: PathBuf,
+    /// Each segment with the position up to which the checkpoint in the directory covers it.
+    segments: Vec<(Segment<F>, u64)>,
+    /// Everything below this offset was durable.
+    durable: Offset,
+    has_lost_checkpoint: bool,
+    /// What the log needs of the journal until `sort_uncovered` is done.
+    holds: RefCell<Holds>,
+}
+
+impl<F: Files> PartitionLog<F> {
+    /// Closes the log. Its batches that aren't durable yet are dropped.
+    pub(crate) fn detach(self) -> DetachedLog<F> {
+        let is_covered = |segment: &Segment<F>| segment.next <= self.checkpointed.durable;
+        let covered_end = |segment: &Segment<F>| match is_covered(segment) {
+            true => segment.end,
+            false => {
+                segment.layout().find(|it| it.offset <= self.checkpointed.durable).map_or(0, |it| it.position)
+            }
+        };
+        let segments = self.segments.iter().map(|segment| (segment.clone(), covered_end(segment))).collect();
+        DetachedLog {
+            journal: self.journal,
+            dir: self.dir,
+            segments,
+            durable: self.durable,
+            has_lost_checkpoint: false,
+            holds: self.holds.into(),
+        }
+    }
+}
+
+impl<F: Files> DetachedLog<F> {
+    /// Finds a log by its directory. `None` if that takes a search of the journal, and `may_search` forbids it.
+    ///
+    /// # Errors
+    /// The directory is missing, or a file operation fails for another reason than damage.
+    pub(crate) async fn find(
+        journal: &Rc<Journal<F>>,
+        place: LogPlace<'_>,
+        may_search: bool,
+    ) -> Result<Option<Self>, StorageError> {
+        let files = &journal.files;
+        let mut found = FoundLog::begin(files, place, files.list(place.dir).await?).await?;
+        if found.has_lost_checkpoint && !may_search {
+            return Ok(None);
+        }
+        // The journal will give up what an older checkpoint refers to.
+        files.sync_dir(place.dir).await?;
+        found.find_segments(journal, place).await?;
+        let holds =
+            Holds::new(found.segments.iter().any(|it| !it.pieces.is_empty()) && !found.has_lost_checkpoint);
+        let whole = |FoundSegment { mut segment, .. }: FoundSegment<F>| {
+            let (covered_end, end) = (segment.end, segment.layout().end());
+            (segment.end, segment.durable.end) = (end, end);
+            (segment, covered_end)
+        };
+        let (segments, durable) = (found.segments.into_iter().map(whole).collect(), found.durable);
+        Ok(Some(DetachedLog {
+            journal: journal.clone(),
+            dir: place.dir.to_owned(),
+            segments,
+            durable,
+            has_lost_checkpoint: found.has_lost_checkpoint,
+            holds: holds.into(),
+        }))
+    }
+
+    /// The same log after its directory was renamed.
+    pub(crate) fn moved_to(&self, dir: &Path) -> Self {
+        let moved = |(segment, covered_end): &(Segment<F>, u64)| {
+            (
+                Segment { files: segment.files.reopened(dir, segment.layout().clone()), ..segment.clone() },
+                *covered_end,
+            )
+        };
+        let (segments, holds) = (self.segments.iter().map(moved).collect(), self.holds.take().into());
+        DetachedLog { journal: self.journal.clone(), dir: dir.to_owned(), segments, holds, ..*self }
+    }
+
+    pub(crate) fn holds(&self) -> Ref<'_, Holds> {
+        self.holds.borrow()
+    }
+
+    pub(crate) fn for_each_span(&self, mut visit: impl FnMut(&Span)) {
+        self.segments.iter().for_each(|(segment, _)| segment.layout().spans().iter().for_each(&mut visit));
+    }
+
+    /// The bytes that are only in the journal.
+    pub(crate) fn unsorted_bytes(&self) -> u64 {
+        let mut bytes = 0;
+        self.for_each_span(|span| bytes += span.bytes());
+        bytes
+    }
+
+    /// Sorts the bytes that the checkpoint doesn't cover. From then on the directory says all about the log.
+    ///
+    /// # Errors
+    /// A file can't be written.
+    pub(crate) async fn sort_uncovered(&self) -> Result<(), StorageError> {
+        let files = &self.journal.files;
+        if self.holds().is_empty() {
+            return Ok(());
+        }
+        for (segment, covered_end) in &self.segments {
+            if !self.sort_from(segment, *covered_end).await? {
+                let files = segment.source(&self.journal).without_index().await?.files;
+                self.sort_from(&Segment { files, ..segment.clone() }, *covered_end).await?;
+            }
+        }
+        write_durable_note(files, &self.dir, self.durable).await?;
+        self.holds.take();
+        Ok(())
+    }
+
+    /// Sorts a segment from a position on. Returns false if a damaged index has prevented that.
+    async fn sort_from(&self, segment: &Segment<F>, position: u64) -> Result<bool, StorageError> {
+        let wanted = [(segment, Wanted::From(position))].into_iter();
+        let Some(mut job) = SortJob::new(&self.journal, wanted, u64::MAX, None) else { return Ok(true) };
+        while job.write_step(CHUNK_BYTES_MAX).await?.is_some() {}
+        job.flush(&self.journal.files).await?;
+        let is_complete = job.is_complete();
+        self.end_sort(job);
+        Ok(is_complete)
+    }
+
+    /// Begins to sort the oldest bytes, up to about `bytes_max`. `None` if the files have all bytes.
+    pub(crate) fn begin_sort(&self, bytes_max: u64, claim: Claim) -> Option<SortJob<F>> {
+        SortJob::new(
+            &self.journal,
+            self.segments.iter().map(|(segment, _)| (segment, Wanted::From(0))),
+            bytes_max,
+            Some(claim),
+        )
+    }
+
+    /// Records that a job is durable. The journal may free the sorted pieces at once, although the checkpoint still
+    /// names them: a reader turns to the segment's file for each piece that the journal lacks. Returns whether the job
+    /// has changed a span.
+    pub(crate) fn end_sort(&self, job: SortJob<F>) -> bool {
+        let (sorted, _) = job.end();
+        sorted.iter().for_each(|span| self.journal.note_released(span));
+        !sorted.is_empty()
+    }
+
+    /// Writes a checkpoint that needs no journal, after all bytes were sorted. If the checkpoint was lost, the new one
+    /// lets a recovery scan all files, and know that it may lack records.
+    ///
+    /// # Errors
+    /// A file can't be written.
+    pub(crate) async fn finish(&self) -> Result<(), StorageError> {
+        let files = &self.journal.files;
+        let mut checkpoint = match read_checkpoint(files, &self.dir).await {
+            Ok(Some(checkpoint)) if checkpoint.segments.iter().all(|it| it.layout.spans.is_empty()) => {
+                return Ok(());
+            }
+            Ok(Some(checkpoint)) => checkpoint,
+            Err(error) if !error.is_damage() => return Err(error),
+            Ok(None) if !self.has_lost_checkpoint => return Ok(()),
+            _ => {
+                files.create(&self.dir.join(LOST_FILE_NAME)).await?;
+                let start = self.segments.first().map_or(0, |(first, _)| first.base);
+                let generation = self.journal.generation_after(Default::default());
+                Checkpoint { log_start: start, local_start: start, generation, ..Checkpoint::default() }
+            }
+        };
+        checkpoint.segments.iter_mut().for_each(|segment| segment.layout.spans.clear());
+        CheckpointJob::<F>::of(&self.dir, &checkpoint).run(files).await
+    }
+
+    /// Reads valid batches from an offset on.
+    ///
+    /// # Errors
+    /// A file operation fails for another reason than damage.
+    pub(crate) async fn salvage(&self, from: Offset) -> Result<Salvaged, StorageError> {
+        salvage(&self.journal, self.segments.iter().map(|(segment, _)| segment), from).await
+    }
+}

@@ -1,0 +1,183 @@
+//! Frees the journal from the logs that aren't open: finds out what they have there, and sorts them when they were set
+//! aside or hold up a round.
+
+use super::engine::Engine;
+use super::table::{ClosedLog, LogDir};
+use crate::StorageError;
+use crate::log::{DetachedLog, LogPlace, SortJob};
+use crate::status::{LogStatus, Work};
+use ringlog_io::{Files, IoError, World};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The bytes of one job.
+const JOB_BYTES: u64 = 16 << 20;
+
+/// A log that was closed is left alone for this long, because it is probably about to be deleted or set aside.
+const CLOSED_PAUSE: Duration = Duration::from_secs(10);
+
+/// A journal of up to this many files is searched for a log that is set aside without its checkpoint. A longer search
+/// would hold up the freeing of files, for records that another replica has.
+const SEARCHED_FILES_MAX: usize = 32;
+
+pub(super) fn is_quick_to_search<W: World>(engine: &Engine<W>) -> bool {
+    engine.journal.inherited().files.len() <= SEARCHED_FILES_MAX
+}
+
+/// What a call of `step` has done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ClosedWork {
+    None,
+    Done,
+    Failed,
+}
+
+fn has_work<F: Files>(log: &ClosedLog<F>, now: Duration) -> bool {
+    let is_free = log.status.is_idle() && log.closed_at.is_none_or(|at| now >= at + CLOSED_PAUSE);
+    let has_uncovered = log.detached.as_ref().is_some_and(|it| !it.holds().is_empty());
+    is_free
+        && (log.is_unknown || has_uncovered || (log.is_wanted && !log.is_sorted && log.detached.is_some()))
+}
+
+/// Takes the next step for one of the logs. `write` writes a job.
+pub(super) async fn step<W: World>(
+    engine: &Engine<W>,
+    write: impl AsyncFn(&mut SortJob<W::Files>) -> Result<(), StorageError>,
+) -> ClosedWork {
+    let now = engine.world.mono();
+    // No file of earlier runs can be freed while a log is unknown.
+    let due = engine
+        .table
+        .borrow()
+        .closed
+        .iter()
+        .filter(|(_, it)| has_work(it, now))
+        .max_by_key(|(_, it)| it.is_unknown)
+        .map(|(dir, it)| (dir.clone(), it.status.clone()));
+    let Some((dir, status)) = due.filter(|_| !engine.life.is_stopping.get()) else { return ClosedWork::None };
+    let _claim = status.claim(Work::Sort);
+    match advance(engine, &dir, &status, write).await {
+        Ok(_) => ClosedWork::Done,
+        Err(error) if error.is_shortage() => {
+            engine.note_sorting_shortage(dir.0, &error).await;
+            ClosedWork::Failed
+        }
+        Err(error) if !dir.1.is_empty() => {
+            tracing::warn!(%error, "a log that was set aside can't take its batches from the journal");
+            forget(engine, &dir);
+            ClosedWork::Done
+        }
+        Err(error) => {
+            engine.fail_log_dir(&error);
+            ClosedWork::Failed
+        }
+    }
+}
+
+/// Takes the next step for a log on which the caller has a claim. Returns false if nothing was left to do.
+pub(super) async fn advance<W: World>(
+    engine: &Engine<W>,
+    dir: &LogDir,
+    status: &LogStatus,
+    write: impl AsyncFn(&mut SortJob<W::Files>) -> Result<(), StorageError>,
+) -> Result<bool, StorageError> {
+    let attempt = async {
+        let was_unknown = engine.table.borrow().closed.get(dir).is_some_and(|it| it.is_unknown);
+        let Some(log) = examine(engine, dir, dir.1.is_empty() || is_quick_to_search(engine)).await? else {
+            if !dir.1.is_empty() {
+                forget(engine, dir);
+            }
+            return Ok(false);
+        };
+        if was_unknown || !log.holds().is_empty() {
+            return sort_uncovered(engine, dir, &log).await.map(|()| true);
+        }
+        if let Some(mut job) = log.begin_sort(JOB_BYTES, status.claim(Work::Sort)) {
+            write(&mut job).await?;
+            job.flush(&engine.journal.files).await?;
+            if log.end_sort(job) {
+                return Ok(true);
+            }
+        }
+        // A span whose index is damaged stays in the journal, where a repair finds it.
+        let is_complete = log.unsorted_bytes() == 0;
+        if is_complete {
+            log.finish().await?;
+        }
+        let table = &mut engine.table.borrow_mut().closed;
+        table.entry(dir.clone()).and_modify(|it| it.is_sorted = true);
+        if is_complete && !dir.1.is_empty() {
+            table.remove(dir);
+        }
+        Ok(false)
+    };
+    match attempt.await {
+        // An operator has removed the directory.
+        Err(StorageError::Io(IoError::NotFound(_))) => {
+            forget(engine, dir);
+            Ok(false)
+        }
+        outcome => outcome,
+    }
+}
+
+/// The segments of a log on which the caller has a claim. `None` if its directory is missing, or if its checkpoint is
+/// lost and the journal may not be searched.
+pub(super) async fn examine<W: World>(
+    engine: &Engine<W>,
+    dir: &LogDir,
+    may_search: bool,
+) -> Result<Option<Rc<DetachedLog<W::Files>>>, StorageError> {
+    let known = engine
+        .table
+        .borrow()
+        .closed
+        .get(dir)
+        .map(|it| (it.is_unknown, it.detached.clone(), it.journaled.clone()));
+    let journaled = match known {
+        Some((false, detached, _)) => return Ok(detached),
+        Some((true, _, journaled)) => journaled,
+        None => None,
+    };
+    let path = engine.dir_of(dir.0).with_extension(&dir.1);
+    let place = LogPlace {
+        dir: &path,
+        key: dir.0,
+        journaled: journaled.as_deref(),
+        was_clean: false,
+        now_ms: engine.world.wall_ms(),
+    };
+    let detached = match DetachedLog::find(&engine.journal, place, may_search).await {
+        Ok(None) => return Ok(None),
+        Err(StorageError::Io(IoError::NotFound(_))) => None,
+        found => found?.map(Rc::new),
+    };
+    if let Some(it) = engine.table.borrow_mut().closed.get_mut(dir) {
+        (it.detached, it.is_unknown) = (detached.clone(), false);
+    }
+    Ok(detached)
+}
+
+/// Lets the directory of a log say all about it.
+pub(super) async fn sort_uncovered<W: World>(
+    engine: &Engine<W>,
+    dir: &LogDir,
+    log: &DetachedLog<W::Files>,
+) -> Result<(), StorageError> {
+    log.sort_uncovered().await?;
+    let mut table = engine.table.borrow_mut();
+    if table.closed.get_mut(dir).and_then(|it| it.journaled.take()).is_some() {
+        engine.note_pieces_of(&mut table, dir.0);
+    }
+    Ok(())
+}
+
+/// Gives up the spans of a log whose directory is gone, or is about to go.
+pub(super) fn forget<W: World>(engine: &Engine<W>, dir: &LogDir) {
+    let mut table = engine.table.borrow_mut();
+    if let Some(log) = table.closed.remove(dir) {
+        log.detached.iter().for_each(|it| it.for_each_span(|span| engine.journal.note_released(span)));
+        engine.note_pieces_of(&mut table, dir.0);
+        engine.signals.plan_due.notify();
+    }
+}

@@ -1,0 +1,133 @@
+//! Keeps the shard's head up to date, so that a restart notices lost entries and reads few others.
+
+use super::engine::Engine;
+use crate::files::sealed;
+use crate::journal::{Lane, publish};
+use crate::{RETRY_PAUSE, StorageError};
+use futures_lite::future::or;
+use ringlog_io::{File, Files, IoError, World};
+use ringlog_log::journal::{ChainHead, JournalHead, JournalName};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The head is updated after `QUIET` without new entries, and under load at least every `HEAD_AGE_MAX`.
+const QUIET: Duration = Duration::from_millis(50);
+const HEAD_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// The head that describes the lanes now.
+fn current_head<W: World>(engine: &Engine<W>, is_closed: bool) -> JournalHead {
+    let (manifest, shards) = (&engine.journal.inherited().manifest, engine.conf.shards);
+    let head_of = |it: &Lane<_>| ChainHead {
+        oldest: it.chain.needed_from,
+        durable: it.tail.durable,
+        shards,
+        reported: 0,
+    };
+    let chains = engine.journal.lanes.borrow().iter().map(head_of).collect();
+    JournalHead { journal: manifest.journal, run: manifest.run, is_closed, chains }
+}
+
+async fn open_head<W: World>(engine: &Engine<W>) -> Result<<W::Files as Files>::File, IoError> {
+    let (journal, path) = (&engine.journal, engine.journal.path(JournalName::Head(engine.conf.shard.0)));
+    match journal.files.open(&path).await {
+        Err(IoError::NotFound(_)) => journal.files.create(&path).await,
+        opened => opened,
+    }
+}
+
+/// Writes a head. A head with a new `oldest` is flushed, because the entries below may be freed then. Otherwise the
+/// previous head remains a valid lower bound.
+async fn write_head<W: World>(
+    engine: &Engine<W>,
+    file: &<W::Files as Files>::File,
+    head: &JournalHead,
+) -> Result<(), IoError> {
+    let (block, lanes) = (sealed(engine.world.files(), &head.encode()), &engine.journal.lanes);
+    let moves_oldest =
+        lanes.borrow().iter().zip(&head.chains).any(|(lane, head)| lane.chain.oldest != head.oldest);
+    if !moves_oldest && !head.is_closed && engine.life.is_head_written.get() {
+        return file.write(0, &block).await;
+    }
+    file.write_durable(0, &block).await?;
+    lanes.borrow_mut().iter_mut().zip(&head.chains).for_each(|(lane, head)| lane.chain.oldest = head.oldest);
+    engine.signals.plan_due.notify();
+    engine.signals.files_due.notify();
+    Ok(())
+}
+
+/// Writes the last head of this run, which says that the broker has stopped cleanly.
+///
+/// # Errors
+/// The head can't be written, and the next start treats the stop like a crash.
+pub(super) async fn write_last_head<W: World>(engine: &Engine<W>) -> Result<(), IoError> {
+    match engine.life.is_head_written.get() {
+        true => write_head(engine, &open_head(engine).await?, &current_head(engine, true)).await,
+        false => Ok(()),
+    }
+}
+
+/// Waits until the run may begin, and writes its first head. The first shard publishes the manifest if the start lacked
+/// the space for that.
+async fn begin_run<W: World>(engine: &Engine<W>) -> Result<<W::Files as Files>::File, IoError> {
+    let (journal, inherited) = (&engine.journal, engine.journal.inherited());
+    if !inherited.is_published() {
+        match engine.conf.shard.0 {
+            0 => publish(&journal.files, &journal.dir, inherited).await?,
+            _ => return Err(IoError::NoSpace(journal.dir.clone())),
+        }
+    }
+    let file = open_head(engine).await?;
+    write_head(engine, &file, &current_head(engine, false)).await?;
+    engine.life.is_head_written.set(true);
+    Ok(file)
+}
+
+/// Writes the head until the journal is closed.
+pub(super) async fn head_task<W: World>(engine: Rc<Engine<W>>) {
+    let (world, mut file, mut written) = (&engine.world, None, (JournalHead::default(), None));
+    loop {
+        if file.is_some() {
+            wait_until_due(&engine, &written.0, written.1).await;
+            written.1 = Some(world.mono());
+        }
+        let Some(claim) = engine.claim_journal() else { return };
+        let head = current_head(&engine, false);
+        let outcome = match &file {
+            Some(file) => write_head(&engine, file, &head).await,
+            None => begin_run(&engine).await.map(|opened| file = Some(opened)),
+        };
+        drop(claim);
+        match outcome.map_err(StorageError::from) {
+            Ok(()) => written.0 = head,
+            Err(error) if error.is_shortage() => {
+                if file.is_none() {
+                    engine.shortage.note_journal_error(Some(&error));
+                    engine.request_commit();
+                }
+                world.sleep(RETRY_PAUSE).await;
+            }
+            Err(error) => engine.fail_log_dir(&error),
+        }
+    }
+}
+
+/// The first entry after an idle period is recorded at once, so that a restart detects a stale copy of the journal from
+/// that period. So is progress that lets a file be freed.
+async fn wait_until_due<W: World>(engine: &Engine<W>, written: &JournalHead, written_at: Option<Duration>) {
+    let (world, lanes) = (&engine.world, &engine.journal.lanes);
+    let differs = |(lane, head): (&Lane<_>, &ChainHead)| {
+        (lane.chain.needed_from, lane.tail.durable) != (head.oldest, head.durable)
+    };
+    engine.signals.flushed.until(|| lanes.borrow().iter().zip(&written.chains).any(differs)).await;
+    let leaves_file = |it: &Lane<_>| {
+        it.chain.needed_from != it.chain.oldest && it.chain.oldest.file.number < it.chain.number
+    };
+    let is_urgent = || engine.life.is_stopping.get() || lanes.borrow().iter().any(leaves_file);
+    let (latest, mut seen) = (written_at.map_or(Duration::ZERO, |at| at + HEAD_AGE_MAX), None);
+    while seen.replace(engine.journal.durable()) != Some(engine.journal.durable())
+        && world.mono() < latest
+        && !is_urgent()
+    {
+        or(world.sleep(QUIET), engine.signals.planned.until(is_urgent)).await;
+    }
+}

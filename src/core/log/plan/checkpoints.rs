@@ -1,0 +1,49 @@
+//! Spreads the checkpoints of the logs over time.
+//!
+//! A restart replays the journal from the oldest piece that no checkpoint covers, and the index entries of all pieces
+//! since then are in memory. The age of a log is the number of pieces that its shard has appended since the log's oldest
+//! uncovered piece. Logs that get records together would all become due together, so they take turns before that.
+
+use super::Limits;
+
+/// Each log gets a checkpoint while the shard appends this share of `Limits::replay_pieces`, in percent.
+const PERIOD_PERCENT: u64 = 70;
+
+/// Younger logs never get a checkpoint for their age, and older logs always do.
+const YOUNG_PERCENT: u64 = 20;
+const OVERDUE_PERCENT: u64 = 90;
+
+/// Chooses the logs that get a checkpoint.
+#[derive(Debug, Default)]
+pub struct CheckpointPlanner {
+    /// The number of appended pieces at the last decision.
+    appended: u64,
+    /// The checkpoints that are owed, in units of one for each period.
+    owed: u64,
+}
+
+impl CheckpointPlanner {
+    /// The age from which appends have to wait for checkpoints.
+    #[must_use]
+    pub fn age_max(limits: &Limits) -> u64 {
+        limits.replay_pieces * 5 / 4
+    }
+
+    /// Returns the logs that are due, oldest first. `appended` counts the shard's pieces. `logs` has each log with
+    /// uncovered pieces, and the value of that count when it got the first of them.
+    pub fn due<K: Ord>(&mut self, limits: &Limits, appended: u64, mut logs: Vec<(u64, K)>) -> Vec<K> {
+        assert!(appended >= self.appended, "the count of pieces only grows");
+        let share = |percent| limits.replay_pieces * percent / 100;
+        let older_than = |percent| logs.iter().filter(|(first, _)| appended - first > share(percent)).count();
+        let (may, must) = (older_than(YOUNG_PERCENT), older_than(OVERDUE_PERCENT));
+        let new_pieces = appended - std::mem::replace(&mut self.appended, appended);
+        self.owed = if may == 0 { 0 } else { self.owed + new_pieces * logs.len() as u64 };
+        let count = usize::try_from(self.owed / share(PERIOD_PERCENT)).unwrap_or(usize::MAX).clamp(must, may);
+        self.owed %= share(PERIOD_PERCENT);
+        if count == 0 {
+            return Vec::new();
+        }
+        logs.sort_unstable();
+        logs.into_iter().take(count).map(|(_, key)| key).collect()
+    }
+}

@@ -1,0 +1,100 @@
+//! Decides what a shard writes, copies, frees and erases next (`docs/adr/0048-write-once.md`). The storage engine
+//! describes its state about once a second, and performs the answers.
+//!
+//! | module | question |
+//! |---|---|
+//! | `lanes` | Which lane of the journal gets the batches of a topic? |
+//! | `checkpoints` | Which logs need a checkpoint, so that a restart reads little and the memory stays bounded? |
+//! | `usage` | How much of each file do the logs still need? |
+//! | `space` | Which files are freed, and which bytes are sorted into segment files? |
+//! | `erasures` | By when must a file be gone, because it has deleted records? |
+//! | `model` | Do these answers keep their promises for weeks? |
+
+mod checkpoints;
+mod erasures;
+mod lanes;
+#[cfg(test)]
+mod model;
+mod space;
+#[cfg(test)]
+mod tests;
+mod usage;
+
+pub use checkpoints::CheckpointPlanner;
+pub use erasures::Erasures;
+pub use lanes::{LanePlanner, TopicLogs};
+pub use space::{Pace, Round, Situation, Space, SpacePlan, SpacePlanner, Traffic};
+pub use usage::{FileState, FileUse, JournalFile, survey};
+
+use crate::journal::ENTRY_BYTES_MAX;
+use crate::layout::Layout;
+use crate::segment::block_floor;
+use std::time::Duration;
+
+/// A file that may have deleted records takes entries for at most this long on a lightly used disk. A file that waits
+/// to be used again keeps its old records for as long.
+pub const FILE_AGE_MAX: Duration = Duration::from_secs(30);
+
+/// The limits of one shard, which follow from the settings and from the size of the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// The size of the smallest file of the journal. The other thresholds of the planners are multiples of it.
+    pub file_bytes: u64,
+    /// `journal.bytes`: the most dead bytes that are tolerated, as far as sorting can free them.
+    pub dead_bytes: u64,
+    /// The most pieces that a restart has to replay. Their index entries are in memory until then.
+    pub replay_pieces: u64,
+    /// The part of the cache for bytes of the journal that were read beside the wanted ones.
+    pub read_around_bytes: usize,
+}
+
+impl Limits {
+    const FILE_BYTES: std::ops::RangeInclusive<u64> = 16 << 10..=32 << 20;
+    const FILE_BYTES_MAX: u64 = 256 << 20;
+    /// A restart reads about 150 bytes of the journal's indexes for each.
+    const REPLAY_PIECES_MAX: usize = 512 << 10;
+
+    /// `cache_bytes` and `disk_bytes` are this shard's shares.
+    #[must_use]
+    pub fn new(journal_bytes: u64, cache_bytes: usize, disk_bytes: u64) -> Self {
+        let file_bytes = (journal_bytes / 4).min((disk_bytes / 64).max(ENTRY_BYTES_MAX as u64));
+        Limits {
+            file_bytes: block_floor(file_bytes).clamp(*Self::FILE_BYTES.start(), *Self::FILE_BYTES.end()),
+            dead_bytes: journal_bytes,
+            replay_pieces: ((Self::index_bytes(cache_bytes) / Layout::ENTRY_BYTES) as u64).max(64),
+            read_around_bytes: (cache_bytes / 2).min(256 << 20),
+        }
+    }
+
+    /// The part of a shard's share of the cache that the index entries of uncovered pieces may take.
+    #[must_use]
+    pub fn index_bytes(cache_bytes: usize) -> usize {
+        (cache_bytes / 4).min(Self::REPLAY_PIECES_MAX * Layout::ENTRY_BYTES)
+    }
+
+    /// The size of the largest entry.
+    #[must_use]
+    pub fn entry_bytes(&self) -> usize {
+        usize::try_from(self.file_bytes).map_or(ENTRY_BYTES_MAX, |bytes| bytes.min(ENTRY_BYTES_MAX))
+    }
+
+    /// The size of a new file for a journal that has this many bytes of records. A large journal gets large files, so
+    /// that their number stays small.
+    #[must_use]
+    pub fn new_file_bytes(&self, live_bytes: u64) -> u64 {
+        let most = Self::FILE_BYTES_MAX.min(self.dead_bytes / 4);
+        block_floor((live_bytes / 64).min(most)).max(self.file_bytes)
+    }
+
+    /// A checkpoint takes up to this many index entries of a segment itself, instead of writing a page.
+    #[must_use]
+    pub fn inline_entries(&self) -> usize {
+        usize::try_from(self.replay_pieces / 1024).unwrap_or(usize::MAX).clamp(2, 32)
+    }
+
+    /// The dead bytes that are tolerated beside this many bytes of records.
+    #[must_use]
+    pub fn allowance(&self, live_bytes: u64) -> u64 {
+        4 * self.file_bytes + live_bytes / 5
+    }
+}

@@ -1,0 +1,241 @@
+//! The disk of the model. It knows exactly what each file of the journal has, and checks whatever is freed.
+
+use super::logs::Piece;
+use crate::journal::{Address, ChainId, FileId, LANES};
+use crate::plan::{Erasures, FILE_AGE_MAX, FileState, JournalFile, Limits};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+use std::time::Duration;
+
+#[derive(Default)]
+struct File {
+    size: u32,
+    end: u32,
+    freed: u32,
+    since: Duration,
+    erase_by_ms: Option<i64>,
+    /// The truth: the positions of the pieces that a log or a checkpoint needs, and when the first record was deleted.
+    needed: BTreeSet<u32>,
+    deleted_at: Option<Duration>,
+}
+
+#[derive(Default)]
+struct Lane {
+    /// The file that takes entries, if it exists yet.
+    number: u32,
+    /// The size of the file that is ready to follow it.
+    ready: Option<u32>,
+}
+
+pub(super) struct Disk {
+    limits: Limits,
+    size: u64,
+    pub(super) used_bytes: u64,
+    /// The bytes of records in the journal, and in segment files.
+    pub(super) live_bytes: u64,
+    pub(super) sorted_bytes: u64,
+    /// The longest time from the deletion of a record until its file was freed.
+    erasure_max: Duration,
+    run: u32,
+    lanes: [Lane; LANES],
+    files: BTreeMap<FileId, File>,
+    /// The sizes of freed files that wait to be used again, and since when.
+    spare: VecDeque<(u32, Duration)>,
+}
+
+impl Disk {
+    pub(super) fn new(limits: Limits, size: u64) -> Self {
+        let (erasure_max, lanes, files, spare) = Default::default();
+        Disk {
+            limits,
+            size,
+            used_bytes: 0,
+            live_bytes: 0,
+            sorted_bytes: 0,
+            erasure_max,
+            run: 1,
+            lanes,
+            files,
+            spare,
+        }
+    }
+
+    pub(super) fn free_bytes(&self) -> u64 {
+        self.size - self.used_bytes
+    }
+
+    /// The position after a file's last entry.
+    pub(super) fn end_of(&self, id: FileId) -> u32 {
+        self.files[&id].end
+    }
+
+    fn open_file(&self, lane: u8) -> FileId {
+        ChainId { run: self.run, shard: 0, lane }.file(self.lanes[usize::from(lane)].number)
+    }
+
+    /// The size of a file for new entries. `None` if the disk is full.
+    fn allocate(&mut self, has_small_entries: bool) -> Option<u32> {
+        if let Some((size, _)) = self.spare.pop_front() {
+            return Some(size);
+        }
+        let size = self.limits.new_file_bytes(if has_small_entries {
+            0
+        } else {
+            self.live_bytes.min(self.free_bytes())
+        });
+        self.used_bytes += Some(size).filter(|size| *size <= self.free_bytes())?;
+        u32::try_from(size).ok()
+    }
+
+    /// Writes a piece that takes `room` bytes of a file. `None` if the disk is full.
+    pub(super) fn write(
+        &mut self,
+        lane: u8,
+        len: u32,
+        room: u32,
+        now: Duration,
+        is_light: bool,
+    ) -> Option<Address> {
+        if self.files.get(&self.open_file(lane)).is_some_and(|file| file.end + room > file.size) {
+            // Real batches are small enough to fill the file, so the rest costs nothing.
+            let file = self.files.get_mut(&self.open_file(lane)).unwrap();
+            let rest = file.size - file.end;
+            (file.size, self.used_bytes) = (file.end, self.used_bytes - u64::from(rest));
+            self.close(lane);
+        }
+        let (id, index) = (self.open_file(lane), usize::from(lane));
+        if !self.files.contains_key(&id) {
+            let size = self.lanes[index].ready.take().or_else(|| self.allocate(is_light))?;
+            self.files.insert(id, File { size, since: now, ..File::default() });
+            self.lanes[index].ready = self.allocate(is_light);
+        }
+        let file = self.files.get_mut(&id).unwrap();
+        file.needed.insert(file.end);
+        (file.end, self.live_bytes) = (file.end + room, self.live_bytes + u64::from(len));
+        Some(id.at(file.end - room))
+    }
+
+    pub(super) fn close(&mut self, lane: u8) {
+        self.lanes[usize::from(lane)].number += u32::from(self.files.contains_key(&self.open_file(lane)));
+    }
+
+    /// Gives up the file that is ready for a lane.
+    pub(super) fn drop_ready(&mut self, lane: u8) {
+        self.used_bytes -= u64::from(self.lanes[usize::from(lane)].ready.take().unwrap_or(0));
+    }
+
+    pub(super) fn note_sorted(&mut self, piece: &Piece) {
+        let bytes = u64::from(piece.len);
+        assert!(bytes <= self.free_bytes(), "sorting has the space that it needs");
+        self.live_bytes -= bytes;
+        (self.sorted_bytes, self.used_bytes) = (self.sorted_bytes + bytes, self.used_bytes + bytes);
+    }
+
+    /// A piece that was sorted may still have its old copy in the journal.
+    pub(super) fn note_deleted(&mut self, piece: &Piece, now: Duration) {
+        let bytes = u64::from(piece.len);
+        match piece.is_sorted {
+            true => {
+                (self.sorted_bytes, self.used_bytes) = (self.sorted_bytes - bytes, self.used_bytes - bytes)
+            }
+            false => self.live_bytes -= bytes,
+        }
+        if let Some(file) = self.files.get_mut(&piece.address.file) {
+            file.deleted_at.get_or_insert(now);
+        }
+    }
+
+    /// Records that neither a log nor its checkpoint needs a piece any more.
+    pub(super) fn note_unneeded(&mut self, piece: Address) {
+        assert!(self.files.get_mut(&piece.file).is_some_and(|file| file.needed.remove(&piece.position)));
+    }
+
+    pub(super) fn add_deadline(&mut self, ids: std::ops::RangeInclusive<FileId>, deadline_ms: i64) {
+        self.files.range_mut(ids).for_each(|(_, file)| _ = file.erase_by_ms.get_or_insert(deadline_ms));
+    }
+
+    /// `oldest` has the address from which a restart would read, for each chain that has uncovered pieces.
+    pub(super) fn describe(
+        &mut self,
+        now: Duration,
+        oldest: &BTreeMap<ChainId, Address>,
+    ) -> Vec<JournalFile> {
+        let open = [0, 1, 2, 3].map(|lane| self.open_file(lane));
+        let describe = |(&id, file): (&FileId, &mut File)| {
+            let state = match oldest.get(&id.chain) {
+                _ if id == open[usize::from(id.chain.lane)] => FileState::Open(now - file.since),
+                Some(from) if from.file == id => FileState::Replayed(from.position),
+                Some(from) if from.file < id => FileState::Replayed(0),
+                _ => FileState::Covered,
+            };
+            if file.size > file.end && state == FileState::Covered && now >= file.since + 3 * FILE_AGE_MAX / 2
+            {
+                self.used_bytes -= u64::from(std::mem::replace(&mut file.size, file.end) - file.end);
+            }
+            let File { size, end, freed, erase_by_ms, .. } = *file;
+            JournalFile { id, state, end, freed, bytes: (size - freed).into(), erase_by_ms, others_bytes: 0 }
+        };
+        self.files.iter_mut().map(describe).collect()
+    }
+
+    pub(super) fn free(&mut self, id: FileId, now: Duration) {
+        let file = self.files.remove(&id).expect("a file is freed once");
+        assert!(file.needed.is_empty(), "{id:?} is freed although a log or a checkpoint needs it");
+        self.erasure_max = self.erasure_max.max(now - file.deleted_at.unwrap_or(now));
+        let size = u64::from(file.size);
+        if file.freed == 0 && id.chain.run == self.run && size * 2 > self.limits.file_bytes {
+            self.spare.push_back((file.size, now));
+        } else {
+            self.used_bytes -= size - u64::from(file.freed);
+        }
+    }
+
+    pub(super) fn deallocate(&mut self, Range { start, end }: Range<Address>) {
+        let file = self.files.get_mut(&start.file).expect("the file stays");
+        assert!(file.needed.first().is_none_or(|first| *first >= end.position), "{end:?} is needed");
+        assert!(start.position == file.freed && end.position <= file.end, "blocks are freed once");
+        (file.freed, self.used_bytes) =
+            (end.position, self.used_bytes - u64::from(end.position - file.freed));
+    }
+
+    /// Removes spare files, as `FileKeeper::remove_surplus` does.
+    pub(super) fn remove_surplus(&mut self, now: Duration, needs_space: bool) {
+        let most = (2 * self.limits.file_bytes + self.live_bytes / 16).min(self.limits.dead_bytes);
+        let most = if needs_space || self.free_bytes() < self.size / 20 { 0 } else { most };
+        while let Some(&(size, since)) = self.spare.front()
+            && (now >= since + FILE_AGE_MAX || self.spare_bytes() > most)
+        {
+            self.spare.pop_front();
+            self.used_bytes -= u64::from(size);
+        }
+    }
+
+    fn spare_bytes(&self) -> u64 {
+        self.spare.iter().map(|(size, _)| u64::from(*size)).sum()
+    }
+
+    /// The bytes of the journal's entries that no log has.
+    pub(super) fn dead_bytes(&self) -> u64 {
+        self.files.values().map(|file| u64::from(file.end - file.freed)).sum::<u64>() - self.live_bytes
+    }
+
+    /// How long ago the oldest deleted record that is still in a file was deleted. `None` if there is none.
+    pub(super) fn oldest_deletion(&self, now: Duration) -> Option<Duration> {
+        self.files.values().filter_map(|file| Some(now - file.deleted_at?)).max()
+    }
+
+    /// The longest time for which a deleted record has stayed so far. A spare file keeps it for a while longer.
+    pub(super) fn erasure_max(&self, now: Duration) -> Duration {
+        self.erasure_max.max(self.oldest_deletion(now).unwrap_or_default()) + FILE_AGE_MAX
+    }
+
+    /// Begins new chains. Of the deadlines, only what their block has survives.
+    pub(super) fn restart(&mut self, now: Duration) {
+        self.remove_surplus(now, true);
+        (0..LANES as u8).for_each(|lane| self.drop_ready(lane));
+        (self.run, self.lanes) = (self.run + 1, Default::default());
+        let all: Vec<_> = self.files.iter().filter_map(|(id, file)| Some((*id, file.erase_by_ms?))).collect();
+        let stored = Erasures::decode(&Erasures::of(&all).encode().into()).unwrap();
+        self.files.iter_mut().for_each(|(id, file)| file.erase_by_ms = stored.deadline(*id));
+    }
+}

@@ -1,0 +1,397 @@
+//! Decides which files of the journal are freed, and which of their bytes are sorted: copied to the segment files.
+//!
+//! Sorting is never owed. It happens for these reasons, the first that applies:
+//!
+//! | reason | files | pace |
+//! |---|---|---|
+//! | the broker stops, and the journal is small | all | `Urgent` |
+//! | dead bytes exceed the free space | those with the fewest live bytes | `Urgent` |
+//! | deleted records have reached their deadline | the earliest deadline | `Needed` |
+//! | dead bytes exceed their allowance, `journal.bytes`, or half of the free space | the fewest live bytes | `Needed` |
+//! | the disk has time to spare, and the files are hard to read or cheap to sort | the oldest | `Spare` |
+
+use super::{FILE_AGE_MAX, FileState, FileUse, JournalFile, Limits};
+use crate::journal::{Address, ChainId, FileId};
+use ringlog_base::limits::BLOCK_BYTES;
+use std::ops::Range;
+use std::time::Duration;
+
+/// Sorting frees space only if at most this share of a file is live, in percent. Otherwise it copies too much for each
+/// freed byte. Dead bytes beyond the allowance imply that such a file exists.
+const LIVE_PERCENT_MAX: u64 = 84;
+
+/// Pieces below the first size are slow to read one by one from any disk, and those below the second from a volume
+/// that limits its operations.
+const TINY_PIECE_BYTES: u64 = 4 << 10;
+const SMALL_PIECE_BYTES: u64 = 64 << 10;
+
+/// A journal of up to this many of the smallest files is cheap to sort.
+const SMALL_JOURNAL_FILES: u64 = 32;
+
+/// A round is worth its flushes and checkpoints once the logs have this many bytes each.
+const BYTES_PER_LOG: u64 = 512 << 10;
+
+/// A round costs about this many operations for each log.
+const OPERATIONS_PER_LOG: u64 = 10;
+
+/// The pause after a round that only an idle disk has made worthwhile. It limits the flushes for a trickle of records.
+const IDLE_PAUSE_PER_LOG: Duration = Duration::from_millis(100);
+const IDLE_PAUSE_MIN: Duration = Duration::from_secs(2);
+
+/// The disk has time to spare only this long after commits or readers have needed much of it.
+const CALM_AFTER: Duration = Duration::from_secs(2);
+
+/// A broker that stops sorts its journal if that has at most this many live bytes.
+const LAST_BYTES_MAX: u64 = 256 << 20;
+
+/// The length of a round on a full disk.
+const ROUND_BYTES_MIN: u64 = 256 << 10;
+
+/// What the commits and the readers of all shards have lately needed of the disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Traffic {
+    pub written_bytes_per_second: u64,
+    pub read_bytes_per_second: u64,
+    /// The commits keep the disk or the processor busy.
+    pub is_busy: bool,
+}
+
+/// The state of a shard besides its files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Situation {
+    /// The monotonic clock, and the wall clock in ms.
+    pub now: Duration,
+    pub now_ms: i64,
+    pub traffic: Traffic,
+    /// This shard's share of the disk's free space.
+    pub free_bytes: u64,
+    /// Whether sorting may begin at all, and whether a round is in progress.
+    pub may_sort: bool,
+    pub is_sorting: bool,
+    /// The broker stops, and takes no more appends.
+    pub is_last: bool,
+}
+
+/// How much of the disk a round may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Pace {
+    /// Only what commits and readers don't notice.
+    Spare,
+    /// A share of the disk's time, at any load.
+    Needed,
+    /// All that it can get, because the disk is about to be full.
+    Urgent,
+}
+
+/// A stretch of one chain whose live bytes are sorted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Round {
+    pub addresses: Range<Address>,
+    pub pace: Pace,
+    /// One pass over the stretch takes fewer operations than a read for each piece. The stretch is in one file then.
+    pub is_dense: bool,
+}
+
+/// What a shard's part of the journal takes on the disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Space {
+    /// The batches that the logs have there.
+    pub live_bytes: u64,
+    /// The rest of the entries: deleted and sorted batches, directories and padding.
+    pub dead_bytes: u64,
+    /// The dead bytes that sorting would free at a fair cost, and those that are about to be freed.
+    pub reclaimable_bytes: u64,
+}
+
+/// What to do next.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SpacePlan {
+    /// The files that this shard doesn't need any more.
+    pub free: Vec<FileId>,
+    /// The blocks to free at the start of files that are still needed. Only a nearly full disk is worth that.
+    pub deallocate: Vec<Range<Address>>,
+    /// The chains whose open file is to be closed, so that it can be freed.
+    pub close: Vec<ChainId>,
+    /// The logs need a checkpoint if a restart would replay their pieces from below one of these addresses, in its chain.
+    pub cover: Vec<Address>,
+    pub round: Option<Round>,
+    /// The disk is about to be full, and more can be freed than is free now.
+    pub is_short: bool,
+    /// Appends have to wait, or they would take the space that sorting needs to free much more.
+    pub holds_appends: bool,
+    pub space: Space,
+}
+
+/// A file with its use.
+#[derive(Clone, Copy)]
+struct Used<'a> {
+    file: &'a JournalFile,
+    used: &'a FileUse,
+}
+
+impl Used<'_> {
+    /// The space of the file's entries. The unused rest of an open file isn't dead.
+    fn bytes(self) -> u64 {
+        match self.file.state {
+            FileState::Open(_) => self.file.end.into(),
+            _ => self.file.bytes,
+        }
+    }
+
+    fn live_percent(self) -> u64 {
+        (self.used.bytes + self.file.others_bytes) * 100 / self.bytes().max(1)
+    }
+
+    /// This shard's share of the dead bytes.
+    fn dead_bytes(self) -> u64 {
+        let live = self.used.bytes + self.file.others_bytes;
+        let dead = self.bytes().saturating_sub(live);
+        if self.file.others_bytes == 0 { dead } else { dead * self.used.bytes / live }
+    }
+
+    fn is_live(self) -> bool {
+        self.used.spans > 0
+    }
+
+    fn is_sparse(self) -> bool {
+        self.is_live() && self.live_percent() <= LIVE_PERCENT_MAX
+    }
+
+    fn is_open(self) -> bool {
+        matches!(self.file.state, FileState::Open(_))
+    }
+
+    fn has_pieces_below(self, bytes: u64) -> bool {
+        self.used.bytes < self.used.pieces * bytes
+    }
+}
+
+/// Plans the space of one shard.
+#[derive(Debug, Default)]
+pub struct SpacePlanner {
+    /// From then on the disk has time to spare.
+    calm_from: Duration,
+    /// From then on the traffic counts as light.
+    light_from: Duration,
+    /// The earliest time for a round that only an idle disk makes worthwhile.
+    next_idle_round: Duration,
+    /// The dead bytes have exceeded a limit, and aren't well below it yet.
+    is_over: bool,
+}
+
+impl SpacePlanner {
+    /// `uses` is the `survey` of `files`.
+    pub fn plan(
+        &mut self,
+        limits: &Limits,
+        now: &Situation,
+        files: &[JournalFile],
+        uses: &[FileUse],
+    ) -> SpacePlan {
+        assert_eq!(files.len(), uses.len(), "each file has its use");
+        let all: Vec<Used<'_>> = files.iter().zip(uses).map(|(file, used)| Used { file, used }).collect();
+        self.note_traffic(limits, now);
+        let sum = |is_counted: fn(&Used<'_>) -> bool| {
+            all.iter().filter(|it| is_counted(it)).map(|it| it.dead_bytes()).sum::<u64>()
+        };
+        let (lasting, sparse, leaving) =
+            (sum(|it| it.is_live()), sum(|it| it.is_sparse()), sum(|it| !it.is_live()));
+        let live_bytes = uses.iter().map(|used| used.bytes).sum();
+        let space = Space { live_bytes, dead_bytes: lasting + leaving, reclaimable_bytes: sparse + leaving };
+
+        // Less than a quarter of a file is never worth the trouble, and that much space is too little for a new file.
+        let is_short =
+            now.free_bytes < space.reclaimable_bytes && space.reclaimable_bytes > limits.file_bytes / 4;
+        let mut plan = SpacePlan { space, is_short, ..SpacePlan::default() };
+        let is_over = self.exceeds_limits(limits, now, live_bytes, lasting, sparse);
+        let sparsest = || {
+            all.iter()
+                .enumerate()
+                .filter(|(_, it)| it.is_sparse())
+                .min_by_key(|(_, it)| it.live_percent() / 8)
+        };
+        let is_overdue = |it: &Used<'_>| it.file.erase_by_ms.is_some_and(|deadline| deadline <= now.now_ms);
+        let overdue = (0..all.len())
+            .filter(|index| all[*index].is_live() && is_overdue(&all[*index]))
+            .min_by_key(|index| all[*index].file.erase_by_ms);
+        let round = |first: usize, pace, belongs: &dyn Fn(&Used<'_>) -> bool| {
+            round_from(limits, now, &all[first..], pace, belongs)
+        };
+        plan.round = if !now.may_sort {
+            None
+        } else if now.is_last {
+            // A directory without a journal is easier to inspect and to copy, and has no deleted records.
+            let is_quick = live_bytes <= LAST_BYTES_MAX.min(now.free_bytes / 2);
+            all.iter()
+                .position(|it| it.is_live() && is_quick)
+                .map(|first| round(first, Pace::Urgent, &|_| true))
+        } else if let Some((first, it)) = sparsest().filter(|_| is_short || (is_over && overdue.is_none())) {
+            let pace = if is_short { Pace::Urgent } else { Pace::Needed };
+            Some(round(first, pace, &|other| {
+                other.is_sparse() && other.live_percent() <= it.live_percent() + 16
+            }))
+        } else if let Some(first) = overdue {
+            Some(round(first, Pace::Needed, &is_overdue))
+        } else {
+            self.spare_round(limits, now, &all, live_bytes)
+        };
+        plan.holds_appends =
+            is_short && plan.round.is_some() && now.free_bytes < sparse / 4 && sparse > limits.file_bytes;
+
+        for it in &all {
+            let is_wanted = plan
+                .round
+                .as_ref()
+                .is_some_and(|round| round.pace > Pace::Spare && round.addresses.start.file == it.file.id);
+            let is_old = matches!(it.file.state, FileState::Open(age) if age >= FILE_AGE_MAX)
+                && it.file.erase_by_ms.is_some();
+            let is_in_the_way = is_short && it.live_percent() <= LIVE_PERCENT_MAX;
+            if it.is_open()
+                && (is_wanted || is_overdue(it) || is_in_the_way || (is_old && now.now >= self.light_from))
+            {
+                plan.close.push(it.file.id.chain);
+            }
+            plan.release(*it, is_short);
+        }
+        plan
+    }
+
+    /// Whether the dead bytes call for sorting: those in all live files, or those in the sparse files. Sorting goes on
+    /// until they are well below their limits. Right at a limit, the sparsest file is the one that is dying anyway.
+    fn exceeds_limits(
+        &mut self,
+        limits: &Limits,
+        now: &Situation,
+        live: u64,
+        dead: u64,
+        sparse: u64,
+    ) -> bool {
+        let bounds =
+            [limits.allowance(live), limits.dead_bytes.min(now.free_bytes / 2).max(limits.file_bytes)];
+        let [dead_max, sparse_max] = bounds.map(|max| if self.is_over { max - max / 4 } else { max });
+        self.is_over = dead > dead_max || sparse > sparse_max;
+        self.is_over
+    }
+
+    fn note_traffic(&mut self, limits: &Limits, Situation { now, traffic, .. }: &Situation) {
+        // The clients are about to return to a broker that has just started.
+        let has_started = self.calm_from.is_zero();
+        if has_started
+            || traffic.is_busy
+            || traffic.read_bytes_per_second > limits.file_bytes.max(32 << 20) / 8
+        {
+            self.calm_from = *now + CALM_AFTER;
+        }
+        // Traffic is light if the smallest file lasts for two seconds.
+        if traffic.is_busy || traffic.written_bytes_per_second > limits.file_bytes / 2 {
+            self.light_from = *now + CALM_AFTER;
+        }
+    }
+
+    /// A round that can wait, if the disk has time to spare and one pays.
+    fn spare_round(
+        &mut self,
+        limits: &Limits,
+        now: &Situation,
+        all: &[Used<'_>],
+        live_bytes: u64,
+    ) -> Option<Round> {
+        let is_light = now.now >= self.light_from;
+        let is_small = live_bytes <= SMALL_JOURNAL_FILES * limits.file_bytes;
+        let pays = |it: &Used<'_>| {
+            let if_light = is_small || it.has_pieces_below(SMALL_PIECE_BYTES) || it.live_percent() < 50;
+            it.is_live() && (it.has_pieces_below(TINY_PIECE_BYTES) || (is_light && if_light))
+        };
+        // Deleted records go first. A full disk has no room for a copy that frees nothing.
+        let has_deleted =
+            |it: &Used<'_>| is_light && it.is_live() && it.file.erase_by_ms.is_some() && !it.is_open();
+        let first = all.iter().position(has_deleted).or_else(|| all.iter().position(pays))?;
+        if now.now < self.calm_from || now.free_bytes < 2 * limits.file_bytes {
+            return None;
+        }
+        let round = round_from(limits, now, &all[first..], Pace::Spare, &|it| pays(it) || has_deleted(it));
+        let (it, logs) = (all[first], all[first].used.spans);
+        let is_worth_it = it.used.bytes >= (u64::from(logs) * BYTES_PER_LOG).max(limits.file_bytes / 2);
+        match it.file.state {
+            FileState::Open(age) if age < FILE_AGE_MAX && !is_worth_it && !now.is_sorting => {
+                let is_idle = now.traffic == Traffic::default() && now.now >= self.next_idle_round;
+                is_idle.then(|| {
+                    self.next_idle_round =
+                        now.now + (IDLE_PAUSE_PER_LOG * logs).clamp(IDLE_PAUSE_MIN, FILE_AGE_MAX);
+                    round
+                })
+            }
+            _ => Some(round),
+        }
+    }
+}
+
+impl SpacePlan {
+    /// Frees what no log needs of a file, or takes the next step towards that.
+    fn release(&mut self, it: Used<'_>, is_short: bool) {
+        let Used { file, used } = it;
+        match (file.state, used.pinned_from) {
+            (FileState::Covered, None) => {
+                assert!(!it.is_live(), "a file with live bytes is pinned");
+                self.free.push(file.id);
+            }
+            (FileState::Replayed(_), _) if !it.is_live() => self.cover.push(file.id.end()),
+            (FileState::Replayed(from), _) if is_short && from < used.first => {
+                self.cover.push(file.id.at(used.first))
+            }
+            _ => {}
+        }
+        let needed_from = match file.state {
+            FileState::Open(_) => None,
+            FileState::Replayed(from) => Some(from.min(used.pinned_from.unwrap_or(from))),
+            FileState::Covered => used.pinned_from,
+        };
+        let upto = needed_from.map_or(0, |from| from - from % BLOCK_BYTES as u32);
+        if is_short && upto > file.freed && file.others_bytes == 0 {
+            self.deallocate.push(file.id.at(file.freed)..file.id.at(upto));
+        }
+    }
+}
+
+/// The round that begins in the first of `files`, and goes on through its neighbours as far as they belong to it.
+fn round_from(
+    limits: &Limits,
+    now: &Situation,
+    files: &[Used<'_>],
+    pace: Pace,
+    belongs: &dyn Fn(&Used<'_>) -> bool,
+) -> Round {
+    let Used { file, used } = files[0];
+    assert!(used.spans > 0, "a round begins with live bytes");
+    let (start, logs) = (file.id.at(used.first), u64::from(used.spans));
+    let (length, bytes) = (u64::from(file.end.saturating_sub(used.first)).max(1), used.bytes.max(1));
+    // Sorting needs space before it frees any.
+    let room = (now.free_bytes / 2).max(ROUND_BYTES_MIN);
+    let fitting = (length * room.min(bytes)).div_ceil(bytes);
+    let upto = |length: u64| match u32::try_from(length).ok().and_then(|it| used.first.checked_add(it)) {
+        Some(end) if end < file.end => file.id.at(end),
+        // What an open file gets later is left to the next round.
+        _ if files[0].is_open() => file.id.at(file.end.max(used.first + 1)),
+        _ => file.id.end(),
+    };
+    let in_one_pass = fitting.min((limits.read_around_bytes / 2).max(limits.entry_bytes()) as u64);
+    // A pass also reads the dead bytes. Reading `SMALL_PIECE_BYTES` takes about as long as another operation.
+    let for_one_pass = length.div_ceil(SMALL_PIECE_BYTES)
+        + 2 * (length.div_ceil(in_one_pass) - 1) * logs * OPERATIONS_PER_LOG;
+    if for_one_pass < used.pieces {
+        return Round { addresses: start..upto(in_one_pass), pace, is_dense: true };
+    }
+    let bytes_max = if now.is_last { LAST_BYTES_MAX } else { logs * BYTES_PER_LOG };
+    let (mut end, mut sum) = (upto(fitting), bytes);
+    for next in files[1..].iter().take_while(|next| belongs(next) && !next.is_open()) {
+        sum += next.used.bytes;
+        if end != next.file.id.chain.file(next.file.id.number.wrapping_sub(1)).end()
+            || sum > room.min(bytes_max)
+        {
+            break;
+        }
+        end = next.file.id.end();
+    }
+    assert!(start < end && start.chain() == end.chain(), "a round is a stretch of one chain");
+    Round { addresses: start..end, pace, is_dense: false }
+}

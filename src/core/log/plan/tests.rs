@@ -1,0 +1,262 @@
+//! Tests of each planner alone. `model` has them together.
+
+use super::*;
+use crate::journal::{ChainId, FileId};
+use crate::layout::Span;
+use ringlog_base::TopicId;
+use ringlog_base::random::Random;
+use ringlog_seeds::Seeds;
+use std::collections::BTreeMap;
+
+const MIB: u64 = 1 << 20;
+const FILE_BYTES: u32 = 32 << 20;
+
+fn limits() -> Limits {
+    Limits::new(u64::MAX, 64 << 20, 1 << 40)
+}
+
+fn id(lane: u8, number: u32) -> FileId {
+    ChainId { run: 1, shard: 0, lane }.file(number)
+}
+
+fn file(id: FileId, end: u32) -> JournalFile {
+    JournalFile {
+        id,
+        state: FileState::Covered,
+        end,
+        freed: 0,
+        bytes: end.into(),
+        erase_by_ms: None,
+        others_bytes: 0,
+    }
+}
+
+#[test]
+fn limits_follow_the_smallest_of_the_settings_and_the_disk() {
+    let file_bytes = |journal, disk| Limits::new(journal, 0, disk).file_bytes;
+    assert_eq!([file_bytes(u64::MAX, 1 << 40), file_bytes(8 * MIB, 1 << 40)], [32 * MIB, 2 * MIB]);
+    assert_eq!(
+        [file_bytes(u64::MAX, 256 * MIB), file_bytes(u64::MAX, 0), file_bytes(0, 0)],
+        [4 * MIB, MIB, 16 << 10]
+    );
+    assert_eq!([0, 4096 * MIB, 1 << 44].map(|live| limits().new_file_bytes(live) / MIB), [32, 64, 256]);
+    assert_eq!(Limits::new(8 * MIB, 0, 1 << 40).new_file_bytes(1 << 44), 2 * MIB);
+}
+
+/// What `survey` should say of one file, found span by span.
+fn use_of(file: &JournalFile, files: &[JournalFile], spans: &[(Span, bool)]) -> FileUse {
+    let (mut it, mut bytes, mut pieces) = (FileUse { first: u32::MAX, ..FileUse::default() }, 0.0, 0.0);
+    for (span, is_live) in spans.iter().filter(|(span, _)| span.overlaps(&(file.id.at(0)..file.id.end()))) {
+        let within = |file: &JournalFile| {
+            [span.addresses.start, span.addresses.end]
+                .map(|at| at.clamp(file.id.at(0), file.id.at(file.end)).position)
+        };
+        let ([from, to], length) =
+            (within(file), files.iter().map(within).map(|[from, to]| to - from).sum::<u32>());
+        it.pinned_from = Some(it.pinned_from.unwrap_or(from).min(from));
+        if *is_live {
+            let share = f64::from(to - from) / f64::from(length.max(1));
+            (bytes, pieces) = (bytes + span.bytes() as f64 * share, pieces + span.pieces as f64 * share);
+            (it.spans, it.first) = (it.spans + 1, it.first.min(from));
+        }
+    }
+    FileUse { bytes: bytes as u64, pieces: pieces as u64, ..it }
+}
+
+#[test]
+fn a_survey_agrees_with_looking_at_each_span_for_each_file() {
+    Seeds::new(300, 20_000).run(|seed| {
+        let random = &mut Random::new(seed);
+        let mut below = |bound| random.below(bound) as u32;
+        // Some files are gone, and some spans end at the very start of a file, or after its end.
+        let ids = (0..2).flat_map(|lane| (0..8).map(move |number| id(lane, number)));
+        let mut files: Vec<_> = ids.map(|id| file(id, 600 + below(400))).collect();
+        files.retain(|_| below(5) > 0);
+        let mut spans = Vec::new();
+        for _ in 0..below(12) {
+            let (first, length) = (id(below(2) as u8, below(8)), below(4));
+            let start = first.at(below(2) * below(500));
+            let end = first
+                .chain
+                .file(first.number + length)
+                .at([0, 500 + below(100), u32::MAX][below(3) as usize]);
+            let span =
+                Span { positions: 0..below(9000).into(), addresses: start..end, pieces: below(900).into() };
+            spans.extend((start < end).then_some((span, below(4) > 0)));
+        }
+        for (file, found) in
+            files.iter().zip(survey(&files, spans.iter().map(|(span, is_live)| (span, *is_live))))
+        {
+            let expected = use_of(file, &files, &spans);
+            assert_eq!(found, FileUse { bytes: found.bytes, pieces: found.pieces, ..expected });
+            assert!(found.bytes.abs_diff(expected.bytes) <= 1 && found.pieces.abs_diff(expected.pieces) <= 1);
+        }
+    });
+}
+
+#[test]
+fn stored_deadlines_are_never_later_and_are_exact_while_they_fit() {
+    Seeds::new(40, 2000).run(|seed| {
+        let random = &mut Random::new(seed);
+        // The largest numbers take the most space.
+        let chain = |lane| ChainId { run: u32::MAX, shard: u16::MAX, lane };
+        let all =
+            (200..203).flat_map(|lane| (1..200).map(move |back| chain(lane).file(u32::MAX - 200 + back)));
+        let percent = [10, 90][seed as usize % 2];
+        let deadline = |id| random.chance(percent).then(|| (id, i64::MAX - random.below(5).cast_signed()));
+        let deadlines: Vec<(FileId, i64)> = all.clone().filter_map(deadline).collect();
+        let (exact, mut block) = (BTreeMap::from_iter(deadlines.clone()), Erasures::of(&deadlines).encode());
+        let stored = Erasures::decode(&block.clone().into()).unwrap();
+        assert!(
+            deadlines.iter().all(|(id, deadline)| stored.deadline(*id).is_some_and(|it| it <= *deadline))
+        );
+        assert!(exact.len() > 100 || all.clone().all(|id| stored.deadline(id) == exact.get(&id).copied()));
+        let bit = random.below(block.len() as u64 * 8) as usize;
+        block[bit / 8] ^= 1 << (bit % 8);
+        assert_eq!(Erasures::decode(&block.into()), None);
+    });
+}
+
+#[test]
+fn logs_that_fill_together_take_turns_for_their_checkpoints() {
+    let (limits, mut planner) = (Limits { replay_pieces: 10_000, ..limits() }, CheckpointPlanner::default());
+    let (mut firsts, mut count) = ([0; 100], 0);
+    for appended in (100..=70_000).step_by(100) {
+        let due = planner.due(&limits, appended, firsts.into_iter().zip(0..).collect::<Vec<(u64, usize)>>());
+        assert!(due.len() <= 2 && due.iter().all(|log| appended - firsts[*log] > 2000), "{due:?}");
+        due.iter().for_each(|log| firsts[*log] = appended);
+        assert!(firsts.iter().all(|first| appended - first <= 9000));
+        count += due.len();
+    }
+    assert!((950..=1000).contains(&count), "one for each log and period, not {count}");
+    assert_eq!(planner.due(&limits, 70_000, vec![(60_500, 1), (69_000, 2), (0, 3)]), [3, 1], "overdue");
+}
+
+/// The lanes of topics after a second in which each has had this many MiB, with this retention in seconds.
+fn lanes<const N: usize>(planner: &mut LanePlanner, second: u64, topics: [(u64, i64); N]) -> [u8; N] {
+    let logs = |(mib, seconds): (u64, i64)| TopicLogs {
+        logs: 1,
+        appended_bytes: mib * MIB,
+        retention_ms: Some(seconds * 1000),
+        ..TopicLogs::default()
+    };
+    let ids: [TopicId; N] = std::array::from_fn(|index| TopicId([index as u8; 16]));
+    let topics = ids.into_iter().zip(topics.map(logs)).collect();
+    planner.observe(Duration::from_secs(second), Duration::from_secs(1), &limits(), &topics);
+    ids.map(|id| planner.lane_of(id))
+}
+
+#[test]
+fn similar_lifetimes_share_a_lane_for_as_long_as_they_have_traffic() {
+    let planner = &mut LanePlanner::default();
+    assert_eq!(lanes(planner, 1, [(50, 60), (0, 70), (10, 600), (1, 6000)]), [1, 1, 2, 0]);
+    assert_eq!(
+        lanes(planner, 2, [(50, 60), (0, 100), (10, 600), (0, 100)]),
+        [1, 1, 2, 0],
+        "only members stay"
+    );
+    let later =
+        (3..40).map(|second| lanes(planner, second, [(50, 60), (0, 200), (0, 600)])).collect::<Vec<_>>();
+    assert_eq!((later[9], later[36], planner.is_open(2)), ([1, 0, 2], [1, 0, 0], false));
+}
+
+#[test]
+fn the_longest_lives_get_the_lanes_unless_others_have_much_more_traffic() {
+    let lanes = |rates: [u64; 5]| {
+        let topics: [_; 5] = std::array::from_fn(|index| (rates[index], 10 << (2 * index)));
+        lanes(&mut LanePlanner::default(), 1, topics)
+    };
+    assert_eq!(lanes([12, 11, 10, 9, 8]), [0, 0, 3, 2, 1]);
+    assert_eq!(lanes([50, 50, 3, 3, 3]), [2, 1, 0, 0, 3]);
+}
+
+/// Files of one chain, of which these percentages are live, in batches of 16 KiB.
+fn files_with(percents: &[u64]) -> (Vec<JournalFile>, Vec<FileUse>) {
+    let used = |percent: &u64| match u64::from(FILE_BYTES) * percent / 100 {
+        0 => FileUse { first: u32::MAX, ..FileUse::default() },
+        bytes => FileUse { bytes, pieces: bytes >> 14, spans: 1, first: 0, pinned_from: Some(0) },
+    };
+    (
+        (0..percents.len() as u32).map(|number| file(id(0, number), FILE_BYTES)).collect(),
+        percents.iter().map(used).collect(),
+    )
+}
+
+fn busy(free_bytes: u64) -> Situation {
+    let traffic = Traffic { is_busy: true, ..Traffic::default() };
+    Situation { now_ms: 1000, traffic, free_bytes, may_sort: true, ..Situation::default() }
+}
+
+fn plan(now: Situation, (files, uses): &(Vec<JournalFile>, Vec<FileUse>)) -> SpacePlan {
+    SpacePlanner::default().plan(&limits(), &now, files, uses)
+}
+
+/// The number of the file in which the round begins, and its pace.
+fn round(plan: SpacePlan) -> Option<(u32, Pace)> {
+    plan.round.map(|round| (round.addresses.start.file.number, round.pace))
+}
+
+#[test]
+fn a_file_is_freed_when_no_log_no_checkpoint_and_no_restart_needs_it() {
+    let mut it = files_with(&[0, 0, 0, 0, 100]);
+    it.1[1].pinned_from = Some(0);
+    (it.0[2].state, it.0[3].state) = (FileState::Replayed(0), FileState::Open(Duration::ZERO));
+    let found = plan(busy(1 << 40), &it);
+    assert_eq!((found.free, found.cover, found.close), (vec![id(0, 0)], vec![id(0, 2).end()], vec![]));
+    it.0[3].erase_by_ms = Some(1000);
+    assert_eq!(plan(busy(1 << 40), &it).close, [id(0, 3).chain]);
+}
+
+#[test]
+fn a_busy_disk_sorts_only_for_space_and_for_deadlines() {
+    let sparse = files_with(&[50, 40, 10, 40, 30, 30, 30, 30, 30]);
+    assert_eq!(round(plan(busy(1 << 40), &files_with(&[50, 10, 100]))), None);
+    assert_eq!(
+        round(plan(Situation { traffic: Traffic::default(), ..busy(1 << 40) }, &sparse)),
+        Some((2, Pace::Needed))
+    );
+    assert_eq!(round(plan(Situation { may_sort: false, ..busy(1 << 40) }, &sparse)), None);
+    let idle = Situation { traffic: Traffic::default(), ..busy(1 << 40) };
+    let (mut planner, (files, uses)) = (SpacePlanner::default(), files_with(&[100, 100]));
+    let rounds = [0, 2]
+        .map(Duration::from_secs)
+        .map(|now| round(planner.plan(&limits(), &Situation { now, ..idle }, &files, &uses)));
+    assert_eq!(
+        rounds,
+        [None, Some((0, Pace::Spare))],
+        "a broker that has just started waits for its clients"
+    );
+    let [short, full] = [100, 10].map(|mib| plan(busy(mib * MIB), &sparse));
+    assert_eq!([short.holds_appends, full.holds_appends], [false, true]);
+    assert_eq!(round(short), Some((2, Pace::Urgent)));
+}
+
+#[test]
+fn the_earliest_deadline_goes_first_unless_the_disk_is_about_to_be_full() {
+    let mut it = files_with(&[50, 40, 10, 40, 30, 30, 30, 30, 30]);
+    (it.0[0].erase_by_ms, it.0[3].erase_by_ms, it.0[2].erase_by_ms) = (Some(900), Some(800), Some(1001));
+    assert_eq!(round(plan(busy(1 << 40), &it)), Some((3, Pace::Needed)));
+    assert_eq!(round(plan(busy(100 * MIB), &it)), Some((2, Pace::Urgent)));
+}
+
+#[test]
+fn a_file_is_read_in_one_pass_only_if_enough_of_it_is_wanted() {
+    let is_dense = |percent| {
+        let mut it = files_with(&[percent]);
+        it.0[0].erase_by_ms = Some(0);
+        plan(busy(1 << 40), &it).round.unwrap().is_dense
+    };
+    assert_eq!([15, 50].map(is_dense), [false, true]);
+}
+
+#[test]
+fn a_full_disk_frees_whole_blocks_below_all_that_is_needed() {
+    let mut it = files_with(&[10, 10, 10]);
+    it.1.iter_mut().for_each(|used| (used.first, used.pinned_from) = (30_000, Some(20_000)));
+    (it.0[0].freed, it.0[1].state, it.0[2].others_bytes) = (4096, FileState::Replayed(9000), 1);
+    assert_eq!(
+        plan(busy(MIB), &it).deallocate,
+        [id(0, 0).at(4096)..id(0, 0).at(16_384), id(0, 1).at(0)..id(0, 1).at(8192)]
+    );
+    assert_eq!(plan(busy(1 << 40), &it).deallocate, []);
+}

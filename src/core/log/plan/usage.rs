@@ -1,0 +1,122 @@
+//! Finds out how much of each file of the journal the logs still need.
+//!
+//! Nothing counts references. The answer follows from the spans of the logs, which their checkpoints have too, so it is
+//! right after any crash. Whether a file is needed is exact. How many of its bytes are needed is an estimate, because a
+//! span doesn't say how its bytes are spread over its files.
+
+use crate::journal::FileId;
+use crate::layout::Span;
+use std::time::Duration;
+
+/// How far a file has got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileState {
+    /// The file has taken entries for this long, and takes more.
+    Open(Duration),
+    /// The file is closed, and a restart would read its entries from this position on.
+    Replayed(u32),
+    /// The checkpoints cover all of the file.
+    Covered,
+}
+
+/// A file of the journal that has entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct JournalFile {
+    pub id: FileId,
+    pub state: FileState,
+    /// The position after the last durable entry.
+    pub end: u32,
+    /// The blocks below this position were freed.
+    pub freed: u32,
+    /// The space that the file takes on the disk.
+    pub bytes: u64,
+    /// The file has deleted records, and must be gone by this time of the wall clock, in ms.
+    pub erase_by_ms: Option<i64>,
+    /// The bytes that the logs of other shards have in the file. That takes a change of the number of shards.
+    pub others_bytes: u64,
+}
+
+/// What the logs of one shard have in a file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FileUse {
+    /// The estimated bytes and pieces.
+    pub bytes: u64,
+    pub pieces: u64,
+    /// The number of spans that need the file, and the lowest position that they need.
+    pub spans: u32,
+    pub first: u32,
+    /// The lowest position that the logs or their checkpoints need. `None` if the file isn't needed.
+    pub pinned_from: Option<u32>,
+}
+
+/// What begins or ends at a file, for all files from there on.
+#[derive(Clone, Copy, Default)]
+struct Step {
+    bytes_per_byte: f64,
+    pieces_per_byte: f64,
+    spans: i32,
+    pins: i32,
+}
+
+/// Returns the use of each file. `files` must be in order. Each span comes with whether its log has it now, and not
+/// only the log's checkpoint.
+pub fn survey<'a>(files: &[JournalFile], spans: impl Iterator<Item = (&'a Span, bool)>) -> Vec<FileUse> {
+    assert!(files.is_sorted_by_key(|file| file.id), "the files are in order");
+    let mut starts = vec![0.0];
+    files.iter().for_each(|file| starts.push(starts[starts.len() - 1] + f64::from(file.end)));
+    // A span counts for its first and its last file directly, and by steps for the files after its first.
+    let (mut steps, mut edges) = (vec![Step::default(); files.len() + 1], vec![(0.0, 0.0); files.len()]);
+    let mut uses = vec![FileUse { first: u32::MAX, ..FileUse::default() }; files.len()];
+    for (span, is_live) in spans {
+        let ids = span.files();
+        let first = files.partition_point(|file| file.id < *ids.start());
+        let Some(last) =
+            files.partition_point(|file| file.id <= *ids.end()).checked_sub(1).filter(|it| *it >= first)
+        else {
+            continue;
+        };
+        let (start, end) = (span.addresses.start, span.addresses.end);
+        let from = if files[first].id == start.file { start.position.min(files[first].end) } else { 0 };
+        let to = if files[last].id == end.file { end.position.min(files[last].end) } else { files[last].end };
+        uses[first].pinned_from = Some(uses[first].pinned_from.map_or(from, |other| other.min(from)));
+        steps[first + 1].pins += 1;
+        steps[last + 1].pins -= 1;
+        if !is_live {
+            continue;
+        }
+        (uses[first].spans, uses[first].first) = (uses[first].spans + 1, uses[first].first.min(from));
+        let length = (starts[last] + f64::from(to) - starts[first] - f64::from(from)).max(1.0);
+        let (bytes, pieces) = (span.bytes() as f64 / length, span.pieces as f64 / length);
+        let (in_first, not_in_last) = (f64::from(files[first].end - from), f64::from(files[last].end - to));
+        for (index, share) in [(first, in_first), (last, -not_in_last)] {
+            edges[index] = (edges[index].0 + bytes * share, edges[index].1 + pieces * share);
+        }
+        for (index, sign) in [(first + 1, 1), (last + 1, -1)] {
+            steps[index].bytes_per_byte += bytes * f64::from(sign);
+            steps[index].pieces_per_byte += pieces * f64::from(sign);
+            steps[index].spans += sign;
+        }
+    }
+    let mut sum = Step::default();
+    for (index, it) in uses.iter_mut().enumerate() {
+        let (step, end) = (steps[index], f64::from(files[index].end));
+        sum = Step {
+            bytes_per_byte: sum.bytes_per_byte + step.bytes_per_byte,
+            pieces_per_byte: sum.pieces_per_byte + step.pieces_per_byte,
+            spans: sum.spans + step.spans,
+            pins: sum.pins + step.pins,
+        };
+        it.first = if sum.spans > 0 { 0 } else { it.first };
+        it.pinned_from = if sum.pins > 0 { Some(0) } else { it.pinned_from };
+        it.spans += u32::try_from(sum.spans).expect("a span ends after it has begun");
+        if it.spans > 0 {
+            it.bytes = (edges[index].0 + sum.bytes_per_byte * end).round() as u64;
+            it.pieces = (edges[index].1 + sum.pieces_per_byte * end).round() as u64;
+        }
+        assert!(
+            it.spans == 0 || it.pinned_from.is_some_and(|from| from <= it.first),
+            "a span pins its files"
+        );
+    }
+    uses
+}
