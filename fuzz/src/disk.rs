@@ -1,5 +1,6 @@
 //! Fuzz targets for bytes that are read from a disk.
 
+use super::journal::KEY;
 use bytes::Bytes;
 use ringlog_base::{LeaderEpoch, NodeId};
 use ringlog_cluster::MetadataRecord;
@@ -77,8 +78,8 @@ pub(super) fn with_correct_frame(data: &[u8]) -> Vec<u8> {
 /// A partition's checkpoint, as given and with its length and CRC corrected.
 pub fn checkpoint(data: &[u8]) {
     for bytes in [data, &with_correct_frame(data)] {
-        if let Ok(checkpoint) = Checkpoint::decode(Bytes::copy_from_slice(bytes)) {
-            assert_eq!(Checkpoint::decode(checkpoint.encode().into()), Ok(checkpoint));
+        if let Ok(checkpoint) = Checkpoint::decode(Bytes::copy_from_slice(bytes), KEY) {
+            assert_eq!(Checkpoint::decode(checkpoint.encode(KEY).into(), KEY), Ok(checkpoint));
         }
     }
 }

@@ -17,7 +17,8 @@ use std::collections::BTreeMap;
 
 const JOURNAL: u64 = 0xfeed;
 const CHAIN: ChainId = ChainId { run: 3, shard: 1, lane: 2 };
-const KEY: TopicPartition = TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(2) };
+pub(super) const KEY: TopicPartition =
+    TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(2) };
 const PAGE: PageId = PageId { partition: KEY, base_offset: 0, number: 0 };
 
 /// The first record of an index follows a frame, and the byte that marks the last chunk.

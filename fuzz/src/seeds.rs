@@ -328,7 +328,7 @@ fn checkpoint() -> Vec<u8> {
         6,
         1000,
     );
-    checkpoint.encode()
+    checkpoint.encode(super::journal::KEY)
 }
 
 fn quorum_log() -> LogContent {

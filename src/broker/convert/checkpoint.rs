@@ -3,7 +3,7 @@
 use crate::old::{Marks, decode_checkpoint};
 use crate::{at, replace, sync};
 use ringlog_base::limits::{BATCH_HEADER_BYTES, FRAME_BYTES_MAX};
-use ringlog_base::{LeaderEpoch, Offset};
+use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_log::checkpoint::{CHECKPOINT_FILE_NAME, Checkpoint, SegmentInfo};
 use ringlog_log::scan::Scan;
 use ringlog_log::segment::SegmentName;
@@ -32,7 +32,7 @@ pub(crate) fn read_old(dir: &Path) -> io::Result<Option<(Checkpoint, Marks)>> {
 }
 
 /// Rewrites the checkpoint of a log whose batches are all in its segment files.
-pub(crate) fn rewrite(dir: &Path) -> io::Result<()> {
+pub(crate) fn rewrite(dir: &Path, key: TopicPartition) -> io::Result<()> {
     // An interrupted conversion may have ended between its rename and its flush.
     let Some((mut checkpoint, _)) = read_old(dir)? else { return sync(dir) };
     if let Some(last) = checkpoint.segments.last_mut() {
@@ -43,7 +43,7 @@ pub(crate) fn rewrite(dir: &Path) -> io::Result<()> {
             outcome => outcome.map_err(at(&path))?,
         }
     }
-    replace(dir, CHECKPOINT_FILE_NAME, &checkpoint.encode())
+    replace(dir, CHECKPOINT_FILE_NAME, &checkpoint.encode(key))
 }
 
 /// Moves the end of a segment over the valid batches below `durable`. 0.2.0 ended the last segment before its last

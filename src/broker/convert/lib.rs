@@ -137,7 +137,7 @@ impl Conversion {
             let has_checkpoint = names.iter().any(|name| name == CHECKPOINT_FILE_NAME);
             if !has_checkpoint && backlog.begins(key) {
                 // 0.2.0 didn't open this young log in its last run. With segment files, it needs a checkpoint too.
-                replace(&dir, CHECKPOINT_FILE_NAME, &Checkpoint::default().encode())?;
+                replace(&dir, CHECKPOINT_FILE_NAME, &Checkpoint::default().encode(key))?;
             }
             let has_segments = names.iter().any(|name| SegmentName::parse(name).is_some());
             if has_checkpoint || has_segments || backlog.begins(key) {
@@ -168,10 +168,10 @@ impl Conversion {
             let dir = self.dir.join(name);
             match (stem.parse::<TopicPartition>(), extension) {
                 (Err(()), _) | (_, Some("new")) => {}
-                (_, None) => checkpoint::rewrite(&dir)?,
+                (Ok(key), None) => checkpoint::rewrite(&dir, key)?,
                 // A log that was set aside may be on a bad part of the disk, and the broker doesn't need it.
-                (_, Some(_)) => {
-                    let _ = checkpoint::rewrite(&dir).and_then(|()| {
+                (Ok(key), Some(_)) => {
+                    let _ = checkpoint::rewrite(&dir, key).and_then(|()| {
                         match dir.join(CHECKPOINT_FILE_NAME).exists() {
                             true => create_marker(&dir, CHECKPOINTED_FILE_NAME),
                             false => Ok(()),

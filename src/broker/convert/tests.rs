@@ -142,7 +142,7 @@ fn segment_name() -> String {
 
 /// The durable offset of a converted checkpoint, and the end of its segment.
 fn ends(file: &[u8]) -> (Offset, Offset, i64) {
-    let checkpoint = Checkpoint::decode(file.to_vec().into()).unwrap();
+    let checkpoint = Checkpoint::decode(file.to_vec().into(), KEY).unwrap();
     let last = checkpoint.segments[0].info;
     (checkpoint.durable, last.next_offset, last.end.cast_signed())
 }
@@ -219,7 +219,7 @@ fn a_young_log_that_is_only_in_the_journal_gets_a_checkpoint() {
     [&name, &segment_name()].into_iter().for_each(|name| std::fs::remove_file(dir.0.join(name)).unwrap());
     let files = dir.convert(LastUse::Stopped);
     assert_eq!(files[&segment_name()], segment(&[9, 2, 3]));
-    assert_eq!(Checkpoint::decode(files[&name].clone().into()), Ok(Checkpoint::default()));
+    assert_eq!(Checkpoint::decode(files[&name].clone().into(), KEY), Ok(Checkpoint::default()));
     assert!(files.contains_key(&format!("{KEY}/3.durable")));
 }
 

@@ -5,15 +5,15 @@
 //! The file has a magic number, a length and a CRC-32C, and then tagged fields. So does each segment's field. A reader
 //! skips the tags that it doesn't know.
 
-use super::codec::{self, framed, put_field, put_signed, put_varint};
-use super::codec::{read_fields, read_signed, read_varint, unframed};
+use super::codec::{self, framed, put_field, put_partition, put_signed, put_varint};
+use super::codec::{read_fields, read_partition, read_signed, read_varint, unframed};
 use super::epochs::EpochCache;
 use super::journal::{Address, ChainId, Generation};
 use super::layout::{Span, StoredLayout, decode_entries, encode_entries};
 use super::producers::ProducerStates;
 use bytes::Bytes;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
-use ringlog_base::{LeaderEpoch, Offset};
+use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_wire::{DecodeError, Reader, Writer};
 
 /// The file's name in the partition's directory.
@@ -22,6 +22,9 @@ pub const CHECKPOINT_FILE_NAME: &str = "checkpoint";
 /// This empty file in a partition's directory says that the directory must have a checkpoint. Without it, a log whose
 /// checkpoint is gone could look like a new log.
 pub const CHECKPOINTED_FILE_NAME: &str = "checkpointed";
+
+/// The folder in the log directory that has the receipts of all logs.
+pub const RECEIPTS_DIR_NAME: &str = "receipts";
 
 const MAGIC: &[u8; 8] = b"RINGCKP4";
 
@@ -36,6 +39,7 @@ const TAG_EPOCH: u32 = 7;
 const TAG_PRODUCERS: u32 = 8;
 const TAG_SEGMENT: u32 = 9;
 const TAG_COVERED: u32 = 10;
+const TAG_PARTITION: u32 = 11;
 
 /// The tags within a segment's field.
 const TAG_INFO: u32 = 0;
@@ -94,7 +98,36 @@ pub struct Checkpoint {
     pub is_truncating: bool,
 }
 
+/// How far a log's checkpoints have come. No later checkpoint of the partition has a lower receipt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Receipt {
+    pub generation: Generation,
+    pub durable: Offset,
+}
+
+impl Receipt {
+    /// The name of the empty file that stores the receipt: `PARTITION.GENERATION.DURABLE`.
+    #[must_use]
+    pub fn file_name(&self, key: TopicPartition) -> String {
+        format!("{key}.{}.{}", self.generation.0, self.durable)
+    }
+
+    #[must_use]
+    pub fn parse(name: &str) -> Option<(TopicPartition, Self)> {
+        let (key, rest) = name.split_once('.')?;
+        let (generation, durable) = rest.split_once('.')?;
+        let receipt =
+            Receipt { generation: Generation(generation.parse().ok()?), durable: durable.parse().ok()? };
+        Some((key.parse().ok()?, receipt))
+    }
+}
+
 impl Checkpoint {
+    #[must_use]
+    pub fn receipt(&self) -> Receipt {
+        Receipt { generation: self.generation, durable: self.durable }
+    }
+
     /// The segment with this base offset.
     #[must_use]
     pub fn segment(&self, base_offset: Offset) -> Option<&StoredSegment> {
@@ -110,10 +143,11 @@ impl Checkpoint {
             .any(|it| it.chain().run > end.chain().run || (it.chain() == end.chain() && *it >= end))
     }
 
-    /// Encodes the checkpoint. A file has zeros after it, up to the end of the block.
+    /// Encodes the checkpoint of a partition. A file has zeros after it, up to the end of the block.
     #[must_use]
-    pub fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self, key: TopicPartition) -> Vec<u8> {
         let mut body = Vec::new();
+        put_field(&mut body, TAG_PARTITION, |bytes| put_partition(bytes, key));
         for (tag, number) in [
             (TAG_LOG_START, self.log_start),
             (TAG_LOCAL_START, self.local_start),
@@ -143,14 +177,15 @@ impl Checkpoint {
         framed(MAGIC, &body)
     }
 
-    /// Decodes a checkpoint.
+    /// Decodes the checkpoint of a partition.
     ///
     /// # Errors
-    /// The content is damaged, or has another format.
-    pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
-        let mut it = Checkpoint::default();
+    /// The content is damaged, has another format, or is another partition's, as in a stale sector.
+    pub fn decode(bytes: Bytes, key: TopicPartition) -> Result<Self, DecodeError> {
+        let (mut it, mut owner) = (Checkpoint::default(), None);
         read_fields(&mut unframed(MAGIC, &bytes)?, |tag, r| {
             match tag {
+                TAG_PARTITION => owner = Some(read_partition(r)?),
                 TAG_LOG_START => it.log_start = read_signed(r)?,
                 TAG_LOCAL_START => it.local_start = read_signed(r)?,
                 TAG_DURABLE => it.durable = read_signed(r)?,
@@ -175,7 +210,7 @@ impl Checkpoint {
             }
             Ok(())
         })?;
-        Ok(it)
+        if owner == Some(key) { Ok(it) } else { Err(DecodeError::Value) }
     }
 }
 
@@ -234,6 +269,9 @@ impl StoredSegment {
 mod tests {
     use super::*;
     use crate::layout::{Extent, IndexEntry};
+    use ringlog_base::{PartitionIndex, TopicId};
+
+    const KEY: TopicPartition = TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(3) };
 
     fn checkpoint() -> Checkpoint {
         let address = ChainId { run: 3, shard: 1, lane: 2 }.file(8).at(56);
@@ -271,32 +309,40 @@ mod tests {
 
     #[test]
     fn checkpoints_round_trip_and_no_flipped_bit_passes() {
-        let file = checkpoint().encode();
-        assert_eq!(Checkpoint::decode(file.clone().into()), Ok(checkpoint()));
+        let file = checkpoint().encode(KEY);
+        assert_eq!(Checkpoint::decode(file.clone().into(), KEY), Ok(checkpoint()));
         for byte in 0..file.len() {
             let mut bad = file.clone();
             bad[byte] ^= 1;
-            assert!(Checkpoint::decode(bad.into()).is_err(), "{byte}");
+            assert!(Checkpoint::decode(bad.into(), KEY).is_err(), "{byte}");
         }
+    }
+
+    #[test]
+    fn a_checkpoint_and_its_receipt_name_their_partition() {
+        let other = TopicPartition { partition: PartitionIndex(4), ..KEY };
+        assert_eq!(Checkpoint::decode(checkpoint().encode(other).into(), KEY), Err(DecodeError::Value));
+        let receipt = checkpoint().receipt();
+        assert_eq!(Receipt::parse(&receipt.file_name(KEY)), Some((KEY, receipt)));
     }
 
     #[test]
     fn fields_of_a_later_version_are_skipped() {
         let mut body = Vec::new();
         put_field(&mut body, 1000, |bytes| bytes.extend_from_slice(b"a later version's"));
-        body.extend_from_slice(&checkpoint().encode()[codec::FRAME_BYTES..]);
-        assert_eq!(Checkpoint::decode(framed(MAGIC, &body).into()), Ok(checkpoint()));
+        body.extend_from_slice(&checkpoint().encode(KEY)[codec::FRAME_BYTES..]);
+        assert_eq!(Checkpoint::decode(framed(MAGIC, &body).into(), KEY), Ok(checkpoint()));
     }
 
     #[test]
     fn a_later_version_may_add_to_a_segment_and_to_a_known_field() {
         let mut body =
-            Checkpoint { segments: Vec::new(), ..checkpoint() }.encode().split_off(codec::FRAME_BYTES);
+            Checkpoint { segments: Vec::new(), ..checkpoint() }.encode(KEY).split_off(codec::FRAME_BYTES);
         put_field(&mut body, TAG_SEGMENT, |bytes| {
             put_field(bytes, 1000, |bytes| bytes.extend_from_slice(b"a later version's"));
             checkpoint().segments[0].encode(bytes);
         });
         put_field(&mut body, TAG_DURABLE, |bytes| [9, 77].into_iter().for_each(|it| put_signed(bytes, it)));
-        assert_eq!(Checkpoint::decode(framed(MAGIC, &body).into()), Ok(checkpoint()));
+        assert_eq!(Checkpoint::decode(framed(MAGIC, &body).into(), KEY), Ok(checkpoint()));
     }
 }

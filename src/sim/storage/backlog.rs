@@ -281,6 +281,10 @@ fn the_journal_keeps_expired_records_until_the_checkpoint_has_the_new_start() {
         for _ in 0..8 {
             machine.append_durably(key(0), 30_000).await;
         }
+        // A checkpoint covers all batches, so only their spans keep the files.
+        let second = machine.look(key(0), |log| log.batches[1].0.base_offset);
+        machine.delete_records(key(0), second);
+        machine.store(key(0)).wait_for_durable_start(key(0), second, PATIENCE).await;
         machine.exec.sleep(MOMENT).await;
         let files = machine.files(".data");
         // There is no space for the checkpoint.

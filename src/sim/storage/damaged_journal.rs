@@ -318,14 +318,47 @@ fn the_logs_of_a_shard_whose_journal_is_missing_report_their_loss() {
 
 #[test]
 fn the_last_copy_of_a_log_finds_its_batches_without_its_checkpoint() {
+    for damage in ["missing", "stale", "foreign", "emptied"] {
+        Machine::run(6, async |machine| {
+            let append_and_stop = async || {
+                machine.start_without_sorting().await;
+                machine.append_to_all(24).await;
+                machine.stop().await;
+            };
+            let path = |index| machine.files(&format!("{}/checkpoint", key(index))).remove(0);
+            append_and_stop().await;
+            let (own, stale) = (path(0), machine.content(&path(0)).await);
+            append_and_stop().await;
+            match damage {
+                "missing" => machine.disk.remove(&own).await.unwrap(),
+                "stale" => machine.overwrite(&own, 0, &stale).await,
+                "foreign" => machine.overwrite(&own, 0, &machine.content(&path(1)).await).await,
+                _ => {
+                    machine.disk.remove_dir(own.parent().unwrap()).await.unwrap();
+                    machine.disk.create_dir(own.parent().unwrap()).await.unwrap();
+                }
+            }
+            machine.model.is_alone.set(true);
+            assert_eq!(machine.start_damaged().await, [Fate::Whole; 3], "{damage}");
+            assert_eq!(machine.metrics().damage_found_total.get(), 1, "{damage}");
+            machine.go_on().await;
+        });
+    }
+}
+
+#[test]
+fn an_emptied_directory_of_a_sorted_log_is_a_loss_of_known_offsets() {
     Machine::run(6, async |machine| {
-        machine.start_without_sorting().await;
+        machine.start().await;
         machine.append_to_all(24).await;
+        machine.sort().await;
         machine.stop().await;
-        machine.disk.remove(&machine.files(&format!("{}/checkpoint", key(0)))[0]).await.unwrap();
+        for path in machine.files("").iter().filter(|it| it.parent().unwrap().ends_with(key(0).to_string())) {
+            machine.disk.remove(path).await.unwrap();
+        }
         machine.model.is_alone.set(true);
-        assert_eq!(machine.start_damaged().await, [Fate::Whole; 3]);
-        assert_eq!(machine.metrics().damage_found_total.get(), 1);
+        let batches = machine.look(key(0), |log| log.batches.len());
+        assert_eq!(machine.start_damaged().await, [Fate::Lacks(batches, 0), Fate::Whole, Fate::Whole]);
         machine.go_on().await;
     });
 }

@@ -5,6 +5,7 @@
 //! A crash meanwhile does no harm, because the next start comes to the same conclusions.
 
 use super::inherited::{Inherited, InheritedFile, write_manifest};
+use super::receipts::Receipts;
 use super::walk::Walk;
 use crate::StorageError;
 use crate::files::{read_whole, remove_dir_if_exists, remove_if_exists, shares_flush, write_whole};
@@ -14,6 +15,7 @@ use ringlog_base::ids::owner_shard;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_base::{ShardId, TopicPartition};
 use ringlog_io::{File, Files, IoError};
+use ringlog_log::checkpoint::{RECEIPTS_DIR_NAME, Receipt};
 use ringlog_log::journal::{
     Address, ChainHead, ChainId, ENTRY_BYTES_MAX, FileId, FileIndex, JournalHead, JournalName, JournaledLog,
     LostEntries, MANIFEST_FILE_NAMES, Manifest, Survey,
@@ -41,6 +43,7 @@ pub struct Replayed {
     pub(crate) logs: BTreeMap<TopicPartition, JournaledLog>,
     /// The shard's directories of logs, each with the reason for which it was set aside, or with none.
     pub(crate) dirs: Vec<(TopicPartition, String)>,
+    pub(crate) receipts: BTreeMap<TopicPartition, Receipt>,
     /// The size of the file system.
     pub(crate) disk_bytes: u64,
     /// The whole file system was flushed, so everything that the previous process has written is durable.
@@ -128,12 +131,15 @@ pub(crate) async fn replay<F: Files>(
         Arc::new(Inherited::new(Manifest { journal, run, shards: plan.shards, chains }, inherited));
     let disk_bytes = files.space().await.map_or(u64::MAX, |(total, _)| total);
     let for_shard = |_| {
-        let (logs, dirs) = Default::default();
-        Replayed { inherited: inherited.clone(), logs, dirs, disk_bytes, is_synced, was_clean }
+        let (logs, dirs, receipts) = Default::default();
+        Replayed { inherited: inherited.clone(), logs, dirs, receipts, disk_bytes, is_synced, was_clean }
     };
     let mut replayed: Vec<Replayed> = (0..plan.shards).map(for_shard).collect();
     let owner = |key| usize::from(owner_shard(key, plan.shards).0);
     start.dirs().for_each(|(key, reason)| replayed[owner(key)].dirs.push((key, reason.to_owned())));
+    for (key, receipt) in start.read_receipts().await? {
+        replayed[owner(key)].receipts.insert(key, receipt);
+    }
     start.logs.into_iter().for_each(|(key, log)| drop(replayed[owner(key)].logs.insert(key, log)));
     Ok((replayed, start.damaged))
 }
@@ -144,6 +150,7 @@ pub(crate) async fn replay<F: Files>(
 /// A file can't be written. The call can be repeated.
 pub(crate) async fn publish(files: &impl Files, dir: &Path, inherited: &Inherited) -> Result<(), IoError> {
     files.create_dir(dir).await?;
+    files.create_dir(&dir.join(RECEIPTS_DIR_NAME)).await?;
     for shard in 0..inherited.manifest.shards {
         let path = dir.join(JournalName::Head(shard).to_string());
         let size = match open_if_present(files, &path).await? {
@@ -176,6 +183,12 @@ impl<F: Files> Start<'_, F> {
         named
             .filter(|(_, reason)| *reason != UNFINISHED_EXTENSION)
             .filter_map(|(key, reason)| Some((key.parse().ok()?, reason)))
+    }
+
+    async fn read_receipts(&self) -> Result<BTreeMap<TopicPartition, Receipt>, IoError> {
+        let own: BTreeSet<_> =
+            self.dirs().filter(|(_, reason)| reason.is_empty()).map(|(key, _)| key).collect();
+        Receipts::new(self.files, self.plan.dir).load(|key| own.contains(&key)).await
     }
 
     /// Reads a small file. It has no bytes if it is missing or unreadable.
@@ -391,7 +404,7 @@ impl<F: Files> Start<'_, F> {
                 continue;
             }
             let dir = self.plan.dir.join(key.to_string());
-            match read_checkpoint(self.files, &dir).await {
+            match read_checkpoint(self.files, &dir, key).await {
                 Ok(Some(checkpoint)) if checkpoint.covers(end) => {}
                 Err(error) if !error.is_damage() => return Err(error),
                 _ => {

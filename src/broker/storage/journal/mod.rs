@@ -15,6 +15,7 @@ mod holds;
 mod inherited;
 mod load;
 mod read;
+mod receipts;
 mod tail;
 mod walk;
 
@@ -28,6 +29,7 @@ pub(crate) use tail::{Appended, BatchEnd, PartSlot};
 
 use crate::log::{TailCache, open_if_present};
 use read::Reads;
+use receipts::Receipts;
 use ringlog_io::{File, Files, IoError};
 use ringlog_log::journal::{Address, ChainId, FileId, Generation, JournalName, LANES};
 use ringlog_log::layout::Span;
@@ -78,6 +80,7 @@ pub(crate) struct Journal<F: Files> {
     generation: Cell<Generation>,
     /// The files that have got deleted records or outdated copies since the last `take_released`.
     released: RefCell<Vec<RangeInclusive<FileId>>>,
+    pub(crate) receipts: Receipts<F>,
     reads: Reads<F>,
     pub(crate) read_gate: Rc<ReadGate>,
 }
@@ -94,6 +97,7 @@ impl<F: Files> Journal<F> {
             unwritten: Rc::new(Unwritten { pieces_max: Cell::new(u64::MAX), ..Unwritten::default() }),
             generation: Cell::default(),
             released: RefCell::default(),
+            receipts: Receipts::new(files, dir),
             reads: Reads::default(),
             read_gate: Rc::default(),
         })

@@ -6,12 +6,12 @@ use super::scanner::is_unreadable;
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
 use crate::files::{read_whole, remove_if_exists, shares_flush, write_at, write_whole};
-use crate::journal::Covering;
+use crate::journal::{Covering, Journal};
 use crate::source::SegmentFiles;
 use crate::status::{Claim, Work};
-use ringlog_base::{Offset, join_all};
+use ringlog_base::{Offset, TopicPartition, join_all};
 use ringlog_io::{File, Files, IoError};
-use ringlog_log::checkpoint::{CHECKPOINT_FILE_NAME, CHECKPOINTED_FILE_NAME, Checkpoint};
+use ringlog_log::checkpoint::{CHECKPOINT_FILE_NAME, CHECKPOINTED_FILE_NAME, Checkpoint, Receipt};
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::layout::PAGE_BYTES;
 use ringlog_log::producers::ProducerStates;
@@ -52,7 +52,8 @@ pub(crate) struct CheckpointJob<F: Files> {
     pub(super) obsolete_files: Vec<PathBuf>,
     /// The checkpoint has replaced the old one durably.
     is_durable: bool,
-    /// `None` if the log isn't open, or the checkpoint is a step of a truncation.
+    /// Both are `None` if the log isn't open, or the checkpoint is a step of a truncation.
+    receipt: Option<(Rc<Journal<F>>, TopicPartition, Receipt)>,
     _claim: Option<Claim>,
 }
 
@@ -105,8 +106,9 @@ impl<F: Files> PartitionLog<F> {
         }
         let mut job = CheckpointJob {
             pages,
+            receipt: Some((self.journal.clone(), self.key, checkpoint.receipt())),
             _claim: Some(self.status.claim(Work::Checkpoint)),
-            ..CheckpointJob::of(&self.dir, &checkpoint)
+            ..CheckpointJob::of(&self.dir, self.key, &checkpoint)
         };
         job.covering = self.holds.begin_covering(&self.journal, self.is_durable());
         job.outcome.has_marker = self.checkpointed.has_marker;
@@ -150,16 +152,17 @@ impl<F: Files> PartitionLog<F> {
 
 impl<F: Files> CheckpointJob<F> {
     /// Writes a checkpoint that needs no new pages.
-    pub(super) fn of(dir: &Path, checkpoint: &Checkpoint) -> Self {
+    pub(super) fn of(dir: &Path, key: TopicPartition, checkpoint: &Checkpoint) -> Self {
         let Checkpoint { log_start, durable, first_dirty, .. } = *checkpoint;
         CheckpointJob {
             dir: dir.to_owned(),
-            content: checkpoint.encode(),
+            content: checkpoint.encode(key),
             pages: Vec::new(),
             outcome: Checkpointed { log_start, durable, first_dirty, has_marker: false },
             covering: Covering::default(),
             obsolete_files: Vec::new(),
             is_durable: false,
+            receipt: None,
             _claim: None,
         }
     }
@@ -211,6 +214,9 @@ impl<F: Files> CheckpointJob<F> {
             // The next checkpoint tries again, so an error doesn't matter.
             self.outcome.has_marker = files.create(&self.dir.join(CHECKPOINTED_FILE_NAME)).await.is_ok();
         }
+        if let Some((journal, key, receipt)) = &self.receipt {
+            journal.receipts.write(*key, *receipt).await;
+        }
         // Remove the oldest first, so that the remaining segments are contiguous after a crash.
         while let Some(path) = self.obsolete_files.first() {
             remove_if_exists(files, path).await?;
@@ -224,11 +230,12 @@ impl<F: Files> CheckpointJob<F> {
 pub(crate) async fn read_checkpoint<F: Files>(
     files: &F,
     dir: &Path,
+    key: TopicPartition,
 ) -> Result<Option<Checkpoint>, StorageError> {
     let path = dir.join(CHECKPOINT_FILE_NAME);
     let read = async { read_whole(&files.open(&path).await?).await };
     let decoded = match read.await {
-        Ok(bytes) => Checkpoint::decode(bytes).ok(),
+        Ok(bytes) => Checkpoint::decode(bytes, key).ok(),
         Err(IoError::NotFound(_)) => return Ok(None),
         Err(error) if is_unreadable(&error) => None,
         Err(error) => return Err(error.into()),

@@ -1,7 +1,7 @@
 //! Creates the directory of a new log.
 
 use super::checkpoint::CheckpointJob;
-use super::{NotRecovered, OpenLog, PartitionLog, RecoveredLog, StorageError};
+use super::{LogPlace, NotRecovered, OpenLog, PartitionLog, RecoveredLog, StorageError};
 use crate::files::{remove_dir_if_exists, sync_parent};
 use crate::journal::{Journal, UNFINISHED_EXTENSION};
 use ringlog_io::{Files, IoError};
@@ -20,7 +20,7 @@ impl<F: Files> PartitionLog<F> {
         open: OpenLog<'_>,
     ) -> Result<RecoveredLog<F>, NotRecovered<F>> {
         match open.generation {
-            Some(generation) => create_whole_dir(&journal.files, open.place.dir, generation, None).await?,
+            Some(generation) => create_whole_dir(&journal.files, open.place, generation, None).await?,
             None if open.has_dir => {}
             None => create_durable_dir(&journal.files, open.place.dir).await?,
         }
@@ -52,7 +52,7 @@ pub(crate) async fn create_durable_dir(files: &impl Files, dir: &Path) -> Result
 /// checkpoint keeps the batches of an earlier log of the partition out of this log. `marker` names an empty file.
 pub(super) async fn create_whole_dir<F: Files>(
     files: &F,
-    dir: &Path,
+    LogPlace { dir, key, .. }: LogPlace<'_>,
     generation: Generation,
     marker: Option<&str>,
 ) -> Result<(), StorageError> {
@@ -65,7 +65,7 @@ pub(super) async fn create_whole_dir<F: Files>(
         files.create(&unfinished.join(marker)).await?;
     }
     let checkpoint = Checkpoint { generation, ..Checkpoint::default() };
-    CheckpointJob::<F>::of(&unfinished, &checkpoint).run(files).await?;
+    CheckpointJob::<F>::of(&unfinished, key, &checkpoint).run(files).await?;
     files.rename(&unfinished, dir).await?;
     Ok(sync_parent(files, dir).await?)
 }

@@ -9,8 +9,8 @@ use super::sort::{SortJob, Wanted};
 use super::{PartitionLog, StorageError};
 use crate::journal::{Holds, Journal, LOST_FILE_NAME};
 use crate::status::Claim;
-use ringlog_base::Offset;
 use ringlog_base::limits::CHUNK_BYTES_MAX;
+use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::Files;
 use ringlog_log::checkpoint::Checkpoint;
 use ringlog_log::layout::Span;
@@ -21,6 +21,7 @@ use std::rc::Rc;
 pub(crate) struct DetachedLog<F: Files> {
     journal: Rc<Journal<F>>,
     dir: PathBuf,
+    key: TopicPartition,
     /// Each segment with the position up to which the checkpoint in the directory covers it.
     segments: Vec<(Segment<F>, u64)>,
     /// Everything below this offset was durable.
@@ -44,6 +45,7 @@ impl<F: Files> PartitionLog<F> {
         DetachedLog {
             journal: self.journal,
             dir: self.dir,
+            key: self.key,
             segments,
             durable: self.durable,
             has_lost_checkpoint: false,
@@ -63,7 +65,7 @@ impl<F: Files> DetachedLog<F> {
         may_search: bool,
     ) -> Result<Option<Self>, StorageError> {
         let files = &journal.files;
-        let mut found = FoundLog::begin(files, place, files.list(place.dir).await?).await?;
+        let mut found = FoundLog::begin(journal, place, files.list(place.dir).await?).await?;
         if found.has_lost_checkpoint && !may_search {
             return Ok(None);
         }
@@ -81,6 +83,7 @@ impl<F: Files> DetachedLog<F> {
         Ok(Some(DetachedLog {
             journal: journal.clone(),
             dir: place.dir.to_owned(),
+            key: place.key,
             segments,
             durable,
             has_lost_checkpoint: found.has_lost_checkpoint,
@@ -172,11 +175,13 @@ impl<F: Files> DetachedLog<F> {
     /// A file can't be written.
     pub(crate) async fn finish(&self) -> Result<(), StorageError> {
         let files = &self.journal.files;
-        let mut checkpoint = match read_checkpoint(files, &self.dir).await {
-            Ok(Some(checkpoint)) if checkpoint.segments.iter().all(|it| it.layout.spans.is_empty()) => {
-                return Ok(());
+        let mut checkpoint = match read_checkpoint(files, &self.dir, self.key).await {
+            Ok(Some(checkpoint)) if !self.has_lost_checkpoint => {
+                if checkpoint.segments.iter().all(|it| it.layout.spans.is_empty()) {
+                    return Ok(());
+                }
+                checkpoint
             }
-            Ok(Some(checkpoint)) => checkpoint,
             Err(error) if !error.is_damage() => return Err(error),
             Ok(None) if !self.has_lost_checkpoint => return Ok(()),
             _ => {
@@ -187,7 +192,7 @@ impl<F: Files> DetachedLog<F> {
             }
         };
         checkpoint.segments.iter_mut().for_each(|segment| segment.layout.spans.clear());
-        CheckpointJob::<F>::of(&self.dir, &checkpoint).run(files).await
+        CheckpointJob::<F>::of(&self.dir, self.key, &checkpoint).run(files).await
     }
 
     /// Reads valid batches from an offset on.

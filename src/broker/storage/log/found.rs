@@ -10,7 +10,7 @@ use bytes::Bytes;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::{File, Files, IoError};
-use ringlog_log::checkpoint::{CHECKPOINTED_FILE_NAME, Checkpoint};
+use ringlog_log::checkpoint::{CHECKPOINTED_FILE_NAME, Checkpoint, Receipt};
 use ringlog_log::journal::{JournaledLog, JournaledPiece, JournaledSegment};
 use ringlog_log::layout::Span;
 use ringlog_log::segment::{CompactionSummary, SegmentHeader, SegmentName, split_superseded};
@@ -62,7 +62,9 @@ pub(super) struct FoundSegment<F: Files> {
 pub(super) struct FoundLog<F: Files> {
     /// An empty checkpoint stands in if the log has none.
     pub(super) checkpoint: Checkpoint,
+    /// The checkpoint is missing, damaged, or older than its receipt.
     pub(super) has_lost_checkpoint: bool,
+    receipt: Option<Receipt>,
     /// The file names in the log's directory, sorted.
     pub(super) names: Vec<String>,
     pub(super) segments: Vec<FoundSegment<F>>,
@@ -88,24 +90,30 @@ pub(crate) struct LogPlace<'a> {
 impl<F: Files> FoundLog<F> {
     /// Reads the checkpoint. The segments follow with `find_segments`.
     pub(super) async fn begin(
-        files: &F,
+        journal: &Journal<F>,
         place: LogPlace<'_>,
         names: Vec<String>,
     ) -> Result<Self, StorageError> {
         let has_files = || names.iter().any(|name| SegmentName::parse(name).is_some());
-        let must_exist =
-            names.iter().any(|name| name == CHECKPOINTED_FILE_NAME) || (place.was_clean && has_files());
-        let (checkpoint, has_lost_checkpoint) = match read_checkpoint(files, place.dir).await {
-            Ok(Some(checkpoint)) => (checkpoint, false),
-            Ok(None) => (Checkpoint::default(), must_exist),
-            Err(error) if error.is_damage() => (Checkpoint::default(), true),
-            Err(error) => return Err(error),
-        };
+        // A directory that was set aside has an extension, and the receipt is its successor's.
+        let receipt = journal.receipts.of(place.key).filter(|_| place.dir.extension().is_none());
+        let must_exist = receipt.is_some()
+            || names.iter().any(|name| name == CHECKPOINTED_FILE_NAME)
+            || (place.was_clean && has_files());
+        let (checkpoint, has_lost_checkpoint) =
+            match read_checkpoint(&journal.files, place.dir, place.key).await {
+                Ok(Some(checkpoint)) if Some(checkpoint.receipt()) < receipt => (Checkpoint::default(), true),
+                Ok(Some(checkpoint)) => (checkpoint, false),
+                Ok(None) => (Checkpoint::default(), must_exist),
+                Err(error) if error.is_damage() => (Checkpoint::default(), true),
+                Err(error) => return Err(error),
+            };
         let durable =
             names.iter().filter_map(|name| parse_durable_note(name)).fold(checkpoint.durable, Offset::max);
         Ok(FoundLog {
             checkpoint,
             has_lost_checkpoint,
+            receipt,
             names,
             segments: Vec::new(),
             leftovers: Vec::new(),
@@ -162,6 +170,10 @@ impl<F: Files> FoundLog<F> {
         let inherited = journal.inherited().files.iter().filter(|file| !file.is_freed());
         let log = journal.search(inherited.map(|file| file.id).collect(), place.key, |_, _| true).await?;
         self.checkpoint.generation = log.newest_generation().unwrap_or_default();
+        if let Some(receipt) = self.receipt.filter(|it| it.generation >= self.checkpoint.generation) {
+            (self.checkpoint.generation, self.durable) =
+                (receipt.generation, self.durable.max(receipt.durable));
+        }
         let mut segments = log.segments(|_| true);
         // Segments that were deleted have left some of their pieces, among the pieces of other logs.
         let has_file =

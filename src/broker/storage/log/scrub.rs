@@ -8,8 +8,8 @@ use super::segment::Segment;
 use super::{PartitionLog, StorageError};
 use crate::source::SegmentSource;
 use crate::status::Work;
-use ringlog_base::Offset;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
+use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::Files;
 use ringlog_log::checkpoint::CHECKPOINT_FILE_NAME;
 use ringlog_log::damage::parse_loss_file_name;
@@ -86,6 +86,7 @@ pub(crate) struct NameCheck {
 pub(crate) struct CheckpointCheck<F: Files> {
     files: F,
     dir: PathBuf,
+    key: TopicPartition,
     durable: Offset,
 }
 
@@ -95,7 +96,7 @@ impl<F: Files> CheckpointCheck<F> {
     /// # Errors
     /// It is damaged, missing, or older than the last one that was written.
     pub(crate) async fn run(&self) -> Result<(), StorageError> {
-        let found = read_checkpoint(&self.files, &self.dir).await?;
+        let found = read_checkpoint(&self.files, &self.dir, self.key).await?;
         match found.map_or(0, |checkpoint| checkpoint.durable.max(checkpoint.log_start)) < self.durable {
             true => Err(StorageError::Corrupt { path: self.dir.join(CHECKPOINT_FILE_NAME), position: 0 }),
             false => Ok(()),
@@ -151,6 +152,7 @@ impl<F: Files> PartitionLog<F> {
     #[must_use]
     pub(crate) fn checkpoint_check(&self) -> CheckpointCheck<F> {
         CheckpointCheck {
+            key: self.key,
             files: self.journal.files.clone(),
             dir: self.dir.clone(),
             durable: self.checkpointed.durable,

@@ -19,8 +19,8 @@ use crate::journal::{BatchEnd, Holds};
 use crate::log::checkpoint::{CheckpointJob, Checkpointed};
 use crate::source::SegmentSource;
 use crate::status::{Claim, Work};
-use ringlog_base::Offset;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
+use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::{File, Files, IoError};
 use ringlog_log::checkpoint::Checkpoint;
 use ringlog_log::epochs::EpochCache;
@@ -66,6 +66,7 @@ pub(crate) struct TruncationPlan<F: Files> {
 pub(crate) struct TruncationJob<F: Files> {
     files: F,
     dir: PathBuf,
+    key: TopicPartition,
     /// The checkpoint of the truncated log.
     checkpoint: Checkpoint,
     /// The files to remove.
@@ -164,6 +165,7 @@ impl<F: Files> PartitionLog<F> {
         TruncationJob {
             files: self.journal.files.clone(),
             dir: self.dir.clone(),
+            key: self.key,
             checkpoint: Checkpoint { generation, covered, ..checkpoint },
             removed: removed.chain(self.obsolete_files.iter().cloned()).collect(),
             tail,
@@ -273,9 +275,13 @@ impl<F: Files> TruncationJob<F> {
         let is_present = |path: &&PathBuf| names.iter().any(|name| dir.join(name) == **path);
         let tail = self.tail.as_ref().filter(|tail| is_present(&&tail.files.data.path));
         if tail.is_some() || self.removed.iter().any(|path| is_present(&path)) {
-            CheckpointJob::<F>::of(dir, &Checkpoint { is_truncating: true, ..self.checkpoint.clone() })
-                .run(files)
-                .await?;
+            CheckpointJob::<F>::of(
+                dir,
+                self.key,
+                &Checkpoint { is_truncating: true, ..self.checkpoint.clone() },
+            )
+            .run(files)
+            .await?;
             for path in self.removed.iter().filter(is_present) {
                 remove_if_exists(files, path).await?;
             }
@@ -284,7 +290,7 @@ impl<F: Files> TruncationJob<F> {
                 truncate_file(files, &files.open(tail.path()).await?, tail.end).await?;
             }
         }
-        CheckpointJob::<F>::of(dir, &self.checkpoint).run(files).await
+        CheckpointJob::<F>::of(dir, self.key, &self.checkpoint).run(files).await
     }
 }
 

@@ -85,6 +85,11 @@ impl ClosingLogs {
 }
 
 impl<W: World> Engine<W> {
+    /// Whether the journal or a receipt may still refer to an earlier log of a partition.
+    fn was_here(&self, key: TopicPartition) -> bool {
+        self.table.borrow().was_here(key) || self.journal.receipts.of(key).is_some()
+    }
+
     /// Waits until the run has begun and only a repair may still work on a log that isn't open, and claims the log.
     pub(super) async fn claim_closed(&self, dir: &LogDir) -> Option<Claim> {
         self.signals.recovered.until(|| self.journal.has_begun()).await;
@@ -120,7 +125,7 @@ impl<W: World> LogStore<W> {
         engine.signals.recovered.until(|| engine.journal.has_begun()).await;
         // Skip partitions that were removed recently. The journal may still have their old batches, so their
         // directories must be created together with a checkpoint.
-        let never_here = keys.filter(|key| !engine.table.borrow().was_here(*key));
+        let never_here = keys.filter(|key| !engine.was_here(*key));
         let dirs: Vec<PathBuf> = never_here.map(|key| engine.dir_of(key)).collect();
         match create_log_dirs(engine.world.files(), &engine.conf.dir, &dirs).await {
             Ok(()) => Some(LogOpening::CreateInDir),
@@ -209,7 +214,7 @@ impl<W: World> LogStore<W> {
         if let Some(log) = detached {
             closed::sort_uncovered(engine, &own_dir(key), &log).await?;
         }
-        let was_here = engine.table.borrow().was_here(key);
+        let was_here = engine.was_here(key);
         let journaled = engine
             .table
             .borrow()
@@ -313,6 +318,7 @@ impl<W: World> LogStore<W> {
                 outcome => outcome?,
             }
             files.sync_dir(&engine.conf.dir).await?;
+            engine.journal.receipts.remove(key).await;
             remove_dir_if_exists(files, &doomed).await
         };
         if let Err(error) = removed.await {
@@ -339,6 +345,7 @@ impl<W: World> LogStore<W> {
         remove_dir_if_exists(files, &path).await?;
         files.rename(&dir, &path).await?;
         files.sync_dir(&engine.conf.dir).await?;
+        engine.journal.receipts.remove(key).await;
         closed::forget(engine, &aside);
         let (is_small, status) = (
             log.as_ref().is_some_and(|it| it.unsorted_bytes() <= SORTED_AT_ONCE_BYTES),

@@ -73,7 +73,7 @@ impl<W: World> LogStore<W> {
     /// Lets the engine open logs.
     pub fn note_replayed(
         &self,
-        Replayed { inherited, logs, dirs, disk_bytes, is_synced, was_clean }: Replayed,
+        Replayed { inherited, logs, dirs, receipts, disk_bytes, is_synced, was_clean }: Replayed,
     ) {
         let (engine, conf) = (&self.engine, &self.engine.conf);
         let (cache_bytes, disk_bytes) =
@@ -82,6 +82,7 @@ impl<W: World> LogStore<W> {
             conf.shard.0,
             Run { inherited, limits: Limits::new(conf.journal_bytes, cache_bytes, disk_bytes) },
         );
+        engine.journal.receipts.known.replace(receipts);
         engine.life.was_clean.set(was_clean);
         engine.life.is_synced.set(is_synced);
         {

@@ -123,7 +123,8 @@ impl Segment {
         self.layout.note_paged(layout.pages, layout.paged_end);
         let segments = vec![StoredSegment { info: SegmentInfo { end, ..SegmentInfo::default() }, layout }];
         let decoded =
-            Checkpoint::decode(Checkpoint { segments, ..Checkpoint::default() }.encode().into()).unwrap();
+            Checkpoint::decode(Checkpoint { segments, ..Checkpoint::default() }.encode(KEY).into(), KEY)
+                .unwrap();
         let layout = Layout::restore(
             ID.base_offset,
             end,

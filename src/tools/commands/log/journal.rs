@@ -1,9 +1,11 @@
 //! Reads the entries of the journal that checkpoints may not cover, and the pieces of logs anywhere in the journal
 //! (`docs/adr/0048-write-once.md`).
 
+use super::directory::list_folder;
 use bytes::Bytes;
 use ringlog_base::TopicPartition;
 use ringlog_base::limits::BLOCK_BYTES;
+use ringlog_log::checkpoint::{RECEIPTS_DIR_NAME, Receipt};
 use ringlog_log::journal::{
     Address, ChainHead, ChainId, ENTRY_BYTES_MAX, FileId, FileIndex, FoundEntry, JournalHead, JournalName,
     JournaledLog, MANIFEST_FILE_NAMES, Manifest, Survey,
@@ -29,6 +31,8 @@ pub(super) struct Journal {
     logs: BTreeMap<TopicPartition, JournaledLog>,
     /// The partitions that had batches in lost entries, each with the address after these entries.
     losses: Vec<(TopicPartition, Address)>,
+    /// The newest receipt of each log.
+    pub(super) receipts: BTreeMap<TopicPartition, Receipt>,
     /// The file that was read last.
     open: RefCell<Option<(FileId, File)>>,
     pub(super) problems: Vec<String>,
@@ -62,7 +66,9 @@ impl Journal {
         for (head, has_ended) in journal.chains(manifest.as_ref(), &heads) {
             journal.survey(head, has_ended, &mut logs);
         }
-        Journal { logs, ..journal }
+        let receipts = list_folder(&dir.join(RECEIPTS_DIR_NAME)).unwrap_or_default();
+        let receipts: BTreeSet<_> = receipts.iter().filter_map(|name| Receipt::parse(name)).collect();
+        Journal { logs, receipts: receipts.into_iter().collect(), ..journal }
     }
 
     pub(super) fn path(&self, name: JournalName) -> PathBuf {

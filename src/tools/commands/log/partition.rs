@@ -61,15 +61,16 @@ impl<'a> LogReader<'a> {
         let names = names.unwrap_or_default();
         let (path, log) = (dir.join(CHECKPOINT_FILE_NAME), journal.of(key));
         let has = |wanted: &str| names.iter().any(|name| name == wanted);
-        let checkpoint =
-            match std::fs::read(&path).ok().and_then(|bytes| Checkpoint::decode(bytes.into()).ok()) {
-                None if has(CHECKPOINT_FILE_NAME) || has(CHECKPOINTED_FILE_NAME) => {
-                    facts.problems.push(format!("{} is damaged or missing", path.display()));
-                    let generation = log.and_then(|log| log.newest_generation()).unwrap_or_default();
-                    Checkpoint { generation, ..Checkpoint::default() }
-                }
-                stored => stored.unwrap_or_default(),
-            };
+        let stored = std::fs::read(&path).ok().and_then(|bytes| Checkpoint::decode(bytes.into(), key).ok());
+        let receipt = journal.receipts.get(&key).copied().filter(|_| dir.extension().is_none());
+        let checkpoint = match stored.filter(|it| Some(it.receipt()) >= receipt) {
+            None if has(CHECKPOINT_FILE_NAME) || has(CHECKPOINTED_FILE_NAME) || receipt.is_some() => {
+                facts.problems.push(format!("{} is damaged, stale or missing", path.display()));
+                let generation = log.and_then(|log| log.newest_generation()).unwrap_or_default();
+                Checkpoint { generation, ..Checkpoint::default() }
+            }
+            stored => stored.unwrap_or_default(),
+        };
         if has("lost-records") || journal.losses_of(key).any(|end| !checkpoint.covers(end)) {
             facts.problems.push("the journal has lost records of this partition".to_owned());
         }

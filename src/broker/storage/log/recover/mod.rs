@@ -97,7 +97,7 @@ impl<F: Files> PartitionLog<F> {
         open: OpenLog<'_>,
     ) -> Result<RecoveredLog<F>, NotRecovered<F>> {
         let (files, place) = (&journal.files, open.place);
-        let mut found = FoundLog::begin(files, place, list_log_dir(files, &open).await?).await?;
+        let mut found = FoundLog::begin(journal, place, list_log_dir(files, &open).await?).await?;
         let corrupt = |name| StorageError::Corrupt { path: place.dir.join(name), position: 0 };
         let has_lost_records = found.names.iter().any(|name| name == LOST_FILE_NAME);
         if found.has_lost_checkpoint && !open.is_last_replica {
@@ -131,7 +131,7 @@ async fn list_log_dir<F: Files>(files: &F, open: &OpenLog<'_>) -> Result<Vec<Str
     // A missing directory is normal if the partition was created just before a crash, or while this broker was down.
     let marker = (open.is_relied_on && (was_clean || journaled.is_some())).then_some(LOST_FILE_NAME);
     match marker.is_some() || open.generation.is_some() {
-        true => create_whole_dir(files, dir, open.generation.unwrap_or_default(), marker).await?,
+        true => create_whole_dir(files, open.place, open.generation.unwrap_or_default(), marker).await?,
         false => create_durable_dir(files, dir).await?,
     }
     Ok(files.list(dir).await?)
@@ -190,7 +190,7 @@ impl<F: Files> Recovery<'_, F> {
                 truncate_file(self.files, &file, segment.end).await?;
             }
             self.files.sync_dir(dir).await?;
-            CheckpointJob::<F>::of(dir, &self.found.checkpoint).run(self.files).await?;
+            CheckpointJob::<F>::of(dir, self.open.place.key, &self.found.checkpoint).run(self.files).await?;
         }
         Ok(())
     }

@@ -108,7 +108,7 @@ impl LargeShard {
             };
             let segments = (0..each.div_ceil(BATCHES_PER_SEGMENT)).map(stored).collect();
             let checkpoint = Checkpoint { segments, ..Checkpoint::default() };
-            it.checkpoint_bytes += checkpoint.encode().len();
+            it.checkpoint_bytes += checkpoint.encode(KEY).len();
             it.segments += checkpoint.segments.len();
             let restore = |it: &StoredSegment| Layout::restore(0, it.info.end, 0, &it.layout);
             let mut layouts: Vec<Layout> = checkpoint.segments.iter().map(restore).collect();
@@ -209,7 +209,7 @@ fn ten_terabytes_fit_into_the_memory_and_a_start_replays_no_more_for_them() {
 
 #[test]
 fn the_model_counts_no_less_than_the_formats_take() {
-    let size = |segments| Checkpoint { segments, ..Checkpoint::default() }.encode().len();
+    let size = |segments| Checkpoint { segments, ..Checkpoint::default() }.encode(KEY).len();
     let [paged, inline] = [0, 32]
         .map(|inline| size(vec![segment(1 << 29, BATCHES_PER_SEGMENT, 2000, inline)]) - size(Vec::new()));
     println!("a segment takes {paged} bytes of a checkpoint, and up to {inline} with entries");

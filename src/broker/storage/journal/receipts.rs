@@ -1,0 +1,79 @@
+//! Keeps a receipt for the last checkpoint of each log, outside the log's directory. Only the checkpoint knows which
+//! bytes of the journal a log has. Without a receipt, an older checkpoint or an emptied directory would look like a
+//! shorter log, and its offsets would be given out again.
+//!
+//! A receipt is an empty file, which is renamed after each checkpoint. It is a lower bound, so it needs no flush, and an
+//! error only leaves an older bound.
+
+use crate::files::remove_if_exists;
+use ringlog_base::TopicPartition;
+use ringlog_io::{Files, IoError};
+use ringlog_log::checkpoint::{RECEIPTS_DIR_NAME, Receipt};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+/// The receipts of a shard's logs.
+pub(crate) struct Receipts<F: Files> {
+    files: F,
+    dir: PathBuf,
+    pub(crate) known: RefCell<BTreeMap<TopicPartition, Receipt>>,
+}
+
+impl<F: Files> Receipts<F> {
+    pub(super) fn new(files: &F, log_dir: &Path) -> Self {
+        Receipts { files: files.clone(), dir: log_dir.join(RECEIPTS_DIR_NAME), known: RefCell::default() }
+    }
+
+    pub(crate) fn of(&self, key: TopicPartition) -> Option<Receipt> {
+        self.known.borrow().get(&key).copied()
+    }
+
+    /// Reads the receipts of all shards. Durably removes those of logs without a directory, which a new log of the
+    /// partition would contradict.
+    pub(super) async fn load(
+        &self,
+        has_dir: impl Fn(TopicPartition) -> bool,
+    ) -> Result<BTreeMap<TopicPartition, Receipt>, IoError> {
+        let names = match self.files.list(&self.dir).await {
+            Err(IoError::NotFound(_)) => return Ok(BTreeMap::new()),
+            names => names?,
+        };
+        let mut all: Vec<_> = names.iter().filter_map(|name| Receipt::parse(name)).collect();
+        all.sort_unstable();
+        let newest: BTreeMap<_, _> = all.iter().copied().filter(|(key, _)| has_dir(*key)).collect();
+        for (key, receipt) in all.into_iter().filter(|(key, receipt)| newest.get(key) != Some(receipt)) {
+            remove_if_exists(&self.files, &self.dir.join(receipt.file_name(key))).await?;
+        }
+        // The previous process may have removed receipts too.
+        self.files.sync_dir(&self.dir).await?;
+        Ok(newest)
+    }
+
+    /// Records that a checkpoint is durable.
+    pub(crate) async fn write(&self, key: TopicPartition, receipt: Receipt) {
+        let (files, path) = (&self.files, self.dir.join(receipt.file_name(key)));
+        let renamed = match self.of(key) {
+            Some(old) if old == receipt => return,
+            Some(old) => files.rename(&self.dir.join(old.file_name(key)), &path).await,
+            None => Err(IoError::NotFound(path.clone())),
+        };
+        let written = match renamed {
+            Err(IoError::NotFound(_)) => files.create(&path).await.map(drop),
+            outcome => outcome,
+        };
+        if written.is_ok() {
+            self.known.borrow_mut().insert(key, receipt);
+        }
+    }
+
+    /// Removes the receipt of a log whose directory is gone. A receipt that stays does no harm, because the next log of
+    /// the partition begins with a checkpoint of a later generation.
+    pub(crate) async fn remove(&self, key: TopicPartition) {
+        if let Some(receipt) = self.of(key)
+            && remove_if_exists(&self.files, &self.dir.join(receipt.file_name(key))).await.is_ok()
+        {
+            self.known.borrow_mut().remove(&key);
+        }
+    }
+}
