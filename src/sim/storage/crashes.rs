@@ -53,9 +53,19 @@ impl Machine {
             62..70 if start < end => self.check_read(key, between(start, end - 1)).await,
             62..70 => {}
             70..74 => drop(poll_once(store.wait_for_durable_start(key, start, Duration::ZERO)).await),
-            74 | 76..80 => {
-                self.delete_records(key, self.look(key, |log| log.boundary(between(start, durable))))
+            // A follower takes the leader's log start offset, also beyond its durable batches, and retention runs later.
+            76 | 77 => {
+                let start = if exec.chance(50) {
+                    end
+                } else {
+                    self.look(key, |log| log.boundary(between(start, end)))
+                };
+                self.change(key, |log| log.start = start);
+                store.set_log_start(key, start);
+                poll_once(store.wait_for_durable_start(key, start, Duration::ZERO)).await;
             }
+            74 | 78..80 => self
+                .delete_records(key, self.look(key, |log| log.boundary(between(start, durable.max(start))))),
             75 | 80..88 => self.truncate(key, Truncation::To(between(start.max(end - 20), end))),
             88..95 => drop(poll_once(store.flush(key)).await),
             95..97 => self.truncate(key, Truncation::Restart(between(end, end + 50))),

@@ -179,7 +179,7 @@ fn another_replica_replaces_what_the_journal_has_lost() {
 }
 
 /// Damages any file of a journal whose logs are partly sorted. Returns the kind of file.
-async fn run(machine: &Machine) -> &'static str {
+async fn run(machine: &Machine, seed: u64) -> &'static str {
     let exec = &machine.exec;
     machine.conf.borrow_mut().journal_bytes = 256 << 10;
     machine.start().await;
@@ -197,7 +197,7 @@ async fn run(machine: &Machine) -> &'static str {
         machine.stop().await;
     }
     let kinds = [".data", ".data", ".data", "journal index", "segment index", "manifest", "journal-0"];
-    let kind = kinds[exec.below(kinds.len() as u64) as usize];
+    let kind = kinds[seed as usize % kinds.len()];
     let files = if kind.ends_with("index") { machine.indexes(kind == kinds[3]) } else { machine.files(kind) };
     if let Some(path) = files.get(exec.below(files.len().max(1) as u64) as usize) {
         println!("{:?} in {}", machine.disk.damage(path), path.display());
@@ -211,7 +211,9 @@ async fn run(machine: &Machine) -> &'static str {
 
 #[test]
 fn damage_to_any_file_is_repaired_or_reported() {
-    Seeds::new(24, 1500).run(|seed| Machine::run(seed, run)).assert_kinds(5);
+    Seeds::new(24, 1500)
+        .run(|seed| Machine::run(seed, async |machine| run(machine, seed).await))
+        .assert_kinds(5);
 }
 
 #[test]

@@ -211,19 +211,17 @@ impl<F: Files> FoundLog<F> {
         let files = self.names.iter().filter_map(|name| SegmentName::parse(name));
         let mut names: Vec<SegmentName> =
             files.filter(|name| !is_truncating || name.base_offset < end).collect();
-        let kept = listed
-            .iter()
-            .map(|it| &it.info)
-            .filter(|it| it.next_offset > *local_start || it.base_offset >= *local_start);
-        names.extend(kept.map(|it| it.base_offset).chain(journaled.keys().copied()).map(SegmentName::plain));
+        let kept = listed.iter().map(|it| it.info.base_offset);
+        names.extend(kept.chain(journaled.keys().copied()).map(SegmentName::plain));
         let (mut names, _) = split_superseded(names);
         names.dedup();
         // Retention removes the files of a segment after the checkpoint that no longer lists it.
         let is_deleted = |pair: &&[SegmentName]| pair[1].base_offset <= *local_start;
         names.drain(..names.windows(2).take_while(is_deleted).count());
-        let is_unlisted =
-            |it: &mut SegmentName| listed.is_empty() && journaled.is_empty() && it.base_offset < *local_start;
-        names.pop_if(is_unlisted);
+        // A follower's log start offset may have passed its durable batches.
+        if end < *local_start && self.durable <= *local_start {
+            names.retain(|it| it.base_offset >= *local_start);
+        }
 
         let is_used = |name: &str| match (SegmentName::parse(name), SegmentName::parse_index(name)) {
             (Some(name), _) => names
