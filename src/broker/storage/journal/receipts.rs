@@ -2,14 +2,14 @@
 //! bytes of the journal a log has. Without a receipt, an older checkpoint or an emptied directory would look like a
 //! shorter log, and its offsets would be given out again.
 //!
-//! A receipt is an empty file, which is renamed after each checkpoint. It is a lower bound, so it needs no flush, and an
-//! error only leaves an older bound.
+//! A receipt is an empty file, which is renamed after each checkpoint. It is a lower bound, so an error only leaves an
+//! older bound. One flush serves all receipts, before a restart stops reading the entries that their checkpoints cover.
 
 use crate::files::remove_if_exists;
 use ringlog_base::TopicPartition;
 use ringlog_io::{Files, IoError};
 use ringlog_log::checkpoint::{RECEIPTS_DIR_NAME, Receipt};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -18,11 +18,13 @@ pub(crate) struct Receipts<F: Files> {
     files: F,
     dir: PathBuf,
     pub(crate) known: RefCell<BTreeMap<TopicPartition, Receipt>>,
+    needs_flush: Cell<bool>,
 }
 
 impl<F: Files> Receipts<F> {
     pub(super) fn new(files: &F, log_dir: &Path) -> Self {
-        Receipts { files: files.clone(), dir: log_dir.join(RECEIPTS_DIR_NAME), known: RefCell::default() }
+        let (known, needs_flush) = Default::default();
+        Receipts { files: files.clone(), dir: log_dir.join(RECEIPTS_DIR_NAME), known, needs_flush }
     }
 
     pub(crate) fn of(&self, key: TopicPartition) -> Option<Receipt> {
@@ -64,6 +66,13 @@ impl<F: Files> Receipts<F> {
         };
         if written.is_ok() {
             self.known.borrow_mut().insert(key, receipt);
+            self.needs_flush.set(true);
+        }
+    }
+
+    pub(crate) async fn flush(&self) {
+        if self.needs_flush.take() && self.files.sync_dir(&self.dir).await.is_err() {
+            self.needs_flush.set(true);
         }
     }
 

@@ -48,6 +48,7 @@ async fn write_head<W: World>(
     if !moves_oldest && !head.is_closed && engine.life.is_head_written.get() {
         return file.write(0, &block).await;
     }
+    engine.journal.receipts.flush().await;
     file.write_durable(0, &block).await?;
     lanes.borrow_mut().iter_mut().zip(&head.chains).for_each(|(lane, head)| lane.chain.oldest = head.oldest);
     engine.signals.plan_due.notify();
