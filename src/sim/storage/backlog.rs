@@ -1,10 +1,10 @@
 //! The life of the journal's files, and starts and stops with batches that aren't sorted.
 
-use super::machine::{CONF, MOMENT, Machine, PATIENCE, key, keys};
+use super::machine::{CONF, MOMENT, Machine, PATIENCE, key, keys, split};
 use crate::disk::DiskFault;
 use futures_lite::future::or;
 use ringlog_base::limits::SECTOR_BYTES;
-use ringlog_storage::{LogConf, LogOpening, Truncation};
+use ringlog_storage::{LogConf, LogOpening, StoreConf, Truncation};
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use std::time::Duration;
 
@@ -288,12 +288,45 @@ fn the_journal_keeps_expired_records_until_the_checkpoint_has_the_new_start() {
         machine.exec.sleep(MOMENT).await;
         let files = machine.files(".data");
         // There is no space for the checkpoint.
-        machine.disk.leave_free(Some(0));
+        machine.disk.inject_fault(0, DiskFault::Full(u64::MAX));
         machine.delete_records(key(0), machine.look(key(0), |log| log.boundary(log.end - 1)));
         machine.exec.sleep(PATIENCE).await;
         assert_eq!(machine.files(".data"), files);
         machine.crash(true);
         machine.start_without_sorting().await;
+    });
+}
+
+#[test]
+fn a_consumer_of_all_logs_reads_the_journal_about_once_although_the_cache_is_small() {
+    Machine::run(9, async |machine| {
+        machine.conf.replace_with(|conf| StoreConf {
+            journal_bytes: 8 << 20,
+            tail_cache_bytes: 1 << 20,
+            ..conf.clone()
+        });
+        machine.start_without_sorting().await;
+        for key in keys().repeat(300) {
+            machine.append(key, 4_000);
+        }
+        machine.wait_until_durable(key(2)).await;
+        machine.crash(true);
+        machine.start_engines().await;
+        for key in keys() {
+            machine.open(key, LogOpening::Recover, false).await.unwrap();
+        }
+        let (before, mut positions, mut bytes) = (machine.disk.read_bytes(), keys().map(|key| (key, 0)), 0);
+        while positions.iter().any(|(key, from)| *from < machine.look(*key, |log| log.end)) {
+            for (key, from) in &mut positions {
+                let end = machine.look(*key, |log| log.end);
+                let plan = machine.store(*key).reader(*key).unwrap().plan_read(*from, end, 1 << 20, true);
+                for (meta, _) in split(plan.run().await.unwrap().concat().into()) {
+                    (*from, bytes) = (meta.last_offset() + 1, bytes + meta.bytes as u64);
+                }
+            }
+        }
+        let read = machine.disk.read_bytes() - before;
+        assert!(bytes > 3_600_000 && read < 2 * bytes, "{read} bytes were read for {bytes}");
     });
 }
 

@@ -309,7 +309,8 @@ fn plan_read(
     let log = store.reader(key).expect("every replica has an open log");
     let plan = log.plan_read(bounds.from, bounds.upto, op.max_bytes, op.first_whole);
     let bytes = plan.bytes();
-    reply.is_size_limited = plan.next_offset() < bounds.upto || op.follower.is_some() && plan.is_cold();
+    reply.is_size_limited =
+        plan.next_offset() < bounds.upto || plan.is_shortened() || op.follower.is_some() && plan.is_cold();
     if op.read_committed {
         reply.aborted = Some(partition.replica.aborted(bounds.from, plan.next_offset()));
     }

@@ -25,6 +25,7 @@ pub(crate) use holds::{Covering, Holds};
 pub(crate) use inherited::{Inherited, write_manifest};
 pub use load::Replayed;
 pub(crate) use load::{LOST_FILE_NAME, ReplayPlan, UNFINISHED_EXTENSION, publish, replay};
+pub(crate) use read::CHUNK_BYTES;
 pub(crate) use tail::{Appended, BatchEnd, PartSlot};
 
 use crate::log::{TailCache, open_if_present};

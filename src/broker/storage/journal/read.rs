@@ -4,20 +4,21 @@
 //! The pieces of one log are scattered, and a volume may allow only a few thousand reads a second. But readers often
 //! want the neighbours of a piece soon after: a consumer of a whole topic, a new replica, a round of sorting. So the
 //! shard remembers which chunks of the files were wanted. While the same chunks are wanted again and again, it reads
-//! whole chunks and caches them.
+//! whole chunks and caches them. A chunk must stay cached until all its logs were read, so the logs that are being read
+//! share that part of the cache: each read is short enough for all of them to advance through the files together.
 
 use super::Journal;
 use super::tail::Entry;
 use crate::log::{CacheQueue, CachedRange, Rope, open_if_present};
 use bytes::{Bytes, BytesMut};
-use ringlog_base::join_all;
 use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_base::notify::Notify;
+use ringlog_base::{TopicPartition, join_all};
 use ringlog_io::{File, Files, IoError};
 use ringlog_log::journal::{Address, FileId, JournalName, LANES};
 use ringlog_log::layout::{Extent, Layout};
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -28,7 +29,7 @@ const GAP_BYTES_MAX: u32 = 16 << 10;
 const READS_AT_ONCE: usize = 32;
 
 /// The size and alignment of a chunk. On a common volume, reading it costs about one and a half small reads.
-const CHUNK_BYTES: u32 = 64 << 10;
+pub(crate) const CHUNK_BYTES: u32 = 64 << 10;
 
 /// The share of wanted pieces that find their chunk remembered counts over about this many pieces.
 const PIECES_REMEMBERED: u32 = 256;
@@ -53,7 +54,7 @@ type RecentEntry = (Address, Rc<CachedRange>);
 pub(super) struct Reads<F: Files> {
     /// For each lane, the cached entries that this process has written, in order. They need no verification.
     recent: RefCell<[VecDeque<RecentEntry>; LANES]>,
-    /// The open files, and whether each was used since the last `close_unused`.
+    /// The open files, and whether each was used since the last `tick`.
     open: RefCell<BTreeMap<FileId, (F::File, bool)>>,
     chunks: RefCell<BTreeMap<Address, Chunk>>,
     /// The keys of `chunks`, oldest first.
@@ -61,12 +62,14 @@ pub(super) struct Reads<F: Files> {
     /// Of the latest wanted pieces, those whose chunk was remembered and all.
     hits: Cell<(u32, u32)>,
     loaded: Notify,
+    /// The logs that were read from the files since the last `tick`, and their number before it.
+    read_logs: RefCell<(BTreeSet<TopicPartition>, usize)>,
 }
 
 impl<F: Files> Default for Reads<F> {
     fn default() -> Self {
-        let (recent, open, chunks, order, hits, loaded) = Default::default();
-        Reads { recent, open, chunks, order, hits, loaded }
+        let (recent, open, chunks, order, hits, loaded, read_logs) = Default::default();
+        Reads { recent, open, chunks, order, hits, loaded, read_logs }
     }
 }
 
@@ -248,9 +251,20 @@ impl<F: Files> Journal<F> {
         Ok(Some(file))
     }
 
-    /// Closes the files that weren't read since the last call. An open file keeps its space after it was removed.
-    pub(crate) fn close_unused(&self) {
+    /// Closes the files that weren't read since the last call, and forgets the readers that have gone. An open file keeps
+    /// its space after it was removed.
+    pub(crate) fn tick(&self) {
         self.reads.open.borrow_mut().retain(|_, (_, is_used)| std::mem::take(is_used));
+        let (logs, before) = &mut *self.reads.read_logs.borrow_mut();
+        *before = std::mem::take(logs).len().max(*before / 2);
+    }
+
+    /// Records that a log is read from the files, and returns the bytes that one read of it should have at most.
+    pub(crate) fn share_of_reader(&self, key: TopicPartition) -> usize {
+        let (logs, before) = &mut *self.reads.read_logs.borrow_mut();
+        logs.insert(key);
+        // The other half is for consumers that are a fetch ahead or behind.
+        (self.limits().read_around_bytes / 2 / logs.len().max(*before)).max(CHUNK_BYTES as usize)
     }
 
     /// Closes a file that is about to be removed or used again.

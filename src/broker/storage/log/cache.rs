@@ -22,7 +22,8 @@ use std::rc::Rc;
 /// Ranges that were read only once (on probation) may use this fraction (1/16) of the cache.
 const PROBATION_SHARE: usize = 16;
 
-/// Ranges that were read only once may always use enough of the cache for this many reads.
+/// Ranges that were read only once may use enough of the cache for this many reads, up to a third of it. The rest is
+/// needed for the journal's chunks.
 const PROBATION_READS_MIN: usize = 16;
 
 /// Ranges that were read only once never use more than this, so that a reader of old records keeps reusing its pages.
@@ -170,8 +171,10 @@ impl TailCache {
     }
 
     fn probation_max(&self) -> usize {
-        (self.0.limit.get() / PROBATION_SHARE)
+        let limit = self.0.limit.get();
+        (limit / PROBATION_SHARE)
             .clamp(PROBATION_READS_MIN * READ_BYTES_MAX, PROBATION_BYTES_MAX)
+            .min(limit / 3)
     }
 
     /// Chooses the queue for an evicted range that is read again. If the range isn't promoted to the main queue, the
@@ -212,6 +215,8 @@ pub(super) struct CachedRanges {
     windows: BTreeMap<u64, Rc<CachedRange>>,
     /// The parts of the ranges in `windows` whose batches were verified.
     verified: Ranges,
+    /// A read has met a batch that exceeds a chunk of the journal.
+    pub(super) has_large_batches: bool,
 }
 
 impl CachedRanges {

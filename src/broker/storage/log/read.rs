@@ -6,7 +6,7 @@ use super::rope::Rope;
 use super::scanner::{Expected, is_unreadable};
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
-use crate::journal::ReadGate;
+use crate::journal::{CHUNK_BYTES, ReadGate};
 use crate::source::{ByteSource, IsBefore};
 use bytes::Bytes;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, BLOCK_BYTES, READ_BYTES_MAX, READS_AT_ONCE_MAX};
@@ -282,6 +282,7 @@ impl SegmentReader {
                 Err(StorageError::Corrupt { .. }) if found => break,
                 header => header?,
             };
+            self.cached_ranges.borrow_mut().has_large_batches |= meta.bytes > CHUNK_BYTES as usize;
             if meta.base_offset >= range.upto {
                 break;
             }
@@ -368,6 +369,7 @@ enum PlannedRead {
     Cold {
         reader: SegmentReader,
         range: ReadRange,
+        is_shortened: bool,
     },
 }
 
@@ -378,12 +380,19 @@ impl ReadPlan {
         matches!(self.0, PlannedRead::Cold { .. })
     }
 
+    /// Whether the result is shorter than was asked, because many logs are being read from the journal. The reader should
+    /// get it at once, and ask again.
+    #[must_use]
+    pub fn is_shortened(&self) -> bool {
+        matches!(self.0, PlannedRead::Cold { is_shortened: true, .. })
+    }
+
     /// The size of the result. For a cold read, an upper bound.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match &self.0 {
             PlannedRead::Cached { slices, .. } => slices.iter().map(Bytes::len).sum(),
-            PlannedRead::Cold { reader, range } => {
+            PlannedRead::Cold { reader, range, .. } => {
                 let known = reader.layout.borrow().find(|it| it.offset <= range.from);
                 let left = reader.end.saturating_sub(known.map_or(0, |it| it.position));
                 usize::try_from(left).unwrap_or(usize::MAX).max(1).min(range.max_bytes)
@@ -416,7 +425,7 @@ impl ReadPlan {
     pub async fn run(self) -> Result<Vec<Bytes>, StorageError> {
         match self.0 {
             PlannedRead::Cached { slices, .. } => Ok(slices),
-            PlannedRead::Cold { reader, range } => reader.read(range).await,
+            PlannedRead::Cold { reader, range, .. } => reader.read(range).await,
         }
     }
 }
@@ -435,7 +444,18 @@ impl<F: Files> PartitionLog<F> {
         let segment = self.segment_for(from);
         ReadPlan(match self.read_from_memory(segment, range) {
             Some((slices, next)) => PlannedRead::Cached { slices, next },
-            None => PlannedRead::Cold { reader: SegmentReader::of(segment, self), range },
+            None => {
+                // Large batches gain nothing from their neighbours' reads, and might not fit into a share.
+                let shares =
+                    !segment.layout().spans().is_empty() && !segment.cached_ranges.borrow().has_large_batches;
+                let share = if shares { self.journal.share_of_reader(self.key) } else { usize::MAX };
+                let range = ReadRange { max_bytes: max_bytes.min(share), ..range };
+                PlannedRead::Cold {
+                    reader: SegmentReader::of(segment, self),
+                    range,
+                    is_shortened: share < max_bytes,
+                }
+            }
         })
     }
 

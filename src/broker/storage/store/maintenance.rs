@@ -48,7 +48,7 @@ impl<W: World> Maintenance<W> {
         for signal in [&signals.plan_due, &signals.files_due, &signals.zeroing_due] {
             signal.notify();
         }
-        engine.journal.close_unused();
+        engine.journal.tick();
         let keys: Vec<TopicPartition> = engine.table.borrow().logs.keys().copied().collect();
         let (slice, is_cached, mut index_bytes) =
             (TimeSlice::begin(&engine.world), engine.journal.cached(), 0);
