@@ -12,6 +12,7 @@
 mod admin;
 mod bad_disks;
 pub mod broker;
+mod catch_up;
 pub mod client;
 mod cluster;
 mod committed;

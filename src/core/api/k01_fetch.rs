@@ -8,6 +8,8 @@
 //!
 //! Deviations from Apache Kafka:
 //! - Batches are whole. Kafka cuts off the last one at the limit.
+//! - While a consumer reads many partitions from the files of the journal, each gets less than its limit, and the
+//!   next fetch goes on with those that got nothing.
 //! - Negative limits count as 0.
 //! - A fetch waits for `connections.max.idle.ms` at most.
 //! - If a topic of a session is deleted, a client that named it by ID gets error 100.

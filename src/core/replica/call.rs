@@ -254,6 +254,9 @@ pub struct ReadReply {
     pub aborted: Option<Vec<(i64, Offset)>>,
     /// A size limit cut the records short, so waiting for more data wouldn't change the reply.
     pub is_size_limited: bool,
+    /// The read was shortened so that many partitions advance together. The reader's next fetch should go on with the
+    /// partitions that got nothing.
+    pub takes_turns: bool,
     /// Where the reader's log diverges from this one, as (epoch, end offset).
     pub diverging: Option<(LeaderEpoch, Offset)>,
 }

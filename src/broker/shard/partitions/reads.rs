@@ -110,11 +110,14 @@ impl<B: BrokerRuntime> Partitions<B> {
         let mut table = self.table.borrow_mut();
         let mut first = !round.budget.without_records;
         let mut room = if first { round.budget.max_bytes } else { 0 };
-        let (mut watches, mut cold) = (Vec::new(), 0);
+        let (mut watches, mut cold, mut has_read_disk) = (Vec::new(), 0, false);
         let mut planned = Vec::with_capacity(reads.len());
         for (index, key, mut op) in reads {
             op.first_whole = first;
             op.max_bytes = op.max_bytes.min(room);
+            if has_read_disk && room == 0 {
+                self.store.reader(key).inspect(|log| log.expect_read(op.offset));
+            }
             let Planned { mut reply, plan, bytes, end } = match table.partitions.get_mut(&key) {
                 Some(partition) => {
                     let planned = plan_read(&self.store, key, partition, &op, now_ms, &mut effects);
@@ -130,7 +133,9 @@ impl<B: BrokerRuntime> Partitions<B> {
             };
             first &= bytes == 0;
             room = room.saturating_sub(bytes);
-            cold += usize::from(op.follower.is_none() && plan.as_ref().is_some_and(ReadPlan::is_cold));
+            let is_cold = plan.as_ref().is_some_and(ReadPlan::is_cold);
+            has_read_disk |= is_cold;
+            cold += usize::from(is_cold && op.follower.is_none());
             if cold == COLD_READS_MAX && room > 0 {
                 (room, reply.is_size_limited) = (0, true);
             }
@@ -309,8 +314,9 @@ fn plan_read(
     let log = store.reader(key).expect("every replica has an open log");
     let plan = log.plan_read(bounds.from, bounds.upto, op.max_bytes, op.first_whole);
     let bytes = plan.bytes();
+    reply.takes_turns = plan.is_shortened();
     reply.is_size_limited =
-        plan.next_offset() < bounds.upto || plan.is_shortened() || op.follower.is_some() && plan.is_cold();
+        plan.next_offset() < bounds.upto || reply.takes_turns || op.follower.is_some() && plan.is_cold();
     if op.read_committed {
         reply.aborted = Some(partition.replica.aborted(bounds.from, plan.next_offset()));
     }

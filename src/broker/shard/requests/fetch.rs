@@ -49,6 +49,8 @@ pub(super) struct FetchState {
     /// The size of the last batch from the disk, if it exceeded the limits of its fetch. The next read attempt reserves
     /// at least this much.
     oversized_bytes: Cell<usize>,
+    /// The partition with which the next fetch begins, instead of the first in its request.
+    next_in_turn: Cell<Option<TopicPartition>>,
 }
 
 impl FetchState {
@@ -80,6 +82,8 @@ struct Fetch {
     ticket: Ticket,
     then: FetchContinuation,
     rounds: FetchRounds,
+    /// The number of reads that were moved from the front of the request to its end.
+    rotated: usize,
     min_bytes: usize,
     max_bytes: usize,
     /// The bytes that the current read attempt may return. This is less than `max_bytes` if memory for responses is
@@ -138,12 +142,27 @@ fn trim(replies: &mut [ReadReply], reads: &[(TopicPartition, ReadOp)], mut room:
     }
 }
 
+/// The first partition that had to wait while the partitions before it took their turns.
+///
+/// librdkafka and franz-go rotate their requests by one partition. A partition then stays near the front for many
+/// fetches, and runs so far ahead in the journal that the cache can't keep its neighbours' batches. Kafka's fetch
+/// sessions also move the partitions that got records to the end (KIP-227).
+fn next_in_turn(replies: &[ReadReply], reads: &[(TopicPartition, ReadOp)]) -> Option<TopicPartition> {
+    let mut later = replies.iter().zip(reads).skip_while(|(reply, _)| !reply.takes_turns).skip(1);
+    later
+        .find(|(reply, (_, op))| reply.records.is_empty() && op.offset < reply.high_watermark)
+        .map(|(_, (key, _))| *key)
+}
+
 impl<B: BrokerRuntime> Requests<B> {
     pub(super) fn begin_fetch(self: &Rc<Self>, ticket: Ticket, mut plan: FetchPlan, out: &mut Outbox) {
         self.limit_fetch(&ticket.request, &mut plan.max_bytes, &mut plan.min_bytes);
-        let FetchPlan { reads, max_wait_ms, min_bytes, max_bytes, then } = plan;
+        let FetchPlan { mut reads, max_wait_ms, min_bytes, max_bytes, then } = plan;
         let (conf, state, is_over_quota) =
             (self.node.conf(), &ticket.connection.fetch, self.is_over_quota(&ticket));
+        let first = state.next_in_turn.take();
+        let rotated = first.and_then(|first| reads.iter().position(|(key, _)| *key == first)).unwrap_or(0);
+        reads.rotate_left(rotated);
         let mut fetches = self.fetches.borrow_mut();
         // Waiting fetches may take half of the memory for responses. A further large fetch is answered at once.
         let bytes = if reads.len() > UNCOUNTED_PARTITIONS_MAX { reads.len() * PARTITION_BYTES } else { 0 };
@@ -165,6 +184,7 @@ impl<B: BrokerRuntime> Requests<B> {
             ticket,
             then,
             rounds: FetchRounds::new(waiting, self.node.shards(), reads),
+            rotated,
             min_bytes,
             max_bytes,
             room: 0,
@@ -346,7 +366,8 @@ impl<B: BrokerRuntime> Requests<B> {
             fetches.kept_bytes -= fetch.kept_bytes;
             fetch
         };
-        let Fetch { ticket, then, mut rounds, room, kept_bytes, is_over_quota, idle_pause, .. } = fetch;
+        let Fetch { ticket, then, mut rounds, rotated, room, kept_bytes, is_over_quota, idle_pause, .. } =
+            fetch;
         self.memory.release(kept_bytes);
         let (state, (reads, replies)) = (&ticket.connection.fetch, rounds.parts_mut());
         state.set.set(None);
@@ -358,6 +379,7 @@ impl<B: BrokerRuntime> Requests<B> {
             state.withheld.set(0);
         }
         trim(replies, reads, room);
+        state.next_in_turn.set(next_in_turn(replies, reads));
         // This response may wait long behind an earlier one. Without free memory, sharing is the smaller risk.
         if ticket.connection.has_unsent_responses() && !self.memory.is_exhausted() {
             replies.iter_mut().for_each(|reply| detach_short(&mut reply.records));
@@ -368,7 +390,8 @@ impl<B: BrokerRuntime> Requests<B> {
         }
         let is_consumer = !ticket.connection.is_console();
         rounds.end(is_consumer, out);
-        let replies = rounds.into_replies();
+        let mut replies = rounds.into_replies();
+        replies.rotate_right(rotated);
         self.end_stage(&ticket, Stage::Wait);
         if is_consumer {
             self.node.metrics().count_fetched_bytes(replies.iter().map(ReadReply::bytes).sum());

@@ -31,6 +31,10 @@ const READS_AT_ONCE: usize = 32;
 /// The size and alignment of a chunk. On a common volume, reading it costs about one and a half small reads.
 pub(crate) const CHUNK_BYTES: u32 = 64 << 10;
 
+/// The most bytes that the readers get with one read of each log. The shorter a round is, the sooner consumers get the
+/// rest of a chunk that was read for its neighbour.
+const ROUND_BYTES_MAX: usize = 32 << 20;
+
 /// The share of wanted pieces that find their chunk remembered counts over about this many pieces.
 const PIECES_REMEMBERED: u32 = 256;
 
@@ -264,7 +268,8 @@ impl<F: Files> Journal<F> {
         let (logs, before) = &mut *self.reads.read_logs.borrow_mut();
         logs.insert(key);
         // The other half is for consumers that are a fetch ahead or behind.
-        (self.limits().read_around_bytes / 2 / logs.len().max(*before)).max(CHUNK_BYTES as usize)
+        let round_bytes = (self.limits().read_around_bytes / 2).min(ROUND_BYTES_MAX);
+        (round_bytes / logs.len().max(*before)).max(CHUNK_BYTES as usize)
     }
 
     /// Closes a file that is about to be removed or used again.

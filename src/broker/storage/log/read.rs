@@ -445,10 +445,7 @@ impl<F: Files> PartitionLog<F> {
         ReadPlan(match self.read_from_memory(segment, range) {
             Some((slices, next)) => PlannedRead::Cached { slices, next },
             None => {
-                // Large batches gain nothing from their neighbours' reads, and might not fit into a share.
-                let shares =
-                    !segment.layout().spans().is_empty() && !segment.cached_ranges.borrow().has_large_batches;
-                let share = if shares { self.journal.share_of_reader(self.key) } else { usize::MAX };
+                let share = self.expect_read(from).unwrap_or(usize::MAX);
                 let range = ReadRange { max_bytes: max_bytes.min(share), ..range };
                 PlannedRead::Cold {
                     reader: SegmentReader::of(segment, self),
@@ -457,6 +454,18 @@ impl<F: Files> PartitionLog<F> {
                 }
             }
         })
+    }
+
+    /// Counts the log among those that share the reads of the journal's files, if a read from an offset would need them.
+    /// Returns the log's share in bytes.
+    pub(crate) fn expect_read(&self, from: Offset) -> Option<usize> {
+        let segment = self.segment_for(from);
+        let (layout, is_cached) = (segment.layout(), self.journal.cached());
+        let piece = layout.find(|it| it.offset <= from).and_then(|it| it.extent);
+        let is_on_disk = from < segment.durable.next && !piece.is_some_and(|it| is_cached(it.address));
+        // Large batches gain nothing from their neighbours' reads, and might not fit into a share.
+        let shares = !layout.spans().is_empty() && !segment.cached_ranges.borrow().has_large_batches;
+        (is_on_disk && shares).then(|| self.journal.share_of_reader(self.key))
     }
 
     /// The segment from which to read an offset. If compaction has removed the offset at the end of a segment, this is

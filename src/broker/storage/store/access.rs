@@ -52,6 +52,11 @@ impl<F: Files> LogReader<'_, F> {
         self.0.plan_read(from, upto, max_bytes, first_whole)
     }
 
+    /// Records that a reader will come back for the batches from an offset on, because its fetch had no room for them.
+    pub fn expect_read(&self, from: Offset) {
+        self.0.expect_read(from);
+    }
+
     /// Plans a search for the first record in `from..upto` with at least this timestamp.
     #[must_use]
     pub fn plan_timestamp(&self, timestamp: i64, from: Offset, upto: Offset) -> TimestampPlan {
