@@ -11,6 +11,7 @@ use super::epochs::EpochCache;
 use super::journal::{Address, ChainId, Generation};
 use super::layout::{Span, StoredLayout, decode_entries, encode_entries};
 use super::producers::ProducerStates;
+use crate::segment::{SegmentName, split_superseded};
 use bytes::Bytes;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
@@ -126,6 +127,33 @@ impl Checkpoint {
     #[must_use]
     pub fn receipt(&self) -> Receipt {
         Receipt { generation: self.generation, durable: self.durable }
+    }
+
+    /// The names of the log's segments, in order, without those that retention, compaction or a truncation has left
+    /// behind. `files` are the names in the log's directory. `journaled` are the base offsets of the segments with pieces
+    /// after this checkpoint, and the log was durable up to `durable`.
+    #[must_use]
+    pub fn segment_names(
+        &self,
+        files: &[String],
+        journaled: impl Iterator<Item = Offset>,
+        durable: Offset,
+    ) -> Vec<SegmentName> {
+        let end = self.segments.last().map_or(Offset::MIN, |last| last.info.next_offset);
+        let files = files.iter().filter_map(|name| SegmentName::parse(name));
+        let files = files.filter(|name| !self.is_truncating || name.base_offset < end);
+        let listed = self.segments.iter().map(|it| it.info.base_offset);
+        let names = files.chain(listed.chain(journaled).map(SegmentName::plain));
+        let (mut names, _) = split_superseded(names.collect());
+        names.dedup();
+        // Retention removes the files of a segment after the checkpoint that no longer lists it.
+        let is_deleted = |pair: &&[SegmentName]| pair[1].base_offset <= self.local_start;
+        names.drain(..names.windows(2).take_while(is_deleted).count());
+        // A follower's log start offset may have passed its durable batches.
+        if end < self.local_start && durable <= self.local_start {
+            names.retain(|it| it.base_offset >= self.local_start);
+        }
+        names
     }
 
     /// The segment with this base offset.

@@ -13,7 +13,7 @@ use ringlog_io::{File, Files, IoError};
 use ringlog_log::checkpoint::{CHECKPOINTED_FILE_NAME, Checkpoint, Receipt};
 use ringlog_log::journal::{JournaledLog, JournaledPiece, JournaledSegment};
 use ringlog_log::layout::Span;
-use ringlog_log::segment::{CompactionSummary, SegmentHeader, SegmentName, split_superseded};
+use ringlog_log::segment::{CompactionSummary, SegmentHeader, SegmentName};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::Rc;
@@ -206,23 +206,7 @@ impl<F: Files> FoundLog<F> {
 
     /// The names of the log's segments, in order. Records the files that belong to none of them as leftovers.
     fn segment_names(&mut self, journaled: &BTreeMap<Offset, JournaledSegment>) -> Vec<SegmentName> {
-        let Checkpoint { local_start, is_truncating, segments: listed, .. } = &self.checkpoint;
-        let end = listed.last().map_or(Offset::MIN, |last| last.info.next_offset);
-        let files = self.names.iter().filter_map(|name| SegmentName::parse(name));
-        let mut names: Vec<SegmentName> =
-            files.filter(|name| !is_truncating || name.base_offset < end).collect();
-        let kept = listed.iter().map(|it| it.info.base_offset);
-        names.extend(kept.chain(journaled.keys().copied()).map(SegmentName::plain));
-        let (mut names, _) = split_superseded(names);
-        names.dedup();
-        // Retention removes the files of a segment after the checkpoint that no longer lists it.
-        let is_deleted = |pair: &&[SegmentName]| pair[1].base_offset <= *local_start;
-        names.drain(..names.windows(2).take_while(is_deleted).count());
-        // A follower's log start offset may have passed its durable batches.
-        if end < *local_start && self.durable <= *local_start {
-            names.retain(|it| it.base_offset >= *local_start);
-        }
-
+        let names = self.checkpoint.segment_names(&self.names, journaled.keys().copied(), self.durable);
         let is_used = |name: &str| match (SegmentName::parse(name), SegmentName::parse_index(name)) {
             (Some(name), _) => names
                 .binary_search_by_key(&name.base_offset, |it| it.base_offset)

@@ -13,7 +13,7 @@ use ringlog_log::damage::parse_loss_file_name;
 use ringlog_log::journal::JournaledSegment;
 use ringlog_log::layout::{PageId, StoredLayout};
 use ringlog_log::scan::{Scan, ScanStop};
-use ringlog_log::segment::{SegmentHeader, SegmentName, split_superseded};
+use ringlog_log::segment::{SegmentHeader, SegmentName};
 use ringlog_wire::batch::BatchMeta;
 use std::fs::File;
 use std::path::PathBuf;
@@ -93,28 +93,11 @@ impl<'a> LogReader<'a> {
         self.checkpoint.log_start
     }
 
-    /// The segments of the log, without the files that retention, compaction or a truncation has left behind.
-    fn segments(&self) -> Vec<SegmentName> {
-        let Checkpoint { segments, local_start, is_truncating, .. } = &self.checkpoint;
-        let listed_end = segments.last().map_or(*local_start, |last| last.info.next_offset);
-        let counts = |name: &SegmentName| match name.next_offset {
-            _ if name.base_offset >= listed_end => !is_truncating,
-            Some(next_offset) => next_offset > *local_start,
-            None => false,
-        };
-        let files = self.names.iter().filter_map(|name| SegmentName::parse(name)).filter(counts);
-        let listed =
-            segments.iter().filter(|it| it.info.next_offset > *local_start).map(|it| it.info.base_offset);
-        let bases = listed.chain(self.journaled.iter().map(|it| it.header.base_offset));
-        let (mut names, _) = split_superseded(files.chain(bases.map(SegmentName::plain)).collect());
-        names.dedup();
-        names
-    }
-
     /// Calls `each` with the batches from offset `from` on, and perhaps with earlier ones. What the checkpoint says
     /// about the batches below `from` is trusted. The facts are incomplete if `each` has ended the reading.
     pub(super) fn read(mut self, from: Offset, each: Each<'_>) -> LogFacts {
-        let names = self.segments();
+        let journaled = self.journaled.iter().map(|it| it.header.base_offset);
+        let names = self.checkpoint.segment_names(&self.names, journaled, self.durable);
         // Without a checkpoint, the first segment says where the log starts.
         let first = names.first().map(|first| first.base_offset).filter(|_| self.checkpoint.durable == 0);
         self.facts.start = first.filter(|_| !self.facts.problems.is_empty()).unwrap_or(self.log_start());
