@@ -19,12 +19,20 @@ pub(crate) struct Receipts<F: Files> {
     dir: PathBuf,
     pub(crate) known: RefCell<BTreeMap<TopicPartition, Receipt>>,
     needs_flush: Cell<bool>,
+    /// An error was logged, and no flush has succeeded since.
+    is_failing: Cell<bool>,
 }
 
 impl<F: Files> Receipts<F> {
     pub(super) fn new(files: &F, log_dir: &Path) -> Self {
-        let (known, needs_flush) = Default::default();
-        Receipts { files: files.clone(), dir: log_dir.join(RECEIPTS_DIR_NAME), known, needs_flush }
+        let (known, needs_flush, is_failing) = Default::default();
+        Receipts {
+            files: files.clone(),
+            dir: log_dir.join(RECEIPTS_DIR_NAME),
+            known,
+            needs_flush,
+            is_failing,
+        }
     }
 
     pub(crate) fn of(&self, key: TopicPartition) -> Option<Receipt> {
@@ -64,15 +72,31 @@ impl<F: Files> Receipts<F> {
             Err(IoError::NotFound(_)) => files.create(&path).await.map(drop),
             outcome => outcome,
         };
-        if written.is_ok() {
-            self.known.borrow_mut().insert(key, receipt);
-            self.needs_flush.set(true);
+        match written {
+            Ok(()) => {
+                self.known.borrow_mut().insert(key, receipt);
+                self.needs_flush.set(true);
+            }
+            Err(error) => self.report(&error),
         }
     }
 
     pub(crate) async fn flush(&self) {
-        if self.needs_flush.take() && self.files.sync_dir(&self.dir).await.is_err() {
-            self.needs_flush.set(true);
+        if !self.needs_flush.take() {
+            return;
+        }
+        match self.files.sync_dir(&self.dir).await {
+            Ok(()) => self.is_failing.set(false),
+            Err(error) => {
+                self.needs_flush.set(true);
+                self.report(&error);
+            }
+        }
+    }
+
+    fn report(&self, error: &IoError) {
+        if !self.is_failing.replace(true) {
+            tracing::warn!(%error, "the receipt of a checkpoint can't be stored: a restart may not notice a stale checkpoint");
         }
     }
 
