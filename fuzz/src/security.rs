@@ -112,7 +112,7 @@ impl Connection {
             let credential = |mechanism| {
                 let (password, salt) = (name.as_bytes(), Bytes::from_static(b"salt"));
                 let new = ScramCredential::from_salted_password(mechanism, password, salt, ITERATIONS_MIN);
-                (mechanism, new)
+                (mechanism, Box::new(new))
             };
             (name.into(), BTreeMap::from(ScramMechanism::ALL.map(credential)))
         };

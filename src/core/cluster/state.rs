@@ -240,7 +240,7 @@ impl ClusterState {
             }
             MetadataRecord::UserCredential { name, credential } => {
                 let credentials = self.users.entry(name.clone()).or_default();
-                credentials.insert(credential.mechanism, credential.clone());
+                credentials.insert(credential.mechanism, Box::new(credential.clone()));
             }
             MetadataRecord::RemoveUserCredential { name, mechanism } => {
                 let credentials = self.users.get_mut(name).expect("a record names an existing user");
@@ -301,7 +301,7 @@ impl ClusterState {
         }
         for (name, credentials) in &self.users {
             let record = |credential| MetadataRecord::UserCredential { name: name.clone(), credential };
-            records.extend(credentials.values().cloned().map(record));
+            records.extend(credentials.values().map(|credential| record(credential.as_ref().clone())));
         }
         records.extend(self.delegation_tokens.values().cloned().map(MetadataRecord::Token));
         records.extend(self.quotas.changes().map(MetadataRecord::ClientQuotas));

@@ -8,7 +8,7 @@ use super::{Api, Context, Plan};
 use crate::steps;
 use ringlog_base::ErrorCode;
 use ringlog_security::acl::AclOperation;
-use ringlog_security::sasl::{ScramCredential, ScramMechanism};
+use ringlog_security::sasl::ScramCredential;
 use ringlog_wire::generated::describe_user_scram_credentials_response::{
     CredentialInfo, DescribeUserScramCredentialsResult,
 };
@@ -54,10 +54,10 @@ fn describe(context: &Context<'_>, user: Str, times: usize) -> DescribeUserScram
         let why = "Attempt to describe a user credential that does not exist";
         return failed(ErrorCode::ResourceNotFound, why);
     };
-    let info = |(mechanism, credential): (&ScramMechanism, &ScramCredential)| CredentialInfo {
-        mechanism: mechanism.code(),
+    let info = |credential: &ScramCredential| CredentialInfo {
+        mechanism: credential.mechanism.code(),
         iterations: credential.iterations.get().cast_signed(),
     };
-    let credential_infos = credentials.iter().map(info).collect();
+    let credential_infos = credentials.values().map(Box::as_ref).map(info).collect();
     DescribeUserScramCredentialsResult { user, credential_infos, ..Default::default() }
 }

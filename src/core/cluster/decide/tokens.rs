@@ -14,7 +14,8 @@ pub(super) fn create(
     users: &[(Str, ScramCredential)],
 ) -> Decided {
     let is_unchanged = |(name, credential): &(Str, ScramCredential)| {
-        state.users().get(name).and_then(|all| all.get(&credential.mechanism)) == Some(credential)
+        state.users().get(name).and_then(|all| all.get(&credential.mechanism)).map(Box::as_ref)
+            == Some(credential)
     };
     if !users.iter().all(is_unchanged) {
         return refuse(

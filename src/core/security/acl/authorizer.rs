@@ -1,11 +1,10 @@
 //! Decides what a client may do, by the rules of Apache Kafka's `StandardAuthorizer`.
 
 use super::binding::ALL_CLIENTS;
-use super::index::{AclIndex, AclRule, Patterns, TypeAcls};
+use super::index::{AclIndex, AclRule, AclRules, Patterns, TypeAcls};
 use super::types::{AclOperation, PatternType, Permission, ResourceType};
 use crate::Principal;
 use ringlog_conf::AuthorizerSettings;
-use std::collections::BTreeSet;
 
 /// Authorizes the operations of one client.
 #[derive(Clone, Copy, Debug)]
@@ -47,11 +46,11 @@ impl Authorizer<'_> {
             return true;
         }
         let Some(acls) = self.acls.of_type(resource) else { return false };
-        let says = |permission: Permission, rules: &BTreeSet<AclRule>| {
+        let says = |permission: Permission, rules: &AclRules| {
             let mut rules = rules.iter().filter(|rule| rule.permission == permission);
             rules.any(|rule| rule.names(operation) && rule.host.matches(self.host))
         };
-        let denies = |rules: &BTreeSet<AclRule>| says(Permission::Deny, rules);
+        let denies = |rules: &AclRules| says(Permission::Deny, rules);
         for permission in [Permission::Deny, Permission::Allow] {
             if self.patterns(acls).filter_map(Patterns::all_names).any(|rules| says(permission, rules)) {
                 return permission == Permission::Allow;
@@ -69,7 +68,7 @@ impl Authorizer<'_> {
 
     /// The ACLs for this client's principal, plus those for `User:*` if the principal's type is `User`. The web console
     /// without a login has another type.
-    fn patterns<'a>(&self, acls: &'a TypeAcls) -> impl Iterator<Item = &'a Patterns<BTreeSet<AclRule>>> {
+    fn patterns<'a>(&self, acls: &'a TypeAcls) -> impl Iterator<Item = &'a Patterns<AclRules>> {
         let wildcard = self.principal.is_user().then_some(ALL_CLIENTS);
         std::iter::once(self.principal.as_str())
             .chain(wildcard)

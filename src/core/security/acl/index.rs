@@ -19,10 +19,14 @@ pub struct AclIndex {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct TypeAcls {
     /// The rules, by principal. A request needs only the rules for its own principal and for the wildcard.
-    pub(super) by_principal: BTreeMap<Str, Patterns<BTreeSet<AclRule>>>,
+    pub(super) by_principal: BTreeMap<Str, Patterns<AclRules>>,
     /// The number of ACLs with each pattern.
     pub(super) numbers: Patterns<usize>,
 }
+
+/// The rules of one principal for one pattern. They are boxed because each node of a B-tree has room for eleven, and most
+/// sets have one or two.
+pub(super) type AclRules = BTreeSet<Box<AclRule>>;
 
 /// The part of an ACL that remains when its principal and resource pattern are used as index keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +39,7 @@ pub(super) struct AclRule {
 impl AclIndex {
     /// Adds an ACL. Returns whether it is new.
     pub fn insert(&mut self, acl: &AclBinding) -> bool {
-        let is_new = self.change(acl, BTreeSet::insert, |number| number + 1);
+        let is_new = self.change(acl, |rules, rule| rules.insert(Box::new(rule)), |number| number + 1);
         self.len += usize::from(is_new);
         is_new
     }
@@ -50,7 +54,7 @@ impl AclIndex {
     fn change(
         &mut self,
         acl: &AclBinding,
-        edit: impl FnOnce(&mut BTreeSet<AclRule>, AclRule) -> bool,
+        edit: impl FnOnce(&mut AclRules, AclRule) -> bool,
         count: impl FnOnce(usize) -> usize,
     ) -> bool {
         let AclBinding { resource, pattern, name, principal, host, operation, permission } = acl;
@@ -103,7 +107,7 @@ impl AclIndex {
                 let selected =
                     patterns.iter().filter(|(pattern, name, _)| filter.selects_pattern(*pattern, name));
                 selected.flat_map(move |(pattern, name, rules)| {
-                    let rules = rules.iter().filter(|rule| filter.selects_rule(rule));
+                    let rules = rules.iter().map(Box::as_ref).filter(|rule| filter.selects_rule(rule));
                     rules.map(move |AclRule { permission, operation, host }| AclBinding {
                         resource: *resource,
                         pattern,

@@ -233,7 +233,10 @@ mod tests {
             let salt = Bytes::from_static(b"salt");
             (mechanism, ScramCredential::derive(mechanism, password.as_bytes(), salt, ITERATIONS_MIN))
         };
-        Users::from([(USER.into(), BTreeMap::from(ScramMechanism::ALL.map(credential)))])
+        Users::from([(
+            USER.into(),
+            BTreeMap::from(ScramMechanism::ALL.map(credential).map(|(key, it)| (key, Box::new(it)))),
+        )])
     }
 
     /// Lets a client authenticate at the broker's state machine. Returns the broker's refusal, if there is one.

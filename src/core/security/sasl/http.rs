@@ -56,7 +56,7 @@ mod tests {
     fn only_the_right_password_of_a_known_user_counts() {
         let mechanism = ScramMechanism::Sha256;
         let credential = ScramCredential::derive(mechanism, b"a:b", "salt".into(), ITERATIONS_MIN);
-        let users = Users::from([("alice".into(), [(mechanism, credential)].into())]);
+        let users = Users::from([("alice".into(), [(mechanism, Box::new(credential))].into())]);
         let log_in = |user: &str, password: &str, users| {
             let header =
                 ClientLogin::new("PLAIN", user.to_owned(), password.to_owned())?.http_authorization(true)?;

@@ -41,7 +41,7 @@ impl<'a> PlainLogin<'a> {
             authorization_id: self.authorization_id,
             user: self.user,
             password: self.password.to_vec(),
-            credential: credential.clone(),
+            credential: ScramCredential::clone(credential),
             is_known: known.is_some(),
         })
     }

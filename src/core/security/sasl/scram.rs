@@ -210,7 +210,10 @@ mod tests {
         let salt = || Bytes::from(BASE64_STANDARD.decode("W22ZaJ0SNY7soEsUEjb6gQ==").unwrap());
         let credential =
             |mechanism| (mechanism, ScramCredential::derive(mechanism, b"pencil", salt(), ITERATIONS_MIN));
-        Users::from([(name.into(), BTreeMap::from(ScramMechanism::ALL.map(credential)))])
+        Users::from([(
+            name.into(),
+            BTreeMap::from(ScramMechanism::ALL.map(credential).map(|(key, it)| (key, Box::new(it)))),
+        )])
     }
 
     fn context<'a>(users: &'a Users, delegation_tokens: Option<IssuedTokens<'a>>) -> LoginContext<'a> {

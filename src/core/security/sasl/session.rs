@@ -402,7 +402,7 @@ mod tests {
             let (mechanism, password) = (ScramMechanism::Sha256, format!("{name}-secret"));
             let salt = Bytes::from_static(b"salt");
             let credential = ScramCredential::derive(mechanism, password.as_bytes(), salt, ITERATIONS_MIN);
-            (name.into(), BTreeMap::from([(mechanism, credential)]))
+            (name.into(), BTreeMap::from([(mechanism, Box::new(credential))]))
         };
         Users::from(["alice", "bob"].map(user))
     }

@@ -113,7 +113,7 @@ fn new_id(context: &Context<'_>) -> Str {
 fn credential_of(context: &Context<'_>, user: &Principal) -> Option<(Str, ScramCredential)> {
     let (name, credentials) = context.cluster.users().get_key_value(user.name())?;
     let is_checked = context.cluster.metadata_version() >= MetadataVersion::V2;
-    Some((name.clone(), credentials.values().next().filter(|_| is_checked)?.clone()))
+    Some((name.clone(), credentials.values().next().filter(|_| is_checked)?.as_ref().clone()))
 }
 
 fn add(
