@@ -66,6 +66,15 @@ struct PendingTopic {
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let request = ProduceRequest::decode(body, context.header.version)?;
+    if request.topic_data.iter().map(|topic| topic.partition_data.len()).sum::<usize>() > steps::MANY {
+        // Decoding so many batches has been a long step already.
+        let then = Box::new(|context: &Context<'_>, ()| authorize_topics(context, request));
+        return Ok(Plan::Pause { needs_memory: false, then });
+    }
+    Ok(authorize_topics(context, request))
+}
+
+fn authorize_topics(context: &Context<'_>, request: ProduceRequest) -> Plan {
     let params = RequestParams {
         acks: request.acks,
         timeout_ms: request.timeout_ms,
@@ -78,9 +87,9 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             .and_then(|()| context.authorize_topic_or_id(AclOperation::Write, name, id, by_id));
         (topic, access)
     };
-    Ok(steps::map_many(context, request.topic_data, steps::MANY, authorize, |context, topics| {
+    steps::map_many(context, request.topic_data, steps::MANY, authorize, |context, topics| {
         check_batches(context, topics, params)
-    }))
+    })
 }
 
 /// Checks the batches of each topic that the client may write to, and then appends them.

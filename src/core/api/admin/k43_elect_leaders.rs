@@ -56,8 +56,16 @@ fn plan_decoded(context: &Context<'_>, request: ElectLeadersRequest) -> Plan {
                 }
             }
             let topics = request.topic_partitions.unwrap_or_else(|| everything(context));
-            let replica_election_results = results(topics, all);
-            context.respond(&ElectLeadersResponse { replica_election_results, ..Default::default() })
+            steps::map_many(
+                context,
+                all,
+                steps::MANY,
+                |_, result| partition_result(result),
+                |context, all| {
+                    let replica_election_results = by_topic(topics, all);
+                    context.respond(&ElectLeadersResponse { replica_election_results, ..Default::default() })
+                },
+            )
         }),
     )
 }
@@ -110,17 +118,21 @@ fn everything(context: &Context<'_>) -> Vec<TopicPartitions> {
     context.cluster.topics().map(|found| topic(&found.name)).collect()
 }
 
-/// Groups the results by topic, in the order of `topics`.
-fn results(topics: Vec<TopicPartitions>, all: Vec<ElectionResult>) -> Vec<ReplicaElectionResult> {
-    let mut by_topic: BTreeMap<Str, Vec<PartitionResult>> = BTreeMap::new();
-    for ElectionResult { topic, partition, result } in all {
-        if result == Ok(true) {
-            tracing::warn!(%topic, %partition, "unclean leader election: acknowledged records may be lost");
-        }
-        let (error, error_message) = error_and_message(result.err());
-        let (partition_id, error_code) = (partition.0, error.code());
-        by_topic.entry(topic).or_default().push(PartitionResult { partition_id, error_code, error_message });
+fn partition_result(ElectionResult { topic, partition, result }: ElectionResult) -> (Str, PartitionResult) {
+    if result == Ok(true) {
+        tracing::warn!(%topic, %partition, "unclean leader election: acknowledged records may be lost");
     }
+    let (error, error_message) = error_and_message(result.err());
+    (topic, PartitionResult { partition_id: partition.0, error_code: error.code(), error_message })
+}
+
+/// Groups the results by topic, in the order of `topics`.
+fn by_topic(
+    topics: Vec<TopicPartitions>,
+    all: impl Iterator<Item = (Str, PartitionResult)>,
+) -> Vec<ReplicaElectionResult> {
+    let mut by_topic: BTreeMap<Str, Vec<PartitionResult>> = BTreeMap::new();
+    all.for_each(|(topic, result)| by_topic.entry(topic).or_default().push(result));
     let topic = |one: TopicPartitions| {
         let partition_result = by_topic.remove(&one.topic).unwrap_or_default();
         ReplicaElectionResult { topic: one.topic, partition_result }

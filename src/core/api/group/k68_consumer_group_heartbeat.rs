@@ -10,27 +10,42 @@
 //! - A regular expression is resolved again as soon as ACLs change. Apache Kafka does that every ten minutes.
 
 use super::{Api, Context, Plan, call_coordinator, client_identity, reply_error};
+use crate::steps;
 use ringlog_base::ErrorCode;
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_group::pattern::{PatternMatch, TOPIC_PATTERN_BYTES_MAX};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
-use ringlog_wire::{Decode, DecodeError, Reader};
+use ringlog_wire::{Decode, DecodeError, Reader, Str};
 
 pub(crate) const API: Api =
     Api { key: 68, name: "ConsumerGroupHeartbeat", min: 0, served_min: 0, max: 1, plan };
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
-    let version = context.header.version;
-    let request = ConsumerGroupHeartbeatRequest::decode(body, version)?;
-    if let Err(error) = authorize(context, &request) {
+    let mut request = ConsumerGroupHeartbeatRequest::decode(body, context.header.version)?;
+    if let Err(error) = context.authorize_group(AclOperation::Read, &request.group_id) {
         return Ok(refuse(context, error));
     }
+    let Some(names) = request.subscribed_topic_names.take() else { return Ok(check_regex(context, request)) };
+    // The client must be allowed to see the topics that it subscribes to by name.
+    let authorize = |context: &Context<'_>, name: Str| {
+        context.authorize_topic(AclOperation::Describe, &name).map(|()| name)
+    };
+    Ok(steps::map_many(context, names, steps::MANY, authorize, move |context, names| match names.collect() {
+        Ok(names) => check_regex(
+            context,
+            ConsumerGroupHeartbeatRequest { subscribed_topic_names: Some(names), ..request },
+        ),
+        Err(error) => refuse(context, error),
+    }))
+}
+
+fn check_regex(context: &Context<'_>, request: ConsumerGroupHeartbeatRequest) -> Plan {
     let Some(regex) = request.subscribed_topic_regex.clone().filter(|regex| !regex.is_empty()) else {
-        return Ok(call(context, request));
+        return call(context, request);
     };
     let check = PatternMatch::new(regex, TOPIC_PATTERN_BYTES_MAX, Vec::new());
-    Ok(Plan::compute(check, |context, check| match check.into_results() {
+    Plan::compute(check, |context, check| match check.into_results() {
         Ok(_) => call(context, request),
         Err(_) => context.respond(&ConsumerGroupHeartbeatResponse {
             error_code: ErrorCode::InvalidRegularExpression.code(),
@@ -39,7 +54,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             ),
             ..Default::default()
         }),
-    }))
+    })
 }
 
 fn call(context: &Context<'_>, request: ConsumerGroupHeartbeatRequest) -> Plan {
@@ -51,13 +66,6 @@ fn call(context: &Context<'_>, request: ConsumerGroupHeartbeatRequest) -> Plan {
         GroupReply::ConsumerHeartbeat(response) => context.respond(&response),
         other => refuse(context, reply_error(&other)),
     })
-}
-
-/// Checks that the client may use the group, and see the topics that it subscribes to by name.
-fn authorize(context: &Context<'_>, request: &ConsumerGroupHeartbeatRequest) -> Result<(), ErrorCode> {
-    context.authorize_group(AclOperation::Read, &request.group_id)?;
-    let mut names = request.subscribed_topic_names.iter().flatten();
-    names.try_for_each(|name| context.authorize_topic(AclOperation::Describe, name))
 }
 
 fn refuse(context: &Context<'_>, error: ErrorCode) -> Plan {

@@ -68,7 +68,7 @@ impl ConsumerGroup {
                 .map(Str::detached)
                 .or_else(|| before.instance.clone()),
             rack: subscription.rack_id.as_ref().map(Str::detached).or_else(|| before.rack.clone()),
-            names: subscription.topics.iter().map(Str::detached).collect(),
+            names: super::name_set(&subscription.topics),
             regex: None,
             rebalance_timeout_ms: join.rebalance_timeout_ms(),
             client_id: join.client.id.detached(),

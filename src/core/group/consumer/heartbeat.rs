@@ -338,7 +338,7 @@ fn updated(before: &ConsumerMember, heartbeat: &ConsumerHeartbeat<'_>) -> Consum
         rack: text(&request.rack_id, &before.rack),
         assignor: text(&request.server_assignor, &before.assignor),
         regex,
-        names: names.map_or_else(|| before.names.clone(), |names| names.iter().map(Str::detached).collect()),
+        names: names.map_or_else(|| before.names.clone(), |names| super::name_set(names)),
         rebalance_timeout_ms: match request.rebalance_timeout_ms {
             -1 => before.rebalance_timeout_ms,
             timeout => timeout,

@@ -35,7 +35,7 @@ impl ConsumerGroup {
                 rack: subscription.rack_id.as_ref().map(Str::detached),
                 client_id: migrant.client_id,
                 client_host: migrant.client_host,
-                names: subscription.topics.iter().map(Str::detached).collect(),
+                names: super::name_set(&subscription.topics),
                 rebalance_timeout_ms: migrant.rebalance_timeout_ms,
                 classic: Some(migrant.classic),
                 epoch: generation,

@@ -37,6 +37,11 @@ pub(super) type MemberAssignment = BTreeMap<TopicId, BTreeSet<i32>>;
 /// Partitions that a member owns, each with the epoch in which it was assigned.
 pub(super) type OwnedPartitions = BTreeMap<TopicId, BTreeMap<i32, i32>>;
 
+/// The names of a subscription, copied out of the request or record that has them.
+fn name_set(names: &[Str]) -> Arc<BTreeSet<Str>> {
+    Arc::new(names.iter().map(Str::detached).collect())
+}
+
 /// The cluster's topics as groups need them: ID and number of partitions by name, and names by ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicTable {
@@ -143,8 +148,8 @@ pub(super) struct ConsumerMember {
     rack: Option<Str>,
     client_id: Str,
     client_host: Str,
-    /// Topics that the member subscribes to by name.
-    names: BTreeSet<Str>,
+    /// Topics that the member subscribes to by name. Each heartbeat copies the member several times, so the set is shared.
+    names: Arc<BTreeSet<Str>>,
     /// The regular expression that the member subscribes with.
     regex: Option<Str>,
     rebalance_timeout_ms: i32,
@@ -166,7 +171,7 @@ impl ConsumerMember {
             rack: None,
             client_id: Str::EMPTY,
             client_host: Str::EMPTY,
-            names: BTreeSet::new(),
+            names: Arc::default(),
             regex: None,
             rebalance_timeout_ms: -1,
             assignor: None,

@@ -278,7 +278,7 @@ impl ConsumerGroup {
         member.rack = text(&value.rack_id);
         member.client_id = value.client_id.detached();
         member.client_host = value.client_host.detached();
-        member.names = value.subscribed_topic_names.iter().map(Str::detached).collect();
+        member.names = super::name_set(&value.subscribed_topic_names);
         member.regex = text(&value.subscribed_topic_regex).filter(|regex| !regex.is_empty());
         member.rebalance_timeout_ms = value.rebalance_timeout_ms;
         member.assignor = text(&value.server_assignor);

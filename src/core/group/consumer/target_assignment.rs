@@ -230,11 +230,13 @@ impl ConsumerGroup {
     /// it is stored in the log.
     pub(super) fn hash_subscribed_topics(&self, topics: &Topics) -> i64 {
         // Neighbouring members usually have the same subscription, so `dedup` removes most of the work.
-        let mut named: Vec<&BTreeSet<Str>> = self.members.values().map(|member| &member.names).collect();
+        let mut named: Vec<&BTreeSet<Str>> = self.members.values().map(|member| &*member.names).collect();
         named.dedup();
         let used = used_regexes(&self.members);
         let matched = used.iter().filter_map(|regex| self.matches.get(regex));
-        let read: BTreeSet<&Str> = named.into_iter().chain(matched).flatten().collect();
+        let mut read: Vec<&Str> = named.into_iter().chain(matched).flatten().collect();
+        read.sort();
+        read.dedup();
         let mut hash = 0xcbf2_9ce4_8422_2325_u64;
         let mut add = |bytes: &[u8]| {
             for byte in bytes {
