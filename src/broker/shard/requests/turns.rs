@@ -7,7 +7,7 @@
 //! Cheap requests have a slice of their own. They would otherwise be queued whenever an expensive request came first.
 //!
 //! A Produce request needs several iterations and a flush, and must not find a long step in each iteration. So after a
-//! long step, the connections that are expected to make long steps rest for a while.
+//! long step, the connections that may make long steps rest for a while: those that have made one, and new ones.
 
 use super::Requests;
 use super::connection::Connection;
@@ -36,34 +36,38 @@ const LONG_FRAME_BYTES_MIN: usize = 64 * 1024;
 /// fill half a time slice.
 const CALLED_PER_TURN: usize = 256;
 
-/// What the next request of a connection is expected to cost.
-#[derive(Debug)]
-pub(super) struct CostEstimate(Cell<Duration>);
-
-impl Default for CostEstimate {
-    fn default() -> Self {
-        CostEstimate(Cell::new(FIRST_ESTIMATE))
-    }
-}
+/// What the next request of a connection is expected to cost. `None` for a new connection.
+#[derive(Debug, Default)]
+pub(super) struct CostEstimate(Cell<Option<Duration>>);
 
 impl CostEstimate {
-    fn is_cheap(&self) -> bool {
-        self.0.get() <= CHEAP_MAX
+    fn get(&self) -> Duration {
+        self.0.get().unwrap_or(FIRST_ESTIMATE)
     }
 
-    fn is_long(&self) -> bool {
-        self.0.get() >= LONG_MIN
+    fn is_cheap(&self) -> bool {
+        self.get() <= CHEAP_MAX
+    }
+
+    fn may_be_long(&self) -> bool {
+        self.0.get().is_none_or(|cost| cost >= LONG_MIN)
     }
 
     /// Takes into account the size of the connection's next request, which has no records.
     pub(super) fn expect_frame(&self, bytes: usize) {
         if bytes >= LONG_FRAME_BYTES_MIN {
-            self.0.set(self.0.get().max(LONG_MIN));
+            self.0.set(Some(self.get().max(LONG_MIN)));
         }
     }
 
+    /// Lets a connection stay new after a request that was part of its setup, which says nothing about the client's
+    /// work. Otherwise a crowd of new connections would pass for cheap, and each would overtake the known clients once.
+    pub(super) fn note_setup(&self) {
+        self.0.update(|cost| cost.filter(|cost| *cost >= LONG_MIN));
+    }
+
     fn nanos(&self) -> u64 {
-        u64::try_from(self.0.get().as_nanos()).unwrap_or(u64::MAX)
+        u64::try_from(self.get().as_nanos()).unwrap_or(u64::MAX)
     }
 }
 
@@ -93,7 +97,7 @@ impl Turns {
 
     /// Waits until a request may start. `turn` returns the start of the current event-loop iteration.
     async fn wait(&self, estimate: &CostEstimate, turn: impl Fn() -> Duration) {
-        let rests = || estimate.is_long() && turn() < self.rest_end.get();
+        let rests = || estimate.may_be_long() && turn() < self.rest_end.get();
         let has_time = || self.used(estimate, turn()).get() < TIME_SLICE && !rests();
         let due = self.clock.get().saturating_add(estimate.nanos());
         if !has_time() || self.queue.first_rank().is_some_and(|first| first < due) {
@@ -113,7 +117,7 @@ impl Turns {
         let used = self.used(estimate, turn);
         used.set(used.get() + cost);
         // The estimate falls slowly, or a client could hide each expensive request behind a cheap request.
-        estimate.0.set(cost.max(estimate.0.get() / 2));
+        estimate.0.set(Some(cost.max(estimate.get() / 2)));
     }
 }
 
@@ -182,14 +186,33 @@ mod tests {
     }
 
     #[test]
-    fn only_long_steps_rest_after_a_long_step() {
+    fn only_connections_that_may_make_a_long_step_rest_after_one() {
         let (turns, ms) = (Turns::default(), Duration::from_millis);
-        let [long, new, other] = std::array::from_fn(|_| CostEstimate::default());
-        new.expect_frame(LONG_FRAME_BYTES_MIN);
+        let [long, large, new, other] = std::array::from_fn(|_| CostEstimate::default());
+        turns.count(&large, ms(0), ms(0)..ms(1));
+        turns.count(&other, ms(0), ms(0)..ms(1));
+        large.expect_frame(LONG_FRAME_BYTES_MIN);
         turns.count(&long, ms(100), ms(100)..ms(110));
         let starts = |estimate, turn| block_on(poll_once(turns.wait(estimate, || ms(turn)))).is_some();
-        assert_eq!([&long, &new, &other].map(|estimate| starts(estimate, 114)), [false, false, true]);
-        assert!(starts(&long, 115) && starts(&new, 115));
+        assert_eq!(
+            [&long, &large, &new, &other].map(|estimate| starts(estimate, 114)),
+            [false, false, false, true]
+        );
+        assert!(starts(&long, 115) && starts(&large, 115) && starts(&new, 115));
+    }
+
+    #[test]
+    fn a_known_cheap_client_goes_before_connections_that_have_only_logged_in() {
+        let (turns, us) = (Turns::default(), Duration::from_micros);
+        let [known, first, second] = std::array::from_fn(|_| CostEstimate::default());
+        for estimate in [&known, &first, &second].repeat(3) {
+            turns.count(estimate, us(0), us(0)..us(20));
+        }
+        first.note_setup();
+        second.note_setup();
+        turns.count(&first, us(100), us(100)..us(100) + TIME_SLICE);
+        let starts = |estimate| block_on(poll_once(turns.wait(estimate, || us(100)))).is_some();
+        assert_eq!([&second, &known].map(starts), [false, true]);
     }
 
     #[test]

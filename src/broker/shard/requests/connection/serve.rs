@@ -16,8 +16,9 @@ use ringlog_wire::Str;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The first bytes of a Produce request: its API key, which is 0.
+/// The first bytes of a request are its API key.
 const PRODUCE: [u8; 2] = [0, 0];
+const API_VERSIONS: [u8; 2] = [0, 18];
 
 /// Pause between calls of `World::disconnect_slow_clients_sooner` while requests wait for memory.
 const PRESS_PAUSE: Duration = Duration::from_secs(1);
@@ -272,7 +273,7 @@ impl<B: BrokerRuntime> Requests<B> {
             }
             if !closing() {
                 let timing = self.begin_trace(began, complete);
-                self.work_for(connection, || self.take_request(connection, frame, timing));
+                self.take_request_in_turn(connection, frame, timing);
             }
             self.memory.admit_next();
             if !overlaps {
@@ -284,6 +285,19 @@ impl<B: BrokerRuntime> Requests<B> {
             if !overlaps && connection.identity.is_known() {
                 reader.set_login_pending(false);
             }
+        }
+    }
+
+    fn take_request_in_turn(
+        self: &Rc<Self>,
+        connection: &Rc<Connection>,
+        frame: Bytes,
+        timing: RequestTiming,
+    ) {
+        let is_setup = frame.starts_with(&API_VERSIONS) || !connection.identity.is_known();
+        self.work_for(connection, || self.take_request(connection, frame, timing));
+        if is_setup {
+            connection.cost.note_setup();
         }
     }
 
