@@ -9,7 +9,7 @@ use super::trace::TracedRequest;
 use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
-use futures_lite::future::or;
+use futures_lite::future::{or, poll_once};
 use ringlog_api::PlanContinuation;
 use ringlog_base::ErrorCode;
 use ringlog_cluster::{Command, CommandOutcome};
@@ -61,9 +61,12 @@ pub(super) fn pause<B: BrokerRuntime>(
             _ => or(memory(), connection.abandoned()).await,
         }
         this.wait_for_turn(&connection).await;
-        if awaited == Awaited::ListingMemory {
-            // Other large responses may have taken the memory while this request waited for its turn.
-            or(memory(), connection.abandoned()).await;
+        // Other large responses may have taken the memory while this request waited for its turn. The turn is then lost,
+        // or all requests that waited would run at once when the memory is freed.
+        let has_memory = || or(memory(), connection.abandoned());
+        while awaited == Awaited::ListingMemory && poll_once(has_memory()).await.is_none() {
+            has_memory().await;
+            this.wait_for_turn(&connection).await;
         }
         this.work_for(&connection, || {
             let mut out = this.node.outbox();
