@@ -16,6 +16,7 @@ use ringlog_storage::LogState;
 use ringlog_storage::ReadPlan;
 use ringlog_storage::StorageError;
 use ringlog_storage::{LogReader, LogStore};
+use std::ops::Range;
 use std::rc::Rc;
 
 /// A consumer's fetch reads at most this many partitions from the disk, and gets the others with its next fetches. The
@@ -78,7 +79,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         reads: Vec<(u32, TopicPartition, ReadOp)>,
         out: &mut Outbox,
     ) {
-        let (mut reads, watches) = self.plan_reads(&round, reads, out);
+        let (mut reads, watches) = self.plan_reads(&round, &reads, out);
         if reads.iter().any(Read::is_cold) {
             reads.iter_mut().for_each(Read::detach_cached);
             let partitions = self.clone();
@@ -102,7 +103,7 @@ impl<B: BrokerRuntime> Partitions<B> {
     fn plan_reads(
         &self,
         round: &ReadRound,
-        reads: Vec<(u32, TopicPartition, ReadOp)>,
+        reads: &[(u32, TopicPartition, ReadOp)],
         out: &mut Outbox,
     ) -> (Vec<Read>, Vec<Watch>) {
         let now_ms = self.node.world().wall_ms();
@@ -110,17 +111,15 @@ impl<B: BrokerRuntime> Partitions<B> {
         let mut table = self.table.borrow_mut();
         let mut first = !round.budget.without_records;
         let mut room = if first { round.budget.max_bytes } else { 0 };
-        let (mut watches, mut cold, mut has_read_disk) = (Vec::new(), 0, false);
+        let (mut watches, mut cold) = (Vec::new(), 0);
         let mut planned = Vec::with_capacity(reads.len());
-        for (index, key, mut op) in reads {
+        let mut planner = LogPlanner { store: &self.store, unannounced: reads };
+        for &(index, key, mut op) in reads {
             op.first_whole = first;
             op.max_bytes = op.max_bytes.min(room);
-            if has_read_disk && room == 0 {
-                self.store.reader(key).inspect(|log| log.expect_read(op.offset));
-            }
             let Planned { mut reply, plan, bytes, end } = match table.partitions.get_mut(&key) {
                 Some(partition) => {
-                    let planned = plan_read(&self.store, key, partition, &op, now_ms, &mut effects);
+                    let planned = plan_read(&mut planner, key, partition, &op, now_ms, &mut effects);
                     // Only the fetch of a follower releases replies.
                     pending.take_replies(&mut effects, |offset| Waited {
                         flush: partition.flushes.of(offset),
@@ -133,9 +132,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             };
             first &= bytes == 0;
             room = room.saturating_sub(bytes);
-            let is_cold = plan.as_ref().is_some_and(ReadPlan::is_cold);
-            has_read_disk |= is_cold;
-            cold += usize::from(is_cold && op.follower.is_none());
+            cold += usize::from(op.follower.is_none() && plan.as_ref().is_some_and(ReadPlan::is_cold));
             if cold == COLD_READS_MAX && room > 0 {
                 (room, reply.is_size_limited) = (0, true);
             }
@@ -278,9 +275,33 @@ impl Planned {
     }
 }
 
+/// Plans the reads of one fetch in their logs.
+struct LogPlanner<'a, W: World> {
+    store: &'a LogStore<W>,
+    /// All reads of the fetch, until one of them has needed the disk.
+    unannounced: &'a [(u32, TopicPartition, ReadOp)],
+}
+
+impl<W: World> LogPlanner<'_, W> {
+    /// The length of a read from the journal depends on how many logs are being read. So the first read from the disk
+    /// announces all others, also those for which this fetch will have no room.
+    fn plan(&mut self, key: TopicPartition, offsets: Range<Offset>, op: &ReadOp) -> ReadPlan {
+        let log = self.store.reader(key).expect("every replica has an open log");
+        let plan = || log.plan_read(offsets.start, offsets.end, op.max_bytes, op.first_whole);
+        let first = plan();
+        if !first.is_cold() || self.unannounced.len() < 2 {
+            return first;
+        }
+        for (_, key, op) in std::mem::take(&mut self.unannounced) {
+            self.store.reader(*key).inspect(|log| log.expect_read(op.offset));
+        }
+        plan()
+    }
+}
+
 /// Plans one read. The position that a follower reports counts only if its log hasn't diverged from the leader's log.
 fn plan_read(
-    store: &LogStore<impl World>,
+    planner: &mut LogPlanner<'_, impl World>,
     key: TopicPartition,
     partition: &mut Partition,
     op: &ReadOp,
@@ -311,8 +332,7 @@ fn plan_read(
         reply.is_size_limited = op.follower.is_some() && bounds.from < bounds.upto;
         return Planned::nothing(reply, end);
     }
-    let log = store.reader(key).expect("every replica has an open log");
-    let plan = log.plan_read(bounds.from, bounds.upto, op.max_bytes, op.first_whole);
+    let plan = planner.plan(key, bounds.from..bounds.upto, op);
     let bytes = plan.bytes();
     reply.takes_turns = plan.is_shortened();
     reply.is_size_limited =

@@ -52,7 +52,7 @@ impl<F: Files> LogReader<'_, F> {
         self.0.plan_read(from, upto, max_bytes, first_whole)
     }
 
-    /// Records that a reader will come back for the batches from an offset on, because its fetch had no room for them.
+    /// Records that a reader wants the batches from an offset on, now or with a later fetch.
     pub fn expect_read(&self, from: Offset) {
         self.0.expect_read(from);
     }
