@@ -19,10 +19,6 @@ use std::path::{Path, PathBuf};
 /// The pieces of this many bytes of the journal are written together, so that a file isn't opened for each piece.
 const ROUND_BYTES: u64 = 32 << 20;
 
-/// 0.2.0 repairs what it can when it sorts its journal, and removes a journal with a small backlog when it stops.
-const SORT_FIRST: &str =
-    "let Ringlog 0.2.0 run until ringlog_journal_unsorted_bytes is small, stop it, and try again";
-
 /// The journal of one shard.
 #[derive(Debug)]
 struct Journal {
@@ -71,7 +67,7 @@ impl Journal {
     }
 }
 
-fn find_journals(dir: &Path, names: &[String]) -> Result<Vec<Journal>, String> {
+fn find_journals(dir: &Path, names: &[String], cure: &str) -> Result<Vec<Journal>, String> {
     let too_old =
         |name| format!("{name} is from a build before 0.2.0; start and stop Ringlog 0.2.0, and try again");
     let (mut journals, names) = (BTreeMap::new(), names.iter().map(|name| (name, OldName::parse(name))));
@@ -87,8 +83,7 @@ fn find_journals(dir: &Path, names: &[String]) -> Result<Vec<Journal>, String> {
             }
             Some(OldName::Head(shard)) => {
                 let bytes = std::fs::read(&path).map_err(|error| at(&path)(error).to_string())?;
-                let head =
-                    Head::decode(bytes.into()).map_err(|_| format!("{name} is damaged; {SORT_FIRST}"))?;
+                let head = Head::decode(bytes.into()).map_err(|_| format!("{name} is damaged; {cure}"))?;
                 if !head.is_closed {
                     return Err(NOT_CLEAN.to_owned());
                 }
@@ -96,7 +91,7 @@ fn find_journals(dir: &Path, names: &[String]) -> Result<Vec<Journal>, String> {
             }
             Some(OldName::Data { shard, journal, number }) => {
                 let own = journals.get_mut(&shard).filter(|it| it.head.journal == journal);
-                own.ok_or_else(|| format!("no journal has the file {name}; {SORT_FIRST}"))?
+                own.ok_or_else(|| format!("no journal has the file {name}; {cure}"))?
                     .files
                     .insert(number, path);
             }
@@ -193,9 +188,9 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
-    /// `names` are the sorted names in the log directory.
-    pub(crate) fn find(dir: &Path, names: &[String]) -> Result<Self, String> {
-        let (journals, mut logs) = (find_journals(dir, names)?, BTreeMap::new());
+    /// `names` are the sorted names in the log directory. `cure` ends the message about a damaged journal.
+    pub(crate) fn find(dir: &Path, names: &[String], cure: &str) -> Result<Self, String> {
+        let (journals, mut logs) = (find_journals(dir, names, cure)?, BTreeMap::new());
         for (key, dir) in names.iter().filter_map(|name| Some((name.parse().ok()?, dir.join(name)))) {
             let (checkpoint, marks) = read_old(&dir).map_err(|error| error.to_string())?.unwrap_or_default();
             logs.insert(
@@ -213,7 +208,7 @@ impl Backlog {
                 }
                 Ok(())
             });
-            read.map_err(|error| format!("{error}; {SORT_FIRST}"))?;
+            read.map_err(|error| format!("{error}; {cure}"))?;
         }
         logs.retain(|_, log| !log.segments.is_empty());
         Ok(Backlog { journals, logs })

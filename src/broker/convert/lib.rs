@@ -36,6 +36,11 @@ use std::path::{Path, PathBuf};
 /// Free space for the manifests, and for a checkpoint beside the one that it replaces.
 const SPARE_BYTES: u64 = 1 << 20;
 
+/// 0.2.0 repairs what it can when it sorts its journal, and removes a journal with a small backlog when it stops.
+const SORT_FIRST: &str =
+    "let Ringlog 0.2.0 run until ringlog_journal_unsorted_bytes is small, stop it, and try again";
+/// 0.2.0 refuses a directory whose conversion has begun.
+const RESTORE: &str = "restore the backup, or in a cluster start with an empty directory";
 const NOT_CLEAN: &str = "it wasn't stopped cleanly; start Ringlog 0.2.0, stop it with SIGTERM, and try again";
 
 /// How the last process has left a data directory.
@@ -89,7 +94,8 @@ impl Conversion {
             }
             // A node without logs has nothing that a crash could have left unfinished.
             LastUse::Crashed if !names.is_empty() => return Err(NOT_CLEAN.to_owned()),
-            _ => Some(Backlog::find(dir, &names)?),
+            LastUse::Converting => Some(Backlog::find(dir, &names, RESTORE)?),
+            _ => Some(Backlog::find(dir, &names, SORT_FIRST)?),
         };
         let needed = backlog.as_ref().map_or(0, Backlog::space_needed) + SPARE_BYTES;
         if free_bytes < needed {
