@@ -56,6 +56,20 @@ async fn time_out(world: &impl World, after: Duration) -> Result<Bytes, NetError
     Err(NetError::TimedOut)
 }
 
+/// Processes a request, and counts its time towards the connection's next turn.
+fn take_request_in_turn<B: BrokerRuntime>(
+    requests: &Rc<Requests<B>>,
+    connection: &Rc<Connection>,
+    frame: Bytes,
+    timing: RequestTiming,
+) {
+    let is_setup = frame.starts_with(&API_VERSIONS) || !connection.identity.is_known();
+    requests.work_for(connection, || requests.take_request(connection, frame, timing));
+    if is_setup {
+        connection.cost.note_setup();
+    }
+}
+
 impl<B: BrokerRuntime> Requests<B> {
     /// Serves one connection until either side ends it.
     pub(crate) async fn serve(self: Rc<Self>, stream: <B::World as World>::Stream, listener: usize) {
@@ -273,7 +287,7 @@ impl<B: BrokerRuntime> Requests<B> {
             }
             if !closing() {
                 let timing = self.begin_trace(began, complete);
-                self.take_request_in_turn(connection, frame, timing);
+                take_request_in_turn(self, connection, frame, timing);
             }
             self.memory.admit_next();
             if !overlaps {
@@ -285,19 +299,6 @@ impl<B: BrokerRuntime> Requests<B> {
             if !overlaps && connection.identity.is_known() {
                 reader.set_login_pending(false);
             }
-        }
-    }
-
-    fn take_request_in_turn(
-        self: &Rc<Self>,
-        connection: &Rc<Connection>,
-        frame: Bytes,
-        timing: RequestTiming,
-    ) {
-        let is_setup = frame.starts_with(&API_VERSIONS) || !connection.identity.is_known();
-        self.work_for(connection, || self.take_request(connection, frame, timing));
-        if is_setup {
-            connection.cost.note_setup();
         }
     }
 
