@@ -265,12 +265,18 @@ mod tests {
     #[test]
     fn a_large_file_loses_its_name_at_once_and_its_blocks_in_steps() {
         let (scratch, (deleter, queue)) = (Scratch::new("deletion-steps"), deleter(8));
-        remove(&deleter, &create(&scratch, "small", 4096));
-        remove(&deleter, &create(&scratch, "large", LEN));
-        let mut held = queue.try_recv().unwrap();
-        let step = || held.shorten(STEP_BYTES).map(|()| held.file.metadata().unwrap().len() / STEP_BYTES);
-        assert_eq!(std::iter::from_fn(step).take(3).collect::<Vec<_>>(), [3, 2, 1]);
-        held.free(&mut 0);
+        let delete = |_| {
+            remove(&deleter, &create(&scratch, "small", 4096));
+            remove(&deleter, &create(&scratch, "large", LEN));
+            let mut held = queue.try_recv().ok()?;
+            let step =
+                |_| held.shorten(STEP_BYTES).map(|()| held.file.metadata().unwrap().len() / STEP_BYTES);
+            let lengths: Option<Vec<u64>> = (0..3).map(step).collect();
+            held.free(&mut 0);
+            lengths
+        };
+        // A file that a process of another test has inherited for a moment is in use, and isn't shortened.
+        assert_eq!((0..10).find_map(delete), Some(vec![3, 2, 1]));
         let Backlog { files, bytes, .. } = &*deleter.backlog;
         assert_eq!([files, bytes].map(|count| count.load(Ordering::Relaxed)), [0, 0]);
     }
