@@ -55,6 +55,10 @@ fn plan_decoded(context: &Context<'_>, request: ElectLeadersRequest) -> Plan {
                     _ => return respond_error(context, ErrorCode::UnknownServerError),
                 }
             }
+            // The warnings can't wait for the steps below, which end if the client disconnects.
+            for ElectionResult { topic, partition, .. } in all.iter().filter(|it| it.result == Ok(true)) {
+                tracing::warn!(%topic, %partition, "unclean leader election: acknowledged records may be lost");
+            }
             let topics = request.topic_partitions.unwrap_or_else(|| everything(context));
             steps::map_many(
                 context,
@@ -119,9 +123,6 @@ fn everything(context: &Context<'_>) -> Vec<TopicPartitions> {
 }
 
 fn partition_result(ElectionResult { topic, partition, result }: ElectionResult) -> (Str, PartitionResult) {
-    if result == Ok(true) {
-        tracing::warn!(%topic, %partition, "unclean leader election: acknowledged records may be lost");
-    }
     let (error, error_message) = error_and_message(result.err());
     (topic, PartitionResult { partition_id: partition.0, error_code: error.code(), error_message })
 }
