@@ -60,6 +60,7 @@ pub(super) fn pause<B: BrokerRuntime>(
             Awaited::RequestMemory => memory().await,
             _ => or(memory(), connection.abandoned()).await,
         }
+        connection.cost.expect_further_step();
         this.wait_for_turn(&connection).await;
         // Other large responses may have taken the memory while this request waited for its turn. The turn is then lost,
         // or all requests that waited would run at once when the memory is freed.

@@ -60,10 +60,17 @@ impl CostEstimate {
         }
     }
 
+    /// Takes into account that the connection's request continues after a pause. Only large requests pause, but their
+    /// last step may have been short, for example if it only found that there is no memory.
+    pub(super) fn expect_further_step(&self) {
+        self.0.set(Some(self.get().max(FIRST_ESTIMATE)));
+    }
+
     /// Lets a connection stay new after a request that was part of its setup, which says nothing about the client's
     /// work. Otherwise a crowd of new connections would pass for cheap, and each would overtake the known clients once.
+    /// The estimate never falls by this, or a client could send ApiVersions to make its expensive requests forgotten.
     pub(super) fn note_setup(&self) {
-        self.0.update(|cost| cost.filter(|cost| *cost >= LONG_MIN));
+        self.0.update(|cost| cost.filter(|cost| *cost > FIRST_ESTIMATE));
     }
 
     fn nanos(&self) -> u64 {
@@ -210,6 +217,27 @@ mod tests {
         }
         first.note_setup();
         second.note_setup();
+        turns.count(&first, us(100), us(100)..us(100) + TIME_SLICE);
+        let starts = |estimate| block_on(poll_once(turns.wait(estimate, || us(100)))).is_some();
+        assert_eq!([&second, &known].map(starts), [false, true]);
+    }
+
+    #[test]
+    fn a_setup_request_does_not_lower_the_estimate() {
+        let estimate = CostEstimate(Cell::new(Some(Duration::from_millis(3))));
+        estimate.note_setup();
+        assert_eq!(estimate.get(), Duration::from_millis(3));
+    }
+
+    #[test]
+    fn a_cheap_client_goes_before_large_requests_that_have_only_waited_for_memory() {
+        let (turns, us) = (Turns::default(), Duration::from_micros);
+        let [known, first, second] = std::array::from_fn(|_| CostEstimate::default());
+        for estimate in [&known, &first, &second].repeat(5) {
+            turns.count(estimate, us(0), us(0)..us(20));
+        }
+        first.expect_further_step();
+        second.expect_further_step();
         turns.count(&first, us(100), us(100)..us(100) + TIME_SLICE);
         let starts = |estimate| block_on(poll_once(turns.wait(estimate, || us(100)))).is_some();
         assert_eq!([&second, &known].map(starts), [false, true]);
