@@ -3,6 +3,8 @@
 use super::authorizer::STANDARD_CLASS;
 use super::cluster::read_voters;
 use super::loggers::LogLevels;
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 /// The valid values of a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -218,7 +220,10 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
 
 #[must_use]
 pub(super) fn key(name: &str) -> Option<&'static ConfigKey> {
-    BROKER_KEYS.iter().find(|key| key.name == name)
+    // Defaults are looked up for each of thousands of partitions, topics or batches.
+    static BY_NAME: LazyLock<BTreeMap<&str, &ConfigKey>> =
+        LazyLock::new(|| BROKER_KEYS.iter().map(|key| (key.name, key)).collect());
+    BY_NAME.get(name).copied()
 }
 
 /// The known name that is most similar to a mistyped one, if any is similar enough.
