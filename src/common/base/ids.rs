@@ -60,8 +60,23 @@ impl ProducerId {
 }
 
 /// A topic's UUID (KIP-516). A topic that is deleted and created again under the same name gets a new one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct TopicId(pub [u8; 16]);
+
+/// The order of the bytes. The derived comparison calls `memcmp`, at each step of each search for a partition.
+impl Ord for TopicId {
+    #[inline]
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
+    }
+}
+
+impl PartialOrd for TopicId {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 impl TopicId {
     /// The all-zero ID, which means "none" on the wire.
