@@ -228,8 +228,10 @@ impl<B: BrokerRuntime> CoordinatorHost<B, GroupCoordinator> {
     }
 
     pub(super) fn change_settings(&self) {
+        // The coordinators share the overrides, of which there may be thousands.
+        let common = settings(&self.node, 0);
         for key in self.keys() {
-            let settings = settings(&self.node, self.record_bytes_max(key));
+            let settings = GroupSettings { record_bytes_max: self.record_bytes_max(key), ..common.clone() };
             self.with_ready(key, |coordinator| coordinator.set_settings(settings));
         }
     }
