@@ -25,6 +25,9 @@ const UNCLEAN: i8 = 1;
 /// A command and its result repeat the topic's name for each partition, and other brokers decode them in one step.
 const NAME_BYTES_PER_COMMAND_MAX: usize = 1 << 20;
 
+/// The controller decides about all partitions of a command in one step.
+const PARTITIONS_PER_COMMAND_MAX: usize = 8192;
+
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     steps::decode(context, body, plan_decoded)
 }
@@ -80,7 +83,7 @@ fn split(topics: &[TopicPartitions]) -> Vec<Vec<(Str, PartitionIndex)>> {
     for TopicPartitions { topic, partitions } in topics {
         let name = topic.detached();
         for index in partitions {
-            if bytes >= NAME_BYTES_PER_COMMAND_MAX {
+            if bytes >= NAME_BYTES_PER_COMMAND_MAX || list.len() == PARTITIONS_PER_COMMAND_MAX {
                 lists.push(std::mem::take(&mut list));
                 bytes = 0;
             }
@@ -147,10 +150,14 @@ mod tests {
     use crate::testing::Fixture;
 
     #[test]
-    fn long_names_are_divided_among_commands() {
-        let topic = "t".repeat(NAME_BYTES_PER_COMMAND_MAX / 64).into();
-        let lists = split(&[TopicPartitions { topic, partitions: (0..100).collect() }]);
-        assert_eq!(lists.iter().map(Vec::len).collect::<Vec<_>>(), [64, 36]);
+    fn long_names_and_many_partitions_are_divided_among_commands() {
+        let sizes = |name_bytes, count| {
+            let topic =
+                TopicPartitions { topic: "t".repeat(name_bytes).into(), partitions: (0..count).collect() };
+            split(&[topic]).iter().map(Vec::len).collect::<Vec<_>>()
+        };
+        assert_eq!(sizes(NAME_BYTES_PER_COMMAND_MAX / 64, 100), [64, 36]);
+        assert_eq!(sizes(1, 10_000), [8192, 1808]);
     }
 
     fn elect(

@@ -28,8 +28,10 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     }
     let Some(names) = request.subscribed_topic_names.take() else { return Ok(check_regex(context, request)) };
     // The client must be allowed to see the topics that it subscribes to by name.
-    let authorize = |context: &Context<'_>, name: Str| {
-        context.authorize_topic(AclOperation::Describe, &name).map(|()| name)
+    let mut access = Ok(());
+    let authorize = move |context: &Context<'_>, name: Str| {
+        access = access.and_then(|()| context.authorize_topic(AclOperation::Describe, &name));
+        access.map(|()| name)
     };
     Ok(steps::map_many(context, names, steps::MANY, authorize, move |context, names| match names.collect() {
         Ok(names) => check_regex(

@@ -44,7 +44,7 @@ fn plan_decoded(context: &Context<'_>, request: AddPartitionsToTxnRequest) -> Pl
     };
     let partitions = named(&request.v3_and_below_topics);
     let checked = match context.authorize_transactional_id(AclOperation::Write, &transactional_id) {
-        Ok(()) => check(&partitions, |partition| find_writable(context, partition)),
+        Ok(()) => check(context, &request.v3_and_below_topics, |topic| authorize_write(context, topic)),
         Err(error) => vec![error; partitions.len()],
     };
     if checked.iter().any(|error| !error.is_ok()) {
@@ -74,7 +74,7 @@ fn batched(context: &Context<'_>, transactions: Vec<AddPartitionsToTxnTransactio
             epoch: ProducerEpoch(transaction.producer_epoch),
         };
         let (id, partitions) = (transaction.transactional_id, named(&transaction.topics));
-        let checked = check(&partitions, |partition| find(context, partition));
+        let checked = check(context, &transaction.topics, |_| Ok(()));
         let whole = checked.iter().all(|error| error.is_ok());
         asked.push((id.clone(), partitions.clone(), (!whole).then_some(checked)));
         let transactional_id = id.clone();
@@ -106,26 +106,29 @@ fn named(topics: &[AddPartitionsToTxnTopic]) -> Vec<NamedPartition> {
     topics.collect()
 }
 
-fn find(context: &Context<'_>, (topic, index): &NamedPartition) -> Result<(), ErrorCode> {
-    resolve_by_name(context, topic, PartitionIndex(*index)).map(drop)
-}
-
-/// Finds a partition to which the client may write. Nobody may write to internal topics.
-fn find_writable(context: &Context<'_>, partition: &NamedPartition) -> Result<(), ErrorCode> {
-    if is_internal_topic(&partition.0) {
+/// Nobody may write to internal topics.
+fn authorize_write(context: &Context<'_>, topic: &Str) -> Result<(), ErrorCode> {
+    if is_internal_topic(topic) {
         return Err(ErrorCode::TopicAuthorizationFailed);
     }
-    context.authorize_topic(AclOperation::Write, &partition.0)?;
-    find(context, partition)
+    context.authorize_topic(AclOperation::Write, topic)
 }
 
 /// Checks all partitions. If a partition is rejected, the other partitions get OPERATION_NOT_ATTEMPTED (55).
 fn check(
-    partitions: &[NamedPartition],
-    find: impl Fn(&NamedPartition) -> Result<(), ErrorCode>,
+    context: &Context<'_>,
+    topics: &[AddPartitionsToTxnTopic],
+    authorize: impl Fn(&Str) -> Result<(), ErrorCode>,
 ) -> Vec<ErrorCode> {
-    let found: Vec<ErrorCode> =
-        partitions.iter().map(|partition| find(partition).err().unwrap_or_default()).collect();
+    let mut found = Vec::new();
+    for topic in topics.iter().filter(|topic| !topic.partitions.is_empty()) {
+        let access = authorize(&topic.name);
+        found.extend(topic.partitions.iter().map(|index| {
+            let partition =
+                access.and_then(|()| resolve_by_name(context, &topic.name, PartitionIndex(*index)));
+            partition.err().unwrap_or_default()
+        }));
+    }
     if found.iter().all(|error| error.is_ok()) {
         return found;
     }
