@@ -79,10 +79,14 @@ fn the_journal_is_read_about_once_for_a_consumer_whose_requests_rotate_by_one() 
             run.node.end(ProcessEnd::Kill).await;
             run.node.start().await;
             let before = run.node.disk().read_bytes();
+            run.node.disk().take_journal_reads();
             consume(&run).await;
             let (read, bytes) =
                 (run.node.disk().read_bytes() - before, usize::from(PARTITIONS) * BATCHES * RECORD_BYTES);
             assert!(read < 2 * bytes as u64, "{read} bytes were read for {bytes}");
+            // A volume limits its operations too, so neighbours must share their reads.
+            let (reads, batches) = (run.node.disk().take_journal_reads(), usize::from(PARTITIONS) * BATCHES);
+            assert!(reads < batches as u64 / 4, "{reads} reads for {batches} batches");
         });
     });
 }

@@ -1,9 +1,10 @@
 //! Simulates the effects of a process crash and of a power failure on the disk.
 
-use super::state::{Block, InFlight, Inode, InodeId, State, index};
+use super::state::{Block, InFlight, Inode, InodeId, NameChange, State, index};
 use crate::exec::Exec;
 use ringlog_base::limits::BLOCK_BYTES;
 use std::collections::BTreeMap;
+use std::path::Path;
 
 /// The device writes each sector either completely or not at all.
 const SECTOR: usize = 512;
@@ -28,12 +29,19 @@ impl State {
     /// Cuts the power. Flushed data survives. Every other block has its old content, its new content or a mix.
     pub(super) fn cut_power(&mut self, exec: &Exec) {
         self.end_process(exec);
-        let kept = exec.below(self.changes.len() as u64 + 1);
-        if kept > 0 {
-            let upto = self.changes[index(kept) - 1].0;
-            self.commit_names(upto);
+        let mut kept = std::mem::take(&mut self.changes);
+        kept.truncate(index(exec.below(kept.len() as u64 + 1)));
+        for (nth, (_, change)) in kept.iter().enumerate() {
+            // A file system without a journal may keep a later change of a directory, and lose the name of a new file.
+            let is_needed = |path: &Path| {
+                kept[nth..]
+                    .iter()
+                    .any(|(_, later)| matches!(later, NameChange::Rename(from, _) if from == path))
+            };
+            if !matches!(change, NameChange::File(path, _) if !is_needed(path) && exec.chance(25)) {
+                self.durable_names.apply(change);
+            }
         }
-        self.changes.clear();
         self.names = self.durable_names.clone();
         let named: BTreeMap<InodeId, ()> = self.names.files.values().map(|inode| (*inode, ())).collect();
         self.inodes.retain(|inode, _| named.contains_key(inode));

@@ -2,7 +2,7 @@
 //! at any disk operation, also during a start or a stop. After a restart, each log must be a prefix of what it was,
 //! with everything that was reported as durable and nothing that was removed.
 
-use super::machine::{CONF, Machine, key, keys, split};
+use super::machine::{CONF, Machine, PATIENCE, key, keys, split};
 use crate::disk::DiskFault;
 use futures_lite::future::{or, poll_once};
 use ringlog_base::TopicPartition;
@@ -210,4 +210,33 @@ fn what_is_reported_as_durable_or_removed_stays_so_after_a_crash() {
     runs.assert_mean_above(200_000.0, "sorted bytes", |run| run.sorted_bytes);
     runs.assert_mean_above(0.1, "restarts with several lanes", |run| run.lanes);
     runs.assert_mean_above(0.5, "restarts with index pages", |run| run.pages);
+}
+
+/// A checkpoint that is found without the name of a new segment file would have given up the batches in the journal.
+#[test]
+fn the_power_may_fail_at_each_step_of_the_first_sorting() {
+    Seeds::new(2, 40).run(|seed| {
+        let is_cut_at = |operation| {
+            Machine::run(seed * 1000 + operation, async |machine| {
+                machine.start_without_sorting().await;
+                machine.append_to_all(6).await;
+                machine.disk.inject_fault(operation, DiskFault::Hangs);
+                machine.begin_sorting();
+                let sorts = async {
+                    machine.exec.sleep(2 * PATIENCE).await;
+                    assert_eq!(machine.files(".seg").len(), 3);
+                    false
+                };
+                let hangs = async {
+                    machine.wait_for_hang().await;
+                    true
+                };
+                let is_cut = or(hangs, sorts).await;
+                machine.crash(true);
+                machine.start_without_sorting().await;
+                is_cut
+            })
+        };
+        assert!((0..).take_while(|operation| is_cut_at(*operation)).count() > 20);
+    });
 }

@@ -325,6 +325,8 @@ fn the_last_copy_of_a_log_finds_its_batches_without_its_checkpoint() {
             let append_and_stop = async || {
                 machine.start_without_sorting().await;
                 machine.append_to_all(24).await;
+                // A foreign checkpoint that is behind the log's receipt would be refused as stale.
+                machine.append_durably(key(1), 10_000).await;
                 machine.stop().await;
             };
             let path = |index| machine.files(&format!("{}/checkpoint", key(index))).remove(0);
