@@ -99,7 +99,7 @@ pub struct Checkpoint {
     pub is_truncating: bool,
 }
 
-/// How far a log's checkpoints have come. No later checkpoint of the partition has a lower receipt.
+/// How far a log's checkpoints have come. A checkpoint that is below the stored receipt of its partition is stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Receipt {
     pub generation: Generation,

@@ -421,3 +421,25 @@ fn deleted_records_leave_the_disk_within_a_minute() {
         });
     }
 }
+
+/// That happens if a full disk keeps the log from being set aside.
+#[test]
+fn a_log_that_is_opened_again_keeps_its_batches_and_not_those_that_were_dropped() {
+    Machine::run(8, async |machine| {
+        machine.start_without_sorting().await;
+        machine.append_to_all(9).await;
+        // The new start needs a checkpoint, which refers to the files of this run.
+        let start = machine.look(key(0), |log| log.batches[1].0.base_offset);
+        machine.delete_records(key(0), start);
+        machine.store(key(0)).wait_for_durable_start(key(0), start, PATIENCE).await;
+        assert!(machine.disk.has_file(&format!("{}/checkpoint", key(0))) && machine.files(".seg").is_empty());
+        machine.append(key(0), 2_000);
+        machine.store(key(0)).close_logs(&[key(0)]).wait().await;
+        machine.exec.sleep(MOMENT).await;
+        machine.open(key(0), LogOpening::Recover, false).await.unwrap();
+        machine.append_durably(key(0), 2_000).await;
+        machine.assert_undamaged();
+        machine.crash(true);
+        machine.start_without_sorting().await;
+    });
+}

@@ -3,13 +3,15 @@
 
 use super::machine::{MOMENT, Machine, PATIENCE, key, keys};
 use crate::disk::DiskFault;
+use futures_lite::future::or;
 use ringlog_base::ids::owner_shard;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::{File, Files};
 use ringlog_log::journal::ENTRY_HEADER_BYTES;
 use ringlog_seeds::Seeds;
-use ringlog_storage::{LogOpening, OpenError};
+use ringlog_storage::{LogOpening, OpenError, Truncation};
 use ringlog_wire::batch::{BatchBuilder, Codec};
+use std::time::Duration;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
@@ -364,5 +366,99 @@ fn an_emptied_directory_of_a_sorted_log_is_a_loss_of_known_offsets() {
         let batches = machine.look(key(0), |log| log.batches.len());
         assert_eq!(machine.start_damaged().await, [Fate::Lacks(batches, 0), Fate::Whole, Fate::Whole]);
         machine.go_on().await;
+    });
+}
+
+/// The head learns of the last entry only later, so only the bad sector tells it from an interrupted write.
+#[test]
+fn a_bad_sector_in_the_last_entry_is_reported_although_a_start_is_interrupted() {
+    for (block, operations) in [1, 2].into_iter().flat_map(|block| (0..12).map(move |nth| (block, nth))) {
+        Machine::run(7, async |machine| {
+            machine.start_without_sorting().await;
+            machine.append_durably(key(0), 1_000).await;
+            let head = &machine.files("journal-0")[0];
+            let old_head = machine.content(head).await;
+            machine.append_durably(key(0), 10_000).await;
+            machine.crash(false);
+            machine.overwrite(head, 0, &old_head).await;
+            machine.disk.make_unreadable(&machine.files(".data")[0], block * BLOCK..(block + 1) * BLOCK);
+            machine.disk.inject_fault(operations, DiskFault::Hangs);
+            or(machine.start_engines(), machine.wait_for_hang()).await;
+            machine.crash(false);
+            machine.model.is_alone.set(true);
+            assert_eq!(machine.start_damaged().await[0], Fate::Lacks(0, 1), "{block} {operations}");
+        });
+    }
+}
+
+/// Recovery drops the incomplete batch, so it leaves no hole that would show the loss before it.
+#[test]
+fn a_lost_entry_is_reported_although_an_incomplete_batch_follows() {
+    Machine::run(7, async |machine| {
+        machine.start_without_sorting().await;
+        machine.append_durably(key(0), 1_000).await;
+        machine.append_durably(key(0), 1_000).await;
+        let (path, before) = (&machine.files(".data")[0], machine.look(key(0), |log| log.batches.clone()));
+        let head = &machine.files("journal-0")[0];
+        let old_head = machine.content(head).await;
+        machine.append_durably(key(0), 150_000).await;
+        machine.crash(false);
+        // The crash came before the last entry of the large batch.
+        let files = machine.files(".data");
+        assert!(files.len() > 1, "the batch is divided");
+        for later in files[1..].iter().chain(&machine.indexes(true)) {
+            machine.disk.remove(later).await.unwrap();
+        }
+        machine.overwrite(head, 0, &old_head).await;
+        machine.change(key(0), |log| {
+            log.end = before[1].0.last_offset() + 1;
+            (log.durable, log.batches) = (log.end, before);
+        });
+        machine.overwrite(path, BLOCK, &[0]).await;
+        machine.model.is_alone.set(true);
+        assert_eq!(machine.start_damaged().await[0], Fate::Lacks(0, 1));
+    });
+}
+
+#[test]
+fn the_checkpoint_from_before_a_truncation_counts_as_lost() {
+    Machine::run(7, async |machine| {
+        machine.start_without_sorting().await;
+        machine.append_to_all(9).await;
+        machine.stop().await;
+        let path = machine.files(&format!("{}/checkpoint", key(0))).remove(0);
+        let stale = machine.content(&path).await;
+        machine.start_without_sorting().await;
+        machine.truncate(key(0), Truncation::To(machine.look(key(0), |log| log.batches[1].0.base_offset)));
+        machine.exec.sleep(PATIENCE).await;
+        machine.crash(false);
+        machine.overwrite(&path, 0, &stale).await;
+        machine.start_engines().await;
+        let opened = machine.open(key(0), LogOpening::Recover, false).await;
+        assert!(matches!(opened, Err(OpenError::Damaged(_))), "{opened:?}");
+    });
+}
+
+#[test]
+fn a_large_journal_is_not_searched_for_a_log_that_another_replica_has() {
+    Machine::run(7, async |machine| {
+        machine.start_without_sorting().await;
+        machine.append_to_all(450).await;
+        machine.stop().await;
+        assert!(machine.files(".data").len() > 32);
+        machine.disk.remove(&machine.files(&format!("{}/checkpoint", key(0)))[0]).await.unwrap();
+        machine.start_engines().await;
+        assert!(matches!(machine.open(key(0), LogOpening::Recover, false).await, Err(OpenError::Damaged(_))));
+        for key in [key(1), key(2)] {
+            machine.open(key, LogOpening::Recover, false).await.unwrap();
+        }
+        machine.exec.saturate();
+        machine.exec.sleep(PATIENCE).await;
+        machine.disk.take_journal_reads();
+        machine.begin_sorting();
+        machine.exec.sleep(Duration::from_millis(200)).await;
+        machine.store(key(0)).set_aside(key(0), "damaged").await.unwrap();
+        let reads = machine.disk.take_journal_reads();
+        assert!(reads < 32, "{reads} reads");
     });
 }

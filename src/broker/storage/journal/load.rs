@@ -324,19 +324,11 @@ impl<F: Files> Start<'_, F> {
         survey.finish();
         let Survey { end, mut lost, damaged, fingerprint, .. } = survey;
         self.logs = logs;
-        for (id, Walked { file, unreadable }) in walked.iter().filter(|_| !has_ended) {
+        for (id, Walked { unreadable, .. }) in walked.iter().filter(|_| !has_ended) {
             // A bad sector may hide an entry after the newest entry that was found.
             let next = if *id == end.file { end } else { id.at(0) };
             if next >= end && unreadable.contains(&next.position.into()) && !self.plan.was_clean {
                 (lost.end, lost.others) = (Some(id.end()), true);
-            }
-            if *id == end.file {
-                // Valid entries may follow an incomplete entry, and no search must find them. Old records may follow too.
-                file.truncate(end.position.into()).await?;
-            }
-            if *id <= end.file {
-                // The previous process may have ended between a write and its flush.
-                file.sync().await?;
             }
         }
         let is_new_loss = lost.end.is_some() && (!has_ended || fingerprint != head.reported);
@@ -349,6 +341,15 @@ impl<F: Files> Start<'_, F> {
         }
         if is_new_loss {
             self.mark_logs(&head, &lost).await?;
+        }
+        // The logs are marked first, because the truncation removes a bad sector, and with it the sign of the loss.
+        for (id, Walked { file, .. }) in walked.iter().filter(|(id, _)| !has_ended && *id <= end.file) {
+            if *id == end.file {
+                // Valid entries may follow an incomplete entry, and no search must find them. Old records may follow too.
+                file.truncate(end.position.into()).await?;
+            }
+            // The previous process may have ended between a write and its flush.
+            file.sync().await?;
         }
         Ok(ChainHead { durable: end, reported: fingerprint, ..head })
     }
@@ -393,13 +394,13 @@ impl<F: Files> Start<'_, F> {
     }
 
     /// Creates a marker file in each log that may have lost its newest records with some entries. A log that has later
-    /// pieces shows a loss by a hole, and a log whose checkpoint covers the entries doesn't need them to know its end.
+    /// batches shows a loss by a hole, and a log whose checkpoint covers the entries doesn't need them to know its end.
     async fn mark_logs(&self, head: &ChainHead, lost: &LostEntries) -> Result<(), StorageError> {
         let Some(end) = lost.end else { return Ok(()) };
         let used_chain =
             |key| head.shards == 0 || owner_shard(key, head.shards) == ShardId(head.chain().shard);
         for (key, _) in self.dirs().filter(|(_, reason)| reason.is_empty()) {
-            let has_later = || self.logs.get(&key).is_some_and(|log| log.has_piece_from(end));
+            let has_later = || self.logs.get(&key).is_some_and(|log| log.has_batch_from(end));
             if !(lost.partitions.contains(&key) || (lost.others && used_chain(key))) || has_later() {
                 continue;
             }
@@ -457,7 +458,7 @@ impl<F: Files> Start<'_, F> {
 /// A file whose entries were read.
 struct Walked<F: Files> {
     file: F::File,
-    /// The positions of the blocks that couldn't be read.
+    /// The positions of the blocks that couldn't be read, and of the entries that have one.
     unreadable: Vec<u64>,
 }
 

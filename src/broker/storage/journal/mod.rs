@@ -155,8 +155,11 @@ impl<F: Files> Journal<F> {
         self.lanes.borrow().iter().any(|lane| lane.tail.next().is_some())
     }
 
-    /// Whether all of some files of an earlier run existed when this run began.
+    /// Whether all of some files of one chain exist. For an earlier run, whether they existed when this run began.
     pub(crate) fn has_files(&self, ids: RangeInclusive<FileId>) -> bool {
+        if let Some(lane) = self.lanes.borrow().iter().find(|lane| lane.chain.id == ids.start().chain) {
+            return (ids.start().number..=ids.end().number).all(|number| lane.chain.has_or_gets(number));
+        }
         let files = &self.inherited().files;
         let count = files.partition_point(|it| it.id <= *ids.end())
             - files.partition_point(|it| it.id < *ids.start());

@@ -26,7 +26,7 @@ pub(super) struct Walk<T: File> {
     /// Bytes of the file from `start` on. Unreadable blocks are zeros here.
     window: Vec<u8>,
     start: u64,
-    /// The positions of the unreadable blocks so far.
+    /// The positions of the unreadable blocks so far, and of the entries that have one.
     pub(super) unreadable: Vec<u64>,
 }
 
@@ -57,6 +57,11 @@ impl<T: File> Walk<T> {
                 ),
                 None => None,
             };
+            if claimed.is_some_and(|(.., size)| {
+                self.unreadable.iter().any(|it| (at..at + size as u64).contains(it))
+            }) {
+                self.unreadable.push(at);
+            }
             self.at += entry.as_ref().map_or(BLOCK, |entry| entry.size as u64);
             if entry.is_some() {
                 return entry;

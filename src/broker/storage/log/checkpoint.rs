@@ -15,6 +15,7 @@ use ringlog_log::checkpoint::{CHECKPOINT_FILE_NAME, CHECKPOINTED_FILE_NAME, Chec
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::layout::PAGE_BYTES;
 use ringlog_log::producers::ProducerStates;
+use ringlog_log::state::RecoveredState;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -119,6 +120,18 @@ impl<F: Files> PartitionLog<F> {
         job
     }
 
+    /// Makes void all pieces in the journal that the log doesn't have now. Call this before the first append.
+    ///
+    /// # Errors
+    /// The checkpoint can't be written, and the log must not be used.
+    pub(crate) async fn begin_generation(&mut self, state: &RecoveredState) -> Result<(), StorageError> {
+        self.generation = self.journal.generation_after(self.generation);
+        let mut job = self.begin_checkpoint(&state.producers, &state.epochs, state.high_watermark);
+        job.run(&self.journal.files).await?;
+        self.end_checkpoint(job);
+        Ok(())
+    }
+
     /// Updates the log's state after an attempt. The next checkpoint removes the obsolete files that are left.
     pub(crate) fn end_checkpoint(&mut self, job: CheckpointJob<F>) {
         self.obsolete_files.extend(job.obsolete_files);
@@ -185,6 +198,13 @@ impl<F: Files> CheckpointJob<F> {
 
     /// Writes the pages, and the content to a new file. Returns the files that have to be flushed.
     async fn write(&self, files: &F) -> Result<Vec<F::File>, StorageError> {
+        if let Some((journal, key, receipt)) = &self.receipt
+            && Some(*receipt) < journal.receipts.of(*key)
+        {
+            // An empty log has moved its start down, and its new checkpoint would count as stale.
+            journal.receipts.write(*key, *receipt).await;
+            journal.receipts.flush().await;
+        }
         let mut written = Vec::new();
         for pages in &self.pages {
             // A shared descriptor could belong to a file that was removed meanwhile.

@@ -186,6 +186,8 @@ impl<F: Files> DetachedLog<F> {
             Ok(None) if !self.has_lost_checkpoint => return Ok(()),
             _ => {
                 files.create(&self.dir.join(LOST_FILE_NAME)).await?;
+                // The checkpoint must not be found without the marker.
+                files.sync_dir(&self.dir).await?;
                 let start = self.segments.first().map_or(0, |(first, _)| first.base);
                 let generation = self.journal.generation_after(Default::default());
                 Checkpoint { log_start: start, local_start: start, generation, ..Checkpoint::default() }

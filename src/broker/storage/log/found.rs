@@ -1,5 +1,6 @@
 //! Finds the segments of a log that isn't open, and the places of their bytes: from its checkpoint, from the pieces that
-//! follow the checkpoint in the journal, and from its files. No batch is read, and no file is changed.
+//! follow the checkpoint in the journal, and from its files. Batches are read only if the checkpoint is lost, and no
+//! file is changed.
 
 use super::checkpoint::read_checkpoint;
 use super::scanner::read_header;

@@ -15,7 +15,7 @@ use super::read::{BatchCursor, SegmentReader};
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
 use crate::files::{remove_if_exists, sealed};
-use crate::journal::{BatchEnd, Holds};
+use crate::journal::{BatchEnd, Holds, Journal};
 use crate::log::checkpoint::{CheckpointJob, Checkpointed};
 use crate::source::SegmentSource;
 use crate::status::{Claim, Work};
@@ -64,7 +64,7 @@ pub(crate) struct TruncationPlan<F: Files> {
 
 /// The file operations of a truncation.
 pub(crate) struct TruncationJob<F: Files> {
-    files: F,
+    journal: Rc<Journal<F>>,
     dir: PathBuf,
     key: TopicPartition,
     /// The checkpoint of the truncated log.
@@ -163,7 +163,7 @@ impl<F: Files> PartitionLog<F> {
             it.layout().spans().last().into_iter().for_each(|span| self.journal.note_released(span))
         });
         TruncationJob {
-            files: self.journal.files.clone(),
+            journal: self.journal.clone(),
             dir: self.dir.clone(),
             key: self.key,
             checkpoint: Checkpoint { generation, covered, ..checkpoint },
@@ -270,7 +270,7 @@ impl<F: Files> TruncationJob<F> {
     /// # Errors
     /// A file operation failed. The job can be run again.
     pub(crate) async fn run(&self) -> Result<(), StorageError> {
-        let (files, dir) = (&self.files, &self.dir);
+        let (files, dir) = (&self.journal.files, &self.dir);
         let names = files.list(dir).await?;
         let is_present = |path: &&PathBuf| names.iter().any(|name| dir.join(name) == **path);
         let tail = self.tail.as_ref().filter(|tail| is_present(&&tail.files.data.path));
@@ -290,7 +290,9 @@ impl<F: Files> TruncationJob<F> {
                 truncate_file(files, &files.open(tail.path()).await?, tail.end).await?;
             }
         }
-        CheckpointJob::<F>::of(dir, self.key, &self.checkpoint).run(files).await
+        CheckpointJob::<F>::of(dir, self.key, &self.checkpoint).run(files).await?;
+        self.journal.receipts.write(self.key, self.checkpoint.receipt()).await;
+        Ok(())
     }
 }
 

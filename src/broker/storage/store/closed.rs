@@ -45,13 +45,18 @@ pub(super) async fn step<W: World>(
     write: impl AsyncFn(&mut SortJob<W::Files>) -> Result<(), StorageError>,
 ) -> ClosedWork {
     let now = engine.world.mono();
+    // A damaged log may have lost its checkpoint. Its owner is about to set it aside, and would have to wait for a search.
+    let is_left_to_owner = |(key, reason): &LogDir| {
+        let is_damaged = engine.repairs.unopened.borrow().get(key).is_some_and(|it| it.segment.is_none());
+        reason.is_empty() && is_damaged && !is_quick_to_search(engine)
+    };
     // No file of earlier runs can be freed while a log is unknown.
     let due = engine
         .table
         .borrow()
         .closed
         .iter()
-        .filter(|(_, it)| has_work(it, now))
+        .filter(|(dir, it)| has_work(it, now) && !is_left_to_owner(dir))
         .max_by_key(|(_, it)| it.is_unknown)
         .map(|(dir, it)| (dir.clone(), it.status.clone()));
     let Some((dir, status)) = due.filter(|_| !engine.life.is_stopping.get()) else { return ClosedWork::None };

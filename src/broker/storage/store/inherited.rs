@@ -150,6 +150,7 @@ impl InheritedShare {
     pub(super) async fn note_covered<W: World>(&mut self, engine: &Engine<W>) -> Result<(), IoError> {
         let (journal, inherited) = (&engine.journal, engine.journal.inherited());
         if !std::mem::replace(&mut self.is_covered, true) {
+            journal.receipts.flush().await;
             self.must_publish = inherited.note_shard_covered();
         }
         if !self.must_publish || !inherited.is_published() {

@@ -211,8 +211,8 @@ impl<W: World> LogStore<W> {
         let (dir, recover) = (engine.dir_of(key), request.opening == LogOpening::Recover);
         let was_open = |it: &ClosedLog<_>| it.detached.clone().filter(|_| recover && it.closed_at.is_some());
         let detached = engine.table.borrow().closed.get(&own_dir(key)).and_then(was_open);
-        if let Some(log) = detached {
-            closed::sort_uncovered(engine, &own_dir(key), &log).await?;
+        if let Some(log) = &detached {
+            closed::sort_uncovered(engine, &own_dir(key), log).await?;
         }
         let was_here = engine.was_here(key);
         let journaled = engine
@@ -239,10 +239,15 @@ impl<W: World> LogStore<W> {
             has_dir: request.opening == LogOpening::CreateInDir,
             generation: was_here.then(|| engine.journal.generation_after(Default::default())),
         };
-        match recover {
-            true => PartitionLog::recover(&engine.journal, open).await,
-            false => PartitionLog::create(&engine.journal, open).await,
+        if !recover {
+            return PartitionLog::create(&engine.journal, open).await;
         }
+        let mut recovered = PartitionLog::recover(&engine.journal, open).await?;
+        if detached.is_some() {
+            // The journal has the batches that were dropped when the log was closed, or is still writing them.
+            recovered.log.begin_generation(&recovered.state).await?;
+        }
+        Ok(recovered)
     }
 
     fn take_log(&self, key: TopicPartition, recovered: RecoveredLog<W::Files>) -> OpenedLog {

@@ -100,11 +100,11 @@ impl JournaledLog {
         self.0.keys().next_back().map(|(_, generation, _)| *generation)
     }
 
-    /// Whether the log has a piece at or after an address, in the same chain.
+    /// Whether a batch of the log ends at or after an address, in the same chain.
     #[must_use]
-    pub fn has_piece_from(&self, from: Address) -> bool {
-        let mut addresses = self.0.values().flat_map(|it| &it.pieces).map(|piece| piece.extent.address);
-        addresses.any(|address| address.chain() == from.chain() && address >= from)
+    pub fn has_batch_from(&self, from: Address) -> bool {
+        let mut ends = self.0.values().flat_map(|it| &it.pieces).filter(|piece| piece.ends_batch);
+        ends.any(|it| it.extent.address.chain() == from.chain() && it.extent.address >= from)
     }
 
     /// The pieces of one segment that `is_wanted` takes, in the order of their positions. What was written after a

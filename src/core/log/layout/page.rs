@@ -1,5 +1,5 @@
-//! The format of a segment's index file: pages of one block, each with a checksum. Pages are only ever appended, and
-//! the log's checkpoint says how many there are.
+//! The format of a segment's index file: pages of one block, each with a checksum. The log's checkpoint says how
+//! many pages there are, and new pages follow them.
 //!
 //! A page names its partition, its segment and its own number, and has about 250 entries. Each entry is encoded as the
 //! difference from the previous entry.
