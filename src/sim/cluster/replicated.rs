@@ -6,6 +6,7 @@ use super::{Cluster, ClusterLayout, FaultPlan, health};
 use crate::broker::{ProcessEnd, SimNode};
 use crate::history::PartitionHistory;
 use crate::workload::SimPartition;
+use futures_lite::future::zip;
 use ringlog_seeds::Seeds;
 use std::rc::Rc;
 use std::time::Duration;
@@ -55,7 +56,9 @@ fn after_a_crash_of_all_brokers_the_longest_log_leads() {
             let mut stalled = all.clone();
             stalled.remove(usize::try_from(seed % 3).unwrap());
             produce_unflushed(cluster, &stalled).await;
-            crash(cluster, &all).await;
+            // A leader that served before it has compared the logs would give out the lost offsets again.
+            let waiting = Producer::new(cluster.clone(), 2, PLACE);
+            zip(crash(cluster, &all), waiting.send_one()).await;
             health::wait_until_healthy(cluster).await;
             health::check_histories(cluster).await;
         });
