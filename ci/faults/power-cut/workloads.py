@@ -160,6 +160,8 @@ class Trimmed(Stream):
             time.sleep(0.03)
         start = TopicPartition(self.topic, 0, max(0, offset + 1 - self.chance.choice((0, 3, 15))))
         self.note("trimming", start.offset)
+        # librdkafka would keep sending DeleteRecords to the leader that it knew before a restart.
+        self.load.admin.list_topics(self.topic, SECONDS_MAX)
         (answer,) = self.load.admin.delete_records([start]).values()
         answer.result(SECONDS_MAX)
         self.note("trimmed", start.offset)
