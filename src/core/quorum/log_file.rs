@@ -7,8 +7,7 @@
 //!
 //! A body consists of the version, the node ID, the members that the log began with, the term, the vote, the commit
 //! index, the last index of the log after this frame, a snapshot if the log starts over from one, and entries. Entries
-//! replace everything that the log had from their index on. In version 1 the voters never change: it has their IDs
-//! instead of the members, and no members in snapshots and entries. It is still read, but no longer written.
+//! replace everything that the log had from their index on.
 //!
 //! The commit index of a frame that changes the members covers the previous change of the members: a leader applies one
 //! change before it proposes the next, and sends its commit index along. So a voter that starts from its file misses at
@@ -18,14 +17,12 @@ use super::effects::{LogEntry, Snapshot};
 use super::members::{QuorumMembers, put_members, read_members};
 use bytes::Bytes;
 use ringlog_base::NodeId;
-use ringlog_base::limits::{BLOCK_BYTES, SECTOR_BYTES, VOTERS_MAX};
-use ringlog_wire::{DecodeError, Reader, Str, Writer};
+use ringlog_base::limits::{BLOCK_BYTES, SECTOR_BYTES};
+use ringlog_wire::{DecodeError, Reader, Writer};
 use std::fmt;
 
 /// Version of the body's layout.
 const VERSION: i8 = 2;
-/// The layout from before membership changes.
-const VERSION_WITHOUT_MEMBERS: i8 = 1;
 /// Length of the header before the body.
 pub(super) const HEAD_BYTES: usize = 12;
 
@@ -48,7 +45,7 @@ pub enum LogFileError {
         /// Where the frame begins.
         position: usize,
     },
-    /// The file begins with something that is not a frame.
+    /// The file begins with something that is not a frame, or has a frame of a layout that is no longer read.
     Foreign,
     /// The log belongs to another node.
     OtherNode(NodeId),
@@ -61,7 +58,7 @@ impl fmt::Display for LogFileError {
                 f,
                 "the frame at byte {position} has unknown data; it seems to be from a newer version of Ringlog"
             ),
-            LogFileError::Foreign => f.write_str("it is damaged, or was written by an earlier build"),
+            LogFileError::Foreign => f.write_str("it is damaged, or was written by a build before 0.2.0"),
             LogFileError::OtherNode(node) => write!(f, "it is the log of node {node}"),
         }
     }
@@ -142,11 +139,10 @@ pub(super) fn put_snapshot(w: &mut Writer, snapshot: &Snapshot) {
     put_members(w, &snapshot.members);
 }
 
-/// Reads a snapshot. The old layout doesn't store members, so the caller passes them in `old`.
-pub(super) fn read_snapshot(r: &mut Reader, old: Option<&QuorumMembers>) -> Result<Snapshot, DecodeError> {
+pub(super) fn read_snapshot(r: &mut Reader) -> Result<Snapshot, DecodeError> {
     let (index, term) = (r.i64()?.cast_unsigned(), r.i64()?.cast_unsigned());
     let data = r.bytes(false)?;
-    let members = old.map_or_else(|| read_members(r), |old| Ok(old.clone()))?;
+    let members = read_members(r)?;
     if members.index > index || members.all.is_empty() {
         return Err(DecodeError::Value);
     }
@@ -230,29 +226,18 @@ struct Body {
 
 fn decode_body(bytes: &Bytes) -> Result<Body, DecodeError> {
     let mut r = Reader::new(bytes.clone());
-    let old = match r.i8()? {
-        VERSION => false,
-        VERSION_WITHOUT_MEMBERS => true,
-        _ => return Err(DecodeError::Version),
-    };
+    if r.i8()? != VERSION {
+        return Err(DecodeError::Version);
+    }
     let node = NodeId(r.i32()?);
-    let members = if old { read_voters(&mut r)? } else { read_members(&mut r)? };
+    let members = read_members(&mut r)?;
     let (term, vote) = (r.i64()?.cast_unsigned(), NodeId(r.i32()?));
     let (commit, last) = (r.i64()?.cast_unsigned(), r.i64()?.cast_unsigned());
     let vote = (vote.0 >= 0).then_some(vote);
-    let snapshot = if r.bool()? { Some(read_snapshot(&mut r, old.then_some(&members))?) } else { None };
-    let entries = read_entries(&mut r, old)?;
+    let snapshot = if r.bool()? { Some(read_snapshot(&mut r)?) } else { None };
+    let entries = read_entries(&mut r, false)?;
     r.finish()?;
     Ok(Body { state: FrameState { node, members, term, vote, commit, last }, snapshot, entries })
-}
-
-fn read_voters(r: &mut Reader) -> Result<QuorumMembers, DecodeError> {
-    let count = r.array_len(true)?.filter(|count| *count <= VOTERS_MAX).ok_or(DecodeError::Length)?;
-    let mut voters = Vec::new();
-    for _ in 0..count {
-        voters.push((NodeId(r.i32()?), Str::EMPTY));
-    }
-    Ok(QuorumMembers::initial(voters))
 }
 
 impl LogContent {
@@ -309,6 +294,9 @@ pub fn encode_log(log: &LogContent, node: NodeId) -> Bytes {
 pub fn read_log(bytes: &Bytes, node: NodeId) -> Result<LogContent, LogFileError> {
     let mut log = LogContent::default();
     while let Some(frame) = frame_at(bytes, log.end).filter(|frame| frame.previous_crc == log.last_crc) {
+        if frame.body[0].cast_signed() < VERSION {
+            return Err(LogFileError::Foreign);
+        }
         let unknown = LogFileError::Unknown { position: log.end };
         let body = decode_body(&frame.body).map_err(|_| unknown.clone())?;
         if body.state.node != node {
@@ -343,7 +331,7 @@ fn is_blank(bytes: &[u8], position: usize) -> bool {
 
 /// Whether the file's first bytes look like a frame, even if the frame isn't valid.
 fn begins_like_frame(bytes: &Bytes) -> bool {
-    bytes.get(8..=HEAD_BYTES).is_none_or(|head| head.starts_with(&[0; 4]) && [1, 2].contains(&head[4]))
+    bytes.get(8..=HEAD_BYTES).is_none_or(|head| head == [0, 0, 0, 0, VERSION.cast_unsigned()])
 }
 
 /// Looks for valid frames after an invalid frame. They have the voter's later term and vote, but can't restore the lost

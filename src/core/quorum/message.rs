@@ -120,7 +120,7 @@ impl Message {
             LEADER_LOG if !old => {
                 let (term, commit) = (r.i64()?.cast_unsigned(), r.i64()?.cast_unsigned());
                 let members = read_members(&mut r)?;
-                let snapshot = if r.bool()? { Some(read_snapshot(&mut r, None)?) } else { None };
+                let snapshot = if r.bool()? { Some(read_snapshot(&mut r)?) } else { None };
                 Message::LeaderLog(LeaderLog {
                     term,
                     commit,
@@ -186,7 +186,7 @@ fn read_raft(r: &mut Reader, kind: MessageType, old: bool) -> Result<eraftpb::Me
         return Err(DecodeError::Version);
     }
     if flags & SNAPSHOT != 0 {
-        let snapshot = read_snapshot(r, None)?;
+        let snapshot = read_snapshot(r)?;
         if snapshot.index == 0 {
             return Err(DecodeError::Value);
         }

@@ -1,7 +1,7 @@
 //! Tests of the log's file format.
 
 use super::*;
-use crate::log_file::{FrameState, encode_frame};
+use crate::log_file::{FrameState, HEAD_BYTES, encode_frame};
 use ringlog_base::limits::BLOCK_BYTES;
 
 const NODE: NodeId = NodeId(1);
@@ -175,4 +175,16 @@ fn the_only_frame_of_a_rewritten_file_counts_as_damaged_too() {
 fn another_nodes_log_and_other_files_are_refused() {
     assert_eq!(read_log(&file(2).into(), NodeId(2)), Err(LogFileError::OtherNode(NODE)));
     assert_eq!(read_it(vec![7; 3 * BLOCK_BYTES]), Err(LogFileError::Foreign));
+}
+
+#[test]
+fn a_frame_of_another_version_is_refused_and_says_whether_it_is_older() {
+    for (version, error) in [(1, LogFileError::Foreign), (3, LogFileError::Unknown { position: 0 })] {
+        let mut bytes = file(1);
+        let end = HEAD_BYTES + u32::from_be_bytes(*bytes.first_chunk().unwrap()) as usize;
+        bytes[HEAD_BYTES] = version;
+        let crc = crc32c::crc32c(&bytes[8..end]);
+        bytes[4..8].copy_from_slice(&crc.to_be_bytes());
+        assert_eq!(read_it(bytes), Err(error));
+    }
 }
