@@ -12,13 +12,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Default of `RtConf::receive_bytes_max`: enough for two frames of the largest size, with room left for smaller
+/// One shard's default part of `RtConf::receive_memory`: enough for two frames of the largest size, with room left for smaller
 /// frames. Connections from other nodes have a separate budget of this size, and their flow control keeps them far
 /// below it.
 pub const RECEIVE_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Default of `RtConf::send_bytes_max`.
-pub const SEND_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub const SEND_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Default of `RtConf::file_memory_bytes`.
 pub const FILE_MEMORY_BYTES: usize = 64 * 1024 * 1024;
@@ -55,24 +55,21 @@ pub struct RtConf {
     pub prefault_bytes_max: usize,
     /// While the process has more resident memory than this, the allocator keeps no free pages.
     pub resident_bytes_max: Option<usize>,
-    /// The receive budget of one shard for its clients: bytes of frames that are incomplete or still in use.
-    pub receive_bytes_max: usize,
-    /// The memory that all shards share for frames of clients that need more than half of `receive_bytes_max`.
-    pub large_frames: Arc<Pool>,
+    /// The receive budget that all shards share for their clients: frames that are incomplete or still in use.
+    pub receive_memory: Arc<Pool>,
+    /// One shard's memory for the beginnings of frames, which have reserved nothing in the receive budget yet.
+    pub unreserved_bytes_max: usize,
     /// How long an incomplete frame waits for its share of the receive budget before its connection is closed.
     pub receive_wait_max: Duration,
-    /// The time in which a partly received frame must grow by 16 KiB or by 1/64 of its length, whichever is more. A
-    /// slower connection is closed.
+    /// How long a partly received frame may get no further byte before its connection is closed.
     pub slow_frame_max: Duration,
     /// How long a peer may accept none of the data sent to it before its connection is closed.
     pub send_stall_max: Duration,
-    /// If a shard has more unsent bytes than this, it is under memory pressure and applies `slow_send_max`.
+    /// The responses of slow clients are copied only while a shard has fewer unsent bytes than this.
     pub send_bytes_max: usize,
-    /// Under memory pressure, the time in which a peer must accept 64 KiB of the data sent to it. A slower connection
-    /// is closed.
+    /// Replaces `send_stall_max` for clients while requests wait for the memory of responses.
     pub slow_send_max: Duration,
-    /// Number of open connections of one shard at which new clients are rejected. Other nodes of the cluster can still
-    /// connect.
+    /// The number of connections that the users may have on one shard. Other nodes of the cluster can always connect.
     pub connections_max: usize,
     /// The TLS configuration for connections to other nodes. A replaced configuration applies to new connections only.
     pub peer_tls: Option<Arc<ArcSwap<TlsClientConfig>>>,
@@ -99,13 +96,13 @@ impl RtConf {
             file_memory_bytes: FILE_MEMORY_BYTES,
             prefault_bytes_max: 0,
             resident_bytes_max: None,
-            receive_bytes_max: RECEIVE_BYTES_MAX,
-            large_frames: Pool::unlimited(),
-            receive_wait_max: Duration::from_secs(10),
+            receive_memory: Pool::new(usize::from(shards) * RECEIVE_BYTES_MAX),
+            unreserved_bytes_max: RECEIVE_BYTES_MAX,
+            receive_wait_max: Duration::from_secs(60),
             slow_frame_max: Duration::from_secs(30),
             send_stall_max: Duration::from_secs(60),
             send_bytes_max: SEND_BYTES_MAX,
-            slow_send_max: Duration::from_secs(1),
+            slow_send_max: Duration::from_secs(5),
             connections_max: CONNECTIONS_PER_SHARD_MAX,
             peer_tls: None,
             signals: false,

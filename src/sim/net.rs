@@ -493,6 +493,8 @@ impl FrameReader for Incoming {
 
     // The simulated network has no connection limits.
     fn set_login_pending(&mut self, _: bool) {}
+
+    fn bill_to(&mut self, _: ringlog_base::memory::Holder) {}
 }
 
 impl FrameWriter for Outgoing {

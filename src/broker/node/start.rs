@@ -148,7 +148,7 @@ impl Node {
         let pools = conf.memory.new_pools();
         let metrics = Registry::new(shards).with_pools(pools.clone());
         let mut rt = runtime_conf(&conf, shards, &data_dir.path, &metrics);
-        rt.large_frames = pools.of(PoolKind::LargeRequests).clone();
+        rt.receive_memory = pools.of(PoolKind::Requests).clone();
         rt.peer_tls = peer_tls.flatten();
         let ctx = Arc::new(ShardContext {
             data_dir: PathBuf::from("."),
@@ -271,10 +271,8 @@ fn runtime_conf(conf: &BrokerConf, shards: u16, data_dir: &Path, metrics: &Regis
     // shards.
     rt.prefault_bytes_max = (memory / usize::from(shards)).max(1);
     rt.resident_bytes_max = Some(conf.memory.total_bytes);
-    // The runtime's limit covers only responses that are being sent. The shard separately makes requests wait when all
-    // its responses reach their limit.
-    rt.send_bytes_max = conf.memory.response_bytes / usize::from(shards) / 4;
-    rt.receive_bytes_max = (conf.memory.request_bytes / usize::from(shards)).max(RECEIVE_BYTES_MIN);
+    rt.send_bytes_max = conf.memory.response_bytes / usize::from(shards);
+    rt.unreserved_bytes_max = (conf.memory.request_bytes / usize::from(shards)).max(RECEIVE_BYTES_MIN);
     rt.connections_max = (conf.memory.connections_max / usize::from(shards)).min(CONNECTIONS_PER_SHARD_MAX);
     rt.signals = true;
     rt.flush_scope = match conf.flush_scope {

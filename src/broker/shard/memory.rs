@@ -1,6 +1,6 @@
 //! Reports the usage of the broker's memory pools in metrics and log messages.
 //!
-//! Groups, transactions and producer state charge their memory to their pools directly. The other pools are divided
+//! The pools that can borrow are charged directly. The other pools are divided
 //! evenly among the shards, and each shard enforces its share without shared counters. `MemoryReport` adds up the usage
 //! of these shares for the metrics.
 
@@ -40,7 +40,6 @@ impl<B: BrokerRuntime> MemoryReport<B> {
             (PoolKind::Cache, store.cache_bytes),
             (PoolKind::Appends, store.append_bytes),
             (PoolKind::Compaction, store.compaction_bytes),
-            (PoolKind::Requests, size(runtime.receive_bytes.get())),
             (PoolKind::Responses, responses),
             (PoolKind::FetchSessions, sessions),
             (PoolKind::Replication, parts.replication.reply_bytes() + size(runtime.peer_receive_bytes.get())),

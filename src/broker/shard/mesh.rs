@@ -47,9 +47,13 @@ impl<M: Mesh<ShardMessage>> BufferedMesh<M> {
         }
     }
 
-    /// Waits until no message is buffered.
+    /// Whether no message is buffered.
+    pub(super) fn has_room(&self) -> bool {
+        self.overflow.borrow().is_empty()
+    }
+
     pub(super) async fn wait_for_room(&self) {
-        self.room.until(|| self.overflow.borrow().is_empty()).await;
+        self.room.until(|| self.has_room()).await;
     }
 
     /// Waits until a message is buffered.

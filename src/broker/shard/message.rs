@@ -491,7 +491,7 @@ impl<Op: fmt::Debug, Reply> fmt::Debug for BrokerCalls<Op, Reply> {
 #[derive(Debug)]
 pub enum FetchEvent {
     /// One shard's replies to a read attempt (`round`), each with its position in the fetch.
-    Read { round: u32, replies: Vec<(u32, ReadReply)>, is_from_disk: bool },
+    Read { round: u32, replies: Vec<(u32, ReadReply)> },
     /// A partition has received records since the fetch last read it.
     MoreRecords,
 }
@@ -507,6 +507,8 @@ pub struct ReadBudget {
     pub watch: bool,
     /// Whether the reads return only offsets and errors, and not even a first batch.
     pub without_records: bool,
+    /// The partition for whose first batch a consumer's fetch has reserved memory, and the reserved bytes.
+    pub large_batch: Option<(TopicPartition, usize)>,
 }
 
 /// A producer in one partition.

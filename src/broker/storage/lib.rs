@@ -25,8 +25,8 @@ pub use error::StorageError;
 pub use files::read_whole;
 pub use journal::Replayed;
 pub use log::{
-    Batches, LogConf, ReadPlan, RepairError, Salvaged, Supplied, TimestampAndOffset, TimestampPlan, Wanted,
-    batches_within,
+    Batches, LogConf, ReadOutcome, ReadPlan, RepairError, Salvaged, Supplied, TimestampAndOffset,
+    TimestampPlan, Wanted, batches_within,
 };
 pub use reserve::{RETRY_PAUSE, Reserve};
 pub use status::{Claim, LogState, LogStatus};

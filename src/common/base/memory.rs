@@ -5,6 +5,9 @@
 //! have only a multiple of the memory that is still free (dynamic thresholds: Choudhury and Hahne, IEEE/ACM
 //! Transactions on Networking, 1998). A holder that takes all it can leaves room for holders that have less.
 //!
+//! Each pool has a floor that no other pool can take. Beyond its floor, a pool may borrow from memory that all pools
+//! have in common.
+//!
 //! All shards share the counters of a pool without a lock. Two shards may be granted the same free memory at the same
 //! time, so a pool can be exceeded by one allocation per shard.
 
@@ -17,13 +20,30 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 /// The number of usage counters in a pool. Users or topics whose names have the same hash share a counter.
 const HOLDERS: usize = 1024;
 
-/// A user or topic may create new state while it holds less than this multiple of the pool's free memory. A sole user
-/// can thus fill 3/4 of the pool.
-const NEW_STATE_FACTOR: usize = 3;
+/// How much of a pool a sole holder can fill. The number is the multiple of the free memory that a holder may have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Share {
+    /// For buffers that can as well be smaller.
+    TwoThirds = 2,
+    /// For new state and for large buffers, which must leave room for the same holder's ordinary work.
+    ThreeQuarters = 3,
+    /// For the growth of existing state, and for ordinary buffers.
+    SevenEighths = 7,
+}
 
-/// The existing state of a user or topic may grow up to this multiple of the pool's free memory. A sole user can thus
-/// fill 7/8 of the pool.
-const GROWTH_FACTOR: usize = 7;
+impl Share {
+    /// The most bytes that a holder can take, so that it then holds no more than its multiple of the free memory.
+    #[must_use]
+    pub fn room(self, held: usize, free: usize) -> usize {
+        free.saturating_mul(self as usize).saturating_sub(held) / (self as usize + 1)
+    }
+
+    /// Whether a holder may take a buffer, which can't be divided. A holder of nothing may take all free memory.
+    #[must_use]
+    pub fn allows(self, bytes: usize, held: usize, free: usize) -> bool {
+        free.checked_sub(bytes).is_some_and(|left| held <= left.saturating_mul(self as usize))
+    }
+}
 
 /// What a pool is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,8 +51,8 @@ pub enum PoolKind {
     Cache,
     Appends,
     Requests,
-    LargeRequests,
     Responses,
+    LargeBatches,
     Replication,
     Groups,
     Transactions,
@@ -48,8 +68,8 @@ impl PoolKind {
         (PoolKind::Cache, "cache"),
         (PoolKind::Appends, "appends"),
         (PoolKind::Requests, "requests"),
-        (PoolKind::LargeRequests, "large_requests"),
         (PoolKind::Responses, "responses"),
+        (PoolKind::LargeBatches, "large_batches"),
         (PoolKind::Replication, "replication"),
         (PoolKind::Groups, "groups"),
         (PoolKind::Transactions, "transactions"),
@@ -58,6 +78,13 @@ impl PoolKind {
         (PoolKind::Connections, "connections"),
         (PoolKind::Compaction, "compaction"),
     ];
+
+    /// Whether the pool may use the common memory.
+    #[must_use]
+    pub fn borrows(self) -> bool {
+        use PoolKind::{Groups, LargeBatches, Producers, Requests, Transactions};
+        matches!(self, Requests | LargeBatches | Groups | Transactions | Producers)
+    }
 }
 
 /// The pools of one broker. Clones share the pools.
@@ -66,8 +93,10 @@ pub struct Pools([Arc<Pool>; PoolKind::ALL.len()]);
 
 impl Pools {
     #[must_use]
-    pub fn new(limit_of: &dyn Fn(PoolKind) -> usize) -> Self {
-        Pools(PoolKind::ALL.map(|(kind, _)| Pool::new(limit_of(kind))))
+    pub fn new(floor_of: &dyn Fn(PoolKind) -> usize, common_bytes: usize) -> Self {
+        let common = Arc::new(Common { bytes: common_bytes, lent: AtomicUsize::new(0) });
+        let pool = |kind: PoolKind| Pool::with(floor_of(kind), kind.borrows().then(|| common.clone()));
+        Pools(PoolKind::ALL.map(|(kind, _)| pool(kind)))
     }
 
     #[must_use]
@@ -77,13 +106,25 @@ impl Pools {
 }
 
 /// The user or the topic that memory is billed to.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Holder(usize);
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Holder(u16);
 
 impl Holder {
     #[must_use]
     pub fn named(name: &str) -> Self {
-        Holder(name_hash(name) as usize % HOLDERS)
+        Holder::from_number(name_hash(name) as u16)
+    }
+
+    /// The inverse of `number`.
+    #[must_use]
+    pub fn from_number(number: u16) -> Self {
+        Holder(number % HOLDERS as u16)
+    }
+
+    /// A compact form, which is below 1,024.
+    #[must_use]
+    pub fn number(self) -> u16 {
+        self.0
     }
 }
 
@@ -100,32 +141,51 @@ pub fn tree_bytes(len: usize, entry_bytes: usize) -> usize {
     if len == 0 { 0 } else { entry_bytes * (2 * len).max(12) }
 }
 
+/// The memory from which pools borrow.
+struct Common {
+    bytes: usize,
+    /// The sum of `Pool::borrowed`.
+    lent: AtomicUsize,
+}
+
 /// One part of the broker's memory.
 pub struct Pool {
-    limit: usize,
+    floor: usize,
+    common: Option<Arc<Common>>,
+    /// The part of the common memory that other pools can't have.
+    borrowed: AtomicUsize,
     used: AtomicUsize,
     /// The part of `used` that is billed to users or topics. State that was loaded from a log isn't billed, because the
     /// log doesn't record who created it.
     billed: AtomicUsize,
     billed_by_holder: [AtomicUsize; HOLDERS],
     refusals: AtomicU64,
+    evictions: AtomicU64,
 }
 
 impl fmt::Debug for Pool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Pool({} of {} bytes)", self.used(), self.limit)
+        write!(f, "Pool({} of {} bytes)", self.used(), self.limit())
     }
 }
 
 impl Pool {
+    /// A pool that can't borrow.
     #[must_use]
     pub fn new(limit: usize) -> Arc<Self> {
+        Pool::with(limit, None)
+    }
+
+    fn with(floor: usize, common: Option<Arc<Common>>) -> Arc<Self> {
         Arc::new(Pool {
-            limit,
+            floor,
+            common,
+            borrowed: AtomicUsize::new(0),
             used: AtomicUsize::new(0),
             billed: AtomicUsize::new(0),
             billed_by_holder: [const { AtomicUsize::new(0) }; HOLDERS],
             refusals: AtomicU64::new(0),
+            evictions: AtomicU64::new(0),
         })
     }
 
@@ -134,9 +194,18 @@ impl Pool {
         Pool::new(usize::MAX)
     }
 
+    /// The memory that no other pool can take.
+    #[must_use]
+    pub fn floor(&self) -> usize {
+        self.floor
+    }
+
+    /// The floor, and the common memory that the other pools leave now.
     #[must_use]
     pub fn limit(&self) -> usize {
-        self.limit
+        let of_others =
+            |common: &Common| common.lent.load(Relaxed).saturating_sub(self.borrowed.load(Relaxed));
+        self.floor + self.common.as_deref().map_or(0, |common| common.bytes.saturating_sub(of_others(common)))
     }
 
     #[must_use]
@@ -154,49 +223,88 @@ impl Pool {
         self.refusals.fetch_add(1, Relaxed);
     }
 
-    /// Reserves memory without billing it to a user or topic. Returns false if too little is free.
+    /// The number of idle entries that were removed before their time, to make room.
     #[must_use]
-    pub fn try_take(&self, bytes: usize) -> bool {
-        let more = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= self.limit);
-        self.used.fetch_update(Relaxed, Relaxed, more).is_ok()
+    pub fn evictions(&self) -> u64 {
+        self.evictions.load(Relaxed)
+    }
+
+    pub fn count_evictions(&self, count: usize) {
+        self.evictions.fetch_add(count as u64, Relaxed);
+    }
+
+    /// The bytes that are billed to a user or topic.
+    #[must_use]
+    pub fn held_by(&self, holder: Holder) -> usize {
+        self.billed_by_holder[usize::from(holder.0)].load(Relaxed)
+    }
+
+    /// Reserves a buffer, if the holder's share allows it. `rebill` returns it.
+    #[must_use]
+    pub fn try_take(&self, holder: Holder, bytes: usize, share: Share) -> bool {
+        let (limit, held) = (self.limit(), self.held_by(holder));
+        let more = |used: usize| share.allows(bytes, held, limit.saturating_sub(used)).then(|| used + bytes);
+        let is_taken = self.used.fetch_update(Relaxed, Relaxed, more).is_ok();
+        if is_taken {
+            self.change_billed(holder, 0, bytes);
+            self.update_borrowed();
+        }
+        is_taken
+    }
+
+    /// Records that a holder's allocation has changed its size, even if the pool then exceeds its limit.
+    pub fn rebill(&self, holder: Holder, before: usize, after: usize) {
+        self.change_billed(holder, before, after);
+        self.resize(before, after);
+    }
+
+    fn change_billed(&self, holder: Holder, before: usize, after: usize) {
+        change(&self.billed, before, after);
+        change(&self.billed_by_holder[usize::from(holder.0)], before, after);
+    }
+
+    /// A pool also borrows the eighth that its largest holder must leave free. Other pools could otherwise take the room
+    /// that is meant for its smaller holders.
+    fn update_borrowed(&self) {
+        let Some(common) = &self.common else { return };
+        let kept_free = self.billed.load(Relaxed) / Share::SevenEighths as usize;
+        let borrowed = (self.used() + kept_free).saturating_sub(self.floor);
+        if borrowed != self.borrowed.load(Relaxed) {
+            change(&common.lent, self.borrowed.swap(borrowed, Relaxed), borrowed);
+        }
     }
 
     /// Records that an unbilled allocation has changed its size, even if the pool then exceeds its limit.
     pub fn resize(&self, before: usize, after: usize) {
         change(&self.used, before, after);
+        self.update_borrowed();
     }
 
     /// The bytes of new state, such as new groups, that a user or topic may still create.
     #[must_use]
     pub fn room_for_new_state(&self, holder: Holder) -> usize {
-        self.room(holder, self.used(), NEW_STATE_FACTOR)
+        Share::ThreeQuarters.room(self.held_by(holder), self.limit().saturating_sub(self.used()))
     }
 
     /// The bytes by which the existing state of a user or topic may grow. State loaded from logs counts as three
     /// quarters of the pool at most, so that groups can still rebalance after the operator has lowered the limit below
     /// their size.
-    fn room_for_growth(&self, holder: Holder) -> usize {
-        let billed = self.billed.load(Relaxed);
-        let loaded = self.used().saturating_sub(billed).min(self.limit / 4 * 3);
-        self.room(holder, loaded + billed, GROWTH_FACTOR)
-    }
-
-    /// The largest `room` for which `held + room <= factor * (free - room)`.
-    fn room(&self, holder: Holder, used: usize, factor: usize) -> usize {
-        let (free, held) = (self.limit.saturating_sub(used), self.billed_by_holder[holder.0].load(Relaxed));
-        free.saturating_mul(factor).saturating_sub(held) / (factor + 1)
+    #[must_use]
+    pub fn room_for_growth(&self, holder: Holder) -> usize {
+        let (limit, billed) = (self.limit(), self.billed.load(Relaxed));
+        let loaded = self.used().saturating_sub(billed).min(limit / 4 * 3);
+        Share::SevenEighths.room(self.held_by(holder), limit.saturating_sub(loaded + billed))
     }
 
     fn replace(&self, before: Account, after: Account) {
-        let of_holder = |account: Account| &self.billed_by_holder[account.holder.unwrap_or_default().0];
-        change(&self.used, before.bytes, after.bytes);
-        change(&self.billed, before.billed(), after.billed());
+        let holder = |account: Account| account.holder.unwrap_or_default();
         if before.holder == after.holder {
-            change(of_holder(after), before.billed(), after.billed());
+            self.change_billed(holder(after), before.billed(), after.billed());
         } else {
-            change(of_holder(before), before.billed(), 0);
-            change(of_holder(after), 0, after.billed());
+            self.change_billed(holder(before), before.billed(), 0);
+            self.change_billed(holder(after), 0, after.billed());
         }
+        self.resize(before.bytes, after.bytes);
     }
 }
 
@@ -345,8 +453,35 @@ mod tests {
     }
 
     #[test]
+    fn a_pool_borrows_what_the_others_leave_and_keeps_its_floor() {
+        let pools = Pools::new(&|_| 1000, 15_000);
+        let [groups, ids, requests] =
+            [PoolKind::Groups, PoolKind::Transactions, PoolKind::Requests].map(|kind| pools.of(kind));
+        let (mut of_groups, mut of_ids) = (Ledger::new(groups.clone()), Ledger::new(ids.clone()));
+        assert_eq!(flood(&mut of_groups, "mallory"), 120);
+        assert_eq!(flood(&mut of_ids, "mallory"), 24);
+        assert!(requests.try_take(Holder::default(), requests.limit(), Share::ThreeQuarters));
+        assert!(flood(&mut of_groups, "alice") > 0, "other pools haven't taken the room for newcomers");
+        requests.resize(0, 100_000);
+        assert_eq!([ids.limit(), pools.of(PoolKind::Cache).limit()], [1000; 2]);
+        requests.resize(100_000, 0);
+        requests.rebill(Holder::default(), requests.used(), 0);
+        drop((of_groups, of_ids));
+        assert_eq!([groups.limit(), ids.limit(), requests.limit()], [16_000; 3]);
+    }
+
+    #[test]
+    fn a_holder_of_nothing_gets_any_buffer_that_fits() {
+        let (pool, [alice, mallory]) = (Pool::new(800), ["alice", "mallory"].map(Holder::named));
+        let take = |holder, bytes, share| (0..).take_while(|_| pool.try_take(holder, bytes, share)).count();
+        assert_eq!(take(mallory, 100, Share::ThreeQuarters), 6);
+        assert_eq!(take(mallory, 10, Share::SevenEighths), 10);
+        assert_eq!([101, 100].map(|bytes| take(alice, bytes, Share::ThreeQuarters)), [0, 1]);
+    }
+
+    #[test]
     fn each_kind_has_its_own_pool() {
-        let pools = Pools::new(&|kind| kind as usize);
+        let pools = Pools::new(&|kind| kind as usize, 0);
         assert!(PoolKind::ALL.iter().enumerate().all(|(nth, (kind, _))| pools.of(*kind).limit() == nth));
     }
 }

@@ -27,7 +27,11 @@ pub(super) struct MemoryDemands {
     pub(super) has_tls: bool,
 }
 
-/// Memory limits by purpose, for all shards together.
+/// Groups, transactions and producers each keep this fraction (1/4) of their share as their floor. The rest is common
+/// memory, because few clusters have much of all three.
+const STATE_FLOOR_SHARE: usize = 4;
+
+/// The floor of each pool, for all shards together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemorySettings {
     /// `memory.bytes`, or its default.
@@ -38,9 +42,9 @@ pub struct MemorySettings {
     pub append_bytes: usize,
     /// Requests of clients, from their arrival until they are processed.
     pub request_bytes: usize,
-    /// Requests that are too large for a shard's part of `request_bytes`. The longest frame must fit, because
-    /// some clients' defaults allow requests of 100 MiB.
-    large_request_bytes: usize,
+    /// The longest frame, which is 100 MiB with the defaults of some clients. One must always fit into the pool of requests
+    /// beside `request_bytes`, and into the pool of large batches on its way to a consumer.
+    longest_frame_bytes: usize,
     /// Responses that clients haven't read yet.
     pub response_bytes: usize,
     /// The size of each of the three parts of replication memory (see `REPLICATION_PARTS`).
@@ -54,6 +58,8 @@ pub struct MemorySettings {
     pub connection_bytes: usize,
     /// Memory for the map of record keys that compaction builds.
     pub compaction_bytes: usize,
+    /// The memory that pools borrow beyond their floors.
+    pub common_bytes: usize,
 }
 
 impl MemorySettings {
@@ -64,18 +70,21 @@ impl MemorySettings {
         let share = |percent: usize| total / 100 * percent;
         let buffers = |percent| share(percent).clamp(16 * MIB, 2048 * MIB);
         let state = |percent, least: usize| share(percent).max(least.min(total / 4)).max(4 * MIB);
+        let states = [state(10, 64 * MIB), state(2, 8 * MIB), state(8, 32 * MIB)];
+        let [group_bytes, transaction_bytes, producer_bytes] = states.map(|bytes| bytes / STATE_FLOOR_SHARE);
         let connection_bytes = if demands.has_tls { TLS_CONNECTION_BYTES } else { CONNECTION_BYTES };
         let mut memory = MemorySettings {
             total_bytes: total,
             tail_cache_bytes: 0,
             append_bytes: buffers(8),
             request_bytes: buffers(7),
-            large_request_bytes: demands.request_bytes_max.max(2 * MIB),
+            longest_frame_bytes: demands.request_bytes_max.max(2 * MIB),
             response_bytes: buffers(10),
             replication_part_bytes: if demands.has_peers { buffers(3) } else { 0 },
-            group_bytes: state(10, 64 * MIB),
-            transaction_bytes: state(2, 8 * MIB),
-            producer_bytes: state(8, 32 * MIB),
+            group_bytes,
+            transaction_bytes,
+            producer_bytes,
+            common_bytes: states.iter().sum::<usize>() - group_bytes - transaction_bytes - producer_bytes,
             fetch_session_bytes: share(1).max(8 * MIB),
             connections_max: (share(3) / connection_bytes).max(CONNECTIONS_MIN),
             connection_bytes,
@@ -88,13 +97,12 @@ impl MemorySettings {
         memory
     }
 
-    #[must_use]
-    pub fn limit(&self, kind: PoolKind) -> usize {
+    fn floor(&self, kind: PoolKind) -> usize {
         match kind {
             PoolKind::Cache => self.tail_cache_bytes,
             PoolKind::Appends => self.append_bytes,
-            PoolKind::Requests => self.request_bytes,
-            PoolKind::LargeRequests => self.large_request_bytes,
+            PoolKind::Requests => self.request_bytes + self.longest_frame_bytes,
+            PoolKind::LargeBatches => self.longest_frame_bytes,
             PoolKind::Responses => self.response_bytes,
             PoolKind::Replication => REPLICATION_PARTS * self.replication_part_bytes,
             PoolKind::Groups => self.group_bytes,
@@ -106,16 +114,16 @@ impl MemorySettings {
         }
     }
 
-    /// The sum of the limits of all pools. It exceeds `total_bytes` if the pools' minimum sizes don't fit.
+    /// The sum of all floors and the common memory. It exceeds `total_bytes` if the pools' minimum sizes don't fit.
     #[must_use]
     pub fn sum_of_limits(&self) -> usize {
-        PoolKind::ALL.iter().fold(0, |sum, (kind, _)| sum.saturating_add(self.limit(*kind)))
+        PoolKind::ALL.iter().fold(self.common_bytes, |sum, (kind, _)| sum.saturating_add(self.floor(*kind)))
     }
 
     /// Creates the empty pools of a broker.
     #[must_use]
     pub fn new_pools(&self) -> Pools {
-        Pools::new(&|kind| self.limit(kind))
+        Pools::new(&|kind| self.floor(kind), self.common_bytes)
     }
 }
 
@@ -133,8 +141,8 @@ mod tests {
 
     #[test]
     fn the_pools_add_up_to_the_total() {
-        for (has_tls, least) in [(false, 896), (true, 1280)] {
-            for total_bytes in [least, 1408, 8192, 1 << 20].map(|mib| mib * MIB) {
+        for (has_tls, least) in [(false, 1472), (true, 1760)] {
+            for total_bytes in [least, 2048, 8192, 1 << 20].map(|mib| mib * MIB) {
                 let memory = MemorySettings::divide(MemoryDemands { total_bytes, has_tls, ..CLUSTER });
                 assert_eq!(memory.sum_of_limits(), total_bytes, "{memory:?}");
             }
@@ -144,8 +152,8 @@ mod tests {
     #[test]
     fn memory_for_compaction_is_taken_from_the_cache() {
         let usual = MemorySettings::divide(MemoryDemands { total_bytes: 4000 * MIB, ..CLUSTER });
-        let more = MemoryDemands { total_bytes: 4000 * MIB, compaction_bytes: 500 * MIB, ..CLUSTER };
+        let more = MemoryDemands { total_bytes: 4000 * MIB, compaction_bytes: 200 * MIB, ..CLUSTER };
         assert_eq!(usual.compaction_bytes, 120 * MIB);
-        assert_eq!(MemorySettings::divide(more).tail_cache_bytes, usual.tail_cache_bytes - 380 * MIB);
+        assert_eq!(MemorySettings::divide(more).tail_cache_bytes, usual.tail_cache_bytes - 80 * MIB);
     }
 }

@@ -1,6 +1,7 @@
 //! Connections to clients and to other nodes, as sequences of frames.
 
 use bytes::Bytes;
+use ringlog_base::memory::Holder;
 use std::cell::Cell;
 use std::fmt;
 use std::future::Future;
@@ -42,7 +43,7 @@ impl fmt::Display for NetError {
             }
             NetError::FrameLength(length) => write!(f, "a frame claims {length} bytes"),
             NetError::TimedOut => f.write_str("no data arrived in time"),
-            NetError::Budget => f.write_str("no receive memory left"),
+            NetError::Budget => f.write_str("the request has found no memory in time; raise memory.bytes"),
             NetError::Evicted => f.write_str("the client hasn't authenticated, and others need the room"),
             NetError::Tls(why) => write!(f, "TLS failed: {why}"),
             NetError::Unreachable(why) => write!(f, "unreachable: {why}"),
@@ -95,6 +96,10 @@ pub trait FrameReader: 'static {
     /// Sets whether the client still has to log in. Until it has, the connection may be closed with `Evicted`. A client
     /// in its TLS handshake counts as not logged in even without this call.
     fn set_login_pending(&mut self, is_pending: bool);
+
+    /// Counts a client's connection, and the memory of its next frames, towards the share of a user. If there are too
+    /// many connections, the user who has the most loses one, which may be this connection.
+    fn bill_to(&mut self, user: Holder);
 }
 
 /// Observes the peer of a connection without reading from it.

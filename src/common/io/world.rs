@@ -64,7 +64,7 @@ pub trait World: Clone + 'static {
     /// Lets other ready tasks of this shard run. Loops that may never run out of work must call this.
     fn yield_now(&self) -> impl Future<Output = ()> + 'static;
 
-    /// Reports that responses are waiting for memory held by unsent data for slow clients. For a while, slow clients
-    /// are then disconnected sooner.
+    /// Reports that requests wait for memory that unsent responses hold. For a second, clients that receive nothing at
+    /// all are then disconnected sooner.
     fn disconnect_slow_clients_sooner(&self);
 }

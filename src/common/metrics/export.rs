@@ -1,6 +1,6 @@
 //! The metrics of all shards as text.
 
-use super::families::{MEMORY_LIMIT, MEMORY_REFUSALS, MEMORY_USED, REQUEST_SECONDS};
+use super::families::{MEMORY_EVICTIONS, MEMORY_LIMIT, MEMORY_REFUSALS, MEMORY_USED, REQUEST_SECONDS};
 use super::histogram::HistogramSnapshot;
 use super::node::NodeMetrics;
 use super::runtime::RuntimeMetrics;
@@ -95,6 +95,7 @@ impl Registry {
         write(MEMORY_USED, |pool| pool.used() as u64);
         write(MEMORY_LIMIT, |pool| pool.limit() as u64);
         write(MEMORY_REFUSALS, Pool::refusals);
+        write(MEMORY_EVICTIONS, Pool::evictions);
     }
 }
 

@@ -73,9 +73,11 @@ families! {
     Gauge OLDEST_TRANSACTION = "oldest_transaction_seconds",
         "Age of the oldest open transaction that this broker coordinates; 0 if none is open.";
     Gauge MEMORY_USED = "memory_used_bytes", "Memory in use, by pool.";
-    Gauge MEMORY_LIMIT = "memory_limit_bytes", "The part of memory.bytes that a pool may use.";
+    Gauge MEMORY_LIMIT = "memory_limit_bytes", "The part of memory.bytes that a pool may use now: its floor, and what it can borrow.";
     Counter MEMORY_REFUSALS = "memory_refusals_total",
         "Times that a pool had no room for a group, a transaction or a producer, by pool.";
+    Counter MEMORY_EVICTIONS = "memory_evictions_total",
+        "Idle transactional IDs that were removed before their expiration to make room, by pool.";
     Histogram REQUEST_SECONDS = "request_seconds",
         "Time that requests spend in each stage, sampled from one request in eight.";
     Counter PROCESS_CPU = "process_cpu_seconds_total", "Processor time used by the process.";

@@ -254,6 +254,8 @@ pub struct ReadReply {
     pub aborted: Option<Vec<(i64, Offset)>>,
     /// A size limit cut the records short, so waiting for more data wouldn't change the reply.
     pub is_size_limited: bool,
+    /// The size of a first batch that wasn't read from the disk, because the reader has reserved too little memory.
+    pub unread_batch_bytes: usize,
     /// The read was shortened so that many partitions advance together. The reader's next fetch should go on with the
     /// partitions that got nothing.
     pub takes_turns: bool,

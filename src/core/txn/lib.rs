@@ -14,6 +14,7 @@ mod coordinator;
 mod record;
 mod settings;
 mod state;
+mod table;
 
 pub use coordinator::{MarkerOrder, MarkerResult, TxnCoordinator, TxnEffects, TxnEvent};
 pub use record::TxnRecord;

@@ -49,6 +49,11 @@ impl State {
         self as i8
     }
 
+    /// Whether no transaction is open or being ended.
+    pub(super) fn is_idle(self) -> bool {
+        matches!(self, State::Empty | State::CompleteCommit | State::CompleteAbort)
+    }
+
     /// Whether the end of the transaction is decided, but markers are still being written.
     pub(super) fn is_decided(self) -> bool {
         matches!(self, State::PrepareCommit | State::PrepareAbort)
@@ -83,10 +88,10 @@ const NO_EPOCH: ProducerEpoch = ProducerEpoch(-1);
 /// The last epoch that a producer can get. The epoch after it is reserved for fencing (`isEpochExhausted`).
 pub(super) const LAST_EPOCH: ProducerEpoch = ProducerEpoch(i16::MAX - 1);
 
-/// Approximate memory of a transactional ID without partitions: its state, its entry in the memory ledger, its timer,
-/// and the root node of its partition set.
-pub(super) fn id_memory_bytes(id: &str) -> usize {
-    1024 + 2 * id.len()
+/// Approximate memory of an open transaction without partitions: its state, its timer, and the root node of its
+/// partition set.
+pub(super) fn active_memory_bytes(id: &str) -> usize {
+    1024 + id.len()
 }
 
 /// Approximate memory of a partition in a transaction, and in the progress of the transaction's markers.
@@ -165,9 +170,9 @@ impl Txn {
         ProducerIdentity { id: self.producer, epoch: self.epoch }
     }
 
-    /// Approximate memory that the coordinator needs for this state.
+    /// Approximate memory that the coordinator needs while the transaction is open or being ended.
     pub(super) fn memory_bytes(&self) -> usize {
-        id_memory_bytes(&self.id) + self.partitions.iter().map(partition_memory_bytes).sum::<usize>()
+        active_memory_bytes(&self.id) + self.partitions.iter().map(partition_memory_bytes).sum::<usize>()
     }
 
     /// An upper bound for the size of the state's record.

@@ -1,235 +1,265 @@
 //! The receive budget of one shard: bounds the bytes that peers can make it hold.
 //!
-//! A frame takes its share of the budget once its beginning has arrived (`beginnings`), and returns the share when the
-//! last reader of its bytes has dropped them. If too little is left, the frame waits in a queue, for a limited time.
+//! A frame reserves its size once its beginning has arrived (`beginnings`), and returns it when the last reader of its
+//! bytes has dropped them. So a frame that has begun can always finish, however slowly it arrives.
 //!
-//! A large frame would take most of the budget or not fit at all. It takes its share from a pool that all shards have in
-//! common, and waits in a queue of its own, so it never holds up ordinary frames.
+//! The memory comes from a pool that all shards share, and is billed to the frame's user. The frames of a user who
+//! already holds much wait, while those of other users pass. Large frames have a queue of their own, and a smaller share.
 
 use crate::local::AutoResetEvent;
-use ringlog_base::memory::Pool;
+use ringlog_base::memory::{Holder, Pool, Share};
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A shard's memory limit for received frames, with the queues of frames that wait for memory.
+/// Frames up to this size are ordinary. The default of `max.request.size` in Java's producer is half of it.
+const ORDINARY_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// The memory of one frame, and the user who pays for it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Charge {
+    pub(super) user: Holder,
+    pub(super) bytes: usize,
+}
+
+impl Charge {
+    fn is_large(self) -> bool {
+        self.bytes > ORDINARY_BYTES_MAX
+    }
+}
+
+/// A shard's part of the memory for received frames, with the frames that wait for memory.
 pub(super) struct ReceiveBudget {
-    bytes_max: usize,
-    used_bytes: Cell<usize>,
-    large_frames: Arc<Pool>,
-    /// The waiting requests for ordinary frames, and those for large frames.
-    queues: [RefCell<VecDeque<Rc<WaitingRequest>>>; 2],
+    pool: Arc<Pool>,
+    users: RefCell<BTreeMap<Holder, Account>>,
+    /// The number of frames that wait in `acquire`.
+    waiting: Cell<usize>,
 }
 
-/// A queued request for a share of the budget.
-struct WaitingRequest {
-    bytes: usize,
-    /// When the request expires, on the shard's clock.
-    deadline: Duration,
-    state: Cell<RequestState>,
-    state_changed: AutoResetEvent,
+/// What one user has on this shard.
+#[derive(Default)]
+struct Account {
+    used_bytes: usize,
+    /// The bytes that are taken from the pool. Unused bytes are returned only at the next tick, so that a steady stream
+    /// of frames touches no counter of other shards.
+    taken_bytes: usize,
+    /// The waiting ordinary frames, and the waiting large frames.
+    queues: [VecDeque<Rc<WaitingFrame>>; 2],
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum RequestState {
-    Waiting,
-    Granted,
-    Expired,
-    /// The bytes were claimed, or the request was dropped.
-    Done,
-}
-
-impl ReceiveBudget {
-    pub(super) fn new(bytes_max: usize, large_frames: Arc<Pool>) -> Self {
-        ReceiveBudget { bytes_max, used_bytes: Cell::new(0), large_frames, queues: Default::default() }
-    }
-
-    pub(super) fn used_bytes(&self) -> usize {
-        self.used_bytes.get()
-    }
-
-    /// Whether any request is waiting. Buffers whose readers are gone are then reclaimed sooner.
-    pub(super) fn has_waiters(&self) -> bool {
-        self.queues.iter().any(|queue| !queue.borrow().is_empty())
-    }
-
-    fn is_large(&self, bytes: usize) -> bool {
-        bytes > self.bytes_max / 2
-    }
-
-    fn try_take(&self, bytes: usize) -> bool {
-        if self.is_large(bytes) {
-            return self.large_frames.try_take(bytes);
-        }
-        let fits = self.used_bytes.get() + bytes <= self.bytes_max;
+impl Account {
+    fn try_take(&mut self, pool: &Pool, charge: Charge) -> bool {
+        let missing = (self.used_bytes + charge.bytes).saturating_sub(self.taken_bytes);
+        let share = if charge.is_large() { Share::ThreeQuarters } else { Share::SevenEighths };
+        let fits = missing == 0 || pool.try_take(charge.user, missing, share);
         if fits {
-            self.used_bytes.set(self.used_bytes.get() + bytes);
+            self.taken_bytes += missing;
+            self.used_bytes += charge.bytes;
         }
         fits
     }
 
-    fn queue(&self, bytes: usize) -> &RefCell<VecDeque<Rc<WaitingRequest>>> {
-        &self.queues[usize::from(self.is_large(bytes))]
-    }
-
-    /// Reserves memory for one frame, if enough is free and no earlier request waits.
-    pub(super) fn try_acquire(&self, bytes: usize) -> bool {
-        self.queue(bytes).borrow().is_empty() && self.try_take(bytes)
-    }
-
-    /// Reserves memory for one frame, after all earlier requests. Returns false if that isn't possible before
-    /// `deadline`, and at once if the frame can never fit.
-    pub(super) async fn acquire(&self, bytes: usize, deadline: Duration) -> bool {
-        if self.try_acquire(bytes) {
-            return true;
-        }
-        if self.is_large(bytes) && bytes > self.large_frames.limit() {
-            return false;
-        }
-        let (state, state_changed) = (Cell::new(RequestState::Waiting), AutoResetEvent::default());
-        let request = Rc::new(WaitingRequest { bytes, deadline, state, state_changed });
-        self.queue(bytes).borrow_mut().push_back(Rc::clone(&request));
-        let guard = RequestGuard { budget: self, request };
-        loop {
-            guard.request.state_changed.wait().await;
-            match guard.request.state.get() {
-                RequestState::Granted => {
-                    guard.request.state.set(RequestState::Done);
-                    return true;
-                }
-                RequestState::Waiting => {}
-                RequestState::Expired | RequestState::Done => return false,
-            }
-        }
-    }
-
-    /// Releases the memory reserved for one frame, and grants waiting requests.
-    pub(super) fn release(&self, bytes: usize) {
-        if self.is_large(bytes) {
-            self.large_frames.resize(bytes, 0);
-        } else {
-            self.used_bytes
-                .set(self.used_bytes.get().checked_sub(bytes).expect("only taken bytes are returned"));
-        }
-        self.grant_waiting();
-    }
-
-    /// Fails the waiting requests whose deadline has passed.
-    pub(super) fn expire(&self, now: Duration) {
-        for queue in &self.queues {
-            for request in queue.borrow().iter().filter(|request| request.deadline <= now) {
-                if request.state.get() == RequestState::Waiting {
-                    request.state.set(RequestState::Expired);
-                    request.state_changed.set();
-                }
-            }
-        }
-        self.grant_waiting();
-    }
-
-    /// Grants the waiting requests of each queue in order, as far as they fit.
-    fn grant_waiting(&self) {
-        for queue in &self.queues {
-            let mut queue = queue.borrow_mut();
-            while let Some(first) = queue.front() {
-                if first.state.get() == RequestState::Waiting {
-                    if !self.try_take(first.bytes) {
+    /// Grants the waiting frames of each queue in order, as far as they fit.
+    fn grant_waiting(&mut self, pool: &Pool) {
+        for queue in 0..self.queues.len() {
+            while let Some(first) = self.queues[queue].front().cloned() {
+                if first.state.get() == WaitState::Waiting {
+                    if !self.try_take(pool, first.charge) {
                         break;
                     }
-                    first.state.set(RequestState::Granted);
-                    first.state_changed.set();
+                    first.end_wait(WaitState::Granted);
                 }
-                queue.pop_front();
+                self.queues[queue].pop_front();
             }
         }
     }
 }
 
-/// Removes a request from its queue when dropped. Bytes that were granted but not claimed are returned.
-struct RequestGuard<'a> {
-    budget: &'a ReceiveBudget,
-    request: Rc<WaitingRequest>,
+struct WaitingFrame {
+    charge: Charge,
+    /// When the wait ends, on the shard's clock.
+    deadline: Duration,
+    state: Cell<WaitState>,
+    state_changed: AutoResetEvent,
 }
 
-impl Drop for RequestGuard<'_> {
-    fn drop(&mut self) {
-        match self.request.state.replace(RequestState::Done) {
-            RequestState::Granted => self.budget.release(self.request.bytes),
-            RequestState::Waiting => self.budget.grant_waiting(),
-            RequestState::Expired | RequestState::Done => {}
+impl WaitingFrame {
+    fn end_wait(&self, state: WaitState) {
+        self.state.set(state);
+        self.state_changed.set();
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WaitState {
+    Waiting,
+    Granted,
+    /// The bytes were claimed, the deadline has passed, or the frame was dropped.
+    Done,
+}
+
+impl ReceiveBudget {
+    pub(super) fn new(pool: Arc<Pool>) -> Self {
+        ReceiveBudget { pool, users: RefCell::default(), waiting: Cell::new(0) }
+    }
+
+    pub(super) fn used_bytes(&self) -> usize {
+        self.users.borrow().values().map(|account| account.used_bytes).sum()
+    }
+
+    /// Whether any frame is waiting. Buffers whose readers are gone are then reclaimed sooner.
+    pub(super) fn has_waiters(&self) -> bool {
+        self.waiting.get() > 0
+    }
+
+    /// Reserves memory for one frame, if the user's share allows it and no earlier frame of the user waits.
+    pub(super) fn try_acquire(&self, charge: Charge) -> bool {
+        let mut users = self.users.borrow_mut();
+        let account = users.entry(charge.user).or_default();
+        account.queues[usize::from(charge.is_large())].is_empty() && account.try_take(&self.pool, charge)
+    }
+
+    /// Reserves memory for one frame, after the user's earlier frames. Returns false if that isn't possible before
+    /// `deadline`.
+    pub(super) async fn acquire(&self, charge: Charge, deadline: Duration) -> bool {
+        if self.try_acquire(charge) {
+            return true;
         }
+        let (state, state_changed) = (Cell::new(WaitState::Waiting), AutoResetEvent::default());
+        let frame = Rc::new(WaitingFrame { charge, deadline, state, state_changed });
+        let queue = usize::from(charge.is_large());
+        self.users.borrow_mut().entry(charge.user).or_default().queues[queue].push_back(Rc::clone(&frame));
+        self.waiting.set(self.waiting.get() + 1);
+        let guard = WaitGuard { budget: self, frame };
+        while guard.frame.state.get() == WaitState::Waiting {
+            guard.frame.state_changed.wait().await;
+        }
+        guard.frame.state.replace(WaitState::Done) == WaitState::Granted
+    }
+
+    /// Releases the memory of one frame. The user's next frames get it at once, and other users at the next tick.
+    pub(super) fn release(&self, charge: Charge) {
+        if let Some(account) = self.users.borrow_mut().get_mut(&charge.user) {
+            account.used_bytes =
+                account.used_bytes.checked_sub(charge.bytes).expect("only taken bytes are returned");
+            if !self.has_waiters() {
+                return;
+            }
+            // The pool has to decide again, or this user would keep its memory however many others wait.
+            self.pool.rebill(charge.user, account.taken_bytes, account.used_bytes);
+            account.taken_bytes = account.used_bytes;
+            account.grant_waiting(&self.pool);
+        }
+    }
+
+    /// Returns unused memory to the pool, ends the waits whose deadline has passed, and grants what fits now.
+    pub(super) fn tick(&self, now: Duration) {
+        let mut users = self.users.borrow_mut();
+        users.retain(|user, account| {
+            self.pool.rebill(*user, account.taken_bytes, account.used_bytes);
+            account.taken_bytes = account.used_bytes;
+            account.used_bytes > 0 || account.queues.iter().any(|queue| !queue.is_empty())
+        });
+        for account in users.values_mut() {
+            for queue in &account.queues {
+                let expired = queue.iter().take_while(|frame| frame.deadline <= now);
+                let expired = expired.filter(|frame| frame.state.get() == WaitState::Waiting);
+                expired.for_each(|frame| frame.end_wait(WaitState::Done));
+            }
+            account.grant_waiting(&self.pool);
+        }
+    }
+}
+
+/// Ends a frame's wait when dropped. Bytes that were granted but not claimed are returned.
+struct WaitGuard<'a> {
+    budget: &'a ReceiveBudget,
+    frame: Rc<WaitingFrame>,
+}
+
+impl Drop for WaitGuard<'_> {
+    fn drop(&mut self) {
+        let is_granted = self.frame.state.replace(WaitState::Done) == WaitState::Granted;
+        let charge = self.frame.charge;
+        self.budget.release(Charge { bytes: if is_granted { charge.bytes } else { 0 }, ..charge });
+        self.budget.waiting.set(self.budget.waiting.get() - 1);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Pool, ReceiveBudget};
+    use super::*;
     use futures_lite::future::{block_on, poll_once, zip};
     use std::pin::pin;
-    use std::time::Duration;
 
     const LATER: Duration = Duration::from_secs(10);
+    const MIB: usize = 1 << 20;
 
-    /// A budget of 100 bytes, of which 90 are taken.
+    fn of(user: &str, bytes: usize) -> Charge {
+        Charge { user: Holder::named(user), bytes }
+    }
+
+    /// A budget of 100 bytes, of which Alice has taken 80.
     fn nearly_spent() -> ReceiveBudget {
-        let budget = ReceiveBudget::new(100, Pool::new(0));
-        assert!(budget.try_take(45) && budget.try_take(45));
+        let budget = ReceiveBudget::new(Pool::new(100));
+        assert!(budget.try_acquire(of("alice", 40)) && budget.try_acquire(of("alice", 40)));
         budget
     }
 
     #[test]
-    fn waiting_requests_are_granted_in_order_as_bytes_are_released() {
+    fn a_users_frames_wait_in_order_and_those_of_other_users_pass() {
         let budget = nearly_spent();
         block_on(async {
-            let (mut first, mut second) = (pin!(budget.acquire(50, LATER)), pin!(budget.acquire(5, LATER)));
+            let mut first = pin!(budget.acquire(of("alice", 30), LATER));
+            let mut second = pin!(budget.acquire(of("alice", 5), LATER));
             assert!(poll_once(&mut first).await.is_none());
-            assert!(poll_once(&mut second).await.is_none(), "5 would fit, but 50 was requested before");
-            budget.release(45);
+            assert!(poll_once(&mut second).await.is_none(), "5 would fit, but 30 was requested before");
+            assert!(budget.try_acquire(of("bob", 10)));
+            budget.release(of("alice", 40));
             assert_eq!(zip(first, second).await, (true, true));
         });
-        assert_eq!(budget.used_bytes(), 100);
+        assert_eq!((budget.used_bytes(), budget.has_waiters()), (85, false));
     }
 
     #[test]
-    fn an_expired_request_lets_the_next_one_be_granted() {
+    fn an_expired_frame_lets_the_next_one_be_granted() {
         let budget = nearly_spent();
         block_on(async {
-            let mut first = pin!(budget.acquire(50, Duration::from_secs(1)));
-            let mut second = pin!(budget.acquire(10, LATER));
+            let mut first = pin!(budget.acquire(of("alice", 50), Duration::from_secs(1)));
+            let mut second = pin!(budget.acquire(of("alice", 5), LATER));
             assert!(poll_once(&mut first).await.is_none() && poll_once(&mut second).await.is_none());
-            budget.expire(Duration::from_secs(2));
+            budget.tick(Duration::from_secs(2));
             assert_eq!(zip(first, second).await, (false, true));
-            assert!(!budget.acquire(101, LATER).await, "more than the whole budget");
         });
     }
 
     #[test]
-    fn a_dropped_request_releases_its_grant() {
+    fn a_dropped_frame_releases_its_grant() {
         let budget = nearly_spent();
         {
-            let mut waiting = Box::pin(budget.acquire(20, LATER));
+            let mut waiting = Box::pin(budget.acquire(of("alice", 20), LATER));
             assert!(block_on(poll_once(&mut waiting)).is_none());
-            budget.release(45);
-            assert_eq!(budget.used_bytes(), 65);
+            budget.release(of("alice", 40));
+            assert_eq!(budget.used_bytes(), 60);
         }
-        assert_eq!(budget.used_bytes(), 45);
+        assert_eq!(budget.used_bytes(), 40);
     }
 
     #[test]
-    fn large_frames_of_all_shards_take_turns_and_hold_up_no_other_frame() {
-        let pool = Pool::new(1000);
-        let (one, other) = (ReceiveBudget::new(100, pool.clone()), ReceiveBudget::new(100, pool.clone()));
+    fn large_frames_of_all_shards_take_turns_and_hold_up_no_ordinary_frame() {
+        let pool = Pool::new(120 * MIB);
+        let (one, other) = (ReceiveBudget::new(pool.clone()), ReceiveBudget::new(pool.clone()));
         block_on(async {
-            assert!(one.acquire(1000, LATER).await);
-            let mut large = pin!(other.acquire(600, LATER));
+            assert!(one.try_acquire(of("alice", 100 * MIB)));
+            let mut large = pin!(other.acquire(of("alice", 60 * MIB), LATER));
             assert!(poll_once(&mut large).await.is_none());
-            assert!(one.acquire(50, LATER).await && other.acquire(50, LATER).await);
-            one.release(1000);
-            other.expire(Duration::ZERO);
+            assert!(other.try_acquire(of("alice", MIB)));
+            one.release(of("alice", 100 * MIB));
+            [&one, &other].into_iter().for_each(|budget| budget.tick(Duration::ZERO));
             assert!(large.await);
         });
-        assert_eq!((pool.used(), other.used_bytes()), (600, 50));
+        assert_eq!(pool.used(), 61 * MIB);
     }
 }

@@ -8,7 +8,7 @@
 //! is the last one, the buffer can be reused for another frame (`BytesMut::try_reclaim`), and its share returns to the
 //! budget.
 
-use super::budget::ReceiveBudget;
+use super::budget::{Charge, ReceiveBudget};
 use bytes::{Bytes, BytesMut};
 use std::cell::{Cell, RefCell};
 
@@ -46,15 +46,15 @@ const SWEEP_MAX: usize = 2048;
 pub(super) struct FrameBuffer {
     /// The received bytes. The capacity is that of the buffer.
     pub(super) bytes: BytesMut,
-    /// The bytes that this buffer has taken from the budget.
-    pub(super) charge: usize,
+    /// What this buffer has taken from the budget.
+    pub(super) charge: Charge,
 }
 
 /// A buffer that readers may still be using.
 struct BufferInUse {
     handle: BytesMut,
     capacity: usize,
-    charge: usize,
+    charge: Charge,
 }
 
 pub(super) struct ReceiveBuffers {
@@ -128,10 +128,10 @@ impl ReceiveBuffers {
     }
 
     /// Allocates a buffer of `capacity_for(len)` bytes. Its memory is committed as bytes arrive.
-    pub(super) fn allocate(&self, len: usize, charge: usize) -> FrameBuffer {
+    pub(super) fn allocate(&self, len: usize) -> FrameBuffer {
         let capacity = Self::capacity_for(len);
         let bytes = self.take_free(capacity).unwrap_or_else(|| BytesMut::with_capacity(capacity));
-        FrameBuffer { bytes, charge }
+        FrameBuffer { bytes, charge: Charge::default() }
     }
 
     fn take_free(&self, capacity: usize) -> Option<BytesMut> {
@@ -170,10 +170,10 @@ impl ReceiveBuffers {
 
     /// Reserves memory in the receive budget without waiting. Only `sweep` releases the memory of processed frames, so
     /// it runs first if the budget is exhausted.
-    pub(super) fn try_acquire(&self, bytes: usize) -> bool {
-        self.budget.try_acquire(bytes) || {
+    pub(super) fn try_acquire(&self, charge: Charge) -> bool {
+        self.budget.try_acquire(charge) || {
             self.sweep_some(SWEEP_MAX);
-            self.budget.try_acquire(bytes)
+            self.budget.try_acquire(charge)
         }
     }
 

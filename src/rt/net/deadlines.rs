@@ -5,7 +5,9 @@
 //! that wait for it.
 
 use super::sys;
+use ringlog_base::memory::Holder;
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::os::fd::RawFd;
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,34 +20,21 @@ pub(crate) struct Deadlines {
     fd: RawFd,
     /// Position in `ConnectionTable::connections`.
     index: Cell<usize>,
-    read_by: Cell<Duration>,
-    write_by: Cell<Duration>,
-    /// Start of the period in which the peer must accept a minimum number of bytes (see `writer`).
-    send_period_start: Cell<Duration>,
-    /// Start of the period in which the peer must send a minimum number of bytes of its current frame. `Duration::MAX`
-    /// unless a partly received frame has reserved memory in the receive budget.
-    receive_period_start: Cell<Duration>,
+    /// The end of the current wait for data, or for a connection attempt.
+    deadline: Cell<Duration>,
+    /// While a send waits, the time at which the peer last made progress. Otherwise `Duration::MAX`.
+    send_stalled_since: Cell<Duration>,
+    /// The unacknowledged bytes at the last check of the current wait.
+    unacknowledged_bytes: Cell<Option<usize>>,
+    /// The user whose share of the connections includes this connection.
+    user: Cell<Option<Holder>>,
     /// Only clients are disconnected under memory pressure. A disconnected node would request the same data again, so
     /// on a slow network its response would never arrive.
     is_client: bool,
     has_expired: Cell<bool>,
 }
 
-/// Whether a deadline applies to receiving or to sending.
-#[derive(Clone, Copy)]
-pub(super) enum IoDirection {
-    Read,
-    Write,
-}
-
 impl Deadlines {
-    fn deadline(&self, direction: IoDirection) -> &Cell<Duration> {
-        match direction {
-            IoDirection::Read => &self.read_by,
-            IoDirection::Write => &self.write_by,
-        }
-    }
-
     /// Whether the connection was ended because of a timeout.
     pub(super) fn has_expired(&self) -> bool {
         self.has_expired.get()
@@ -57,54 +46,50 @@ impl Deadlines {
         sys::shutdown(self.fd);
     }
 
-    /// Restarts the period in which the peer must accept a minimum number of bytes.
-    pub(super) fn start_send_period(&self, now: Duration) {
-        self.send_period_start.set(now);
-    }
-
-    /// Restarts the period in which the peer must send a minimum number of bytes. `Duration::MAX` turns the check off.
-    pub(super) fn start_receive_period(&self, now: Duration) {
-        self.receive_period_start.set(now);
-    }
-
     pub(super) fn is_client(&self) -> bool {
         self.is_client
     }
 
-    /// Whether the connection has exceeded a deadline. Under memory pressure, a client must also accept a minimum
-    /// number of bytes within `slow_send_max`, and send a minimum number within `slow_receive_max`.
-    fn is_overdue(
-        &self,
-        now: Duration,
-        slow_send_max: Option<Duration>,
-        slow_receive_max: Option<Duration>,
-    ) -> bool {
-        let is_too_slow = |deadline: &Cell<Duration>, since: &Cell<Duration>, max: Option<Duration>| {
-            let is_waiting = self.is_client && deadline.get() != Duration::MAX;
-            is_waiting && max.is_some_and(|max| now.saturating_sub(since.get()) >= max)
-        };
-        now >= self.read_by.get()
-            || now >= self.write_by.get()
-            || is_too_slow(&self.write_by, &self.send_period_start, slow_send_max)
-            || is_too_slow(&self.read_by, &self.receive_period_start, slow_receive_max)
+    /// Whether the connection has exceeded its deadline, or its peer has accepted nothing for too long.
+    fn is_overdue(&self, now: Duration, stall: StallLimits) -> bool {
+        if self.send_stalled_since.get() != Duration::MAX {
+            // A socket becomes writable only when a third of its buffer is free, which takes long on a slow network.
+            let bytes = sys::unacknowledged_bytes(self.fd);
+            if self.unacknowledged_bytes.replace(Some(bytes)).is_some_and(|before| bytes < before) {
+                self.send_stalled_since.set(now);
+            }
+        }
+        let stall_max = if self.is_client { stall.of_clients } else { stall.of_nodes };
+        now >= self.deadline.get() || now.saturating_sub(self.send_stalled_since.get()) >= stall_max
     }
 
     /// Sets a deadline that is valid until the returned guard is dropped.
-    pub(super) fn set(&self, direction: IoDirection, deadline: Duration) -> DeadlineGuard<'_> {
-        self.deadline(direction).set(deadline);
-        DeadlineGuard { deadlines: self, direction }
+    pub(super) fn set(&self, deadline: Duration) -> WaitGuard<'_> {
+        self.deadline.set(deadline);
+        WaitGuard(&self.deadline)
+    }
+
+    /// Watches the peer's progress until the returned guard is dropped.
+    pub(super) fn begin_send_wait(&self, now: Duration) -> WaitGuard<'_> {
+        self.send_stalled_since.set(now);
+        self.unacknowledged_bytes.set(None);
+        WaitGuard(&self.send_stalled_since)
     }
 }
 
-/// A wait with a deadline. Dropping it clears the deadline.
-pub(super) struct DeadlineGuard<'a> {
-    deadlines: &'a Deadlines,
-    direction: IoDirection,
+/// How long peers may accept none of the data that is sent to them.
+#[derive(Clone, Copy)]
+pub(super) struct StallLimits {
+    pub(super) of_clients: Duration,
+    pub(super) of_nodes: Duration,
 }
 
-impl Drop for DeadlineGuard<'_> {
+/// A wait that can time out. Dropping it ends the wait.
+pub(super) struct WaitGuard<'a>(&'a Cell<Duration>);
+
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
-        self.deadlines.deadline(self.direction).set(Duration::MAX);
+        self.0.set(Duration::MAX);
     }
 }
 
@@ -112,6 +97,8 @@ impl Drop for DeadlineGuard<'_> {
 #[derive(Default)]
 pub(super) struct ConnectionTable {
     connections: RefCell<Vec<Rc<Deadlines>>>,
+    /// The number of connections of each user. Clients that haven't authenticated and nodes have no user.
+    of_users: RefCell<BTreeMap<Holder, usize>>,
     /// Where the next `sweep` continues.
     sweep_position: Cell<usize>,
 }
@@ -128,10 +115,10 @@ impl ConnectionTable {
         let deadlines = Rc::new(Deadlines {
             fd,
             index: Cell::new(connections.len()),
-            read_by: Cell::new(Duration::MAX),
-            write_by: Cell::new(Duration::MAX),
-            send_period_start: Cell::new(Duration::ZERO),
-            receive_period_start: Cell::new(Duration::MAX),
+            deadline: Cell::new(Duration::MAX),
+            send_stalled_since: Cell::new(Duration::MAX),
+            unacknowledged_bytes: Cell::new(None),
+            user: Cell::new(None),
             is_client,
             has_expired: Cell::new(false),
         });
@@ -141,6 +128,7 @@ impl ConnectionTable {
 
     /// Removes a connection. Must be called before its descriptor is closed.
     pub(super) fn remove(&self, deadlines: &Deadlines) {
+        self.set_user(deadlines, None);
         let mut connections = self.connections.borrow_mut();
         let index = deadlines.index.get();
         connections.swap_remove(index);
@@ -149,15 +137,37 @@ impl ConnectionTable {
         }
     }
 
+    fn set_user(&self, connection: &Deadlines, user: Option<Holder>) {
+        let mut of_users = self.of_users.borrow_mut();
+        if let Some(before) = connection.user.replace(user) {
+            *of_users.entry(before).or_default() -= 1;
+        }
+        if let Some(user) = user {
+            *of_users.entry(user).or_default() += 1;
+        }
+    }
+
+    /// Counts a connection for a user. If all users then have more than `max` connections, one is shut down, and true is
+    /// returned. That is this connection if no user has more. Otherwise the user with the most connections loses the one
+    /// that has been idle longest.
+    pub(super) fn count_for(&self, connection: &Deadlines, user: Holder, max: usize) -> bool {
+        self.set_user(connection, Some(user));
+        let (connections, of_users) = (self.connections.borrow(), self.of_users.borrow());
+        if connections.len() <= max || of_users.values().sum::<usize>() <= max {
+            return false;
+        }
+        let most = of_users.iter().max_by_key(|(it, count)| (**count, **it == user)).map(|(it, _)| *it);
+        drop(of_users);
+        let of_other = connections.iter().filter(|it| most != Some(user) && it.user.get() == most);
+        let loser = of_other.min_by_key(|it| it.deadline.get()).map_or(connection, |it| it);
+        self.set_user(loser, None);
+        sys::shutdown(loser.fd);
+        true
+    }
+
     /// Checks a share of the connections that is proportional to `elapsed`, the time since the last call. Returns how
-    /// many connections timed out. The limits are those of `Deadlines::is_overdue`.
-    pub(super) fn sweep(
-        &self,
-        now: Duration,
-        elapsed: Duration,
-        slow_send_max: Option<Duration>,
-        slow_receive_max: Option<Duration>,
-    ) -> usize {
+    /// many connections timed out.
+    pub(super) fn sweep(&self, now: Duration, elapsed: Duration, stall: StallLimits) -> usize {
         let connections = self.connections.borrow();
         let part = elapsed.as_secs_f64() / CHECK_INTERVAL.as_secs_f64();
         let count = ((connections.len() as f64 * part).ceil() as usize).min(connections.len());
@@ -166,7 +176,7 @@ impl ConnectionTable {
             let at = self.sweep_position.get() % connections.len();
             self.sweep_position.set(at + 1);
             let deadlines = &connections[at];
-            if deadlines.is_overdue(now, slow_send_max, slow_receive_max) {
+            if deadlines.is_overdue(now, stall) {
                 ended += usize::from(!deadlines.has_expired());
                 // This may shut the connection down a second time, because a multishot receive can miss the end of the
                 // stream (`Arrivals::cancel`).

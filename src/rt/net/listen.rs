@@ -29,6 +29,15 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
+/// A shard accepts this fraction (1/16) of connections beyond its limit. Only the login tells whether a new client or a
+/// client of another user has to go.
+const LOGIN_SHARE: usize = 16;
+
+/// What an operator can do about each limit on connections.
+pub(super) const MEMORY_LIMIT: &str =
+    "the user who has the most loses one; memory.bytes and shards bound them";
+const DESCRIPTOR_LIMIT: &str = "`ulimit -n` and LimitNOFILE= bound them";
+
 /// Length of the accept queue; the kernel caps it at `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
 
@@ -172,7 +181,7 @@ impl Listeners {
                 AcceptEvent::MakeRoom(listener) => {
                     world.net().strangers.make_room(listener, world.net().turn_start());
                 }
-                AcceptEvent::DescriptorsReserved => count_rejected(world),
+                AcceptEvent::DescriptorsReserved => world.net().count_refused_connection(DESCRIPTOR_LIMIT),
                 AcceptEvent::AcceptFailed(error) => count_failure(world, &error),
                 AcceptEvent::ListenFailed(error) => return Err(ListenError { address: self.address, error }),
             }
@@ -201,25 +210,18 @@ fn start_connection(
     on_stream: &impl Fn(SocketStream),
 ) {
     let net = world.net();
-    let is_full = |leaving| net.connections.len().saturating_sub(leaving) >= net.limits.connections_max;
-    if permit.is_some() && is_full(0) && is_full(net.strangers.make_room(None, net.turn_start())) {
-        return count_rejected(world);
+    let (open, max) = (net.connections.len(), net.limits.connections_max);
+    if permit.is_some() && open >= max {
+        let leaving = net.strangers.make_room(None, net.turn_start());
+        if open.saturating_sub(leaving) >= max + max / LOGIN_SHARE {
+            return net.count_refused_connection(MEMORY_LIMIT);
+        }
     }
     // Fails only if the connection has ended already, which its reader will notice.
     let _ = SockRef::from(&socket).set_tcp_nodelay(true);
     net.metrics.connections_accepted_total.add(1);
     let tls = tls.as_ref().map(TlsSession::server);
     on_stream(SocketStream::new(socket, std::rc::Rc::clone(net), tls, permit));
-}
-
-/// Counts and logs a connection that was closed at once because there are too many.
-fn count_rejected(world: &RtWorld) {
-    let refused = world.net().metrics.connections_refused_total.add(1);
-    // A client that keeps reconnecting must not fill the log: log refusals 1, 2, 4, 8, …
-    if refused.is_power_of_two() {
-        let (shard, open) = (world.shard().0, world.net().connections.len());
-        tracing::warn!(shard, open, refused, "too many connections; `ulimit -n` and LimitNOFILE= bound them");
-    }
 }
 
 fn count_over_limit(world: &RtWorld, address: IpAddr, limit: u32) {

@@ -60,8 +60,8 @@ use accept_queue::AcceptQueues;
 use beginnings::Beginnings;
 use budget::ReceiveBudget;
 use buffers::ReceiveBuffers;
-use deadlines::ConnectionTable;
-use ringlog_base::memory::Pool;
+use deadlines::{ConnectionTable, Deadlines, StallLimits};
+use ringlog_base::memory::{Holder, Pool};
 use ringlog_metrics::RuntimeMetrics;
 use splice::SplicePipe;
 use splice_budget::SpliceBudget;
@@ -73,9 +73,8 @@ use strangers::Strangers;
 use tls::handshakes::{CLIENT_HANDSHAKES_MAX, Handshakes};
 use tls::socket::TlsBuffers;
 
-/// While other frames wait for receive memory, a client that has reserved some must send `reader::HURRIED_BYTES_MIN`
-/// more of its frame within this time.
-const SLOW_RECEIVE_MAX: Duration = Duration::from_secs(2);
+/// How long a shortage of memory lasts after it was last reported.
+const SHORTAGE_TIME: Duration = Duration::from_millis(1500);
 
 /// After a small commit, the shard expects another one for this long.
 const SHORT_TURNS_TIME: Duration = Duration::from_millis(20);
@@ -83,19 +82,12 @@ const SHORT_TURNS_TIME: Duration = Duration::from_millis(20);
 /// Limits on the resources that peers may occupy on one shard. See `RtConf`.
 #[derive(Clone, Copy)]
 pub(super) struct NetLimits {
-    /// The receive budget: bytes of frames that are incomplete or still in use.
-    pub(super) receive_bytes_max: usize,
-    /// How long an incomplete frame waits for its share of the receive budget.
+    pub(super) unreserved_bytes_max: usize,
     pub(super) receive_wait_max: Duration,
-    /// The time in which a partly received frame must grow by the minimum amount (`reader::PROGRESS_BYTES_MIN`).
     pub(super) slow_frame_max: Duration,
-    /// How long a peer may accept none of the data sent to it.
     pub(super) send_stall_max: Duration,
-    /// If the shard has more unsent bytes than this, it is under memory pressure.
     pub(super) send_bytes_max: usize,
-    /// Under memory pressure, the time in which a peer must accept `writer::PROGRESS_BYTES_MIN`.
     pub(super) slow_send_max: Duration,
-    /// Number of open connections at which new clients are rejected.
     pub(super) connections_max: usize,
 }
 
@@ -127,7 +119,7 @@ pub(super) struct NetShard {
     turn_start: Cell<Duration>,
     /// Bytes that peers haven't accepted yet.
     unsent_bytes: Cell<usize>,
-    /// Until this time, the shard counts as under memory pressure, even if few bytes are unsent.
+    /// Until this time, requests are known to wait for the memory of responses.
     memory_short_until: Cell<Duration>,
     /// Until this time, large responses are sent in small steps.
     short_turns_until: Cell<Duration>,
@@ -142,7 +134,7 @@ impl NetShard {
         metrics: Arc<RuntimeMetrics>,
     ) -> Self {
         let limits = conf.net;
-        let budget = ReceiveBudget::new(limits.receive_bytes_max, conf.large_frames.clone());
+        let budget = ReceiveBudget::new(conf.receive_memory.clone());
         NetShard {
             clock: conf.clock,
             ring,
@@ -153,13 +145,13 @@ impl NetShard {
             splice_pipe: SplicePipe::open().ok(),
             splice_budget: SpliceBudget::default(),
             client_buffers: ReceiveBuffers::new(budget),
-            peer_buffers: ReceiveBuffers::new(ReceiveBudget::new(RECEIVE_BYTES_MAX, Pool::new(0))),
-            beginnings: Beginnings::new(limits.receive_bytes_max),
+            peer_buffers: ReceiveBuffers::new(ReceiveBudget::new(Pool::new(RECEIVE_BYTES_MAX))),
+            beginnings: Beginnings::new(limits.unreserved_bytes_max),
             tls_buffers: TlsBuffers::default(),
             client_handshakes: Handshakes::new(CLIENT_HANDSHAKES_MAX),
             peer_handshakes: Handshakes::new(usize::MAX),
             connections: ConnectionTable::default(),
-            strangers: Strangers::new(limits.receive_bytes_max),
+            strangers: Strangers::new(limits.unreserved_bytes_max),
             lacks_kernel_tls: Cell::new(false),
             limits,
             turn_start: Cell::new(Duration::ZERO),
@@ -174,12 +166,29 @@ impl NetShard {
     pub(super) fn tick(&self, now: Duration, elapsed: Duration) {
         for buffers in [&self.client_buffers, &self.peer_buffers] {
             buffers.sweep();
-            buffers.budget().expire(now);
+            buffers.budget().tick(now);
         }
-        let slow_receive_max = self.client_buffers.budget().has_waiters().then_some(SLOW_RECEIVE_MAX);
-        let slow_send_max = self.is_memory_short(now).then_some(self.limits.slow_send_max);
-        let ended = self.connections.sweep(now, elapsed, slow_send_max, slow_receive_max);
+        let NetLimits { slow_send_max, send_stall_max, .. } = self.limits;
+        let of_clients = if now < self.memory_short_until.get() { slow_send_max } else { send_stall_max };
+        let ended =
+            self.connections.sweep(now, elapsed, StallLimits { of_clients, of_nodes: send_stall_max });
         self.metrics.connections_timed_out_total.add(ended as u64);
+    }
+
+    /// Counts a client's connection towards its user's share of the connections.
+    fn count_connection(&self, connection: &Deadlines, user: Holder) {
+        if self.connections.count_for(connection, user, self.limits.connections_max) {
+            self.count_refused_connection(listen::MEMORY_LIMIT);
+        }
+    }
+
+    /// Counts and logs a connection that was closed because there are too many.
+    fn count_refused_connection(&self, advice: &str) {
+        let refused = self.metrics.connections_refused_total.add(1);
+        // A client that keeps reconnecting must not fill the log: log refusals 1, 2, 4, 8, …
+        if refused.is_power_of_two() {
+            tracing::warn!(open_on_shard = self.connections.len(), refused, "too many connections; {advice}");
+        }
     }
 
     /// The pipe through which to splice `bytes`, if they lie in an arena and splicing is worth its cost.
@@ -190,17 +199,9 @@ impl NetShard {
         (is_allowed || is_large && self.arena_map.is_marked_or_reread(bytes)).then_some(pipe)
     }
 
-    /// Called when a task waits for memory that slow peers hold. Puts the shard under memory pressure for long enough
-    /// to close their connections.
+    /// Called about once a second while a task waits for memory that stalled clients may hold.
     pub(super) fn begin_memory_shortage(&self, now: Duration) {
-        // Allow for a peer that has only just begun to receive: it must be slow for `slow_send_max`, and the next
-        // check may come up to `CHECK_INTERVAL` later.
-        self.memory_short_until.set(now + 2 * self.limits.slow_send_max + deadlines::CHECK_INTERVAL);
-    }
-
-    /// Whether the shard is under memory pressure from unsent data.
-    fn is_memory_short(&self, now: Duration) -> bool {
-        self.unsent_bytes.get() > self.limits.send_bytes_max || now < self.memory_short_until.get()
+        self.memory_short_until.set(now + SHORTAGE_TIME);
     }
 
     /// Accepted connections on their way to this shard.
@@ -208,11 +209,9 @@ impl NetShard {
         &self.accept_queues
     }
 
-    /// Whether tasks wait for memory that other shards may return without notice, or that slow peers hold.
+    /// Whether tasks wait for memory that other shards may return without notice.
     pub(super) fn needs_frequent_ticks(&self) -> bool {
-        self.client_buffers.budget().has_waiters()
-            || self.peer_buffers.budget().has_waiters()
-            || self.is_memory_short(self.turn_start.get())
+        self.client_buffers.budget().has_waiters() || self.peer_buffers.budget().has_waiters()
     }
 
     pub(super) fn begin_turn(&self, now: Duration) {

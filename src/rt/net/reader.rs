@@ -1,6 +1,7 @@
 //! The receiving half of a connection: splits the byte stream into frames.
 
 use super::NetLimits;
+use super::budget::Charge;
 use super::buffers::{
     COPY_BYTES_MAX, FrameBuffer, KEPT_BUFFER_BYTES_MAX, READ_BYTES_LARGE_FRAMES, READ_BYTES_SMALL_FRAMES,
     ReceiveBuffers,
@@ -8,20 +9,11 @@ use super::buffers::{
 use super::stream::Socket;
 use crate::local::yield_now;
 use bytes::{Buf, Bytes, BytesMut};
+use ringlog_base::memory::Holder;
 use ringlog_io::{FrameReader, NetError};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
-
-/// The number of bytes by which a partly received frame must grow within `NetLimits::slow_frame_max`. A large frame
-/// must grow by 1/64 of its length. Otherwise a peer could occupy 100 MiB by sending very slowly.
-const PROGRESS_BYTES_MIN: usize = 16 * 1024;
-const PROGRESS_SHARE: usize = 64;
-
-/// Progress that a client's frame must make within `SLOW_RECEIVE_MAX` while other frames wait for the budget:
-/// `HURRIED_BYTES_MIN`, or for a large frame this fraction (1/8) of its length.
-const HURRIED_BYTES_MIN: usize = 64 * 1024;
-const HURRIED_SHARE: usize = 8;
 
 /// Bytes of a frame that are received before memory for the whole frame is reserved in the receive budget. Shorter
 /// frames need no reservation.
@@ -46,6 +38,8 @@ const TURN_FRAMES_MAX: u32 = 64;
 /// stopped.
 pub struct SocketReader {
     socket: Rc<Socket>,
+    /// The user who pays for the memory of the frames.
+    user: Holder,
     /// Received bytes that haven't been returned yet: the start of the next frame, after its length field. Empty while
     /// the connection waits.
     received: BytesMut,
@@ -64,16 +58,11 @@ pub struct SocketReader {
     progress_at: Option<Rc<Cell<Duration>>>,
 }
 
-/// Tracks how much of a frame has arrived in the current period of `NetLimits::slow_frame_max`.
-struct FrameProgress {
-    since: Duration,
-    bytes: usize,
-}
-
 impl SocketReader {
     pub(super) fn new(socket: Rc<Socket>) -> Self {
         SocketReader {
             socket,
+            user: Holder::default(),
             received: BytesMut::new(),
             length_field: [0; 4],
             length_field_len: 0,
@@ -154,7 +143,7 @@ impl SocketReader {
         // A very large frame first gets a small buffer. The full-size buffer is allocated only when the peer has filled
         // the small buffer.
         let initial_len = if len > KEPT_BUFFER_BYTES_MAX { STARTED_FRAME_BYTES } else { len };
-        let mut buffer = self.buffers().allocate(initial_len, 0);
+        let mut buffer = self.buffers().allocate(initial_len);
         let prefix = self.received.split();
         buffer.bytes.extend_from_slice(&prefix);
         self.received = BytesMut::new();
@@ -168,12 +157,12 @@ impl SocketReader {
     /// The limit for unauthenticated clients has counted their buffers in full, so these stay.
     fn move_to_small_buffer(&mut self) {
         let is_large = |(buffer, _): &mut (FrameBuffer, usize)| {
-            buffer.charge == 0
+            buffer.charge.bytes == 0
                 && buffer.bytes.capacity() > LATE_RESERVATION_BYTES_MAX
                 && !self.socket.is_stranger()
         };
         let Some((large, len)) = self.partial_frame.take_if(is_large) else { return };
-        let mut small = self.buffers().allocate(STARTED_FRAME_BYTES, 0);
+        let mut small = self.buffers().allocate(STARTED_FRAME_BYTES);
         small.bytes.extend_from_slice(&large.bytes);
         self.socket.net().metrics.received_bytes_copied_total.add(large.bytes.len() as u64);
         self.buffers().discard(large);
@@ -183,7 +172,7 @@ impl SocketReader {
     /// Reserves memory in the receive budget for the whole frame, once its first bytes have arrived.
     async fn acquire_full_buffer(&mut self) -> Result<(), NetError> {
         let Some((_, len)) = self.partial_frame else { return Ok(()) };
-        let full_charge = ReceiveBuffers::capacity_for(len);
+        let full_charge = Charge { user: self.user, bytes: ReceiveBuffers::capacity_for(len) };
         let deadline = self.now().saturating_add(self.limits().receive_wait_max);
         if !self.buffers().try_acquire(full_charge) {
             self.move_to_small_buffer();
@@ -192,30 +181,26 @@ impl SocketReader {
             }
         }
         let Some((mut buffer, _)) = self.partial_frame.take() else { return Ok(()) };
-        buffer.charge = full_charge;
-        self.socket.deadlines().start_receive_period(self.socket.net().turn_start());
         if buffer.bytes.capacity() < len {
-            let mut larger = self.buffers().allocate(len, full_charge);
+            let mut larger = self.buffers().allocate(len);
             larger.bytes.extend_from_slice(&buffer.bytes);
             self.socket.net().metrics.received_bytes_copied_total.add(buffer.bytes.len() as u64);
-            // The small buffer's share of the budget has moved to the larger buffer.
-            buffer.charge = 0;
             self.buffers().discard(buffer);
             buffer = larger;
         }
+        buffer.charge = full_charge;
         self.partial_frame = Some((buffer, len));
         Ok(())
     }
 
-    /// Receives the rest of a frame into its separate buffer.
+    /// Receives the rest of a frame into its separate buffer. The frame may take any time while its bytes keep coming.
     async fn complete_partial_frame(&mut self) -> Result<Bytes, NetError> {
-        let mut progress = FrameProgress { since: self.now(), bytes: 0 };
-        let mut hurried_bytes = 0;
+        let mut deadline = None;
         loop {
             let Some((buffer, len)) = &mut self.partial_frame else {
                 unreachable!("only called with a partial frame")
             };
-            let has_share = buffer.charge > 0 || *len <= STARTED_FRAME_BYTES;
+            let has_share = buffer.charge.bytes > 0 || *len <= STARTED_FRAME_BYTES;
             let reserves_late = || *len <= LATE_RESERVATION_BYTES_MAX || self.socket.is_stranger();
             let end = if has_share || reserves_late() { *len } else { STARTED_FRAME_BYTES };
             let limit = end.saturating_sub(buffer.bytes.len());
@@ -228,12 +213,7 @@ impl SocketReader {
             }
             match self.socket.receive_more(&mut buffer.bytes, limit) {
                 Some(Ok(bytes)) if bytes > 0 => {
-                    progress.bytes += bytes;
-                    hurried_bytes += bytes;
-                    if buffer.charge > 0 && hurried_bytes >= HURRIED_BYTES_MIN.max(*len / HURRIED_SHARE) {
-                        hurried_bytes = 0;
-                        self.socket.deadlines().start_receive_period(self.socket.net().turn_start());
-                    }
+                    deadline = None;
                     if let Some(at) = &self.progress_at {
                         at.set(self.socket.net().turn_start());
                     }
@@ -242,12 +222,9 @@ impl SocketReader {
                 }
                 Some(_) => return Err(self.socket.end_reason()),
                 None => {
-                    let (has_charge, received) = (buffer.charge > 0, buffer.bytes.len());
-                    let required = PROGRESS_BYTES_MIN.max(*len / PROGRESS_SHARE);
-                    if progress.bytes >= required {
-                        progress = FrameProgress { since: self.now(), bytes: 0 };
-                    }
-                    let deadline = progress.since.saturating_add(self.limits().slow_frame_max);
+                    let (has_charge, received) = (buffer.charge.bytes > 0, buffer.bytes.len());
+                    let deadline = *deadline
+                        .get_or_insert_with(|| self.now().saturating_add(self.limits().slow_frame_max));
                     let is_beginning = !has_charge && self.socket.deadlines().is_client();
                     if is_beginning && self.socket.net().beginnings.is_crowded() {
                         self.move_to_small_buffer();
@@ -263,7 +240,6 @@ impl SocketReader {
 
     fn finish_partial_frame(&mut self) -> Bytes {
         let (buffer, len) = self.partial_frame.take().expect("only called with a frame complete");
-        self.socket.deadlines().start_receive_period(Duration::MAX);
         self.read_bytes_max =
             if len > SMALL_FRAME_BYTES_MAX { READ_BYTES_LARGE_FRAMES } else { READ_BYTES_SMALL_FRAMES };
         if len > COPY_BYTES_MAX {
@@ -337,6 +313,13 @@ impl FrameReader for SocketReader {
 
     fn set_login_pending(&mut self, is_pending: bool) {
         self.socket.set_stranger(is_pending);
+    }
+
+    fn bill_to(&mut self, user: Holder) {
+        self.user = user;
+        if !self.socket.is_stranger() {
+            self.socket.net().count_connection(self.socket.deadlines(), user);
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Memory limit for all unauthenticated clients of a shard. The limit is lower if the receive budget is small.
+/// Memory limit for all unauthenticated clients of a shard. The limit is lower on a small broker.
 const BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The memory that is counted for an unauthenticated client in addition to its frames.
@@ -51,10 +51,10 @@ struct Entry {
 }
 
 impl Strangers {
-    /// Creates an empty set. Unauthenticated clients may hold at most a quarter of the shard's receive budget.
-    pub(super) fn new(receive_bytes_max: usize) -> Rc<Self> {
+    /// Creates an empty set. Unauthenticated clients may hold at most a quarter of `RtConf::unreserved_bytes_max`.
+    pub(super) fn new(unreserved_bytes_max: usize) -> Rc<Self> {
         let (entries, next_number, bytes, leaving) = Default::default();
-        let bytes_max = BYTES_MAX.min(receive_bytes_max / 4);
+        let bytes_max = BYTES_MAX.min(unreserved_bytes_max / 4);
         Rc::new(Strangers { entries, next_number, bytes, bytes_max, leaving })
     }
 
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_hold_a_quarter_of_the_receive_budget_at_most() {
+    fn strangers_hold_a_quarter_of_the_unreserved_memory_at_most() {
         let all = Strangers::new(400 * CONNECTION_BYTES);
         let (login, crowd) = (connect(&all, 1, 1), connect(&all, 2, 1000));
         assert!(evicted(&crowd).len() > 900 && !crowd[999].is_evicted());

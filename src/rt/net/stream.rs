@@ -2,7 +2,7 @@
 
 use super::admission::ConnectionPermit;
 use super::buffers::COPY_BYTES_MAX;
-use super::deadlines::{Deadlines, IoDirection};
+use super::deadlines::Deadlines;
 use super::reader::SocketReader;
 use super::strangers::Stranger;
 use super::tls::kernel::{self, KernelSession};
@@ -287,7 +287,7 @@ impl Socket {
     pub(super) async fn wait_readable(&self, deadline: Duration) {
         let tls_deadline = self.tls().map(|tls| tls.deadline(&self.net.limits));
         let deadline = tls_deadline.map_or(deadline, |tls| tls.min(deadline));
-        let _deadline = self.deadlines.set(IoDirection::Read, deadline);
+        let _deadline = self.deadlines.set(deadline);
         if self.is_plaintext() {
             self.arrivals.start_if_small(&self.net.ring, &self.socket);
         }
@@ -303,9 +303,9 @@ impl Socket {
         self.is_drained.set(false);
     }
 
-    /// Waits until the socket accepts data or the connection is over.
-    pub(super) async fn wait_writable(&self, deadline: Duration) {
-        let _deadline = self.deadlines.set(IoDirection::Write, deadline);
+    /// Waits until the socket accepts data or the connection is over. The connection times out if the peer stalls.
+    pub(super) async fn wait_writable(&self) {
+        let _wait = self.deadlines.begin_send_wait(self.net.turn_start());
         self.writable.wait(&self.net.ring, &self.socket, libc::POLLOUT as u32).await;
     }
 }
@@ -376,7 +376,8 @@ impl SocketStream {
 impl SocketStream {
     /// Waits until an attempt to connect has succeeded or failed; true if it timed out.
     pub(super) async fn wait_connected(&self, deadline: Duration) -> bool {
-        self.socket.wait_writable(deadline).await;
+        let _deadline = self.socket.deadlines.set(deadline);
+        self.socket.writable.wait(&self.socket.net.ring, &self.socket.socket, libc::POLLOUT as u32).await;
         self.socket.deadlines.has_expired()
     }
 

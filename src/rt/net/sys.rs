@@ -38,6 +38,14 @@ pub(super) fn unread_bytes(fd: RawFd) -> usize {
     usize::try_from(bytes).unwrap_or(0)
 }
 
+/// The number of bytes in the send buffer that the peer hasn't acknowledged.
+pub(super) fn unacknowledged_bytes(fd: RawFd) -> usize {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: the kernel writes one integer. If the call fails, the integer stays zero.
+    unsafe { libc::ioctl(fd, libc::TIOCOUTQ, &raw mut bytes) };
+    usize::try_from(bytes).unwrap_or(0)
+}
+
 /// Receives at most `limit` bytes into the free capacity of `into`, without waiting.
 pub(super) fn receive_more(fd: RawFd, into: &mut BytesMut, limit: usize) -> Option<io::Result<usize>> {
     let spare = into.chunk_mut();

@@ -14,6 +14,7 @@ use super::{ConnectionLimiter, ListenerKind, Listeners, TlsConfig};
 use crate::testing::Scratch;
 use crate::{RtConf, RtMesh, RtWorld, Stop, run};
 use bytes::Bytes;
+use ringlog_base::memory::{Holder, Pool};
 use ringlog_base::{AcceptLimits, ConnectionLimits};
 use ringlog_io::{FrameReader, FrameWriter, NetError, Stream, World as _};
 use ringlog_metrics::RuntimeSnapshot;
@@ -158,6 +159,9 @@ async fn connection(task: Task, stream: super::SocketStream) {
             reader.set_login_pending(true);
             continue;
         }
+        if let Some(user) = frame.strip_prefix(b"user ") {
+            reader.bill_to(Holder::named(str::from_utf8(user).unwrap()));
+        }
         if let Err(end) = writer.send(&mut (task.answer)(frame)).await {
             break end;
         }
@@ -275,7 +279,7 @@ fn a_bad_length_ends_the_connection_before_anything_is_allocated() {
 #[test]
 fn a_claim_commits_no_memory_before_its_bytes_arrive() {
     in_own_process(|| {
-        let server = Server::start("net-claims", |conf| conf.receive_bytes_max = 4 << 20);
+        let server = Server::start("net-claims", |conf| conf.receive_memory = Pool::new(4 << 20));
         let before = resident_bytes();
         let mut clients: Vec<TcpStream> = (0..100).map(|_| server.connect()).collect();
         for client in &mut clients {
@@ -329,7 +333,7 @@ fn many_connections_that_send_one_byte_hold_next_to_nothing() {
 }
 
 #[test]
-fn idle_and_slow_connections_end() {
+fn idle_and_stalled_connections_end() {
     let slow = |conf: &mut RtConf| conf.slow_frame_max = Duration::from_millis(300);
     let server = Server::start_with("net-idle", Duration::from_millis(200), echo, slow);
     let began = Instant::now();
@@ -341,14 +345,34 @@ fn idle_and_slow_connections_end() {
     }
     assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
     [&mut silent, &mut begun, &mut stuck].into_iter().for_each(assert_ended);
-    let mut trickle = server.connect();
-    trickle.write_all(&frame(1_000_000, 1)[..4]).unwrap();
-    let began = Instant::now();
-    while began.elapsed() < Duration::from_secs(5) && trickle.write_all(&[1; 50]).is_ok() {
-        std::thread::sleep(Duration::from_millis(10));
+    assert_eq!(server.end()[0].connections_timed_out_total, 3);
+}
+
+#[test]
+fn a_slow_peer_may_take_many_times_the_limit_of_a_stall() {
+    fn large(frame: Bytes) -> Vec<Bytes> {
+        vec![frame, Bytes::from(vec![1; 30_000_000])]
     }
-    assert_eq!(server.next_end(), NetError::TimedOut);
-    assert_eq!(server.end()[0].connections_timed_out_total, 4);
+    let limit = Duration::from_secs(2);
+    let server = Server::start_with("net-slow", IDLE, large, |conf| {
+        (conf.slow_frame_max, conf.send_stall_max) = (limit, limit);
+    });
+    let (mut client, request, pause) = (server.connect(), frame(1_000_000, 1), limit / 50);
+    let (slow, rest) = request.split_at(75 * 50);
+    for part in slow.chunks(50) {
+        client.write_all(part).unwrap();
+        std::thread::sleep(pause);
+    }
+    client.write_all(rest).unwrap();
+    // The socket doesn't become writable at this rate, because too little of its buffer is freed.
+    let mut got = vec![0; 31_000_000];
+    let (slow, rest) = got.split_at_mut(75 * 12_000);
+    for part in slow.chunks_mut(12_000) {
+        client.read_exact(part).unwrap();
+        std::thread::sleep(pause);
+    }
+    client.read_exact(rest).unwrap();
+    assert_eq!(server.end()[0].connections_timed_out_total, 0);
 }
 
 #[test]
@@ -422,7 +446,7 @@ fn an_answer_of_many_pieces_reaches_a_slow_reader_whole() {
 
 #[test]
 fn frames_that_have_only_begun_hold_up_nobody_and_the_oldest_give_way() {
-    let server = Server::start("net-begun", |conf| conf.receive_bytes_max = 256 << 10);
+    let server = Server::start("net-begun", |conf| conf.unreserved_bytes_max = 256 << 10);
     let mut silent: Vec<TcpStream> = (0..40).map(|_| server.connect()).collect();
     silent.iter_mut().for_each(|client| client.write_all(&frame(30_000, 1)[..20_000]).unwrap());
     assert_eq!(server.next_end(), NetError::TimedOut);
@@ -434,8 +458,7 @@ fn frames_that_have_only_begun_hold_up_nobody_and_the_oldest_give_way() {
 #[test]
 fn a_spent_budget_makes_frames_wait_and_then_refuses_them() {
     let small = |conf: &mut RtConf| {
-        conf.receive_bytes_max = 64 << 10;
-        conf.large_frames = ringlog_base::memory::Pool::new(1 << 20);
+        conf.receive_memory = Pool::new(1 << 20);
         conf.receive_wait_max = Duration::from_millis(500);
     };
     let server = Server::start("net-budget", small);
@@ -488,6 +511,26 @@ fn connections_above_the_bound_are_closed_at_once() {
     next.write_all(&frame(10, 1)).unwrap();
     assert_echoed(&mut next, &frame(10, 1));
     assert_eq!(server.end()[0].connections_refused_total, 1);
+}
+
+#[test]
+fn at_the_bound_the_user_with_the_most_connections_loses_one() {
+    let server = Server::start("net-users", |conf| conf.connections_max = 16);
+    let log_in = |user: &[u8]| {
+        let mut client = server.connect();
+        let login = [b"\0\0\0\x06user ", user].concat();
+        client.write_all(&login).unwrap();
+        let is_served = client.read_exact(&mut [0; 10]).is_ok();
+        is_served.then_some(client)
+    };
+    let mut many: Vec<TcpStream> = (0..16).map(|_| log_in(b"m").unwrap()).collect();
+    assert!(log_in(b"m").is_none());
+    server.next_end();
+    assert!(log_in(b"a").is_some());
+    assert_ended(&mut many[0]);
+    many[1].write_all(&frame(10, 1)).unwrap();
+    assert_echoed(&mut many[1], &frame(10, 1));
+    assert_eq!(server.end()[0].connections_refused_total, 2);
 }
 
 #[test]

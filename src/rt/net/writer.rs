@@ -24,37 +24,20 @@ const SHORT_TURN_BYTES_MAX: usize = 256 * 1024;
 /// their cost.
 const SMALL_BYTES_MAX: usize = 4 * 1024;
 
-/// Bytes that a peer must accept within `NetLimits::slow_send_max` under memory pressure. Otherwise a peer could occupy
-/// the memory of a large response by accepting a byte now and then.
-const PROGRESS_BYTES_MIN: usize = 64 * 1024;
-
 /// How long a client may take for a response before its short pieces are copied. A piece may be a slice of a much larger
 /// block of the log, which would stay in memory although the cache has evicted it.
 const SHARED_TIME_MAX: Duration = Duration::from_millis(50);
-
-/// Pieces are copied only while the unsent bytes are below this multiple of `NetLimits::send_bytes_max`, which is a
-/// quarter of the memory for responses. There can be more, because one batch may answer thousands of waiting fetches.
-const COPIED_FACTOR_MAX: usize = 4;
 
 /// Bytes of one `send` that the peer hasn't accepted yet, counted in the shard's total.
 struct Unsent<'a> {
     net: &'a NetShard,
     bytes: usize,
-    /// Bytes accepted since the peer last met `PROGRESS_BYTES_MIN`.
-    accepted: usize,
 }
 
 impl Unsent<'_> {
-    fn record_sent(&mut self, socket: &Socket, bytes: usize) {
+    fn record_sent(&mut self, bytes: usize) {
         self.bytes -= bytes;
         self.net.unsent_bytes.set(self.net.unsent_bytes.get() - bytes);
-        self.accepted += bytes;
-        // While other clients wait for memory, a peer must accept a large response faster.
-        let others_wait = self.net.turn_start() < self.net.memory_short_until.get();
-        if self.accepted >= PROGRESS_BYTES_MIN.max(if others_wait { self.bytes / 8 } else { 0 }) {
-            self.accepted = 0;
-            socket.deadlines().start_send_period(self.net.clock.mono());
-        }
     }
 }
 
@@ -85,8 +68,7 @@ impl SocketWriter {
     fn track_unsent(&self, bytes: usize) -> Unsent<'_> {
         let net = self.socket.net();
         net.unsent_bytes.set(net.unsent_bytes.get() + bytes);
-        self.socket.deadlines().start_send_period(net.turn_start());
-        Unsent { net, bytes, accepted: 0 }
+        Unsent { net, bytes }
     }
 
     /// Sends as much as the socket accepts; if that is nothing, waits until it accepts some. Returns 0 if the socket is
@@ -114,7 +96,7 @@ impl SocketWriter {
                 None => {
                     self.has_waited.set(true);
                     let now = net.clock.mono();
-                    let writable = self.socket.wait_writable(now.saturating_add(net.limits.send_stall_max));
+                    let writable = self.socket.wait_writable();
                     match wait_until {
                         Some(until) if until <= now => return Ok(0),
                         Some(until) => or(writable, net.timers.sleep(until - now)).await,
@@ -161,7 +143,7 @@ impl SocketWriter {
     /// Replaces short pieces by copies, so that a slow client holds little more memory than its response is counted as.
     async fn copy_short(&self, pieces: &mut [Bytes]) {
         let (net, mut turn_bytes) = (self.socket.net(), 0);
-        if net.unsent_bytes.get() / COPIED_FACTOR_MAX > net.limits.send_bytes_max {
+        if net.unsent_bytes.get() > net.limits.send_bytes_max {
             return;
         }
         for piece in pieces.iter_mut().filter(|piece| piece.len() < READ_BYTES_MAX) {
@@ -194,7 +176,7 @@ impl SocketWriter {
             if sent == 0 && copy_at.take().is_some() {
                 self.copy_short(&mut pieces[first..]).await;
             }
-            unsent.record_sent(&self.socket, sent);
+            unsent.record_sent(sent);
             turn_bytes += sent;
             while sent > 0 && sent >= pieces[first].len() - skip {
                 sent -= pieces[first].len() - skip;

@@ -1,7 +1,8 @@
 //! Limits the memory of consumers' reads from the disk.
 //!
 //! A fetch reserves memory for the bytes that it asks for. A read from the disk takes more: it reads whole windows of
-//! the file, and the first batch is returned whatever its size (KIP-74).
+//! the file, and the first batch is returned whatever its size (KIP-74). Of a large first batch only the size is read,
+//! and the fetch comes again when it has reserved the memory.
 
 use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_base::notify::OneShot;
@@ -11,7 +12,10 @@ use std::collections::VecDeque;
 /// The memory that a shard's reads in progress may take beyond the reservations of their fetches.
 const UNRESERVED_BYTES_MAX: usize = 32 << 20;
 
-/// This many fetches may always read at the same time, so that a high `max.message.bytes` doesn't leave the disk idle.
+/// The largest first batch that is read without a reservation.
+pub(super) const UNRESERVED_BATCH_BYTES_MAX: usize = 4 << 20;
+
+/// This many fetches may always read at the same time, so that the disk isn't left idle.
 const FETCHES_AT_ONCE_MIN: usize = 4;
 
 /// Maximum number of fetches that wait for their turn. A further fetch gets only cached records.
@@ -28,7 +32,7 @@ pub(super) struct DiskReads {
 /// has up to `batch_bytes`.
 pub(super) fn unreserved_bytes(partitions_at_once: usize, batch_bytes: usize) -> usize {
     let windows = 2 * partitions_at_once * READ_BYTES_MAX;
-    windows.saturating_add(batch_bytes).min(UNRESERVED_BYTES_MAX / FETCHES_AT_ONCE_MIN)
+    (windows + batch_bytes.min(UNRESERVED_BATCH_BYTES_MAX)).min(UNRESERVED_BYTES_MAX / FETCHES_AT_ONCE_MIN)
 }
 
 impl DiskReads {
@@ -66,7 +70,7 @@ mod tests {
 
     #[test]
     fn fetches_read_in_order_as_memory_is_freed() {
-        let (reads, bytes) = (DiskReads::default(), unreserved_bytes(1, usize::MAX));
+        let (reads, bytes) = (DiskReads::default(), unreserved_bytes(64, usize::MAX));
         let mut fetches: Vec<_> =
             (0..=FETCHES_AT_ONCE_MIN + WAITING_MAX).map(|_| Box::pin(reads.begin(bytes))).collect();
         let mut poll = |nth: usize| block_on(poll_once(&mut fetches[nth]));

@@ -1,7 +1,7 @@
 //! Reads for fetches. Cached batches are returned at once; other batches are read from the disk in a task.
 
 use super::Partitions;
-use super::disk_reads::unreserved_bytes;
+use super::disk_reads::{UNRESERVED_BATCH_BYTES_MAX, unreserved_bytes};
 use super::effects::{PendingEffects, fetch_event};
 use super::partition::Partition;
 use crate::message::{FetchEvent, ReadBudget, Waited};
@@ -15,7 +15,7 @@ use ringlog_replica::{Awaited, ReplicaEffects, ReplicaEvent, WaitingFetch};
 use ringlog_storage::LogState;
 use ringlog_storage::ReadPlan;
 use ringlog_storage::StorageError;
-use ringlog_storage::{LogReader, LogStore};
+use ringlog_storage::{LogReader, LogStore, ReadOutcome};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -31,6 +31,8 @@ struct Read {
     plan: Option<ReadPlan>,
     /// The bytes that the fetch has reserved for this read.
     max_bytes: usize,
+    /// A larger first batch isn't read from the disk.
+    first_batch_bytes_max: usize,
 }
 
 impl Read {
@@ -90,12 +92,12 @@ impl<B: BrokerRuntime> Partitions<B> {
                     Awaited::Appended => partitions.perform_reads(reads).await,
                 };
                 let mut out = partitions.node.outbox();
-                partitions.end_reads(&round, replies, true, &watches, &mut out);
+                partitions.end_reads(&round, replies, &watches, &mut out);
                 partitions.node.route(out);
             });
         } else {
             let replies = reads.into_iter().map(Read::into_cached).collect();
-            self.end_reads(&round, replies, false, &watches, out);
+            self.end_reads(&round, replies, &watches, out);
         }
     }
 
@@ -139,7 +141,12 @@ impl<B: BrokerRuntime> Partitions<B> {
             if reply.error.is_ok() {
                 watches.push((key, end.max(op.offset)));
             }
-            planned.push(Read { index, key, reply, plan, max_bytes: op.max_bytes });
+            let first_batch_bytes_max = match (op.follower, round.budget.large_batch) {
+                (Some(_), _) => usize::MAX,
+                (None, Some((partition, bytes))) if partition == key => bytes,
+                (None, _) => UNRESERVED_BATCH_BYTES_MAX,
+            };
+            planned.push(Read { index, key, reply, plan, max_bytes: op.max_bytes, first_batch_bytes_max });
         }
         drop(table);
         // The fetch of a follower reports its progress, which may complete requests of producers.
@@ -188,11 +195,12 @@ impl<B: BrokerRuntime> Partitions<B> {
     }
 
     async fn perform_read(self: &Rc<Self>, read: Read) -> (u32, ReadReply) {
-        let Read { index, key, mut reply, plan, .. } = read;
+        let Read { index, key, mut reply, plan, first_batch_bytes_max, .. } = read;
         if let Some(plan) = plan {
             let is_cold = plan.is_cold();
-            match plan.run().await {
-                Ok(records) => reply.records = records,
+            match plan.run_within(first_batch_bytes_max).await {
+                Ok(ReadOutcome::Read(records)) => reply.records = records,
+                Ok(ReadOutcome::FirstTooLarge(bytes)) => reply.unread_batch_bytes = bytes,
                 Err(error) => reply = self.failed_read(key, &error),
             }
             if is_cold {
@@ -219,14 +227,13 @@ impl<B: BrokerRuntime> Partitions<B> {
         &self,
         round: &ReadRound,
         replies: Vec<(u32, ReadReply)>,
-        is_from_disk: bool,
         watches: &[Watch],
         out: &mut Outbox,
     ) {
         let ReadRound { fetch, round, budget } = *round;
         let bytes: usize = replies.iter().map(|(_, reply)| reply.bytes()).sum();
         let enough = bytes >= budget.min_bytes || replies.iter().any(|(_, reply)| !reply.error.is_ok());
-        out.send(fetch.shard, fetch_event(fetch, FetchEvent::Read { round, replies, is_from_disk }));
+        out.send(fetch.shard, fetch_event(fetch, FetchEvent::Read { round, replies }));
         if budget.watch && !enough {
             let mut pending = PendingEffects::default();
             let mut table = self.table.borrow_mut();

@@ -89,9 +89,10 @@ impl FollowerFetch {
         let (max_bytes, min_bytes) = (self.bytes_max, size(self.request.min_bytes));
         let watch = now < self.deadline;
         self.is_last_round.set(!watch);
-        self.rounds
-            .borrow_mut()
-            .begin(ReadBudget { max_bytes, min_bytes, watch, without_records: false }, out);
+        self.rounds.borrow_mut().begin(
+            ReadBudget { max_bytes, min_bytes, watch, without_records: false, large_batch: None },
+            out,
+        );
     }
 
     /// Whether the last read attempt has found something to send to the follower now.

@@ -8,6 +8,7 @@ use crate::outbox::Outbox;
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_api::{Client, PlanContinuation, RequestHeader, is_served};
+use ringlog_base::memory::Holder;
 use ringlog_conf::Listener;
 use ringlog_io::World;
 use ringlog_metrics::DisconnectReason;
@@ -106,6 +107,16 @@ impl Identity {
 
     pub(super) fn client(&self) -> Ref<'_, Rc<Client>> {
         self.client.borrow()
+    }
+
+    /// Who pays for the client's connection and buffers. Clients that don't log in differ only by their addresses.
+    pub(super) fn payer(&self) -> Holder {
+        let client = self.client();
+        Holder::named(if client.principal == Principal::ANONYMOUS {
+            &client.host
+        } else {
+            client.principal.as_str()
+        })
     }
 
     /// Whether the client may send ordinary requests.

@@ -134,7 +134,7 @@ impl<B: BrokerRuntime> Requests<B> {
             // Many requests may have started before the first reply showed how large their responses are.
             let is_counted =
                 || ticket.request.memory.borrow().as_ref().is_some_and(RequestMemory::is_listing);
-            if self.memory.is_exhausted() && !is_counted() {
+            if ticket.connection.memory().is_exhausted() && !is_counted() {
                 pause_plan(
                     self,
                     ticket,

@@ -2,6 +2,8 @@
 
 use super::Requests;
 use super::connection::{Connection, Ticket};
+use super::pauses::during_shortage;
+use super::response_memory::BatchMemory;
 use crate::BrokerRuntime;
 use crate::message::{FetchEvent, ReadBudget};
 use crate::outbox::Outbox;
@@ -35,6 +37,9 @@ const UNCOUNTED_PARTITIONS_MAX: usize = 16;
 /// Maximum pause of a connection whose fetch found no records and had no memory to wait for more.
 const IDLE_PAUSE_MAX: Duration = Duration::from_millis(500);
 
+/// The interval at which a fetch checks for memory that another shard may have freed.
+const MEMORY_CHECK_PAUSE: Duration = Duration::from_millis(5);
+
 /// The fetch state of a connection, which has at most one fetch in progress.
 #[derive(Debug, Default)]
 pub(super) struct FetchState {
@@ -46,9 +51,6 @@ pub(super) struct FetchState {
     pub(super) has_hung_up: Cell<bool>,
     /// How many of the last fetches in a row got no records because of the client's quota.
     pub(super) withheld: Cell<u32>,
-    /// The size of the last batch from the disk, if it exceeded the limits of its fetch. The next read attempt reserves
-    /// at least this much.
-    oversized_bytes: Cell<usize>,
     /// The partition with which the next fetch begins, instead of the first in its request.
     next_in_turn: Cell<Option<TopicPartition>>,
 }
@@ -89,15 +91,18 @@ struct Fetch {
     /// The bytes that the current read attempt may return. This is less than `max_bytes` if memory for responses is
     /// short.
     room: usize,
-    /// The part of `room` that the limits of the partitions allow.
-    wanted: usize,
     /// The response memory that is reserved for the current read attempt.
     set_aside: usize,
     /// Whether the last read attempt found some records. A waiting fetch doesn't keep records, so it reads them again
     /// when the wait ends.
     partial: bool,
-    /// The last read attempt has dropped records. Only `read_when_memory_is_free` continues the fetch.
-    lacks_memory: bool,
+    /// The memory for a first batch that exceeds the limits of the fetch (KIP-74).
+    first_batch: Option<BatchMemory>,
+    /// The partition of that batch, if it is too large to be read from the disk before its memory is reserved.
+    large_batch_in: Option<TopicPartition>,
+    /// The bytes that the last read attempt has lacked. If there are any, only `read_when_memory_is_free` continues the
+    /// fetch.
+    lacking_bytes: usize,
     deadline: Duration,
     /// The memory that is reserved for the fetch's partitions, so that it may wait.
     kept_bytes: usize,
@@ -125,6 +130,35 @@ impl Fetch {
         let replies = self.rounds.replies_mut();
         self.partial = replies.iter().any(|reply| !reply.records.is_empty());
         replies.iter_mut().for_each(|reply| reply.records = Vec::new());
+        self.first_batch = None;
+    }
+
+    /// Reserves memory for one shard's replies if their first batch exceeds what is reserved. Without memory the records
+    /// are dropped, and read again later.
+    fn count_first_batch(&mut self, replies: &mut [(u32, ReadReply)]) {
+        let bytes: usize = replies.iter().map(|(_, reply)| reply.bytes()).sum();
+        if bytes <= self.set_aside + self.first_batch.as_ref().map_or(0, BatchMemory::bytes) {
+            return;
+        }
+        let memory = self.ticket.connection.memory();
+        self.first_batch = None;
+        if memory.line_for_batch(bytes).is_empty() {
+            self.first_batch = memory.try_reserve_batch(bytes);
+        }
+        if self.first_batch.is_none() {
+            replies.iter_mut().for_each(|(_, reply)| reply.records.clear());
+            self.lacking_bytes = self.lacking_bytes.max(bytes);
+        }
+    }
+
+    /// Notes the need for memory if the response must begin with a batch that was too large to be read.
+    fn check_for_large_batch(&mut self) {
+        let mut replies = self.rounds.replies().iter().zip(self.rounds.reads());
+        let first = replies.find(|(reply, _)| !reply.records.is_empty() || reply.unread_batch_bytes > 0);
+        if let Some((reply, (key, _))) = first.filter(|(reply, _)| reply.unread_batch_bytes > 0) {
+            self.large_batch_in = Some(*key);
+            self.lacking_bytes = self.lacking_bytes.max(reply.unread_batch_bytes);
+        }
     }
 }
 
@@ -169,15 +203,15 @@ impl<B: BrokerRuntime> Requests<B> {
         let mut fetches = self.fetches.borrow_mut();
         // Waiting fetches may take half of the memory for responses. A further large fetch is answered at once.
         let bytes = if reads.len() > UNCOUNTED_PARTITIONS_MAX { reads.len() * PARTITION_BYTES } else { 0 };
-        let kept_max = conf.memory.response_bytes / usize::from(self.node.shards()) / 2;
-        let fits = fetches.kept_bytes + bytes <= kept_max && bytes <= self.memory.left_for_fetches();
+        let memory = ticket.connection.memory();
+        let fits = fetches.kept_bytes + bytes <= memory.max() / 2 && bytes <= memory.left_for_fetches();
         let may_wait = max_wait_ms > 0 && fits && !is_over_quota && !state.has_hung_up.get();
         let (wait_ms, kept_bytes) = if may_wait { (max_wait_ms.unsigned_abs(), bytes) } else { (0, 0) };
         let wait = Duration::from_millis(wait_ms.into()).min(conf.net.idle_max);
         let idle_pause = (!fits && max_wait_ms > 0)
             .then(|| Duration::from_millis(max_wait_ms.unsigned_abs().into()).min(IDLE_PAUSE_MAX));
         state.begin_wait(wait);
-        self.memory.reserve(kept_bytes);
+        memory.reserve(kept_bytes);
         fetches.kept_bytes += kept_bytes;
         fetches.last += 1;
         let set = fetches.last;
@@ -191,10 +225,11 @@ impl<B: BrokerRuntime> Requests<B> {
             min_bytes,
             max_bytes,
             room: 0,
-            wanted: 0,
             set_aside: 0,
             partial: false,
-            lacks_memory: false,
+            first_batch: None,
+            large_batch_in: None,
+            lacking_bytes: 0,
             deadline: self.node.world().mono() + wait,
             kept_bytes,
             is_over_quota,
@@ -222,16 +257,17 @@ impl<B: BrokerRuntime> Requests<B> {
         let complete = {
             let mut fetches = self.fetches.borrow_mut();
             let Some(fetch) = fetches.sets.get_mut(&set) else { return };
-            (fetch.partial, fetch.lacks_memory) = (false, false);
-            fetch.room = fetch.max_bytes.min(self.memory.response_bytes_max());
+            (fetch.partial, fetch.lacking_bytes) = (false, 0);
+            let memory = fetch.ticket.connection.memory();
+            fetch.room = fetch.max_bytes.min(memory.response_bytes_max());
             let reads = fetch.rounds.reads().iter();
             let wanted = reads.fold(0_usize, |sum, (_, op)| sum.saturating_add(op.max_bytes));
-            fetch.wanted = wanted.min(fetch.room);
-            fetch.set_aside = fetch.wanted.max(fetch.ticket.connection.fetch.oversized_bytes.take());
-            self.memory.reserve(fetch.set_aside);
+            fetch.set_aside = wanted.min(fetch.room);
+            memory.reserve(fetch.set_aside);
             let (max_bytes, min_bytes, watch) = (fetch.room, fetch.min_bytes, now < fetch.deadline);
             let without_records = fetch.is_over_quota;
-            fetch.rounds.begin(ReadBudget { max_bytes, min_bytes, watch, without_records }, out);
+            let large_batch = fetch.large_batch_in.zip(fetch.first_batch.as_ref().map(BatchMemory::bytes));
+            fetch.rounds.begin(ReadBudget { max_bytes, min_bytes, watch, without_records, large_batch }, out);
             fetch.rounds.is_complete()
         };
         if complete {
@@ -241,11 +277,11 @@ impl<B: BrokerRuntime> Requests<B> {
 
     pub(super) fn take_fetch_event(self: &Rc<Self>, set: u64, mut event: FetchEvent, out: &mut Outbox) {
         let next = self.fetches.borrow_mut().sets.get_mut(&set).map(|fetch| {
-            if let FetchEvent::Read { replies, is_from_disk: true, .. } = &mut event {
-                self.count_disk_read(fetch, replies);
+            if let FetchEvent::Read { replies, .. } = &mut event {
+                fetch.count_first_batch(replies);
             }
             match fetch.rounds.handle_event(event) {
-                RoundState::ReadAgain if fetch.lacks_memory => RoundState::Wait,
+                RoundState::ReadAgain if fetch.lacking_bytes > 0 => RoundState::Wait,
                 next => next,
             }
         });
@@ -256,35 +292,36 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    /// Reserves memory for a first batch from the disk that exceeds the fetch's limits (KIP-74). If no memory is left, the
-    /// batch is dropped, and read again later.
-    fn count_disk_read(&self, fetch: &mut Fetch, replies: &mut [(u32, ReadReply)]) {
-        let bytes: usize = replies.iter().map(|(_, reply)| reply.bytes()).sum();
-        if bytes <= fetch.wanted {
-            return;
-        }
-        let oversized = &fetch.ticket.connection.fetch.oversized_bytes;
-        oversized.set(oversized.get().max(bytes));
-        let missing = bytes.saturating_sub(fetch.set_aside);
-        if missing > 0 && self.memory.is_exhausted() {
-            replies.iter_mut().for_each(|(_, reply)| reply.records.clear());
-            fetch.lacks_memory = true;
-        } else {
-            self.memory.reserve(missing);
-            fetch.set_aside += missing;
-        }
-    }
-
-    /// Lets a fetch wait for memory like a new request, and then read again.
-    async fn read_when_memory_is_free(self: Rc<Self>, set: u64, connection: Rc<Connection>) {
-        or(self.wait_for_memory(), connection.abandoned()).await;
+    /// Waits behind the user's earlier fetches until the memory for a first batch is reserved, and then reads again.
+    async fn read_when_memory_is_free(self: Rc<Self>, set: u64, connection: Rc<Connection>, bytes: usize) {
+        let (memory, world) = (connection.memory(), self.node.world());
+        let reserve = async {
+            let place = memory.line_for_batch(bytes).join();
+            place.until_first().await;
+            let mut reserved = None;
+            while reserved.is_none() {
+                let is_reserved = || {
+                    reserved = memory.try_reserve_batch(bytes);
+                    reserved.is_some()
+                };
+                or(memory.until(is_reserved), world.sleep(MEMORY_CHECK_PAUSE)).await;
+            }
+            reserved
+        };
+        let abandoned = async {
+            connection.abandoned().await;
+            None
+        };
+        let reserved = or(abandoned, during_shortage(world, reserve)).await;
         let mut out = self.node.outbox();
-        match connection.is_abandoned() {
-            true => self.finish_fetch(set, &mut out),
-            false => self.read_round(set, &mut out),
+        match reserved {
+            None => self.finish_fetch(set, &mut out),
+            reserved => {
+                self.fetches.borrow_mut().sets.entry(set).and_modify(|fetch| fetch.first_batch = reserved);
+                self.read_round(set, &mut out);
+            }
         }
         self.node.route(out);
-        self.memory.admit_next();
     }
 
     /// Handles a read attempt to which all shards have replied: responds to the client, reads again, or waits.
@@ -294,11 +331,15 @@ impl<B: BrokerRuntime> Requests<B> {
             let mut fetches = self.fetches.borrow_mut();
             let Fetches { sets, deadlines, .. } = &mut *fetches;
             let Some(fetch) = sets.get_mut(&set) else { return };
-            self.memory.release(std::mem::take(&mut fetch.set_aside));
-            if fetch.lacks_memory {
+            fetch.ticket.connection.memory().release(std::mem::take(&mut fetch.set_aside));
+            fetch.check_for_large_batch();
+            if fetch.lacking_bytes > 0 {
                 fetch.begin_waiting();
-                let connection = fetch.ticket.connection.clone();
-                return self.node.world().spawn(self.clone().read_when_memory_is_free(set, connection));
+                let (connection, bytes) = (fetch.ticket.connection.clone(), fetch.lacking_bytes);
+                return self
+                    .node
+                    .world()
+                    .spawn(self.clone().read_when_memory_is_free(set, connection, bytes));
             }
             let over = fetch.is_done() || now >= fetch.deadline;
             if !over && !fetch.rounds.is_woken() {
@@ -344,7 +385,7 @@ impl<B: BrokerRuntime> Requests<B> {
                 }
                 fetches.deadlines.pop_first();
                 // If a read attempt is in progress or due, the deadline is checked when that attempt ends.
-                let is_idle = |fetch: &&Fetch| fetch.rounds.is_complete() && !fetch.lacks_memory;
+                let is_idle = |fetch: &&Fetch| fetch.rounds.is_complete() && fetch.lacking_bytes == 0;
                 let Some(fetch) = fetches.sets.get(&set).filter(is_idle) else {
                     continue;
                 };
@@ -362,16 +403,19 @@ impl<B: BrokerRuntime> Requests<B> {
     }
 
     fn finish_fetch(self: &Rc<Self>, set: u64, out: &mut Outbox) {
-        let fetch = {
+        let mut fetch = {
             let mut fetches = self.fetches.borrow_mut();
             let Some(fetch) = fetches.sets.remove(&set) else { return };
             fetches.deadlines.remove(&(fetch.deadline, set));
             fetches.kept_bytes -= fetch.kept_bytes;
             fetch
         };
+        fetch.first_batch.iter_mut().for_each(BatchMemory::hand_over);
+        fetch.ticket.request.first_batch.replace(fetch.first_batch.take());
         let Fetch { ticket, then, mut rounds, rotated, room, kept_bytes, is_over_quota, idle_pause, .. } =
             fetch;
-        self.memory.release(kept_bytes);
+        let memory = ticket.connection.memory();
+        memory.release(kept_bytes);
         let (state, (reads, replies)) = (&ticket.connection.fetch, rounds.parts_mut());
         state.set.set(None);
         // Other fetches may have used up the quota meanwhile: one append wakes all fetches that wait for it.
@@ -384,7 +428,7 @@ impl<B: BrokerRuntime> Requests<B> {
         trim(replies, reads, room);
         state.next_in_turn.set(next_in_turn(replies, reads));
         // This response may wait long behind an earlier one. Without free memory, sharing is the smaller risk.
-        if ticket.connection.has_unsent_responses() && !self.memory.is_exhausted() {
+        if ticket.connection.has_unsent_responses() && !memory.is_exhausted() {
             replies.iter_mut().for_each(|reply| detach_short(&mut reply.records));
         }
         if let Some(pause) = idle_pause.filter(|_| replies.iter().all(|reply| reply.records.is_empty())) {

@@ -48,11 +48,12 @@ impl<B: BrokerRuntime> Requests<B> {
 
     async fn run_job(self: &Rc<Self>, ticket: Ticket, job: Box<dyn Job>, then: PlanContinuation<RunningJob>) {
         let (connection, mut held) = (ticket.connection.clone(), 0);
+        let memory = connection.memory();
         let is_produce = ticket.request.api_key == super::PRODUCE;
         let may_continue = |job: &RunningJob| {
-            self.memory.release(std::mem::replace(&mut held, job.grown_bytes()));
-            let fits = held <= self.memory.response_bytes_max() || is_produce && held <= CONVERTED_BYTES_MIN;
-            self.memory.reserve(held);
+            memory.release(std::mem::replace(&mut held, job.grown_bytes()));
+            let fits = held <= memory.response_bytes_max() || is_produce && held <= CONVERTED_BYTES_MIN;
+            memory.reserve(held);
             // A producer with acks=0 may hang up before its batches are checked.
             fits && !connection.is_closing() && (is_produce || !connection.is_abandoned())
         };
@@ -83,7 +84,7 @@ impl<B: BrokerRuntime> Requests<B> {
                 }),
             }
         }
-        self.memory.release(held);
+        memory.release(held);
     }
 
     async fn append_in_turns(

@@ -31,13 +31,13 @@ use super::node::NodeContext;
 use super::outbox::Outbox;
 use connection::Ticket;
 use pauses::{Awaited, command_in_steps, pause, pause_plan};
-use response_memory::ResponseMemory;
 use ringlog_api::{
     Context, FetchSessions, Plan, PlanContinuation, ProducerIdBlock, RefusedOperations, RequestHeader,
     api_name,
 };
 use ringlog_base::ErrorCode;
 use ringlog_base::limits::SMALL_REQUEST_BYTES_MAX;
+use ringlog_base::memory::PoolKind;
 use ringlog_base::notify::Notify;
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_conf::{Listener, SecurityProtocol};
@@ -92,7 +92,7 @@ pub(super) struct Requests<B: BrokerRuntime> {
     /// The rules that map certificates to principals, for each listener with certificate authentication.
     subject_rules: Vec<Option<Rc<SubjectRules>>>,
     /// The memory of responses that clients haven't received yet.
-    memory: ResponseMemory,
+    memory: Rc<response_memory::Budget>,
     calls: RefCell<calls::PendingCalls>,
     fetches: RefCell<fetch::Fetches>,
     /// Notified when a fetch has an earlier deadline than all others.
@@ -125,8 +125,8 @@ fn subject_rules(listener: &Listener) -> Option<Rc<SubjectRules>> {
 
 impl<B: BrokerRuntime> Requests<B> {
     pub(super) fn new(node: Rc<NodeContext<B>>, append_room: AppendRoom) -> Rc<Self> {
-        let memory =
-            ResponseMemory::new(node.conf().memory.response_bytes / usize::from(node.shards()).max(1));
+        let response_bytes = node.conf().memory.response_bytes / usize::from(node.shards());
+        let memory = response_memory::Budget::new(response_bytes, node.pool(PoolKind::LargeBatches).clone());
         let session_bytes = node.conf().memory.fetch_session_bytes / usize::from(node.shards());
         let subject_rules = node.conf().net.listeners.iter().map(subject_rules).collect();
         Rc::new(Requests {
@@ -207,9 +207,10 @@ impl<B: BrokerRuntime> Requests<B> {
     /// Decodes a request and begins to execute it. If the request is large and there is no memory, waits and tries
     /// again.
     fn plan_request(self: &Rc<Self>, ticket: Ticket, mut body: Reader, out: &mut Outbox) -> bool {
-        let unread = (!self.memory.accounts().admits_large_request()).then(|| body.clone());
+        let memory = ticket.connection.memory();
+        let unread = (!memory.admits_large_request()).then(|| body.clone());
         if unread.is_some() {
-            body.limit_memory(self.memory.accounts().request_bytes_in_shortage(ticket.request.api_key));
+            body.limit_memory(memory.request_bytes_in_shortage(ticket.request.api_key));
         }
         // A request that was admitted despite a memory shortage must not pause, because it would hold the memory
         // meanwhile.
@@ -227,7 +228,7 @@ impl<B: BrokerRuntime> Requests<B> {
         }
         let decoded = memory_left - body.memory_left();
         if decoded > SMALL_REQUEST_BYTES_MAX {
-            self.memory.charge(&ticket.request, |memory| memory.set_decoded(decoded));
+            memory.charge(&ticket.request, |memory| memory.set_decoded(decoded));
         }
         self.end_stage(&ticket, Stage::Decode);
         self.count_producer_use(&ticket);
@@ -358,7 +359,7 @@ impl<B: BrokerRuntime> Requests<B> {
         let request: &TracedRequest = &ticket.request;
         let (view, world) = (self.node.view(), self.node.world());
         let random = || world.random();
-        let started = OnceCell::new();
+        let (started, memory) = (OnceCell::new(), ticket.connection.memory());
         let stopwatch = || {
             let now = world.mono();
             now - *started.get_or_init(|| now)
@@ -378,11 +379,11 @@ impl<B: BrokerRuntime> Requests<B> {
             producer_ids: &self.producer_ids,
             refused: RefCell::default(),
             count_mutations: &count_mutations,
-            room: self.memory.accounts().response_room(request),
+            room: memory.response_room(request),
         };
         let result = run(&context);
         if let Some(bytes) = context.room.held.get() {
-            self.memory.charge(request, |memory| memory.set_listing(bytes));
+            memory.charge(request, |memory| memory.set_listing(bytes));
         }
         if let Some(refused) = context.refused.take() {
             log_refused(&self.node, ticket, &refused);

@@ -111,7 +111,7 @@ impl<B: BrokerRuntime> Requests<B> {
             return;
         }
         let identity = Identity::console(principal, host, listeners);
-        let connection = Connection::new(PEER.to_owned(), identity, self.memory.clone());
+        let connection = Connection::new(PEER.to_owned(), identity, &self.memory);
         let requests = self.clone();
         self.node.world().spawn(async move {
             let response = if requests.node.is_draining() {

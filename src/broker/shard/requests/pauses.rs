@@ -5,19 +5,19 @@ use super::Requests;
 use super::connection::Ticket;
 use super::jobs::spawn_job;
 use super::request_memory::RequestMemory;
-use super::trace::TracedRequest;
 use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use futures_lite::future::{or, poll_once};
 use ringlog_api::PlanContinuation;
 use ringlog_base::ErrorCode;
+use ringlog_base::notify::Place;
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_io::World;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// How long a large request waits for memory before clients that don't read their responses are disconnected sooner.
+/// The interval at which a request that waits for memory reports the shortage.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The number of event-loop iterations that it takes to receive a small request, process it and send the response.
@@ -54,17 +54,20 @@ pub(super) fn pause<B: BrokerRuntime>(
     let (this, connection) = (requests.clone(), ticket.connection.clone());
     spawn_job(requests, connection.clone(), async move {
         this.node.world().yield_now().await;
-        let memory = || wait_for(&this, awaited, &ticket.request);
-        match awaited {
+        let abandoned = async || {
+            connection.abandoned().await;
+            None
+        };
+        let has_memory = || or(wait_for(&this, awaited, &ticket), abandoned());
+        let _place = match awaited {
             // A producer with acks=0 may have hung up, and its request must still be processed.
-            Awaited::RequestMemory => memory().await,
-            _ => or(memory(), connection.abandoned()).await,
-        }
+            Awaited::RequestMemory => wait_for(&this, awaited, &ticket).await,
+            _ => has_memory().await,
+        };
         connection.cost.expect_further_step();
         this.wait_for_turn(&connection).await;
         // Other large responses may have taken the memory while this request waited for its turn. The turn is then lost,
         // or all requests that waited would run at once when the memory is freed.
-        let has_memory = || or(memory(), connection.abandoned());
         while awaited == Awaited::ListingMemory && poll_once(has_memory()).await.is_none() {
             has_memory().await;
             this.wait_for_turn(&connection).await;
@@ -74,9 +77,6 @@ pub(super) fn pause<B: BrokerRuntime>(
             then(&this, ticket, &mut out);
             this.node.route(out);
         });
-        if awaited == Awaited::ResponseMemory {
-            this.memory.admit_next();
-        }
     });
 }
 
@@ -97,33 +97,45 @@ pub(super) fn pause_plan<B: BrokerRuntime>(
     pause(requests, ticket, awaited, Box::new(resume));
 }
 
-async fn wait_for<B: BrokerRuntime>(requests: &Requests<B>, awaited: Awaited, request: &TracedRequest) {
+/// Returns the request's place in the line for memory, if it has one.
+async fn wait_for<B: BrokerRuntime>(
+    requests: &Requests<B>,
+    awaited: Awaited,
+    ticket: &Ticket,
+) -> Option<Place> {
+    let (memory, request) = (ticket.connection.memory(), &ticket.request);
     match awaited {
-        Awaited::Nothing => return,
+        Awaited::Nothing => return None,
         Awaited::OtherClients => {
             for _ in 0..TURNS_OF_SMALL_REQUEST {
                 requests.node.world().yield_now().await;
             }
-            return;
+            return None;
         }
-        Awaited::ResponseMemory => return requests.wait_for_memory().await,
-        Awaited::ListingMemory => requests.memory.charge(request, RequestMemory::join_large_listings),
+        Awaited::ResponseMemory => return Some(requests.wait_for_memory(&memory).await),
+        Awaited::ListingMemory => memory.charge(request, RequestMemory::join_large_listings),
         Awaited::RequestMemory => {}
     }
-    let (accounts, world) = (requests.memory.accounts(), requests.node.world());
-    let limit = || accounts.request_bytes_in_shortage(request.api_key);
+    let limit = || memory.request_bytes_in_shortage(request.api_key);
     let refused_at = limit();
     let has_memory = || match awaited {
-        Awaited::RequestMemory => accounts.admits_large_request() || limit() > refused_at,
-        _ => accounts.may_grow(request.memory.borrow().as_ref()),
+        Awaited::RequestMemory => memory.admits_large_request() || limit() > refused_at,
+        _ => memory.may_grow(request.memory.borrow().as_ref()),
     };
-    let press = async {
+    during_shortage(requests.node.world(), memory.large_request_ended().until(has_memory)).await;
+    None
+}
+
+/// Runs a wait for memory. If it takes long, clients that receive nothing at all are disconnected sooner than usual,
+/// because they may hold the memory.
+pub(super) async fn during_shortage<T>(world: &impl World, wait: impl Future<Output = T>) -> T {
+    let report = async {
         loop {
             world.sleep(PATIENCE).await;
             world.disconnect_slow_clients_sooner();
         }
     };
-    or(accounts.freed.until(has_memory), press).await;
+    or(wait, report).await
 }
 
 /// Sends commands to the active controller a few at a time, so that the controller can do other work in between.

@@ -1,193 +1,292 @@
 //! Limits the memory that a shard's responses take until clients have received them.
 //!
 //! A response holds slices of the tail cache, blocks that were read from a file, or the metadata of thousands of
-//! topics. A client that sends requests and doesn't read the responses could make the shard hold more and more memory.
-//! So responses have a budget. When it is used up, requests wait in a queue, and a fetch gets no more than what is
-//! left. The runtime closes connections that don't receive their responses, and does so sooner while memory is short.
+//! topics. A client that receives its responses slowly or not at all could make the shard hold more and more memory.
+//! So responses have a budget, of which each user may hold a multiple of what is still free:
 //!
-//! A Produce request doesn't wait if its client has received all earlier responses, because its response is small.
+//! | a sole user holds | what happens to the user's requests |
+//! |---|---|
+//! | 2/3 | Fetches get little more than one batch. A connection must receive its responses before it gets further ones. |
+//! | 3/4 | Fetches wait for the memory of that batch. |
+//! | 7/8 | All requests wait, except Produce requests, whose responses are small. |
+//!
+//! The user who holds most therefore waits first, and a slow client needn't be disconnected for the sake of others. A
+//! batch that would take much of the budget is counted in the broker's pool of large batches instead.
 
-use super::request_memory::Accounts;
+use super::request_memory::LargeRequests;
+use ringlog_base::memory::{Holder, Pool, Share};
+use ringlog_base::notify::{Line, Notify, Place};
 use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
-use std::future::poll_fn;
+use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::task::{Poll, Waker};
+use std::sync::Arc;
 
-/// This fraction (1/3) of the budget is kept from fetches.
-const KEPT_SHARE: usize = 3;
+/// A batch is large if it exceeds this fraction (1/8) of the budget.
+const LARGE_BATCH_SHARE: usize = 8;
 
-/// The budget, and the requests that wait for it. Clones share the same budget.
+/// One user's access to the budget of a shard.
 #[derive(Clone, Debug)]
-pub(super) struct ResponseMemory(Rc<Inner>);
-
-#[derive(Debug)]
-struct Inner {
-    max: usize,
-    used: Cell<usize>,
-    accounts: Accounts,
-    queue: RefCell<VecDeque<Rc<Waiter>>>,
+pub(super) struct ResponseMemory {
+    shard: Rc<Budget>,
+    user: Rc<User>,
 }
 
-/// A request in the queue.
+/// A shard's memory for responses.
+#[derive(Debug)]
+pub(super) struct Budget {
+    max: usize,
+    large_batches: Arc<Pool>,
+    total: Usage,
+    users: RefCell<BTreeMap<Holder, Rc<User>>>,
+    /// Notified when memory is released.
+    released: Notify,
+    /// Notified when a large request returns memory. `released` would wake all that wait for it with every response.
+    large_request_ended: Notify,
+}
+
 #[derive(Debug, Default)]
-struct Waiter {
-    granted: Cell<bool>,
-    waker: RefCell<Option<Waker>>,
+struct User {
+    holder: Holder,
+    usage: Usage,
+    /// The requests that wait for any memory, the fetches that wait with a batch, and those with a large batch.
+    lines: [Rc<Line>; 3],
+}
+
+/// What one user holds, or all users together.
+#[derive(Debug, Default)]
+struct Usage {
+    bytes: Cell<usize>,
+    /// The part of `bytes` that the pool of large batches has taken over.
+    large_batch_bytes: Cell<usize>,
+    large_requests: LargeRequests,
+}
+
+impl Usage {
+    /// The bytes that count against a budget of `max` bytes.
+    fn counted(&self, max: usize) -> usize {
+        self.bytes.get().saturating_sub(self.large_batch_bytes.get() + self.large_requests.excess(max))
+    }
+}
+
+impl Budget {
+    pub(super) fn new(max: usize, large_batches: Arc<Pool>) -> Rc<Self> {
+        let (total, users, released, large_request_ended) = Default::default();
+        Rc::new(Budget { max, large_batches, total, users, released, large_request_ended })
+    }
+
+    pub(super) fn of(self: &Rc<Self>, holder: Holder) -> ResponseMemory {
+        let new = || Rc::new(User { holder, ..User::default() });
+        ResponseMemory {
+            shard: self.clone(),
+            user: self.users.borrow_mut().entry(holder).or_insert_with(new).clone(),
+        }
+    }
+
+    /// Bytes that are in use or reserved, without large batches.
+    pub(super) fn used(&self) -> usize {
+        self.total.bytes.get().saturating_sub(self.total.large_batch_bytes.get())
+    }
 }
 
 impl ResponseMemory {
-    /// A budget of `max` bytes.
-    pub(super) fn new(max: usize) -> Self {
-        let accounts = Accounts::new(max);
-        ResponseMemory(Rc::new(Inner { max, used: Cell::new(0), accounts, queue: RefCell::default() }))
+    /// The shard's budget.
+    pub(super) fn max(&self) -> usize {
+        self.shard.max
     }
 
-    /// Bytes that are in use or reserved.
-    pub(super) fn used(&self) -> usize {
-        self.0.used.get()
+    /// The large requests of all users, and those of this user.
+    pub(super) fn large_requests(&self) -> [&LargeRequests; 2] {
+        self.usages().map(|usage| &usage.large_requests)
     }
 
-    fn left(&self) -> usize {
-        self.0.max.saturating_sub(self.used().saturating_sub(self.0.accounts.excess()))
+    pub(super) fn large_request_ended(&self) -> &Notify {
+        &self.shard.large_request_ended
+    }
+
+    fn usages(&self) -> [&Usage; 2] {
+        [&self.shard.total, &self.user.usage]
+    }
+
+    fn room(&self, share: Share) -> usize {
+        let [total, held] = self.usages().map(|usage| usage.counted(self.max()));
+        share.room(held, self.max().saturating_sub(total))
     }
 
     pub(super) fn is_exhausted(&self) -> bool {
-        self.left() == 0
+        self.room(Share::SevenEighths) == 0
     }
 
-    /// The parts of the memory in use that belong to large requests.
-    pub(super) fn accounts(&self) -> &Accounts {
-        &self.0.accounts
+    /// Whether a new request of the user may start without a place in the line.
+    pub(super) fn is_open(&self) -> bool {
+        self.user.lines[0].is_empty() && !self.is_exhausted()
     }
 
-    /// The free memory that fetches may take. The rest is kept for small requests, which would otherwise wait for the
-    /// disk reads and the slow clients of large fetches.
+    /// The memory that the user's fetches may still take.
     pub(super) fn left_for_fetches(&self) -> usize {
-        self.left().saturating_sub(self.0.max / KEPT_SHARE)
+        self.room(Share::TwoThirds)
     }
 
     /// The maximum size of the next response: a quarter of the memory that is left for fetches, so that a large
     /// response doesn't block others. In a shortage, each response still gets a little.
     pub(super) fn response_bytes_max(&self) -> usize {
-        (self.left_for_fetches() / 4).max(self.left() / 64).max(1)
+        (self.left_for_fetches() / 4).max(self.room(Share::SevenEighths) / 64).max(1)
     }
 
-    /// Reserves memory. The last request that was admitted may exceed the budget.
+    /// Reserves memory. The last request that was admitted may exceed the user's share.
     pub(super) fn reserve(&self, bytes: usize) {
-        self.0.used.set(self.used() + bytes);
+        self.usages().iter().for_each(|usage| usage.bytes.set(usage.bytes.get() + bytes));
     }
 
-    /// Releases reserved memory.
     pub(super) fn release(&self, bytes: usize) {
-        self.0.used.set(self.used().checked_sub(bytes).expect("only reserved memory is released"));
-        self.grant_first();
+        for usage in self.usages() {
+            usage.bytes.set(usage.bytes.get().checked_sub(bytes).expect("only reserved memory is released"));
+        }
+        self.shard.released.notify();
     }
 
-    /// Waits until there is memory. The caller calls `admit_next` as soon as its request has started.
-    pub(super) async fn wait_for_room(&self) {
-        if self.left() > 0 && self.0.queue.borrow().is_empty() {
-            return;
-        }
-        let waiter = Rc::new(Waiter::default());
-        self.0.queue.borrow_mut().push_back(waiter.clone());
-        let guard = QueueGuard { memory: self, waiter, used: Cell::new(false) };
-        poll_fn(|context| {
-            if guard.waiter.granted.get() {
-                guard.used.set(true);
-                return Poll::Ready(());
-            }
-            *guard.waiter.waker.borrow_mut() = Some(context.waker().clone());
-            Poll::Pending
+    /// Waits until a condition holds, which is checked whenever memory is released on this shard.
+    pub(super) async fn until(&self, condition: impl FnMut() -> bool) {
+        self.shard.released.until(condition).await;
+    }
+
+    /// Waits behind the user's earlier requests until there is memory. The caller keeps the place until its request has
+    /// started, because only then is the request's memory known.
+    pub(super) async fn wait_for_room(&self) -> Place {
+        let place = self.user.lines[0].join();
+        place.until_first().await;
+        self.until(|| !self.is_exhausted()).await;
+        place
+    }
+
+    fn is_large_batch(&self, bytes: usize) -> bool {
+        bytes > self.max() / LARGE_BATCH_SHARE
+    }
+
+    /// The line of the user's fetches that wait with batches like this one.
+    pub(super) fn line_for_batch(&self, bytes: usize) -> &Rc<Line> {
+        &self.user.lines[1 + usize::from(self.is_large_batch(bytes))]
+    }
+
+    /// Reserves the memory for a first batch that exceeds the limits of its fetch (KIP-74), if the user's share allows
+    /// it.
+    pub(super) fn try_reserve_batch(&self, bytes: usize) -> Option<BatchMemory> {
+        let (is_large, pool) = (self.is_large_batch(bytes), &self.shard.large_batches);
+        // A batch from before `socket.request.max.bytes` was lowered must still be readable.
+        let from_pool = if is_large { bytes.min(pool.floor()) } else { 0 };
+        let fits = match is_large {
+            true => pool.try_take(self.user.holder, from_pool, Share::ThreeQuarters),
+            false => bytes <= self.room(Share::ThreeQuarters),
+        };
+        fits.then(|| {
+            self.reserve(bytes);
+            let moved = if is_large { bytes } else { 0 };
+            self.usages().iter().for_each(|it| it.large_batch_bytes.set(it.large_batch_bytes.get() + moved));
+            BatchMemory { memory: self.clone(), bytes, reserved: bytes, from_pool }
         })
-        .await;
-    }
-
-    /// Admits the next request in the queue if there still is memory.
-    pub(super) fn admit_next(&self) {
-        self.grant_first();
-    }
-
-    /// Admits one request at a time, because its memory is known only after it has started.
-    fn grant_first(&self) {
-        if self.left() == 0 {
-            return;
-        }
-        let queue = self.0.queue.borrow();
-        if let Some(first) = queue.front()
-            && !first.granted.replace(true)
-            && let Some(waker) = first.waker.take()
-        {
-            waker.wake();
-        }
     }
 }
 
-/// A guard that removes a request from the queue when dropped. If the request wasn't admitted or hasn't started, the
-/// next request is admitted.
-struct QueueGuard<'a> {
-    memory: &'a ResponseMemory,
-    waiter: Rc<Waiter>,
-    used: Cell<bool>,
+/// The memory of a batch on its way to a consumer. It is returned when this value is dropped.
+#[derive(Debug)]
+pub(super) struct BatchMemory {
+    memory: ResponseMemory,
+    bytes: usize,
+    /// `bytes`, until the connection counts the response.
+    reserved: usize,
+    from_pool: usize,
 }
 
-impl Drop for QueueGuard<'_> {
+impl BatchMemory {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Leaves the counting to the connection, which is about to get the response. A large batch stays in its pool.
+    pub(super) fn hand_over(&mut self) {
+        self.memory.release(std::mem::take(&mut self.reserved));
+    }
+}
+
+impl Drop for BatchMemory {
     fn drop(&mut self) {
-        self.memory.0.queue.borrow_mut().retain(|waiter| !Rc::ptr_eq(waiter, &self.waiter));
-        if !self.used.get() {
-            self.memory.grant_first();
+        let memory = &self.memory;
+        if memory.is_large_batch(self.bytes) {
+            memory.shard.large_batches.rebill(memory.user.holder, self.from_pool, 0);
+            memory
+                .usages()
+                .iter()
+                .for_each(|it| it.large_batch_bytes.set(it.large_batch_bytes.get() - self.bytes));
         }
+        self.hand_over();
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use futures_lite::future::{block_on, poll_once};
     use std::pin::pin;
 
+    /// Alice and Bob on a shard with a budget of `max` bytes. The pool of large batches has ten times as much.
+    pub(in crate::requests) fn users(max: usize) -> [ResponseMemory; 2] {
+        let budget = Budget::new(max, Pool::new(10 * max));
+        ["alice", "bob"].map(|name| budget.of(Holder::named(name)))
+    }
+
+    impl ResponseMemory {
+        pub(in crate::requests) fn shard_used(&self) -> usize {
+            self.shard.used()
+        }
+    }
+
     #[test]
-    fn requests_wait_in_order_while_the_budget_is_spent() {
-        let memory = ResponseMemory::new(100);
+    fn the_user_who_holds_most_waits_in_order_and_others_pass() {
+        let [alice, bob] = users(800);
+        assert_eq!(alice.response_bytes_max(), 133);
+        alice.reserve(700);
+        assert_eq!(
+            [&alice, &bob].map(|it| (it.is_open(), it.response_bytes_max())),
+            [(false, 1), (true, 16)]
+        );
         block_on(async {
-            memory.wait_for_room().await;
-            memory.reserve(150);
-            assert_eq!((memory.used(), memory.left()), (150, 0), "the last one may exceed it");
-            assert_eq!((memory.response_bytes_max(), ResponseMemory::new(120).response_bytes_max()), (1, 20));
-            let (mut first, mut second) = (pin!(memory.wait_for_room()), pin!(memory.wait_for_room()));
-            assert!(poll_once(&mut first).await.is_none() && poll_once(&mut second).await.is_none());
-            memory.release(50);
-            assert!(poll_once(&mut first).await.is_none(), "none is left yet");
-            memory.release(50);
-            assert!(poll_once(&mut second).await.is_none(), "the first goes first");
-            assert!(poll_once(&mut first).await.is_some());
-            memory.reserve(50);
-            memory.admit_next();
+            let mut leaving = Box::pin(alice.wait_for_room());
+            let (mut first, mut second) = (pin!(alice.wait_for_room()), pin!(alice.wait_for_room()));
+            assert!(poll_once(&mut leaving).await.is_none() && poll_once(&mut first).await.is_none());
+            drop(leaving);
+            alice.release(50);
+            assert!(poll_once(&mut second).await.is_none() && !alice.is_open(), "the first goes first");
+            let place = poll_once(&mut first).await.expect("there is memory");
+            alice.reserve(50);
+            drop(place);
             assert!(poll_once(&mut second).await.is_none(), "the first took what was left");
-            memory.release(100);
+            alice.release(100);
             assert!(poll_once(&mut second).await.is_some());
         });
     }
 
     #[test]
     fn many_large_fetches_leave_room_for_small_requests() {
-        let memory = ResponseMemory::new(24 << 20);
+        let [memory, _] = users(24 << 20);
         // Each response also has 80 KiB for the fields of 2,000 partitions.
         (0..40).for_each(|_| memory.reserve(memory.response_bytes_max() + (80 << 10)));
         assert!(!memory.is_exhausted());
     }
 
     #[test]
-    fn a_request_that_leaves_the_line_makes_room_for_the_next() {
-        let memory = ResponseMemory::new(10);
-        memory.reserve(10);
-        block_on(async {
-            let mut leaving = Box::pin(memory.wait_for_room());
-            let mut staying = pin!(memory.wait_for_room());
-            assert!(poll_once(&mut leaving).await.is_none() && poll_once(&mut staying).await.is_none());
-            memory.release(10);
-            drop(leaving);
-            assert!(poll_once(&mut staying).await.is_some());
-        });
+    fn batches_for_slow_consumers_leave_room_for_the_users_other_requests_and_for_other_users() {
+        let [alice, bob] = users(800);
+        let take_all = |bytes| Vec::from_iter(std::iter::from_fn(|| alice.try_reserve_batch(bytes)));
+        let (mut large, small) = (take_all(2000), take_all(100));
+        assert_eq!((large.len(), small.len(), alice.shard.used()), (3, 6, 600));
+        assert!(
+            alice.is_open() && bob.try_reserve_batch(100).is_some() && bob.try_reserve_batch(2000).is_some()
+        );
+        large[0].hand_over();
+        alice.reserve(2000);
+        assert_eq!(alice.shard.used(), 600, "a large batch stays in its pool while it is sent");
+        alice.release(2000);
+        drop((large, small));
+        assert_eq!((alice.shard.used(), alice.shard.large_batches.used()), (0, 0));
+        assert!(alice.try_reserve_batch(9000).is_some(), "a batch that exceeds the pool is sent alone");
     }
 }

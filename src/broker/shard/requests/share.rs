@@ -247,11 +247,11 @@ impl<B: BrokerRuntime> ShareRequestTask<B> {
         demand: Demand,
         wake: Option<Origin>,
     ) -> ShareAttempted {
-        let memory = &self.requests.memory;
-        self.requests.wait_for_memory().await;
+        let memory = self.connection().memory();
+        let place = self.requests.wait_for_memory(&memory).await;
         let bytes = demand.bytes.min(memory.response_bytes_max());
         memory.reserve(bytes);
-        memory.admit_next();
+        drop(place);
         let mut all =
             ShareAttempted { demand: Demand { bytes, ..demand }, fetched: Vec::new(), is_waiting: false };
         for (shard, partitions) in by_shard {

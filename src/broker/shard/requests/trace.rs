@@ -4,6 +4,7 @@
 use super::Requests;
 use super::connection::Ticket;
 use super::request_memory::RequestMemory;
+use super::response_memory::BatchMemory;
 use crate::BrokerRuntime;
 use crate::message::Waited;
 use ringlog_api::RequestHeader;
@@ -29,6 +30,8 @@ pub(super) struct TracedRequest {
     throttle_ms: Cell<u64>,
     /// The memory that is counted for the request. `None` for a small request.
     pub(super) memory: RefCell<Option<RequestMemory>>,
+    /// The memory of a fetch's first batch, if that exceeds the limits of the fetch.
+    pub(super) first_batch: RefCell<Option<BatchMemory>>,
     /// The topic of a Produce request, if all its partitions belong to one topic.
     pub(super) topic: Cell<Option<TopicId>>,
 }
@@ -42,6 +45,7 @@ impl TracedRequest {
             busy,
             throttle_ms,
             memory: RefCell::default(),
+            first_batch: RefCell::default(),
             topic: Cell::default(),
         })
     }

@@ -33,7 +33,7 @@ pub(crate) use create::create_durable_dir;
 pub(crate) use create::create_log_dirs;
 pub(crate) use detached::DetachedLog;
 pub(crate) use found::LogPlace;
-pub use read::ReadPlan;
+pub use read::{ReadOutcome, ReadPlan};
 pub(crate) use recover::{NotRecovered, OpenLog, RecoveredLog};
 pub(crate) use repair::{BatchSource, RepairJob, RepairedSegment};
 pub use repair::{RepairError, Salvaged, Supplied, Wanted};

@@ -266,8 +266,8 @@ impl SegmentReader {
         Ok(Some((position, meta)))
     }
 
-    /// Reads and verifies the batches of a range.
-    async fn read(mut self, range: ReadRange) -> Result<Vec<Bytes>, StorageError> {
+    /// Reads and verifies the batches of a range, unless the first exceeds both the range and `first_bytes_max`.
+    async fn read(mut self, range: ReadRange, first_bytes_max: usize) -> Result<ReadOutcome, StorageError> {
         let mut cursor = BatchCursor::at(self.find(&|it| it.offset <= range.from).await?);
         self.limit_to(cursor.place.1, range).await?;
         let mut first = None;
@@ -291,6 +291,9 @@ impl SegmentReader {
                 if !range.admits(start, position, &meta) {
                     break;
                 }
+                if meta.bytes > first_bytes_max.max(range.max_bytes) {
+                    return Ok(ReadOutcome::FirstTooLarge(meta.bytes));
+                }
             }
             match self.verify_batch(&mut cursor, &meta).await {
                 Err(StorageError::Corrupt { .. }) if found => break,
@@ -299,7 +302,7 @@ impl SegmentReader {
         }
         let end = cursor.place.1;
         self.cached_ranges.borrow_mut().note_verified(cursor.rope.start(), end);
-        Ok(cursor.rope.slices(first.unwrap_or(end), end))
+        Ok(ReadOutcome::Read(cursor.rope.slices(first.unwrap_or(end), end)))
     }
 
     /// Appends the segment's bytes up to the position `to` to `rope`. Bytes that aren't cached are read from the file.
@@ -355,6 +358,14 @@ impl SegmentReader {
         self.cached_ranges.borrow_mut().keep_window(start, bytes.clone(), &self.cache);
         Ok((start, bytes))
     }
+}
+
+/// The result of `ReadPlan::run_within`.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ReadOutcome {
+    Read(Vec<Bytes>),
+    /// Nothing was read, because the first batch has this many bytes.
+    FirstTooLarge(usize),
 }
 
 /// A planned read of one segment.
@@ -423,9 +434,20 @@ impl ReadPlan {
     /// # Errors
     /// The file can't be read, or is damaged.
     pub async fn run(self) -> Result<Vec<Bytes>, StorageError> {
+        match self.run_within(usize::MAX).await? {
+            ReadOutcome::Read(slices) => Ok(slices),
+            ReadOutcome::FirstTooLarge(_) => unreachable!("there is no limit"),
+        }
+    }
+
+    /// Like `run`, but a first batch that exceeds both the plan's limit and `first_bytes_max` isn't read from the file.
+    ///
+    /// # Errors
+    /// The file can't be read, or is damaged.
+    pub async fn run_within(self, first_bytes_max: usize) -> Result<ReadOutcome, StorageError> {
         match self.0 {
-            PlannedRead::Cached { slices, .. } => Ok(slices),
-            PlannedRead::Cold { reader, range, .. } => reader.read(range).await,
+            PlannedRead::Cached { slices, .. } => Ok(ReadOutcome::Read(slices)),
+            PlannedRead::Cold { reader, range, .. } => reader.read(range, first_bytes_max).await,
         }
     }
 }
@@ -561,7 +583,9 @@ mod tests {
             epochs: Rc::default(),
         };
         let read = |from, upto| {
-            block_on(reader.clone().read(ReadRange { from, upto, max_bytes: 1 << 10, first_whole: true }))
+            let (reader, range) =
+                (reader.clone(), ReadRange { from, upto, max_bytes: 1 << 10, first_whole: true });
+            block_on(ReadPlan(PlannedRead::Cold { reader, range, is_shortened: false }).run())
         };
         assert_eq!(read(0, 1).unwrap().concat(), batch(0));
         assert_eq!(read(1, 3).unwrap().concat(), batch(1), "the read ends before the damaged batch");

@@ -3,7 +3,7 @@
 
 use super::{NamedPartition, Timer, TxnCoordinator};
 use crate::call::{ProducerIdentity, Protocol, TxnReply};
-use crate::state::{State, partition_memory_bytes};
+use crate::state::{State, active_memory_bytes, partition_memory_bytes};
 use ringlog_base::limits::WAITING_PER_TRANSACTION_MAX;
 use ringlog_base::{ErrorCode, Now, ReplyTo};
 use ringlog_wire::Str;
@@ -64,11 +64,14 @@ impl TxnCoordinator {
             // marker.
             return Err(ErrorCode::PolicyViolation);
         }
-        if !self.ledger.has_room(&addition.id, new.iter().copied().map(partition_memory_bytes).sum()) {
+        let (begins, pool) = (txn.state != State::Ongoing, &self.settings.memory);
+        let added: usize = new.iter().copied().map(partition_memory_bytes).sum();
+        let added = added + if begins { active_memory_bytes(&txn.id) } else { 0 };
+        if added > pool.room_for_growth(self.txns.owner(&txn.id).unwrap_or_default()) {
+            pool.count_refusal();
             return Err(ErrorCode::CoordinatorNotAvailable);
         }
-        let Some(mut txn) = self.remove(&addition.id) else { return Ok(()) };
-        let begins = txn.state != State::Ongoing;
+        let mut txn = txn.into_owned();
         if begins {
             (txn.state, txn.started_ms) = (State::Ongoing, now.wall_ms);
         }

@@ -29,10 +29,10 @@ enum EndAction {
 impl TxnCoordinator {
     pub(super) fn end(&mut self, ending: EndTransaction, now: Now) -> Result<TxnReply, ErrorCode> {
         let EndTransaction { id, producer, commit, protocol, fresh } = ending;
-        let txn = self.txns.get(&id).ok_or(ErrorCode::InvalidProducerIdMapping)?;
+        let mut txn = self.copy_of(&id).ok_or(ErrorCode::InvalidProducerIdMapping)?;
         let action = match protocol {
-            Protocol::V1 => end_action_v1(txn, producer, commit)?,
-            Protocol::V2 => end_action_v2(txn, producer, commit)?,
+            Protocol::V1 => end_action_v1(&txn, producer, commit)?,
+            Protocol::V2 => end_action_v2(&txn, producer, commit)?,
         };
         if action == EndAction::Done {
             return Ok(TxnReply::Producer(txn.identity()));
@@ -43,7 +43,6 @@ impl TxnCoordinator {
             None if epochs_exhausted => return Err(ErrorCode::CoordinatorNotAvailable),
             fresh => fresh.unwrap_or(ProducerId::NONE),
         };
-        let Some(mut txn) = self.remove(&id) else { return Err(ErrorCode::InvalidProducerIdMapping) };
         txn.decide(commit, protocol, fresh, now.wall_ms);
         let (id, after) = (txn.id.clone(), txn.next_identity());
         self.timers.cancel(&Timer::Timeout(id.clone()));

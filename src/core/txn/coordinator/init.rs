@@ -4,6 +4,7 @@
 use super::{Timer, TxnCoordinator};
 use crate::call::{ProducerIdentity, TxnReply};
 use crate::state::{State, Txn};
+use ringlog_base::memory::Holder;
 use ringlog_base::{ErrorCode, Now, ProducerId};
 use ringlog_wire::Str;
 
@@ -14,19 +15,19 @@ impl TxnCoordinator {
         timeout_ms: i32,
         expected: Option<ProducerIdentity>,
         fresh: ProducerId,
+        user: Holder,
         now: Now,
     ) -> Result<TxnReply, ErrorCode> {
-        let Some(known) = self.txns.get(id.as_str()) else {
+        let Some(mut txn) = self.copy_of(id) else {
             let mut txn = Txn::new(id.detached(), fresh, timeout_ms);
             txn.updated_ms = now.wall_ms;
             let identity = txn.identity();
-            self.store(txn);
+            self.store_for(txn, user);
             return Ok(TxnReply::Producer(identity));
         };
-        if known.state.is_decided() {
+        if txn.state.is_decided() {
             return Err(ErrorCode::ConcurrentTransactions);
         }
-        let mut txn = known.clone();
         if txn.state == State::Ongoing {
             if expected.is_some_and(|expected| !txn.may_continue(expected)) {
                 return Err(ErrorCode::ProducerFenced);
@@ -37,14 +38,13 @@ impl TxnCoordinator {
         }
         txn.renew_producer(expected, fresh, timeout_ms, now.wall_ms)?;
         let identity = txn.identity();
-        self.remove(id);
-        self.store(txn);
+        self.store_for(txn, user);
         Ok(TxnReply::Producer(identity))
     }
 
     /// Decides to abort an open transaction, and fences its producer.
     fn abort(&mut self, id: &str, now: Now) {
-        let Some(mut txn) = self.remove(id) else { return };
+        let Some(mut txn) = self.copy_of(id) else { return };
         txn.fence(now.wall_ms);
         let id = txn.id.clone();
         self.timers.cancel(&Timer::Timeout(id.clone()));
@@ -53,7 +53,7 @@ impl TxnCoordinator {
     }
 
     pub(super) fn handle_timeout(&mut self, id: &str, now: Now) {
-        if self.txns.get(id).is_some_and(|txn| txn.state == State::Ongoing) {
+        if self.txns.active(id).is_some_and(|txn| txn.state == State::Ongoing) {
             self.abort(id, now);
         }
     }

@@ -40,7 +40,7 @@ pub(super) struct MarkerProgress {
 impl TxnCoordinator {
     /// Asks the shard to write the missing markers. The request is released once everything appended so far is durable.
     pub(super) fn order_markers(&mut self, id: &str) {
-        let Some(txn) = self.txns.get(id).filter(|txn| txn.state.is_decided()) else { return };
+        let Some(txn) = self.txns.active(id).filter(|txn| txn.state.is_decided()) else { return };
         let done = self.volatile_states.get(id).map(|extra| &extra.marking.done);
         let missing = txn.partitions.iter().filter(|one| done.is_none_or(|done| !done.contains(*one)));
         let order = MarkerOrder {
@@ -57,7 +57,7 @@ impl TxnCoordinator {
 
     pub(super) fn handle_marker_result(&mut self, order: &MarkerOrder, outcomes: &[ErrorCode], now: Now) {
         let id = &order.transactional_id;
-        let Some(txn) = self.txns.get(id.as_str()) else { return };
+        let Some(txn) = self.txns.active(id) else { return };
         // A result for an earlier coordinator's markers may belong to an earlier transaction of the same producer.
         let current = txn.state.is_decided()
             && txn.epoch == order.producer_epoch
@@ -89,7 +89,7 @@ impl TxnCoordinator {
     }
 
     fn complete(&mut self, id: &str, now: Now) {
-        let Some(mut txn) = self.remove(id) else { return };
+        let Some(mut txn) = self.copy_of(id) else { return };
         txn.complete(now.wall_ms);
         let id = txn.id.clone();
         self.timers.cancel(&Timer::Markers(id.clone()));

@@ -14,16 +14,18 @@ pub use markers::MarkerOrder;
 use super::call::{NamedPartition, TxnOp, TxnReply};
 use super::record::{self, TxnRecord, decode_record};
 use super::settings::TxnSettings;
-use super::state::{State, Txn, id_memory_bytes};
+use super::state::{State, Txn};
+use super::table::{TxnTable, idle_memory_bytes};
 use add::AddPartitions;
 use bytes::Bytes;
 use end::EndTransaction;
 use markers::MarkerProgress;
-use ringlog_base::memory::{Holder, Ledger};
+use ringlog_base::memory::Holder;
 use ringlog_base::{
     CoordinatorEffects, CoordinatorEvent, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, Timers,
 };
 use ringlog_wire::{DecodeError, Str};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The result of writing the markers of a `MarkerOrder`.
@@ -74,10 +76,10 @@ pub struct TxnCoordinator {
     settings: TxnSettings,
     /// The partition's leader epoch. Markers carry it as the coordinator epoch.
     epoch: LeaderEpoch,
-    txns: BTreeMap<Str, Txn>,
+    txns: TxnTable,
     volatile_states: BTreeMap<Str, VolatileState>,
-    /// The memory that is charged for each transactional ID.
-    ledger: Ledger<Str>,
+    /// When `expire_early` may search again, after it has found nothing.
+    next_search_ms: u64,
     timers: Timers<Timer>,
     /// The output of the current step.
     records: Vec<TxnRecord>,
@@ -96,10 +98,10 @@ impl TxnCoordinator {
     #[must_use]
     pub fn new(settings: TxnSettings, epoch: LeaderEpoch) -> Self {
         TxnCoordinator {
-            ledger: Ledger::new(settings.memory.clone()),
+            txns: TxnTable::new(settings.memory.clone()),
             settings,
             epoch,
-            txns: BTreeMap::new(),
+            next_search_ms: 0,
             volatile_states: BTreeMap::new(),
             timers: Timers::default(),
             records: Vec::new(),
@@ -117,9 +119,9 @@ impl TxnCoordinator {
     /// The record is invalid. Its content is lost, but the coordinator can go on with the next record.
     pub fn replay(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), DecodeError> {
         let Some((id, value)) = decode_record(key, value)? else { return Ok(()) };
-        self.remove(&id);
-        if let Some(txn) = value.and_then(|value| Txn::from_record(id, value)) {
-            self.insert(txn);
+        match value.and_then(|value| Txn::from_record(id.clone(), value)) {
+            Some(txn) => self.txns.put(txn, None),
+            None => self.txns.remove(&id),
         }
         Ok(())
     }
@@ -128,11 +130,10 @@ impl TxnCoordinator {
     /// decided are completed; open transactions keep the rest of their timeout.
     pub fn loaded(&mut self, end: Offset, now: Now, out: &mut TxnEffects) {
         (self.appended, self.durable) = (end, end);
-        self.txns.values().for_each(|txn| self.ledger.load(&txn.id, txn.memory_bytes()));
-        let open = self.txns.values().filter(|txn| txn.state == State::Ongoing);
+        let open = self.txns.all_active().filter(|txn| txn.state == State::Ongoing);
         let timeouts: Vec<_> = open.map(|txn| (txn.id.clone(), self.timeout_at(txn, now))).collect();
         timeouts.into_iter().for_each(|(id, at)| self.timers.set(Timer::Timeout(id), at));
-        let decided = self.txns.values().filter(|txn| txn.state.is_decided());
+        let decided = self.txns.all_active().filter(|txn| txn.state.is_decided());
         let decided: Vec<Str> = decided.map(|txn| txn.id.clone()).collect();
         decided.iter().for_each(|id| self.order_markers(id));
         self.timers.set(Timer::Expiration, now.mono_ms + self.settings.expiration_check_ms);
@@ -208,8 +209,8 @@ impl TxnCoordinator {
     fn request(&mut self, reply_to: ReplyTo, op: TxnOp, now: Now) {
         let reply = match op {
             TxnOp::Init { transactional_id, timeout_ms, expected, fresh, user } => self
-                .admit(&transactional_id, user)
-                .and_then(|()| self.init(&transactional_id, timeout_ms, expected, fresh, now)),
+                .admit(&transactional_id, user, now)
+                .and_then(|()| self.init(&transactional_id, timeout_ms, expected, fresh, user, now)),
             TxnOp::Add { transactional_id: id, producer, partitions, protocol, wait_for_previous } => {
                 return self.add(
                     reply_to,
@@ -270,28 +271,31 @@ impl TxnCoordinator {
         self.output.push(PendingOutput::Reply(reply_to, reply));
     }
 
-    fn insert(&mut self, txn: Txn) {
-        self.txns.insert(txn.id.clone(), txn);
-    }
-
-    fn remove(&mut self, id: &str) -> Option<Txn> {
-        self.txns.remove(id)
+    /// A copy of an ID's state, which the caller changes and passes to `store`.
+    fn copy_of(&self, id: &str) -> Option<Txn> {
+        self.txns.get(id).map(Cow::into_owned)
     }
 
     /// Stores the new state of a transactional ID, and writes a record of it.
     fn store(&mut self, txn: Txn) {
+        self.store_for(txn, Holder::default());
+    }
+
+    /// Like `store`. An ID that has no owner yet is billed to `user`.
+    fn store_for(&mut self, txn: Txn, user: Holder) {
         self.records.push(record::state_record(&txn));
-        self.ledger.set(&txn.id, txn.memory_bytes());
-        self.insert(txn);
+        self.txns.put(txn, Some(user));
     }
 
     /// Checks that a transactional ID already exists, or that its user has enough memory left to create it.
-    fn admit(&mut self, id: &str, user: Holder) -> Result<(), ErrorCode> {
-        self.ledger.bill(id, user);
-        if self.txns.contains_key(id) || self.ledger.has_room(id, id_memory_bytes(id)) {
+    fn admit(&mut self, id: &str, user: Holder, now: Now) -> Result<(), ErrorCode> {
+        let bytes = idle_memory_bytes(id);
+        let has_room = self.txns.get(id).is_some() || bytes <= self.settings.memory.room_for_new_state(user);
+        // The other coordinators share the pool, and may take the freed room at once. So the freed bytes decide.
+        if has_room || self.expire_early(user, now) >= bytes {
             return Ok(());
         }
-        self.ledger.remove(id);
+        self.settings.memory.count_refusal();
         Err(ErrorCode::CoordinatorNotAvailable)
     }
 

@@ -171,7 +171,7 @@ impl Bench {
     }
 
     fn state(&self) -> State {
-        self.coordinator.txns["t"].state
+        self.coordinator.copy_of("t").expect("the ID exists").state
     }
 
     fn listed(&mut self, filter: Filter) -> Vec<Str> {

@@ -4,14 +4,15 @@
 //! starts only when all earlier ones have their responses, and must have its own before the next one starts. Apache
 //! Kafka processes a connection's requests one after the other (row 7 of `docs/kafka-behaviour.md`).
 //!
-//! This file has the state of a connection, and `serve` has its tasks.
+//! This file has the state of a connection, `serve` has its tasks, and `gate` decides when a request may start.
 
+mod gate;
 mod serve;
 
 use super::authentication::Identity;
 use super::fetch::FetchState;
 use super::quota_holds::FirstRequests;
-use super::response_memory::ResponseMemory;
+use super::response_memory::{Budget, ResponseMemory};
 use super::share::ShareState;
 use super::trace::TracedRequest;
 use super::turns::CostEstimate;
@@ -74,7 +75,8 @@ pub(super) struct Connection {
     end_reported: Cell<bool>,
     /// Bytes of responses that the client hasn't received yet. They count towards the shard's budget.
     unsent: Cell<usize>,
-    memory: ResponseMemory,
+    /// The memory for responses of the connection's user.
+    memory: RefCell<ResponseMemory>,
     /// Notified when a slot changes, or the connection closes.
     changed: Notify,
     /// The client's address and port, for log messages.
@@ -103,7 +105,7 @@ pub(super) struct Ticket {
 }
 
 impl Connection {
-    pub(super) fn new(peer: String, identity: Identity, memory: ResponseMemory) -> Rc<Self> {
+    pub(super) fn new(peer: String, identity: Identity, budget: &Rc<Budget>) -> Rc<Self> {
         Rc::new(Connection {
             slots: RefCell::default(),
             first: Cell::new(0),
@@ -113,7 +115,7 @@ impl Connection {
             sends_last: Cell::new(false),
             end_reported: Cell::new(false),
             unsent: Cell::new(0),
-            memory,
+            memory: RefCell::new(budget.of(identity.payer())),
             changed: Notify::default(),
             identity,
             traffic: OnceCell::new(),
@@ -128,14 +130,24 @@ impl Connection {
         })
     }
 
+    pub(super) fn memory(&self) -> ResponseMemory {
+        self.memory.borrow().clone()
+    }
+
+    /// Moves the unsent responses to the user who has just logged in.
+    fn change_user(&self, memory: ResponseMemory) {
+        memory.reserve(self.unsent.get());
+        self.memory.replace(memory).release(self.unsent.get());
+    }
+
     fn hold(&self, bytes: usize) {
         self.unsent.set(self.unsent.get() + bytes);
-        self.memory.reserve(bytes);
+        self.memory.borrow().reserve(bytes);
     }
 
     fn release(&self, bytes: usize) {
         self.unsent.set(self.unsent.get() - bytes);
-        self.memory.release(bytes);
+        self.memory.borrow().release(bytes);
     }
 
     fn ticket(self: &Rc<Self>, request: Rc<TracedRequest>) -> Ticket {
@@ -243,7 +255,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.memory.release(self.unsent.get());
+        self.memory.get_mut().release(self.unsent.get());
     }
 }
 

@@ -1,14 +1,18 @@
 //! The two tasks of a connection: one receives requests, and the other sends responses.
 
+use super::gate::{Conditions, Frame, Memory, Step, Wait, next_step};
 use super::{Connection, Outgoing, Ticket};
 use crate::BrokerRuntime;
 use crate::requests::authentication::Identity;
+use crate::requests::pauses::during_shortage;
+use crate::requests::response_memory::ResponseMemory;
 use crate::requests::trace::TracedRequest;
 use crate::requests::{Requests, quota_holds};
 use bytes::Bytes;
 use futures_lite::future::or;
-use ringlog_api::{RequestHeader, plan_bare_message};
-use ringlog_base::limits::{FRAME_BYTES_MAX, PIPELINE_MAX};
+use ringlog_api::{Client, RequestHeader, plan_bare_message};
+use ringlog_base::limits::FRAME_BYTES_MAX;
+use ringlog_base::notify::Place;
 use ringlog_io::{FrameReader, FrameWriter, NetError, PeerWatch, Stream, World};
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_metrics::{DisconnectReason, RequestTiming, Stage};
@@ -19,9 +23,6 @@ use std::time::Duration;
 /// The first bytes of a request are its API key.
 const PRODUCE: [u8; 2] = [0, 0];
 const API_VERSIONS: [u8; 2] = [0, 18];
-
-/// Pause between calls of `World::disconnect_slow_clients_sooner` while requests wait for memory.
-const PRESS_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a client that has hung up still gets responses. It may have closed only its sending direction.
 const HANG_UP_GRACE: Duration = Duration::from_secs(1);
@@ -56,17 +57,164 @@ async fn time_out(world: &impl World, after: Duration) -> Result<Bytes, NetError
     Err(NetError::TimedOut)
 }
 
-/// Processes a request, and counts its time towards the connection's next turn.
-fn take_request_in_turn<B: BrokerRuntime>(
-    requests: &Rc<Requests<B>>,
-    connection: &Rc<Connection>,
-    frame: Bytes,
-    timing: RequestTiming,
-) {
-    let is_setup = frame.starts_with(&API_VERSIONS) || !connection.identity.is_known();
-    requests.work_for(connection, || requests.take_request(connection, frame, timing));
-    if is_setup {
-        connection.cost.note_setup();
+/// A frame that has arrived, and whose request hasn't started.
+struct Received {
+    bytes: Bytes,
+    kind: Frame,
+    /// When its first and its last byte arrived.
+    times: (Duration, Duration),
+}
+
+/// The task that receives the requests of a connection. It does what `gate::next_step` decides.
+struct Receiver<'a, B: BrokerRuntime, R> {
+    requests: &'a Rc<Requests<B>>,
+    connection: &'a Rc<Connection>,
+    reader: R,
+    frame: Option<Received>,
+    /// Whether the last request that has started wasn't a Produce request.
+    runs_alone: bool,
+    has_turn: bool,
+    /// The first place in the line of the user's requests that wait for memory.
+    place: Option<Place>,
+    /// The client as it was when the connection was last billed to a user.
+    billed: Option<Rc<Client>>,
+}
+
+impl<B: BrokerRuntime, R: FrameReader> Receiver<'_, B, R> {
+    /// Returns the error that has ended the connection, if there is one.
+    async fn run(mut self) -> Option<NetError> {
+        loop {
+            self.bill_to_user();
+            match next_step(&self.conditions()) {
+                Step::Read => match self.read().await {
+                    Ok(frame) => self.frame = frame,
+                    Err(error) => return Some(error),
+                },
+                Step::Start => self.start(),
+                Step::Skip => (self.frame, self.place) = (None, None),
+                Step::Close => return None,
+                Step::Wait(wait) => self.wait(wait).await,
+            }
+        }
+    }
+
+    fn conditions(&self) -> Conditions {
+        let (requests, connection) = (self.requests, self.connection);
+        let (memory, in_flight) = (connection.memory.borrow(), connection.in_flight());
+        let has_memory = if self.place.is_some() { !memory.is_exhausted() } else { memory.is_open() };
+        Conditions {
+            is_closing: connection.is_closing(),
+            is_ending: connection.sends_last.get(),
+            is_abandoned: connection.is_abandoned(),
+            in_flight,
+            is_occupied: connection.jobs.get() > 0 || self.runs_alone && in_flight > 0,
+            is_throttled: connection.throttled_until.get().is_some(),
+            has_write_room: requests.append_room.has_room() && requests.node.mesh().has_room(),
+            frame: self.frame.as_ref().map(|frame| frame.kind),
+            has_unsent_responses: connection.has_unsent_responses(),
+            memory: match has_memory {
+                true if memory.left_for_fetches() > 0 => Memory::Plenty,
+                true => Memory::Little,
+                false => Memory::Nothing,
+            },
+            has_turn: self.has_turn,
+        }
+    }
+
+    async fn wait(&mut self, wait: Wait) {
+        let (requests, connection) = (self.requests, self.connection);
+        self.has_turn = wait == Wait::Turn;
+        match wait {
+            Wait::Earlier => {
+                self.place = None;
+                connection.changed.until(|| next_step(&self.conditions()) != Step::Wait(wait)).await;
+            }
+            Wait::Throttle => requests.wait_while_throttled(connection).await,
+            Wait::WriteRoom => {
+                requests.append_room.wait().await;
+                requests.node.mesh().wait_for_room().await;
+            }
+            Wait::Memory => {
+                self.place = None;
+                self.place = Some(requests.wait_for_memory(&connection.memory()).await);
+            }
+            Wait::Turn => requests.wait_for_turn(connection).await,
+        }
+    }
+
+    /// Bills the connection to its user, who changes with a login or a certificate.
+    fn bill_to_user(&mut self) {
+        let (connection, identity) = (self.connection, &self.connection.identity);
+        let is_billed = self.billed.as_ref().is_some_and(|billed| Rc::ptr_eq(billed, &identity.client()));
+        // A request in progress returns its memory to the user from whom it has taken it.
+        if is_billed || !identity.is_known() || connection.in_flight() > 0 {
+            return;
+        }
+        // Before the first request, the client may still be in its TLS handshake.
+        if self.runs_alone {
+            self.reader.set_login_pending(false);
+        }
+        self.billed = Some(identity.client().clone());
+        self.reader.bill_to(identity.payer());
+        connection.change_user(self.requests.memory.of(identity.payer()));
+    }
+
+    /// Reads the next frame, and holds it if a quota demands that. Returns `None` if the connection must end.
+    async fn read(&mut self) -> Result<Option<Received>, NetError> {
+        let (requests, connection, reader) = (self.requests, self.connection, &mut self.reader);
+        let (net, world, identity) = (&requests.node.conf().net, requests.node.world(), &connection.identity);
+        let limits = (net.request_bytes_max.min(FRAME_BYTES_MAX), net.idle_max);
+        let (bytes_max, idle) = identity.frame_limits(limits, world.turn_start());
+        let bytes = match identity.is_known() {
+            true => reader.next(bytes_max, idle).await?,
+            // An unauthenticated client has one deadline for the whole authentication.
+            false if idle.is_zero() => return Err(NetError::TimedOut),
+            false => or(reader.next(bytes_max, idle), time_out(world, idle)).await?,
+        };
+        let times = (reader.frame_start(), world.turn_start());
+        let close = |cause, reason| {
+            requests.report_end(connection, cause, reason);
+            connection.close();
+            Ok(None)
+        };
+        // The first frame comes after the TLS handshake, so the client's certificate is known.
+        if connection.traffic.get().is_none() {
+            self.billed = None;
+        }
+        if let Err(reason) = identity.take_certificate(|| reader.peer_certificate()) {
+            return close(DisconnectReason::FailedTls, reason);
+        }
+        if requests.has_quotas()
+            && identity.is_known()
+            && !quota_holds::hold(requests, connection, &bytes).await
+        {
+            let reason = "the client is over a quota, and its request can't wait that long";
+            return close(DisconnectReason::OverQuota, reason);
+        }
+        if requests.node.is_draining() {
+            // The client will send this request again to another broker. Earlier requests still get their responses.
+            connection.sends_last.set(true);
+            return Ok(None);
+        }
+        let kind =
+            if bytes.starts_with(&PRODUCE) && identity.is_known() { Frame::Produce } else { Frame::Other };
+        if kind == Frame::Other {
+            connection.cost.expect_frame(bytes.len());
+        }
+        Ok(Some(Received { bytes, kind, times }))
+    }
+
+    /// Starts the request, and counts its time towards the connection's next turn.
+    fn start(&mut self) {
+        let (requests, connection) = (self.requests, self.connection);
+        let Received { bytes, kind, times } = self.frame.take().expect("only a frame is started");
+        let is_setup = bytes.starts_with(&API_VERSIONS) || !connection.identity.is_known();
+        let timing = requests.begin_trace(times.0, times.1);
+        requests.work_for(connection, || requests.take_request(connection, bytes, timing));
+        if is_setup {
+            connection.cost.note_setup();
+        }
+        (self.runs_alone, self.has_turn, self.place) = (kind == Frame::Other, false, None);
     }
 }
 
@@ -78,7 +226,7 @@ impl<B: BrokerRuntime> Requests<B> {
         let now = self.node.world().turn_start();
         let peer = stream.peer();
         let identity = Identity::new(host_of(&peer), listener, subject_rules, now);
-        let connection = Connection::new(peer, identity, self.memory.clone());
+        let connection = Connection::new(peer, identity, &self.memory);
         let _listed = listener.sasl.is_some().then(|| self.sasl_connections.add(&connection));
         let watch = stream.watch();
         let (mut reader, writer) = stream.split();
@@ -88,7 +236,11 @@ impl<B: BrokerRuntime> Requests<B> {
         self.node.world().spawn(self.clone().send_responses(connection.clone(), writer));
         let end = match self.admits(&connection) {
             true => {
-                or(self.receive_requests(&connection, reader), self.watch_client(&connection, watch)).await
+                let (frame, runs_alone, has_turn, place, billed) = Default::default();
+                let (requests, connection) = (&self, &connection);
+                let receiver =
+                    Receiver { requests, connection, reader, frame, runs_alone, has_turn, place, billed };
+                or(receiver.run(), self.watch_client(connection, watch)).await
             }
             false => None,
         };
@@ -115,7 +267,7 @@ impl<B: BrokerRuntime> Requests<B> {
     /// Watches for a client's hang-up, and then ends the waits of its requests. The reading task can't notice a hang-up
     /// while a request waits or the client is throttled. Completes only if the connection must end at once.
     ///
-    /// The connection itself ends when `receive_requests` reaches the end of the stream. So Produce requests that were
+    /// The connection itself ends when the `Receiver` reaches the end of the stream. So Produce requests that were
     /// sent before the hang-up are still appended, which producers with acks=0 rely on.
     async fn watch_client(&self, connection: &Connection, watch: impl PeerWatch) -> Option<NetError> {
         // The client's FIN may be queued behind unread requests. Answering the waiting fetch reveals the hang-up,
@@ -204,10 +356,10 @@ impl<B: BrokerRuntime> Requests<B> {
         connection: &Rc<Connection>,
         frame: Bytes,
     ) -> Bytes {
-        self.wait_for_memory().await;
+        let place = self.wait_for_memory(&connection.memory()).await;
         let now = self.node.world().turn_start();
         self.take_request(connection, frame, self.begin_trace(now, now));
-        self.memory.admit_next();
+        drop(place);
         let (mut out, mut taken) = (Outgoing::default(), None);
         let ready = || {
             taken = connection.take_ready(&mut out);
@@ -222,83 +374,6 @@ impl<B: BrokerRuntime> Requests<B> {
         match out.pieces.len() {
             1 => out.pieces.remove(0),
             _ => out.pieces.concat().into(),
-        }
-    }
-
-    async fn receive_requests(
-        self: &Rc<Self>,
-        connection: &Rc<Connection>,
-        mut reader: impl FrameReader,
-    ) -> Option<NetError> {
-        let net = &self.node.conf().net;
-        let limits = (net.request_bytes_max.min(FRAME_BYTES_MAX), net.idle_max);
-        let closing = || connection.is_closing();
-        let alone = || connection.in_flight() == 0 || closing();
-        loop {
-            let has_room = || connection.in_flight() < PIPELINE_MAX && connection.jobs.get() == 0;
-            connection.changed.until(|| has_room() || closing()).await;
-            if connection.sends_last.get() {
-                connection.changed.until(alone).await;
-                return None;
-            }
-            self.wait_while_throttled(connection).await;
-            self.append_room.wait().await;
-            self.node.mesh().wait_for_room().await;
-            let (bytes_max, idle) = connection.identity.frame_limits(limits, self.node.world().turn_start());
-            let next = match connection.identity.is_known() {
-                true => reader.next(bytes_max, idle).await,
-                // An unauthenticated client has one deadline for the whole authentication.
-                false if idle.is_zero() => Err(NetError::TimedOut),
-                false => or(reader.next(bytes_max, idle), time_out(self.node.world(), idle)).await,
-            };
-            let frame = match next {
-                Ok(frame) => frame,
-                Err(error) => return Some(error),
-            };
-            // The first frame comes after the TLS handshake, so the client's certificate is known.
-            if let Err(reason) = connection.identity.take_certificate(|| reader.peer_certificate()) {
-                self.report_end(connection, DisconnectReason::FailedTls, reason);
-                return None;
-            }
-            let (began, complete) = (reader.frame_start(), self.node.world().turn_start());
-            let has_quotas = self.has_quotas() && connection.identity.is_known();
-            if has_quotas && !quota_holds::hold(self, connection, &frame).await {
-                let reason = "the client is over a quota, and its request can't wait that long";
-                self.report_end(connection, DisconnectReason::OverQuota, reason);
-                return None;
-            }
-            if self.node.is_draining() {
-                // The client will send this request again to another broker. Earlier requests still get their
-                // responses.
-                connection.changed.until(alone).await;
-                return None;
-            }
-            let overlaps = frame.starts_with(&PRODUCE) && connection.identity.is_known();
-            if !overlaps {
-                connection.changed.until(alone).await;
-                if connection.is_abandoned() && !closing() {
-                    continue;
-                }
-                connection.cost.expect_frame(frame.len());
-            }
-            self.wait_for_turn(connection).await;
-            if !overlaps || connection.unsent.get() > 0 {
-                self.wait_for_memory().await;
-            }
-            if !closing() {
-                let timing = self.begin_trace(began, complete);
-                take_request_in_turn(self, connection, frame, timing);
-            }
-            self.memory.admit_next();
-            if !overlaps {
-                connection.changed.until(alone).await;
-            }
-            if closing() {
-                return None;
-            }
-            if !overlaps && connection.identity.is_known() {
-                reader.set_login_pending(false);
-            }
         }
     }
 
@@ -334,16 +409,9 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    /// Waits until there is memory for a response. Meanwhile, clients that don't read their responses are disconnected
-    /// sooner than usual, because the memory that they hold could block all other clients.
-    pub(in crate::requests) async fn wait_for_memory(&self) {
-        let press = async {
-            loop {
-                self.node.world().disconnect_slow_clients_sooner();
-                self.node.world().sleep(PRESS_PAUSE).await;
-            }
-        };
-        or(self.memory.wait_for_room(), press).await;
+    /// Waits until a user has memory for a response. The caller keeps the place until its request has started.
+    pub(in crate::requests) async fn wait_for_memory(&self, memory: &ResponseMemory) -> Place {
+        during_shortage(self.node.world(), memory.wait_for_room()).await
     }
 
     /// Sends responses in order until the connection ends.
@@ -368,6 +436,7 @@ impl<B: BrokerRuntime> Requests<B> {
                 self.end_trace(&request, bytes, &connection.peer);
             }
             connection.release(taken.unwrap_or_default());
+            connection.changed.notify();
             if let Err(error) = sent {
                 if error == NetError::TimedOut {
                     self.report_end(

@@ -165,13 +165,14 @@ impl History {
     fn check(&self) {
         let replayed = self.bench.replayed();
         let known = |coordinator: &TxnCoordinator| {
-            let mut txns = coordinator.txns.clone();
-            txns.values_mut().for_each(|txn| txn.last_epoch = ProducerEpoch(-1));
-            txns
+            coordinator.copy_of("t").map(|txn| Txn { last_epoch: ProducerEpoch(-1), ..txn })
         };
         assert_eq!(known(&replayed), known(&self.bench.coordinator));
         let newest = self.producers.iter().map(|producer| producer.epoch).max();
-        assert!(newest <= Some(self.bench.coordinator.txns["t"].epoch), "an epoch that a client has is lost");
+        assert!(
+            newest <= known(&self.bench.coordinator).map(|txn| txn.epoch),
+            "an epoch that a client has is lost"
+        );
     }
 }
 

@@ -91,9 +91,9 @@ fn a_transaction_of_protocol_v2_raises_the_epoch() {
 fn exhausted_epochs_lead_to_a_new_producer_id() {
     let mut bench = Bench::new();
     let first = bench.init_new_producer();
-    let mut txn = bench.coordinator.remove("t").unwrap();
+    let mut txn = bench.coordinator.copy_of("t").unwrap();
     txn.epoch = ProducerEpoch(i16::MAX - 1);
-    bench.coordinator.insert(txn);
+    bench.coordinator.txns.put(txn, None);
     let last = ProducerIdentity { epoch: ProducerEpoch(i16::MAX - 1), ..first };
     bench.marks = false;
     bench.add(last, &[0], V2);
@@ -109,9 +109,9 @@ fn exhausted_epochs_lead_to_a_new_producer_id() {
     assert!(is_added(&bench.add(next, &[0], V2)));
     assert_eq!(bench.init(Some(last)), TxnReply::Failed(ErrorCode::ConcurrentTransactions));
     bench.mark(ErrorCode::None);
-    let mut txn = bench.coordinator.remove("t").unwrap();
+    let mut txn = bench.coordinator.copy_of("t").unwrap();
     txn.epoch = ProducerEpoch(i16::MAX - 1);
-    bench.coordinator.insert(txn);
+    bench.coordinator.txns.put(txn, None);
     let TxnReply::Producer(rotated) = bench.init(None) else { panic!("the producer gets a new identity") };
     assert_eq!((rotated.epoch, rotated.id == next.id), (ProducerEpoch(0), false));
 }
@@ -327,14 +327,40 @@ fn unused_transactional_ids_expire() {
     bench.end_txn(producer, true, V1);
     let week = 7 * 24 * 3_600_000;
     bench.pass(week - 1);
-    assert_eq!(bench.coordinator.txns.len(), 1);
+    assert!(bench.coordinator.txns.get("t").is_some());
     bench.pass(3_600_001);
-    assert!(bench.coordinator.txns.is_empty() && bench.coordinator.ledger.pool().used() == 0);
+    assert!(bench.coordinator.txns.get("t").is_none() && bench.coordinator.settings.memory.used() == 0);
     bench.restart();
-    assert!(bench.coordinator.txns.is_empty());
+    assert!(bench.coordinator.txns.get("t").is_none());
     let describe = TxnOp::Describe { transactional_id: "t".into() };
     let TxnReply::Described(told) = bench.answer(describe) else { panic!("the response is a description") };
     assert_eq!(told.error_code, ErrorCode::TransactionalIdNotFound.code());
+}
+
+#[test]
+fn a_full_pool_forgets_the_oldest_idle_ids_of_the_same_user_before_it_refuses() {
+    let (mut bench, pool) = (Bench::new(), ringlog_base::memory::Pool::new(96 * 1000));
+    bench.coordinator.settings.memory = pool.clone();
+    bench.restart();
+    let init = |bench: &mut Bench, user: &str, nth: usize| {
+        let (transactional_id, user) = (format!("{user}{nth}").into(), Holder::named(user));
+        let op = TxnOp::Init { transactional_id, timeout_ms: 1, expected: None, fresh: ProducerId(1), user };
+        bench.pass(1);
+        matches!(bench.answer(op), TxnReply::Producer(_))
+    };
+    let has = |bench: &Bench, ids: [&str; 3]| ids.map(|id| bench.coordinator.txns.get(id).is_some());
+    assert!(init(&mut bench, "a", 0));
+    let count = (0..).take_while(|nth| init(&mut bench, "b", *nth)).count();
+    assert_eq!((count, pool.refusals(), pool.evictions()), (749, 1, 0), "all IDs are in recent use");
+    bench.pass(3_600_000);
+    assert!(init(&mut bench, "b", count));
+    assert_eq!((has(&bench, ["a0", "b255", "b256"]), pool.evictions()), ([true, false, true], 256));
+    bench.restart();
+    assert_eq!(has(&bench, ["a0", "b255", "b256"]), [true, false, true]);
+    let count = (0..).take_while(|nth| init(&mut bench, "c", *nth)).count();
+    bench.pass(24 * 3_600_000);
+    assert!(init(&mut bench, "c", count));
+    assert_eq!(has(&bench, ["a0", "b256", "c0"]), [false, false, true], "loaded IDs go after a day");
 }
 
 /// Clients start the next transaction without waiting for the previous markers, so they need a retriable error. Any
@@ -382,8 +408,8 @@ fn a_flood_of_ids_leaves_room_for_other_users_and_for_open_transactions() {
         bench.answer(TxnOp::Init { transactional_id, timeout_ms: TIMEOUT_MS, expected: None, fresh, user })
     };
     let no_room = TxnReply::Failed(ErrorCode::CoordinatorNotAvailable);
-    let created = (0..100).position(|nth| init(&mut bench, Holder::default(), nth.to_string()) == no_room);
-    assert_eq!(created, Some(35));
+    let created = (0..1000).position(|nth| init(&mut bench, Holder::default(), nth.to_string()) == no_room);
+    assert_eq!(created, Some(389));
     assert_ne!(init(&mut bench, Holder::named("alice"), "new".to_owned()), no_room);
     assert!(is_added(&bench.add(producer, &[0, 1], V1)));
     assert_eq!(bench.add(producer, &Vec::from_iter(0..100), V1), no_room);
