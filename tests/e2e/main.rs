@@ -8,4 +8,5 @@ mod commands;
 mod compaction;
 mod console;
 mod copies;
+mod large_requests;
 mod profiles;

@@ -6,9 +6,10 @@ The requests are large, but well formed and within Apache Kafka's default limits
 """
 
 import gzip
+import random
 
 import client
-from messages import LONG, NTH, NUMBER, Many, most
+from messages import CHEAP, GROUP_BYTES, INT8_BYTES, LONG, NTH, NUMBER, RUN_BYTES, Many, most
 
 EXPENSIVE = {}
 
@@ -96,15 +97,23 @@ def _(state):
 
 @expensive("OffsetFetch")
 def _(state):
-    yield "a large group again and again", 8, {"Groups": Many(most(), {"GroupId": state.offsets, "Topics": None})}
-    yield "all groups", 8, {"Groups": Many(most(), {"GroupId": GROUP, "Topics": None}, GROUPS)}
-    topics = [{"Name": WIDE, "PartitionIndexes": partitions()}]
+    yield "a large group again and again", 8, {"Groups": Many(most(each=GROUP_BYTES), {"GroupId": state.offsets, "Topics": None})}
+    yield "all groups", 8, {"Groups": Many(most(11, each=GROUP_BYTES), {"GroupId": GROUP, "Topics": None}, GROUPS)}
+    topics = [{"Name": WIDE, "PartitionIndexes": partitions(count=most(0, each=CHEAP))}]
     yield "partitions again and again", 7, {"GroupId": state.offsets, "Topics": topics}
+    indexes = list(range(most(0, each=CHEAP)))
+    random.Random(0).shuffle(indexes)
+    group = {"GroupId": state.offsets, "Topics": [{"Name": WIDE, "PartitionIndexes": indexes}]}
+    yield "different partitions in no order", 7, group
+    yield "the same in a list of groups", 8, {"Groups": [group]}
+    topics = Many(most(11 + CHEAP, each=GROUP_BYTES), {"Name": TOPIC, "PartitionIndexes": [0]})
+    yield "topics", 8, {"Groups": [{**group, "Topics": topics}]}
 
 
 @expensive("FindCoordinator")
 def _(state):
-    yield "groups", 6, {"CoordinatorKeys": Many(10_000, GROUP + "g" * 700)}
+    yield "groups", 6, {"CoordinatorKeys": Many(most(711, each=CHEAP), GROUP + "g" * 700)}
+    yield "the longest error for each key", 6, {"KeyType": 9, "CoordinatorKeys": Many(most(0, each=CHEAP), "")}
 
 
 @expensive("JoinGroup")
@@ -135,8 +144,8 @@ def _(state):
 
 @expensive("DescribeGroups")
 def _(state):
-    yield "a large group again and again", 5, {"Groups": Many(most(), state.classic)}
-    yield "all groups", 5, {"Groups": Many(most(), GROUP, GROUPS), "IncludeAuthorizedOperations": True}
+    yield "a large group again and again", 5, {"Groups": Many(most(each=CHEAP), state.classic)}
+    yield "all groups", 5, {"Groups": Many(most(11, each=CHEAP), GROUP, GROUPS), "IncludeAuthorizedOperations": True}
 
 
 @expensive("ListGroups")
@@ -246,7 +255,7 @@ def _(state):
     yield "topics", 4, describe(Many(TOPICS, {"ResourceType": 2, "ResourceName": TOPIC}))
     yield "groups", 4, describe(Many(most(11), {"ResourceType": 32, "ResourceName": GROUP}))
     broker = {"ResourceType": 4, "ResourceName": "0" * 5 + str(state.node.number)}
-    yield "keys", 4, describe([{**broker, "ConfigurationKeys": Many(most(11), f"log.{NUMBER}")}])
+    yield "keys", 4, describe([{**broker, "ConfigurationKeys": Many(most(9, each=CHEAP), f"log.{NUMBER}")}])
 
 
 @expensive("AlterConfigs")
@@ -259,7 +268,7 @@ def _(state):
 @expensive("DescribeLogDirs")
 def _(state):
     yield "all partitions", 4, {"Topics": None}
-    yield "partitions again and again", 4, {"Topics": [{"Topic": WIDE, "Partitions": partitions()}]}
+    yield "partitions again and again", 4, {"Topics": [{"Topic": WIDE, "Partitions": partitions(count=most(0, each=CHEAP))}]}
 
 
 @expensive("SaslAuthenticate")
@@ -319,11 +328,13 @@ def _(state):
 @expensive("AlterPartitionReassignments")
 def _(state):
     yield "cancellations", 1, {"Topics": [{"Name": WIDE, "Partitions": partitions({"PartitionIndex": NTH})}]}
+    replicas = [{"PartitionIndex": 0, "Replicas": Many(most(0, each=CHEAP), NTH)}]
+    yield "replicas", 1, {"Topics": [{"Name": WIDE, "Partitions": replicas}]}
 
 
 @expensive("ListPartitionReassignments")
 def _(state):
-    yield "a topic again and again", 0, {"Topics": Many(most(4, 2), {"Name": WIDE, "PartitionIndexes": [0]})}
+    yield "a topic again and again", 0, {"Topics": Many(most(4 + CHEAP), {"Name": WIDE, "PartitionIndexes": [0]})}
 
 
 @expensive("OffsetDelete")
@@ -392,7 +403,7 @@ def _(state):
 
 @expensive("DescribeTransactions")
 def _(state):
-    yield "a large transaction again and again", 0, {"TransactionalIds": Many(most(), state.producer["TransactionalId"])}
+    yield "a large transaction again and again", 0, {"TransactionalIds": Many(most(each=CHEAP), state.producer["TransactionalId"])}
 
 
 @expensive("ListTransactions")
@@ -409,7 +420,7 @@ def _(state):
 
 @expensive("ConsumerGroupDescribe")
 def _(state):
-    yield "a large group again and again", 1, {"GroupIds": Many(most(), state.consumer)}
+    yield "a large group again and again", 1, {"GroupIds": Many(most(each=CHEAP), state.consumer)}
 
 
 @expensive("ListConfigResources")
@@ -447,7 +458,7 @@ def _(state):
 
 @expensive("ShareGroupDescribe")
 def _(state):
-    yield "a large group again and again", 1, {"GroupIds": Many(most(), state.share)}
+    yield "a large group again and again", 1, {"GroupIds": Many(most(each=CHEAP), state.share)}
 
 
 def load_share_states(state, session, everything):
@@ -480,13 +491,35 @@ def _(state):
     yield "scattered offsets", 2, {**session, "ShareSessionEpoch": 1, "Topics": topics}
     topics = acknowledgements(state, PARTITIONS, [{"LastOffset": 1 << 62, "AcknowledgeTypes": [0]}])
     yield "all offsets, and the session ends", 2, {**session, "ShareSessionEpoch": -1, "Topics": topics}
+    yield from acknowledge_one_batch(state)
+
+
+def acknowledge_one_batch(state):
+    """A batch is acquired whole, however many records it has. Each record gets another type than its neighbours."""
+    name, count = "many-records", most(0, each=INT8_BYTES + RUN_BYTES)
+    settings = [{"Name": "max.message.bytes", "Value": "4000000"}]
+    topic = {"Name": name, "NumPartitions": -1, "ReplicationFactor": -1, "Configs": settings,
+             "Assignments": [{"BrokerIds": [state.node.number]}]}
+    topic_id = state.call("CreateTopics", 7, Topics=[topic], timeoutMs=60_000)["Topics"][0]["TopicId"]
+    data = [{"Records": client.batch([client.record(nth) for nth in range(count)])}]
+    state.send("Produce", 12, Acks=-1, TimeoutMs=30_000, TopicData=[{"Name": name, "PartitionData": data}])
+    state.call("ShareGroupHeartbeat", 1, **{**join_share(state.share, [name]), "MemberId": "large-batch"})
+    session = {"GroupId": state.share, "MemberId": "large-batch"}
+    fetch = {"MaxBytes": 100 << 20, "MaxRecords": 1, "BatchSize": 1, "MaxWaitMs": 10_000}
+    fetched = state.call("ShareFetch", 2, **session, **fetch, Topics=[{"TopicId": topic_id, "Partitions": [{}]}])
+    assert fetched["Responses"][0]["Partitions"][0]["AcquiredRecords"][-1]["LastOffset"] == count - 1
+    batches = [{"LastOffset": count - 1, "AcknowledgeTypes": [1 + nth % 2 for nth in range(count)]}]
+    topics = [{"TopicId": topic_id, "Partitions": [{"AcknowledgementBatches": batches}]}]
+    yield "every other record of a batch", 2, {**session, "ShareSessionEpoch": 1, "Topics": topics}
+    state.send("ShareFetch", 2, **session, ShareSessionEpoch=-1)
+    state.send("DeleteTopics", 5, TopicNames=[name], TimeoutMs=60_000)
 
 
 @expensive("DescribeShareGroupOffsets")
 def _(state):
-    yield "a large group again and again", 1, {"Groups": Many(most(), {"GroupId": state.share, "Topics": None})}
-    yield "nothing of it, again and again", 1, {"Groups": Many(most(), {"GroupId": state.share, "Topics": []})}
-    topics = Many(most(11, 2), {"TopicName": TOPIC, "Partitions": [0]}, TOPICS)
+    yield "a large group again and again", 1, {"Groups": Many(most(each=GROUP_BYTES), {"GroupId": state.share, "Topics": None})}
+    yield "nothing of it, again and again", 1, {"Groups": Many(most(each=GROUP_BYTES), {"GroupId": state.share, "Topics": []})}
+    topics = Many(most(11 + GROUP_BYTES), {"TopicName": TOPIC, "Partitions": [0]}, TOPICS)
     yield "topics again and again", 1, {"Groups": [{"GroupId": state.share, "Topics": topics}]}
 
 

@@ -7,8 +7,19 @@ import struct
 import schema
 
 # The limits of a request, as in src/common/base/limits.rs. `run` checks that the broker has the same.
-DECODED_BYTES_MAX = 10 << 20
 ELEMENT_BYTES = 256
+# The limit grows with the cluster's topics and partitions.
+DECODED_BYTES_MAX = (10 << 20) + (1000 + 2000) * ELEMENT_BYTES
+INT8_BYTES, RUN_BYTES = 8, 64
+# What a number or a string, and what a structure counts, in the APIs that call `count_elements_as`.
+CHEAP, GROUP_BYTES = 64, 128
+LOWER_COSTS = {
+    **dict.fromkeys(("FindCoordinator", "DescribeGroups", "ConsumerGroupDescribe", "ShareGroupDescribe",
+                     "DescribeTransactions", "DescribeConfigs", "DescribeLogDirs", "AlterPartitionReassignments",
+                     "ListPartitionReassignments"), (CHEAP, ELEMENT_BYTES)),
+    "OffsetFetch": (CHEAP, GROUP_BYTES), "DeleteGroups": (GROUP_BYTES, GROUP_BYTES),
+    "DescribeShareGroupOffsets": (ELEMENT_BYTES, GROUP_BYTES),
+}
 
 # In the elements of `Many`, these become the element's number.
 NUMBER, NTH = "#####", 0x7E7E7E7E
@@ -25,9 +36,9 @@ class Many:
     period: int = 100_000
 
 
-def most(text=32, elements=1):
+def most(text=32, elements=1, each=ELEMENT_BYTES):
     """How often a request may repeat this many array elements with this much text."""
-    return (DECODED_BYTES_MAX - 100_000) // (elements * ELEMENT_BYTES + text)
+    return (DECODED_BYTES_MAX - 100_000) // (elements * each + text)
 
 
 class Schema(schema.Schema):
@@ -68,7 +79,16 @@ def load(table):
     return [{raw["name"]: Schema(raw) for raw in messages if raw["type"] == side} for side in ("request", "response")]
 
 
-def generated(request, version):
+def enlarged(value):
+    """A request whose filled array has a tenth more elements."""
+    if isinstance(value, Many):
+        return dataclasses.replace(value, count=value.count * 11 // 10)
+    if isinstance(value, dict):
+        return {name: enlarged(each) for name, each in value.items()}
+    return [enlarged(each) for each in value] if isinstance(value, list) else value
+
+
+def generated(api, request, version):
     """For each array of a schema, requests that fill it with as many short names as possible, and with long names."""
 
     def present(fields):
@@ -94,7 +114,9 @@ def generated(request, version):
             else:
                 own = len(text.encode()) * (len(strings(inner)) if inner else field["type"] == "[]string")
                 element = filled(inner, [], text) if inner else {"[]string": text, "[]int8": 2}.get(field["type"], NTH)
-                count = (DECODED_BYTES_MAX - 10 * around - 100_000) // (max(ELEMENT_BYTES, around + 32) + own)
+                each = LOWER_COSTS.get(api, (ELEMENT_BYTES, ELEMENT_BYTES))[field["type"] not in ("[]int32", "[]string")]
+                each = INT8_BYTES if field["type"] == "[]int8" else each * max(ELEMENT_BYTES, around + 32) // ELEMENT_BYTES
+                count = (DECODED_BYTES_MAX - 10 * around - 100_000) // (each + own)
                 value[field["name"]] = Many(count, element)
         return value
 

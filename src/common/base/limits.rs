@@ -20,11 +20,11 @@ pub const TAGGED_FIELDS_MAX: usize = 1024;
 
 /// Memory that one request may take once decoded, without its records and other byte strings. Elements of a few bytes on
 /// the wire become structures, calls and entries of the response: without this limit a frame of 100 MiB would take
-/// gigabytes, and a shard many seconds. It is enough for about 40,000 partitions.
+/// gigabytes, and a shard many seconds. A client may name all topics and partitions of the cluster in addition.
 pub const DECODED_BYTES_MAX: usize = 10 * 1024 * 1024;
 
-/// The minimum that each array element of a client's request counts towards `DECODED_BYTES_MAX`. It covers the
-/// element's memory from decoding until the response is sent.
+/// What an array element of a client's request counts towards `DECODED_BYTES_MAX`, unless its API needs less. It covers
+/// the element's memory from decoding until the response is sent.
 pub const REQUEST_ELEMENT_BYTES: usize = 256;
 
 /// A request that takes no more than this once decoded doesn't wait behind large requests.
@@ -174,9 +174,6 @@ pub const READS_AT_ONCE_MAX: usize = 4;
 
 /// Maximum number of fetch sessions (KIP-227) on one shard (`max.incremental.fetch.session.cache.slots`).
 pub const FETCH_SESSIONS_PER_SHARD_MAX: usize = 1000;
-
-/// Maximum number of keys in one FindCoordinator request. The response has an address for each key.
-pub const COORDINATOR_KEYS_MAX: usize = 10_000;
 
 /// Maximum number of members in a group, and also of member IDs given out for joining. `group.max.size` may lower the
 /// limit.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 const RESERVED_ELEMENTS: usize = 64;
 
 /// Decodes a nullable array.
-pub fn nullable_array<T>(
+pub fn nullable_array<T: 'static>(
     reader: &mut Reader,
     flexible: bool,
     mut element: impl FnMut(&mut Reader) -> Result<T, DecodeError>,
@@ -16,8 +16,9 @@ pub fn nullable_array<T>(
     let Some(count) = reader.array_len(flexible)? else { return Ok(None) };
     let mut list = Vec::with_capacity(count.min(RESERVED_ELEMENTS));
     let enclosing_text = reader.enclosing_text;
+    let element_bytes = reader.element_bytes::<T>();
     for _ in 0..count {
-        reader.element(size_of::<T>())?;
+        reader.count(element_bytes)?;
         list.push(element(reader)?);
         reader.enclosing_text = enclosing_text;
     }
@@ -25,7 +26,7 @@ pub fn nullable_array<T>(
 }
 
 /// Decodes an array that can't be null.
-pub fn array<T>(
+pub fn array<T: 'static>(
     reader: &mut Reader,
     flexible: bool,
     element: impl FnMut(&mut Reader) -> Result<T, DecodeError>,

@@ -15,7 +15,7 @@ pub mod text;
 pub mod writer;
 
 pub use collections::Records;
-pub use reader::{DecodeError, Reader};
+pub use reader::{DecodeError, ElementBytes, Reader};
 pub use text::Str;
 pub use writer::{EncodeError, Writer};
 

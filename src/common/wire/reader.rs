@@ -5,11 +5,30 @@
 use super::text::Str;
 use bytes::{Buf, Bytes};
 use ringlog_base::limits::{DECODED_BYTES_MAX, REQUEST_ELEMENT_BYTES, STRING_BYTES_MAX, TAGGED_FIELDS_MAX};
+use std::any::TypeId;
 use std::fmt;
 
 /// Bytes that each tagged field of a client's request counts towards the memory limit. Unknown fields use no memory,
 /// but are counted because skipping them takes time.
 const TAG_BYTES: usize = 16;
+
+/// Bytes that each element of an `int8` array in a client's request counts. Share consumers send one for each record.
+/// It gets no call and no entry in the response, so it is counted for the time to read it.
+const INT8_BYTES: usize = 8;
+
+/// What each array element of a client's request counts towards the memory limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ElementBytes {
+    /// For an `int32` or a string. A string also counts with its length.
+    pub value: usize,
+    /// For any other element.
+    pub structure: usize,
+}
+
+impl ElementBytes {
+    /// Enough for a call and an entry of the response, which all elements hold at the same time.
+    pub const DEFAULT: Self = ElementBytes { value: REQUEST_ELEMENT_BYTES, structure: REQUEST_ELEMENT_BYTES };
+}
 
 /// Why bytes can't be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +81,7 @@ pub struct Reader {
     /// In a client's request, the total length of the strings in the enclosing structures, such as the topic name
     /// around a partition (see `for_client`). `None` in other data.
     pub(crate) enclosing_text: Option<usize>,
+    element_bytes: &'static ElementBytes,
 }
 
 macro_rules! fixed {
@@ -85,13 +105,13 @@ impl Reader {
     /// is otherwise bounded.
     #[must_use]
     pub fn new(bytes: Bytes) -> Self {
-        Reader { bytes, memory_left: usize::MAX, enclosing_text: None }
+        Reader { bytes, memory_left: usize::MAX, enclosing_text: None, element_bytes: &ElementBytes::DEFAULT }
     }
 
     /// Reads a message of another node. Its arrays may take at most `limits::DECODED_BYTES_MAX` of memory.
     #[must_use]
     pub fn for_request(bytes: Bytes) -> Self {
-        Reader { bytes, memory_left: DECODED_BYTES_MAX, enclosing_text: None }
+        Reader { memory_left: DECODED_BYTES_MAX, ..Reader::new(bytes) }
     }
 
     /// Reads what a client has sent. Processing it may take at most `limits::DECODED_BYTES_MAX` of memory.
@@ -101,7 +121,7 @@ impl Reader {
     /// element: a group's ID in each offset record, a topic's name in each error message.
     #[must_use]
     pub fn for_client(bytes: Bytes) -> Self {
-        Reader { bytes, memory_left: DECODED_BYTES_MAX, enclosing_text: Some(0) }
+        Reader { enclosing_text: Some(0), ..Reader::for_request(bytes) }
     }
 
     /// The memory that the rest of the message may take.
@@ -115,17 +135,34 @@ impl Reader {
         self.memory_left = self.memory_left.min(bytes);
     }
 
-    /// Counts an array element of `size` bytes against the memory limit.
+    /// Raises the memory that the rest of the message may take.
+    pub fn allow_memory(&mut self, bytes: usize) {
+        self.memory_left = self.memory_left.saturating_add(bytes);
+    }
+
+    /// Lets the elements of a client's request count less. Long strings around them still raise that in proportion.
+    pub fn count_elements_as(&mut self, bytes: &'static ElementBytes) {
+        self.element_bytes = bytes;
+    }
+
+    /// What each element of an array counts, if the array begins here.
+    #[inline]
+    pub(crate) fn element_bytes<T: 'static>(&self) -> usize {
+        let Some(text) = self.enclosing_text else { return size_of::<T>() };
+        let bytes = match TypeId::of::<T>() {
+            id if id == TypeId::of::<i8>() => return INT8_BYTES,
+            id if id == TypeId::of::<i32>() || id == TypeId::of::<Str>() => self.element_bytes.value,
+            _ => self.element_bytes.structure,
+        };
+        bytes * text.max(REQUEST_ELEMENT_BYTES) / REQUEST_ELEMENT_BYTES
+    }
+
+    /// Counts bytes against the memory limit.
     ///
     /// # Errors
     /// `Elements`.
     #[inline]
-    pub fn element(&mut self, size: usize) -> Result<(), DecodeError> {
-        self.count(self.enclosing_text.map_or(size, |text| text.max(REQUEST_ELEMENT_BYTES)))
-    }
-
-    #[inline]
-    fn count(&mut self, bytes: usize) -> Result<(), DecodeError> {
+    pub fn count(&mut self, bytes: usize) -> Result<(), DecodeError> {
         self.memory_left = self.memory_left.checked_sub(bytes).ok_or(DecodeError::Elements)?;
         Ok(())
     }
@@ -369,11 +406,11 @@ mod tests {
     #[test]
     fn elements_are_paid_for_in_tagged_fields_as_well() {
         let mut request = Reader::for_request(Bytes::from_static(&[1, 3, 1, 9]));
-        assert_eq!(request.element(DECODED_BYTES_MAX - 10), Ok(()));
-        let spend = |_, value: &mut Reader| value.i8().and_then(|_| value.element(8)).map(|()| true);
+        assert_eq!(request.count(DECODED_BYTES_MAX - 10), Ok(()));
+        let spend = |_, value: &mut Reader| value.i8().and_then(|_| value.count(8)).map(|()| true);
         assert_eq!(request.tagged_fields(spend), Ok(()));
-        assert_eq!(request.element(3), Err(DecodeError::Elements));
-        assert_eq!(reader(&[]).element(usize::MAX), Ok(()), "only requests have this limit");
+        assert_eq!(request.count(3), Err(DecodeError::Elements));
+        assert_eq!(reader(&[]).count(usize::MAX), Ok(()), "only requests have this limit");
     }
 
     #[test]
@@ -385,10 +422,10 @@ mod tests {
             for _ in 0..2 {
                 writer.string(name, true);
                 writer.array_len(Some(3), true);
-                writer.raw(&[0; 3]);
+                writer.raw(&[0; 3 * size_of::<i32>()]);
             }
             let mut request = Reader::for_client(writer.into_pieces().concat().into());
-            let topic = |r: &mut Reader| r.string(true).and_then(|_| array(r, true, Reader::i8));
+            let topic = |r: &mut Reader| r.string(true).and_then(|_| array(r, true, Reader::i32));
             array(&mut request, true, topic).expect("a valid message");
             DECODED_BYTES_MAX - request.memory_left()
         };

@@ -12,7 +12,7 @@ use ringlog_base::{Call, ErrorCode};
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_replica::call::{PartitionOp, PartitionReply};
 use ringlog_txn::call::{TxnOp, TxnReply};
-use ringlog_wire::{Decode, DecodeError, Encode, EncodeError, Reader, Writer};
+use ringlog_wire::{Decode, DecodeError, ElementBytes, Encode, EncodeError, Reader, Writer};
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -27,6 +27,13 @@ const STEP_TIME: Duration = Duration::from_millis(2);
 
 /// The number of cheap items that one step of `map_many` converts.
 pub(crate) const MANY: usize = 2048;
+
+/// For an API whose numbers and strings make no call, or only a few calls at a time. A request may have 160,000.
+pub(crate) const CHEAP_VALUES: &ElementBytes = &ElementBytes { value: 64, ..ElementBytes::DEFAULT };
+
+/// For an API that needs more than a name for each group. A broker doesn't know how many groups the cluster has, so any
+/// request has room for 50,000 groups with IDs of 80 bytes.
+pub(crate) const CHEAP_GROUPS: &ElementBytes = &ElementBytes { value: 128, structure: 128 };
 
 /// Maximum number of concurrent calls in `gather`. It is small because a reply's memory is only counted on arrival.
 const CALLS_AT_ONCE_MAX: usize = 8;

@@ -29,7 +29,7 @@ pub(super) fn read_list<T>(r: &mut Reader, read: impl Fn(&mut Reader) -> Decoded
     let count = r.array_len(true)?.ok_or(DecodeError::Length)?;
     let mut list = Vec::new();
     for _ in 0..count {
-        r.element(size_of::<T>())?;
+        r.count(size_of::<T>())?;
         list.push(read(r)?);
     }
     Ok(list)
@@ -58,7 +58,7 @@ pub(super) fn read_map(r: &mut Reader) -> Decoded<BTreeMap<String, String>> {
     let count = r.array_len(true)?.ok_or(DecodeError::Length)?;
     let mut map = BTreeMap::new();
     for _ in 0..count {
-        r.element(2 * size_of::<String>())?;
+        r.count(2 * size_of::<String>())?;
         let key = r.string(true)?.to_string();
         map.insert(key, r.string(true)?.to_string());
     }

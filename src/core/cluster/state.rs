@@ -5,7 +5,7 @@ use super::names::collision_key;
 use super::record::MetadataRecord;
 use super::version::{HistoryId, MetadataVersion};
 use bytes::Bytes;
-use ringlog_base::limits::{DELEGATION_TOKENS_MAX, DELEGATION_TOKENS_PER_USER_MAX};
+use ringlog_base::limits::{DELEGATION_TOKENS_MAX, DELEGATION_TOKENS_PER_USER_MAX, REQUEST_ELEMENT_BYTES};
 use ringlog_base::{NodeId, PartitionEpoch, PartitionIndex, TopicId, TopicPartition};
 use ringlog_security::Principal;
 use ringlog_security::acl::{AclFilter, AclIndex};
@@ -24,6 +24,7 @@ pub struct ClusterState {
     pub(super) brokers: BTreeMap<NodeId, BrokerEntry>,
     pub(super) topics: BTreeMap<Str, Topic>,
     pub(super) names: BTreeMap<TopicId, Str>,
+    naming_bytes: usize,
     /// Topic names by `collision_key`, to detect names that differ only in '.' and '_'.
     pub(super) collisions: BTreeMap<String, Str>,
     pub(super) broker_configs: BTreeMap<String, String>,
@@ -166,6 +167,12 @@ impl ClusterState {
         self.applied
     }
 
+    /// What a request counts towards its memory limit if it names each topic and each partition once.
+    #[must_use]
+    pub fn naming_bytes(&self) -> usize {
+        self.naming_bytes
+    }
+
     /// Applies one committed record. The record comes from `decide`, so it always fits the state.
     #[expect(clippy::too_many_lines, reason = "one match arm for each record")]
     pub fn apply(&mut self, record: &MetadataRecord) {
@@ -194,9 +201,11 @@ impl ClusterState {
                     self.collisions.insert(key, name.clone());
                 }
                 self.topics.insert(name.clone(), topic);
+                self.naming_bytes += REQUEST_ELEMENT_BYTES + name.len();
             }
             MetadataRecord::Partition { topic, entry } => {
                 self.topic_mut(*topic).partitions.push(entry.clone());
+                self.naming_bytes += REQUEST_ELEMENT_BYTES;
             }
             MetadataRecord::PartitionChange { topic, partition, entry } => {
                 let now = self.partition_mut(*topic, *partition);
@@ -229,7 +238,8 @@ impl ClusterState {
             MetadataRecord::ClientQuotas(change) => self.quotas.apply(change),
             MetadataRecord::RemoveTopic { topic } => {
                 let name = self.names.remove(topic).expect("a record names an existing topic");
-                self.topics.remove(&name);
+                let topic = self.topics.remove(&name).expect("both maps have the topic");
+                self.naming_bytes -= (1 + topic.partitions.len()) * REQUEST_ELEMENT_BYTES + name.len();
                 if let Some(key) = collision_key(&name) {
                     self.collisions.remove(&key);
                 }

@@ -193,7 +193,8 @@ impl<B: BrokerRuntime> Requests<B> {
 
     /// Starts to process a request. Its response goes to the ticket, now or later. Returns whether any of its calls
     /// concerns this shard.
-    fn begin(self: &Rc<Self>, ticket: Ticket, body: Reader, out: &mut Outbox) -> bool {
+    fn begin(self: &Rc<Self>, ticket: Ticket, mut body: Reader, out: &mut Outbox) -> bool {
+        body.allow_memory(self.node.view().read().naming_bytes());
         self.node.metrics().count_request(ticket.request.api_key);
         self.usage.count_request(ticket.request.api_key);
         ticket.connection.traffic(&self.usage, &ticket.request).count_request(ticket.request.bytes);

@@ -31,6 +31,7 @@ const DYNAMIC_BROKER_LOGGER_CONFIG: i8 = 6;
 pub(crate) const API: Api = Api { key: 32, name: "DescribeConfigs", min: 1, served_min: 1, max: 4, plan };
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    body.count_elements_as(steps::CHEAP_VALUES);
     let mut request = DescribeConfigsRequest::decode(body, context.header.version)?;
     // Duplicate resources are answered only once. A response entry is about a hundred times the size of a request
     // entry, so duplicates could make the response huge.
@@ -123,8 +124,11 @@ fn described(
     request: &DescribeConfigsRequest,
 ) -> DescribeConfigsResult {
     // Like null, an empty list asks for every key, as in Kafka.
-    let keys: BTreeSet<&str> = resource.configuration_keys.iter().flatten().map(Str::as_str).collect();
-    let wanted = |one: &ConfigEntry| keys.is_empty() || keys.contains(one.name);
+    let keys = resource.configuration_keys.as_deref().unwrap_or_default();
+    // The list may be very long, so it isn't sorted.
+    let mut unwanted: BTreeSet<&str> = all.iter().filter(|_| !keys.is_empty()).map(|one| one.name).collect();
+    keys.iter().for_each(|key| _ = unwanted.remove(key.as_str()));
+    let wanted = |one: &ConfigEntry| !unwanted.contains(one.name);
     let config = |one: ConfigEntry| {
         let is_sensitive = one.is_secret();
         let synonym = |s: ConfigSynonym| DescribeConfigsSynonym {

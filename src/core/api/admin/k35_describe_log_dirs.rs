@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 pub(crate) const API: Api = Api { key: 35, name: "DescribeLogDirs", min: 1, served_min: 1, max: 5, plan };
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    body.count_elements_as(crate::steps::CHEAP_VALUES);
     let request = DescribeLogDirsRequest::decode(body, context.header.version)?;
     if let Err(error) = context.authorize_cluster(AclOperation::Describe) {
         let error_code = error.code();

@@ -19,6 +19,7 @@ pub(crate) const API: Api =
     Api { key: 45, name: "AlterPartitionReassignments", min: 0, served_min: 0, max: 1, plan };
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    body.count_elements_as(steps::CHEAP_VALUES);
     steps::decode(context, body, plan_decoded)
 }
 

@@ -21,6 +21,7 @@ pub(crate) const API: Api =
     Api { key: 46, name: "ListPartitionReassignments", min: 0, served_min: 0, max: 0, plan };
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    body.count_elements_as(steps::CHEAP_VALUES);
     steps::decode(context, body, plan_decoded)
 }
 

@@ -7,7 +7,7 @@
 
 use super::{Api, Context, Plan, call, call_coordinator, reply_error};
 use crate::steps::{self, WhenFull};
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, TopicId};
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
@@ -16,7 +16,7 @@ use ringlog_wire::generated::offset_fetch_response::{
     OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
 use ringlog_wire::generated::{OffsetFetchRequest, OffsetFetchResponse};
-use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use ringlog_wire::{DecodeError, ElementBytes, Reader, Str};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const API: Api = Api { key: 9, name: "OffsetFetch", min: 1, served_min: 1, max: 10, plan };
@@ -28,20 +28,59 @@ const IDS_FROM: i16 = 10;
 /// First version with an error for the whole group.
 const GROUP_ERROR_FROM: i16 = 2;
 
+/// Lag monitors name all partitions of the cluster for each group. A partition needs no call of its own.
+const ELEMENT_BYTES: &ElementBytes = &ElementBytes { value: 64, ..*steps::CHEAP_GROUPS };
+
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
-    let version = context.header.version;
-    let request = OffsetFetchRequest::decode(body, version)?;
+    body.count_elements_as(ELEMENT_BYTES);
+    steps::decode(context, body, check_topics)
+}
+
+/// Checks the topics of all groups in steps, because one group may name all topics of the cluster.
+fn check_topics(context: &Context<'_>, request: OffsetFetchRequest) -> Plan {
     let stable = request.require_stable;
-    if version < LIST_FROM {
-        let group = AskedGroup::new(context, single_group(request));
-        let (id, op) = (group.asked.group_id.clone(), group.op(stable));
-        return Ok(call_coordinator(context, &id, op, move |context, reply| {
-            context.respond(&single_response(version, group.answer(context, reply)))
-        }));
+    let mut groups =
+        if context.header.version < LIST_FROM { vec![single_group(request)] } else { request.groups };
+    let mut topics = Vec::new();
+    for (nth, group) in groups.iter_mut().enumerate() {
+        topics.extend(
+            group.topics.as_mut().map(std::mem::take).into_iter().flatten().map(|topic| (nth, topic)),
+        );
     }
-    Ok(steps::gather(
+    let mut seen = SeenPartitions::default();
+    let check = move |context: &Context<'_>, (group, mut topic): (usize, OffsetFetchRequestTopics)| {
+        if context.header.version >= IDS_FROM {
+            let known = context.cluster.topic_by_id(topic.topic_id);
+            topic.name = known.map(|topic| topic.name.clone()).unwrap_or_default();
+        }
+        seen.remove_duplicates(group, &mut topic);
+        // A topic without a name was requested by an unknown ID.
+        let may_see =
+            topic.name.is_empty() || context.authorize_topic(AclOperation::Describe, &topic.name).is_ok();
+        (group, topic, may_see)
+    };
+    steps::map_many(context, topics, steps::MANY, check, move |context, topics| {
+        let mut groups: Vec<_> =
+            groups.into_iter().map(|asked| AskedGroup { asked, hidden: Vec::new() }).collect();
+        for (group, topic, may_see) in topics {
+            let AskedGroup { asked, hidden } = &mut groups[group];
+            if may_see { asked.topics.get_or_insert_default() } else { hidden }.push(topic);
+        }
+        ask_coordinators(context, groups, stable)
+    })
+}
+
+fn ask_coordinators(context: &Context<'_>, mut groups: Vec<AskedGroup>, stable: bool) -> Plan {
+    let version = context.header.version;
+    if let Some(group) = groups.pop_if(|_| version < LIST_FROM) {
+        let (id, op) = (group.asked.group_id.clone(), group.op(stable));
+        return call_coordinator(context, &id, op, move |context, reply| {
+            context.respond(&single_response(version, group.answer(context, reply)))
+        });
+    }
+    steps::gather(
         context,
-        request.groups.into_iter().map(|group| AskedGroup::new(context, group)).collect(),
+        groups,
         WhenFull::LeaveOut,
         move |context, group| call(context, &group.asked.group_id, group.op(stable)),
         |context, group, reply, entries| {
@@ -52,7 +91,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             entries.push(&answer);
         },
         |_, _| OffsetFetchResponse::default(),
-    ))
+    )
 }
 
 /// One group of a request.
@@ -63,19 +102,6 @@ struct AskedGroup {
 }
 
 impl AskedGroup {
-    fn new(context: &Context<'_>, mut asked: OffsetFetchRequestGroup) -> Self {
-        if context.header.version >= IDS_FROM {
-            name_topics(context, &mut asked);
-        }
-        remove_duplicates(&mut asked);
-        // A topic without a name was requested by an unknown ID.
-        let may_see =
-            |name: &str| name.is_empty() || context.authorize_topic(AclOperation::Describe, name).is_ok();
-        let hidden = asked.topics.as_mut().map(|topics| topics.extract_if(.., |topic| !may_see(&topic.name)));
-        let hidden = hidden.into_iter().flatten().collect();
-        AskedGroup { asked, hidden }
-    }
-
     fn op(&self, stable: bool) -> GroupOp {
         GroupOp::Fetch { request: self.asked.clone(), stable }
     }
@@ -103,12 +129,20 @@ impl AskedGroup {
     }
 }
 
-/// Removes duplicate partitions. Each duplicate takes four bytes in the request, but could add kilobytes of offset
-/// metadata to the response.
-fn remove_duplicates(group: &mut OffsetFetchRequestGroup) {
-    let mut seen: BTreeMap<_, BTreeSet<i32>> = BTreeMap::new();
-    for topic in group.topics.iter_mut().flatten() {
-        let seen = seen.entry((topic.topic_id, topic.name.clone())).or_default();
+/// The partitions that a group has named so far. The request's groups come one after the other.
+#[derive(Default)]
+struct SeenPartitions {
+    group: usize,
+    topics: BTreeMap<(TopicId, Str), BTreeSet<i32>>,
+}
+
+impl SeenPartitions {
+    /// Each duplicate takes four bytes in the request, but could add kilobytes of offset metadata to the response.
+    fn remove_duplicates(&mut self, group: usize, topic: &mut OffsetFetchRequestTopics) {
+        if std::mem::replace(&mut self.group, group) != group {
+            self.topics.clear();
+        }
+        let seen = self.topics.entry((topic.topic_id, topic.name.clone())).or_default();
         topic.partition_indexes.retain(|index| seen.insert(*index));
     }
 }
@@ -126,14 +160,6 @@ fn single_group(request: OffsetFetchRequest) -> OffsetFetchRequestGroup {
         group_id: request.group_id,
         topics: request.topics.map(|topics| topics.into_iter().map(topic).collect()),
         ..Default::default()
-    }
-}
-
-/// Sets the names of topics that the request names by ID. The name of an unknown topic stays empty.
-fn name_topics(context: &Context<'_>, group: &mut OffsetFetchRequestGroup) {
-    for topic in group.topics.iter_mut().flatten() {
-        let known = context.cluster.topic_by_id(topic.topic_id);
-        topic.name = known.map(|topic| topic.name.clone()).unwrap_or_default();
     }
 }
 

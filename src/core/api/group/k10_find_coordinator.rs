@@ -4,13 +4,11 @@
 //! - The first request creates `__consumer_offsets` or `__transaction_state` and is answered when the topic exists.
 //!   Apache Kafka returns error 15 and clients retry.
 //! - Key type 2 (share groups) and unknown types are error 42.
-//! - A request with more than `limits::COORDINATOR_KEYS_MAX` keys closes the connection.
 
 use super::{Api, Context, Plan, group_partition};
 use crate::access::denial;
 use crate::admin::k19_create_topics::command;
 use crate::{steps, txn};
-use ringlog_base::limits::COORDINATOR_KEYS_MAX;
 use ringlog_base::{ErrorCode, TopicPartition};
 use ringlog_cluster::{Command, NewTopic};
 use ringlog_group::OFFSETS_TOPIC;
@@ -18,7 +16,7 @@ use ringlog_security::acl::AclOperation;
 use ringlog_txn::TRANSACTIONS_TOPIC;
 use ringlog_wire::generated::find_coordinator_response::Coordinator;
 use ringlog_wire::generated::{FindCoordinatorRequest, FindCoordinatorResponse};
-use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use ringlog_wire::{DecodeError, Reader, Str};
 use std::collections::BTreeMap;
 
 pub(crate) const API: Api = Api { key: 10, name: "FindCoordinator", min: 0, served_min: 0, max: 6, plan };
@@ -31,21 +29,28 @@ const TRANSACTION: i8 = 1;
 const LIST_FROM: i16 = 4;
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
-    let request = FindCoordinatorRequest::decode(body, context.header.version)?;
-    if request.coordinator_keys.len() > COORDINATOR_KEYS_MAX {
-        return Err(DecodeError::Elements);
-    }
-    // The internal topic is created only if the client may see at least one of the keys.
-    let mut keys =
-        request.coordinator_keys.iter().chain((context.header.version < LIST_FROM).then_some(&request.key));
-    let allowed = keys.any(|key| authorize(context, request.key_type, key).is_ok());
+    body.count_elements_as(steps::CHEAP_VALUES);
+    steps::decode(context, body, plan_decoded)
+}
+
+fn plan_decoded(context: &Context<'_>, request: FindCoordinatorRequest) -> Plan {
     let absent = |topic: &str| context.cluster.topic(topic).is_none();
-    let create = match request.key_type {
-        GROUP if allowed && absent(OFFSETS_TOPIC) => create_topic(context),
-        TRANSACTION if allowed && absent(TRANSACTIONS_TOPIC) => txn::create_topic(context),
-        _ => return Ok(answer(context, request)),
+    let kind = request.key_type;
+    let create = match kind {
+        GROUP if absent(OFFSETS_TOPIC) => create_topic(context),
+        TRANSACTION if absent(TRANSACTIONS_TOPIC) => txn::create_topic(context),
+        _ => return answer(context, request),
     };
-    Ok(Plan::Cluster(vec![create], Box::new(move |context, _| answer(context, request))))
+    // The internal topic is created only if the client may see at least one of the keys.
+    let mut keys = request.coordinator_keys.clone();
+    keys.extend((context.header.version < LIST_FROM).then(|| request.key.clone()));
+    let may_see = move |context: &Context<'_>, key: Str| authorize(context, kind, &key).is_ok();
+    steps::map_many(context, keys, steps::MANY, may_see, |context, mut seen| {
+        if !(&mut seen).any(|may_see| may_see) {
+            return answer(context, request);
+        }
+        Plan::Cluster(vec![create], Box::new(move |context, _| answer(context, request)))
+    })
 }
 
 /// Checks that the client may see a group or a transactional ID.

@@ -14,6 +14,7 @@ use ringlog_wire::{Decode, DecodeError, Reader};
 pub(crate) const API: Api = Api { key: 15, name: "DescribeGroups", min: 0, served_min: 0, max: 6, plan };
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    body.count_elements_as(steps::CHEAP_VALUES);
     let version = context.header.version;
     let request = DescribeGroupsRequest::decode(body, version)?;
     let with_operations = request.include_authorized_operations;

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 pub(crate) const API: Api = Api { key: 42, name: "DeleteGroups", min: 0, served_min: 0, max: 3, plan };
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    body.count_elements_as(steps::CHEAP_GROUPS);
     let request = DeleteGroupsRequest::decode(body, context.header.version)?;
     // Like Kafka, answer for each group once.
     let mut seen = BTreeSet::new();

@@ -19,6 +19,7 @@ pub(crate) const API: Api =
 const HIDDEN: &str = "The group has described topic(s) that the client is not authorized to describe.";
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    body.count_elements_as(steps::CHEAP_VALUES);
     let request = ConsumerGroupDescribeRequest::decode(body, context.header.version)?;
     let with_operations = request.include_authorized_operations;
     let groups = request.group_ids;

@@ -9,10 +9,19 @@ use ringlog_base::{ErrorCode, NodeId, TopicId, TopicPartition};
 use ringlog_security::acl::AclOperation;
 use ringlog_share::acknowledgement::Acknowledgements;
 use ringlog_share::{Acquired, Demand, MemberKey, Refusal, SessionRequest};
-use ringlog_wire::Str;
+use ringlog_wire::{DecodeError, Reader, Str};
 use std::collections::BTreeMap;
 
 const MEMBER_ID_BYTES_MAX: usize = i16::MAX as usize;
+
+/// What a run of records with the same acknowledge type counts towards the limit of a request.
+const RUN_BYTES: usize = 64;
+
+/// Counts the runs of an acknowledgement batch. The partition's time and memory depend on them, and not on the number of
+/// records.
+pub(super) fn count_runs(body: &mut Reader, types: &[i8]) -> Result<(), DecodeError> {
+    body.count(RUN_BYTES * types.windows(2).filter(|pair| pair[0] != pair[1]).count())
+}
 
 /// What a ShareFetch may get, and how long it waits for it.
 #[derive(Clone, Copy, Debug)]

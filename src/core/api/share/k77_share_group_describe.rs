@@ -16,6 +16,7 @@ use ringlog_wire::{Decode, DecodeError, Reader};
 pub(crate) const API: Api = Api { key: 77, name: "ShareGroupDescribe", min: 1, served_min: 1, max: 1, plan };
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    body.count_elements_as(steps::CHEAP_VALUES);
     let request = ShareGroupDescribeRequest::decode(body, context.header.version)?;
     let with_operations = request.include_authorized_operations;
     Ok(steps::gather(

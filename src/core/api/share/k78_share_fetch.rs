@@ -9,7 +9,7 @@
 //! - A partition that doesn't exist is answered once, and doesn't join the session.
 //! - Memory limits the sessions (error 133). There is no `group.share.max.share.sessions`.
 
-use super::exchange::{Exchange, Leaders, Results, ShareFetchLimits, by_topic};
+use super::exchange::{Exchange, Leaders, Results, ShareFetchLimits, by_topic, count_runs};
 use super::{Api, Context, Failure, Plan, settings};
 use ringlog_base::{ErrorCode, PartitionIndex, TopicPartition};
 use ringlog_share::{Acquired, Demand, MemberKey};
@@ -23,6 +23,12 @@ pub(crate) const API: Api = Api { key: 78, name: "ShareFetch", min: 1, served_mi
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let request = ShareFetchRequest::decode(body, context.header.version)?;
+    for partition in request.topics.iter().flat_map(|topic| &topic.partitions) {
+        partition
+            .acknowledgement_batches
+            .iter()
+            .try_for_each(|it| count_runs(body, &it.acknowledge_types))?;
+    }
     let ShareFetchRequest { max_wait_ms, min_bytes, max_bytes, max_records, batch_size, .. } = request;
     let invalid = |why| Ok(answer(context, "", Err((ErrorCode::InvalidRequest, why).into())));
     if !matches!(request.share_acquire_mode, 0 | 1) {

@@ -3,7 +3,7 @@
 //!
 //! Deviation from Apache Kafka: an acknowledgement whose state can't be stored in time gets error 15, but isn't undone.
 
-use super::exchange::{Exchange, Leaders, Results, by_topic};
+use super::exchange::{Exchange, Leaders, Results, by_topic, count_runs};
 use super::{Api, Context, Failure, Plan, settings};
 use ringlog_base::{PartitionIndex, TopicPartition};
 use ringlog_wire::generated::share_acknowledge_response::{
@@ -16,6 +16,12 @@ pub(crate) const API: Api = Api { key: 79, name: "ShareAcknowledge", min: 1, ser
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let request = ShareAcknowledgeRequest::decode(body, context.header.version)?;
+    for partition in request.topics.iter().flat_map(|topic| &topic.partitions) {
+        partition
+            .acknowledgement_batches
+            .iter()
+            .try_for_each(|it| count_runs(body, &it.acknowledge_types))?;
+    }
     let mut exchange = Exchange {
         group: request.group_id,
         member: request.member_id,

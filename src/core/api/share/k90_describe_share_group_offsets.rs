@@ -24,11 +24,15 @@ use ringlog_wire::generated::describe_share_group_offsets_response::{
     DescribeShareGroupOffsetsResponseTopic as DescribedTopic, ShareDetails,
 };
 use ringlog_wire::generated::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse};
-use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use ringlog_wire::{Decode, DecodeError, ElementBytes, Reader, Str};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const API: Api =
     Api { key: 90, name: "DescribeShareGroupOffsets", min: 0, served_min: 0, max: 1, plan };
+
+/// Each partition may need a call to its leader.
+const ELEMENT_BYTES: &ElementBytes =
+    &ElementBytes { structure: steps::CHEAP_GROUPS.structure, ..ElementBytes::DEFAULT };
 
 /// The start offset, the lag and the details of each partition.
 type Positions = BTreeMap<TopicPartition, (Offset, i64, Box<ShareDetails>)>;
@@ -152,6 +156,7 @@ fn states(reply: GroupReply) -> Result<Vec<StateSummary>, (i16, Option<Str>)> {
 }
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    body.count_elements_as(ELEMENT_BYTES);
     let DescribeShareGroupOffsetsRequest { groups, include_details } =
         DescribeShareGroupOffsetsRequest::decode(body, context.header.version)?;
     // One group may name thousands of topics, so their ACLs are looked up in steps.

@@ -15,6 +15,7 @@ pub(crate) const API: Api =
     Api { key: 65, name: "DescribeTransactions", min: 0, served_min: 0, max: 0, plan };
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    body.count_elements_as(steps::CHEAP_VALUES);
     let request = DescribeTransactionsRequest::decode(body, context.header.version)?;
     Ok(steps::gather(
         context,

@@ -361,7 +361,7 @@ impl<T: Field> Field for Option<T> {
     }
 }
 
-impl<T: Field> Field for Vec<T> {
+impl<T: Field + 'static> Field for Vec<T> {
     fn put(&self, w: &mut Writer) {
         w.array_len(Some(self.len()), true);
         self.iter().for_each(|value| value.put(w));

@@ -1,0 +1,87 @@
+//! The largest requests of ordinary clients and tools get a response (`docs/adr/0036-request-budgets.md`).
+
+use crate::broker::client::{LIST_OFFSETS, TestClient};
+use crate::broker::{Launch, TestDir};
+use ringlog_base::limits::{DECODED_BYTES_MAX, REQUEST_ELEMENT_BYTES};
+use ringlog_wire::Str;
+use ringlog_wire::generated::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use ringlog_wire::generated::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
+use ringlog_wire::generated::share_acknowledge_request::{
+    AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch,
+};
+use ringlog_wire::generated::*;
+
+const GROUPS: usize = 50_000;
+
+fn with_client(name: &str, run: impl FnOnce(&dyn Fn() -> TestClient)) {
+    let dir = TestDir::new(name);
+    let broker = Launch::new(&dir).start();
+    run(&|| broker.client());
+    broker.stop();
+}
+
+#[test]
+fn tools_can_name_all_groups_in_one_request() {
+    with_client("all-groups", |connect| {
+        let (mut client, ids) =
+            (connect(), (0..GROUPS).map(|nth| format!("{nth:080}").into()).collect::<Vec<Str>>());
+        let find = FindCoordinatorRequest { coordinator_keys: ids.clone(), ..Default::default() };
+        let found: FindCoordinatorResponse = client.call((10, 4), &find).expect("an answer");
+        assert_eq!(found.coordinators.len(), GROUPS);
+        let describe = ConsumerGroupDescribeRequest { group_ids: ids.clone(), ..Default::default() };
+        let described: ConsumerGroupDescribeResponse = client.call((69, 0), &describe).expect("an answer");
+        assert_eq!(described.groups.len(), GROUPS);
+        let group = |group_id| OffsetFetchRequestGroup { group_id, topics: None, ..Default::default() };
+        let fetch = OffsetFetchRequest { groups: ids.into_iter().map(group).collect(), ..Default::default() };
+        let fetched: OffsetFetchResponse = client.call((9, 8), &fetch).expect("an answer");
+        assert_eq!(fetched.groups.len(), GROUPS);
+    });
+}
+
+#[test]
+fn a_lag_monitor_can_name_all_partitions_for_a_group() {
+    with_client("all-partitions", |connect| {
+        let partition_indexes = (0..100_000).collect();
+        let topic = OffsetFetchRequestTopics { name: "t".into(), partition_indexes, ..Default::default() };
+        let group =
+            OffsetFetchRequestGroup { group_id: "g".into(), topics: Some(vec![topic]), ..Default::default() };
+        let fetch = OffsetFetchRequest { groups: vec![group], ..Default::default() };
+        connect().call::<OffsetFetchResponse>((9, 8), &fetch).expect("an answer");
+    });
+}
+
+#[test]
+fn the_limit_of_a_request_follows_the_partitions_of_the_cluster() {
+    with_client("growing-limit", |connect| {
+        let count = i32::try_from(DECODED_BYTES_MAX / REQUEST_ELEMENT_BYTES + 50).expect("a small number");
+        let partition =
+            |partition_index| ListOffsetsPartition { partition_index, timestamp: -1, ..Default::default() };
+        let topics =
+            vec![ListOffsetsTopic { name: "t".into(), partitions: (0..count).map(partition).collect() }];
+        let request = ListOffsetsRequest { topics, ..Default::default() };
+        let is_answered = || connect().call::<ListOffsetsResponse>(LIST_OFFSETS, &request).is_ok();
+        assert!(!is_answered());
+        connect().create_topic("t", 100, &[]);
+        assert!(is_answered());
+        connect().delete_topic("t").expect("an answer");
+        assert!(!is_answered());
+    });
+}
+
+#[test]
+fn acknowledgements_count_by_their_runs() {
+    with_client("acknowledgements", |connect| {
+        let is_answered = |records: i64, rejected_one_in: i64| {
+            let acknowledge_types =
+                (0..records).map(|nth| if nth % rejected_one_in == 0 { 3 } else { 1 }).collect();
+            let batch = AcknowledgementBatch { first_offset: 0, last_offset: records - 1, acknowledge_types };
+            let partitions =
+                vec![AcknowledgePartition { partition_index: 0, acknowledgement_batches: vec![batch] }];
+            let topics = vec![AcknowledgeTopic { partitions, ..Default::default() }];
+            let request = ShareAcknowledgeRequest { topics, ..Default::default() };
+            connect().call::<ShareAcknowledgeResponse>((79, 1), &request).is_ok()
+        };
+        assert!(is_answered(140_000, 2) && is_answered(1_000_000, 100));
+        assert!(!is_answered(1_000_000, 2));
+    });
+}
