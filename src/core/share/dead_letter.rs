@@ -6,7 +6,7 @@ use ringlog_base::Offset;
 use ringlog_base::job::{Interrupt, Job, JobStep};
 use ringlog_base::limits::BATCH_HEADER_BYTES;
 use ringlog_wire::Str;
-use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec, RecordError, RecordView, visit_records};
+use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec, RecordError, RecordView, visit_record_starts};
 use std::ops::Range;
 
 /// The most bytes that a letter takes beside its key, its value and the values of its headers.
@@ -112,7 +112,9 @@ impl Job for DeadLetterJob {
         let is_needed =
             |batch: &Bytes| BatchMeta::read(batch).is_some_and(|meta| meta.base_offset < self.upto);
         let Some(batch) = self.batches.pop().filter(is_needed) else { return JobStep::Done };
-        self.letters.error = visit_records(&batch, |record| self.add(&record)).err();
+        // A key and a value that are cut at this size don't fit into a letter either.
+        let bytes_max = if self.copies_record { self.bytes_max } else { 0 };
+        self.letters.error = visit_record_starts(&batch, bytes_max, |record| self.add(&record)).err();
         if self.letters.error.is_some() { JobStep::Done } else { JobStep::More }
     }
 
@@ -125,6 +127,7 @@ impl Job for DeadLetterJob {
 mod tests {
     use super::*;
     use ringlog_base::job::RunningJob;
+    use ringlog_wire::batch::visit_records;
 
     #[test]
     fn letters_keep_to_the_size_limit_of_their_topic() {

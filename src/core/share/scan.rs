@@ -5,7 +5,7 @@ use bytes::Bytes;
 use ringlog_base::Offset;
 use ringlog_base::digest::DigestKey;
 use ringlog_base::job::{Interrupt, Job, JobStep};
-use ringlog_wire::batch::{BatchMeta, RecordError, RecordView, visit_records};
+use ringlog_wire::batch::{BatchMeta, RecordError, RecordView, visit_record_starts};
 
 /// The header with the time before which a record isn't delivered.
 const DELIVER_AT: &[u8] = b"deliver-at";
@@ -15,6 +15,9 @@ pub const DELAY_MS_MAX: i64 = 7 * 24 * 3_600_000;
 
 /// A scan ends after this many records, so that the shard takes in its result quickly.
 const RECORDS_MAX: usize = 4096;
+
+/// How much of a key, and of the headers of a compressed record, a scan looks at.
+const RECORD_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ScannedRecord {
@@ -68,10 +71,10 @@ impl Job for ScanJob {
             return JobStep::Done;
         };
         let (digest, end) = (self.digest, BatchMeta::read(&batch).map_or(0, |meta| meta.last_offset() + 1));
-        let visited = visit_records(&batch, |record| {
+        let visited = visit_record_starts(&batch, RECORD_BYTES_MAX, |record| {
             if (scanned.upto..end).contains(&record.offset) && scanned.records.len() < RECORDS_MAX {
                 let (offset, deliver_at) = (record.offset, deliver_at_ms(&record));
-                let key = record.key.map(|key| digest.of(key) as u64);
+                let key = record.key.map(|key| digest.of(&key[..key.len().min(RECORD_BYTES_MAX)]) as u64);
                 scanned.invalid_headers += u64::from(deliver_at.is_none());
                 scanned.records.push(ScannedRecord { offset, key, deliver_at_ms: deliver_at.unwrap_or(0) });
                 scanned.upto = offset + 1;

@@ -1,7 +1,8 @@
 //! Transaction markers (KIP-98): control batches with one record that end a transaction in one partition.
 
+use super::builder::BatchBuilder;
 use super::header::{BatchMeta, CONTROL, TRANSACTIONAL};
-use super::records::{BatchBuilder, visit_records};
+use super::records::visit_records;
 use bytes::Bytes;
 use ringlog_base::{ProducerEpoch, ProducerId};
 

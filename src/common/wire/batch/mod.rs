@@ -1,6 +1,7 @@
 //! Record batches in format version 2 (KIP-98), as sent to clients and stored in segments.
 
 mod batch_iter;
+mod builder;
 mod crc_shift;
 mod filter_records;
 mod header;
@@ -17,6 +18,7 @@ mod validate;
 mod tests;
 
 pub use batch_iter::{BatchIter, iter_batches};
+pub use builder::BatchBuilder;
 pub use filter_records::{BatchRewriter, select_records, without_records};
 pub use header::{
     BatchMeta, BatchTimestamps, CONTROL, CRC_DATA_START, Codec, TRANSACTIONAL, patch_offsets,
@@ -25,7 +27,9 @@ pub use header::{
 pub use key_reader::{KeyReader, KeyedRecord};
 pub use marker::EndMarker;
 pub use recompress::{Compression, recompress};
-pub use records::{BatchBuilder, Record, RecordError, RecordHeaders, RecordView, records, visit_records};
+pub use records::{
+    Cut, Record, RecordError, RecordHeaders, RecordView, records, visit_record_starts, visit_records,
+};
 pub use search::{SearchProgress, TimestampSearch};
 pub use template::{
     BatchHeaderFields, BatchTemplate, CompressedRecords, RecordShape, replace_producer, seal_compressed,

@@ -88,7 +88,7 @@ impl<R: BufRead> RecordSource<R> {
         self.left
     }
 
-    fn fill_buffer(&mut self) -> Result<&[u8], RecordError> {
+    pub(super) fn fill_buffer(&mut self) -> Result<&[u8], RecordError> {
         self.inner.fill_buf().map_err(|error| match error.kind() {
             ErrorKind::UnexpectedEof => RecordError::Malformed,
             _ => RecordError::Compression(error.into()),
@@ -99,7 +99,7 @@ impl<R: BufRead> RecordSource<R> {
         Ok(self.fill_buffer()?.is_empty())
     }
 
-    fn consume(&mut self, bytes: usize) -> Result<(), RecordError> {
+    pub(super) fn consume(&mut self, bytes: usize) -> Result<(), RecordError> {
         self.left = self.left.checked_sub(bytes).ok_or(RecordError::Compression(CompressError::TooLarge))?;
         self.inner.consume(bytes);
         Ok(())
@@ -127,6 +127,23 @@ impl<R: BufRead> RecordSource<R> {
             bytes -= there;
         }
         Ok(())
+    }
+
+    /// Reads `bytes` of a record in which `within` are left, and appends them to `copy` until that has `copy_max`.
+    pub(super) fn copy(
+        &mut self,
+        bytes: usize,
+        within: &mut usize,
+        copy: &mut Vec<u8>,
+        copy_max: usize,
+    ) -> Result<(), RecordError> {
+        *within = within.checked_sub(bytes).ok_or(RecordError::Malformed)?;
+        let kept = bytes.min(copy_max.saturating_sub(copy.len()));
+        let end = copy.len() + kept;
+        while copy.len() < end {
+            self.read_piece(end - copy.len(), |piece| copy.extend_from_slice(piece))?;
+        }
+        self.skip(bytes - kept)
     }
 
     /// Reads one byte, and subtracts it from `within`, the number of bytes left in the record.

@@ -1,11 +1,13 @@
-//! Decoding the records of a batch, and building batches.
+//! Decodes the records of a batch.
 
-use super::header::{BatchMeta, CRC_DATA_START, Codec, patch_offsets};
-use crate::compress::{CompressError, compress, decompress};
-use bytes::Bytes;
-use ringlog_base::limits::BATCH_HEADER_BYTES;
-use ringlog_base::{LeaderEpoch, Offset};
+use super::header::{BatchMeta, Codec};
+use super::record_source::{RecordPrefix, RecordSource};
+use crate::compress::{CompressError, decompressor};
+use ringlog_base::Offset;
+use ringlog_base::job::NEVER;
+use ringlog_base::limits::{BATCH_HEADER_BYTES, FRAME_BYTES_MAX};
 use std::fmt;
+use std::io::BufRead;
 
 /// Why the records of a batch can't be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +35,7 @@ struct RawRecord<'a> {
     key: Option<&'a [u8]>,
     value: Option<&'a [u8]>,
     headers: RecordHeaders<'a>,
+    cut: Option<Cut>,
 }
 
 /// The headers of a record (KIP-82), which have been checked, but are decoded only when they are read.
@@ -82,7 +85,7 @@ impl<'a> RawRecords<'a> {
         if !record.is_empty() {
             return Err(RecordError::Malformed);
         }
-        Ok(Some(RawRecord { timestamp_delta, offset_delta, key, value, headers }))
+        Ok(Some(RawRecord { timestamp_delta, offset_delta, key, value, headers, cut: None }))
     }
 }
 
@@ -136,24 +139,80 @@ fn whole(batch: &[u8]) -> Result<BatchMeta, RecordError> {
     BatchMeta::read(batch).filter(|meta| meta.bytes <= batch.len()).ok_or(RecordError::Malformed)
 }
 
-/// Calls `each` with every record, its offset and its timestamp, in order, until `each` returns false.
-fn for_each(
-    batch: &[u8],
-    mut each: impl FnMut(Offset, i64, &RawRecord<'_>) -> bool,
+/// Decodes the records of a stream. Only one record is in memory at a time, and at most `bytes_max` of it.
+fn visit_stream(
+    mut source: RecordSource<impl BufRead>,
+    bytes_max: usize,
+    mut each: impl FnMut(RawRecord<'_>) -> Result<(), RecordError>,
 ) -> Result<(), RecordError> {
-    let meta = whole(batch)?;
-    let payload = &batch[BATCH_HEADER_BYTES..meta.bytes];
-    let codec = meta.codec().ok_or(RecordError::Malformed)?;
-    let plain = decompress(codec, payload).map_err(RecordError::Compression)?;
-    let mut walk = RawRecords::new(&plain);
-    while let Some(record) = walk.next_record()? {
-        // Additions wrap around, as in Kafka: a client's batch may contain any numbers, and must not cause a panic.
-        let offset = meta.base_offset.wrapping_add(i64::from(record.offset_delta));
-        if !each(offset, meta.timestamp_of(record.timestamp_delta), &record) {
-            break;
+    let mut copy = Vec::new();
+    while !source.is_at_end()? {
+        // Most records lie within the buffer of the decompressor, and needn't be copied.
+        let buffer = source.fill_buffer()?;
+        let mut records = RawRecords::new(buffer);
+        let mut left = buffer.len();
+        while let Ok(Some(record)) = records.next_record() {
+            each(record)?;
+            left = records.rest.len();
+        }
+        match buffer.len() - left {
+            0 => each(copy_record(&mut source, &mut copy, bytes_max)?)?,
+            bytes => source.consume(bytes)?,
         }
     }
     Ok(())
+}
+
+/// Copies up to `bytes_max` of the next record's key and value together, and as much of its headers.
+fn copy_record<'a>(
+    source: &mut RecordSource<impl BufRead>,
+    copy: &'a mut Vec<u8>,
+    bytes_max: usize,
+) -> Result<RawRecord<'a>, RecordError> {
+    let RecordPrefix { timestamp_delta, offset_delta, mut rest, .. } = source.read_prefix()?;
+    let offset_delta = i32::try_from(offset_delta).map_err(|_| RecordError::Malformed)?;
+    copy.clear();
+    let key_bytes = length(source.varint(&mut rest)?)?;
+    source.copy(key_bytes.unwrap_or(0), &mut rest, copy, bytes_max)?;
+    let key_end = copy.len();
+    let value_bytes = length(source.varint(&mut rest)?)?;
+    source.copy(value_bytes.unwrap_or(0), &mut rest, copy, bytes_max)?;
+    let value_end = copy.len();
+    let mut is_cut = key_bytes.unwrap_or(0) + value_bytes.unwrap_or(0) > value_end;
+    let end_max = value_end.saturating_add(bytes_max);
+    for _ in 0..length(source.varint(&mut rest)?)?.ok_or(RecordError::Malformed)? {
+        let begin = copy.len();
+        for is_name in [true, false] {
+            let number = source.varint(&mut rest)?;
+            let bytes = length(number)?.or((!is_name).then_some(0)).ok_or(RecordError::Malformed)?;
+            put_varint(copy, number);
+            source.copy(bytes, &mut rest, copy, end_max)?;
+        }
+        // A header is kept whole or not at all.
+        if copy.len() >= end_max {
+            copy.truncate(begin);
+            is_cut = true;
+        }
+    }
+    if rest != 0 {
+        return Err(RecordError::Malformed);
+    }
+    Ok(RawRecord {
+        timestamp_delta,
+        offset_delta,
+        key: key_bytes.map(|_| &copy[..key_end]),
+        value: value_bytes.map(|_| &copy[key_end..value_end]),
+        headers: RecordHeaders(&copy[value_end..]),
+        cut: is_cut
+            .then_some(Cut { key_bytes: key_bytes.unwrap_or(0), value_bytes: value_bytes.unwrap_or(0) }),
+    })
+}
+
+/// The true sizes of a record of which a part was left out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Cut {
+    pub key_bytes: usize,
+    pub value_bytes: usize,
 }
 
 /// A record that borrows its data from the batch.
@@ -165,19 +224,67 @@ pub struct RecordView<'a> {
     pub key: Option<&'a [u8]>,
     pub value: Option<&'a [u8]>,
     pub headers: RecordHeaders<'a>,
+    /// Only `visit_record_starts` cuts records.
+    pub cut: Option<Cut>,
 }
 
 /// Calls `each` with every record of a batch, in order, without copying the records. An uncompressed batch needs no
 /// memory allocation.
 ///
 /// # Errors
-/// The batch is malformed or doesn't decompress.
+/// The batch is malformed or doesn't decompress, or one record decompresses to more than a frame may hold.
 pub fn visit_records(batch: &[u8], mut each: impl FnMut(RecordView<'_>)) -> Result<(), RecordError> {
-    for_each(batch, |offset, timestamp, record| {
-        let RawRecord { key, value, headers, .. } = *record;
-        each(RecordView { offset, timestamp, key, value, headers });
-        true
+    for_each(batch, FRAME_BYTES_MAX, |record| match record.cut {
+        Some(_) => Err(RecordError::Compression(CompressError::TooLarge)),
+        None => {
+            each(record);
+            Ok(())
+        }
     })
+}
+
+/// Like `visit_records`, but in bounded memory, because a few KiB may decompress to one huge record. The key and the
+/// value of such a record are cut at `bytes_max` together, and headers beyond another `bytes_max` are left out. A record
+/// that needn't be copied is whole.
+///
+/// # Errors
+/// The batch is malformed or doesn't decompress.
+pub fn visit_record_starts(
+    batch: &[u8],
+    bytes_max: usize,
+    mut each: impl FnMut(RecordView<'_>),
+) -> Result<(), RecordError> {
+    for_each(batch, bytes_max, |record| {
+        each(record);
+        Ok(())
+    })
+}
+
+fn for_each(
+    batch: &[u8],
+    bytes_max: usize,
+    mut each: impl FnMut(RecordView<'_>) -> Result<(), RecordError>,
+) -> Result<(), RecordError> {
+    let meta = whole(batch)?;
+    let payload = &batch[BATCH_HEADER_BYTES..meta.bytes];
+    let mut view = |RawRecord { timestamp_delta, offset_delta, key, value, headers, cut }: RawRecord<'_>| {
+        // Additions wrap around, as in Kafka: a client's batch may contain any numbers, and must not cause a panic.
+        let offset = meta.base_offset.wrapping_add(i64::from(offset_delta));
+        each(RecordView { offset, timestamp: meta.timestamp_of(timestamp_delta), key, value, headers, cut })
+    };
+    match meta.codec().ok_or(RecordError::Malformed)? {
+        Codec::None => {
+            let mut records = RawRecords::new(payload);
+            while let Some(record) = records.next_record()? {
+                view(record)?;
+            }
+            Ok(())
+        }
+        codec => {
+            let source = decompressor(codec, payload, NEVER).map_err(RecordError::Compression)?;
+            visit_stream(RecordSource::new(source), bytes_max, view)
+        }
+    }
 }
 
 /// Decodes all records of a batch.
@@ -186,139 +293,15 @@ pub fn visit_records(batch: &[u8], mut each: impl FnMut(RecordView<'_>)) -> Resu
 /// The batch is malformed or doesn't decompress.
 pub fn records(batch: &[u8]) -> Result<Vec<Record>, RecordError> {
     let mut list = Vec::new();
-    for_each(batch, |offset, timestamp, record| {
-        let (key, value) = (record.key.map(<[u8]>::to_vec), record.value.map(<[u8]>::to_vec));
-        list.push(Record { offset, timestamp, key, value });
-        true
+    visit_records(batch, |RecordView { offset, timestamp, key, value, .. }| {
+        list.push(Record {
+            offset,
+            timestamp,
+            key: key.map(<[u8]>::to_vec),
+            value: value.map(<[u8]>::to_vec),
+        });
     })?;
     Ok(list)
-}
-
-/// Builds a batch, for tests, tools and the broker's own records.
-#[derive(Clone, Debug)]
-pub struct BatchBuilder {
-    codec: Codec,
-    base_timestamp: i64,
-    max_timestamp: i64,
-    producer: (i64, i16, i32),
-    attributes: i16,
-    records: Vec<u8>,
-    count: i32,
-}
-
-impl BatchBuilder {
-    /// Starts a batch with this base timestamp.
-    #[must_use]
-    pub fn new(codec: Codec, base_timestamp: i64) -> Self {
-        BatchBuilder {
-            codec,
-            base_timestamp,
-            max_timestamp: base_timestamp,
-            producer: (-1, -1, -1),
-            attributes: 0,
-            records: Vec::new(),
-            count: 0,
-        }
-    }
-
-    /// Sets the ID, epoch and first sequence number of an idempotent producer.
-    #[must_use]
-    pub fn producer(mut self, id: i64, epoch: i16, sequence: i32) -> Self {
-        self.producer = (id, epoch, sequence);
-        self
-    }
-
-    /// Sets further attribute bits.
-    #[must_use]
-    pub fn attributes(mut self, bits: i16) -> Self {
-        self.attributes |= bits;
-        self
-    }
-
-    #[must_use]
-    pub fn record(self, timestamp: i64, key: Option<&[u8]>, value: Option<&[u8]>) -> Self {
-        self.record_with_nullable_headers(timestamp, key, value, &[])
-    }
-
-    /// Adds a record with headers: the name and value of each.
-    #[must_use]
-    pub fn record_with_headers(
-        self,
-        timestamp: i64,
-        key: Option<&[u8]>,
-        value: Option<&[u8]>,
-        headers: &[(&[u8], &[u8])],
-    ) -> Self {
-        let headers: Vec<_> = headers.iter().map(|(name, value)| (*name, Some(*value))).collect();
-        self.record_with_nullable_headers(timestamp, key, value, &headers)
-    }
-
-    /// Adds a record with headers whose values may be null.
-    #[must_use]
-    pub fn record_with_nullable_headers(
-        mut self,
-        timestamp: i64,
-        key: Option<&[u8]>,
-        value: Option<&[u8]>,
-        headers: &[(&[u8], Option<&[u8]>)],
-    ) -> Self {
-        let mut body = vec![0];
-        put_varint(&mut body, timestamp.wrapping_sub(self.base_timestamp));
-        put_varint(&mut body, i64::from(self.count));
-        put_nullable(&mut body, key);
-        put_nullable(&mut body, value);
-        put_varint(&mut body, length_for(headers.len()));
-        for (name, value) in headers {
-            put_nullable(&mut body, Some(name));
-            put_nullable(&mut body, *value);
-        }
-        put_varint(&mut self.records, length_for(body.len()));
-        self.records.append(&mut body);
-        self.max_timestamp = self.max_timestamp.max(timestamp);
-        self.count += 1;
-        self
-    }
-
-    /// Encodes the batch, at offset 0.
-    #[must_use]
-    pub fn build(&self) -> Bytes {
-        let payload = compress(self.codec, &self.records);
-        let mut batch = Vec::with_capacity(BATCH_HEADER_BYTES + payload.len());
-        batch.extend_from_slice(&[0; 8]);
-        let length = BATCH_HEADER_BYTES - super::header::LENGTH_END + payload.len();
-        batch.extend_from_slice(&i32::try_from(length).expect("a batch is below 2 GiB").to_be_bytes());
-        batch.extend_from_slice(&[0xff, 0xff, 0xff, 0xff, 2, 0, 0, 0, 0]);
-        batch.extend_from_slice(&(self.attributes | self.codec.bits()).to_be_bytes());
-        batch.extend_from_slice(&(self.count - 1).to_be_bytes());
-        batch.extend_from_slice(&self.base_timestamp.to_be_bytes());
-        batch.extend_from_slice(&self.max_timestamp.to_be_bytes());
-        let (id, epoch, sequence) = self.producer;
-        batch.extend_from_slice(&id.to_be_bytes());
-        batch.extend_from_slice(&epoch.to_be_bytes());
-        batch.extend_from_slice(&sequence.to_be_bytes());
-        batch.extend_from_slice(&self.count.to_be_bytes());
-        batch.extend_from_slice(&payload);
-        let crc = crc32c::crc32c(&batch[CRC_DATA_START..]);
-        batch[CRC_DATA_START - 4..CRC_DATA_START].copy_from_slice(&crc.to_be_bytes());
-        batch.into()
-    }
-
-    /// Encodes the batch as a leader would append it.
-    #[must_use]
-    pub fn build_at(&self, base_offset: Offset, leader_epoch: LeaderEpoch) -> Bytes {
-        let mut batch = self.build().to_vec();
-        patch_offsets(&mut batch, base_offset, leader_epoch);
-        batch.into()
-    }
-}
-
-fn length_for(length: usize) -> i64 {
-    i64::try_from(length).expect("a record is small")
-}
-
-fn put_nullable(out: &mut Vec<u8>, part: Option<&[u8]>) {
-    put_varint(out, part.map_or(-1, |part| length_for(part.len())));
-    out.extend_from_slice(part.unwrap_or_default());
 }
 
 pub(super) fn put_varint(out: &mut Vec<u8>, value: i64) {
@@ -328,4 +311,40 @@ pub(super) fn put_varint(out: &mut Vec<u8>, value: i64) {
         value >>= 7;
     }
     out.push(u8::try_from(value).unwrap_or(0));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::batch::BatchBuilder;
+
+    #[test]
+    fn a_compressed_record_is_copied_only_up_to_the_limit() {
+        let long: Vec<u8> = (0..=250).cycle().take(100_000).collect();
+        let headers: [(&[u8], _); 3] = [(b"long", Some(&long[..])), (b"null", None), (b"short", Some(b"x"))];
+        let batch = |codec| {
+            let batch = BatchBuilder::new(codec, 0).record(0, None, Some(b"first"));
+            batch
+                .record_with_nullable_headers(1, Some(b"key"), Some(&long), &headers)
+                .record(2, Some(b""), None)
+                .build()
+        };
+        let visited = |codec, bytes_max| {
+            let mut all = Vec::new();
+            let add = |record: RecordView<'_>| all.push(format!("{record:?}"));
+            visit_record_starts(&batch(codec), bytes_max, add).map(|()| all).unwrap()
+        };
+        for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
+            assert!(visited(codec, 200_000) == visited(Codec::None, 10), "{codec:?}");
+            let mut seen = Vec::new();
+            let add = |record: RecordView<'_>| {
+                let names: Vec<_> = record.headers.map(|(name, _)| name.to_vec()).collect();
+                seen.push((record.value.map(<[u8]>::to_vec), names, record.cut));
+            };
+            visit_record_starts(&batch(codec), 1000, add).unwrap();
+            let cut = Some(Cut { key_bytes: 3, value_bytes: long.len() });
+            assert!(seen[1] == (Some(long[..997].to_vec()), vec![b"null".to_vec(), b"short".to_vec()], cut));
+            assert_eq!(seen[2..], [(None, vec![], None)]);
+        }
+    }
 }
