@@ -135,8 +135,8 @@ pub const REJECTED_PRODUCERS_MAX: usize = 10_000;
 /// Size of the record batch header, version 2.
 pub const BATCH_HEADER_BYTES: usize = 61;
 
-/// Maximum size of one batch's records after decompression, which equals the largest frame. A megabyte of zstd data may
-/// decompress to gigabytes.
+/// The size to which any topic lets a batch decompress, which equals the largest frame. A megabyte of zstd data may
+/// decompress to gigabytes. `max.message.bytes` may raise the limit (`compress::DecompressLimits`).
 pub const DECOMPRESSED_BYTES_MAX: usize = FRAME_BYTES_MAX;
 
 /// Decompressed bytes of a batch that are processed in one step, before the task yields to other tasks.
@@ -146,15 +146,15 @@ pub const DECOMPRESS_STEP_BYTES: usize = 64 * 1024;
 /// client.
 pub const RECORD_ERRORS_MAX: usize = 1000;
 
-/// Maximum memory for decompressing one batch. For zstd it limits the window, which RFC 8878 asks decoders to support
-/// up to 8 MiB. For snappy it limits one block, which can only be decompressed as a whole.
+/// The memory that any topic allows for decompressing one batch. It limits the window: the earlier output to which
+/// compressed data refers. RFC 8878 asks zstd decoders to support 8 MiB. `max.message.bytes` may raise the limit.
 pub const DECOMPRESS_MEMORY_MAX: usize = 8 * 1024 * 1024;
 
 /// The base-2 logarithm of the largest window that zstd data may declare. Kafka's clients use this window at their
 /// highest compression levels, and other decoders accept no larger window.
 pub const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 
-/// Timestamp lookups that a shard performs at the same time. Each may take `DECOMPRESS_MEMORY_MAX`.
+/// Timestamp lookups that a shard performs at the same time. Each holds a batch, and the window of its decoder.
 pub const LOOKUPS_AT_ONCE_MAX: usize = 2;
 
 /// Smallest unit that a disk writes atomically, in bytes.

@@ -2,11 +2,15 @@
 //! stored as they were sent. The broker compresses only its own records, batches that compaction rewrites, and batches
 //! that a topic's `compression.type` converts to another codec.
 
+mod snappy;
 mod steps;
 
 use super::batch::Codec;
 use ringlog_base::job::{Interrupt, NEVER};
-use ringlog_base::limits::{DECOMPRESS_MEMORY_MAX, DECOMPRESSED_BYTES_MAX, ZSTD_WINDOW_LOG_MAX};
+use ringlog_base::limits::{
+    DECOMPRESS_MEMORY_MAX, DECOMPRESSED_BYTES_MAX, FRAME_BYTES_MAX, ZSTD_WINDOW_LOG_MAX,
+};
+use snappy::SnappyBlocks;
 use std::borrow::Cow;
 use std::fmt;
 use std::io::{self, BufRead, BufReader, Cursor, Read, Write};
@@ -17,8 +21,7 @@ pub(crate) use steps::StepDecompressor;
 pub enum CompressError {
     /// The data isn't valid for the codec.
     Damaged,
-    /// The data is larger than `limits::DECOMPRESSED_BYTES_MAX` when decompressed, or decompressing it takes too much
-    /// memory.
+    /// The data exceeds its `DecompressLimits`.
     TooLarge,
     /// The caller has stopped the work, because it takes too long.
     Interrupted,
@@ -45,6 +48,38 @@ impl From<io::Error> for CompressError {
     }
 }
 
+/// What decompressing one batch may cost. Clients choose both, whatever the size of the compressed batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DecompressLimits {
+    /// The size of the decompressed records.
+    pub bytes_max: usize,
+    /// The earlier output that the decoder keeps in memory.
+    pub window_bytes_max: usize,
+}
+
+impl DecompressLimits {
+    /// What every topic allows.
+    pub const LOWEST: Self = Self::of_topic(0);
+
+    /// For a batch from a log. It was within the limits of its topic when it arrived, but these may be lower now.
+    pub const STORED: Self = Self::of_topic(usize::MAX);
+
+    /// The limits of a topic with this `max.message.bytes`. Clients apply their own size limit before they compress,
+    /// so a window of this size is enough for them. It at most doubles the memory of whoever holds such a batch.
+    #[must_use]
+    pub const fn of_topic(batch_bytes_max: usize) -> Self {
+        const RATIO: usize = 8;
+        const fn larger(one: usize, other: usize) -> usize {
+            if one > other { one } else { other }
+        }
+        let bytes = if batch_bytes_max < FRAME_BYTES_MAX { batch_bytes_max } else { FRAME_BYTES_MAX };
+        DecompressLimits {
+            bytes_max: larger(RATIO * bytes, DECOMPRESSED_BYTES_MAX),
+            window_bytes_max: larger(bytes, DECOMPRESS_MEMORY_MAX),
+        }
+    }
+}
+
 /// The header of xerial's framing for snappy: signature, version 1, compatible with version 1.
 const XERIAL: &[u8] = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
 const XERIAL_BLOCK: usize = 32 * 1024;
@@ -58,28 +93,32 @@ const ZSTD_PIECE_BYTES: usize = 16 * 1024;
 /// does it as a stream.
 ///
 /// # Errors
-/// The data is damaged, or larger than `limits::DECOMPRESSED_BYTES_MAX` when decompressed.
+/// The data is damaged, or exceeds `DecompressLimits::LOWEST`.
 pub fn decompress(codec: Codec, bytes: &[u8]) -> Result<Cow<'_, [u8]>, CompressError> {
     if codec == Codec::None {
         return Ok(Cow::Borrowed(bytes));
     }
     let mut out = Vec::new();
     let bound = DECOMPRESSED_BYTES_MAX as u64 + 1;
-    decompressor(codec, bytes, NEVER)?.take(bound).read_to_end(&mut out).map_err(CompressError::from)?;
+    decompressor(codec, bytes, DecompressLimits::LOWEST, NEVER)?
+        .take(bound)
+        .read_to_end(&mut out)
+        .map_err(CompressError::from)?;
     if out.len() > DECOMPRESSED_BYTES_MAX { Err(CompressError::TooLarge) } else { Ok(out.into()) }
 }
 
 /// Decompresses the records of a batch as a stream, which takes little memory regardless of their size.
 ///
 /// # Errors
-/// The codec rejects the start of the data. Later damage is reported by the reader, and so is data that needs more
-/// memory at a time than `limits::DECOMPRESS_MEMORY_MAX`. The reader also fails when `interrupt` returns true.
+/// The codec rejects the start of the data. Later damage is reported by the reader, and so is data that needs a
+/// larger window than `limits` allow. The reader also fails when `interrupt` returns true. The caller limits the output.
 pub fn decompressor<'a>(
     codec: Codec,
     bytes: &'a [u8],
+    limits: DecompressLimits,
     interrupt: Interrupt<'a>,
 ) -> Result<impl BufRead + 'a, CompressError> {
-    let decoder = decoder(codec, bytes, interrupt)?;
+    let decoder = decoder(codec, bytes, limits, interrupt)?;
     Ok(BufReader::with_capacity(READ_BYTES, InterruptedReader { decoder, interrupt }))
 }
 
@@ -87,20 +126,26 @@ pub fn decompressor<'a>(
 /// continues.
 ///
 /// Gzip and zstd data may consist of many small blocks, each with a new Huffman table and no output, so a single read
-/// could take seconds. The other codecs need no such check, because their time is proportional to their output.
+/// could take seconds. A large snappy block is examined before its first output. Otherwise the time of a read is
+/// proportional to its output.
 fn decoder<'a>(
     codec: Codec,
     bytes: impl AsRef<[u8]> + 'a,
+    limits: DecompressLimits,
     interrupt: impl Fn() -> bool + 'a,
 ) -> Result<Box<dyn Read + 'a>, CompressError> {
-    let pieces = |bytes, piece_bytes| Pieces { bytes, piece_bytes, at: 0, end: 0, interrupt };
+    let pieces = |bytes, piece_bytes, interrupt| Pieces { bytes, piece_bytes, at: 0, end: 0, interrupt };
     Ok(match codec {
         Codec::None => Box::new(Cursor::new(bytes)),
-        Codec::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(pieces(bytes, GZIP_PIECE_BYTES))),
-        Codec::Snappy => Box::new(SnappyBlocks::new(bytes)),
+        Codec::Gzip => {
+            Box::new(flate2::bufread::MultiGzDecoder::new(pieces(bytes, GZIP_PIECE_BYTES, interrupt)))
+        }
+        Codec::Snappy => Box::new(SnappyBlocks::new(bytes, limits.window_bytes_max, interrupt)),
         Codec::Lz4 if !lz4_has_end(bytes.as_ref()) => return Err(CompressError::Damaged),
         Codec::Lz4 => Box::new(lz4_flex::frame::FrameDecoder::new(Cursor::new(bytes))),
-        Codec::Zstd => zstd(zstd_window_log(bytes.as_ref()), pieces(bytes, ZSTD_PIECE_BYTES))?,
+        Codec::Zstd => {
+            zstd(zstd_window_bytes(bytes.as_ref()), limits, pieces(bytes, ZSTD_PIECE_BYTES, interrupt))?
+        }
     })
 }
 
@@ -179,23 +224,31 @@ fn lz4_has_end(frame: &[u8]) -> bool {
 /// A zstd decoder allocates its window as data fills it. Clients with high compression levels declare windows above the
 /// memory limit, but fill only a small part. Such data is accepted if it is one frame that decompresses to no more than
 /// the limit.
-fn zstd<'a>(window_log: u32, input: impl BufRead + 'a) -> Result<Box<dyn Read + 'a>, CompressError> {
+fn zstd<'a>(
+    window_bytes: u64,
+    limits: DecompressLimits,
+    input: impl BufRead + 'a,
+) -> Result<Box<dyn Read + 'a>, CompressError> {
     let mut decoder = zstd::stream::read::Decoder::with_buffer(input)?;
-    if window_log > DECOMPRESS_MEMORY_MAX.ilog2() {
-        decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
-        return Ok(Box::new(LimitedReader { inner: decoder.single_frame(), left: DECOMPRESS_MEMORY_MAX }));
+    if window_bytes <= DECOMPRESS_MEMORY_MAX as u64 {
+        decoder.window_log_max(DECOMPRESS_MEMORY_MAX.ilog2())?;
+        return Ok(Box::new(decoder));
     }
-    decoder.window_log_max(DECOMPRESS_MEMORY_MAX.ilog2())?;
-    Ok(Box::new(decoder))
+    decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
+    let fits = window_bytes <= limits.window_bytes_max as u64;
+    let left = if fits { usize::MAX } else { limits.window_bytes_max };
+    Ok(Box::new(LimitedReader { inner: decoder.single_frame(), left }))
 }
 
-/// The base-2 logarithm, rounded down, of the window size that a zstd frame's header declares (RFC 8878, 3.1.1.1.2). 0
-/// if the header declares no window, in which case the window size equals the content size.
-fn zstd_window_log(frame: &[u8]) -> u32 {
+/// The window size that a zstd frame's header declares (RFC 8878, 3.1.1.1.2). A frame of a single segment declares only
+/// the size of its content, which is also its window. 0 if the header is damaged, which the decoder reports.
+fn zstd_window_bytes(frame: &[u8]) -> u64 {
     const SINGLE_SEGMENT: u8 = 1 << 5;
     match frame.get(4..6) {
-        Some(&[flags, window]) if flags & SINGLE_SEGMENT == 0 => 10 + u32::from(window >> 3),
-        _ => 0,
+        Some(&[flags, window]) if flags & SINGLE_SEGMENT == 0 => {
+            (8 + u64::from(window & 7)) << (7 + (window >> 3))
+        }
+        _ => zstd::zstd_safe::get_frame_content_size(frame).ok().flatten().unwrap_or(0),
     }
 }
 
@@ -210,65 +263,6 @@ impl<R: Read> Read for LimitedReader<R> {
         let got = self.inner.read(into)?;
         self.left = self.left.checked_sub(got).ok_or_else(|| io::Error::other(CompressError::TooLarge))?;
         Ok(got)
-    }
-}
-
-/// Decompresses snappy block by block: xerial's framing, or one raw block.
-struct SnappyBlocks<B> {
-    bytes: B,
-    /// Position of the next block.
-    at: usize,
-    framed: bool,
-    block: Vec<u8>,
-    /// Bytes of the block that were already returned.
-    read: usize,
-}
-
-impl<B: AsRef<[u8]>> SnappyBlocks<B> {
-    fn new(bytes: B) -> Self {
-        let framed = bytes.as_ref().starts_with(XERIAL);
-        SnappyBlocks { bytes, at: if framed { XERIAL.len() } else { 0 }, framed, block: Vec::new(), read: 0 }
-    }
-
-    /// Decompresses the next block. Returns false at the end. The claimed length is checked before memory is allocated
-    /// for it (see CVE-2023-34455).
-    fn next_block(&mut self) -> Result<bool, CompressError> {
-        let rest = &self.bytes.as_ref()[self.at..];
-        if rest.is_empty() {
-            return Ok(false);
-        }
-        let (head, length) = if self.framed {
-            let length = rest.first_chunk::<4>().ok_or(CompressError::Damaged)?;
-            (4, usize::try_from(u32::from_be_bytes(*length)).map_err(|_| CompressError::Damaged)?)
-        } else {
-            (0, rest.len())
-        };
-        let block = rest[head..].get(..length).ok_or(CompressError::Damaged)?;
-        let claimed = snap::raw::decompress_len(block).map_err(|_| CompressError::Damaged)?;
-        // Snappy's best ratio is 64 bytes from a copy of three bytes.
-        if claimed > block.len().saturating_mul(22) || claimed > DECOMPRESS_MEMORY_MAX {
-            return Err(CompressError::TooLarge);
-        }
-        self.block.resize(claimed, 0);
-        let decompressed = snap::raw::Decoder::new().decompress(block, &mut self.block);
-        decompressed.map_err(|_| CompressError::Damaged)?;
-        self.at += head + length;
-        self.read = 0;
-        Ok(true)
-    }
-}
-
-impl<B: AsRef<[u8]>> Read for SnappyBlocks<B> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        while self.read == self.block.len() {
-            if !self.next_block().map_err(io::Error::other)? {
-                return Ok(0);
-            }
-        }
-        let count = into.len().min(self.block.len() - self.read);
-        into[..count].copy_from_slice(&self.block[self.read..self.read + count]);
-        self.read += count;
-        Ok(count)
     }
 }
 
@@ -414,8 +408,10 @@ mod tests {
             let (packed, calls) = (compress(codec, &[0; 4 * READ_BYTES]), std::cell::Cell::new(0));
             let interrupt = || calls.replace(calls.get() + 1) >= 2;
             let mut plain = Vec::new();
-            let error =
-                decompressor(codec, &packed, &interrupt).unwrap().take(u64::MAX).read_to_end(&mut plain);
+            let error = decompressor(codec, &packed, DecompressLimits::LOWEST, &interrupt)
+                .unwrap()
+                .take(u64::MAX)
+                .read_to_end(&mut plain);
             assert_eq!(error.map_err(CompressError::from), Err(CompressError::Interrupted), "{codec:?}");
             assert!(plain.len() < 4 * READ_BYTES, "{codec:?}");
         }
@@ -452,7 +448,7 @@ mod tests {
         let two = [zstd_of_window(bound, b"first"), zstd_of_window(bound + 1, b"second")].concat();
         assert!(decompress(Codec::Zstd, &two).is_err());
         let mut widest = zstd_of_window(bound, b"little");
-        assert_eq!(zstd_window_log(&widest), bound);
+        assert_eq!(zstd_window_bytes(&widest), 1 << bound);
         widest[5] = u8::try_from((ZSTD_WINDOW_LOG_MAX - 10) << 3).unwrap();
         assert_eq!(*decompress(Codec::Zstd, &widest).unwrap(), *b"little");
         widest[5] = u8::try_from((ZSTD_WINDOW_LOG_MAX + 1 - 10) << 3).unwrap();

@@ -7,7 +7,7 @@
 //! Deviations from Apache Kafka:
 //! - Compressed data that is damaged is error 87 instead of -1.
 //! - Records must have consecutive offset deltas under every codec.
-//! - A batch whose records decompress to more than a frame may hold is error 10.
+//! - A batch whose records exceed the topic's `DecompressLimits` is error 10.
 //! - The checks of one request have a limit on their time and memory. Batches beyond the limit get error 7, which
 //!   clients retry. The connection then ends, so that no later request overtakes these batches.
 //! - Errors that Kafka returns without a message have one.

@@ -3,6 +3,7 @@
 
 use super::attack;
 use crate::broker::client::{LIST_OFFSETS, TestClient, list_offset_request};
+use crate::broker::{Launch, TestDir};
 use bytes::Bytes;
 use ringlog_base::ErrorCode;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, DECOMPRESSED_BYTES_MAX};
@@ -73,6 +74,49 @@ fn long_batches() -> Vec<(&'static str, Bytes)> {
     let batch =
         |codec| BatchBuilder::new(codec, 800).record(800, None, Some(&value)).record(1000, None, None);
     codecs.map(|(name, codec)| (name, batch(codec).build())).into()
+}
+
+/// A large record and the record that a lookup finds, as clients compress them that don't write small blocks.
+#[test]
+fn what_the_topic_allows_arrives_and_is_searched() {
+    let records = |bytes| {
+        let batch = BatchBuilder::new(Codec::None, 800).record(800, None, Some(&vec![0; bytes]));
+        batch.record(1000, None, None).build().slice(BATCH_HEADER_BYTES..)
+    };
+    let zstd = |plain: &[u8], window_log, size| {
+        let mut zstd = zstd::stream::write::Encoder::new(Vec::new(), 1).expect("an encoder");
+        zstd.window_log(window_log).and_then(|()| zstd.set_pledged_src_size(size)).expect("valid settings");
+        zstd.write_all(plain).expect("writing to memory succeeds");
+        with_payload(Codec::Zstd, &zstd.finish().expect("the end"))
+    };
+    let plain = records(12_000_000);
+    // One snappy block with a single literal.
+    let mut snappy = Vec::new();
+    varint(&mut snappy, plain.len() / 2);
+    snappy[0] |= u8::from(plain.len() % 2 == 1);
+    snappy.push(63 << 2);
+    snappy.extend(u32::try_from(plain.len() - 1).expect("small").to_le_bytes().iter().chain(&plain));
+    let batches = [
+        ("snappy", with_payload(Codec::Snappy, &snappy)),
+        ("window", zstd(&plain, 27, None)),
+        ("single-segment", zstd(&plain, 27, Some(plain.len() as u64))),
+        ("long", zstd(&records(DECOMPRESSED_BYTES_MAX), 20, None)),
+    ];
+    let dir = TestDir::new("large-windows");
+    let broker = Launch::new(&dir).start();
+    let mut client = broker.client();
+    client.create_topic("default", 1, &[]);
+    for (name, batch) in batches {
+        client.create_topic(name, 1, &[("max.message.bytes", "15000000")]);
+        let mut produce = |topic| client.produce(topic, 0, batch.clone()).expect("an answer").0;
+        assert_eq!(
+            [produce(name), produce("default")],
+            [ErrorCode::None, ErrorCode::MessageTooLarge],
+            "{name}"
+        );
+        assert_eq!(client.list_offset(name, 0, 900).expect("an answer"), (ErrorCode::None, 1), "{name}");
+    }
+    broker.stop();
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! Reads a batch for compaction: the digest of each record's key, and whether the record has a value. The batch is read
-//! in steps, because a few KiB can decompress to `limits::DECOMPRESSED_BYTES_MAX`. Keys and values are never held in
+//! in steps, because a few KiB can decompress to hundreds of megabytes. Keys and values are never held in
 //! memory.
 
 use super::header::BatchMeta;

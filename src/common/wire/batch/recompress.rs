@@ -2,7 +2,7 @@
 //! fields that depend on it change. Offsets, timestamps and sequence numbers stay the same.
 
 use super::header::{BatchMeta, CRC_DATA_START, Codec, LENGTH_END, put_codec, put_crc};
-use crate::compress::{CompressError, Compressor, decompressor};
+use crate::compress::{CompressError, Compressor, DecompressLimits, decompressor};
 use bytes::Bytes;
 use ringlog_base::job::Interrupt;
 use ringlog_base::limits::BATCH_HEADER_BYTES;
@@ -31,7 +31,7 @@ pub fn recompress(
 ) -> Result<(Bytes, BatchMeta), CompressError> {
     let from = BatchMeta::read(batch).and_then(|meta| meta.codec()).ok_or(CompressError::Damaged)?;
     let (header, records) = batch.split_at(BATCH_HEADER_BYTES);
-    let mut source = decompressor(from, records, interrupt)?;
+    let mut source = decompressor(from, records, DecompressLimits::STORED, interrupt)?;
     let mut out = Compressor::with_level(to.codec, to.level);
     loop {
         let bytes = source.fill_buf()?;

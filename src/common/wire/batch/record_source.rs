@@ -4,9 +4,9 @@
 
 use super::header::{BatchMeta, Codec};
 use super::records::RecordError;
-use crate::compress::{CompressError, StepDecompressor, decompressor};
+use crate::compress::{CompressError, DecompressLimits, StepDecompressor, decompressor};
 use ringlog_base::job::Interrupt;
-use ringlog_base::limits::{BATCH_HEADER_BYTES, DECOMPRESSED_BYTES_MAX};
+use ringlog_base::limits::BATCH_HEADER_BYTES;
 use std::io::{BufRead, ErrorKind};
 
 /// The properties of a record that the broker checks.
@@ -27,23 +27,27 @@ pub(super) struct RecordSummary {
 pub(super) fn visit_summaries(
     batch: &[u8],
     meta: &BatchMeta,
+    limits: DecompressLimits,
     interrupt: Interrupt<'_>,
     each: impl FnMut(RecordSummary) -> bool,
 ) -> Result<(), RecordError> {
     let payload = batch.get(BATCH_HEADER_BYTES..meta.bytes).ok_or(RecordError::Malformed)?;
     match meta.codec().ok_or(RecordError::Malformed)? {
-        Codec::None => visit_source(payload, each),
-        codec => {
-            visit_source(decompressor(codec, payload, interrupt).map_err(RecordError::Compression)?, each)
-        }
+        Codec::None => visit_source(payload, limits, each),
+        codec => visit_source(
+            decompressor(codec, payload, limits, interrupt).map_err(RecordError::Compression)?,
+            limits,
+            each,
+        ),
     }
 }
 
 fn visit_source(
     source: impl BufRead,
+    limits: DecompressLimits,
     mut each: impl FnMut(RecordSummary) -> bool,
 ) -> Result<(), RecordError> {
-    let mut source = RecordSource::new(source);
+    let mut source = RecordSource { inner: source, left: limits.bytes_max };
     while !source.is_at_end()? {
         if !each(source.read_summary()?) {
             break;
@@ -79,8 +83,9 @@ impl RecordSource<StepDecompressor> {
 }
 
 impl<R: BufRead> RecordSource<R> {
+    /// Reads a batch from a log.
     pub(super) fn new(inner: R) -> Self {
-        RecordSource { inner, left: DECOMPRESSED_BYTES_MAX }
+        RecordSource { inner, left: DecompressLimits::STORED.bytes_max }
     }
 
     /// Bytes that may still be read before the limit is reached.

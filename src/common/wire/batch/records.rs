@@ -2,7 +2,7 @@
 
 use super::header::{BatchMeta, Codec};
 use super::record_source::{RecordPrefix, RecordSource};
-use crate::compress::{CompressError, decompressor};
+use crate::compress::{CompressError, DecompressLimits, decompressor};
 use ringlog_base::Offset;
 use ringlog_base::job::NEVER;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, FRAME_BYTES_MAX};
@@ -281,7 +281,8 @@ fn for_each(
             Ok(())
         }
         codec => {
-            let source = decompressor(codec, payload, NEVER).map_err(RecordError::Compression)?;
+            let source = decompressor(codec, payload, DecompressLimits::STORED, NEVER)
+                .map_err(RecordError::Compression)?;
             visit_stream(RecordSource::new(source), bytes_max, view)
         }
     }

@@ -1,5 +1,5 @@
 //! Searches one batch for a timestamp. The batch is read in steps, because a few KiB can decompress to
-//! `limits::DECOMPRESSED_BYTES_MAX`.
+//! hundreds of megabytes.
 
 use super::header::BatchMeta;
 use super::record_source::{RecordPrefix, RecordSource};
@@ -82,10 +82,11 @@ impl TimestampSearch {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::batch::header::{LENGTH_END, seal};
+    use crate::batch::records::put_varint;
     use crate::batch::{BatchBuilder, Codec, records};
-    use crate::compress::CompressError;
+    use crate::compress::{CompressError, DecompressLimits, compress};
     use ringlog_base::LeaderEpoch;
-    use ringlog_base::limits::DECOMPRESSED_BYTES_MAX;
 
     fn search(batch: &Bytes, wanted: i64, from: Offset) -> Result<(SearchProgress, usize), RecordError> {
         let mut search = TimestampSearch::new(batch.clone(), wanted, from)?;
@@ -135,10 +136,15 @@ mod tests {
 
     #[test]
     fn what_grows_without_end_is_given_up() {
-        let value = vec![0; DECOMPRESSED_BYTES_MAX];
-        let batch =
-            BatchBuilder::new(Codec::Zstd, 5).record(5, None, Some(&value)).record(9, None, None).build();
-        assert_eq!(search(&batch, 9, 0), Err(RecordError::Compression(CompressError::TooLarge)));
+        let (mut length, mebibytes) = (Vec::new(), (DecompressLimits::STORED.bytes_max >> 20) + 1);
+        put_varint(&mut length, i64::try_from(mebibytes << 20).unwrap());
+        let mut batch = BatchBuilder::new(Codec::Zstd, 5).record(5, None, None).build().to_vec();
+        batch.extend(compress(Codec::Zstd, &length));
+        batch.extend(compress(Codec::Zstd, &vec![0; 1 << 20]).repeat(mebibytes));
+        let length = i32::try_from(batch.len() - LENGTH_END).unwrap();
+        batch[LENGTH_END - 4..LENGTH_END].copy_from_slice(&length.to_be_bytes());
+        seal(&mut batch);
+        assert_eq!(search(&batch.into(), 9, 0), Err(RecordError::Compression(CompressError::TooLarge)));
     }
 
     #[test]

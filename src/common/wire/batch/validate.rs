@@ -7,7 +7,7 @@
 use super::header::{BatchMeta, Codec, LENGTH_END};
 use super::record_source::visit_summaries;
 use super::records::RecordError;
-use crate::compress::{CompressError, has_linked_lz4_blocks};
+use crate::compress::{CompressError, DecompressLimits, has_linked_lz4_blocks};
 use ringlog_base::ErrorCode;
 use ringlog_base::job::{Interrupt, NEVER};
 use ringlog_base::limits::{BATCH_HEADER_BYTES, RECORD_ERRORS_MAX};
@@ -155,7 +155,10 @@ impl BatchError {
             }
             BatchError::Damaged => "the records don't decompress",
             BatchError::LinkedBlocks => "LZ4 frames must have independent blocks",
-            BatchError::TooLarge => "the records are too large when decompressed",
+            BatchError::TooLarge => {
+                "the records are too large when decompressed, or need too large a window; a higher max.message.bytes of \
+                 the topic raises both limits"
+            }
             BatchError::Record => "a record is malformed or has a wrong offset",
             BatchError::AboveTopicLimit => "the batch is larger than the topic's max.message.bytes",
             BatchError::Interrupted => {
@@ -205,16 +208,17 @@ fn batch_bytes(bytes: &[u8]) -> Result<Option<usize>, BatchError> {
 /// # Errors
 /// The first rule that the batch breaks.
 pub fn validate_client_batch(bytes: &[u8], rules: &ClientRules) -> Result<ValidBatch, BatchError> {
-    validate_client_batch_until(bytes, rules, NEVER)
+    validate_client_batch_until(bytes, rules, DecompressLimits::LOWEST, NEVER)
 }
 
-/// Like `validate_client_batch`, but stops decompressing when `interrupt` returns true.
+/// Like `validate_client_batch`, but with the limits of a topic. Stops decompressing when `interrupt` returns true.
 ///
 /// # Errors
 /// The first rule that the batch breaks, or `Interrupted`.
 pub fn validate_client_batch_until(
     bytes: &[u8],
     rules: &ClientRules,
+    limits: DecompressLimits,
     interrupt: Interrupt<'_>,
 ) -> Result<ValidBatch, BatchError> {
     let whole = batch_bytes(bytes)?.ok_or(BatchError::Missing)?;
@@ -253,19 +257,20 @@ pub fn validate_client_batch_until(
     if meta.codec() == Some(Codec::Lz4) && has_linked_lz4_blocks(&batch[BATCH_HEADER_BYTES..]) {
         return Err(BatchError::LinkedBlocks);
     }
-    Ok(ValidBatch { meta, contents: check_records(batch, &meta, interrupt)? })
+    Ok(ValidBatch { meta, contents: check_records(batch, &meta, limits, interrupt)? })
 }
 
 /// Checks every record.
 fn check_records(
     batch: &[u8],
     meta: &BatchMeta,
+    limits: DecompressLimits,
     interrupt: Interrupt<'_>,
 ) -> Result<BatchContents, BatchError> {
     let mut contents = BatchContents { has_null_keys: false, timestamps: None };
     let mut next = 0;
     let mut in_place = true;
-    visit_summaries(batch, meta, interrupt, |record| {
+    visit_summaries(batch, meta, limits, interrupt, |record| {
         in_place = record.offset_delta == next && next < i64::from(meta.count);
         next += 1;
         contents.has_null_keys |= !record.has_key;
@@ -307,7 +312,7 @@ pub fn find_invalid_records(
     interrupt: Interrupt<'_>,
 ) -> Option<(usize, Vec<InvalidRecord>)> {
     let (mut count, mut list, mut index) = (0, Vec::new(), 0);
-    let visited = visit_summaries(batch, meta, interrupt, |record| {
+    let visited = visit_summaries(batch, meta, DecompressLimits::STORED, interrupt, |record| {
         let timestamp = meta.base_timestamp.wrapping_add(record.timestamp_delta);
         let late = timestamp != -1 && !requirements.allow_timestamp(timestamp);
         let keyless = requirements.key_required && !record.has_key;

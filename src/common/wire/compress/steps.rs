@@ -1,7 +1,7 @@
 //! Decompresses a batch in steps between which the shard does other work. A step has a limit on its input as well as on
 //! its output.
 
-use super::{CompressError, decoder};
+use super::{CompressError, DecompressLimits, decoder};
 use crate::batch::Codec;
 use bytes::Bytes;
 use ringlog_base::limits::DECOMPRESS_STEP_BYTES;
@@ -32,7 +32,9 @@ impl StepDecompressor {
     pub(crate) fn new(codec: Codec, bytes: Bytes) -> Result<Self, CompressError> {
         let (pieces, buffer) = (Rc::new(Cell::new(0)), vec![0; (bytes.len() + 256).min(BUFFER_BYTES)]);
         let begun = pieces.clone();
-        let decoder = decoder(codec, bytes, move || begun.replace(begun.get() + 1) >= PIECES_PER_STEP)?;
+        let decoder = decoder(codec, bytes, DecompressLimits::STORED, move || {
+            begun.replace(begun.get() + 1) >= PIECES_PER_STEP
+        })?;
         Ok(StepDecompressor { decoder, pieces, buffer, at: 0, end: 0, outcome: None })
     }
 

@@ -14,6 +14,7 @@ use ringlog_wire::batch::{
     BatchContents, BatchError, BatchMeta, ClientRules, Codec, Compression, find_invalid_records, recompress,
     validate_client_batch_until,
 };
+use ringlog_wire::compress::DecompressLimits;
 use std::time::Duration;
 
 /// The limit on the validation work that the shard does itself for one request, measured in uncompressed bytes.
@@ -74,12 +75,20 @@ impl BatchCheck {
         self.bytes.len().saturating_mul(per_byte(self.codec) + converting)
     }
 
-    fn run(&self, interrupt: Interrupt<'_>) -> CheckResult {
+    /// Without `interrupt`, this runs on the shard's one thread for long jobs. Only that thread decompresses beyond the
+    /// lowest limits, so that a shard has one large window at a time for all its producers.
+    fn run(&self, interrupt: Option<Interrupt<'_>>) -> CheckResult {
+        let of_topic = DecompressLimits::of_topic(self.bytes_max);
+        let limits = if interrupt.is_some() { DecompressLimits::LOWEST } else { of_topic };
+        let interrupt = interrupt.unwrap_or(NEVER);
         // The partition rejects a batch that is too large. A batch that is far too large isn't even decompressed.
         if self.codec != Codec::None && self.bytes.len() / 2 > self.bytes_max {
             return Err(BatchError::AboveTopicLimit);
         }
-        let valid = validate_client_batch_until(&self.bytes, &self.rules, interrupt)?;
+        let valid = match validate_client_batch_until(&self.bytes, &self.rules, limits, interrupt) {
+            Err(BatchError::TooLarge) if limits != of_topic => return Err(BatchError::Interrupted),
+            checked => checked?,
+        };
         let sent = self.bytes.slice(..valid.meta.bytes);
         // As in Apache Kafka, a batch that is too large as it arrived is rejected, however small it would become.
         let (bytes, meta) = match self.conversion.filter(|_| sent.len() <= self.bytes_max) {
@@ -126,7 +135,7 @@ impl BatchChecks {
         let check = BatchCheck { bytes, codec, rules, conversion, bytes_max };
         self.shard_cost = self.shard_cost.saturating_add(check.expected_cost());
         if self.left.is_empty() && self.shard_cost <= SHARD_BYTES_MAX {
-            match check.run(&|| (context.stopwatch)() >= SHARD_TIME_MAX) {
+            match check.run(Some(&|| (context.stopwatch)() >= SHARD_TIME_MAX)) {
                 Err(BatchError::Interrupted) => {}
                 result => {
                     self.shard_cost += growth(&check, &result);
@@ -159,7 +168,7 @@ impl Job for BatchChecks {
         if interrupt.is_some() && check.bytes.len() > SHORT_BYTES_MAX {
             return JobStep::Interrupted;
         }
-        let result = check.run(interrupt.unwrap_or(NEVER));
+        let result = check.run(interrupt);
         if matches!(result, Err(BatchError::Interrupted)) {
             return JobStep::Interrupted;
         }
