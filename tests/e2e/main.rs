@@ -10,3 +10,4 @@ mod console;
 mod copies;
 mod large_requests;
 mod profiles;
+mod settings;

@@ -60,6 +60,27 @@ impl CoordinatorMachine for GroupCoordinator {
         self.set_settings(settings(node, record_bytes_max));
     }
 
+    fn step_within<B: BrokerRuntime>(
+        &mut self,
+        node: &NodeContext<B>,
+        bytes_max: usize,
+        step: impl FnOnce(&mut Self),
+    ) {
+        self.set_record_bytes_max(bytes_max);
+        step(self);
+        if let Some(group) = self.take_oversized_group()
+            && let Some(suppressed) = node.may_log("oversized group")
+        {
+            tracing::warn!(
+                group = group.as_str(),
+                bytes_max,
+                suppressed,
+                "a group is refused, because the data of its members is too large; raise max.message.bytes of \
+                 __consumer_offsets"
+            );
+        }
+    }
+
     fn initial_event<B: BrokerRuntime>(node: &NodeContext<B>) -> Option<TopicChange> {
         Some(TopicChange::Updated(topics(node)))
     }
@@ -228,11 +249,10 @@ impl<B: BrokerRuntime> CoordinatorHost<B, GroupCoordinator> {
     }
 
     pub(super) fn change_settings(&self) {
-        // The coordinators share the overrides, of which there may be thousands.
+        // The coordinators share the overrides, of which there may be thousands. Each step sets the size limit.
         let common = settings(&self.node, 0);
         for key in self.keys() {
-            let settings = GroupSettings { record_bytes_max: self.record_bytes_max(key), ..common.clone() };
-            self.with_ready(key, |coordinator| coordinator.set_settings(settings));
+            self.with_ready(key, |coordinator| coordinator.set_settings(common.clone()));
         }
     }
 

@@ -50,6 +50,15 @@ pub(super) trait CoordinatorMachine: Sized + 'static {
     /// Updates the settings. They may have changed while the log was read.
     fn update_settings<B: BrokerRuntime>(&mut self, node: &NodeContext<B>, record_bytes_max: usize);
 
+    /// Runs a step with the size limit that the log has now. A copy would miss changes of the topic's settings and of
+    /// the broker's defaults.
+    fn step_within<B: BrokerRuntime>(
+        &mut self,
+        node: &NodeContext<B>,
+        record_bytes_max: usize,
+        step: impl FnOnce(&mut Self),
+    );
+
     /// An event that the coordinator needs before its first request.
     fn initial_event<B: BrokerRuntime>(node: &NodeContext<B>) -> Option<Self::Specific>;
 
@@ -331,7 +340,8 @@ impl<B: BrokerRuntime, M: CoordinatorMachine> CoordinatorHost<B, M> {
         let State { hosted, effects, .. } = &mut *state;
         let Some(Hosted::Ready(machine)) = hosted.get_mut(&key) else { return };
         let deadline = machine.deadline_ms();
-        step(machine, self.node.now(), effects);
+        machine
+            .step_within(&self.node, self.log.record_bytes_max(key), |it| step(it, self.node.now(), effects));
         let placed = self.perform(key, author, machine, effects);
         if machine.deadline_ms() < deadline || deadline.is_none() {
             self.timers_due.notify();
@@ -391,10 +401,6 @@ impl<B: BrokerRuntime, M: CoordinatorMachine> CoordinatorHost<B, M> {
     {
         let keys = self.keys();
         self.step_each(keys.into_iter().map(|key| (key, Event::<M>::Specific(event.clone()))), out);
-    }
-
-    pub(super) fn record_bytes_max(&self, key: TopicPartition) -> usize {
-        self.log.record_bytes_max(key)
     }
 
     /// The error for requests while a coordinator's log can't accept records.

@@ -45,6 +45,16 @@ impl CoordinatorMachine for TxnCoordinator {
         self.set_record_bytes_max(record_bytes_max);
     }
 
+    fn step_within<B: BrokerRuntime>(
+        &mut self,
+        _: &NodeContext<B>,
+        bytes_max: usize,
+        step: impl FnOnce(&mut Self),
+    ) {
+        self.set_record_bytes_max(bytes_max);
+        step(self);
+    }
+
     fn initial_event<B: BrokerRuntime>(_: &NodeContext<B>) -> Option<MarkerResult> {
         None
     }

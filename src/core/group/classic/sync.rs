@@ -91,7 +91,7 @@ impl ClassicGroup {
             self.members.change(&id, |member| member.assignment = assignment);
         }
         let record = self.record();
-        if record.bytes() > context.settings.record_bytes_max {
+        if !context.record_fits(&self.id, record.bytes()) {
             // As in Kafka, no member gets an assignment, and the group rebalances.
             self.fail_syncs(ErrorCode::UnknownServerError, context);
             self.prepare_rebalance(context);

@@ -134,7 +134,10 @@ impl ConsumerGroup {
         context: &StepContext<'_>,
     ) -> Result<(), HeartbeatError> {
         if self.member_record(member).bytes() > context.settings.record_bytes_max {
-            return Err((ErrorCode::InvalidRequest, "The subscription is too large."));
+            return Err((
+                ErrorCode::InvalidRequest,
+                "The subscription exceeds max.message.bytes of __consumer_offsets.",
+            ));
         }
         self.check_regex(member)
     }

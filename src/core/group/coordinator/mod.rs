@@ -55,6 +55,8 @@ pub(super) struct Output {
     pub(super) jobs: Vec<GroupJob>,
     /// The causes of rebalances that occurred while a group was stepped.
     pub(super) causes: Vec<RebalanceCause>,
+    /// A group that was refused something which a higher `GroupSettings::record_bytes_max` would allow.
+    pub(super) oversized: Option<Str>,
 }
 
 /// What a group can access while it handles an event.
@@ -72,6 +74,15 @@ impl StepContext<'_> {
     /// Sends a response once everything appended so far, including this step's records, is durable.
     pub(super) fn reply(&mut self, reply_to: ReplyTo, reply: GroupReply) {
         self.out.replies.push((reply_to, reply));
+    }
+
+    /// Whether a group's record fits into the log. The operator is told of a group whose record doesn't.
+    pub(super) fn record_fits(&mut self, group: &Str, bytes: usize) -> bool {
+        let fits = bytes <= self.settings.record_bytes_max;
+        if !fits {
+            self.out.oversized = Some(group.clone());
+        }
+        fits
     }
 }
 
@@ -181,6 +192,15 @@ impl GroupCoordinator {
     /// Replaces the settings. They take effect with the next event.
     pub fn set_settings(&mut self, settings: GroupSettings) {
         self.settings = settings;
+    }
+
+    pub fn set_record_bytes_max(&mut self, bytes: usize) {
+        self.settings.record_bytes_max = bytes;
+    }
+
+    /// The last group that was refused for its size, since the previous call.
+    pub fn take_oversized_group(&mut self) -> Option<Str> {
+        self.output.oversized.take()
     }
 
     /// When the next `Tick` is due, by the monotonic clock.
