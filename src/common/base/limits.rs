@@ -182,8 +182,15 @@ pub const GROUP_MEMBERS_MAX: usize = 10_000;
 /// Maximum number of different regular expressions in the subscriptions of one group. Each is matched with all topics.
 pub const GROUP_REGEXES_MAX: usize = 64;
 
-/// Maximum memory for the members of one group and their metadata. The group's record must fit into a batch.
+/// The memory that the members of any group and their metadata may take. One response may have all of it.
 pub const GROUP_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The same where the group's log accepts records of `record_bytes_max`. A group whose record fits must not be refused,
+/// as long as its responses can be encoded in one step.
+#[must_use]
+pub fn group_bytes_max(record_bytes_max: usize) -> usize {
+    record_bytes_max.saturating_mul(2).clamp(GROUP_BYTES_MAX, 3 * GROUP_BYTES_MAX)
+}
 
 /// Memory that a group member takes in addition to its strings.
 pub const GROUP_MEMBER_OVERHEAD_BYTES: usize = 1024;

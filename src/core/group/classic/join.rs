@@ -8,7 +8,7 @@ use crate::rebalance_history::RebalanceReason;
 use crate::timers::Timer;
 use bytes::Bytes;
 use ringlog_base::ErrorCode;
-use ringlog_base::limits::{GROUP_BYTES_MAX, GROUP_MEMBER_OVERHEAD_BYTES, GROUP_MEMBERS_MAX};
+use ringlog_base::limits::{GROUP_MEMBER_OVERHEAD_BYTES, GROUP_MEMBERS_MAX, group_bytes_max};
 use ringlog_wire::Str;
 use ringlog_wire::generated::join_group_response::JoinGroupResponseMember;
 use ringlog_wire::generated::{JoinGroupRequest, JoinGroupResponse};
@@ -94,7 +94,7 @@ impl ClassicGroup {
 
     /// Whether the group has room for a joining member. During the join phase, only members that have already joined
     /// count. So after `group.max.size` is lowered, the members that rejoin last are rejected.
-    fn has_room(&self, join: &Join<'_>, context: &StepContext<'_>) -> bool {
+    fn has_room(&self, join: &Join<'_>, context: &mut StepContext<'_>) -> bool {
         let bound = context.settings.members_max.min(GROUP_MEMBERS_MAX);
         let id = join.request.member_id.as_str();
         let counted = match self.state {
@@ -109,7 +109,21 @@ impl ClassicGroup {
             _ => self.members.len(),
         };
         let handed_out = if self.pending_join.contains(id) { 0 } else { self.pending_join.len() };
-        counted < bound && handed_out < GROUP_MEMBERS_MAX && self.bytes() + join.bytes() <= GROUP_BYTES_MAX
+        counted < bound && handed_out < GROUP_MEMBERS_MAX && self.fits(join, context)
+    }
+
+    /// Whether the members, with one protocol each, stay within the size of a group. Only the memory pool limits their
+    /// other protocols.
+    fn fits(&self, join: &Join<'_>, context: &mut StepContext<'_>) -> bool {
+        let sizes = join.request.protocols.iter().map(|it| protocol_bytes(&it.name, &it.metadata));
+        let known = self.members.get(&join.request.member_id);
+        let replaced = known.map_or(0, |member| member.protocol_bytes() - member.spare_bytes());
+        let bytes = self.bytes() - self.members.spare_bytes() - replaced + sizes.max().unwrap_or(0);
+        let fits = bytes <= group_bytes_max(context.settings.record_bytes_max);
+        if !fits {
+            context.out.oversized = Some(self.id.clone());
+        }
+        fits
     }
 
     /// The memory that a JoinGroup would add to the group. For a known member, only the growth of its protocols counts.

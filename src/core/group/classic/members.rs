@@ -59,6 +59,13 @@ impl ClassicMember {
         self.protocols.iter().map(|(name, data)| protocol_bytes(name, data)).sum()
     }
 
+    /// The memory of all protocols but the largest. The group selects one, and the others reach neither its record nor
+    /// a response.
+    pub(super) fn spare_bytes(&self) -> usize {
+        let largest = self.protocols.iter().map(|(name, data)| protocol_bytes(name, data)).max();
+        self.protocol_bytes() - largest.unwrap_or(0)
+    }
+
     fn bytes(&self) -> usize {
         let texts = self.id.len() + self.client_id.len() + self.instance.as_deref().map_or(0, str::len);
         GROUP_MEMBER_OVERHEAD_BYTES + texts + self.protocol_bytes() + self.assignment.len()
@@ -79,6 +86,8 @@ pub(crate) struct ClassicMembers {
     instances: BTreeMap<Str, Str>,
     /// Approximate memory of all members.
     bytes: usize,
+    /// The part of `bytes` that `ClassicMember::spare_bytes` counts.
+    spare_bytes: usize,
 }
 
 impl ClassicMembers {
@@ -116,6 +125,10 @@ impl ClassicMembers {
         self.bytes
     }
 
+    pub(super) fn spare_bytes(&self) -> usize {
+        self.spare_bytes
+    }
+
     /// Whether all members support this protocol.
     pub(super) fn is_supported_by_all(&self, protocol: &str) -> bool {
         self.supported.get(protocol).copied().unwrap_or(0) == self.list.len()
@@ -127,6 +140,7 @@ impl ClassicMembers {
         }
         self.joining += usize::from(member.joining.is_some());
         self.bytes += member.bytes();
+        self.spare_bytes += member.spare_bytes();
         if let Some(name) = &member.instance {
             self.instances.insert(name.clone(), member.id.clone());
         }
@@ -146,6 +160,7 @@ impl ClassicMembers {
         }
         self.joining -= usize::from(member.joining.is_some());
         self.bytes -= member.bytes();
+        self.spare_bytes -= member.spare_bytes();
         if let Some(name) = &member.instance {
             self.instances.remove(name);
         }

@@ -9,7 +9,7 @@ use super::{
 use crate::call::ClientIdentity;
 use crate::coordinator::StepContext;
 use crate::rebalance_history::RebalanceReason;
-use ringlog_base::limits::{GROUP_BYTES_MAX, GROUP_MEMBERS_MAX};
+use ringlog_base::limits::{GROUP_MEMBERS_MAX, group_bytes_max};
 use ringlog_base::{ErrorCode, TopicId};
 use ringlog_wire::Str;
 use ringlog_wire::generated::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
@@ -210,7 +210,8 @@ impl ConsumerGroup {
     /// Whether a new member would exceed the limits of the group. Existing members always have room.
     pub(super) fn is_full(&self, member: &str, context: &StepContext<'_>) -> bool {
         let bound = context.settings.consumer_members_max.min(GROUP_MEMBERS_MAX);
-        !self.members.contains_key(member) && (self.members.len() >= bound || self.size >= GROUP_BYTES_MAX)
+        let bytes_max = group_bytes_max(context.settings.record_bytes_max);
+        !self.members.contains_key(member) && (self.members.len() >= bound || self.size >= bytes_max)
     }
 
     /// The member's state before this heartbeat. It is an existing member, a new member, or the static member that it

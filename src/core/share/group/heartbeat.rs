@@ -4,7 +4,7 @@ use super::records::Records;
 use super::state::STATE_BYTES;
 use super::{GroupContext, Member, NO_MEMORY, Profile, ShareGroup, StateRecord, assign, refused};
 use crate::call::{Heartbeat, NOT_STARTED, ShareGroupReply};
-use ringlog_base::limits::GROUP_BYTES_MAX;
+use ringlog_base::limits::group_bytes_max;
 use ringlog_base::{ErrorCode, PartitionIndex, TopicId, TopicPartition};
 use ringlog_wire::Str;
 use ringlog_wire::generated::ShareGroupHeartbeatResponse;
@@ -155,10 +155,11 @@ impl ShareGroup {
         let state_bytes = partitions.filter(|it| !self.states.contains_key(it)).count() * STATE_BYTES;
         let member_bytes = self.member_bytes + profile.bytes(id) - before.map_or(0, |it| it.bytes(id));
         let record_bytes = profile.bytes(id) + self.id.len() - profile.topics.len() * 250;
-        if member_bytes > GROUP_BYTES_MAX || record_bytes > context.record_bytes_max {
+        if member_bytes > group_bytes_max(context.record_bytes_max) || record_bytes > context.record_bytes_max
+        {
             return Err(refused(
                 ErrorCode::GroupMaxSizeReached,
-                "The subscriptions of the group are too large.",
+                "The subscriptions of the group are too large for max.message.bytes of __consumer_offsets.",
             )
             .into());
         }

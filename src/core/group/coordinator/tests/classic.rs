@@ -237,6 +237,26 @@ fn a_full_group_takes_nobody() {
 }
 
 #[test]
+fn the_size_of_a_group_counts_one_protocol_and_follows_the_limit_of_its_log() {
+    let refused = |metadata_bytes: usize, record_bytes_max| {
+        let mut bench = Bench::with(GroupSettings { record_bytes_max, ..GroupSettings::default() });
+        let large =
+            |name| JoinGroupRequestProtocol { metadata: vec![0; metadata_bytes].into(), ..protocol(name) };
+        let protocols = vec![large("range"), large("sticky")];
+        let request = JoinGroupRequest { protocol_type: "test".into(), protocols, ..join("") };
+        let questions: Vec<_> = (0..100).map(|_| bench.join_with(3, request.clone())).collect();
+        bench.pass(REBALANCE_MS as u64);
+        let errors = questions.into_iter().filter(|question| bench.joined(*question).error_code != 0).count();
+        assert_eq!(bench.coordinator.take_oversized_group().is_some(), errors > 0);
+        errors
+    };
+    assert_eq!(
+        [refused(100_000, 1 << 20), refused(200_000, 1 << 20), refused(200_000, 21 << 20)],
+        [0, 17, 0]
+    );
+}
+
+#[test]
 fn a_restart_changes_nothing_for_a_stable_group() {
     let mut bench = Bench::new();
     let (ids, generation) = bench.stable(3);
