@@ -3,7 +3,9 @@
 use super::formats::{decode_internal, schema_frame};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringlog_wire::batch::{Codec, EndMarker, RecordHeaders, RecordView, iter_batches, visit_records};
+use ringlog_wire::batch::{
+    Codec, Cut, EndMarker, RecordHeaders, RecordView, iter_batches, visit_record_starts,
+};
 use ringlog_wire::generated::fetch_response::AbortedTransaction;
 use serde_json::{Value, json};
 use std::collections::{BTreeSet, VecDeque};
@@ -19,6 +21,12 @@ const HEADER_BYTES_MAX: usize = 1024;
 
 /// An empty header takes two bytes in a batch, but hundreds as JSON, so even an export needs a limit.
 const EXPORTED_HEADERS_MAX: usize = 10_000;
+
+/// The most of one record that is decompressed into memory, and the largest record of an export.
+const RECORD_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The largest record of an export as JSON. Base64 adds a third, but a control character takes six bytes.
+const EXPORTED_BYTES_MAX: usize = RECORD_BYTES_MAX / 2 * 3;
 
 /// Maximum memory for the messages of one answer. Decompressed records may be a thousand times as large as the fetch.
 pub(crate) const ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -49,11 +57,27 @@ impl Message {
 fn memory(json: &Value) -> usize {
     VALUE_BYTES
         + match json {
-            Value::String(text) => text.len(),
+            Value::String(text) => text.len() + text.bytes().map(escape_bytes).sum::<usize>(),
             Value::Array(values) => values.iter().map(memory).sum(),
             Value::Object(fields) => fields.values().map(memory).sum(),
             _ => 0,
         }
+}
+
+/// The bytes that JSON adds for a byte of text.
+fn escape_bytes(byte: u8) -> usize {
+    match byte {
+        b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 1,
+        // The control characters from U+0080 on begin with 0xc2.
+        ..b' ' | 0x7f | 0xc2 => 5,
+        _ => 0,
+    }
+}
+
+/// The true sizes of a record's key and value.
+fn sizes(record: &RecordView<'_>) -> Cut {
+    let bytes = |part: Option<&[u8]>| part.map_or(0, <[u8]>::len);
+    record.cut.unwrap_or(Cut { key_bytes: bytes(record.key), value_bytes: bytes(record.value) })
 }
 
 /// The result of decoding fetched batches.
@@ -165,10 +189,9 @@ pub(crate) fn decode(records: &[u8], aborted: &[AbortedTransaction], wanted: &Wa
             .filter(|codec| *codec != Codec::None)
             .map(|codec| format!("{codec:?}").to_lowercase());
         let is_aborted = meta.is_transactional() && aborting.contains(&producer);
-        let visited = visit_records(batch, |record| {
+        let visited = visit_record_starts(batch, RECORD_BYTES_MAX, |record| {
             // Empty records cost time too.
-            decoded.scanned_bytes +=
-                16 + record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
+            decoded.scanned_bytes += 16 + sizes(&record).key_bytes + sizes(&record).value_bytes;
             if !wanted.includes(&record) || wanted.is_export && is_aborted {
                 return;
             }
@@ -194,8 +217,16 @@ pub(crate) fn decode(records: &[u8], aborted: &[AbortedTransaction], wanted: &Wa
 
 fn displayed(topic: &str, record: &RecordView<'_>) -> Value {
     let meanings = record.key.and_then(|key| decode_internal(topic, key, record.value)).unwrap_or_default();
-    let part = |bytes: Option<&[u8]>, meaning: &Value| {
+    let part = |bytes: Option<&[u8]>, size: usize, meaning: &Value| {
+        // A text may have been cut within a character.
+        let bytes = bytes.map(|bytes| match std::str::from_utf8(bytes) {
+            Err(error) if bytes.len() < size && error.error_len().is_none() => &bytes[..error.valid_up_to()],
+            _ => bytes,
+        });
         let mut part = shown(bytes, SHOWN_BYTES_MAX);
+        if bytes.is_some() {
+            part["bytes"] = size.into();
+        }
         if !meaning.is_null() {
             let text = meaning.to_string();
             part["decoded"] = text[..text.floor_char_boundary(4 * SHOWN_BYTES_MAX)].into();
@@ -205,8 +236,9 @@ fn displayed(topic: &str, record: &RecordView<'_>) -> Value {
         }
         part
     };
+    let Cut { key_bytes, value_bytes } = sizes(record);
     json!({
-        "key": part(record.key, &meanings[0]), "value": part(record.value, &meanings[1]),
+        "key": part(record.key, key_bytes, &meanings[0]), "value": part(record.value, value_bytes, &meanings[1]),
         "headers": headers(record.headers),
     })
 }
@@ -221,9 +253,18 @@ fn exported(record: &RecordView<'_>) -> Value {
     if record.headers.count() > EXPORTED_HEADERS_MAX {
         return json!({ "problem": format!("This record has more than {EXPORTED_HEADERS_MAX} headers.") });
     }
-    json!({
-        "key": record.key.map(whole), "value": record.value.map(whole),
-        "headers": record.headers.map(header).collect::<Vec<_>>(),
+    let Cut { key_bytes, value_bytes } = sizes(record);
+    let header_bytes = record.headers.map(|(name, value)| name.len() + value.map_or(0, <[u8]>::len));
+    let fits =
+        record.cut.is_none() && key_bytes + value_bytes + header_bytes.sum::<usize>() <= RECORD_BYTES_MAX;
+    let json = fits.then(|| {
+        json!({
+            "key": record.key.map(whole), "value": record.value.map(whole),
+            "headers": record.headers.map(header).collect::<Vec<_>>(),
+        })
+    });
+    json.filter(|json| memory(json) <= EXPORTED_BYTES_MAX).unwrap_or_else(|| {
+        json!({ "problem": "This record is too large for the console. Export it with `ringlog consume --json`." })
     })
 }
 
@@ -369,5 +410,19 @@ mod tests {
             "headers": [{ "name": "b", "value": { "base64": "/w==" } }],
         });
         assert_eq!(decode(&batch, &[], &Wanted { is_export: true, ..WANTED }).messages[0].json, expected);
+    }
+
+    #[test]
+    fn no_record_makes_an_answer_much_larger_than_its_limit() {
+        let decoded = |codec, bytes, is_export| {
+            let batch = BatchBuilder::new(codec, 0).record(0, None, Some(&vec![0; bytes])).build();
+            decode(&batch, &[], &Wanted { is_export, ..WANTED }).messages.remove(0).expect("a message")
+        };
+        for (codec, bytes) in [(Codec::Zstd, 5 << 20), (Codec::Zstd, 17 << 20), (Codec::None, 17 << 20)] {
+            assert!(decoded(codec, bytes, true).json["problem"].is_string(), "{codec:?} {bytes}");
+        }
+        assert_eq!(decoded(Codec::Zstd, 17 << 20, false).json["value"]["bytes"], 17 << 20);
+        let zeros = decoded(Codec::Zstd, 10_000, true);
+        assert!(zeros.bytes >= zeros.json.to_string().len());
     }
 }

@@ -55,6 +55,8 @@ use std::time::Duration;
 #[derive(Default)]
 pub struct Console {
     space: Mutex<SpaceHistory>,
+    /// Held while messages are read. Producers decide how large a batch is, so only one is in memory at a time.
+    reading: Mutex<()>,
 }
 
 impl Console {
@@ -79,7 +81,10 @@ impl Console {
             "cluster" => overview::cluster(&cluster, |broker| self.space().full_in_seconds(broker)),
             "topics" => overview::topics(&cluster),
             "topic" => topic::describe(&cluster, query),
-            "messages" => messages::read(&cluster, query),
+            "messages" => {
+                let _turn = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
+                return Some(answer(messages::read(&cluster, query)));
+            }
             "groups" => groups::list(&cluster),
             "group" => groups::describe(&cluster, query),
             "broker" => broker::describe(&cluster, query),

@@ -6,7 +6,6 @@ use super::calls::{Cluster, Problem, check};
 use super::query::Query;
 use super::topic::{COMMITTED, EARLIEST, LATEST, by_leader, find, known_offsets};
 use super::unread::{Ranges, Unread, cursor, parse_cursor};
-use ringlog_base::NodeId;
 use ringlog_wire::generated::FetchRequest;
 use ringlog_wire::generated::fetch_request::{FetchPartition, FetchTopic};
 use ringlog_wire::generated::fetch_response::PartitionData;
@@ -151,20 +150,23 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// Fetches once from every broker that leads a partition with unread offsets.
+    /// Fetches once from every broker that leads a partition with unread offsets. One broker is asked at a time, because
+    /// each response has a first batch of any size.
     fn read_some(&mut self, cluster: &Cluster<'_>) -> Result<(), Problem> {
-        let requests: Vec<(NodeId, FetchRequest)> = by_leader(&self.topic)
-            .into_iter()
-            .filter_map(|(leader, partitions)| Some((leader, self.fetch(&partitions)?)))
-            .collect();
-        let responses = cluster.ask_brokers(&requests)?;
-        for ((leader, request), response) in requests.iter().zip(responses) {
-            let Some(response) = response else {
-                self.problem = Some(format!("Broker {leader} doesn't answer."));
-                for asked in &request.topics[0].partitions {
-                    self.ranges.entry(asked.partition).and_modify(|unread| unread.is_paused = true);
-                }
+        for (leader, partitions) in by_leader(&self.topic) {
+            let Some(request) = self.fetch(&partitions).filter(|_| self.scanned_bytes <= SCANNED_BYTES_MAX)
+            else {
                 continue;
+            };
+            let response = match cluster.ask_broker(Some(leader), &request) {
+                Err(Problem::Unavailable(_)) => {
+                    self.problem = Some(format!("Broker {leader} doesn't answer."));
+                    for asked in &request.topics[0].partitions {
+                        self.ranges.entry(asked.partition).and_modify(|unread| unread.is_paused = true);
+                    }
+                    continue;
+                }
+                response => response?,
             };
             for partition in response.responses.into_iter().flat_map(|topic| topic.partitions) {
                 if self.scanned_bytes <= SCANNED_BYTES_MAX {
@@ -208,7 +210,8 @@ impl Search<'_> {
             unread.is_paused = true;
             return;
         }
-        let records = data.records.map(|records| records.0.concat()).unwrap_or_default();
+        // A decoded record set has one piece.
+        let records = data.records.and_then(|records| records.0.into_iter().next()).unwrap_or_default();
         // A fetch returns whole batches. What the first one has before `next` needn't be fetched again.
         let from = if self.wanted.is_search() || self.wanted.is_export { unread.begin } else { unread.next };
         let scanned_bytes_max = SCANNED_BYTES_MAX.saturating_sub(self.scanned_bytes);

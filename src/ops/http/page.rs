@@ -43,7 +43,11 @@ impl Page {
 
     #[must_use]
     pub fn json(body: String) -> Self {
-        Page::new("application/json", printable_json(&body).into_owned())
+        let escaped = match printable_json(&body) {
+            std::borrow::Cow::Owned(escaped) => Some(escaped),
+            std::borrow::Cow::Borrowed(_) => None,
+        };
+        Page::new("application/json", escaped.unwrap_or(body))
     }
 
     /// The same page with status 503, by which load balancers and probes recognise a service that isn't ready.
