@@ -1,10 +1,12 @@
 //! Tests the console's JSON API (`docs/console.md`) against a real broker.
 #![expect(clippy::disallowed_types, reason = "the test's client is a plain socket")]
 
-use crate::broker::client::now_ms;
+use crate::broker::client::{now_ms, one_record_batch};
 use crate::broker::{BrokerProcess, Launch, TestDir, WAIT_MAX, wait_for};
 use ringlog_base::ErrorCode;
 use ringlog_wire::batch::{BatchBuilder, Codec};
+use ringlog_wire::generated::alter_client_quotas_request::{EntityData, EntryData, OpData};
+use ringlog_wire::generated::{AlterClientQuotasRequest, AlterClientQuotasResponse};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -163,6 +165,27 @@ fn the_console_sets_the_offsets_of_a_group() {
     assert_eq!(console.get("group?name=billing")["state"], "Empty");
     assert!(console.get("rebalances?group=billing")["rebalances"].is_array());
     assert!(console.get("requests")["slowest"].is_array());
+}
+
+#[test]
+fn an_export_gets_no_records_while_its_quota_is_exceeded() {
+    let dir = TestDir::new("console-quota");
+    let console = Console::start(&dir);
+    let mut client = console.broker.client();
+    client.create_topic("orders", 1, &[]);
+    for _ in 0..2 {
+        client.produce("orders", 0, one_record_batch(&[b'x'; 100_000])).expect("an answer");
+    }
+    // The first batch uses up the quota of more than a day.
+    let entity = vec![EntityData { entity_type: "client-id".into(), entity_name: Some("console".into()) }];
+    let ops = vec![OpData { key: "consumer_byte_rate".into(), value: 1.0, remove: false }];
+    let quota = AlterClientQuotasRequest { entries: vec![EntryData { entity, ops }], validate_only: false };
+    client.call::<AlterClientQuotasResponse>((49, 1), &quota).expect("an answer");
+    for records in [1, 0] {
+        let answer = console.get("messages?topic=orders&export=true&from=oldest");
+        assert_eq!(answer["messages"].as_array().map(Vec::len), Some(records));
+        assert!(answer["throttle_ms"].as_i64() > Some(0) && answer["cursor"].is_string());
+    }
 }
 
 #[test]

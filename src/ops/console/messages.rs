@@ -44,6 +44,8 @@ struct Search<'a> {
     messages: Vec<Message>,
     scanned_bytes: usize,
     problem: Option<String>,
+    /// How long the user has to wait for a quota. Until then fetches get no records.
+    throttle_ms: i32,
 }
 
 #[expect(clippy::disallowed_methods, reason = "no shard runs on the threads that use the console")]
@@ -60,6 +62,7 @@ pub(crate) fn read(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Proble
         messages: Vec::new(),
         scanned_bytes: 0,
         problem: None,
+        throttle_ms: 0,
     };
     search.find_ranges(cluster, query)?;
     let (before, begun) = (search.unread(), Instant::now());
@@ -105,6 +108,7 @@ impl Search<'_> {
     fn is_done(&self) -> bool {
         self.wanted.is_search() && self.messages.len() >= self.wanted.limit
             || self.scanned_bytes > SCANNED_BYTES_MAX
+            || self.throttle_ms > 0
             || !self.ranges.values().any(is_due)
     }
 
@@ -168,6 +172,7 @@ impl Search<'_> {
                 }
                 response => response?,
             };
+            self.throttle_ms = self.throttle_ms.max(response.throttle_time_ms);
             for partition in response.responses.into_iter().flat_map(|topic| topic.partitions) {
                 if self.scanned_bytes <= SCANNED_BYTES_MAX {
                     self.take(partition);
@@ -261,7 +266,7 @@ impl Search<'_> {
         json!({
             "messages": self.messages.into_iter().map(|message| message.json).collect::<Vec<_>>(),
             "searched": before - unread, "unread": unread, "cursor": cursor, "problem": self.problem,
-            "complete": !self.ranges.values().any(is_due),
+            "complete": !self.ranges.values().any(is_due), "throttle_ms": self.throttle_ms,
         })
     }
 }
@@ -309,8 +314,15 @@ mod tests {
         for _ in 0..200 {
             let Some(text) = cursor else { return found };
             let (topic, ranges) = (MetadataResponseTopic::default(), parse_cursor(&text).unwrap());
-            let mut search =
-                Search { topic, wanted, ranges, messages: Vec::new(), scanned_bytes: 0, problem: None };
+            let mut search = Search {
+                topic,
+                wanted,
+                ranges,
+                messages: Vec::new(),
+                scanned_bytes: 0,
+                problem: None,
+                throttle_ms: 0,
+            };
             for partition in [0, 1, 0] {
                 if let Some(unread) = search.ranges.get(&partition) {
                     search.take(fetched(partition, unread.next));

@@ -244,11 +244,10 @@ impl<B: BrokerRuntime> Requests<B> {
         true
     }
 
-    /// Whether a fetch may get no records now, because its client has exceeded `consumer_byte_rate`. The console can't
-    /// be throttled, and would take a response without records for the end of the log.
+    /// Whether a fetch may get no records now, because its client has exceeded `consumer_byte_rate`.
     pub(super) fn is_over_quota(&self, Ticket { request, connection, .. }: &Ticket) -> bool {
         let limit = request.busy_time().and_then(|_| self.limit(QuotaKey::ConsumerByteRate, request));
-        limit.filter(|_| !connection.is_console()).is_some_and(|limit| {
+        limit.is_some_and(|limit| {
             let allowance_ms = u64::from(connection.fetch.withheld.get()) * WITHHELD_ALLOWANCE_MS;
             self.quota_use.exceeded_ms(&limit, self.node.now().mono_ms) > allowance_ms
         })

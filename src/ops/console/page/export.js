@@ -43,6 +43,8 @@ async function collect(asked, format, most, goesOn) {
   const lines = [];
   let [size, searched, answer] = [0, 0, null];
   do {
+    // While the user is over a quota, the brokers return no records.
+    if (answer?.throttle_ms > 0) await new Promise((resolve) => setTimeout(resolve, answer.throttle_ms));
     const cursor = answer?.cursor ?? "";
     answer = await get("messages", { ...asked, export: true, limit: most - lines.length, cursor });
     if (answer.problem) throw new Error(answer.problem);

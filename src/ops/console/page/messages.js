@@ -120,6 +120,9 @@ function parameters(fields, topic) {
 // What a reading has found so far, in words.
 function summary({ asked, messages, searched, answer }) {
   const found = count(messages.length, "message");
+  if (answer.throttle_ms > 0 && !answer.complete) {
+    return `${found}. Your quota is used up for ${Math.ceil(answer.throttle_ms / 1000)} s.`;
+  }
   if (!asked.key && !asked.value) {
     if (!answer.complete) return `${found}. Not all partitions were read yet.`;
     return messages.length > 0 ? `${found}.` : "There are no messages here.";
@@ -192,7 +195,7 @@ export function messagesView({ topic, isShown }) {
         progress.value = reading.searched / Math.max(1, reading.searched + answer.unread);
         progress.hidden = !isSearch || answer.unread === 0;
       } while (isSearch && missing > 0 && reading.answer.cursor && !reading.answer.problem && !fields.live.checked &&
-        isShown() && performance.now() < reading.until);
+        !reading.answer.throttle_ms && isShown() && performance.now() < reading.until);
     } catch (error) {
       if (reading !== current) return;
       setText(status, error.message);
