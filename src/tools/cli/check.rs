@@ -27,6 +27,7 @@ pub(super) fn needs(flags: &ConfigFlags) -> Result<BrokerNeeds, Vec<String>> {
     Ok(BrokerNeeds {
         shards: shard_count(&conf),
         memory_bytes: conf.memory.sum_of_limits() as u64,
+        memory_limit_bytes: memory::ram_bytes(),
         backend: conf.io_backend,
         data_dir: conf.data_dir.into(),
     })

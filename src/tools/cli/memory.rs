@@ -46,7 +46,7 @@ fn grow_cache(conf: &mut BrokerConf) {
 
 /// Returns the machine's memory in bytes, or the lowest limit of this process's control groups if that is less. In a
 /// container, the machine has more memory than the process may use.
-fn ram_bytes() -> u64 {
+pub(super) fn ram_bytes() -> u64 {
     let read = |path: &Path| std::fs::read_to_string(path).ok();
     let machine =
         read(Path::new("/proc/meminfo")).and_then(|text| parse_mem_total(&text)).unwrap_or(RAM_BYTES_DEFAULT);

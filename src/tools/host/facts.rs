@@ -30,7 +30,7 @@ pub struct Facts {
     pub clock_source: String,
     /// Whether a time service keeps the clock right. `None` if the kernel doesn't say.
     pub clock_is_synchronized: Option<bool>,
-    /// Memory that is available to programs (`MemAvailable`).
+    /// Memory that is available to programs (`MemAvailable`), or the limit of the control group if that is less.
     pub memory_available_bytes: Option<u64>,
     /// Memory that the broker will use for caches and buffers.
     pub memory_wanted_bytes: u64,

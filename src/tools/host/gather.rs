@@ -27,6 +27,8 @@ pub struct BrokerNeeds {
     pub data_dir: PathBuf,
     pub shards: u16,
     pub memory_bytes: u64,
+    /// The most that the process may use. In a control group, that is less than the machine has available.
+    pub memory_limit_bytes: u64,
     pub backend: IoBackend,
 }
 
@@ -39,7 +41,7 @@ pub fn gather(needs: &BrokerNeeds) -> Facts {
 /// Like `gather`, but reads `/proc` and `/sys` below `root`, for tests.
 #[must_use]
 pub fn gather_below(root: &Path, needs: &BrokerNeeds) -> Facts {
-    let BrokerNeeds { data_dir, shards, memory_bytes, backend } = needs;
+    let BrokerNeeds { data_dir, shards, memory_bytes, memory_limit_bytes, backend } = needs;
     let read = |path: &str| read(root.join(path));
     let meminfo = read("proc/meminfo");
     // The directory may not exist yet. Its file system is that of the folder in which it will be created.
@@ -67,7 +69,8 @@ pub fn gather_below(root: &Path, needs: &BrokerNeeds) -> Facts {
         file_system: mount.map(|mount| mount.kind).unwrap_or_default(),
         clock_source: read("sys/devices/system/clocksource/clocksource0/current_clocksource"),
         clock_is_synchronized: clock_is_synchronized(),
-        memory_available_bytes: parse_memory(&meminfo, "MemAvailable"),
+        memory_available_bytes: parse_memory(&meminfo, "MemAvailable")
+            .map(|bytes| bytes.min(*memory_limit_bytes)),
         memory_wanted_bytes: *memory_bytes,
         swap: SwapFacts {
             total_bytes: parse_memory(&meminfo, "SwapTotal").unwrap_or(0),
@@ -149,11 +152,12 @@ mod tests {
             data_dir: data_dir.clone(),
             shards: 1,
             memory_bytes: 1 << 20,
+            memory_limit_bytes: 2 << 20,
             backend: IoBackend::Auto,
         });
         assert!(!facts.kernel.is_empty() && !facts.file_system.is_empty() && facts.processors > 0);
         assert!(facts.space.is_some_and(|(total, _)| total > 0));
-        assert!(facts.memory_available_bytes.is_some() && facts.limits.open_files > 0);
+        assert!(facts.memory_available_bytes == Some(2 << 20) && facts.limits.open_files > 0);
         assert!(!data_dir.exists(), "looking changes nothing");
     }
 }

@@ -221,7 +221,7 @@ fn memory(facts: &Facts) -> Option<Finding> {
     let (available, wanted) = (facts.memory_available_bytes?, facts.memory_wanted_bytes);
     Some(ok("memory", format!("{} available, {} for the broker", size(available), size(wanted))).warn_if(
         wanted > available,
-        "The kernel would swap, or end the broker. Lower memory.bytes, or stop other programs.",
+        "The kernel would swap, or end the broker. Lower memory.bytes, stop other programs, or raise the limit of the container.",
     ))
 }
 

@@ -57,6 +57,7 @@ impl Machine {
 
     fn facts(&self) -> Facts {
         let needs = BrokerNeeds {
+            memory_limit_bytes: u64::MAX,
             data_dir: self.0.clone(),
             shards: 1,
             memory_bytes: 1,
