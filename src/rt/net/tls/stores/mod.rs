@@ -75,6 +75,9 @@ enum StoreError {
     Unsupported(String),
 }
 
+const NO_CERTIFICATE: &str =
+    "there is no certificate in it, except those that are commented out or marked as rejected";
+
 impl From<der::Error> for StoreError {
     fn from(_: der::Error) -> Self {
         StoreError::Damaged
@@ -166,7 +169,7 @@ impl Store {
     /// The certificates of this trust store.
     pub(crate) fn trusted(&self) -> Result<Vec<CertificateDer<'static>>, String> {
         let Entries { trusted, .. } = self.entries()?;
-        if trusted.is_empty() { Err(self.problem("there is no certificate in it")) } else { Ok(trusted) }
+        if trusted.is_empty() { Err(self.problem(NO_CERTIFICATE)) } else { Ok(trusted) }
     }
 
     /// The private key of this key store, with its certificate first and the issuers after it.
@@ -174,7 +177,7 @@ impl Store {
         let Entries { mut keys, mut chains, trusted } = self.entries()?;
         chains.extend(trusted);
         if chains.is_empty() {
-            return Err(self.problem("there is no certificate in it"));
+            return Err(self.problem(NO_CERTIFICATE));
         }
         let StoreSettings { prefix, source, key, password, key_password, .. } = &self.settings;
         let key_setting = |name: &str| format!("{}.{name}", prefix.trim_end_matches("store"));

@@ -1,11 +1,13 @@
 //! PEM (RFC 7468). The parser of rustls isn't enough: it skips encrypted keys, and it needs the line breaks that a
 //! value in a Java properties file has lost.
 
+use super::super::certificate::elements;
 use super::cipher::Cipher;
 use super::{Entries, StoreError, StoredKey, passwords};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use rustls::pki_types::PrivateKeyDer;
+use der::{Reader, SliceReader, Tag, TagNumber, Tagged};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 const BEGIN: &str = "-----BEGIN ";
 const DASHES: &str = "-----";
@@ -38,8 +40,12 @@ pub(super) fn read(bytes: &[u8]) -> Result<Entries, StoreError> {
     let (text, mut entries) = (String::from_utf8_lossy(bytes), Entries::default());
     for (label, body) in sections(&text)? {
         let key = match label {
-            "CERTIFICATE" => {
+            "CERTIFICATE" | "X509 CERTIFICATE" => {
                 entries.trusted.push(decode(body)?.into());
+                continue;
+            }
+            "TRUSTED CERTIFICATE" => {
+                entries.trusted.extend(unless_rejected(&decode(body)?)?);
                 continue;
             }
             "PRIVATE KEY" => StoredKey::Plain(PrivateKeyDer::Pkcs8(decode(body)?.into())),
@@ -53,13 +59,25 @@ pub(super) fn read(bytes: &[u8]) -> Result<Entries, StoreError> {
     Ok(entries)
 }
 
+/// The certificate of OpenSSL's `TRUSTED CERTIFICATE`, which trust settings follow (`X509_CERT_AUX`). `None` if they
+/// reject a use of it, because systems list distrusted authorities in this way.
+fn unless_rejected(der: &[u8]) -> der::Result<Option<CertificateDer<'static>>> {
+    const REJECTED_USES: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
+    let mut reader = SliceReader::new(der)?;
+    let certificate = reader.tlv_bytes()?.to_vec();
+    let settings = if reader.is_finished() { Vec::new() } else { elements(reader.decode()?)? };
+    Ok(settings.iter().all(|setting| setting.tag() != REJECTED_USES).then(|| certificate.into()))
+}
+
 /// The label and the body of each section.
 fn sections(text: &str) -> Result<Vec<(&str, &str)>, StoreError> {
-    let (mut rest, mut found) = (text.trim_start_matches('\u{feff}'), Vec::new());
-    while let Some((before, after)) = rest.split_once(BEGIN) {
+    let text = text.trim_start_matches('\u{feff}');
+    let (mut rest, mut found) = (text, Vec::new());
+    while let Some((_, after)) = rest.split_once(BEGIN) {
         rest = after;
-        // Skip a section that the operator has commented out, for example with `#`, to stop trusting a CA.
-        if before.rsplit('\n').next().is_some_and(|line| !line.trim().is_empty()) {
+        // Skip a section that the operator has commented out to stop trusting a CA.
+        let line = text[..text.len() - after.len()].rsplit('\n').next().unwrap_or_default().trim_start();
+        if ["#", ";", "//"].iter().any(|mark| line.starts_with(mark)) {
             continue;
         }
         let (label, after) = after.split_once(DASHES).ok_or(StoreError::Damaged)?;

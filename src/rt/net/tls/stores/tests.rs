@@ -151,6 +151,24 @@ fn a_certificate_that_is_commented_out_is_not_trusted() {
 }
 
 #[test]
+fn text_before_a_section_and_trust_settings_are_skipped() {
+    let with_settings = |name: &str, settings: &[u8]| {
+        let body = BASE64_STANDARD.encode([issue(name, true, None).der(), settings].concat());
+        format!("-----BEGIN TRUSTED CERTIFICATE-----\n{body}\n-----END TRUSTED CERTIFICATE-----\n")
+    };
+    // The lists of trusted and of rejected uses have the tags 0x30 and 0xa0. Each has clientAuth.
+    let uses = |tag| [0x30, 12, tag, 10, 6, 8, 0x2b, 6, 1, 5, 5, 7, 3, 2];
+    let sections = [
+        format!("ca.crt: {}", issue("text", true, None).pem()),
+        with_settings("plain", &[]),
+        with_settings("rejected", &uses(0xa0)),
+        with_settings("trusted", &uses(0x30)),
+        format!("# {}", issue("comment", true, None).pem().repeat(2).replace('\n', " ")),
+    ];
+    assert_eq!(names(&pem(&[&sections.concat()]).trusted().unwrap()), "text plain trusted");
+}
+
+#[test]
 fn a_problem_with_the_files_is_explained() {
     let (good, other) = (issue("good", false, None), issue("other", false, None));
     let (key, certificate) = (good.key().serialize_pem(), good.pem());
