@@ -1,6 +1,6 @@
 //! Error messages that say what is wrong with a TLS connection, and on which side.
 
-use super::refusals::NEW_NAMES;
+use super::refusals::{NEW_NAMES, WRONG_USE};
 use rustls::pki_types::UnixTime;
 use rustls::{AlertDescription, CertificateError, Error};
 
@@ -54,11 +54,7 @@ pub(super) fn certificate_problem(problem: &CertificateError) -> String {
         CertificateError::NotValidYetContext { time, not_before } => {
             format!("is only valid in {}; do the clocks agree?", time_between(*time, *not_before))
         }
-        CertificateError::InvalidPurpose => {
-            "has an extended key usage that doesn't allow this role; issue it again with \
-             `extendedKeyUsage=serverAuth,clientAuth`"
-                .to_owned()
-        }
+        CertificateError::InvalidPurpose => WRONG_USE.to_owned(),
         CertificateError::NotValidForNameContext { presented, .. } if presented.is_empty() => {
             format!("names no host, because its common name doesn't count; {NEW_NAMES}")
         }

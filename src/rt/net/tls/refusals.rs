@@ -91,7 +91,11 @@ pub(super) fn refusal(
             .or(Some(CertificateError::BadSignature)),
         Error::UnsupportedCriticalExtension => find(&critical_extension),
         Error::CaUsedAsEndEntity => Some(because(AUTHORITY_AS_PEER.to_owned())),
-        Error::RequiredEkuNotFoundContext(_) => Some(CertificateError::InvalidPurpose),
+        Error::RequiredEkuNotFoundContext(context) => {
+            find(&|fields| has_uses(fields, &context.present)?.then(|| WRONG_USE.to_owned()))
+                .or(Some(CertificateError::InvalidPurpose))
+        }
+        Error::NameConstraintViolation => Some(because(NAME_CONSTRAINTS.to_owned())),
         Error::BadDer | Error::BadDerTime | Error::TrailingData(_) => Some(CertificateError::BadEncoding),
         _ => None,
     };
@@ -104,6 +108,22 @@ const OLD_INTERMEDIATE: &str = "comes from an intermediate authority whose certi
 
 const AUTHORITY_AS_PEER: &str = "is that of an authority, and isn't itself in the trust store; issue it again with \
                                  the extension `basicConstraints=critical,CA:FALSE` (CaUsedAsEndEntity)";
+
+pub(super) const WRONG_USE: &str = "has an extended key usage that doesn't allow this role; issue it again with \
+                                    `extendedKeyUsage=serverAuth,clientAuth`";
+
+const NAME_CONSTRAINTS: &str = "comes from an authority whose name constraints exclude it, or that has constraints on \
+                                directory names, which can't be checked here; issue it again with permitted names, or \
+                                the authority's certificate without `dirName` in `nameConstraints`";
+
+/// Whether a certificate's extended key usage has exactly these object identifiers. `None` if it has none.
+fn has_uses(fields: &CertificateFields<'_>, uses: &[Vec<usize>]) -> Option<bool> {
+    let is_usage = |extension: &AnyRef<'_>| kind(*extension).is_some_and(|id| id == "2.5.29.37");
+    let extension = elements(fields.extensions?).ok()?.into_iter().find(is_usage)?;
+    let own = elements(AnyRef::from_der(elements(extension).ok()?.last()?.value()).ok()?).ok()?;
+    let text = |id: &Vec<usize>| Some(id.iter().map(usize::to_string).collect::<Vec<_>>().join("."));
+    Some(own.into_iter().map(dotted).eq(uses.iter().map(text)))
+}
 
 /// Builds a certificate's chain of issuers by matching names, without verifying signatures.
 fn chain<'a>(certificate: &'a [u8], others: &[&'a CertificateDer<'a>]) -> Vec<CertificateFields<'a>> {
@@ -133,6 +153,9 @@ fn signature_defect(fields: &CertificateFields<'_>) -> String {
     match kind(fields.algorithm).unwrap_or_default().as_str() {
         "1.2.840.113549.1.1.5" | "1.2.840.10045.4.1" | "1.2.840.10040.4.3" | "1.3.14.3.2.29" => broken("SHA-1"),
         "1.2.840.113549.1.1.4" => broken("MD5"),
+        "1.2.840.113549.1.1.14" | "1.2.840.10045.4.3.1" => {
+            "is signed with SHA-224, which isn't supported; sign it again with `openssl x509 -req -sha256`".to_owned()
+        }
         RSA_PSS => "is signed with RSA-PSS, which is only supported with SHA-256, SHA-384 or SHA-512 and a salt as long \
                     as the hash; sign it again with `openssl x509 -req -sha256 -sigopt rsa_padding_mode:pss -sigopt \
                     rsa_pss_saltlen:digest`"
@@ -149,7 +172,11 @@ fn critical_extension(fields: &CertificateFields<'_>) -> Option<String> {
         kind(extension).filter(|id| is_critical && !KNOWN_EXTENSIONS.contains(&id.as_str()))
     };
     let id = elements(fields.extensions?).ok()?.into_iter().find_map(unknown)?;
-    let name = if id == "2.5.29.32" { "certificatePolicies" } else { &id };
+    let name = match id.as_str() {
+        "2.5.29.32" => "certificatePolicies",
+        "2.5.29.36" => "policyConstraints",
+        other => other,
+    };
     Some(format!(
         "has the critical extension {name}, whose rules can't be checked here; issue it again without the word \
          `critical` in that extension"

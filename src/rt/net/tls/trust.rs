@@ -15,7 +15,27 @@ use super::verifier::{CertificateRule, PeerCertificate};
 use super::version_1::{OverOriginal, Upgraded};
 use rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm};
 use rustls::{DistinguishedName, Error, RootCertStore};
-use webpki::{EndEntityCert, KeyUsage};
+use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, KeyUsage};
+
+/// The object identifier of `anyExtendedKeyUsage`.
+const ANY_USE: [usize; 5] = [2, 5, 29, 37, 0];
+
+/// A role that a certificate must allow. As in Java, `anyExtendedKeyUsage` allows every role (RFC 5280, section
+/// 4.2.1.12).
+struct Role(KeyUsage);
+
+impl ExtendedKeyUsageValidator for Role {
+    fn validate(&self, uses: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
+        match self.0.validate(uses) {
+            Err(webpki::Error::RequiredEkuNotFoundContext(found))
+                if found.present.iter().any(|id| id == &ANY_USE) =>
+            {
+                Ok(())
+            }
+            result => result,
+        }
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct TrustStore {
@@ -104,7 +124,7 @@ impl TrustStore {
         let certificate = EndEntityCert::try_from(peer.readable())?;
         let roots = &self.authorities.roots;
         certificate
-            .verify_for_usage(&algorithms, roots, &intermediates, peer.now, usage, None, None)
+            .verify_for_usage(&algorithms, roots, &intermediates, peer.now, Role(usage), None, None)
             .map(drop)
     }
 }
@@ -264,6 +284,47 @@ mod tests {
         ] {
             let found = verdict(&[root.der()], &[client.der(), middle.der()]);
             assert!(found.contains(expected) && found.contains("issue it again"), "{found}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_names_the_authority_that_restricts_its_clients() {
+        use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth, ServerAuth};
+        let root = issue("root", None, authority);
+        let judge = |restrict: &dyn Fn(&mut CertificateParams), uses: &[_]| {
+            let middle = issue("middle", Some(&root), |params| {
+                authority(params);
+                restrict(params);
+            });
+            let client = issue("client", Some(&middle), |params| params.extended_key_usages = uses.to_vec());
+            verdict(&[root.der()], &[client.der(), middle.der()])
+        };
+        let servers = |params: &mut CertificateParams| params.extended_key_usages = vec![ServerAuth];
+        let policies = |params: &mut CertificateParams| {
+            let mut extension = CustomExtension::from_oid_content(&[2, 5, 29, 36], vec![0x30, 3, 0x81, 1, 0]);
+            extension.set_criticality(true);
+            params.custom_extensions.push(extension);
+        };
+        let names = |params: &mut CertificateParams| {
+            let permitted_subtrees =
+                vec![rcgen::GeneralSubtree::DirectoryName(params.distinguished_name.clone())];
+            params.name_constraints =
+                Some(rcgen::NameConstraints { permitted_subtrees, excluded_subtrees: vec![] });
+        };
+        assert_eq!(judge(&|_| {}, &[Any]), "ok");
+        for (found, expected) in [
+            (judge(&|_| {}, &[ServerAuth]), "peer's certificate has an extended key usage"),
+            (judge(&servers, &[ServerAuth]), "peer's certificate has an extended key usage"),
+            (judge(&servers, &[ClientAuth]), "authority whose certificate has an extended key usage"),
+            (judge(&servers, &[Any]), "authority whose certificate has an extended key usage"),
+            (judge(&servers, &[]), "authority whose certificate has an extended key usage"),
+            (
+                judge(&policies, &[]),
+                "authority whose certificate has the critical extension policyConstraints",
+            ),
+            (judge(&names, &[]), "constraints on directory names"),
+        ] {
+            assert!(found.contains(expected), "{expected}: {found}");
         }
     }
 }
