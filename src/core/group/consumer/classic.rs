@@ -215,7 +215,7 @@ impl ConsumerGroup {
         }
     }
 
-    /// Handles a LeaveGroup. Each member has a response of its own.
+    /// Handles a LeaveGroup. Tools send it too, to remove members of either protocol.
     pub(crate) fn classic_leave(
         &mut self,
         members: &[MemberIdentity],
@@ -223,18 +223,12 @@ impl ConsumerGroup {
     ) -> Vec<MemberResponse> {
         let mut gone = Vec::new();
         let answers = members.iter().map(|asked| {
-            let found = self.find_leaving_member(asked);
-            let (member_id, error) = match found {
-                Ok(id) => (id, ErrorCode::None),
-                Err(error) => (asked.member_id.clone(), error),
-            };
-            if error.is_ok() {
-                gone.push(member_id.clone());
-            }
+            let error = self.find_leaving_member(asked).map(|member| gone.push(member.id.clone())).err();
             MemberResponse {
-                member_id,
+                // The admin client looks for its result by the IDs that it has sent.
+                member_id: asked.member_id.clone(),
                 group_instance_id: asked.group_instance_id.clone(),
-                error_code: error.code(),
+                error_code: error.unwrap_or_default().code(),
             }
         });
         let answers = answers.collect();
@@ -242,16 +236,14 @@ impl ConsumerGroup {
         answers
     }
 
-    fn find_leaving_member(&self, asked: &MemberIdentity) -> Result<Str, ErrorCode> {
-        let instance = asked.group_instance_id.as_deref();
-        let member = match instance {
+    fn find_leaving_member(&self, asked: &MemberIdentity) -> Result<&ConsumerMember, ErrorCode> {
+        match asked.group_instance_id.as_deref() {
             // A tool may name a static member by its instance ID alone.
             Some(name) if asked.member_id.is_empty() => {
-                self.static_member(name).ok_or(ErrorCode::UnknownMemberId)?
+                self.static_member(name).ok_or(ErrorCode::UnknownMemberId)
             }
-            _ => self.find_member(&asked.member_id, instance)?,
-        };
-        if member.classic.is_some() { Ok(member.id.clone()) } else { Err(ErrorCode::UnknownMemberId) }
+            instance => self.find_member(&asked.member_id, instance),
+        }
     }
 }
 

@@ -120,6 +120,7 @@ impl GroupCoordinator {
                 Group::Classic(group) => Some(group.leave(&request.members, context)),
                 Group::Consumer(group) => Some(group.classic_leave(&request.members, context)),
             });
+            self.downgrade_if_classic(&request.group_id, now);
             let unknown =
                 |member: &ringlog_wire::generated::leave_group_request::MemberIdentity| MemberResponse {
                     member_id: member.member_id.clone(),

@@ -214,3 +214,23 @@ fn other_types_of_groups_stay_what_they_are() {
     let question = bench.join_with(9, request);
     assert_eq!(code(bench.joined(question).error_code), ErrorCode::InconsistentGroupProtocol);
 }
+
+#[test]
+fn a_tool_removes_members_of_the_consumer_protocol() {
+    let mut bench = Bench::with_topics(&["t"]);
+    bench.classic_pair();
+    bench.consumer_heartbeat(first("dynamic"));
+    bench.consumer_heartbeat(ConsumerGroupHeartbeatRequest {
+        instance_id: Some("i".into()),
+        ..first("static")
+    });
+    assert_eq!(bench.leave(&[("other", Some("i"))]), [ErrorCode::FencedInstanceId]);
+    let members = vec![MemberIdentity { group_instance_id: Some("i".into()), ..Default::default() }];
+    let request = LeaveGroupRequest { group_id: GROUP.into(), members, ..Default::default() };
+    let question = bench.ask(GroupOp::Leave(request));
+    let Some(GroupReply::Leave(left)) = bench.reply(question) else { panic!("no answer to a LeaveGroup") };
+    assert_eq!((left.members[0].error_code, left.members[0].member_id.as_str()), (0, ""));
+    assert_eq!(bench.consumer_group().member_count(), 3);
+    assert_eq!(bench.leave(&[("dynamic", None)]), [ErrorCode::None]);
+    assert_eq!(bench.group_types(), ["classic"]);
+}
