@@ -60,16 +60,25 @@ pub(super) fn topics(bytes: &Bytes) -> Option<Vec<Str>> {
     Some(subscription.topics.iter().map(Str::detached).collect())
 }
 
-/// Decodes an assignment. Empty bytes are an empty assignment.
-pub(super) fn assignment(bytes: &Bytes) -> Option<ClassicAssignment> {
+/// Empty bytes are an empty assignment.
+fn decode_assignment(bytes: &Bytes) -> Option<ConsumerProtocolAssignment> {
     if bytes.is_empty() {
-        return Some(ClassicAssignment::new());
+        return Some(ConsumerProtocolAssignment::default());
     }
     let mut reader = Reader::for_client(bytes.clone());
     let version = reader.i16().ok().filter(|version| *version >= 0)?;
-    let read = ConsumerProtocolAssignment::decode(&mut reader, version.min(ASSIGNMENT_VERSION_MAX)).ok()?;
+    ConsumerProtocolAssignment::decode(&mut reader, version.min(ASSIGNMENT_VERSION_MAX)).ok()
+}
+
+/// Whether an assignment has data of the client's assignor, for which the consumer protocol has no place.
+pub(super) fn has_user_data(assignment: &Bytes) -> bool {
+    decode_assignment(assignment).and_then(|it| it.user_data).is_some_and(|data| !data.is_empty())
+}
+
+/// Decodes the partitions of an assignment.
+pub(super) fn assignment(bytes: &Bytes) -> Option<ClassicAssignment> {
     let mut named = ClassicAssignment::new();
-    for own in read.assigned_partitions {
+    for own in decode_assignment(bytes)?.assigned_partitions {
         named.entry(own.topic.detached()).or_default().extend(own.partitions);
     }
     Some(named)

@@ -17,6 +17,10 @@ impl ClassicGroup {
         self.members.len()
     }
 
+    pub(crate) fn has_user_data(&self) -> bool {
+        self.members.iter().any(|member| migration::has_user_data(&member.assignment))
+    }
+
     /// The members with their current assignments. `None` if an assignment isn't in the consumers' format.
     pub(crate) fn migrating_members(&self) -> Option<Vec<MigratingMember>> {
         let migrant = |member: &ClassicMember| {

@@ -10,6 +10,7 @@ use crate::classic::{Join, KNOWN_MEMBER_ID_FROM};
 use crate::coordinator::StepContext;
 use crate::migration::{self, CONSUMER, ClassicAssignment, ClassicMemberSettings};
 use crate::rebalance_history::RebalanceReason;
+use crate::settings::MigrationPolicy;
 use bytes::Bytes;
 use ringlog_base::ErrorCode;
 use ringlog_wire::Str;
@@ -25,6 +26,9 @@ impl ConsumerGroup {
         join: &Join<'_>,
         context: &mut StepContext<'_>,
     ) -> Result<JoinGroupResponse, ErrorCode> {
+        if context.settings.migration == MigrationPolicy::Disabled {
+            return Err(ErrorCode::InconsistentGroupProtocol);
+        }
         let request = join.request;
         let asks_for_id = request.member_id.is_empty();
         let id: Str = if asks_for_id { join.uuid.into() } else { request.member_id.detached() };

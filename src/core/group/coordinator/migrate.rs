@@ -12,6 +12,8 @@ use crate::settings::Now;
 use ringlog_base::ErrorCode;
 use ringlog_base::limits::GROUP_MEMBERS_MAX;
 
+const NOT_CONSUMERS: &str = "The group is not a consumer group.";
+
 /// What a group was before a heartbeat of the consumer protocol arrived.
 pub(super) enum PreviousGroup {
     /// There was no group of that name.
@@ -25,14 +27,24 @@ pub(super) enum PreviousGroup {
 impl GroupCoordinator {
     /// Converts a classic group with members to a consumer group, if the settings and the group allow it.
     pub(super) fn upgrade_to_consumer(&self, group: &ClassicGroup) -> Result<ConsumerGroup, HeartbeatError> {
-        let bound = self.settings.consumer_members_max.min(GROUP_MEMBERS_MAX);
-        let may = self.settings.migration.upgrades()
-            && group.has_consumer_protocol_type()
-            && group.member_count() <= bound;
-        let upgraded = group.migrating_members().filter(|_| may).and_then(|migrating_members| {
-            ConsumerGroup::from_classic(group.id.clone(), group.generation(), migrating_members, &self.topics)
-        });
-        upgraded.ok_or((ErrorCode::GroupIdNotFound, "The group is not a consumer group."))
+        let upgraded = if !self.settings.migration.upgrades() {
+            Err("The group uses the classic protocol, and group.consumer.migration.policy allows no upgrade.")
+        } else if group.member_count() > self.settings.consumer_members_max.min(GROUP_MEMBERS_MAX) {
+            Err("The group uses the classic protocol, and has more members than a consumer group may have.")
+        } else if !group.has_consumer_protocol_type() {
+            Err(NOT_CONSUMERS)
+        } else if group.has_user_data() {
+            Err(
+                "The group uses the classic protocol, and an upgrade would lose the user data in its assignments. \
+                 Change to an assignor without user data first, or stop all members.",
+            )
+        } else {
+            let convert = |members| {
+                ConsumerGroup::from_classic(group.id.clone(), group.generation(), members, &self.topics)
+            };
+            group.migrating_members().and_then(convert).ok_or(NOT_CONSUMERS)
+        };
+        upgraded.map_err(|why| (ErrorCode::GroupIdNotFound, why))
     }
 
     /// Writes the first records of a group that has just become a consumer group.

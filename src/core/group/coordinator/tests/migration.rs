@@ -234,3 +234,35 @@ fn a_tool_removes_members_of_the_consumer_protocol() {
     assert_eq!(bench.leave(&[("dynamic", None)]), [ErrorCode::None]);
     assert_eq!(bench.group_types(), ["classic"]);
 }
+
+#[test]
+fn a_group_whose_assignments_have_user_data_is_not_upgraded() {
+    for (assignment, expected) in [
+        (&b"\0\0\0\0\0\0\0\0\0\x01x"[..], ErrorCode::GroupIdNotFound),
+        (&b"\0\0\0\0\0\0\0\0\0\0"[..], ErrorCode::None),
+    ] {
+        let mut bench = Bench::with_topics(&["t"]);
+        let question = bench.join_with(3, joins("", &Owned::new()));
+        bench.gather();
+        let joined = bench.joined(question);
+        bench.sync(&joined.member_id, joined.generation_id, &[(&joined.member_id, assignment)]);
+        assert_eq!(bench.heartbeat_error(first("new")), expected);
+        bench.leave(&[(&joined.member_id, None)]);
+        assert_eq!(
+            bench.heartbeat_error(first("new")),
+            ErrorCode::None,
+            "an empty group has nothing to lose"
+        );
+    }
+}
+
+#[test]
+fn no_classic_member_joins_a_consumer_group_if_migration_is_disabled() {
+    let mut bench = Bench::with_topics(&["t"]);
+    let settings = GroupSettings { migration: MigrationPolicy::Disabled, ..GroupSettings::default() };
+    bench.coordinator.set_settings(settings);
+    bench.consumer_heartbeat(first("a"));
+    let question = bench.join_with(3, joins("", &Owned::new()));
+    assert_eq!(code(bench.joined(question).error_code), ErrorCode::InconsistentGroupProtocol);
+    assert_eq!(bench.consumer_group().member_count(), 1);
+}
