@@ -39,6 +39,14 @@ impl ConsumerGroup {
         if !self.supports(&request.protocol_type, &protocols) {
             return Err(ErrorCode::InconsistentGroupProtocol);
         }
+        if asks_for_id && join.instance().is_none() && join.version >= KNOWN_MEMBER_ID_FROM {
+            return Ok(JoinGroupResponse {
+                error_code: ErrorCode::MemberIdRequired.code(),
+                member_id: id,
+                protocol_name: None,
+                ..Default::default()
+            });
+        }
         // A consumer sends the same subscription with each of its protocols, so the first is enough.
         let Some(subscription) = protocols.first().and_then(|(_, bytes)| migration::subscription(bytes))
         else {
@@ -48,14 +56,6 @@ impl ConsumerGroup {
         let metadata_bytes: usize = protocols.iter().map(|(name, bytes)| name.len() + bytes.len()).sum();
         if 2 * metadata_bytes > context.settings.record_bytes_max {
             return Err(ErrorCode::InvalidRequest);
-        }
-        if asks_for_id && join.instance().is_none() && join.version >= KNOWN_MEMBER_ID_FROM {
-            return Ok(JoinGroupResponse {
-                error_code: ErrorCode::MemberIdRequired.code(),
-                member_id: id,
-                protocol_name: None,
-                ..Default::default()
-            });
         }
         let texts = [join.instance(), subscription.rack_id.as_deref(), Some(&id), Some(&join.client.id)];
         let texts: usize = texts.into_iter().flatten().map(str::len).sum();

@@ -6,6 +6,7 @@ use crate::call::{GroupReply, ReplyTo};
 use crate::classic::{ClassicGroup, Join, join_error, sync_error};
 use crate::settings::Now;
 use ringlog_base::ErrorCode;
+use ringlog_wire::Str;
 use ringlog_wire::generated::leave_group_response::MemberResponse;
 use ringlog_wire::generated::{
     HeartbeatRequest, HeartbeatResponse, LeaveGroupRequest, LeaveGroupResponse, SyncGroupRequest,
@@ -29,7 +30,8 @@ impl GroupCoordinator {
             Some(Group::Consumer(_)) | None => true,
             Some(Group::Classic(_)) => false,
             Some(Group::Share(_)) => {
-                return self.answer(reply_to, refuse(ErrorCode::InconsistentGroupProtocol));
+                let refusal = join_error(Str::EMPTY, ErrorCode::InconsistentGroupProtocol);
+                return self.answer(reply_to, GroupReply::Join(refusal));
             }
         };
         if is_new && !request.member_id.is_empty() {
@@ -67,7 +69,7 @@ impl GroupCoordinator {
         let joined = self.step_consumer(id, now, |group, context| group.join(join, context));
         let outcome = joined.unwrap_or(Err(ErrorCode::UnknownMemberId));
         self.downgrade_if_classic(id, now);
-        let response = outcome.unwrap_or_else(|error| join_error(request.member_id.clone(), error));
+        let response = outcome.unwrap_or_else(|error| join_error(Str::EMPTY, error));
         self.answer(reply_to, GroupReply::Join(response));
     }
 

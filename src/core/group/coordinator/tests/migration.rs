@@ -266,3 +266,17 @@ fn no_classic_member_joins_a_consumer_group_if_migration_is_disabled() {
     assert_eq!(code(bench.joined(question).error_code), ErrorCode::InconsistentGroupProtocol);
     assert_eq!(bench.consumer_group().member_count(), 1);
 }
+
+#[test]
+fn a_classic_member_gets_its_id_before_its_subscription_is_read() {
+    let mut bench = Bench::with_topics(&["t"]);
+    bench.consumer_heartbeat(first("a"));
+    let protocols = vec![JoinGroupRequestProtocol { name: "range".into(), metadata: Bytes::new() }];
+    for (member, error, has_id) in
+        [("", ErrorCode::MemberIdRequired, true), ("b", ErrorCode::InconsistentGroupProtocol, false)]
+    {
+        let question = bench.join_with(9, JoinGroupRequest { protocols: protocols.clone(), ..join(member) });
+        let joined = bench.joined(question);
+        assert_eq!((code(joined.error_code), !joined.member_id.is_empty()), (error, has_id));
+    }
+}
