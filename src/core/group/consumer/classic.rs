@@ -32,7 +32,7 @@ impl ConsumerGroup {
         let request = join.request;
         let asks_for_id = request.member_id.is_empty();
         let id: Str = if asks_for_id { join.uuid.into() } else { request.member_id.detached() };
-        if self.is_full(&id, context) {
+        if self.is_full(&id, join.instance(), context) {
             return Err(ErrorCode::GroupMaxSizeReached);
         }
         let protocols = join.protocols();

@@ -208,10 +208,10 @@ impl ConsumerGroup {
     }
 
     /// Whether a new member would exceed the limits of the group. Existing members always have room.
-    pub(super) fn is_full(&self, member: &str, context: &StepContext<'_>) -> bool {
+    pub(super) fn is_full(&self, member: &str, instance: Option<&str>, context: &StepContext<'_>) -> bool {
         let bound = context.settings.consumer_members_max.min(GROUP_MEMBERS_MAX);
-        let bytes_max = group_bytes_max(context.settings.record_bytes_max);
-        !self.members.contains_key(member) && (self.members.len() >= bound || self.size >= bytes_max)
+        let is_known = self.members.contains_key(member) || instance.is_some_and(|it| self.instances.contains_key(it));
+        !is_known && (self.members.len() >= bound || self.size >= group_bytes_max(context.settings.record_bytes_max))
     }
 
     /// The member's state before this heartbeat. It is an existing member, a new member, or the static member that it
@@ -223,7 +223,7 @@ impl ConsumerGroup {
         context: &StepContext<'_>,
     ) -> Result<ConsumerMember, HeartbeatError> {
         let (request, joins) = (heartbeat.request, heartbeat.request.member_epoch == 0);
-        if self.is_full(&heartbeat.member, context) {
+        if self.is_full(&heartbeat.member, request.instance_id.as_deref(), context) {
             return Err(GROUP_FULL);
         }
         if request.instance_id.is_none() {

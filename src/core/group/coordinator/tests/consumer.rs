@@ -541,3 +541,12 @@ fn a_regular_expression_matches_only_topics_that_the_client_may_describe() {
     let allowed = bench.heartbeat_after_job(next("a", joined.member_epoch, &owned));
     assert_eq!(share(&allowed).expect("a new share").len(), 12);
 }
+
+#[test]
+fn a_static_member_returns_to_a_full_group() {
+    let mut bench = Bench::with_topics(&["t"]);
+    bench.coordinator.set_settings(GroupSettings { consumer_members_max: 1, ..GroupSettings::default() });
+    bench.join_and_leave_as_static_member();
+    assert_eq!(bench.heartbeat_error(first("other")), ErrorCode::GroupMaxSizeReached);
+    assert_eq!(bench.heartbeat_error(first_of_static_member("new")), ErrorCode::None);
+}
