@@ -18,7 +18,7 @@ pub enum RebalanceReason {
     /// A known member rejoined: it changed its subscription, it leads the group and asked for a new rebalance, or it is
     /// a static member that restarted.
     Rejoined,
-    /// A member changed its subscription.
+    /// A member changed its subscription, or the assignor that the group prefers.
     SubscriptionChanged,
     /// A member left.
     Left,

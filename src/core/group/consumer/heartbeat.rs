@@ -2,6 +2,7 @@
 
 use super::assign::ASSIGNORS;
 use super::reconcile::ReportedPartitions;
+use super::target_assignment::preferred_assignor;
 use super::{
     ConsumerGroup, ConsumerMember, FENCED_INSTANCE, GROUP_FULL, HeartbeatError, LEAVE_GROUP_MEMBER_EPOCH,
     LEAVE_GROUP_STATIC_MEMBER_EPOCH, MemberAssignment, NO_MEMORY, UNKNOWN_MEMBER,
@@ -184,7 +185,7 @@ impl ConsumerGroup {
         context: &mut StepContext<'_>,
     ) -> ConsumerMember {
         let is_new = !self.members.contains_key(&member.id);
-        let subscribes = is_new || before.names != member.names || before.regex != member.regex;
+        let assignor = (before.assignor != member.assignor).then(|| preferred_assignor(&self.members));
         if is_new || *before != member {
             context.out.records.push(self.member_record(&member));
             if let Some(instance) = &member.instance {
@@ -192,14 +193,25 @@ impl ConsumerGroup {
             }
             self.members.insert(member.id.clone(), member.clone());
         }
-        if subscribes {
+        let has_new_assignor = assignor.is_some_and(|old| old != preferred_assignor(&self.members));
+        let is_changed =
+            is_new || has_new_assignor || before.names != member.names || before.regex != member.regex;
+        if is_changed {
             context.out.causes.push(member.cause(if is_new {
                 RebalanceReason::Joined
             } else {
                 RebalanceReason::SubscriptionChanged
             }));
         }
-        self.refresh_subscriptions(subscribes, context);
+        // A regular expression that nobody has used yet adds no topics until it is matched.
+        let regex_counts = before.regex.is_some()
+            || member.regex.as_ref().is_some_and(|regex| self.matches.contains_key(regex));
+        let needs_epoch = has_new_assignor
+            || before.names != member.names
+            || before.regex != member.regex && regex_counts
+            // An upgraded group may have no generation yet, and a heartbeat with epoch 0 would mean to join.
+            || self.epoch == 0;
+        self.refresh_subscriptions(is_changed, needs_epoch, context);
         self.order_matching(client, context);
         self.update_target_assignment(context);
         let member = self.reconcile(member, owned, context);

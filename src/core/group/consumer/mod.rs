@@ -29,7 +29,7 @@ use ringlog_base::{ErrorCode, TopicId};
 use ringlog_wire::Str;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use target_assignment::SeenTopics;
+use target_assignment::{HASH_OF_NO_TOPICS, SeenTopics};
 
 /// An assignment: partitions by topic.
 pub(super) type MemberAssignment = BTreeMap<TopicId, BTreeSet<i32>>;
@@ -233,7 +233,7 @@ impl ConsumerMember {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ConsumerGroup {
     pub(super) id: Str,
-    /// The group epoch. Every change of members, subscriptions or subscribed topics increases it.
+    /// The group epoch. Every change that may lead to another assignment increases it.
     epoch: i32,
     /// The group epoch for which the target assignment was last computed.
     assignment_epoch: i32,
@@ -260,9 +260,15 @@ pub(super) struct ConsumerGroup {
 
 impl ConsumerGroup {
     pub(super) fn new(id: Str) -> Self {
-        // As in Kafka, a new group starts at epoch 1, and the first join increases the group epoch. If the first
-        // assignment is computed in the background, the member has epoch 1 until then.
-        let mut group = ConsumerGroup { id, epoch: 1, assignment_epoch: 1, ..ConsumerGroup::default() };
+        // As in Kafka, a new group starts at epoch 1, and its first topics increase the group epoch. If they or the
+        // first assignment are computed in the background, the member has epoch 1 until then.
+        let mut group = ConsumerGroup {
+            id,
+            epoch: 1,
+            assignment_epoch: 1,
+            metadata_hash: HASH_OF_NO_TOPICS,
+            ..ConsumerGroup::default()
+        };
         group.recount();
         group
     }

@@ -16,6 +16,8 @@ use std::sync::Arc;
 /// by a background job.
 const SHARD_LOOKUPS_MAX: usize = 20_000;
 
+pub(super) const HASH_OF_NO_TOPICS: i64 = 0xcbf2_9ce4_8422_2325_u64.cast_signed();
+
 /// The cluster's topics as the group last saw them. They aren't stored, so they are ignored when groups are compared
 /// for equality.
 #[derive(Clone, Debug, Default)]
@@ -78,8 +80,14 @@ impl ConsumerGroup {
         !self.matching.exists() && !self.matched_topics.is_same(&self.seen_topics)
     }
 
-    /// Compares the subscriptions with the cluster's topics, and increases the group epoch if anything has changed.
-    pub(super) fn refresh_subscriptions(&mut self, subscribes: bool, context: &mut StepContext<'_>) {
+    /// Compares the subscriptions with the cluster's topics, and increases the group epoch if those have changed.
+    /// `subscribes` says that a member has changed, and `needs_epoch` that this affects the assignment.
+    pub(super) fn refresh_subscriptions(
+        &mut self,
+        subscribes: bool,
+        needs_epoch: bool,
+        context: &mut StepContext<'_>,
+    ) {
         // New topics and partitions enlarge the assignments, so ignore them while the group has no memory to grow.
         if !subscribes && (self.seen_topics.is(context.topics) || !context.ledger.has_room(&self.id, 1)) {
             return;
@@ -89,7 +97,7 @@ impl ConsumerGroup {
             self.matched_topics = SeenTopics::default();
         }
         let hash = self.hash_subscribed_topics(context.topics);
-        if subscribes || hash != self.metadata_hash {
+        if needs_epoch || hash != self.metadata_hash {
             if !subscribes {
                 context.out.causes.push(RebalanceCause::without_member(RebalanceReason::TopicsChanged));
             }
@@ -237,7 +245,7 @@ impl ConsumerGroup {
         let mut read: Vec<&Str> = named.into_iter().chain(matched).flatten().collect();
         read.sort();
         read.dedup();
-        let mut hash = 0xcbf2_9ce4_8422_2325_u64;
+        let mut hash = HASH_OF_NO_TOPICS.cast_unsigned();
         let mut add = |bytes: &[u8]| {
             for byte in bytes {
                 hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);

@@ -179,7 +179,7 @@ fn descriptions_follow_the_topics() {
     let share_of_t = share(&bench.heartbeat_after_job(request)).expect("a share");
     assert_eq!(share_of_t.len(), 6);
     bench.step(GroupEvent::Specific(TopicChange::Updated(topics(&["t", "u", "tu"]))));
-    let both = share(&bench.heartbeat_after_job(next("a", 3, &share_of_t))).expect("a new share");
+    let both = share(&bench.heartbeat_after_job(next("a", 2, &share_of_t))).expect("a new share");
     assert_eq!(both.len(), 12, "the whole name must match");
     assert!(both.iter().all(|(topic, _)| [id("t"), id("u")].contains(topic)));
 }
@@ -549,4 +549,40 @@ fn a_static_member_returns_to_a_full_group() {
     bench.join_and_leave_as_static_member();
     assert_eq!(bench.heartbeat_error(first("other")), ErrorCode::GroupMaxSizeReached);
     assert_eq!(bench.heartbeat_error(first_of_static_member("new")), ErrorCode::None);
+}
+
+#[test]
+fn a_new_epoch_begins_when_most_members_prefer_another_assignor() {
+    let mut bench = Bench::with_topics(&["t"]);
+    let mut restart = |pod: &str, assignor: &str| {
+        let request = ConsumerGroupHeartbeatRequest {
+            instance_id: Some(pod.into()),
+            server_assignor: Some(assignor.into()),
+            ..first(&format!("{pod}-{assignor}"))
+        };
+        let epoch = bench.consumer_heartbeat(request.clone()).member_epoch;
+        bench.consumer_heartbeat(ConsumerGroupHeartbeatRequest { member_epoch: -2, ..request });
+        epoch
+    };
+    assert_eq!(["a", "b", "c"].map(|pod| restart(pod, "uniform")), [2, 3, 4]);
+    assert_eq!(["a", "b", "c"].map(|pod| restart(pod, "range")), [4, 5, 5]);
+}
+
+#[test]
+fn a_new_regular_expression_begins_one_epoch() {
+    let mut bench = Bench::with_topics(&["t"]);
+    let request = |member| ConsumerGroupHeartbeatRequest {
+        subscribed_topic_names: None,
+        subscribed_topic_regex: Some("t.*".into()),
+        ..first(member)
+    };
+    assert_eq!(bench.consumer_heartbeat(request("a")).member_epoch, 1);
+    let before = bench.coordinator.groups.clone();
+    bench.jobs.clear();
+    bench.restart();
+    assert_eq!(bench.coordinator.groups, before, "the log holds a group that is in its first epoch");
+    bench.step(GroupEvent::Specific(TopicChange::Updated(topics(&["t"]))));
+    let matched = bench.heartbeat_after_job(next("a", 1, &BTreeSet::new()));
+    assert_eq!((matched.member_epoch, share(&matched).expect("a share").len()), (2, 6));
+    assert_eq!(bench.consumer_heartbeat(request("b")).member_epoch, 3, "its topics are known");
 }

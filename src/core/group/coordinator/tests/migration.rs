@@ -280,3 +280,11 @@ fn a_classic_member_gets_its_id_before_its_subscription_is_read() {
         assert_eq!((code(joined.error_code), !joined.member_id.is_empty()), (error, has_id));
     }
 }
+
+#[test]
+fn no_member_gets_epoch_0_from_a_classic_group_without_a_generation() {
+    let mut bench = Bench::with_topics(&["t"]);
+    bench.join_with(3, joins("", &Owned::new()));
+    let request = ConsumerGroupHeartbeatRequest { subscribed_topic_names: Some(Vec::new()), ..first("new") };
+    assert_eq!(bench.consumer_heartbeat(request).member_epoch, 1);
+}
