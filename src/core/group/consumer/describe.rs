@@ -19,12 +19,7 @@ impl ConsumerGroup {
             let topic_name = topics.name(*id)?.clone();
             Some(TopicPartitions { topic_id: *id, topic_name, partitions })
         };
-        let assigned = |member: &ConsumerMember| {
-            let topic_partitions =
-                member.assigned.iter().filter_map(|(id, held)| own(id, held.keys().copied().collect()));
-            Assignment { topic_partitions: topic_partitions.collect() }
-        };
-        let target = |assignment: &MemberAssignment| {
+        let named = |assignment: &MemberAssignment| {
             let topic_partitions =
                 assignment.iter().filter_map(|(id, set)| own(id, set.iter().copied().collect()));
             Assignment { topic_partitions: topic_partitions.collect() }
@@ -39,8 +34,8 @@ impl ConsumerGroup {
             client_host: member.client_host.clone(),
             subscribed_topic_names: member.names.iter().cloned().collect(),
             subscribed_topic_regex: Some(member.regex.clone().unwrap_or_default()),
-            assignment: assigned(member),
-            target_assignment: target(self.targets.get(&member.id).unwrap_or(&empty)),
+            assignment: named(&member.held()),
+            target_assignment: named(self.targets.get(&member.id).unwrap_or(&empty)),
             member_type: if member.classic.is_some() { CLASSIC_MEMBER } else { CONSUMER_MEMBER },
         };
         DescribedGroup {
@@ -52,5 +47,16 @@ impl ConsumerGroup {
             members: self.members.values().map(member).collect(),
             ..Default::default()
         }
+    }
+}
+
+impl ConsumerMember {
+    /// A member holds a partition until it has revoked it. Tools show by this who blocks a rebalance.
+    fn held(&self) -> MemberAssignment {
+        let mut held = MemberAssignment::new();
+        for (topic, partitions) in self.assigned.iter().chain(&self.revoking) {
+            held.entry(*topic).or_default().extend(partitions.keys());
+        }
+        held
     }
 }

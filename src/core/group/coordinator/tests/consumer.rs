@@ -586,3 +586,15 @@ fn a_new_regular_expression_begins_one_epoch() {
     assert_eq!((matched.member_epoch, share(&matched).expect("a share").len()), (2, 6));
     assert_eq!(bench.consumer_heartbeat(request("b")).member_epoch, 3, "its topics are known");
 }
+
+#[test]
+fn a_member_is_described_with_the_partitions_that_it_has_yet_to_revoke() {
+    let mut bench = Bench::with_topics(&["t"]);
+    let all = share(&bench.consumer_heartbeat(first("a"))).expect("a share");
+    bench.consumer_heartbeat(first("b"));
+    assert_eq!(share(&bench.consumer_heartbeat(next("a", 2, &all))).expect("a share").len(), 3);
+    let a = &bench.consumer_group().describe(&topics(&["t"])).members[0];
+    assert_eq!(a.assignment.topic_partitions.len(), 1);
+    assert_eq!(a.assignment.topic_partitions[0].partitions, [0, 1, 2, 3, 4, 5]);
+    assert_eq!(a.target_assignment.topic_partitions[0].partitions.len(), 3);
+}
