@@ -40,6 +40,7 @@ pub const CREATE_TOPICS_THROTTLED: Call = Call(19, 5);
 pub const DELETE_TOPICS: Call = Call(20, 5);
 pub const DELETE_RECORDS: Call = Call(21, 2);
 pub const INIT_PRODUCER_ID: Call = Call(22, 4);
+pub const OFFSET_FOR_LEADER_EPOCH: Call = Call(23, 4);
 /// Produce, in the version for clients that send AddPartitionsToTxn themselves.
 pub const PRODUCE_TXN_V1: Call = Call(0, 11);
 pub const ADD_PARTITIONS_TO_TXN: Call = Call(24, 3);

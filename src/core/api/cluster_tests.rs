@@ -183,8 +183,12 @@ fn consumers_are_sent_to_a_replica_in_their_rack_if_configured() {
 fn only_debugging_tools_list_offsets_of_followers() {
     let mut fixture = fixture();
     fixture.partitions = |call| match call.op {
-        PartitionOp::ListOffset { .. } => PartitionReply::Offset {
-            error: ErrorCode::None,
+        PartitionOp::ListOffset { any_replica, .. } => PartitionReply::Offset {
+            error: if any_replica || call.partition.partition.0 == 0 {
+                ErrorCode::None
+            } else {
+                ErrorCode::NotLeaderOrFollower
+            },
             timestamp: -1,
             offset: 5,
             leader_epoch: ringlog_base::LeaderEpoch(0),
@@ -201,7 +205,7 @@ fn only_debugging_tools_list_offsets_of_followers() {
         response.topics[0].partitions.iter().map(|one| one.error_code).collect()
     };
     assert_eq!(ask(-1), [0, NOT_LEADER, NOT_LEADER, NOT_LEADER]);
-    assert_eq!(ask(-2), [0; 4]);
+    assert_eq!(ask(-2), [0, 0, NOT_LEADER, NOT_LEADER], "the broker has two of the replicas");
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! tiered and -6 (v11) earliest pending upload. In a version that doesn't have it yet, a special timestamp is error 35
 //! for that partition (`docs/kafka-behaviour.md`, row 94).
 
-use super::{Api, Authorized, Context, Plan, authorize_topics, resolve_by_name, resolve_led_by_name};
+use super::{Api, Authorized, Context, Plan, authorize_topics, resolve_replica_by_name};
 use crate::steps;
 use ringlog_base::{ErrorCode, LeaderEpoch, PartitionIndex};
 use ringlog_replica::call::{PartitionCall, PartitionOp, PartitionReply};
@@ -56,8 +56,7 @@ fn look_up(
     read_committed: bool,
 ) -> Plan {
     let version = context.header.version;
-    // Debugging tools may ask any replica, other clients only the leader.
-    let find = if replica_id == DEBUGGING { resolve_by_name } else { resolve_led_by_name };
+    let any_replica = replica_id == DEBUGGING;
     let (mut calls, mut called) = (Vec::new(), BTreeSet::new());
     let mut topics = Vec::with_capacity(authorized.len());
     for (topic, access) in authorized {
@@ -75,7 +74,7 @@ fn look_up(
                 continue;
             }
             let index = PartitionIndex(asked.partition_index);
-            let found = access.and_then(|()| find(context, &topic.name, index));
+            let found = access.and_then(|()| resolve_replica_by_name(context, &topic.name, index));
             let call = match found {
                 Err(error) => {
                     answer.error_code = error.code();
@@ -94,7 +93,12 @@ fn look_up(
                 Ok(partition) => {
                     let current_leader_epoch = LeaderEpoch(asked.current_leader_epoch);
                     let timestamp = asked.timestamp;
-                    let op = PartitionOp::ListOffset { current_leader_epoch, timestamp, read_committed };
+                    let op = PartitionOp::ListOffset {
+                        current_leader_epoch,
+                        timestamp,
+                        read_committed,
+                        any_replica,
+                    };
                     calls.push(PartitionCall { partition, op });
                     Some(calls.len() - 1)
                 }

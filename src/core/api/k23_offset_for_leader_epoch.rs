@@ -4,7 +4,7 @@
 //! and for -1, the response is (-1, -1) without an error (`docs/kafka-behaviour.md`, row 98). There are no deviations
 //! from Apache Kafka.
 
-use super::{Api, Context, Plan, resolve_led_by_name};
+use super::{Api, Context, Plan, resolve_replica_by_name};
 use crate::steps;
 use ringlog_base::{ErrorCode, LeaderEpoch, PartitionIndex};
 use ringlog_replica::call::{PartitionCall, PartitionOp, PartitionReply};
@@ -33,7 +33,7 @@ fn plan_decoded(context: &Context<'_>, request: OffsetForLeaderEpochRequest) -> 
         let mut partitions = Vec::with_capacity(topic.partitions.len());
         for asked in topic.partitions {
             let index = PartitionIndex(asked.partition);
-            let found = access.and_then(|()| resolve_led_by_name(context, &topic.topic, index));
+            let found = access.and_then(|()| resolve_replica_by_name(context, &topic.topic, index));
             let pending = found.map(|partition| {
                 let current_leader_epoch = LeaderEpoch(asked.current_leader_epoch);
                 let op =

@@ -118,6 +118,17 @@ fn resolve_led_by_name(
     resolve_led(context, name, TopicId::ZERO, false, index).map(|(_, key)| key)
 }
 
+/// Finds a partition of which this broker has a replica. The replica checks the client's leader epoch, and then its
+/// own role.
+fn resolve_replica_by_name(
+    context: &Context<'_>,
+    name: &Str,
+    index: PartitionIndex,
+) -> Result<TopicPartition, ErrorCode> {
+    let key = resolve_by_name(context, name, index)?;
+    if has_replica(context, key) { Ok(key) } else { Err(ErrorCode::NotLeaderOrFollower) }
+}
+
 /// Like `resolve`, by topic name.
 fn resolve_by_name(
     context: &Context<'_>,

@@ -24,6 +24,8 @@ pub enum PartitionOp {
         timestamp: i64,
         /// Stop at the last stable offset instead of the high watermark.
         read_committed: bool,
+        /// A debugging tool asks. A follower answers it too, and the latest offset is the end of the replica's log.
+        any_replica: bool,
     },
     /// Advance the log start offset. -1 means up to the high watermark.
     DeleteRecords {

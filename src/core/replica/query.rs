@@ -29,6 +29,16 @@ impl Replica {
         }
     }
 
+    /// Checks a request that only the leader answers. The epoch comes first, because its error tells the client whose
+    /// metadata is out of date.
+    ///
+    /// # Errors
+    /// As `check_epoch`, and `NotLeaderOrFollower`.
+    pub fn check_leader(&self, current: LeaderEpoch) -> Result<(), ErrorCode> {
+        self.check_epoch(current)?;
+        if self.is_serving() { Ok(()) } else { Err(ErrorCode::NotLeaderOrFollower) }
+    }
+
     /// A reply without records, with this partition's current offsets.
     #[must_use]
     pub fn read_reply(&self, read_committed: bool) -> ReadReply {

@@ -8,6 +8,8 @@ mod absent;
 mod consumer;
 mod faults;
 #[cfg(test)]
+mod followers;
+#[cfg(test)]
 mod full_disks;
 mod hanging_disks;
 mod health;

@@ -35,6 +35,8 @@ impl Needs {
             // These calls don't require leadership. Produce is included so that a follower records the batches it
             // rejects (`Partition::rejection`).
             PartitionOp::Describe | PartitionOp::Producers | PartitionOp::Produce(_) => Needs::Replica,
+            // The replica checks its role itself, after the client's leader epoch.
+            PartitionOp::ListOffset { .. } | PartitionOp::EpochEnd { .. } => Needs::Replica,
             PartitionOp::Mark(_) => Needs::Room,
             _ => Needs::Leader,
         }
@@ -149,8 +151,9 @@ impl<B: BrokerRuntime> Partitions<B> {
                 size_bytes: self.reader(key).size_bytes(),
                 log_start_offset: partition.replica.log_start(),
             }),
-            PartitionOp::ListOffset { current_leader_epoch, timestamp, read_committed } => {
-                let query = super::offsets::Query { current_leader_epoch, timestamp, read_committed };
+            PartitionOp::ListOffset { current_leader_epoch, timestamp, read_committed, any_replica } => {
+                let query =
+                    super::offsets::Query { current_leader_epoch, timestamp, read_committed, any_replica };
                 self.list_offset(partition, target, query)
             }
             PartitionOp::DeleteRecords { before, timeout_ms } => {
@@ -167,7 +170,7 @@ impl Calls<PartitionOp> {
 }
 
 fn epoch_end(partition: &Partition, current: LeaderEpoch, epoch: LeaderEpoch) -> PartitionReply {
-    match partition.replica.check_epoch(current) {
+    match partition.replica.check_leader(current) {
         Err(error) => PartitionReply::EpochEnd { error, epoch: LeaderEpoch(-1), end_offset: -1 },
         Ok(()) => {
             let (epoch, end_offset) = partition.replica.epoch_end(epoch);

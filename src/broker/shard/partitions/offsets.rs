@@ -25,6 +25,7 @@ pub(super) struct Query {
     pub(super) current_leader_epoch: LeaderEpoch,
     pub(super) timestamp: i64,
     pub(super) read_committed: bool,
+    pub(super) any_replica: bool,
 }
 
 /// A query that needs a search in the log.
@@ -80,22 +81,26 @@ impl<B: BrokerRuntime> Partitions<B> {
         CallTarget { key, to }: CallTarget,
         query: Query,
     ) -> CallOutcome {
-        let leader = &partition.replica;
-        if let Err(error) = leader.check_epoch(query.current_leader_epoch) {
+        let replica = &partition.replica;
+        let check = if query.any_replica { Replica::check_epoch } else { Replica::check_leader };
+        if let Err(error) = check(replica, query.current_leader_epoch) {
             return CallOutcome::Now(failed(error));
         }
         if query.timestamp != special::EARLIEST && query.timestamp != special::EARLIEST_LOCAL {
             // A new leader doesn't know yet which records of earlier leaders are committed (KIP-207).
-            if !leader.has_committed_epoch_start() {
+            if !query.any_replica && !replica.has_committed_epoch_start() {
                 return CallOutcome::Now(failed(ErrorCode::OffsetNotAvailable));
             }
         }
-        let upto = if query.read_committed { leader.last_stable_offset() } else { leader.high_watermark() };
-        let epoch_at = |offset| leader.epochs().epoch_at(offset).unwrap_or(leader.epoch());
+        let upto = if query.read_committed { replica.last_stable_offset() } else { replica.high_watermark() };
+        let epoch_at = |offset| replica.epochs().epoch_at(offset).unwrap_or(replica.epoch());
         let plan = match query.timestamp {
-            special::LATEST => return CallOutcome::Now(found(-1, upto, leader.epoch())),
+            special::LATEST if query.any_replica => {
+                return CallOutcome::Now(found(-1, replica.log_end(), replica.epoch()));
+            }
+            special::LATEST => return CallOutcome::Now(found(-1, upto, replica.epoch())),
             special::EARLIEST | special::EARLIEST_LOCAL => {
-                return CallOutcome::Now(found(-1, leader.log_start(), epoch_at(leader.log_start())));
+                return CallOutcome::Now(found(-1, replica.log_start(), epoch_at(replica.log_start())));
             }
             // There is no tiered storage.
             special::LATEST_TIERED | special::EARLIEST_PENDING_UPLOAD => {
@@ -103,7 +108,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             }
             special::MAX_TIMESTAMP => self.reader(key).plan_max_timestamp(upto),
             timestamp if timestamp >= 0 => {
-                self.reader(key).plan_timestamp(timestamp, leader.log_start(), upto)
+                self.reader(key).plan_timestamp(timestamp, replica.log_start(), upto)
             }
             _ => return CallOutcome::Now(failed(ErrorCode::UnsupportedVersion)),
         };

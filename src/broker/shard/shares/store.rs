@@ -90,6 +90,7 @@ impl<B: BrokerRuntime> Hosted<B> {
             current_leader_epoch: LeaderEpoch(-1),
             timestamp,
             read_committed: false,
+            any_replica: false,
         };
         match self.node.call_here(Call { partition: self.key, op }).await {
             PartitionReply::Offset { error: ErrorCode::None, offset, .. } => Ok(offset),
