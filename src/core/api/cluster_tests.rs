@@ -56,12 +56,17 @@ fn metadata_has_leaders_in_sync_and_offline_replicas() {
 }
 
 #[test]
-fn version_0_has_only_registered_brokers() {
+fn version_0_has_only_live_brokers() {
     let mut fixture = fixture();
+    let fenced = metadata(&mut fixture, 0);
     fixture.run(ringlog_cluster::Command::UnregisterBroker { id: ringlog_base::NodeId(3) });
-    let response = metadata(&mut fixture, 0);
-    let third = &response.topics[0].partitions[2];
-    assert_eq!((third.error_code, &third.replica_nodes), (ErrorCode::ReplicaNotAvailable.code(), &vec![2]));
+    for response in [fenced, metadata(&mut fixture, 0)] {
+        let third = &response.topics[0].partitions[2];
+        assert_eq!(
+            (third.error_code, &third.replica_nodes),
+            (ErrorCode::ReplicaNotAvailable.code(), &vec![2])
+        );
+    }
 }
 
 #[test]

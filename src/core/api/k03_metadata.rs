@@ -264,15 +264,18 @@ pub(super) fn shown_leader(context: &Context<'_>, entry: &PartitionEntry) -> (No
     }
 }
 
-/// Replicas whose broker is fenced or isn't registered.
-pub(super) fn offline(context: &Context<'_>, entry: &PartitionEntry) -> Vec<i32> {
-    let there = |id: NodeId| context.cluster.broker(id).is_some_and(|broker| !broker.fenced);
-    entry.replicas.iter().filter(|id| !there(**id)).map(|id| id.0).collect()
+fn is_live(context: &Context<'_>, id: NodeId) -> bool {
+    context.cluster.broker(id).is_some_and(|broker| !broker.fenced)
 }
 
-/// Returns the broker IDs for a replica list. Version 0 omits unregistered brokers, as Kafka does.
+/// Replicas whose broker is fenced or isn't registered.
+pub(super) fn offline(context: &Context<'_>, entry: &PartitionEntry) -> Vec<i32> {
+    entry.replicas.iter().filter(|id| !is_live(context, **id)).map(|id| id.0).collect()
+}
+
+/// Returns the broker IDs for a replica list. Version 0 omits offline replicas, as Kafka does.
 fn shown_nodes(context: &Context<'_>, nodes: &[NodeId]) -> Vec<i32> {
-    let shown = |id: &&NodeId| context.header.version > 0 || context.cluster.broker(**id).is_some();
+    let shown = |id: &&NodeId| context.header.version > 0 || is_live(context, **id);
     nodes.iter().filter(shown).map(|id| id.0).collect()
 }
 
