@@ -54,9 +54,10 @@ fn check_topics(context: &Context<'_>, request: OffsetFetchRequest) -> Plan {
             topic.name = known.map(|topic| topic.name.clone()).unwrap_or_default();
         }
         seen.remove_duplicates(group, &mut topic);
-        // A topic without a name was requested by an unknown ID.
-        let may_see =
-            topic.name.is_empty() || context.authorize_topic(AclOperation::Describe, &topic.name).is_ok();
+        let may_see = match topic.name.as_str() {
+            "" => context.header.version < IDS_FROM,
+            name => context.authorize_topic(AclOperation::Describe, name).is_ok(),
+        };
         (group, topic, may_see)
     };
     steps::map_many(context, topics, steps::MANY, check, move |context, topics| {
@@ -96,7 +97,7 @@ fn ask_coordinators(context: &Context<'_>, mut groups: Vec<AskedGroup>, stable: 
 
 /// One group of a request.
 struct AskedGroup {
-    /// The request without the topics that the client may not see.
+    /// The request without the topics that the client may not see, or whose ID is unknown.
     asked: OffsetFetchRequestGroup,
     hidden: Vec<OffsetFetchRequestTopics>,
 }
@@ -122,9 +123,10 @@ impl AskedGroup {
         if context.header.version >= IDS_FROM {
             identify_topics(context, asked, &mut group);
         }
-        group
-            .topics
-            .extend(hidden.iter().map(|topic| empty_topic(topic, ErrorCode::TopicAuthorizationFailed)));
+        group.topics.extend(hidden.iter().map(|topic| match topic.name.as_str() {
+            "" => empty_topic(topic, ErrorCode::UnknownTopicId),
+            _ => empty_topic(topic, ErrorCode::TopicAuthorizationFailed),
+        }));
         group
     }
 }

@@ -256,3 +256,18 @@ fn groups_are_listed_described_and_deleted() {
     let codes: Vec<_> = response.results.iter().map(|result| result.error_code).collect();
     assert_eq!(codes, [69, 0]);
 }
+
+#[test]
+fn offsets_of_unknown_topic_ids_come_last() {
+    let mut fixture = fixture();
+    let (known, unknown) = (fixture.topic("u"), ringlog_base::TopicId([9; 16]));
+    let topic =
+        |topic_id| OffsetFetchRequestTopics { topic_id, partition_indexes: vec![0], ..Default::default() };
+    let topics = Some(vec![topic(unknown), topic(known)]);
+    let groups = vec![OffsetFetchRequestGroup { group_id: "g".into(), topics, ..Default::default() }];
+    let response: OffsetFetchResponse =
+        fixture.ask(9, 10, &OffsetFetchRequest { groups, ..Default::default() }).message();
+    let errors =
+        response.groups[0].topics.iter().map(|topic| (topic.topic_id, topic.partitions[0].error_code));
+    assert_eq!(errors.collect::<Vec<_>>(), [(known, 0), (unknown, ErrorCode::UnknownTopicId.code())]);
+}
