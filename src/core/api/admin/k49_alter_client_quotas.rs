@@ -112,7 +112,11 @@ fn entity(parts: &[EntityData]) -> Result<QuotaEntity, CommandError> {
         };
         entity = entity.with(kind, EntityName::from(name));
     }
-    if entity.keys().is_empty() { Err(invalid("Invalid empty client quota entity")) } else { Ok(entity) }
+    match entity.keys() {
+        [] if parts.is_empty() => Err(invalid("Invalid empty client quota entity")),
+        [] => Err(invalid("Invalid quota entity combination: an ip has no user and no client-id")),
+        _ => Ok(entity),
+    }
 }
 
 #[cfg(test)]
@@ -163,7 +167,11 @@ mod tests {
             ),
             (IP, &[rate], "Invalid configuration key producer_byte_rate"),
             (&[("ip", Some("1.2.3"))], &[], "1.2.3 is not a valid IP or resolvable host."),
-            (&[("ip", None), ("user", None)], &[rate], "Invalid empty client quota entity"),
+            (
+                &[("ip", None), ("user", None)],
+                &[rate],
+                "Invalid quota entity combination: an ip has no user and no client-id",
+            ),
             (&[], &[rate], "Invalid empty client quota entity"),
             (&[("foo", None)], &[rate], "Unhandled client quota entity type: foo"),
             (&[("user", Some(""))], &[rate], "Empty user not supported"),
