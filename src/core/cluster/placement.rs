@@ -70,21 +70,24 @@ pub(super) fn place_replicas(
     let period = rotation_period(&ring);
     let mut loads: BTreeMap<NodeId, usize> = BTreeMap::new();
     existing.iter().flat_map(|entry| &entry.replicas).for_each(|id| *loads.entry(*id).or_default() += 1);
+    // The leader is the next broker in the rotation, regardless of its load and rack. All leaders count from the
+    // beginning, so that the followers can even out the load.
+    let leader_of = |partition: usize| (start + partition + period.map_or(0, |period| partition / period)) % ring.len();
+    let partitions = existing.len()..existing.len() + count;
+    partitions.clone().for_each(|partition| *loads.entry(ring[leader_of(partition)].id).or_default() += 1);
     let mut replicas_of = |partition: usize| {
         let turn = start + partition;
         let mut order: Vec<Candidate<'_>> = ring.clone();
-        order.rotate_left((turn + period.map_or(0, |period| partition / period)) % ring.len());
+        order.rotate_left(leader_of(partition));
         if let Some(others) = order.get_mut(1..).filter(|others| !others.is_empty()) {
             others.rotate_left(turn / ring.len() % others.len());
         }
         order.extend(&spare);
-        let mut chosen: Vec<Candidate<'_>> = Vec::with_capacity(factor);
-        // The leader is the next broker in the rotation, regardless of its load and rack.
-        choose(&mut chosen, &order[..1], 1, &mut loads);
+        let mut chosen = vec![order[0]];
         choose(&mut chosen, &order, factor, &mut loads);
         chosen.iter().map(|broker| broker.id).collect()
     };
-    Ok((existing.len()..existing.len() + count).map(&mut replicas_of).collect())
+    Ok(partitions.map(&mut replicas_of).collect())
 }
 
 /// The number of partitions after which the rotation of leaders skips a broker. `None` if it needn't skip.
@@ -307,6 +310,19 @@ mod tests {
         }
         let lists = place_replicas(&cluster(&even), &[], 30, 3, 0).unwrap();
         assert!((1..=6).all(|id| counts(&lists, id).0.abs_diff(15) <= 1), "{lists:?}");
+    }
+
+    #[test]
+    fn racks_of_equal_size_get_equal_numbers_of_replicas_on_each_broker() {
+        let racks = ["a", "b", "b", "a", "c", "c"];
+        let state = cluster(&(1..).zip(racks).map(|(id, rack)| (id, Some(rack), false)).collect::<Vec<_>>());
+        for start in 0..36 {
+            let mut lists = place_replicas(&state, &[], 18, 3, start).unwrap();
+            assert!((1..=6).all(|id| counts(&lists, id) == (9, 3)), "{lists:?}");
+            let entries: Vec<_> = lists.iter().map(|it| PartitionEntry::new(it.clone(), it.clone())).collect();
+            lists.extend(place_replicas(&state, &entries, 18, 3, start).unwrap());
+            assert!((1..=6).all(|id| counts(&lists, id) == (18, 6)), "{lists:?}");
+        }
     }
 
     #[test]
