@@ -72,7 +72,8 @@ pub(super) fn place_replicas(
     existing.iter().flat_map(|entry| &entry.replicas).for_each(|id| *loads.entry(*id).or_default() += 1);
     // The leader is the next broker in the rotation, regardless of its load and rack. All leaders count from the
     // beginning, so that the followers can even out the load.
-    let leader_of = |partition: usize| (start + partition + period.map_or(0, |period| partition / period)) % ring.len();
+    let leader_of =
+        |partition: usize| (start + partition + period.map_or(0, |period| partition / period)) % ring.len();
     let partitions = existing.len()..existing.len() + count;
     partitions.clone().for_each(|partition| *loads.entry(ring[leader_of(partition)].id).or_default() += 1);
     let mut replicas_of = |partition: usize| {
@@ -319,7 +320,8 @@ mod tests {
         for start in 0..36 {
             let mut lists = place_replicas(&state, &[], 18, 3, start).unwrap();
             assert!((1..=6).all(|id| counts(&lists, id) == (9, 3)), "{lists:?}");
-            let entries: Vec<_> = lists.iter().map(|it| PartitionEntry::new(it.clone(), it.clone())).collect();
+            let entries: Vec<_> =
+                lists.iter().map(|it| PartitionEntry::new(it.clone(), it.clone())).collect();
             lists.extend(place_replicas(&state, &entries, 18, 3, start).unwrap());
             assert!((1..=6).all(|id| counts(&lists, id) == (18, 6)), "{lists:?}");
         }

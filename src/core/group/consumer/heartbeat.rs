@@ -222,8 +222,11 @@ impl ConsumerGroup {
     /// Whether a new member would exceed the limits of the group. Existing members always have room.
     pub(super) fn is_full(&self, member: &str, instance: Option<&str>, context: &StepContext<'_>) -> bool {
         let bound = context.settings.consumer_members_max.min(GROUP_MEMBERS_MAX);
-        let is_known = self.members.contains_key(member) || instance.is_some_and(|it| self.instances.contains_key(it));
-        !is_known && (self.members.len() >= bound || self.size >= group_bytes_max(context.settings.record_bytes_max))
+        let is_known =
+            self.members.contains_key(member) || instance.is_some_and(|it| self.instances.contains_key(it));
+        !is_known
+            && (self.members.len() >= bound
+                || self.size >= group_bytes_max(context.settings.record_bytes_max))
     }
 
     /// The member's state before this heartbeat. It is an existing member, a new member, or the static member that it
