@@ -6,7 +6,7 @@
 //! | quota | request | held until |
 //! |---|---|---|
 //! | `request_percentage` | the first of a connection | the end of the pause that an open connection would get |
-//! | `producer_byte_rate` | the first Produce of a connection | the client, or its new connections alone, are within the quota |
+//! | `producer_byte_rate` | the first Produce of a connection, and each after a hang-up | the client, or its new connections alone, are within the quota |
 //! | `controller_mutation_rate` | versions that have no error for this quota | the client is within the quota |
 
 use super::connection::Connection;
@@ -46,13 +46,6 @@ pub(super) struct FirstRequests {
     has_produced: Cell<bool>,
 }
 
-impl FirstRequests {
-    /// Treats the next Produce as the first of its connection, so that a hang-up during a pause evades no quota.
-    pub(super) fn hold_next_produce(&self) {
-        self.has_produced.set(false);
-    }
-}
-
 /// The quotas for which a request may have to wait.
 struct Hold {
     /// The end of the pause for `request_percentage`.
@@ -90,7 +83,7 @@ pub(super) async fn hold<B: BrokerRuntime>(
         }
     }
     if let Some([all, first]) = &hold.produced
-        && requests.quota_use.exceeded_ms(all, requests.node.now().mono_ms) > 0
+        && requests.quota_use.nearly_exceeded_ms(all, requests.node.now().mono_ms) > 0
     {
         requests.count(first, frame.len() as f64);
     }
@@ -120,7 +113,11 @@ impl Hold {
         let [key_high, key_low, version_high, version_low] = *frame.first_chunk()?;
         let api_key = i16::from_be_bytes([key_high, key_low]);
         let is_first = !connection.first_requests.has_asked.replace(true);
-        let is_first_produce = api_key == PRODUCE && !connection.first_requests.has_produced.replace(true);
+        // A client that has hung up notices no pause, so each request that it has left behind counts as a first one.
+        let is_first_produce = api_key == PRODUCE
+            && (!connection.first_requests.has_produced.replace(true)
+                || connection.fetch.has_hung_up.get()
+                || connection.is_abandoned());
         let mutates = is_throttled_after_mutations(api_key, i16::from_be_bytes([version_high, version_low]));
         if !(is_first || is_first_produce || mutates) {
             return None;
@@ -141,7 +138,10 @@ impl Hold {
 
     fn time_left<B: BrokerRuntime>(&self, requests: &Requests<B>) -> Duration {
         let exceeded_ms = |limit| requests.quota_use.exceeded_ms(limit, requests.node.now().mono_ms);
-        let produced_ms = self.produced.iter().flatten().map(exceeded_ms).min();
+        // A request is counted after it has passed, so the last second of the burst is kept for those that are under way.
+        let produced_ms = self.produced.as_ref().map(|[all, first]| {
+            requests.quota_use.nearly_exceeded_ms(all, requests.node.now().mono_ms).min(exceeded_ms(first))
+        });
         let ms = produced_ms.max(self.mutations.as_ref().map(exceeded_ms)).unwrap_or(0);
         Duration::from_millis(ms).max(self.until.saturating_sub(requests.node.world().mono()))
     }

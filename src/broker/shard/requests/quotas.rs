@@ -71,6 +71,11 @@ impl QuotaUse {
     pub(super) fn exceeded_ms(&self, limit: &Limit, now_ms: u64) -> u64 {
         self.meters.borrow().throttle_ms(limit, 0.0, now_ms)
     }
+
+    /// The time in milliseconds until a client has a second of its quota left.
+    pub(super) fn nearly_exceeded_ms(&self, limit: &Limit, now_ms: u64) -> u64 {
+        self.meters.borrow().throttle_ms(limit, limit.rate, now_ms)
+    }
 }
 
 /// How long a consumer is throttled if its quota is free again in `exceeded_ms`, and its last `withheld` fetches got no
@@ -284,11 +289,8 @@ impl<B: BrokerRuntime> Requests<B> {
     pub(super) async fn wait_while_throttled(&self, connection: &Connection) {
         while let Some(until) = connection.throttled_until.get() {
             let pause = until.saturating_sub(self.node.world().mono());
-            if pause.is_zero() {
+            if pause.is_zero() || connection.is_abandoned() {
                 connection.throttled_until.set(None);
-            } else if connection.is_abandoned() {
-                connection.throttled_until.set(None);
-                connection.first_requests.hold_next_produce();
             } else {
                 or(self.node.world().sleep(pause), connection.abandoned()).await;
             }

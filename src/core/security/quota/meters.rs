@@ -15,9 +15,6 @@ const CLEANUP_MS: u64 = 10_000;
 /// larger burst would put its first minute noticeably above the quota.
 const CONSUMER_BURST_SECONDS: u64 = 2;
 
-/// New connections of a client that is over its quota may use this many seconds of the quota without waiting.
-const FIRST_REQUESTS_BURST_SECONDS: u64 = 1;
-
 /// Identifies one meter: the client and the quota that it measures. Clients choose their names, so names are truncated
 /// to `MEASURED_NAME_BYTES_MAX`; names that are equal up to there share a meter.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,7 +55,8 @@ enum Meter {
 impl Meter {
     fn new(id: &MeterId) -> Self {
         match id.key {
-            _ if id.is_for_first_requests => Meter::Bucket(TokenBucket::new(FIRST_REQUESTS_BURST_SECONDS)),
+            // This meter is used only while the client's quota is exceeded, so the client has had its burst.
+            _ if id.is_for_first_requests => Meter::Bucket(TokenBucket::new(0)),
             QuotaKey::ProducerByteRate | QuotaKey::ControllerMutationRate => {
                 Meter::Bucket(TokenBucket::new(WINDOW_SECONDS))
             }
