@@ -17,7 +17,7 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One connection's deadlines, on the shard's clock.
 pub(crate) struct Deadlines {
-    fd: RawFd,
+    pub(super) fd: RawFd,
     /// Position in `ConnectionTable::connections`.
     index: Cell<usize>,
     /// The end of the current wait for data, or for a connection attempt.

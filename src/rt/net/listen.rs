@@ -36,7 +36,7 @@ const LOGIN_SHARE: usize = 16;
 /// What an operator can do about each limit on connections.
 pub(super) const MEMORY_LIMIT: &str =
     "the user who has the most loses one; memory.bytes and shards bound them";
-const DESCRIPTOR_LIMIT: &str = "`ulimit -n` and LimitNOFILE= bound them";
+pub(super) const DESCRIPTOR_LIMIT: &str = "`ulimit -n` and LimitNOFILE= bound them";
 
 /// Length of the accept queue; the kernel caps it at `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
@@ -271,7 +271,7 @@ impl AcceptLoop {
         }
         senders.iter().for_each(|sender| sender.send(AcceptEvent::Listening));
         let mut next = 0;
-        let descriptor_max = self.descriptor_max();
+        let descriptor_max = if self.admission.is_some() { client_descriptor_max() } else { i32::MAX };
         let mut next_call_for_room = Instant::now();
         self.stop.arm();
         while !sys::wait_for_either(self.socket.as_raw_fd(), self.stop.eventfd().as_raw_fd()) {
@@ -310,13 +310,19 @@ impl AcceptLoop {
             }
         }
     }
+}
 
-    /// The highest file descriptor that a client's connection may have. Higher descriptors are reserved for peers and
-    /// for files, because a log that can't create its next segment accepts no records.
-    fn descriptor_max(&self) -> i32 {
-        let limit = i32::try_from(descriptors_max()).unwrap_or(i32::MAX);
-        if self.admission.is_some() { limit - (limit / 4).min(RESERVED_DESCRIPTORS) } else { limit }
-    }
+/// The highest file descriptor that a client's connection may have. Higher descriptors are reserved for peers and for
+/// files, because a log that can't create its next segment accepts no records.
+fn client_descriptor_max() -> i32 {
+    let limit = i32::try_from(descriptors_max()).unwrap_or(i32::MAX);
+    limit - (limit / 4).min(RESERVED_DESCRIPTORS)
+}
+
+/// A client with a higher file descriptor stays only if another user has more connections, and loses one.
+pub(super) fn crowded_descriptor() -> i32 {
+    let max = client_descriptor_max();
+    max - max / LOGIN_SHARE as i32
 }
 
 /// The connection was refused and must be closed.

@@ -116,6 +116,7 @@ pub(super) struct NetShard {
     connections: ConnectionTable,
     strangers: Rc<Strangers>,
     limits: NetLimits,
+    crowded_descriptor: i32,
     turn_start: Cell<Duration>,
     /// Bytes that peers haven't accepted yet.
     unsent_bytes: Cell<usize>,
@@ -154,6 +155,7 @@ impl NetShard {
             strangers: Strangers::new(limits.unreserved_bytes_max),
             lacks_kernel_tls: Cell::new(false),
             limits,
+            crowded_descriptor: listen::crowded_descriptor(),
             turn_start: Cell::new(Duration::ZERO),
             unsent_bytes: Cell::new(0),
             memory_short_until: Cell::new(Duration::ZERO),
@@ -177,8 +179,13 @@ impl NetShard {
 
     /// Counts a client's connection towards its user's share of the connections.
     fn count_connection(&self, connection: &Deadlines, user: Holder) {
-        if self.connections.count_for(connection, user, self.limits.connections_max) {
-            self.count_refused_connection(listen::MEMORY_LIMIT);
+        // The kernel assigns the lowest free descriptor, so a high number means that few are left.
+        let (max, advice) = match connection.fd > self.crowded_descriptor {
+            true => (0, listen::DESCRIPTOR_LIMIT),
+            false => (self.limits.connections_max, listen::MEMORY_LIMIT),
+        };
+        if self.connections.count_for(connection, user, max) {
+            self.count_refused_connection(advice);
         }
     }
 
