@@ -167,10 +167,21 @@ fn of_condition(facts: &Facts, id: i32, condition: &Condition) -> Option<Finding
             format!("When the maintenance is over: `ringlog cluster maintenance off {id}`."),
         ),
         Condition::MemoryFull { pool, limit_bytes } => Kind::Memory.error(
-            format!("The memory pool \"{pool}\" of broker {id} ({}) has no room for some clients.", size(*limit_bytes)),
+            format!(
+                "The memory pool \"{pool}\" of broker {id} ({}) has no room for some clients.",
+                size(*limit_bytes)
+            ),
             "Within the last minute, the broker has refused new groups, offsets, transactions or producers.",
-            "Find the client that creates so many (`ringlog group list`, `ringlog txn list`, `ringlog top`) and delete \
-             what isn't needed, or raise memory.bytes and restart the broker.",
+            format!(
+                "{}, or raise memory.bytes and restart the broker.",
+                match pool.as_str() {
+                    "groups" =>
+                        "Delete the groups that aren't needed (`ringlog group list`, `ringlog group delete`)",
+                    "transactions" =>
+                        "Make the client that creates so many IDs (`ringlog txn list`) reuse them",
+                    _ => "Make the client that creates so many producers (`ringlog top`) reuse them",
+                }
+            ),
         ),
         Condition::Certificate { listener, file, left_s, .. } if *left_s < CERTIFICATE_WARNING_S => {
             let when = time(left_s.unsigned_abs().saturating_mul(1000));
