@@ -81,6 +81,8 @@ pub(super) struct ShareRead {
     pub(super) spans: Vec<BatchSpan>,
     /// The log has no other batches between the first offset of the read and this offset.
     pub(super) next: Offset,
+    /// The size of a first batch that was too large, in which case nothing was read. Otherwise 0.
+    pub(super) unread_batch_bytes: usize,
 }
 
 /// Access to the partitions that share groups consume.
@@ -89,12 +91,14 @@ pub(super) trait ShareLog {
     /// now on, `ToShares::Advanced` reports its new high watermarks.
     fn watch(&self, key: TopicPartition) -> Option<(LeaderEpoch, LogBounds)>;
 
-    /// Reads up to `bytes` of the batches with some offsets, but at least one batch.
+    /// Reads up to `bytes` of the batches with some offsets, but at least one batch, unless that batch exceeds
+    /// `first_batch_bytes_max`.
     fn read(
         self: Rc<Self>,
         key: TopicPartition,
         offsets: Range<Offset>,
         bytes: usize,
+        first_batch_bytes_max: usize,
         read_committed: bool,
     ) -> BoxedLocal<Result<ShareRead, ErrorCode>>;
 }

@@ -265,6 +265,8 @@ pub struct ShareAttempt {
     /// In the order in which they are served.
     pub partitions: Vec<TopicPartition>,
     pub demand: Demand,
+    /// The size of a first batch for which the fetch has memory.
+    pub first_batch_bytes_max: usize,
     /// If the fetch gets nothing, this is answered when another attempt may succeed.
     pub wake: Option<Origin>,
 }
@@ -278,6 +280,8 @@ pub struct ShareAttempted {
     pub fetched: Vec<(TopicPartition, Result<Fetched, Refusal>)>,
     /// Whether the member waits in a partition, and so has to leave it.
     pub is_waiting: bool,
+    /// The size of the batch with which the response must begin, if the fetch has no memory for it. Otherwise 0.
+    pub unread_batch_bytes: usize,
 }
 
 /// Messages for `interbroker`.

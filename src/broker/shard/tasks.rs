@@ -5,10 +5,11 @@ use super::node::NodeContext;
 use super::operation::TASK_SETS_FROM;
 use super::{BrokerRuntime, FIRST_SHARD};
 use ringlog_base::job::{Job, RunningJob};
+use ringlog_base::memory::{PoolKind, WorkMemory};
 use ringlog_base::notify::OneShot;
 use ringlog_base::{NodeId, Origin, ShardId};
 use ringlog_cluster::{Command, CommandOutcome};
-use ringlog_io::World;
+use ringlog_io::{World, resize_work_memory};
 use ringlog_peer::{PeerReply, PeerRequest};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -67,6 +68,10 @@ impl<B: BrokerRuntime> NodeContext<B> {
         self.ask(FIRST_SHARD, |from| ToMetadata::Propose { from, commands }).await
     }
 
+    pub(super) fn work_memory(&self) -> WorkMemory {
+        WorkMemory::new(self.pool(PoolKind::Work))
+    }
+
     /// Runs a job on helper threads in several runs, until it is done or has used up its time. `may_continue` is called
     /// between two runs.
     pub(super) async fn run_job(
@@ -76,6 +81,8 @@ impl<B: BrokerRuntime> NodeContext<B> {
     ) -> RunningJob {
         let mut job = RunningJob::new(job);
         loop {
+            let mut memory = self.work_memory();
+            resize_work_memory(self.world(), &mut memory, job.round_bytes()).await;
             job = self.world().run_round(job).await;
             if job.lane().is_none() || !may_continue(&job) {
                 return job;

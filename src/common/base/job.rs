@@ -34,6 +34,11 @@ pub trait Job: Any + Send {
 
     /// The memory by which the job has grown since it began, in bytes.
     fn grown_bytes(&self) -> usize;
+
+    /// The most memory that one of the remaining steps takes while it runs in the long lane, in bytes.
+    fn step_bytes(&self) -> usize {
+        0
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +91,12 @@ impl RunningJob {
     #[must_use]
     pub fn grown_bytes(&self) -> usize {
         self.job.grown_bytes()
+    }
+
+    /// The memory that the next time slice takes while it runs.
+    #[must_use]
+    pub fn round_bytes(&self) -> usize {
+        if self.lane == Some(JobLane::Long) { self.job.step_bytes() } else { 0 }
     }
 
     /// Runs the job for one time slice. `elapsed` returns the CPU time since the slice began.

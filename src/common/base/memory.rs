@@ -11,11 +11,17 @@
 //! All shards share the counters of a pool without a lock. Two shards may be granted the same free memory at the same
 //! time, so a pool can be exceeded by one allocation per shard.
 
+use crate::limits::DECOMPRESS_MEMORY_MAX;
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+/// The interval at which a task checks for memory that another thread may have freed. Threads don't wake each other for
+/// it, because only large batches make a task wait.
+pub const MEMORY_CHECK_PAUSE: Duration = Duration::from_millis(5);
 
 /// The number of usage counters in a pool. Users or topics whose names have the same hash share a counter.
 const HOLDERS: usize = 1024;
@@ -60,11 +66,12 @@ pub enum PoolKind {
     FetchSessions,
     Connections,
     Compaction,
+    Work,
 }
 
 impl PoolKind {
     /// All kinds, in the order of their declaration, with their names in metrics and logs.
-    pub const ALL: [(PoolKind, &'static str); 12] = [
+    pub const ALL: [(PoolKind, &'static str); 13] = [
         (PoolKind::Cache, "cache"),
         (PoolKind::Appends, "appends"),
         (PoolKind::Requests, "requests"),
@@ -77,6 +84,7 @@ impl PoolKind {
         (PoolKind::FetchSessions, "fetch_sessions"),
         (PoolKind::Connections, "connections"),
         (PoolKind::Compaction, "compaction"),
+        (PoolKind::Work, "work"),
     ];
 
     /// Whether the pool may use the common memory.
@@ -252,6 +260,12 @@ impl Pool {
         is_taken
     }
 
+    /// Like `try_take`, but the buffer is returned when the result is dropped.
+    #[must_use]
+    pub fn try_lease(self: &Arc<Self>, holder: Holder, bytes: usize, share: Share) -> Option<Lease> {
+        self.try_take(holder, bytes, share).then(|| Lease { pool: self.clone(), holder, bytes })
+    }
+
     /// Records that a holder's allocation has changed its size, even if the pool then exceeds its limit.
     pub fn rebill(&self, holder: Holder, before: usize, after: usize) {
         self.change_billed(holder, before, after);
@@ -312,6 +326,69 @@ fn change(counter: &AtomicUsize, before: usize, after: usize) {
     // The size is usually unchanged. Skip the write then, because it would invalidate the other shards' cache line.
     if before != after {
         counter.fetch_add(after.wrapping_sub(before), Relaxed);
+    }
+}
+
+/// Memory that returns to its pool when this value is dropped.
+#[derive(Debug)]
+pub struct Lease {
+    pool: Arc<Pool>,
+    holder: Holder,
+    bytes: usize,
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        self.pool.rebill(self.holder, self.bytes, 0);
+    }
+}
+
+/// The memory of one task that reads or decompresses batches for the broker itself, such as a search or a compaction.
+///
+/// Clients decide how large a batch and its decoder's window are, so the tasks of all shards take turns with large
+/// batches. A task that holds memory never waits for more, so tasks can't block each other. No task may hold memory while
+/// it waits for a client.
+#[derive(Debug)]
+pub struct WorkMemory(Lease);
+
+impl WorkMemory {
+    /// A task needs no turn for up to this many bytes. The number of tasks limits that memory.
+    pub const UNCOUNTED_BYTES_MAX: usize = DECOMPRESS_MEMORY_MAX;
+
+    #[must_use]
+    pub fn new(pool: &Arc<Pool>) -> Self {
+        WorkMemory(Lease { pool: pool.clone(), holder: Holder::default(), bytes: 0 })
+    }
+
+    /// Sets the memory that the task needs now. Returns false if the task must try again later. The last task that is
+    /// admitted may exceed the pool, because a batch must be readable whatever its size.
+    #[must_use]
+    pub fn try_resize(&mut self, bytes: usize) -> bool {
+        let Lease { pool, holder, bytes: held } = &mut self.0;
+        let bytes = if bytes > Self::UNCOUNTED_BYTES_MAX { bytes } else { 0 };
+        if *held > 0 || bytes == 0 {
+            pool.rebill(*holder, *held, bytes);
+        } else {
+            let more = |billed: usize| (billed < pool.floor).then(|| billed + bytes);
+            if pool.billed.fetch_update(Relaxed, Relaxed, more).is_err() {
+                return false;
+            }
+            change(&pool.billed_by_holder[usize::from(holder.0)], 0, bytes);
+            pool.resize(0, bytes);
+        }
+        *held = bytes;
+        true
+    }
+
+    /// Whether other tasks may be waiting for this one.
+    #[must_use]
+    pub fn has_turn(&self) -> bool {
+        self.0.bytes > 0
+    }
+
+    /// Ends the task's turn.
+    pub fn release(&mut self) {
+        _ = self.try_resize(0);
     }
 }
 
@@ -477,6 +554,19 @@ mod tests {
         assert_eq!(take(mallory, 100, Share::ThreeQuarters), 6);
         assert_eq!(take(mallory, 10, Share::SevenEighths), 10);
         assert_eq!([101, 100].map(|bytes| take(alice, bytes, Share::ThreeQuarters)), [0, 1]);
+    }
+
+    #[test]
+    fn tasks_take_turns_with_large_batches_and_one_that_has_its_turn_never_waits() {
+        const SMALL: usize = WorkMemory::UNCOUNTED_BYTES_MAX;
+        let pool = Pool::new(SMALL);
+        let [mut first, mut second] = [(); 2].map(|()| WorkMemory::new(&pool));
+        assert!(first.try_resize(10 * SMALL) && first.try_resize(20 * SMALL));
+        assert!(second.try_resize(SMALL) && !second.try_resize(SMALL + 1));
+        assert_eq!(pool.used(), 20 * SMALL);
+        assert!(first.try_resize(SMALL) && second.try_resize(SMALL + 1));
+        drop(second);
+        assert_eq!((pool.used(), pool.held_by(Holder::default())), (0, 0));
     }
 
     #[test]

@@ -58,6 +58,8 @@ pub struct MemorySettings {
     pub connection_bytes: usize,
     /// Memory for the map of record keys that compaction builds.
     pub compaction_bytes: usize,
+    /// Large batches that the broker reads or decompresses for itself.
+    work_bytes: usize,
     /// The memory that pools borrow beyond their floors.
     pub common_bytes: usize,
 }
@@ -92,6 +94,7 @@ impl MemorySettings {
                 0 => share(3).clamp(4 * MIB, 1024 * MIB),
                 configured => configured,
             },
+            work_bytes: share(1).max(MIB),
         };
         memory.tail_cache_bytes = total.saturating_sub(memory.sum_of_limits()).max(total / 4);
         memory
@@ -111,6 +114,7 @@ impl MemorySettings {
             PoolKind::FetchSessions => self.fetch_session_bytes,
             PoolKind::Connections => self.connections_max * self.connection_bytes,
             PoolKind::Compaction => self.compaction_bytes,
+            PoolKind::Work => self.work_bytes,
         }
     }
 
@@ -141,7 +145,7 @@ mod tests {
 
     #[test]
     fn the_pools_add_up_to_the_total() {
-        for (has_tls, least) in [(false, 1472), (true, 1760)] {
+        for (has_tls, least) in [(false, 1600), (true, 1920)] {
             for total_bytes in [least, 2048, 8192, 1 << 20].map(|mib| mib * MIB) {
                 let memory = MemorySettings::divide(MemoryDemands { total_bytes, has_tls, ..CLUSTER });
                 assert_eq!(memory.sum_of_limits(), total_bytes, "{memory:?}");

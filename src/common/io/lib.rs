@@ -8,10 +8,12 @@ mod files;
 mod mesh;
 mod net;
 mod time_slice;
+mod work_memory;
 mod world;
 
 pub use files::{File, Files, FlushScope, IoError, SealedBuf, WriteBuf};
 pub use mesh::Mesh;
 pub use net::{Encryption, FrameReader, FrameWriter, NetError, PeerWatch, Stream};
 pub use time_slice::{TIME_SLICE, TimeSlice};
+pub use work_memory::resize_work_memory;
 pub use world::World;

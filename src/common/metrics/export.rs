@@ -56,6 +56,12 @@ impl Registry {
         Registry { pools: Some(pools), ..self }
     }
 
+    /// One of the pools that `with_pools` has added. Without them, a pool without a limit.
+    #[must_use]
+    pub fn pool(&self, kind: PoolKind) -> Arc<Pool> {
+        self.pools.as_ref().map_or_else(Pool::unlimited, |pools| pools.of(kind).clone())
+    }
+
     #[must_use]
     pub fn of(&self, shard: usize) -> &ShardTables {
         &self.shards[shard]

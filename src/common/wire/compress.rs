@@ -107,6 +107,17 @@ pub fn decompress(codec: Codec, bytes: &[u8]) -> Result<Cow<'_, [u8]>, CompressE
     if out.len() > DECOMPRESSED_BYTES_MAX { Err(CompressError::TooLarge) } else { Ok(out.into()) }
 }
 
+/// The most memory that the window of a decoder takes for this data, if that exceeds `DECOMPRESS_MEMORY_MAX`. Otherwise 0.
+#[must_use]
+pub fn large_window_bytes(codec: Codec, bytes: &[u8], limits: DecompressLimits) -> usize {
+    let window_bytes = match codec {
+        Codec::None | Codec::Gzip | Codec::Lz4 => 0,
+        Codec::Snappy => snappy::largest_block_bytes(bytes),
+        Codec::Zstd => usize::try_from(zstd_window_bytes(bytes)).unwrap_or(usize::MAX),
+    };
+    Some(window_bytes.min(limits.window_bytes_max)).filter(|it| *it > DECOMPRESS_MEMORY_MAX).unwrap_or(0)
+}
+
 /// Decompresses the records of a batch as a stream, which takes little memory regardless of their size.
 ///
 /// # Errors

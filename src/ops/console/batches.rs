@@ -4,7 +4,7 @@ use super::formats::{decode_internal, schema_frame};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringlog_wire::batch::{
-    Codec, Cut, EndMarker, RecordHeaders, RecordView, iter_batches, visit_record_starts,
+    Codec, Cut, EndMarker, RecordHeaders, RecordView, iter_batches, visit_record_starts, window_bytes,
 };
 use ringlog_wire::generated::fetch_response::AbortedTransaction;
 use serde_json::{Value, json};
@@ -154,6 +154,15 @@ impl Wanted<'_> {
 
 fn contains(bytes: &[u8], part: &[u8]) -> bool {
     part.is_empty() || bytes.windows(part.len()).any(|window| window[0] == part[0] && window == part)
+}
+
+/// The most memory that `decode` takes with these batches: the batches, a decoder's window, the copy of one record, and
+/// the messages.
+pub(crate) fn decoding_bytes(records: &[u8]) -> usize {
+    let windows = iter_batches(records).map(|(position, _)| window_bytes(&records[position..]));
+    windows.max().map_or(0, |window| {
+        records.len() + window + 2 * RECORD_BYTES_MAX + ANSWER_BYTES_MAX + EXPORTED_BYTES_MAX
+    })
 }
 
 /// Decodes the complete batches of a fetch response. `aborted` is the response's list of aborted transactions.

@@ -45,21 +45,28 @@ pub use page::{asset, index};
 pub use query::Query;
 
 use calls::{Cluster, Problem};
+use ringlog_base::memory::Pool;
 use ringlog_http::Page;
 use serde_json::{Value, json};
 use space::SpaceHistory;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// The console of a broker. Each call takes its own `Relay`, which sends requests on behalf of the page's user.
-#[derive(Default)]
 pub struct Console {
     space: Mutex<SpaceHistory>,
     /// Held while messages are read. Producers decide how large a batch is, so only one is in memory at a time.
     reading: Mutex<()>,
+    work_memory: Arc<Pool>,
 }
 
 impl Console {
+    /// Creates a console that decodes batches with the memory of this pool.
+    #[must_use]
+    pub fn new(work_memory: Arc<Pool>) -> Self {
+        Console { space: Mutex::default(), reading: Mutex::default(), work_memory }
+    }
+
     /// Records how much space the brokers' disks have left. Call this about once a minute. `now` is the time since any
     /// fixed moment.
     pub fn record_space(&self, relay: &dyn Relay, now: Duration) {
@@ -83,7 +90,7 @@ impl Console {
             "topic" => topic::describe(&cluster, query),
             "messages" => {
                 let _turn = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
-                return Some(answer(messages::read(&cluster, query)));
+                return Some(answer(messages::read(&cluster, query, &self.work_memory)));
             }
             "groups" => groups::list(&cluster),
             "group" => groups::describe(&cluster, query),

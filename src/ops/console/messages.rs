@@ -1,16 +1,18 @@
 //! Reads and searches the records of a topic: either the newest records, or the records from an offset or a time on.
 //! A request reads a limited amount, and its answer has a cursor with which the next request continues.
 
-use super::batches::{ANSWER_BYTES_MAX, Message, Wanted, decode};
+use super::batches::{ANSWER_BYTES_MAX, Message, Wanted, decode, decoding_bytes};
 use super::calls::{Cluster, Problem, check};
 use super::query::Query;
 use super::topic::{COMMITTED, EARLIEST, LATEST, by_leader, find, known_offsets};
 use super::unread::{Ranges, Unread, cursor, parse_cursor};
+use ringlog_base::memory::{MEMORY_CHECK_PAUSE, Pool, WorkMemory};
 use ringlog_wire::generated::FetchRequest;
 use ringlog_wire::generated::fetch_request::{FetchPartition, FetchTopic};
 use ringlog_wire::generated::fetch_response::PartitionData;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 use serde_json::{Value, json};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Maximum number of messages in one response.
@@ -49,7 +51,7 @@ struct Search<'a> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "no shard runs on the threads that use the console")]
-pub(crate) fn read(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Problem> {
+pub(crate) fn read(cluster: &Cluster<'_>, query: &Query, pool: &Arc<Pool>) -> Result<Value, Problem> {
     let wanted = wanted(query)?;
     let mut topic = find(cluster, wanted.topic)?;
     if let Some(partition) = query.number("partition")? {
@@ -70,7 +72,7 @@ pub(crate) fn read(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Proble
         if search.is_done() || begun.elapsed() > TIME_MAX {
             break;
         }
-        search.read_some(cluster)?;
+        search.read_some(cluster, pool)?;
     }
     Ok(search.result(before))
 }
@@ -86,6 +88,18 @@ fn wanted(query: &Query) -> Result<Wanted<'_>, Problem> {
         limit.unwrap_or(MESSAGES_DEFAULT).clamp(1, if is_export { EXPORTED_MAX } else { MESSAGES_MAX });
     let newest = query.get("from").is_none_or(|from| from == "newest");
     Ok(Wanted { topic: query.required("topic")?, key, value, limit, newest, is_export, ..Wanted::default() })
+}
+
+/// Reserves the memory for decoding a partition's batches.
+#[expect(clippy::disallowed_methods, reason = "no shard runs on the threads that use the console")]
+fn wait_for_memory(pool: &Arc<Pool>, data: &PartitionData) -> WorkMemory {
+    let mut memory = WorkMemory::new(pool);
+    let pieces = data.records.iter().flat_map(|records| &records.0);
+    let bytes = pieces.map(|batches| decoding_bytes(batches)).sum();
+    while !memory.try_resize(bytes) {
+        std::thread::sleep(MEMORY_CHECK_PAUSE);
+    }
+    memory
 }
 
 fn is_due(unread: &Unread) -> bool {
@@ -156,7 +170,7 @@ impl Search<'_> {
 
     /// Fetches once from every broker that leads a partition with unread offsets. One broker is asked at a time, because
     /// each response has a first batch of any size.
-    fn read_some(&mut self, cluster: &Cluster<'_>) -> Result<(), Problem> {
+    fn read_some(&mut self, cluster: &Cluster<'_>, pool: &Arc<Pool>) -> Result<(), Problem> {
         for (leader, partitions) in by_leader(&self.topic) {
             let Some(request) = self.fetch(&partitions).filter(|_| self.scanned_bytes <= SCANNED_BYTES_MAX)
             else {
@@ -175,6 +189,7 @@ impl Search<'_> {
             self.throttle_ms = self.throttle_ms.max(response.throttle_time_ms);
             for partition in response.responses.into_iter().flat_map(|topic| topic.partitions) {
                 if self.scanned_bytes <= SCANNED_BYTES_MAX {
+                    let _memory = wait_for_memory(pool, &partition);
                     self.take(partition);
                 }
             }

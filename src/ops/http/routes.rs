@@ -9,6 +9,7 @@ use super::login::User;
 use super::page::{Page, PageRequest};
 use super::sender::Sender;
 use hyper::{Method, StatusCode};
+use ringlog_base::memory::{Holder, Lease, MEMORY_CHECK_PAUSE, Pool, Share};
 use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,6 +22,9 @@ pub(super) const CONCURRENT_MAX: usize = 4;
 
 /// Maximum number of cached responses per route. Each user needs a separate response.
 const SHARED_MAX: usize = 8;
+
+/// A page of up to this size is sent without a reservation. The number of connections limits that memory.
+const UNCOUNTED_PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Who may see a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +64,8 @@ pub struct Route {
     changes_made: Arc<AtomicU64>,
     /// The permits for concurrent requests.
     pub(super) turns: Arc<Semaphore>,
+    /// The pool for large pages, until their clients have received them.
+    memory: Option<Arc<Pool>>,
 }
 
 impl Route {
@@ -81,6 +87,7 @@ impl Route {
             shared: None,
             changes_made: Arc::default(),
             turns,
+            memory: None,
         }
     }
 
@@ -89,6 +96,23 @@ impl Route {
     #[must_use]
     pub fn shared(self, time: Duration) -> Self {
         Route { shared: Some((time, Mutex::default())), ..self }
+    }
+
+    /// Makes this route count its large pages in a pool, and wait while the pool has no room.
+    #[must_use]
+    pub fn counted_in(self, pool: Arc<Pool>) -> Self {
+        Route { memory: Some(pool), ..self }
+    }
+
+    /// Waits until a page may stay in memory for as long as its client takes to receive it.
+    pub(super) async fn wait_for_memory(&self, page: &Page, user: Holder) -> Option<Lease> {
+        let pool = self.memory.as_ref().filter(|_| page.body.len() > UNCOUNTED_PAGE_BYTES_MAX)?;
+        loop {
+            match pool.try_lease(user, page.body.len().min(pool.floor()), Share::ThreeQuarters) {
+                None => tokio::time::sleep(MEMORY_CHECK_PAUSE).await,
+                lease => return lease,
+            }
+        }
     }
 
     /// Creates a route with which operators modify the cluster. Clients send JSON by POST.

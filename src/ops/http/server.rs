@@ -14,13 +14,14 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use ringlog_base::memory::{Holder, Lease};
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
@@ -76,6 +77,8 @@ struct Client {
     certificate: Option<Vec<u8>>,
     /// All open connections of the listener that accepted this client.
     open: OpenConnections,
+    /// The memory of the client's page, which is returned when the connection ends.
+    page_memory: OnceLock<Option<Lease>>,
 }
 
 impl AdminServer {
@@ -161,14 +164,24 @@ impl Listener for TcpListener {
         let logins = service.logins.as_ref().filter(|_| first == [TLS_HANDSHAKE]);
         let Some(tls) = logins.and_then(|runner| runner.logins.tls()) else {
             let door = Door::between(address, stream.local_addr()?.ip());
-            serve(stream, Client { door, address, certificate: None, open }, service).await;
+            serve(
+                stream,
+                Client { door, address, certificate: None, open, page_memory: OnceLock::new() },
+                service,
+            )
+            .await;
             return Ok(());
         };
         stream.set_nodelay(true)?;
         let stream = tokio::time::timeout(HEAD_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await??;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let certificate = chain.first().map(|certificate| certificate.to_vec());
-        serve(stream, Client { door: Door::Encrypted, address, certificate, open }, service).await;
+        serve(
+            stream,
+            Client { door: Door::Encrypted, address, certificate, open, page_memory: OnceLock::new() },
+            service,
+        )
+        .await;
         Ok(())
     }
 }
@@ -181,8 +194,13 @@ impl Listener for UnixListener {
     }
 
     async fn serve(stream: UnixStream, open: OpenConnections, service: Arc<Service>) -> io::Result<()> {
-        let client =
-            Client { door: Door::Socket, address: Ipv4Addr::LOCALHOST.into(), certificate: None, open };
+        let client = Client {
+            door: Door::Socket,
+            address: Ipv4Addr::LOCALHOST.into(),
+            certificate: None,
+            open,
+            page_memory: OnceLock::new(),
+        };
         serve(stream, client, service).await;
         Ok(())
     }
@@ -254,7 +272,10 @@ async fn respond(
             let page = match body {
                 Some(body) => {
                     let _permit = permits.acquire().await;
-                    run(route, OwnedRequest { path: path.to_owned(), query, accept, body, user }).await
+                    let request = OwnedRequest { path: path.to_owned(), query, accept, body, user };
+                    let (page, memory) = run(route, request).await;
+                    client.page_memory.get_or_init(|| memory);
+                    page
                 }
                 None => Page::text(format!("At most {BODY_BYTES_MAX} bytes can be sent.\n")).bad_request(),
             };
@@ -306,25 +327,22 @@ struct OwnedRequest {
     user: Option<User>,
 }
 
-/// Runs a route's handler on a thread where it may block.
-async fn run(route: Arc<Route>, request: OwnedRequest) -> Page {
+/// Runs a route's handler on a thread where it may block. Also returns the memory that is reserved for the page.
+async fn run(route: Arc<Route>, request: OwnedRequest) -> (Page, Option<Lease>) {
     let turn = route.turns.clone().acquire_owned().await;
-    let page = tokio::task::spawn_blocking(move || {
-        // Hold the semaphore permit until the page is built, even if its client has disconnected.
-        let _turn = turn;
+    let (source, user) = (route.clone(), Holder::named(request.user.as_ref().map_or("", |it| &it.principal)));
+    let built = tokio::task::spawn_blocking(move || {
         let OwnedRequest { path, query, accept, body, user } = &request;
-        route.page(&PageRequest {
-            rest: path,
-            query,
-            accept,
-            body: route.changes().then_some(body),
-            user: user.as_ref(),
-        })
+        let body = source.changes().then_some(&body[..]);
+        // The turn lasts until the page is built, even if its client has disconnected, and then until it has memory.
+        (source.page(&PageRequest { rest: path, query, accept, body, user: user.as_ref() }), turn)
     });
-    page.await.unwrap_or_else(|_| {
+    let Ok((page, _turn)) = built.await else {
         let failed = Page::text("The page failed; the log of the broker has the cause.\n".to_owned());
-        failed.with_status(StatusCode::INTERNAL_SERVER_ERROR)
-    })
+        return (failed.with_status(StatusCode::INTERNAL_SERVER_ERROR), None);
+    };
+    let memory = route.wait_for_memory(&page, user).await;
+    (page, memory)
 }
 
 /// Builds the HTTP response for a page. `methods` lists the methods that the page supports.

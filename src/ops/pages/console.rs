@@ -6,6 +6,7 @@ use crate::lag::{LagScope, PartitionLag, query_lag};
 use crate::{findings, rebalances, shares, slow, traffic};
 use bytes::Bytes;
 use ringlog_base::NodeId;
+use ringlog_base::memory::PoolKind;
 use ringlog_conf::{BrokerConf, Listener};
 use ringlog_console::{Console, Query, Relay, asset, index};
 use ringlog_http::{Audience, Page, PageRequest, Route, User};
@@ -83,7 +84,7 @@ struct ConsolePages {
 /// The routes of the console: its HTML page, its assets, and its JSON API.
 pub(crate) fn routes(node: Arc<dyn NodeHandle>, metrics: &Registry, access: ConsoleAccess) -> Vec<Route> {
     let pages = Arc::new(ConsolePages {
-        console: Console::default(),
+        console: Console::new(metrics.pool(PoolKind::Work)),
         node,
         metrics: metrics.clone(),
         access,
@@ -120,7 +121,8 @@ pub(crate) fn routes(node: Arc<dyn NodeHandle>, metrics: &Registry, access: Cons
         }),
         Route::new("/api/", operators, "the console's data, as JSON", move |request| {
             views.unless_closed(request, |pages| pages.view(request))
-        }),
+        })
+        .counted_in(metrics.pool(PoolKind::LargeBatches)),
     ]);
     routes
 }
@@ -302,6 +304,7 @@ fn stages(times: &[(&str, HistogramSnapshot)]) -> Vec<Value> {
 mod tests {
     use super::*;
     use crate::testing::STARTING;
+    use ringlog_base::memory::Pool;
     use ringlog_conf::{ConfigLayers, ValueSource};
 
     fn access(pairs: &[(&str, &str)]) -> ConsoleAccess {
@@ -333,7 +336,7 @@ mod tests {
         assert_eq!(lag(&STARTING, None), json!({ "groups": {} }));
         assert_eq!(lag(&STARTING, Some("g")), json!({ "partitions": [], "unknown": 0 }));
         assert_eq!(rebalances(&STARTING, "g"), json!({ "rebalances": [] }));
-        let (console, relay) = (Console::default(), &UserRelay::new(&STARTING, None));
+        let (console, relay) = (Console::new(Pool::unlimited()), &UserRelay::new(&STARTING, None));
         let page = console.view(relay, "cluster", &Query::default()).expect("a page that says what is wrong");
         assert!(page.body().contains("doesn't answer"), "{}", page.body());
         assert!(

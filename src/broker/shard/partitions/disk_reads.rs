@@ -49,6 +49,10 @@ impl DiskReads {
         true
     }
 
+    pub(super) fn used_bytes(&self) -> usize {
+        self.used_bytes.get()
+    }
+
     pub(super) fn end(&self, bytes: usize) {
         self.used_bytes.set(self.used_bytes.get() - bytes);
         self.admit_waiting();

@@ -155,6 +155,11 @@ impl<B: BrokerRuntime> Partitions<B> {
     }
 
     /// The storage engine that holds the logs.
+    /// The memory that consumers' reads from the disk take beyond the reservations of their fetches.
+    pub(super) fn read_bytes(&self) -> usize {
+        self.disk_reads.used_bytes()
+    }
+
     pub(super) fn store(&self) -> &LogStore<B::World> {
         &self.store
     }

@@ -159,7 +159,7 @@ impl<B: BrokerRuntime> Partitions<B> {
             slice.yield_if_over(self.node.world()).await;
             let next = self.lookups.borrow_mut().next();
             let Some(Lookup { key, to, plan }) = next else { return };
-            let outcome = plan.run(self.node.world()).await;
+            let outcome = plan.run(self.node.world(), self.node.work_memory()).await;
             let mut pending = PendingEffects::default();
             pending.reply(to, self.looked_up(key, outcome));
             self.deliver(pending);

@@ -7,7 +7,7 @@ use crate::log_access::{ShareLog, ShareRead};
 use futures_lite::future::BoxedLocal;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use ringlog_share::{BatchSpan, LogBounds};
-use ringlog_storage::{Batches, LogState};
+use ringlog_storage::{Batches, LogState, ReadOutcome};
 use ringlog_wire::batch::BatchMeta;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -38,21 +38,24 @@ impl<B: BrokerRuntime> ShareLog for ShareLogs<B> {
         key: TopicPartition,
         offsets: Range<Offset>,
         bytes: usize,
+        first_batch_bytes_max: usize,
         read_committed: bool,
     ) -> BoxedLocal<Result<ShareRead, ErrorCode>> {
         Box::pin(async move {
             let (from, upto) =
                 (offsets.start, offsets.end.min(offsets.start.saturating_add(READ_OFFSETS_MAX)));
             let partitions = &self.partitions;
+            let nothing = |unread_batch_bytes| ShareRead {
+                batches: Batches::new(Vec::new()),
+                spans: Vec::new(),
+                next: from,
+                unread_batch_bytes,
+            };
             let (plan, aborted, batch_bytes) = {
                 let table = partitions.table.borrow();
                 let replica = &table.partitions.get(&key).ok_or(ErrorCode::NotLeaderOrFollower)?.replica;
                 if from < replica.log_start() || from >= upto {
-                    return Ok(ShareRead {
-                        batches: Batches::new(Vec::new()),
-                        spans: Vec::new(),
-                        next: from,
-                    });
+                    return Ok(nothing(0));
                 }
                 let plan = partitions.reader(key).plan_read(from, upto, bytes, true);
                 let aborted = replica.producers().transactions().aborted(from, plan.next_offset());
@@ -68,9 +71,17 @@ impl<B: BrokerRuntime> ShareLog for ShareLogs<B> {
             {
                 return Err(ErrorCode::KafkaStorageError);
             }
-            let outcome = plan.run().await;
+            let outcome = plan.run_within(first_batch_bytes_max).await;
             reserved.into_iter().for_each(|bytes| partitions.disk_reads.end(bytes));
-            let batches = Batches::new(outcome.map_err(|error| partitions.failed_read(key, &error).error)?);
+            let batches = match outcome.map_err(|error| partitions.failed_read(key, &error).error)? {
+                ReadOutcome::Read(pieces) => Batches::new(pieces),
+                ReadOutcome::FirstTooLarge(bytes) => return Ok(nothing(bytes)),
+            };
+            // A cached batch would stay in memory after the cache has let it go.
+            if let Some((first, _)) = batches.headers.first().filter(|it| it.0.bytes > first_batch_bytes_max)
+            {
+                return Ok(nothing(first.bytes));
+            }
             let is_aborted = |meta: &BatchMeta| {
                 let begun = aborted.range(..=(meta.producer_id, meta.base_offset)).next_back();
                 meta.is_transactional()
@@ -85,7 +96,8 @@ impl<B: BrokerRuntime> ShareLog for ShareLogs<B> {
             };
             let spans: Vec<BatchSpan> = batches.headers.iter().map(span).collect();
             // A read returns nothing only if compaction has removed all batches below `upto`.
-            Ok(ShareRead { next: spans.last().map_or(upto, |last| last.offsets.end), batches, spans })
+            let next = spans.last().map_or(upto, |last| last.offsets.end);
+            Ok(ShareRead { batches, spans, next, unread_batch_bytes: 0 })
         })
     }
 }

@@ -6,6 +6,7 @@ use super::{Partitions, Table};
 use crate::message::{ToCoordinators, ToMetadata, ToPartitions, ToShares, Waited};
 use crate::node::NodeContext;
 use crate::{BrokerRuntime, FIRST_SHARD};
+use ringlog_base::memory::PoolKind;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_replica::{DurableEnd, ReplicaEvent};
 use ringlog_storage::{
@@ -34,6 +35,7 @@ pub(super) fn new_store<B: BrokerRuntime>(node: &NodeContext<B>) -> LogStore<B::
         cleaner_map_bytes: broker.memory.compaction_bytes,
         cleaner_bytes_per_second: broker.log.cleaner_bytes_per_second,
         scrub_bytes_per_second: broker.log.scrub_bytes_per_second,
+        work_memory: node.pool(PoolKind::Work).clone(),
     };
     let (world, metrics, reserve) = (node.world().clone(), node.metrics().clone(), node.reserve().clone());
     LogStore::new(StoreSetup { world, conf, metrics, reserve, disk: node.disk().clone() })

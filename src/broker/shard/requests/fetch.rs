@@ -11,6 +11,7 @@ use crate::rounds::{FetchRounds, RoundState, detach_short};
 use futures_lite::future::or;
 use ringlog_api::{FetchContinuation, FetchPlan};
 use ringlog_base::TopicPartition;
+use ringlog_base::memory::MEMORY_CHECK_PAUSE;
 use ringlog_base::notify::Notify;
 use ringlog_io::{TimeSlice, World};
 use ringlog_metrics::Stage;
@@ -36,9 +37,6 @@ const UNCOUNTED_PARTITIONS_MAX: usize = 16;
 
 /// Maximum pause of a connection whose fetch found no records and had no memory to wait for more.
 const IDLE_PAUSE_MAX: Duration = Duration::from_millis(500);
-
-/// The interval at which a fetch checks for memory that another shard may have freed.
-const MEMORY_CHECK_PAUSE: Duration = Duration::from_millis(5);
 
 /// The fetch state of a connection, which has at most one fetch in progress.
 #[derive(Debug, Default)]
@@ -292,8 +290,13 @@ impl<B: BrokerRuntime> Requests<B> {
         }
     }
 
-    /// Waits behind the user's earlier fetches until the memory for a first batch is reserved, and then reads again.
-    async fn read_when_memory_is_free(self: Rc<Self>, set: u64, connection: Rc<Connection>, bytes: usize) {
+    /// Waits behind the user's earlier fetches until the memory for a first batch is reserved. `None` if the client has
+    /// gone.
+    pub(super) async fn wait_for_batch_memory(
+        &self,
+        connection: &Connection,
+        bytes: usize,
+    ) -> Option<BatchMemory> {
         let (memory, world) = (connection.memory(), self.node.world());
         let reserve = async {
             let place = memory.line_for_batch(bytes).join();
@@ -312,7 +315,11 @@ impl<B: BrokerRuntime> Requests<B> {
             connection.abandoned().await;
             None
         };
-        let reserved = or(abandoned, during_shortage(world, reserve)).await;
+        or(abandoned, during_shortage(world, reserve)).await
+    }
+
+    async fn read_when_memory_is_free(self: Rc<Self>, set: u64, connection: Rc<Connection>, bytes: usize) {
+        let reserved = self.wait_for_batch_memory(&connection, bytes).await;
         let mut out = self.node.outbox();
         match reserved {
             None => self.finish_fetch(set, &mut out),

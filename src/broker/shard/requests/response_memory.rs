@@ -14,7 +14,7 @@
 //! batch that would take much of the budget is counted in the broker's pool of large batches instead.
 
 use super::request_memory::LargeRequests;
-use ringlog_base::memory::{Holder, Pool, Share};
+use ringlog_base::memory::{Holder, Lease, Pool, Share};
 use ringlog_base::notify::{Line, Notify, Place};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -172,16 +172,15 @@ impl ResponseMemory {
     pub(super) fn try_reserve_batch(&self, bytes: usize) -> Option<BatchMemory> {
         let (is_large, pool) = (self.is_large_batch(bytes), &self.shard.large_batches);
         // A batch from before `socket.request.max.bytes` was lowered must still be readable.
-        let from_pool = if is_large { bytes.min(pool.floor()) } else { 0 };
-        let fits = match is_large {
-            true => pool.try_take(self.user.holder, from_pool, Share::ThreeQuarters),
-            false => bytes <= self.room(Share::ThreeQuarters),
+        let lease = match is_large {
+            true => Some(pool.try_lease(self.user.holder, bytes.min(pool.floor()), Share::ThreeQuarters)?),
+            false => None,
         };
-        fits.then(|| {
+        (is_large || bytes <= self.room(Share::ThreeQuarters)).then(|| {
             self.reserve(bytes);
             let moved = if is_large { bytes } else { 0 };
             self.usages().iter().for_each(|it| it.large_batch_bytes.set(it.large_batch_bytes.get() + moved));
-            BatchMemory { memory: self.clone(), bytes, reserved: bytes, from_pool }
+            BatchMemory { memory: self.clone(), bytes, reserved: bytes, lease }
         })
     }
 }
@@ -193,7 +192,8 @@ pub(super) struct BatchMemory {
     bytes: usize,
     /// `bytes`, until the connection counts the response.
     reserved: usize,
-    from_pool: usize,
+    /// `None` unless the batch is large.
+    lease: Option<Lease>,
 }
 
 impl BatchMemory {
@@ -210,8 +210,7 @@ impl BatchMemory {
 impl Drop for BatchMemory {
     fn drop(&mut self) {
         let memory = &self.memory;
-        if memory.is_large_batch(self.bytes) {
-            memory.shard.large_batches.rebill(memory.user.holder, self.from_pool, 0);
+        if self.lease.take().is_some() {
             memory
                 .usages()
                 .iter()

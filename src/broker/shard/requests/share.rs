@@ -5,12 +5,14 @@
 
 use super::Requests;
 use super::connection::{Connection, Ticket};
+use super::response_memory::BatchMemory;
 use crate::BrokerRuntime;
 use crate::message::{ShareAttempt, ShareAttempted, ShareMember, ToInterBroker, ToShares};
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use futures_lite::future::BoxedLocal;
 use ringlog_api::{Fetched, PlanContinuation, ShareFetchLimits, ShareOutcome, SharePlan};
+use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_base::memory::name_hash;
 use ringlog_base::{Call, ErrorCode, Origin, ShardId, TopicPartition, join_all};
 use ringlog_cluster::owner_shard;
@@ -239,7 +241,7 @@ impl<B: BrokerRuntime> ShareRequestTask<B> {
         ShareSettings::read(view.group_configs().get(group), &self.node().settings(&view)).is_ordered
     }
 
-    /// Asks one shard after the other, until the demand is met.
+    /// Acquires records. If the first batch exceeds the fetch's memory, waits for more and tries again.
     async fn attempt(
         &self,
         member: &ShareMember,
@@ -247,25 +249,57 @@ impl<B: BrokerRuntime> ShareRequestTask<B> {
         demand: Demand,
         wake: Option<Origin>,
     ) -> ShareAttempted {
+        let (mut first_batch, mut was_waiting) = (None, false);
+        loop {
+            let mut all = self.ask_shards(member, by_shard, demand, first_batch.as_ref(), wake).await;
+            all.is_waiting |= was_waiting;
+            if all.unread_batch_bytes == 0 || !all.fetched.is_empty() {
+                first_batch.iter_mut().for_each(BatchMemory::hand_over);
+                self.ticket.request.first_batch.replace(first_batch.filter(|_| !all.fetched.is_empty()));
+                return all;
+            }
+            drop(first_batch);
+            first_batch =
+                self.requests.wait_for_batch_memory(self.connection(), all.unread_batch_bytes).await;
+            if first_batch.is_none() {
+                return all;
+            }
+            was_waiting = all.is_waiting;
+        }
+    }
+
+    /// Asks one shard after the other, until the demand is met.
+    async fn ask_shards(
+        &self,
+        member: &ShareMember,
+        by_shard: &[(ShardId, Vec<TopicPartition>)],
+        demand: Demand,
+        first_batch: Option<&BatchMemory>,
+        wake: Option<Origin>,
+    ) -> ShareAttempted {
         let memory = self.connection().memory();
         let place = self.requests.wait_for_memory(&memory).await;
         let bytes = demand.bytes.min(memory.response_bytes_max());
         memory.reserve(bytes);
         drop(place);
+        let first_batch_bytes_max = bytes.max(first_batch.map_or(READ_BYTES_MAX, BatchMemory::bytes));
+        let demand = Demand { bytes, ..demand };
         let mut all =
-            ShareAttempted { demand: Demand { bytes, ..demand }, fetched: Vec::new(), is_waiting: false };
+            ShareAttempted { demand, fetched: Vec::new(), is_waiting: false, unread_batch_bytes: 0 };
         for (shard, partitions) in by_shard {
             let attempt = ShareAttempt {
                 member: member.clone(),
                 partitions: partitions.clone(),
                 demand: all.demand,
+                first_batch_bytes_max,
                 wake,
             };
             let message = |from| ToShares::Acquire { from, attempt: Box::new(attempt) };
             let mut one: Box<ShareAttempted> = self.node().ask(*shard, message).await;
             (all.demand, all.is_waiting) = (one.demand, all.is_waiting || one.is_waiting);
             all.fetched.append(&mut one.fetched);
-            if all.demand.records == 0 {
+            all.unread_batch_bytes = one.unread_batch_bytes;
+            if all.demand.records == 0 || all.unread_batch_bytes > 0 {
                 break;
             }
         }

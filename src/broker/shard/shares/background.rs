@@ -4,14 +4,16 @@
 use super::hosted::Hosted;
 use super::status::ShareProblem;
 use crate::BrokerRuntime;
-use crate::log_access::ShareRead;
 use bytes::Bytes;
 use ringlog_base::digest::DigestKey;
+use ringlog_base::memory::WorkMemory;
 use ringlog_base::{Offset, PartitionIndex, TopicPartition};
 use ringlog_conf::TopicConf;
-use ringlog_io::World;
+use ringlog_io::{World, resize_work_memory};
+use ringlog_share::Refusal;
 use ringlog_share::call::{ShareReply, ShareRequest};
 use ringlog_share::{DeadLetterJob, Letters, ScanJob};
+use ringlog_wire::batch::window_bytes;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -24,13 +26,18 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Keys must have the same digests in all scans. Keys that collide only wait for each other, so this needn't be a secret.
 const KEY_DIGEST: DigestKey = DigestKey::new([0x243f_6a88_85a3_08d3, 0x1319_8a2e_0370_7344]);
 
-/// The batches of a read that have records for members, each in one piece.
-fn record_batches(read: &ShareRead) -> impl DoubleEndedIterator<Item = Bytes> {
-    let headers = read.batches.headers.iter().zip(&read.spans).filter(|(_, span)| span.has_records);
-    headers.map(|(header, _)| read.batches.whole(header))
-}
-
 impl<B: BrokerRuntime> Hosted<B> {
+    /// Reads the batches that have records for members, each in one piece. Also returns the offset after the read, and
+    /// the memory for decoding the batches.
+    async fn read_records(&self, from: Offset) -> Result<(Vec<Bytes>, Offset, WorkMemory), Refusal> {
+        let (read, mut memory) = self.read_for_work(from, READ_BYTES).await?;
+        let headers = read.batches.headers.iter().zip(&read.spans).filter(|(_, span)| span.has_records);
+        let batches: Vec<_> = headers.map(|(header, _)| read.batches.whole(header)).collect();
+        let bytes = batches.iter().map(|batch| 2 * batch.len() + window_bytes(batch)).max();
+        resize_work_memory(self.node.world(), &mut memory, bytes.unwrap_or(0)).await;
+        Ok((batches, read.next, memory))
+    }
+
     /// Scans records until enough are known.
     pub(super) async fn scan_task(self: Rc<Self>) {
         while let Ok(Some(from)) = self.step(|machine, _| machine.next_scan()) {
@@ -46,9 +53,11 @@ impl<B: BrokerRuntime> Hosted<B> {
     }
 
     async fn scan(self: &Rc<Self>, from: Offset) -> Result<(), String> {
-        let read = self.read(from, READ_BYTES).await.map_err(|(error, _)| error.to_string())?;
-        let job = ScanJob::new(from, read.next, record_batches(&read).collect(), KEY_DIGEST);
+        let (batches, next, memory) =
+            self.read_records(from).await.map_err(|(error, _)| error.to_string())?;
+        let job = ScanJob::new(from, next, batches, KEY_DIGEST);
         let job: ScanJob = self.node.run_job(Box::new(job), |_| true).await.into_job();
+        drop(memory);
         let scanned = job.finish().map_err(|error| format!("a batch from offset {from} on: {error}"))?;
         _ = self.step(|machine, now| machine.classify(now, &scanned));
         if scanned.invalid_headers > 0 && self.look(|it| it.settings().has_delays) == Some(true) {
@@ -92,10 +101,11 @@ impl<B: BrokerRuntime> Hosted<B> {
         let Some(name) = settings.dead_letter_topic else { return Ok(()) };
         let (target, bytes_max) = self.letter_partition(&name)?;
         let from = dead[0].offsets.start.max(start);
-        let read = self.read(from, READ_BYTES).await;
-        let read = read.map_err(|(error, _)| format!("the records can't be read: {error}"))?;
+        let read = self.read_records(from).await;
+        let (batches, next, memory) =
+            read.map_err(|(error, _)| format!("the records can't be read: {error}"))?;
         // A delivered record can be invisible: the group has changed to `read_committed`, or the leader is new.
-        if read.next <= from {
+        if next <= from {
             self.node.world().sleep(RETRY_PAUSE).await;
             return Ok(());
         }
@@ -108,12 +118,13 @@ impl<B: BrokerRuntime> Hosted<B> {
             bytes_max,
             now_ms: self.node.world().wall_ms(),
             dead,
-            batches: record_batches(&read).rev().collect(),
-            upto: read.next,
+            batches: batches.into_iter().rev().collect(),
+            upto: next,
             letters: Letters::default(),
         };
-        let job: DeadLetterJob = self.node.run_job(Box::new(job), |_| true).await.into_job();
+        let mut job: DeadLetterJob = self.node.run_job(Box::new(job), |_| true).await.into_job();
         let upto = job.covered_upto();
+        drop((std::mem::take(&mut job.batches), memory));
         let (batch, count) =
             job.letters.finish().map_err(|error| format!("a batch can't be decoded: {error}"))?;
         if let Some(batch) = batch

@@ -6,10 +6,10 @@ use crate::log_access::{ShareLog, ShareRead};
 use crate::message::ToInterBroker;
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
-use ringlog_base::memory::{Holder, Ledger, PoolKind};
+use ringlog_base::memory::{Holder, Ledger, PoolKind, WorkMemory};
 use ringlog_base::notify::Notify;
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, Now, Offset, TopicPartition};
-use ringlog_io::World;
+use ringlog_io::{World, resize_work_memory};
 use ringlog_share::call::{ShareReply, ShareRequest, StateEpoch};
 use ringlog_share::{MemberKey, Refusal, SharePartition, ShareSettings};
 use ringlog_wire::Str;
@@ -209,11 +209,36 @@ impl<B: BrokerRuntime> Hosted<B> {
     }
 
     /// Reads about `bytes` of the batches that the group may see, from an offset on.
-    pub(super) async fn read(&self, from: Offset, bytes: usize) -> Result<ShareRead, Refusal> {
+    pub(super) async fn read(
+        &self,
+        from: Offset,
+        bytes: usize,
+        first_batch_bytes_max: usize,
+    ) -> Result<ShareRead, Refusal> {
         let (upto, read_committed) =
             self.look(|it| (it.visible_end(), it.settings().read_committed)).ok_or(NOT_LEADER)?;
-        let read = self.log.clone().read(self.key, from..upto, bytes, read_committed).await;
+        let read =
+            self.log.clone().read(self.key, from..upto, bytes, first_batch_bytes_max, read_committed).await;
         read.map_err(|error| (error, "The records can't be read now."))
+    }
+
+    /// Reads batches for the broker's own use. The memory for a large batch lasts as long as the result.
+    pub(super) async fn read_for_work(
+        &self,
+        from: Offset,
+        bytes: usize,
+    ) -> Result<(ShareRead, WorkMemory), Refusal> {
+        let (world, mut memory) = (self.node.world(), self.node.work_memory());
+        // A job gets a copy of each batch in one piece.
+        let mut batch_bytes = WorkMemory::UNCOUNTED_BYTES_MAX / 2;
+        loop {
+            let read = self.read(from, bytes, batch_bytes).await?;
+            if read.unread_batch_bytes == 0 {
+                return Ok((read, memory));
+            }
+            batch_bytes = read.unread_batch_bytes;
+            resize_work_memory(world, &mut memory, 2 * batch_bytes).await;
+        }
     }
 
     /// Calls the leader of a partition, on any broker.

@@ -12,7 +12,7 @@ use ringlog_base::{Offset, Origin, TopicPartition};
 use ringlog_io::{TimeSlice, World};
 use ringlog_share::acknowledgement::Acknowledgements;
 use ringlog_share::call::ShareReply;
-use ringlog_share::{Acquired, Demand, Refusal, SharePartition};
+use ringlog_share::{Acquired, Refusal, SharePartition};
 use ringlog_wire::batch::{Codec, select_records};
 use std::ops::Range;
 use std::rc::Rc;
@@ -93,16 +93,18 @@ impl<B: BrokerRuntime> Shares<B> {
 
     /// Makes one attempt of a fetch on the partitions of this shard, in order.
     pub(super) async fn acquire(self: Rc<Self>, from: Origin, attempt: ShareAttempt) {
-        let (ShareAttempt { member, partitions, demand, wake }, world) = (attempt, self.node.world());
+        let (ShareAttempt { member, partitions, demand, first_batch_bytes_max, wake }, world) =
+            (attempt, self.node.world());
         let (opened, has_waited) = self.open_all(&member, partitions.iter().copied(), LOAD_WAIT).await;
-        let mut result = ShareAttempted { demand, fetched: Vec::new(), is_waiting: false };
+        let mut result =
+            ShareAttempted { demand, fetched: Vec::new(), is_waiting: false, unread_batch_bytes: 0 };
         let (slice, until, mut locked) = (TimeSlice::begin(world), world.mono() + STORE_WAIT, Vec::new());
         for (key, hosted) in partitions.into_iter().zip(opened) {
-            if result.demand.records == 0 {
+            if result.demand.records == 0 || result.unread_batch_bytes > 0 {
                 break;
             }
             let outcome = match &hosted {
-                Ok(hosted) => hosted.acquire(&mut result.demand, wake, &slice).await,
+                Ok(hosted) => hosted.acquire(&mut result, first_batch_bytes_max, wake, &slice).await,
                 Err(refusal) => Err(*refusal),
             };
             match (outcome, hosted) {
@@ -156,7 +158,8 @@ impl<B: BrokerRuntime> Hosted<B> {
     /// try again.
     async fn acquire(
         self: &Rc<Self>,
-        demand: &mut Demand,
+        ShareAttempted { demand, unread_batch_bytes, .. }: &mut ShareAttempted,
+        first_batch_bytes_max: usize,
         wake: Option<Origin>,
         slice: &TimeSlice,
     ) -> Result<Fetched, Refusal> {
@@ -164,12 +167,22 @@ impl<B: BrokerRuntime> Hosted<B> {
         let next_read = |acquisition: &_| self.look(|it| it.next_read(acquisition)).flatten();
         while let Some((from, bytes)) = next_read(&acquisition).filter(|_| !self.is_reading.get()) {
             self.is_reading.set(true);
-            let read = self.read(from, bytes).await;
+            let is_first = !acquisition.demand.has_records;
+            let batch_bytes_max = if is_first { first_batch_bytes_max } else { acquisition.demand.bytes };
+            let read = self.read(from, bytes, batch_bytes_max).await;
             self.is_reading.set(false);
             let read = match read {
                 Err(_) if !records.is_empty() => break,
                 read => read?,
             };
+            if read.unread_batch_bytes > 0 {
+                match is_first {
+                    true => *unread_batch_bytes = read.unread_batch_bytes,
+                    // The response is full.
+                    false => acquisition.demand.records = 0,
+                }
+                break;
+            }
             let known = acquisition.acquired.len().saturating_sub(1);
             self.step(|it, now| it.acquire(now.mono_ms, &mut acquisition, from..read.next, &read.spans))?;
             add_batches(&read, &acquisition.acquired[known..], &mut records);

@@ -112,8 +112,9 @@ impl<B: BrokerRuntime> Hosted<B> {
     }
 
     async fn read_oldest(self: Rc<Self>, start: Offset) {
-        let read = self.read(start, 1).await.ok();
-        let first = read.and_then(|read| read.batches.headers.first().map(|(meta, _)| meta.timestamp_of(0)));
+        let read = self.read_for_work(start, 1).await.ok();
+        let first =
+            read.and_then(|(read, _)| read.batches.headers.first().map(|(meta, _)| meta.timestamp_of(0)));
         let mut notes = self.notes.borrow_mut();
         (notes.oldest, notes.is_reading_oldest) = (first.map(|timestamp| (start, timestamp)), false);
         drop(notes);

@@ -28,7 +28,7 @@ mod truncate;
 pub(crate) use cache::{CacheQueue, CachedRange, TailCache};
 pub(crate) use checkpoint::{CheckpointJob, read_checkpoint, write_checkpoints};
 pub(crate) use compact::remove_unfinished;
-pub(crate) use compact::{CompactedSegment, CompactionSource, CompactionWriter};
+pub(crate) use compact::{CompactedSegment, CompactionReader, CompactionSource, CompactionWriter};
 pub(crate) use create::create_durable_dir;
 pub(crate) use create::create_log_dirs;
 pub(crate) use detached::DetachedLog;

@@ -251,6 +251,16 @@ impl SegmentReader {
         Ok(())
     }
 
+    /// The size of the next batch, so that the caller can reserve memory before `next_batch`. Releases the batches before
+    /// it.
+    pub(super) async fn next_bytes(&self, cursor: &mut BatchCursor) -> Result<usize, StorageError> {
+        if cursor.place.1 >= self.end {
+            return Ok(0);
+        }
+        cursor.rope.release(cursor.place.1);
+        Ok(self.read_header(cursor, STRIDE).await?.bytes)
+    }
+
     /// Returns the next valid batch and its position, or `None` at the end. Releases the batches before it.
     pub(super) async fn next_batch(
         &self,

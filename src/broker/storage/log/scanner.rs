@@ -178,8 +178,19 @@ impl SegmentScanner {
             self.previous = Some((self.position, before));
             (self.scan.next_offset, self.scan.epoch) = (meta.last_offset() + 1, meta.leader_epoch);
             self.position += meta.bytes as u64;
-            (meta, self.buffer.split_to(meta.bytes).freeze())
+            let batch = self.buffer.split_to(meta.bytes).freeze();
+            // The buffer would keep the memory of a large batch for the rest of the segment.
+            if meta.bytes > READ_BYTES_MAX {
+                self.buffer = self.buffer[..].into();
+            }
+            (meta, batch)
         }))
+    }
+
+    /// The size that the next batch claims, so that the caller can reserve memory before `next`.
+    pub(super) async fn next_bytes(&mut self) -> Result<usize, StorageError> {
+        self.fill(BATCH_HEADER_BYTES).await?;
+        Ok(BatchMeta::read(&self.buffer).map_or(0, |meta| meta.bytes.min(FRAME_BYTES_MAX)))
     }
 
     /// Checks the batch at the current position.
@@ -190,6 +201,7 @@ impl SegmentScanner {
             let bytes = BatchMeta::read(&self.buffer).map_or(0, |meta| meta.bytes);
             // A damaged length must not make the scanner read most of the file into memory.
             if bytes <= FRAME_BYTES_MAX && self.position + bytes as u64 <= self.end {
+                self.buffer.reserve((bytes + self.step_bytes).saturating_sub(self.buffer.len()));
                 self.fill(bytes).await?;
             }
             taken = scan.take(&self.buffer, true);

@@ -9,8 +9,9 @@ use super::{PartitionLog, StorageError};
 use crate::source::SegmentSource;
 use crate::status::Work;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
+use ringlog_base::memory::WorkMemory;
 use ringlog_base::{Offset, TopicPartition};
-use ringlog_io::Files;
+use ringlog_io::{Files, World, resize_work_memory};
 use ringlog_log::checkpoint::CHECKPOINT_FILE_NAME;
 use ringlog_log::damage::parse_loss_file_name;
 use ringlog_log::layout::{Layout, PAGE_BYTES};
@@ -39,7 +40,12 @@ impl<F: Files> SegmentCheck<F> {
     ///
     /// # Errors
     /// The segment is damaged, or can't be opened.
-    pub(crate) async fn run(&self, mut pace: impl AsyncFnMut(usize) -> bool) -> Result<(), StorageError> {
+    pub(crate) async fn run(
+        &self,
+        world: &impl World,
+        mut memory: WorkMemory,
+        mut pace: impl AsyncFnMut(usize) -> bool,
+    ) -> Result<(), StorageError> {
         let (reader, source, id) = (&self.reader, &self.source, self.source.files.id);
         let needs_file =
             source.files.layout.borrow().needs_file() || !source.files.layout.borrow().is_stored();
@@ -65,7 +71,9 @@ impl<F: Files> SegmentCheck<F> {
         let mut scanner = SegmentScanner::new(Rc::new(source.clone()), start, reader.end, reader.expected())
             .with_step(STEP_BYTES);
         while !scanner.is_at_end() {
+            resize_work_memory(world, &mut memory, scanner.next_bytes().await?).await;
             scanner.next().await?.map_err(|_| reader.corrupt(scanner.place().1))?;
+            memory.release();
             let read = scanner.take_bytes_read();
             if read > 0 && !pace(read).await {
                 break;

@@ -4,9 +4,10 @@ use super::read::{BatchCursor, SegmentReader};
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
 use bytes::Bytes;
+use ringlog_base::memory::WorkMemory;
 use ringlog_base::{LeaderEpoch, Offset};
-use ringlog_io::{Files, World};
-use ringlog_wire::batch::{RecordError, SearchProgress, TimestampSearch};
+use ringlog_io::{Files, World, resize_work_memory};
+use ringlog_wire::batch::{RecordError, SearchProgress, TimestampSearch, window_bytes};
 
 /// The search yields to other tasks after this many bytes.
 const STRIDE: u64 = 64 * 1024;
@@ -65,13 +66,21 @@ impl TimestampPlan {
     ///
     /// # Errors
     /// The file can't be read, or is damaged.
-    pub async fn run(self, world: &impl World) -> Result<Option<TimestampAndOffset>, StorageError> {
+    pub async fn run(
+        self,
+        world: &impl World,
+        mut memory: WorkMemory,
+    ) -> Result<Option<TimestampAndOffset>, StorageError> {
         for reader in self.segments {
             let by_time = reader.find(&|it| it.timestamp_before < self.timestamp).await?;
             let by_offset = reader.find(&|it| it.offset <= self.from).await?;
             let mut cursor =
                 BatchCursor::at(if by_time.position > by_offset.position { by_time } else { by_offset });
-            while let Some((position, meta)) = reader.next_batch(&mut cursor).await? {
+            loop {
+                // The search needs a copy of the batch in one piece.
+                let bytes = 2 * reader.next_bytes(&mut cursor).await?;
+                resize_work_memory(world, &mut memory, bytes).await;
+                let Some((position, meta)) = reader.next_batch(&mut cursor).await? else { break };
                 let end = position + meta.bytes as u64;
                 if meta.base_offset >= self.upto {
                     return Ok(None);
@@ -79,6 +88,7 @@ impl TimestampPlan {
                 // Control records count too, as in Apache Kafka.
                 if meta.max_timestamp >= self.timestamp && meta.last_offset() >= self.from {
                     let batch = joined(cursor.rope.slices(position, end));
+                    resize_work_memory(world, &mut memory, bytes + window_bytes(&batch)).await;
                     let found = search_batch(world, batch, self.timestamp, self.from).await;
                     let found = found.unwrap_or_else(|error| {
                         let path = reader.path.display();

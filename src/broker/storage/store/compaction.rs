@@ -8,11 +8,12 @@ use super::TaskMemory;
 use super::engine::Engine;
 use super::owner::StoreEvent;
 use crate::StorageError;
-use crate::log::{CompactedSegment, CompactionSource, CompactionWriter, remove_unfinished};
+use crate::log::{CompactedSegment, CompactionReader, CompactionSource, CompactionWriter, remove_unfinished};
 use crate::status::{LogState, Work};
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_base::digest::DigestKey;
+use ringlog_base::memory::{MEMORY_CHECK_PAUSE, WorkMemory};
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::{IoError, World};
 use ringlog_log::compact::{
@@ -20,7 +21,9 @@ use ringlog_log::compact::{
     OffsetMapBuilder, needs_new_segment,
 };
 use ringlog_log::scheduler::Background;
-use ringlog_wire::batch::{BatchMeta, BatchRewriter, EndMarker, KeyReader, KeyedRecord, without_records};
+use ringlog_wire::batch::{
+    BatchMeta, BatchRewriter, EndMarker, KeyReader, KeyedRecord, window_bytes, without_records,
+};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -58,6 +61,8 @@ struct CompactionRun<W: World> {
     pause: Duration,
     /// When the current step began.
     step_began: Duration,
+    /// The memory for the current batch.
+    memory: WorkMemory,
 }
 
 /// Chooses the logs to compact.
@@ -119,9 +124,11 @@ impl<W: World> Compactor<W> {
             bytes_per_second: (self.engine.conf.cleaner_bytes_per_second / shards).max(1),
             pause: Duration::ZERO,
             step_began: begun,
+            memory: WorkMemory::new(&self.engine.conf.work_memory),
         };
         self.tasks.is_compacting.set(true);
         let outcome = run.compact().await;
+        run.memory.release();
         self.tasks.is_compacting.set(false);
         let took = self.engine.world.mono().saturating_sub(begun);
         match outcome {
@@ -217,10 +224,12 @@ impl<W: World> CompactionRun<W> {
         let mut builder = OffsetMapBuilder::new(from, upto, bytes);
         for source in sources.iter().filter(|source| source.next > from) {
             let mut reader = source.read().await?;
-            while let Some((meta, batch)) = reader.next().await? {
-                self.throttle(reader.take_bytes_read(), 0).await?;
+            while let Some((meta, batch)) = self.next_batch(&mut reader).await? {
                 match builder.next_action(&meta) {
-                    BatchAction::Stop => return Ok(builder.finish()),
+                    BatchAction::Stop => {
+                        self.memory.release();
+                        return Ok(builder.finish());
+                    }
                     BatchAction::Skip => {}
                     BatchAction::ReadMarker => {
                         if let Some(marker) = EndMarker::read(&batch) {
@@ -233,9 +242,40 @@ impl<W: World> CompactionRun<W> {
                         builder.finish_batch(&meta);
                     }
                 }
+                drop(batch);
+                self.end_batch(reader.take_bytes_read(), 0).await?;
             }
         }
         Ok(builder.finish())
+    }
+
+    /// Reads a batch. Until `end_batch`, memory is reserved for the batch, its window, and a rewritten batch with its copy.
+    async fn next_batch(
+        &mut self,
+        reader: &mut CompactionReader<'_>,
+    ) -> Result<Option<(BatchMeta, Bytes)>, CompactionError> {
+        let bytes = 3 * reader.next_bytes().await?;
+        self.reserve(bytes).await;
+        let Some((meta, batch)) = reader.next().await? else { return Ok(None) };
+        self.reserve(bytes + window_bytes(&batch)).await;
+        Ok(Some((meta, batch)))
+    }
+
+    async fn reserve(&mut self, bytes: usize) {
+        while !self.memory.try_resize(bytes) {
+            self.engine.world.sleep(MEMORY_CHECK_PAUSE).await;
+            // Waiting is no work that a pause has to make up for.
+            self.step_began = self.engine.world.mono();
+        }
+    }
+
+    async fn end_batch(&mut self, read: usize, written: usize) -> Result<(), CompactionError> {
+        // Other tasks get their turn between two large batches.
+        if self.memory.has_turn() {
+            self.pause += 2 * MEMORY_CHECK_PAUSE;
+        }
+        self.memory.release();
+        self.throttle(read, written).await
     }
 
     /// Calls `each` for the records of a batch. The inner error means that the records can't be decoded.
@@ -290,7 +330,7 @@ impl<W: World> CompactionRun<W> {
     ) -> Result<bool, CompactionError> {
         let mut changed = false;
         let mut reader = source.read().await?;
-        while let Some((meta, batch)) = reader.next().await? {
+        while let Some((meta, batch)) = self.next_batch(&mut reader).await? {
             let ends = EndMarker::read(&batch).is_some();
             let decision = filter.decide(&meta, ends);
             let what = match decision {
@@ -308,7 +348,8 @@ impl<W: World> CompactionRun<W> {
             let left = self.retained_batch(&meta, batch, what).await?.ok_or_else(|| reader.undecodable())?;
             let written =
                 if left.is_empty() { 0 } else { writer.put(&left).await.map_err(CompactionError::Write)? };
-            self.throttle(reader.take_bytes_read(), written).await?;
+            drop(left);
+            self.end_batch(reader.take_bytes_read(), written).await?;
         }
         Ok(changed)
     }
@@ -382,7 +423,8 @@ impl<W: World> CompactionRun<W> {
             u32::from(bytes > 0),
             self.step_began,
         ));
-        if self.pause >= PAUSE_MIN {
+        // A pause within a large batch would hold up the tasks that wait for its memory.
+        if self.pause >= PAUSE_MIN && !self.memory.has_turn() {
             world.sleep(std::mem::take(&mut self.pause)).await;
         } else {
             world.yield_now().await;

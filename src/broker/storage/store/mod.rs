@@ -45,6 +45,7 @@ pub use repair::DamagedLog;
 use crate::Reserve;
 use engine::Engine;
 use ringlog_base::ShardId;
+use ringlog_base::memory::Pool;
 use ringlog_io::World;
 use ringlog_metrics::ShardMetrics;
 use std::cell::Cell;
@@ -80,6 +81,8 @@ pub struct StoreConf {
     pub cleaner_bytes_per_second: u64,
     /// The scrubber's read rate; 0 turns the scrubber off.
     pub scrub_bytes_per_second: u64,
+    /// The pool for large batches that compaction and the scrubber read.
+    pub work_memory: Arc<Pool>,
 }
 
 impl StoreConf {
@@ -102,6 +105,7 @@ impl StoreConf {
             cleaner_map_bytes: 1 << 20,
             cleaner_bytes_per_second: u64::MAX,
             scrub_bytes_per_second: 0,
+            work_memory: Pool::unlimited(),
         }
     }
 }

@@ -4,6 +4,7 @@
 use super::engine::Engine;
 use crate::StorageError;
 use crate::log::{PartitionLog, SegmentCheck};
+use ringlog_base::memory::WorkMemory;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_io::{Files, IoError, World};
 use ringlog_log::scheduler::Background;
@@ -88,7 +89,7 @@ impl<W: World> Scrubber<W> {
                 self.pace(bytes.max(FILE_COST_BYTES), &mut began).await;
                 self.is_unchanged(key, &check)
             };
-            if let Err(error) = check.run(pace).await
+            if let Err(error) = check.run(world, WorkMemory::new(&self.engine.conf.work_memory), pace).await
                 && self.is_unchanged(key, &check)
             {
                 self.engine.note_damage(key, &error);

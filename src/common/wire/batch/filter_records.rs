@@ -6,9 +6,9 @@ use super::header::{BatchMeta, Codec, FilteredHeader, encode_filtered_header, se
 use super::key_reader::open_batch;
 use super::record_source::{RecordPrefix, RecordSource};
 use super::records::{RecordError, put_varint};
-use crate::compress::{Compressor, StepDecompressor};
+use crate::compress::{CompressError, Compressor, StepDecompressor};
 use bytes::Bytes;
-use ringlog_base::limits::{BATCH_HEADER_BYTES, DECOMPRESS_STEP_BYTES};
+use ringlog_base::limits::{BATCH_HEADER_BYTES, DECOMPRESS_STEP_BYTES, FRAME_BYTES_MAX};
 
 /// A batch that is being rewritten.
 pub struct BatchRewriter {
@@ -53,7 +53,7 @@ impl BatchRewriter {
     /// Processes up to `DECOMPRESS_STEP_BYTES`. Returns the whole new batch when it is finished.
     ///
     /// # Errors
-    /// A record is malformed, or the data doesn't decompress within the limits.
+    /// A record is malformed, or the data doesn't decompress within the limits, or the new batch is too large.
     pub fn step(&mut self) -> Result<Option<Vec<u8>>, RecordError> {
         if !self.source.prepare_step() {
             return Ok(None);
@@ -64,7 +64,8 @@ impl BatchRewriter {
             let room = left.min(DECOMPRESS_STEP_BYTES - (begin - self.source.left()));
             if left == 0 {
                 if self.source.is_at_end()? {
-                    return Ok(Some(self.finish()));
+                    let batch = self.finish();
+                    return check_size(batch.len()).map(|()| Some(batch));
                 }
                 self.start_record()?;
             } else if stays {
@@ -75,7 +76,7 @@ impl BatchRewriter {
                 self.rest.0 -= room;
             }
         }
-        Ok(None)
+        check_size(self.out.len()).map(|()| None)
     }
 
     fn start_record(&mut self) -> Result<(), RecordError> {
@@ -116,6 +117,12 @@ impl BatchRewriter {
         seal(&mut batch);
         batch
     }
+}
+
+/// A rewritten batch grows if its producer has compressed it better. A log takes a batch above the largest frame for
+/// damage.
+fn check_size(bytes: usize) -> Result<(), RecordError> {
+    if bytes > FRAME_BYTES_MAX { Err(RecordError::Compression(CompressError::TooLarge)) } else { Ok(()) }
 }
 
 /// Copies an uncompressed batch with only the records in some sorted ranges of offsets. `None` if the batch is

@@ -29,6 +29,7 @@ pub use marker::EndMarker;
 pub use recompress::{Compression, recompress};
 pub use records::{
     Cut, Record, RecordError, RecordHeaders, RecordView, records, visit_record_starts, visit_records,
+    window_bytes,
 };
 pub use search::{SearchProgress, TimestampSearch};
 pub use template::{

@@ -2,7 +2,7 @@
 
 use super::header::{BatchMeta, Codec};
 use super::record_source::{RecordPrefix, RecordSource};
-use crate::compress::{CompressError, DecompressLimits, decompressor};
+use crate::compress::{CompressError, DecompressLimits, decompressor, large_window_bytes};
 use ringlog_base::Offset;
 use ringlog_base::job::NEVER;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, FRAME_BYTES_MAX};
@@ -137,6 +137,14 @@ pub struct Record {
 /// Decodes the header of a batch that must be complete.
 fn whole(batch: &[u8]) -> Result<BatchMeta, RecordError> {
     BatchMeta::read(batch).filter(|meta| meta.bytes <= batch.len()).ok_or(RecordError::Malformed)
+}
+
+/// The memory for decompressing a batch from a log, if it exceeds what every batch may take. Otherwise 0.
+#[must_use]
+pub fn window_bytes(batch: &[u8]) -> usize {
+    let Ok(meta) = whole(batch) else { return 0 };
+    let payload = &batch[BATCH_HEADER_BYTES..meta.bytes];
+    meta.codec().map_or(0, |codec| large_window_bytes(codec, payload, DecompressLimits::STORED))
 }
 
 /// Decodes the records of a stream. Only one record is in memory at a time, and at most `bytes_max` of it.

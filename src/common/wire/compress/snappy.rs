@@ -11,8 +11,26 @@ use std::ops::Range;
 /// The bytes of a large block that are examined between two calls of the interrupt.
 const PIECE_BYTES: usize = 64 * 1024;
 
+/// Snappy's best ratio is 64 bytes from a copy of three bytes.
+const RATIO_MAX: usize = 22;
+
 /// Most encoders refer to no more than this much of their earlier output.
 const WINDOW_BYTES_MIN: usize = 64 * 1024;
+
+/// An upper bound for the output of one block. Only the first blocks are looked at, because there may be millions.
+pub(super) fn largest_block_bytes(bytes: &[u8]) -> usize {
+    const EXAMINED_BLOCKS_MAX: usize = 4096;
+    let claimed = |block: &[u8]| snap::raw::decompress_len(block).unwrap_or(0);
+    let Some(mut rest) = bytes.strip_prefix(XERIAL) else { return claimed(bytes) };
+    let next_block = || {
+        let (length, blocks) = rest.split_first_chunk::<4>()?;
+        let (block, later) = blocks.split_at_checked(usize::try_from(u32::from_be_bytes(*length)).ok()?)?;
+        rest = later;
+        Some(block)
+    };
+    let largest = std::iter::from_fn(next_block).take(EXAMINED_BLOCKS_MAX).map(claimed).max();
+    largest.unwrap_or(0).max(rest.len().saturating_mul(RATIO_MAX))
+}
 
 pub(super) struct SnappyBlocks<B, I> {
     bytes: B,
@@ -58,8 +76,7 @@ impl<B: AsRef<[u8]>, I: Fn() -> bool> SnappyBlocks<B, I> {
         };
         let block = rest[head..].get(..length).ok_or(CompressError::Damaged)?;
         let claimed = snap::raw::decompress_len(block).map_err(|_| CompressError::Damaged)?;
-        // Snappy's best ratio is 64 bytes from a copy of three bytes.
-        if claimed > block.len().saturating_mul(22) {
+        if claimed > block.len().saturating_mul(RATIO_MAX) {
             return Err(CompressError::TooLarge);
         }
         let end = self.at + head + length;

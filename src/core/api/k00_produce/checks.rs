@@ -7,14 +7,14 @@ use super::topic_codec::{batch_bytes_max, configured_codec};
 use crate::Context;
 use bytes::Bytes;
 use ringlog_base::job::{Interrupt, Job, JobStep, NEVER};
-use ringlog_base::limits::RECORD_ERRORS_MAX;
+use ringlog_base::limits::{BATCH_HEADER_BYTES, RECORD_ERRORS_MAX};
 use ringlog_cluster::Topic;
 use ringlog_replica::call::{InvalidRecords, PartitionReply};
 use ringlog_wire::batch::{
     BatchContents, BatchError, BatchMeta, ClientRules, Codec, Compression, find_invalid_records, recompress,
-    validate_client_batch_until,
+    validate_client_batch_until, window_bytes,
 };
-use ringlog_wire::compress::DecompressLimits;
+use ringlog_wire::compress::{DecompressLimits, large_window_bytes};
 use std::time::Duration;
 
 /// The limit on the validation work that the shard does itself for one request, measured in uncompressed bytes.
@@ -75,8 +75,8 @@ impl BatchCheck {
         self.bytes.len().saturating_mul(per_byte(self.codec) + converting)
     }
 
-    /// Without `interrupt`, this runs on the shard's one thread for long jobs. Only that thread decompresses beyond the
-    /// lowest limits, so that a shard has one large window at a time for all its producers.
+    /// Without `interrupt`, this runs on the shard's thread for long jobs. Only that thread decompresses beyond the
+    /// lowest limits, because only there is the memory for a large window reserved.
     fn run(&self, interrupt: Option<Interrupt<'_>>) -> CheckResult {
         let of_topic = DecompressLimits::of_topic(self.bytes_max);
         let limits = if interrupt.is_some() { DecompressLimits::LOWEST } else { of_topic };
@@ -116,6 +116,8 @@ pub(super) struct BatchChecks {
     left: Vec<BatchCheck>,
     results: Vec<CheckResult>,
     grown_bytes: usize,
+    /// The largest window of the deferred batches.
+    window_bytes: usize,
 }
 
 impl BatchChecks {
@@ -143,7 +145,11 @@ impl BatchChecks {
                 }
             }
         }
-        self.left.push(BatchCheck { bytes_max: batch_bytes_max(context, topic), ..check });
+        let bytes_max = batch_bytes_max(context, topic);
+        let payload = check.bytes.get(BATCH_HEADER_BYTES..).unwrap_or_default();
+        let window_bytes = large_window_bytes(codec, payload, DecompressLimits::of_topic(bytes_max));
+        self.window_bytes = self.window_bytes.max(window_bytes);
+        self.left.push(BatchCheck { bytes_max, ..check });
         None
     }
 
@@ -180,6 +186,10 @@ impl Job for BatchChecks {
     fn grown_bytes(&self) -> usize {
         self.grown_bytes
     }
+
+    fn step_bytes(&self) -> usize {
+        self.window_bytes
+    }
 }
 
 /// A job that finds the records for which partitions have rejected batches (KIP-467).
@@ -187,6 +197,7 @@ pub(super) struct InvalidRecordSearch {
     pub(super) replies: Vec<PartitionReply>,
     next: usize,
     listed: usize,
+    window_bytes: usize,
 }
 
 fn invalid_records(reply: &mut PartitionReply) -> Option<&mut InvalidRecords> {
@@ -195,8 +206,10 @@ fn invalid_records(reply: &mut PartitionReply) -> Option<&mut InvalidRecords> {
 }
 
 impl InvalidRecordSearch {
-    pub(super) fn new(replies: Vec<PartitionReply>) -> Self {
-        InvalidRecordSearch { replies, next: 0, listed: 0 }
+    pub(super) fn new(mut replies: Vec<PartitionReply>) -> Self {
+        let batches = replies.iter_mut().filter_map(invalid_records).filter_map(|it| it.batch.as_deref());
+        let window_bytes = batches.map(window_bytes).max().unwrap_or(0);
+        InvalidRecordSearch { replies, next: 0, listed: 0, window_bytes }
     }
 
     pub(super) fn is_needed(&mut self) -> bool {
@@ -206,6 +219,9 @@ impl InvalidRecordSearch {
 
 impl Job for InvalidRecordSearch {
     fn step(&mut self, interrupt: Option<Interrupt<'_>>) -> JobStep {
+        if interrupt.is_some() && self.window_bytes > 0 {
+            return JobStep::Interrupted;
+        }
         let Some(reply) = self.replies.get_mut(self.next) else { return JobStep::Done };
         if let Some(invalid) = invalid_records(reply)
             && let Some(batch) = &invalid.batch
@@ -224,5 +240,9 @@ impl Job for InvalidRecordSearch {
 
     fn grown_bytes(&self) -> usize {
         0
+    }
+
+    fn step_bytes(&self) -> usize {
+        self.window_bytes
     }
 }

@@ -10,7 +10,7 @@
 mod reader;
 mod writer;
 
-pub(crate) use reader::CompactionSource;
+pub(crate) use reader::{CompactionReader, CompactionSource};
 pub(crate) use writer::remove_unfinished;
 pub(crate) use writer::{CompactedSegment, CompactionWriter};
 

@@ -55,6 +55,14 @@ pub(crate) struct CompactionReader<'a> {
 }
 
 impl CompactionReader<'_> {
+    /// The size of the next batch, or 0 at the end.
+    ///
+    /// # Errors
+    /// The file can't be read.
+    pub(crate) async fn next_bytes(&mut self) -> Result<usize, StorageError> {
+        if self.scanner.is_at_end() { Ok(0) } else { self.scanner.next_bytes().await }
+    }
+
     /// Returns the next batch, or `None` at the end.
     ///
     /// # Errors

@@ -1,0 +1,11 @@
+//! Waits for memory that all shards share.
+
+use super::World;
+use ringlog_base::memory::{MEMORY_CHECK_PAUSE, WorkMemory};
+
+/// Waits until a task has `bytes` to work with.
+pub async fn resize_work_memory(world: &impl World, memory: &mut WorkMemory, bytes: usize) {
+    while !memory.try_resize(bytes) {
+        world.sleep(MEMORY_CHECK_PAUSE).await;
+    }
+}
