@@ -8,16 +8,20 @@ use ringlog_base::memory::Holder;
 use ringlog_base::{ErrorCode, Now, ProducerId};
 use ringlog_wire::Str;
 
+/// The fields of `TxnOp::Init`.
+#[derive(Clone, Copy)]
+pub(super) struct InitProducer<'a> {
+    pub(super) id: &'a Str,
+    pub(super) timeout_ms: i32,
+    pub(super) expected: Option<ProducerIdentity>,
+    pub(super) fresh: ProducerId,
+    pub(super) user: Holder,
+}
+
 impl TxnCoordinator {
-    pub(super) fn init(
-        &mut self,
-        id: &Str,
-        timeout_ms: i32,
-        expected: Option<ProducerIdentity>,
-        fresh: ProducerId,
-        user: Holder,
-        now: Now,
-    ) -> Result<TxnReply, ErrorCode> {
+    pub(super) fn init(&mut self, request: InitProducer<'_>, now: Now) -> Result<TxnReply, ErrorCode> {
+        let InitProducer { id, timeout_ms, expected, fresh, user } = request;
+        self.admit(id, user, now)?;
         let Some(mut txn) = self.copy_of(id) else {
             let mut txn = Txn::new(id.detached(), fresh, timeout_ms);
             txn.updated_ms = now.wall_ms;

@@ -19,6 +19,7 @@ use super::table::{TxnTable, idle_memory_bytes};
 use add::AddPartitions;
 use bytes::Bytes;
 use end::EndTransaction;
+use init::InitProducer;
 use markers::MarkerProgress;
 use ringlog_base::memory::Holder;
 use ringlog_base::{
@@ -208,9 +209,9 @@ impl TxnCoordinator {
 
     fn request(&mut self, reply_to: ReplyTo, op: TxnOp, now: Now) {
         let reply = match op {
-            TxnOp::Init { transactional_id, timeout_ms, expected, fresh, user } => self
-                .admit(&transactional_id, user, now)
-                .and_then(|()| self.init(&transactional_id, timeout_ms, expected, fresh, user, now)),
+            TxnOp::Init { transactional_id, timeout_ms, expected, fresh, user } => {
+                self.init(InitProducer { id: &transactional_id, timeout_ms, expected, fresh, user }, now)
+            }
             TxnOp::Add { transactional_id: id, producer, partitions, protocol, wait_for_previous } => {
                 return self.add(
                     reply_to,
