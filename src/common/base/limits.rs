@@ -20,7 +20,7 @@ pub const TAGGED_FIELDS_MAX: usize = 1024;
 
 /// Memory that one request may take once decoded, without its records and other byte strings. Elements of a few bytes on
 /// the wire become structures, calls and entries of the response: without this limit a frame of 100 MiB would take
-/// gigabytes, and a shard many seconds. A client may name all topics and partitions of the cluster in addition.
+/// gigabytes, and a shard many seconds. A client may name all topics, partitions and groups in addition.
 pub const DECODED_BYTES_MAX: usize = 10 * 1024 * 1024;
 
 /// What an array element of a client's request counts towards `DECODED_BYTES_MAX`, unless its API needs less. It covers
@@ -39,11 +39,15 @@ pub const CONFIG_VALUE_BYTES_MAX: usize = 4096;
 /// Maximum size of one broker's response when another broker forwards an operator's query, such as for group lag.
 pub const INQUIRY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Maximum number of consumer groups with their own settings.
-pub const CONFIGURED_GROUPS_MAX: usize = 10_000;
+/// The most users, delegation tokens, entities with quotas, and groups with settings that a cluster may have of each,
+/// unless `metadata.max.entries` is set. Every shard keeps them in memory, at about 700 bytes each plus their texts.
+pub const METADATA_ENTRIES_DEFAULT: usize = 10_000;
 
-/// Maximum number of ACLs in the cluster. Every shard keeps them in memory.
-pub const ACLS_MAX: usize = 50_000;
+/// A cluster may have this many times as many ACLs.
+pub const ACLS_PER_METADATA_ENTRY: usize = 5;
+
+/// The limit on delegation tokens is this many times what one user may request, so that no user can use it up.
+pub const DELEGATION_TOKEN_SHARES: usize = 5;
 
 /// Maximum size of the texts in one ACL: its resource, its principal and its host.
 pub const ACL_BYTES_MAX: usize = 4096;
@@ -51,24 +55,11 @@ pub const ACL_BYTES_MAX: usize = 4096;
 /// Maximum number of filters in one DeleteAcls request. Each filter may have to be compared with all ACLs.
 pub const ACL_FILTERS_MAX: usize = 1000;
 
-/// Maximum number of SASL users. Every shard keeps them in memory, at about 500 bytes each.
-pub const USERS_MAX: usize = 10_000;
-
-/// Maximum number of delegation tokens in the cluster. Every shard keeps them in memory, at about 700 bytes each plus
-/// their texts.
-pub const DELEGATION_TOKENS_MAX: usize = 10_000;
-
-/// Maximum number of delegation tokens for one requester, so that a single user can't use up the cluster's limit.
-pub const DELEGATION_TOKENS_PER_USER_MAX: usize = 2000;
-
 /// Maximum size of the user names in one delegation token.
 pub const DELEGATION_TOKEN_BYTES_MAX: usize = 4096;
 
 /// Maximum length of a user's name, and of a password's salt. RFC 4616 asks servers to accept names of this length.
 pub const USER_BYTES_MAX: usize = 255;
-
-/// Maximum number of entities with client quotas: users, client IDs, pairs of both, and addresses.
-pub const QUOTA_ENTITIES_MAX: usize = 10_000;
 
 /// Maximum number of client IDs whose quota use one shard measures. The same limit applies to users and to addresses.
 /// Each entry takes up to 1 KiB.
@@ -175,10 +166,6 @@ pub const READS_AT_ONCE_MAX: usize = 4;
 /// Maximum number of fetch sessions (KIP-227) on one shard (`max.incremental.fetch.session.cache.slots`).
 pub const FETCH_SESSIONS_PER_SHARD_MAX: usize = 1000;
 
-/// Maximum number of members in a group, and also of member IDs given out for joining. `group.max.size` may lower the
-/// limit.
-pub const GROUP_MEMBERS_MAX: usize = 10_000;
-
 /// Maximum number of different regular expressions in the subscriptions of one group. Each is matched with all topics.
 pub const GROUP_REGEXES_MAX: usize = 64;
 
@@ -190,6 +177,12 @@ pub const GROUP_BYTES_MAX: usize = 16 * 1024 * 1024;
 #[must_use]
 pub fn group_bytes_max(record_bytes_max: usize) -> usize {
     record_bytes_max.saturating_mul(2).clamp(GROUP_BYTES_MAX, 3 * GROUP_BYTES_MAX)
+}
+
+/// The most members of a group, and also of member IDs given out for joining. `group.max.size` may lower the limit.
+#[must_use]
+pub fn group_members_max(record_bytes_max: usize) -> usize {
+    group_bytes_max(record_bytes_max) / GROUP_MEMBER_OVERHEAD_BYTES
 }
 
 /// Memory that a group member takes in addition to its strings.
@@ -223,8 +216,6 @@ pub const MARKER_RETRIES_OF_UNKNOWN_MAX: u32 = 20;
 /// coordinator.
 pub const UNVERIFIED_BATCHES_PER_PRODUCER_MAX: usize = PIPELINE_MAX;
 
-const _: () = assert!(DELEGATION_TOKENS_MAX <= RECORDS_PER_PROPOSAL_MAX);
-const _: () = assert!(GROUP_MEMBERS_MAX * GROUP_MEMBER_OVERHEAD_BYTES < GROUP_BYTES_MAX);
 const _: () = assert!(BLOCK_BYTES.is_power_of_two());
 const _: () = assert!(CHUNK_BYTES_MAX.is_multiple_of(BLOCK_BYTES));
 const _: () = assert!(SEGMENT_HEADER_BYTES.is_multiple_of(BLOCK_BYTES));

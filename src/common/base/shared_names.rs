@@ -4,5 +4,8 @@
 /// broker can lead. Apache Kafka has no equivalent.
 pub const MAINTENANCE_KEY: &str = "broker.maintenance";
 
+/// The dynamic setting of all brokers that raises `limits::METADATA_ENTRIES_DEFAULT`. Apache Kafka has no such limit.
+pub const METADATA_ENTRIES_KEY: &str = "metadata.max.entries";
+
 /// The text that is shown instead of an address if clients on several hosts use the same client ID.
 pub const SEVERAL_HOSTS: &str = "several addresses";

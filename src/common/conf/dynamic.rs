@@ -5,10 +5,10 @@
 
 use super::broker::BrokerConf;
 use super::connections;
-use super::keys::{ConfigType, key};
+use super::keys::{ConfigKey, ConfigType, key};
 use super::layers::ValueSource;
 use super::topic::TOPIC_KEYS;
-use ringlog_base::shared_names::MAINTENANCE_KEY;
+use ringlog_base::shared_names::{MAINTENANCE_KEY, METADATA_ENTRIES_KEY};
 use std::collections::BTreeMap;
 
 /// Settings that can change at runtime. Most are topic defaults, whose changes apply to existing topics at once.
@@ -41,7 +41,7 @@ pub const AUTO_BALANCE_KEY: &str = "auto.balance";
 pub const AUTO_BALANCE_RATE_KEY: &str = "auto.balance.max.bytes.per.second";
 
 /// Settings that must be the same for all brokers, because the active controller uses them.
-const CLUSTER_KEYS: &[&str] = &[AUTO_BALANCE_KEY, AUTO_BALANCE_RATE_KEY];
+const CLUSTER_KEYS: &[&str] = &[AUTO_BALANCE_KEY, AUTO_BALANCE_RATE_KEY, METADATA_ENTRIES_KEY];
 
 pub(super) const MAINTENANCE_DOC: &str =
     "Whether other brokers lead the partitions of this one, because somebody works on it.";
@@ -59,8 +59,21 @@ pub const LEADER_THROTTLE_KEY: &str = "leader.replication.throttled.rate";
 pub const THROTTLE_KEYS: &[&str] =
     &[FOLLOWER_THROTTLE_KEY, LEADER_THROTTLE_KEY, "replica.alter.log.dirs.io.max.bytes.per.second"];
 
-/// The valid values of a rate.
-pub(super) const THROTTLE_RATE: ConfigType = ConfigType::Int { min: 0, max: i64::MAX };
+/// The settings that only the cluster's metadata can have, and that are described only if they are set.
+pub(super) fn runtime_settings() -> impl Iterator<Item = ConfigKey> {
+    let rate = |name: &&'static str| ConfigKey {
+        name,
+        kind: ConfigType::Int { min: 0, max: i64::MAX },
+        default: "",
+        doc: "Limit for replication, in bytes per second.",
+    };
+    THROTTLE_KEYS.iter().map(rate).chain([ConfigKey {
+        name: METADATA_ENTRIES_KEY,
+        kind: ConfigType::Int { min: 1, max: 200_000 },
+        default: "",
+        doc: "The most users, delegation tokens, entities with quotas, and groups with settings. Five times as many ACLs.",
+    }])
+}
 
 /// Settings of compaction that Apache Kafka changes at runtime and that Ringlog doesn't have, with Kafka's defaults.
 const CLEANER_DEFAULTS: &[FixedSetting] = &[
@@ -224,8 +237,7 @@ impl<'a> EffectiveConf<'a> {
 fn kind(name: &str) -> Option<ConfigType> {
     match name {
         MAINTENANCE_KEY => Some(ConfigType::Bool),
-        _ if THROTTLE_KEYS.contains(&name) => Some(THROTTLE_RATE),
-        _ => key(name).map(|key| key.kind),
+        _ => runtime_settings().find(|key| key.name == name).as_ref().or(key(name)).map(|key| key.kind),
     }
 }
 
@@ -267,8 +279,11 @@ pub fn normalize_dynamic_value(name: &str, value: &str) -> Result<String, String
 
 /// Returns the settings that can't change at runtime.
 pub fn find_static_keys<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
-    let is_dynamic =
-        |name: &&str| DYNAMIC_KEYS.contains(name) || THROTTLE_KEYS.contains(name) || *name == MAINTENANCE_KEY;
+    let is_dynamic = |name: &&str| {
+        DYNAMIC_KEYS.contains(name)
+            || runtime_settings().any(|key| key.name == *name)
+            || *name == MAINTENANCE_KEY
+    };
     names.filter(|name| !is_dynamic(name) && fixed_settings().all(|fixed| fixed.name != *name)).collect()
 }
 

@@ -318,7 +318,8 @@ impl Command {
     }
 
     /// Whether the command is exempt from `limits::RECORDS_PER_PROPOSAL_MAX`. Commands caused by a broker's state
-    /// change must never fail because of their size, while a client's request may.
+    /// change must never fail because of their size, while a client's request may. Neither may the removal of a user
+    /// or of expired tokens.
     #[must_use]
     pub fn is_unbounded(&self) -> bool {
         matches!(
@@ -331,6 +332,9 @@ impl Command {
                 | Command::YieldLeadership { .. }
                 | Command::BalanceLeaders
                 | Command::HandOverLeaders
+                | Command::AlterUser { .. }
+                | Command::CreateToken { .. }
+                | Command::RemoveExpiredTokens { .. }
         )
     }
 }

@@ -5,7 +5,8 @@ use super::names::collision_key;
 use super::record::MetadataRecord;
 use super::version::{HistoryId, MetadataVersion};
 use bytes::Bytes;
-use ringlog_base::limits::{DELEGATION_TOKENS_MAX, DELEGATION_TOKENS_PER_USER_MAX, REQUEST_ELEMENT_BYTES};
+use ringlog_base::limits::{DELEGATION_TOKEN_SHARES, METADATA_ENTRIES_DEFAULT, REQUEST_ELEMENT_BYTES};
+use ringlog_base::shared_names::METADATA_ENTRIES_KEY;
 use ringlog_base::{NodeId, PartitionEpoch, PartitionIndex, TopicId, TopicPartition};
 use ringlog_security::Principal;
 use ringlog_security::acl::{AclFilter, AclIndex};
@@ -146,12 +147,18 @@ impl ClusterState {
         &self.delegation_tokens
     }
 
+    /// The most users, delegation tokens, entities with quotas, and groups with settings, for each of these kinds.
+    pub(super) fn entries_max(&self) -> usize {
+        let configured = self.broker_configs.get(METADATA_ENTRIES_KEY).and_then(|text| text.parse().ok());
+        configured.unwrap_or(METADATA_ENTRIES_DEFAULT)
+    }
+
     /// Whether a user may have another delegation token. Expired tokens don't count.
     #[must_use]
     pub fn has_room_for_token(&self, requester: &Principal, now_ms: i64) -> bool {
         let valid = || self.delegation_tokens.values().filter(|token| !token.is_expired(now_ms));
         let of_requester = valid().filter(|token| token.requester == *requester).count();
-        valid().count() < DELEGATION_TOKENS_MAX && of_requester < DELEGATION_TOKENS_PER_USER_MAX
+        valid().count() < self.entries_max() && of_requester * DELEGATION_TOKEN_SHARES < self.entries_max()
     }
 
     /// The members of the metadata quorum. Empty as long as the quorum has its configured voters.

@@ -4,8 +4,7 @@
 use super::table::{TOPIC_KEYS, TopicConfigKey};
 use crate::dynamic::{
     ConfigSynonym, DEFAULT_CONFIG, DEFAULTS_UNDER_OTHER_NAMES, DYNAMIC_KEYS, DefaultUnderOtherName,
-    EffectiveConf, MAINTENANCE_DOC, STATIC_BROKER_CONFIG, THROTTLE_KEYS, THROTTLE_RATE, TOPIC_CONFIG,
-    fixed_settings,
+    EffectiveConf, MAINTENANCE_DOC, STATIC_BROKER_CONFIG, TOPIC_CONFIG, fixed_settings, runtime_settings,
 };
 use crate::kafka_only::{KAFKA_ONLY_SETTINGS, KafkaOnlySetting, KafkaOnlyValue};
 use crate::{BROKER_KEYS, ConfigKey, ConfigType};
@@ -105,7 +104,7 @@ pub fn describe_broker(broker: &EffectiveConf<'_>) -> Vec<ConfigEntry> {
     };
     list.extend(DEFAULTS_UNDER_OTHER_NAMES.iter().map(under_other_name));
     list.extend(KAFKA_ONLY_SETTINGS.iter().map(|setting| describe_kafka_only(setting, broker)));
-    list.extend(THROTTLE_KEYS.iter().filter_map(|name| describe_dynamic(name, THROTTLE_RATE, broker)));
+    list.extend(runtime_settings().filter_map(|key| describe_dynamic(key.name, key.kind, key.doc, broker)));
     list.push(describe_maintenance(broker));
     for set in describe_fixed_settings(broker) {
         list.retain(|entry| entry.name != set.name);
@@ -120,8 +119,9 @@ fn describe_maintenance(broker: &EffectiveConf<'_>) -> ConfigEntry {
         let kind = kind_number(ConfigType::Bool);
         describe_fixed(MAINTENANCE_KEY, kind, Some("false".to_owned()), MAINTENANCE_DOC)
     };
-    let entry = describe_dynamic(MAINTENANCE_KEY, ConfigType::Bool, broker).unwrap_or_else(off);
-    ConfigEntry { read_only: false, doc: MAINTENANCE_DOC, ..entry }
+    let entry =
+        describe_dynamic(MAINTENANCE_KEY, ConfigType::Bool, MAINTENANCE_DOC, broker).unwrap_or_else(off);
+    ConfigEntry { read_only: false, ..entry }
 }
 
 /// Describes a Kafka-only setting. Its source is that of the Ringlog setting that supplies its value.
@@ -185,30 +185,27 @@ fn describe_fixed(name: &'static str, kind: i8, value: Option<String>, doc: &'st
 pub fn describe_dynamic_defaults(broker: &EffectiveConf<'_>) -> Vec<ConfigEntry> {
     let nobody = BTreeMap::new();
     let all_brokers = EffectiveConf { this_broker: &nobody, ..*broker };
-    let known = BROKER_KEYS
-        .iter()
-        .filter(|key| DYNAMIC_KEYS.contains(&key.name))
-        .map(|key| (key.name, key.kind))
-        .chain(THROTTLE_KEYS.iter().map(|name| (*name, THROTTLE_RATE)));
-    let changed = known.filter_map(|(name, kind)| describe_dynamic(name, kind, &all_brokers));
+    let known =
+        BROKER_KEYS.iter().filter(|key| DYNAMIC_KEYS.contains(&key.name)).copied().chain(runtime_settings());
+    let changed = known.filter_map(|key| describe_dynamic(key.name, key.kind, key.doc, &all_brokers));
     changed.chain(describe_fixed_settings(&all_brokers)).collect()
 }
 
 /// Describes the `FixedSetting`s that a client has set dynamically. Only their defaults are accepted as values.
 fn describe_fixed_settings(broker: &EffectiveConf<'_>) -> Vec<ConfigEntry> {
     let doc = "Only the default can be set at runtime.";
-    let set = fixed_settings().filter_map(|fixed| describe_dynamic(fixed.name, fixed.kind, broker));
-    set.map(|entry| ConfigEntry { doc, ..entry }).collect()
+    fixed_settings().filter_map(|fixed| describe_dynamic(fixed.name, fixed.kind, doc, broker)).collect()
 }
 
-fn describe_dynamic(name: &'static str, kind: ConfigType, broker: &EffectiveConf<'_>) -> Option<ConfigEntry> {
+fn describe_dynamic(
+    name: &'static str,
+    kind: ConfigType,
+    doc: &'static str,
+    broker: &EffectiveConf<'_>,
+) -> Option<ConfigEntry> {
     let synonyms = broker.dynamic_values(name);
     let first = synonyms.first()?;
     let (value, source) = (Some(first.value.clone()), first.source);
-    let doc = BROKER_KEYS
-        .iter()
-        .find(|key| key.name == name)
-        .map_or("Limit for replication, in bytes per second.", |k| k.doc);
     Some(ConfigEntry { name, value, source, read_only: false, kind: kind_number(kind), doc, synonyms })
 }
 

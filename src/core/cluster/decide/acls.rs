@@ -1,11 +1,13 @@
 //! Decides on creating and deleting ACLs.
 
-use super::{Decided, refuse};
+use super::{Decided, refuse, refuse_entry};
 use crate::command::CommandOutcome;
 use crate::record::MetadataRecord;
 use crate::state::ClusterState;
 use ringlog_base::ErrorCode;
-use ringlog_base::limits::{ACL_BYTES_MAX, ACL_FILTERS_MAX, ACLS_MAX, RECORDS_PER_PROPOSAL_MAX};
+use ringlog_base::limits::{
+    ACL_BYTES_MAX, ACL_FILTERS_MAX, ACLS_PER_METADATA_ENTRY, RECORDS_PER_PROPOSAL_MAX,
+};
 use ringlog_security::acl::{AclBinding, AclFilter};
 use std::collections::BTreeSet;
 
@@ -17,8 +19,8 @@ pub(super) fn create(state: &ClusterState, acls: Vec<AclBinding>) -> Decided {
     }
     // A request may contain the same ACL twice.
     let new: BTreeSet<AclBinding> = acls.into_iter().filter(|acl| !state.acls().contains(acl)).collect();
-    if !new.is_empty() && state.acls().len() + new.len() > ACLS_MAX {
-        return refuse(ErrorCode::PolicyViolation, format!("A cluster may have at most {ACLS_MAX} ACLs."));
+    if !new.is_empty() && state.acls().len() + new.len() > state.entries_max() * ACLS_PER_METADATA_ENTRY {
+        return refuse_entry(state, "ACLs");
     }
     Ok((new.into_iter().map(|acl| MetadataRecord::Acl { acl }).collect(), CommandOutcome::Done))
 }
@@ -85,9 +87,13 @@ mod tests {
             other => panic!("{other:?}"),
         };
         let some = |numbers: std::ops::Range<usize>| numbers.map(|number| acl(&number.to_string())).collect();
-        assert_eq!(create(&mut state, some(0..ACLS_MAX)).0, ACLS_MAX);
+        assert_eq!(create(&mut state, some(0..50_000)).0, 50_000);
         assert_eq!(create(&mut state, some(0..9)), (0, CommandOutcome::Done), "they exist already");
         let policy = (0, ErrorCode::PolicyViolation);
+        assert_eq!(refused(create(&mut state, vec![acl("more")])), policy);
+        let configs = [("metadata.max.entries".to_owned(), "10001".to_owned())].into();
+        state.apply(&MetadataRecord::BrokerConfigs { configs });
+        assert_eq!(create(&mut state, some(0..50_005)).0, 5);
         assert_eq!(refused(create(&mut state, vec![acl("more")])), policy);
         assert_eq!(refused(create(&mut state, vec![acl(&"x".repeat(ACL_BYTES_MAX))])), policy);
         let filters = vec![AclFilter::default()];

@@ -20,7 +20,7 @@ use super::configs::{self, ConfigTarget, apply_edit};
 use super::entry::BrokerFlags;
 use super::record::MetadataRecord;
 use super::state::ClusterState;
-use ringlog_base::limits::CONFIGURED_GROUPS_MAX;
+use ringlog_base::shared_names::METADATA_ENTRIES_KEY;
 use ringlog_base::{ErrorCode, PartitionIndex};
 use std::collections::BTreeMap;
 
@@ -30,6 +30,15 @@ type Decided = Result<(Vec<MetadataRecord>, CommandOutcome), CommandError>;
 
 fn refuse<T>(code: ErrorCode, why: impl Into<String>) -> Result<T, CommandError> {
     Err(CommandError::new(code, why))
+}
+
+/// Refuses one more of something that `metadata.max.entries` limits.
+fn refuse_entry<T>(state: &ClusterState, what: &str) -> Result<T, CommandError> {
+    let why = format!(
+        "The cluster has too many {what}. Raise {METADATA_ENTRIES_KEY} for all brokers, which is now {}.",
+        state.entries_max()
+    );
+    refuse(ErrorCode::PolicyViolation, why)
 }
 
 /// Decides one command. Returns the records that carry it out, and the outcome to report once they are committed. The
@@ -108,8 +117,8 @@ fn configure(
         return Ok((Vec::new(), CommandOutcome::Done));
     }
     let new = matches!(target, ConfigTarget::Group(_)) && now.is_empty();
-    if new && state.group_configs().len() >= CONFIGURED_GROUPS_MAX {
-        return refuse(ErrorCode::PolicyViolation, "too many groups have settings of their own");
+    if new && state.group_configs().len() >= state.entries_max() {
+        return refuse_entry(state, "groups with settings");
     }
     let needed = now.get(MIN_ISR) != configs.get(MIN_ISR);
     // Reject a per-broker `min.insync.replicas`. With a lower value than the controller uses, a leader would

@@ -1,6 +1,6 @@
 //! Changes of delegation tokens.
 
-use super::{Decided, refuse};
+use super::{Decided, refuse, refuse_entry};
 use crate::{ClusterState, CommandOutcome, MetadataRecord};
 use ringlog_base::ErrorCode;
 use ringlog_base::limits::DELEGATION_TOKEN_BYTES_MAX;
@@ -28,7 +28,7 @@ pub(super) fn create(
         return refuse(ErrorCode::PolicyViolation, why);
     }
     if !state.has_room_for_token(&token.requester, token.issued_ms) {
-        return refuse(ErrorCode::PolicyViolation, "there are too many delegation tokens");
+        return refuse_entry(state, "delegation tokens, or too many of this user");
     }
     let (mut records, _) = remove_expired(state, token.issued_ms);
     records.push(MetadataRecord::Token(token));
@@ -57,7 +57,6 @@ mod tests {
     use super::*;
     use crate::codec::delegation_token;
     use crate::{Command, decide};
-    use ringlog_base::limits::{DELEGATION_TOKENS_MAX, DELEGATION_TOKENS_PER_USER_MAX};
     use ringlog_security::Principal;
 
     /// Runs a command. Returns the number of its records, or the error.
@@ -100,14 +99,14 @@ mod tests {
             run(&mut state.clone(), Command::CreateToken { token, users: vec![] })
         };
         let too_many = Err(ErrorCode::PolicyViolation);
-        add(&mut state, 0..DELEGATION_TOKENS_PER_USER_MAX, "a");
+        add(&mut state, 0..2000, "a");
         assert_eq!(create(&state, delegation_token("new", "a")), too_many);
         assert_eq!(create(&state, delegation_token("new", "b")), Ok(1));
         let later = DelegationToken { issued_ms: 2000, ..delegation_token("new", "a") };
-        assert_eq!(create(&state, later), Ok(DELEGATION_TOKENS_PER_USER_MAX + 1), "the others have expired");
+        assert_eq!(create(&state, later), Ok(2001), "the others have expired");
         let owner = Principal::user(&"x".repeat(DELEGATION_TOKEN_BYTES_MAX));
         assert_eq!(create(&state, DelegationToken { owner, ..delegation_token("new", "b") }), too_many);
-        add(&mut state, DELEGATION_TOKENS_PER_USER_MAX..DELEGATION_TOKENS_MAX, "b");
+        add(&mut state, 2000..10_000, "b");
         assert_eq!(create(&state, delegation_token("new", "c")), too_many);
     }
 }

@@ -1,11 +1,10 @@
 //! Changes of the users that authenticate by SASL.
 
-use super::{Decided, refuse};
+use super::{Decided, refuse, refuse_entry};
 use crate::command::{CommandOutcome, CredentialChange};
 use crate::record::MetadataRecord;
 use crate::state::ClusterState;
 use ringlog_base::ErrorCode;
-use ringlog_base::limits::USERS_MAX;
 use ringlog_security::Principal;
 use ringlog_wire::Str;
 
@@ -13,8 +12,8 @@ pub(super) fn alter(state: &ClusterState, name: Str, change: CredentialChange) -
     let now = state.users().get(&name);
     let mut records = Vec::new();
     let record = match change {
-        CredentialChange::Set(_) if now.is_none() && state.users().len() >= USERS_MAX => {
-            return refuse(ErrorCode::PolicyViolation, format!("there are {USERS_MAX} users already"));
+        CredentialChange::Set(_) if now.is_none() && state.users().len() >= state.entries_max() => {
+            return refuse_entry(state, "users");
         }
         CredentialChange::Set(credential) => MetadataRecord::UserCredential { name, credential },
         CredentialChange::Remove(mechanism) => {
@@ -81,7 +80,7 @@ mod tests {
     fn the_number_of_users_is_limited() {
         let mut state = ClusterState::new("c");
         let [sha256, sha512] = ScramMechanism::ALL;
-        for number in 0..USERS_MAX {
+        for number in 0..state.entries_max() {
             assert_eq!(alter(&mut state, &number.to_string(), set(sha256)), Ok(()));
         }
         assert_eq!(alter(&mut state, "another", set(sha256)), Err(ErrorCode::PolicyViolation));

@@ -8,7 +8,7 @@ use crate::rebalance_history::RebalanceReason;
 use crate::timers::Timer;
 use bytes::Bytes;
 use ringlog_base::ErrorCode;
-use ringlog_base::limits::{GROUP_MEMBER_OVERHEAD_BYTES, GROUP_MEMBERS_MAX, group_bytes_max};
+use ringlog_base::limits::{GROUP_MEMBER_OVERHEAD_BYTES, group_bytes_max, group_members_max};
 use ringlog_wire::Str;
 use ringlog_wire::generated::join_group_response::JoinGroupResponseMember;
 use ringlog_wire::generated::{JoinGroupRequest, JoinGroupResponse};
@@ -95,7 +95,6 @@ impl ClassicGroup {
     /// Whether the group has room for a joining member. During the join phase, only members that have already joined
     /// count. So after `group.max.size` is lowered, the members that rejoin last are rejected.
     fn has_room(&self, join: &Join<'_>, context: &mut StepContext<'_>) -> bool {
-        let bound = context.settings.members_max.min(GROUP_MEMBERS_MAX);
         let id = join.request.member_id.as_str();
         let counted = match self.state {
             ClassicGroupState::Empty => 0,
@@ -109,7 +108,9 @@ impl ClassicGroup {
             _ => self.members.len(),
         };
         let handed_out = if self.pending_join.contains(id) { 0 } else { self.pending_join.len() };
-        counted < bound && handed_out < GROUP_MEMBERS_MAX && self.fits(join, context)
+        counted < context.settings.members_max
+            && handed_out < group_members_max(context.settings.record_bytes_max)
+            && self.fits(join, context)
     }
 
     /// Whether the members, with one protocol each, stay within the size of a group. Only the memory pool limits their

@@ -72,7 +72,7 @@ pub(super) struct ClassicGroup {
     generation: i32,
     leader: Option<Str>,
     members: ClassicMembers,
-    /// IDs that were given to new members that haven't rejoined with them yet. `GROUP_MEMBERS_MAX` limits their number.
+    /// IDs that were given to new members that haven't rejoined with them yet. `group_members_max` limits their number.
     pending_join: BTreeSet<Str>,
     /// Members of this generation that haven't sent SyncGroup.
     pending_sync: BTreeSet<Str>,

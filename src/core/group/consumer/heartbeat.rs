@@ -10,7 +10,7 @@ use super::{
 use crate::call::ClientIdentity;
 use crate::coordinator::StepContext;
 use crate::rebalance_history::RebalanceReason;
-use ringlog_base::limits::{GROUP_MEMBERS_MAX, group_bytes_max};
+use ringlog_base::limits::{group_bytes_max, group_members_max};
 use ringlog_base::{ErrorCode, TopicId};
 use ringlog_wire::Str;
 use ringlog_wire::generated::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
@@ -221,7 +221,8 @@ impl ConsumerGroup {
 
     /// Whether a new member would exceed the limits of the group. Existing members always have room.
     pub(super) fn is_full(&self, member: &str, instance: Option<&str>, context: &StepContext<'_>) -> bool {
-        let bound = context.settings.consumer_members_max.min(GROUP_MEMBERS_MAX);
+        let bound =
+            context.settings.consumer_members_max.min(group_members_max(context.settings.record_bytes_max));
         let is_known =
             self.members.contains_key(member) || instance.is_some_and(|it| self.instances.contains_key(it));
         !is_known

@@ -105,10 +105,13 @@ const FENCED_INSTANCE: HeartbeatError =
     (ErrorCode::FencedInstanceId, "The static member was fenced by another member.");
 pub(super) const NO_MEMORY: HeartbeatError = (
     ErrorCode::CoordinatorNotAvailable,
-    "The broker has no memory for more groups or members of this user for now.",
+    "The broker has no memory for more groups or members of this user for now. See memory.bytes.",
 );
-const GROUP_FULL: HeartbeatError =
-    (ErrorCode::GroupMaxSizeReached, "The consumer group has reached its maximum capacity.");
+const GROUP_FULL: HeartbeatError = (
+    ErrorCode::GroupMaxSizeReached,
+    "The consumer group has reached its maximum capacity. Raise group.consumer.max.size if it is set, or else \
+     max.message.bytes of __consumer_offsets.",
+);
 
 /// The state of a member on its way to its target assignment, as in Kafka.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use crate::rebalance_history::{RebalanceCause, RebalanceReason};
 use crate::record;
 use crate::settings::Now;
 use ringlog_base::ErrorCode;
-use ringlog_base::limits::GROUP_MEMBERS_MAX;
+use ringlog_base::limits::group_members_max;
 
 const NOT_CONSUMERS: &str = "The group is not a consumer group.";
 
@@ -29,7 +29,7 @@ impl GroupCoordinator {
     pub(super) fn upgrade_to_consumer(&self, group: &ClassicGroup) -> Result<ConsumerGroup, HeartbeatError> {
         let upgraded = if !self.settings.migration.upgrades() {
             Err("The group uses the classic protocol, and group.consumer.migration.policy allows no upgrade.")
-        } else if group.member_count() > self.settings.consumer_members_max.min(GROUP_MEMBERS_MAX) {
+        } else if group.member_count() > self.settings.consumer_members_max {
             Err("The group uses the classic protocol, and has more members than a consumer group may have.")
         } else if !group.has_consumer_protocol_type() {
             Err(NOT_CONSUMERS)
@@ -86,7 +86,7 @@ impl GroupCoordinator {
 
     /// Converts a consumer group to a classic group if its last member of the consumer protocol has left.
     pub(super) fn downgrade_if_classic(&mut self, id: &str, now: Now) {
-        let bound = self.settings.members_max.min(GROUP_MEMBERS_MAX);
+        let bound = self.settings.members_max.min(group_members_max(self.settings.record_bytes_max));
         let may = self.settings.migration.downgrades();
         let is_due = self
             .groups

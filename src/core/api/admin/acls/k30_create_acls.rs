@@ -5,7 +5,7 @@
 //! Deviations from Apache Kafka:
 //! - An ACL for an operation, a pattern or a permission that only filters may use is error 42. Kafka rejects the whole
 //!   request with -1.
-//! - A cluster can't have more than `ACLS_MAX` ACLs.
+//! - `metadata.max.entries` limits the number of ACLs.
 
 use super::{Api, Context, Plan, check_access};
 use ringlog_base::ErrorCode;
