@@ -50,7 +50,12 @@ impl fmt::Display for StorageError {
                 write!(f, "{} is missing or damaged from byte {position} on", path.display())
             }
             StorageError::Undecodable { path, position } => {
-                write!(f, "the records before byte {position} of {} can't be decoded", path.display())
+                write!(
+                    f,
+                    "the records before byte {position} of {} can't be decoded, or would exceed 100 MiB if \
+                     they were compressed again",
+                    path.display()
+                )
             }
             StorageError::WrongPartition(path) => {
                 write!(f, "{} is no segment of this partition", path.display())

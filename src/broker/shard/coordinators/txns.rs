@@ -47,12 +47,22 @@ impl CoordinatorMachine for TxnCoordinator {
 
     fn step_within<B: BrokerRuntime>(
         &mut self,
-        _: &NodeContext<B>,
+        node: &NodeContext<B>,
         bytes_max: usize,
         step: impl FnOnce(&mut Self),
     ) {
         self.set_record_bytes_max(bytes_max);
         step(self);
+        if let Some(id) = self.take_oversized_id()
+            && let Some(suppressed) = node.may_log("oversized transaction")
+        {
+            tracing::warn!(
+                transactional_id = id.as_str(),
+                bytes_max,
+                suppressed,
+                "a transaction is refused further partitions; raise max.message.bytes of __transaction_state"
+            );
+        }
     }
 
     fn initial_event<B: BrokerRuntime>(_: &NodeContext<B>) -> Option<MarkerResult> {

@@ -154,12 +154,12 @@ impl<B: BrokerRuntime> Partitions<B> {
         self.node.world().spawn(self.clone().leave_task());
     }
 
-    /// The storage engine that holds the logs.
     /// The memory that consumers' reads from the disk take beyond the reservations of their fetches.
     pub(super) fn read_bytes(&self) -> usize {
         self.disk_reads.used_bytes()
     }
 
+    /// The storage engine that holds the logs.
     pub(super) fn store(&self) -> &LogStore<B::World> {
         &self.store
     }

@@ -209,6 +209,27 @@ mod tests {
     }
 
     #[test]
+    fn a_batch_that_would_outgrow_a_frame_is_not_written() {
+        // The producer's window of 8 MiB finds the repetitions of the value, and the default window doesn't.
+        let mut rng = ringlog_base::random::Random::stream(1, 0);
+        let value: Vec<u8> = (0..5 << 17).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+        let plain = (0..22).fold(BatchBuilder::new(Codec::None, 0), |it, _| it.record(0, None, Some(&value)));
+        let plain = plain.build_at(0, LeaderEpoch(0));
+        let mut encoder = zstd::Encoder::new(plain[..BATCH_HEADER_BYTES].to_vec(), 1).unwrap();
+        encoder.long_distance_matching(true).and_then(|()| encoder.window_log(23)).unwrap();
+        std::io::Write::write_all(&mut encoder, &plain[BATCH_HEADER_BYTES..]).unwrap();
+        let mut batch = encoder.finish().unwrap();
+        let length = i32::try_from(batch.len() - 12).unwrap();
+        batch[8..12].copy_from_slice(&length.to_be_bytes());
+        batch[22] = 4;
+
+        let mut rewrite =
+            BatchRewriter::new(&batch.into(), (0..22).map(|nth| nth > 0).collect(), None).unwrap();
+        let end = std::iter::repeat_with(|| rewrite.step()).find_map(Result::transpose).unwrap();
+        assert_eq!(end.map(|new| new.len()), Err(RecordError::Compression(CompressError::TooLarge)));
+    }
+
+    #[test]
     fn what_stays_is_as_it_was_in_every_codec() {
         for codec in [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
             let old = batch(codec);

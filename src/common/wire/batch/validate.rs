@@ -85,6 +85,8 @@ pub enum BatchError {
     LinkedBlocks,
     /// The records are too large when decompressed.
     TooLarge,
+    /// The records are too large to be compressed again at the topic's level.
+    TooSlowToCompress,
     /// A record is malformed or has a wrong offset.
     Record,
     /// The batch is larger than its topic allows, before decompression.
@@ -104,7 +106,9 @@ impl BatchError {
             }
             BatchError::ZstdVersion => ErrorCode::UnsupportedCompressionType,
             // Clients react to this error by splitting the batch into smaller ones.
-            BatchError::TooLarge | BatchError::AboveTopicLimit => ErrorCode::MessageTooLarge,
+            BatchError::TooLarge | BatchError::TooSlowToCompress | BatchError::AboveTopicLimit => {
+                ErrorCode::MessageTooLarge
+            }
             // Clients send the batch again.
             BatchError::Interrupted => ErrorCode::RequestTimedOut,
             _ => ErrorCode::InvalidRecord,
@@ -158,6 +162,10 @@ impl BatchError {
             BatchError::TooLarge => {
                 "the records are too large when decompressed, or need too large a window; a higher max.message.bytes of \
                  the topic raises both limits"
+            }
+            BatchError::TooSlowToCompress => {
+                "the records are too large to be compressed at the topic's level; lower its compression.gzip.level or \
+                 compression.zstd.level below 9"
             }
             BatchError::Record => "a record is malformed or has a wrong offset",
             BatchError::AboveTopicLimit => "the batch is larger than the topic's max.message.bytes",

@@ -101,7 +101,9 @@ impl BatchCheck {
                     is_too_large() || interrupt()
                 };
                 let converted = recompress(&sent, to, self.bytes_max, &stop);
-                converted.map_err(|error| if is_too_large() { BatchError::TooLarge } else { error.into() })?
+                converted.map_err(|error| {
+                    if is_too_large() { BatchError::TooSlowToCompress } else { error.into() }
+                })?
             }
             None => (sent, valid.meta),
         };

@@ -62,6 +62,7 @@ impl TxnCoordinator {
         if txn.bytes() + more > self.settings.record_bytes_max {
             // The transaction's record would be too large to write, and no record would list the partitions that need a
             // marker.
+            self.oversized = Some(addition.id.detached());
             return Err(ErrorCode::PolicyViolation);
         }
         let (begins, pool) = (txn.state != State::Ongoing, &self.settings.memory);

@@ -81,6 +81,8 @@ pub struct TxnCoordinator {
     volatile_states: BTreeMap<Str, VolatileState>,
     /// When `expire_early` may search again, after it has found nothing.
     next_search_ms: u64,
+    /// An ID whose transaction was refused partitions that a higher `TxnSettings::record_bytes_max` would allow.
+    oversized: Option<Str>,
     timers: Timers<Timer>,
     /// The output of the current step.
     records: Vec<TxnRecord>,
@@ -103,6 +105,7 @@ impl TxnCoordinator {
             settings,
             epoch,
             next_search_ms: 0,
+            oversized: None,
             volatile_states: BTreeMap::new(),
             timers: Timers::default(),
             records: Vec::new(),
@@ -144,6 +147,11 @@ impl TxnCoordinator {
     /// Changes the maximum size of a record. The other settings are read at the start of the broker.
     pub fn set_record_bytes_max(&mut self, bytes: usize) {
         self.settings.record_bytes_max = bytes;
+    }
+
+    /// Returns an ID whose transaction has been too large for the log since the last call.
+    pub fn take_oversized_id(&mut self) -> Option<Str> {
+        self.oversized.take()
     }
 
     /// When the next `Tick` is due, by the monotonic clock.
