@@ -9,7 +9,7 @@ use super::login::User;
 use super::page::{Page, PageRequest};
 use super::sender::Sender;
 use hyper::{Method, StatusCode};
-use ringlog_base::memory::{Holder, Lease, MEMORY_CHECK_PAUSE, Pool, Share};
+use ringlog_base::memory::Pool;
 use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -98,21 +98,17 @@ impl Route {
         Route { shared: Some((time, Mutex::default())), ..self }
     }
 
-    /// Makes this route count its large pages in a pool, and wait while the pool has no room.
+    /// Makes this route count its large pages in a pool, and wait while the pool has no room. A page that had
+    /// to wait is built again.
     #[must_use]
     pub fn counted_in(self, pool: Arc<Pool>) -> Self {
         Route { memory: Some(pool), ..self }
     }
 
-    /// Waits until a page may stay in memory for as long as its client takes to receive it.
-    pub(super) async fn wait_for_memory(&self, page: &Page, user: Holder) -> Option<Lease> {
+    /// The pool that a page needs memory from until its client has received it, and the bytes.
+    pub(super) fn memory_for(&self, page: &Page) -> Option<(&Arc<Pool>, usize)> {
         let pool = self.memory.as_ref().filter(|_| page.body.len() > UNCOUNTED_PAGE_BYTES_MAX)?;
-        loop {
-            match pool.try_lease(user, page.body.len().min(pool.floor()), Share::ThreeQuarters) {
-                None => tokio::time::sleep(MEMORY_CHECK_PAUSE).await,
-                lease => return lease,
-            }
-        }
+        Some((pool, page.body.len().min(pool.floor())))
     }
 
     /// Creates a route with which operators modify the cluster. Clients send JSON by POST.

@@ -14,7 +14,8 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use ringlog_base::memory::{Holder, Lease};
+use ringlog_base::memory::{Holder, Lease, MEMORY_CHECK_PAUSE, Share};
+use socket2::SockRef;
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
 use std::io;
@@ -26,6 +27,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio::runtime::{Builder, Runtime};
+use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
 /// Length of the accept queue. A client that finds the queue full tries again only after a second.
@@ -50,8 +52,11 @@ const TLS_HANDSHAKE: u8 = 22;
 /// Timeout for each of these steps: the first byte, the TLS handshake, and the request's headers.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time limit for a whole connection. Some pages query all brokers of the cluster, which takes seconds.
-const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time limit until a page is ready. Some pages query all brokers of the cluster, which takes seconds.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A client may take any time to receive a page, but must accept further bytes within this time.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Pause after a failed accept (no file descriptors left). Retrying at once would only use CPU.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -104,6 +109,7 @@ impl AdminServer {
         let _runtime = self.runtime.enter();
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;
+        SockRef::from(&socket).set_tcp_user_timeout(Some(STALL_TIMEOUT))?;
         socket.bind(address)?;
         let listener = socket.listen(BACKLOG)?;
         let bound = listener.local_addr()?;
@@ -223,7 +229,10 @@ async fn accept<L: Listener>(listener: L, service: Arc<Service>) {
 
 async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + 'static, client: Client, service: Arc<Service>) {
     let client = Arc::new(client);
-    let respond = service_fn(move |request| respond(request, client.clone(), service.clone()));
+    let respond = service_fn(move |request| {
+        let responded = tokio::time::timeout(PAGE_TIMEOUT, respond(request, client.clone(), service.clone()));
+        async { Ok::<_, Infallible>(responded.await.unwrap_or_else(|_| timed_out())) }
+    });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
@@ -231,14 +240,15 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + 'static, client: Cl
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), respond);
     // An error concerns only this client, which disconnected or was too slow.
-    let _ = tokio::time::timeout(CONNECTION_TIMEOUT, connection).await;
+    let _ = connection.await;
 }
 
-async fn respond(
-    request: Request<Incoming>,
-    client: Arc<Client>,
-    service: Arc<Service>,
-) -> Result<Response<String>, Infallible> {
+fn timed_out() -> Response<String> {
+    let page = Page::text("The page wasn't ready within a minute. Try again.\n".to_owned());
+    response(page.with_status(StatusCode::SERVICE_UNAVAILABLE), "")
+}
+
+async fn respond(request: Request<Incoming>, client: Arc<Client>, service: Arc<Service>) -> Response<String> {
     let (head, body) = request.into_parts();
     // A value that isn't ASCII must not count as a missing header: requests without `Host` or `Origin` are trusted.
     let header = |name| head.headers.get(name).map(|value| value.to_str().unwrap_or("\u{fffd}"));
@@ -259,7 +269,7 @@ async fn respond(
         None => None,
         Some(logins) => match logins.log_in(client.credentials(header(AUTHORIZATION))).await {
             Ok(user) => Some(user),
-            Err(error) => return Ok(refusal(&error)),
+            Err(error) => return refusal(&error),
         },
     };
     let sender = Sender { has_logged_in: user.is_some(), ..sender };
@@ -271,9 +281,8 @@ async fn respond(
             let query = head.uri.query().unwrap_or_default().to_owned();
             let page = match body {
                 Some(body) => {
-                    let _permit = permits.acquire().await;
                     let request = OwnedRequest { path: path.to_owned(), query, accept, body, user };
-                    let (page, memory) = run(route, request).await;
+                    let (page, memory) = run_within_memory(route, Arc::new(request), &permits).await;
                     client.page_memory.get_or_init(|| memory);
                     page
                 }
@@ -282,7 +291,7 @@ async fn respond(
             (page, "")
         }
     };
-    Ok(response(page, methods))
+    response(page, methods)
 }
 
 impl Client {
@@ -327,22 +336,46 @@ struct OwnedRequest {
     user: Option<User>,
 }
 
-/// Runs a route's handler on a thread where it may block. Also returns the memory that is reserved for the page.
-async fn run(route: Arc<Route>, request: OwnedRequest) -> (Page, Option<Lease>) {
+/// Builds a page, and reserves the memory in which it stays until its client has received it.
+async fn run_within_memory(
+    route: Arc<Route>,
+    request: Arc<OwnedRequest>,
+    permits: &Semaphore,
+) -> (Page, Option<Lease>) {
+    let user = Holder::named(request.user.as_ref().map_or("", |it| &it.principal));
+    let mut reserved = None;
+    loop {
+        let page = run(route.clone(), request.clone(), permits).await;
+        drop(reserved.take());
+        let Some((pool, bytes)) = route.memory_for(&page) else { return (page, None) };
+        let reserve = || pool.try_lease(user, bytes, Share::ThreeQuarters);
+        if let Some(lease) = reserve() {
+            return (page, Some(lease));
+        }
+        // The request waits without its page and its turn, so a user with slow downloads delays only its own large pages.
+        drop(page);
+        while reserved.is_none() {
+            tokio::time::sleep(MEMORY_CHECK_PAUSE).await;
+            reserved = reserve();
+        }
+    }
+}
+
+/// Runs a route's handler on a thread where it may block.
+async fn run(route: Arc<Route>, request: Arc<OwnedRequest>, permits: &Semaphore) -> Page {
+    let _permit = permits.acquire().await;
     let turn = route.turns.clone().acquire_owned().await;
-    let (source, user) = (route.clone(), Holder::named(request.user.as_ref().map_or("", |it| &it.principal)));
-    let built = tokio::task::spawn_blocking(move || {
-        let OwnedRequest { path, query, accept, body, user } = &request;
-        let body = source.changes().then_some(&body[..]);
-        // The turn lasts until the page is built, even if its client has disconnected, and then until it has memory.
-        (source.page(&PageRequest { rest: path, query, accept, body, user: user.as_ref() }), turn)
+    let page = tokio::task::spawn_blocking(move || {
+        // Hold the semaphore permit until the page is built, even if its client has disconnected.
+        let _turn = turn;
+        let OwnedRequest { path, query, accept, body, user } = &*request;
+        let body = route.changes().then_some(&body[..]);
+        route.page(&PageRequest { rest: path, query, accept, body, user: user.as_ref() })
     });
-    let Ok((page, _turn)) = built.await else {
+    page.await.unwrap_or_else(|_| {
         let failed = Page::text("The page failed; the log of the broker has the cause.\n".to_owned());
-        return (failed.with_status(StatusCode::INTERNAL_SERVER_ERROR), None);
-    };
-    let memory = route.wait_for_memory(&page, user).await;
-    (page, memory)
+        failed.with_status(StatusCode::INTERNAL_SERVER_ERROR)
+    })
 }
 
 /// Builds the HTTP response for a page. `methods` lists the methods that the page supports.

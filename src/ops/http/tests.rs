@@ -7,6 +7,7 @@
 
 use super::connections::{ANSWERED_MAX, IDLE_MAX};
 use super::{AdminServer, Audience, Page, PageRequest, Route};
+use ringlog_base::memory::Pool;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
@@ -65,6 +66,28 @@ fn idle_clients_and_too_long_requests_harm_nobody() {
     last.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
     let mut rest = Vec::new();
     assert!(last.read_to_end(&mut rest).is_ok(), "a silent client is cut off in the end");
+}
+
+#[test]
+fn large_pages_that_wait_for_memory_hold_up_no_small_page() {
+    const LARGE: usize = 16 << 20;
+    let (pool, (built, builds)) = (Pool::new(2 * LARGE), channel());
+    let page = move |request: &PageRequest<'_>| {
+        built.send(()).unwrap();
+        Some(Page::text("x".repeat(request.rest.parse().ok()?)))
+    };
+    let address =
+        start(vec![Route::new("/", Audience::Everybody, "has any size", page).counted_in(pool.clone())]);
+    let mut slow: Vec<TcpStream> = (0..10).map(|_| TcpStream::connect(address).unwrap()).collect();
+    slow.iter_mut().for_each(|client| write!(client, "GET /{LARGE} HTTP/1.0\r\n\r\n").unwrap());
+    slow.iter().for_each(|_| builds.recv_timeout(Duration::from_secs(50)).expect("each page gets its turn"));
+    assert!(get(address, "GET /3 HTTP/1.0\r\n\r\n").ends_with("\nxxx"));
+    assert_eq!(pool.used(), LARGE);
+    std::thread::scope(|threads| {
+        for client in slow {
+            threads.spawn(|| assert!(send(client, "").len() > LARGE));
+        }
+    });
 }
 
 #[test]
