@@ -270,10 +270,6 @@ impl<W: World> CompactionRun<W> {
     }
 
     async fn end_batch(&mut self, read: usize, written: usize) -> Result<(), CompactionError> {
-        // Other tasks get their turn between two large batches.
-        if self.memory.has_turn() {
-            self.pause += 2 * MEMORY_CHECK_PAUSE;
-        }
         self.memory.release();
         self.throttle(read, written).await
     }
