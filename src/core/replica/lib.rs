@@ -21,6 +21,6 @@ pub use event::{
     Successor, WaitingFetch,
 };
 pub use machine::{AppendOrigin, FollowerFacts, FollowerLog, Replica};
-pub use query::ReadBounds;
+pub use query::{AnsweredBy, ReadBounds};
 pub use ringlog_log::state::{Append, RecoveredState};
 pub use rules::{Durability, Rules};

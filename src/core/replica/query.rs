@@ -15,28 +15,27 @@ pub struct ReadBounds {
     pub upto: Offset,
 }
 
+/// The replicas that may answer a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AnsweredBy {
+    Leader,
+    AnyReplica,
+}
+
 impl Replica {
-    /// Checks the leader epoch that a client or a follower sent (KIP-320). -1 means that no epoch was sent.
+    /// Checks the leader epoch that a client or a follower sent (KIP-320), and then this replica's role. -1 means that no
+    /// epoch was sent. The epoch comes first, because its error tells the client whose metadata is out of date.
     ///
     /// # Errors
-    /// `FencedLeaderEpoch` for an older epoch, `UnknownLeaderEpoch` for a newer one.
-    pub fn check_epoch(&self, current: LeaderEpoch) -> Result<(), ErrorCode> {
-        match current {
-            LeaderEpoch(-1) => Ok(()),
-            older if older < self.epoch => Err(ErrorCode::FencedLeaderEpoch),
-            newer if newer > self.epoch => Err(ErrorCode::UnknownLeaderEpoch),
+    /// `FencedLeaderEpoch` for an older epoch, `UnknownLeaderEpoch` for a newer one, and `NotLeaderOrFollower`.
+    pub fn check_request(&self, current: LeaderEpoch, answered_by: AnsweredBy) -> Result<(), ErrorCode> {
+        let has_epoch = current != LeaderEpoch(-1);
+        match answered_by {
+            _ if has_epoch && current < self.epoch => Err(ErrorCode::FencedLeaderEpoch),
+            _ if has_epoch && current > self.epoch => Err(ErrorCode::UnknownLeaderEpoch),
+            AnsweredBy::Leader if !self.is_serving() => Err(ErrorCode::NotLeaderOrFollower),
             _ => Ok(()),
         }
-    }
-
-    /// Checks a request that only the leader answers. The epoch comes first, because its error tells the client whose
-    /// metadata is out of date.
-    ///
-    /// # Errors
-    /// As `check_epoch`, and `NotLeaderOrFollower`.
-    pub fn check_leader(&self, current: LeaderEpoch) -> Result<(), ErrorCode> {
-        self.check_epoch(current)?;
-        if self.is_serving() { Ok(()) } else { Err(ErrorCode::NotLeaderOrFollower) }
     }
 
     /// A reply without records, with this partition's current offsets.
@@ -57,7 +56,7 @@ impl Replica {
     /// The complete reply if no records can be returned: the leader epoch is wrong, the offset is out of range, or the
     /// reader's log diverges.
     pub fn read_bounds(&self, op: &ReadOp) -> Result<ReadBounds, ReadReply> {
-        self.check_epoch(op.current_leader_epoch).map_err(ReadReply::failed)?;
+        self.check_request(op.current_leader_epoch, AnsweredBy::AnyReplica).map_err(ReadReply::failed)?;
         match op.follower {
             // Consumers may also read from a follower (KIP-392).
             None if !self.has_leader() => return Err(ReadReply::failed(ErrorCode::NotLeaderOrFollower)),

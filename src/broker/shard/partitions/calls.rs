@@ -8,8 +8,8 @@ use crate::message::Calls;
 use crate::outbox::Outbox;
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, ReplyTo, TopicPartition};
 use ringlog_io::World;
-use ringlog_replica::AppendOrigin;
 use ringlog_replica::call::{PartitionOp, PartitionReply, Produced};
+use ringlog_replica::{AnsweredBy, AppendOrigin};
 use ringlog_storage::LogState;
 use std::rc::Rc;
 
@@ -170,7 +170,7 @@ impl Calls<PartitionOp> {
 }
 
 fn epoch_end(partition: &Partition, current: LeaderEpoch, epoch: LeaderEpoch) -> PartitionReply {
-    match partition.replica.check_leader(current) {
+    match partition.replica.check_request(current, AnsweredBy::Leader) {
         Err(error) => PartitionReply::EpochEnd { error, epoch: LeaderEpoch(-1), end_offset: -1 },
         Ok(()) => {
             let (epoch, end_offset) = partition.replica.epoch_end(epoch);

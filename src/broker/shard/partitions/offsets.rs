@@ -9,7 +9,7 @@ use ringlog_base::limits::LOOKUPS_AT_ONCE_MAX;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ReplyTo, TopicPartition};
 use ringlog_io::{TimeSlice, World};
 use ringlog_replica::call::PartitionReply;
-use ringlog_replica::{Replica, ReplicaEvent};
+use ringlog_replica::{AnsweredBy, Replica, ReplicaEvent};
 use ringlog_storage::StorageError;
 use ringlog_storage::{TimestampAndOffset, TimestampPlan};
 use std::collections::VecDeque;
@@ -82,8 +82,8 @@ impl<B: BrokerRuntime> Partitions<B> {
         query: Query,
     ) -> CallOutcome {
         let replica = &partition.replica;
-        let check = if query.any_replica { Replica::check_epoch } else { Replica::check_leader };
-        if let Err(error) = check(replica, query.current_leader_epoch) {
+        let answered_by = if query.any_replica { AnsweredBy::AnyReplica } else { AnsweredBy::Leader };
+        if let Err(error) = replica.check_request(query.current_leader_epoch, answered_by) {
             return CallOutcome::Now(failed(error));
         }
         if query.timestamp != special::EARLIEST && query.timestamp != special::EARLIEST_LOCAL {
