@@ -1,4 +1,4 @@
-package kafka.security.minikdc;
+package org.apache.kafka.security.minikdc;
 
 /** Every test with SASL loads Kafka's class of this name, which needs a directory server. Ringlog has no Kerberos. */
 public class MiniKdc {
