@@ -64,13 +64,13 @@ fn a_lost_job_is_ordered_again_and_the_job_of_an_earlier_coordinator_is_ignored(
     let mut bench = Bench::with_topics(&["t"]);
     bench.consumer_heartbeat(with_regex("a", "t"));
     bench.jobs.clear();
-    assert_eq!((beat(&mut bench, "a", 2), bench.jobs.len()), ((2, 0), 1));
+    assert_eq!((beat(&mut bench, "a", 1), bench.jobs.len()), ((1, 0), 1));
     bench.restart();
     bench.step(GroupEvent::Specific(TopicChange::Updated(topics(&["t"]))));
     bench.run_jobs();
-    assert_eq!(beat(&mut bench, "a", 2), (2, 0));
+    assert_eq!(beat(&mut bench, "a", 1), (1, 0));
     bench.run_jobs();
-    assert_eq!((beat(&mut bench, "a", 2), bench.jobs.len()), ((3, 6), 0));
+    assert_eq!((beat(&mut bench, "a", 1), bench.jobs.len()), ((2, 6), 0));
 }
 
 #[test]
@@ -80,9 +80,9 @@ fn topics_and_expressions_that_appear_during_a_job_are_matched_by_the_next() {
     bench.consumer_heartbeat(with_regex("b", "u"));
     bench.step(GroupEvent::Specific(TopicChange::Updated(topics(&["t", "u", "v"]))));
     bench.run_jobs();
-    let (epoch, _) = beat(&mut bench, "b", 3);
+    let (epoch, _) = beat(&mut bench, "b", 1);
     bench.run_jobs();
-    assert_eq!([beat(&mut bench, "a", 2).1, beat(&mut bench, "b", epoch).1], [12, 6]);
+    assert_eq!([beat(&mut bench, "a", 1).1, beat(&mut bench, "b", epoch).1], [12, 6]);
     assert!(bench.jobs.is_empty());
 }
 
