@@ -45,8 +45,10 @@ impl GroupCoordinator {
         version: i16,
         now: Now,
     ) {
-        let checked =
-            self.check_commit_in_transaction(request, now).map_err(|error| error_for_version(error, version));
+        // ILLEGAL_GENERATION tells a client to join again and retry, which can never succeed with a share group.
+        let is_share = matches!(self.groups.get(&request.group_id), Some(Group::Share(_)));
+        let translate = |error| if is_share { error } else { error_for_version(error, version) };
+        let checked = self.check_commit_in_transaction(request, now).map_err(translate);
         let mut topics = Vec::with_capacity(request.topics.len());
         for topic in &request.topics {
             let partition = |partition: &TxnOffsetCommitRequestPartition| {

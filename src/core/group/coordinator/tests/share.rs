@@ -1,6 +1,7 @@
 //! Tests of share groups among the other groups. `ringlog-share` tests what happens inside a share group.
 
 use super::consumer::{first, id, next, topics};
+use super::transactional::in_transaction;
 use super::*;
 use ringlog_base::{LeaderEpoch, PartitionIndex, TopicPartition};
 use ringlog_share::ShareSettings;
@@ -113,6 +114,20 @@ fn the_name_of_a_share_group_is_refused_to_other_kinds() {
     assert_eq!([bench.heartbeat("a", 1), bench.leave(&[("a", None)])[0]], [ErrorCode::UnknownMemberId; 2]);
     assert_eq!([bench.heartbeat_error(first("a")), bench.commit_alone()], [ErrorCode::GroupIdNotFound; 2]);
     assert_eq!((bench.group_types(), bench.log.len()), (vec!["share".to_owned()], records));
+}
+
+#[test]
+fn a_transaction_that_commits_for_a_share_group_is_not_told_to_join_again() {
+    let mut bench = Bench::with_topics(&["t"]);
+    bench.used_share_group();
+    for version in [5, 6] {
+        let (request, user) = (in_transaction(1, 0, 5), Holder::default());
+        let question = bench.ask(GroupOp::CommitInTransaction { request, version, guard: None, user });
+        let Some(GroupReply::CommitInTransaction(response)) = bench.reply(question) else {
+            panic!("no answer to a commit")
+        };
+        assert_eq!(code(response.topics[0].partitions[0].error_code), ErrorCode::GroupIdNotFound);
+    }
 }
 
 #[test]

@@ -115,7 +115,11 @@ impl Ledger {
     }
 }
 
-fn in_transaction(producer_id: i64, partition_index: i32, committed_offset: i64) -> TxnOffsetCommitRequest {
+pub(super) fn in_transaction(
+    producer_id: i64,
+    partition_index: i32,
+    committed_offset: i64,
+) -> TxnOffsetCommitRequest {
     let partition =
         TxnOffsetCommitRequestPartition { partition_index, committed_offset, ..Default::default() };
     TxnOffsetCommitRequest {
