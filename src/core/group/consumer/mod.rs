@@ -390,6 +390,8 @@ impl ConsumerGroup {
             self.bump_epoch(context);
         }
         if any && self.members.is_empty() {
+            // No heartbeat will come to compute the assignment, and that of an empty group is known.
+            self.assignment_epoch = self.epoch;
             self.record_assignment_time(context);
         }
     }

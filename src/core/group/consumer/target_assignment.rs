@@ -208,7 +208,8 @@ impl ConsumerGroup {
     /// Stores the computed target assignments. Members that joined during the computation wait for the next assignment.
     fn take_targets(&mut self, assigning: Assigning, context: &mut StepContext<'_>) {
         let Assigning { epoch, members, targets: Some(targets), .. } = assigning else { return };
-        if self.members.is_empty() {
+        // The group has been empty since the job began.
+        if self.members.is_empty() || epoch <= self.assignment_epoch {
             return;
         }
         for (member, mut target) in members.into_iter().zip(targets) {

@@ -109,3 +109,20 @@ fn a_member_gets_no_topic_from_which_it_has_unsubscribed_during_the_job() {
     bench.run_jobs();
     assert_eq!(beat(&mut bench, "a", 1).1, 0);
 }
+
+#[test]
+fn the_assignment_of_an_empty_group_is_current_and_no_earlier_job_replaces_it() {
+    let mut bench = with_large_topic();
+    let epochs = |bench: &Bench| {
+        let described = bench.consumer_group().describe(&topics(&["t"]));
+        (described.group_epoch, described.assignment_epoch)
+    };
+    bench.consumer_heartbeat(first("a"));
+    beat(&mut bench, "a", -1);
+    assert_eq!(epochs(&bench), (3, 3));
+    assert_eq!(bench.consumer_heartbeat(first("a")).member_epoch, 3);
+    bench.run_jobs();
+    assert_eq!(beat(&mut bench, "a", 3), (3, 0), "a member's epoch never falls");
+    bench.run_jobs();
+    assert_eq!(beat(&mut bench, "a", 3), (4, 5000));
+}
