@@ -10,6 +10,7 @@ DAMAGED = "the error says that the producer's data is damaged, not that the brok
 DELTAS = "records without consecutive offsets are rejected with every codec"
 TWICE = "a partition that a request names twice gets two results"
 SOON = "Apache Kafka 4.4 assigns partitions shortly after a member joins"
+STATES = "a share group needs no second epoch for the states of its partitions"
 LATER = "not supported yet"
 NAMES = "a broker describes its own settings, and those of Apache Kafka that it supports"
 FENCED = "the partition leader rejects a fenced producer before it asks the transaction coordinator"
@@ -25,6 +26,7 @@ KNOWN = [
     ("consumer_group/b joins/MemberEpoch", SOON),
     ("consumer_group/describe v*/Members*/Assignment/*", SOON),
     ("consumer_group/describe v*/Members*/MemberEpoch", SOON),
+    ("types_describe/*share/ShareGroupDescribe v1/*Epoch", STATES),
     ("fetch_limits/*/Records", WHOLE),
     ("fetch_limits/negative*", LENIENT),
     ("*/isolation 2/*", LENIENT),
