@@ -16,8 +16,17 @@ public class Run implements TestExecutionListener {
     /** Ringlog has no streams groups. The test with BadIP needs a route to an address outside the machine. */
     static final String WITHOUT = ".*(Streams(Group|Protocol)|BadIP).*";
     static volatile boolean hasFailed;
-    /** Tests that fail because of an intended difference. */
-    static final List<String> KNOWN = new ArrayList<>();
+    static final String TIERED = "tiered storage", FILES = "Kafka's segment files";
+    /** Tests that need something of Kafka's process without asking a stand-in for it. They don't run. */
+    static final Map<String, String> NEEDS = Map.of(
+        "testCorruptLz4ProduceRequest", "a metric in the test's own JVM",
+        "testDeleteRecordsAfterCorruptRecords", FILES,
+        "testGetOffsetsByEarliestLocalSpec", TIERED,
+        "testGetOffsetsByLatestTieredSpec", TIERED,
+        "testGetOffsetsByEarliestTieredSpec", TIERED);
+    /** The JUnit ID of the test that this thread has started last. */
+    static final ThreadLocal<String> TEST = ThreadLocal.withInitial(() -> "");
+    static Known known = new Known();
     final Map<String, Long> began = new ConcurrentHashMap<>();
 
     /** Most tests run twice, with controllers apart and combined. One run is enough. */
@@ -25,6 +34,12 @@ public class Run implements TestExecutionListener {
         static final Map<Object, Boolean> IS_COMBINED = new ConcurrentHashMap<>();
         @Override public ConditionEvaluationResult evaluateExecutionCondition(ExtensionContext test) {
             String name = test.getDisplayName();
+            String need = test.getTestMethod().map(method -> NEEDS.get(method.getName())).orElse(null);
+            if (need != null) {
+                String method = test.getRequiredTestMethod().getName();
+                OUT.printf("SKIP %s.%s 0s needs %s%n", nameOf(test.getRequiredTestClass()), method, need);
+                return ConditionEvaluationResult.disabled(need);
+            }
             boolean isCombined = name.contains("Type=Raft-Combined");
             if (name.contains("Type=Raft-") && IS_COMBINED.computeIfAbsent(test.getRequiredTestMethod(), method -> isCombined) != isCombined)
                 return ConditionEvaluationResult.disabled("twice");
@@ -34,7 +49,8 @@ public class Run implements TestExecutionListener {
 
     public static void main(String[] args) throws Exception {
         System.setOut(System.err);
-        for (String line : Files.readAllLines(Path.of(System.getProperty("known")))) if (line.matches("\\w.*")) KNOWN.add(line + "(#\\d+)?");
+        String list = System.getProperty("known");
+        if (!list.isEmpty()) known = new Known(Path.of(list), Path.of(System.getProperty("protocol")));
         Runtime.getRuntime().addShutdownHook(new Thread(() -> ProcessHandle.current().children().forEach(ProcessHandle::destroyForcibly)));
         Map<String, String> methods = new LinkedHashMap<>();
         for (String arg : args) methods.put(arg.split("#")[0], arg.contains("#") ? arg.split("#", 2)[1] : ".*");
@@ -51,7 +67,11 @@ public class Run implements TestExecutionListener {
         System.exit(hasFailed ? 1 : 0);
     }
 
+    /** Variants of a class are nested in it, and have the same names in all classes. */
+    static String nameOf(Class<?> type) { return type.getName().replaceAll(".*\\.|\\$.*", ""); }
+
     @Override public void executionStarted(TestIdentifier test) {
+        TEST.set(test.getUniqueId());
         STARTED_HERE.get().push(new ArrayList<>());
         began.put(test.getUniqueId(), System.nanoTime());
     }
@@ -73,12 +93,22 @@ public class Run implements TestExecutionListener {
             }
             if (!test.isTest() && stack.isEmpty() && troubles.isEmpty()) return;
             String name = test.getSource().orElse(null) instanceof MethodSource source
-                ? source.getJavaClass().getSimpleName() + "." + source.getMethodName() + test.getUniqueId().replaceAll(".*:(#\\d+)]$|.*", "$1") : test.getDisplayName();
+                ? nameOf(source.getJavaClass()) + "." + source.getMethodName()
+                    + test.getUniqueId().replaceAll(".*:(#\\d+)]$|.*", "$1")
+                : test.getDisplayName();
             Optional<String> need = stack.lines().filter(line -> line.contains("NeedsKafka: ")).findFirst().map(line -> line.replaceAll(".*NeedsKafka: ", "needs "));
             boolean isSkipped = need.isPresent() || result.getStatus() == TestExecutionResult.Status.ABORTED;
             String verdict = isSkipped ? "SKIP" : stack.isEmpty() && troubles.isEmpty() ? "PASS" : "FAIL";
             String why = need.orElse(stack.lines().findFirst().orElse("").replaceAll("^[a-z0-9.]+\\.", "") + String.join("; ", troubles));
-            if (verdict.equals("FAIL") && troubles.isEmpty() && KNOWN.stream().anyMatch(name::matches)) verdict = "KNOWN";
+            List<Known.Entry> entries = known.of(name);
+            Optional<Known.Entry> match = entries.stream().filter(entry -> stack.contains(entry.text())).findFirst();
+            if (verdict.equals("FAIL") && troubles.isEmpty() && match.isPresent()) {
+                verdict = "KNOWN";
+                why = "(line " + match.get().line() + ") " + why;
+            } else if (!entries.isEmpty()) {
+                why = "doesn't fail as line " + entries.get(0).line() + " of `known` says: " + verdict + " " + why;
+                verdict = "FAIL";
+            }
             if (verdict.equals("FAIL")) hasFailed = true;
             OUT.printf("%s %s %ds %s%n", verdict, name, (System.nanoTime() - began.get(test.getUniqueId())) / 1_000_000_000, why.substring(0, Math.min(300, why.length())));
             if (verdict.matches("FAIL|KNOWN")) Files.writeString(Path.of(System.getProperty("logs"), name.replaceAll("[^\\w.#]", "_") + ".log"), test.getDisplayName() + "\n" + details);

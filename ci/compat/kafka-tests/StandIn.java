@@ -1,9 +1,11 @@
 import java.util.*;
 import java.util.concurrent.*;
 import java.util.stream.*;
+import kafka.integration.KafkaServerTestHarness;
 import kafka.server.*;
 import org.apache.kafka.common.*;
 import org.apache.kafka.common.internals.Plugin;
+import org.apache.kafka.common.message.DescribeUserScramCredentialsRequestData;
 import org.apache.kafka.common.message.MetadataResponseData.*;
 import org.apache.kafka.common.requests.*;
 import org.apache.kafka.common.test.ClusterInstance;
@@ -143,8 +145,19 @@ public class StandIn {
                 : reply(node, chain + "." + call.getMethod().getName(), call.getMethod().getReturnType(), call.getArguments()));
     }
 
-    /** Helpers that look at Kafka's files, threads or metrics do nothing. Those for a deleted topic wait for the metadata. */
+    static boolean hasUser(Node node, String name) throws Exception {
+        var question = new DescribeUserScramCredentialsRequest.Builder(new DescribeUserScramCredentialsRequestData());
+        var answer = (DescribeUserScramCredentialsResponse) node.ask(question.build());
+        return answer.data().results().stream().anyMatch(result -> result.user().equals(name));
+    }
+
+    /** Helpers that look at Kafka's files, threads or metrics do nothing. Those that wait for a change ask for it. */
     public static Object helper(Object self, String name, Class<?> type, Object[] args) throws Exception {
+        if (name.startsWith("waitForUser")) {
+            for (Object server : CollectionConverters.asJava(((KafkaServerTestHarness) self).brokers()))
+                Node.await("a new user", () -> hasUser(NODES.get(server), (String) args[0]));
+            return null;
+        }
         if (!name.endsWith("TopicDeletion")) return type == Map.class ? Map.of() : null;
         Collection<?> servers = self instanceof ClusterInstance cluster ? cluster.brokers().values()
             : CollectionConverters.asJava((scala.collection.Seq<?>) args[args.length - 1]);
