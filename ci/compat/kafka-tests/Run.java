@@ -98,8 +98,8 @@ public class Run implements TestExecutionListener {
                 : test.getDisplayName();
             Optional<String> need = stack.lines().filter(line -> line.contains("NeedsKafka: ")).findFirst().map(line -> line.replaceAll(".*NeedsKafka: ", "needs "));
             boolean isSkipped = need.isPresent() || result.getStatus() == TestExecutionResult.Status.ABORTED;
-            String verdict = isSkipped ? "SKIP" : stack.isEmpty() && troubles.isEmpty() ? "PASS" : "FAIL";
-            String why = need.orElse(stack.lines().findFirst().orElse("").replaceAll("^[a-z0-9.]+\\.", "") + String.join("; ", troubles));
+            String verdict = !troubles.isEmpty() ? "FAIL" : isSkipped ? "SKIP" : stack.isEmpty() ? "PASS" : "FAIL";
+            String why = need.orElse(stack.lines().findFirst().orElse("").replaceAll("^[a-z0-9.]+\\.", "")) + String.join("; ", troubles);
             List<Known.Entry> entries = known.of(name);
             Optional<Known.Entry> match = entries.stream().filter(entry -> stack.contains(entry.text())).findFirst();
             if (verdict.equals("FAIL") && troubles.isEmpty() && match.isPresent()) {
