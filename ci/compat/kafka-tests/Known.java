@@ -5,11 +5,11 @@ import java.util.*;
 /** The file `known`: tests that fail because of an intended difference, each with its row in docs/PROTOCOL.md. */
 class Known {
     /** `text` is a part of the expected failure, so that the entry can't hide another failure of the same test. */
-    record Entry(int line, String test, String text) { }
+    record Entry(int line, String test, String text) {}
 
     final List<Entry> entries = new ArrayList<>();
 
-    Known() { }
+    Known() {}
 
     Known(Path file, Path protocol) throws IOException {
         List<String> lines = Files.readAllLines(file), rows = Files.readAllLines(protocol);
@@ -34,6 +34,8 @@ class Known {
     }
 
     List<Entry> of(String test) {
-        return entries.stream().filter(entry -> test.equals(entry.test) || test.startsWith(entry.test + "#")).toList();
+        return entries.stream()
+                .filter(entry -> test.equals(entry.test) || test.startsWith(entry.test + "#"))
+                .toList();
     }
 }

@@ -14,19 +14,24 @@ class Node {
     static final String RINGLOG = System.getProperty("ringlog");
     /** The tests have a network of their own, so no other script uses these ports. */
     static final int FIRST_PORT = 26100, PORTS = 400;
+
     static final AtomicInteger NEXT_PORT = new AtomicInteger();
     static final Set<Node> ALL = ConcurrentHashMap.newKeySet();
-    static final Set<String> KNOWN = new HashSet<>(Arrays.asList(System.getProperty("keys").split(",")));
+    static final Set<String> KNOWN =
+            new HashSet<>(Arrays.asList(System.getProperty("keys").split(",")));
     /** Settings about addresses and folders, which this class and Listeners choose. */
-    static final String OWN = "node.id|process.roles|listeners|advertised.listeners|listener.security.protocol.map|sasl\\..*|ssl\\..*"
-        + "|log.cleaner.dedupe.buffer.size";
-    static final String PLUGINS = ".*policy.class.name|principal.builder.class|client.quota.callback.class|metric.reporters|remote.log.storage.system.enable";
+    static final String OWN =
+            "node.id|process.roles|listeners|advertised.listeners|listener.security.protocol.map|sasl\\..*|ssl\\..*"
+                    + "|log.cleaner.dedupe.buffer.size";
+
+    static final String PLUGINS = ".*policy.class.name|principal.builder.class|client.quota.callback.class"
+            + "|metric.reporters|remote.log.storage.system.enable";
     /** Settings that let the tests of a class get past a difference that other tests show, so that they check more. */
     static final Map<String, Map<String, Object>> SETTINGS_OF_CLASS = Map.of(
-        // They continue a fetch session on a new connection, which another shard may get.
-        "kafka.server.FetchRequestTest", Map.of("shards", 1),
-        // They ask for a deleted topic with auto-creation, and count on the first response not having it.
-        "kafka.server.DeleteTopicsRequestTest", Map.of("auto.create.topics.enable", false));
+            // They continue a fetch session on a new connection, which another shard may get.
+            "kafka.server.FetchRequestTest", Map.of("shards", 1),
+            // They ask for a deleted topic with auto-creation, and count on the first response not having it.
+            "kafka.server.DeleteTopicsRequestTest", Map.of("auto.create.topics.enable", false));
 
     final String test = Run.TEST.get();
     final SharedServer shared;
@@ -45,12 +50,17 @@ class Node {
         config = isBroker ? shared.brokerConfig() : shared.controllerConfig();
         config.originals().forEach((key, value) -> {
             String text = String.valueOf(value);
-            if (key.matches(PLUGINS) && !text.matches("|false|.*JmxReporter")) throw new StandIn.NeedsKafka("setting " + key);
-            if (key.equals("authorizer.class.name") && !text.matches("|.*\\.StandardAuthorizer")) throw new StandIn.NeedsKafka("setting " + key);
-            if (key.equals("group.coordinator.rebalance.protocols") && !text.contains("consumer")) throw new StandIn.NeedsKafka("setting " + key);
+            if (key.matches(PLUGINS) && !text.matches("|false|.*JmxReporter"))
+                throw new StandIn.NeedsKafka("setting " + key);
+            if (key.equals("authorizer.class.name") && !text.matches("|.*\\.StandardAuthorizer"))
+                throw new StandIn.NeedsKafka("setting " + key);
+            if (key.equals("group.coordinator.rebalance.protocols") && !text.contains("consumer"))
+                throw new StandIn.NeedsKafka("setting " + key);
         });
         listeners = new Listeners(this);
-        folder = Path.of(System.getProperty("java.io.tmpdir"), "node-" + shared.clusterId() + "-" + config.nodeId() + (isBroker ? "b" : "c"));
+        folder = Path.of(
+                System.getProperty("java.io.tmpdir"),
+                "node-" + shared.clusterId() + "-" + config.nodeId() + (isBroker ? "b" : "c"));
         Files.createDirectories(folder);
         ALL.removeIf(old -> old.folder.equals(folder) && !old.isAlive());
         ALL.add(this);
@@ -59,46 +69,105 @@ class Node {
     static int freePort() {
         while (true) {
             int port = FIRST_PORT + NEXT_PORT.getAndIncrement() % PORTS;
-            if (ALL.stream().anyMatch(node -> node.port == port || node.peerPort == port || node.listeners.ports.containsValue(port))) continue;
-            try (ServerSocket probe = new ServerSocket(port, 1, InetAddress.getLoopbackAddress())) { return port; } catch (IOException busy) { }
+            if (ALL.stream()
+                    .anyMatch(node ->
+                            node.port == port || node.peerPort == port || node.listeners.ports.containsValue(port)))
+                continue;
+            try (ServerSocket probe = new ServerSocket(port, 1, InetAddress.getLoopbackAddress())) {
+                return port;
+            } catch (IOException busy) {
+            }
         }
     }
 
-    List<Node> cluster() { return ALL.stream().filter(node -> node.shared.clusterId().equals(shared.clusterId())).toList(); }
-    List<Node> liveBrokers() { return cluster().stream().filter(node -> node.isBroker && node.isAlive()).toList(); }
-    boolean isAlive() { return process != null && process.isAlive(); }
-    boolean isCombined() { return config.processRoles().size() == 2; }
-    /** One combined node runs as one process. Otherwise coordinators are apart, because tests stop only a node's broker. */
-    boolean isAlone() { return isCombined() && cluster().size() == 2; }
-    int id() { return config.nodeId() + (!isBroker && isCombined() ? 3000 : 0); }
+    List<Node> cluster() {
+        return ALL.stream()
+                .filter(node -> node.shared.clusterId().equals(shared.clusterId()))
+                .toList();
+    }
+
+    List<Node> liveBrokers() {
+        return cluster().stream()
+                .filter(node -> node.isBroker && node.isAlive())
+                .toList();
+    }
+
+    boolean isAlive() {
+        return process != null && process.isAlive();
+    }
+
+    boolean isCombined() {
+        return config.processRoles().size() == 2;
+    }
+    /** One combined node is one process. Otherwise coordinators are apart, because tests stop only the broker. */
+    boolean isAlone() {
+        return isCombined() && cluster().size() == 2;
+    }
+
+    int id() {
+        return config.nodeId() + (!isBroker && isCombined() ? 3000 : 0);
+    }
 
     void start() throws Exception {
         if (isAlive() || !isBroker && isAlone()) return;
-        Map<String, Object> set = new TreeMap<>(Map.of("broker.session.timeout.ms", 9000, "broker.heartbeat.interval.ms", 500));
-        config.originals().forEach((key, value) -> { if (KNOWN.contains(key) && !key.matches(OWN)) set.put(key, value); });
+        Map<String, Object> set =
+                new TreeMap<>(Map.of("broker.session.timeout.ms", 9000, "broker.heartbeat.interval.ms", 500));
+        config.originals().forEach((key, value) -> {
+            if (KNOWN.contains(key) && !key.matches(OWN)) set.put(key, value);
+        });
         set.computeIfPresent("log.segment.bytes", (key, value) -> Math.max(1 << 20, Long.parseLong(value.toString())));
-        set.putAll(Map.of("node.id", id(), "cluster.id", shared.clusterId(), "admin.listen", "", "memory.bytes", 128 << 20,
-            "shards", isBroker ? 2 : 1));
+        set.putAll(Map.of(
+                "node.id",
+                id(),
+                "cluster.id",
+                shared.clusterId(),
+                "admin.listen",
+                "",
+                "memory.bytes",
+                128 << 20,
+                "shards",
+                isBroker ? 2 : 1));
         if (isBroker) set.putAll(Map.of("listen", "127.0.0.1:" + port, "advertise", "localhost:" + port));
-        if (!isAlone()) set.putAll(Map.of("process.roles", isBroker ? "broker" : "coordinator", "peer.listen", "127.0.0.1:" + peerPort, "coordinator.voters",
-            String.join(",", cluster().stream().filter(node -> !node.isBroker).map(node -> node.id() + "@127.0.0.1:" + node.peerPort).sorted().toList())));
-        SETTINGS_OF_CLASS.forEach((name, own) -> { if (test.contains("[class:" + name + "]")) set.putAll(own); });
+        if (!isAlone())
+            set.putAll(Map.of(
+                    "process.roles",
+                    isBroker ? "broker" : "coordinator",
+                    "peer.listen",
+                    "127.0.0.1:" + peerPort,
+                    "coordinator.voters",
+                    String.join(
+                            ",",
+                            cluster().stream()
+                                    .filter(node -> !node.isBroker)
+                                    .map(node -> node.id() + "@127.0.0.1:" + node.peerPort)
+                                    .sorted()
+                                    .toList())));
+        SETTINGS_OF_CLASS.forEach((name, own) -> {
+            if (test.contains("[class:" + name + "]")) set.putAll(own);
+        });
         listeners.addTo(set);
         listeners.addUsers();
         List<String> command = new ArrayList<>(List.of("start"));
         set.forEach((key, value) -> command.addAll(List.of("--set", key + "=" + value)));
         process = run(command);
-        if (isBroker) await("the start", () -> {
-            if (!isAlive()) throw new AssertionError("ringlog doesn't start: " + log().lines().reduce("", (a, b) -> b));
-            return metadata().brokers().find(id()) != null;
-        });
+        if (isBroker)
+            await("the start", () -> {
+                if (!isAlive())
+                    throw new AssertionError(
+                            "ringlog doesn't start: " + log().lines().reduce("", (a, b) -> b));
+                return metadata().brokers().find(id()) != null;
+            });
     }
 
     Process run(List<String> arguments) throws IOException {
         List<String> command = new ArrayList<>(List.of(RINGLOG));
         command.addAll(arguments);
         command.addAll(List.of("--data-dir", folder + "/data"));
-        return new ProcessBuilder(command).redirectErrorStream(true).redirectOutput(ProcessBuilder.Redirect.appendTo(folder.resolve("log").toFile())).start();
+        return new ProcessBuilder(command)
+                .redirectErrorStream(true)
+                .redirectOutput(
+                        ProcessBuilder.Redirect.appendTo(folder.resolve("log").toFile()))
+                .start();
     }
 
     void stop() throws InterruptedException {
@@ -109,12 +178,15 @@ class Node {
         process.destroyForcibly().waitFor();
     }
 
-    String log() throws IOException { return Files.exists(folder.resolve("log")) ? Files.readString(folder.resolve("log")) : ""; }
+    String log() throws IOException {
+        return Files.exists(folder.resolve("log")) ? Files.readString(folder.resolve("log")) : "";
+    }
 
     /** This broker's answer to a Metadata request for all topics, or its last one if it has stopped. */
     MetadataResponseData metadata() throws IOException {
         if (!isAlive() && lastMetadata != null) return lastMetadata;
-        return lastMetadata = (MetadataResponseData) ask(MetadataRequest.Builder.allTopics().build((short) 12)).data();
+        return lastMetadata = (MetadataResponseData)
+                ask(MetadataRequest.Builder.allTopics().build((short) 12)).data();
     }
 
     AbstractResponse ask(AbstractRequest question) throws IOException {
@@ -128,14 +200,21 @@ class Node {
     static AbstractResponse exchange(Socket socket, AbstractRequest question) throws IOException {
         RequestHeader header = new RequestHeader(question.apiKey(), question.version(), "stand-in", 1);
         ByteBuffer request = question.serializeWithHeader(header);
-        socket.getOutputStream().write(ByteBuffer.allocate(4 + request.remaining()).putInt(request.remaining()).put(request).array());
+        socket.getOutputStream()
+                .write(ByteBuffer.allocate(4 + request.remaining())
+                        .putInt(request.remaining())
+                        .put(request)
+                        .array());
         DataInputStream in = new DataInputStream(socket.getInputStream());
         return AbstractResponse.parseResponse(ByteBuffer.wrap(in.readNBytes(in.readInt())), header);
     }
 
     static void await(String what, Callable<Boolean> condition) throws Exception {
         for (long end = System.nanoTime() + 60_000_000_000L; System.nanoTime() < end; Thread.sleep(50))
-            try { if (condition.call()) return; } catch (IOException notYet) { }
+            try {
+                if (condition.call()) return;
+            } catch (IOException notYet) {
+            }
         throw new AssertionError("waited 60 s for " + what);
     }
 }
