@@ -28,10 +28,10 @@ def api_versions(b):
             label = "this" if given == cluster else given
             yield f"cluster {label} node {node}", ask(5, ClusterId=given, NodeId=node)
     connection = b.connect()
-    connection.send(18, 77, b"")
+    connection.send(18, 77, b"", flexible=True)
     yield "v77", connection.receive("ApiVersions", 0)
     connection.send(18, -1, b"")
-    yield "v-1", connection.is_closed() or connection.receive("ApiVersions", 0)
+    yield "v-1", connection.receive("ApiVersions", 0)
     connection.close()
 
 

@@ -48,7 +48,8 @@ class Group:
         return self.b.call("SyncGroup", version, **{**fields, **more})
 
     def beat(self, version, member, generation, **more):
-        return self.b.call("Heartbeat", version, GroupId=self.id, GenerationId=generation, MemberId=member, **more)
+        fields = {"GroupId": self.id, "GenerationId": generation, "MemberId": member}
+        return self.b.call("Heartbeat", version, **{**fields, **more})
 
     def leave(self, version, *members):
         if version < 3:
