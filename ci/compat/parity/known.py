@@ -33,6 +33,7 @@ KNOWN = [
     ("*/isolation 7/*", LENIENT),
     ("fetch_limits/a partition twice/*", TWICE),
     ("produce_targets/a * twice/*", TWICE),
+    ("produce_targets/__share_group_state/ErrorCode", "the state of share groups is in another topic here"),
     ("fetch_session_deleted_topic/by *id/*", "a deleted topic is error 100 wherever a request has its ID"),
     ("fetch_followers/v17*/NodeEndpoints*", "KIP-951 sends the leader's address with its ID"),
     ("produce_malformed/codec */ErrorCode", DAMAGED),
