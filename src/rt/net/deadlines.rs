@@ -147,13 +147,18 @@ impl ConnectionTable {
         }
     }
 
+    /// The number of connections that are counted for users.
+    pub(super) fn of_all_users(&self) -> usize {
+        self.of_users.borrow().values().sum()
+    }
+
     /// Counts a connection for a user. If all users then have more than `max` connections, one is shut down, and true is
     /// returned. That is this connection if no user has more. Otherwise the user with the most connections loses the one
     /// that has been idle longest.
     pub(super) fn count_for(&self, connection: &Deadlines, user: Holder, max: usize) -> bool {
         self.set_user(connection, Some(user));
         let (connections, of_users) = (self.connections.borrow(), self.of_users.borrow());
-        if connections.len() <= max || of_users.values().sum::<usize>() <= max {
+        if connections.len() <= max || self.of_all_users() <= max {
             return false;
         }
         let most = of_users.iter().max_by_key(|(it, count)| (**count, **it == user)).map(|(it, _)| *it);

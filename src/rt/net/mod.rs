@@ -73,6 +73,9 @@ use strangers::Strangers;
 use tls::handshakes::{CLIENT_HANDSHAKES_MAX, Handshakes};
 use tls::socket::TlsBuffers;
 
+/// How long a shortage of file descriptors limits the number of clients.
+const CROWDING_TIME: Duration = Duration::from_secs(10);
+
 /// How long a shortage of memory lasts after it was last reported.
 const SHORTAGE_TIME: Duration = Duration::from_millis(1500);
 
@@ -117,6 +120,8 @@ pub(super) struct NetShard {
     strangers: Rc<Strangers>,
     limits: NetLimits,
     crowded_descriptor: i32,
+    /// The number of clients at which the file descriptors were nearly used up, and until when that is the limit.
+    crowding: Cell<Option<(usize, Duration)>>,
     turn_start: Cell<Duration>,
     /// Bytes that peers haven't accepted yet.
     unsent_bytes: Cell<usize>,
@@ -156,6 +161,7 @@ impl NetShard {
             lacks_kernel_tls: Cell::new(false),
             limits,
             crowded_descriptor: listen::crowded_descriptor(),
+            crowding: Cell::new(None),
             turn_start: Cell::new(Duration::ZERO),
             unsent_bytes: Cell::new(0),
             memory_short_until: Cell::new(Duration::ZERO),
@@ -179,10 +185,15 @@ impl NetShard {
 
     /// Counts a client's connection towards its user's share of the connections.
     fn count_connection(&self, connection: &Deadlines, user: Holder) {
-        // The kernel assigns the lowest free descriptor, so a high number means that few are left.
-        let (max, advice) = match connection.fd > self.crowded_descriptor {
-            true => (0, listen::DESCRIPTOR_LIMIT),
-            false => (self.limits.connections_max, listen::MEMORY_LIMIT),
+        // The kernel assigns the lowest free descriptor, so a high number means that few are left. The next client gets
+        // the low number of the connection that has made room, so the limit has to be remembered.
+        let now = self.turn_start.get();
+        if connection.fd > self.crowded_descriptor {
+            self.crowding.set(Some((self.connections.of_all_users(), now + CROWDING_TIME)));
+        }
+        let (max, advice) = match self.crowding.get() {
+            Some((max, until)) if now < until => (max, listen::DESCRIPTOR_LIMIT),
+            _ => (self.limits.connections_max, listen::MEMORY_LIMIT),
         };
         if self.connections.count_for(connection, user, max) {
             self.count_refused_connection(advice);
