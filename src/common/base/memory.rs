@@ -15,8 +15,8 @@ use crate::limits::DECOMPRESS_MEMORY_MAX;
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// The interval at which a task checks for memory that another thread may have freed. Threads don't wake each other for
@@ -24,7 +24,7 @@ use std::time::Duration;
 pub const MEMORY_CHECK_PAUSE: Duration = Duration::from_millis(5);
 
 /// The number of usage counters in a pool. Users or topics whose names have the same hash share a counter.
-const HOLDERS: usize = 1024;
+const HOLDERS: u16 = u16::MAX;
 
 /// How much of a pool a sole holder can fill. The number is the multiple of the free memory that a holder may have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,12 +87,21 @@ impl PoolKind {
         (PoolKind::Work, "work"),
     ];
 
-    /// Whether the pool may use the common memory.
-    #[must_use]
-    pub fn borrows(self) -> bool {
-        use PoolKind::{Groups, LargeBatches, Producers, Requests, Transactions};
-        matches!(self, Requests | LargeBatches | Groups | Transactions | Producers)
+    /// What the pool may use the common memory for.
+    fn borrower(self) -> Option<Borrower> {
+        match self {
+            PoolKind::Groups | PoolKind::Transactions | PoolKind::Producers => Some(Borrower::State),
+            PoolKind::Requests | PoolKind::LargeBatches => Some(Borrower::Buffers),
+            _ => None,
+        }
     }
+}
+
+#[derive(Clone, Copy)]
+enum Borrower {
+    State,
+    /// Buffers can wait, while state is refused or expires early. So buffers get only half of what state leaves.
+    Buffers,
 }
 
 /// The pools of one broker. Clones share the pools.
@@ -102,8 +111,10 @@ pub struct Pools([Arc<Pool>; PoolKind::ALL.len()]);
 impl Pools {
     #[must_use]
     pub fn new(floor_of: &dyn Fn(PoolKind) -> usize, common_bytes: usize) -> Self {
-        let common = Arc::new(Common { bytes: common_bytes, lent: AtomicUsize::new(0) });
-        let pool = |kind: PoolKind| Pool::with(floor_of(kind), kind.borrows().then(|| common.clone()));
+        let common = Arc::new(Common { bytes: common_bytes, lent: Default::default() });
+        let pool = |kind: PoolKind| {
+            Pool::with(floor_of(kind), kind.borrower().map(|borrower| (common.clone(), borrower)))
+        };
         Pools(PoolKind::ALL.map(|(kind, _)| pool(kind)))
     }
 
@@ -120,16 +131,16 @@ pub struct Holder(u16);
 impl Holder {
     #[must_use]
     pub fn named(name: &str) -> Self {
-        Holder::from_number(name_hash(name) as u16)
+        Holder((name_hash(name) % u32::from(HOLDERS)) as u16)
     }
 
     /// The inverse of `number`.
     #[must_use]
     pub fn from_number(number: u16) -> Self {
-        Holder(number % HOLDERS as u16)
+        Holder(number % HOLDERS)
     }
 
-    /// A compact form, which is below 1,024.
+    /// A compact form, which is below `u16::MAX`.
     #[must_use]
     pub fn number(self) -> u16 {
         self.0
@@ -152,21 +163,22 @@ pub fn tree_bytes(len: usize, entry_bytes: usize) -> usize {
 /// The memory from which pools borrow.
 struct Common {
     bytes: usize,
-    /// The sum of `Pool::borrowed`.
-    lent: AtomicUsize,
+    /// The sum of `Pool::borrowed`, for each `Borrower`.
+    lent: [AtomicUsize; 2],
 }
 
 /// One part of the broker's memory.
 pub struct Pool {
     floor: usize,
-    common: Option<Arc<Common>>,
+    common: Option<(Arc<Common>, Borrower)>,
     /// The part of the common memory that other pools can't have.
     borrowed: AtomicUsize,
     used: AtomicUsize,
     /// The part of `used` that is billed to users or topics. State that was loaded from a log isn't billed, because the
     /// log doesn't record who created it.
     billed: AtomicUsize,
-    billed_by_holder: [AtomicUsize; HOLDERS],
+    /// In pages, which are allocated when one of their holders appears.
+    billed_by_holder: [OnceLock<Box<[AtomicUsize; 256]>>; 256],
     refusals: AtomicU64,
     evictions: AtomicU64,
     /// The tickets that `WorkMemory` has drawn.
@@ -190,14 +202,14 @@ impl Pool {
         Pool::with(limit, None)
     }
 
-    fn with(floor: usize, common: Option<Arc<Common>>) -> Arc<Self> {
+    fn with(floor: usize, common: Option<(Arc<Common>, Borrower)>) -> Arc<Self> {
         Arc::new(Pool {
             floor,
             common,
             borrowed: AtomicUsize::new(0),
             used: AtomicUsize::new(0),
             billed: AtomicUsize::new(0),
-            billed_by_holder: [const { AtomicUsize::new(0) }; HOLDERS],
+            billed_by_holder: [const { OnceLock::new() }; 256],
             refusals: AtomicU64::new(0),
             evictions: AtomicU64::new(0),
             tickets: AtomicU64::new(0),
@@ -219,9 +231,13 @@ impl Pool {
     /// The floor, and the common memory that the other pools leave now.
     #[must_use]
     pub fn limit(&self) -> usize {
-        let of_others =
-            |common: &Common| common.lent.load(Relaxed).saturating_sub(self.borrowed.load(Relaxed));
-        self.floor + self.common.as_deref().map_or(0, |common| common.bytes.saturating_sub(of_others(common)))
+        let Some((common, borrower)) = &self.common else { return self.floor };
+        let [to_state, to_buffers] = common.lent.each_ref().map(|lent| lent.load(Relaxed));
+        let (bytes, lent) = match borrower {
+            Borrower::State => (common.bytes, to_state + to_buffers),
+            Borrower::Buffers => (common.bytes.saturating_sub(to_state) / 2, to_buffers),
+        };
+        self.floor + bytes.saturating_sub(lent.saturating_sub(self.borrowed.load(Relaxed)))
     }
 
     #[must_use]
@@ -252,7 +268,12 @@ impl Pool {
     /// The bytes that are billed to a user or topic.
     #[must_use]
     pub fn held_by(&self, holder: Holder) -> usize {
-        self.billed_by_holder[usize::from(holder.0)].load(Relaxed)
+        self.counter_of(holder).load(Relaxed)
+    }
+
+    fn counter_of(&self, holder: Holder) -> &AtomicUsize {
+        let [page, index] = holder.0.to_be_bytes().map(usize::from);
+        &self.billed_by_holder[page].get_or_init(|| Box::new([const { AtomicUsize::new(0) }; 256]))[index]
     }
 
     /// Reserves a buffer, if the holder's share allows it. `rebill` returns it.
@@ -282,17 +303,17 @@ impl Pool {
 
     fn change_billed(&self, holder: Holder, before: usize, after: usize) {
         change(&self.billed, before, after);
-        change(&self.billed_by_holder[usize::from(holder.0)], before, after);
+        change(self.counter_of(holder), before, after);
     }
 
     /// A pool also borrows the eighth that its largest holder must leave free. Other pools could otherwise take the room
     /// that is meant for its smaller holders.
     fn update_borrowed(&self) {
-        let Some(common) = &self.common else { return };
+        let Some((common, borrower)) = &self.common else { return };
         let kept_free = self.billed.load(Relaxed) / Share::SevenEighths as usize;
         let borrowed = (self.used() + kept_free).saturating_sub(self.floor);
         if borrowed != self.borrowed.load(Relaxed) {
-            change(&common.lent, self.borrowed.swap(borrowed, Relaxed), borrowed);
+            change(&common.lent[*borrower as usize], self.borrowed.swap(borrowed, Relaxed), borrowed);
         }
     }
 
@@ -387,7 +408,7 @@ impl WorkMemory {
             if !is_first || pool.billed.fetch_update(Relaxed, Relaxed, more).is_err() {
                 return false;
             }
-            change(&pool.billed_by_holder[usize::from(holder.0)], 0, bytes);
+            change(pool.counter_of(*holder), 0, bytes);
             pool.resize(0, bytes);
         }
         *held = bytes;
@@ -571,7 +592,25 @@ mod tests {
         requests.resize(100_000, 0);
         requests.rebill(Holder::default(), requests.used(), 0);
         drop((of_groups, of_ids));
-        assert_eq!([groups.limit(), ids.limit(), requests.limit()], [16_000; 3]);
+        assert_eq!([groups.limit(), ids.limit(), requests.limit()], [16_000, 16_000, 8500]);
+    }
+
+    #[test]
+    fn buffers_leave_room_for_more_state() {
+        let (pools, [alice, mallory]) =
+            (Pools::new(&|_| 1000, 15_000), ["alice", "mallory"].map(Holder::named));
+        pools.of(PoolKind::Transactions).rebill(alice, 0, 6000);
+        for kind in [PoolKind::Requests, PoolKind::LargeBatches] {
+            while pools.of(kind).try_take(mallory, 10, Share::SevenEighths) {}
+        }
+        assert!(pools.of(PoolKind::Transactions).room_for_new_state(alice) > 2000);
+    }
+
+    #[test]
+    fn the_users_of_a_broker_rarely_share_a_counter() {
+        let users: std::collections::BTreeSet<_> =
+            (0..100).map(|nth| Holder::named(&format!("User:team{nth}"))).collect();
+        assert_eq!(users.len(), 100);
     }
 
     #[test]

@@ -17,6 +17,9 @@ use std::time::Duration;
 /// Frames up to this size are ordinary. The default of `max.request.size` in Java's producer is half of it.
 const ORDINARY_BYTES_MAX: usize = 2 * 1024 * 1024;
 
+/// Large frames leave this fraction (1/16) of the pool's floor to ordinary frames.
+const ORDINARY_SHARE: usize = 16;
+
 /// The memory of one frame, and the user who pays for it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Charge {
@@ -53,7 +56,11 @@ impl Account {
     fn try_take(&mut self, pool: &Pool, charge: Charge) -> bool {
         let missing = (self.used_bytes + charge.bytes).saturating_sub(self.taken_bytes);
         let share = if charge.is_large() { Share::ThreeQuarters } else { Share::SevenEighths };
-        let fits = missing == 0 || pool.try_take(charge.user, missing, share);
+        // A user who holds nothing could otherwise take all that another user must leave, with one frame.
+        let leaves_room =
+            || pool.used() == 0 || pool.used() + missing + pool.floor() / ORDINARY_SHARE <= pool.limit();
+        let fits = missing == 0
+            || (!charge.is_large() || leaves_room()) && pool.try_take(charge.user, missing, share);
         if fits {
             self.taken_bytes += missing;
             self.used_bytes += charge.bytes;
@@ -245,6 +252,15 @@ mod tests {
             assert_eq!(budget.used_bytes(), 60);
         }
         assert_eq!(budget.used_bytes(), 40);
+    }
+
+    #[test]
+    fn a_second_user_cannot_take_the_rest_with_one_frame() {
+        let budget = ReceiveBudget::new(Pool::new(160 * MIB));
+        while budget.try_acquire(of("mallory", MIB)) {}
+        assert_eq!([20, 11, 10].map(|mib| budget.try_acquire(of("trudy", mib * MIB))), [false, false, true]);
+        while budget.try_acquire(of("trudy", MIB)) {}
+        assert!(budget.try_acquire(of("alice", MIB)));
     }
 
     #[test]
