@@ -50,8 +50,8 @@ const THROTTLE_FOR_FETCH_MS_MAX: u64 = 10_000;
 const WITHHELD_ALLOWANCE_MS: u64 = 20;
 
 /// The API keys of Fetch and ShareFetch, whose bytes count towards a quota like the bytes of Produce.
-const FETCH: i16 = 1;
-const SHARE_FETCH: i16 = 78;
+pub(super) const FETCH: i16 = 1;
+pub(super) const SHARE_FETCH: i16 = 78;
 
 /// The API key of Metadata, whose requests may auto-create topics.
 const METADATA: i16 = 3;

@@ -108,7 +108,15 @@ impl ResponseMemory {
     }
 
     fn room(&self, share: Share) -> usize {
-        let [total, held] = self.usages().map(|usage| usage.counted(self.max()));
+        let [mut total, held] = self.usages().map(|usage| usage.counted(self.max()));
+        // The last response of a user may exceed the user's share by any amount. The user who holds most must not take
+        // the room of the others with it.
+        let share_max = Share::SevenEighths.room(0, self.max());
+        if total > share_max && held < total {
+            let users = self.shard.users.borrow();
+            let most = users.values().map(|user| user.usage.counted(self.max())).max().unwrap_or(0);
+            total = total.saturating_sub(most.saturating_sub(share_max));
+        }
         share.room(held, self.max().saturating_sub(total))
     }
 
@@ -158,7 +166,7 @@ impl ResponseMemory {
         place
     }
 
-    fn is_large_batch(&self, bytes: usize) -> bool {
+    pub(super) fn is_large_batch(&self, bytes: usize) -> bool {
         bytes > self.max() / LARGE_BATCH_SHARE
     }
 
@@ -261,6 +269,16 @@ pub(super) mod tests {
             alice.release(100);
             assert!(poll_once(&mut second).await.is_some());
         });
+    }
+
+    #[test]
+    fn a_response_beyond_the_budget_holds_up_only_its_user() {
+        let [alice, bob] = users(800);
+        alice.reserve(5000);
+        bob.reserve(10);
+        assert_eq!([alice.is_open(), bob.is_open()], [false, true]);
+        bob.reserve(90);
+        assert!(!bob.is_open());
     }
 
     #[test]

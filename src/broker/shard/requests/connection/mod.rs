@@ -12,14 +12,16 @@ mod serve;
 use super::authentication::Identity;
 use super::fetch::FetchState;
 use super::quota_holds::FirstRequests;
-use super::response_memory::{Budget, ResponseMemory};
+use super::quotas::{FETCH, SHARE_FETCH};
+use super::request_memory::RequestMemory;
+use super::response_memory::{BatchMemory, Budget, ResponseMemory};
 use super::share::ShareState;
 use super::trace::TracedRequest;
 use super::turns::CostEstimate;
 use super::usage::{ClientTraffic, Usage};
 use bytes::Bytes;
 use ringlog_api::RequestHeader;
-use ringlog_base::limits::{COPIED_FRAME_BYTES_MAX, MEASURED_NAME_BYTES_MAX};
+use ringlog_base::limits::{COPIED_FRAME_BYTES_MAX, MEASURED_NAME_BYTES_MAX, SMALL_RESPONSE_BYTES_MAX};
 use ringlog_base::notify::Notify;
 use ringlog_wire::Str;
 use std::cell::{Cell, OnceCell, RefCell};
@@ -280,6 +282,24 @@ impl Ticket {
         self.settle(ResponseSlot::NoResponse);
     }
 
+    /// Counts a large response that was built at once, such as the members of a group for its leader, like a large batch.
+    /// A slow client would otherwise hold up the other requests of its user.
+    fn move_to_large_batches(&self, bytes: usize) {
+        if bytes <= SMALL_RESPONSE_BYTES_MAX {
+            return;
+        }
+        let (memory, mut batch) = (self.connection.memory(), self.request.first_batch.borrow_mut());
+        let is_listing = self.request.memory.borrow().as_ref().is_some_and(RequestMemory::is_listing);
+        if memory.is_large_batch(bytes)
+            && batch.is_none()
+            && !is_listing
+            && !matches!(self.request.api_key, FETCH | SHARE_FETCH)
+        {
+            *batch = memory.try_reserve_batch(bytes);
+            batch.iter_mut().for_each(BatchMemory::hand_over);
+        }
+    }
+
     fn settle(&self, outcome: ResponseSlot) {
         let connection = &self.connection;
         let first = connection.first.get();
@@ -296,6 +316,7 @@ impl Ticket {
             true
         });
         if settled {
+            self.move_to_large_batches(bytes);
             connection.hold(bytes);
         }
         if let Some(memory) = self.request.memory.borrow_mut().as_mut() {
