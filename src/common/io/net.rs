@@ -26,7 +26,7 @@ pub enum NetError {
     TimedOut,
     /// The shard's memory for received data was used up and didn't become available in time.
     Budget,
-    /// The client hadn't authenticated, and its connection was closed to make room for other clients.
+    /// The connection was closed to make room for other clients. Its client hadn't authenticated, or its user had the most.
     Evicted,
     /// The TLS handshake failed, or encrypted data was damaged. The text has the details.
     Tls(String),
@@ -44,7 +44,7 @@ impl fmt::Display for NetError {
             NetError::FrameLength(length) => write!(f, "a frame claims {length} bytes"),
             NetError::TimedOut => f.write_str("no data arrived in time"),
             NetError::Budget => f.write_str("the request has found no memory in time; raise memory.bytes"),
-            NetError::Evicted => f.write_str("the client hasn't authenticated, and others need the room"),
+            NetError::Evicted => f.write_str("other clients need the room of this connection"),
             NetError::Tls(why) => write!(f, "TLS failed: {why}"),
             NetError::Unreachable(why) => write!(f, "unreachable: {why}"),
         }

@@ -5,6 +5,7 @@
 //! that wait for it.
 
 use super::sys;
+use crate::local::AutoResetEvent;
 use ringlog_base::memory::Holder;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -32,6 +33,9 @@ pub(crate) struct Deadlines {
     /// on a slow network its response would never arrive.
     is_client: bool,
     has_expired: Cell<bool>,
+    /// Whether the connection has to make room for another.
+    is_evicted: Cell<bool>,
+    evicted: AutoResetEvent,
 }
 
 impl Deadlines {
@@ -44,6 +48,22 @@ impl Deadlines {
     pub(super) fn expire(&self) {
         self.has_expired.set(true);
         sys::shutdown(self.fd);
+    }
+
+    pub(super) fn is_evicted(&self) -> bool {
+        self.is_evicted.get()
+    }
+
+    /// Waits until the connection is evicted. A reader that waits for memory doesn't notice the shutdown of its socket.
+    pub(super) async fn evicted(&self) {
+        while !self.is_evicted() {
+            self.evicted.wait().await;
+        }
+    }
+
+    /// Whether the connection is counted for a user.
+    pub(super) fn is_counted(&self) -> bool {
+        self.user.get().is_some()
     }
 
     pub(super) fn is_client(&self) -> bool {
@@ -121,6 +141,8 @@ impl ConnectionTable {
             user: Cell::new(None),
             is_client,
             has_expired: Cell::new(false),
+            is_evicted: Cell::new(false),
+            evicted: AutoResetEvent::default(),
         });
         connections.push(Rc::clone(&deadlines));
         deadlines
@@ -166,6 +188,8 @@ impl ConnectionTable {
         let of_other = connections.iter().filter(|it| most != Some(user) && it.user.get() == most);
         let loser = of_other.min_by_key(|it| it.deadline.get()).map_or(connection, |it| it);
         self.set_user(loser, None);
+        loser.is_evicted.set(true);
+        loser.evicted.set();
         sys::shutdown(loser.fd);
         true
     }

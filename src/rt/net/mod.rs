@@ -188,14 +188,14 @@ impl NetShard {
         // The kernel assigns the lowest free descriptor, so a high number means that few are left. The next client gets
         // the low number of the connection that has made room, so the limit has to be remembered.
         let now = self.turn_start.get();
-        if connection.fd > self.crowded_descriptor {
+        if connection.fd > self.crowded_descriptor && !connection.is_counted() {
             self.crowding.set(Some((self.connections.of_all_users(), now + CROWDING_TIME)));
         }
         let (max, advice) = match self.crowding.get() {
             Some((max, until)) if now < until => (max, listen::DESCRIPTOR_LIMIT),
             _ => (self.limits.connections_max, listen::MEMORY_LIMIT),
         };
-        if self.connections.count_for(connection, user, max) {
+        if !connection.is_evicted() && self.connections.count_for(connection, user, max) {
             self.count_refused_connection(advice);
         }
     }

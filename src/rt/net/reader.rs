@@ -176,9 +176,19 @@ impl SocketReader {
         let deadline = self.now().saturating_add(self.limits().receive_wait_max);
         if !self.buffers().try_acquire(full_charge) {
             self.move_to_small_buffer();
-            if !self.buffers().budget().acquire(full_charge, deadline).await {
-                return Err(NetError::Budget);
-            }
+            let acquired = async {
+                self.buffers()
+                    .budget()
+                    .acquire(full_charge, deadline)
+                    .await
+                    .then_some(())
+                    .ok_or(NetError::Budget)
+            };
+            let evicted = async {
+                self.socket.deadlines().evicted().await;
+                Err(NetError::Evicted)
+            };
+            futures_lite::future::or(acquired, evicted).await?;
         }
         let Some((mut buffer, _)) = self.partial_frame.take() else { return Ok(()) };
         if buffer.bytes.capacity() < len {

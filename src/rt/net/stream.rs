@@ -146,7 +146,7 @@ impl Socket {
 
     /// The error that describes why the connection has ended.
     pub(super) fn end_reason(&self) -> NetError {
-        if self.stranger.borrow().as_ref().is_some_and(Stranger::is_evicted) {
+        if self.deadlines.is_evicted() || self.stranger.borrow().as_ref().is_some_and(Stranger::is_evicted) {
             return NetError::Evicted;
         }
         if self.deadlines.has_expired() {

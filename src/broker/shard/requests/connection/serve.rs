@@ -136,7 +136,12 @@ impl<B: BrokerRuntime, R: FrameReader> Receiver<'_, B, R> {
             }
             Wait::Memory => {
                 self.place = None;
-                self.place = Some(requests.wait_for_memory(&connection.memory()).await);
+                let abandoned = async {
+                    connection.abandoned().await;
+                    None
+                };
+                self.place =
+                    or(async { Some(requests.wait_for_memory(&connection.memory()).await) }, abandoned).await;
             }
             Wait::Turn => requests.wait_for_turn(connection).await,
         }
@@ -251,7 +256,9 @@ impl<B: BrokerRuntime> Requests<B> {
                 NetError::FrameLength(_) => Some(DisconnectReason::InvalidFrameLength),
                 NetError::TimedOut => Some(DisconnectReason::IdleOrSlow),
                 NetError::Budget => Some(DisconnectReason::NoReceiveMemory),
-                NetError::Evicted => Some(DisconnectReason::Unauthenticated),
+                NetError::Evicted => {
+                    (!connection.identity.is_known()).then_some(DisconnectReason::Unauthenticated)
+                }
                 NetError::Tls(_) => Some(DisconnectReason::FailedTls),
             };
             cause.into_iter().for_each(|cause| self.report_end(&connection, cause, &error.to_string()));
