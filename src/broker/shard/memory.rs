@@ -41,7 +41,6 @@ impl<B: BrokerRuntime> MemoryReport<B> {
             (PoolKind::Appends, store.append_bytes),
             (PoolKind::Compaction, store.compaction_bytes),
             (PoolKind::Responses, responses),
-            (PoolKind::Work, parts.partitions.read_bytes()),
             (PoolKind::FetchSessions, sessions),
             (PoolKind::Replication, parts.replication.reply_bytes() + size(runtime.peer_receive_bytes.get())),
             (

@@ -5,9 +5,11 @@
 //! and the fetch comes again when it has reserved the memory.
 
 use ringlog_base::limits::READ_BYTES_MAX;
+use ringlog_base::memory::Pool;
 use ringlog_base::notify::OneShot;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 /// The memory that a shard's reads in progress may take beyond the reservations of their fetches.
 const UNRESERVED_BYTES_MAX: usize = 32 << 20;
@@ -22,8 +24,9 @@ const FETCHES_AT_ONCE_MIN: usize = 4;
 const WAITING_MAX: usize = 1024;
 
 /// The fetches that read from the disk, and those that wait for their turn.
-#[derive(Default)]
 pub(super) struct DiskReads {
+    /// Counts the memory of the reads, but doesn't limit it.
+    pool: Arc<Pool>,
     used_bytes: Cell<usize>,
     waiting: RefCell<VecDeque<(usize, OneShot<()>)>>,
 }
@@ -36,6 +39,10 @@ pub(super) fn unreserved_bytes(partitions_at_once: usize, batch_bytes: usize) ->
 }
 
 impl DiskReads {
+    pub(super) fn new(pool: Arc<Pool>) -> Self {
+        DiskReads { pool, used_bytes: Cell::new(0), waiting: RefCell::default() }
+    }
+
     /// Waits until earlier fetches leave room for `bytes`. Returns false at once if too many fetches wait. Otherwise the
     /// caller must call `end`.
     pub(super) async fn begin(&self, bytes: usize) -> bool {
@@ -49,12 +56,9 @@ impl DiskReads {
         true
     }
 
-    pub(super) fn used_bytes(&self) -> usize {
-        self.used_bytes.get()
-    }
-
     pub(super) fn end(&self, bytes: usize) {
         self.used_bytes.set(self.used_bytes.get() - bytes);
+        self.pool.resize(bytes, 0);
         self.admit_waiting();
     }
 
@@ -62,6 +66,7 @@ impl DiskReads {
         let fits = |(bytes, _): &mut (usize, _)| self.used_bytes.get() + *bytes <= UNRESERVED_BYTES_MAX;
         while let Some((bytes, turn)) = self.waiting.borrow_mut().pop_front_if(fits) {
             self.used_bytes.set(self.used_bytes.get() + bytes);
+            self.pool.resize(0, bytes);
             turn.send(());
         }
     }
@@ -74,7 +79,7 @@ mod tests {
 
     #[test]
     fn fetches_read_in_order_as_memory_is_freed() {
-        let (reads, bytes) = (DiskReads::default(), unreserved_bytes(64, usize::MAX));
+        let (reads, bytes) = (DiskReads::new(Pool::unlimited()), unreserved_bytes(64, usize::MAX));
         let mut fetches: Vec<_> =
             (0..=FETCHES_AT_ONCE_MIN + WAITING_MAX).map(|_| Box::pin(reads.begin(bytes))).collect();
         let mut poll = |nth: usize| block_on(poll_once(&mut fetches[nth]));

@@ -136,10 +136,10 @@ impl<B: BrokerRuntime> Partitions<B> {
             store: storage::new_store(&node),
             created: created::CreatedLogs::new(node.clone()),
             producer_memory: RefCell::new(ProducerMemory::new(node.pool(PoolKind::Producers).clone())),
+            disk_reads: disk_reads::DiskReads::new(node.pool(PoolKind::Work).clone()),
             node,
             table: RefCell::default(),
             lookups: RefCell::default(),
-            disk_reads: disk_reads::DiskReads::default(),
             reporting: RefCell::default(),
             replica_changed: Notify::default(),
             replica_blocked: Notify::default(),
@@ -152,11 +152,6 @@ impl<B: BrokerRuntime> Partitions<B> {
         self.store.start(owner, Rc::new(damage::OtherReplicas(self.node.clone())));
         self.node.world().spawn(self.clone().tick_task());
         self.node.world().spawn(self.clone().leave_task());
-    }
-
-    /// The memory that consumers' reads from the disk take beyond the reservations of their fetches.
-    pub(super) fn read_bytes(&self) -> usize {
-        self.disk_reads.used_bytes()
     }
 
     /// The storage engine that holds the logs.
