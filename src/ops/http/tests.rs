@@ -77,11 +77,11 @@ fn large_pages_that_wait_for_memory_hold_up_no_small_page() {
         Some(Page::text("x".repeat(request.rest.parse().ok()?)))
     };
     let address =
-        start(vec![Route::new("/", Audience::Everybody, "has any size", page).counted_in(pool.clone())]);
+        start(vec![Route::new("/size/", Audience::Everybody, "has any size", page).counted_in(pool.clone())]);
     let mut slow: Vec<TcpStream> = (0..10).map(|_| TcpStream::connect(address).unwrap()).collect();
-    slow.iter_mut().for_each(|client| write!(client, "GET /{LARGE} HTTP/1.0\r\n\r\n").unwrap());
+    slow.iter_mut().for_each(|client| write!(client, "GET /size/{LARGE} HTTP/1.0\r\n\r\n").unwrap());
     slow.iter().for_each(|_| builds.recv_timeout(Duration::from_secs(50)).expect("each page gets its turn"));
-    assert!(get(address, "GET /3 HTTP/1.0\r\n\r\n").ends_with("\nxxx"));
+    assert!(get(address, "GET /size/3 HTTP/1.0\r\n\r\n").ends_with("\nxxx"));
     assert_eq!(pool.used(), LARGE);
     std::thread::scope(|threads| {
         for client in slow {
