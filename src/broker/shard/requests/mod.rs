@@ -57,9 +57,6 @@ use std::rc::Rc;
 use std::time::Duration;
 use trace::TracedRequest;
 
-/// A shorter request can't name enough groups to reach its memory limit.
-const MANY_ELEMENTS_BYTES_MIN: usize = 32 * 1024;
-
 /// The API key of Produce.
 const PRODUCE: i16 = 0;
 
@@ -197,9 +194,6 @@ impl<B: BrokerRuntime> Requests<B> {
     /// Starts to process a request. Its response goes to the ticket, now or later. Returns whether any of its calls
     /// concerns this shard.
     fn begin(self: &Rc<Self>, ticket: Ticket, mut body: Reader, out: &mut Outbox) -> bool {
-        if body.remaining() > MANY_ELEMENTS_BYTES_MIN && ticket.request.api_key != PRODUCE {
-            body.allow_memory(self.naming_bytes_of_groups());
-        }
         body.allow_memory(self.node.view().read().naming_bytes());
         self.node.metrics().count_request(ticket.request.api_key);
         self.usage.count_request(ticket.request.api_key);
@@ -209,13 +203,6 @@ impl<B: BrokerRuntime> Requests<B> {
             ticket.request.set_busy_time(Duration::ZERO);
         }
         self.plan_request(ticket, body, out)
-    }
-
-    /// An estimate of what a request counts towards its memory limit if it names each group of the cluster. A broker
-    /// knows only the groups that it coordinates, and naming a group takes less than a quarter of the group's memory.
-    fn naming_bytes_of_groups(&self) -> usize {
-        let bytes = self.node.pool(PoolKind::Groups).used() / 4 * self.node.view().read().brokers().count();
-        bytes.min(self.node.conf().memory.total_bytes / 100)
     }
 
     /// Decodes a request and begins to execute it. If the request is large and there is no memory, waits and tries
