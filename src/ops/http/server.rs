@@ -170,24 +170,14 @@ impl Listener for TcpListener {
         let logins = service.logins.as_ref().filter(|_| first == [TLS_HANDSHAKE]);
         let Some(tls) = logins.and_then(|runner| runner.logins.tls()) else {
             let door = Door::between(address, stream.local_addr()?.ip());
-            serve(
-                stream,
-                Client { door, address, certificate: None, open, page_memory: OnceLock::new() },
-                service,
-            )
-            .await;
+            serve(stream, Client::new(door, address, None, open), service).await;
             return Ok(());
         };
         stream.set_nodelay(true)?;
         let stream = tokio::time::timeout(HEAD_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await??;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let certificate = chain.first().map(|certificate| certificate.to_vec());
-        serve(
-            stream,
-            Client { door: Door::Encrypted, address, certificate, open, page_memory: OnceLock::new() },
-            service,
-        )
-        .await;
+        serve(stream, Client::new(Door::Encrypted, address, certificate, open), service).await;
         Ok(())
     }
 }
@@ -200,13 +190,7 @@ impl Listener for UnixListener {
     }
 
     async fn serve(stream: UnixStream, open: OpenConnections, service: Arc<Service>) -> io::Result<()> {
-        let client = Client {
-            door: Door::Socket,
-            address: Ipv4Addr::LOCALHOST.into(),
-            certificate: None,
-            open,
-            page_memory: OnceLock::new(),
-        };
+        let client = Client::new(Door::Socket, Ipv4Addr::LOCALHOST.into(), None, open);
         serve(stream, client, service).await;
         Ok(())
     }
@@ -295,6 +279,10 @@ async fn respond(request: Request<Incoming>, client: Arc<Client>, service: Arc<S
 }
 
 impl Client {
+    fn new(door: Door, address: IpAddr, certificate: Option<Vec<u8>>, open: OpenConnections) -> Self {
+        Client { door, address, certificate, open, page_memory: OnceLock::new() }
+    }
+
     fn credentials(&self, authorization: Option<&str>) -> Credentials {
         Credentials {
             address: self.address,

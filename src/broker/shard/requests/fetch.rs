@@ -311,11 +311,7 @@ impl<B: BrokerRuntime> Requests<B> {
             }
             reserved
         };
-        let abandoned = async {
-            connection.abandoned().await;
-            None
-        };
-        or(abandoned, during_shortage(world, reserve)).await
+        connection.unless_abandoned(during_shortage(world, reserve)).await.flatten()
     }
 
     async fn read_when_memory_is_free(self: Rc<Self>, set: u64, connection: Rc<Connection>, bytes: usize) {

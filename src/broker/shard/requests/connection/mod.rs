@@ -20,6 +20,7 @@ use super::trace::TracedRequest;
 use super::turns::CostEstimate;
 use super::usage::{ClientTraffic, Usage};
 use bytes::Bytes;
+use futures_lite::future::or;
 use ringlog_api::RequestHeader;
 use ringlog_base::limits::{COPIED_FRAME_BYTES_MAX, MEASURED_NAME_BYTES_MAX, SMALL_RESPONSE_BYTES_MAX};
 use ringlog_base::notify::Notify;
@@ -252,6 +253,15 @@ impl Connection {
     /// Completes when nobody receives responses any more, because either side has ended the connection.
     pub(super) async fn abandoned(&self) {
         self.changed.until(|| self.is_abandoned()).await;
+    }
+
+    /// Waits for a result. Returns `None` if the client goes away first.
+    pub(super) async fn unless_abandoned<T>(&self, result: impl Future<Output = T>) -> Option<T> {
+        let abandoned = async {
+            self.abandoned().await;
+            None
+        };
+        or(abandoned, async { Some(result.await) }).await
     }
 }
 

@@ -136,12 +136,8 @@ impl<B: BrokerRuntime, R: FrameReader> Receiver<'_, B, R> {
             }
             Wait::Memory => {
                 self.place = None;
-                let abandoned = async {
-                    connection.abandoned().await;
-                    None
-                };
                 self.place =
-                    or(async { Some(requests.wait_for_memory(&connection.memory()).await) }, abandoned).await;
+                    connection.unless_abandoned(requests.wait_for_memory(&connection.memory())).await;
             }
             Wait::Turn => requests.wait_for_turn(connection).await,
         }
