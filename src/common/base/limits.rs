@@ -39,14 +39,14 @@ pub const CONFIG_VALUE_BYTES_MAX: usize = 4096;
 /// Maximum size of one broker's response when another broker forwards an operator's query, such as for group lag.
 pub const INQUIRY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// The most users, delegation tokens, entities with quotas, and groups with settings that a cluster may have of each,
-/// unless `metadata.max.entries` is set. Every shard keeps them in memory, at about 700 bytes each plus their texts.
+/// Default of `metadata.max.entries`, which limits users, delegation tokens, entities with quotas, and groups with
+/// settings, each separately. Every shard keeps them in memory, at about 700 bytes each plus their texts.
 pub const METADATA_ENTRIES_DEFAULT: usize = 10_000;
 
-/// A cluster may have this many times as many ACLs.
+/// The limit on ACLs is `metadata.max.entries` times this number.
 pub const ACLS_PER_METADATA_ENTRY: usize = 5;
 
-/// The limit on delegation tokens is this many times what one user may request, so that no user can use it up.
+/// One user may request this fraction (1/5) of the delegation tokens, so that no user can take them all.
 pub const DELEGATION_TOKEN_SHARES: usize = 5;
 
 /// Maximum size of the texts in one ACL: its resource, its principal and its host.

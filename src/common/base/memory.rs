@@ -22,8 +22,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// The interval at which a task checks for memory that another thread may have freed. Threads don't wake each other for
-/// it, because only large batches make a task wait.
+/// How often a waiting task checks whether another thread has freed memory. Polling is enough, because only tasks with
+/// large batches wait.
 pub const MEMORY_CHECK_PAUSE: Duration = Duration::from_millis(5);
 
 /// The number of usage counters in a pool. Users or topics whose names have the same hash share a counter.
@@ -103,7 +103,8 @@ impl PoolKind {
 #[derive(Clone, Copy)]
 enum Borrower {
     State,
-    /// Buffers can wait, while state is refused or expires early. So buffers get only half of what state leaves.
+    /// Buffers may borrow only half of the memory that state doesn't use. A buffer without memory just waits, but state
+    /// without memory is refused or expires early.
     Buffers,
 }
 
@@ -143,7 +144,7 @@ impl Holder {
         Holder(number % HOLDERS)
     }
 
-    /// A compact form, which is below `u16::MAX`.
+    /// The holder as a number for compact storage. It is never `u16::MAX`.
     #[must_use]
     pub fn number(self) -> u16 {
         self.0
@@ -180,7 +181,7 @@ pub struct Pool {
     /// The part of `used` that is billed to users or topics. State that was loaded from a log isn't billed, because the
     /// log doesn't record who created it.
     billed: AtomicUsize,
-    /// In pages, which are allocated when one of their holders appears.
+    /// A counter for each holder, in pages that are allocated on first use.
     billed_by_holder: [OnceLock<Box<[AtomicUsize; 256]>>; 256],
     refusals: AtomicU64,
     evictions: AtomicU64,

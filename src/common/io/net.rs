@@ -26,7 +26,8 @@ pub enum NetError {
     TimedOut,
     /// The shard's memory for received data was used up and didn't become available in time.
     Budget,
-    /// The connection was closed to make room for other clients. Its client hadn't authenticated, or its user had the most.
+    /// The connection was closed to make room for other clients, because its client hadn't authenticated or its user had
+    /// the most connections.
     Evicted,
     /// The TLS handshake failed, or encrypted data was damaged. The text has the details.
     Tls(String),

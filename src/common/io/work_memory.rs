@@ -3,7 +3,7 @@
 use super::World;
 use ringlog_base::memory::{MEMORY_CHECK_PAUSE, WorkMemory};
 
-/// Waits until a task has `bytes` to work with.
+/// Changes a task's reservation to `bytes`. Waits while the pool has no room.
 pub async fn resize_work_memory(world: &impl World, memory: &mut WorkMemory, bytes: usize) {
     while !memory.try_resize(bytes) {
         world.sleep(MEMORY_CHECK_PAUSE).await;

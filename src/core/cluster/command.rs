@@ -318,8 +318,8 @@ impl Command {
     }
 
     /// Whether the command is exempt from `limits::RECORDS_PER_PROPOSAL_MAX`. Commands caused by a broker's state
-    /// change must never fail because of their size, while a client's request may. Neither may the removal of a user
-    /// or of expired tokens.
+    /// change must never fail because of their size, while a client's request may. The commands that remove
+    /// delegation tokens are exempt too, because one of them may have to remove all tokens.
     #[must_use]
     pub fn is_unbounded(&self) -> bool {
         matches!(

@@ -340,7 +340,8 @@ async fn run_within_memory(
         if let Some(lease) = reserve() {
             return (page, Some(lease));
         }
-        // The request waits without its page and its turn, so a user with slow downloads delays only its own large pages.
+        // The page is built again once there is memory. A waiting request holds neither memory nor a permit, so it
+        // delays no other request.
         drop(page);
         while reserved.is_none() {
             tokio::time::sleep(MEMORY_CHECK_PAUSE).await;

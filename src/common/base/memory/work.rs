@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 /// The memory of one task that reads or decompresses batches for the broker itself, such as a search or a compaction.
 ///
 /// Clients decide how large a batch and its decoder's window are, so the tasks of all shards take turns with large
-/// batches, the oldest first. A task that holds memory never waits for more, so tasks can't block each other. No task may hold memory while
-/// it waits for a client.
+/// batches, in order of arrival. A task that holds memory never waits for more, so tasks can't block each other. A task
+/// must not hold memory while it waits for a client.
 #[derive(Debug)]
 pub struct WorkMemory {
     lease: Lease,

@@ -35,7 +35,7 @@ fn refuse<T>(code: ErrorCode, why: impl Into<String>) -> Result<T, CommandError>
 /// Refuses one more of something that `metadata.max.entries` limits.
 fn refuse_entry<T>(state: &ClusterState, what: &str) -> Result<T, CommandError> {
     let why = format!(
-        "The cluster has too many {what}. Raise {METADATA_ENTRIES_KEY} for all brokers, which is now {}.",
+        "The cluster has too many {what}. {METADATA_ENTRIES_KEY} is {}; raise it for all brokers.",
         state.entries_max()
     );
     refuse(ErrorCode::PolicyViolation, why)
