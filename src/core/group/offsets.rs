@@ -106,7 +106,12 @@ impl CommittedOffsets {
     }
 
     pub(super) fn get(&self, group: &str, topic: &str, partition: i32) -> Option<&OffsetAndMetadata> {
-        self.groups.get(group)?.topics.get(topic)?.get(&partition).map(Box::as_ref)
+        self.of_topic(group, topic)?.get(&partition).map(Box::as_ref)
+    }
+
+    /// A group's offsets in one topic.
+    pub(super) fn of_topic(&self, group: &str, topic: &str) -> Option<&OffsetsByPartition> {
+        self.groups.get(group)?.topics.get(topic)
     }
 
     /// The groups that have committed offsets.

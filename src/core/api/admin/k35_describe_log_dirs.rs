@@ -3,7 +3,7 @@
 //!
 //! There is one log directory. A null topic list asks for all partitions. There are no deviations from Apache Kafka.
 
-use super::{Api, Context, Plan, resolve_by_name};
+use super::{Api, Context, Plan};
 use crate::has_replica;
 use ringlog_base::{PartitionIndex, TopicPartition};
 use ringlog_cluster::PartitionEntry;
@@ -14,7 +14,7 @@ use ringlog_wire::generated::describe_log_dirs_response::{
 };
 use ringlog_wire::generated::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 pub(crate) const API: Api = Api { key: 35, name: "DescribeLogDirs", min: 1, served_min: 1, max: 5, plan };
 
@@ -26,17 +26,20 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         return Ok(context.respond(&DescribeLogDirsResponse { error_code, ..Default::default() }));
     }
     let mut names: Vec<(Str, TopicPartition)> = Vec::new();
-    let mut seen = BTreeSet::new();
     match request.topics {
         Some(topics) => {
-            for topic in topics {
-                for partition in topic.partitions {
-                    // Like Kafka, leave out partitions that this broker doesn't have.
-                    if let Ok(key) = resolve_by_name(context, &topic.topic, PartitionIndex(partition))
+            let mut seen = BTreeMap::new();
+            for asked in topics {
+                // Like Kafka, leave out partitions that this broker doesn't have.
+                let Some(topic) = context.cluster.topic(&asked.topic) else { continue };
+                let seen = seen.entry(topic.id).or_insert_with(|| vec![false; topic.partitions.len()]);
+                for index in asked.partitions {
+                    let key = TopicPartition { topic: topic.id, partition: PartitionIndex(index) };
+                    if let Some(is_seen) = usize::try_from(index).ok().and_then(|index| seen.get_mut(index))
+                        && !std::mem::replace(is_seen, true)
                         && has_replica(context, key)
-                        && seen.insert(key)
                     {
-                        names.push((topic.topic.clone(), key));
+                        names.push((topic.name.clone(), key));
                     }
                 }
             }

@@ -27,7 +27,7 @@ pub(super) mod k81_remove_raft_voter;
 pub(super) mod tokens;
 
 use super::access::{OPERATIONS_UNASKED, denial};
-use super::{Api, Context, Plan, k03_metadata, resolve_by_name};
+use super::{Api, Context, Plan, k03_metadata};
 use ringlog_base::ErrorCode;
 use ringlog_cluster::{CommandError, CommandOutcome};
 use ringlog_security::acl::AclOperation;

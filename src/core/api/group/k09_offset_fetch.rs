@@ -61,13 +61,22 @@ fn check_topics(context: &Context<'_>, request: OffsetFetchRequest) -> Plan {
         (group, topic, may_see)
     };
     steps::map_many(context, topics, steps::MANY, check, move |context, topics| {
+        let mut partitions = 0;
         let mut groups: Vec<_> =
             groups.into_iter().map(|asked| AskedGroup { asked, hidden: Vec::new() }).collect();
         for (group, topic, may_see) in topics {
+            partitions += topic.partition_indexes.len();
             let AskedGroup { asked, hidden } = &mut groups[group];
             if may_see { asked.topics.get_or_insert_default() } else { hidden }.push(topic);
         }
-        ask_coordinators(context, groups, stable)
+        if partitions <= steps::MANY {
+            return ask_coordinators(context, groups, stable);
+        }
+        // A coordinator on this shard would otherwise answer in the same step.
+        Plan::Pause {
+            needs_memory: false,
+            then: Box::new(move |context, ()| ask_coordinators(context, groups, stable)),
+        }
     })
 }
 
@@ -145,7 +154,21 @@ impl SeenPartitions {
             self.topics.clear();
         }
         let seen = self.topics.entry((topic.topic_id, topic.name.clone())).or_default();
-        topic.partition_indexes.retain(|index| seen.insert(*index));
+        // Building a set from sorted numbers takes a fraction of the time of inserting them one by one.
+        let mut sorted: Vec<(i32, usize)> = topic.partition_indexes.iter().copied().zip(0..).collect();
+        sorted.sort_unstable();
+        sorted.dedup_by_key(|(index, _)| *index);
+        sorted.retain(|(index, _)| !seen.contains(index));
+        let mut is_new = vec![false; topic.partition_indexes.len()];
+        sorted.iter().for_each(|(_, position)| is_new[*position] = true);
+        let new = sorted.into_iter().map(|(index, _)| index);
+        if new.len() > seen.len() {
+            seen.append(&mut new.collect())
+        } else {
+            seen.extend(new)
+        }
+        let mut is_new = is_new.into_iter();
+        topic.partition_indexes.retain(|_| is_new.next() == Some(true));
     }
 }
 

@@ -23,17 +23,19 @@ impl GroupCoordinator {
             let reply = OffsetFetchResponseGroup { group_id, topics: Vec::new(), error_code: error.code() };
             return self.answer(reply_to, GroupReply::Fetch(reply));
         }
-        let one = |topic: &Str, index: i32| {
-            if stable && self.offsets.pending.has(group, topic, index) {
-                return unstable(index);
-            }
-            fetched(index, self.offsets.get(group, topic, index))
+        let of_topic = |topic: &Str, indexes: &mut dyn Iterator<Item = i32>| {
+            let committed = self.offsets.of_topic(group, topic);
+            let one = |index| match stable && self.offsets.pending.has(group, topic, index) {
+                true => unstable(index),
+                false => fetched(index, committed.and_then(|all| all.get(&index)).map(Box::as_ref)),
+            };
+            indexes.map(one).collect()
         };
         let topics = match request.topics {
             None => {
                 let indexes = self.partitions_with_offsets(group, stable);
                 let topic = |(name, indexes): (Str, BTreeSet<i32>)| OffsetFetchResponseTopics {
-                    partitions: indexes.into_iter().map(|index| one(&name, index)).collect(),
+                    partitions: of_topic(&name, &mut indexes.into_iter()),
                     name,
                     ..Default::default()
                 };
@@ -42,9 +44,8 @@ impl GroupCoordinator {
             Some(topics) => {
                 let topic =
                     |asked: ringlog_wire::generated::offset_fetch_request::OffsetFetchRequestTopics| {
-                        let one = |index: &i32| one(&asked.name, *index);
                         OffsetFetchResponseTopics {
-                            partitions: asked.partition_indexes.iter().map(one).collect(),
+                            partitions: of_topic(&asked.name, &mut asked.partition_indexes.into_iter()),
                             topic_id: asked.topic_id,
                             name: asked.name,
                         }
