@@ -18,6 +18,9 @@ use std::ops::RangeFrom;
 use std::rc::Rc;
 use std::vec::IntoIter;
 
+/// Maximum number of committed offsets that are looked up and encoded in the same step.
+const OFFSETS_PER_STEP_MAX: usize = 8192;
+
 /// The requests of this shard that wait for replies.
 pub(super) struct PendingCalls {
     pub(super) partitions: Sets<PartitionReply>,
@@ -34,6 +37,11 @@ pub(super) trait CallReply: Sized + 'static {
 
     /// Selects the pending calls that wait for replies of this type.
     fn sets(pending: &mut PendingCalls) -> &mut Sets<Self>;
+
+    /// Whether making the reply and encoding it would be too much for one step.
+    fn is_large(&self) -> bool {
+        false
+    }
 }
 
 impl CallReply for PartitionReply {
@@ -50,6 +58,11 @@ impl CallReply for GroupReply {
 
     fn sets(pending: &mut PendingCalls) -> &mut Sets<Self> {
         &mut pending.groups
+    }
+
+    fn is_large(&self) -> bool {
+        let GroupReply::Fetch(group) = self else { return false };
+        group.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>() > OFFSETS_PER_STEP_MAX
     }
 }
 
@@ -134,16 +147,15 @@ impl<B: BrokerRuntime> Requests<B> {
             // Many requests may have started before the first reply showed how large their responses are.
             let is_counted =
                 || ticket.request.memory.borrow().as_ref().is_some_and(RequestMemory::is_listing);
-            if ticket.connection.memory().is_exhausted() && !is_counted() {
-                pause_plan(
-                    self,
-                    ticket,
-                    Awaited::ResponseMemory,
-                    Box::new(|context, ()| then(context, replies)),
-                );
+            let awaited = if ticket.connection.memory().is_exhausted() && !is_counted() {
+                Awaited::ResponseMemory
+            } else if replies.iter().any(R::is_large) {
+                Awaited::OtherClients
             } else {
                 self.resume(ticket, then, replies, out);
-            }
+                continue;
+            };
+            pause_plan(self, ticket, awaited, Box::new(|context, ()| then(context, replies)));
         }
     }
 
