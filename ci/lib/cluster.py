@@ -174,6 +174,30 @@ class Broker(Node):
         _leave([self], self.scratch, kind is not None)
 
 
+def documented_memory(settings, replicas=0):
+    """The bytes that docs/memory.md says a broker's control group needs."""
+    return settings["memory.bytes"] * 5 // 4 + ((256 + 96 * settings["shards"]) << 20) + (16 << 10) * replicas
+
+
+@contextlib.contextmanager
+def control_group(broker, limit):
+    """Lets the broker start in a new control group inside of this process's own. Needs root and cgroup v1."""
+    own = re.search(r":memory:/(.*)", Path("/proc/self/cgroup").read_text())[1]
+    group = Path("/sys/fs/cgroup/memory", own, f"ringlog-ci.{os.getpid()}")
+    group.mkdir()
+    try:
+        (group / "memory.limit_in_bytes").write_text(str(limit))
+        (group / "memory.swappiness").write_text("0")
+        broker.prefix = ["sh", "-c", 'echo $$ > "$0" && exec "$@"', group / "cgroup.procs"]
+        yield
+    finally:
+        peak = int((group / "memory.max_usage_in_bytes").read_text())
+        kills = re.search(r"oom_kill (\d+)", (group / "memory.oom_control").read_text())[1]
+        group.rmdir()
+        print(f"control group: at most {peak >> 20} of {limit >> 20} MiB, and {kills} processes were killed")
+    assert kills == "0"
+
+
 class Machine:
     """The environment of the nodes: network links, disks and clocks that can be made to fail."""
 
