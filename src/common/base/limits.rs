@@ -20,12 +20,15 @@ pub const TAGGED_FIELDS_MAX: usize = 1024;
 
 /// Memory that one request may take once decoded, without its records and other byte strings. Elements of a few bytes on
 /// the wire become structures, calls and entries of the response: without this limit a frame of 100 MiB would take
-/// gigabytes, and a shard many seconds. A client may name all topics and partitions of the cluster in addition.
+/// gigabytes, and a shard many seconds. A client may name all topics, partitions and groups in addition.
 pub const DECODED_BYTES_MAX: usize = 10 * 1024 * 1024;
 
 /// What an array element of a client's request counts towards `DECODED_BYTES_MAX`, unless its API needs less. It covers
 /// the element's memory from decoding until the response is sent.
 pub const REQUEST_ELEMENT_BYTES: usize = 256;
+
+/// What a group counts in a request that names it, without its ID. No API that names many groups counts more.
+pub const REQUEST_GROUP_BYTES: usize = 128;
 
 /// A request that takes no more than this once decoded doesn't wait behind large requests.
 pub const SMALL_REQUEST_BYTES_MAX: usize = 64 * 1024;

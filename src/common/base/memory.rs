@@ -15,6 +15,7 @@ mod work;
 
 pub use work::WorkMemory;
 
+use crate::limits::REQUEST_GROUP_BYTES;
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -183,6 +184,8 @@ pub struct Pool {
     billed: AtomicUsize,
     /// A counter for each holder, in pages that are allocated on first use.
     billed_by_holder: [OnceLock<Box<[AtomicUsize; 256]>>; 256],
+    /// The sum of `Ledger::naming_bytes`.
+    naming_bytes: AtomicUsize,
     refusals: AtomicU64,
     evictions: AtomicU64,
     /// The tickets that `WorkMemory` has drawn.
@@ -214,6 +217,7 @@ impl Pool {
             used: AtomicUsize::new(0),
             billed: AtomicUsize::new(0),
             billed_by_holder: [const { OnceLock::new() }; 256],
+            naming_bytes: AtomicUsize::new(0),
             refusals: AtomicU64::new(0),
             evictions: AtomicU64::new(0),
             tickets: AtomicU64::new(0),
@@ -247,6 +251,12 @@ impl Pool {
     #[must_use]
     pub fn used(&self) -> usize {
         self.used.load(Relaxed)
+    }
+
+    /// What a request counts towards its memory limit if it names each entry of the pool's ledgers.
+    #[must_use]
+    pub fn naming_bytes(&self) -> usize {
+        self.naming_bytes.load(Relaxed)
     }
 
     /// The number of allocations that the pool has refused.
@@ -396,12 +406,14 @@ impl Account {
 pub struct Ledger<K> {
     pool: Arc<Pool>,
     accounts: BTreeMap<K, Account>,
+    /// This ledger's part of `Pool::naming_bytes`.
+    naming_bytes: usize,
 }
 
 impl<K: Borrow<str> + Ord + for<'a> From<&'a str>> Ledger<K> {
     #[must_use]
     pub fn new(pool: Arc<Pool>) -> Self {
-        Ledger { pool, accounts: BTreeMap::new() }
+        Ledger { pool, accounts: BTreeMap::new(), naming_bytes: 0 }
     }
 
     #[must_use]
@@ -427,6 +439,7 @@ impl<K: Borrow<str> + Ord + for<'a> From<&'a str>> Ledger<K> {
     pub fn remove(&mut self, name: &str) {
         if let Some(account) = self.accounts.remove(name) {
             self.pool.replace(account, Account::default());
+            self.set_naming_bytes(self.naming_bytes - REQUEST_GROUP_BYTES - name.len());
         }
     }
 
@@ -459,16 +472,24 @@ impl<K: Borrow<str> + Ord + for<'a> From<&'a str>> Ledger<K> {
     fn update(&mut self, name: &str, changed: &dyn Fn(Account) -> Account) {
         let account = match self.accounts.get_mut(name) {
             Some(account) => account,
-            None => self.accounts.entry(name.into()).or_default(),
+            None => {
+                self.set_naming_bytes(self.naming_bytes + REQUEST_GROUP_BYTES + name.len());
+                self.accounts.entry(name.into()).or_default()
+            }
         };
         let before = std::mem::replace(account, changed(*account));
         self.pool.replace(before, *account);
+    }
+
+    fn set_naming_bytes(&mut self, bytes: usize) {
+        change(&self.pool.naming_bytes, std::mem::replace(&mut self.naming_bytes, bytes), bytes);
     }
 }
 
 impl<K> Drop for Ledger<K> {
     fn drop(&mut self) {
         self.accounts.values().for_each(|account| self.pool.replace(*account, Account::default()));
+        change(&self.pool.naming_bytes, self.naming_bytes, 0);
     }
 }
 
@@ -499,6 +520,20 @@ mod tests {
         assert_eq!((pool.used(), pool.refusals()), (15_500, 3));
         drop(ledger);
         assert_eq!((pool.used(), flood(&mut Ledger::new(pool.clone()), "mallory")), (0, 120));
+    }
+
+    #[test]
+    fn a_pool_knows_what_it_takes_to_name_its_entries_whatever_their_size() {
+        let pool = Pool::unlimited();
+        let [mut one, mut other] = [(); 2].map(|()| Ledger::<String>::new(pool.clone()));
+        one.set("small", 1);
+        one.set("small", 2);
+        one.set("gone", 1);
+        other.load("large", 1 << 30);
+        ["gone", "unknown"].iter().for_each(|name| one.remove(name));
+        assert_eq!(pool.naming_bytes(), 2 * (REQUEST_GROUP_BYTES + 5));
+        drop((one, other));
+        assert_eq!(pool.naming_bytes(), 0);
     }
 
     #[test]

@@ -65,7 +65,10 @@ impl fmt::Display for DecodeError {
             DecodeError::Value => "a value is outside its range",
             DecodeError::Trailing => "bytes are left after the value",
             DecodeError::Version => "the version is unknown",
-            DecodeError::Elements => "the request has too many elements; send them in several requests",
+            DecodeError::Elements => {
+                "the request has too many elements; send them in several requests, or raise memory.bytes if they are \
+                 existing groups"
+            },
         })
     }
 }

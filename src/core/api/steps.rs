@@ -7,7 +7,7 @@
 //! each step.
 
 use super::{Context, Plan, PlanContinuation};
-use ringlog_base::limits::{REQUEST_ELEMENT_BYTES, SMALL_RESPONSE_BYTES_MAX};
+use ringlog_base::limits::{REQUEST_ELEMENT_BYTES, REQUEST_GROUP_BYTES, SMALL_RESPONSE_BYTES_MAX};
 use ringlog_base::{Call, ErrorCode};
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_replica::call::{PartitionOp, PartitionReply};
@@ -31,9 +31,9 @@ pub(crate) const MANY: usize = 2048;
 /// For an API whose numbers and strings make no call, or only a few calls at a time. A request may have 160,000.
 pub(crate) const CHEAP_VALUES: &ElementBytes = &ElementBytes { value: 64, ..ElementBytes::DEFAULT };
 
-/// For an API that needs more than a name for each group. A broker doesn't know how many groups the cluster has, so any
-/// request has room for 50,000 groups with IDs of 80 bytes.
-pub(crate) const CHEAP_GROUPS: &ElementBytes = &ElementBytes { value: 128, structure: 128 };
+/// For an API that needs more than a name for each group. Any request has room for 50,000 groups with IDs of 80 bytes.
+pub(crate) const CHEAP_GROUPS: &ElementBytes =
+    &ElementBytes { value: REQUEST_GROUP_BYTES, structure: REQUEST_GROUP_BYTES };
 
 /// Maximum number of concurrent calls in `gather`. It is small because a reply's memory is only counted on arrival.
 const CALLS_AT_ONCE_MAX: usize = 8;

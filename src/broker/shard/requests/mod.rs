@@ -36,11 +36,12 @@ use ringlog_api::{
     api_name,
 };
 use ringlog_base::ErrorCode;
-use ringlog_base::limits::SMALL_REQUEST_BYTES_MAX;
+use ringlog_base::limits::{DECODED_BYTES_MAX, SMALL_REQUEST_BYTES_MAX};
 use ringlog_base::memory::PoolKind;
 use ringlog_base::notify::Notify;
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_conf::{Listener, SecurityProtocol};
+use ringlog_group::OFFSETS_TOPIC;
 use ringlog_group::call::GroupOp;
 use ringlog_io::World;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
@@ -56,6 +57,9 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 use trace::TracedRequest;
+
+/// A shorter request can't name enough groups to reach its memory limit.
+const MANY_ELEMENTS_BYTES_MIN: usize = 32 * 1024;
 
 /// The API key of Produce.
 const PRODUCE: i16 = 0;
@@ -194,6 +198,9 @@ impl<B: BrokerRuntime> Requests<B> {
     /// Starts to process a request. Its response goes to the ticket, now or later. Returns whether any of its calls
     /// concerns this shard.
     fn begin(self: &Rc<Self>, ticket: Ticket, mut body: Reader, out: &mut Outbox) -> bool {
+        if body.remaining() > MANY_ELEMENTS_BYTES_MIN && ticket.request.api_key != PRODUCE {
+            body.allow_memory(self.naming_bytes_of_groups());
+        }
         body.allow_memory(self.node.view().read().naming_bytes());
         self.node.metrics().count_request(ticket.request.api_key);
         self.usage.count_request(ticket.request.api_key);
@@ -203,6 +210,16 @@ impl<B: BrokerRuntime> Requests<B> {
             ticket.request.set_busy_time(Duration::ZERO);
         }
         self.plan_request(ticket, body, out)
+    }
+
+    /// What a request that names each group of the cluster may count in addition to its fixed limit. A broker knows only
+    /// the groups that it coordinates. Half of the fixed limit is left as a margin, because others may have more.
+    fn naming_bytes_of_groups(&self) -> usize {
+        let view = self.node.view().read();
+        let partitions = view.topic(OFFSETS_TOPIC).map_or(&[][..], |topic| &topic.partitions);
+        let led = partitions.iter().filter(|partition| partition.leader == self.node.id()).count();
+        let bytes = (self.node.pool(PoolKind::Groups).naming_bytes() * partitions.len()).checked_div(led);
+        bytes.unwrap_or(0).saturating_sub(DECODED_BYTES_MAX / 2).min(self.node.conf().memory.total_bytes / 32)
     }
 
     /// Decodes a request and begins to execute it. If the request is large and there is no memory, waits and tries
