@@ -185,6 +185,17 @@ fn consumers_are_sent_to_a_replica_in_their_rack_if_configured() {
 }
 
 #[test]
+fn a_consumer_that_is_sent_elsewhere_gets_no_records() {
+    let mut fixture = fixture();
+    (fixture.conf.cluster.rack_aware_reads, fixture.records) = (true, vec![vec![0; 100].into()]);
+    let bytes = ["rack1", "rack2"].map(|rack| {
+        let response = fetch(&mut fixture, 12, rack);
+        response.responses[0].partitions[0].records.as_ref().map(ringlog_wire::Records::len)
+    });
+    assert_eq!(bytes, [Some(100), Some(0)]);
+}
+
+#[test]
 fn only_debugging_tools_list_offsets_of_followers() {
     let mut fixture = fixture();
     fixture.partitions = |call| match call.op {

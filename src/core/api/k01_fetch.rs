@@ -282,7 +282,8 @@ fn answer(context: &Context<'_>, state: ResponseState, replies: Vec<ReadReply>) 
             PendingFetch::Redirect(index, node) => {
                 let reply = replies[index].take().expect("a read is answered once");
                 redirect = reply.error.is_ok().then_some(node);
-                reply
+                // The first batch of a response is read whatever its limit.
+                ReadReply { records: Vec::new(), ..reply }
             }
         };
         let sent = LastSent {

@@ -62,6 +62,8 @@ pub(super) struct Fixture {
     pub(super) client: Client,
     /// A stub that produces the reply to each call to a partition.
     pub(super) partitions: fn(&PartitionCall) -> PartitionReply,
+    /// What each read of a fetch returns.
+    pub(super) records: Vec<bytes::Bytes>,
     /// Whether memory for large responses is granted. It becomes true when a request waits for memory.
     pub(super) has_memory: bool,
     pub(super) response_bytes_max: usize,
@@ -119,6 +121,7 @@ impl Fixture {
             clock_ms: Cell::new(0),
             sasl: None,
             client: Client::anonymous("127.0.0.1".into(), Endpoint::PLAINTEXT),
+            records: Vec::new(),
             partitions: |call| panic!("unexpected call: {call:?}"),
             has_memory: true,
             response_bytes_max: usize::MAX,
@@ -350,9 +353,14 @@ impl Fixture {
                     self.perform_share(&header, plan)
                 }
                 Plan::Fetch(plan) => {
-                    // The fixture's partitions have no records. The shard's tests cover reading records.
-                    let bounds =
-                        ReadReply { high_watermark: 9, last_stable_offset: 9, ..ReadReply::default() };
+                    // The shard's tests cover reading records.
+                    let records = self.records.clone();
+                    let bounds = ReadReply {
+                        high_watermark: 9,
+                        last_stable_offset: 9,
+                        records,
+                        ..ReadReply::default()
+                    };
                     let replies = plan.reads.iter().map(|_| bounds.clone()).collect();
                     self.with_context(&header, |context| (plan.then)(context, replies))
                 }
