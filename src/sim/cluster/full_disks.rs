@@ -25,7 +25,8 @@ fn in_sync(cluster: &Cluster, node: &SimNode) -> Vec<bool> {
 }
 
 async fn fill_each_disk(cluster: &Rc<Cluster>) {
-    let mut ids = 100..;
+    // The journal may have room for thousands of writes, and the checks at the end use lower IDs.
+    let mut ids = 10_000..;
     for node in &cluster.nodes {
         node.disk().leave_free(Some(0));
         // Wait until the broker has noticed the full disk, and its journal accepts no more batches.

@@ -13,7 +13,7 @@ fn acknowledged_records_survive_every_seed() {
 
 #[test]
 fn acknowledged_records_survive_voter_changes() {
-    let runs = Seeds::new(2, 25).run(|seed| run(seed, FaultPlan::VotersChange));
+    let runs = Seeds::new(3, 25).run(|seed| run(seed, FaultPlan::VotersChange));
     runs.assert_mean_above(1.0, "changes of voters", |run| run.voter_changes.into());
 }
 
