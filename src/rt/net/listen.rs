@@ -59,6 +59,9 @@ const ROOM_PAUSE: Duration = Duration::from_millis(10);
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(60)).with_interval(Duration::from_secs(10));
 
+/// The largest send buffer for the records that followers fetch. It fills 1 Gbit/s at a round-trip time of 100 ms.
+const PEER_SEND_BUFFER_BYTES_MAX: usize = 16 * 1024 * 1024;
+
 /// An error while opening a listener.
 #[derive(Debug)]
 pub struct ListenError {
@@ -129,7 +132,10 @@ impl Listeners {
                 socket.set_tcp_keepalive(&KEEPALIVE).map_err(failed)?;
                 Some(Admission::new(broker, limits))
             }
-            ListenerKind::Peers => None,
+            ListenerKind::Peers => {
+                enlarge_send_buffer(&socket).map_err(failed)?;
+                None
+            }
         };
         let accept_loop = AcceptLoop { socket, pacing, stop: Arc::clone(&stop), admission, tls, tls_updates };
         let run = move || {
@@ -202,6 +208,17 @@ fn open(address: SocketAddr) -> io::Result<Socket> {
     socket.bind(&address.into())?;
     socket.set_nonblocking(true)?;
     Ok(socket)
+}
+
+/// Gives accepted sockets a larger send buffer than the kernel's automatic sizing would, if the kernel allows that. Its
+/// default limit of 4 MiB carries only 20 MB/s at a round-trip time of 150 ms. The followers' windows bound what the
+/// buffers hold.
+fn enlarge_send_buffer(socket: &Socket) -> io::Result<()> {
+    let limit = |path| std::fs::read_to_string(path).ok()?.split_whitespace().last()?.parse::<usize>().ok();
+    let automatic = limit("/proc/sys/net/ipv4/tcp_wmem").unwrap_or(usize::MAX);
+    // The kernel doubles the size that a program asks for (socket(7)).
+    let explicit = limit("/proc/sys/net/core/wmem_max").unwrap_or(0).min(PEER_SEND_BUFFER_BYTES_MAX / 2);
+    if 2 * explicit > automatic { socket.set_send_buffer_size(explicit) } else { Ok(()) }
 }
 
 fn start_connection(
