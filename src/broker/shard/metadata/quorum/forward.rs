@@ -68,6 +68,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         let to = self.node_to_ask(usize::try_from(self.node.world().random() % 7).unwrap_or(0))?;
         match self.node.call(to, PeerLane::Metadata, PeerRequest::Heartbeat(heartbeat)).await {
             Ok(PeerReply::Heartbeat(Ok(reply))) => {
+                self.locator.note_reported(Some(to));
                 self.locator.note_heard();
                 return Some(reply);
             }
