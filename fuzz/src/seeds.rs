@@ -15,9 +15,9 @@ use ringlog_log::checkpoint::Checkpoint;
 use ringlog_log::segment::{CompactionSummary, SegmentHeader, SegmentName};
 use ringlog_peer::query::{Answer, Query};
 use ringlog_peer::{
-    Hello, HelloCredentials, HelloReply, MetadataEntries, NodeProfile, NotController, PeerReply, PeerRequest,
-    PeerRequestKind, ProposeReply, ReplicaData, ReplicaFetch, ReplicaFetchReply, ReplicaRead, write_reply,
-    write_request,
+    FetchSession, Hello, HelloCredentials, HelloReply, MetadataEntries, NodeProfile, NotController,
+    PeerReply, PeerRequest, PeerRequestKind, ProposeReply, ReplicaData, ReplicaFetch, ReplicaFetchReply,
+    ReplicaRead, SessionReply, write_reply, write_request,
 };
 use ringlog_quorum::{
     LogContent, LogEntry, QuorumConf, QuorumEffects, QuorumInput, QuorumMembers, QuorumNode, Snapshot,
@@ -130,6 +130,7 @@ fn peer_frames() -> Vec<Vec<u8>> {
         min_bytes: 1,
         max_bytes: 1 << 20,
         partitions: vec![read, read],
+        session: Some(FetchSession { number: 9, previous: 7, continued: 1, forgotten: vec![topic] }),
     };
     let data = ReplicaData {
         partition: topic,
@@ -167,6 +168,7 @@ fn peer_frames() -> Vec<Vec<u8>> {
         PeerReply::Fetch(ReplicaFetchReply {
             partitions: vec![data],
             left_out: Some(topic),
+            session: Some(SessionReply { applied: 9, offsets: vec![95] }),
             ..Default::default()
         }),
     ];

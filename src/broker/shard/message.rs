@@ -129,7 +129,7 @@ pub enum ToPartitions {
     /// All replicas have applied this shard's metadata. Calls that arrived before their partitions existed can be
     /// handled now.
     MetadataApplied,
-    /// Return the offsets from which these replicas fetch next. The answer is a list of `ReplicaPosition`.
+    /// Return the offsets from which these replicas fetch next. The answer is a list of `ReplicaPosition`, in their order.
     FetchPositions {
         from: Origin,
         partitions: Vec<TopicPartition>,
@@ -315,6 +315,8 @@ pub enum ToReplication {
         partition: TopicPartition,
         leader: Option<NodeId>,
     },
+    /// The positions of these replicas have changed, without a response of their leader.
+    Moved(Vec<TopicPartition>),
     ProposeIsr(Vec<(TopicPartition, IsrProposal)>),
     /// Answer a follower's fetch, with `PeerReply::Fetch`.
     Serve {
@@ -328,9 +330,18 @@ pub enum ToReplication {
         connection: u64,
         bytes: usize,
     },
+    /// Another node's connection has ended, and with it its fetch sessions.
+    Disconnected {
+        connection: u64,
+    },
     /// The sending shard has used part of a replication rate limit that all shards of the broker share.
     RateUsed(RateUse),
-    /// An event for a follower's pending fetch.
+    /// These partitions of a follower's session may have something new.
+    MoreRecords {
+        set: u64,
+        partitions: Vec<TopicPartition>,
+    },
+    /// The replies to the reads of a follower's session.
     Fetch {
         set: u64,
         event: FetchEvent,
@@ -545,16 +556,20 @@ pub enum ChangeScope {
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaPosition {
     pub partition: TopicPartition,
+    /// Its log start offset is the durable one, because the leader takes the records below it for deleted.
     pub position: FetchPosition,
     pub high_watermark: Offset,
+    /// False while the log is empty and its start offset isn't durable. A leader that checks the log must see that it is
+    /// empty.
+    pub may_begin: bool,
 }
 
 /// The result of appending the records that a leader sent.
 #[derive(Debug, Default)]
 pub struct CopyResult {
-    /// Partitions that got records, with the number of bytes. All of it is durable.
-    pub partitions: Vec<(TopicPartition, usize)>,
-    /// Partitions that can't be fetched for now.
+    /// Partitions that got records, with their log end offsets after that.
+    pub ends: Vec<(TopicPartition, Offset)>,
+    /// Partitions that haven't taken all their records, and so must be fetched again.
     pub failed: Vec<(TopicPartition, ErrorCode)>,
 }
 
@@ -601,7 +616,7 @@ pub struct RateUse {
 pub enum PeerLane {
     /// Raft messages, heartbeats, metadata, transactions.
     Metadata,
-    /// Records of replicas that are in sync, or nearly so.
+    /// Records of replicas that are in sync.
     Replication,
     /// Records of replicas that catch up.
     CatchUp,

@@ -102,17 +102,11 @@ impl FetchRounds {
     }
 
     /// Ends the fetch, so that no partition wakes it any more. For a consumer, also tells each partition how many bytes
-    /// were fetched. Followers and the console aren't consumers.
+    /// were fetched. The console isn't a consumer.
     pub(super) fn end(&self, is_consumer: bool, out: &mut Outbox) {
-        let mut by_owner: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
-        for (nth, (key, op)) in self.reads.iter().enumerate() {
-            let reply = self.replies.get(nth).filter(|_| is_consumer && op.follower.is_none());
-            let consumed = reply.map_or(0, ReadReply::bytes);
-            by_owner.entry(owner_shard(*key, self.shards)).or_default().push((*key, consumed));
-        }
-        for (shard, partitions) in by_owner {
-            out.send(shard, ToPartitions::Unwatch { fetch: self.fetch, partitions });
-        }
+        let consumed = |nth| self.replies.get(nth).filter(|_| is_consumer).map_or(0, ReadReply::bytes);
+        let partitions = self.reads.iter().enumerate().map(|(nth, (key, _))| (*key, consumed(nth)));
+        unwatch(self.fetch, self.shards, partitions, out);
     }
 
     /// The reads with the replies of the last round.
@@ -122,6 +116,21 @@ impl FetchRounds {
 
     pub(super) fn into_replies(self) -> Vec<ReadReply> {
         self.replies
+    }
+}
+
+/// Stops partitions from waking a fetch. Each partition comes with the bytes that a consumer gets from it.
+pub(super) fn unwatch(
+    fetch: WaitingFetch,
+    shards: u16,
+    partitions: impl Iterator<Item = (TopicPartition, usize)>,
+    out: &mut Outbox,
+) {
+    let mut by_owner: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
+    partitions
+        .for_each(|partition| by_owner.entry(owner_shard(partition.0, shards)).or_default().push(partition));
+    for (shard, partitions) in by_owner {
+        out.send(shard, ToPartitions::Unwatch { fetch, partitions });
     }
 }
 

@@ -29,6 +29,15 @@ impl PendingAnswers {
     }
 }
 
+/// The answer to a message that was sent.
+pub(super) struct PendingAnswer(OneShot<TaskAnswer>);
+
+impl PendingAnswer {
+    pub(super) async fn receive<T: TryFrom<TaskAnswer, Error = TaskAnswer>>(self) -> T {
+        self.0.receive().await.try_into().expect("an answer has the type that its request expects")
+    }
+}
+
 impl<B: BrokerRuntime> NodeContext<B> {
     /// A return address that this broker has never used before.
     pub(super) fn unique_origin(&self) -> Origin {
@@ -50,11 +59,16 @@ impl<B: BrokerRuntime> NodeContext<B> {
         T: TryFrom<TaskAnswer, Error = TaskAnswer>,
         M: Into<ShardMessage>,
     {
+        self.ask_now(to, |from| message(from).into()).receive().await
+    }
+
+    /// Like `ask`, but sends the message before the answer is awaited, so that messages keep their order.
+    pub(super) fn ask_now(&self, to: ShardId, message: impl FnOnce(Origin) -> ShardMessage) -> PendingAnswer {
         let (from, answer) = self.expect_answer();
         let mut out = self.outbox();
         out.send(to, message(from));
         self.route(out);
-        answer.receive().await.try_into().expect("an answer has the type that its request expects")
+        PendingAnswer(answer)
     }
 
     /// Passes an answer to the task that waits for it.

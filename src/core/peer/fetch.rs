@@ -12,26 +12,55 @@ use std::time::Duration;
 /// The tag numbers of the tagged fields in a fetch response.
 const SERVICE_TIME_TAG: u32 = 0;
 const LEFT_OUT_TAG: u32 = 1;
+const SESSION_REPLY_TAG: u32 = 2;
 
 /// The tag of a request's `shared_end` fields: pairs of an index into `partitions` and an offset.
 const SHARED_ENDS_TAG: u32 = 10;
+const SESSION_TAG: u32 = 11;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaFetch {
     pub replica: NodeId,
     pub shard: ShardId,
-    /// Identifies one of the shard's parallel fetch streams. Partitions with a constant flow of records share one
-    /// stream, and the other partitions are spread over several. If a fetch is still waiting when the next fetch of its
-    /// stream arrives, the leader answers the waiting fetch at once.
+    /// Identifies one of the sessions on a connection. A fetch that doesn't continue this session ends it, and its
+    /// waiting fetches are answered at once.
     pub lane: i8,
     /// The follower's broker epoch. Fetches from before its current registration don't count for the ISR (KIP-903).
     pub broker_epoch: BrokerEpoch,
     /// How long the response may wait for `min_bytes`.
     pub max_wait_ms: i32,
     pub min_bytes: i32,
-    /// Limit for all partitions together. The first batch may exceed it.
+    /// Limit for all partitions together. The first batch may exceed it. With 0, the fetch is answered at once, without
+    /// partitions.
     pub max_bytes: i32,
     pub partitions: Vec<ReplicaRead>,
+    /// Ringlog 0.2 has no sessions, and names all partitions in each fetch.
+    pub session: Option<FetchSession>,
+}
+
+/// The place of a fetch in its session (`docs/adr/0049-fetch-sessions.md`). The leader keeps sending the partitions that
+/// earlier fetches have named.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FetchSession {
+    /// Grows with each fetch of the follower's shard, in any of its sessions. Never 0.
+    pub number: u64,
+    /// The number of the session's last fetch; 0 begins a session.
+    pub previous: u64,
+    /// So many of the first partitions only report progress, and the leader goes on after the records that it has sent.
+    /// The others are read from their `offset`.
+    pub continued: usize,
+    /// The partitions that leave the session.
+    pub forgotten: Vec<TopicPartition>,
+}
+
+/// The place of a response in its session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SessionReply {
+    /// The number of the last fetch whose changes the response takes into account. It may be later than the fetch that
+    /// is answered.
+    pub applied: u64,
+    /// For each partition of the response, the follower's log end offset to which its data applies.
+    pub offsets: Vec<Offset>,
 }
 
 /// A follower's position in one partition, and what it wants to read.
@@ -58,13 +87,15 @@ pub struct ReplicaRead {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaFetchReply {
-    /// The partitions that have something new to report.
+    /// The partitions that have something new to report. An error or a divergence takes a partition out of its session.
     pub partitions: Vec<ReplicaData>,
     /// How long the leader held the request; the rest of the call's time was spent in the network. Earlier builds don't
     /// send this field.
     pub service_time: Option<Duration>,
-    /// The first partition whose records didn't fit into this response.
+    /// The first partition that has more records than this response.
     pub left_out: Option<TopicPartition>,
+    /// `None` if the leader doesn't have the session. The follower must then name all partitions again.
+    pub session: Option<SessionReply>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,8 +113,7 @@ pub struct ReplicaData {
 }
 
 impl ReplicaFetch {
-    /// Creates a fetch without partitions, which every node answers at once. It also makes the leader answer the
-    /// waiting fetch with the same `lane` number.
+    /// Creates a fetch without partitions, which every node answers at once. It ends the session with the same `lane`.
     #[must_use]
     pub fn empty(replica: NodeId, shard: ShardId, lane: i8) -> Self {
         ReplicaFetch {
@@ -95,6 +125,7 @@ impl ReplicaFetch {
             min_bytes: 0,
             max_bytes: 0,
             partitions: Vec::new(),
+            session: None,
         }
     }
 
@@ -118,22 +149,37 @@ impl ReplicaFetch {
             w.i32(read.max_bytes);
         }
         let has_shared_ends = self.partitions.iter().any(|read| read.shared_end.is_some());
-        w.uvarint(u32::from(has_shared_ends));
+        w.uvarint(u32::from(has_shared_ends) + u32::from(self.session.is_some()));
         if has_shared_ends {
             self.put_shared_ends(w);
+        }
+        if let Some(FetchSession { number, previous, continued, forgotten }) = &self.session {
+            put_tagged(w, SESSION_TAG, |w| {
+                w.i64(number.cast_signed());
+                w.i64(previous.cast_signed());
+                w.uvarint(u32::try_from(*continued).expect("a frame is below 2 GiB"));
+                w.array_len(Some(forgotten.len()), true);
+                forgotten.iter().for_each(|key| put_partition(w, *key));
+            });
         }
     }
 
     fn put_shared_ends(&self, w: &mut Writer) {
         let ends = (0..).zip(&self.partitions).filter_map(|(index, read)| Some((index, read.shared_end?)));
-        let written = w.tagged_field(SHARED_ENDS_TAG, |w| {
+        put_tagged(w, SHARED_ENDS_TAG, |w| {
             for (index, shared_end) in ends {
                 w.i32(index);
                 w.i64(shared_end);
             }
-            Ok(())
         });
-        written.expect("numbers can always be encoded");
+    }
+
+    fn read_session(&mut self, r: &mut Reader) -> Result<(), DecodeError> {
+        let (number, previous) = (r.i64()?.cast_unsigned(), r.i64()?.cast_unsigned());
+        let continued = usize::try_from(r.uvarint()?).ok().filter(|count| *count <= self.partitions.len());
+        let (continued, forgotten) = (continued.ok_or(DecodeError::Value)?, array(r, true, read_partition)?);
+        self.session = Some(FetchSession { number, previous, continued, forgotten });
+        Ok(())
     }
 
     fn read_shared_ends(&mut self, r: &mut Reader) -> Result<(), DecodeError> {
@@ -166,9 +212,11 @@ impl ReplicaFetch {
                     shared_end: None,
                 })
             })?,
+            session: None,
         };
         r.tagged_fields(|tag, r| match tag {
             SHARED_ENDS_TAG => fetch.read_shared_ends(r).map(|()| true),
+            SESSION_TAG => fetch.read_session(r).map(|()| true),
             _ => Ok(false),
         })?;
         Ok(fetch)
@@ -190,12 +238,6 @@ impl ReplicaFetchReply {
         self.partitions.iter().map(ReplicaData::bytes).sum()
     }
 
-    /// The last partition for which there are records, in the order of the request.
-    #[must_use]
-    pub fn last_served(&self) -> Option<TopicPartition> {
-        self.partitions.iter().rfind(|data| !data.records.is_empty()).map(|data| data.partition)
-    }
-
     pub(super) fn encode(&self, w: &mut Writer) {
         w.array_len(Some(self.partitions.len()), true);
         for data in &self.partitions {
@@ -210,16 +252,21 @@ impl ReplicaFetchReply {
             }
             w.records(Some(&data.records), true);
         }
-        w.uvarint(u32::from(self.service_time.is_some()) + u32::from(self.left_out.is_some()));
+        let tags = [self.service_time.is_some(), self.left_out.is_some(), self.session.is_some()];
+        w.uvarint(tags.into_iter().map(u32::from).sum());
         if let Some(time) = self.service_time {
             w.uvarint(SERVICE_TIME_TAG);
             w.uvarint(8);
             w.i64(u64::try_from(time.as_micros()).unwrap_or(u64::MAX).cast_signed());
         }
         if let Some(partition) = self.left_out {
-            w.uvarint(LEFT_OUT_TAG);
-            w.uvarint(20);
-            put_partition(w, partition);
+            put_tagged(w, LEFT_OUT_TAG, |w| put_partition(w, partition));
+        }
+        if let Some(SessionReply { applied, offsets }) = &self.session {
+            put_tagged(w, SESSION_REPLY_TAG, |w| {
+                w.i64(applied.cast_signed());
+                offsets.iter().for_each(|offset| w.i64(*offset));
+            });
         }
     }
 
@@ -231,12 +278,25 @@ impl ReplicaFetchReply {
                     reply.service_time = Some(Duration::from_micros(r.i64()?.cast_unsigned()))
                 }
                 LEFT_OUT_TAG => reply.left_out = Some(read_partition(r)?),
+                SESSION_REPLY_TAG => {
+                    let applied = r.i64()?.cast_unsigned();
+                    let offsets = reply.partitions.iter().map(|_| r.i64()).collect::<Result<_, _>>()?;
+                    reply.session = Some(SessionReply { applied, offsets });
+                }
                 _ => return Ok(false),
             }
             Ok(true)
         })?;
         Ok(reply)
     }
+}
+
+fn put_tagged(w: &mut Writer, tag: u32, put: impl FnOnce(&mut Writer)) {
+    let written = w.tagged_field(tag, |w| {
+        put(w);
+        Ok(())
+    });
+    written.expect("numbers can always be encoded");
 }
 
 fn read_data(r: &mut Reader) -> Result<ReplicaData, DecodeError> {

@@ -20,7 +20,7 @@ mod share;
 mod tests;
 mod txn_request;
 
-pub use fetch::{ReplicaData, ReplicaFetch, ReplicaFetchReply, ReplicaRead};
+pub use fetch::{FetchSession, ReplicaData, ReplicaFetch, ReplicaFetchReply, ReplicaRead, SessionReply};
 pub use frame::{FrameError, Header, VERSION, read_reply, read_request, write_reply, write_request};
 pub use profile::NodeProfile;
 pub use range::{RangeRead, RangeReply};

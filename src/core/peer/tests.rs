@@ -35,6 +35,7 @@ fn fetch() -> ReplicaFetch {
         min_bytes: 1,
         max_bytes: 10 << 20,
         partitions: vec![read(0), read(1)],
+        session: Some(FetchSession { number: 9, previous: 7, continued: 1, forgotten: vec![partition(4)] }),
     }
 }
 
@@ -150,6 +151,7 @@ fn replies() -> Vec<PeerReply> {
             ],
             service_time: Some(std::time::Duration::from_micros(1500)),
             left_out: Some(partition(2)),
+            session: Some(SessionReply { applied: 9, offsets: vec![100, 70] }),
         }),
     ]
 }

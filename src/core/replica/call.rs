@@ -133,11 +133,23 @@ pub struct ReadOp {
     pub follower: Option<FollowerRead>,
 }
 
+impl ReadOp {
+    /// The offset from which records are read.
+    #[must_use]
+    pub fn first_offset(&self) -> Offset {
+        self.follower.map_or(self.offset, |follower| follower.sent.max(self.offset))
+    }
+}
+
 /// What a follower reports about itself when it fetches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FollowerRead {
     pub id: NodeId,
     pub broker_epoch: BrokerEpoch,
+    /// Orders the reports of one broker epoch, which may overtake each other on different connections.
+    pub report_number: u64,
+    /// The leader has sent the records below this offset, though they may still be on their way.
+    pub sent: Offset,
     /// The follower guarantees to keep its records below this offset, as its `Durability` setting defines.
     pub flushed: Offset,
     pub log_start: Offset,

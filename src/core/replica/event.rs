@@ -1,6 +1,6 @@
 //! The events that a replica processes, and the effects that its shard performs.
 
-use super::call::Produced;
+use super::call::{FollowerRead, Produced};
 use super::ends::DurableEnd;
 use super::machine::{AppendOrigin, FollowerLog};
 use ringlog_base::{BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionEpoch, ReplyTo, ShardId};
@@ -114,13 +114,10 @@ pub enum ReplicaEvent {
     FollowerLog { log: FollowerLog, now_ms: i64 },
     /// A follower fetched, and `Replica::read_bounds` found that its log doesn't diverge from this one.
     ReplicaFetch {
-        follower: NodeId,
-        broker_epoch: BrokerEpoch,
+        /// Its `sent` includes the records that this fetch gets.
+        read: FollowerRead,
         /// The follower's log end offset.
         offset: Offset,
-        /// The follower guarantees to keep its records below this offset.
-        flushed: Offset,
-        log_start: Offset,
         now_ms: i64,
     },
     /// The active controller answered an ISR proposal.

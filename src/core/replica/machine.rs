@@ -11,7 +11,7 @@ use super::event::{Assignment, Awaited, ReplicaEffects, ReplicaEvent, WaitingFet
 use super::rules::{AppendRejection, Rules};
 use comparison::Standing;
 use following::FollowerState;
-use leading::{FollowerOffsets, LeaderState};
+use leading::LeaderState;
 use ringlog_base::{ErrorCode, LeaderEpoch, NodeId, Offset, PartitionEpoch, ReplyTo};
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::producers::{AppendDecision, ProducerStates};
@@ -150,9 +150,8 @@ impl Replica {
                 self.reject_producers(AppendRejection::of(ErrorCode::KafkaStorageError, why), out);
             }
             ReplicaEvent::FollowerLog { log, now_ms } => self.compare(log, now_ms, out),
-            ReplicaEvent::ReplicaFetch { follower, broker_epoch, offset, flushed, log_start, now_ms } => {
-                let offsets = FollowerOffsets { end: offset, flushed, log_start };
-                self.update_follower(follower, broker_epoch, offsets, now_ms, out);
+            ReplicaEvent::ReplicaFetch { read, offset, now_ms } => {
+                self.update_follower(&read, offset, now_ms, out)
             }
             ReplicaEvent::IsrProposalAnswered { partition_epoch, result } => {
                 self.handle_isr_answer(partition_epoch, result, out)

@@ -93,7 +93,7 @@ impl Replica {
             None if op.read_committed => self.last_stable_offset(),
             None => self.high_watermark,
         };
-        Ok(ReadBounds { from: op.offset, upto })
+        Ok(ReadBounds { from: op.first_offset(), upto })
     }
 
     /// Returns where a reader's log diverges from this one, if it does. KIP-595 requires this check for each fetch.

@@ -2,19 +2,22 @@
 //! gives the same durations.
 
 use super::router::{Router, describe};
-use super::{Cluster, ClusterLayout, FaultPlan, health, run_with_settings};
+use super::{Cluster, ClusterLayout, FaultPlan, health, run_scenario, run_with_settings};
 use crate::broker::{ProcessEnd, SimNode};
 use crate::client::PRODUCE;
 use crate::exec::Exec;
 use crate::history::PartitionHistory;
 use crate::producer::request;
 use crate::workload::SimPartition;
+use futures_lite::future::or;
+use ringlog_base::join_all;
 use ringlog_cluster::{Command, ConfigEdit, ConfigTarget};
 use ringlog_conf::{ConfigLayers, FOLLOWER_THROTTLE_KEY, LEADER_THROTTLE_KEY};
 use ringlog_metrics::condition::Condition;
 use ringlog_seeds::Seeds;
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::produce_response::ProduceResponse;
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -137,6 +140,48 @@ pub(crate) fn large_batch(seed: u64) {
     });
 }
 
+/// Tests a follower whose reports are always older than the high watermark.
+fn distant_follower(seed: u64) {
+    run(seed, 1, async |cluster, node| {
+        miss(cluster, node, 1, 1, 100).await;
+        cluster.network.limit(node.host(), 25_000_000, cluster.exec.micros(20_000, 150_000));
+        let produce = async || loop {
+            write(cluster, (LARGE, 0), 1, 100).await;
+            cluster.exec.sleep(cluster.exec.micros(0, 40_000)).await;
+        };
+        let join = async {
+            node.launch();
+            health::wait_until(cluster, "the idle topic is in sync", async || {
+                is_in_sync(cluster, SMALL).await
+            })
+            .await;
+            cluster.exec.sleep(SECOND).await;
+            for _ in 0..40 {
+                assert!(is_in_sync(cluster, LARGE).await, "the follower keeps up, but isn't in sync");
+                cluster.exec.sleep(SECOND).await;
+            }
+        };
+        or(join, or(or(produce(), produce()), or(produce(), produce()))).await;
+    });
+}
+
+/// Tests partitions that change between bursts and pauses, on a healthy cluster.
+fn prompt_acknowledgements(seed: u64) {
+    const PARTITIONS: i32 = 6;
+    run(seed, PARTITIONS, async |cluster, _| {
+        let exec = &cluster.exec;
+        let produce = async |partition| {
+            for nth in 0..200 {
+                let before = exec.now();
+                write(cluster, (LARGE, partition), 1, 100).await;
+                assert!(exec.now() - before < SECOND / 4, "a write has waited for {:?}", exec.now() - before);
+                exec.sleep(exec.micros(0, if nth % 20 < 17 { 20_000 } else { 3_000_000 })).await;
+            }
+        };
+        join_all((0..PARTITIONS).map(produce)).await;
+    });
+}
+
 async fn set(cluster: &Cluster, target: ConfigTarget, name: &str, value: &str) {
     let edits = vec![(name.to_owned(), ConfigEdit::Set(value.to_owned()))];
     cluster.nodes[0].first_shard().expect("it serves").command(Command::EditConfigs { target, edits }).await;
@@ -149,6 +194,48 @@ fn is_ready(node: &SimNode) -> bool {
 #[test]
 fn a_follower_catches_up_at_the_speed_of_its_link_and_delays_no_producer() {
     Seeds::new(1, 2).run(catch_up);
+}
+
+#[test]
+fn a_distant_follower_joins_while_producers_never_pause() {
+    Seeds::new(1, 3).run(distant_follower);
+}
+
+#[test]
+fn one_partition_fills_a_long_link() {
+    const RATE: u64 = 2_500_000;
+    run(0, 1, async |cluster, node| {
+        let backlog = miss(cluster, node, 1, 300, 100_000).await;
+        cluster.network.limit(node.host(), RATE, Duration::from_millis(75));
+        let began = cluster.exec.now();
+        node.launch();
+        health::wait_until(cluster, "the topic is in sync", async || is_in_sync(cluster, LARGE).await).await;
+        assert_no_waste(cluster, node, backlog, RATE, cluster.exec.now() - began - SECOND);
+    });
+}
+
+#[test]
+fn idle_partitions_cost_no_traffic() {
+    let bytes_with = |partitions| {
+        let bytes = Cell::new(0);
+        run(0, partitions, async |cluster, node| {
+            cluster.network.limit(node.host(), u64::from(u32::MAX), Duration::from_millis(1));
+            cluster.exec.sleep(2 * SECOND).await;
+            let before = cluster.network.bytes_sent_to(node.host());
+            cluster.exec.sleep(40 * SECOND).await;
+            bytes.set(cluster.network.bytes_sent_to(node.host()) - before);
+            write(cluster, (LARGE, 0), 1, 100).await;
+            assert!(is_in_sync(cluster, LARGE).await);
+        });
+        bytes.get()
+    };
+    let [few, many] = [24, 240].map(bytes_with);
+    assert!(many < few * 5 / 4, "{few} and {many} bytes");
+}
+
+#[test]
+fn no_acknowledgement_waits_for_a_timer() {
+    Seeds::new(1, 3).run(prompt_acknowledgements);
 }
 
 #[test]
@@ -226,5 +313,17 @@ fn a_broker_with_a_closed_port_stays_out_of_service_until_it_is_open() {
             health::wait_until_healthy(cluster).await;
             assert!(is_ready(node));
         });
+    });
+}
+
+#[test]
+fn brokers_are_ready_if_the_only_voter_answers_at_the_first_attempt() {
+    run_scenario(0, ClusterLayout { coordinators: 1, ..LAYOUT }, async |cluster| {
+        let (brokers, voters) = cluster.nodes.split_at(3);
+        voters[0].launch();
+        cluster.exec.sleep(2 * SECOND).await;
+        brokers.iter().for_each(SimNode::launch);
+        health::wait_until(&cluster, "all brokers are ready", async || brokers.iter().all(|it| is_ready(it)))
+            .await;
     });
 }

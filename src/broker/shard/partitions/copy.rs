@@ -3,7 +3,7 @@
 use super::effects::PendingEffects;
 use super::{Partitions, Table};
 use crate::BrokerRuntime;
-use crate::message::CopyResult;
+use crate::message::{CopyResult, ReplicaPosition, ToReplication};
 use crate::outbox::Outbox;
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, NodeId, Offset, Origin, TopicPartition, join_all};
@@ -30,14 +30,18 @@ impl<B: BrokerRuntime> Partitions<B> {
     ) -> CopyResult {
         let mut copied = CopyResult::default();
         for (position, data) in data {
-            let key = data.partition;
-            match self.copy_one(leader, position, data, out) {
-                Err(error) => copied.failed.push((key, error)),
-                Ok(0) => {}
-                Ok(bytes) => copied.partitions.push((key, bytes)),
+            let (key, sent, is_refusal) = (data.partition, data.bytes(), !data.error.is_ok());
+            let outcome = self.copy_one(leader, position, data, out);
+            if outcome.is_ok_and(|bytes| bytes > 0) {
+                copied.ends.extend(self.with_replica(key, |partition| (key, partition.replica.log_end())));
+            }
+            match outcome {
+                Err(error) if !is_refusal => copied.failed.push((key, error)),
+                Ok(bytes) if bytes < sent => copied.failed.push((key, ErrorCode::OffsetNotAvailable)),
+                _ => {}
             }
         }
-        if !copied.partitions.is_empty() {
+        if !copied.ends.is_empty() {
             self.store.commit();
         }
         copied
@@ -53,10 +57,10 @@ impl<B: BrokerRuntime> Partitions<B> {
     pub(super) async fn answer_when_flushed(self: Rc<Self>, from: Origin, copied: CopyResult) {
         let flushed = || {
             let table = self.table.borrow();
-            copied.partitions.iter().all(|(key, _)| {
+            copied.ends.iter().all(|(key, end)| {
                 table.partitions.get(key).is_none_or(|partition| {
                     let replica = &partition.replica;
-                    partition.state() != LogState::Online || replica.durable() >= replica.log_end()
+                    partition.state() != LogState::Online || replica.durable() >= replica.log_end().min(*end)
                 })
             })
         };
@@ -72,37 +76,44 @@ impl<B: BrokerRuntime> Partitions<B> {
         self.node.route(out);
     }
 
-    /// The log start offsets that have moved and aren't durable yet. Each is returned once, so that a slow checkpoint
-    /// delays a single fetch. With `durability = replicated` no fetch waits for the disk.
-    pub(super) fn moved_starts(&self, keys: &[TopicPartition]) -> Vec<(TopicPartition, Offset)> {
-        if !self.reports_flushes() {
-            return Vec::new();
-        }
-        let mut table = self.table.borrow_mut();
-        let mut moved = Vec::new();
-        for &key in keys {
-            let Some(partition) = table.partitions.get_mut(&key) else { continue };
-            let start = partition.replica.log_start();
-            if start != partition.awaited_start && start > self.reader(key).durable_start() {
-                partition.awaited_start = start;
-                moved.push((key, start));
+    /// The offsets from which replicas fetch next. Replicas that have no leader or can't append are left out.
+    pub(super) fn fetch_positions(self: &Rc<Self>, keys: &[TopicPartition]) -> Vec<ReplicaPosition> {
+        let (mut table, mut moved_starts) = (self.table.borrow_mut(), Vec::new());
+        let position = |&key: &TopicPartition| {
+            let partition = table.partitions.get_mut(&key).filter(|it| it.state() == LogState::Online)?;
+            let mut position = partition.replica.fetch_position()?;
+            let (start, durable_start) = (position.log_start, self.reader(key).durable_start());
+            let is_unflushed = self.reports_flushes() && start > durable_start;
+            if is_unflushed && std::mem::replace(&mut partition.awaited_start, start) != start {
+                partition.is_start_settled = false;
+                moved_starts.push((key, start));
             }
+            let is_moving = is_unflushed && !partition.is_start_settled;
+            if is_moving {
+                position.log_start = durable_start;
+            }
+            let (high_watermark, may_begin) =
+                (partition.replica.high_watermark(), !is_moving || start < position.offset);
+            Some(ReplicaPosition { partition: key, position, high_watermark, may_begin })
+        };
+        let positions = keys.iter().filter_map(position).collect();
+        if !moved_starts.is_empty() {
+            self.node.world().spawn(self.clone().report_when_durable(moved_starts));
         }
-        moved
+        positions
     }
 
-    /// Waits until log start offsets are durable, and then returns the offsets from which replicas fetch next. The
-    /// fetch reports the log start offsets, and the leader considers the records below them deleted on this replica.
-    pub(super) async fn answer_positions(
-        self: Rc<Self>,
-        from: Origin,
-        keys: Vec<TopicPartition>,
-        starts: Vec<(TopicPartition, Offset)>,
-    ) {
-        let durable = |(key, start)| self.store.wait_for_durable_start(key, start, FLUSH_TIMEOUT);
-        join_all(starts.into_iter().map(durable)).await;
+    /// Makes log start offsets durable, and then has them reported to the leader.
+    async fn report_when_durable(self: Rc<Self>, starts: Vec<(TopicPartition, Offset)>) {
+        let durable = |&(key, start): &_| self.store.wait_for_durable_start(key, start, FLUSH_TIMEOUT);
+        join_all(starts.iter().map(durable)).await;
+        for (key, start) in &starts {
+            if let Some(partition) = self.table.borrow_mut().partitions.get_mut(key) {
+                partition.is_start_settled |= partition.awaited_start == *start;
+            }
+        }
         let mut out = self.node.outbox();
-        out.answer(from, self.fetch_positions(&keys));
+        out.send_local(ToReplication::Moved(starts.into_iter().map(|(key, _)| key).collect()));
         self.node.route(out);
     }
 

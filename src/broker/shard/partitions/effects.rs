@@ -24,7 +24,9 @@ pub(super) enum CallOutcome {
 #[derive(Default)]
 pub(super) struct PendingEffects {
     replies: BTreeMap<Caller, Vec<(ReplyTo, PartitionReply, Waited)>>,
-    wakes: BTreeSet<WaitingFetch>,
+    woken_consumers: BTreeSet<WaitingFetch>,
+    /// The sessions of followers, each with the partitions that have woken it.
+    woken_followers: BTreeMap<WaitingFetch, Vec<TopicPartition>>,
     /// Transactions to verify.
     pub(super) verifications: Vec<VerificationRequest>,
     /// Markers that were appended, each with the log end offset after it.
@@ -66,7 +68,12 @@ impl PendingEffects {
     /// Collects the effects of one step of a replica's state machine.
     pub(super) fn take(&mut self, key: TopicPartition, partition: &Partition, effects: &mut ReplicaEffects) {
         self.take_replies(effects, |_| Waited::default());
-        self.wakes.extend(effects.wakes.drain(..));
+        for fetch in effects.wakes.drain(..) {
+            match fetch.awaited {
+                Awaited::Committed => drop(self.woken_consumers.insert(fetch)),
+                Awaited::Appended => self.woken_followers.entry(fetch).or_default().push(key),
+            }
+        }
         if std::mem::take(&mut effects.high_watermark_advanced) {
             self.replicas_changed = true;
             self.shared.extend(partition.has_share_groups.then_some(key));
@@ -102,7 +109,10 @@ impl PendingEffects {
                 CallingPart::InterBroker => out.send(shard, ToInterBroker::PartitionReplies(replies)),
             }
         }
-        for fetch in self.wakes {
+        for (WaitingFetch { shard, set, .. }, partitions) in self.woken_followers {
+            out.send(shard, ToReplication::MoreRecords { set, partitions });
+        }
+        for fetch in self.woken_consumers {
             out.send(fetch.shard, fetch_event(fetch, FetchEvent::MoreRecords));
         }
         if !self.shared.is_empty() {
@@ -117,7 +127,7 @@ impl PendingEffects {
     }
 }
 
-/// The message that wakes a waiting fetch. Consumers' fetches wait in `requests`, followers' fetches in `replication`.
+/// The message with an event for a waiting fetch. Consumers' fetches wait in `requests`, followers' fetches in `replication`.
 pub(super) fn fetch_event(
     WaitingFetch { set, awaited, .. }: WaitingFetch,
     event: FetchEvent,

@@ -174,12 +174,9 @@ impl<B: BrokerRuntime> Partitions<B> {
                 self.node.world().spawn(MetadataApplier::new(self.clone()).apply(from, scope))
             }
             ToPartitions::MetadataApplied => self.handle_early_calls(out),
-            ToPartitions::FetchPositions { from, partitions } => match self.moved_starts(&partitions) {
-                starts if starts.is_empty() => out.answer(from, self.fetch_positions(&partitions)),
-                starts => {
-                    self.node.world().spawn(self.clone().answer_positions(from, partitions, starts));
-                }
-            },
+            ToPartitions::FetchPositions { from, partitions } => {
+                out.answer(from, self.fetch_positions(&partitions))
+            }
             ToPartitions::Copy { from, leader, data } => {
                 let copied = self.copy(leader, data, out);
                 self.node.world().spawn(self.clone().answer_when_flushed(from, copied));

@@ -46,6 +46,8 @@ pub(super) struct Partition {
     pub(super) flushes: UncommittedFlushes,
     /// The last log start offset for which a follower fetch has waited until it was durable.
     pub(super) awaited_start: Offset,
+    /// Whether that wait has ended. The offset is then reported even if it isn't durable, so that replication goes on.
+    pub(super) is_start_settled: bool,
     /// The error for transaction markers while the group coordinator of this partition can't handle them.
     pub(super) marker_error: Option<ErrorCode>,
     /// Producers that the log doesn't know and whose first batch was rejected with a retriable error.
@@ -75,6 +77,7 @@ impl Partition {
             traffic: Traffic::default(),
             flushes: UncommittedFlushes::default(),
             awaited_start: 0,
+            is_start_settled: false,
             marker_error: (topic.as_str() == OFFSETS_TOPIC).then_some(ErrorCode::NotCoordinator),
             holds_coordinator: is_internal_topic(&topic),
             has_share_groups: false,

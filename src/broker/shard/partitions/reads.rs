@@ -10,7 +10,7 @@ use crate::rounds::detach_short;
 use crate::{BrokerRuntime, FilesOf};
 use ringlog_base::{ErrorCode, Offset, TopicPartition, join_all};
 use ringlog_io::World;
-use ringlog_replica::call::{FollowerRead, ReadOp, ReadReply};
+use ringlog_replica::call::{ReadOp, ReadReply};
 use ringlog_replica::{Awaited, ReplicaEffects, ReplicaEvent, WaitingFetch};
 use ringlog_storage::LogState;
 use ringlog_storage::ReadPlan;
@@ -222,7 +222,8 @@ impl<B: BrokerRuntime> Partitions<B> {
     }
 
     /// Sends the replies of a read attempt. If they have too few bytes, first registers the fetch to be woken by new
-    /// records, so that no append in between is missed.
+    /// records, so that no append in between is missed. A follower's session outlasts its response, and is always
+    /// registered.
     fn end_reads(
         &self,
         round: &ReadRound,
@@ -234,7 +235,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         let bytes: usize = replies.iter().map(|(_, reply)| reply.bytes()).sum();
         let enough = bytes >= budget.min_bytes || replies.iter().any(|(_, reply)| !reply.error.is_ok());
         out.send(fetch.shard, fetch_event(fetch, FetchEvent::Read { round, replies }));
-        if budget.watch && !enough {
+        if budget.watch && !enough || fetch.awaited == Awaited::Appended {
             let mut pending = PendingEffects::default();
             let mut table = self.table.borrow_mut();
             for &(key, beyond) in watches {
@@ -300,7 +301,11 @@ impl<W: World> LogPlanner<'_, W> {
             return first;
         }
         for (_, key, op) in std::mem::take(&mut self.unannounced) {
-            self.store.reader(*key).inspect(|log| log.expect_read(op.offset));
+            let wants_records = op.follower.is_none() || op.max_bytes > 0;
+            self.store
+                .reader(*key)
+                .filter(|_| wants_records)
+                .inspect(|log| log.expect_read(op.first_offset()));
         }
         plan()
     }
@@ -325,21 +330,23 @@ fn plan_read(
         Ok(bounds) => bounds,
         Err(reply) => return Planned::nothing(reply, -1),
     };
-    if let Some(FollowerRead { id: follower, broker_epoch, flushed, log_start, .. }) = op.follower {
-        let offset = op.offset;
-        let event = ReplicaEvent::ReplicaFetch { follower, broker_epoch, offset, flushed, log_start, now_ms };
-        partition.replica.step(event, effects);
+    // A limit of 0 bytes means that the follower is throttled. It then doesn't get a first batch either.
+    let whole = op.first_whole && op.follower.is_none();
+    let has_records = bounds.from < bounds.upto;
+    let plan =
+        (has_records && (op.max_bytes > 0 || whole)).then(|| planner.plan(key, bounds.from..bounds.upto, op));
+    if let Some(mut read) = op.follower {
+        // Where a read from the disk ends is known only afterwards.
+        read.sent = plan.as_ref().filter(|plan| !plan.is_cold()).map_or(bounds.from, ReadPlan::next_offset);
+        partition.replica.step(ReplicaEvent::ReplicaFetch { read, offset: op.offset, now_ms }, effects);
     }
     let mut reply = partition.replica.read_reply(op.read_committed);
     // Consumers wait for the high watermark, even if they can only read up to the last stable offset.
     let end = if op.follower.is_some() { bounds.upto } else { reply.high_watermark };
-    // A limit of 0 bytes means that the follower is throttled. It then doesn't get a first batch either.
-    let whole = op.first_whole && op.follower.is_none();
-    if bounds.from >= bounds.upto || (op.max_bytes == 0 && !whole) {
-        reply.is_size_limited = op.follower.is_some() && bounds.from < bounds.upto;
+    let Some(plan) = plan else {
+        reply.is_size_limited = op.follower.is_some() && has_records;
         return Planned::nothing(reply, end);
-    }
-    let plan = planner.plan(key, bounds.from..bounds.upto, op);
+    };
     let bytes = plan.bytes();
     reply.takes_turns = plan.is_shortened();
     reply.is_size_limited =

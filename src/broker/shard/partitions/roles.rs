@@ -6,7 +6,7 @@ mod incomplete;
 use super::Partitions;
 use super::effects::PendingEffects;
 use crate::BrokerRuntime;
-use crate::message::{IsrDecision, ReplicaPosition, ToCoordinators, ToReplication, ToShares};
+use crate::message::{IsrDecision, ToCoordinators, ToReplication, ToShares};
 use crate::outbox::Outbox;
 use ringlog_base::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicPartition};
 use ringlog_cluster::{ClusterState, MetadataVersion, NO_LEADER, PartitionEntry};
@@ -136,19 +136,6 @@ impl<B: BrokerRuntime> Partitions<B> {
             seen.lag_max = seen.lag_max.max(usize::try_from(lag).unwrap_or(0));
         }
         self.node.metrics().set_replica_counts(seen);
-    }
-
-    /// The offsets from which replicas fetch next. Replicas that have no leader or can't append are left out.
-    pub(super) fn fetch_positions(&self, keys: &[TopicPartition]) -> Vec<ReplicaPosition> {
-        let table = self.table.borrow();
-        let position = |&key: &TopicPartition| {
-            let partition = table.partitions.get(&key)?;
-            let position = partition.replica.fetch_position()?;
-            let high_watermark = partition.replica.high_watermark();
-            let online = partition.state() == LogState::Online;
-            online.then_some(ReplicaPosition { partition: key, position, high_watermark })
-        };
-        keys.iter().filter_map(position).collect()
     }
 
     pub(super) fn take_isr_decisions(&self, decisions: Vec<IsrDecision>, out: &mut Outbox) {

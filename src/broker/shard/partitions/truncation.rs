@@ -67,6 +67,8 @@ impl<B: BrokerRuntime> Partitions<B> {
             partition.replica.fetch_position()
         });
         let mut out = self.node.outbox();
+        // The leader must not go on after the records that it has sent.
+        out.send_local(ToReplication::SetLeader { partition: key, leader: None });
         out.send_local(ToReplication::SetLeader {
             partition: key,
             leader: position.map(|position| position.leader),

@@ -109,6 +109,9 @@ impl<B: BrokerRuntime> Peers<B> {
                 or(received, send_replies(&connection, &mut writer)).await;
                 connection.outgoing.take();
                 connection.note_sent(u64::MAX);
+                let mut out = self.node.outbox();
+                out.send_local(ToReplication::Disconnected { connection: number });
+                self.node.route(out);
             }
             Ok(Some(objection)) => {
                 report("stranger", &objection);
@@ -209,14 +212,25 @@ impl<B: BrokerRuntime> Peers<B> {
                 continue;
             }
             connection.in_flight.set(connection.in_flight.get() + 1);
-            let (peers, connection) = (self.clone(), connection.clone());
-            self.node.world().spawn(async move {
-                let reply = peers.answer_request(request, connection.number).await;
+            let (peers, connection, world) = (self.clone(), connection.clone(), self.node.world());
+            let PeerRequest::Fetch(fetch) = request else {
+                world.spawn(async move {
+                    connection.finish_request(peers.answer_request(request).await, header.correlation).await;
+                });
+                continue;
+            };
+            // The fetches of a session must keep their order too.
+            let number = connection.number;
+            let reply = self.node.ask_now(self.node.shard_id(), |from| {
+                ToReplication::Serve { from, connection: number, fetch }.into()
+            });
+            world.spawn(async move {
+                let reply = reply.receive().await;
                 let bytes = if let PeerReply::Fetch(fetched) = &reply { fetched.bytes() } else { 0 };
                 connection.finish_request(reply, header.correlation).await;
                 if bytes > 0 {
                     let mut out = peers.node.outbox();
-                    out.send_local(ToReplication::Sent { connection: connection.number, bytes });
+                    out.send_local(ToReplication::Sent { connection: number, bytes });
                     peers.node.route(out);
                 }
             });
@@ -225,7 +239,7 @@ impl<B: BrokerRuntime> Peers<B> {
 
     /// Passes a request to the responsible part of the shard, and returns the reply. Metadata requests go to the first
     /// shard.
-    async fn answer_request(self: &Rc<Self>, request: PeerRequest, connection: u64) -> PeerReply {
+    async fn answer_request(self: &Rc<Self>, request: PeerRequest) -> PeerReply {
         let node = &self.node;
         match request {
             PeerRequest::Hello(_) => PeerReply::Hello(
@@ -238,9 +252,6 @@ impl<B: BrokerRuntime> Peers<B> {
             }
             PeerRequest::CallBack { broker, is_port_closed } => {
                 PeerReply::CallBack(self.call_back(broker, is_port_closed).await)
-            }
-            PeerRequest::Fetch(fetch) => {
-                node.ask(node.shard_id(), |from| ToReplication::Serve { from, connection, fetch }).await
             }
             PeerRequest::Range(read) => {
                 let owner = owner_shard(read.partition, node.shards());

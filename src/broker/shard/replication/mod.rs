@@ -2,27 +2,28 @@
 //!
 //! | file | duty |
 //! |---|---|
-//! | `leaders` | what a follower knows about each broker from which it fetches |
-//! | `fetcher`, `lanes` | fetches for replicas that are in sync, or nearly so. |
-//! | `catch_up`, `backlog` | fetches for replicas that are behind, on a connection of their own |
+//! | `leaders`, `fetcher` | what a follower knows about each broker from which it fetches, and the task that fetches |
+//! | `follower_session`, `leader_session`, `review` | the two sides of a fetch session, without I/O |
 //! | `window` | how many bytes a follower may ask for |
 //! | `serve`, `reply_room` | a leader's responses, and the memory that they take until they are sent |
 //! | `throttle` | the rates that operators allow for replicas that catch up |
 //! | `isr` | proposes changes of the ISR to the active controller |
 //!
 //! Leader and followers flush at the same time, because followers can fetch records as soon as the leader begins to
-//! write them to its own device. A follower fetches again when it has flushed the records. That fetch reports the
-//! flush, which advances the high watermark. So each group commit of the leader leads to one on each follower, and to
+//! write them to its own device. A follower's next fetch reports that it has flushed the records,
+//! which advances the high watermark. So each group commit of the leader leads to one on each follower, and to
 //! one fetch.
 
-mod backlog;
-mod catch_up;
 mod fetcher;
+mod follower_session;
 mod isr;
-mod lanes;
+mod leader_session;
 mod leaders;
 mod reply_room;
+mod review;
 mod serve;
+#[cfg(test)]
+mod tests;
 mod throttle;
 mod window;
 
@@ -30,15 +31,14 @@ use super::BrokerRuntime;
 use super::message::ToReplication;
 use super::node::NodeContext;
 use super::outbox::Outbox;
-use lanes::ArrivalRates;
-use leaders::{Followed, Leader};
+use leaders::Leader;
 use reply_room::ReplyRoom;
 use ringlog_base::notify::Notify;
 use ringlog_base::{NodeId, TopicPartition};
 use ringlog_io::World;
 use ringlog_replica::IsrProposal;
-use serve::FollowerFetches;
-use std::cell::RefCell;
+use serve::ServedSessions;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use throttle::RateBudgets;
@@ -49,13 +49,11 @@ const REPLICA_FETCH_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The replication from and to this shard.
 pub(super) struct Replication<B: BrokerRuntime> {
     node: Rc<NodeContext<B>>,
-    /// The partitions that have a follower here.
-    followed: RefCell<BTreeMap<TopicPartition, Followed>>,
     /// The brokers from which replicas here have fetched.
     leaders: RefCell<BTreeMap<NodeId, Rc<Leader>>>,
-    rates: RefCell<ArrivalRates>,
-    /// Fetches of followers that have no response yet.
-    follower_fetches: RefCell<FollowerFetches>,
+    /// The number of this shard's last fetch.
+    fetches: Cell<u64>,
+    served: RefCell<ServedSessions>,
     reply_room: RefCell<ReplyRoom>,
     /// Notified when `reply_room` has more room.
     room_freed: Notify,
@@ -71,9 +69,8 @@ impl<B: BrokerRuntime> Replication<B> {
         Rc::new(Replication {
             node,
             leaders: RefCell::default(),
-            followed: RefCell::default(),
-            rates: RefCell::default(),
-            follower_fetches: RefCell::default(),
+            fetches: Cell::default(),
+            served: RefCell::default(),
             reply_room: RefCell::default(),
             room_freed: Notify::default(),
             proposals: RefCell::default(),
@@ -96,9 +93,10 @@ impl<B: BrokerRuntime> Replication<B> {
         match message {
             ToReplication::SetLeader { partition, leader } => self.set_leader(partition, leader),
             ToReplication::ProposeIsr(proposals) => self.queue_proposals(proposals),
-            ToReplication::Serve { from, connection, fetch } => {
-                self.begin_serving(from, connection, fetch, out)
-            }
+            ToReplication::Serve { from, connection, fetch } => self.take_fetch(from, connection, fetch, out),
+            ToReplication::Moved(partitions) => self.note_moved(&partitions),
+            ToReplication::Disconnected { connection } => self.end_sessions(connection),
+            ToReplication::MoreRecords { set, partitions } => self.wake_session(set, partitions),
             ToReplication::Sent { connection, bytes } => self.free_room(connection, bytes),
             ToReplication::RateUsed(used) => self.budgets.spend(used, self.node.world().mono()),
             ToReplication::Fetch { set, event } => self.take_fetch_event(set, event),

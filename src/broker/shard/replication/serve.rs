@@ -1,26 +1,25 @@
 //! Serves followers' fetches. Unlike consumers' fetches, they read up to the log end instead of the high watermark, and
 //! they report the follower's progress.
 //!
-//! One shard of a follower has at most one waiting fetch in each lane (`lanes`). When the next fetch arrives, the
-//! waiting one gets its response at once. A fetch reads only when its connection has room for the records
-//! (`reply_room`).
+//! Each session has a task, which answers its fetches in their order. `leader_session` decides what is read. Records are
+//! read only when the connection has room for them (`reply_room`).
 
-use super::lanes::FetchLane;
+use super::follower_session::SessionKind;
+use super::leader_session::LeaderSession;
 use super::throttle::{Throttle, ThrottledSide};
 use super::{REPLICA_FETCH_BYTES_MAX, Replication};
 use crate::BrokerRuntime;
 use crate::message::{FetchEvent, ReadBudget};
 use crate::outbox::Outbox;
-use crate::rounds::FetchRounds;
+use crate::rounds::{FetchRounds, unwatch};
 use futures_lite::future::or;
 use ringlog_base::notify::Notify;
-use ringlog_base::{NodeId, Offset, Origin, ShardId, TopicPartition};
+use ringlog_base::{NodeId, Origin, TopicPartition};
 use ringlog_io::World;
-use ringlog_peer::{PeerReply, ReplicaData, ReplicaFetch, ReplicaFetchReply, ReplicaRead};
-use ringlog_replica::call::{FollowerRead, ReadOp, ReadReply};
+use ringlog_peer::{PeerReply, ReplicaFetch, ReplicaFetchReply};
 use ringlog_replica::{Awaited, WaitingFetch};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -28,137 +27,126 @@ use std::time::Duration;
 /// partition.
 const SHARE_BYTES_MIN: usize = 2 * 1024 * 1024;
 
-/// The sender of a fetch: the follower, its shard, and which of that shard's concurrent fetches this is.
-type FetchSender = (NodeId, ShardId, i8);
+/// A session ends if it has collected more errors than one fetch can name partitions, and no fetch takes them.
+const RESPONSE_ENTRIES_MAX: usize = 200_000;
 
-/// Fetches of followers that have no response yet.
+/// The sessions of followers on this shard's connections.
 #[derive(Default)]
-pub(super) struct FollowerFetches {
-    /// The number of the last fetch.
+pub(super) struct ServedSessions {
+    /// The ID of the last session.
     last: u64,
-    sets: BTreeMap<u64, Rc<FollowerFetch>>,
-    /// The number of each sender's latest fetch.
-    latest: BTreeMap<FetchSender, u64>,
+    by_id: BTreeMap<u64, Rc<Inbox>>,
+    /// The current session for each connection and `ReplicaFetch::lane`.
+    by_lane: BTreeMap<(u64, i8), Rc<Inbox>>,
 }
 
-struct FollowerFetch {
-    set: u64,
-    request: ReplicaFetch,
-    /// The connection on which the request came, and the bytes that its responses may hold.
-    connection: u64,
-    share: usize,
-    /// The maximum size of the response. Each read attempt reserves this much of the connection's memory.
-    bytes_max: usize,
-    rounds: RefCell<FetchRounds>,
-    arrived: Duration,
-    /// When the fetch gets its response even if there is nothing new.
-    deadline: Duration,
-    /// The current read attempt began after the deadline, so its result becomes the response.
-    is_last_round: Cell<bool>,
-    /// The sender's next fetch has arrived.
-    superseded: Cell<bool>,
-    /// Notified when `rounds` or `superseded` change.
+/// What arrives for a session's task.
+#[derive(Default)]
+struct Inbox {
+    fetches: RefCell<Vec<(Origin, ReplicaFetch, Duration)>>,
+    /// The number of the last fetch that has arrived.
+    last_number: Cell<u64>,
+    woken: RefCell<Vec<TopicPartition>>,
+    /// The reads in progress.
+    rounds: RefCell<Option<FetchRounds>>,
+    /// No further fetch will arrive.
+    is_closed: Cell<bool>,
+    /// The waiting fetches must get their responses now.
+    is_cancelled: Cell<bool>,
     changed: Notify,
 }
 
-impl FollowerFetches {
-    /// Adds a fetch. The sender's previous fetch gets its response now.
-    fn add(&mut self, fetch: Rc<FollowerFetch>) {
-        let before = self.latest.insert(fetch.sender(), fetch.set);
-        if let Some(before) = before.and_then(|set| self.sets.get(&set)) {
-            before.superseded.set(true);
-            before.changed.notify();
-        }
-        self.sets.insert(fetch.set, fetch);
+impl Inbox {
+    fn cancel(&self) {
+        self.is_closed.set(true);
+        self.is_cancelled.set(true);
+        self.changed.notify();
     }
 
-    fn remove(&mut self, fetch: &FollowerFetch) {
-        self.sets.remove(&fetch.set);
-        if self.latest.get(&fetch.sender()) == Some(&fetch.set) {
-            self.latest.remove(&fetch.sender());
-        }
+    fn has_fetches(&self) -> bool {
+        !self.fetches.borrow().is_empty() || self.is_cancelled.get()
     }
 }
 
-impl FollowerFetch {
-    fn sender(&self) -> FetchSender {
-        (self.request.replica, self.request.shard, self.request.lane)
-    }
+/// A fetch that waits for records.
+#[derive(Clone, Copy)]
+struct Fetch {
+    from: Origin,
+    min_bytes: usize,
+    max_bytes: usize,
+    arrived: Duration,
+    /// When the fetch gets its response even if there is nothing new.
+    deadline: Duration,
+}
 
-    fn begin_round(&self, now: Duration, out: &mut Outbox) {
-        let (max_bytes, min_bytes) = (self.bytes_max, size(self.request.min_bytes));
-        let watch = now < self.deadline;
-        self.is_last_round.set(!watch);
-        self.rounds.borrow_mut().begin(
-            ReadBudget { max_bytes, min_bytes, watch, without_records: false, large_batch: None },
-            out,
-        );
-    }
-
-    /// Whether the last read attempt has found something to send to the follower now.
-    fn has_updates(&self) -> bool {
-        let rounds = self.rounds.borrow();
-        let (mut bytes, mut is_new) = (0, self.superseded.get());
-        for (reply, read) in rounds.replies().iter().zip(&self.request.partitions) {
-            bytes += reply.bytes();
-            is_new |= !reply.error.is_ok()
-                || reply.diverging.is_some()
-                || reply.is_size_limited && bytes > 0
-                || has_later_start(reply, read);
-        }
-        is_new || bytes >= size(self.request.min_bytes).max(1)
-    }
+/// The task of one session.
+struct SessionTask<B: BrokerRuntime> {
+    replication: Rc<Replication<B>>,
+    inbox: Rc<Inbox>,
+    watcher: WaitingFetch,
+    follower: NodeId,
+    catches_up: bool,
+    connection: u64,
+    /// The bytes that the connection's responses may hold.
+    share: usize,
+    session: LeaderSession,
+    waiting: VecDeque<Fetch>,
 }
 
 impl<B: BrokerRuntime> Replication<B> {
-    /// Begins to serve a fetch. It gets its response when there is something new, or its maximum wait time is over.
-    pub(super) fn begin_serving(
+    /// Passes a fetch to its session. A fetch that continues no session ends the session before it.
+    pub(super) fn take_fetch(
         self: &Rc<Self>,
         from: Origin,
         connection: u64,
-        request: ReplicaFetch,
+        fetch: ReplicaFetch,
         out: &mut Outbox,
     ) {
-        let now = self.node.world().mono();
-        let deadline = now + Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
-        let throttle = self.throttle(ThrottledSide::Leader, request.replica);
-        let plan = |read: &ReplicaRead| {
-            let throttled = throttle.as_ref().is_some_and(|throttle| throttle.wait(read.partition).is_some());
-            let max_bytes = if throttled { 0 } else { size(read.max_bytes) };
-            (read.partition, read_op(&request, read, max_bytes))
+        let (number, previous) = fetch.session.as_ref().map_or((0, 0), |it| (it.number, it.previous));
+        let lane = (connection, fetch.lane);
+        let current = self.served.borrow().by_lane.get(&lane).cloned();
+        let inbox = match current {
+            Some(inbox) if previous != 0 && inbox.last_number.get() == previous => inbox,
+            current => {
+                self.served.borrow_mut().by_lane.remove(&lane);
+                current.inspect(|inbox| inbox.cancel());
+                if previous != 0 || fetch.partitions.is_empty() {
+                    return out.answer(from, PeerReply::Fetch(ReplicaFetchReply::default()));
+                }
+                self.begin_session(connection, &fetch)
+            }
         };
-        let reads: Vec<(TopicPartition, ReadOp)> = request.partitions.iter().map(plan).collect();
-        let share = self.share_of(request.replica);
-        // A follower with more memory than this broker, or with an older version, may request more than this broker's
-        // memory allows.
-        let fitting = if FetchLane::is_quiet(request.lane) { share / 16 } else { share / 2 };
-        let bytes_max = size(request.max_bytes).min(fitting).min(REPLICA_FETCH_BYTES_MAX);
-        let fetch = {
-            let mut fetches = self.follower_fetches.borrow_mut();
-            fetches.last += 1;
-            let set = fetches.last;
-            let waiting = WaitingFetch { shard: self.node.shard_id(), set, awaited: Awaited::Appended };
-            let fetch = Rc::new(FollowerFetch {
-                set,
-                request,
-                connection,
-                share,
-                bytes_max,
-                arrived: now,
-                rounds: RefCell::new(FetchRounds::new(waiting, self.node.shards(), reads)),
-                deadline,
-                is_last_round: Cell::default(),
-                superseded: Cell::default(),
-                changed: Notify::default(),
-            });
-            fetches.add(fetch.clone());
-            fetch
+        inbox.last_number.set(number);
+        inbox.is_closed.set(fetch.session.is_none());
+        inbox.fetches.borrow_mut().push((from, fetch, self.node.world().mono()));
+        inbox.changed.notify();
+    }
+
+    fn begin_session(self: &Rc<Self>, connection: u64, fetch: &ReplicaFetch) -> Rc<Inbox> {
+        let (inbox, mut served) = (Rc::new(Inbox::default()), self.served.borrow_mut());
+        served.last += 1;
+        let (set, follower, catches_up) = (served.last, fetch.replica, SessionKind::catches_up(fetch.lane));
+        served.by_id.insert(set, inbox.clone());
+        served.by_lane.insert((connection, fetch.lane), inbox.clone());
+        drop(served);
+        let task = SessionTask {
+            replication: self.clone(),
+            inbox: inbox.clone(),
+            watcher: WaitingFetch { shard: self.node.shard_id(), set, awaited: Awaited::Appended },
+            follower,
+            catches_up,
+            connection,
+            share: self.share_of(follower),
+            session: LeaderSession::new(follower, catches_up, self.node.world().mono()),
+            waiting: VecDeque::new(),
         };
-        let has_begun = self.has_room(&fetch);
-        if has_begun {
-            self.begin_round(&fetch, now, out);
-        }
-        self.node.world().spawn(self.clone().serve(from, fetch, throttle, has_begun));
+        self.node.world().spawn(task.run());
+        inbox
+    }
+
+    pub(super) fn end_sessions(&self, connection: u64) {
+        let lanes = (connection, i8::MIN)..=(connection, i8::MAX);
+        self.served.borrow_mut().by_lane.extract_if(lanes, |_, _| true).for_each(|(_, inbox)| inbox.cancel());
     }
 
     /// The bytes that one connection of a follower may hold. Each shard of every other broker gets one share of the
@@ -170,154 +158,159 @@ impl<B: BrokerRuntime> Replication<B> {
         (self.node.conf().memory.replication_part_bytes / connections.max(1)).max(SHARE_BYTES_MIN)
     }
 
-    fn has_room(&self, fetch: &FollowerFetch) -> bool {
-        self.reply_room.borrow().has_room(fetch.connection, fetch.bytes_max, fetch.share)
-    }
-
-    fn begin_round(&self, fetch: &FollowerFetch, now: Duration, out: &mut Outbox) {
-        self.reply_room.borrow_mut().take(fetch.connection, fetch.bytes_max);
-        fetch.begin_round(now, out);
-    }
-
     pub(super) fn free_room(&self, connection: u64, bytes: usize) {
         self.reply_room.borrow_mut().free(connection, bytes);
         self.room_freed.notify();
     }
 
     pub(super) fn take_fetch_event(&self, set: u64, event: FetchEvent) {
-        let fetch = self.follower_fetches.borrow().sets.get(&set).cloned();
-        if let Some(fetch) = fetch {
-            fetch.rounds.borrow_mut().handle_event(event);
-            fetch.changed.notify();
+        if let Some(inbox) = self.served.borrow().by_id.get(&set)
+            && let Some(rounds) = &mut *inbox.rounds.borrow_mut()
+        {
+            rounds.handle_event(event);
+            inbox.changed.notify();
         }
     }
 
-    async fn serve(
-        self: Rc<Self>,
-        from: Origin,
-        fetch: Rc<FollowerFetch>,
-        throttle: Option<Throttle<B>>,
-        mut has_begun: bool,
-    ) {
-        let world = self.node.world();
+    pub(super) fn wake_session(&self, set: u64, mut partitions: Vec<TopicPartition>) {
+        if let Some(inbox) = self.served.borrow().by_id.get(&set) {
+            inbox.woken.borrow_mut().append(&mut partitions);
+            inbox.changed.notify();
+        }
+    }
+}
+
+impl<B: BrokerRuntime> SessionTask<B> {
+    async fn run(mut self) {
+        let node = self.replication.node.clone();
         loop {
-            if !std::mem::take(&mut has_begun) {
-                self.room_freed.until(|| self.has_room(&fetch)).await;
-                let mut out = self.node.outbox();
-                self.begin_round(&fetch, world.mono(), &mut out);
-                self.node.route(out);
+            self.take_arrivals();
+            let is_cancelled = self.inbox.is_cancelled.get();
+            let fetch = self.waiting.front().copied();
+            let is_review = fetch.is_some() && self.session.review(node.world().mono());
+            let throttle = self.throttle();
+            let room = fetch.filter(|fetch| !is_cancelled && self.has_room(fetch));
+            let has_advanced = self.read(room.map(|fetch| fetch.max_bytes), throttle.as_ref()).await;
+            let is_due = |fetch: &Fetch| {
+                self.session.should_respond(fetch.min_bytes, is_review)
+                    || node.world().mono() >= fetch.deadline
+            };
+            match fetch {
+                Some(fetch) if is_cancelled || is_due(&fetch) => self.respond(fetch, throttle.as_ref()),
+                None if self.inbox.is_closed.get() && self.inbox.fetches.borrow().is_empty() => break,
+                _ if has_advanced => {}
+                _ => self.wait(fetch.filter(|_| room.is_none()), throttle.as_ref()).await,
             }
-            fetch.changed.until(|| fetch.rounds.borrow().is_complete()).await;
-            self.free_room(fetch.connection, fetch.bytes_max);
-            if fetch.is_last_round.get() || fetch.has_updates() {
-                break;
+        }
+        self.session.clear();
+        self.unwatch_removed();
+        let mut served = self.replication.served.borrow_mut();
+        served.by_id.remove(&self.watcher.set);
+        served.by_lane.retain(|_, inbox| !Rc::ptr_eq(inbox, &self.inbox));
+    }
+
+    fn take_arrivals(&mut self) {
+        let mut out = self.replication.node.outbox();
+        for (from, request, arrived) in self.inbox.fetches.take() {
+            self.session.apply(&request);
+            let size = |bytes: i32| usize::try_from(bytes).unwrap_or(0);
+            if request.max_bytes <= 0 {
+                out.answer(from, PeerReply::Fetch(self.session.empty_response()));
+                continue;
             }
-            let woken = fetch.changed.until(|| fetch.rounds.borrow().is_woken() || fetch.superseded.get());
-            or(world.sleep(fetch.deadline.saturating_sub(world.mono())), woken).await;
+            self.waiting.push_back(Fetch {
+                from,
+                min_bytes: size(request.min_bytes),
+                // A follower with more memory than this broker may ask for more than this broker's memory allows.
+                max_bytes: size(request.max_bytes).min(self.share / 2).min(REPLICA_FETCH_BYTES_MAX),
+                arrived,
+                deadline: arrived + Duration::from_millis(size(request.max_wait_ms) as u64),
+            });
         }
-        let mut replies = std::mem::take(fetch.rounds.borrow_mut().replies_mut());
-        let left_out = fit_into(fetch.bytes_max, fetch.rounds.borrow().reads(), &mut replies);
-        let reads = fetch.request.partitions.iter().zip(replies);
-        let partitions: Vec<_> = reads.filter_map(|(read, reply)| partition_update(read, reply)).collect();
-        if let Some(throttle) = &throttle {
-            throttle.spend(&partitions);
+        if self.session.response_entries() > RESPONSE_ENTRIES_MAX {
+            self.inbox.cancel();
         }
-        let service_time = Some(world.mono().saturating_sub(fetch.arrived));
-        let reply = ReplicaFetchReply { partitions, service_time, left_out };
+        // A read repeats the follower's last report, which may be very old if no fetch waits.
+        if !self.waiting.is_empty() {
+            self.session.wake(self.inbox.woken.take());
+        }
+        self.replication.node.route(out);
+        self.unwatch_removed();
+    }
+
+    fn unwatch_removed(&mut self) {
+        let (node, removed) = (&self.replication.node, self.session.take_removed());
+        let mut out = node.outbox();
+        unwatch(self.watcher, node.shards(), removed.into_iter().map(|key| (key, 0)), &mut out);
+        node.route(out);
+    }
+
+    fn throttle(&self) -> Option<Throttle<B>> {
+        self.catches_up.then(|| self.replication.throttle(ThrottledSide::Leader, self.follower))?
+    }
+
+    fn has_room(&self, fetch: &Fetch) -> bool {
+        self.replication.reply_room.borrow().has_room(self.connection, fetch.max_bytes, self.share)
+    }
+
+    /// Reads the partitions that are due, with records if there is a response of `bytes_max` for them. Returns whether
+    /// another read may find more.
+    async fn read(&mut self, bytes_max: Option<usize>, throttle: Option<&Throttle<B>>) -> bool {
+        let may_send = |key| throttle.is_none_or(|throttle| !throttle.holds_back(key));
+        let reads = self.session.next_reads(bytes_max.map(|_| may_send));
+        if reads.is_empty() {
+            return false;
+        }
+        let (Replication { node, reply_room, .. }, inbox) = (&*self.replication, &self.inbox);
+        let bytes_max = bytes_max.unwrap_or(0);
+        let max_bytes = bytes_max.saturating_sub(self.session.response_bytes());
+        let budget =
+            ReadBudget { max_bytes, min_bytes: 0, watch: true, without_records: false, large_batch: None };
+        reply_room.borrow_mut().take(self.connection, max_bytes);
+        let mut out = node.outbox();
+        inbox
+            .rounds
+            .borrow_mut()
+            .insert(FetchRounds::new(self.watcher, node.shards(), reads))
+            .begin(budget, &mut out);
+        node.route(out);
+        inbox.changed.until(|| inbox.rounds.borrow().as_ref().is_some_and(FetchRounds::is_complete)).await;
+        self.replication.free_room(self.connection, max_bytes);
+        let mut rounds = inbox.rounds.take().expect("the reads were in progress");
+        let replies = std::mem::take(rounds.replies_mut());
+        self.session.take_replies(rounds.reads(), replies, bytes_max)
+    }
+
+    fn respond(&mut self, fetch: Fetch, throttle: Option<&Throttle<B>>) {
+        self.waiting.pop_front();
+        let Replication { node, reply_room, .. } = &*self.replication;
+        let service_time = Some(node.world().mono().saturating_sub(fetch.arrived));
+        let reply = ReplicaFetchReply { service_time, ..self.session.take_response() };
+        throttle.inspect(|throttle| throttle.spend(&reply.partitions));
         // `ToReplication::Sent` frees these bytes.
-        self.reply_room.borrow_mut().take(fetch.connection, reply.bytes());
-        self.node.metrics().count_replicated_bytes(reply.bytes());
-        self.follower_fetches.borrow_mut().remove(&fetch);
-        let mut out = self.node.outbox();
-        fetch.rounds.borrow().end(false, &mut out);
-        out.answer(from, PeerReply::Fetch(reply));
-        self.node.route(out);
+        reply_room.borrow_mut().take(self.connection, reply.bytes());
+        node.metrics().count_replicated_bytes(reply.bytes());
+        let mut out = node.outbox();
+        out.answer(fetch.from, PeerReply::Fetch(reply));
+        node.route(out);
     }
-}
 
-/// Drops records that exceed the limit of a response. This is needed because each shard has read its first batch
-/// whatever its size. Returns the first partition whose records were all dropped.
-fn fit_into(
-    bytes_max: usize,
-    reads: &[(TopicPartition, ReadOp)],
-    replies: &mut [ReadReply],
-) -> Option<TopicPartition> {
-    let (mut bytes, mut left_out) = (0, None);
-    for ((key, op), reply) in reads.iter().zip(replies) {
-        if bytes > 0 && !reply.records.is_empty() && bytes + reply.bytes() > bytes_max {
-            (reply.records, reply.is_size_limited) = (Vec::new(), true);
-        }
-        if bytes > 0 && op.max_bytes > 0 && reply.is_size_limited && reply.records.is_empty() {
-            left_out.get_or_insert(*key);
-        }
-        bytes += reply.bytes();
-    }
-    left_out
-}
-
-fn size(bytes: i32) -> usize {
-    usize::try_from(bytes).unwrap_or(0)
-}
-
-fn read_op(fetch: &ReplicaFetch, read: &ReplicaRead, max_bytes: usize) -> ReadOp {
-    let (id, broker_epoch) = (fetch.replica, fetch.broker_epoch);
-    let ReplicaRead { flushed, log_start, high_watermark, shared_end, .. } = *read;
-    ReadOp {
-        current_leader_epoch: read.leader_epoch,
-        offset: read.offset,
-        last_fetched_epoch: read.last_epoch,
-        max_bytes,
-        first_whole: false,
-        read_committed: false,
-        follower: Some(FollowerRead { id, broker_epoch, flushed, log_start, high_watermark, shared_end }),
-    }
-}
-
-/// Whether the leader's log start offset is higher than the follower's, and the follower can advance to it.
-fn has_later_start(reply: &ReadReply, read: &ReplicaRead) -> bool {
-    reply.log_start_offset > read.log_start && reply.high_watermark > read.log_start
-}
-
-/// The part of the response that concerns one partition. `None` if the follower already knows everything.
-fn partition_update(read: &ReplicaRead, reply: ReadReply) -> Option<ReplicaData> {
-    let known: Offset = read.high_watermark.max(read.log_start);
-    let moved = reply.high_watermark > known || reply.log_start_offset > read.log_start;
-    let is_new = moved || !reply.error.is_ok() || reply.diverging.is_some() || !reply.records.is_empty();
-    is_new.then_some(ReplicaData {
-        partition: read.partition,
-        error: reply.error,
-        high_watermark: reply.high_watermark,
-        log_start: reply.log_start_offset,
-        diverging: reply.diverging,
-        records: reply.records,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use ringlog_base::{LeaderEpoch, PartitionIndex, TopicId};
-
-    #[test]
-    fn a_response_keeps_its_limit_and_names_the_partition_that_has_to_go_first_next() {
-        let key = |index| TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(index) };
-        let op = ReadOp {
-            current_leader_epoch: LeaderEpoch(0),
-            offset: 0,
-            last_fetched_epoch: LeaderEpoch(0),
-            max_bytes: 100,
-            first_whole: false,
-            read_committed: false,
-            follower: None,
+    /// Waits until there may be something to read or to answer.
+    async fn wait(&self, without_room: Option<Fetch>, throttle: Option<&Throttle<B>>) {
+        let (world, inbox) = (self.replication.node.world(), &self.inbox);
+        let Some(fetch) = self.waiting.front() else {
+            return inbox.changed.until(|| inbox.has_fetches()).await;
         };
-        let fit = |sizes: [usize; 3]| {
-            let reply = |size| ReadReply { records: vec![vec![0; size].into()], ..ReadReply::default() };
-            let mut replies = sizes.map(reply);
-            let left_out = fit_into(100, &[0, 1, 2].map(|index| (key(index), op)), &mut replies);
-            (replies.map(|reply| reply.bytes()), left_out)
+        let news = inbox.changed.until(|| inbox.has_fetches() || !inbox.woken.borrow().is_empty());
+        let time = fetch.deadline.min(self.session.review_due()).saturating_sub(world.mono());
+        let pause = throttle.filter(|_| self.session.has_queue()).and_then(Throttle::pause);
+        let time = pause.map_or(time, |pause| pause.min(time));
+        let room = async {
+            match without_room {
+                Some(fetch) => self.replication.room_freed.until(|| self.has_room(&fetch)).await,
+                None => std::future::pending().await,
+            }
         };
-        assert_eq!(fit([30, 30, 40]), ([30, 30, 40], None));
-        assert_eq!(fit([30, 500, 40]), ([30, 0, 40], Some(key(1))));
-        assert_eq!(fit([500, 500, 40]), ([500, 0, 0], Some(key(1))));
+        or(news, or(room, world.sleep(time))).await;
     }
 }

@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A throttled fetch may request at least this many bytes, however low the rate is.
+/// A throttled session may request at least this many bytes, however low the rate is.
 const FETCH_BYTES_MIN: usize = 16 * 1024;
 
 /// A token bucket of the bytes that may be replicated now. It holds at most one second's bytes, and can become
@@ -123,15 +123,20 @@ pub(super) struct Throttle<B: BrokerRuntime> {
 }
 
 impl<B: BrokerRuntime> Throttle<B> {
-    /// Whether any rate limit is currently exceeded.
-    pub(super) fn is_exceeded(&self) -> bool {
-        self.limits.iter().any(|limit| !limit.wait.is_zero())
+    /// Whether any rate limit applies to a partition.
+    pub(super) fn covers(&self, key: TopicPartition) -> bool {
+        self.limits.iter().any(|limit| self.applies(limit.kind, key))
     }
 
-    /// How long a partition must wait before it is copied. `None` if it can be copied now.
-    pub(super) fn wait(&self, key: TopicPartition) -> Option<Duration> {
-        let exceeded = self.limits.iter().filter(|limit| !limit.wait.is_zero());
-        let limit = exceeded.filter(|limit| self.applies(limit.kind, key)).max_by_key(|limit| limit.wait)?;
+    /// Whether a partition must wait before it is copied.
+    pub(super) fn holds_back(&self, key: TopicPartition) -> bool {
+        self.limits.iter().any(|limit| !limit.wait.is_zero() && self.applies(limit.kind, key))
+    }
+
+    /// How long throttled partitions must wait, which is noted for `doctor`. `None` if they can be copied now.
+    pub(super) fn pause(&self) -> Option<Duration> {
+        let limit =
+            self.limits.iter().filter(|limit| !limit.wait.is_zero()).max_by_key(|limit| limit.wait)?;
         let what = match limit.kind {
             RateKind::Leader => LEADER_THROTTLE_KEY,
             RateKind::Follower => FOLLOWER_THROTTLE_KEY,
@@ -146,12 +151,12 @@ impl<B: BrokerRuntime> Throttle<B> {
         Some(limit.wait)
     }
 
-    /// The maximum size of a fetch of these partitions, if any of them is throttled. All shards may fetch at the same
-    /// moment, and together they shouldn't get much more than the rate allows per second.
-    pub(super) fn fetch_bytes_max(&self, keys: &[TopicPartition]) -> Option<usize> {
-        let limits = self.limits.iter().filter(|limit| keys.iter().any(|key| self.applies(limit.kind, *key)));
-        let rate = usize::try_from(limits.map(|limit| limit.rate).min()?).unwrap_or(usize::MAX);
-        Some((rate / 4 / usize::from(self.node.shards())).max(FETCH_BYTES_MIN))
+    /// The most bytes of throttled partitions that a session may have in flight. All shards may fetch at the same moment,
+    /// and together they shouldn't get much more than the rate allows per second.
+    pub(super) fn window_bytes_max(&self) -> usize {
+        let rate =
+            self.limits.iter().map(|limit| limit.rate).min().and_then(|rate| usize::try_from(rate).ok());
+        (rate.unwrap_or(usize::MAX) / 4 / usize::from(self.node.shards())).max(FETCH_BYTES_MIN)
     }
 
     /// Charges the records of a response to the rate budgets of all shards.

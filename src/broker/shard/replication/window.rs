@@ -1,4 +1,4 @@
-//! The window of a follower's shard: how many bytes it may have requested from one leader on one connection.
+//! The window of a follower's shard: how many bytes it may have requested from one leader in one session.
 //!
 //! A window that is too small leaves the network idle. One that is too large fills its queues, in which heartbeats and
 //! the records of in-sync replicas then wait. So the window follows the time that responses spend in the network, like
@@ -12,6 +12,9 @@ use std::time::Duration;
 const CATCH_UP_DELAY_MAX: Duration = Duration::from_millis(100);
 const IN_SYNC_DELAY_MAX: Duration = Duration::from_millis(250);
 
+/// A round trip below this time is short compared with a flush.
+const NEAR: Duration = Duration::from_millis(1);
+
 /// A late response smaller than this was delayed by other responses, not by its own size.
 const SIGNIFICANT_BYTES_MIN: usize = 16 * 1024;
 
@@ -22,10 +25,16 @@ pub(super) struct WindowLimits {
     pub(super) max: usize,
 }
 
+impl WindowLimits {
+    pub(super) fn at_most(self, bytes: usize) -> Self {
+        WindowLimits { min: self.min.min(bytes), max: self.max.min(bytes) }
+    }
+}
+
 /// The measurements of one response.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Transfer {
-    /// The window when the request was sent, and the part of it that the request asked for.
+    /// The part of the window that was in use when the request was sent, and the part that the request asked for.
     pub(super) window: usize,
     pub(super) asked: usize,
     /// The size of the records in the response.
@@ -41,18 +50,16 @@ pub(super) struct Window {
     bytes: usize,
     fastest: Duration,
     delay_max: Duration,
-    /// Whether the last response was late and larger than requested, because a single batch exceeded the limit.
-    is_overdrawn: bool,
 }
 
 impl Window {
     /// Creates a window that starts at its minimum size, for replicas that are known to be behind.
     pub(super) fn for_catch_up() -> Self {
-        Window { bytes: 0, fastest: Duration::MAX, delay_max: CATCH_UP_DELAY_MAX, is_overdrawn: false }
+        Window { bytes: 0, fastest: Duration::MAX, delay_max: CATCH_UP_DELAY_MAX }
     }
 
     /// Creates a window that starts at its maximum size, for in-sync replicas, which rarely fill it.
-    pub(super) fn for_lanes() -> Self {
+    pub(super) fn for_in_sync() -> Self {
         Window { bytes: usize::MAX, delay_max: IN_SYNC_DELAY_MAX, ..Window::for_catch_up() }
     }
 
@@ -60,9 +67,8 @@ impl Window {
         self.bytes.min(limits.max).max(limits.min)
     }
 
-    /// Whether oversized batches already saturate the link, so that only one request should be in flight.
-    pub(super) fn is_overdrawn(&self) -> bool {
-        self.is_overdrawn
+    pub(super) fn is_near(&self) -> bool {
+        self.fastest < NEAR
     }
 
     pub(super) fn observe(&mut self, transfer: Transfer) {
@@ -71,7 +77,6 @@ impl Window {
         let allowed = self.fastest + self.delay_max;
         let fitting = window as u128 * allowed.as_micros() / transit.as_micros().max(1);
         let fitting = usize::try_from(fitting).unwrap_or(usize::MAX);
-        self.is_overdrawn = transit > allowed && bytes > asked;
         if transit > allowed && bytes >= SIGNIFICANT_BYTES_MIN {
             self.bytes = self.bytes.min(fitting.max(window / 4));
         } else if transit <= allowed && (is_cut_short || bytes >= asked / 2) {
@@ -114,7 +119,7 @@ mod tests {
 
     #[test]
     fn small_responses_change_nothing() {
-        for mut window in [Window::for_catch_up(), Window::for_lanes()] {
+        for mut window in [Window::for_catch_up(), Window::for_in_sync()] {
             let size = window.bytes(LIMITS);
             for transit in [1, 5000, 1].map(Duration::from_millis) {
                 window.observe(Transfer {

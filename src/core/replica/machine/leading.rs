@@ -7,21 +7,15 @@
 
 use super::comparison::{Comparison, Confidence};
 use super::{Replica, Role};
+use crate::call::FollowerRead;
 use crate::event::{AssignedReplica, Assignment, IsrProposal, ReplicaEffects};
 use crate::rules::AppendRejection;
 use ringlog_base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Offset, PartitionEpoch};
 
-/// How long the high watermark waits for the flush of a follower that has caught up.
-const JOIN_FLUSH_TIMEOUT_MS: i64 = 1000;
-
-/// What a follower has reported about its log.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct FollowerOffsets {
-    pub(super) end: Offset,
-    /// The follower guarantees to keep its records below this offset.
-    pub(super) flushed: Offset,
-    pub(super) log_start: Offset,
-}
+/// By the number of attempts that have failed: the pause before a follower's next attempt to join, and how long the high
+/// watermark then waits for it, in ms. A slow follower joins in the end, and one that is too slow rarely delays producers.
+const JOIN_ATTEMPTS_MS: [(i64, i64); 6] =
+    [(0, 1000), (2000, 2000), (8000, 4000), (30_000, 4000), (120_000, 4000), (300_000, 4000)];
 
 /// The time of a follower's fetch, and the offset up to which the follower could read at that time.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +31,9 @@ pub(super) struct Follower {
     pub(super) comparison: Comparison,
     /// The broker epoch of the last fetch.
     fetched_broker_epoch: BrokerEpoch,
+    report_number: u64,
+    /// See `FollowerRead::sent`.
+    sent: Offset,
     /// Log end offset and flushed offset; -1 until the follower has fetched under this leader's epoch.
     end: Offset,
     pub(super) flushed: Offset,
@@ -44,13 +41,17 @@ pub(super) struct Follower {
     log_start: Offset,
     /// The last time at which the follower had flushed all records that were available to it.
     caught_up_ms: i64,
-    last_fetch: FetchMoment,
+    /// The moment that the follower has to reach next. Its reports may be several fetches old.
+    goal: FetchMoment,
     /// Whether the follower is in the ISR according to the metadata.
     pub(super) in_sync: bool,
     /// Whether the follower is in the ISR that was proposed last.
     proposed: bool,
-    /// Set while the follower has caught up and will be proposed for the ISR as soon as it has flushed.
+    /// Set while the follower was sent all committed records, and will be proposed for the ISR when it has flushed them.
     joining_since: Option<i64>,
+    /// The number of attempts to join that have timed out, and when the last one did.
+    failed_joins: usize,
+    join_failed_ms: i64,
     /// The flushed offset at which the leader gave up waiting for the follower's flush. The follower can't hold back
     /// the high watermark again before it has flushed more.
     stuck_at: Option<Offset>,
@@ -62,14 +63,18 @@ impl Follower {
             replica,
             comparison: Comparison::default(),
             fetched_broker_epoch: BrokerEpoch(-1),
+            report_number: 0,
+            sent: -1,
             end: -1,
             flushed: -1,
             log_start: -1,
             caught_up_ms: 0,
-            last_fetch: FetchMoment { at_ms: 0, leader_end: Offset::MAX },
+            goal: FetchMoment { at_ms: 0, leader_end: -1 },
             in_sync: false,
             proposed: false,
             joining_since: None,
+            failed_joins: 0,
+            join_failed_ms: 0,
             stuck_at: None,
         }
     }
@@ -82,17 +87,18 @@ impl Follower {
     /// Updates the follower's progress after a fetch. It counts as caught up by its flushed offset, because
     /// acknowledgements wait for its flush. A hanging disk therefore takes a follower out of the ISR just as a dead
     /// network does.
-    fn record_fetch(&mut self, offsets: FollowerOffsets, fetch: FetchMoment) {
-        let FollowerOffsets { end, flushed, log_start } = offsets;
-        let kept = flushed.min(end);
+    fn record_fetch(&mut self, read: &FollowerRead, end: Offset, fetch: FetchMoment) {
+        let kept = read.flushed.min(end);
         if kept >= fetch.leader_end {
-            self.caught_up_ms = fetch.at_ms;
-        } else if kept >= self.last_fetch.leader_end {
-            self.caught_up_ms = self.caught_up_ms.max(self.last_fetch.at_ms);
+            (self.caught_up_ms, self.goal) = (fetch.at_ms, fetch);
+        } else if kept >= self.goal.leader_end {
+            (self.caught_up_ms, self.goal) = (self.caught_up_ms.max(self.goal.at_ms), fetch);
         }
-        (self.end, self.flushed, self.log_start) = (end, kept, log_start);
-        self.stuck_at.take_if(|stuck| kept > *stuck || kept >= end);
-        self.last_fetch = fetch;
+        (self.fetched_broker_epoch, self.report_number) = (read.broker_epoch, read.report_number);
+        // An attempt to join goes on if the follower asks for the records again, so that its failure is counted.
+        self.sent = read.sent.max(if self.joining_since.is_some() { self.sent } else { end });
+        (self.end, self.flushed, self.log_start) = (end, kept, read.log_start);
+        self.stuck_at.take_if(|stuck| kept > *stuck || kept >= fetch.leader_end);
     }
 }
 
@@ -154,6 +160,9 @@ impl LeaderState {
         for follower in &mut self.followers {
             follower.in_sync = isr.contains(&follower.replica.id);
             (follower.proposed, follower.joining_since) = (false, None);
+            if follower.in_sync {
+                follower.failed_joins = 0;
+            }
         }
         self.isr_size = isr.len();
         self.proposal = None;
@@ -280,20 +289,21 @@ impl Replica {
     /// Updates the progress of a follower after a fetch. The follower's log doesn't diverge from this one.
     pub(super) fn update_follower(
         &mut self,
-        id: NodeId,
-        broker_epoch: BrokerEpoch,
-        offsets: FollowerOffsets,
+        read: &FollowerRead,
+        end: Offset,
         now_ms: i64,
         out: &mut ReplicaEffects,
     ) {
         let fetch = FetchMoment { at_ms: now_ms, leader_end: self.sealed };
         let Role::Leader(leader) = &mut self.role else { return };
-        let Some(follower) = leader.find(id) else { return };
-        follower.fetched_broker_epoch = broker_epoch;
-        out.follower_log_start_advanced |= offsets.log_start > follower.log_start;
-        follower.record_fetch(offsets, fetch);
+        let Some(follower) = leader.find(read.id) else { return };
+        if read.broker_epoch == follower.fetched_broker_epoch && read.report_number < follower.report_number {
+            return;
+        }
+        out.follower_log_start_advanced |= read.log_start > follower.log_start;
+        follower.record_fetch(read, end, fetch);
         if !follower.in_sync {
-            leader.consider_joining(id, self.high_watermark, now_ms);
+            leader.consider_joining(read.id, self.high_watermark, now_ms);
             self.propose(now_ms, out);
         }
         self.commit_and_acknowledge(out);
@@ -337,9 +347,12 @@ impl Replica {
             return;
         }
         for follower in &mut leader.followers {
-            let late = |since: &mut i64| now_ms.saturating_sub(*since) > JOIN_FLUSH_TIMEOUT_MS;
+            let (_, timeout_ms) = JOIN_ATTEMPTS_MS[follower.failed_joins];
+            let late = |since: &mut i64| now_ms.saturating_sub(*since) > timeout_ms;
             if !follower.proposed && follower.joining_since.take_if(late).is_some() {
                 follower.stuck_at = Some(follower.flushed);
+                follower.failed_joins = (follower.failed_joins + 1).min(JOIN_ATTEMPTS_MS.len() - 1);
+                follower.join_failed_ms = now_ms;
             }
         }
         leader.is_backing_off = false;
@@ -430,23 +443,29 @@ impl LeaderState {
         matches!(self.confidence, Confidence::Confirmed | Confidence::Unconfirmed)
     }
 
-    /// Whether a follower meets the conditions for joining the ISR, apart from the flush (`docs/kafka-behaviour.md`,
-    /// rule R5).
+    /// Whether a follower meets the conditions for joining the ISR, once it has flushed what it was sent
+    /// (`docs/kafka-behaviour.md`, rule R5).
     fn may_join(&self, follower: &Follower, high_watermark: Offset) -> bool {
-        let knows_epoch = follower.end >= self.epoch_start;
+        let knows_epoch = follower.sent >= self.epoch_start;
         let same_registration = follower.fetched_broker_epoch == follower.replica.broker_epoch;
-        let has_all = follower.end >= high_watermark && follower.stuck_at.is_none();
+        let has_all = follower.sent >= high_watermark && follower.stuck_at.is_none();
         has_all && knows_epoch && follower.replica.is_active && same_registration && self.is_serving()
     }
 
-    /// Decides whether the high watermark waits for a follower that has caught up. While it waits, everything that gets
-    /// committed has been flushed by the follower. Without this the follower would have to flush up to a high watermark
-    /// that keeps moving, and under load it might never join.
+    /// Decides whether the high watermark waits for a follower that was sent all committed records. The follower's
+    /// reports are a round trip and a flush old, so under load they would never reach a high watermark that keeps moving
+    /// (KAFKA-4485).
     fn consider_joining(&mut self, id: NodeId, high_watermark: Offset, now_ms: i64) {
         let Some(at) = self.followers.iter().position(|follower| follower.replica.id == id) else { return };
         let may_join = self.may_join(&self.followers[at], high_watermark);
         let follower = &mut self.followers[at];
+        // The wall clock may have jumped in either direction.
+        let (pause_ms, _) = JOIN_ATTEMPTS_MS[follower.failed_joins];
+        let has_paused = now_ms.saturating_sub(follower.join_failed_ms).saturating_abs() >= pause_ms;
+        let may_join = may_join && (has_paused || follower.flushed >= high_watermark);
         follower.joining_since = if may_join { follower.joining_since.or(Some(now_ms)) } else { None };
+        // The time that the follower has taken to catch up must not count as lag once it is in the ISR.
+        follower.caught_up_ms = follower.caught_up_ms.max(follower.joining_since.unwrap_or(0));
     }
 
     fn isr_proposal(

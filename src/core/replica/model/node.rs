@@ -234,8 +234,16 @@ impl Node {
         now_ms: i64,
     ) -> Option<(FetchAnswer, StepResults)> {
         let FetchPosition { offset, flushed, log_start, shared_end, .. } = asked;
-        let read =
-            FollowerRead { id: follower, broker_epoch, flushed, log_start, high_watermark, shared_end };
+        let read = FollowerRead {
+            id: follower,
+            broker_epoch,
+            report_number: 0,
+            sent: offset,
+            flushed,
+            log_start,
+            high_watermark,
+            shared_end,
+        };
         let op = ReadOp {
             current_leader_epoch: asked.leader_epoch,
             offset: asked.offset,
@@ -245,8 +253,6 @@ impl Node {
             read_committed: false,
             follower: Some(read),
         };
-        let fetched =
-            ReplicaEvent::ReplicaFetch { follower, broker_epoch, offset, flushed, log_start, now_ms };
         let comparison = self.replica.as_ref()?.comparison_event(&op, now_ms);
         let mut outcome = comparison.map(|event| self.step(event).1).unwrap_or_default();
         let (error, diverging, log_start) = match self.replica.as_ref()?.read_bounds(&op) {
@@ -255,10 +261,11 @@ impl Node {
         };
         let mut entries = Vec::new();
         if error.is_ok() && diverging.is_none() {
-            let more = self.step(fetched).1;
+            entries.extend(self.log.iter().skip(at(asked.offset)).take(most));
+            let read = FollowerRead { sent: offset + Offset::try_from(entries.len()).expect("few"), ..read };
+            let more = self.step(ReplicaEvent::ReplicaFetch { read, offset, now_ms }).1;
             outcome.acknowledged.extend(more.acknowledged);
             outcome.proposals.extend(more.proposals);
-            entries.extend(self.log.iter().skip(at(asked.offset)).take(most));
         }
         let high_watermark = self.replica.as_ref()?.high_watermark();
         Some((FetchAnswer { asked, error, diverging, high_watermark, log_start, entries }, outcome))

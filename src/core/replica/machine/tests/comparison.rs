@@ -54,6 +54,8 @@ fn fetch(leader: &mut Replica, follower: &mut Replica) -> (ReplicaEffects, Repli
         let read = FollowerRead {
             id: follower.me,
             broker_epoch: BrokerEpoch(7),
+            report_number: 0,
+            sent: at.offset,
             flushed: at.flushed,
             log_start: at.log_start,
             high_watermark: follower.high_watermark(),

@@ -30,6 +30,20 @@ fn assigned(partition_epoch: i32, isr: &[NodeId]) -> Assignment {
     }
 }
 
+fn progress(id: NodeId, sent: Offset, flushed: Offset) -> FollowerRead {
+    let (broker_epoch, shared_end) = (BrokerEpoch(7), None);
+    FollowerRead {
+        id,
+        broker_epoch,
+        report_number: 0,
+        sent,
+        flushed,
+        log_start: 0,
+        high_watermark: 0,
+        shared_end,
+    }
+}
+
 /// A leader with two followers, and a record of its replies, proposals and wakes.
 struct Bench {
     replica: Replica,
@@ -93,9 +107,21 @@ impl Bench {
     }
 
     fn fetch_as(&mut self, follower: NodeId, broker_epoch: i64, offset: Offset, flushed: Offset) {
-        let (broker_epoch, now_ms) = (BrokerEpoch(broker_epoch), self.now_ms);
-        let log_start = self.followed_start;
-        self.step(ReplicaEvent::ReplicaFetch { follower, broker_epoch, offset, flushed, log_start, now_ms });
+        let (broker_epoch, log_start) = (BrokerEpoch(broker_epoch), self.followed_start);
+        self.report(FollowerRead { broker_epoch, log_start, ..progress(follower, offset, flushed) }, offset);
+    }
+
+    fn report(&mut self, read: FollowerRead, offset: Offset) {
+        self.step(ReplicaEvent::ReplicaFetch { read, offset, now_ms: self.now_ms });
+    }
+
+    /// Commits a record with follower A alone. Returns the log end offset.
+    fn commit_with_a(&mut self) -> Offset {
+        self.send(-1);
+        self.flush();
+        let end = self.replica.log_end();
+        self.fetch(A, end, end);
+        end
     }
 
     fn tick(&mut self, later_ms: i64) {
@@ -110,15 +136,7 @@ impl Bench {
         offset: Offset,
         last_epoch: i32,
     ) -> Result<Offset, ReadReply> {
-        let broker_epoch = BrokerEpoch(7);
-        let follower = FollowerRead {
-            id: follower,
-            broker_epoch,
-            flushed: offset,
-            log_start: 0,
-            high_watermark: 0,
-            shared_end: None,
-        };
+        let follower = progress(follower, offset, offset);
         let op = ReadOp {
             current_leader_epoch: LeaderEpoch(epoch),
             offset,
@@ -227,6 +245,62 @@ fn a_follower_that_has_caught_up_and_flushed_is_proposed() {
     assert_eq!(bench.replica.high_watermark(), 4, "it may be in sync already");
     bench.fetch(B, 5, 5);
     assert_eq!(bench.proposals.len(), 1, "one proposal at a time");
+}
+
+#[test]
+fn a_follower_whose_reports_are_always_late_joins_and_stays() {
+    const IN_FLIGHT: Offset = 5;
+    for step_ms in [10, 300, 700] {
+        let mut bench = Bench::new(&[ME, A]);
+        for _ in 0..100 {
+            let end = bench.commit_with_a();
+            let flushed = (end - IN_FLIGHT).max(0);
+            bench.report(progress(B, end, flushed), flushed);
+            bench.tick(step_ms);
+            if bench.proposals.len() == 1 {
+                bench.assign(assigned(1, &[ME, A, B]));
+            }
+        }
+        assert_eq!((bench.proposals.len(), bench.isr_proposed()), (1, vec![1, 2, 3]), "{step_ms} ms");
+    }
+}
+
+#[test]
+fn a_follower_that_is_too_slow_to_join_rarely_holds_the_high_watermark() {
+    let (mut bench, mut held) = (Bench::new(&[ME, A]), 0);
+    for second in 0..1000 {
+        let end = bench.commit_with_a();
+        let flushed = (end / 20 * 20 - 20).max(0);
+        // Every other read begins again at the follower's position.
+        bench.report(progress(B, if second % 2 == 0 { end } else { flushed }, flushed), flushed);
+        held += usize::from(bench.replica.high_watermark() < end);
+        bench.tick(1000);
+    }
+    assert!(bench.proposals.is_empty() && (10..40).contains(&held), "{held} s");
+}
+
+#[test]
+fn a_follower_that_receives_nothing_holds_the_high_watermark_only_once() {
+    let mut bench = Bench::new(&[ME, A]);
+    for _ in 0..4 {
+        let end = bench.commit_with_a();
+        bench.report(progress(B, end, 0), 0);
+        bench.tick(1500);
+    }
+    let end = bench.commit_with_a();
+    bench.report(progress(B, end, 0), 0);
+    assert_eq!(bench.commit_with_a(), bench.replica.high_watermark());
+}
+
+#[test]
+fn a_report_that_was_overtaken_is_ignored() {
+    let mut bench = Bench::new(&[ME, A, B]);
+    bench.send(-1);
+    bench.report(FollowerRead { report_number: 2, ..progress(B, 1, 1) }, 1);
+    bench.report(FollowerRead { report_number: 1, ..progress(B, 0, 0) }, 0);
+    bench.flush();
+    bench.fetch(A, 1, 1);
+    assert_eq!(bench.replies, [ErrorCode::None]);
 }
 
 #[test]

@@ -1,0 +1,334 @@
+//! A leader's side of a fetch session (`docs/adr/0049-fetch-sessions.md`): what the follower has reported, what it was
+//! sent, and which partitions are read next.
+
+use super::review::Review;
+use bytes::Bytes;
+use ringlog_base::limits::BATCH_HEADER_BYTES;
+use ringlog_base::{BrokerEpoch, NodeId, Offset, TopicPartition};
+use ringlog_peer::{ReplicaData, ReplicaFetch, ReplicaFetchReply, ReplicaRead, SessionReply};
+use ringlog_replica::call::{FollowerRead, ReadOp, ReadReply};
+use ringlog_wire::batch::BatchMeta;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+/// Maximum number of partitions that catch up at a time. The leader may have to read from the disk for each of them,
+/// however few records it sends.
+const CATCHING_UP_MAX: usize = 16;
+
+/// A partition that catches up keeps its place in the queue for this many bytes. The leader then reads its files
+/// sequentially, and partitions get in sync one after the other instead of all at the end.
+const TURN_BYTES: usize = 8 * 1024 * 1024;
+
+/// One partition of a session.
+#[derive(Debug)]
+struct Served {
+    /// The follower's last report, and the number of the fetch that had it.
+    report: ReplicaRead,
+    report_number: u64,
+    /// The offset after the records that were sent. The follower may not have them yet.
+    sent: Offset,
+    /// The leader's offsets as the follower knows them.
+    known_high_watermark: Offset,
+    known_log_start: Offset,
+    is_queued: bool,
+    /// The bytes that were sent since the partition last went to the back of the queue.
+    turn_bytes: usize,
+}
+
+#[derive(Debug)]
+pub(super) struct LeaderSession {
+    follower: NodeId,
+    broker_epoch: BrokerEpoch,
+    catches_up: bool,
+    /// The number of the last fetch that was applied. `None` for a fetch without a session.
+    applied: Option<u64>,
+    partitions: BTreeMap<TopicPartition, Served>,
+    /// The partitions that have a new report, new records, or their turn in the review.
+    changed: BTreeSet<TopicPartition>,
+    /// The partitions that have more records than a response had room for.
+    queue: VecDeque<TopicPartition>,
+    review: Review,
+    /// The next response, with the follower's log end offset to which each entry applies.
+    response: BTreeMap<TopicPartition, (Offset, ReplicaData)>,
+    response_bytes: usize,
+    /// Whether the response must be sent even if it has fewer records than the follower waits for.
+    is_urgent: bool,
+    /// The partitions that have left the session, and that may still be watched for new records.
+    removed: Vec<TopicPartition>,
+}
+
+impl LeaderSession {
+    pub(super) fn new(follower: NodeId, catches_up: bool, now: Duration) -> Self {
+        LeaderSession {
+            follower,
+            broker_epoch: BrokerEpoch(-1),
+            catches_up,
+            applied: None,
+            partitions: BTreeMap::new(),
+            changed: BTreeSet::new(),
+            queue: VecDeque::new(),
+            review: Review::new(now),
+            response: BTreeMap::new(),
+            response_bytes: 0,
+            is_urgent: false,
+            removed: Vec::new(),
+        }
+    }
+
+    /// Takes over the changes that a fetch names.
+    pub(super) fn apply(&mut self, fetch: &ReplicaFetch) {
+        let session = fetch.session.as_ref();
+        let (number, continued) = session.map_or((0, 0), |session| (session.number, session.continued));
+        (self.broker_epoch, self.applied) = (fetch.broker_epoch, session.map(|session| session.number));
+        // The follower sends no second fetch for records before it knows that this node has sessions.
+        self.is_urgent |= session.is_some_and(|session| session.previous == 0);
+        let (reports, starts) = fetch.partitions.split_at(continued.min(fetch.partitions.len()));
+        for &report in reports {
+            // The partition is missing if it has failed. The follower then begins it again.
+            if let Some(served) = self.partitions.get_mut(&report.partition) {
+                (served.report, served.report_number) = (report, number);
+                self.changed.insert(report.partition);
+            }
+        }
+        let forgotten = session.into_iter().flat_map(|session| session.forgotten.iter().copied());
+        self.remove(forgotten.chain(starts.iter().map(|start| start.partition)));
+        for &report in starts {
+            let served = Served {
+                report,
+                report_number: number,
+                sent: report.offset,
+                known_high_watermark: report.high_watermark.max(report.log_start),
+                known_log_start: report.log_start,
+                is_queued: true,
+                turn_bytes: 0,
+            };
+            if self.partitions.insert(report.partition, served).is_none() {
+                self.queue.push_back(report.partition);
+                self.changed.insert(report.partition);
+            }
+        }
+    }
+
+    fn remove(&mut self, keys: impl Iterator<Item = TopicPartition>) {
+        let mut was_queued = false;
+        for key in keys {
+            self.changed.remove(&key);
+            self.response_bytes -= self.response.remove(&key).map_or(0, |(_, data)| data.bytes());
+            if let Some(served) = self.partitions.remove(&key) {
+                was_queued |= served.is_queued;
+                self.removed.push(key);
+            }
+        }
+        if was_queued {
+            self.queue.retain(|key| self.partitions.contains_key(key));
+        }
+    }
+
+    /// Removes all partitions, because the session has ended.
+    pub(super) fn clear(&mut self) {
+        self.removed.extend(std::mem::take(&mut self.partitions).into_keys());
+    }
+
+    pub(super) fn take_removed(&mut self) -> Vec<TopicPartition> {
+        std::mem::take(&mut self.removed)
+    }
+
+    /// Notes that these partitions may have something new. Like `review`, it must be called only while a fetch waits.
+    pub(super) fn wake(&mut self, keys: impl IntoIterator<Item = TopicPartition>) {
+        let is_idle = |key: &TopicPartition| self.partitions.get(key).is_some_and(|served| !served.is_queued);
+        self.changed.extend(keys.into_iter().filter(is_idle));
+    }
+
+    /// Treats the partitions whose turn has come as if the follower had named them again. Idle replicas stay in sync or
+    /// join the ISR by this, so it must be called only while a fetch waits. Returns whether there are any.
+    pub(super) fn review(&mut self, now: Duration) -> bool {
+        let keys = self.review.take(&self.partitions, now);
+        self.changed.extend(&keys);
+        !keys.is_empty()
+    }
+
+    pub(super) fn review_due(&self) -> Duration {
+        self.review.due()
+    }
+
+    pub(super) fn has_queue(&self) -> bool {
+        !self.queue.is_empty()
+    }
+
+    /// Returns the next reads, whose replies must go to `take_replies`. A partition for which `may_send` is false is read
+    /// without records, which still passes the follower's report to the replica.
+    pub(super) fn next_reads(
+        &mut self,
+        mut may_send: Option<impl FnMut(TopicPartition) -> bool>,
+    ) -> Vec<(TopicPartition, ReadOp)> {
+        let most = if self.catches_up { CATCHING_UP_MAX } else { usize::MAX };
+        let (mut reads, mut changed) = (Vec::new(), std::mem::take(&mut self.changed));
+        if let Some(may_send) = &mut may_send {
+            for &key in self.queue.iter().filter(|key| may_send(**key)).take(most) {
+                changed.remove(&key);
+                reads.push((key, self.read_op(key, true)));
+            }
+        }
+        for key in changed {
+            let sends = !self.partitions[&key].is_queued && may_send.as_mut().is_some_and(|may| may(key));
+            reads.push((key, self.read_op(key, sends)));
+        }
+        reads
+    }
+
+    fn read_op(&self, key: TopicPartition, with_records: bool) -> ReadOp {
+        let Served { report, report_number, sent, .. } = self.partitions[&key];
+        let ReplicaRead { flushed, log_start, high_watermark, shared_end, .. } = report;
+        ReadOp {
+            current_leader_epoch: report.leader_epoch,
+            offset: report.offset,
+            last_fetched_epoch: report.last_epoch,
+            max_bytes: if with_records { usize::try_from(report.max_bytes).unwrap_or(0) } else { 0 },
+            first_whole: false,
+            read_committed: false,
+            follower: Some(FollowerRead {
+                id: self.follower,
+                broker_epoch: self.broker_epoch,
+                report_number,
+                sent,
+                flushed,
+                log_start,
+                high_watermark,
+                shared_end,
+            }),
+        }
+    }
+
+    /// Adds the replies to the response, which may have `bytes_max` of records or one batch. Returns whether the queue
+    /// has advanced, so that another read may find more.
+    pub(super) fn take_replies(
+        &mut self,
+        reads: &[(TopicPartition, ReadOp)],
+        replies: Vec<ReadReply>,
+        bytes_max: usize,
+    ) -> bool {
+        let (mut failed, mut dequeued, mut back) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let is_barren = replies.iter().all(|reply| reply.records.is_empty());
+        let mut has_advanced = false;
+        for (&(key, op), mut reply) in reads.iter().zip(replies) {
+            if !reply.error.is_ok() || reply.diverging.is_some() {
+                failed.push((key, self.partitions[&key].report.offset, reply));
+                continue;
+            }
+            // Each shard has read its first batch whatever its size.
+            if self.response_bytes > 0
+                && !reply.records.is_empty()
+                && self.response_bytes + reply.bytes() > bytes_max
+            {
+                (reply.records, reply.is_size_limited) = (Vec::new(), true);
+            }
+            let (bytes, has_more) = (reply.bytes(), reply.is_size_limited);
+            self.add(key, reply);
+            let served = self.partitions.get_mut(&key).expect("only partitions of the session are read");
+            served.turn_bytes += bytes;
+            let turn_bytes_max = if self.catches_up { TURN_BYTES } else { 1 };
+            // Partitions that yield nothing must not keep the others waiting.
+            let ends_turn = served.turn_bytes >= turn_bytes_max || is_barren && op.max_bytes > 0;
+            let was_queued = std::mem::replace(&mut served.is_queued, has_more);
+            has_advanced |= bytes > 0 || was_queued && !has_more;
+            if was_queued && (ends_turn || !has_more) {
+                dequeued.insert(key);
+            }
+            if ends_turn || !has_more {
+                served.turn_bytes = 0;
+            }
+            match has_more {
+                // This replica has kept up so far, so it is joining the ISR, and producers may wait for it.
+                true if !was_queued && self.catches_up && !ends_turn => self.queue.push_front(key),
+                true if !was_queued || ends_turn => back.push(key),
+                _ => {}
+            }
+        }
+        if !dequeued.is_empty() {
+            self.queue.retain(|key| !dequeued.contains(key));
+        }
+        self.queue.extend(back);
+        self.remove(failed.iter().map(|(key, ..)| *key));
+        for (key, offset, reply) in failed {
+            self.response.insert(key, (offset, data_of(key, reply)));
+            self.is_urgent = true;
+        }
+        has_advanced
+    }
+
+    /// Adds a reply to the response, unless the follower knows all of it.
+    fn add(&mut self, key: TopicPartition, reply: ReadReply) {
+        let served = self.partitions.get_mut(&key).expect("only partitions of the session are read");
+        let ReadReply { high_watermark, log_start_offset: log_start, .. } = reply;
+        let is_new = high_watermark > served.known_high_watermark || log_start > served.report.log_start;
+        if !is_new && reply.records.is_empty() {
+            return;
+        }
+        // DeleteRecords waits until the follower has advanced its log start offset.
+        self.is_urgent |= log_start.min(high_watermark) > served.known_log_start;
+        (served.known_high_watermark, served.known_log_start) = (high_watermark, log_start);
+        let (mut offset, mut data) = (served.sent, data_of(key, reply));
+        served.sent = end_offset(&data.records).unwrap_or(offset);
+        self.response_bytes += data.bytes();
+        if let Some((earlier_offset, earlier)) = self.response.remove(&key) {
+            offset = earlier_offset;
+            data.records.splice(..0, earlier.records);
+        }
+        self.response.insert(key, (offset, data));
+    }
+
+    pub(super) fn response_entries(&self) -> usize {
+        self.response.len()
+    }
+
+    pub(super) fn response_bytes(&self) -> usize {
+        self.response_bytes
+    }
+
+    /// Whether the response should be sent now. A new high watermark alone waits for records or for a review, so that it
+    /// doesn't double the number of responses.
+    pub(super) fn should_respond(&self, min_bytes: usize, is_review: bool) -> bool {
+        match self.response_bytes {
+            _ if self.is_urgent => true,
+            0 => is_review && !self.response.is_empty(),
+            bytes => bytes >= min_bytes || self.has_queue(),
+        }
+    }
+
+    pub(super) fn take_response(&mut self) -> ReplicaFetchReply {
+        (self.response_bytes, self.is_urgent) = (0, false);
+        let (offsets, partitions) = std::mem::take(&mut self.response).into_values().unzip();
+        ReplicaFetchReply {
+            partitions,
+            service_time: None,
+            left_out: self.queue.front().copied(),
+            session: self.applied.map(|applied| SessionReply { applied, offsets }),
+        }
+    }
+
+    /// The response to a fetch that asks for no records.
+    pub(super) fn empty_response(&self) -> ReplicaFetchReply {
+        let session = self.applied.map(|applied| SessionReply { applied, offsets: Vec::new() });
+        ReplicaFetchReply { session, ..ReplicaFetchReply::default() }
+    }
+}
+
+fn data_of(partition: TopicPartition, reply: ReadReply) -> ReplicaData {
+    let ReadReply { error, high_watermark, log_start_offset: log_start, diverging, records, .. } = reply;
+    ReplicaData { partition, error, high_watermark, log_start, diverging, records }
+}
+
+/// The offset after the last of some batches. A batch, and also its header, may span several slices.
+fn end_offset(mut slices: &[Bytes]) -> Option<Offset> {
+    let (mut at, mut end) = (0, None);
+    while let Some((slice, later)) = slices.split_first() {
+        let Some(rest) = slice.get(at..).filter(|rest| !rest.is_empty()) else {
+            (at, slices) = (at - slice.len(), later);
+            continue;
+        };
+        let joined = || rest.iter().chain(later.iter().flatten()).take(BATCH_HEADER_BYTES).copied();
+        let meta = BatchMeta::read(rest).or_else(|| BatchMeta::read(&joined().collect::<Vec<u8>>()))?;
+        (at, end) = (at + meta.bytes, Some(meta.last_offset().saturating_add(1)));
+    }
+    end
+}
