@@ -19,6 +19,10 @@ const CATCHING_UP_MAX: usize = 16;
 /// sequentially, and partitions get in sync one after the other instead of all at the end.
 const TURN_BYTES: usize = 8 * 1024 * 1024;
 
+/// A response to replicas that catch up gets further reads until it has this size. A read from the journal may yield a
+/// single small batch, and a distant follower would get only a few of these in each round trip.
+const FILLED_BYTES: usize = 16 * 1024;
+
 /// One partition of a session.
 #[derive(Debug)]
 struct Served {
@@ -179,11 +183,13 @@ impl LeaderSession {
     fn read_op(&self, key: TopicPartition, with_records: bool) -> ReadOp {
         let Served { report, report_number, sent, .. } = self.partitions[&key];
         let ReplicaRead { flushed, log_start, high_watermark, shared_end, .. } = report;
+        let taken = self.response.get(&key).map_or(0, |(_, data)| data.bytes());
+        let left = usize::try_from(report.max_bytes).unwrap_or(0).saturating_sub(taken);
         ReadOp {
             current_leader_epoch: report.leader_epoch,
             offset: report.offset,
             last_fetched_epoch: report.last_epoch,
-            max_bytes: if with_records { usize::try_from(report.max_bytes).unwrap_or(0) } else { 0 },
+            max_bytes: if with_records { left } else { 0 },
             first_whole: false,
             read_committed: false,
             follower: Some(FollowerRead {
@@ -283,6 +289,11 @@ impl LeaderSession {
 
     pub(super) fn response_bytes(&self) -> usize {
         self.response_bytes
+    }
+
+    /// Whether further reads should fill the response before it is sent.
+    pub(super) fn is_sparse(&self) -> bool {
+        self.catches_up && self.has_queue() && (1..FILLED_BYTES).contains(&self.response_bytes)
     }
 
     /// Whether the response should be sent now. A new high watermark alone waits for records or for a review, so that it

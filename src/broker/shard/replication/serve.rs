@@ -191,8 +191,9 @@ impl<B: BrokerRuntime> SessionTask<B> {
             let throttle = self.throttle();
             let room = fetch.filter(|fetch| !is_cancelled && self.has_room(fetch));
             let has_advanced = self.read(room.map(|fetch| fetch.max_bytes), throttle.as_ref()).await;
+            let reads_on = has_advanced && self.session.is_sparse();
             let is_due = |fetch: &Fetch| {
-                self.session.should_respond(fetch.min_bytes, is_review)
+                !reads_on && self.session.should_respond(fetch.min_bytes, is_review)
                     || node.world().mono() >= fetch.deadline
             };
             match fetch {
