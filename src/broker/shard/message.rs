@@ -315,7 +315,7 @@ pub enum ToReplication {
         partition: TopicPartition,
         leader: Option<NodeId>,
     },
-    /// The positions of these replicas have changed, without a response of their leader.
+    /// These replicas have a new log start offset to report to their leader.
     Moved(Vec<TopicPartition>),
     ProposeIsr(Vec<(TopicPartition, IsrProposal)>),
     /// Answer a follower's fetch, with `PeerReply::Fetch`.

@@ -20,7 +20,7 @@ pub const TAGGED_FIELDS_MAX: usize = 1024;
 
 /// Memory that one request may take once decoded, without its records and other byte strings. Elements of a few bytes on
 /// the wire become structures, calls and entries of the response: without this limit a frame of 100 MiB would take
-/// gigabytes, and a shard many seconds. A client may name all topics, partitions and groups in addition.
+/// gigabytes, and a shard many seconds. The limit grows with the cluster's topics, partitions and groups.
 pub const DECODED_BYTES_MAX: usize = 10 * 1024 * 1024;
 
 /// What an array element of a client's request counts towards `DECODED_BYTES_MAX`, unless its API needs less. It covers

@@ -30,8 +30,8 @@ pub struct ReplicaFetch {
     /// How long the response may wait for `min_bytes`.
     pub max_wait_ms: i32,
     pub min_bytes: i32,
-    /// Limit for all partitions together. The first batch may exceed it. With 0, the fetch is answered at once, without
-    /// partitions.
+    /// Limit for all partitions together. The first batch may exceed it. A fetch with a limit of 0 gets an empty
+    /// response at once.
     pub max_bytes: i32,
     pub partitions: Vec<ReplicaRead>,
     /// Ringlog 0.2 has no sessions, and names all partitions in each fetch.

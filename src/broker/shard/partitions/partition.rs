@@ -44,9 +44,9 @@ pub(super) struct Partition {
 
     pub(super) traffic: Traffic,
     pub(super) flushes: UncommittedFlushes,
-    /// The last log start offset for which a follower fetch has waited until it was durable.
+    /// The last log start offset for which this follower has requested a checkpoint.
     pub(super) awaited_start: Offset,
-    /// Whether that wait has ended. The offset is then reported even if it isn't durable, so that replication goes on.
+    /// Whether the checkpoint has finished or timed out. The offset is reported from then on, durable or not.
     pub(super) is_start_settled: bool,
     /// The error for transaction markers while the group coordinator of this partition can't handle them.
     pub(super) marker_error: Option<ErrorCode>,

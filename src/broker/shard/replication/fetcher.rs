@@ -163,7 +163,7 @@ impl<B: BrokerRuntime> Replication<B> {
         }
     }
 
-    /// Notes whether a response has brought replicas closer to being in sync, or why not.
+    /// Records the progress of a catch-up response, or the reason for the stall warning.
     fn judge_catch_up(&self, leader: &Leader, has_more: bool, has_records: bool) {
         let is_active = || self.node.view().read().is_active(self.node.id());
         let problem = match has_more {

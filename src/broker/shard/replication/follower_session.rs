@@ -9,7 +9,7 @@ use ringlog_replica::FetchPosition;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Maximum number of fetches that wait for records. They divide the window among them.
+/// Maximum number of a session's fetches in flight. Each gets an equal share of the window.
 const FETCHES_MAX: usize = 8;
 
 /// A small window is divided among fewer fetches, because a response has at least one whole batch.
@@ -121,8 +121,9 @@ pub(super) struct FollowerSession {
     unflushed: usize,
     /// The size of the last response that had records.
     last_bytes: usize,
-    /// Whether the last response was too small for the leader's records, and whether no fetch was sent since.
+    /// Whether the leader had more records than fit into the last response.
     is_cut_short: bool,
+    /// Set with `is_cut_short`, and cleared by the next fetch for records.
     wants_more: bool,
     /// The partition that a new session names first, so that a leader without sessions serves all partitions in turn.
     first: Option<TopicPartition>,

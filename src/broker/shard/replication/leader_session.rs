@@ -291,7 +291,7 @@ impl LeaderSession {
         self.response_bytes
     }
 
-    /// Whether further reads should fill the response before it is sent.
+    /// Whether a catch-up response is still below `FILLED_BYTES` although more records are queued.
     pub(super) fn is_sparse(&self) -> bool {
         self.catches_up && self.has_queue() && (1..FILLED_BYTES).contains(&self.response_bytes)
     }

@@ -12,8 +12,8 @@ use crate::event::{AssignedReplica, Assignment, IsrProposal, ReplicaEffects};
 use crate::rules::AppendRejection;
 use ringlog_base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Offset, PartitionEpoch};
 
-/// By the number of attempts that have failed: the pause before a follower's next attempt to join, and how long the high
-/// watermark then waits for it, in ms. A slow follower joins in the end, and one that is too slow rarely delays producers.
+/// The backoff and the timeout of a follower's attempt to join the ISR, in ms, indexed by its earlier failures. The timeout
+/// grows so that a slow follower can join. The backoff grows because each attempt holds back the high watermark.
 const JOIN_ATTEMPTS_MS: [(i64, i64); 6] =
     [(0, 1000), (2000, 2000), (8000, 4000), (30_000, 4000), (120_000, 4000), (300_000, 4000)];
 
