@@ -303,6 +303,16 @@ impl SimNode {
         self.disk.slow_down_reads(time);
     }
 
+    /// Makes every flush take this much longer.
+    pub fn slow_down_flushes(&self, time: Duration) {
+        self.disk.slow_down_flushes(time);
+    }
+
+    /// Lets the process stand still.
+    pub fn pause(&self, time: Duration) {
+        self.exec.pause(self.process.get(), time);
+    }
+
     /// Ends a disk fault.
     pub fn clear_disk_fault(&self) {
         self.disk.clear_fault();

@@ -57,6 +57,8 @@ struct Inner {
     woken: Receiver<u64>,
     wake: Sender<u64>,
     timers: RefCell<BTreeMap<(Duration, u64), Waker>>,
+    /// Groups whose tasks don't run before the given time.
+    paused: RefCell<BTreeMap<u32, Duration>>,
     next: Cell<u64>,
     steps: Cell<u64>,
     saturated_since: Cell<Option<Duration>>,
@@ -90,6 +92,7 @@ impl Exec {
             woken,
             wake,
             timers: RefCell::default(),
+            paused: RefCell::default(),
             next: Cell::new(0),
             steps: Cell::new(0),
             saturated_since: Cell::new(None),
@@ -157,6 +160,11 @@ impl Exec {
         self.0.ready.borrow_mut().push(number);
     }
 
+    /// Runs no task of a group for a while, as with SIGSTOP.
+    pub fn pause(&self, group: TaskGroup, time: Duration) {
+        self.0.paused.borrow_mut().insert(group.0, self.now() + time);
+    }
+
     /// Ends all tasks of a group immediately.
     pub fn kill(&self, group: TaskGroup) {
         let mut killed = Vec::new();
@@ -211,6 +219,12 @@ impl Exec {
     fn step(&self, number: u64) {
         let taken = self.0.tasks.borrow_mut().get_mut(&number).and_then(|entry| {
             entry.waker.queued.store(false, Ordering::Relaxed);
+            if let Some(until) =
+                self.0.paused.borrow().get(&entry.group.0).filter(|until| **until > self.now())
+            {
+                self.0.timers.borrow_mut().insert((*until, number), Waker::from(entry.waker.clone()));
+                return None;
+            }
             Some((entry.task.take()?, Waker::from(entry.waker.clone())))
         });
         let Some((mut task, waker)) = taken else { return };

@@ -3,7 +3,8 @@
 //!
 //! The hosts are the nodes and, as one host, all clients. The network between two hosts can be cut in either direction.
 //! Frames that are sent meanwhile arrive after the cut, as TCP sends them again. Neither side is notified. A node's
-//! link can have a rate and a delay (`link`), its port can be closed, and its lookups of names can be slow.
+//! link can have a rate and a delay (`link`), its port can be closed, it can lose large packets, and its lookups
+//! of names can be slow.
 
 use super::exec::{Exec, TaskGroup};
 use super::link::{Link, Segment, SendBuffer};
@@ -73,6 +74,8 @@ impl<T> Pipe<T> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Host(pub i32);
 
+const SMALL_PACKET_BYTES: usize = 1400;
+
 /// The host of all clients.
 pub const CLIENTS: Host = Host(-1);
 
@@ -89,6 +92,8 @@ struct NetworkState {
     links: RefCell<BTreeMap<Host, Link>>,
     /// Nodes whose peer port drops incoming traffic. Their outgoing connections work.
     closed_ports: RefCell<BTreeSet<Host>>,
+    /// Nodes that lose the large packets to and from other nodes. TCP then delivers nothing behind such a packet either.
+    small_mtus: RefCell<BTreeSet<Host>>,
     /// Nodes with a slow name server, and how long a lookup takes.
     lookup_times: RefCell<BTreeMap<Host, Duration>>,
     /// The time at which a DNS lookup completes, by host and address.
@@ -159,6 +164,11 @@ impl Network {
         self.state.waiting.borrow_mut().drain(..).for_each(Waker::wake);
     }
 
+    /// Lets a node lose all packets above `SMALL_PACKET_BYTES` to and from other nodes, until `repair_all`.
+    pub fn lose_large_packets(&self, host: Host) {
+        self.state.small_mtus.borrow_mut().insert(host);
+    }
+
     /// Makes a node's DNS lookups take this long. A process waits only for the first lookup of each name.
     pub fn slow_down_lookups(&self, host: Host, time: Duration) {
         self.state.lookup_times.borrow_mut().insert(host, time);
@@ -168,6 +178,7 @@ impl Network {
     pub fn repair_all(&self) {
         self.state.links.borrow_mut().clear();
         self.state.closed_ports.borrow_mut().clear();
+        self.state.small_mtus.borrow_mut().clear();
         self.state.lookup_times.borrow_mut().clear();
         self.state.cut.borrow_mut().clear();
         self.state.slow.borrow_mut().clear();
@@ -180,6 +191,14 @@ impl Network {
 
     fn is_port_closed(&self, from: Host, to: Host) -> bool {
         from != CLIENTS && self.state.closed_ports.borrow().contains(&to)
+    }
+
+    fn loses(&self, from: Host, to: Host, bytes: usize) -> bool {
+        let is_affected = |host| self.state.small_mtus.borrow().contains(&host);
+        bytes > SMALL_PACKET_BYTES
+            && from != CLIENTS
+            && to != CLIENTS
+            && (is_affected(from) || is_affected(to))
     }
 
     /// Waits for the DNS lookup of an address, but not beyond `until`. Returns whether the lookup has completed.
@@ -195,13 +214,13 @@ impl Network {
     }
 
     /// Delays the caller if the direction is slow, and waits while it is cut. `side` is the receiver's side.
-    async fn wait_until_open(&self, from: Host, to: Host, side: Side) {
+    async fn wait_until_open(&self, from: Host, to: Host, side: Side, bytes: usize) {
         if self.state.slow.borrow().contains(&(from, to)) {
             self.exec.sleep(self.exec.micros(100, 60_000)).await;
         }
         poll_fn(|context| {
             let is_blocked = self.is_cut(from, to) || side == Side::Accepted && self.is_port_closed(from, to);
-            if !is_blocked {
+            if !is_blocked && !self.loses(from, to, bytes) {
                 return Poll::Ready(());
             }
             self.state.waiting.borrow_mut().push(context.waker().clone());
@@ -303,8 +322,9 @@ impl Network {
             if !self.state.powered_off.borrow().is_empty() {
                 // The address may belong to a host without power, which can't refuse the connection.
                 self.exec.sleep(until.saturating_sub(self.exec.now())).await;
+                return unreachable();
             }
-            return unreachable();
+            return Err(NetError::Refused(address.to_owned()));
         };
         if self.is_cut(from, to) || self.is_cut(to, from) || self.is_port_closed(from, to) {
             self.exec.sleep(until.saturating_sub(self.exec.now())).await;
@@ -386,13 +406,14 @@ impl Connection {
                 None => {}
             }
             if segment.as_ref().is_some_and(|segment| segment.ends.is_none()) {
-                if !self.network.is_cut(from, to) {
+                if !self.network.is_cut(from, to) && !self.network.loses(from, to, usize::MAX) {
                     progress_at.set(self.exec.now());
                 }
                 continue;
             }
-            self.network.wait_until_open(from, to, side).await;
-            return segment?.ends;
+            let frame = segment.and_then(|segment| segment.ends);
+            self.network.wait_until_open(from, to, side, frame.as_ref().map_or(0, Bytes::len)).await;
+            return frame;
         }
     }
 

@@ -31,6 +31,8 @@ impl<B: BrokerRuntime> Shard<B> {
         {
             found.extend(node.view().read().conditions_of(node.id()));
             found.extend((found.is_empty() && !node.has_started()).then_some(Condition::Starting));
+            found
+                .extend((node.has_started() && !self.0.peers.was_reached()).then_some(Condition::NotReached));
         }
         if node.is_draining() && !found.contains(&Condition::Stopping) {
             found.push(Condition::Stopping);
@@ -46,6 +48,11 @@ impl<B: BrokerRuntime> Shard<B> {
         if node.is_first() {
             found = self.service_conditions();
             found.extend(node.view().read().is_in_maintenance(node.id()).then_some(Condition::Maintenance));
+            // A demoted broker may be unable to answer for itself.
+            let view = node.view().read();
+            for (id, _) in view.brokers().filter(|(id, broker)| *id != node.id() && broker.is_active()) {
+                found.extend(view.demotion(id).map(|reason| Condition::Demoted { broker: id.0, reason }));
+            }
             if let (total @ 1.., free @ 0..) = node.info().space.get() {
                 let (total_bytes, free_bytes) = (total.unsigned_abs(), free.unsigned_abs());
                 found.push(Condition::Disk { dir: node.info().log_dir.to_string(), total_bytes, free_bytes });

@@ -10,7 +10,9 @@ use ringlog_base::{
     BrokerEpoch, Call, ErrorCode, LeaderEpoch, NodeId, Offset, Origin, PartitionEpoch, ProducerId, ReplyTo,
     ShardId, TopicId, TopicPartition,
 };
-use ringlog_cluster::{Command, CommandOutcome, HistoryId, MetadataRecord, owner_shard};
+use ringlog_cluster::{
+    Command, CommandOutcome, HistoryId, MetadataRecord, StuckFetch, Withdrawal, owner_shard,
+};
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_peer::query::{EncodedAnswer, Query};
 use ringlog_peer::{
@@ -31,6 +33,7 @@ use ringlog_wire::Str;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A message for one part of a shard.
 #[derive(Debug)]
@@ -129,6 +132,8 @@ pub enum ToPartitions {
     /// All replicas have applied this shard's metadata. Calls that arrived before their partitions existed can be
     /// handled now.
     MetadataApplied,
+    /// The `Withdrawal` has changed. It doesn't wait behind changes of the metadata, which a hung disk may hold up.
+    WithdrawalChanged,
     /// Return the offsets from which these replicas fetch next. The answer is a list of `ReplicaPosition`, in their order.
     FetchPositions {
         from: Origin,
@@ -165,7 +170,7 @@ pub enum ToCoordinators {
     Resigned(Vec<TopicPartition>),
     /// New high watermarks of partitions that hold the log of a coordinator.
     Committed(Vec<(TopicPartition, Offset)>),
-    /// Appends to these partitions can't be written for now.
+    /// Appends to these partitions can't be committed for now.
     Stalled(Vec<TopicPartition>),
     /// Markers were appended to partitions of `__consumer_offsets`. Each has the log end offset after it.
     MarkersAppended(Vec<(TopicPartition, MarkOp, Offset)>),
@@ -388,8 +393,12 @@ pub enum ToMetadata {
     Reopen(TopicPartition),
     /// To the first shard: the sender's log directory failed.
     LogDirFailed,
-    /// To the first shard: whether the sender's disk hangs.
-    DiskHangs { shard: ShardId, hangs: bool },
+    /// To the first shard: for how long the sender's records have waited for the disk, without any commit ending.
+    DiskWaits { shard: ShardId, wait: Duration },
+    /// To the first shard: a fetch of the sender gets no bytes, or gets them again.
+    FetchStuck { shard: ShardId, fetch: StuckFetch, is_stuck: bool },
+    /// To every shard: the partitions that this broker must not serve, whatever its metadata says.
+    Withdraw(Box<Withdrawal>),
     /// To the first shard: leaders on the sending shard have changed their in-sync replicas.
     FollowersMoved(Vec<FollowerMove>),
     /// Other brokers lead the partitions that this broker led. The receiver may stop.
@@ -634,6 +643,8 @@ pub enum PeerError {
     UnknownAddress,
     /// The node can't be reached, or the connection ended before the reply came.
     Unreachable,
+    /// The node's machine answers that its process doesn't run.
+    Refused,
     TimedOut,
     /// Too many calls to the node are already pending.
     Busy,
@@ -644,6 +655,7 @@ impl fmt::Display for PeerError {
         f.write_str(match self {
             PeerError::UnknownAddress => "its address is unknown",
             PeerError::Unreachable => "it can't be reached",
+            PeerError::Refused => "it refuses connections",
             PeerError::TimedOut => "it doesn't answer in time",
             PeerError::Busy => "too many calls wait for it",
         })

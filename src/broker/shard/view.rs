@@ -1,7 +1,7 @@
 //! The cluster's metadata as this shard knows it. Only `metadata` changes it; all parts can read it.
 
 use ringlog_base::{NodeId, PartitionIndex, TopicPartition};
-use ringlog_cluster::ClusterState;
+use ringlog_cluster::{ClusterState, Withdrawal};
 use std::cell::{Cell, Ref, RefCell};
 use std::rc::Rc;
 
@@ -9,6 +9,7 @@ use std::rc::Rc;
 #[derive(Default)]
 pub(super) struct MetadataView {
     state: RefCell<ClusterState>,
+    withdrawal: RefCell<Withdrawal>,
     /// The active controller, as far as this node knows.
     controller: Cell<Option<NodeId>>,
     /// The number of metadata records that all replicas here have applied. `state` is ahead while a replica is being
@@ -19,6 +20,11 @@ pub(super) struct MetadataView {
 impl MetadataView {
     pub(super) fn read(&self) -> Ref<'_, ClusterState> {
         self.state.borrow()
+    }
+
+    /// The partitions for which the metadata is probably wrong in naming this broker as the leader.
+    pub(super) fn withdrawal(&self) -> Ref<'_, Withdrawal> {
+        self.withdrawal.borrow()
     }
 
     pub(super) fn controller(&self) -> Option<NodeId> {
@@ -60,6 +66,10 @@ impl MetadataWriter {
     /// Returns whether the active controller has changed.
     pub(super) fn set_controller(&self, controller: Option<NodeId>) -> bool {
         self.0.controller.replace(controller) != controller
+    }
+
+    pub(super) fn set_withdrawal(&self, withdrawal: Withdrawal) {
+        self.0.withdrawal.replace(withdrawal);
     }
 
     pub(super) fn set_replicas_applied(&self, records: u64) {

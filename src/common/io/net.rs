@@ -31,8 +31,10 @@ pub enum NetError {
     Evicted,
     /// The TLS handshake failed, or encrypted data was damaged. The text has the details.
     Tls(String),
-    /// Nothing listens at the address, the host doesn't exist, or connecting took too long. The text has the details.
+    /// The host doesn't exist, or connecting has failed or taken too long. The text has the details.
     Unreachable(String),
+    /// The host of another node has answered that nothing listens at the address. The text has the details.
+    Refused(String),
 }
 
 impl fmt::Display for NetError {
@@ -47,7 +49,7 @@ impl fmt::Display for NetError {
             NetError::Budget => f.write_str("the request has found no memory in time; raise memory.bytes"),
             NetError::Evicted => f.write_str("other clients need the room of this connection"),
             NetError::Tls(why) => write!(f, "TLS failed: {why}"),
-            NetError::Unreachable(why) => write!(f, "unreachable: {why}"),
+            NetError::Unreachable(why) | NetError::Refused(why) => write!(f, "unreachable: {why}"),
         }
     }
 }

@@ -25,6 +25,17 @@ pub enum Condition {
     Fenced,
     /// An operator has moved the leaders away from this broker.
     Maintenance,
+    /// The active controller has taken all work from a running broker that other brokers can do.
+    Demoted {
+        broker: i32,
+        reason: DemotionReason,
+    },
+    /// This broker's fetches from a leader get no bytes.
+    FetchesStuck {
+        leader: i32,
+    },
+    /// The other nodes haven't confirmed yet that they can connect to this process.
+    NotReached,
     /// A running broker has found that the other nodes can't connect to its `peer.advertised`.
     PortClosed {
         broker: i32,
@@ -38,7 +49,7 @@ pub enum Condition {
     },
     /// Partitions with a replica on this broker have no leader.
     Leaderless(PartitionNames),
-    /// Replicas on this broker aren't in sync, and their partitions need them.
+    /// Replicas on this broker aren't in sync.
     CatchingUp(PartitionNames),
     /// A follower isn't in sync with leaders on this shard.
     FollowerBehind {
@@ -141,6 +152,43 @@ pub enum Condition {
     },
     /// The version of the node's program.
     Version(String),
+}
+
+/// Why a broker is demoted (`docs/adr/0050-half-broken-brokers.md`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DemotionReason {
+    Disk,
+    Network,
+    Stalls,
+}
+
+impl DemotionReason {
+    /// The name in the metadata.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            DemotionReason::Disk => "disk",
+            DemotionReason::Network => "network",
+            DemotionReason::Stalls => "stalls",
+        }
+    }
+
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        [Self::Disk, Self::Network, Self::Stalls].into_iter().find(|reason| reason.name() == name)
+    }
+}
+
+impl std::fmt::Display for DemotionReason {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            DemotionReason::Disk => "its disk hangs",
+            DemotionReason::Network => {
+                "records don't get through the network between it and several other brokers"
+            }
+            DemotionReason::Stalls => "it keeps stalling",
+        })
+    }
 }
 
 /// What keeps a broker from accepting a connection.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ringlog_base::limits::{GROUP_BYTES_MAX, RECORDS_PER_PROPOSAL_MAX, TOPIC_NAME_MAX};
 use ringlog_base::memory::Holder;
 use ringlog_base::{ErrorCode, NodeId, TopicPartition};
-use ringlog_cluster::{BrokerEntry, ClusterState, Endpoint};
+use ringlog_cluster::{BrokerEntry, ClusterState, Endpoint, PartitionEntry, Withdrawal};
 use ringlog_conf::loggers::LogControl;
 use ringlog_conf::{BrokerConf, EffectiveConf, Listener};
 use ringlog_security::Principal;
@@ -149,6 +149,8 @@ pub struct Context<'a> {
     pub header: &'a RequestHeader,
     /// This shard's copy of the cluster metadata.
     pub cluster: &'a ClusterState,
+    /// The partitions for which `cluster` is probably wrong in naming this broker as the leader.
+    pub withdrawal: &'a Withdrawal,
     /// The configuration at startup. `effective_conf` adds the dynamic settings.
     pub conf: &'a BrokerConf,
     pub node: &'a NodeInfo,
@@ -275,6 +277,11 @@ impl Context<'_> {
     /// doesn't advertise that listener.
     pub fn reachable_broker(&self, id: NodeId) -> Option<(&BrokerEntry, &Endpoint)> {
         self.reachable(self.cluster.broker(id)?)
+    }
+
+    /// The broker to which clients are sent for a partition.
+    pub fn leader_of(&self, entry: &PartitionEntry) -> NodeId {
+        self.withdrawal.successor(entry).unwrap_or(entry.leader)
     }
 
     /// All brokers that this client can reach through its listener.

@@ -301,7 +301,10 @@ fn response(
     let leader = || {
         let (topic, _) = find()?;
         let partition = topic.partitions.get(usize::try_from(index.0).ok()?)?;
-        Some(LeaderIdAndEpoch { leader_id: partition.leader.0, leader_epoch: partition.leader_epoch.0 })
+        Some(LeaderIdAndEpoch {
+            leader_id: context.leader_of(partition).0,
+            leader_epoch: partition.leader_epoch.0,
+        })
     };
     let mut record_errors = Vec::new();
     if let Some(invalid_records) = &produced.invalid_records {

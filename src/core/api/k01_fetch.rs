@@ -322,7 +322,7 @@ fn leader(context: &Context<'_>, key: &SessionPartitionKey, error: ErrorCode) ->
     }
     let partition = find(context, key).ok()?;
     let entry = context.cluster.partition(partition)?;
-    Some(LeaderIdAndEpoch { leader_id: entry.leader.0, leader_epoch: entry.leader_epoch.0 })
+    Some(LeaderIdAndEpoch { leader_id: context.leader_of(entry).0, leader_epoch: entry.leader_epoch.0 })
 }
 
 fn endpoint(context: &Context<'_>, id: NodeId) -> Option<NodeEndpoint> {

@@ -256,9 +256,10 @@ fn described(context: &Context<'_>, topic: &Topic, request: &MetadataRequest) ->
 /// the listener that the client uses, LISTENER_NOT_FOUND (72), which clients know from version 6 on.
 pub(super) fn shown_leader(context: &Context<'_>, entry: &PartitionEntry) -> (NodeId, ErrorCode) {
     let is_metadata = context.header.api_key == API.key;
-    match context.reachable_broker(entry.leader) {
-        Some(_) => (entry.leader, ErrorCode::None),
-        None if context.cluster.broker(entry.leader).is_none() => (NO_LEADER, ErrorCode::LeaderNotAvailable),
+    let leader = context.leader_of(entry);
+    match context.reachable_broker(leader) {
+        Some(_) => (leader, ErrorCode::None),
+        None if context.cluster.broker(leader).is_none() => (NO_LEADER, ErrorCode::LeaderNotAvailable),
         None if is_metadata && context.header.version < 6 => (NO_LEADER, ErrorCode::LeaderNotAvailable),
         None => (NO_LEADER, ErrorCode::ListenerNotFound),
     }

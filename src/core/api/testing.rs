@@ -470,6 +470,7 @@ impl Fixture {
         let context = Context {
             header,
             cluster: &self.cluster,
+            withdrawal: &ringlog_cluster::Withdrawal::default(),
             conf: &self.conf,
             node: &self.node,
             active_controller: Some(NodeId(1)),

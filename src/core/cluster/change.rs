@@ -29,7 +29,7 @@ pub(super) struct ChangeContext<'a> {
     pub(super) min_isr: usize,
     /// Whether a broker may lead and be in sync.
     pub(super) active: &'a dyn Fn(NodeId) -> bool,
-    /// Whether a broker is in maintenance, and so leads only if no other broker can.
+    /// Whether a broker is demoted or in maintenance, and so leads only if no other broker can.
     pub(super) yields: &'a dyn Fn(NodeId) -> bool,
     /// A broker that may have lost acknowledged records.
     pub(super) lossy: Option<NodeId>,
@@ -228,7 +228,7 @@ impl ClusterState {
         let was = topic.partitions.get(usize::try_from(partition.0).ok()?)?;
         let min_isr = overrides.min_isr.unwrap_or_else(|| self.min_insync_replicas(topic));
         let active = |node| overrides.active.map_or_else(|| self.is_active(node), |active| active(node));
-        let yields = |node| self.is_in_maintenance(node);
+        let yields = |node| self.leads_last(node) || overrides.demoted == Some(node);
         let (lossy, election) = (overrides.lossy, overrides.election);
         let context = ChangeContext { min_isr, active: &active, yields: &yields, lossy, election };
         let entry = derive_entry(was, wish, context)?;
@@ -247,12 +247,14 @@ pub(super) struct StateOverrides<'a> {
     pub(super) active: Option<&'a dyn Fn(NodeId) -> bool>,
     /// A broker that may have lost acknowledged records.
     pub(super) lossy: Option<NodeId>,
+    /// A broker that is about to be demoted.
+    pub(super) demoted: Option<NodeId>,
     pub(super) election: Election,
 }
 
 impl StateOverrides<'_> {
     /// No overrides.
     pub(super) fn none(election: Election) -> Self {
-        StateOverrides { min_isr: None, active: None, lossy: None, election }
+        StateOverrides { min_isr: None, active: None, lossy: None, demoted: None, election }
     }
 }

@@ -7,6 +7,7 @@ use ringlog_base::limits::VOTER_CATCH_UP_MS;
 use ringlog_base::{
     BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex, TopicId, TopicPartition,
 };
+use ringlog_metrics::condition::DemotionReason;
 use ringlog_security::acl::{AclBinding, AclFilter};
 use ringlog_security::delegation::DelegationToken;
 use ringlog_security::quota::QuotaChange;
@@ -149,6 +150,19 @@ pub enum Command {
     /// Fence several brokers in one step (`Command::fence_together`). This command is never sent to another node.
     FenceBrokers {
         brokers: Vec<(NodeId, BrokerEpoch)>,
+    },
+    /// Take from a half-broken broker the work that other brokers can do, or end that with `None`. Proposed by `Sessions`,
+    /// and never sent to another node.
+    DemoteBroker {
+        broker: NodeId,
+        epoch: BrokerEpoch,
+        reason: Option<DemotionReason>,
+    },
+    /// Remove a follower that can't fetch from a leader from the ISR of the leader's partitions, where enough replicas are
+    /// left. Proposed by `Sessions`, and never sent to another node.
+    RemoveFollower {
+        leader: NodeId,
+        follower: NodeId,
     },
     UnregisterBroker {
         id: NodeId,
@@ -329,6 +343,8 @@ impl Command {
                 | Command::UnregisterBroker { .. }
                 | Command::AlterIsr { .. }
                 | Command::FenceBrokers { .. }
+                | Command::DemoteBroker { .. }
+                | Command::RemoveFollower { .. }
                 | Command::YieldLeadership { .. }
                 | Command::BalanceLeaders
                 | Command::HandOverLeaders

@@ -24,7 +24,7 @@ impl ClusterState {
         for (topic, partition, entry) in self.partitions().filter(|(.., entry)| has_copy(entry, id)) {
             if !entry.has_leader() {
                 leaderless.add(&topic.name, partition.0);
-            } else if !entry.isr.contains(&id) && entry.isr.len() <= self.min_insync_replicas(topic) {
+            } else if !entry.isr.contains(&id) {
                 catching_up.add(&topic.name, partition.0);
             }
         }
@@ -106,13 +106,13 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_nobody_needs_yet_does_not_count() {
+    fn every_copy_counts_unless_a_move_is_adding_it() {
         let mut state = cluster();
         change(&mut state, |entry| (entry.isr, entry.adding) = (nodes(&[1, 2]), nodes(&[3])));
         assert_eq!(conditions(&state, 3), [], "a reassignment adds it");
         change(&mut state, |entry| (entry.isr, entry.adding) = (nodes(&[1, 2]), nodes(&[])));
         state.apply(&MetadataRecord::TopicConfigs { topic: TOPIC, configs: [].into() });
-        assert_eq!(conditions(&state, 3), [], "one in-sync replica is enough");
+        assert_eq!(conditions(&state, 3), [Condition::CatchingUp(orders())], "whatever the topic demands");
     }
 
     #[test]

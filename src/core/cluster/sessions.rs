@@ -2,14 +2,20 @@
 //! commands come out. Sessions are not replicated. A new active controller has received no heartbeats yet, so it begins
 //! a full session for every broker.
 
+mod symptoms;
+
+pub use symptoms::{StuckFetch, Symptoms};
+
 use super::command::Command;
 use super::decide::imbalanced;
 use super::entry::{BrokerEntry, BrokerFlags};
 use super::state::ClusterState;
 use ringlog_base::limits::LEADERS_MOVED_AT_ONCE_MAX;
 use ringlog_base::{BrokerEpoch, ErrorCode, NodeId};
+use ringlog_metrics::condition::DemotionReason;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use symptoms::Examiner;
 
 /// Pause between two steps in which leaders move. Clients get time to find the moved leaders before more leaders move.
 const BALANCE_PAUSE: Duration = Duration::from_secs(1);
@@ -18,13 +24,15 @@ const BALANCE_PAUSE: Duration = Duration::from_secs(1);
 pub struct SessionRules {
     /// A broker that sends no heartbeat for this long is fenced (`broker.session.timeout.ms`).
     pub timeout: Duration,
+    /// `broker.heartbeat.interval.ms`.
+    pub heartbeat_interval: Duration,
     /// Interval between checks for leaders to move back to the preferred replicas
     /// (`leader.imbalance.check.interval.seconds`); `None` if that is disabled (`auto.leader.rebalance.enable`).
     pub balance_every: Option<Duration>,
 }
 
 /// A broker's periodic message to the active controller.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Heartbeat {
     pub broker: NodeId,
     pub epoch: BrokerEpoch,
@@ -34,6 +42,8 @@ pub struct Heartbeat {
     pub wants_fence: bool,
     /// The broker asks for a controlled shutdown: it stops once other brokers lead its partitions.
     pub wants_shutdown: bool,
+    /// Ringlog 0.2 neither sends nor reads them.
+    pub symptoms: Symptoms,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,8 +53,9 @@ pub struct HeartbeatReply {
     pub fenced: bool,
     /// The broker leads nothing any more, and all active brokers know the new leaders.
     pub may_shut_down: bool,
-    /// The broker has applied the metadata at least up to its own registration.
+    /// The broker has applied the metadata at least up to its own registration, and to its last fencing or demotion.
     pub caught_up: bool,
+    pub demotion: Option<DemotionReason>,
 }
 
 /// Why the active controller fences a broker that hasn't asked to stop.
@@ -74,6 +85,10 @@ struct Session {
     proposed: Option<(BrokerFlags, Duration)>,
     /// Whether the broker was fenced when its entry was last read. A fenced broker's session has no deadline.
     fenced: bool,
+    is_demoted: bool,
+    /// The value of `ClusterState::applied` when the broker was last fenced or demoted. With older metadata, the broker
+    /// takes itself for the leader of partitions that it has lost.
+    lost_partitions_at: u64,
 }
 
 /// The sessions of all brokers. Call `handle_heartbeat` for each heartbeat, then `tick`, and call `tick` again when the
@@ -83,6 +98,7 @@ struct Session {
 pub struct Sessions {
     rules: SessionRules,
     sessions: BTreeMap<NodeId, Session>,
+    examiner: Examiner,
     next_balance: Option<Duration>,
     /// When to look again for partitions that brokers in maintenance lead.
     next_hand_over: Duration,
@@ -100,6 +116,7 @@ impl Sessions {
         let mut sessions = Sessions {
             rules,
             sessions: BTreeMap::new(),
+            examiner: Examiner::new(rules.timeout),
             next_balance,
             next_hand_over: now,
             in_maintenance: Vec::new(),
@@ -113,7 +130,7 @@ impl Sessions {
         &mut self,
         now: Duration,
         state: &ClusterState,
-        beat: Heartbeat,
+        beat: &Heartbeat,
     ) -> HeartbeatReply {
         self.update_sessions(now, state);
         let silent = HeartbeatReply {
@@ -121,11 +138,15 @@ impl Sessions {
             fenced: true,
             may_shut_down: false,
             caught_up: false,
+            demotion: None,
         };
         let Some(entry) = state.broker(beat.broker) else { return silent };
         let Some(session) = self.sessions.get_mut(&beat.broker).filter(|_| entry.epoch == beat.epoch) else {
             return HeartbeatReply { error: ErrorCode::StaleBrokerEpoch, ..silent };
         };
+        let expected =
+            if session.has_heartbeat { session.last_heartbeat + self.rules.heartbeat_interval } else { now };
+        self.examiner.observe(now, (beat.broker, beat.epoch), now.saturating_sub(expected), &beat.symptoms);
         (session.last_heartbeat, session.has_heartbeat) = (now, true);
         session.applied = session.applied.max(beat.applied);
         (session.wants_fence, session.wants_shutdown) = (beat.wants_fence, beat.wants_shutdown);
@@ -136,6 +157,7 @@ impl Sessions {
             fenced: entry.fenced,
             may_shut_down: beat.wants_shutdown && self.may_stop(state, beat.broker, entry),
             caught_up,
+            demotion: state.demotion(beat.broker),
         }
     }
 
@@ -158,6 +180,10 @@ impl Sessions {
             session.proposed = Some((wanted, now + retry_after));
             let BrokerFlags { fenced, shutting_down } = wanted;
             commands.push(Command::SetBrokerState { broker: id, epoch: entry.epoch, fenced, shutting_down });
+        }
+        // A broker that is being fenced must not be judged, or be elected in place of a demoted one.
+        if commands.is_empty() {
+            commands = self.examiner.tick(now, state, |id| self.sessions.get(&id).is_some_and(has_caught_up));
         }
         self.update_maintenance(now, state);
         commands.extend(self.hand_over(now, state));
@@ -192,6 +218,7 @@ impl Sessions {
     pub fn excuse_stall(&mut self, now: Duration, stall: Duration) {
         // Don't extend a session that expired before the stall, or its broker would be unfenced without a heartbeat.
         let began = now.saturating_sub(stall);
+        self.examiner.excuse_gaps(began);
         for session in self.sessions.values_mut().filter(|it| began < it.last_heartbeat + self.rules.timeout)
         {
             session.last_heartbeat = now.min(session.last_heartbeat + stall);
@@ -224,13 +251,19 @@ impl Sessions {
                 wants_shutdown: false,
                 leaders_moved_at: None,
                 proposed: None,
-                fenced: true,
+                fenced: false,
+                is_demoted: false,
+                lost_partitions_at: 0,
             };
             let session = self.sessions.entry(id).or_insert_with(fresh);
             if session.epoch != entry.epoch {
                 *session = fresh();
             }
-            session.fenced = entry.fenced;
+            let is_demoted = state.demotion(id).is_some();
+            if entry.fenced && !session.fenced || is_demoted && !session.is_demoted {
+                session.lost_partitions_at = state.applied();
+            }
+            (session.fenced, session.is_demoted) = (entry.fenced, is_demoted);
             if !entry.shutting_down {
                 session.leaders_moved_at = None;
             } else if session.leaders_moved_at.is_none() {
@@ -315,9 +348,10 @@ impl Sessions {
     }
 }
 
-/// Whether a broker has applied the metadata at least up to its own registration.
+/// See `HeartbeatReply::caught_up`.
 fn has_caught_up(session: &Session) -> bool {
     i64::try_from(session.applied).is_ok_and(|applied| applied >= session.epoch.0)
+        && session.applied >= session.lost_partitions_at
 }
 
 #[cfg(test)]

@@ -43,6 +43,7 @@ kinds! {
     NoFiles "no_files",
     PeerPortClosed "peer_port_closed",
     NodeDown "node_down",
+    Demoted "demoted",
     PeerUnreachable "peer_unreachable",
     Clock "clock",
     Certificate "certificate",

@@ -6,17 +6,19 @@
 //! | file | duty |
 //! |---|---|
 //! | `facts`, `finding` | the input and the output |
-//! | `nodes`, `addresses`, `storage`, `clocks` | problems of nodes |
+//! | `nodes`, `demotions`, `addresses`, `storage`, `clocks` | problems of nodes |
 //! | `disk_use` | what fills the disk of a broker |
 //! | `partitions` | adds the state of the partitions to the findings that explain it |
 //! | `clients`, `groups`, `shares`, `load` | problems of clients |
 //! | `design` | problems of the cluster's layout |
 //! | `readiness` | which conditions keep a node from being ready |
+//! | `stopping` | whether a node may stop now |
 //! | `report` | what a broker tells `ringlog doctor` |
 
 mod addresses;
 mod clients;
 mod clocks;
+mod demotions;
 mod design;
 mod disk_use;
 mod facts;
@@ -28,6 +30,7 @@ mod partitions;
 mod readiness;
 mod report;
 mod shares;
+mod stopping;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -38,6 +41,7 @@ pub use finding::{Finding, Kind, Level, names};
 pub use groups::{ABANDONED_MS, SMALL_LAG, STANDING_MS};
 pub use readiness::unready_reason;
 pub use report::{FINDINGS_PAGE, Report};
+pub use stopping::{StopVerdict, judge_stop};
 
 /// Maximum number of findings of one kind and level. More findings would hide the other kinds.
 const OF_ONE_KIND_MAX: usize = 10;
@@ -47,6 +51,7 @@ const OF_ONE_KIND_MAX: usize = 10;
 pub fn judge(facts: &Facts) -> Vec<Finding> {
     let mut found = nodes::judge(facts);
     found.extend(storage::judge(facts));
+    demotions::add(facts, &mut found);
     found.extend(clients::judge(facts));
     addresses::add(facts, &mut found);
     found.sort_by_key(|finding| finding.kind);

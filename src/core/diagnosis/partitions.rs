@@ -76,6 +76,7 @@ fn keeps_replicas_out(finding: &Finding) -> bool {
         | Kind::NoFiles
         | Kind::PeerPortClosed
         | Kind::NodeDown
+        | Kind::Demoted
         | Kind::PeerUnreachable
         | Kind::OutOfService
         | Kind::SlowDisk

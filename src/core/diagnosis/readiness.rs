@@ -21,6 +21,16 @@ pub fn unready_reason(id: i32, condition: &Condition) -> Option<(&'static str, S
             "peer_port_closed",
             "the other nodes can't connect to this broker: check the firewall, peer.listen and peer.advertised",
         ),
+        Condition::NotReached => (
+            "not_reached",
+            "not all other nodes can connect to this process yet: they may still know an old address",
+        ),
+        Condition::Demoted { broker, reason } if *broker == id => {
+            return Some((
+                "demoted",
+                format!("the active controller has demoted this broker, because {reason}"),
+            ));
+        }
         Condition::Fenced => (
             "fenced",
             "the active controller has fenced this broker: its metadata is old, its heartbeats don't arrive, or its \
@@ -39,7 +49,7 @@ pub fn unready_reason(id: i32, condition: &Condition) -> Option<(&'static str, S
             return Some(("leaderless", format!("{what}: {partitions}")));
         }
         Condition::CatchingUp(partitions) => {
-            let what = "copies on this broker are catching up, so producers would wait if another broker stopped now";
+            let what = "copies on this broker aren't in sync";
             return Some(("catching_up", format!("{what}: {partitions}")));
         }
         _ => return None,

@@ -24,6 +24,9 @@ pub struct Report {
     #[serde(default)]
     pub disks: Vec<DiskUse>,
     clocks: Clocks,
+    /// Whether the node that has made the report is demoted.
+    #[serde(default)]
+    is_demoted: bool,
     /// The node's wall clock when it finished the report.
     finished_ms: i64,
 }
@@ -34,13 +37,16 @@ impl Report {
         let addresses = facts.layout.brokers.iter().flat_map(|broker| broker.addresses.clone()).collect();
         let cluster = facts.layout.cluster.clone();
         let disks = facts.nodes.keys().filter_map(|id| DiskUse::of(facts, *id)).collect();
-        Report { findings: judge(facts), cluster, addresses, disks, clocks: Clocks::of(facts), finished_ms }
+        let findings = judge(facts);
+        let is_demoted =
+            findings.iter().any(|it| it.kind == Kind::Demoted && it.brokers == [facts.layout.node]);
+        Report { findings, cluster, addresses, disks, clocks: Clocks::of(facts), is_demoted, finished_ms }
     }
 
-    /// Whether the node knows no active controller. It may be cut off, and another node may know better.
+    /// Whether the node is demoted, or knows no active controller. It may be cut off, and another node may know better.
     #[must_use]
-    pub fn lacks_controller(&self) -> bool {
-        self.findings.iter().any(|finding| finding.kind == Kind::NoController)
+    pub fn is_doubtful(&self) -> bool {
+        self.is_demoted || self.findings.iter().any(|finding| finding.kind == Kind::NoController)
     }
 
     /// The findings, with the view of a client that has tried the brokers' addresses. `asked_ms` is the client's wall

@@ -129,6 +129,12 @@ impl ReplicaFetch {
         }
     }
 
+    /// Creates a request that a node of any version answers at once, and that ends no session.
+    #[must_use]
+    pub fn ping(replica: NodeId, shard: ShardId) -> Self {
+        Self::empty(replica, shard, -1)
+    }
+
     pub(super) fn encode(&self, w: &mut Writer) {
         w.i32(self.replica.0);
         w.u16(self.shard.0);
@@ -291,7 +297,7 @@ impl ReplicaFetchReply {
     }
 }
 
-fn put_tagged(w: &mut Writer, tag: u32, put: impl FnOnce(&mut Writer)) {
+pub(super) fn put_tagged(w: &mut Writer, tag: u32, put: impl FnOnce(&mut Writer)) {
     let written = w.tagged_field(tag, |w| {
         put(w);
         Ok(())

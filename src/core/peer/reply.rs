@@ -1,6 +1,6 @@
 //! The responses that a node sends to another.
 
-use super::fetch::ReplicaFetchReply;
+use super::fetch::{ReplicaFetchReply, put_tagged};
 use super::profile::NodeProfile;
 use super::query::{EncodedAnswer, put_answers, read_answers};
 use super::range::RangeReply;
@@ -10,10 +10,14 @@ use crate::share;
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, NodeId};
 use ringlog_cluster::{CommandOutcome, HeartbeatReply};
+use ringlog_metrics::condition::DemotionReason;
 use ringlog_security::peers::{Nonce, Proof};
 use ringlog_share::call::ShareReply;
 use ringlog_wire::collections::array;
 use ringlog_wire::{DecodeError, Reader, Str, Writer};
+
+/// The tag of `HeartbeatReply::demotion`.
+const DEMOTION_TAG: u32 = 0;
 
 /// The response to `Hello`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -122,7 +126,13 @@ impl PeerReply {
                 })
             }
             PeerReply::FetchMetadata(entries) => encode_if_controller(w, entries, encode_entries),
-            PeerReply::Heartbeat(beat) => encode_if_controller(w, beat, encode_heartbeat),
+            PeerReply::Heartbeat(beat) => {
+                encode_if_controller(w, beat, encode_heartbeat);
+                if let Ok(HeartbeatReply { demotion: Some(reason), .. }) = beat {
+                    w.uvarint(1);
+                    return put_tagged(w, DEMOTION_TAG, |w| w.string(reason.name(), true));
+                }
+            }
             PeerReply::Fetch(fetched) => return fetched.encode(w),
             PeerReply::Range(reply) => reply.encode(w),
             PeerReply::Share(replies) => share::encode_replies(replies, w),
@@ -162,7 +172,16 @@ impl PeerReply {
             PeerRequestKind::FetchMetadata => {
                 PeerReply::FetchMetadata(decode_if_controller(r, decode_entries)?)
             }
-            PeerRequestKind::Heartbeat => PeerReply::Heartbeat(decode_if_controller(r, decode_heartbeat)?),
+            PeerRequestKind::Heartbeat => {
+                let (beat, mut demotion) = (decode_if_controller(r, decode_heartbeat)?, None);
+                r.tagged_fields(|tag, r| {
+                    if tag == DEMOTION_TAG {
+                        demotion = DemotionReason::from_name(&r.string(true)?);
+                    }
+                    Ok(tag == DEMOTION_TAG)
+                })?;
+                return Ok(PeerReply::Heartbeat(beat.map(|beat| HeartbeatReply { demotion, ..beat })));
+            }
             PeerRequestKind::Fetch => return Ok(PeerReply::Fetch(ReplicaFetchReply::decode(r)?)),
             PeerRequestKind::Range => PeerReply::Range(RangeReply::decode(r)?),
             PeerRequestKind::Share => PeerReply::Share(array(r, true, share::decode_reply)?),
@@ -223,7 +242,7 @@ fn decode_entries(r: &mut Reader) -> Result<MetadataEntries, DecodeError> {
 }
 
 fn encode_heartbeat(w: &mut Writer, reply: &HeartbeatReply) {
-    let HeartbeatReply { error, fenced, may_shut_down, caught_up } = reply;
+    let HeartbeatReply { error, fenced, may_shut_down, caught_up, .. } = reply;
     w.i16(error.code());
     w.bool(*fenced);
     w.bool(*may_shut_down);
@@ -236,6 +255,7 @@ fn decode_heartbeat(r: &mut Reader) -> Result<HeartbeatReply, DecodeError> {
         fenced: r.bool()?,
         may_shut_down: r.bool()?,
         caught_up: r.bool()?,
+        demotion: None,
     })
 }
 

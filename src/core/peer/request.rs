@@ -1,6 +1,6 @@
 //! The requests that a node sends to another.
 
-use super::fetch::ReplicaFetch;
+use super::fetch::{ReplicaFetch, put_tagged};
 use super::profile::{NodeProfile, PROFILE_BYTES};
 use super::query::{Query, put_query, read_query};
 use super::range::{RANGE_WAIT_MS, RangeRead};
@@ -9,12 +9,13 @@ use crate::share;
 use bytes::Bytes;
 use ringlog_base::Call;
 use ringlog_base::{BrokerEpoch, NodeId};
-use ringlog_cluster::{Command, Heartbeat};
+use ringlog_cluster::{Command, Heartbeat, StuckFetch, Symptoms};
 use ringlog_security::Principal;
 use ringlog_security::peers::{NONCE_BYTES, Nonce, Proof};
 use ringlog_share::call::ShareRequest;
 use ringlog_wire::collections::array;
 use ringlog_wire::{DecodeError, Reader, Str, Writer};
+use std::time::Duration;
 
 /// The first request on a connection. It identifies both nodes, because the address may now belong to another node or
 /// another cluster.
@@ -233,7 +234,7 @@ impl PeerRequest {
                 w.i64(from.cast_signed());
                 w.i32(*wait_ms);
             }
-            PeerRequest::Heartbeat(beat) => encode_heartbeat(beat, w),
+            PeerRequest::Heartbeat(beat) => return encode_heartbeat(beat, w),
             PeerRequest::CallBack { broker, is_port_closed } => {
                 w.i32(broker.0);
                 w.bool(*is_port_closed);
@@ -272,7 +273,7 @@ impl PeerRequest {
                 from: r.i64()?.cast_unsigned(),
                 wait_ms: r.i32()?,
             },
-            PeerRequestKind::Heartbeat => PeerRequest::Heartbeat(decode_heartbeat(r)?),
+            PeerRequestKind::Heartbeat => return decode_heartbeat(r).map(PeerRequest::Heartbeat),
             PeerRequestKind::CallBack => {
                 PeerRequest::CallBack { broker: NodeId(r.i32()?), is_port_closed: r.bool()? }
             }
@@ -298,21 +299,46 @@ fn read_long_text(r: &mut Reader) -> Result<Str, DecodeError> {
     std::str::from_utf8(&bytes).map(Str::from).map_err(|_| DecodeError::Value)
 }
 
+/// The tag of a heartbeat's symptoms.
+const SYMPTOMS_TAG: u32 = 0;
+
 fn encode_heartbeat(beat: &Heartbeat, w: &mut Writer) {
-    let Heartbeat { broker, epoch, applied, wants_fence, wants_shutdown } = beat;
+    let Heartbeat { broker, epoch, applied, wants_fence, wants_shutdown, symptoms } = beat;
     w.i32(broker.0);
     w.i64(epoch.0);
     w.i64(applied.cast_signed());
     w.bool(*wants_fence);
     w.bool(*wants_shutdown);
+    if *symptoms == Symptoms::default() {
+        return w.no_tagged_fields();
+    }
+    w.uvarint(1);
+    put_tagged(w, SYMPTOMS_TAG, |w| {
+        w.uvarint(u32::try_from(symptoms.disk_wait.as_millis()).unwrap_or(u32::MAX));
+        w.array_len(Some(symptoms.stuck_fetches.len()), true);
+        for StuckFetch { leader, is_in_sync } in &symptoms.stuck_fetches {
+            w.i32(leader.0);
+            w.bool(*is_in_sync);
+        }
+    });
 }
 
 fn decode_heartbeat(r: &mut Reader) -> Result<Heartbeat, DecodeError> {
-    Ok(Heartbeat {
+    let mut beat = Heartbeat {
         broker: NodeId(r.i32()?),
         epoch: BrokerEpoch(r.i64()?),
         applied: r.i64()?.cast_unsigned(),
         wants_fence: r.bool()?,
         wants_shutdown: r.bool()?,
-    })
+        symptoms: Symptoms::default(),
+    };
+    r.tagged_fields(|tag, r| {
+        if tag == SYMPTOMS_TAG {
+            let disk_wait = Duration::from_millis(r.uvarint()?.into());
+            let stuck = |r: &mut Reader| Ok(StuckFetch { leader: NodeId(r.i32()?), is_in_sync: r.bool()? });
+            beat.symptoms = Symptoms { disk_wait, stuck_fetches: array(r, true, stuck)? };
+        }
+        Ok(tag == SYMPTOMS_TAG)
+    })?;
+    Ok(beat)
 }

@@ -82,6 +82,10 @@ fn requests() -> Vec<PeerRequest> {
         applied: 40,
         wants_fence: true,
         wants_shutdown: false,
+        symptoms: ringlog_cluster::Symptoms {
+            disk_wait: std::time::Duration::from_millis(2750),
+            stuck_fetches: vec![ringlog_cluster::StuckFetch { leader: NodeId(3), is_in_sync: true }],
+        },
     };
     vec![
         PeerRequest::Hello(hello(HelloCredentials::None)),
@@ -112,6 +116,7 @@ fn replies() -> Vec<PeerReply> {
         fenced: true,
         may_shut_down: false,
         caught_up: true,
+        demotion: Some(ringlog_metrics::condition::DemotionReason::Network),
     };
     let entries = MetadataEntries {
         snapshot: Some((7, Bytes::from_static(b"state"))),

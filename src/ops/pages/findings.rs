@@ -48,8 +48,10 @@ pub(crate) fn write_metrics(node: &dyn NodeHandle, text: &mut MetricsText) {
     let facts = Facts { readings, shares: shares::query(&ask), ..conditions(&ask) };
     shares::write_metrics(&facts.shares, text);
     let mut found = judge(&facts);
-    found
-        .retain(|it| it.kind != Kind::PeerPortClosed || facts.nodes.keys().any(|id| it.brokers.contains(id)));
+    found.retain(|it| {
+        !matches!(it.kind, Kind::PeerPortClosed | Kind::Demoted)
+            || facts.nodes.keys().any(|id| it.brokers.contains(id))
+    });
     let mut samples = text.family(FINDINGS);
     for (kind, name) in Kind::ALL {
         for (level, word) in [(Level::Error, "error"), (Level::Warning, "warning")] {
@@ -78,7 +80,7 @@ fn wall_ms() -> i64 {
 /// Sends a query to the shards of this node, or of all nodes.
 pub(crate) type Ask<'a> = &'a dyn Fn(&Query) -> Vec<Answer>;
 
-fn conditions(ask: Ask<'_>) -> Facts {
+pub(crate) fn conditions(ask: Ask<'_>) -> Facts {
     let before = wall_ms();
     let answers = ask(&Query::Conditions);
     let mut facts = Facts { asked_ms: (before, wall_ms()), ..Facts::default() };
@@ -93,7 +95,7 @@ fn conditions(ask: Ask<'_>) -> Facts {
 }
 
 /// This node's view of the cluster. `None` if the first shard doesn't answer.
-fn layout(node: &dyn NodeHandle) -> Option<Layout> {
+pub(crate) fn layout(node: &dyn NodeHandle) -> Option<Layout> {
     let mut topics = Vec::new();
     loop {
         let skip = topics.len();

@@ -1,7 +1,9 @@
-//! Health checks: `/health/live` and `/health/ready`.
+//! Health checks: `/health/live`, `/health/ready` and `/health/safe-to-stop`.
 
-use ringlog_diagnosis::unready_reason;
+use crate::findings;
+use ringlog_diagnosis::{StopVerdict, judge_stop, unready_reason};
 use ringlog_http::Page;
+use ringlog_metrics::condition::Condition;
 use ringlog_peer::query::{Answer, NodeHandle, Query};
 use serde_json::{Value, json};
 
@@ -10,12 +12,51 @@ pub(crate) fn live() -> Page {
     Page::json(format!("{}\n", json!({ "live": true })))
 }
 
-/// Whether clients can use this node, and whether another node may be stopped now.
+/// Whether this node does its whole part: the others reach it, and all its replicas are in sync.
 pub(crate) fn ready(node: &dyn NodeHandle) -> Page {
     let missing = missing(&node.ask(&Query::Conditions));
     let is_ready = missing.is_empty();
     let page = Page::json(format!("{}\n", json!({ "ready": is_ready, "missing": missing })));
     if is_ready { page } else { page.unavailable() }
+}
+
+/// Whether this node may stop now.
+pub(crate) fn safe_to_stop(node: &dyn NodeHandle) -> Page {
+    let StopVerdict { obstacles, unavoidable } = stop_verdict(node).unwrap_or_else(|why| StopVerdict {
+        obstacles: vec![format!("this node doesn't know the state of the cluster: {why}")],
+        unavoidable: Vec::new(),
+    });
+    let is_safe = obstacles.is_empty();
+    let page = json!({ "safe_to_stop": is_safe, "obstacles": obstacles, "unavoidable": unavoidable });
+    let page = Page::json(format!("{page}\n"));
+    if is_safe { page } else { page.unavailable() }
+}
+
+fn stop_verdict(node: &dyn NodeHandle) -> Result<StopVerdict, &'static str> {
+    let facts = findings::conditions(&|query| node.ask_cluster(query));
+    let mut layout = findings::layout(node).ok_or("it is starting, or too busy to answer")?;
+    let id = layout.node;
+    let is_out = |it: &Condition| {
+        matches!(
+            it,
+            Condition::NoController { .. }
+                | Condition::Stopping
+                | Condition::DiskHangs
+                | Condition::DiskFailed
+        )
+    };
+    let own = facts.nodes.get(&id).map_or(&[][..], Vec::as_slice);
+    if own.iter().any(|it| matches!(it, Condition::NoController { .. })) {
+        return Err("it can't reach an active controller");
+    }
+    // A node of an older version answers without its ID, so the metadata has to do.
+    let works =
+        |other: &i32| facts.nodes.get(other).map_or(facts.has_older_nodes, |all| !all.iter().any(is_out));
+    // A broker that has just failed is still in sync according to the metadata.
+    for partition in layout.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        partition.in_sync.retain(|other| *other == id || works(other));
+    }
+    Ok(judge_stop(&layout, &layout.voters.iter().copied().filter(works).collect(), id))
 }
 
 /// Lists the distinct reasons why the node isn't ready. The first shard must have answered, because only that shard
@@ -42,7 +83,6 @@ fn missing(answers: &[Answer]) -> Vec<Value> {
 mod tests {
     use super::*;
     use crate::testing::STARTING;
-    use ringlog_metrics::condition::Condition;
     use ringlog_peer::query::NodeConditions;
 
     #[test]

@@ -118,6 +118,10 @@ fn routes(pages: &Arc<Pages>, net: &NetSettings) -> Vec<Route> {
         route("/health/ready", Everybody, "whether the broker is ready, or what is missing", |pages, _| {
             Some(health::ready(&*pages.node))
         }),
+        route("/health/safe-to-stop", Everybody, "whether this node may stop now", |pages, _| {
+            Some(health::safe_to_stop(&*pages.node))
+        })
+        .shared(ACTIVITY_SHARED),
         route("/metrics", of_metrics, "metrics for Prometheus", |pages, request| {
             let format = TextFormat::for_client(request.accept);
             Some(Page::new(format.media_type(), pages.scrape.text(&*pages.node, &pages.metrics, format)))

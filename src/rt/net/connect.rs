@@ -54,7 +54,7 @@ impl RtWorld {
     ) -> Result<SocketStream, NetError> {
         let unreachable = |why: String| NetError::Unreachable(format!("{name}: {why}"));
         let addresses = self.addresses_of(name, timeout).await.map_err(unreachable)?;
-        let mut failures = Vec::new();
+        let (mut failures, mut is_refused) = (Vec::new(), true);
         for address in addresses {
             let until = self.mono() + timeout;
             match connect(self.net(), address, self.session_for_node(encryption)?, until).await {
@@ -63,12 +63,20 @@ impl RtWorld {
                     stream.shake_hands(until).await?;
                     return Ok(stream);
                 }
-                Err(error) if address.to_string() == name => failures.push(error.to_string()),
-                Err(error) => failures.push(format!("{error} at {}", address.ip())),
+                Err(error) => {
+                    is_refused &= error.kind() == std::io::ErrorKind::ConnectionRefused;
+                    let is_literal = address.to_string() == name;
+                    failures.push(if is_literal {
+                        error.to_string()
+                    } else {
+                        format!("{error} at {}", address.ip())
+                    });
+                }
             }
         }
         failures.extend(self.names().problem(name));
-        Err(unreachable(failures.join("; ")))
+        let error = if is_refused { NetError::Refused } else { NetError::Unreachable };
+        Err(error(format!("{name}: {}", failures.join("; "))))
     }
 
     fn session_for_node(&self, encryption: Encryption) -> Result<Option<TlsSession>, NetError> {

@@ -5,6 +5,7 @@ use super::{Cluster, FaultPlan, health};
 use crate::broker::{ProcessEnd, SimNode};
 use crate::net::{CLIENTS, Host};
 use std::rc::Rc;
+use std::time::Duration;
 
 /// Injects one fault. It is repaired some time later, so faults may overlap.
 pub(super) async fn inject(cluster: &Rc<Cluster>) {
@@ -28,7 +29,7 @@ pub(super) async fn inject(cluster: &Rc<Cluster>) {
         }
         8 => cut(cluster, vec![(one.host(), other.host())]),
         9 => isolate(cluster, &one),
-        10 => degrade(cluster, one.host(), other.host()),
+        10 => degrade(cluster, &one, other.host()),
         _ => cluster.network.break_connections(one.host(), other.host()),
     }
 }
@@ -55,17 +56,20 @@ fn crash_and_restart(cluster: &Rc<Cluster>, node: &Rc<SimNode>, how: ProcessEnd)
     });
 }
 
-/// Degrades the network between two hosts until fault injection ends.
-fn degrade(cluster: &Cluster, one: Host, other: Host) {
-    let (exec, network) = (&cluster.exec, &cluster.network);
-    let kind = exec.below(5);
-    tracing::info!(at = ?exec.now(), ?one, ?other, kind, "the network gets worse");
+/// Degrades a node, or its network to another host, until fault injection ends.
+fn degrade(cluster: &Cluster, node: &SimNode, other: Host) {
+    let (exec, network, one) = (&cluster.exec, &cluster.network, node.host());
+    let kind = exec.below(8);
+    tracing::info!(at = ?exec.now(), ?one, ?other, kind, "a node or its network gets worse");
     match kind {
         0 | 1 => {
             [(one, other), (other, one)].iter().for_each(|(from, to)| network.slow_down(*from, *to, true))
         }
         2 => network.limit(one, 200_000 << exec.below(5), exec.micros(0, 50_000)),
         3 => network.slow_down_lookups(one, exec.micros(500_000, 5_000_000)),
+        4 => network.lose_large_packets(one),
+        5 => node.slow_down_flushes(exec.micros(1_000, 50_000)),
+        6 if !node.has_fault() => node.pause(exec.micros(0, 3_000_000)),
         _ => network.close_port(one, true),
     }
 }
@@ -102,4 +106,5 @@ pub(super) fn stop(cluster: &Rc<Cluster>) {
     tracing::info!(at = ?cluster.exec.now(), "the faults are over");
     cluster.faults_over.set(Some(cluster.exec.now()));
     cluster.network.repair_all();
+    cluster.nodes.iter().for_each(|node| node.slow_down_flushes(Duration::ZERO));
 }

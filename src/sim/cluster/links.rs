@@ -25,13 +25,13 @@ const LAYOUT: ClusterLayout =
     ClusterLayout { brokers: 3, coordinators: 0, factor: 3, min_isr: 2, fault_plan: FaultPlan::Usual };
 
 /// The topic that gets a backlog, and the topic that stays in sync.
-const LARGE: u32 = 0;
+pub(super) const LARGE: u32 = 0;
 const SMALL: u32 = 1;
 
-const SECOND: Duration = Duration::from_secs(1);
+pub(super) const SECOND: Duration = Duration::from_secs(1);
 
 /// Runs a scenario in a healthy cluster with the default settings. The scenario gets the third broker.
-fn run(seed: u64, partitions: i32, scenario: impl AsyncFn(&Rc<Cluster>, &Rc<SimNode>)) {
+pub(super) fn run(seed: u64, partitions: i32, scenario: impl AsyncFn(&Rc<Cluster>, &Rc<SimNode>)) {
     let mut settings = ConfigLayers::default();
     settings.set("journal.bytes", "131072", ringlog_conf::ValueSource::Flag("the run".to_owned()));
     run_with_settings(&Exec::new(seed), LAYOUT, &settings, async |cluster| {
@@ -46,7 +46,12 @@ fn run(seed: u64, partitions: i32, scenario: impl AsyncFn(&Rc<Cluster>, &Rc<SimN
 }
 
 /// Writes batches with acks=all. Returns their size.
-async fn write(cluster: &Rc<Cluster>, place: SimPartition, batches: usize, value_bytes: usize) -> u64 {
+pub(super) async fn write(
+    cluster: &Rc<Cluster>,
+    place: SimPartition,
+    batches: usize,
+    value_bytes: usize,
+) -> u64 {
     let value = vec![7; value_bytes];
     let batch =
         BatchBuilder::new(Codec::None, 1_767_225_600_000).record(1_767_225_600_000, None, Some(&value));
@@ -83,7 +88,7 @@ async fn miss(
 }
 
 /// Whether all replicas of a topic are in sync, according to the first broker's metadata.
-async fn is_in_sync(cluster: &Rc<Cluster>, topic: u32) -> bool {
+pub(super) async fn is_in_sync(cluster: &Rc<Cluster>, topic: u32) -> bool {
     let client = Router::new(cluster.clone()).node(1).expect("it serves");
     describe(&client, topic).await.is_some_and(|all| all.iter().all(|it| it.isr_nodes.len() == 3))
 }
@@ -187,7 +192,7 @@ async fn set(cluster: &Cluster, target: ConfigTarget, name: &str, value: &str) {
     cluster.nodes[0].first_shard().expect("it serves").command(Command::EditConfigs { target, edits }).await;
 }
 
-fn is_ready(node: &SimNode) -> bool {
+pub(super) fn is_ready(node: &SimNode) -> bool {
     node.first_shard().is_some_and(|shard| shard.service_conditions().is_empty())
 }
 

@@ -11,6 +11,8 @@ mod faults;
 mod followers;
 #[cfg(test)]
 mod full_disks;
+#[cfg(test)]
+mod half_broken;
 mod hanging_disks;
 mod health;
 mod invariants;

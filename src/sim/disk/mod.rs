@@ -38,8 +38,9 @@ struct Shared {
     scope: FlushScope,
     /// The injected fault, and the number of operations that still succeed before it.
     fault: Cell<Option<(u64, DiskFault)>>,
-    /// How much longer than usual a read takes.
+    /// How much longer than usual a read and a flush take.
     read_delay: Cell<Duration>,
+    flush_delay: Cell<Duration>,
     /// Notified when an operation begins to hang.
     hang: Notify,
     is_hanging: Cell<bool>,
@@ -81,6 +82,7 @@ impl Disk {
             scope,
             fault: Cell::new(None),
             read_delay: Cell::default(),
+            flush_delay: Cell::default(),
             hang: Notify::default(),
             is_hanging: Cell::new(false),
             read_bytes: Cell::new(0),
@@ -91,6 +93,10 @@ impl Disk {
 
     pub fn slow_down_reads(&self, delay: Duration) {
         self.0.read_delay.set(delay);
+    }
+
+    pub fn slow_down_flushes(&self, delay: Duration) {
+        self.0.flush_delay.set(delay);
     }
 
     /// Ends the process that uses the disk.
@@ -297,6 +303,9 @@ pub struct DiskFile {
 impl DiskFile {
     /// Flushes this file only. `only` limits the flush to a range of blocks.
     async fn flush(&self, only: Option<Range<u64>>) -> Result<(), IoError> {
+        if !self.disk.0.flush_delay.get().is_zero() {
+            self.disk.0.exec.sleep(self.disk.0.flush_delay.get()).await;
+        }
         let shared = &self.disk.0;
         let mut covered = shared.state.borrow_mut().begin_flush(self.inode);
         if let Some(only) = only {

@@ -73,7 +73,6 @@ impl Machine {
         let conf = StoreConf {
             journal_bytes: 512 << 10,
             tail_cache_bytes: 64 << 10,
-            hang_timeout: Duration::from_secs(2),
             scrub_bytes_per_second: 10 << 20,
             ..StoreConf::standalone(LOG_DIR.into())
         };

@@ -166,7 +166,11 @@ impl LogOwner for Model {
             StoreEvent::Stalled { newly, .. } => trouble.extend(newly.iter().map(|_| "stalled")),
             StoreEvent::Resumed(_) => trouble.push("resumed"),
             StoreEvent::DirFailed => trouble.push("failed"),
-            StoreEvent::DiskHangs(hangs) => trouble.push(if hangs { "hangs" } else { "works" }),
+            StoreEvent::DiskWaits(wait) => match (wait.as_millis(), trouble.last()) {
+                (2000, _) => trouble.push("hangs"),
+                (0, Some(&"hangs")) => trouble.push("works"),
+                _ => {}
+            },
             StoreEvent::Space { .. } | StoreEvent::MayOpen(_) => {}
             event => panic!("unexpected: {event:?}"),
         }

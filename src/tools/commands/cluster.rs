@@ -9,6 +9,7 @@ use super::placement::{self, Drain, Forget, Move, MoveFlags, Moves};
 use super::position::time_text;
 use super::report::{Cell, Report, Table};
 use super::session::{BrokerFlags, Session};
+use super::stopping::{self, SafeToStop};
 use super::version::{self, Version};
 use super::voters::{self, Voters};
 use clap::Subcommand;
@@ -49,10 +50,15 @@ pub enum ClusterCommand {
     Voters(Voters),
     /// Show the cluster's metadata.version and the versions that the brokers speak, or raise it after an upgrade.
     Version(Version),
+    /// Say whether a node may stop now: the quorum keeps its majority, and every partition its min.insync.replicas.
+    ///
+    /// The exit status is 0 if it may, and 1 otherwise. Harm that no waiting avoids, as with a topic that has one replica,
+    /// is listed but is no obstacle.
+    SafeToStop(SafeToStop),
     /// Move leadership away from a broker for maintenance.
     ///
     /// The broker stays in sync, so nothing has to be copied afterwards. It leads no partitions until the mode is
-    /// turned off, even after a restart.
+    /// turned off, even after a restart. `on` changes nothing unless the broker is safe to stop.
     Maintenance(Maintenance),
     /// Move all replicas away from brokers, for example before they are removed.
     Drain(Drain),
@@ -78,6 +84,7 @@ impl ClusterCommand {
             | ClusterCommand::Disks { brokers: flags, .. }
             | ClusterCommand::Quorum(flags) => flags,
             ClusterCommand::Version(command) => &command.brokers,
+            ClusterCommand::SafeToStop(command) => &command.brokers,
             ClusterCommand::Maintenance(command) => &command.brokers,
             ClusterCommand::Drain(command) => &command.flags.brokers,
             ClusterCommand::Balance(flags) => &flags.brokers,
@@ -97,6 +104,7 @@ pub(crate) async fn run(session: &mut Session, command: &ClusterCommand) -> Resu
         ClusterCommand::Disks { admin, .. } => disks(session, admin).await,
         ClusterCommand::Quorum(_) => quorum(session).await,
         ClusterCommand::Version(command) => version::run(session, command).await,
+        ClusterCommand::SafeToStop(command) => stopping::run(session, command).await,
         ClusterCommand::Maintenance(command) => maintenance::run(session, command).await,
         ClusterCommand::Drain(command) => placement::drain(session, command).await,
         ClusterCommand::Balance(flags) => placement::balance(session, flags).await,

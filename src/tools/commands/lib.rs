@@ -12,6 +12,7 @@
 //! | `activity` | what Ringlog brokers say about their clients, which `top` reads |
 //! | `placement` | where replicas are: draining brokers, balancing, and more or fewer replicas |
 //! | `maintenance` | lets other brokers lead while somebody works on one |
+//! | `stopping` | whether a node may stop now |
 //! | `version` | shows and raises `metadata.version` |
 //! | `log` | shows and verifies the files of a stopped broker |
 //! | `target`, `context` | which cluster a command is for |
@@ -47,6 +48,7 @@ mod report;
 mod retention;
 mod session;
 mod settings;
+mod stopping;
 mod target;
 pub mod top;
 pub mod topic;

@@ -31,6 +31,9 @@ pub struct Maintenance {
     /// ID of the broker.
     #[arg(value_name = "BROKER")]
     id: i32,
+    /// Turn the mode on even if the broker isn't safe to stop, for example to relieve it.
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     pub(crate) brokers: BrokerFlags,
 }
@@ -41,6 +44,17 @@ pub(crate) async fn run(session: &mut Session, command: &Maintenance) -> Result<
         let why =
             format!("broker {id} has no maintenance mode; it needs Ringlog, in this version or a newer one");
         return Err(ClientError::Missing { what: "broker", why });
+    }
+    if command.switch == Switch::On && !command.force {
+        let obstacles = super::stopping::judge(session, id).await?.obstacles;
+        if !obstacles.is_empty() {
+            let why = format!(
+                "broker {id} must not stop now: {}. Wait with `ringlog cluster safe-to-stop {id} --wait 10m`, or only \
+                 move the leaders with --force",
+                obstacles.join("; ")
+            );
+            return Err(ClientError::Missing { what: "nothing was changed", why });
+        }
     }
     set(session, id, command.switch).await?;
     if command.switch == Switch::Off {

@@ -299,7 +299,10 @@ impl<B: BrokerRuntime, M: CoordinatorMachine> CoordinatorHost<B, M> {
     /// Checks whether an operation can be executed now. Returns the author of the records that it appends.
     fn admit(&self, key: TopicPartition, op: &M::Op) -> Result<Author, ErrorCode> {
         let error = match self.state.borrow().unavailable_error(key) {
-            None if !M::only_reads(op) => self.log.append_error(key),
+            // A member whose heartbeats succeeded here wouldn't look for the coordinator that has taken over.
+            None => {
+                self.log.append_error(key).filter(|it| *it == ErrorCode::NotCoordinator || !M::only_reads(op))
+            }
             error => error,
         };
         let author = M::author(op);

@@ -1,21 +1,35 @@
-//! Tracks whether this broker's disks and its port for other nodes work. If they don't, other brokers have to lead its
-//! partitions.
+//! Tracks whether this broker's disks and its connections to other nodes work. Its heartbeats report that, so that other
+//! brokers take over its partitions.
 
 use super::Metadata;
+use super::contact::Contact;
 use crate::BrokerRuntime;
 use ringlog_base::ShardId;
 use ringlog_base::notify::Notify;
+use ringlog_cluster::{StuckFetch, Symptoms};
 use ringlog_io::World;
 use ringlog_metrics::condition::Condition;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-/// What the shards have reported about their disks. Only the first shard receives these reports.
+/// A stuck fetch is forgotten after this time. A connection that gets stuck again is reported again within it.
+const STUCK_MEMORY: Duration = Duration::from_secs(3);
+
+/// A heartbeat must fit into a small packet, because large ones may be what the network loses.
+const STUCK_FETCHES_MAX: usize = 64;
+
+/// What the shards have reported about their work. Only the first shard receives these reports.
 #[derive(Default)]
 pub(super) struct Health {
     log_dir_failed: Cell<bool>,
-    /// Shards whose disk makes no progress although there is work for it.
-    hanging: RefCell<BTreeSet<ShardId>>,
+    /// For how long each shard's records have waited for the disk.
+    disk_waits: RefCell<BTreeMap<ShardId, Duration>>,
+    /// Whether a shard has waited for `replica.lag.time.max.ms`.
+    disk_hangs: Cell<bool>,
+    /// When each stuck fetch was last reported.
+    stuck_fetches: RefCell<BTreeMap<(StuckFetch, ShardId), Duration>>,
+    pub(super) contact: RefCell<Contact>,
     /// The other nodes can't connect to this broker.
     pub(super) is_port_closed: Cell<bool>,
     /// Notified when the log directory has failed.
@@ -29,22 +43,54 @@ impl Health {
         self.failed.notify();
     }
 
-    pub(super) fn set_hanging(&self, shard: ShardId, hangs: bool) {
-        let mut hanging = self.hanging.borrow_mut();
-        if hangs {
-            hanging.insert(shard);
-        } else {
-            hanging.remove(&shard);
+    /// After `wait_max` the broker gives up even the partitions that no other broker can take.
+    pub(super) fn set_disk_wait(&self, shard: ShardId, wait: Duration, wait_max: Duration) {
+        self.disk_waits.borrow_mut().insert(shard, wait);
+        let stalled_for = self.disk_wait();
+        match (self.disk_hangs.replace(stalled_for > wait_max), stalled_for > wait_max) {
+            (false, true) => {
+                tracing::error!(
+                    ?stalled_for,
+                    "the disk hangs: asking for other leaders of this broker's partitions"
+                );
+            }
+            (true, false) => tracing::info!("the disk works again"),
+            _ => {}
         }
     }
 
-    pub(super) fn disk_hangs(&self) -> bool {
-        !self.hanging.borrow().is_empty()
+    fn disk_wait(&self) -> Duration {
+        self.disk_waits.borrow().values().copied().max().unwrap_or_default()
     }
 
-    pub(super) fn conditions(&self) -> Vec<Condition> {
+    pub(super) fn disk_hangs(&self) -> bool {
+        self.disk_hangs.get()
+    }
+
+    /// `at` is the time at which the fetch is stuck; `None` if it has resumed.
+    pub(super) fn set_stuck(&self, shard: ShardId, fetch: StuckFetch, at: Option<Duration>) {
+        let mut all = self.stuck_fetches.borrow_mut();
+        match at {
+            Some(at) => all.insert((fetch, shard), at),
+            None => all.remove(&(fetch, shard)),
+        };
+    }
+
+    pub(super) fn symptoms(&self, now: Duration) -> Symptoms {
+        let mut all = self.stuck_fetches.borrow_mut();
+        all.retain(|_, at| now < *at + STUCK_MEMORY);
+        let stuck: BTreeSet<StuckFetch> = all.keys().map(|(fetch, _)| *fetch).collect();
+        Symptoms {
+            disk_wait: self.disk_wait(),
+            stuck_fetches: stuck.into_iter().take(STUCK_FETCHES_MAX).collect(),
+        }
+    }
+
+    pub(super) fn conditions(&self, now: Duration) -> Vec<Condition> {
         let failed = self.log_dir_failed.get().then_some(Condition::DiskFailed);
-        failed.into_iter().chain(self.disk_hangs().then_some(Condition::DiskHangs)).collect()
+        let stuck = self.symptoms(now).stuck_fetches.into_iter();
+        let stuck = stuck.map(|fetch| Condition::FetchesStuck { leader: fetch.leader.0 });
+        failed.into_iter().chain(self.disk_hangs().then_some(Condition::DiskHangs)).chain(stuck).collect()
     }
 
     /// Whether the broker asks to be fenced (`Heartbeat::wants_fence`), so that others lead its partitions.

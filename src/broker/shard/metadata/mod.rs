@@ -3,10 +3,11 @@
 //! Every shard has a copy of the metadata and applies committed changes to it (`apply`). The changes come from the
 //! metadata quorum. This node's part in the quorum runs on the first shard (`quorum`). The first shard also registers
 //! the broker (`registration`), with the epoch that belongs to its disk (`broker_epoch`), and reports whether the broker
-//! can lead partitions (`health`, `shutdown`). `logging` writes what a person on call should know.
+//! can lead partitions (`health`, `contact`, `shutdown`). `logging` writes what a person on call should know.
 
 mod apply;
 mod broker_epoch;
+mod contact;
 mod health;
 mod logging;
 mod quorum;
@@ -14,7 +15,7 @@ mod registration;
 mod shutdown;
 
 use super::BrokerRuntime;
-use super::message::ToMetadata;
+use super::message::{ToMetadata, ToPartitions};
 use super::node::NodeContext;
 use super::outbox::Outbox;
 use super::view::MetadataWriter;
@@ -93,20 +94,26 @@ impl<B: BrokerRuntime> Metadata<B> {
         let (Some(quorum), Some(lifecycle)) = (&self.quorum, &self.lifecycle) else { return Ok(()) };
         quorum.start().await?;
         self.node.world().spawn(lifecycle.clone().registration_task());
+        if self.logger.is_some() && self.node.conf().cluster.roles.broker {
+            self.node.world().spawn(self.clone().contact_task());
+        }
         quorum.settled().await
     }
 
     /// What keeps this node from its part in the cluster. Only the first shard knows all of it.
     pub(super) fn conditions(&self) -> Vec<Condition> {
-        let (mut found, mut silent) = (self.health.conditions(), Vec::new());
-        match self.obstacle(self.node.world().mono()) {
+        let (now, contact) = (self.node.world().mono(), self.health.contact.borrow());
+        let (mut found, mut silent) = (self.health.conditions(now), Vec::new());
+        match self.obstacle(now) {
             Some(Obstacle::NoController { silent: ids, .. }) => silent.extend(ids.iter().map(|id| id.0)),
             Some(Obstacle::Unregistered(why)) => found.push(Condition::NotRegistered { why }),
             None => {}
         }
-        if self.node.view().controller().is_none() {
+        if self.node.view().controller().is_none() || contact.is_cut_off() {
             found.push(Condition::NoController { silent });
         }
+        found
+            .extend(contact.demotion().map(|reason| Condition::Demoted { broker: self.node.id().0, reason }));
         found
     }
 
@@ -132,7 +139,16 @@ impl<B: BrokerRuntime> Metadata<B> {
             }
             ToMetadata::HandedOver => self.shutdown.complete(),
             ToMetadata::LogDirFailed => self.health.log_dir_failed(),
-            ToMetadata::DiskHangs { shard, hangs } => self.health.set_hanging(shard, hangs),
+            ToMetadata::DiskWaits { shard, wait } => {
+                self.health.set_disk_wait(shard, wait, self.node.conf().cluster.replica_lag_max);
+            }
+            ToMetadata::FetchStuck { shard, fetch, is_stuck } => {
+                self.health.set_stuck(shard, fetch, is_stuck.then(|| self.node.world().mono()));
+            }
+            ToMetadata::Withdraw(withdrawal) => {
+                self.view.set_withdrawal(*withdrawal);
+                out.send_local(ToPartitions::WithdrawalChanged);
+            }
             ToMetadata::Propose { from, commands } => self.quorum().propose(from, commands),
             ToMetadata::Applied { shard, index, records } => {
                 self.quorum().shard_applied(shard, index, records, out);

@@ -201,18 +201,21 @@ impl<B: BrokerRuntime> BrokerLifecycle<B> {
 
     /// Sends a heartbeat, and waits until the next one is due. Returns false if the broker has to register again.
     async fn keep_session(&self, epoch: BrokerEpoch) -> bool {
+        let wants_shutdown = self.shutdown.is_requested();
         let heartbeat = Heartbeat {
             broker: self.node.id(),
             epoch,
             applied: self.quorum.records_applied(),
             wants_fence: self.health.wants_fence(),
-            wants_shutdown: self.shutdown.is_requested(),
+            wants_shutdown,
+            symptoms: self.health.symptoms(self.node.world().mono()),
         };
+        self.health.contact.borrow_mut().note_sent();
         let Some(reply) = self.quorum.send_heartbeat(heartbeat).await else {
             self.quorum.wait_for_role_change(RETRY).await;
             return true;
         };
-
+        self.health.contact.borrow_mut().note_answered(&reply);
         if reply.error != ErrorCode::None {
             tracing::warn!(error = ?reply.error, "this broker has to register again");
             return false;
@@ -221,8 +224,8 @@ impl<B: BrokerRuntime> BrokerLifecycle<B> {
             self.shutdown.complete();
         }
         let pause = self.node.conf().cluster.heartbeat_interval;
-        // A broker that is catching up, fenced or shutting down sends its next heartbeat sooner.
-        if !reply.caught_up || reply.fenced || heartbeat.wants_shutdown {
+        // A broker that is fenced or shutting down sends its next heartbeat sooner.
+        if reply.fenced || wants_shutdown {
             self.node.world().sleep(pause.min(RETRY)).await;
         } else {
             or(self.node.world().sleep(pause), self.shutdown.requested()).await;

@@ -174,6 +174,7 @@ impl<B: BrokerRuntime> Partitions<B> {
                 self.node.world().spawn(MetadataApplier::new(self.clone()).apply(from, scope))
             }
             ToPartitions::MetadataApplied => self.handle_early_calls(out),
+            ToPartitions::WithdrawalChanged => self.node.world().spawn(roles::review_leaders(self.clone())),
             ToPartitions::FetchPositions { from, partitions } => {
                 out.answer(from, self.fetch_positions(&partitions))
             }

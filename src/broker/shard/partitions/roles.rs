@@ -7,17 +7,20 @@ use super::Partitions;
 use super::effects::PendingEffects;
 use crate::BrokerRuntime;
 use crate::message::{IsrDecision, ToCoordinators, ToReplication, ToShares};
+use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use ringlog_base::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicPartition};
-use ringlog_cluster::{ClusterState, MetadataVersion, NO_LEADER, PartitionEntry};
-use ringlog_io::World;
+use ringlog_cluster::{MetadataVersion, NO_LEADER, PartitionEntry, Topic};
+use ringlog_io::{TimeSlice, World};
 use ringlog_metrics::ReplicaCounts;
 use ringlog_replica::{AssignedReplica, Assignment, ReplicaEvent};
 use ringlog_storage::LogState;
+use std::rc::Rc;
 
-/// Converts a partition's metadata to the input of the replica's state machine. `state` always includes the
-/// registration of this process.
-fn assignment(state: &ClusterState, entry: &PartitionEntry) -> Assignment {
+/// Converts a partition's metadata to the input of the replica's state machine. The metadata always includes
+/// the registration of this process.
+fn assignment<B: BrokerRuntime>(node: &NodeContext<B>, topic: &Topic, entry: &PartitionEntry) -> Assignment {
+    let state = node.view().read();
     let member = |id: &NodeId| {
         let broker = state.broker(*id);
         let broker_epoch = broker.map_or(BrokerEpoch(-1), |broker| broker.epoch);
@@ -33,6 +36,30 @@ fn assignment(state: &ClusterState, entry: &PartitionEntry) -> Assignment {
         unclean_epoch: entry.unclean_epoch,
         allows_successors: state.metadata_version() >= MetadataVersion::V2,
         registered: true,
+        barred: entry.replicas.iter().copied().filter(|id| state.is_barred(topic, entry, *id)).collect(),
+        is_withdrawn: node.view().withdrawal().successor(entry).is_some(),
+        was_stopped_cleanly: node.clean_epoch().is_some(),
+    }
+}
+
+/// Lets the leaders on this shard stop or resume serving, as the broker's `Withdrawal` demands.
+pub(super) async fn review_leaders<B: BrokerRuntime>(partitions: Rc<Partitions<B>>) {
+    let (node, slice) = (&partitions.node, TimeSlice::begin(partitions.node.world()));
+    let is_serving = |key| partitions.with_replica(key, |it| it.replica.is_serving()) == Some(true);
+    let keys: Vec<TopicPartition> = partitions.table.borrow().partitions.keys().copied().collect();
+    for key in keys {
+        slice.yield_if_over(node.world()).await;
+        let was_serving = is_serving(key);
+        if partitions.leads(key).is_some() {
+            partitions.assign(key);
+        }
+        if was_serving && !is_serving(key) {
+            // The coordinators keep their state: within one leader epoch, loading it again would miss uncommitted records.
+            let mut out = node.outbox();
+            out.send_local(ToCoordinators::Stalled(vec![key]));
+            out.send_local(ToShares::Resigned(vec![key]));
+            node.route(out);
+        }
     }
 }
 
@@ -73,8 +100,8 @@ impl<B: BrokerRuntime> Partitions<B> {
     pub(super) fn assign(&self, key: TopicPartition) {
         let found = {
             let view = self.node.view().read();
-            let name = view.topic_by_id(key.topic).map(|topic| topic.name.clone());
-            name.zip(view.partition(key).map(|entry| assignment(&view, entry)))
+            let found = view.topic_by_id(key.topic).zip(view.partition(key));
+            found.map(|(topic, entry)| (topic.name.clone(), assignment(&self.node, topic, entry)))
         };
         let Some((topic, assignment)) = found else { return };
         tracing::debug!(node = self.node.id().0, partition = %key, ?assignment, "assigning a replica");

@@ -28,8 +28,6 @@ pub(super) fn new_store<B: BrokerRuntime>(node: &NodeContext<B>) -> LogStore<B::
         append_bytes: broker.memory.append_bytes,
         erase_within: broker.journal_erase_within,
         commit_delay: broker.durability.commit_delay(),
-        // If the disk hangs for longer than a follower may lag, other brokers have to lead the partitions of this one.
-        hang_timeout: broker.cluster.replica_lag_max,
         retention_check_interval: broker.log.retention_check_interval,
         cleaner_backoff: broker.log.cleaner_backoff,
         cleaner_map_bytes: broker.memory.compaction_bytes,
@@ -72,9 +70,9 @@ impl<B: BrokerRuntime> LogOwner for Partitions<B> {
                 self.handle_failed_repair(log, error, earlier)
             }
             StoreEvent::MayOpen(log) => self.request_reopen(log),
-            StoreEvent::DiskHangs(hangs) => {
+            StoreEvent::DiskWaits(wait) => {
                 let mut out = self.node.outbox();
-                out.send(FIRST_SHARD, ToMetadata::DiskHangs { shard: self.node.shard_id(), hangs });
+                out.send(FIRST_SHARD, ToMetadata::DiskWaits { shard: self.node.shard_id(), wait });
                 self.node.route(out);
             }
             StoreEvent::Space { total_bytes, usable_bytes } => {

@@ -8,7 +8,7 @@ use crate::{BrokerRuntime, FIRST_SHARD};
 use futures_lite::future::or;
 use ringlog_base::NodeId;
 use ringlog_base::limits::{DECODED_BYTES_MAX, FRAME_BYTES_MAX};
-use ringlog_cluster::BrokerEntry;
+use ringlog_cluster::{BrokerEntry, StuckFetch};
 use ringlog_io::{Encryption, FrameReader, FrameWriter, NetError, Stream, World};
 use ringlog_peer::{
     Hello, HelloCredentials, HelloReply, NodeProfile, PeerReply, PeerRequest, PeerRequestKind, ReplicaFetch,
@@ -35,8 +35,9 @@ const STALL_GRACE: Duration = Duration::from_millis(50);
 /// Interval between liveness checks of the connection while a fetch response is late.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The value of `ReplicaFetch::lane` that marks a fetch as a ping.
-const PING_LANE: i8 = -1;
+/// The fetches from a leader are reported as stuck if no byte has arrived, or no connection could be opened, for this long.
+/// TCP pauses as long only after it has lost the same segment three times.
+const STUCK: Duration = Duration::from_secs(2);
 
 /// A connection is closed if replies are due and nothing has arrived for this long.
 const SILENCE: Duration = Duration::from_secs(3);
@@ -125,7 +126,9 @@ impl<B: BrokerRuntime> Peers<B> {
             let call = begun?;
             let result = match kind {
                 PeerRequestKind::Heartbeat => peers.result_within(&call, timeout).await,
-                PeerRequestKind::Fetch => peers.fetch_result(&link, &call, now + delay, timeout).await,
+                PeerRequestKind::Fetch => {
+                    peers.fetch_result((to, lane), &link, &call, now + delay, timeout).await
+                }
                 _ => peers.result_while_receiving(&link, &call, timeout + delay).await,
             };
             result.unwrap_or_else(|| {
@@ -183,6 +186,7 @@ impl<B: BrokerRuntime> Peers<B> {
     /// connection is pinged.
     async fn fetch_result(
         &self,
+        (to, lane): (NodeId, PeerLane),
         link: &PeerLink,
         call: &Call,
         due: Duration,
@@ -190,16 +194,20 @@ impl<B: BrokerRuntime> Peers<B> {
     ) -> Option<CallResult> {
         let world = self.node.world();
         let mut wait = due.saturating_sub(world.turn_start()) + PING_INTERVAL;
+        let (mut has_pinged, mut was_stuck) = (false, false);
         loop {
-            if let Some(result) = self.result_within(call, wait).await {
-                return Some(result);
-            }
+            let result = self.result_within(call, wait).await;
             let now = world.mono();
             let silence = now.saturating_sub(link.heard_at().max(due));
-            if silence >= silence_max {
-                return None;
+            let is_stuck = has_pinged && silence >= STUCK;
+            if is_stuck || was_stuck && !matches!(result, Some(Err(_))) {
+                self.report_stuck(to, lane, is_stuck);
             }
-            if silence >= PING_INTERVAL {
+            if result.is_some() || silence >= silence_max {
+                return result;
+            }
+            (has_pinged, was_stuck) = (silence >= PING_INTERVAL, is_stuck);
+            if has_pinged {
                 // The result is ignored: any reply shows that the link is alive, and a failed ping leaves it silent.
                 let _ = link.begin(&self.ping(), now);
             }
@@ -207,9 +215,18 @@ impl<B: BrokerRuntime> Peers<B> {
         }
     }
 
-    /// A request that a node of any version answers at once.
+    /// Tells the first shard whether the fetches from a leader are stuck. Lanes without fetches are ignored.
+    fn report_stuck(&self, leader: NodeId, lane: PeerLane, is_stuck: bool) {
+        if matches!(lane, PeerLane::Replication | PeerLane::CatchUp) {
+            let (shard, mut out) = (self.node.shard_id(), self.node.outbox());
+            let fetch = StuckFetch { leader, is_in_sync: lane == PeerLane::Replication };
+            out.send(FIRST_SHARD, ToMetadata::FetchStuck { shard, fetch, is_stuck });
+            self.node.route(out);
+        }
+    }
+
     pub(super) fn ping(&self) -> PeerRequest {
-        PeerRequest::Fetch(ReplicaFetch::empty(self.node.id(), self.node.shard_id(), PING_LANE))
+        PeerRequest::Fetch(ReplicaFetch::ping(self.node.id(), self.node.shard_id()))
     }
 
     /// Returns the state of the connection to a node for one kind of traffic, and creates it on first use.
@@ -227,12 +244,13 @@ impl<B: BrokerRuntime> Peers<B> {
     /// Keeps a connection open while there are calls.
     async fn link_task(self: Rc<Self>, to: NodeId, lane: PeerLane, link: Rc<PeerLink>) {
         let mut backoff = Backoff::default();
-        let mut failed = false;
+        // The times of the first and the last of the attempts that have failed in a row.
+        let mut failed: Option<(Duration, Duration)> = None;
         loop {
             link.wait_for_call().await;
             let error = match self.connect(to).await {
                 Ok((reader, writer)) => {
-                    if std::mem::take(&mut failed) {
+                    if failed.take().is_some() {
                         self.report_attempt(to, Ok(()));
                     }
                     backoff.reset();
@@ -242,7 +260,13 @@ impl<B: BrokerRuntime> Peers<B> {
                 }
                 Err((error, why)) => {
                     tracing::debug!(node = %to, ?lane, why, "another node can't be reached");
-                    failed = true;
+                    let now = self.node.world().mono();
+                    let since =
+                        failed.filter(|(_, last)| now < *last + STUCK).map_or(now, |(first, _)| first);
+                    failed = Some((since, now));
+                    if now >= since + STUCK {
+                        self.report_stuck(to, lane, true);
+                    }
                     if self.is_expected(to) {
                         self.report_attempt(to, Err(why));
                     }
@@ -292,6 +316,7 @@ impl<B: BrokerRuntime> Peers<B> {
             ConnectError::Net(error @ NetError::Unreachable(_)) => {
                 (PeerError::Unreachable, error.to_string())
             }
+            ConnectError::Net(error @ NetError::Refused(_)) => (PeerError::Refused, error.to_string()),
             error => (PeerError::Unreachable, format!("{address}: {error}")),
         })
     }

@@ -35,8 +35,8 @@ pub(super) struct PeerLink {
     outgoing: RefCell<VecDeque<(i32, Vec<Bytes>)>>,
     waiting: RefCell<BTreeMap<i32, Rc<Call>>>,
     next: Cell<i32>,
-    /// Until this time calls fail at once, and no connection is attempted.
-    failing_until: Cell<Option<Duration>>,
+    /// Until this time calls fail at once with this error, and no connection is attempted.
+    failing_until: Cell<Option<(Duration, PeerError)>>,
     /// When the last frame arrived, or the first of the waiting calls began.
     last_frame_at: Cell<Duration>,
     /// When a part of a large frame last arrived. The connection's reader sets it.
@@ -53,8 +53,8 @@ impl PeerLink {
     /// # Errors
     /// The connection broke a moment ago, or too many calls are waiting.
     pub(super) fn begin(&self, request: &PeerRequest, now: Duration) -> Result<Rc<Call>, PeerError> {
-        if self.failing_until.get().is_some_and(|until| now < until) {
-            return Err(PeerError::Unreachable);
+        if let Some((_, error)) = self.failing_until.get().filter(|(until, _)| now < *until) {
+            return Err(error);
         }
         let mut waiting = self.waiting.borrow_mut();
         if waiting.len() >= PEER_CALLS_MAX {
@@ -137,7 +137,7 @@ impl PeerLink {
 
     /// Fails all waiting calls because there is no connection. New calls fail too, until `until`.
     pub(super) fn fail_until(&self, until: Duration, error: PeerError) {
-        self.failing_until.set(Some(until));
+        self.failing_until.set(Some((until, error)));
         self.is_closing.set(false);
         self.outgoing.borrow_mut().clear();
         let waiting = std::mem::take(&mut *self.waiting.borrow_mut());

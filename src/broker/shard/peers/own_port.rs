@@ -4,6 +4,9 @@
 //! partitions that no follower can fetch. The broker therefore tests its own port. Every request that arrives proves
 //! that the port is open. If none arrives for a while, the broker asks some other nodes to call it. Two of them have to
 //! fail, so one node with a broken network can't put a healthy broker out of service.
+//!
+//! A process that has just started isn't ready before the other nodes have called it back, because they may still know the
+//! address of its predecessor.
 
 use super::Peers;
 use crate::message::{PeerError, PeerLane, ToMetadata, ToPeers};
@@ -25,6 +28,9 @@ const QUIET: Duration = Duration::from_secs(2);
 /// Time between two checks.
 const PAUSE: Duration = Duration::from_secs(1);
 
+/// Time between two attempts of a new process to be called back.
+const INTRODUCTION_PAUSE: Duration = Duration::from_millis(250);
+
 /// A shard reports incoming requests to the first shard at most this often.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -43,6 +49,8 @@ const MEMORY: Duration = Duration::from_secs(15);
 pub(super) struct Ports {
     /// The state of this broker's own port. Only the first shard uses it.
     own: RefCell<OwnPort>,
+    /// Whether this process still waits for the other nodes to call it back for the first time.
+    is_new: Cell<bool>,
     /// When this shard may next report an incoming request to the first shard.
     report_from: Cell<Duration>,
     /// Brokers that have reported their peer port as unreachable, each with the time of the report.
@@ -85,7 +93,29 @@ impl<B: BrokerRuntime> Peers<B> {
         let cluster = &self.node.conf().cluster;
         if self.node.is_first() && cluster.has_peers() && cluster.roles.broker {
             self.ports.own.borrow_mut().note_reached(self.node.world().mono());
+            self.ports.is_new.set(true);
             self.node.world().spawn(self.clone().own_port_task());
+            self.node.world().spawn(self.clone().introduction_task());
+        }
+    }
+
+    /// Whether the other nodes have been able to connect to this process. Only the first shard knows it.
+    pub(crate) fn was_reached(&self) -> bool {
+        !self.ports.is_new.get()
+    }
+
+    async fn introduction_task(self: Rc<Self>) {
+        self.node.ready().await;
+        for turn in 0.. {
+            let (witnesses, is_port_closed) = (self.witnesses(turn, 1), self.is_own_port_closed());
+            let request = PeerRequest::CallBack { broker: self.node.id(), is_port_closed };
+            let replies =
+                join_all(witnesses.iter().map(|to| self.call(*to, PeerLane::Operators, &request))).await;
+            let any_says = |reached| replies.contains(&Ok(PeerReply::CallBack(Some(reached))));
+            if witnesses.is_empty() || any_says(true) && !any_says(false) || self.node.is_draining() {
+                return self.ports.is_new.set(false);
+            }
+            self.node.world().sleep(INTRODUCTION_PAUSE).await;
         }
     }
 
@@ -137,7 +167,7 @@ impl<B: BrokerRuntime> Peers<B> {
         }
         match self.call(broker, PeerLane::Operators, &self.ping()).await {
             Ok(_) => Some(true),
-            Err(PeerError::Unreachable | PeerError::TimedOut) => Some(false),
+            Err(PeerError::Unreachable | PeerError::Refused | PeerError::TimedOut) => Some(false),
             Err(PeerError::UnknownAddress | PeerError::Busy) => None,
         }
     }
@@ -153,7 +183,9 @@ impl<B: BrokerRuntime> Peers<B> {
             if began.saturating_sub(self.ports.own.borrow().reached_at) < QUIET {
                 continue;
             }
-            let witnesses = self.witnesses(turn);
+            // While the port is considered unreachable, one node is enough, because a single successful callback clears
+            // that state.
+            let witnesses = self.witnesses(turn, if self.is_own_port_closed() { 1 } else { WITNESSES_MIN });
             let request =
                 PeerRequest::CallBack { broker: self.node.id(), is_port_closed: self.is_own_port_closed() };
             let replies =
@@ -175,10 +207,9 @@ impl<B: BrokerRuntime> Peers<B> {
     }
 
     /// The nodes to ask for a callback in one check, chosen round-robin among the active brokers and the voters.
-    fn witnesses(&self, turn: usize) -> Vec<NodeId> {
+    /// Empty if there are fewer than `least`.
+    fn witnesses(&self, turn: usize, least: usize) -> Vec<NodeId> {
         let view = self.node.view().read();
-        // While the port is considered unreachable, one node is enough, because a single successful callback clears
-        // that state.
         let is_closed = self.is_own_port_closed();
         // An older version closes the connection when it is asked for a callback. But a broker that hasn't started
         // doesn't know the cluster's version, possibly because its port is unreachable, so it asks anyway.
@@ -191,7 +222,7 @@ impl<B: BrokerRuntime> Peers<B> {
         }
         all.extend(view.brokers().filter(|(_, broker)| broker.is_active()).map(|(id, _)| id));
         all.remove(&self.node.id());
-        if all.is_empty() || !is_closed && all.len() < WITNESSES_MIN {
+        if all.len() < least {
             return Vec::new();
         }
         let first = turn * WITNESSES_MAX % all.len();

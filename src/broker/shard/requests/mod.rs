@@ -387,6 +387,7 @@ impl<B: BrokerRuntime> Requests<B> {
         let context = Context {
             header: request,
             cluster: &view.read(),
+            withdrawal: &view.withdrawal(),
             conf: self.node.conf(),
             node: self.node.info(),
             active_controller: view.controller(),

@@ -6,12 +6,16 @@ use ringlog_io::World;
 use ringlog_log::plan::Traffic;
 use ringlog_log::scheduler::{Background, CommitTotals, DiskLoad, DiskScheduler};
 use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// A shard is saturated if its work takes this share of its time, in percent.
 const SATURATED_PERCENT: u32 = 85;
+
+/// Time between two checks whether the disk makes progress.
+const WATCH_TICK: Duration = Duration::from_millis(250);
 
 /// The state of a shard at the start of the scheduler's window.
 #[derive(Clone, Copy, Debug, Default)]
@@ -64,22 +68,20 @@ pub(super) struct DiskState {
     window: Cell<Window>,
     /// Total and usable bytes of the file system; -1 until they are known.
     pub(super) space: Cell<(i64, i64)>,
-    /// When the disk last completed a commit, or had nothing to do.
-    last_progress: Cell<Duration>,
-    /// Whether the disk has made no progress for too long.
-    is_hanging: Cell<bool>,
+    /// Whether a commit has ended since the last check.
+    has_committed: Cell<bool>,
 }
 
 impl DiskState {
     pub(super) fn new(shared: SharedDisk) -> Self {
-        let (scheduler, window, last_progress, is_hanging) = Default::default();
-        DiskState { scheduler, shared, window, space: Cell::new((-1, -1)), last_progress, is_hanging }
+        let (scheduler, window, has_committed) = Default::default();
+        DiskState { scheduler, shared, window, space: Cell::new((-1, -1)), has_committed }
     }
 }
 
 impl<W: World> Engine<W> {
     pub(super) fn note_commit(&self, bytes: usize, began: Duration, now: Duration) {
-        self.disk.last_progress.set(now);
+        self.disk.has_committed.set(true);
         self.disk
             .shared
             .publish(self.conf.shard.0, self.disk.scheduler.borrow_mut().note_commit(bytes, began, now));
@@ -132,24 +134,20 @@ impl<W: World> Engine<W> {
         self.disk.scheduler.borrow().pause_after(work, bytes, operations, now - began)
     }
 
-    /// Checks whether the disk makes progress, and reports a change.
-    pub(super) fn detect_disk_hang(&self) {
-        let (disk, now) = (&self.disk, self.world.mono());
-        if self.journal.is_durable() || self.journal.unwritten.is_stuck.get() {
-            disk.last_progress.set(now);
+    /// Reports for how long records have waited without any commit ending, until the shard ends. The time is counted in
+    /// ticks, because a pause of the process says nothing about the disk.
+    pub(super) async fn watch_disk_task(self: Rc<Self>) {
+        let (mut was_waiting, mut wait) = (false, Duration::ZERO);
+        loop {
+            self.world.sleep(WATCH_TICK).await;
+            let is_waiting = !self.journal.is_durable() && !self.journal.unwritten.is_stuck.get();
+            let has_committed = self.disk.has_committed.take();
+            let goes_on = std::mem::replace(&mut was_waiting, is_waiting) && is_waiting && !has_committed;
+            let before = wait;
+            wait = if goes_on { wait + WATCH_TICK } else { Duration::ZERO };
+            if wait != before {
+                self.report(StoreEvent::DiskWaits(wait));
+            }
         }
-        let stalled_for = now.saturating_sub(disk.last_progress.get());
-        let hangs = stalled_for > self.conf.hang_timeout;
-        if disk.is_hanging.replace(hangs) == hangs {
-            return;
-        }
-        match hangs {
-            true => tracing::error!(
-                ?stalled_for,
-                "the disk hangs: asking for other leaders of this broker's partitions"
-            ),
-            false => tracing::info!("the disk works again"),
-        }
-        self.report(StoreEvent::DiskHangs(hangs));
     }
 }

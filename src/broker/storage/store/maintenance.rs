@@ -19,26 +19,15 @@ pub(super) struct Maintenance<W: World> {
 }
 
 impl<W: World> Maintenance<W> {
-    /// Watches the disk, and makes old checkpoints due, until the shard ends.
+    /// Watches the disk space, and makes old checkpoints due, until the shard ends.
     pub(super) async fn tick_task(self) {
         loop {
-            // The query for the space waits behind other file operations, so a disk that hangs holds it up too.
-            or(self.engine.update_disk_space(), self.watch_for_hang()).await;
+            self.engine.update_disk_space().await;
             self.engine.world.sleep(TICK).await;
-
-            self.engine.detect_disk_hang();
             self.tick_journal().await;
             self.engine.request_overdue_checkpoints(
                 u64::try_from(self.engine.world.mono().as_millis()).unwrap_or(u64::MAX),
             );
-        }
-    }
-
-    /// Checks at each tick whether the disk hangs. Never completes.
-    async fn watch_for_hang(&self) {
-        loop {
-            self.engine.world.sleep(TICK).await;
-            self.engine.detect_disk_hang();
         }
     }
 

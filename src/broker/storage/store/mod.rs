@@ -73,8 +73,6 @@ pub struct StoreConf {
     pub tail_cache_bytes: usize,
     /// Maximum appended bytes that may wait to be written (`AppendRoom`).
     pub append_bytes: usize,
-    /// A disk that makes no progress for this long is considered hung.
-    pub hang_timeout: Duration,
     pub retention_check_interval: Duration,
     pub cleaner_backoff: Duration,
     pub cleaner_map_bytes: usize,
@@ -99,7 +97,6 @@ impl StoreConf {
             commit_delay: Duration::ZERO,
             tail_cache_bytes: 64 << 20,
             append_bytes: 32 << 20,
-            hang_timeout: Duration::from_secs(30),
             retention_check_interval: Duration::from_secs(300),
             cleaner_backoff: Duration::from_secs(15),
             cleaner_map_bytes: 1 << 20,

@@ -44,8 +44,8 @@ pub enum StoreEvent<'a> {
     RepairFailed { log: TopicPartition, error: &'a RepairError, earlier: u32 },
     /// A log that couldn't be opened can be tried again, because it was repaired or there is space now.
     MayOpen(TopicPartition),
-    /// The disk has made no progress for `StoreConf::hang_timeout`, or works again.
-    DiskHangs(bool),
+    /// Records have waited for this long, and no commit has ended meanwhile. Zero when the disk works again.
+    DiskWaits(std::time::Duration),
     /// The file system's total and usable space were measured.
     Space { total_bytes: i64, usable_bytes: i64 },
 }

@@ -30,6 +30,7 @@ impl<W: World> LogStore<W> {
         world.spawn(Committer::new(engine.clone()).commit_task());
         world.spawn(Sorter { engine: engine.clone() }.sort_task());
         world.spawn(maintenance().tick_task());
+        world.spawn(engine.clone().watch_disk_task());
         world.spawn(maintenance().retention_task());
         world.spawn(Compactor { engine: engine.clone(), tasks: self.tasks.clone() }.compaction_task());
         world.spawn(engine.clone().shortage_task());

@@ -139,7 +139,7 @@ fn message(error: ErrorCode) -> Str {
 
 /// Node ID, host and port of the broker that leads a coordinator's partition.
 fn leader(context: &Context<'_>, home: Result<TopicPartition, ErrorCode>) -> Option<(i32, Str, i32)> {
-    let leader = context.cluster.partition(home.ok()?)?.leader;
+    let leader = context.leader_of(context.cluster.partition(home.ok()?)?);
     let (_, endpoint) = context.reachable_broker(leader)?;
     Some((leader.0, endpoint.host.clone(), i32::from(endpoint.port)))
 }

@@ -14,6 +14,7 @@ use crate::codec::{
 };
 use crate::{ConfigEdit, ConfigTarget, HistoryId};
 use ringlog_base::{LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex, TopicId};
+use ringlog_metrics::condition::DemotionReason;
 use ringlog_wire::{DecodeError, Reader, Str, Writer};
 use std::collections::BTreeMap;
 
@@ -43,6 +44,17 @@ impl Command {
                 w.i64(epoch.0);
                 w.bool(*fenced);
                 w.bool(*shutting_down);
+            }
+            Command::DemoteBroker { broker, epoch, reason } => {
+                w.i8(52);
+                put_node(w, broker);
+                w.i64(epoch.0);
+                w.string(reason.map_or("", DemotionReason::name), true);
+            }
+            Command::RemoveFollower { leader, follower } => {
+                w.i8(53);
+                put_node(w, leader);
+                put_node(w, follower);
             }
             Command::FenceBrokers { brokers } => {
                 w.i8(50);
@@ -196,6 +208,12 @@ impl Command {
             50 => Command::FenceBrokers {
                 brokers: read_list(r, |r| Ok((read_node(r)?, read_broker_epoch(r)?)))?,
             },
+            52 => Command::DemoteBroker {
+                broker: read_node(r)?,
+                epoch: read_broker_epoch(r)?,
+                reason: DemotionReason::from_name(&r.string(true)?),
+            },
+            53 => Command::RemoveFollower { leader: read_node(r)?, follower: read_node(r)? },
             51 => Command::YieldLeadership {
                 leader: read_node(r)?,
                 successions: read_list(r, read_succession)?,

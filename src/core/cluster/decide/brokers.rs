@@ -41,6 +41,8 @@ pub(super) fn register(state: &ClusterState, registration: Registration) -> Deci
         resumed_epoch: last_run.map(LastRun::epoch),
     };
     let mut records = vec![MetadataRecord::Broker { id, entry }];
+    // A restart may have been the repair. The new process is judged by its own work.
+    records.extend(state.demotion_record(id, None));
     if standalone {
         records.extend(raise_leader_epochs(state, id));
         records.extend(elect_leaderless(state, id));
@@ -121,7 +123,7 @@ fn find_broker(state: &ClusterState, id: NodeId) -> Result<&BrokerEntry, Command
 }
 
 /// Returns the broker if it is registered with this epoch.
-fn find_broker_with_epoch(
+pub(super) fn find_broker_with_epoch(
     state: &ClusterState,
     id: NodeId,
     epoch: BrokerEpoch,

@@ -77,8 +77,8 @@ fn elect_one(
     }
 }
 
-/// Partitions whose preferred replica could lead but does not. Preferred replicas on brokers in maintenance are
-/// ignored.
+/// Partitions whose preferred replica could lead but does not. Preferred replicas on brokers that are demoted or in
+/// maintenance are ignored.
 pub(crate) fn imbalanced(
     state: &ClusterState,
 ) -> impl Iterator<Item = (&Topic, PartitionIndex, &PartitionEntry)> {
@@ -86,7 +86,7 @@ pub(crate) fn imbalanced(
         let preferred = entry.preferred();
         let could = || {
             let is_in_sync = entry.isr.contains(&preferred) && state.is_active(preferred);
-            is_in_sync && !state.is_in_maintenance(preferred)
+            is_in_sync && !state.leads_last(preferred)
         };
         entry.has_leader() && entry.leader != preferred && could()
     })

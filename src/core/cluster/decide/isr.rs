@@ -5,7 +5,7 @@
 use super::{Decided, refuse};
 use crate::change::{Election, StateOverrides};
 use crate::command::{CommandOutcome, IsrChange};
-use crate::entry::PartitionEntry;
+use crate::entry::{PartitionEntry, Topic};
 use crate::record::MetadataRecord;
 use crate::state::ClusterState;
 use ringlog_base::{BrokerEpoch, ErrorCode, NodeId, PartitionEpoch};
@@ -47,7 +47,7 @@ fn alter_one(state: &ClusterState, broker: NodeId, change: &IsrChange) -> Result
     let partition = change.partition.partition;
     let entry = state.partition(change.partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
     check_epochs(entry, broker, change)?;
-    let isr = check_members(state, entry, change)?;
+    let isr = check_members(state, topic, entry, change)?;
     let wish = PartitionEntry { isr, ..entry.clone() };
     let Some(record) = state.partition_change(topic, partition, wish, &StateOverrides::none(Election::Keep))
     else {
@@ -85,6 +85,7 @@ fn check_epochs(entry: &PartitionEntry, broker: NodeId, change: &IsrChange) -> R
 /// Returns the requested members if all of them may be in sync.
 fn check_members(
     state: &ClusterState,
+    topic: &Topic,
     entry: &PartitionEntry,
     change: &IsrChange,
 ) -> Result<Vec<NodeId>, ErrorCode> {
@@ -99,7 +100,7 @@ fn check_members(
         // An unknown broker epoch (-1) is accepted for a current ISR member. If that broker had registered again, it
         // would no longer be in the ISR.
         let same = broker.epoch == *epoch || *epoch == BrokerEpoch(-1) && entry.isr.contains(node);
-        broker.is_active() && same
+        broker.is_active() && same && !state.is_barred(topic, entry, *node)
     };
     if !change.isr.iter().all(eligible) {
         return Err(ErrorCode::IneligibleReplica);

@@ -2,6 +2,7 @@
 
 mod acls;
 mod brokers;
+mod demotion;
 mod election;
 mod isr;
 mod quotas;
@@ -55,6 +56,10 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
         Command::FenceBrokers { brokers } => Ok((brokers::fence_all(state, &brokers), CommandOutcome::Done)),
         Command::YieldLeadership { leader, successions } => {
             Ok((succession::yield_leadership(state, leader, &successions), CommandOutcome::Done))
+        }
+        Command::DemoteBroker { broker, epoch, reason } => demotion::demote(state, broker, epoch, reason),
+        Command::RemoveFollower { leader, follower } => {
+            Ok((demotion::remove_follower(state, leader, follower), CommandOutcome::Done))
         }
         Command::UnregisterBroker { id } => brokers::unregister(state, id),
         Command::AlterIsr { broker, broker_epoch, changes } => {

@@ -1,3 +1,5 @@
+mod demotions;
+
 use super::*;
 use crate::{
     BrokerEntry, CommandOutcome, ConfigEdit, ConfigTarget, Endpoint, NewTopic, Registration, decide,
@@ -6,7 +8,8 @@ use ringlog_base::TopicId;
 use ringlog_base::shared_names::MAINTENANCE_KEY;
 
 const TIMEOUT: Duration = Duration::from_millis(1000);
-const RULES: SessionRules = SessionRules { timeout: TIMEOUT, balance_every: None };
+const RULES: SessionRules =
+    SessionRules { timeout: TIMEOUT, heartbeat_interval: Duration::from_millis(200), balance_every: None };
 
 /// What a broker asks for in a heartbeat.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -63,8 +66,9 @@ impl Fixture {
     fn beat_at(&mut self, id: i32, wants: Wants, applied: u64) -> HeartbeatReply {
         let (broker, epoch) = (NodeId(id), self.entry(id).epoch);
         let (wants_fence, wants_shutdown) = (wants == Wants::Fence, wants == Wants::Shutdown);
-        let beat = Heartbeat { broker, epoch, applied, wants_fence, wants_shutdown };
-        let reply = self.sessions.handle_heartbeat(self.now, &self.state, beat);
+        let beat =
+            Heartbeat { broker, epoch, applied, wants_fence, wants_shutdown, symptoms: Symptoms::default() };
+        let reply = self.sessions.handle_heartbeat(self.now, &self.state, &beat);
         self.tick();
         reply
     }
@@ -166,11 +170,15 @@ fn heartbeats_of_old_registrations_and_unknown_brokers_are_rejected() {
         applied: 99,
         wants_fence: false,
         wants_shutdown: false,
+        symptoms: Symptoms::default(),
     };
     let now = it.now;
-    assert_eq!(it.sessions.handle_heartbeat(now, &it.state, beat(1, old)).error, ErrorCode::StaleBrokerEpoch);
     assert_eq!(
-        it.sessions.handle_heartbeat(now, &it.state, beat(9, old)).error,
+        it.sessions.handle_heartbeat(now, &it.state, &beat(1, old)).error,
+        ErrorCode::StaleBrokerEpoch
+    );
+    assert_eq!(
+        it.sessions.handle_heartbeat(now, &it.state, &beat(9, old)).error,
         ErrorCode::BrokerIdNotRegistered
     );
     assert_eq!(it.tick(), 0, "rejected heartbeats have no effect");
@@ -213,7 +221,7 @@ fn a_standalone_node_has_no_session() {
 #[test]
 fn leaders_are_balanced_periodically_and_in_steps() {
     let every = Duration::from_secs(300);
-    let mut it = Fixture::new(2, SessionRules { balance_every: Some(every), timeout: 9 * every });
+    let mut it = Fixture::new(2, SessionRules { balance_every: Some(every), timeout: 9 * every, ..RULES });
     it.all_beat(&[1, 2]);
     let lists =
         (0..i32::try_from(LEADERS_MOVED_AT_ONCE_MAX).unwrap() + 1).map(|p| (p, vec![NodeId(1), NodeId(2)]));

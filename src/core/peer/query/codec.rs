@@ -14,7 +14,7 @@ use ringlog_group::rebalance_history::{PartitionMove, Rebalance, RebalanceCause,
 use ringlog_metrics::activity::{
     ApiActivity, ClientActivity, DiskSpace, ShardActivity, StageActivity, TopicActivity,
 };
-use ringlog_metrics::condition::{Condition, ConnectionLimit, PartitionNames};
+use ringlog_metrics::condition::{Condition, ConnectionLimit, DemotionReason, PartitionNames};
 use ringlog_metrics::incidents::{Incident, IncidentKind};
 use ringlog_metrics::layout::{Broker, Layout, LogPosition, Partition, ReadProgress, ShareStatus, Topic};
 use ringlog_wire::collections::array;
@@ -244,6 +244,14 @@ enums! {
         30 Clock { wall_ms, jump_ms, jump_ago_ms },
         31 Version(version),
         32 JournalSpace { dead_bytes, spare_bytes },
+        50 Demoted { broker, reason },
+        51 FetchesStuck { leader },
+        52 NotReached,
+    }
+    DemotionReason {
+        0 Disk,
+        1 Network,
+        2 Stalls,
     }
     ConnectionLimit {
         0 Resources { files_max },

@@ -15,6 +15,10 @@ use ringlog_base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Offset};
 /// this time. For an active broker, the leader waits `replica.lag.time.max.ms` if that is longer.
 const ABSENT_WAIT_MS: i64 = 10_000;
 
+/// Replaces `ABSENT_WAIT_MS` if nothing suggests a loss: the leader has stopped cleanly and has records, and the absent
+/// replicas were out of sync.
+const OUTDATED_WAIT_MS: i64 = 2000;
+
 /// The history of this replica's ISR and ELR membership since its log was opened.
 #[derive(Debug)]
 pub(super) struct Standing {
@@ -27,6 +31,7 @@ pub(super) struct Standing {
     eligible: Vec<NodeId>,
     unclean_epoch: Option<LeaderEpoch>,
     allows_successors: bool,
+    was_stopped_cleanly: bool,
 }
 
 impl Standing {
@@ -38,6 +43,7 @@ impl Standing {
             eligible: Vec::new(),
             unclean_epoch: None,
             allows_successors: false,
+            was_stopped_cleanly: false,
         }
     }
 
@@ -53,6 +59,7 @@ impl Standing {
         self.is_vouched_for &= self.is_relied_on;
         self.eligible_before = std::mem::replace(&mut self.eligible, elr.clone());
         (self.unclean_epoch, self.allows_successors) = (*unclean_epoch, assignment.allows_successors);
+        self.was_stopped_cleanly = assignment.was_stopped_cleanly;
     }
 
     /// Whether an unclean election after `last_epoch` has accepted the loss of committed records of that epoch.
@@ -259,8 +266,13 @@ impl Replica {
             (None, _) => leader.confidence = Confidence::Confirmed,
             (Some(_), None) => {}
             (Some(follower), Some(since_ms)) => {
-                let is_expected = missing.any(|follower| follower.replica.is_active);
-                let wait_ms = ABSENT_WAIT_MS.max(if is_expected { self.rules.replica_lag_max_ms } else { 0 });
+                let seems_whole = self.standing.was_stopped_cleanly && leader.epoch_start > 0;
+                let wait_ms_for = |follower: &Follower| match follower.comparison.owed {
+                    _ if follower.replica.is_active => ABSENT_WAIT_MS.max(self.rules.replica_lag_max_ms),
+                    None if seems_whole => OUTDATED_WAIT_MS,
+                    _ => ABSENT_WAIT_MS,
+                };
+                let wait_ms = missing.map(wait_ms_for).max().unwrap_or(0);
                 // The wall clock may have jumped in either direction.
                 if now_ms.saturating_sub(since_ms).saturating_abs() < wait_ms {
                     return;

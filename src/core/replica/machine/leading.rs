@@ -17,6 +17,8 @@ use ringlog_base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Offset, Partitio
 const JOIN_ATTEMPTS_MS: [(i64, i64); 6] =
     [(0, 1000), (2000, 2000), (8000, 4000), (30_000, 4000), (120_000, 4000), (300_000, 4000)];
 
+const WHY_WITHDRAWN: &str = "this broker gets no metadata, and another one has probably taken over";
+
 /// The time of a follower's fetch, and the offset up to which the follower could read at that time.
 #[derive(Clone, Copy, Debug)]
 struct FetchMoment {
@@ -135,6 +137,9 @@ pub(crate) struct LeaderState {
     /// Whether the active controller has just rejected a proposal. The leader then makes no new proposal before the
     /// next tick.
     is_backing_off: bool,
+    /// See `Assignment`.
+    barred: Vec<NodeId>,
+    is_withdrawn: bool,
 }
 
 impl LeaderState {
@@ -191,7 +196,8 @@ impl Role {
 impl Replica {
     /// Becomes the leader, or remains it under changed metadata.
     pub(super) fn become_leader(&mut self, assignment: Assignment, now_ms: i64, out: &mut ReplicaEffects) {
-        let Assignment { leader_epoch, partition_epoch, replicas, isr, .. } = assignment;
+        let Assignment { leader_epoch, partition_epoch, replicas, isr, barred, is_withdrawn, .. } =
+            assignment;
         let continues = leader_epoch == self.epoch && self.is_leading();
         if !continues {
             self.begin_leader_epoch(leader_epoch);
@@ -200,6 +206,8 @@ impl Replica {
         let is_newer = !continues || partition_epoch > self.partition_epoch;
         let Role::Leader(leader) = &mut self.role else { return };
         leader.set_replicas(me, &replicas);
+        leader.barred = barred;
+        let was_withdrawn = std::mem::replace(&mut leader.is_withdrawn, is_withdrawn);
         if is_newer {
             self.partition_epoch = partition_epoch;
             leader.set_isr(&isr);
@@ -210,6 +218,10 @@ impl Replica {
             }
             self.begin_comparison(now_ms);
         }
+        if is_withdrawn && !was_withdrawn {
+            self.reject_all(AppendRejection::of(ErrorCode::NotLeaderOrFollower, WHY_WITHDRAWN), out);
+        }
+        out.began_serving |= was_withdrawn && !is_withdrawn;
         self.reject_acks_all_below_min_isr(out);
         self.commit_and_acknowledge(out);
     }
@@ -225,6 +237,8 @@ impl Replica {
             isr_size: 1,
             proposal: None,
             is_backing_off: false,
+            barred: Vec::new(),
+            is_withdrawn: false,
         });
     }
 
@@ -233,6 +247,9 @@ impl Replica {
         if !self.is_leading() {
             let why = "another broker leads the partition";
             return Err(AppendRejection::of(ErrorCode::NotLeaderOrFollower, why));
+        }
+        if matches!(&self.role, Role::Leader(leader) if leader.is_withdrawn) {
+            return Err(AppendRejection::of(ErrorCode::NotLeaderOrFollower, WHY_WITHDRAWN));
         }
         if !self.is_serving() {
             let why = "the leader is checking whether another replica has more records";
@@ -440,7 +457,7 @@ impl Replica {
 
 impl LeaderState {
     pub(super) fn is_serving(&self) -> bool {
-        matches!(self.confidence, Confidence::Confirmed | Confidence::Unconfirmed)
+        matches!(self.confidence, Confidence::Confirmed | Confidence::Unconfirmed) && !self.is_withdrawn
     }
 
     /// Whether a follower meets the conditions for joining the ISR, once it has flushed what it was sent
@@ -449,7 +466,8 @@ impl LeaderState {
         let knows_epoch = follower.sent >= self.epoch_start;
         let same_registration = follower.fetched_broker_epoch == follower.replica.broker_epoch;
         let has_all = follower.sent >= high_watermark && follower.stuck_at.is_none();
-        has_all && knows_epoch && follower.replica.is_active && same_registration && self.is_serving()
+        let is_welcome = follower.replica.is_active && !self.barred.contains(&follower.replica.id);
+        has_all && knows_epoch && is_welcome && same_registration && self.is_serving()
     }
 
     /// Decides whether the high watermark waits for a follower that was sent all committed records. The follower's

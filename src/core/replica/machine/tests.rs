@@ -43,6 +43,9 @@ fn leader(rules: Rules) -> Replica {
         elr: Vec::new(),
         unclean_epoch: None,
         allows_successors: true,
+        barred: Vec::new(),
+        is_withdrawn: false,
+        was_stopped_cleanly: false,
         registered: true,
     });
     replica.step(ReplicaEvent::Assigned { assignment, now_ms: NOW }, &mut ReplicaEffects::default());

@@ -25,6 +25,9 @@ impl Controller {
             elr: Vec::new(),
             unclean_epoch: None,
             allows_successors: true,
+            barred: Vec::new(),
+            is_withdrawn: false,
+            was_stopped_cleanly: false,
             registered: true,
         };
         Controller { min_isr, elr: Vec::new(), history: vec![first], elected: None }

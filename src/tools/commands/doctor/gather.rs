@@ -60,7 +60,7 @@ pub(super) fn up(facts: &Facts) -> Vec<i32> {
 }
 
 /// Takes the brokers and topics from the metadata, and connects to each broker, as clients do.
-pub(super) async fn layout(session: &mut Session, answer: &MetadataResponse, facts: &mut Facts) {
+pub(crate) async fn layout(session: &mut Session, answer: &MetadataResponse, facts: &mut Facts) {
     facts.layout.cluster = answer.cluster_id.as_deref().unwrap_or_default().to_owned();
     facts.layout.topics = answer.topics.iter().map(topic).collect();
     for broker in &answer.brokers {
@@ -177,7 +177,7 @@ fn topic(topic: &MetadataResponseTopic) -> Topic {
 }
 
 /// Requests min.insync.replicas of these topics.
-async fn settings(
+pub(crate) async fn settings(
     session: &mut Session,
     id: i32,
     wanted: &[&MetadataResponseTopic],

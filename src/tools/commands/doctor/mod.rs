@@ -9,7 +9,7 @@
 //! | `gather`, `groups` | collect facts with the Kafka protocol |
 //! | `rights` | which requests the user may send |
 
-mod gather;
+pub(crate) mod gather;
 mod groups;
 mod rights;
 
@@ -120,7 +120,7 @@ fn ask_for_report(
         }
         cluster => report.cluster == cluster,
     };
-    let (mut problems, mut without_controller) = (Vec::new(), None);
+    let (mut problems, mut doubtful) = (Vec::new(), None);
     for address in addresses.iter().take_while(|_| session.world.mono() < until) {
         let before = session.world.wall_ms();
         let text = get_page(address, FINDINGS_PAGE, &login, PAGE_TIMEOUT).map_err(|error| error.to_string());
@@ -132,15 +132,15 @@ fn ask_for_report(
             Ok(Ok(report)) if !is_wanted(&report) => {
                 problems.push(format!("{address} belongs to another cluster"))
             }
-            Ok(Ok(report)) if report.lacks_controller() => {
-                without_controller = without_controller.or(Some((report, asked_ms)));
+            Ok(Ok(report)) if report.is_doubtful() => {
+                doubtful = doubtful.or(Some((report, asked_ms)));
             }
             Ok(Ok(report)) => return Ok((report, asked_ms)),
             Ok(Err(_)) => problems.push(format!("{address}: no Ringlog broker of this version")),
             Err(problem) => problems.push(format!("{address}: {problem}")),
         }
     }
-    without_controller.ok_or_else(|| problems.join("; "))
+    doubtful.ok_or_else(|| problems.join("; "))
 }
 
 /// The likely admin addresses. Those of brokers that have answered come first, because a broker that hangs costs time.

@@ -5,6 +5,7 @@ use super::{LogLine, list};
 use crate::log_format::{HumanDuration, PartitionList};
 use ringlog_base::{NodeId, TopicPartition};
 use ringlog_cluster::{ClusterState, FenceReason, MetadataRecord, NO_LEADER, PartitionEntry};
+use ringlog_metrics::condition::DemotionReason;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -33,8 +34,9 @@ impl Standing {
 #[derive(Debug, Default)]
 pub(in crate::metadata) struct EarlierState {
     brokers: BTreeMap<NodeId, Standing>,
-    /// For each broker whose settings have changed, whether it was in maintenance before.
+    /// For each broker whose settings have changed, whether it was in maintenance before, and whether it was demoted.
     maintenance: BTreeMap<NodeId, bool>,
+    demoted: BTreeMap<NodeId, bool>,
     leaders: BTreeMap<TopicPartition, NodeId>,
 }
 
@@ -46,6 +48,7 @@ impl EarlierState {
         }
         if let MetadataRecord::NodeConfigs { id, .. } = record {
             self.maintenance.entry(*id).or_insert_with(|| state.is_in_maintenance(*id));
+            self.demoted.entry(*id).or_insert_with(|| state.demotion(*id).is_some());
         }
         if let Some((key, entry)) = record.partition().and_then(|key| Some((key, state.partition(key)?))) {
             self.leaders.entry(key).or_insert(entry.leader);
@@ -189,6 +192,9 @@ impl ClusterLogger {
                 lines.push(arrival(id, &again, moves.regained.remove(&id)));
             }
         }
+        for (&id, _) in earlier.demoted.iter().filter(|(id, was)| **was != state.demotion(**id).is_some()) {
+            lines.push(demotion(id, state.demotion(id), &moves.lost.remove(&id).unwrap_or_default()));
+        }
         let maintained =
             earlier.maintenance.iter().map(|(id, was)| (*id, *was, state.is_in_maintenance(*id)));
         lines.extend(maintained.filter(|(_, was, is)| was != is).map(|(id, _, is)| maintenance(id, is)));
@@ -247,6 +253,17 @@ fn maintenance(id: NodeId, begins: bool) -> LogLine {
         false => format!("broker {id} is no longer in maintenance"),
     };
     LogLine::info("maintenance", text)
+}
+
+fn demotion(id: NodeId, reason: Option<DemotionReason>, lost: &LostLeaders) -> LogLine {
+    let Some(reason) = reason else {
+        return LogLine::info("demotion ends", format!("broker {id} is no longer demoted"));
+    };
+    let moved = match lost.preferred.count + lost.other.count {
+        0 => String::new(),
+        _ => format!(": {}", lost.outcome()),
+    };
+    LogLine::warning("broker demoted", format!("broker {id} is demoted, because {reason}{moved}"))
 }
 
 fn arrival(id: NodeId, again: &str, regained: Option<PartitionList>) -> LogLine {

@@ -62,7 +62,7 @@ pub(super) fn write<B: BrokerRuntime>(node: &NodeContext<B>, lines: impl IntoIte
 }
 
 /// Formats node IDs as `2, 3`.
-fn list(nodes: &[NodeId]) -> String {
+pub(super) fn list(nodes: &[NodeId]) -> String {
     nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
 }
 

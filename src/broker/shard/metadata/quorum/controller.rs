@@ -152,6 +152,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         let cluster = &self.node.conf().cluster;
         let rules = SessionRules {
             timeout: cluster.session_timeout,
+            heartbeat_interval: cluster.heartbeat_interval,
             balance_every: cluster.balance_leaders.then_some(cluster.balance_interval),
         };
         let (was_controller, line) = {
@@ -288,7 +289,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     }
 
     /// Handles a broker's heartbeat. Returns `None` if this node isn't the active controller.
-    pub(super) fn take_heartbeat(&self, heartbeat: Heartbeat) -> Option<HeartbeatReply> {
+    pub(super) fn take_heartbeat(&self, heartbeat: &Heartbeat) -> Option<HeartbeatReply> {
         self.note_heard(heartbeat.broker);
         let now = self.node.world().mono();
         let reply = {

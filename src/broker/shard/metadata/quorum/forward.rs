@@ -63,7 +63,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     /// Sends a broker's heartbeat to the active controller. `None` if it wasn't reached.
     pub(in crate::metadata) async fn send_heartbeat(&self, heartbeat: Heartbeat) -> Option<HeartbeatReply> {
         if self.is_active_controller() {
-            return self.take_heartbeat(heartbeat).inspect(|_| self.locator.note_heard());
+            return self.take_heartbeat(&heartbeat).inspect(|_| self.locator.note_heard());
         }
         let to = self.node_to_ask(usize::try_from(self.node.world().random() % 7).unwrap_or(0))?;
         match self.node.call(to, PeerLane::Metadata, PeerRequest::Heartbeat(heartbeat)).await {
@@ -132,7 +132,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
                 PeerReply::Propose(slot.receive().await)
             }
             PeerRequest::Heartbeat(heartbeat) => PeerReply::Heartbeat(
-                self.take_heartbeat(heartbeat).ok_or_else(|| self.locator.not_controller()),
+                self.take_heartbeat(&heartbeat).ok_or_else(|| self.locator.not_controller()),
             ),
             PeerRequest::FetchMetadata { broker, from, wait_ms } => {
                 let wait = Duration::from_millis(u64::try_from(wait_ms).unwrap_or(0));

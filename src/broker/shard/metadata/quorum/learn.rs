@@ -21,7 +21,7 @@ const PAUSE: Duration = Duration::from_millis(30);
 impl<B: BrokerRuntime> MetadataQuorum<B> {
     /// Fetches committed entries from other nodes, as long as this node's own log doesn't provide them.
     pub(super) async fn learn_task(self: Rc<Self>) {
-        let mut turn = 0;
+        let mut turn = 0usize;
         loop {
             if !self.learns_from_others() {
                 self.signals.role.notified().await;
@@ -30,7 +30,9 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             if self.has_given_up() {
                 return;
             }
-            let Some(to) = self.node_to_ask(turn) else { return };
+            let answering = self.health.contact.borrow().answering();
+            let answering = turn.checked_rem(answering.len()).map(|nth| answering[nth]);
+            let Some(to) = answering.or_else(|| self.node_to_ask(turn)) else { return };
             let from = self.index() + 1;
             let request = PeerRequest::FetchMetadata { broker: self.node.id(), from, wait_ms: WAIT_MS };
             match self.node.call(to, PeerLane::Metadata, request).await {
@@ -85,7 +87,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         let there = || !self.votes() || self.index() >= from;
         or(self.signals.committed.until(there), self.node.world().sleep(wait)).await;
         if !self.votes() {
-            let snapshot = self.state.borrow().committed().filter(|(index, _)| *index >= from);
+            let snapshot = (self.index() >= from).then(|| self.state.borrow().committed()).flatten();
             let (committed, state) = snapshot.ok_or_else(|| self.locator.not_controller())?;
             return Ok(MetadataEntries {
                 snapshot: Some((committed, state)),

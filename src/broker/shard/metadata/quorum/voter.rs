@@ -188,14 +188,23 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
 
     /// Whether this node fetches committed entries from other nodes instead of its own log. A voter does so if its disk
     /// hangs, or it would never learn that other brokers now lead its partitions. It also does so if its peer port is
-    /// unreachable, because the quorum's leader can't send it entries.
+    /// unreachable or its heartbeats get no answer, because the quorum's leader can't send it entries.
     pub(super) fn learns_from_others(&self) -> bool {
-        let is_cut_off = self.log_hangs() || self.health.is_port_closed.get();
+        // The replacement of a damaged log may set the metadata back.
+        let is_recovering =
+            || self.state.borrow().voter.as_ref().is_some_and(|it| it.machine.status().is_recovering);
+        let is_unanswered = self.health.contact.borrow().is_cut_off() && !is_recovering();
+        let is_cut_off = self.log_hangs() || self.health.is_port_closed.get() || is_unanswered;
         !self.votes() || is_cut_off && !self.is_active_controller()
     }
 
     pub(in crate::metadata) fn set_port_closed(&self, is_closed: bool) {
         self.health.is_port_closed.set(is_closed);
+        self.review_source();
+    }
+
+    /// Must be called when `learns_from_others` may have become true.
+    pub(in crate::metadata) fn review_source(&self) {
         self.signals.role.notify();
     }
 

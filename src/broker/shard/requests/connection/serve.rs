@@ -3,6 +3,7 @@
 use super::gate::{Conditions, Frame, Memory, Step, Wait, next_step};
 use super::{Connection, Outgoing, Ticket};
 use crate::BrokerRuntime;
+use crate::node::NodeContext;
 use crate::requests::authentication::Identity;
 use crate::requests::pauses::during_shortage;
 use crate::requests::response_memory::ResponseMemory;
@@ -14,6 +15,7 @@ use ringlog_api::{Client, RequestHeader, plan_bare_message};
 use ringlog_base::limits::FRAME_BYTES_MAX;
 use ringlog_base::notify::Place;
 use ringlog_io::{FrameReader, FrameWriter, NetError, PeerWatch, Stream, World};
+use ringlog_metrics::condition::DemotionReason;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_metrics::{DisconnectReason, RequestTiming, Stage};
 use ringlog_wire::Str;
@@ -80,6 +82,18 @@ struct Receiver<'a, B: BrokerRuntime, R> {
     billed: Option<Rc<Client>>,
 }
 
+/// Closes a connection that can't be read because unwritten records fill the memory, once other brokers have taken over.
+/// The client would otherwise wait for its request timeout before it looks for the new leaders.
+async fn close_if_disk_hangs<B: BrokerRuntime>(node: &NodeContext<B>, connection: &Connection) {
+    const PAUSE: Duration = Duration::from_millis(500);
+    loop {
+        node.world().sleep(PAUSE).await;
+        if node.view().read().demotion(node.id()) == Some(DemotionReason::Disk) {
+            return connection.close();
+        }
+    }
+}
+
 impl<B: BrokerRuntime, R: FrameReader> Receiver<'_, B, R> {
     /// Returns the error that has ended the connection, if there is one.
     async fn run(mut self) -> Option<NetError> {
@@ -131,7 +145,7 @@ impl<B: BrokerRuntime, R: FrameReader> Receiver<'_, B, R> {
             }
             Wait::Throttle => requests.wait_while_throttled(connection).await,
             Wait::WriteRoom => {
-                requests.append_room.wait().await;
+                or(requests.append_room.wait(), close_if_disk_hangs(&requests.node, connection)).await;
                 requests.node.mesh().wait_for_room().await;
             }
             Wait::Memory => {
@@ -248,7 +262,7 @@ impl<B: BrokerRuntime> Requests<B> {
         self.node.metrics().count_closed_connection();
         if let Some(error) = end {
             let cause = match error {
-                NetError::Closed | NetError::Unreachable(_) => None,
+                NetError::Closed | NetError::Unreachable(_) | NetError::Refused(_) => None,
                 NetError::FrameLength(_) => Some(DisconnectReason::InvalidFrameLength),
                 NetError::TimedOut => Some(DisconnectReason::IdleOrSlow),
                 NetError::Budget => Some(DisconnectReason::NoReceiveMemory),

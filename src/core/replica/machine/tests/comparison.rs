@@ -21,6 +21,9 @@ fn elected(elr: &[NodeId]) -> Assignment {
         elr: elr.to_vec(),
         unclean_epoch: None,
         allows_successors: true,
+        barred: Vec::new(),
+        is_withdrawn: false,
+        was_stopped_cleanly: false,
         registered: true,
     }
 }

@@ -26,6 +26,9 @@ fn assigned(partition_epoch: i32, isr: &[NodeId]) -> Assignment {
         elr: Vec::new(),
         unclean_epoch: None,
         allows_successors: false,
+        barred: Vec::new(),
+        is_withdrawn: false,
+        was_stopped_cleanly: false,
         registered: true,
     }
 }

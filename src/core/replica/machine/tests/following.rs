@@ -18,6 +18,9 @@ fn assigned(leader_epoch: i32, leader: NodeId) -> ReplicaEvent {
         elr: Vec::new(),
         unclean_epoch: None,
         allows_successors: true,
+        barred: Vec::new(),
+        is_withdrawn: false,
+        was_stopped_cleanly: false,
         registered: true,
     });
     ReplicaEvent::Assigned { assignment, now_ms: NOW }

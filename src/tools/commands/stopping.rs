@@ -1,0 +1,72 @@
+//! `ringlog cluster safe-to-stop`: says whether a node may stop now.
+
+use super::cluster::describe_quorum;
+use super::doctor::gather;
+use super::report::Report;
+use super::session::{BrokerFlags, Session};
+use clap::Args;
+use ringlog_client::ClientError;
+use ringlog_diagnosis::{Facts, StopVerdict, judge_stop};
+use ringlog_io::World as _;
+use std::time::Duration;
+
+/// Time between two checks.
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// A voter takes part in the quorum if it had all of the leader's entries at most this long ago.
+const VOTER_BEHIND_MS: i64 = 1500;
+
+/// The arguments of `ringlog cluster safe-to-stop`.
+#[derive(Clone, Debug, Args)]
+pub struct SafeToStop {
+    /// ID of the broker or voter.
+    #[arg(value_name = "NODE")]
+    id: i32,
+    /// Wait up to this long for the answer to become yes, such as 10m.
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    wait: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) brokers: BrokerFlags,
+}
+
+pub(crate) async fn run(session: &mut Session, command: &SafeToStop) -> Result<Report, ClientError> {
+    let until = session.world.mono() + command.wait.unwrap_or_default();
+    loop {
+        let verdict = judge(session, command.id).await;
+        if verdict.as_ref().is_ok_and(|verdict| verdict.obstacles.is_empty()) || !session.is_before(until) {
+            let StopVerdict { obstacles, unavoidable } = verdict?;
+            let mut report =
+                Report::default().fact("node", command.id).fact("safe to stop", obstacles.is_empty());
+            if !unavoidable.is_empty() {
+                report = report.fact("unavoidable", unavoidable.join("; "));
+            }
+            return Ok(Report { problems: obstacles, ..report });
+        }
+        session.disconnect();
+        session.world.sleep(PAUSE).await;
+    }
+}
+
+/// Judges the stop of a node by what the Kafka protocol tells.
+pub(crate) async fn judge(session: &mut Session, id: i32) -> Result<StopVerdict, ClientError> {
+    let (quorum, _) = describe_quorum(session).await?;
+    let (metadata, mut facts) = (session.metadata(None).await?, Facts::default());
+    gather::layout(session, &metadata, &mut facts).await;
+    let asked = session.any_broker_id().await?;
+    gather::settings(session, asked, &Vec::from_iter(&metadata.topics), &mut facts).await?;
+    let (mut layout, voters) = (facts.layout, &quorum.current_voters);
+    layout.voters = voters.iter().map(|voter| voter.replica_id).collect();
+    if !layout.voters.contains(&id) && !layout.brokers.iter().any(|broker| broker.id == id) {
+        let why = format!("no running broker, no replica and no voter has the ID {id}");
+        return Err(ClientError::Missing { what: "node", why });
+    }
+    // A broker that has just failed is still in sync according to the metadata.
+    for partition in layout.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        partition.in_sync.retain(|other| *other == id || !facts.unreachable.contains_key(other));
+    }
+    // The times come from the clock of the quorum's leader.
+    let now_ms = voters.iter().map(|voter| voter.last_caught_up_timestamp).max().unwrap_or(0);
+    let working = voters.iter().filter(|voter| now_ms - voter.last_caught_up_timestamp <= VOTER_BEHIND_MS);
+    let working = working.map(|voter| voter.replica_id).filter(|id| !facts.unreachable.contains_key(id));
+    Ok(judge_stop(&layout, &working.collect(), id))
+}
