@@ -55,6 +55,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
 
 fn list_all(context: &Context<'_>, request: MetadataRequest) -> Plan {
     let with_operations = request.include_cluster_authorized_operations;
+    let hidden = hidden_broker(context, context.cluster.topics());
     steps::list_metadata(
         context,
         context.cluster.topics().count(),
@@ -66,12 +67,17 @@ fn list_all(context: &Context<'_>, request: MetadataRequest) -> Plan {
                 entries.push(&described(context, topic, &request));
             }
         },
-        move |context, _| without_topics(context, with_operations),
+        move |context, _| without_topics(context, hidden, with_operations),
     )
 }
 
 fn list_asked(context: &Context<'_>, asked: Vec<MetadataRequestTopic>, request: MetadataRequest) -> Plan {
     let with_operations = request.include_cluster_authorized_operations;
+    let find = |asked: &MetadataRequestTopic| match &asked.name {
+        Some(name) if asked.topic_id.is_zero() => context.cluster.topic(name),
+        _ => context.cluster.topic_by_id(asked.topic_id),
+    };
+    let hidden = hidden_broker(context, asked.iter().filter_map(find));
     steps::list(
         context,
         asked,
@@ -81,16 +87,30 @@ fn list_asked(context: &Context<'_>, asked: Vec<MetadataRequestTopic>, request: 
                 _ => answer_by_id(context, asked.topic_id, &request),
             });
         },
-        move |context, _| without_topics(context, with_operations),
+        move |context, _| without_topics(context, hidden, with_operations),
     )
 }
 
-fn without_topics(context: &Context<'_>, with_operations: bool) -> MetadataResponse {
+/// This broker, if it has withdrawn and the client doesn't need it for `topics`. Java's clients ask their least busy broker
+/// for metadata. They would ask this broker again and again, and never learn the epochs of the new leaders.
+fn hidden_broker<'a>(context: &Context<'_>, topics: impl Iterator<Item = &'a Topic>) -> Option<NodeId> {
+    let mut partitions = topics.flat_map(|topic| &topic.partitions);
+    context.withdrawal.broker.filter(|id| partitions.all(|entry| context.leader_of(entry) != *id))
+}
+
+fn without_topics(context: &Context<'_>, hidden: Option<NodeId>, with_operations: bool) -> MetadataResponse {
     let operations = if with_operations { context.cluster_operations() } else { OPERATIONS_UNASKED };
+    let (mut brokers, mut controller_id) = (brokers(context), context.advertised_controller_id());
+    if let Some(NodeId(hidden)) = hidden.filter(|_| brokers.len() > 1) {
+        brokers.retain(|broker| broker.node_id != hidden);
+        if controller_id == hidden {
+            controller_id = brokers[0].node_id;
+        }
+    }
     MetadataResponse {
-        brokers: brokers(context),
+        brokers,
         cluster_id: Some(context.cluster.cluster_id().into()),
-        controller_id: context.advertised_controller_id(),
+        controller_id,
         cluster_authorized_operations: operations,
         ..Default::default()
     }
@@ -321,6 +341,23 @@ mod tests {
         let bad = || vec![topic(Some("a b"), TopicId::ZERO)];
         assert_eq!(codes(&ask(&mut fixture, 9, bad())), [ErrorCode::InvalidTopicException.code()]);
         assert_eq!(fixture.cluster.topics().count(), 0);
+    }
+
+    #[test]
+    fn a_broker_that_has_withdrawn_lists_itself_only_for_clients_that_need_it() {
+        let mut fixture = Fixture::cluster(3);
+        fixture.replicated("shared", &[&[1, 3, 2]]);
+        fixture.replicated("own", &[&[1]]);
+        fixture.withdrawal.broker = Some(NodeId(1));
+        fixture.withdrawal.successors = [2, 3].map(NodeId).into();
+        let mut seen = |names: &[&str]| {
+            let answer =
+                ask(&mut fixture, 12, names.iter().map(|it| topic(Some(it), TopicId::ZERO)).collect());
+            let brokers: Vec<_> = answer.brokers.iter().map(|broker| broker.node_id).collect();
+            (answer.topics[0].partitions[0].leader_id, brokers, answer.controller_id)
+        };
+        assert_eq!(seen(&["shared"]), (3, vec![2, 3], 2));
+        assert_eq!(seen(&["shared", "own"]), (3, vec![1, 2, 3], 1));
     }
 
     #[test]

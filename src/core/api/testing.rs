@@ -45,6 +45,7 @@ pub(super) type Permission = (AclOperation, ResourceType, &'static str);
 /// The broker with ID 1. It is alone in its cluster unless `cluster` created it.
 pub(super) struct Fixture {
     pub(super) cluster: ClusterState,
+    pub(super) withdrawal: ringlog_cluster::Withdrawal,
     pub(super) conf: BrokerConf,
     pub(super) node: NodeInfo,
     sessions: RefCell<FetchSessions>,
@@ -123,6 +124,7 @@ impl Fixture {
             client: Client::anonymous("127.0.0.1".into(), Endpoint::PLAINTEXT),
             records: Vec::new(),
             partitions: |call| panic!("unexpected call: {call:?}"),
+            withdrawal: ringlog_cluster::Withdrawal::default(),
             has_memory: true,
             response_bytes_max: usize::MAX,
             held: RefCell::default(),
@@ -470,7 +472,7 @@ impl Fixture {
         let context = Context {
             header,
             cluster: &self.cluster,
-            withdrawal: &ringlog_cluster::Withdrawal::default(),
+            withdrawal: &self.withdrawal,
             conf: &self.conf,
             node: &self.node,
             active_controller: Some(NodeId(1)),

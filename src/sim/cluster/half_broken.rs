@@ -4,7 +4,7 @@
 use super::Cluster;
 use super::health;
 use super::links::{LARGE, SECOND, is_in_sync, is_ready, run, write};
-use super::router::{Router, describe};
+use super::router::{Router, describe, metadata};
 use crate::broker::{ProcessEnd, SimNode};
 use crate::client::{Client, PRODUCE};
 use crate::producer::request;
@@ -76,6 +76,12 @@ fn survives(fault: impl Fn(&Rc<Cluster>, &Rc<SimNode>) + Sync) {
                     for (before, now) in before.into_iter().zip(leaders(cluster, other).await) {
                         let kept = if before.0 == node.id() { now.0 != node.id() } else { now == before };
                         assert!(kept, "broker {} is broken, and {before:?} became {now:?}", node.id());
+                    }
+                    // Java's consumers stand still if they keep asking a broker that has outdated leader epochs.
+                    let client = Router::new(cluster.clone()).node(node.id()).expect("it serves");
+                    let listed = metadata(&client, LARGE).await.expect("it answers").brokers;
+                    if listed.iter().any(|broker| broker.node_id == node.id()) {
+                        assert_eq!(leaders(cluster, node.id()).await, leaders(cluster, other).await);
                     }
                     cluster.nodes.iter().for_each(|it| assert_eq!(is_ready(it), it.id() != node.id()));
                     cluster.network.repair_all();

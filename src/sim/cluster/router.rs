@@ -96,13 +96,16 @@ impl Router {
 /// Returns the partitions of a topic as one node knows them. `None` if the node doesn't respond or doesn't know the
 /// topic.
 pub(super) async fn describe(client: &Client, topic: u32) -> Option<Vec<MetadataResponsePartition>> {
+    let topic = metadata(client, topic).await?.topics.into_iter().next()?;
+    (topic.error_code == 0).then_some(topic.partitions)
+}
+
+pub(super) async fn metadata(client: &Client, topic: u32) -> Option<MetadataResponse> {
     let name = Some(topic_name(topic).into());
     let request = MetadataRequest {
         topics: Some(vec![MetadataRequestTopic { name, ..MetadataRequestTopic::default() }]),
         allow_auto_topic_creation: false,
         ..MetadataRequest::default()
     };
-    let answer: MetadataResponse = client.call(METADATA, &request).await?;
-    let topic = answer.topics.into_iter().next()?;
-    (topic.error_code == 0).then_some(topic.partitions)
+    client.call(METADATA, &request).await
 }

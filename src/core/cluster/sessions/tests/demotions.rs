@@ -135,7 +135,9 @@ fn a_single_stuck_link_moves_no_leader_and_removes_only_spare_followers() {
 fn one_stall_is_forgiven_with_the_reports_that_it_has_caused() {
     let mut it = cluster("2");
     for reason in [None, Some(DemotionReason::Stalls)] {
-        it.live_with(&[2, 3], 4, |id| stuck(&[(2, 1), (3, 1)], id));
+        // A fetch counts as stuck after two seconds of silence.
+        it.live_with(&[2, 3], 2, |_| disk(0));
+        it.live_with(&[2, 3], 2, |id| stuck(&[(2, 1), (3, 1)], id));
         it.live(3, |id| stuck(&[(2, 1), (3, 1)], id));
         it.live(3, |_| disk(0));
         assert_eq!(it.demotions(), [reason, None, None]);

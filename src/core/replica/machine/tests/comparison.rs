@@ -111,6 +111,21 @@ fn a_restarted_leader_serves_when_it_has_seen_the_other_logs() {
 }
 
 #[test]
+fn the_wait_for_absent_replicas_is_short_only_if_nothing_suggests_a_loss() {
+    let serves_soon = |was_stopped_cleanly, records: &[i32], elr: &[NodeId]| {
+        let mut leader = started(L, records, 0, &Assignment { was_stopped_cleanly, ..elected(elr) });
+        step(&mut leader, ReplicaEvent::Tick { now_ms: NOW + 1999 });
+        assert!(!leader.is_serving());
+        step(&mut leader, ReplicaEvent::Tick { now_ms: NOW + 2000 });
+        leader.is_serving()
+    };
+    assert!(serves_soon(true, &[1], &[]));
+    assert!(!serves_soon(false, &[1], &[]), "a crash");
+    assert!(!serves_soon(true, &[], &[]), "the log may be gone");
+    assert!(!serves_soon(true, &[1], &[A]), "an absent replica is eligible");
+}
+
+#[test]
 fn one_eligible_replica_is_enough_and_is_reported_if_it_has_lost_records() {
     let state = elected(&[A]);
     let mut leader = started(L, &[1, 1], 2, &state);
