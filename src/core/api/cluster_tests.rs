@@ -104,6 +104,7 @@ fn the_controller_describes_the_quorum() {
     let metadata = &response.topics[0].partitions[0];
     assert_eq!((metadata.leader_id, metadata.leader_epoch, metadata.high_watermark), (2, 5, 7));
     assert_eq!((metadata.current_voters.len(), response.nodes.len()), (2, 2));
+    assert!(response.nodes.iter().all(|node| node.listeners[0].port == 9191), "the port for peers");
     assert_eq!(response.topics[1].partitions[0].error_code, ErrorCode::UnknownTopicOrPartition.code());
 }
 

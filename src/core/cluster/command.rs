@@ -383,7 +383,7 @@ pub struct ElectionResult {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuorumReplicaInfo {
     pub id: NodeId,
-    /// The host where clients connect to a broker, or where other nodes connect to a member that is not a broker.
+    /// The host where other nodes connect to a member of the quorum. Empty for other brokers.
     pub host: Str,
     pub port: u16,
     /// The directory ID; zeros if unknown.

@@ -7,7 +7,7 @@
 use super::{Api, Context, Plan, authorize_cluster};
 use crate::steps;
 use ringlog_base::{ErrorCode, TopicId};
-use ringlog_cluster::{Command, CommandError, CommandOutcome, Endpoint, QuorumInfo, QuorumReplicaInfo};
+use ringlog_cluster::{Command, CommandError, CommandOutcome, QuorumInfo, QuorumReplicaInfo};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::describe_quorum_request::TopicData as Asked;
 use ringlog_wire::generated::describe_quorum_response::{
@@ -20,6 +20,9 @@ pub(crate) const API: Api = Api { key: 55, name: "DescribeQuorum", min: 0, serve
 
 /// Kafka presents the metadata log as a topic of one partition with this name.
 const METADATA: &str = "__cluster_metadata";
+
+/// The peer port has no name. This name is the usual one for the listener of Kafka's controllers.
+const LISTENER: &str = "CONTROLLER";
 
 fn is_metadata(topic: &str, partition: i32) -> bool {
     topic == METADATA && partition == 0
@@ -68,7 +71,7 @@ fn answer(context: &Context<'_>, request: DescribeQuorumRequest, facts: Option<&
         topics.push(TopicData { topic_name: topic.topic_name, partitions });
     }
     let voters = facts.filter(|_| context.header.version >= 2).map_or(&[][..], |facts| &facts.voters);
-    let nodes = voters.iter().map(|voter| node(context, voter)).collect();
+    let nodes = voters.iter().map(node).collect();
     context.respond(&DescribeQuorumResponse { topics, nodes, ..Default::default() })
 }
 
@@ -101,13 +104,10 @@ fn unknown(partition_index: i32) -> PartitionData {
     }
 }
 
-/// Describes a voter, with the address at which this client can reach it. A voter that isn't a broker is listed with
-/// its address for other nodes.
-fn node(context: &Context<'_>, voter: &QuorumReplicaInfo) -> Node {
-    let endpoint = match context.reachable_broker(voter.id) {
-        Some((_, endpoint)) => endpoint.clone(),
-        None => Endpoint::plaintext(voter.host.clone(), voter.port),
-    };
-    let Endpoint { listener: name, host, port } = endpoint;
-    Node { node_id: voter.id.0, listeners: vec![Listener { name, host, port }] }
+/// Describes a voter with its address for other nodes, which AddRaftVoter takes too.
+fn node(voter: &QuorumReplicaInfo) -> Node {
+    let listener = Listener { name: Str::from_static(LISTENER), host: voter.host.clone(), port: voter.port };
+    // The only node of a cluster may have no peer port.
+    let listeners = if voter.host.is_empty() { Vec::new() } else { vec![listener] };
+    Node { node_id: voter.id.0, listeners }
 }

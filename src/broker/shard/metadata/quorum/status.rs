@@ -49,9 +49,7 @@ impl<B: BrokerRuntime> State<B> {
         };
         let standing = voter.machine.status();
         let facts = |id: NodeId, end: Option<u64>, member: Option<&QuorumMember>| {
-            let endpoint = self.cluster.broker(id).and_then(|broker| broker.endpoints.first());
-            let endpoint = endpoint.map(|endpoint| (endpoint.host.clone(), endpoint.port));
-            let (host, port) = endpoint.unwrap_or_else(|| peer_address(member));
+            let (host, port) = peer_address(member);
             let directory = member.map_or([0; 16], |member| member.directory);
             let heard_ms = if id == this { now_ms } else { voter.heard.get(&id).copied().unwrap_or(-1) };
             let end = end.unwrap_or(0);
@@ -73,7 +71,7 @@ impl<B: BrokerRuntime> State<B> {
     }
 }
 
-/// The address at which other nodes reach a member. Used for members that aren't brokers.
+/// The address at which other nodes reach a member. Empty for a broker that isn't a member.
 fn peer_address(member: Option<&QuorumMember>) -> (Str, u16) {
     let address = member.and_then(|member| member.address.rsplit_once(':'));
     let (host, port) = address.unwrap_or_default();
