@@ -324,6 +324,13 @@ async function testFindings() {
   await other.getByRole("heading", { name: "Broker 3" }).waitFor();
   await other.locator(".findings code", { hasText: "ringlog x" }).waitFor();
   await picture("broker-finding", other);
+  // A slow group is no trouble of the cluster.
+  Object.assign(finding, { level: "warning", kind: "group_behind", brokers: [] });
+  await other.goto(other.url().replace(/#.*/, "#/"));
+  await other.reload();
+  await other.getByRole("link", { name: "1 warning about clients or groups" }).waitFor();
+  await other.getByText("All partitions are available").waitFor();
+  assert.ok(await other.locator("#banner").isHidden());
   await other.context().close();
 }
 

@@ -3,7 +3,7 @@ import { brokerState, brokerTone, fullIn } from "./broker.js";
 import { trafficCharts } from "./chart.js";
 import { BYTES_IN, get, RECORDS_IN, repeat } from "./data.js";
 import { badge, byteRate, bytes, count, duration, h, link, NOTHING, number, rate, section, table } from "./dom.js";
-import { onFindings, troubles } from "./findings.js";
+import { clusterTroubles, onFindings, troubles } from "./findings.js";
 
 const LIST_MAX = 5;
 
@@ -50,9 +50,12 @@ function state(cluster) {
   const facts = [
     count(cluster.brokers.length, "broker"), count(cluster.topics, "topic"), count(cluster.partitions, "partition"),
   ];
+  const ofClients = troubles().length - clusterTroubles().length;
   return [
-    // Good news would contradict the banner.
-    (found.length > 0 || troubles().length === 0) && h("p", { class: `notice ${tone}` }, text),
+    // Good news would contradict an error in the banner.
+    (found.length > 0 || !troubles().some(({ level }) => level === "error")) && h("p", { class: `notice ${tone}` }, text),
+    ofClients > 0 && h("p", { class: "notice warn" },
+      h("a", { href: "#/findings" }, `${count(ofClients, "warning")} about clients or groups`)),
     cluster.restricted && h("p", { class: "notice warn" },
       "ACLs hide a part of the cluster: they decide what Console:local may see and do."),
     h("p", { class: "facts" }, facts.join(" · "), " · cluster ", h("code", {}, cluster.cluster_id)),

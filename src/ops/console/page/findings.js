@@ -24,6 +24,10 @@ export const diskOf = (broker) => disks.find((disk) => disk.broker === broker);
 // The errors and warnings among findings.
 export const troubles = (some = findings ?? []) => some.filter((finding) => finding.level !== "note");
 
+// A warning about one client, group or transaction doesn't concern those who look at other pages.
+const OF_ONE_CLIENT = /^(client_|group_|share_|transaction$|dead_letters$)/;
+export const clusterTroubles = () => troubles().filter(({ level, kind }) => level === "error" || !OF_ONE_CLIENT.test(kind));
+
 export const toneOf = (some) => (some.some((finding) => finding.level === "error") ? "bad" : "warn");
 
 // Findings are written for a terminal, with commands in backticks.
@@ -55,7 +59,7 @@ export function watchFindings(banner) {
     ({ findings, disks = [], error: problem = "" } = await get("findings").catch((error) => ({
       findings: null, error: error.message,
     })));
-    const found = troubles();
+    const found = clusterTroubles();
     banner.hidden = found.length === 0;
     banner.className = `notice ${toneOf(found)}`;
     setText(first, found[0]?.problem.replaceAll("`", "") ?? "");
