@@ -13,6 +13,8 @@ const JAAS_CONFIG: &str = "sasl.jaas.config";
 /// librdkafka's names for the user and the password, which are easier to write than `sasl.jaas.config`.
 const USER: &str = "sasl.username";
 const PASSWORD: &str = "sasl.password";
+/// A file with the password, such as a key of a Kubernetes Secret. Kafka's clients have no such setting.
+const PASSWORD_FILE: &str = "sasl.password.file";
 const HOST_ALGORITHM: &str = "ssl.endpoint.identification.algorithm";
 
 /// The supported settings that contain a secret.
@@ -20,10 +22,11 @@ const SECRET: [&str; 5] =
     [JAAS_CONFIG, PASSWORD, "ssl.keystore.password", "ssl.keystore.key", "ssl.key.password"];
 
 /// The other supported settings. The password of a trust store protects nothing that is secret.
-const PUBLIC: [&str; 12] = [
+const PUBLIC: [&str; 13] = [
     PROTOCOL,
     MECHANISM,
     USER,
+    PASSWORD_FILE,
     HOST_ALGORITHM,
     "ssl.truststore.location",
     "ssl.truststore.type",
@@ -83,7 +86,10 @@ impl ClientSecurity {
         }
         let mut properties = path.map(read_properties).transpose()?.unwrap_or_default();
         if settings.contains_key(JAAS_CONFIG) {
-            properties.retain(|key, _| key != USER && key != PASSWORD);
+            properties.retain(|key, _| ![USER, PASSWORD, PASSWORD_FILE].contains(&key.as_str()));
+        }
+        if settings.contains_key(PASSWORD_FILE) {
+            properties.remove(PASSWORD);
         }
         properties.extend(settings.clone());
         let parsed = SecuritySettings::parse(&properties).map_err(|why| match path {
@@ -185,14 +191,29 @@ fn tls_files(properties: &BTreeMap<String, String>) -> Result<TlsFiles, String> 
 }
 
 fn login(properties: &BTreeMap<String, String>) -> Result<ClientLogin, String> {
-    let (user, password) = match (properties.get(USER), properties.get(PASSWORD)) {
-        (Some(user), Some(password)) => (user.clone(), password.clone()),
+    let password = match (properties.get(PASSWORD), value(properties, PASSWORD_FILE)) {
+        (None, Some(path)) => Some(read_password(path).map_err(|why| format!("{PASSWORD_FILE}: {why}"))?),
+        (password, _) => password.cloned(),
+    };
+    let (user, password) = match (properties.get(USER), password) {
+        (Some(user), Some(password)) => (user.clone(), password),
         (None, None) => jaas_login(properties)?,
         _ => return Err(format!("{USER} and {PASSWORD}: one needs the other")),
     };
     let mechanism = value(properties, MECHANISM).unwrap_or("GSSAPI");
     ClientLogin::new(mechanism, user, password)
         .ok_or_else(|| format!("{MECHANISM}: must be PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512, not {mechanism}"))
+}
+
+/// Reads a password as `ringlog user add --password-file` does: without the newline that editors add.
+fn read_password(path: &str) -> Result<String, String> {
+    let content = read_private_file(Path::new(path), FILE_BYTES_MAX)?;
+    let text = String::from_utf8(content).map_err(|_| format!("{path}: isn't UTF-8"))?;
+    let line = text.strip_suffix('\n').unwrap_or(&text);
+    match line.strip_suffix('\r').unwrap_or(line) {
+        "" => Err(format!("{path}: has no password")),
+        password => Ok(password.to_owned()),
+    }
 }
 
 /// The user and the password in `sasl.jaas.config`.
@@ -258,6 +279,25 @@ mod tests {
         assert!(
             new("security.protocol=SASL_PLAINTEXT\nsasl.username=a").unwrap_err().contains("needs the other")
         );
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test writes the file that it reads")]
+    fn a_password_comes_from_a_private_file_unless_it_is_given() {
+        let path = std::env::temp_dir().join(format!("ringlog-client-{}.password", std::process::id()));
+        let name = path.to_str().unwrap();
+        let header = |content: &str, mode, more: &str| {
+            std::fs::write(&path, content).unwrap();
+            assert!(Command::new("chmod").args([mode, name]).status().unwrap().success());
+            let sasl = "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\nsasl.username=a";
+            let settings = parse(&format!("{sasl}\nsasl.password.file={name}\n{more}"))?;
+            Ok::<_, String>(settings.login.unwrap().http_authorization(true).unwrap())
+        };
+        let (of_file, given) = (header("b\r\n", "600", ""), header("x", "600", "sasl.password=b"));
+        let (public, empty) = (header("b", "644", ""), header("\n", "600", ""));
+        std::fs::remove_file(&path).unwrap();
+        assert_eq!([of_file.unwrap(), given.unwrap()], ["Basic YTpi"; 2]);
+        assert!(public.unwrap_err().contains("chmod 6") && empty.unwrap_err().contains("has no password"));
     }
 
     #[test]
