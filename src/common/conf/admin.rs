@@ -10,6 +10,45 @@ pub struct AdminListen {
     pub address: String,
     /// Whether the address is the default. If so, the broker starts even if the address is in use.
     pub is_default: bool,
+    pub local_clients: LocalClients,
+}
+
+/// The clients of `admin.listen` that count as programs on this machine, and so need no login.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LocalClients {
+    /// Clients that connect over a loopback address.
+    Loopback,
+    /// Clients from any address, because a container's published port hides where a client comes from.
+    Published,
+    /// No client.
+    None,
+}
+
+impl LocalClients {
+    const KEY: &str = "admin.local.clients";
+
+    fn of(layers: &ConfigLayers) -> Self {
+        match layers.value(Self::KEY).0 {
+            "published" => LocalClients::Published,
+            "none" => LocalClients::None,
+            _ => LocalClients::Loopback,
+        }
+    }
+
+    /// Checks the setting against the broker's logins and ACLs.
+    pub(super) fn problem(layers: &ConfigLayers, has_logins: bool, has_acls: bool) -> Option<String> {
+        let why = match Self::of(layers) {
+            LocalClients::Published if has_logins || has_acls => {
+                "strangers would use the console without a login, although the broker has users or ACLs; set loopback"
+            }
+            LocalClients::None if !has_logins => {
+                "nobody could use the console, because no listener authenticates its clients; set loopback"
+            }
+            _ => return None,
+        };
+        let (value, source) = layers.value(Self::KEY);
+        Some(format!("{} = {value} ({source}): {why}", Self::KEY))
+    }
 }
 
 impl AdminListen {
@@ -20,7 +59,8 @@ impl AdminListen {
     pub(super) fn of(layers: &ConfigLayers) -> Option<Self> {
         let (address, source) = layers.value(Self::KEY);
         let is_default = source == ValueSource::Default;
-        (!address.is_empty()).then(|| AdminListen { address: address.to_owned(), is_default })
+        let local_clients = LocalClients::of(layers);
+        (!address.is_empty()).then(|| AdminListen { address: address.to_owned(), is_default, local_clients })
     }
 }
 
@@ -30,6 +70,8 @@ pub struct AdminLogin {
     /// The index of the client listener whose certificates and SASL mechanisms the admin endpoint uses.
     pub listener: usize,
     pub accepts_passwords: bool,
+    /// Whether clients on a loopback address may send a password. That needs no TLS, because no network sees it.
+    pub accepts_local_passwords: bool,
     pub accepts_tokens: bool,
     /// Whether metrics need no login.
     pub metrics_are_public: bool,
@@ -55,9 +97,11 @@ impl AdminLogin {
         // HTTP Basic authentication sends the password itself. Without TLS, that would defeat the purpose of SCRAM.
         let has_password =
             |name: &String| name == "PLAIN" || name.starts_with("SCRAM-") && listener.tls.is_some();
+        let mechanisms = || listener.sasl.iter().flat_map(|sasl| &sasl.mechanisms);
         Some(AdminLogin {
             listener: position,
-            accepts_passwords: listener.sasl.iter().flat_map(|sasl| &sasl.mechanisms).any(has_password),
+            accepts_passwords: mechanisms().any(has_password),
+            accepts_local_passwords: mechanisms().any(|name| name == "PLAIN" || name.starts_with("SCRAM-")),
             accepts_tokens: listener.sasl.as_ref().is_some_and(|sasl| sasl.tokens.is_some()),
             metrics_are_public: layers.value("admin.metrics.public").0 == "true",
         })
@@ -92,6 +136,23 @@ mod tests {
         assert_eq!(login(all, ""), Ok(Some((2, true))));
         assert_eq!(login(all, "sasl_plaintext"), Ok(Some((1, false))), "it would send passwords unencrypted");
         assert_eq!([login(all, "SSL"), login(all, "OTHER")], [Err(()); 2]);
+    }
+
+    #[test]
+    fn local_clients_must_fit_the_logins() {
+        let is_accepted = |listeners: &str, local: &str| {
+            let mut layers = ConfigLayers::default();
+            for (key, value) in [("listeners", listeners), (LocalClients::KEY, local)] {
+                layers.set(key, value, ValueSource::Flag("--set".into()));
+            }
+            crate::BrokerConf::check(layers, 1 << 30).is_ok()
+        };
+        let values = ["loopback", "published", "none"];
+        assert_eq!(values.map(|it| is_accepted("PLAINTEXT://h:1", it)), [true, true, false]);
+        assert_eq!(
+            values.map(|it| is_accepted("PLAINTEXT://h:1,SASL_PLAINTEXT://h:2", it)),
+            [true, false, true]
+        );
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The checked configuration of a broker, grouped by subject.
 
-use super::admin::{AdminListen, AdminLogin};
+use super::admin::{AdminListen, AdminLogin, LocalClients};
 use super::authorizer::{AuthorizerSettings, authorizer_settings};
 use super::cluster::ClusterConf;
 use super::delegation_tokens::DelegationTokenSettings;
@@ -230,8 +230,8 @@ impl BrokerConf {
                 format!("{name} ({source}): would have no effect, because {why}")
             }));
         problems.extend(super::connections::problem(&layers));
-        let admin_listen = AdminListen::of(&layers);
         let admin_login = AdminLogin::of(&layers, &listeners, &mut problems);
+        problems.extend(LocalClients::problem(&layers, admin_login.is_some(), authorizer.is_some()));
         if !problems.is_empty() {
             return Err(problems);
         }
@@ -258,7 +258,7 @@ impl BrokerConf {
             delegation_tokens: DelegationTokenSettings::read(&layers),
             net: NetSettings {
                 listeners,
-                admin_listen,
+                admin_listen: AdminListen::of(&layers),
                 admin_login,
                 request_bytes_max: size("socket.request.max.bytes"),
                 idle_max: ms("connections.max.idle.ms"),

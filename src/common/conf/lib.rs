@@ -26,7 +26,7 @@ mod tokens;
 pub mod topic;
 mod unused;
 
-pub use admin::{AdminListen, AdminLogin};
+pub use admin::{AdminListen, AdminLogin, LocalClients};
 pub use authorizer::AuthorizerSettings;
 pub use broker::{
     BrokerConf, DurabilityLevel, FlushScopeChoice, IoBackend, LogSettings, NetSettings, TopicSettings,

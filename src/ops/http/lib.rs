@@ -21,4 +21,5 @@ mod tests;
 pub use login::{Credentials, LoginError, Logins, ServerTls, User};
 pub use page::{Page, PageRequest};
 pub use routes::{Audience, Route};
+pub use sender::LocalPeers;
 pub use server::AdminServer;

@@ -28,6 +28,8 @@ pub type ServerTls = Arc<tokio_rustls::rustls::ServerConfig>;
 pub struct Credentials {
     pub address: IpAddr,
     pub is_encrypted: bool,
+    /// Whether the request has come over a loopback address, where no network can read it.
+    pub is_local: bool,
     /// The header `Authorization`.
     pub authorization: Option<String>,
     /// The client's certificate in DER, which TLS has verified.
@@ -148,8 +150,13 @@ mod tests {
         let runner = Arc::new(LoginRunner::new(Arc::new(SlowForStranger(Mutex::new(wait)))));
         let log_in = |address: [u8; 4]| {
             let (runner, address) = (runner.clone(), address.into());
-            let credentials =
-                Credentials { address, is_encrypted: false, authorization: None, certificate: None };
+            let credentials = Credentials {
+                address,
+                is_encrypted: false,
+                is_local: false,
+                authorization: None,
+                certificate: None,
+            };
             tokio::spawn(async move { runner.log_in(credentials).await })
         };
         runtime.block_on(async {

@@ -9,18 +9,35 @@ pub(super) enum Door {
     Socket,
     /// Over a loopback address.
     Loopback,
+    /// Over a loopback address, but the client must log in, because a tunnel or a proxy may bring it from elsewhere.
+    Tunnel,
     /// Over an address that other machines may reach.
     Network,
     /// Over TLS. A TLS client must log in even on this machine, so that it acts under its own principal.
     Encrypted,
 }
 
+/// The clients of a TCP listener that count as programs on this machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LocalPeers {
+    /// Clients on a loopback address.
+    Loopback,
+    /// Clients from any address.
+    All,
+    /// No client.
+    None,
+}
+
 impl Door {
     /// Classifies a connection by its addresses. A service that listens on all addresses is also reached by local
     /// programs, such as `kubectl port-forward`.
-    pub(super) fn between(client: IpAddr, own: IpAddr) -> Self {
+    pub(super) fn between(client: IpAddr, own: IpAddr, local: LocalPeers) -> Self {
         let is_loopback = |address: IpAddr| address.to_canonical().is_loopback();
-        if is_loopback(client) && is_loopback(own) { Door::Loopback } else { Door::Network }
+        match (local, is_loopback(client) && is_loopback(own)) {
+            (LocalPeers::All, _) | (LocalPeers::Loopback, true) => Door::Loopback,
+            (LocalPeers::None, true) => Door::Tunnel,
+            (_, false) => Door::Network,
+        }
     }
 }
 
@@ -63,8 +80,14 @@ impl Sender<'_> {
         match self.door {
             Door::Socket => true,
             Door::Loopback => self.host.is_none_or(is_loopback_name),
-            Door::Network | Door::Encrypted => false,
+            Door::Tunnel | Door::Network | Door::Encrypted => false,
         }
+    }
+
+    /// Whether a client that must log in has reached a loopback address by a loopback name. A web site that resolves
+    /// its own name to a loopback address must not get the browser to ask for a password.
+    pub(super) fn is_in_tunnel(&self) -> bool {
+        self.door == Door::Tunnel && self.host.is_none_or(is_loopback_name)
     }
 
     /// Whether a browser sends the request on behalf of another web site, for example through a link, an image or a
@@ -111,11 +134,29 @@ mod tests {
 
     #[test]
     fn an_ipv4_address_within_ipv6_is_what_it_stands_for() {
-        let door = |address: &str| Door::between(address.parse().unwrap(), address.parse().unwrap());
+        let door = |address: &str| {
+            Door::between(address.parse().unwrap(), address.parse().unwrap(), LocalPeers::Loopback)
+        };
         assert_eq!([door("::1"), door("127.0.0.9"), door("::ffff:127.0.0.1")], [Door::Loopback; 3]);
         assert_eq!([door("10.0.0.1"), door("::ffff:10.0.0.1")], [Door::Network; 2]);
         let (here, there) = ("127.0.0.1".parse().unwrap(), "10.0.0.1".parse().unwrap());
-        assert_eq!([Door::between(here, there), Door::between(there, here)], [Door::Network; 2]);
+        let doors = [(here, there), (there, here)]
+            .map(|(client, own)| Door::between(client, own, LocalPeers::Loopback));
+        assert_eq!(doors, [Door::Network; 2]);
+    }
+
+    #[test]
+    fn a_listener_decides_who_is_local_but_the_host_must_be_a_loopback_name() {
+        let sees = |local, address: &str, host| {
+            let door = Door::between(address.parse().unwrap(), address.parse().unwrap(), local);
+            let sender = Sender { host: Some(host), ..Sender::new(door) };
+            (sender.is_this_machine(), sender.is_in_tunnel())
+        };
+        assert_eq!(sees(LocalPeers::All, "10.0.0.1", "localhost:9644"), (true, false));
+        assert_eq!(sees(LocalPeers::All, "10.0.0.1", "evil.example"), (false, false));
+        assert_eq!(sees(LocalPeers::None, "127.0.0.1", "localhost:9644"), (false, true));
+        assert_eq!(sees(LocalPeers::None, "127.0.0.1", "evil.example"), (false, false));
+        assert_eq!(sees(LocalPeers::None, "10.0.0.1", "localhost:9644"), (false, false));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use super::connections::OpenConnections;
 use super::login::{Credentials, LOGINS_MAX, LoginError, LoginRunner, Logins, User};
 use super::page::{Page, PageRequest};
 use super::routes::{Decision, Route, Routes};
-use super::sender::{Door, Sender};
+use super::sender::{Door, LocalPeers, Sender};
 use hyper::body::{Body, Incoming};
 use hyper::header::{
     ACCEPT, ALLOW, AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HOST, HeaderName,
@@ -72,6 +72,7 @@ struct Service {
     routes: Routes,
     /// Checks logins; `None` if nobody can log in.
     logins: Option<LoginRunner>,
+    local: LocalPeers,
 }
 
 /// What is known about a client from its connection, before its request is read.
@@ -91,8 +92,9 @@ impl AdminServer {
     ///
     /// # Errors
     /// The async runtime can't be created.
-    pub fn new(routes: Vec<Route>, logins: Option<Arc<dyn Logins>>) -> io::Result<Self> {
-        let service = Arc::new(Service { routes: Routes::new(routes), logins: logins.map(LoginRunner::new) });
+    pub fn new(routes: Vec<Route>, logins: Option<Arc<dyn Logins>>, local: LocalPeers) -> io::Result<Self> {
+        let service =
+            Arc::new(Service { routes: Routes::new(routes), logins: logins.map(LoginRunner::new), local });
         let mut builder = Builder::new_current_thread();
         let threads = builder
             .enable_all()
@@ -169,7 +171,7 @@ impl Listener for TcpListener {
         tokio::time::timeout(HEAD_TIMEOUT, stream.peek(&mut first)).await??;
         let logins = service.logins.as_ref().filter(|_| first == [TLS_HANDSHAKE]);
         let Some(tls) = logins.and_then(|runner| runner.logins.tls()) else {
-            let door = Door::between(address, stream.local_addr()?.ip());
+            let door = Door::between(address, stream.local_addr()?.ip(), service.local);
             serve(stream, Client::new(door, address, None, open), service).await;
             return Ok(());
         };
@@ -251,7 +253,7 @@ async fn respond(request: Request<Incoming>, client: Arc<Client>, service: Arc<S
     let needs_login = !sender.is_this_machine() && routes.is_for_operators(path);
     let user = match service.logins.as_ref().filter(|_| needs_login) {
         None => None,
-        Some(logins) => match logins.log_in(client.credentials(header(AUTHORIZATION))).await {
+        Some(logins) => match logins.log_in(client.credentials(&sender, header(AUTHORIZATION))).await {
             Ok(user) => Some(user),
             Err(error) => return refusal(&error),
         },
@@ -283,10 +285,11 @@ impl Client {
         Client { door, address, certificate, open, page_memory: OnceLock::new() }
     }
 
-    fn credentials(&self, authorization: Option<&str>) -> Credentials {
+    fn credentials(&self, sender: &Sender<'_>, authorization: Option<&str>) -> Credentials {
         Credentials {
             address: self.address,
             is_encrypted: self.door == Door::Encrypted,
+            is_local: sender.is_in_tunnel(),
             authorization: authorization.map(str::to_owned),
             certificate: self.certificate.clone(),
         }

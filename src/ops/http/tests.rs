@@ -6,7 +6,7 @@
 )]
 
 use super::connections::{ANSWERED_MAX, IDLE_MAX};
-use super::{AdminServer, Audience, Page, PageRequest, Route};
+use super::{AdminServer, Audience, LocalPeers, Page, PageRequest, Route};
 use ringlog_base::memory::Pool;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -19,7 +19,7 @@ fn hello(request: &PageRequest<'_>) -> Option<Page> {
 }
 
 fn start(routes: Vec<Route>) -> SocketAddr {
-    let server = AdminServer::new(routes, None).unwrap();
+    let server = AdminServer::new(routes, None, LocalPeers::Loopback).unwrap();
     let address = server.listen_tcp("127.0.0.1:0".parse().unwrap()).unwrap();
     std::thread::spawn(|| server.run());
     address
@@ -157,20 +157,24 @@ fn a_socket_in_the_file_system_replaces_the_one_before() {
     let path = std::env::temp_dir().join(format!("ringlog-http-{}.sock", std::process::id()));
     for name in ["first", "second"] {
         let page = move |_: &PageRequest<'_>| Some(Page::text(name.to_owned()));
-        let server =
-            AdminServer::new(vec![Route::new("/name", Audience::Operators, "", page)], None).unwrap();
+        let server = AdminServer::new(
+            vec![Route::new("/name", Audience::Operators, "", page)],
+            None,
+            LocalPeers::Loopback,
+        )
+        .unwrap();
         server.listen_unix(&path).unwrap();
         std::thread::spawn(|| server.run());
         let response = send(UnixStream::connect(&path).unwrap(), "GET /name HTTP/1.0\r\n\r\n");
         assert!(response.ends_with(name), "{response}");
     }
     let _ = std::fs::remove_file(&path);
-    let server = AdminServer::new(Vec::new(), None).unwrap();
+    let server = AdminServer::new(Vec::new(), None, LocalPeers::Loopback).unwrap();
     assert!(server.listen_unix(&path.join("x".repeat(120))).is_err());
 }
 
 #[test]
 fn an_address_in_use_is_an_error() {
     let address = start(Vec::new());
-    assert!(AdminServer::new(Vec::new(), None).unwrap().listen_tcp(address).is_err());
+    assert!(AdminServer::new(Vec::new(), None, LocalPeers::Loopback).unwrap().listen_tcp(address).is_err());
 }

@@ -29,8 +29,8 @@ impl ListenerLogins {
     }
 
     /// Returns the error that tells a client without valid credentials how to log in.
-    fn demand(&self) -> LoginError {
-        if self.settings.accepts_passwords {
+    fn demand(&self, accepts_password: bool) -> LoginError {
+        if accepts_password {
             LoginError::Challenge(r#"Basic realm="Ringlog", charset="UTF-8""#)
         } else if self.settings.accepts_tokens {
             LoginError::Challenge(r#"Bearer realm="Ringlog""#)
@@ -54,18 +54,22 @@ impl Logins for ListenerLogins {
     }
 
     fn log_in(&self, credentials: Credentials) -> Result<User, LoginError> {
-        let Credentials { address, is_encrypted, authorization, certificate } = credentials;
-        if self.tls.is_some() && !is_encrypted {
+        let Credentials { address, is_encrypted, is_local, authorization, certificate } = credentials;
+        if self.tls.is_some() && !is_encrypted && !is_local {
             // A challenge would make a browser send the password unencrypted.
             return Err(forbidden("This page needs a login. Use https:// with the same port."));
         }
+        let accepts_password =
+            self.settings.accepts_passwords || is_local && self.settings.accepts_local_passwords;
+        let is_token = |header: &String| header.get(..7).is_some_and(|it| it.eq_ignore_ascii_case("Bearer "));
+        let authorization = authorization.filter(|header| accepts_password || is_token(header));
         let proof = match self.has_sasl {
             true => authorization.map(OperatorProof::Header),
             false => certificate.map(OperatorProof::Certificate),
         };
-        match self.node.log_in(proof.ok_or_else(|| self.demand())?, address) {
+        match self.node.log_in(proof.ok_or_else(|| self.demand(accepts_password))?, address) {
             Ok(principal) => Ok(User { principal: principal.to_string(), address }),
-            Err(OperatorRefusal::Unknown(_)) => Err(self.demand()),
+            Err(OperatorRefusal::Unknown(_)) => Err(self.demand(accepts_password)),
             Err(OperatorRefusal::Denied(user)) => {
                 Err(forbidden(&format!("{user} needs an ACL that allows Describe on the cluster.")))
             }

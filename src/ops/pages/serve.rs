@@ -5,9 +5,9 @@ use crate::logins::ListenerLogins;
 use crate::scrape::Scrape;
 use crate::{activity, findings, health, lag, rebalances, shares, slow};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use ringlog_conf::{AdminListen, BrokerConf, NetSettings};
+use ringlog_conf::{AdminListen, BrokerConf, LocalClients, NetSettings};
 use ringlog_diagnosis::FINDINGS_PAGE;
-use ringlog_http::{AdminServer, Audience, Page, PageRequest, Route};
+use ringlog_http::{AdminServer, Audience, LocalPeers, Page, PageRequest, Route};
 use ringlog_metrics::activity::ACTIVITY_PAGE;
 use ringlog_metrics::{Registry, TextFormat};
 use ringlog_peer::query::NodeHandle;
@@ -70,7 +70,12 @@ pub fn serve(
     let listen = conf.net.admin_listen.as_ref();
     let logins = listen.and(conf.net.admin_login);
     let logins = logins.map(|it| Arc::new(ListenerLogins::new(node, it, &conf.net.listeners, tls)) as _);
-    let server = AdminServer::new(routes, logins).map_err(failed)?;
+    let local = match listen.map(|listen| listen.local_clients) {
+        Some(LocalClients::Published) => LocalPeers::All,
+        Some(LocalClients::None) => LocalPeers::None,
+        Some(LocalClients::Loopback) | None => LocalPeers::Loopback,
+    };
+    let server = AdminServer::new(routes, logins, local).map_err(failed)?;
     if let Some(listen) = listen {
         listen_tcp(&server, listen)?;
     }
@@ -88,7 +93,7 @@ pub fn serve(
 }
 
 fn listen_tcp(server: &AdminServer, listen: &AdminListen) -> Result<(), String> {
-    let (key, AdminListen { address, is_default }) = (AdminListen::KEY, listen);
+    let (key, AdminListen { address, is_default, .. }) = (AdminListen::KEY, listen);
     match server.listen_tcp(listen_address(key, address)?) {
         Ok(bound) => {
             tracing::info!("metrics are at http://{bound}/metrics, and http://{bound} lists other pages")

@@ -72,7 +72,9 @@ impl<B: BrokerRuntime> Requests<B> {
             }
             OperatorProof::Header(header) => {
                 let cluster = self.node.view().read();
-                let users = settings.accepts_passwords.then(|| cluster.users());
+                // The HTTP service passes on no password from a client that may not send one.
+                let accepts_passwords = settings.accepts_passwords || settings.accepts_local_passwords;
+                let users = accepts_passwords.then(|| cluster.users());
                 let tokens = self.node.token_verifier(&net.listeners[settings.listener].name);
                 HttpLogin::read(header, users, tokens.as_deref(), self.node.world().wall_ms())
             }
