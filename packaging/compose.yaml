@@ -1,6 +1,6 @@
 # Three brokers on this machine, for development: docker compose -f packaging/compose.yaml up --wait
-# Clients on this machine connect to localhost:9092, and containers in the same network to broker-1:19092. Nobody has to
-# log in, and every container in the network can act as a node.
+# Clients on this machine connect to localhost:9092, and containers in the same network to broker-1:19092. The console is at
+# http://localhost:9644. Nobody has to log in, and every container in the network can act as a node.
 name: ringlog
 
 x-broker: &broker
@@ -23,6 +23,9 @@ x-settings: &settings
   RINGLOG_LISTENERS: INSIDE://:19092,OUTSIDE://:9092
   RINGLOG_LISTENER_SECURITY_PROTOCOL_MAP: INSIDE:PLAINTEXT,OUTSIDE:PLAINTEXT
   RINGLOG_ADMIN_LISTEN: 0.0.0.0:9644
+  RINGLOG_ADMIN_LOCAL_CLIENTS: published
+  # For the commands in a container. The listener on port 9092 advertises addresses that only work outside.
+  RINGLOG_BOOTSTRAP: localhost:19092
   RINGLOG_SHARDS: "1"
   RINGLOG_DEFAULT_REPLICATION_FACTOR: "3"
   RINGLOG_MIN_INSYNC_REPLICAS: "2"

@@ -32,6 +32,11 @@ jobs:
           java-version: 17
       - if: matrix.step == 'fuzz'
         run: rustup toolchain install nightly --profile minimal && cargo install --locked cargo-fuzz
+      - if: matrix.step == 'kubernetes' || matrix.step == 'deployments'
+        uses: mamba-org/setup-micromamba@v2
+      # The image of a pod's first container has nothing but a static busybox.
+      - if: matrix.step == 'kubernetes'
+        run: sudo apt-get update && sudo apt-get install -y busybox-static
       # Root may make network namespaces and mount file systems.
       - if: matrix.step != 'kernel-tls'
         run: sudo --preserve-env env "PATH=$PATH" .ci/run long ${{ matrix.step }}

@@ -1,7 +1,7 @@
 # docs/kubernetes.md shows these values in use.
 
 image:
-  # Built from packaging/Containerfile.
+  # The chart of a release names the published image here. For the chart in the source, build packaging/Containerfile.
   repository: ringlog
   # Empty: the chart's appVersion.
   tag: ""
@@ -41,6 +41,7 @@ resources:
   cpuLimit: ""
 
 storage:
+  # To raise it later, see "Grow the volumes" in docs/kubernetes.md.
   size: 100Gi
   # Empty: the default class.
   className: ""
@@ -51,9 +52,9 @@ storage:
 peerSecret: ""
 
 tls:
-  # Name of a Secret with `tls.crt` and `tls.key`, as cert-manager writes it. With it, all clients must use TLS.
+  # Name of a Secret with `tls.crt`, `tls.key` and `ca.crt`, as cert-manager writes it. With it, all clients must use TLS.
   secret: ""
-  # Whether the brokers use this certificate among each other too. The Secret then needs `ca.crt`.
+  # Whether the brokers use this certificate among each other too.
   peers: false
 
 sasl:
@@ -61,24 +62,34 @@ sasl:
   secret: ""
   # The users that each starting broker creates, or whose passwords it sets again.
   users: [admin]
-  # Users who may do everything. The others need ACLs.
+  # Users who may do everything. The others need ACLs. Commands in a pod log in as the first that is also in `users`.
   superUsers: [admin]
 
-# Access from outside of the Kubernetes cluster, by one Service for each broker.
+# Access from outside of the Kubernetes cluster, by one Service for each broker, and one for the first connection.
 outside:
   # NodePort or LoadBalancer. Empty: no access.
   type: ""
   # NodePort: the port of broker 0, a multiple of ten. There is room for ten brokers.
   firstNodePort: 30090
+  # NodePort: the port for the first connection, on any machine. 0: the one below firstNodePort.
+  bootstrapNodePort: 0
   # NodePort: a name or an address that leads to any machine. Empty: the IPv4 address of each broker's own machine.
   host: ""
-  # LoadBalancer: clients reach a broker at POD.DOMAIN:9094.
+  # LoadBalancer: clients begin at NAME.DOMAIN:9094, and reach a broker at POD.DOMAIN:9094.
   domain: ""
   annotations: {}
   # LoadBalancer: the networks that may connect. Empty: all.
   sourceRanges: []
   # Must be true for outside access without sasl.secret.
   withoutLogin: false
+
+# Only the brokers may connect to their peer port. It needs a network plugin that enforces policies.
+networkPolicy:
+  enabled: true
+  # Who may connect to port 9092, as in `from` of a NetworkPolicy. The default is all pods, and [] is nobody.
+  clients: [{namespaceSelector: {}}]
+  # Who may connect to port 9644, for metrics and the console. Probes and `kubectl port-forward` need no entry.
+  operators: [{namespaceSelector: {}}]
 
 # These need the Prometheus Operator.
 monitoring:
@@ -89,7 +100,7 @@ monitoring:
   labels: {}
   interval: 30s
   # With sasl.secret: name of a Secret with `username` and `password` of a user who may describe the cluster. It needs
-  # tls.secret with `ca.crt`. The alternative is `admin.metrics.public: true` in `config`.
+  # tls.secret. The alternative is `admin.metrics.public: true` in `config`.
   loginSecret: ""
 
 # The default seccomp profile of container runtimes forbids io_uring, so the brokers use epoll.
@@ -103,10 +114,22 @@ ioUring:
   profileFolder: /var/lib/kubelet/seccomp
   installerImage: busybox:1.37
 
+restarts:
+  # How long a broker must have been ready before its pod counts as ready, and the next one may go. A pod returns with
+  # a new address, so this should cover the time for which DNS and clients keep the old one.
+  minReadySeconds: 30
+  # How long a pod that is deleted goes on while the quorum or a partition needs its broker. 0: it stops at once.
+  waitSeconds: 3600
+  # Lets `helm upgrade` begin to replace pods although one isn't ready.
+  despiteUnready: false
+
 # Whether evictions, as by `kubectl drain`, take only one broker at a time.
 disruptionBudget: true
 # required: each broker gets a machine of its own. preferred: brokers share machines if there are too few.
 antiAffinity: required
+# Each broker's rack is the zone of its machine, which needs Kubernetes 1.35, and the brokers spread evenly over the
+# zones. required: a broker waits for a machine in the right zone. preferred: it takes any. ignored: no racks either.
+zones: preferred
 # As in a pod.
 nodeSelector: {}
 tolerations: []

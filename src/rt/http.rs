@@ -67,7 +67,7 @@ pub fn get_page(broker: &str, page: &str, login: &PageLogin, timeout: Duration) 
 /// Requests a page over a Unix socket and returns its body.
 ///
 /// # Errors
-/// No process listens on the socket, or the page doesn't exist.
+/// No process listens on the socket, or the page doesn't exist. The status 503 is an error of the kind `ResourceBusy`.
 pub fn get_page_unix(path: &Path, page: &str) -> io::Result<String> {
     get_over_unix(path, page, RESPONSE_TIMEOUT)
 }
@@ -111,6 +111,7 @@ fn request_page(
                 body.lines().next().unwrap_or(status).trim_end_matches('.').replace(char::is_control, " ");
             Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
         }
+        Some(("503", _)) => Err(io::Error::new(io::ErrorKind::ResourceBusy, status.to_owned())),
         _ => Err(io::Error::other(status.to_owned())),
     }
 }

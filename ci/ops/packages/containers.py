@@ -10,6 +10,7 @@ import re
 import select
 import socket
 import subprocess
+import sys
 import threading
 
 import confined
@@ -33,6 +34,7 @@ class Image:
         self.user = int(last("USER").split(":")[0])
         self.environment = dict([last("ENV").split("=")])
         self.entrypoint, self.health_check = json.loads(last("ENTRYPOINT")), json.loads(last("HEALTHCHECK .* CMD"))
+        self.command = json.loads(last("CMD"))
 
 
 IMAGE = Image()
@@ -114,6 +116,17 @@ class Sandbox:
             (place / name).write_bytes(content)
             os.chown(place / name, owner, group)
             (place / name).chmod(file_mode)
+
+    def filter(self, allowed):
+        """Refuses new connections from other addresses, except `allowed`: pairs of a network and a port."""
+        rules = "".join(f"ip saddr {source} tcp dport {port} accept\n" for source, port in allowed)
+        chain = f"type filter hook input priority 0\niif lo accept\n{rules}tcp flags == syn reject with tcp reset\n"
+        subprocess.run(["ip", "netns", "exec", self.space, "nft", "-f", "-"], check=True, text=True,
+                       input=f"table ip pod {{\nchain arriving {{\n{chain}}}\n}}\n")
+
+    def reaches(self, address, port):
+        probe = f"import socket, sys; sys.exit(socket.socket().connect_ex(('{address}', {port})) != 0)"
+        return subprocess.run(["ip", "netns", "exec", self.space, sys.executable, "-c", probe]).returncode == 0
 
     def run(self, command, environment, user):
         def enter():

@@ -34,6 +34,44 @@ $(POD).{{ .domain }}:9094
 {{- end -}}
 {{- end }}
 
+{{- define "ringlog.bootstrapNodePort" -}}
+{{ int .Values.outside.bootstrapNodePort | default (sub .Values.outside.firstNodePort 1) }}
+{{- end }}
+
+{{/* The user of the commands in a pod. Empty if the chart knows no superuser's password. */}}
+{{- define "ringlog.commandUser" -}}
+{{- $known := list }}
+{{- range .Values.sasl.superUsers }}
+{{- if and $.Values.sasl.secret (has . $.Values.sasl.users) }}
+{{- $known = append $known . }}
+{{- end }}
+{{- end }}
+{{- first $known | default "" }}
+{{- end }}
+
+{{/* The context of the commands in a pod (docs/commands.md). Each pod replaces the address by its own. */}}
+{{- define "ringlog.contexts" -}}
+[contexts.pod]
+bootstrap = [{{ include "ringlog.host" . | quote }}]
+admin = "/var/lib/ringlog/admin.sock"
+
+[contexts.pod.settings]
+"security.protocol" = {{ include "ringlog.protocol" . | quote }}
+{{- if .Values.tls.secret }}
+"ssl.truststore.location" = "/etc/ringlog/tls/ca.crt"
+{{- if eq (get .Values.config "ssl.client.auth" | toString) "required" }}
+"ssl.keystore.location" = "/etc/ringlog/tls/tls.crt"
+"ssl.key.location" = "/etc/ringlog/tls/tls.key"
+{{- end }}
+{{- end }}
+{{- with include "ringlog.commandUser" . }}
+{{- $mechanisms := get $.Values.config "sasl.enabled.mechanisms" | toString }}
+"sasl.mechanism" = {{ regexFind "SCRAM-SHA-[0-9]+|PLAIN" $mechanisms | default "SCRAM-SHA-512" | quote }}
+"sasl.username" = {{ quote . }}
+"sasl.password.file" = "/etc/ringlog/login/password"
+{{- end }}
+{{- end }}
+
 {{/* The image, its restrictions and its resources. Init containers have the same, so that the pod keeps its QoS class. */}}
 {{- define "ringlog.container" -}}
 image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
@@ -111,6 +149,10 @@ resources:
   "min.insync.replicas" $inSync
   "transaction.state.log.min.isr" $inSync
 }}
+{{- if .Values.sasl.secret }}
+{{- /* Otherwise the console behind port-forward would act as Console:local, which no ACL allows anything. */}}
+{{- $_ := set $defaults "admin.local.clients" "none" }}
+{{- end }}
 {{- if .Values.tls.peers }}
 {{- $_ := set $defaults "peer.ssl.allowed.names" (printf "*.%s" (include "ringlog.host" .)) }}
 {{- end }}
@@ -137,12 +179,48 @@ resources:
 {{- if and (eq .outside.type "NodePort") (gt (int .brokers) 10) }}
 {{- fail "outside.type NodePort has ports for ten brokers; use LoadBalancer" }}
 {{- end }}
+{{- if and (hasKey .config "broker.rack") (ne .zones "ignored") }}
+{{- fail "config can't have broker.rack, because each broker's rack is its zone; set zones to ignored" }}
+{{- end }}
 {{- if and .monitoring.loginSecret (not (and .tls.secret .sasl.secret)) }}
 {{- fail "monitoring.loginSecret needs tls.secret and sasl.secret" }}
 {{- end }}
 {{- $isPublic := eq (toString (get .config "admin.metrics.public")) "true" }}
 {{- if and .monitoring.serviceMonitor .sasl.secret (not .monitoring.loginSecret) (not $isPublic) }}
 {{- fail "Prometheus has to log in; set monitoring.loginSecret, or admin.metrics.public in config" }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/*
+Refuses an upgrade that Kubernetes would reject halfway, or that would take down a second broker. It takes the root and
+the checksum of the new pod. Tools that only render the chart find no objects, and skip these checks.
+*/}}
+{{- define "ringlog.checkUpgrade" -}}
+{{- $root := first . }}
+{{- $name := include "ringlog.name" $root }}
+{{- $namespace := $root.Release.Namespace }}
+{{- with lookup "apps/v1" "StatefulSet" $namespace $name }}
+{{- /* Kubernetes rewrites a size such as 1024Gi, so the annotation keeps it as it was given. */}}
+{{- $size := dig "metadata" "annotations" "ringlog/storage-size" $root.Values.storage.size . }}
+{{- if ne $size $root.Values.storage.size }}
+{{- fail (printf "a StatefulSet can't change storage.size from %s; see \"Grow the volumes\" in docs/kubernetes.md" $size) }}
+{{- end }}
+{{- if and (ne (dig "metadata" "annotations" "checksum/pod" "" .) (last $)) (not $root.Values.restarts.despiteUnready) }}
+{{- /* Kubernetes replaces pods from the last to the first. It waits for an unready one only after replacing it. */}}
+{{- $unready := list }}
+{{- range $number := until (int (min .spec.replicas $root.Values.brokers)) }}
+{{- $pod := printf "%s-%d" $name $number }}
+{{- $isReady := false }}
+{{- range dig "status" "conditions" list (lookup "v1" "Pod" $namespace $pod) }}
+{{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) }}
+{{- end }}
+{{- if not $isReady }}
+{{- $unready = append $unready $pod }}
+{{- else if $unready }}
+{{- fail (printf "this upgrade would stop %s while %s isn't ready; wait, or see \"Restarts\" in docs/kubernetes.md" $pod (first $unready)) }}
+{{- end }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -9,6 +9,8 @@ metadata:
 data:
   ringlog.toml: |
     {{- include "ringlog.config" . | trim | nindent 4 }}
+  contexts.toml: |
+    {{- include "ringlog.contexts" . | nindent 4 }}
 {{- if not .Values.peerSecret }}
 {{- $existing := lookup "v1" "Secret" .Release.Namespace (printf "%s-peer" $name) }}
 ---

@@ -18,35 +18,42 @@ spec:
     - {name: peers, port: 9093}
     - {name: admin, port: 9644}
 {{- with $outside := .Values.outside }}
-{{- range $number := until (ternary 0 (int $.Values.brokers) (empty .type)) }}
+{{- /* The number -1 stands for the Service that leads to any broker, for the first connection of a client. */}}
+{{- range $number := untilStep -1 (ternary -1 (int $.Values.brokers) (empty .type)) 1 }}
+{{- $isBootstrap := lt $number 0 }}
+{{- $suffix := ternary "" (printf "-%d" $number) $isBootstrap }}
 {{- $annotations := deepCopy $outside.annotations }}
 {{- if eq $outside.type "LoadBalancer" }}
-{{- $_ := set $annotations "external-dns.alpha.kubernetes.io/hostname" (printf "%s-%d.%s" $name $number $outside.domain) }}
+{{- $_ := set $annotations "external-dns.alpha.kubernetes.io/hostname" (printf "%s%s.%s" $name $suffix $outside.domain) }}
 {{- end }}
 ---
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $name }}-outside-{{ $number }}
+  name: {{ $name }}-outside{{ $suffix }}
   namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "ringlog.labels" $ | nindent 4 }}
   annotations: {{- toYaml $annotations | nindent 4 }}
 spec:
   type: {{ $outside.type }}
   # Local keeps the addresses of clients, but leads only to a broker on the same machine.
-  externalTrafficPolicy: {{ if and (eq $outside.type "NodePort") $outside.host }}Cluster{{ else }}Local{{ end }}
-  # A broker that isn't ready may still lead partitions: readiness also says whether another broker may be stopped.
+  externalTrafficPolicy: {{ if and (eq $outside.type "NodePort") (or $outside.host $isBootstrap) }}Cluster{{ else }}Local{{ end }}
+  # A broker that isn't ready may still lead partitions, and one partition without a leader makes several brokers unready.
   publishNotReadyAddresses: true
   {{- if and (eq $outside.type "LoadBalancer") $outside.sourceRanges }}
   loadBalancerSourceRanges: {{- toYaml $outside.sourceRanges | nindent 4 }}
   {{- end }}
   selector:
-    statefulset.kubernetes.io/pod-name: {{ $name }}-{{ $number }}
+    {{- if $isBootstrap }}
+    {{- include "ringlog.selector" $ | nindent 4 }}
+    {{- else }}
+    statefulset.kubernetes.io/pod-name: {{ $name }}{{ $suffix }}
+    {{- end }}
   ports:
     - name: outside
       port: 9094
       {{- if eq $outside.type "NodePort" }}
-      nodePort: {{ add $outside.firstNodePort $number }}
+      nodePort: {{ ternary (include "ringlog.bootstrapNodePort" $) (add $outside.firstNodePort $number) $isBootstrap }}
       {{- end }}
 {{- end }}
 {{- end }}

@@ -1,5 +1,6 @@
 //! The command line.
 
+use crate::pre_stop::PreStopFlags;
 use clap::{Args, Parser, Subcommand};
 use clap_complete::Shell;
 use ringlog_commands::acl::AclCommand;
@@ -71,6 +72,10 @@ pub enum Command {
     /// This takes about 20 seconds, in which no broker may use the data directory. The result is stored there, and the
     /// broker reads it at its next start.
     Iotune(ConfigFlags),
+    /// Wait until the broker on this machine may stop, as the preStop hook of a pod in Kubernetes.
+    ///
+    /// It doesn't wait for a broker that doesn't answer. The exit status is 1 if the time is over, and 0 otherwise.
+    PreStop(PreStopFlags),
     /// Say what is wrong with a cluster or soon will be, what that does to its users, and what to change.
     ///
     /// It changes nothing. The exit status is 0 if nothing is found, 3 if there are warnings, and 1 if there are

@@ -6,7 +6,7 @@
 //! | `sources`, `memory` | where the configuration comes from |
 //! | `logging` | the log of the process |
 //! | `pages` | the commands that print a broker's pages, and whether they ask the broker of this machine |
-//! | `cluster`, `user`, `check`, `tuning` | the commands that work on this machine; `ringlog-commands` has the others |
+//! | `cluster`, `user`, `check`, `tuning`, `pre_stop` | the commands that work on this machine; `ringlog-commands` has the others |
 
 mod args;
 mod check;
@@ -15,6 +15,7 @@ mod logging;
 mod manual;
 mod memory;
 mod pages;
+mod pre_stop;
 mod sources;
 mod tuning;
 mod user;
@@ -53,6 +54,7 @@ pub fn run(cli: &Cli) -> u8 {
             Err(problems) => Err(problems),
         },
         Command::Iotune(flags) => tuning::iotune(flags),
+        Command::PreStop(flags) => pre_stop::run(flags),
         Command::Doctor { brokers, admin } => match ringlog_commands::diagnose(brokers, admin) {
             Ok(status) => return status,
             Err(problems) => Err(problems),

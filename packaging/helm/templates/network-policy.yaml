@@ -1,0 +1,31 @@
+{{- if .Values.networkPolicy.enabled }}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ include "ringlog.name" . }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "ringlog.labels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {{- include "ringlog.selector" . | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    # Commands in a broker's pod use the ports for clients and operators too.
+    - from:
+        - podSelector:
+            matchLabels: {{- include "ringlog.selector" . | nindent 14 }}
+      ports: [{port: 9092}, {port: 9093}, {port: 9644}]
+    {{- /* A rule with an empty list would let everybody in. */}}
+    {{- with .Values.networkPolicy.clients }}
+    - from: {{ toJson . }}
+      ports: [{port: 9092}]
+    {{- end }}
+    {{- with .Values.networkPolicy.operators }}
+    - from: {{ toJson . }}
+      ports: [{port: 9644}]
+    {{- end }}
+    {{- if .Values.outside.type }}
+    # A Service may replace the address of a client outside, so only outside.sourceRanges can select these clients.
+    - ports: [{port: 9094}]
+    {{- end }}
+{{- end }}
