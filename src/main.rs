@@ -15,6 +15,10 @@ const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("BUIL
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+    // The console and `ringlog consume` start this program again to decode records. That isn't a command for users.
+    if words.get(1).is_some_and(|word| word == ringlog_cli::DECODER_ARGUMENT) {
+        return ringlog_cli::run_decoder().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
     if let Err(problem) = ringlog_cli::check_client_settings(&words) {
         Cli::command().error(ErrorKind::InvalidValue, problem).exit();
     }

@@ -20,7 +20,7 @@
 //! | `local`, `clock` | synchronisation between tasks of a shard; clocks and randomness |
 //! | `private_file`, `output` | files with secrets, and standard output, for commands |
 //! | `service_manager` | messages to systemd |
-//! | `children` | child processes that end with this one |
+//! | `children`, `confinement` | child processes that end with this one; limits for a child that reads untrusted input |
 //! | `http` | requests for operators' pages |
 //!
 //! Rules that must not be broken:
@@ -34,6 +34,7 @@ mod blocking;
 mod children;
 mod clock;
 mod conf;
+mod confinement;
 mod dir_lock;
 mod drive;
 mod executor;
@@ -61,15 +62,16 @@ mod world;
 pub use children::ChildProcesses;
 pub use clock::{clock_is_synchronized, give_way_to_shards, random_secret};
 pub use conf::{FILE_MEMORY_BYTES, RECEIVE_BYTES_MAX, RtConf, SEND_BYTES_MAX};
+pub use confinement::confine_process;
 pub use dir_lock::DirLock;
 pub use files::{DirectBuf, DirectFile, DirectFiles, SealedDirectBuf, disk_space};
 pub use http::{PageLogin, get_page, get_page_unix};
 pub use local::{AutoResetEvent, Latch};
 pub use mesh::RtMesh;
 pub use net::{
-    ConnectionLimiter, FetchLimits, ListenError, ListenerKind, Listeners, PeerTls, PeerTlsSources,
-    SocketReader, SocketStream, SocketWatch, SocketWriter, Store, TlsClientConfig, TlsClientSources,
-    TlsConfig, TlsSources, get_https, listen_address,
+    ConnectionLimiter, FetchLimits, HttpClient, ListenError, ListenerKind, Listeners, PeerTls,
+    PeerTlsSources, SocketReader, SocketStream, SocketWatch, SocketWriter, Store, TlsClientConfig,
+    TlsClientSources, TlsConfig, TlsSources, get_https, listen_address,
 };
 pub use output::{output_is_closed, print_line};
 pub use private_file::{check_private, create_folder, read_private_file, write_private_file};

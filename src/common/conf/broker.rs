@@ -7,6 +7,7 @@ use super::delegation_tokens::DelegationTokenSettings;
 use super::layers::ConfigLayers;
 use super::listeners::{Listener, listeners};
 use super::memory::{MemoryDemands, MemorySettings};
+use super::schema_registry::SchemaRegistrySettings;
 use super::unused::unused_overrides;
 use ringlog_base::NodeId;
 use std::time::Duration;
@@ -185,6 +186,8 @@ pub struct BrokerConf {
     /// The authorization settings. `None` if ACLs don't apply, in which case all operations are allowed.
     pub authorizer: Option<AuthorizerSettings>,
     pub delegation_tokens: DelegationTokenSettings,
+    /// The registry with which the console decodes records.
+    pub schema_registry: Option<SchemaRegistrySettings>,
     pub topics: TopicSettings,
     pub groups: GroupConf,
     pub transactions: TransactionConf,
@@ -232,6 +235,7 @@ impl BrokerConf {
         problems.extend(super::connections::problem(&layers));
         let admin_login = AdminLogin::of(&layers, &listeners, &mut problems);
         problems.extend(LocalClients::problem(&layers, admin_login.is_some(), authorizer.is_some()));
+        let schema_registry = SchemaRegistrySettings::of(&layers, &mut problems);
         if !problems.is_empty() {
             return Err(problems);
         }
@@ -256,6 +260,7 @@ impl BrokerConf {
             drain_timeout: ms("drain.timeout.ms"),
             authorizer,
             delegation_tokens: DelegationTokenSettings::read(&layers),
+            schema_registry,
             net: NetSettings {
                 listeners,
                 admin_listen: AdminListen::of(&layers),

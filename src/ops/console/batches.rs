@@ -1,8 +1,10 @@
 //! Decodes fetched record batches into the messages that the web console displays.
 
-use super::formats::{decode_internal, schema_frame};
+use super::formats::decode_internal;
+use super::schemas::{self, Pending};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ringlog_schemas::{RecordDecoder, RecordPart};
 use ringlog_wire::batch::{
     Codec, Cut, EndMarker, RecordHeaders, RecordView, iter_batches, visit_record_starts, window_bytes,
 };
@@ -13,7 +15,7 @@ use std::fmt::Write;
 use std::ops::Range;
 
 /// Keys and values longer than this are truncated.
-const SHOWN_BYTES_MAX: usize = 16 * 1024;
+pub(crate) const SHOWN_BYTES_MAX: usize = 16 * 1024;
 
 /// Limits on the number of headers shown for one record, and on the length of their names and values.
 const HEADERS_MAX: usize = 100;
@@ -41,6 +43,8 @@ pub(crate) struct Message {
     pub(crate) partition: i32,
     pub(crate) offset: i64,
     pub(crate) json: Value,
+    /// The key and the value, if they are still to be decoded with their schemas.
+    pub(crate) pending: Vec<Pending>,
     /// The approximate memory that the message takes.
     pub(crate) bytes: usize,
 }
@@ -50,7 +54,11 @@ impl Message {
         (json["partition"], json["offset"], json["timestamp"]) =
             (partition.into(), offset.into(), timestamp.into());
         let bytes = memory(&json);
-        Message { timestamp, partition, offset, json, bytes }
+        Message { timestamp, partition, offset, json, pending: Vec::new(), bytes }
+    }
+
+    fn with_pending(self, pending: Vec<Pending>) -> Self {
+        Message { bytes: self.bytes + pending.iter().map(Pending::bytes).sum::<usize>(), pending, ..self }
     }
 }
 
@@ -90,6 +98,8 @@ pub(crate) struct Decoded {
     pub(crate) left_out: Option<i64>,
     /// The bytes of all keys and values, wanted or not.
     pub(crate) scanned_bytes: usize,
+    /// Whether a key or value that seems to have a schema was searched only as bytes.
+    pub(crate) has_undecoded: bool,
     /// The offset range of the batches that were decoded. `None` if the response had no complete batch.
     pub(crate) fetched: Option<Range<i64>>,
 }
@@ -142,13 +152,21 @@ impl Wanted<'_> {
         self.key.is_some() || self.value.is_some()
     }
 
-    fn includes(&self, record: &RecordView<'_>) -> bool {
-        let has = |bytes: Option<&[u8]>, text: Option<&str>| {
-            text.is_none_or(|text| bytes.is_some_and(|bytes| contains(bytes, text.as_bytes())))
+    /// A text may be in the bytes of a key or value, or in the JSON that its schema makes of them.
+    fn includes(
+        &self,
+        record: &RecordView<'_>,
+        mut decoder: Option<&mut RecordDecoder<'_>>,
+        decoded: &mut Decoded,
+    ) -> bool {
+        let mut has = |part, bytes: Option<&[u8]>, text: Option<&str>| {
+            let Some(text) = text else { return true };
+            bytes.is_some_and(|bytes| contains(bytes, text.as_bytes()))
+                || decoder.as_mut().is_some_and(|it| schemas::contains(it, record, part, text, decoded))
         };
         (self.from..self.to).contains(&record.offset)
-            && has(record.key, self.key)
-            && has(record.value, self.value)
+            && has(RecordPart::Key, record.key, self.key)
+            && has(RecordPart::Value, record.value, self.value)
     }
 }
 
@@ -166,7 +184,12 @@ pub(crate) fn decoding_bytes(records: &[u8]) -> usize {
 }
 
 /// Decodes the complete batches of a fetch response. `aborted` is the response's list of aborted transactions.
-pub(crate) fn decode(records: &[u8], aborted: &[AbortedTransaction], wanted: &Wanted<'_>) -> Decoded {
+pub(crate) fn decode(
+    records: &[u8],
+    aborted: &[AbortedTransaction],
+    mut decoder: Option<&mut RecordDecoder<'_>>,
+    wanted: &Wanted<'_>,
+) -> Decoded {
     let mut decoded = Decoded::default();
     let mut aborted: Vec<&AbortedTransaction> = aborted.iter().collect();
     aborted.sort_by_key(|transaction| std::cmp::Reverse(transaction.first_offset));
@@ -201,7 +224,9 @@ pub(crate) fn decode(records: &[u8], aborted: &[AbortedTransaction], wanted: &Wa
         let visited = visit_record_starts(batch, RECORD_BYTES_MAX, |record| {
             // Empty records cost time too.
             decoded.scanned_bytes += 16 + sizes(&record).key_bytes + sizes(&record).value_bytes;
-            if !wanted.includes(&record) || wanted.is_export && is_aborted {
+            if wanted.is_export && is_aborted
+                || !wanted.includes(&record, decoder.as_deref_mut(), &mut decoded)
+            {
                 return;
             }
             decoded.add(record.offset, wanted, || {
@@ -212,7 +237,9 @@ pub(crate) fn decode(records: &[u8], aborted: &[AbortedTransaction], wanted: &Wa
                     json["transactional"] = meta.is_transactional().into();
                     json["codec"] = codec.as_deref().into();
                 }
-                Message::new(record.timestamp, wanted.partition, record.offset, json)
+                let pending =
+                    if decoder.is_some() && !wanted.is_export { Pending::of(&record) } else { Vec::new() };
+                Message::new(record.timestamp, wanted.partition, record.offset, json).with_pending(pending)
             });
         });
         if let Err(error) = visited {
@@ -226,7 +253,7 @@ pub(crate) fn decode(records: &[u8], aborted: &[AbortedTransaction], wanted: &Wa
 
 fn displayed(topic: &str, record: &RecordView<'_>) -> Value {
     let meanings = record.key.and_then(|key| decode_internal(topic, key, record.value)).unwrap_or_default();
-    let part = |bytes: Option<&[u8]>, size: usize, meaning: &Value| {
+    let part = |which, bytes: Option<&[u8]>, size: usize, meaning: &Value| {
         // A text may have been cut within a character.
         let bytes = bytes.map(|bytes| match std::str::from_utf8(bytes) {
             Err(error) if bytes.len() < size && error.error_len().is_none() => &bytes[..error.valid_up_to()],
@@ -239,15 +266,16 @@ fn displayed(topic: &str, record: &RecordView<'_>) -> Value {
         if !meaning.is_null() {
             let text = meaning.to_string();
             part["decoded"] = text[..text.floor_char_boundary(4 * SHOWN_BYTES_MAX)].into();
-        } else if let Some((id, payload)) = bytes.and_then(schema_frame) {
-            part["schema_id"] = id.into();
-            part["decoded"] = shown(Some(payload), SHOWN_BYTES_MAX)["text"].take();
+        } else if let Some(framed) = schemas::framed(record, which) {
+            part["schema_id"] = framed.id.into();
+            part["decoded"] = shown(Some(&framed.payload), SHOWN_BYTES_MAX)["text"].take();
         }
         part
     };
     let Cut { key_bytes, value_bytes } = sizes(record);
     json!({
-        "key": part(record.key, key_bytes, &meanings[0]), "value": part(record.value, value_bytes, &meanings[1]),
+        "key": part(RecordPart::Key, record.key, key_bytes, &meanings[0]),
+        "value": part(RecordPart::Value, record.value, value_bytes, &meanings[1]),
         "headers": headers(record.headers),
     })
 }
@@ -347,7 +375,7 @@ mod tests {
         }
         let bytes = batch.build_at(10, LeaderEpoch(0));
         let offsets = |wanted: Wanted<'_>| {
-            let decoded = decode(&bytes, &[], &wanted);
+            let decoded = decode(&bytes, &[], None, &wanted);
             assert_eq!(decoded.fetched, Some(10..13));
             decoded.messages.iter().map(|message| message.offset).collect::<Vec<_>>()
         };
@@ -367,7 +395,7 @@ mod tests {
         let bytes = batch.build_at(0, LeaderEpoch(0));
         assert!(bytes.len() < 1024 * 1024, "one fetch");
         let offsets = |wanted: Wanted<'_>| {
-            let decoded = decode(&bytes, &[], &wanted);
+            let decoded = decode(&bytes, &[], None, &wanted);
             let bytes: usize = decoded.messages.iter().map(|message| message.bytes).sum();
             assert!(bytes < ANSWER_BYTES_MAX + 2 * SHOWN_BYTES_MAX, "{bytes}");
             let ends = [decoded.messages.front(), decoded.messages.back()];
@@ -386,7 +414,8 @@ mod tests {
     fn decoding_ends_when_enough_is_scanned() {
         let batch = BatchBuilder::new(Codec::Zstd, 0).record(0, None, Some(&[b'x'; 1000]));
         let log = [0, 1, 2].map(|offset| batch.build_at(offset, LeaderEpoch(0))).concat();
-        let fetched = |scanned_bytes_max| decode(&log, &[], &Wanted { scanned_bytes_max, ..WANTED }).fetched;
+        let fetched =
+            |scanned_bytes_max| decode(&log, &[], None, &Wanted { scanned_bytes_max, ..WANTED }).fetched;
         assert_eq!([0, 1500, 5000].map(fetched), [Some(0..1), Some(0..2), Some(0..3)]);
     }
 
@@ -401,11 +430,11 @@ mod tests {
         log.extend(end);
         log.extend_from_slice(&batch.build_at(2, LeaderEpoch(0)));
         let aborted = [AbortedTransaction { producer_id: 7, first_offset: 0 }];
-        let messages = decode(&log, &aborted, &WANTED).messages;
+        let messages = decode(&log, &aborted, None, &WANTED).messages;
         assert_eq!(messages[0].json["aborted"], true);
         assert_eq!(messages[1].json["marker"], "abort");
         assert_eq!(messages[2].json["aborted"], false, "the next transaction of the producer");
-        let exported = decode(&log, &aborted, &Wanted { is_export: true, ..WANTED }).messages;
+        let exported = decode(&log, &aborted, None, &Wanted { is_export: true, ..WANTED }).messages;
         assert_eq!(exported.iter().map(|message| message.offset).collect::<Vec<_>>(), [2]);
     }
 
@@ -418,14 +447,17 @@ mod tests {
             "partition": 3, "offset": 0, "timestamp": 5, "key": null, "value": long,
             "headers": [{ "name": "b", "value": { "base64": "/w==" } }],
         });
-        assert_eq!(decode(&batch, &[], &Wanted { is_export: true, ..WANTED }).messages[0].json, expected);
+        assert_eq!(
+            decode(&batch, &[], None, &Wanted { is_export: true, ..WANTED }).messages[0].json,
+            expected
+        );
     }
 
     #[test]
     fn no_record_makes_an_answer_much_larger_than_its_limit() {
         let decoded = |codec, bytes, is_export| {
             let batch = BatchBuilder::new(codec, 0).record(0, None, Some(&vec![0; bytes])).build();
-            decode(&batch, &[], &Wanted { is_export, ..WANTED }).messages.remove(0).expect("a message")
+            decode(&batch, &[], None, &Wanted { is_export, ..WANTED }).messages.remove(0).expect("a message")
         };
         for (codec, bytes) in [(Codec::Zstd, 5 << 20), (Codec::Zstd, 17 << 20), (Codec::None, 17 << 20)] {
             assert!(decoded(codec, bytes, true).json["problem"].is_string(), "{codec:?} {bytes}");

@@ -1,4 +1,4 @@
-//! What the bytes of a record mean: the records of the internal topics, and keys and values with a schema ID.
+//! What the records of the internal topics mean.
 
 use bytes::Bytes;
 use ringlog_base::TopicId;
@@ -15,14 +15,6 @@ use serde_json::{Value, json};
 /// The states of a transaction, by their codes in `__transaction_state`.
 const TRANSACTION_STATES: [&str; 6] =
     ["Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort"];
-
-/// The schema ID and the payload, if the bytes begin like those of Confluent's serializers: with a zero and an ID of
-/// four bytes. IDs begin at 1, so small numbers of eight bytes aren't mistaken for this format.
-pub(crate) fn schema_frame(bytes: &[u8]) -> Option<(i32, &[u8])> {
-    let (id, payload) = bytes.strip_prefix(&[0])?.split_first_chunk()?;
-    let id = i32::from_be_bytes(*id);
-    (id > 0).then_some((id, payload))
-}
 
 /// The key and the value of a record of an internal topic, as JSON. The value is null for a tombstone, and if its
 /// format is unknown. `None` for other topics and unknown keys.
@@ -192,14 +184,6 @@ fn transaction(bytes: &[u8]) -> Option<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_schema_id_follows_a_zero() {
-        assert_eq!(schema_frame(b"\0\0\0\x01\x02{}"), Some((258, &b"{}"[..])));
-        for other in [&b"\x01\0\0\0\x07x"[..], b"\0\0\0\x07", &7i64.to_be_bytes()] {
-            assert_eq!(schema_frame(other), None);
-        }
-    }
 
     #[test]
     fn records_of_internal_topics_are_decoded() {

@@ -12,7 +12,7 @@
 //! | `broker` | one broker: its replicas and settings |
 //! | `topic` | one topic: partitions, offsets, sizes, settings |
 //! | `messages`, `unread` | reading and searching a topic; where to continue |
-//! | `batches`, `formats` | decoding batches; the internal topics, and values with a schema ID |
+//! | `batches`, `formats`, `schemas` | decoding batches; the internal topics; keys and values with a schema |
 //! | `produce` | writes a record |
 //! | `acls`, `quotas`, `transactions`, `moves` | each lists these, and changes them |
 //! | `space` | when disks will be full |
@@ -35,6 +35,7 @@ mod page;
 mod produce;
 mod query;
 mod quotas;
+mod schemas;
 mod space;
 mod topic;
 mod transactions;
@@ -47,6 +48,7 @@ pub use query::Query;
 use calls::{Cluster, Problem};
 use ringlog_base::memory::Pool;
 use ringlog_http::Page;
+use ringlog_schemas::SchemaRegistry;
 use serde_json::{Value, json};
 use space::SpaceHistory;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -56,15 +58,16 @@ use std::time::Duration;
 pub struct Console {
     space: Mutex<SpaceHistory>,
     /// Held while messages are read. Producers decide how large a batch is, so only one is in memory at a time.
-    reading: Mutex<()>,
+    /// For the same reason, only one process decodes records with the registry's schemas.
+    reading: Mutex<Option<SchemaRegistry>>,
     work_memory: Arc<Pool>,
 }
 
 impl Console {
     /// Creates a console that decodes batches with the memory of this pool.
     #[must_use]
-    pub fn new(work_memory: Arc<Pool>) -> Self {
-        Console { space: Mutex::default(), reading: Mutex::default(), work_memory }
+    pub fn new(work_memory: Arc<Pool>, schemas: Option<SchemaRegistry>) -> Self {
+        Console { space: Mutex::default(), reading: Mutex::new(schemas), work_memory }
     }
 
     /// Records how much space the brokers' disks have left. Call this about once a minute. `now` is the time since any
@@ -89,8 +92,8 @@ impl Console {
             "topics" => overview::topics(&cluster),
             "topic" => topic::describe(&cluster, query),
             "messages" => {
-                let _turn = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
-                return Some(answer(messages::read(&cluster, query, &self.work_memory)));
+                let mut schemas = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
+                return Some(answer(messages::read(&cluster, query, &self.work_memory, schemas.as_mut())));
             }
             "groups" => groups::list(&cluster),
             "group" => groups::describe(&cluster, query),

@@ -4,9 +4,11 @@
 use super::batches::{ANSWER_BYTES_MAX, Message, Wanted, decode, decoding_bytes};
 use super::calls::{Cluster, Problem, check};
 use super::query::Query;
+use super::schemas;
 use super::topic::{COMMITTED, EARLIEST, LATEST, by_leader, find, known_offsets};
 use super::unread::{Ranges, Unread, cursor, parse_cursor};
 use ringlog_base::memory::{MEMORY_CHECK_PAUSE, Pool, WorkMemory};
+use ringlog_schemas::{RecordDecoder, SchemaRegistry};
 use ringlog_wire::generated::FetchRequest;
 use ringlog_wire::generated::fetch_request::{FetchPartition, FetchTopic};
 use ringlog_wire::generated::fetch_response::PartitionData;
@@ -32,6 +34,10 @@ const FETCH_BYTES: i32 = 1024 * 1024;
 const ROUNDS_MAX: usize = 32;
 const TIME_MAX: Duration = Duration::from_secs(3);
 
+/// The time after which a search decodes no more records with their schemas, even within a batch. Decoding the messages
+/// of the answer gets the same time again.
+const DECODING_TIME_MAX: Duration = Duration::from_secs(10);
+
 /// A request ends with the batch that takes the decompressed keys and values beyond this size.
 const SCANNED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
@@ -42,16 +48,25 @@ const SHARE_BYTES_MIN: i32 = 64 * 1024;
 struct Search<'a> {
     topic: MetadataResponseTopic,
     wanted: Wanted<'a>,
+    /// `None` if there is no schema registry.
+    decoder: Option<RecordDecoder<'a>>,
     ranges: Ranges,
     messages: Vec<Message>,
     scanned_bytes: usize,
+    /// Whether a key or value that seems to have a schema was searched only as bytes.
+    has_undecoded: bool,
     problem: Option<String>,
     /// How long the user has to wait for a quota. Until then fetches get no records.
     throttle_ms: i32,
 }
 
 #[expect(clippy::disallowed_methods, reason = "no shard runs on the threads that use the console")]
-pub(crate) fn read(cluster: &Cluster<'_>, query: &Query, pool: &Arc<Pool>) -> Result<Value, Problem> {
+pub(crate) fn read(
+    cluster: &Cluster<'_>,
+    query: &Query,
+    pool: &Arc<Pool>,
+    registry: Option<&mut SchemaRegistry>,
+) -> Result<Value, Problem> {
     let wanted = wanted(query)?;
     let mut topic = find(cluster, wanted.topic)?;
     if let Some(partition) = query.number("partition")? {
@@ -60,19 +75,26 @@ pub(crate) fn read(cluster: &Cluster<'_>, query: &Query, pool: &Arc<Pool>) -> Re
     let mut search = Search {
         topic,
         wanted,
+        decoder: registry.map(SchemaRegistry::decoder),
         ranges: Ranges::new(),
         messages: Vec::new(),
         scanned_bytes: 0,
+        has_undecoded: false,
         problem: None,
         throttle_ms: 0,
     };
     search.find_ranges(cluster, query)?;
     let (before, begun) = (search.unread(), Instant::now());
+    search.decoder.iter_mut().for_each(|decoder| decoder.set_deadline(begun + DECODING_TIME_MAX));
     for _ in 0..ROUNDS_MAX {
         if search.is_done() || begun.elapsed() > TIME_MAX {
             break;
         }
         search.read_some(cluster, pool)?;
+    }
+    if let Some(mut decoder) = search.decoder.take() {
+        decoder.set_deadline(Instant::now() + DECODING_TIME_MAX);
+        schemas::decode_pending(decoder, &mut search.messages);
     }
     Ok(search.result(before))
 }
@@ -236,8 +258,10 @@ impl Search<'_> {
         let from = if self.wanted.is_search() || self.wanted.is_export { unread.begin } else { unread.next };
         let scanned_bytes_max = SCANNED_BYTES_MAX.saturating_sub(self.scanned_bytes);
         let wanted = Wanted { partition, from, to: unread.end, scanned_bytes_max, ..self.wanted };
-        let decoded = decode(&records, &data.aborted_transactions.unwrap_or_default(), &wanted);
+        let decoded =
+            decode(&records, &data.aborted_transactions.unwrap_or_default(), self.decoder.as_mut(), &wanted);
         self.scanned_bytes += decoded.scanned_bytes;
+        self.has_undecoded |= decoded.has_undecoded;
         // The response has no batch for this partition, because other partitions used up the fetch's size limit.
         let Some(fetched) = decoded.fetched else { return };
         if !wanted.newest {
@@ -282,6 +306,7 @@ impl Search<'_> {
             "messages": self.messages.into_iter().map(|message| message.json).collect::<Vec<_>>(),
             "searched": before - unread, "unread": unread, "cursor": cursor, "problem": self.problem,
             "complete": !self.ranges.values().any(is_due), "throttle_ms": self.throttle_ms,
+            "undecoded": self.has_undecoded,
         })
     }
 }
@@ -332,9 +357,11 @@ mod tests {
             let mut search = Search {
                 topic,
                 wanted,
+                decoder: None,
                 ranges,
                 messages: Vec::new(),
                 scanned_bytes: 0,
+                has_undecoded: false,
                 problem: None,
                 throttle_ms: 0,
             };

@@ -14,6 +14,7 @@ use ringlog_metrics::{HistogramSnapshot, Registry};
 use ringlog_peer::OperatorRequest;
 use ringlog_peer::query::NodeHandle;
 use ringlog_rt::{give_way_to_shards, spawn_helper};
+use ringlog_schemas::SchemaRegistry;
 use ringlog_security::Principal;
 use ringlog_wire::Str;
 use serde_json::{Value, json};
@@ -82,9 +83,10 @@ struct ConsolePages {
 }
 
 /// The routes of the console: its HTML page, its assets, and its JSON API.
-pub(crate) fn routes(node: Arc<dyn NodeHandle>, metrics: &Registry, access: ConsoleAccess) -> Vec<Route> {
+pub(crate) fn routes(node: Arc<dyn NodeHandle>, metrics: &Registry, conf: &BrokerConf) -> Vec<Route> {
+    let (access, schemas) = (ConsoleAccess::of(conf), conf.schema_registry.clone().map(SchemaRegistry::new));
     let pages = Arc::new(ConsolePages {
-        console: Console::new(metrics.pool(PoolKind::Work)),
+        console: Console::new(metrics.pool(PoolKind::Work), schemas),
         node,
         metrics: metrics.clone(),
         access,
@@ -336,7 +338,7 @@ mod tests {
         assert_eq!(lag(&STARTING, None), json!({ "groups": {} }));
         assert_eq!(lag(&STARTING, Some("g")), json!({ "partitions": [], "unknown": 0 }));
         assert_eq!(rebalances(&STARTING, "g"), json!({ "rebalances": [] }));
-        let (console, relay) = (Console::new(Pool::unlimited()), &UserRelay::new(&STARTING, None));
+        let (console, relay) = (Console::new(Pool::unlimited(), None), &UserRelay::new(&STARTING, None));
         let page = console.view(relay, "cluster", &Query::default()).expect("a page that says what is wrong");
         assert!(page.body().contains("doesn't answer"), "{}", page.body());
         assert!(

@@ -1,6 +1,6 @@
 //! Serves the admin pages, and maps paths to pages.
 
-use crate::console::{self, ConsoleAccess};
+use crate::console;
 use crate::logins::ListenerLogins;
 use crate::scrape::Scrape;
 use crate::{activity, findings, health, lag, rebalances, shares, slow};
@@ -66,7 +66,7 @@ pub fn serve(
         Arc::new(Pages { node: node.clone(), identity, metrics: metrics.clone(), scrape: Scrape::default() });
     let failed = |error: std::io::Error| format!("the pages for operators can't be served: {error}");
     let mut routes = routes(&pages, &conf.net);
-    routes.extend(console::routes(node.clone(), metrics, ConsoleAccess::of(conf)));
+    routes.extend(console::routes(node.clone(), metrics, conf));
     let listen = conf.net.admin_listen.as_ref();
     let logins = listen.and(conf.net.admin_login);
     let logins = logins.map(|it| Arc::new(ListenerLogins::new(node, it, &conf.net.listeners, tls)) as _);

@@ -1,4 +1,4 @@
-//! Fetches a document from an external server over HTTPS. The call blocks, so only helper threads may make it
+//! Fetches documents from external servers. The calls block, so only helper threads and commands may make them
 //! (`docs/adr/0017-tls.md`).
 
 use super::tls::conf::provider;
@@ -15,35 +15,75 @@ pub struct FetchLimits {
     pub time_max: Duration,
 }
 
-/// Fetches a document. The server's certificate must be issued by a CA that this machine trusts or that is in
-/// `trust_store`. Redirects aren't followed, because they could lead anywhere.
+/// A client for one server, which keeps its connection between requests. Redirects aren't followed, because they could
+/// lead anywhere.
+pub struct HttpClient {
+    agent: ureq::Agent,
+    bytes_max: u64,
+}
+
+impl HttpClient {
+    /// Creates a client for the server of this URL. With https, the server's certificate must be issued by a CA that
+    /// this machine trusts or that is in `trust_store`.
+    ///
+    /// # Errors
+    /// The URL or the trust store is invalid.
+    pub fn new(url: &str, trust_store: Option<&Store>, limits: FetchLimits) -> Result<Self, String> {
+        let uri: ureq::http::Uri = url.parse().map_err(|error| format!("{url}: {error}"))?;
+        let is_https = uri.scheme_str() == Some("https");
+        // A machine without system certificates is fine if `trust_store` has the authority. Otherwise the handshake
+        // reports the error.
+        let mut authorities =
+            if is_https { rustls_native_certs::load_native_certs().certs } else { Vec::new() };
+        if let Some(store) = trust_store {
+            let host = uri.host().unwrap_or_default();
+            authorities.extend(store.trusted()?.into_iter().filter(|entry| may_vouch_for(entry, host)));
+        }
+        let authorities: Vec<_> =
+            authorities.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
+        let tls = TlsConfig::builder()
+            .root_certs(RootCerts::new_with_certs(&authorities))
+            .unversioned_rustls_crypto_provider(provider());
+        let config = ureq::Agent::config_builder()
+            .tls_config(tls.build())
+            .http_status_as_error(false)
+            .max_redirects(0)
+            .timeout_global(Some(limits.time_max));
+        Ok(HttpClient { agent: config.build().new_agent(), bytes_max: limits.bytes_max })
+    }
+
+    /// Returns the status and the body of the response. The body is `None` if it exceeds the limit. `authorization` is
+    /// the value of the header `Authorization`.
+    ///
+    /// # Errors
+    /// A message that says why no complete response has arrived.
+    pub fn get(&self, url: &str, authorization: Option<&str>) -> Result<(u16, Option<Vec<u8>>), String> {
+        let mut request = self.agent.get(url);
+        if let Some(value) = authorization {
+            request = request.header("authorization", value);
+        }
+        let mut response = request.call().map_err(|error| error.to_string())?;
+        let body = match response.body_mut().with_config().limit(self.bytes_max).read_to_vec() {
+            Err(ureq::Error::BodyExceedsLimit(_)) => None,
+            body => Some(body.map_err(|error| error.to_string())?),
+        };
+        Ok((response.status().as_u16(), body))
+    }
+}
+
+/// Fetches a document with an `HttpClient` of its own, and only over HTTPS.
 ///
 /// # Errors
 /// A message for the operator that says why the fetch failed.
 pub fn get_https(url: &str, trust_store: Option<&Store>, limits: FetchLimits) -> Result<Vec<u8>, String> {
-    let failed = |error: ureq::Error| format!("{url}: {error}");
-    // A machine without system certificates is fine if `trust_store` has the authority. Otherwise the handshake reports
-    // the error.
-    let mut authorities = rustls_native_certs::load_native_certs().certs;
-    if let Some(store) = trust_store {
-        let uri: ureq::http::Uri = url.parse().map_err(|error| format!("{url}: {error}"))?;
-        let host = uri.host().unwrap_or_default();
-        authorities.extend(store.trusted()?.into_iter().filter(|entry| may_vouch_for(entry, host)));
+    if !url.starts_with("https://") {
+        return Err(format!("{url}: must begin with https://"));
     }
-    let authorities: Vec<_> = authorities.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
-    let tls = TlsConfig::builder()
-        .root_certs(RootCerts::new_with_certs(&authorities))
-        .unversioned_rustls_crypto_provider(provider());
-    let config = ureq::Agent::config_builder()
-        .tls_config(tls.build())
-        .https_only(true)
-        .max_redirects(0)
-        .timeout_global(Some(limits.time_max));
-    let mut response = config.build().new_agent().get(url).call().map_err(failed)?;
-    if response.status() != 200 {
-        return Err(format!("{url}: the server responds with status {}", response.status()));
+    match HttpClient::new(url, trust_store, limits)?.get(url, None).map_err(|why| format!("{url}: {why}"))? {
+        (200, Some(body)) => Ok(body),
+        (200, None) => Err(format!("{url}: the response exceeds the limit of {} bytes", limits.bytes_max)),
+        (status, _) => Err(format!("{url}: the server responds with status {status}")),
     }
-    response.body_mut().with_config().limit(limits.bytes_max).read_to_vec().map_err(failed)
 }
 
 #[cfg(test)]

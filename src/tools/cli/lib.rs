@@ -22,6 +22,7 @@ mod user;
 
 pub use args::Cli;
 pub use ringlog_commands::check_client_settings;
+pub use ringlog_schemas::{DECODER_ARGUMENT, run_decoder};
 
 use args::{Command, ConfigCommand, ConfigFlags, GroupCommand};
 use logging::ProcessLog;

@@ -4,6 +4,7 @@
 
 use ringlog_conf::{BrokerConf, ConfigLayers};
 use ringlog_node::shard_count;
+use ringlog_schemas::DECODING_BYTES_MAX;
 use std::path::{Path, PathBuf};
 
 /// Assumed if the kernel doesn't report the size of the memory.
@@ -35,7 +36,8 @@ pub(super) fn broker_conf(layers: ConfigLayers) -> Result<BrokerConf, Vec<String
 /// Raises the cache from its share of a quarter of the memory to the whole quarter, as far as the rest of the memory
 /// still satisfies the formula of `docs/memory.md`.
 fn grow_cache(conf: &mut BrokerConf) {
-    let outside = PROCESS_BYTES + usize::from(shard_count(conf)) * SHARD_BYTES;
+    let decoding = if conf.schema_registry.is_some() { DECODING_BYTES_MAX } else { 0 };
+    let outside = PROCESS_BYTES + usize::from(shard_count(conf)) * SHARD_BYTES + decoding;
     let (quarter, memory) = (conf.memory.total_bytes, &mut conf.memory);
     let total_max = (4 * quarter).saturating_sub(outside) / 5 * 4;
     let room = total_max.saturating_sub(memory.sum_of_limits());
@@ -125,6 +127,17 @@ mod tests {
             let (cache, total) = cache_and_total_mib(ram_mib);
             assert!(cache as u64 == ram_mib / 4 && total < 2 * cache, "{cache} and {total} of {ram_mib}");
         }
+    }
+
+    #[test]
+    fn the_default_cache_leaves_room_for_decoding_records() {
+        let mut conf = BrokerConf::check(ConfigLayers::default(), 400 << 20).unwrap();
+        let (urls, user_info, trust_store) = (vec!["http://a".to_owned()], None, None);
+        conf.schema_registry = Some(ringlog_conf::SchemaRegistrySettings { urls, user_info, trust_store });
+        conf.shards = 4;
+        grow_cache(&mut conf);
+        let needed_mib = (conf.memory.total_bytes >> 20) * 5 / 4 + 320 + 4 * 96 + 160;
+        assert!(needed_mib <= 1600, "{needed_mib}");
     }
 
     #[test]

@@ -38,6 +38,6 @@ pub use error::{ClientError, code_name, is_retriable};
 pub use fetch::{FetchLimits, PartitionToFetch, fetch_request};
 pub use produce::{ProduceEncoder, ProduceResult, decode_produce_response};
 pub use ringlog_base::partition_of;
-pub use security_settings::ClientSecurity;
+pub use security_settings::{ClientSecurity, schema_registry};
 pub use share::ShareMember;
 pub use versions::{BrokerVersions, SupportedApi, api};

@@ -1,7 +1,7 @@
 //! How clients protect their connections and authenticate, with the settings of Apache Kafka's clients.
 
 use super::jaas::LoginModule;
-use ringlog_conf::{StoreSettings, parse_properties};
+use ringlog_conf::{SchemaRegistrySettings, StoreSettings, parse_properties};
 use ringlog_rt::{PageLogin, Store, TlsClientConfig, TlsClientSources, read_private_file};
 use ringlog_security::sasl::ClientLogin;
 use std::collections::BTreeMap;
@@ -16,6 +16,9 @@ const PASSWORD: &str = "sasl.password";
 /// A file with the password, such as a key of a Kubernetes Secret. Kafka's clients have no such setting.
 const PASSWORD_FILE: &str = "sasl.password.file";
 const HOST_ALGORITHM: &str = "ssl.endpoint.identification.algorithm";
+
+/// The name that the schema registry's login has in most files for Confluent's clients.
+const SHORT_USER_INFO: &str = "basic.auth.user.info";
 
 /// The supported settings that contain a secret.
 const SECRET: [&str; 5] =
@@ -80,7 +83,7 @@ impl ClientSecurity {
     /// # Errors
     /// A file is unreadable, or a setting is invalid. The message is for the user.
     pub fn new(path: Option<&str>, settings: &BTreeMap<String, String>) -> Result<Self, String> {
-        let supported = [&PUBLIC[..], &SECRET].concat();
+        let supported = [&PUBLIC[..], &SECRET, &SchemaRegistrySettings::KEYS].concat();
         if let Some(key) = settings.keys().find(|key| !supported.contains(&key.as_str())) {
             return Err(format!("{key}: not supported; the settings are {}", supported.join(", ")));
         }
@@ -108,11 +111,43 @@ impl ClientSecurity {
     }
 }
 
+/// Reads the settings of a schema registry from the same sources as `ClientSecurity::new`. `url` replaces their URL.
+///
+/// # Errors
+/// The file is unreadable, or a setting is invalid. The message is for the user.
+pub fn schema_registry(
+    path: Option<&str>,
+    settings: &BTreeMap<String, String>,
+    url: Option<&str>,
+) -> Result<Option<SchemaRegistrySettings>, String> {
+    const URL: &str = SchemaRegistrySettings::URL;
+    let mut properties = path.map(read_properties).transpose()?.unwrap_or_default();
+    properties.extend(settings.clone());
+    if let Some(url) = url {
+        // The password of one registry must not go to another.
+        let is_other = |old: String| old.trim_end_matches('/') != url.trim_end_matches('/');
+        if properties.insert(URL.to_owned(), url.to_owned()).is_some_and(is_other) {
+            properties.retain(|key, _| key == URL);
+        }
+    }
+    // Other programs may get the URL from elsewhere, so a file without it is fine.
+    if !properties.contains_key(URL)
+        && !SchemaRegistrySettings::KEYS.iter().any(|key| settings.contains_key(*key))
+    {
+        return Ok(None);
+    }
+    if let Some(user_info) = properties.remove(SHORT_USER_INFO) {
+        properties.entry(SchemaRegistrySettings::USER_INFO.to_owned()).or_insert(user_info);
+    }
+    SchemaRegistrySettings::read(&|key| value(&properties, key).unwrap_or_default())
+}
+
 /// Reads a properties file, which must be private if it has a secret.
 fn read_properties(path: &str) -> Result<BTreeMap<String, String>, String> {
     let parse = |content: &[u8]| parse_properties(content).map_err(|why| format!("{path}: {why}"));
     let properties = parse(&read_file(path)?)?;
-    match SECRET.iter().any(|key| properties.contains_key(*key)) {
+    let mut secret = SECRET.into_iter().chain([SchemaRegistrySettings::USER_INFO, SHORT_USER_INFO]);
+    match secret.any(|key| properties.contains_key(key)) {
         true => parse(&read_private_file(Path::new(path), FILE_BYTES_MAX)?),
         false => Ok(properties),
     }
@@ -240,6 +275,22 @@ mod tests {
     use super::*;
     use ringlog_conf::Secret;
     use std::process::Command;
+
+    #[test]
+    fn the_password_of_a_schema_registry_goes_to_no_other() {
+        let has_password = |configured: Option<&str>, flag| {
+            let url = configured.map(|url| (SchemaRegistrySettings::URL, url));
+            let pairs = url.into_iter().chain([(SchemaRegistrySettings::USER_INFO, "me:hush")]);
+            let settings = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+            assert!(ClientSecurity::new(None, &settings).is_ok());
+            schema_registry(None, &settings, flag).map(|found| found.unwrap().user_info.is_some())
+        };
+        assert_eq!(has_password(Some("http://a"), None), Ok(true));
+        assert_eq!(has_password(Some("http://a"), Some("http://a/")), Ok(true));
+        assert_eq!(has_password(None, Some("http://b")), Ok(true));
+        assert_eq!(has_password(Some("http://a"), Some("http://b")), Ok(false));
+        assert!(has_password(None, None).is_err());
+    }
 
     const MODULE: &str = "org.apache.kafka.common.security.scram.ScramLoginModule";
 

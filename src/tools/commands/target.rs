@@ -4,6 +4,7 @@ use crate::context::{Context, Contexts};
 use crate::settings::Assignment;
 use clap::Args;
 use ringlog_client::ClientSecurity;
+use ringlog_conf::SchemaRegistrySettings;
 use std::net::Ipv6Addr;
 
 /// The environment variables that select a cluster for commands. They aren't broker settings.
@@ -31,7 +32,7 @@ pub struct BrokerFlags {
     /// Read the settings for TLS and SASL from this properties file, in the format of Apache Kafka's tools.
     #[arg(long, value_name = "FILE", help_heading = HEADING)]
     pub command_config: Option<String>,
-    /// Set one of the settings for TLS and SASL, such as security.protocol=SSL.
+    /// Set one of the settings for TLS, SASL and the schema registry, such as security.protocol=SSL.
     #[arg(id = "client_settings", short = 'X', value_name = "KEY=VALUE", help_heading = HEADING)]
     pub(crate) settings: Vec<Assignment>,
     /// Print JSON.
@@ -96,6 +97,15 @@ impl BrokerFlags {
         Ok(Target { bootstrap, admin, security: ClientSecurity::new(command_config.as_deref(), &settings)? })
     }
 
+    /// The schema registry of the settings, or the one at `url`.
+    pub(crate) fn schema_registry(
+        &self,
+        url: Option<&str>,
+    ) -> Result<Option<SchemaRegistrySettings>, String> {
+        let Context { command_config, settings, .. } = self.choose(&Variables::read(), &Contexts::load)?;
+        ringlog_client::schema_registry(command_config.as_deref(), &settings, url)
+    }
+
     /// Flags win over variables, and variables over the current context. An address never inherits a context from a
     /// weaker source, because the context's password would go to another cluster.
     fn choose(
@@ -145,7 +155,9 @@ pub fn check_client_settings(words: &[String]) -> Result<(), &'static str> {
             !key.is_empty() && key.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it))
         };
         // A password after a space would be reported as an unexpected argument.
-        if setting == "sasl.password=" || !setting.split_once('=').is_some_and(|(key, _)| is_key(key)) {
+        let lacks_password =
+            matches!(setting.strip_suffix('='), Some("sasl.password" | SchemaRegistrySettings::USER_INFO));
+        if lacks_password || !setting.split_once('=').is_some_and(|(key, _)| is_key(key)) {
             return Err("-X needs KEY=VALUE without spaces, such as -X security.protocol=SSL");
         }
     }

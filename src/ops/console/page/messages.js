@@ -71,13 +71,26 @@ function keyLine(key, format) {
 
 const size = (data) => (data ? bytes(data.bytes) : "null");
 
-const schema = (data) => data?.schema_id !== undefined && badge(`schema ${data.schema_id}`);
+// A GUID is too long for a badge.
+function schema(data) {
+  if (data?.schema_id === undefined) return false;
+  const id = typeof data.schema_id === "string" ? data.schema_id.slice(0, 8) : data.schema_id;
+  if (!data.decoded && data.note) return badge(`schema ${id}: not decoded`, "warn");
+  return badge(`${data.schema_type ?? "schema"} ${id}`);
+}
+
+function isCut(data, format) {
+  const isDecoded = data.decoded_bytes && !["text", "hex"].includes(format);
+  if (isDecoded) return data.decoded_bytes > new TextEncoder().encode(data.decoded).length;
+  return data.bytes > (data.text?.length ?? data.hex.length / 2) * 3;
+}
 
 function content(message, format) {
   const section = (title, data) => h("section", {},
     h("h3", {}, title, " ", h("small", {}, size(data)), schema(data)),
+    data?.note && h("p", {}, data.note),
     h("pre", { tabindex: 0 }, whole(data, format)),
-    data && data.bytes > (data.text?.length ?? data.hex.length / 2) * 3 && h("p", {}, "Only the beginning is shown."));
+    data && isCut(data, format) && h("p", {}, "Only the beginning is shown."));
   const header = ({ name, value }) => [h("dt", {}, name.text ?? name.hex), h("dd", {}, line(value, format))];
   return h("div", { class: "content" }, section("Value", message.value), section("Key", message.key),
     message.headers.length > 0 &&
@@ -118,7 +131,7 @@ function parameters(fields, topic) {
 }
 
 // What a reading has found so far, in words.
-function summary({ asked, messages, searched, answer }) {
+function summary({ asked, messages, searched, answer, undecoded }) {
   const found = count(messages.length, "message");
   if (answer.throttle_ms > 0 && !answer.complete) {
     return `${found}. Your quota is used up for ${Math.ceil(answer.throttle_ms / 1000)} s.`;
@@ -130,7 +143,8 @@ function summary({ asked, messages, searched, answer }) {
   const all = searched + answer.unread;
   const scope = answer.unread > 0 ? `${number(searched)} of ${count(all, "record")}` : count(all, "record");
   const hint = answer.unread > 0 && !answer.cursor ? " Choose a partition to search further." : "";
-  return `${messages.length > 0 ? found : "No match"} in ${scope}.${hint}`;
+  const raw = undecoded ? " Some records couldn't be decoded, and were searched only as bytes." : "";
+  return `${messages.length > 0 ? found : "No match"} in ${scope}.${raw}${hint}`;
 }
 
 export function messagesView({ topic, isShown }) {
@@ -167,7 +181,8 @@ export function messagesView({ topic, isShown }) {
     const head = h("div", { class: "message head", "aria-hidden": "true" },
       ["Partition", "Offset", "Time", "Key", "Value"].map((title) => h("span", {}, title)));
     const next = new Map((current?.messages ?? []).map((one) => {
-      const id = `${one.partition} ${one.offset} ${format}`;
+      // A note goes away when the schema registry answers again.
+      const id = `${one.partition} ${one.offset} ${format} ${one.key?.note} ${one.value?.note}`;
       return [id, entries.get(id) ?? entry(one, format)];
     }));
     if (String([...next.keys()]) === String([...entries.keys()])) return;
@@ -190,6 +205,7 @@ export function messagesView({ topic, isShown }) {
         missing -= answer.messages.length;
         reading.messages.push(...answer.messages);
         Object.assign(reading, { answer, searched: reading.searched + answer.searched });
+        reading.undecoded ||= answer.undecoded;
         draw();
         setText(status, answer.problem ?? summary(reading));
         progress.value = reading.searched / Math.max(1, reading.searched + answer.unread);

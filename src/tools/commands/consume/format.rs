@@ -1,12 +1,13 @@
 //! Records as text for people, or as JSON for programs.
 
+use super::schemas::{Readings, Schemas};
 use crate::position::time_text;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, ValueEnum};
 use ringlog_base::escape::{printable, printable_json, printable_lines};
+use ringlog_schemas::{Reading, RecordPart, SchemaId};
 use ringlog_wire::batch::RecordView;
-use serde::Serialize;
 use serde_json::{Value, json};
 use std::borrow::Cow;
 use std::io::{IsTerminal as _, Write as _};
@@ -90,19 +91,6 @@ pub(crate) struct FormatFlags {
     format: Option<Template>,
 }
 
-/// The JSON form of a record. Its fields are printed in this order.
-#[derive(Serialize)]
-struct JsonRecord<'a> {
-    topic: &'a str,
-    partition: i32,
-    offset: i64,
-    /// The record's timestamp, in ms since 1970.
-    timestamp: i64,
-    key: Option<Value>,
-    value: Option<Value>,
-    headers: Vec<Value>,
-}
-
 /// How records are printed.
 #[derive(Clone, Debug)]
 pub(crate) struct RecordFormat {
@@ -121,20 +109,40 @@ impl RecordFormat {
     }
 
     /// Appends a record.
-    pub(crate) fn write(&self, (topic, partition): (&str, i32), record: &RecordView<'_>, out: &mut Vec<u8>) {
-        let Some(Template(parts)) = &self.template else {
-            let line = JsonRecord {
-                topic,
-                partition,
-                offset: record.offset,
-                timestamp: record.timestamp,
-                key: record.key.map(json_bytes),
-                value: record.value.map(json_bytes),
-                headers: record.headers.map(json_header).collect(),
-            };
-            let line = serde_json::to_string(&line).expect("texts and numbers have a form in JSON");
-            return put(out, format_args!("{}\n", printable_json(&line)));
+    pub(crate) fn write(&self, place: (&str, i32), record: &RecordView<'_>, out: &mut Vec<u8>) {
+        self.write_read(place, record, &Readings::default(), out);
+    }
+
+    /// Appends a record, whose key and value become JSON if they have a schema.
+    pub(super) fn write_decoded(
+        &self,
+        place: (&str, i32),
+        record: &RecordView<'_>,
+        schemas: &mut Schemas<'_>,
+        out: &mut Vec<u8>,
+    ) {
+        let is_printed = |part| {
+            let field = Part::Field(if part == RecordPart::Key { Field::Key } else { Field::Value });
+            self.template.as_ref().is_none_or(|Template(parts)| parts.contains(&field))
         };
+        self.write_read(place, record, &schemas.read(place, record, is_printed), out);
+    }
+
+    fn write_read(
+        &self,
+        (topic, partition): (&str, i32),
+        record: &RecordView<'_>,
+        readings: &Readings,
+        out: &mut Vec<u8>,
+    ) {
+        let Some(Template(parts)) = &self.template else {
+            return put(
+                out,
+                format_args!("{}\n", printable_json(&json_line((topic, partition), record, readings))),
+            );
+        };
+        let key = decoded(&readings.key).map(str::as_bytes).or(record.key);
+        let value = decoded(&readings.value).map(str::as_bytes).or(record.value);
         // The size of null is -1, as in kcat and on the wire.
         let size = |bytes: Option<&[u8]>| bytes.map_or(-1, |bytes| bytes.len().cast_signed());
         for part in parts {
@@ -145,9 +153,9 @@ impl RecordFormat {
                 Part::Field(Field::Offset) => put(out, record.offset),
                 Part::Field(Field::Time) => put(out, time_text(record.timestamp).as_deref().unwrap_or("-")),
                 Part::Field(Field::Timestamp) => put(out, record.timestamp),
-                Part::Field(Field::Key) => self.write_bytes(record.key, printable, out),
+                Part::Field(Field::Key) => self.write_bytes(key, printable, out),
                 Part::Field(Field::KeySize) => put(out, size(record.key)),
-                Part::Field(Field::Value) => self.write_bytes(record.value, printable_lines, out),
+                Part::Field(Field::Value) => self.write_bytes(value, printable_lines, out),
                 Part::Field(Field::ValueSize) => put(out, size(record.value)),
                 Part::Field(Field::Headers) => self.write_headers(record, out),
             }
@@ -186,6 +194,31 @@ impl RecordFormat {
 
 fn put(out: &mut Vec<u8>, text: impl std::fmt::Display) {
     write!(out, "{text}").expect("a vector takes all bytes");
+}
+
+fn decoded(reading: &Option<(SchemaId, Reading)>) -> Option<&str> {
+    reading.as_ref()?.1.json.as_deref()
+}
+
+/// The JSON form of a record. A decoded key or value is inserted as text, so that it keeps its order and all its digits.
+fn json_line((topic, partition): (&str, i32), record: &RecordView<'_>, readings: &Readings) -> String {
+    let (topic, RecordView { offset, timestamp, .. }) = (json!(topic), record);
+    let mut line =
+        format!(r#"{{"topic":{topic},"partition":{partition},"offset":{offset},"timestamp":{timestamp}"#);
+    for (name, bytes, reading) in
+        [("key", record.key, &readings.key), ("value", record.value, &readings.value)]
+    {
+        line += &match (decoded(reading), reading) {
+            (Some(json), Some((id, _))) => {
+                format!(r#","{name}":{json},"{name}_schema_id":{}"#, Value::from(*id))
+            }
+            _ => format!(r#","{name}":{}"#, Value::from(bytes.map(json_bytes))),
+        };
+        if let Some((_, Reading { note: Some(note), .. })) = reading {
+            line += &format!(r#","{name}_note":{}"#, json!(note));
+        }
+    }
+    line + &format!(r#","headers":{}}}"#, record.headers.map(json_header).collect::<Value>())
 }
 
 fn json_header((name, value): (&[u8], Option<&[u8]>)) -> Value {
@@ -247,6 +280,26 @@ mod tests {
         assert_eq!((&found[0]["key"], &found[0]["offset"]), (&json!("k"), &json!(0)));
         assert_eq!(found[0]["headers"][1], json!({ "name": "b", "value": { "base64": "/w==" } }));
         assert_eq!((&found[1]["value"], &found[1]["timestamp"]), (&Value::Null, &json!(1500)));
+    }
+
+    #[test]
+    fn decoded_parts_are_json_and_the_others_keep_their_bytes() {
+        let batch = BatchBuilder::new(Codec::None, 0).record(0, Some(b"\0\0\0\0\x09"), Some(b"raw")).build();
+        let key = Reading { note: Some("Unknown.".into()), ..Reading::default() };
+        let value = Reading { json: Some(r#"{"z":1.10,"a":2}"#.into()), ..Reading::default() };
+        let readings =
+            Readings { key: Some((SchemaId::Number(9), key)), value: Some((SchemaId::Number(7), value)) };
+        let written = |json| {
+            let flags = FormatFlags { show: Vec::new(), format: "%k %s %S".parse().ok() };
+            let (format, mut out) =
+                (RecordFormat { is_terminal: false, ..RecordFormat::new(&flags, json) }, Vec::new());
+            visit_records(&batch, |record| format.write_read(("t", 0), &record, &readings, &mut out))
+                .unwrap();
+            String::from_utf8(out).unwrap()
+        };
+        assert_eq!(written(false), "\0\0\0\0\t {\"z\":1.10,\"a\":2} 3");
+        let end = r#"\t","key_note":"Unknown.","value":{"z":1.10,"a":2},"value_schema_id":7,"headers":[]}"#;
+        assert!(written(true).trim_end().ends_with(end), "{}", written(true));
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! | `fetcher` | fetches from the leaders |
 //! | `batches` | records in batches, without those of aborted transactions |
 //! | `format` | records as text or JSON |
+//! | `schemas` | keys and values with a schema in a registry |
 //! | `member` | membership in a consumer group |
 //! | `share` | reads as a member of a share group |
 
@@ -12,6 +13,7 @@ pub(crate) mod batches;
 mod fetcher;
 pub(crate) mod format;
 mod member;
+mod schemas;
 mod share;
 
 use super::group::committed_offsets;
@@ -27,7 +29,9 @@ use ringlog_base::ErrorCode;
 use ringlog_client::ClientError;
 use ringlog_io::World as _;
 use ringlog_rt::output_is_closed;
+use ringlog_schemas::SchemaRegistry;
 use ringlog_wire::generated::fetch_response::PartitionData;
+use schemas::Schemas;
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, IsTerminal, Write as _};
 use std::time::Duration;
@@ -64,6 +68,13 @@ pub struct Consume {
     share: Option<String>,
     #[command(flatten)]
     format: FormatFlags,
+    /// Print Avro, Protobuf and JSON Schema as JSON, with the schemas of this registry [default: the setting
+    /// schema.registry.url]. The setting schema.registry.basic.auth.user.info has its USER:PASSWORD.
+    #[arg(long, value_name = "URL")]
+    schema_registry: Option<String>,
+    /// Print the bytes of keys and values, even if the settings name a schema registry.
+    #[arg(long, conflicts_with = "schema_registry")]
+    raw: bool,
     /// Leave out records of transactions that are open or aborted.
     #[arg(long)]
     read_committed: bool,
@@ -106,6 +117,16 @@ impl Consume {
         })
     }
 
+    fn registry(&self) -> Result<Option<SchemaRegistry>, ClientError> {
+        if self.raw {
+            return Ok(None);
+        }
+        let settings = self.brokers.schema_registry(self.schema_registry.as_deref());
+        Ok(settings
+            .map_err(|why| ClientError::Missing { what: "schema registry", why })?
+            .map(SchemaRegistry::new))
+    }
+
     fn isolation(&self) -> Isolation {
         if self.read_committed { Isolation::ReadCommitted } else { Isolation::ReadUncommitted }
     }
@@ -114,6 +135,7 @@ impl Consume {
 struct Consumer<'a> {
     flags: &'a Consume,
     format: RecordFormat,
+    schemas: Schemas<'a>,
     fetcher: Fetcher,
     /// The offset at which reading stops, by partition.
     ends: BTreeMap<Place, i64>,
@@ -126,6 +148,8 @@ struct Consumer<'a> {
 
 /// Prints records until `--count` or the end position ends the command, or it is interrupted.
 pub(crate) async fn run(session: &mut Session, flags: &Consume) -> Result<(), ClientError> {
+    let mut registry = flags.registry()?;
+    let schemas = Schemas::new(registry.as_mut().map(SchemaRegistry::decoder));
     let (mut names, mut places) = (BTreeMap::new(), Vec::new());
     for name in &flags.topics {
         let topic = session.topic(name).await?;
@@ -139,7 +163,7 @@ pub(crate) async fn run(session: &mut Session, flags: &Consume) -> Result<(), Cl
         names.insert(topic.topic_id, name.clone());
     }
     if let Some(group) = &flags.share {
-        return share::run(session, flags, group).await;
+        return share::run(session, flags, group, schemas).await;
     }
     places.sort_unstable();
     places.dedup();
@@ -149,6 +173,7 @@ pub(crate) async fn run(session: &mut Session, flags: &Consume) -> Result<(), Cl
     let mut consumer = Consumer {
         flags,
         format: RecordFormat::new(&flags.format, flags.brokers.json),
+        schemas,
         fetcher: Fetcher::new(flags.isolation()),
         ends: BTreeMap::new(),
         left: flags.count.unwrap_or(u64::MAX),
@@ -303,7 +328,7 @@ impl Consumer<'_> {
         let (mut out, format, left) = (Vec::new(), &self.format, &mut self.left);
         let next = batches::read(&bytes, from, &mut aborted, &mut |record| {
             if record.offset < end {
-                format.write((topic, partition), record, &mut out);
+                format.write_decoded((topic, partition), record, &mut self.schemas, &mut out);
                 *left -= 1;
             }
             *left > 0 && record.offset < end

@@ -1,6 +1,7 @@
 //! `ringlog consume --share`: prints records as a member of a share group.
 
 use super::format::RecordFormat;
+use super::schemas::Schemas;
 use super::{Consume, print};
 use crate::session::Session;
 use ringlog_client::{Acknowledgement, ClientError, ShareMember, code_name};
@@ -10,14 +11,19 @@ use std::io::IsTerminal;
 /// The most records of one fetch, as in Kafka's consumer.
 const POLL_RECORDS: u16 = 500;
 
-pub(super) async fn run(session: &Session, flags: &Consume, group: &str) -> Result<(), ClientError> {
+pub(super) async fn run(
+    session: &Session,
+    flags: &Consume,
+    group: &str,
+    schemas: Schemas<'_>,
+) -> Result<(), ClientError> {
     if std::io::stderr().is_terminal() {
         eprintln!(
             "ringlog: a new share group starts at the end, unless it has share.auto.offset.reset=earliest"
         );
     }
     let mut member = session.share_member(group, &flags.topics);
-    let ended = print_records(session, flags, &mut member).await;
+    let ended = print_records(session, flags, &mut member, schemas).await;
     member.leave().await;
     warn_of_refusals(&mut member);
     ended
@@ -27,6 +33,7 @@ async fn print_records(
     session: &Session,
     flags: &Consume,
     member: &mut ShareMember,
+    mut schemas: Schemas<'_>,
 ) -> Result<(), ClientError> {
     let format = RecordFormat::new(&flags.format, flags.brokers.json);
     let mut left = flags.count.unwrap_or(u64::MAX);
@@ -42,7 +49,12 @@ async fn print_records(
                     return Acknowledgement::Release;
                 }
                 left -= 1;
-                format.write((&delivery.topic, delivery.partition.partition.0), record, &mut out);
+                format.write_decoded(
+                    (&delivery.topic, delivery.partition.partition.0),
+                    record,
+                    &mut schemas,
+                    &mut out,
+                );
                 Acknowledgement::Accept
             })?;
             if !print(&out)? {

@@ -75,6 +75,10 @@ impl NewRecord {
     pub(super) fn from_json(line: &[u8]) -> Result<Self, String> {
         let parsed = serde_json::from_slice(line).map_err(|error| format!("isn't JSON ({error})"))?;
         let Value::Object(fields) = parsed else { return Err("isn't a JSON object".to_owned()) };
+        let of_registry = ["key_schema_id", "key_note", "value_schema_id", "value_note"];
+        if of_registry.iter().any(|name| fields.contains_key(*name)) {
+            return Err("was read with a schema registry; to copy records, use `consume --raw`".to_owned());
+        }
         let mut record = NewRecord::default();
         for (name, field) in &fields {
             let is_valid = match name.as_str() {
@@ -169,6 +173,7 @@ mod tests {
             (r#"{"value":{"base64":"!"}}"#, "value"),
             (r#"{"value":"v","timestamp":-2}"#, "timestamp"),
             (r#"{"value":"v","headers":[{"name":null,"value":"x"}]}"#, "headers"),
+            (r#"{"value":{"price":3},"value_schema_id":7}"#, "--raw"),
             ("[]", "object"),
         ] {
             assert!(NewRecord::from_json(line.as_bytes()).unwrap_err().contains(why), "{line}");

@@ -1,0 +1,103 @@
+//! The child process that decodes records. It may crash or hang on bad input: `process` then replaces it.
+
+use crate::JSON_BYTES_MAX;
+use crate::avro::AvroSchema;
+use crate::process::{DECODER_BYTES_MAX, receive, send};
+use crate::protobuf::ProtobufSchema;
+use crate::registry::{Schema, SchemaType};
+use serde::de::IgnoredAny;
+use std::collections::BTreeMap;
+use std::io::{self, BufReader, Write};
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+
+/// The errors of the libraries may quote whole schemas and values.
+const NOTE_BYTES_MAX: usize = 400;
+
+/// Answers the requests of the parent process until that closes the socket.
+///
+/// # Errors
+/// Why the process ends.
+pub fn run_decoder() -> io::Result<()> {
+    ringlog_rt::confine_process(c"ringlog-decoder", DECODER_BYTES_MAX as u64)?;
+    let mut socket = BufReader::new(UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?));
+    let mut schemas = BTreeMap::new();
+    loop {
+        let [id, schema, indexes, payload] = receive(&mut socket)?;
+        let mut json = JsonText::default();
+        let outcome = if schema.is_empty() {
+            let schema: &Parsed = schemas.get(&id).ok_or(io::ErrorKind::InvalidInput)?;
+            schema
+                .decode(&indexes, &payload, &mut json)
+                .map_err(|why| format!("The bytes can't be read with the schema: {why}"))
+        } else {
+            let parsed = Parsed::new(&serde_json::from_slice(&schema)?);
+            parsed
+                .map(|parsed| schemas.insert(id, parsed))
+                .map(|_| None)
+                .map_err(|why| format!("The schema can't be used: {why}"))
+        };
+        let (json, note) = match outcome {
+            Ok(note) => (json.0, note),
+            Err(note) => (Vec::new(), Some(note)),
+        };
+        let note = note.map(|note| {
+            format!("{}.", note[..note.floor_char_boundary(NOTE_BYTES_MAX)].trim_end_matches('.'))
+        });
+        send(socket.get_mut(), &[&json, note.unwrap_or_default().as_bytes()])?;
+    }
+}
+
+/// A JSON text that refuses to grow beyond `JSON_BYTES_MAX`.
+#[derive(Default)]
+pub(crate) struct JsonText(Vec<u8>);
+
+impl Write for JsonText {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.0.len() + bytes.len() > JSON_BYTES_MAX {
+            return Err(io::Error::other(format!(
+                "they make more than {} MiB of JSON",
+                JSON_BYTES_MAX >> 20
+            )));
+        }
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+enum Parsed {
+    Avro(AvroSchema),
+    Protobuf(ProtobufSchema),
+    Json,
+}
+
+/// Why a schema or a payload can't be used, as a part of a sentence.
+pub(crate) type Failure = Box<dyn std::error::Error>;
+
+impl Parsed {
+    fn new(schema: &Schema) -> Result<Self, Failure> {
+        Ok(match schema.schema_type {
+            SchemaType::Avro => Parsed::Avro(AvroSchema::new(&schema.files)?),
+            SchemaType::Protobuf => Parsed::Protobuf(ProtobufSchema::new(&schema.files)?),
+            SchemaType::Json => Parsed::Json,
+        })
+    }
+
+    /// Returns a note if the JSON lacks something.
+    fn decode(&self, indexes: &[u8], payload: &[u8], json: &mut JsonText) -> Result<Option<String>, Failure> {
+        match self {
+            Parsed::Avro(schema) => schema.decode(payload, json).map(|()| None),
+            Parsed::Protobuf(schema) => schema.decode(indexes, payload, json),
+            Parsed::Json => {
+                let text = std::str::from_utf8(payload)?;
+                serde_json::from_str::<IgnoredAny>(text)?;
+                // The text is kept, so that numbers keep all digits. JSON has line breaks only between its tokens.
+                text.split(['\n', '\r']).try_for_each(|line| json.write_all(line.trim_ascii().as_bytes()))?;
+                Ok(None)
+            }
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! Protobuf as its standard JSON, but with the field names of the schema, and with the fields that have their default.
+
+use crate::child::{Failure, JsonText};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use prost_reflect::prost::Message as _;
+use prost_reflect::prost::encoding::decode_varint;
+use prost_reflect::prost_types::{
+    DescriptorProto, EnumDescriptorProto, FileDescriptorProto, UninterpretedOption,
+};
+use prost_reflect::{
+    DescriptorPool, DynamicMessage, FileDescriptor, MessageDescriptor, ReflectMessage as _, SerializeOptions,
+    Value,
+};
+use std::collections::BTreeSet;
+
+/// Confluent's registry has files under these paths built in, so its serializers don't register them as references.
+/// `DescriptorPool::global` has those of `google/protobuf`.
+const BUILT_IN: [(&str, &str); 2] = [
+    ("google/type/", include_str!("google_type.proto")),
+    (
+        "confluent/type/",
+        "syntax = 'proto3'; package confluent.type;
+        message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }",
+    ),
+];
+
+/// Stands in for the content of an `Any` whose type the schema doesn't have, which would otherwise fail the record.
+const UNKNOWN_TYPE: &str = "ringlog.UnknownType";
+const UNKNOWN_TYPE_FILE: &str =
+    "syntax = 'proto3'; package ringlog; message UnknownType { string type_url = 1; bytes value = 2; }";
+
+/// The name of the schema's own file.
+const ROOT_FILE: &str = "(schema)";
+
+/// Limits the recursion of `prepare`.
+const DEPTH_MAX: usize = 100;
+
+pub(crate) struct ProtobufSchema(FileDescriptor);
+
+impl ProtobufSchema {
+    pub(crate) fn new(files: &[(String, String)]) -> Result<Self, Failure> {
+        let mut pool = DescriptorPool::global();
+        pool.add_file_descriptor_proto(parse("(unknown type)", UNKNOWN_TYPE_FILE)?)?;
+        for (name, text) in files {
+            let name = if name.is_empty() { ROOT_FILE } else { name };
+            if pool.get_file_by_name(name).is_none() {
+                let file = parse(name, text)?;
+                resolve_imports(&file, &mut pool)?;
+                pool.add_file_descriptor_proto(file)?;
+            }
+        }
+        Ok(ProtobufSchema(pool.get_file_by_name(ROOT_FILE).ok_or("it is empty")?))
+    }
+
+    /// Returns a note if the message has fields that the schema lacks.
+    pub(crate) fn decode<'a>(
+        &self,
+        mut indexes: &'a [u8],
+        mut payload: &'a [u8],
+        json: &mut JsonText,
+    ) -> Result<Option<String>, Failure> {
+        let descriptor = self.message_type(if indexes.is_empty() { &mut payload } else { &mut indexes })?;
+        let mut message = DynamicMessage::decode(descriptor, payload)?;
+        // Many byte strings are valid Protobuf, so this is the best sign that the bytes are something else.
+        if message.unknown_fields().next().is_some() && message.fields().next().is_none() {
+            return Err(format!("they have no field of {}", message.descriptor().full_name()).into());
+        }
+        let mut unknown = BTreeSet::new();
+        prepare(&mut message, 0, &mut unknown)?;
+        let options = SerializeOptions::new().use_proto_field_name(true).skip_default_fields(false);
+        message.serialize_with_options(&mut serde_json::Serializer::new(json), &options)?;
+        let unknown: Vec<String> = unknown.into_iter().collect();
+        Ok((!unknown.is_empty())
+            .then(|| format!("The schema lacks fields, which aren't shown: {}", unknown.join(", "))))
+    }
+
+    /// Reads the message indexes: their number, and then the position of the type in the file and in each enclosing
+    /// type. No indexes mean the first type of the file.
+    fn message_type(&self, bytes: &mut &[u8]) -> Result<MessageDescriptor, Failure> {
+        let wrong = "they name no message type of it";
+        // The numbers are zigzag encoded, so an odd one is negative.
+        let mut next =
+            || decode_varint(bytes).ok().filter(|it| it % 2 == 0).and_then(|it| usize::try_from(it / 2).ok());
+        let count = next().ok_or(wrong)?;
+        let first = if count == 0 { 0 } else { next().ok_or(wrong)? };
+        let mut found = self.0.messages().nth(first).ok_or(wrong)?;
+        for _ in 1..count {
+            let index = next().ok_or(wrong)?;
+            found = nested_type(&found, index).ok_or(wrong)?;
+        }
+        Ok(found)
+    }
+}
+
+/// A map field has a hidden nested type. Serializers that go by the compiled schema count it, and those that go by the
+/// text don't. A record never has that type.
+fn nested_type(outer: &MessageDescriptor, index: usize) -> Option<MessageDescriptor> {
+    let counted = outer.child_messages().nth(index).filter(|it| !it.is_map_entry());
+    counted.or_else(|| outer.child_messages().filter(|it| !it.is_map_entry()).nth(index))
+}
+
+/// Some registries return a schema in the form in which a serializer has registered it: as a descriptor in base64.
+fn parse(name: &str, text: &str) -> Result<FileDescriptorProto, Failure> {
+    let mut file = match STANDARD.decode(text) {
+        Ok(bytes) => FileDescriptorProto::decode(&bytes[..])?,
+        Err(_) => protox_parse::parse(name, text)?,
+    };
+    if !["", "proto2", "proto3"].contains(&file.syntax()) {
+        return Err("only proto2 and proto3 are supported".into());
+    }
+    // Options don't matter for reading, and may be defined in files that only the registry has.
+    (file.name, file.options, file.source_code_info) = (Some(name.to_owned()), None, None);
+    file.service.clear();
+    file.extension.iter_mut().for_each(|field| field.options = None);
+    file.enum_type.iter_mut().for_each(drop_enum_options);
+    file.message_type.iter_mut().for_each(drop_message_options);
+    Ok(file)
+}
+
+fn is_named(option: &UninterpretedOption, name: &str) -> bool {
+    matches!(&option.name[..], [part] if part.name_part == name && !part.is_extension)
+}
+
+fn drop_message_options(message: &mut DescriptorProto) {
+    if let Some(options) = &mut message.options {
+        options.uninterpreted_option.retain(|option| is_named(option, "map_entry"));
+    }
+    for options in message.field.iter_mut().chain(&mut message.extension).flat_map(|field| &mut field.options)
+    {
+        options.uninterpreted_option.clear();
+    }
+    message.oneof_decl.iter_mut().for_each(|oneof| oneof.options = None);
+    message.extension_range.iter_mut().for_each(|range| range.options = None);
+    message.enum_type.iter_mut().for_each(drop_enum_options);
+    message.nested_type.iter_mut().for_each(drop_message_options);
+}
+
+fn drop_enum_options(enumeration: &mut EnumDescriptorProto) {
+    if let Some(options) = &mut enumeration.options {
+        options.uninterpreted_option.retain(|option| is_named(option, "allow_alias"));
+    }
+    enumeration.value.iter_mut().for_each(|value| value.options = None);
+}
+
+/// Adds a file for each import that isn't a reference. The file has the built-in types, or nothing: most of these
+/// imports are only for options. If a type is missing, the library names it.
+fn resolve_imports(file: &FileDescriptorProto, pool: &mut DescriptorPool) -> Result<(), Failure> {
+    for import in &file.dependency {
+        if pool.get_file_by_name(import).is_some() {
+            continue;
+        }
+        let mut stand_in = FileDescriptorProto { name: Some(import.clone()), ..Default::default() };
+        if let Some((folder, text)) = BUILT_IN.iter().find(|(folder, _)| import.starts_with(folder)) {
+            // The file `google/type/day_of_week.proto` or `dayofweek.proto` has the type `DayOfWeek`.
+            let stem = import[folder.len()..].trim_end_matches(".proto").replace('_', "");
+            stand_in = parse(import, text)?;
+            stand_in.message_type.retain(|it| it.name().eq_ignore_ascii_case(&stem));
+            stand_in.enum_type.retain(|it| it.name().eq_ignore_ascii_case(&stem));
+        }
+        pool.add_file_descriptor_proto(stand_in)?;
+    }
+    Ok(())
+}
+
+/// Collects the fields that the schema lacks, and gives each `Any` a type that can be written as JSON.
+fn prepare(
+    message: &mut DynamicMessage,
+    depth: usize,
+    unknown: &mut BTreeSet<String>,
+) -> Result<(), Failure> {
+    if depth > DEPTH_MAX {
+        return Err(format!("they are nested more than {DEPTH_MAX} levels deep").into());
+    }
+    let descriptor = message.descriptor();
+    unknown
+        .extend(message.unknown_fields().map(|it| format!("{} of {}", it.number(), descriptor.full_name())));
+    if descriptor.full_name() == "google.protobuf.Any" {
+        let mut any: prost_reflect::prost_types::Any = message.transcode_to()?;
+        let name = any.type_url.rsplit('/').next().unwrap_or_default();
+        if let Some(content) = descriptor.parent_pool().get_message_by_name(name) {
+            let mut content = DynamicMessage::decode(content, &any.value[..])?;
+            prepare(&mut content, depth + 1, unknown)?;
+            (any.type_url, any.value) = (format!("type.googleapis.com/{name}"), content.encode_to_vec());
+        } else {
+            (any.type_url, any.value) = (format!("type.googleapis.com/{UNKNOWN_TYPE}"), any.encode_to_vec());
+        }
+        message.clear();
+        return Ok(message.transcode_from(&any)?);
+    }
+    for (_, value) in message.fields_mut() {
+        let values: Vec<&mut Value> = match value {
+            Value::List(values) => values.iter_mut().filter(|it| it.as_message().is_some()).collect(),
+            Value::Map(values) => values.values_mut().collect(),
+            value => vec![value],
+        };
+        for nested in values.into_iter().filter_map(Value::as_message_mut) {
+            prepare(nested, depth + 1, unknown)?;
+        }
+    }
+    Ok(())
+}
