@@ -104,6 +104,7 @@ fn hello(credentials: HelloCredentials) -> PeerRequest {
         to: NodeId(2),
         credentials,
         profile: PROFILE,
+        started_ms: 1,
     })
 }
 

@@ -64,7 +64,9 @@ pub use clock::{clock_is_synchronized, give_way_to_shards, random_secret};
 pub use conf::{FILE_MEMORY_BYTES, RECEIVE_BYTES_MAX, RtConf, SEND_BYTES_MAX};
 pub use confinement::confine_process;
 pub use dir_lock::DirLock;
-pub use files::{DirectBuf, DirectFile, DirectFiles, SealedDirectBuf, disk_space};
+pub use files::{
+    DirectBuf, DirectFile, DirectFiles, SealedDirectBuf, check_writable, disk_inodes, disk_space,
+};
 pub use http::{PageLogin, get_page, get_page_unix};
 pub use local::{AutoResetEvent, Latch};
 pub use mesh::RtMesh;

@@ -410,3 +410,61 @@ fn the_doctor_finds_what_is_wrong_and_says_what_to_do() {
     assert_eq!((&found[0]["level"], &found[0]["kind"]), (&json!("warning"), &json!("client_rejected")));
     assert!(found[0]["advice"].as_str().is_some_and(|text| text.contains("alter t --set max.message.bytes")));
 }
+
+#[test]
+fn findings_can_be_silenced_for_one_run_or_for_everybody() {
+    let cluster = Cluster::start("commands-silence");
+    let level = |flags: &str| {
+        let ran =
+            cluster.run(&format!("doctor --json --admin {}{flags}", cluster.broker.admin_address()), "");
+        let found: Value = serde_json::from_slice(&ran.stdout).expect("valid JSON");
+        let rejected = found["findings"].as_array()?.iter().find(|it| it["kind"] == "client_rejected")?;
+        rejected["level"].as_str().map(str::to_owned)
+    };
+    cluster.expect("topic create t --set max.message.bytes=100", "");
+    assert!(!cluster.run("produce t", &"x".repeat(200)).status.success());
+    assert_eq!(wait_for("a finding", || level(" --silence client_rejected:other")), "warning");
+    assert_eq!(level(" --silence clock,client_rejected:t").as_deref(), Some("note"));
+    assert_eq!(cluster.run("doctor --silence nonsense", "").status.code(), Some(2));
+    cluster.expect("config alter --all-brokers --set doctor.silence=client_rejected", "");
+    wait_for("the setting silences the finding", || level("").filter(|level| level == "note"));
+}
+
+#[test]
+fn a_bundle_has_what_a_maintainer_needs_and_no_secret() {
+    const SECRET: &str = "hush-4711";
+    let scratch = TestDir::new("commands-bundle");
+    let launch = Launch::new(&scratch)
+        .set("admin.listen", "127.0.0.1:0")
+        .set("delegation.token.secret.key", SECRET)
+        .set("ssl.keystore.password", SECRET)
+        .set(
+            "org.apache.kafka.sasl.oauthbearer.allowed.urls",
+            format!("https://me:{SECRET}@keys/a?token={SECRET}"),
+        );
+    let mut cluster = Cluster { broker: launch.start(), scratch };
+    cluster.expect("topic create orders", "");
+    cluster.expect("produce orders", &format!("{SECRET}\n"));
+    cluster.expect("consume orders --group billing --from earliest -n 1", "");
+    cluster.broker.kill();
+    cluster.broker = launch.start();
+
+    let file = cluster.scratch.0.join("bundle.json");
+    let command = format!("doctor --admin {} --bundle {}", cluster.broker.admin_address(), file.display());
+    cluster.run(&command, "");
+    let text = std::fs::read_to_string(&file).expect("the bundle exists");
+    assert!(!text.contains(SECRET), "{text}");
+    let bundle: Value = serde_json::from_str(&text).expect("valid JSON");
+    for (part, words) in [
+        ("findings", "after a crash"),
+        ("conditions", "RestartedUnclean"),
+        ("brokers", "delegation.token.secret.key"),
+        ("brokers", "https://(hidden)@keys/a?(hidden)"),
+        ("brokers", "ringlog_findings"),
+        ("topics", "orders"),
+        ("groups", "billing"),
+    ] {
+        assert!(bundle[part].to_string().contains(words), "{part} lacks {words}: {}", bundle[part]);
+    }
+    assert!(cluster.refused(&command).contains("exists"), "a bundle replaces no file");
+}

@@ -14,6 +14,13 @@ pub(crate) fn answer(shard: &RtShard, recorder: &Recorder, watch: &Watch, query:
         Query::Layout { skip } => Answer::Layout(shard.layout(*skip)),
         Query::Progress { skip } => Answer::Progress(shard.read_progress(*skip, SLICE)),
         Query::Shares { skip } => Answer::Shares(shard.share_partitions(*skip, SLICE)),
+        Query::Writers(ids) => {
+            Answer::Writers(ids.iter().take(SLICE).filter_map(|id| shard.transactional_writer(id)).collect())
+        }
+        Query::LastWords { node, why } => {
+            watch.note_failure(*node, why);
+            Answer::Nothing
+        }
         Query::Positions(positions) => {
             let position = |(index, it): (usize, &ReadPosition)| {
                 Some((index, shard.log_position(&it.topic, it.partition, it.offset)?))

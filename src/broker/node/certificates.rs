@@ -15,25 +15,30 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Daily warnings begin this many days before a certificate expires.
+/// Daily warnings begin this many days before a certificate expires, but only in the last fifth of its life. Tools that
+/// renew short-lived certificates do so before then.
 const WARNING_DAYS: i64 = 30;
+const WARNING_PART_OF_LIFE: i64 = 5;
 const DAY_SECONDS: i64 = 24 * 60 * 60;
 const WARNING_INTERVAL: Duration = Duration::from_hours(24);
 
 /// The name of the peer port in messages.
 const PEERS: &str = "peer.listen";
 
-/// For each listener, the key store and the end of the certificate in use. A key store may have another certificate,
-/// which was rejected. Clones share the table.
+/// For each listener, the key store and the validity of the certificate in use. A key store may have another
+/// certificate, which was rejected. Clones share the table.
 #[derive(Clone, Default)]
-pub(crate) struct CertificateEnds(Arc<ArcSwap<BTreeMap<String, (String, i64)>>>);
+pub(crate) struct CertificateEnds(Arc<ArcSwap<BTreeMap<String, (String, Validity)>>>);
+
+/// The beginning and the end of a certificate, in seconds since 1970.
+type Validity = (i64, i64);
 
 impl CertificateEnds {
     fn set(&self, listener: &str, stores: &Stores) {
-        let Some(end) = stores.end else { return };
+        let Some(validity) = stores.validity else { return };
         self.0.rcu(|ends| {
             let mut ends = BTreeMap::clone(ends);
-            ends.insert(listener.to_owned(), (stores.key_store.source.name().to_string(), end));
+            ends.insert(listener.to_owned(), (stores.key_store.source.name().to_string(), validity));
             ends
         });
     }
@@ -41,9 +46,13 @@ impl CertificateEnds {
     /// Describes the certificates of a node that has `listeners` listeners for clients, with or without TLS.
     pub(crate) fn conditions(&self, now_s: i64, listeners: usize) -> Vec<Condition> {
         let (mut found, mut ended) = (Vec::new(), 0);
-        for (listener, (file, end_s)) in self.0.load().iter() {
+        for (listener, (file, (begin_s, end_s))) in self.0.load().iter() {
             let (listener, file, end_s) = (listener.clone(), file.clone(), *end_s);
             ended += usize::from(end_s < now_s && listener != PEERS);
+            found.push(Condition::CertificateLifetime {
+                listener: listener.clone(),
+                seconds: end_s - begin_s,
+            });
             found.push(Condition::Certificate { listener, file, end_s, left_s: end_s - now_s });
         }
         found.extend((ended > 0 && ended == listeners).then_some(Condition::NoValidCertificate));
@@ -57,8 +66,8 @@ struct Stores {
     trust_store: Option<StoreSettings>,
     /// The files as they were at the last check, or why they couldn't be read.
     content: Result<(Store, Option<Store>), String>,
-    /// When the certificate expires, in seconds since 1970. It is kept, because decrypting a store is slow by design.
-    end: Option<i64>,
+    /// It is kept, because decrypting a store is slow by design.
+    validity: Option<Validity>,
     /// When the last warning about the certificate's expiry was logged.
     warned: Option<Instant>,
 }
@@ -73,8 +82,14 @@ impl Stores {
         trust_store: Option<&StoreSettings>,
         content: Result<(Store, Option<Store>), String>,
     ) -> Self {
-        let end = content.as_ref().ok().and_then(|(key_store, _)| key_store.certificate_end());
-        Stores { key_store: key_store.clone(), trust_store: trust_store.cloned(), content, end, warned: None }
+        let validity = content.as_ref().ok().and_then(|(key_store, _)| key_store.certificate_validity());
+        Stores {
+            key_store: key_store.clone(),
+            trust_store: trust_store.cloned(),
+            content,
+            validity,
+            warned: None,
+        }
     }
 
     /// Reads the files again. Returns whether they have changed.
@@ -90,14 +105,14 @@ impl Stores {
     /// Seconds until the certificate expires; negative if it has expired.
     fn seconds_left(&self) -> Option<i64> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs().cast_signed());
-        Some(self.end? - now)
+        Some(self.validity?.1 - now)
     }
 
     /// Warns once a day if the certificate expires soon or has expired.
     fn warn_of_end(&mut self, listener: &str) {
-        let Some(left) = self.seconds_left() else { return };
+        let Some((left, (begin, end))) = self.seconds_left().zip(self.validity) else { return };
         let is_due = self.warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL);
-        if left >= WARNING_DAYS * DAY_SECONDS || !is_due {
+        if left >= (WARNING_DAYS * DAY_SECONDS).min((end - begin) / WARNING_PART_OF_LIFE) || !is_due {
             return;
         }
         self.warned = Some(Instant::now());

@@ -47,7 +47,7 @@ const FORMAT: u32 = 3;
 /// The formats of 0.2.0: without and with a journal.
 const OLD_FORMATS: [u32; 2] = [1, 2];
 
-const LOG_DIR: &str = "log";
+pub(crate) const LOG_DIR: &str = "log";
 const IDENTITY_FILE: &str = "ringlog.toml";
 /// A copy of the identity file. If either file is damaged or missing, the other replaces it.
 const IDENTITY_COPY: &str = "ringlog.toml.copy";

@@ -50,17 +50,19 @@ impl Handle {
         Handle { queries: (0..shards).map(|_| Queue::new()).collect(), calls: Queue::new() }
     }
 
-    /// Makes a shard serve its queues from now on.
+    /// Makes a shard serve its queues from now on, and call `on_tick` before that.
     pub(crate) fn register(
         &self,
         shard: RtShard,
         world: &RtWorld,
         answer: impl Fn(&Query) -> Answer + 'static,
+        on_tick: impl Fn() + 'static,
     ) {
         let answer_queries = self.open_queries(world.shard(), answer);
         let (calls, spawning) = (shard.is_first().then(|| open(&self.calls)), world.clone());
         let memory = shard.memory_report();
         world.on_tick(move || {
+            on_tick();
             memory.update();
             answer_queries();
             for call in calls.iter().flat_map(Receiver::try_iter).take(TICK_ENTRIES_MAX) {

@@ -12,22 +12,28 @@
 //! | `new_users` | users that were added on the command line |
 //! | `handle` | takes the queries of operators to the shards |
 //! | `answers`, `activity`, `watch`, `clock` | a shard's answers to them |
+//! | `chronicle`, `starts`, `recent_log`, `dir_watch` | what a node remembers and watches for a diagnosis |
 
 mod activity;
 mod answers;
 mod certificates;
+mod chronicle;
 mod clock;
 mod data_dir;
+mod dir_watch;
 mod file_checks;
 mod handle;
 mod key_server;
 pub mod new_users;
+mod recent_log;
 mod sockets;
 mod start;
+mod starts;
 mod token_keys;
 mod watch;
 
 pub use data_dir::{new_cluster_id, refuse_kafka};
+pub use recent_log::RecentLog;
 pub use start::{LogForShard, Node, shard_count};
 
 use ringlog_rt::{RtMesh, RtWorld};
@@ -42,3 +48,7 @@ impl BrokerRuntime for RtBroker {
 }
 
 type RtShard = Shard<RtBroker>;
+
+fn millis(time: std::time::Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,14 +1,15 @@
 //! Runs one node, from its configuration to its last flush.
 
 use super::activity::Recorder;
-use super::data_dir::DataDir;
+use super::data_dir::{DataDir, LOG_DIR};
 use super::sockets::{bind_clients, bind_peers, limits_task};
 use super::token_keys::{self, TokenVerifiers};
 use crate::answers::answer;
 use crate::certificates::{self, CertificateEnds, Certificates};
+use crate::dir_watch::DirWatch;
 use crate::handle::Handle;
 use crate::watch::{ProcessFacts, Watch};
-use crate::{RtShard, new_users};
+use crate::{RecentLog, RtShard, new_users, starts};
 use futures_lite::future::or;
 use ringlog_api::{NodeInfo, advertised_endpoints};
 use ringlog_base::limits::CONNECTIONS_PER_SHARD_MAX;
@@ -20,6 +21,7 @@ use ringlog_conf::loggers::LogControl;
 use ringlog_conf::{BrokerConf, FlushScopeChoice, Listener, SecurityProtocol, connection_limits};
 use ringlog_io::{FlushScope, World as _};
 use ringlog_metrics::Registry;
+use ringlog_metrics::history::Event;
 use ringlog_peer::query::{NodeHandle, Query};
 use ringlog_rt::{
     ConnectionLimiter, FILE_MEMORY_BYTES, Listeners, NOTIFY_SOCKET, RtConf, RtMesh, RtWorld, ServiceManager,
@@ -54,6 +56,10 @@ pub struct Node {
 struct ShardContext {
     conf: BrokerConf,
     log: LogForShard,
+    recent_log: RecentLog,
+    dir_watch: DirWatch,
+    /// The data directory didn't exist before this start.
+    is_new: bool,
     data_dir: PathBuf,
     cluster_id: String,
     /// The secrets by which the nodes of the cluster recognise each other, if they have any.
@@ -136,7 +142,7 @@ impl Node {
     ///
     /// # Errors
     /// A message for the operator.
-    pub fn open(mut conf: BrokerConf, log: LogForShard) -> Result<Self, String> {
+    pub fn open(mut conf: BrokerConf, log: LogForShard, recent_log: RecentLog) -> Result<Self, String> {
         let data_dir = DataDir::open(Path::new(&conf.data_dir), conf.node_id, conf.cluster_id.as_deref())?;
         let shards = shard_count(&conf);
         let peer_secrets = read_peer_secrets(&conf)?;
@@ -177,6 +183,9 @@ impl Node {
             handle: Arc::new(Handle::new(shards)),
             conf,
             log,
+            recent_log,
+            dir_watch: DirWatch::default(),
+            is_new: data_dir.is_new,
         });
         Ok(Node { ctx, rt, data_dir })
     }
@@ -223,7 +232,9 @@ impl Node {
     /// # Errors
     /// A message for the operator.
     pub fn run(self) -> Result<(), String> {
-        let ctx = self.ctx.clone();
+        let (ctx, dir) = (self.ctx.clone(), &self.data_dir.path);
+        starts::record_panics(dir);
+        ctx.dir_watch.start([dir.clone(), dir.join(LOG_DIR)])?;
         let shard_main = move |shard, world, mesh| run_shard(ctx.clone(), shard, world, mesh);
         let ends = ringlog_rt::run(&self.rt, shard_main).map_err(|error| error.to_string())?;
         end(&self.ctx, &self.data_dir, ends)
@@ -375,6 +386,10 @@ async fn serve(
     if !ctx.start_barrier.wait(id, ctx.shards, world).await? {
         return Ok(ShardEnd::Early);
     }
+    let starts = match shard.is_first() && !ctx.is_new {
+        true => starts::record(&ctx.start_barrier.data_dir, ctx.conf.node_id, world.wall_ms(), ctx.was_clean),
+        false => Vec::new(),
+    };
     if let Some(peers) = &ctx.peers {
         // Accept peers right away, because the shard needs other nodes to become ready.
         let (shard, spawning) = (shard.clone(), world.clone());
@@ -393,7 +408,7 @@ async fn serve(
             ctx.service_manager.status("waiting for the other nodes of the cluster");
         }
     }
-    answer_operators(ctx, id, world, &shard);
+    answer_operators(ctx, world, &shard, starts);
     let ready = async {
         // A process that isn't a broker has nothing to prepare.
         if !ctx.clients.is_empty() {
@@ -428,10 +443,7 @@ async fn serve(
         false
     };
     if or(stopped, lost).await {
-        // No data can be saved any more, and a broker that rejects every request helps no client. The exit code informs
-        // the process's supervisor.
-        eprintln!("ringlog: the log directory failed, so this broker can't continue; its log has the cause");
-        std::process::exit(1);
+        exit_without_log_dir(ctx, world, &shard).await;
     }
     if shard.is_first() {
         ctx.service_manager.stopping("handing over to other nodes and writing everything");
@@ -445,16 +457,37 @@ async fn serve(
     }
 }
 
+/// A broker that fails waits this long to tell the others why. Its clients get new leaders only after its end.
+const LAST_WORDS_TIME: std::time::Duration = std::time::Duration::from_millis(300);
+
+/// Ends the process, because no data can be saved any more, and a broker that rejects every request helps no client. The
+/// exit code informs the process's supervisor. The other brokers and the next process learn the cause for a diagnosis.
+async fn exit_without_log_dir(ctx: &ShardContext, world: &RtWorld, shard: &RtShard) {
+    let mut errors = ctx.recent_log.lines().into_iter().filter(|line| line.is_error);
+    let cause = errors.rfind(|line| line.module.starts_with("ringlog_storage"));
+    let why = cause.map_or_else(|| "the log directory failed".to_owned(), |line| line.text);
+    eprintln!("ringlog: the log directory failed, so this broker can't continue; its log has the cause");
+    let last_words = Query::LastWords { node: ctx.conf.node_id, why: why.clone() };
+    or(async { drop(shard.ask_other_brokers(&last_words).await) }, world.sleep(LAST_WORDS_TIME)).await;
+    starts::record_failure(&ctx.start_barrier.data_dir, &why);
+    std::process::exit(1);
+}
+
 /// Lets the shard answer the queries of operators' pages, from this broker and from other brokers.
-fn answer_operators(ctx: &ShardContext, id: ShardId, world: &RtWorld, shard: &RtShard) {
-    let tables = ctx.metrics.of(usize::from(id.0));
-    let (pools, certificates) = (ctx.pools.clone(), ctx.certificates.clone());
-    let process =
-        shard.is_first().then_some(ProcessFacts { pools, certificates, listeners: ctx.clients.len() });
+fn answer_operators(ctx: &ShardContext, world: &RtWorld, shard: &RtShard, starts: Vec<Event>) {
+    let tables = ctx.metrics.of(usize::from(world.shard().0));
+    let process = shard.is_first().then(|| ProcessFacts {
+        pools: ctx.pools.clone(),
+        certificates: ctx.certificates.clone(),
+        listeners: ctx.clients.len(),
+        log: ctx.recent_log.clone(),
+        dir: ctx.dir_watch.clone(),
+        starts,
+    });
     let (recorder, watch) = (Recorder::new(world, tables), Watch::start(world, tables, process));
-    let answering = shard.clone();
+    let (answering, watched, ticking) = (shard.clone(), shard.clone(), watch.clone());
     let answer = move |query: &Query| answer(&answering, &recorder, &watch, query);
-    ctx.handle.register(shard.clone(), world, answer.clone());
+    ctx.handle.register(shard.clone(), world, answer.clone(), move || ticking.tick(&watched));
     shard.set_inquiry_handler(answer);
 }
 

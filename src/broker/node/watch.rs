@@ -1,13 +1,18 @@
 //! The conditions that only show over time, or that only the process knows: counters that have recently risen, slow
-//! flushes, jumps of the clock, and certificates.
+//! flushes, a lack of processor time, jumps of the clock, certificates, the history, and the recent lines of the log.
 
-use crate::RtShard;
 use crate::certificates::CertificateEnds;
+use crate::chronicle::Chronicle;
 use crate::clock::ClockWatch;
+use crate::dir_watch::DirWatch;
+use crate::{RecentLog, RtShard, millis};
 use ringlog_base::memory::{PoolKind, Pools};
 use ringlog_io::World;
 use ringlog_metrics::ShardTables;
-use ringlog_metrics::condition::{Condition, ConnectionLimit};
+use ringlog_metrics::condition::{
+    COMPARED_SETTINGS, Condition, ConnectionLimit, RACK_SETTING, SILENCE_SETTING,
+};
+use ringlog_metrics::history::{Event, EventKind};
 use ringlog_rt::RtWorld;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -24,6 +29,10 @@ const MEMORY: Duration = Duration::from_secs(60);
 const FLUSH_WINDOW: Duration = Duration::from_secs(5);
 const SLOW_FLUSH_MS: u64 = 150;
 
+/// A shard counts as starved if it has waited for a processor for this share of two windows of this length in a row.
+const STARVED_PERCENT: u64 = 50;
+const PROCESSOR_WINDOW: Duration = Duration::from_secs(10);
+
 /// What all shards of a process report from.
 #[derive(Clone)]
 pub(crate) struct ProcessFacts {
@@ -31,6 +40,10 @@ pub(crate) struct ProcessFacts {
     pub(crate) certificates: CertificateEnds,
     /// The number of listeners for clients.
     pub(crate) listeners: usize,
+    pub(crate) log: RecentLog,
+    pub(crate) dir: DirWatch,
+    /// The recent starts of this node.
+    pub(crate) starts: Vec<Event>,
 }
 
 /// Remembers when a counter last rose.
@@ -79,8 +92,35 @@ impl FlushWatch {
     }
 }
 
+/// The share of the last two windows in which the shard's thread was ready to run, but had no processor.
+#[derive(Debug, Default)]
+struct ProcessorWatch {
+    /// The beginning of the window, and the thread's waiting time until then.
+    window: Option<(Duration, Duration)>,
+    percents: [u64; 2],
+}
+
+impl ProcessorWatch {
+    fn observe(&mut self, now: Duration, waited: impl FnOnce() -> Option<Duration>) {
+        if self.window.is_some_and(|(began, _)| now.saturating_sub(began) < PROCESSOR_WINDOW) {
+            return;
+        }
+        let waited = waited().unwrap_or_default();
+        if let Some((began, before)) = self.window.replace((now, waited)) {
+            let percent = millis(waited.saturating_sub(before)) * 100 / millis(now - began);
+            self.percents = [self.percents[1], percent.min(100)];
+        }
+    }
+
+    fn condition(&self) -> Option<Condition> {
+        let is_starved = self.percents.iter().all(|percent| *percent >= STARVED_PERCENT);
+        is_starved.then_some(Condition::Starved { percent: self.percents[1] })
+    }
+}
+
 #[derive(Default)]
 struct Samples {
+    processor: ProcessorWatch,
     clock: ClockWatch,
     /// Connections that met a limit: of the resources, of their address, and of the settings.
     connections: [Rise; 3],
@@ -96,13 +136,20 @@ pub(crate) struct Watch {
     process: Option<ProcessFacts>,
     files_max: u64,
     samples: RefCell<Samples>,
+    chronicle: RefCell<Chronicle>,
 }
 
 impl Watch {
     /// Creates the watch, and lets it sample until the shard ends.
     pub(crate) fn start(world: &RtWorld, tables: &ShardTables, process: Option<ProcessFacts>) -> Rc<Self> {
         let (tables, files_max, samples) = (tables.clone(), files_max().unwrap_or(0), RefCell::default());
-        let watch = Rc::new(Watch { world: world.clone(), tables, process, files_max, samples });
+        let mut chronicle = Chronicle::default();
+        for start in process.iter().flat_map(|process| &process.starts) {
+            // The starts were read when the runtime's clock had just begun.
+            chronicle.history.add(0, start.clone());
+        }
+        let chronicle = RefCell::new(chronicle);
+        let watch = Rc::new(Watch { world: world.clone(), tables, process, files_max, samples, chronicle });
         let sampling = watch.clone();
         world.spawn(async move {
             loop {
@@ -111,6 +158,20 @@ impl Watch {
             }
         });
         watch
+    }
+
+    /// Must be called at every tick of the shard.
+    pub(crate) fn tick(&self, shard: &RtShard) {
+        let look = || self.process.as_ref().and_then(|_| shard.standings());
+        self.chronicle.borrow_mut().tick(millis(self.world.mono()), shard.identity().1.0, look);
+    }
+
+    /// Remembers why another node has ended. One shard is enough for that.
+    pub(crate) fn note_failure(&self, node: i32, why: &str) {
+        if self.process.is_some() {
+            let event = Event { detail: why.to_owned(), ..Event::new(EventKind::Failed, node) };
+            self.chronicle.borrow_mut().history.add(millis(self.world.mono()), event);
+        }
     }
 
     fn sample(&self) {
@@ -123,6 +184,7 @@ impl Watch {
         ];
         samples.connections.iter_mut().zip(limited).for_each(|(rise, count)| rise.observe(now, count));
         samples.flushes.observe(now, shard.flushes_total.get(), shard.flush_seconds_total.get());
+        samples.processor.observe(now, time_without_processor);
         let Some(process) = &self.process else { return };
         for (rise, (kind, _)) in samples.refusals.iter_mut().zip(PoolKind::ALL) {
             rise.observe(now, process.pools.of(kind).refusals());
@@ -146,7 +208,9 @@ impl Watch {
             found.push(Condition::ConnectionsLimited { limit, open, top_client, top_open: top as u64 });
         }
         found.extend(samples.flushes.condition(now));
-        let since = |at: Duration| u64::try_from(now.saturating_sub(at).as_millis()).unwrap_or(u64::MAX);
+        found.extend(samples.processor.condition());
+        found.extend(self.chronicle.borrow().history.recent(millis(now)).map(Condition::Event));
+        let since = |at: Duration| millis(now.saturating_sub(at));
         found.push(Condition::JournalSpace {
             dead_bytes: self.tables.shard.journal_dead_bytes.get(),
             spare_bytes: self.tables.shard.journal_spare_bytes.get(),
@@ -163,8 +227,19 @@ impl Watch {
         found.push(Condition::Clock { wall_ms, jump_ms, jump_ago_ms });
         found.push(Condition::Version(env!("CARGO_PKG_VERSION").to_owned()));
         found.extend(process.certificates.conditions(wall_ms / 1000, process.listeners));
+        found.extend(process.dir.conditions());
+        found.extend(process.log.lines().into_iter().map(Condition::Logged));
+        let settings = COMPARED_SETTINGS.into_iter().chain([RACK_SETTING, SILENCE_SETTING]);
+        found.extend(shard.setting_conditions(settings));
         found
     }
+}
+
+/// How long the calling thread has been ready to run without a processor, also because of its control group's limit.
+#[expect(clippy::disallowed_methods, reason = "the kernel answers from memory")]
+fn time_without_processor() -> Option<Duration> {
+    let figures = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
+    figures.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
 }
 
 /// The number of files that the process may open. The runtime has raised the limit before the shards start.
@@ -192,6 +267,25 @@ mod tests {
         rise.observe(at(2), 3);
         rise.observe(at(50), 3);
         assert!(rise.is_recent(at(61)) && !rise.is_recent(at(62)));
+    }
+
+    #[test]
+    fn only_a_lasting_wait_for_the_processor_is_reported() {
+        let mut watch = ProcessorWatch::default();
+        let mut window = |seconds, waited_s| {
+            watch.observe(Duration::from_secs(seconds), || Some(Duration::from_secs(waited_s)));
+            watch.condition()
+        };
+        assert_eq!([window(0, 50), window(10, 59), window(20, 60), window(30, 66)], [None, None, None, None]);
+        assert_eq!(window(40, 73), Some(Condition::Starved { percent: 70 }));
+    }
+
+    #[test]
+    fn the_reported_settings_exist_and_are_no_secrets() {
+        for name in COMPARED_SETTINGS.into_iter().chain([RACK_SETTING, SILENCE_SETTING]) {
+            let key = ringlog_conf::BROKER_KEYS.iter().find(|key| key.name == name);
+            assert!(key.is_some_and(|key| key.kind != ringlog_conf::ConfigType::Secret), "{name}");
+        }
     }
 
     #[test]

@@ -6,13 +6,31 @@ use ringlog_cluster::{ClusterState, PartitionEntry};
 use ringlog_conf::address::join_host_port;
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::incidents::IncidentKind;
-use ringlog_metrics::layout::{Broker, Layout, LogPosition, Partition, ReadProgress, Topic};
+use ringlog_metrics::layout::{
+    Broker, Layout, LogPosition, Partition, ReadProgress, Topic, TransactionalWriter,
+};
+use std::collections::BTreeMap;
 
 /// Maximum number of conditions of one kind that a shard reports.
 pub(super) const LISTED_MAX: usize = 50;
 
 /// A slice of the layout ends with the topic that brings it to this many partitions.
 const LAYOUT_PARTITIONS: usize = 5000;
+
+/// What the metadata says about the brokers, for their history.
+#[derive(Debug)]
+pub struct Standings {
+    pub controller: Option<i32>,
+    pub brokers: BTreeMap<i32, BrokerStanding>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct BrokerStanding {
+    /// The ID of the broker's process.
+    pub incarnation: [u8; 16],
+    pub is_fenced: bool,
+    pub is_stopping: bool,
+}
 
 impl<B: BrokerRuntime> Shard<B> {
     /// What keeps this node from serving its partitions. Only the first shard knows all of it.
@@ -79,6 +97,7 @@ impl<B: BrokerRuntime> Shard<B> {
         let logs = metrics.compaction_uncompactable.get();
         found.extend((logs > 0).then_some(Condition::CompactionStopped { logs }));
         found.extend(parts.peers.conditions());
+        found.extend(parts.peers.observations());
         found.extend(parts.partitions.conditions());
         found.extend(parts.coordinators.conditions());
         // A pause can last for minutes, but says nothing any more when the quotas are gone.
@@ -87,6 +106,35 @@ impl<B: BrokerRuntime> Shard<B> {
             node.incidents().into_iter().filter(|it| has_quotas || it.kind != IncidentKind::Throttled);
         found.extend(incidents.map(Condition::Incident));
         found
+    }
+
+    /// `None` while the node starts, because its metadata may be old then.
+    #[must_use]
+    pub fn standings(&self) -> Option<Standings> {
+        let view = Some(self.0.node.view()).filter(|_| self.0.node.has_started())?;
+        let mut brokers = BTreeMap::new();
+        for (id, entry) in view.read().brokers() {
+            let (incarnation, is_fenced, is_stopping) =
+                (entry.incarnation, entry.fenced, entry.shutting_down);
+            brokers.insert(id.0, BrokerStanding { incarnation, is_fenced, is_stopping });
+        }
+        Some(Standings { controller: view.controller().map(|id| id.0), brokers })
+    }
+
+    /// The values in force of these settings, which must exist. A node that isn't a broker uses none of them.
+    #[must_use]
+    pub fn setting_conditions(&self, names: impl Iterator<Item = &'static str>) -> Vec<Condition> {
+        let (node, view) = (&self.0.node, self.0.node.view().read());
+        let settings = node.settings(&view);
+        let setting =
+            |name: &str| Condition::Setting { name: name.to_owned(), value: settings.value(name).to_owned() };
+        names.filter(|_| node.conf().cluster.roles.broker).map(setting).collect()
+    }
+
+    /// The last write under a transactional ID, if it came through this shard.
+    #[must_use]
+    pub fn transactional_writer(&self, id: &str) -> Option<TransactionalWriter> {
+        self.0.requests.habits.writer(self.0.node.now().mono_ms, id)
     }
 
     /// The client ID with the most connections to this shard, and their number.

@@ -43,6 +43,7 @@ mod shares;
 mod tasks;
 mod view;
 
+pub use conditions::{BrokerStanding, Standings};
 pub use lifecycle::ShardSetup;
 pub use memory::MemoryReport;
 pub use message::ShardMessage;

@@ -16,6 +16,7 @@ pub const DYNAMIC_KEYS: &[&str] = &[
     AUTO_BALANCE_KEY,
     AUTO_BALANCE_RATE_KEY,
     "compression.type",
+    "doctor.silence",
     "log.cleanup.policy",
     "log.flush.interval.messages",
     "log.flush.interval.ms",
@@ -40,8 +41,9 @@ pub const AUTO_BALANCE_KEY: &str = "auto.balance";
 /// The setting that limits how fast a broker copies the replicas that automatic balancing moves, in bytes per second.
 pub const AUTO_BALANCE_RATE_KEY: &str = "auto.balance.max.bytes.per.second";
 
-/// Settings that must be the same for all brokers, because the active controller uses them.
-const CLUSTER_KEYS: &[&str] = &[AUTO_BALANCE_KEY, AUTO_BALANCE_RATE_KEY, METADATA_ENTRIES_KEY];
+/// Settings that must be the same for all brokers, because the active controller or any node uses them for the cluster.
+const CLUSTER_KEYS: &[&str] =
+    &[AUTO_BALANCE_KEY, AUTO_BALANCE_RATE_KEY, METADATA_ENTRIES_KEY, "doctor.silence"];
 
 pub(super) const MAINTENANCE_DOC: &str =
     "Whether other brokers lead the partitions of this one, because somebody works on it.";

@@ -3,10 +3,38 @@
 //! A condition is an observation, not a verdict. The package `ringlog-diagnosis` decides which conditions are problems,
 //! and has all texts about them.
 
+use super::history::Event;
 use super::incidents::Incident;
+use super::recent_lines::LoggedLine;
 
 /// Maximum number of partitions that a `PartitionNames` lists.
 const NAMED_MAX: usize = 5;
+
+/// The settings that brokers report because they should agree on them. If they don't, what happens to a record or a
+/// request depends on the broker that gets it.
+pub const COMPARED_SETTINGS: [&str; 17] = [
+    "allow.everyone.if.no.acl.found",
+    "authorizer.class.name",
+    "auto.create.topics.enable",
+    "default.replication.factor",
+    "group.max.session.timeout.ms",
+    "group.min.session.timeout.ms",
+    "log.cleanup.policy",
+    "log.message.timestamp.after.max.ms",
+    "log.message.timestamp.before.max.ms",
+    "log.message.timestamp.type",
+    "log.retention.bytes",
+    "log.retention.ms",
+    "message.max.bytes",
+    "num.partitions",
+    "offsets.retention.minutes",
+    "super.users",
+    "transaction.max.timeout.ms",
+];
+
+/// The other settings that brokers report.
+pub const RACK_SETTING: &str = "broker.rack";
+pub const SILENCE_SETTING: &str = "doctor.silence";
 
 /// One fact that a shard reports. Only the first shard reports the facts that concern the whole node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,6 +142,49 @@ pub enum Condition {
     },
     /// The certificates of all listeners for clients have ended.
     NoValidCertificate,
+    /// The time from the beginning to the end of a listener's certificate.
+    CertificateLifetime {
+        listener: String,
+        seconds: i64,
+    },
+    /// Something that has happened to this node or another node in the last hour.
+    Event(Event),
+    /// Warnings or errors that this node has logged in the last hour.
+    Logged(LoggedLine),
+    /// A process of another node has sent requests from `host` for `span_ms`, last `ago_ms` ago. `started_ms` tells the
+    /// processes of a node apart.
+    Caller {
+        node: i32,
+        started_ms: i64,
+        host: String,
+        span_ms: u64,
+        ago_ms: u64,
+    },
+    /// For `span_ms`, another node has needed at least `ms` on average to reply to requests that it answers at once.
+    RoundTrip {
+        node: i32,
+        ms: u64,
+        span_ms: u64,
+    },
+    /// The inodes of the file system with the data directory. `total` is 0 if their number isn't fixed.
+    Inodes {
+        total: u64,
+        free: u64,
+    },
+    /// The node couldn't create a file in a directory that it needs.
+    DirUnusable {
+        dir: String,
+        why: String,
+    },
+    /// A shard has recently been ready to run, but without a processor, for this share of the time.
+    Starved {
+        percent: u64,
+    },
+    /// The value in force of a setting that a diagnosis needs. Secrets are never reported.
+    Setting {
+        name: String,
+        value: String,
+    },
     /// Something that has happened recently, perhaps many times.
     Incident(Incident),
     /// One of the oldest transactions that coordinators on this shard keep open.

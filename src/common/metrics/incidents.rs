@@ -1,7 +1,11 @@
 //! A shard's memory of recent events that operators should hear of, such as a refused login. Clients can cause most
 //! of these events, so equal events share an entry, and the table has a fixed size.
 
-/// Maximum number of entries. A new entry replaces the entry that would lapse first.
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+/// Maximum number of entries. A new entry replaces an entry of the most numerous kind, so that a flood of one kind hides
+/// no other kind.
 const ENTRIES_MAX: usize = 64;
 
 /// Texts are cut after this many bytes.
@@ -32,6 +36,24 @@ pub enum IncidentKind {
     AllReplicasCrashed,
     /// This controller has elected a leader that wasn't in sync.
     UncleanElection,
+    /// Like `Rejected`, for an error that a healthy cluster also returns at times, or that no rule knows.
+    Failed,
+    /// The client has sent the first request of a connection.
+    NewConnection,
+    /// The client has begun to write to the topic `name` with a new producer ID.
+    NewProducer,
+    /// The client has sent a batch that is older than the retention of the topic `name`. `what` is the day of its
+    /// timestamp, counted from 1970.
+    ExpiredOnArrival,
+    /// This node couldn't connect to the node with the ID `name`, for the reason `what`.
+    PeerUnreachable,
+    /// The same, but a process has answered, and the handshake has failed.
+    PeerRejected,
+    /// A connection to the node with the ID `name` has been open, but then `what` has happened.
+    PeerInterrupted,
+    /// This node has refused a connection to its peer port for the reason `what`. `name` is the ID that the caller has
+    /// claimed, if any.
+    CallerRefused,
 }
 
 impl IncidentKind {
@@ -120,7 +142,10 @@ impl Incidents {
     /// Adds an entry without events, and returns its index.
     fn add(&mut self, now_ms: u64, kind: IncidentKind, texts: [&str; 5]) -> usize {
         if self.0.len() == ENTRIES_MAX {
-            let first = (0..ENTRIES_MAX).min_by_key(|index| self.0[*index].lapses_ms());
+            let mut counts = BTreeMap::<IncidentKind, usize>::new();
+            self.0.iter().for_each(|entry| *counts.entry(entry.incident.kind).or_default() += 1);
+            let rank = |entry: &Entry| (Reverse(counts[&entry.incident.kind]), entry.lapses_ms());
+            let first = (0..ENTRIES_MAX).min_by_key(|index| rank(&self.0[*index]));
             self.0.swap_remove(first.unwrap_or(0));
         }
         let [client, host, what, resource, name] = texts.map(str::to_owned);
@@ -160,9 +185,10 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_neither_grows_the_table_nor_hides_a_loss() {
+    fn a_flood_neither_grows_the_table_nor_hides_other_kinds() {
         let mut table = Incidents::default();
         table.note(0, IncidentKind::OnlyLogMissing, IncidentKey::default(), Pause::default());
+        table.note(0, IncidentKind::PeerRejected, IncidentKey::default(), Pause::default());
         for number in 0..200 {
             let name = &format!("{number}{}", "é".repeat(200));
             let key = IncidentKey { name, ..Default::default() };
@@ -170,6 +196,7 @@ mod tests {
         }
         let recent = table.recent(200);
         assert_eq!((recent.len(), recent[0].kind), (ENTRIES_MAX, IncidentKind::OnlyLogMissing));
+        assert_eq!(recent[1].kind, IncidentKind::PeerRejected);
         assert!(recent.iter().all(|it| it.name.len() <= TEXT_BYTES_MAX));
     }
 }

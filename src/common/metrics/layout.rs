@@ -78,6 +78,17 @@ pub struct LogPosition {
     pub write_rate: f64,
 }
 
+/// What a shard has seen of the producer with a transactional ID.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TransactionalWriter {
+    pub id: String,
+    /// The time since its last write, and the longest time between two earlier writes.
+    pub idle_ms: u64,
+    pub pause_max_ms: u64,
+    /// The connection of the last write is still open.
+    pub is_connected: bool,
+}
+
 /// A leader's view of one partition, as a share group consumes it. Counts begin when the leader loads the state.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ShareStatus {

@@ -11,6 +11,7 @@
 //! | `flight` | the slowest requests, each with the time per stage |
 //! | `activity` | who uses the shards, for `ringlog top` and the diagnosis |
 //! | `condition`, `incidents`, `layout` | the facts that nodes report for a diagnosis |
+//! | `history`, `recent_lines` | restarts, fencings and stalls, and the recent warnings of the log, for a diagnosis |
 //! | `text`, `export` | the text formats of Prometheus, and all tables as text |
 
 pub mod activity;
@@ -20,6 +21,7 @@ mod export;
 pub mod families;
 mod flight;
 mod histogram;
+pub mod history;
 pub mod incidents;
 pub mod layout;
 mod log_limiter;
@@ -27,6 +29,7 @@ mod log_limiter;
 mod names;
 mod node;
 mod process;
+pub mod recent_lines;
 mod runtime;
 mod shard;
 mod stages;

@@ -51,7 +51,8 @@ fn keeps_clients_out(finding: &Finding) -> bool {
         | Kind::NodeDown
         | Kind::PeerUnreachable
         | Kind::OutOfService => true,
-        Kind::Certificate => finding.level == Level::Error,
+        Kind::Certificate | Kind::DiskFailed | Kind::PeerRejected => finding.level == Level::Error,
+        Kind::Restarts | Kind::Stalls | Kind::Fencings => finding.level != Level::Note,
         _ => false,
     }
 }

@@ -1,7 +1,8 @@
-//! Clients that brokers refuse or throttle, and transactions that hold up readers.
+//! Clients that brokers refuse or throttle, and requests that keep failing.
 
 use crate::facts::Facts;
 use crate::finding::{Finding, Kind, Level, size, time};
+use crate::{producers, transactions};
 use ringlog_base::escape::shell_word;
 use ringlog_base::plural;
 use ringlog_metrics::condition::Condition;
@@ -20,14 +21,40 @@ const UNKNOWN_TOPIC_MS: u64 = 20_000;
 /// An internal topic is created when a client first asks for a coordinator, which takes less than this time.
 const NO_COORDINATOR_MS: u64 = 10_000;
 
-/// A transaction is reported after this time. If its timeout is above the clients' default, so that its coordinator
-/// won't end it soon, the shorter time applies.
-const OPEN_MS: u64 = 45_000;
-const OPEN_WITH_LONG_TIMEOUT_MS: u64 = 25_000;
-const DEFAULT_TIMEOUT_MS: u64 = 60_000;
+/// An error that also comes at times in a healthy cluster is reported from this number and this time on, if it comes
+/// once in the third time on average, and still does.
+const FAILING_MIN: u64 = 10;
+const FAILING_MS: u64 = 20_000;
+const FAILING_INTERVAL_MS: u64 = 5000;
+
+/// A client that opens this many connections a second to the cluster doesn't keep them.
+const CONNECTIONS_PER_SECOND_MIN: u64 = 10;
+
+/// Errors that say that the cluster can't serve a request, whatever the client does.
+const OF_THE_CLUSTER: [&str; 15] = [
+    "BROKER_NOT_AVAILABLE",
+    "COORDINATOR_LOAD_IN_PROGRESS",
+    "FENCED_LEADER_EPOCH",
+    "KAFKA_STORAGE_ERROR",
+    "LEADER_NOT_AVAILABLE",
+    "NOT_CONTROLLER",
+    "NOT_COORDINATOR",
+    "NOT_ENOUGH_REPLICAS",
+    "NOT_ENOUGH_REPLICAS_AFTER_APPEND",
+    "NOT_LEADER_OR_FOLLOWER",
+    "OFFSET_NOT_AVAILABLE",
+    "REPLICA_NOT_AVAILABLE",
+    "REQUEST_TIMED_OUT",
+    "UNKNOWN_LEADER_EPOCH",
+    "UNKNOWN_SERVER_ERROR",
+];
 
 pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
-    let mut found = transactions(facts);
+    let mut found = transactions::judge(facts);
+    let storm = producers::storm(facts);
+    // Each new producer opens new connections.
+    let has_storm = storm.is_some();
+    found.extend(storm);
     // Clients reject an expired certificate, which isn't their fault.
     let has_expired =
         facts.conditions().any(|(_, it)| matches!(it, Condition::Certificate { left_s: ..0, .. }));
@@ -38,6 +65,13 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
                 no_coordinator(facts, &incident)
             }
             IncidentKind::Rejected => rejected(&incident),
+            IncidentKind::Failed
+                if keeps_failing(&incident) && !OF_THE_CLUSTER.contains(&&*incident.what) =>
+            {
+                rejected(&incident)
+            }
+            IncidentKind::ExpiredOnArrival => Some(with_count(producers::expired(&incident), &incident, 1)),
+            IncidentKind::NewConnection if !has_storm => churn(&incident),
             IncidentKind::Denied => Some(denied(&incident)),
             IncidentKind::TlsFailed if has_expired => None,
             _ => disconnected(&incident),
@@ -63,7 +97,48 @@ fn merged(facts: &Facts) -> Vec<Incident> {
     all
 }
 
-fn client(Incident { client, host, .. }: &Incident) -> String {
+/// Finds a client that opens a connection for each piece of work. Scripts do so with `ringlog` on purpose.
+fn churn(it: &Incident) -> Option<Finding> {
+    let is_lasting = it.span_ms >= FAILING_MS && it.ago_ms < FAILING_INTERVAL_MS;
+    let rate = it.count.saturating_mul(1000) / it.span_ms.max(1);
+    (is_lasting && rate >= CONNECTIONS_PER_SECOND_MIN && it.client != "ringlog-cli").then(|| {
+        Kind::Load.warning(
+            format!("{} keeps opening new connections: {rate} a second for {}.", client(it), time(it.span_ms)),
+            "Each connection costs a handshake, and perhaps a login.",
+            "Make the application keep its producer, consumer or admin client, instead of creating one for each \
+             request. If another finding says why its connections end, begin there.",
+        )
+    })
+}
+
+fn keeps_failing(it: &Incident) -> bool {
+    let is_frequent = it.count >= FAILING_MIN.max(it.span_ms / FAILING_INTERVAL_MS);
+    is_frequent && it.span_ms >= FAILING_MS && it.ago_ms < 2 * FAILING_INTERVAL_MS
+}
+
+/// Adds the requests that the cluster keeps failing, unless a finding about the nodes may explain that. A node's own
+/// metrics are judged without the layout, and so without most explanations.
+pub(crate) fn add_failing_requests(facts: &Facts, found: &mut Vec<Finding>) {
+    let is_cause = |it: &Finding| it.level != Level::Note && it.kind <= Kind::FollowerBehind;
+    if facts.layout.brokers.is_empty() || found.iter().any(is_cause) {
+        return;
+    }
+    let failing = facts.incidents(IncidentKind::Failed);
+    let failing = failing.filter(|(_, it)| keeps_failing(it) && OF_THE_CLUSTER.contains(&&*it.what));
+    let by_error: BTreeMap<_, _> = failing.map(|(id, it)| ((id, &it.what), it)).collect();
+    for ((id, error), it) in by_error {
+        let topic = if it.name.is_empty() { String::new() } else { format!(" for topic {}", it.name) };
+        let finding = Kind::RequestsFail.warning(
+            format!("Broker {id} keeps answering {} requests{topic} with {error}.", it.resource),
+            format!("{} gets this error, and perhaps others do.", client(it)),
+            "No other finding explains it. Read the evidence, if there is any, and the client's log. A client that is \
+             sent to the wrong broker, as by a load balancer at an advertised address, also gets errors about leaders.",
+        );
+        found.push(with_count(finding, it, FAILING_MIN).on(id));
+    }
+}
+
+pub(crate) fn client(Incident { client, host, .. }: &Incident) -> String {
     if client.is_empty() { format!("A client at {host}") } else { format!("Client {client} at {host}") }
 }
 
@@ -194,7 +269,10 @@ fn rejected(incident: &Incident) -> Option<Finding> {
         }
     };
     let place = if name.is_empty() { String::new() } else { format!(" (topic {name})") };
-    let problem = format!("{} {problem}{place}.", client(incident));
+    let problem = match problem {
+        "" => format!("{} keeps getting {error} for its {api} requests{place}.", client(incident)),
+        known => format!("{} {known}{place}.", client(incident)),
+    };
     let finding = Kind::ClientRejected.warning(problem, format!("Its {api} requests get {error}."), advice);
     Some(with_count(finding, incident, warning_min))
 }
@@ -214,7 +292,7 @@ fn rejection(error: &str) -> (&'static str, &'static str) {
             "is fenced: another producer has its transactional.id, or its transaction has timed out",
             "Give each producer a transactional.id of its own, or raise its transaction.timeout.ms.",
         ),
-        "FENCED_INSTANCE_ID" => {
+        "FENCED_INSTANCE_ID" | "UNRELEASED_INSTANCE_ID" => {
             ("shares its group.instance.id with another consumer", "Give each consumer an ID of its own.")
         }
         "INCONSISTENT_GROUP_PROTOCOL" => (
@@ -234,7 +312,11 @@ fn rejection(error: &str) -> (&'static str, &'static str) {
             "wants a topic with more replicas than there are brokers",
             "Start more brokers, or lower the replication factor.",
         ),
-        _ => ("gets an error that a retry doesn't cure", "The client's log has the details."),
+        "UNKNOWN_MEMBER_ID" | "ILLEGAL_GENERATION" | "FENCED_MEMBER_EPOCH" => (
+            "keeps acting for a group of which it isn't a current member",
+            "It exceeds max.poll.interval.ms, or commits offsets for a group that has other members.",
+        ),
+        _ => ("", "The client's log has the details."),
     }
 }
 
@@ -256,41 +338,4 @@ fn throttled(incident: &Incident) -> Option<Finding> {
             ),
         )
     })
-}
-
-fn transactions(facts: &Facts) -> Vec<Finding> {
-    const EFFECT: &str = "Consumers with isolation.level=read_committed get no newer records from";
-    let mut open = Vec::new();
-    for (_, condition) in facts.conditions() {
-        let Condition::OpenTransaction { id, open_ms, timeout_ms, partitions } = condition else { continue };
-        if *open_ms >= if *timeout_ms > DEFAULT_TIMEOUT_MS { OPEN_WITH_LONG_TIMEOUT_MS } else { OPEN_MS } {
-            let finding = Kind::Transaction.warning(
-                format!("The producer with the transactional ID {id} has left a transaction open for {}.", time(*open_ms)),
-                format!("{EFFECT} {partitions} until it ends. It times out in {}.", time(timeout_ms.saturating_sub(*open_ms))),
-                format!(
-                    "If the producer is gone or stuck, `ringlog txn abort {}` discards the transaction. A lower \
-                     transaction.timeout.ms of the producer limits the next wait.",
-                    shell_word(id)
-                ),
-            );
-            open.push((*open_ms, finding));
-        }
-    }
-    open.sort_by_key(|(ms, _)| std::cmp::Reverse(*ms));
-    let mut found: Vec<Finding> = open.into_iter().map(|(_, finding)| finding).collect();
-    // A transaction that a coordinator knows, or may know, isn't hanging.
-    if found.is_empty() && !facts.layout.brokers.is_empty() && facts.silent().is_empty() {
-        for (_, condition) in facts.conditions() {
-            let Condition::StableOffsetStuck { topic, partition, offset } = condition else { continue };
-            found.push(Kind::Transaction.error(
-                format!("A transaction is open in {topic}-{partition}, and nobody will end it."),
-                format!("{EFFECT} there."),
-                format!(
-                    "`ringlog txn abort --topic {topic} --partition {partition} --start-offset {offset}`; `ringlog txn \
-                     hanging` lists all."
-                ),
-            ));
-        }
-    }
-    found
 }

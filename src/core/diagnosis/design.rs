@@ -1,10 +1,12 @@
-//! Problems that come from how the cluster is laid out: settings of topics, and uneven load.
+//! Problems that come from how the cluster is laid out: settings of brokers and topics, racks, and uneven load.
 
 use crate::facts::{Facts, is_internal, missing};
-use crate::finding::{Finding, Kind, Level, names, size};
+use crate::finding::{Finding, Kind, Level, capitalized, names, numbered, size};
+use ringlog_balance::{self as balance, Load, Placements};
 use ringlog_base::plural;
+use ringlog_metrics::condition::{COMPARED_SETTINGS, RACK_SETTING};
 use ringlog_metrics::layout::{Partition, Topic};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A partition counts as skewed from this size on, if it is also several times as large as its topic's other
 /// partitions.
@@ -13,6 +15,9 @@ const SKEWED_RATIO: u64 = 3;
 
 /// A difference of this many replicas between two brokers is normal.
 const UNEVEN_MIN: usize = 5;
+
+/// The balance is planned for at most this many partitions, which bounds the time for it.
+const MOVES_MAX: usize = 200;
 
 pub(crate) fn add(facts: &Facts, found: &mut Vec<Finding>) {
     // An outage, a move or a maintenance explains uneven numbers.
@@ -26,6 +31,54 @@ pub(crate) fn add(facts: &Facts, found: &mut Vec<Finding>) {
     }
     found.extend(skewed_keys(facts));
     found.extend(no_spare_replica(facts));
+    found.extend(COMPARED_SETTINGS.iter().filter_map(|name| different_setting(facts, name)));
+    found.extend(single_rack(facts));
+}
+
+fn different_setting(facts: &Facts, name: &str) -> Option<Finding> {
+    let mut brokers: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+    facts.setting(name).into_iter().for_each(|(id, value)| brokers.entry(value).or_default().push(id));
+    let mut groups = Vec::from_iter(brokers);
+    groups.sort_by_key(|(_, ids)| ids.len());
+    let [(value, few), .., (usual, many)] = &groups[..] else { return None };
+    let finding = Kind::Settings.warning(
+        format!(
+            "The setting {name} differs: \"{value}\" on {}, but \"{usual}\" on {}.",
+            numbered("broker", few),
+            numbered("broker", many)
+        ),
+        "What happens to a record or a request depends on the broker that gets it.",
+        format!(
+            "Unless a change is being rolled out, give all brokers the same value. `ringlog config describe --broker \
+             {}` shows where a value comes from.",
+            few[0]
+        ),
+    );
+    Some(Finding { brokers: few.clone(), ..finding })
+}
+
+/// Finds partitions whose replicas are all in one rack, although the cluster has several.
+fn single_rack(facts: &Facts) -> Option<Finding> {
+    let mut racks = facts.setting(RACK_SETTING);
+    racks.retain(|_, rack| !rack.is_empty());
+    if BTreeSet::from_iter(racks.values()).len() < 2 {
+        return None;
+    }
+    let is_exposed = |it: &Partition| match &it.replicas[..] {
+        [first, others @ ..] if !others.is_empty() && it.adding.is_empty() => {
+            racks.contains_key(first) && others.iter().all(|id| racks.get(id) == racks.get(first))
+        }
+        _ => false,
+    };
+    let exposed = facts.partitions().filter(|(_, it)| is_exposed(it));
+    let exposed: Vec<String> = exposed.map(|(topic, it)| format!("{}-{}", topic.name, it.index)).collect();
+    (!exposed.is_empty()).then(|| {
+        Kind::Racks.warning(
+            capitalized(&format!("all replicas of {} are in one rack.", names(&exposed))),
+            "If that rack fails, these partitions are offline.",
+            "Move a replica to a broker of another rack: `ringlog cluster move TOPIC:PARTITION --to BROKERS`.",
+        )
+    })
 }
 
 fn own_topics(facts: &Facts) -> impl Iterator<Item = &Topic> {
@@ -69,35 +122,53 @@ fn skewed_keys(facts: &Facts) -> impl Iterator<Item = Finding> {
     })
 }
 
-/// Finds brokers that have far more replicas, or lead far more partitions, than another broker.
+/// The loads of the brokers now, and after `ringlog cluster balance`. Racks may demand different loads.
+fn loads(facts: &Facts) -> [BTreeMap<i32, Load>; 2] {
+    let racks = facts.setting(RACK_SETTING);
+    let broker = |id| {
+        let rack = racks.get(&id).filter(|rack| !rack.is_empty()).map(|rack| (*rack).to_owned());
+        // A broker of 0.2.0 doesn't report its rack.
+        balance::Broker { id, rack, is_balanced: racks.contains_key(&id) }
+    };
+    let brokers: Vec<_> = facts.layout.brokers.iter().map(|it| broker(it.id)).collect();
+    let partitions =
+        facts.partitions().map(|(_, it)| balance::Partition { replicas: it.replicas.clone(), bytes: 0 });
+    let mut partitions: Vec<_> = partitions.collect();
+    let now = Placements::new(brokers.clone(), partitions.clone());
+    let before = now.loads().clone();
+    now.balance(MOVES_MAX).into_iter().for_each(|(index, replicas)| partitions[index].replicas = replicas);
+    [before, Placements::new(brokers, partitions).loads().clone()]
+}
+
+/// Finds a broker that has far more than another broker, if `even` shows that this can be changed.
+fn uneven(what: &str, now: &BTreeMap<i32, usize>, even: &BTreeMap<i32, usize>) -> Option<String> {
+    let surplus = |id: &&i32| now[*id].cast_signed() - even.get(*id).unwrap_or(&now[*id]).cast_signed();
+    let (full, empty) = (now.keys().max_by_key(surplus)?, now.keys().min_by_key(surplus)?);
+    let (most, least) = (now[full], now[empty]);
+    let is_avoidable = surplus(&full).abs_diff(surplus(&empty)) + 1 >= UNEVEN_MIN;
+    (is_avoidable && most >= least + UNEVEN_MIN && most * 2 > least * 3)
+        .then(|| format!("Broker {full} {what} {}, broker {empty} only {least}.", plural(most, "partition")))
+}
+
+/// Finds brokers that have far more replicas, or lead far more partitions, than they need to.
 fn uneven_brokers(facts: &Facts) -> Option<Finding> {
     const EFFECT: &str = "Clients wait for the busy broker while others have little to do.";
-    let uneven = |of: fn(&Partition) -> &[i32], what: &str| {
-        let mut counts: BTreeMap<i32, usize> = facts.layout.brokers.iter().map(|it| (it.id, 0)).collect();
-        for id in facts.partitions().flat_map(|(_, partition)| of(partition)) {
-            *counts.entry(*id).or_default() += 1;
-        }
-        let counts = || counts.iter().map(|(id, count)| (*count, *id));
-        let ((most, full), (least, empty)) = (counts().max()?, counts().min()?);
-        (most >= least + UNEVEN_MIN && most * 2 > least * 3).then(|| {
-            format!("Broker {full} {what} {}, broker {empty} only {least}.", plural(most, "partition"))
-        })
-    };
-    let balance = "`ringlog cluster balance` spreads them evenly; with --dry-run it shows what would move.";
-    let (problem, advice) = match uneven(|it| &it.replicas, "has replicas of") {
-        Some(problem) => (problem, balance),
-        None => {
-            let problem = uneven(|it| it.leader.as_slice(), "leads")?;
-            match uneven(|it| it.replicas.get(..1).unwrap_or_default(), "") {
-                Some(_) => (problem, balance),
-                None => {
-                    // This is the normal state after a rolling restart, and the controller soon ends it by default.
-                    let elect =
-                        "`ringlog cluster elect` gives the partitions back to their preferred leaders.";
-                    return Some(Kind::Uneven.warning(problem, EFFECT, elect).at(Level::Note));
-                }
-            }
-        }
-    };
-    Some(Kind::Uneven.warning(problem, EFFECT, advice))
+    let [now, even] = &loads(facts);
+    let [replicas, even_replicas] =
+        [now, even].map(|it| it.iter().map(|(id, it)| (*id, it.replicas)).collect());
+    let [preferred, even_preferred] =
+        [now, even].map(|it| it.iter().map(|(id, it)| (*id, it.leaders)).collect());
+    let problem = uneven("has replicas of", &replicas, &even_replicas);
+    if let Some(problem) =
+        problem.or_else(|| uneven("is the preferred leader of", &preferred, &even_preferred))
+    {
+        let advice =
+            "`ringlog cluster balance` spreads them evenly; with --dry-run it shows what would move.";
+        return Some(Kind::Uneven.warning(problem, EFFECT, advice));
+    }
+    let mut leaders: BTreeMap<i32, usize> = now.keys().map(|id| (*id, 0)).collect();
+    facts.partitions().filter_map(|(_, it)| it.leader).for_each(|id| *leaders.entry(id).or_default() += 1);
+    // This is the normal state after a rolling restart, and the controller soon ends it by default.
+    let advice = "`ringlog cluster elect` gives the partitions back to their preferred leaders.";
+    Some(Kind::Uneven.warning(uneven("leads", &leaders, &preferred)?, EFFECT, advice).at(Level::Note))
 }

@@ -1,9 +1,11 @@
 //! The facts about a cluster from which findings are drawn.
 
 use ringlog_metrics::activity::ClusterActivity;
-use ringlog_metrics::condition::Condition;
+use ringlog_metrics::condition::{Condition, SILENCE_SETTING};
 use ringlog_metrics::incidents::{Incident, IncidentKind};
-use ringlog_metrics::layout::{Layout, LogPosition, Partition, ReadProgress, ShareStatus, Topic};
+use ringlog_metrics::layout::{
+    Layout, LogPosition, Partition, ReadProgress, ShareStatus, Topic, TransactionalWriter,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What is known about a cluster. Any part may be empty, and then causes no findings.
@@ -19,6 +21,8 @@ pub struct Facts {
     pub readings: Vec<Reading>,
     /// Sorted by group.
     pub shares: Vec<ShareStatus>,
+    /// The last writes under the IDs of old open transactions. Empty unless all brokers have answered.
+    pub writers: Vec<TransactionalWriter>,
     pub activity: ClusterActivity,
     /// The addresses at which a client reaches the cluster, if a client has collected the facts.
     pub bootstrap: Vec<String>,
@@ -54,11 +58,29 @@ impl Facts {
         })
     }
 
+    /// The value of a setting on each node that has reported it.
+    pub(crate) fn setting(&self, wanted: &str) -> BTreeMap<i32, &str> {
+        let values = self.conditions().filter_map(|(id, condition)| match condition {
+            Condition::Setting { name, value } if name == wanted => Some((id, value.as_str())),
+            _ => None,
+        });
+        values.collect()
+    }
+
+    pub(crate) fn silence_setting(&self) -> &str {
+        self.setting(SILENCE_SETTING).into_values().find(|value| !value.is_empty()).unwrap_or_default()
+    }
+
     /// The brokers and voters that haven't answered.
     pub(crate) fn silent(&self) -> BTreeSet<i32> {
         let all =
             self.layout.brokers.iter().map(|broker| broker.id).chain(self.layout.voters.iter().copied());
         all.filter(|id| !self.nodes.contains_key(id)).collect()
+    }
+
+    /// The brokers that haven't answered, although they count as running.
+    pub(crate) fn unheard(&self) -> Vec<i32> {
+        self.silent().into_iter().filter(|id| self.is_active(*id)).collect()
     }
 
     pub(crate) fn is_active(&self, id: i32) -> bool {

@@ -35,6 +35,8 @@ macro_rules! kinds {
 }
 
 kinds! {
+    DuplicateNode "duplicate_node",
+    PeerRejected "peer_rejected",
     NoController "no_controller",
     DiskFailed "disk_failed",
     DiskHangs "disk_hangs",
@@ -42,6 +44,10 @@ kinds! {
     Connections "connections",
     NoFiles "no_files",
     PeerPortClosed "peer_port_closed",
+    Restarts "restarts",
+    Stalls "stalls",
+    Fencings "fencings",
+    Elections "elections",
     NodeDown "node_down",
     Demoted "demoted",
     PeerUnreachable "peer_unreachable",
@@ -50,6 +56,7 @@ kinds! {
     OutOfService "out_of_service",
     Address "address",
     SlowDisk "slow_disk",
+    SlowLink "slow_link",
     RecordsLost "records_lost",
     Damage "damage",
     Memory "memory",
@@ -59,11 +66,15 @@ kinds! {
     Maintenance "maintenance",
     Versions "versions",
     CompactionStopped "compaction_stopped",
+    Logged "logged",
+    RequestsFail "requests_fail",
+    Settings "settings",
     ClientTls "client_tls",
     ClientLogin "client_login",
     ClientDenied "client_denied",
     ClientThrottled "client_throttled",
     Transaction "transaction",
+    ExpiredRecords "expired_records",
     GroupOverrun "group_overrun",
     DeadLetters "dead_letters",
     ShareHeldUp "share_held_up",
@@ -74,6 +85,7 @@ kinds! {
     GroupBehind "group_behind",
     GroupAbandoned "group_abandoned",
     Uneven "uneven",
+    Racks "racks",
     TopicSettings "topic_settings",
     Unknown "unknown",
 }
@@ -104,13 +116,29 @@ pub struct Finding {
     pub advice: String,
     /// The nodes that have the problem. Empty if the problem lies elsewhere, for example with a client.
     pub brokers: Vec<i32>,
+    /// What the nodes have recently logged about a problem whose cause isn't known.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub evidence: Vec<String>,
+    /// An operator has silenced the finding, which has made it a note.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub silenced: bool,
 }
 
 impl Kind {
     #[must_use]
     pub fn error(self, problem: String, effect: impl Display, advice: impl Display) -> Finding {
         let (effect, advice) = (effect.to_string(), advice.to_string());
-        Finding { level: Level::Error, kind: self, problem, effect, advice, brokers: Vec::new() }
+        let (brokers, evidence) = (Vec::new(), Vec::new());
+        Finding {
+            level: Level::Error,
+            kind: self,
+            problem,
+            effect,
+            advice,
+            brokers,
+            evidence,
+            silenced: false,
+        }
     }
 
     #[must_use]

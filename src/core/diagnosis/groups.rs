@@ -2,7 +2,7 @@
 
 use crate::clients::is_held_back;
 use crate::facts::{Facts, Reading};
-use crate::finding::{Finding, Kind, names, time};
+use crate::finding::{Finding, Kind, Level, names, time};
 use crate::partitions::refuses_records;
 use ringlog_base::escape::shell_word;
 use ringlog_base::plural;
@@ -18,6 +18,9 @@ pub const STANDING_MS: u64 = 45_000;
 
 /// The same for a group without members, whose consumers may just be restarting.
 pub const ABANDONED_MS: u64 = 20_000;
+
+pub(crate) const ABANDONED_EFFECT: &str = "That is normal between the runs of a periodic job. Records that nobody reads \
+                                           are deleted when their retention ends.";
 
 /// A group that commits less often gets twice its own interval, but at most this time.
 const PATIENCE_MAX_MS: u64 = 300_000;
@@ -50,7 +53,10 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
         let is_throttled =
             |it: &&Reading| throttled.iter().any(|by| it.progress.reader.starts_with(&by.client));
         if let Some(finding) = overrun(group, &readings) {
-            found.push(finding);
+            // Records that had expired when they arrived have a finding of their own.
+            let mut expired = facts.incidents(IncidentKind::ExpiredOnArrival);
+            let is_explained = expired.any(|(_, by)| readings.iter().any(|it| it.progress.topic == by.name));
+            found.extend((!is_explained).then_some(finding));
         } else if !readings[0].progress.has_members {
             found.extend(abandoned(group, &readings));
         } else if !rebalancing.contains(group) && !readings.iter().any(is_throttled) {
@@ -159,23 +165,23 @@ fn overrun(group: &str, readings: &[&Reading]) -> Option<Finding> {
     ))
 }
 
+/// A note, because a job that runs now and then looks the same between its runs.
 fn abandoned(group: &str, readings: &[&Reading]) -> Option<Finding> {
     // Consumers that assign their partitions themselves commit without being members.
     let is_committing = |it: &&Reading| it.progress.standing_ms < ABANDONED_MS;
     let waiting: Vec<&Reading> = readings.iter().copied().filter(|it| stands(it, ABANDONED_MS)).collect();
     (!waiting.is_empty() && !readings.iter().any(is_committing)).then(|| {
-        Kind::GroupAbandoned.warning(
-            format!(
-                "Group {group} has no members, and its lag is {} in {}.",
-                records(readings),
-                partitions(&waiting)
-            ),
-            "Nobody processes these records, and they are deleted when their retention ends.",
-            format!(
-                "Start the consumers. If the group isn't needed any more: `ringlog group delete {}`",
-                shell_word(group)
-            ),
-        )
+        Kind::GroupAbandoned
+            .warning(
+                format!(
+                    "Group {group} has no members, and its lag is {} in {}.",
+                    records(readings),
+                    partitions(&waiting)
+                ),
+                ABANDONED_EFFECT,
+                "If the consumers should be running, start them.",
+            )
+            .at(Level::Note)
     })
 }
 

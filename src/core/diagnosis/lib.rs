@@ -7,9 +7,13 @@
 //! |---|---|
 //! | `facts`, `finding` | the input and the output |
 //! | `nodes`, `demotions`, `addresses`, `storage`, `clocks` | problems of nodes |
+//! | `peers`, `delays` | problems between nodes |
+//! | `history` | nodes that keep restarting, stalling or dropping out |
+//! | `evidence` | what the nodes have logged |
+//! | `silence` | findings that an operator has silenced |
 //! | `disk_use` | what fills the disk of a broker |
 //! | `partitions` | adds the state of the partitions to the findings that explain it |
-//! | `clients`, `groups`, `shares`, `load` | problems of clients |
+//! | `clients`, `producers`, `transactions`, `groups`, `shares`, `load` | problems of clients |
 //! | `design` | problems of the cluster's layout |
 //! | `readiness` | which conditions keep a node from being ready |
 //! | `stopping` | whether a node may stop now |
@@ -18,30 +22,40 @@
 mod addresses;
 mod clients;
 mod clocks;
+mod delays;
 mod demotions;
 mod design;
 mod disk_use;
+mod evidence;
 mod facts;
 mod finding;
 mod groups;
+mod history;
 mod load;
 mod nodes;
 mod partitions;
+mod peers;
+mod producers;
 mod readiness;
 mod report;
 mod shares;
+mod silence;
 mod stopping;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 pub use disk_use::DiskUse;
+pub use evidence::recent_warnings;
 pub use facts::{Facts, Reading};
 pub use finding::{Finding, Kind, Level, names};
 pub use groups::{ABANDONED_MS, SMALL_LAG, STANDING_MS};
 pub use readiness::unready_reason;
-pub use report::{FINDINGS_PAGE, Report};
+pub use report::{CONDITIONS_PAGE, FINDINGS_PAGE, NodeWarnings, Report, WARNINGS_PAGE};
+pub use silence::{Silence, silence};
 pub use stopping::{StopVerdict, judge_stop};
+pub use transactions::OPEN_MIN_MS;
 
 /// Maximum number of findings of one kind and level. More findings would hide the other kinds.
 const OF_ONE_KIND_MAX: usize = 10;
@@ -53,6 +67,8 @@ pub fn judge(facts: &Facts) -> Vec<Finding> {
     found.extend(storage::judge(facts));
     demotions::add(facts, &mut found);
     found.extend(clients::judge(facts));
+    history::add(facts, &mut found);
+    delays::add(facts, &mut found);
     addresses::add(facts, &mut found);
     found.sort_by_key(|finding| finding.kind);
     partitions::add(facts, &mut found);
@@ -60,6 +76,14 @@ pub fn judge(facts: &Facts) -> Vec<Finding> {
     found.extend(groups::judge(facts));
     found.extend(load::judge(facts));
     design::add(facts, &mut found);
+    clients::add_failing_requests(facts, &mut found);
+    evidence::add(facts, &mut found);
+    for problem in silence::parse(facts.silence_setting()).filter_map(Result::err) {
+        let problem = format!("An entry of the setting doctor.silence is wrong: {problem}.");
+        found.push(
+            Kind::Settings.warning(problem, "The entry silences nothing.", "Correct it.").at(Level::Note),
+        );
+    }
     if !facts.unknown.is_empty() {
         found.push(Kind::Unknown.warning(
             format!("Not everything could be examined: {}.", names(&facts.unknown)),
@@ -67,11 +91,13 @@ pub fn judge(facts: &Facts) -> Vec<Finding> {
             "Look again when this is solved.",
         ));
     }
-    in_order(found)
+    in_order(found, facts.silence_setting())
 }
 
-fn in_order(mut found: Vec<Finding>) -> Vec<Finding> {
-    found.sort_by_key(|finding| (finding.level, finding.kind));
+/// `silenced` is the setting `doctor.silence`.
+fn in_order(mut found: Vec<Finding>, silenced: &str) -> Vec<Finding> {
+    silence(&mut found, &silence::parse(silenced).flatten().collect::<Vec<_>>());
+    found.sort_by_key(|finding| (finding.level, finding.silenced, finding.kind));
     let mut kept = Vec::new();
     for alike in found.chunk_by(|one, other| (one.level, one.kind) == (other.level, other.kind)) {
         kept.extend(alike.iter().take(OF_ONE_KIND_MAX).cloned());

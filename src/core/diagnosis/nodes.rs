@@ -2,17 +2,34 @@
 
 use crate::facts::Facts;
 use crate::finding::{Finding, Kind, Level, capitalized, names, numbered, size, time};
+use crate::{peers, producers};
 use ringlog_metrics::condition::{Condition, ConnectionLimit};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A certificate is a warning this many seconds before its end, and an error from the second limit on.
+/// A certificate is a warning this many seconds before its end, and an error from the second limit on. A
+/// short-lived certificate gets only a part of its life for each, because tools renew it when a third is left.
 const CERTIFICATE_WARNING_S: i64 = 14 * 24 * 3600;
 const CERTIFICATE_ERROR_S: i64 = 3600;
+const WARNING_PART_OF_LIFE: i64 = 5;
+const ERROR_PART_OF_LIFE: i64 = 10;
+
+/// The state of a node about which nothing is known.
+pub(crate) const DOWN_OR_CUT_OFF: &str = "is down, frozen or cut off from the other nodes";
+
+pub(crate) fn start_advice(name: &str) -> String {
+    format!(
+        "Start {name}. If its process exists, resume or restart it, and check the network to its peer.listen."
+    )
+}
 
 pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
     let mut found = closed_ports(facts);
+    found.extend(peers::judge(facts));
     found.extend(no_controller(facts));
-    for id in facts.silent() {
+    let isolated = isolated(facts).filter(|_| found.is_empty());
+    let is_isolated = isolated.is_some();
+    found.extend(isolated);
+    for id in facts.silent().into_iter().filter(|id| !(is_isolated && facts.is_active(*id))) {
         if !found.iter().any(|finding| finding.brokers.contains(&id)) {
             found.push(silent_node(facts, id));
         }
@@ -25,6 +42,20 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
     }
     found.extend(versions(facts));
     found
+}
+
+/// A node that hears none of several running brokers is more likely to be the cause than all of them are.
+fn isolated(facts: &Facts) -> Option<Finding> {
+    let (own, unheard) = (facts.layout.node, facts.unheard());
+    let is_alone = facts.nodes.keys().eq([&own]) && !facts.has_older_nodes;
+    (is_alone && unheard.len() > 1).then(|| {
+        let finding = Kind::PeerUnreachable.warning(
+            format!("{} gets no answer from any other node over the network.", capitalized(&facts.name(own))),
+            format!("As far as it knows, {} are running.", numbered("broker", &unheard)),
+            "Ask another node with --admin. If that node reaches the others, repair the network of this one.",
+        );
+        finding.on(own)
+    })
 }
 
 fn closed_ports(facts: &Facts) -> Vec<Finding> {
@@ -97,7 +128,8 @@ fn silent_node(facts: &Facts, id: i32) -> Finding {
         Condition::Unreachable { node, for_ms, why } if *node == id => Some((*for_ms, why)),
         _ => None,
     });
-    if facts.is_active(id) && failure.is_none() && facts.has_older_nodes {
+    let last_error = peers::last_error(facts, id);
+    if facts.is_active(id) && failure.is_none() && last_error.is_none() && facts.has_older_nodes {
         let finding = Kind::Versions.warning(
             format!("{} runs an older version than node {}.", capitalized(&name), facts.layout.node),
             "The older version doesn't report its conditions, so problems there may be missing here.",
@@ -106,7 +138,8 @@ fn silent_node(facts: &Facts, id: i32) -> Finding {
         return finding.on(id);
     }
     if facts.is_active(id) {
-        let why = failure.map_or_else(String::new, |(ms, why)| format!(" for {}: {why}", time(ms)));
+        let why = failure.map(|(ms, why)| format!(" for {}: {why}", time(ms)));
+        let why = why.or(last_error.map(|why| format!(": {why}"))).unwrap_or_default();
         let finding = Kind::PeerUnreachable.warning(
             format!("{} hasn't answered node {}{why}.", capitalized(&name), facts.layout.node),
             "The cluster still counts this broker as running. Whether it has just failed, is overloaded or is cut off \
@@ -116,10 +149,10 @@ fn silent_node(facts: &Facts, id: i32) -> Finding {
         );
         return finding.on(id);
     }
-    let state = match failure {
-        Some((_, why)) if why.to_lowercase().contains("refused") => format!("is down ({why})"),
-        Some((_, why)) => format!("is down, frozen or cut off from the other nodes ({why})"),
-        None => "is down, frozen or cut off from the other nodes".to_owned(),
+    let state = match last_error.or(failure.map(|(_, why)| why.as_str())) {
+        Some(why) if why.to_lowercase().contains("refused") => format!("is down ({why})"),
+        Some(why) => format!("{DOWN_OR_CUT_OFF} ({why})"),
+        None => DOWN_OR_CUT_OFF.to_owned(),
     };
     let voters = &facts.layout.voters;
     let running =
@@ -135,24 +168,12 @@ fn silent_node(facts: &Facts, id: i32) -> Finding {
     } else {
         String::new()
     };
-    let advice = format!(
-        "Start {name}. If its process exists, resume or restart it, and check the network to its peer.listen. A node \
-         with a wrong peer.secret.file or cluster.id also looks like this, and the logs then say so.{forget}"
-    );
+    let advice = start_advice(&name) + &forget;
     Kind::NodeDown.warning(format!("{} {state}.", capitalized(&name)), effect, advice).on(id)
 }
 
 fn of_condition(facts: &Facts, id: i32, condition: &Condition) -> Option<Finding> {
     let finding = match condition {
-        // Findings about silent nodes cover the attempts to reach those.
-        Condition::Unreachable { node, for_ms, why } if facts.nodes.contains_key(node) => {
-            let finding = Kind::PeerUnreachable.warning(
-                format!("Node {id} hasn't been able to connect to node {node} for {}: {why}.", time(*for_ms)),
-                format!("Both run, but node {id} can't copy the partitions that node {node} leads."),
-                "Repair the network or the firewall between the two, or the peer secret or certificates.",
-            );
-            return Some(Finding { brokers: vec![id, *node], ..finding });
-        }
         Condition::NotRegistered { why } if !why.is_empty() => Kind::OutOfService.error(
             format!("The active controller doesn't register broker {id}: {why}."),
             "The broker serves no clients.",
@@ -166,37 +187,56 @@ fn of_condition(facts: &Facts, id: i32, condition: &Condition) -> Option<Finding
             "It leads no partitions, so the other brokers do its work.",
             format!("When the maintenance is over: `ringlog cluster maintenance off {id}`."),
         ),
-        Condition::MemoryFull { pool, limit_bytes } => Kind::Memory.error(
-            format!(
-                "The memory pool \"{pool}\" of broker {id} ({}) has no room for some clients.",
-                size(*limit_bytes)
-            ),
-            "Within the last minute, the broker has refused new groups, offsets, transactions or producers.",
-            format!(
-                "{}, or raise memory.bytes and restart the broker.",
-                match pool.as_str() {
-                    "groups" =>
-                        "Delete the groups that aren't needed (`ringlog group list`, `ringlog group delete`)",
-                    "transactions" =>
-                        "Make the client that creates so many IDs (`ringlog txn list`) reuse them",
-                    _ => "Make the client that creates so many producers (`ringlog top`) reuse them",
-                }
-            ),
-        ),
-        Condition::Certificate { listener, file, left_s, .. } if *left_s < CERTIFICATE_WARNING_S => {
-            let when = time(left_s.unsigned_abs().saturating_mul(1000));
-            let (state, effect) = match left_s {
-                ..0 => (format!("expired {when} ago"), "Nobody can open a new connection there."),
-                _ => (format!("expires in {when}"), "After its end, nobody can open a new connection there."),
-            };
-            let problem = format!("The certificate of listener {listener} of broker {id} {state}.");
-            let advice = format!("Put a new certificate into {file}. The broker loads it without a restart.");
-            let level = if *left_s < CERTIFICATE_ERROR_S { Level::Error } else { Level::Warning };
-            Kind::Certificate.error(problem, effect, advice).at(level)
+        Condition::MemoryFull { pool, limit_bytes } => memory_full(facts, id, pool, *limit_bytes),
+        Condition::Certificate { listener, file, left_s, .. } => {
+            certificate(facts, id, (listener, file), *left_s)?
         }
         _ => return None,
     };
     Some(finding.on(id))
+}
+
+fn memory_full(facts: &Facts, id: i32, pool: &str, limit_bytes: u64) -> Finding {
+    let culprit = producers::busiest_creator(facts).filter(|_| pool == "producers").map(|it| {
+        format!(": client {} at {} keeps creating producers for topic {}", it.client, it.host, it.name)
+    });
+    let cure = match pool {
+        "groups" => "Delete the groups that aren't needed (`ringlog group list`, `ringlog group delete`)",
+        "transactions" => "Make the client that creates so many IDs (`ringlog txn list`) reuse them",
+        _ => "Make the client that creates so many producers reuse them",
+    };
+    Kind::Memory.error(
+        format!(
+            "The memory pool \"{pool}\" of broker {id} ({}) has no room for some clients{}.",
+            size(limit_bytes),
+            culprit.unwrap_or_default()
+        ),
+        "Within the last minute, the broker has refused new groups, offsets, transactions or producers.",
+        format!("{cure}, or raise memory.bytes and restart the broker."),
+    )
+}
+
+fn certificate(facts: &Facts, id: i32, (listener, file): (&str, &str), left_s: i64) -> Option<Finding> {
+    let life_s = facts.nodes[&id].iter().find_map(|condition| match condition {
+        Condition::CertificateLifetime { listener: name, seconds } if name == listener => {
+            Some(*seconds.max(&0))
+        }
+        _ => None,
+    });
+    let is_within = |seconds: i64, part| left_s < seconds.min(life_s.unwrap_or(i64::MAX) / part);
+    if !is_within(CERTIFICATE_WARNING_S, WARNING_PART_OF_LIFE) {
+        return None;
+    }
+    let when = time(left_s.unsigned_abs().saturating_mul(1000));
+    let (state, effect) = match left_s {
+        ..0 => (format!("expired {when} ago"), "Nobody can open a new connection there."),
+        _ => (format!("expires in {when}"), "After its end, nobody can open a new connection there."),
+    };
+    let problem = format!("The certificate of listener {listener} of broker {id} {state}.");
+    let advice = format!("Put a new certificate into {file}. The broker loads it without a restart.");
+    let level =
+        if is_within(CERTIFICATE_ERROR_S, ERROR_PART_OF_LIFE) { Level::Error } else { Level::Warning };
+    Some(Kind::Certificate.error(problem, effect, advice).at(level))
 }
 
 /// The finding about a broker that runs but may not lead, unless another of its conditions is the reason.

@@ -69,7 +69,8 @@ pub(crate) fn add(facts: &Facts, found: &mut Vec<Finding>) {
 /// Whether the finding explains why replicas on its brokers aren't in sync.
 fn keeps_replicas_out(finding: &Finding) -> bool {
     match finding.kind {
-        Kind::DiskSpace | Kind::Damage => finding.level == Level::Error,
+        Kind::DiskSpace | Kind::Damage | Kind::PeerRejected => finding.level == Level::Error,
+        Kind::Restarts | Kind::Stalls | Kind::Fencings => finding.level != Level::Note,
         Kind::NoController
         | Kind::DiskFailed
         | Kind::DiskHangs
@@ -80,6 +81,7 @@ fn keeps_replicas_out(finding: &Finding) -> bool {
         | Kind::PeerUnreachable
         | Kind::OutOfService
         | Kind::SlowDisk
+        | Kind::SlowLink
         | Kind::ReplicationThrottled => true,
         _ => false,
     }
@@ -134,7 +136,7 @@ impl<'a> Effects<'a> {
             finding.effect += &format!(" {what}, so clients can neither write nor read: {leaderless}.");
             finding.advice += match self.has_outdated_replica {
                 true => {
-                    " If the complete replicas are lost for good, `ringlog cluster elect --unclean --topic TOPIC` lets \
+                    " Only if the disks of the complete replicas are lost for good, `ringlog cluster elect --unclean --topic TOPIC` lets \
                      an outdated replica lead, and the newest records are lost."
                 }
                 false => {
@@ -179,8 +181,8 @@ fn follower_behind(facts: &Facts, id: i32, effects: &Effects<'_>) -> Finding {
     let mut finding = Kind::FollowerBehind.warning(
         format!("{what}, because broker {id} is behind{lag}."),
         "The broker runs, and reports no reason.",
-        "If it has just started, wait. Otherwise its disk, its processor or its network is too slow: look there, and at \
-         its log.",
+        "If it has just started, wait. Otherwise read the evidence, if there is any, and measure whether its disk, its \
+         processor or its network is too slow.",
     );
     effects.add_to(&mut finding);
     finding.on(id)

@@ -4,11 +4,27 @@ use crate::clocks::{self, Clocks};
 use crate::disk_use::DiskUse;
 use crate::facts::Facts;
 use crate::finding::{Finding, Kind};
-use crate::{addresses, in_order, judge};
+use crate::{addresses, in_order, judge, nodes};
+use ringlog_metrics::condition::Condition;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The path of the page with the report.
 pub const FINDINGS_PAGE: &str = "/findings";
+
+/// The path of the page with the conditions of all nodes, for a support bundle.
+pub const CONDITIONS_PAGE: &str = "/conditions";
+
+/// The path of the page with `NodeWarnings`.
+pub const WARNINGS_PAGE: &str = "/warnings";
+
+/// What one node has recently logged. The node asks no other node for that, so it answers although it is cut off.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct NodeWarnings {
+    pub cluster: String,
+    pub node: i32,
+    pub warnings: Vec<String>,
+}
 
 /// A broker may answer with a report that it has finished this long before the request, in ms.
 const SHARED_MS: i64 = 1000;
@@ -23,10 +39,19 @@ pub struct Report {
     /// The disks of the nodes that have answered. A report of 0.2.0 has none.
     #[serde(default)]
     pub disks: Vec<DiskUse>,
+    /// The brokers that haven't answered, each with the addresses that it advertises.
+    #[serde(default)]
+    pub silent: BTreeMap<i32, Vec<String>>,
+    /// The setting `doctor.silence`.
+    #[serde(default)]
+    silence: String,
     clocks: Clocks,
     /// Whether the node that has made the report is demoted.
     #[serde(default)]
     is_demoted: bool,
+    /// The number of running brokers that haven't answered.
+    #[serde(default)]
+    unheard: usize,
     /// The node's wall clock when it finished the report.
     finished_ms: i64,
 }
@@ -37,16 +62,49 @@ impl Report {
         let addresses = facts.layout.brokers.iter().flat_map(|broker| broker.addresses.clone()).collect();
         let cluster = facts.layout.cluster.clone();
         let disks = facts.nodes.keys().filter_map(|id| DiskUse::of(facts, *id)).collect();
-        let findings = judge(facts);
-        let is_demoted =
-            findings.iter().any(|it| it.kind == Kind::Demoted && it.brokers == [facts.layout.node]);
-        Report { findings, cluster, addresses, disks, clocks: Clocks::of(facts), is_demoted, finished_ms }
+        let silent = facts.layout.brokers.iter().filter(|broker| !facts.nodes.contains_key(&broker.id));
+        let silent = silent.map(|broker| (broker.id, broker.addresses.clone())).collect();
+        let (silence, clocks) = (facts.silence_setting().to_owned(), Clocks::of(facts));
+        let is_demoted = facts
+            .conditions()
+            .any(|(_, it)| matches!(it, Condition::Demoted { broker, .. } if *broker == facts.layout.node));
+        let (findings, unheard) = (judge(facts), facts.unheard().len());
+        Report {
+            findings,
+            cluster,
+            addresses,
+            disks,
+            silent,
+            silence,
+            clocks,
+            is_demoted,
+            unheard,
+            finished_ms,
+        }
     }
 
-    /// Whether the node is demoted, or knows no active controller. It may be cut off, and another node may know better.
+    /// Adds that a silent broker has answered a client, so that it is neither down nor frozen.
+    pub fn add_running(&mut self, own: &NodeWarnings) {
+        for finding in
+            self.findings.iter_mut().filter(|it| it.kind == Kind::NodeDown && it.brokers == [own.node])
+        {
+            finding.problem =
+                finding.problem.replace(nodes::DOWN_OR_CUT_OFF, "runs, but is cut off from the other nodes");
+            finding.advice = finding.advice.replace(
+                &nodes::start_advice(&format!("broker {}", own.node)),
+                "Repair the network between it and the other nodes, or correct its peer.listen, peer.advertised and \
+                 coordinator.voters.",
+            );
+            finding.evidence.extend(own.warnings.iter().cloned());
+        }
+    }
+
+    /// How much speaks for the node being cut off, so that another node may know better. 0 if nothing does. A node that
+    /// is demoted or knows no active controller is more doubtful than any node that only misses some answers.
     #[must_use]
-    pub fn is_doubtful(&self) -> bool {
-        self.is_demoted || self.findings.iter().any(|finding| finding.kind == Kind::NoController)
+    pub fn doubt(&self) -> usize {
+        let lacks_controller = self.findings.iter().any(|finding| finding.kind == Kind::NoController);
+        if self.is_demoted || lacks_controller { usize::MAX } else { self.unheard }
     }
 
     /// The findings, with the view of a client that has tried the brokers' addresses. `asked_ms` is the client's wall
@@ -62,6 +120,6 @@ impl Report {
             finished => after.saturating_sub(finished).min(0),
         };
         found.extend(clocks::judge(&self.clocks, Some(ahead_ms)));
-        in_order(found)
+        in_order(found, &self.silence)
     }
 }

@@ -1,8 +1,8 @@
 //! Share groups that can't write dead letters, are held up, lose records, stand still or are gone.
 
 use crate::facts::Facts;
-use crate::finding::{Finding, Kind, names, time};
-use crate::groups::{ABANDONED_MS, SMALL_LAG, STANDING_MS};
+use crate::finding::{Finding, Kind, Level, names, time};
+use crate::groups::{ABANDONED_EFFECT, ABANDONED_MS, SMALL_LAG, STANDING_MS};
 use ringlog_base::escape::shell_word;
 use ringlog_base::plural;
 use ringlog_metrics::layout::ShareStatus;
@@ -121,13 +121,13 @@ fn standing(group: &[ShareStatus]) -> Option<Finding> {
     let (name, word, records) = (&part.first.group, &part.word, part.records(|it| it.waiting));
     if !has_members {
         return (standing_ms >= ABANDONED_MS).then(|| {
-            Kind::GroupAbandoned.warning(
-                format!("Share group {name} has no members, and its lag is {records} in {}.", part.names),
-                "Nobody processes these records, and they are deleted when their retention ends.",
-                format!(
-                    "Start the members. If the group isn't needed any more: `ringlog group delete {word}`"
-                ),
-            )
+            Kind::GroupAbandoned
+                .warning(
+                    format!("Share group {name} has no members, and its lag is {records} in {}.", part.names),
+                    ABANDONED_EFFECT,
+                    "If the members should be running, start them.",
+                )
+                .at(Level::Note)
         });
     }
     let advice = match part.all.iter().any(|it| it.locks > 0) {

@@ -1,6 +1,7 @@
 //! Disks that are full, slow or broken, and logs that are damaged or have lost records.
 
 use crate::disk_use::{DiskUse, bytes_on};
+use crate::evidence::last_logged_error;
 use crate::facts::{Facts, is_internal};
 use crate::finding::{Finding, Kind, Level, names, size, time};
 use ringlog_base::plural;
@@ -11,8 +12,14 @@ use ringlog_metrics::incidents::{Incident, IncidentKind};
 const LOW_PERCENT: u64 = 10;
 const URGENT_PERCENT: u64 = 5;
 
+/// Deleting a topic's records is advised only if they take this percentage of the disk.
+const HELPFUL_PERCENT: u64 = 2;
+
 /// A broker that can't append with less than this much free space lacks space, whatever the percentage.
 const SEGMENT_ROOM_BYTES: u64 = 100_000_000;
+
+/// Inodes are scarce if less than `URGENT_PERCENT` and fewer than this number are free.
+const FEW_INODES: u64 = 10_000;
 
 /// The effect on users when a broker's replicas can't append records.
 const WITHOUT_ROOM: &str = "Other in-sync replicas take over. Where there are too few, producers get errors and groups \
@@ -38,6 +45,12 @@ fn of_condition(id: i32, condition: &Condition) -> Option<Finding> {
             format!("The data directory of broker {id} has failed."),
             "The broker can't use the partitions there.",
             "Look for disk errors in the broker's log and in `dmesg`, replace the disk, and restart the broker.",
+        ),
+        Condition::DirUnusable { dir, why } => Kind::DiskFailed.error(
+            format!("Broker {id} can't create files in {dir}: {why}."),
+            "The broker will fail as soon as it needs a new file there.",
+            "Restore the directory, its owner and its permissions, or mount its file system for writing. `dmesg` says \
+             whether an error of the disk has made it read-only.",
         ),
         Condition::DiskHangs => Kind::DiskHangs.error(
             format!("The disk of broker {id} hangs: a flush doesn't end."),
@@ -145,14 +158,7 @@ fn space(facts: &Facts, id: i32, conditions: &[Condition]) -> Option<Finding> {
         disk.free_percent() < LOW_PERCENT || is_refusing && disk.free_bytes < SEGMENT_ROOM_BYTES
     };
     let Some(disk) = DiskUse::of(facts, id).filter(is_low) else {
-        return is_refusing.then(|| {
-            Kind::NoFiles.error(
-                format!("Broker {id} can't append: it can't create files, although its disk has space."),
-                WITHOUT_ROOM,
-                "The process has no file descriptors left, or the file system has a quota or no inodes; the broker's \
-                 log says which. Raise the limit of open files (`ulimit -n`, LimitNOFILE= in systemd).",
-            )
-        });
+        return no_files(facts, id, conditions, is_refusing);
     };
     let (percent, dir) = (disk.free_percent(), &disk.dir);
     let left = format!("{} left, {percent} %", size(disk.free_bytes));
@@ -169,6 +175,41 @@ fn space(facts: &Facts, id: i32, conditions: &[Condition]) -> Option<Finding> {
     Some(Kind::DiskSpace.error(problem, format!("{effect}{users}"), advice).at(level))
 }
 
+/// The finding about a broker that can't create files although its disk has space, or soon won't be able to.
+fn no_files(facts: &Facts, id: i32, conditions: &[Condition], is_refusing: bool) -> Option<Finding> {
+    let inodes = conditions.iter().find_map(|condition| match *condition {
+        Condition::Inodes { total, free } if free < (total / 100 * URGENT_PERCENT).min(FEW_INODES) => {
+            Some((total, free))
+        }
+        _ => None,
+    });
+    if let Some((total, free)) = inodes {
+        let finding = Kind::NoFiles.error(
+            format!("The file system of broker {id} is running out of inodes: {free} of {total} are free."),
+            if is_refusing {
+                WITHOUT_ROOM
+            } else {
+                "Without inodes, the broker can't create partitions or segments."
+            },
+            "Delete small files that aren't needed (`du --inodes` finds them), or grow the file system.",
+        );
+        return Some(finding.at(if is_refusing { Level::Error } else { Level::Warning }));
+    }
+    let why =
+        last_logged_error(facts, id, &["ringlog_shard::partitions::shortage", "ringlog_storage::reserve"]);
+    is_refusing.then(|| {
+        Kind::NoFiles.error(
+            format!(
+                "Broker {id} can't append: it can't create files, although its disk has space{}.",
+                why.map(|why| format!(" ({why})")).unwrap_or_default()
+            ),
+            WITHOUT_ROOM,
+            "If the process has no file descriptors left, raise its limit (`ulimit -n`, LimitNOFILE= in systemd). If \
+             the error is about space, look at the quota of its user, and at `df -i`.",
+        )
+    })
+}
+
 /// Says what fills a broker's disk, and how to free it.
 fn space_users(facts: &Facts, disk: &DiskUse) -> (String, String) {
     let topics = facts.layout.topics.iter().map(|topic| (bytes_on(disk.broker, topic), topic));
@@ -182,7 +223,9 @@ fn space_users(facts: &Facts, disk: &DiskUse) -> (String, String) {
         }
     };
     // The advice leaves out retention.bytes and delete-records, which don't free a partition's only segment.
-    let advice = match topics.iter().find(|(_, topic)| !is_internal(topic)) {
+    // It names no topic whose records would be deleted in vain, because something else fills the disk.
+    let would_help = |bytes: u64| bytes >= disk.total_bytes / 100 * HELPFUL_PERCENT;
+    let advice = match topics.iter().find(|(bytes, topic)| !is_internal(topic) && would_help(*bytes)) {
         Some((_, topic)) => format!(
             "Add space, delete other files on that disk, or keep less. `ringlog topic alter {} --set retention.ms=1h` \
              frees the segments whose newest record is older than an hour. Only whole segments are freed \
@@ -191,7 +234,8 @@ fn space_users(facts: &Facts, disk: &DiskUse) -> (String, String) {
              `--unset` restores the default.",
             topic.name
         ),
-        None => "Add space, or delete other files on that disk.".to_owned(),
+        None => "Add space, or delete other files on that disk. No single topic takes enough of it to help."
+            .to_owned(),
     };
     (users, advice)
 }

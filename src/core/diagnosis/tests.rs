@@ -1,3 +1,7 @@
+mod history;
+mod manners;
+mod peers;
+
 use super::*;
 use ringlog_metrics::activity::{ClientActivity, ShardActivity};
 use ringlog_metrics::condition::{Condition, ConnectionLimit, PartitionNames};
@@ -260,8 +264,8 @@ fn groups_that_lag_are_told_apart() {
     only(
         &group(&all, |it| it.progress.has_members = false),
         Kind::GroupAbandoned,
-        Level::Warning,
-        &["delete g"],
+        Level::Note,
+        &["periodic job"],
     );
     only(&group(&all, |it| it.log.start = 1200), Kind::GroupOverrun, Level::Warning, &["200 records of t-0"]);
     let slow = group(&[reading(0, 40, 2, 5)], |it| it.progress.read_rate = 1.0);
@@ -270,7 +274,7 @@ fn groups_that_lag_are_told_apart() {
     let open =
         Condition::OpenTransaction { id: "pay".into(), open_ms: 50_000, timeout_ms: 900_000, partitions };
     let blocked = with(group(&all, |it| it.log.stable = 1000), 2, open);
-    only(&blocked, Kind::Transaction, Level::Warning, &["txn abort pay"]);
+    only(&blocked, Kind::Transaction, Level::Note, &["transactional ID pay"]);
     let hanging =
         with(healthy(), 1, Condition::StableOffsetStuck { topic: "t".into(), partition: 2, offset: 7 });
     only(&hanging, Kind::Transaction, Level::Error, &["--topic t --partition 2 --start-offset 7"]);
@@ -367,7 +371,8 @@ fn share_groups_are_judged_by_what_waits_for_their_members() {
     assert_eq!(kinds(&of(&[ShareStatus { expired: 9, expired_ago_ms: Some(3_600_000), ..busy() }])), []);
     warns(standing(), Kind::GroupStuck, &["t-0", "don't poll"]);
     warns(ShareStatus { locks: 1, ..standing() }, Kind::GroupStuck, &["lock.duration"]);
-    warns(ShareStatus { has_members: false, ..standing() }, Kind::GroupAbandoned, &["99 records"]);
+    let gone = ShareStatus { has_members: false, ..standing() };
+    only(&of(&[gone]), Kind::GroupAbandoned, Level::Note, &["99 records"]);
     warns(ShareStatus { is_full: true, ..standing() }, Kind::ShareHeldUp, &["too many"]);
     warns(
         ShareStatus { scan_problem: Some("why".into()), ..standing() },

@@ -114,7 +114,7 @@ impl PeerReply {
                     HelloReply::Rejected(why) => (Some(&**why), HelloCredentials::None),
                 };
                 w.nullable_string(why, true);
-                return put_hello_tags(w, &credentials, profile);
+                return put_hello_tags(w, &credentials, profile, 0);
             }
             PeerReply::Raft => {}
             PeerReply::CallBack(reached) => w.i8(reached.map_or(-1, i8::from)),
@@ -148,7 +148,7 @@ impl PeerReply {
         let reply = match kind {
             PeerRequestKind::Hello => {
                 let why = r.nullable_string(true)?;
-                let (credentials, profile) = read_hello_tags(r)?;
+                let (credentials, profile, _) = read_hello_tags(r)?;
                 let reply = match (why, credentials) {
                     (Some(why), _) => HelloReply::Rejected(why.detached()),
                     (None, HelloCredentials::None) => HelloReply::Accepted(None),

@@ -28,6 +28,9 @@ pub struct Hello {
     pub to: NodeId,
     pub credentials: HelloCredentials,
     pub profile: NodeProfile,
+    /// When the sender's process started, by its wall clock. It tells two processes with the same `node.id` apart. Only
+    /// the first shard names it; 0 otherwise.
+    pub started_ms: i64,
 }
 
 /// The credentials with which the sender of a `Hello` proves that it belongs to the cluster
@@ -45,16 +48,22 @@ pub enum HelloCredentials {
 const NONCE_TAG: u32 = 0;
 const PROOF_TAG: u32 = 1;
 const PROFILE_TAG: u32 = 2;
+const STARTED_TAG: u32 = 3;
 
 /// Encodes the tagged fields of a `Hello` or of its reply.
-pub(super) fn put_hello_tags(w: &mut Writer, credentials: &HelloCredentials, profile: &NodeProfile) {
+pub(super) fn put_hello_tags(
+    w: &mut Writer,
+    credentials: &HelloCredentials,
+    profile: &NodeProfile,
+    started_ms: i64,
+) {
     let credentials = match credentials {
         HelloCredentials::None => None,
         HelloCredentials::Nonce(nonce) => Some((NONCE_TAG, nonce)),
         HelloCredentials::Proof(proof) => Some((PROOF_TAG, proof)),
     };
     let has_profile = *profile != NodeProfile::UNNAMED;
-    w.uvarint(u32::from(credentials.is_some()) + u32::from(has_profile));
+    w.uvarint(u32::from(credentials.is_some()) + u32::from(has_profile) + u32::from(started_ms != 0));
     if let Some((tag, bytes)) = credentials {
         w.uvarint(tag);
         w.uvarint(NONCE_BYTES as u32);
@@ -65,22 +74,28 @@ pub(super) fn put_hello_tags(w: &mut Writer, credentials: &HelloCredentials, pro
         w.uvarint(PROFILE_BYTES);
         profile.encode(w);
     }
+    if started_ms != 0 {
+        w.uvarint(STARTED_TAG);
+        w.uvarint(i64::BITS / 8);
+        w.i64(started_ms);
+    }
 }
 
 /// Decodes what `put_hello_tags` wrote.
-pub(super) fn read_hello_tags(r: &mut Reader) -> Result<(HelloCredentials, NodeProfile), DecodeError> {
-    let (mut credentials, mut profile) = (HelloCredentials::None, NodeProfile::UNNAMED);
+pub(super) fn read_hello_tags(r: &mut Reader) -> Result<(HelloCredentials, NodeProfile, i64), DecodeError> {
+    let (mut credentials, mut profile, mut started_ms) = (HelloCredentials::None, NodeProfile::UNNAMED, 0);
     r.tagged_fields(|tag, r| {
         let mut bytes = || r.take(NONCE_BYTES)?[..].try_into().map_err(|_| DecodeError::Length);
         match tag {
             NONCE_TAG => credentials = HelloCredentials::Nonce(bytes()?),
             PROOF_TAG => credentials = HelloCredentials::Proof(bytes()?),
             PROFILE_TAG => profile = NodeProfile::decode(r)?,
+            STARTED_TAG => started_ms = r.i64()?,
             _ => return Ok(false),
         }
         Ok(true)
     })?;
-    Ok((credentials, profile))
+    Ok((credentials, profile, started_ms))
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -214,11 +229,11 @@ impl PeerRequest {
 
     pub(super) fn encode(&self, w: &mut Writer) {
         match self {
-            PeerRequest::Hello(Hello { cluster_id, from, to, credentials, profile }) => {
+            PeerRequest::Hello(Hello { cluster_id, from, to, credentials, profile, started_ms }) => {
                 w.string(cluster_id, true);
                 w.i32(from.0);
                 w.i32(to.0);
-                return put_hello_tags(w, credentials, profile);
+                return put_hello_tags(w, credentials, profile, *started_ms);
             }
             PeerRequest::Raft { from, messages } => {
                 w.i32(from.0);
@@ -261,8 +276,15 @@ impl PeerRequest {
         let request = match kind {
             PeerRequestKind::Hello => {
                 let (cluster_id, from, to) = (r.string(true)?.detached(), NodeId(r.i32()?), NodeId(r.i32()?));
-                let (credentials, profile) = read_hello_tags(r)?;
-                return Ok(PeerRequest::Hello(Hello { cluster_id, from, to, credentials, profile }));
+                let (credentials, profile, started_ms) = read_hello_tags(r)?;
+                return Ok(PeerRequest::Hello(Hello {
+                    cluster_id,
+                    from,
+                    to,
+                    credentials,
+                    profile,
+                    started_ms,
+                }));
             }
             PeerRequestKind::Raft => {
                 PeerRequest::Raft { from: NodeId(r.i32()?), messages: array(r, true, |r| r.bytes(true))? }

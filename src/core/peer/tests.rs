@@ -72,7 +72,14 @@ fn txn_requests() -> Vec<TxnRequest> {
 }
 
 fn hello(credentials: HelloCredentials) -> Hello {
-    Hello { cluster_id: "abc".into(), from: NodeId(1), to: NodeId(2), credentials, profile: PROFILE }
+    Hello {
+        cluster_id: "abc".into(),
+        from: NodeId(1),
+        to: NodeId(2),
+        credentials,
+        profile: PROFILE,
+        started_ms: 0,
+    }
 }
 
 fn requests() -> Vec<PeerRequest> {

@@ -2,11 +2,13 @@
 
 use crate::{activity, shares};
 use ringlog_base::limits::LAG_SERIES_MAX;
-use ringlog_diagnosis::{Facts, Kind, Level, Reading, Report, judge};
+use ringlog_diagnosis::{
+    Facts, Kind, Level, NodeWarnings, OPEN_MIN_MS, Reading, Report, judge, recent_warnings,
+};
 use ringlog_metrics::MetricsText;
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::families::{CERTIFICATE_END, FINDINGS, OLDEST_TRANSACTION};
-use ringlog_metrics::layout::{Layout, ReadProgress};
+use ringlog_metrics::layout::{Layout, ReadProgress, TransactionalWriter};
 use ringlog_peer::query::{Answer, NodeHandle, Query, ReadPosition, SLICE};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -27,6 +29,7 @@ pub(crate) fn report(node: &dyn NodeHandle) -> Report {
             Some(layout) => facts.layout = layout,
             None => facts.unknown.push("this node is starting, or too busy to answer".to_owned()),
         }
+        facts.writers = writers(node, &facts);
         let sizes = sizes.join().unwrap_or_default();
         for topic in &mut facts.layout.topics {
             let of_topic = sizes.get(&topic.name);
@@ -45,12 +48,19 @@ pub(crate) fn report(node: &dyn NodeHandle) -> Report {
 pub(crate) fn write_metrics(node: &dyn NodeHandle, text: &mut MetricsText) {
     let ask = |query: &Query| node.ask(query);
     let readings = readings(node, &ask, Instant::now() + SLICES_TIME);
-    let facts = Facts { readings, shares: shares::query(&ask), ..conditions(&ask) };
+    let mut facts = Facts { readings, shares: shares::query(&ask), ..conditions(&ask) };
+    facts.writers = writers(node, &facts);
     shares::write_metrics(&facts.shares, text);
     let mut found = judge(&facts);
+    // Every node knows of these problems, whichever node has them.
+    let is_shared = |kind| {
+        matches!(
+            kind,
+            Kind::PeerPortClosed | Kind::Demoted | Kind::Restarts | Kind::Fencings | Kind::DiskFailed
+        )
+    };
     found.retain(|it| {
-        !matches!(it.kind, Kind::PeerPortClosed | Kind::Demoted)
-            || facts.nodes.keys().any(|id| it.brokers.contains(id))
+        !is_shared(it.kind) || it.brokers.first().is_some_and(|id| facts.nodes.contains_key(id))
     });
     let mut samples = text.family(FINDINGS);
     for (kind, name) in Kind::ALL {
@@ -70,6 +80,34 @@ pub(crate) fn write_metrics(node: &dyn NodeHandle, text: &mut MetricsText) {
         }
     }
     text.family(OLDEST_TRANSACTION).sample(&[], Duration::from_millis(oldest_ms).as_secs_f64());
+}
+
+/// The conditions of all nodes as texts, for a person who knows the code.
+pub(crate) fn all_conditions(node: &dyn NodeHandle) -> BTreeMap<i32, Vec<String>> {
+    let nodes = conditions(&|query| node.ask_cluster(query)).nodes.into_iter();
+    nodes.map(|(id, list)| (id, list.iter().map(|condition| format!("{condition:?}")).collect())).collect()
+}
+
+/// What this node has recently logged.
+pub(crate) fn warnings(handle: &dyn NodeHandle, cluster: &str, node: i32) -> NodeWarnings {
+    let warnings = recent_warnings(&conditions(&|query| handle.ask(query)), &[]);
+    NodeWarnings { cluster: cluster.to_owned(), node, warnings }
+}
+
+/// The last writes of the producers of old open transactions. Empty if a broker doesn't answer, because the producer may
+/// be writing there.
+fn writers(node: &dyn NodeHandle, facts: &Facts) -> Vec<TransactionalWriter> {
+    let ids = facts.nodes.values().flatten().filter_map(|condition| match condition {
+        Condition::OpenTransaction { id, open_ms: OPEN_MIN_MS.., .. } => Some(id.clone()),
+        _ => None,
+    });
+    let ids: Vec<String> = ids.take(SLICE).collect();
+    if ids.is_empty() {
+        return Vec::new();
+    }
+    let answers = node.ask_cluster(&Query::Writers(ids)).into_iter();
+    let lists = answers.map(|answer| if let Answer::Writers(list) = answer { Some(list) } else { None });
+    lists.collect::<Option<Vec<_>>>().unwrap_or_default().concat()
 }
 
 fn wall_ms() -> i64 {

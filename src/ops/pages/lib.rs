@@ -7,7 +7,7 @@
 //! | `logins` | who uses the pages (`docs/adr/0024-admin-logins.md`) |
 //! | `health` | `/health/live` and `/health/ready` |
 //! | `scrape`, `usage` | `/metrics` |
-//! | `findings` | `/findings`, for `ringlog doctor`; the same for the console and the metrics |
+//! | `findings` | `/findings`, `/warnings` and `/conditions`, for `ringlog doctor`; the same for the console and the metrics |
 //! | `activity` | `/activity`, for `ringlog top` |
 //! | `slow` | `/slow` |
 //! | `lag`, `rebalances` | `/group/lag/` and `/group/why/` |

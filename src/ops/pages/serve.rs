@@ -6,7 +6,7 @@ use crate::scrape::Scrape;
 use crate::{activity, findings, health, lag, rebalances, shares, slow};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use ringlog_conf::{AdminListen, BrokerConf, LocalClients, NetSettings};
-use ringlog_diagnosis::FINDINGS_PAGE;
+use ringlog_diagnosis::{CONDITIONS_PAGE, FINDINGS_PAGE, WARNINGS_PAGE};
 use ringlog_http::{AdminServer, Audience, LocalPeers, Page, PageRequest, Route};
 use ringlog_metrics::activity::ACTIVITY_PAGE;
 use ringlog_metrics::{Registry, TextFormat};
@@ -61,7 +61,7 @@ pub fn serve(
     metrics: &Registry,
     tls: Option<(TlsConfig, Receiver<TlsConfig>)>,
 ) -> Result<(), String> {
-    let identity = format!("{}\n", serde_json::json!({ "cluster": cluster_id, "node": conf.node_id }));
+    let identity = (cluster_id.to_owned(), conf.node_id);
     let pages =
         Arc::new(Pages { node: node.clone(), identity, metrics: metrics.clone(), scrape: Scrape::default() });
     let failed = |error: std::io::Error| format!("the pages for operators can't be served: {error}");
@@ -136,10 +136,22 @@ fn routes(pages: &Arc<Pages>, net: &NetSettings) -> Vec<Route> {
         })
         .shared(ACTIVITY_SHARED),
         route("/identity", of_activity, "the IDs of the cluster and of this node", |pages, _| {
-            Some(Page::json(pages.identity.clone()))
+            Some(Page::json(format!(
+                "{}\n",
+                json!({ "cluster": pages.identity.0, "node": pages.identity.1 })
+            )))
         }),
         route(FINDINGS_PAGE, of_activity, "what is wrong with the cluster, as JSON", |pages, _| {
             Some(Page::json(format!("{}\n", json!(findings::report(&*pages.node)))))
+        })
+        .shared(ACTIVITY_SHARED),
+        route(WARNINGS_PAGE, of_activity, "the recent warnings of this node, as JSON", |pages, _| {
+            let (cluster, node) = &pages.identity;
+            Some(Page::json(format!("{}\n", json!(findings::warnings(&*pages.node, cluster, *node)))))
+        })
+        .shared(ACTIVITY_SHARED),
+        route(CONDITIONS_PAGE, of_activity, "the facts behind the findings, as JSON", |pages, _| {
+            Some(Page::json(format!("{}\n", json!(findings::all_conditions(&*pages.node)))))
         })
         .shared(ACTIVITY_SHARED),
         route("/slow", Operators, "where requests spend their time", |pages, _| {
@@ -157,8 +169,8 @@ fn routes(pages: &Arc<Pages>, net: &NetSettings) -> Vec<Route> {
 
 struct Pages {
     node: Arc<dyn NodeHandle>,
-    /// The page by which commands recognize the broker at an address that they have guessed.
-    identity: String,
+    /// The IDs of the cluster and the node, by which commands recognize the broker at an address that they have guessed.
+    identity: (String, i32),
     metrics: Registry,
     scrape: Scrape,
 }

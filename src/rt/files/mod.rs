@@ -15,7 +15,7 @@ mod tests;
 pub use buf::{DirectBuf, SealedDirectBuf};
 pub(super) use deletion::Deleter;
 pub use file::DirectFile;
-pub use names::space as disk_space;
+pub use names::{check_writable, inodes as disk_inodes, space as disk_space};
 
 use super::blocking::BlockingThread;
 use super::memory::{Arena, Block, LoanTable};

@@ -130,6 +130,31 @@ pub(super) fn sync_dir_through(root: &OwnedFd, path: &Path) -> io::Result<bool> 
 /// # Errors
 /// The path doesn't exist.
 pub fn space(path: &Path) -> io::Result<(u64, u64)> {
+    file_system(path).map(|stat| (stat.f_blocks * stat.f_frsize, stat.f_bavail * stat.f_frsize))
+}
+
+/// The number of all inodes of the file system with this path, and of its free inodes. Both are 0 if the file system
+/// has no fixed number.
+///
+/// # Errors
+/// The path doesn't exist.
+pub fn inodes(path: &Path) -> io::Result<(u64, u64)> {
+    file_system(path).map(|stat| (stat.f_files, stat.f_favail))
+}
+
+/// Checks that this process may create files in a directory, without creating one.
+///
+/// # Errors
+/// The directory is missing, its permissions forbid that, or its file system is read-only.
+pub fn check_writable(dir: &Path) -> io::Result<()> {
+    let dir = CString::new(dir.as_os_str().as_bytes())?;
+    // SAFETY: the path is a terminated string.
+    let result =
+        unsafe { libc::faccessat(libc::AT_FDCWD, dir.as_ptr(), libc::W_OK | libc::X_OK, libc::AT_EACCESS) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+fn file_system(path: &Path) -> io::Result<libc::statvfs> {
     let path = CString::new(path.as_os_str().as_bytes())?;
     let mut stat = MaybeUninit::<libc::statvfs>::zeroed();
     // SAFETY: the path is a terminated string and `stat` is memory of the right type, which the call fills.
@@ -138,6 +163,5 @@ pub fn space(path: &Path) -> io::Result<(u64, u64)> {
         return Err(io::Error::last_os_error());
     }
     // SAFETY: the call succeeded, so it has initialized `stat`.
-    let stat = unsafe { stat.assume_init() };
-    Ok((stat.f_blocks * stat.f_frsize, stat.f_bavail * stat.f_frsize))
+    Ok(unsafe { stat.assume_init() })
 }

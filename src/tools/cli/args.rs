@@ -16,7 +16,7 @@ use ringlog_commands::quota::QuotaCommand;
 use ringlog_commands::top::Top;
 use ringlog_commands::topic::TopicCommand;
 use ringlog_commands::txn::TxnCommand;
-use ringlog_commands::{AdminFlags, BrokerFlags, ConfirmFlags};
+use ringlog_commands::{BrokerFlags, ConfirmFlags};
 use std::path::PathBuf;
 
 /// A Kafka-protocol broker: io_uring, one pinned thread per core, direct I/O, durable by default.
@@ -80,12 +80,7 @@ pub enum Command {
     ///
     /// It changes nothing. The exit status is 0 if nothing is found, 3 if there are warnings, and 1 if there are
     /// errors.
-    Doctor {
-        #[command(flatten)]
-        brokers: BrokerFlags,
-        #[command(flatten)]
-        admin: AdminFlags,
-    },
+    Doctor(ringlog_commands::Doctor),
     /// Show who uses the brokers, live: clients, topics and APIs, and how busy the brokers are.
     ///
     /// It needs Ringlog brokers. Any of them answers for the whole cluster.

@@ -29,7 +29,7 @@ use logging::ProcessLog;
 use ringlog_base::escape::printable_lines;
 use ringlog_commands::Task;
 use ringlog_conf::BrokerConf;
-use ringlog_node::Node;
+use ringlog_node::{Node, RecentLog};
 use ringlog_rt::print_line;
 use std::rc::Rc;
 
@@ -56,7 +56,7 @@ pub fn run(cli: &Cli) -> u8 {
         },
         Command::Iotune(flags) => tuning::iotune(flags),
         Command::PreStop(flags) => pre_stop::run(flags),
-        Command::Doctor { brokers, admin } => match ringlog_commands::diagnose(brokers, admin) {
+        Command::Doctor(flags) => match ringlog_commands::diagnose(flags) {
             Ok(status) => return status,
             Err(problems) => Err(problems),
         },
@@ -105,16 +105,17 @@ pub fn run(cli: &Cli) -> u8 {
 /// Starts a node and runs it until it is asked to stop.
 fn start(flags: &ConfigFlags) -> Result<(), Vec<String>> {
     let mut layers = sources::layers(flags);
-    let log = ProcessLog::begin(&layers);
+    let recent = RecentLog::default();
+    let log = ProcessLog::begin(&layers, recent.clone());
     tuning::adapt_to_disk(&mut layers);
     layers.hints().iter().for_each(|hint| tracing::warn!("{hint}"));
     let conf = memory::broker_conf(layers)?;
     conf.unused_settings().iter().for_each(|unused| tracing::warn!("{unused}"));
-    run_node(conf, log).map_err(|problem| vec![problem])
+    run_node(conf, log, recent).map_err(|problem| vec![problem])
 }
 
-fn run_node(conf: BrokerConf, log: ProcessLog) -> Result<(), String> {
-    let node = Node::open(conf, Box::new(move || Rc::new(log.clone())))?;
+fn run_node(conf: BrokerConf, log: ProcessLog, recent: RecentLog) -> Result<(), String> {
+    let node = Node::open(conf, Box::new(move || Rc::new(log.clone())), recent)?;
     ringlog_pages::serve(node.handle(), node.cluster_id(), node.conf(), node.metrics(), node.admin_tls()?)?;
     node.run()
 }

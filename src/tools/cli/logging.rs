@@ -1,23 +1,24 @@
 //! Logging for long-running commands: lines on standard error, as text or as JSON (`log.format`). Log levels can change
-//! while the process runs.
+//! while the process runs. Warnings and errors are also kept in memory, for a diagnosis.
 
 use arc_swap::ArcSwap;
 use ringlog_base::escape::{printable, printable_json};
 use ringlog_conf::ConfigLayers;
 use ringlog_conf::loggers::{LogControl, LogLevel, LogLevels, logger_of};
+use ringlog_node::RecentLog;
 use serde_json::{Map, Value};
-use std::fmt;
+use std::fmt::{self, Write as _};
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
-use tracing::{Event, Subscriber};
+use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
-use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry, reload};
@@ -31,7 +32,7 @@ pub(super) struct ProcessLog {
 
 impl ProcessLog {
     /// Sets up logging as configured. Invalid settings fall back to their defaults.
-    pub(super) fn begin(layers: &ConfigLayers) -> Self {
+    pub(super) fn begin(layers: &ConfigLayers, recent: RecentLog) -> Self {
         let levels: LogLevels = layers.value("log.level").0.parse().unwrap_or_default();
         let (filter, handle) = reload::Layer::new(targets(&levels));
         let lines = tracing_subscriber::fmt::layer().with_writer(io::stderr);
@@ -44,7 +45,7 @@ impl ProcessLog {
                 .boxed(),
         };
         // Tests may set up logging twice in one process. The first setup then stays.
-        let _ = tracing_subscriber::registry().with(filter).with(lines).try_init();
+        let _ = tracing_subscriber::registry().with(filter).with(lines).with(Remember(recent)).try_init();
         ProcessLog { levels: Arc::new(ArcSwap::from_pointee(levels)), filter: handle }
     }
 }
@@ -89,6 +90,28 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
         writer.write_str(&printable(&text))
+    }
+}
+
+/// Keeps warnings and errors for a diagnosis.
+struct Remember(RecentLog);
+
+impl<S: Subscriber> Layer<S> for Remember {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        let (metadata, mut text) = (event.metadata(), String::new());
+        match *metadata.level() {
+            Level::ERROR | Level::WARN => {
+                event.record(&mut |field: &Field, value: &dyn fmt::Debug| match field.name() {
+                    "message" => text.insert_str(0, &format!("{value:?}")),
+                    "suppressed" => {}
+                    name => drop(write!(text, " {name}={value:?}")),
+                });
+                let place = (metadata.target(), metadata.line().unwrap_or(0).into());
+                self.0.add(*metadata.level() == Level::ERROR, place, &printable(&text));
+            }
+            Level::INFO => self.0.follow(metadata.target()),
+            _ => {}
+        }
     }
 }
 
@@ -200,6 +223,23 @@ mod tests {
         ] {
             assert_eq!(line[name], value, "{line}");
         }
+    }
+
+    #[test]
+    fn warnings_and_errors_are_remembered_with_their_fields() {
+        let recent = RecentLog::default();
+        tracing::subscriber::with_default(
+            tracing_subscriber::registry().with(Remember(recent.clone())),
+            || {
+                (1..=3).for_each(|offset| tracing::error!(offset, suppressed = 0, "a read failed"));
+                tracing::info!("the disk works again");
+            },
+        );
+        let [line] = &recent.lines()[..] else { panic!("{recent:?}") };
+        assert_eq!(
+            (&*line.text, line.count, line.is_error, line.is_followed),
+            ("a read failed offset=3", 3, true, true)
+        );
     }
 
     #[test]

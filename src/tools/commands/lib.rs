@@ -60,6 +60,7 @@ mod voters;
 
 pub use activity::AdminFlags;
 pub use confirm::ConfirmFlags;
+pub use doctor::Doctor;
 pub use target::{BrokerFlags, VARIABLES, check_client_settings};
 
 use report::Report;
@@ -143,14 +144,18 @@ fn finish(report: &Report, as_json: bool) -> Result<(), Vec<String>> {
 ///
 /// # Errors
 /// The cluster can't be examined. The messages tell the user why.
-pub fn diagnose(flags: &BrokerFlags, admin: &AdminFlags) -> Result<u8, Vec<String>> {
-    let (as_json, admin) = (flags.json, admin.admin.clone());
-    let examine = async move |session: &mut Session| {
-        let admin = admin.clone().or_else(|| session.admin.clone());
-        doctor::run(session, as_json, admin.as_deref()).await
-    };
-    let found = in_session(flags, false, examine)?;
+pub fn diagnose(flags: &Doctor) -> Result<u8, Vec<String>> {
+    let wanted = flags.clone();
+    let found = in_session(&flags.brokers, false, async move |session| doctor::run(session, &wanted).await)?;
     print(&found.text);
+    if let Some((path, bundle)) = &found.bundle {
+        doctor::write_bundle(path, bundle).map_err(|problem| vec![problem])?;
+        eprintln!(
+            "The bundle is in {}. It has no records, passwords or keys, but the names of hosts, topics, groups, users \
+             and clients.",
+            path.display()
+        );
+    }
     Ok(found.status)
 }
 

@@ -138,7 +138,7 @@ fn topics_table(topics: &[MetadataResponseTopic], internal: bool) -> Table {
     table
 }
 
-async fn describe(session: &mut Session, name: &str) -> Result<Report, ClientError> {
+pub(crate) async fn describe(session: &mut Session, name: &str) -> Result<Report, ClientError> {
     let topic = session.topic(name).await?;
     let led = topic.partitions.iter().filter(|partition| partition.leader_id >= 0);
     let places: Vec<Place> = led.map(|partition| (name.to_owned(), partition.partition_index)).collect();

@@ -10,6 +10,7 @@ use ringlog_base::NodeId;
 use ringlog_base::limits::{DECODED_BYTES_MAX, FRAME_BYTES_MAX};
 use ringlog_cluster::{BrokerEntry, StuckFetch};
 use ringlog_io::{Encryption, FrameReader, FrameWriter, NetError, Stream, World};
+use ringlog_metrics::incidents::IncidentKind;
 use ringlog_peer::{
     Hello, HelloCredentials, HelloReply, NodeProfile, PeerReply, PeerRequest, PeerRequestKind, ReplicaFetch,
     read_reply, write_request,
@@ -131,7 +132,17 @@ impl<B: BrokerRuntime> Peers<B> {
                 }
                 _ => peers.result_while_receiving(&link, &call, timeout + delay).await,
             };
+            // Other requests wait for records, for a flush or for the quorum.
+            if matches!(
+                (kind, &result),
+                (PeerRequestKind::Raft | PeerRequestKind::OperatorQuery, Some(Ok(_)))
+            ) {
+                let took = peers.node.world().mono().saturating_sub(now);
+                let took_ms = u64::try_from(took.as_millis()).unwrap_or(0);
+                peers.round_trips.borrow_mut().observe(peers.node.now().mono_ms, to, took_ms);
+            }
             result.unwrap_or_else(|| {
+                peers.note_error(IncidentKind::PeerInterrupted, to, "requests get no reply in time");
                 link.abandon(&call);
                 link.close_if_silent(peers.node.world().mono(), SILENCE.min(timeout));
                 Err(PeerError::TimedOut)
@@ -255,6 +266,7 @@ impl<B: BrokerRuntime> Peers<B> {
                     }
                     backoff.reset();
                     self.exchange(&link, reader, writer).await;
+                    self.note_error(IncidentKind::PeerInterrupted, to, "connections break");
                     self.report_loss(to, lane);
                     PeerError::Unreachable
                 }
@@ -312,12 +324,23 @@ impl<B: BrokerRuntime> Peers<B> {
             Some(tls) if tls.is_required => self.connect_to(to, &address, Encryption::Tls).await,
             Some(_) => self.connect_preferring_tls(to, &address).await,
         };
-        connected.map_err(|error| match error {
-            ConnectError::Net(error @ NetError::Unreachable(_)) => {
-                (PeerError::Unreachable, error.to_string())
-            }
-            ConnectError::Net(error @ NetError::Refused(_)) => (PeerError::Refused, error.to_string()),
-            error => (PeerError::Unreachable, format!("{address}: {error}")),
+        connected.map_err(|error| {
+            use IncidentKind::{PeerRejected, PeerUnreachable};
+            let with_address = format!("{address}: {error}");
+            let (result, kind, why) = match &error {
+                ConnectError::Net(NetError::Unreachable(_)) => {
+                    (PeerError::Unreachable, PeerUnreachable, error.to_string())
+                }
+                ConnectError::Net(NetError::Refused(_)) => {
+                    (PeerError::Refused, PeerUnreachable, error.to_string())
+                }
+                ConnectError::Refused(_) | ConnectError::Net(NetError::Tls(_) | NetError::FrameLength(_)) => {
+                    (PeerError::Unreachable, PeerRejected, with_address)
+                }
+                ConnectError::Net(_) => (PeerError::Unreachable, PeerUnreachable, with_address),
+            };
+            self.note_error(kind, to, &why);
+            (result, why)
         })
     }
 
@@ -358,8 +381,8 @@ impl<B: BrokerRuntime> Peers<B> {
         writer: &mut impl FrameWriter,
     ) -> Result<(), ConnectError> {
         let (cluster_id, from) = (self.node.cluster_id().into(), self.node.id());
-        let hello =
-            Hello { cluster_id, from, to, credentials: HelloCredentials::None, profile: self.node.profile() };
+        let (profile, started_ms) = (self.node.profile(), self.started_ms);
+        let hello = Hello { cluster_id, from, to, credentials: HelloCredentials::None, profile, started_ms };
         let (mut caller, mut hello) =
             Caller::begin(self.authentication(), hello, || self.node.world().secret());
         loop {

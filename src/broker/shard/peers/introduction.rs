@@ -153,6 +153,7 @@ mod tests {
             to: NodeId(2),
             credentials,
             profile: ringlog_peer::NodeProfile::UNNAMED,
+            started_ms: 0,
         }
     }
 

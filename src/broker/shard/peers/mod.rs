@@ -8,22 +8,27 @@
 //! | `call`, `link` | calls to other nodes |
 //! | `introduction` | how nodes prove who they are |
 //! | `reachability` | when to log that a node can't be reached |
+//! | `callers` | which processes of other nodes send requests |
+//! | `round_trips` | how long other nodes need to reply |
 //! | `own_port` | whether the other nodes can connect to this one |
 //! | `serve` | connections that other nodes opened |
 //! | `inquiry` | operators' queries about the whole cluster |
 
 mod call;
+mod callers;
 mod inquiry;
 mod introduction;
 mod link;
 mod own_port;
 mod reachability;
+mod round_trips;
 mod serve;
 
 use super::message::{PeerLane, TaskAnswer, ToMetadata, ToPeers};
 use super::node::NodeContext;
 use super::outbox::Outbox;
 use super::{BrokerRuntime, FIRST_SHARD};
+use callers::Callers;
 use inquiry::Inquiries;
 use introduction::PeerAuthentication;
 use link::PeerLink;
@@ -32,7 +37,10 @@ use reachability::{Reachability, ReachabilityNews};
 use ringlog_base::notify::Notify;
 use ringlog_base::{NodeId, Origin};
 use ringlog_io::World;
+use ringlog_metrics::condition::Condition;
+use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_peer::NodeProfile;
+use round_trips::RoundTrips;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -49,6 +57,10 @@ pub(super) struct Peers<B: BrokerRuntime> {
     /// Tracks which nodes can't be reached. Only the first shard uses it.
     reachability: RefCell<Reachability>,
     ports: Ports,
+    /// The value of `Hello::started_ms`.
+    started_ms: i64,
+    callers: RefCell<Callers>,
+    round_trips: RefCell<RoundTrips>,
     /// The number of connections that other nodes have opened so far.
     connections: Cell<u64>,
     /// Incoming connections that haven't completed the handshake, oldest first. Notifying an entry closes its
@@ -59,6 +71,9 @@ pub(super) struct Peers<B: BrokerRuntime> {
 impl<B: BrokerRuntime> Peers<B> {
     pub(super) fn new(node: Rc<NodeContext<B>>, address_of: AddressOf) -> Rc<Self> {
         Rc::new(Peers {
+            started_ms: if node.is_first() { node.world().wall_ms() } else { 0 },
+            callers: RefCell::default(),
+            round_trips: RefCell::default(),
             node,
             member_address: address_of,
             links: RefCell::default(),
@@ -90,6 +105,17 @@ impl<B: BrokerRuntime> Peers<B> {
                 self.node.world().spawn(async move { peers.answer(from, peers.describe_shard(&query)) });
             }
         }
+    }
+
+    /// The processes of other nodes that have recently sent requests to this shard, and how long their replies take.
+    pub(super) fn observations(&self) -> Vec<Condition> {
+        let now_ms = self.node.now().mono_ms;
+        self.callers.borrow().conditions(now_ms).chain(self.round_trips.borrow().conditions(now_ms)).collect()
+    }
+
+    /// Remembers an error of a call or a connection to another node for a diagnosis.
+    fn note_error(&self, kind: IncidentKind, node: NodeId, what: &str) {
+        self.node.note(kind, IncidentKey { what, name: &node.to_string(), ..IncidentKey::default() });
     }
 
     fn authentication(&self) -> PeerAuthentication<'_> {

@@ -11,6 +11,7 @@ use ringlog_base::limits::{FRAME_BYTES_MAX, PEER_PIPELINE_MAX};
 use ringlog_base::notify::Notify;
 use ringlog_cluster::owner_shard;
 use ringlog_io::{FrameReader, FrameWriter, NetError, Stream, World};
+use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_peer::{Hello, HelloReply, NodeProfile, PeerReply, PeerRequest, read_request, write_reply};
 use std::cell::{Cell, RefCell};
 use std::fmt::Display;
@@ -34,6 +35,10 @@ const IDLE: Duration = Duration::from_secs(1200);
 #[derive(Default)]
 struct Connection {
     number: u64,
+    /// The caller's address, without its port.
+    host: String,
+    /// The ID and the `started_ms` that the caller has named in its handshake.
+    process: Cell<Option<(NodeId, i64)>>,
     /// The profile that the other node sent in its handshake, once it is accepted.
     profile: Cell<Option<NodeProfile>>,
     /// Replies to send.
@@ -83,7 +88,8 @@ impl<B: BrokerRuntime> Peers<B> {
         let address = stream.peer();
         let (mut reader, mut writer) = stream.split();
         let number = self.connections.replace(self.connections.get() + 1);
-        let connection = Rc::new(Connection { number, ..Connection::default() });
+        let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host).to_owned();
+        let connection = Rc::new(Connection { number, host, ..Connection::default() });
         // Unauthenticated peers can cause any number of log messages, which must not suppress those about the cluster's
         // nodes.
         let report = |kind: &'static str, why: &dyn Display| {
@@ -99,6 +105,9 @@ impl<B: BrokerRuntime> Peers<B> {
         };
         let welcome = or(self.welcome(&mut reader, &mut writer, &connection), sent_away).await;
         self.strangers.borrow_mut().retain(|other| !Rc::ptr_eq(other, &stranger));
+        if let Ok(Some(why)) | Err(why) = &welcome {
+            self.note_refusal(&connection, why);
+        }
         match welcome {
             Ok(None) => {
                 let received = async {
@@ -121,6 +130,15 @@ impl<B: BrokerRuntime> Peers<B> {
             Err(why) => report("stranger", &why),
         }
         writer.close();
+    }
+
+    /// Remembers a failed handshake for a diagnosis, unless the caller has only tested the port.
+    fn note_refusal(&self, connection: &Connection, why: &str) {
+        if [NetError::Closed, NetError::TimedOut].iter().all(|silence| silence.to_string() != why) {
+            let name = &connection.process.get().map(|(id, _)| id.to_string()).unwrap_or_default();
+            let key = IncidentKey { host: &connection.host, what: why, name, ..IncidentKey::default() };
+            self.node.note(IncidentKind::CallerRefused, key);
+        }
     }
 
     /// Counts a new connection as unauthenticated until its handshake is complete.
@@ -150,6 +168,7 @@ impl<B: BrokerRuntime> Peers<B> {
             let PeerRequest::Hello(hello) = request else {
                 return Err("the caller didn't introduce itself as a node".to_owned());
             };
+            connection.process.set(Some((hello.from, hello.started_ms)));
             let reply =
                 called.take_hello(&hello, || self.node.world().secret(), |hello| self.objection(hello));
             let objection = match &reply {
@@ -205,6 +224,9 @@ impl<B: BrokerRuntime> Peers<B> {
             }
             let (header, request) = read_request(frame).map_err(|error| error.to_string())?;
             self.note_reached();
+            if let Some(process) = connection.process.get().filter(|(_, started_ms)| *started_ms != 0) {
+                self.callers.borrow_mut().observe(self.node.now().mono_ms, process, &connection.host);
+            }
             if let PeerRequest::Raft { from, messages } = request {
                 // The messages are passed on at once. In a separate task, a request could overtake an earlier request.
                 self.pass_raft(from, messages);

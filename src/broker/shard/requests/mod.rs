@@ -6,12 +6,14 @@
 //! `turns` shares the shard's time among the connections, and `jobs` leaves long work to helper threads.
 //! Large requests are processed in steps (`pauses`), and their memory is counted (`request_memory`).
 //! `share` has the steps of share groups. `operator` answers requests that have no connection.
+//! `observations` remembers what requests show for a diagnosis.
 
 mod authentication;
 mod calls;
 mod connection;
 mod fetch;
 mod jobs;
+mod observations;
 mod operator;
 mod password_queue;
 mod pauses;
@@ -30,12 +32,12 @@ use super::message::ToRequests;
 use super::node::NodeContext;
 use super::outbox::Outbox;
 use connection::Ticket;
+use observations::{ProducerHabits, note_connection, note_errors};
 use pauses::{Awaited, command_in_steps, pause, pause_plan};
 use ringlog_api::{
     Context, FetchSessions, Plan, PlanContinuation, ProducerIdBlock, RefusedOperations, RequestHeader,
     api_name,
 };
-use ringlog_base::ErrorCode;
 use ringlog_base::limits::{DECODED_BYTES_MAX, SMALL_REQUEST_BYTES_MAX};
 use ringlog_base::memory::PoolKind;
 use ringlog_base::notify::Notify;
@@ -68,27 +70,6 @@ const PRODUCE: i16 = 0;
 /// executed.
 const PLANNED_WITHOUT_PAUSE_BYTES_MAX: usize = 512 * 1024;
 
-/// The errors that are recorded for `doctor`, because they point to a problem if a client keeps getting them.
-const LASTING_ERRORS: [ErrorCode; 17] = [
-    ErrorCode::CoordinatorNotAvailable,
-    ErrorCode::OffsetOutOfRange,
-    ErrorCode::CorruptMessage,
-    ErrorCode::UnknownTopicOrPartition,
-    ErrorCode::MessageTooLarge,
-    ErrorCode::RecordListTooLarge,
-    ErrorCode::InconsistentGroupProtocol,
-    ErrorCode::InvalidSessionTimeout,
-    ErrorCode::InvalidTimestamp,
-    ErrorCode::InvalidReplicationFactor,
-    ErrorCode::InvalidProducerEpoch,
-    ErrorCode::InvalidTransactionTimeout,
-    ErrorCode::GroupMaxSizeReached,
-    ErrorCode::FencedInstanceId,
-    ErrorCode::InvalidRecord,
-    ErrorCode::ProducerFenced,
-    ErrorCode::OffsetMetadataTooLarge,
-];
-
 /// The connections of this shard, and their requests.
 pub(super) struct Requests<B: BrokerRuntime> {
     node: Rc<NodeContext<B>>,
@@ -109,6 +90,7 @@ pub(super) struct Requests<B: BrokerRuntime> {
     producer_ids: RefCell<ProducerIdBlock>,
     quota_use: quotas::QuotaUse,
     usage: usage::Usage,
+    pub(super) habits: ProducerHabits,
     slowest: RefCell<FlightRecorder>,
     sasl_connections: revocation::SaslConnections,
     /// `None` before the first login with a password.
@@ -148,6 +130,7 @@ impl<B: BrokerRuntime> Requests<B> {
             producer_ids: RefCell::default(),
             quota_use: quotas::QuotaUse::default(),
             usage: usage::Usage::default(),
+            habits: ProducerHabits::default(),
             slowest: RefCell::default(),
             sasl_connections: revocation::SaslConnections::default(),
             logins: RefCell::default(),
@@ -204,6 +187,9 @@ impl<B: BrokerRuntime> Requests<B> {
         body.allow_memory(self.node.view().read().naming_bytes());
         self.node.metrics().count_request(ticket.request.api_key);
         self.usage.count_request(ticket.request.api_key);
+        if !ticket.connection.has_traffic() {
+            note_connection(&self.node, &ticket);
+        }
         ticket.connection.traffic(&self.usage, &ticket.request).count_request(ticket.request.bytes);
         // Authentication requests don't count towards quotas, because the client isn't known yet.
         if self.has_quotas() && ticket.identity().is_known() {
@@ -272,6 +258,7 @@ impl<B: BrokerRuntime> Requests<B> {
         if ticket.request.api_key == PRODUCE {
             let records = calls.iter().map(|call| call.op.produced_records()).sum();
             ticket.connection.traffic(&self.usage, &ticket.request).count_produce(records);
+            self.habits.observe(&self.node, ticket, calls);
             let topic = calls.first().map(|call| call.partition.topic);
             ticket
                 .request
@@ -411,27 +398,6 @@ impl<B: BrokerRuntime> Requests<B> {
             request.set_busy_time(time + (world.mono() - began));
         }
         result
-    }
-}
-
-/// Remembers the lasting errors of a response for a diagnosis.
-fn note_errors<B: BrokerRuntime>(
-    node: &NodeContext<B>,
-    Ticket { request, connection, .. }: &Ticket,
-    errors: &[(i16, u32)],
-) {
-    for error in errors.iter().filter_map(|(code, _)| ErrorCode::from_code(*code)) {
-        if LASTING_ERRORS.contains(&error) && !connection.is_console() {
-            let view = node.view().read();
-            let key = IncidentKey {
-                client: request.client_id.as_deref().unwrap_or_default(),
-                host: &request.client.host,
-                what: error.name(),
-                resource: api_name(request.api_key),
-                name: request.topic.get().and_then(|id| view.topic_by_id(id)).map_or("", |it| &it.name),
-            };
-            node.note(IncidentKind::Rejected, key);
-        }
     }
 }
 

@@ -15,8 +15,12 @@ use ringlog_metrics::activity::{
     ApiActivity, ClientActivity, DiskSpace, ShardActivity, StageActivity, TopicActivity,
 };
 use ringlog_metrics::condition::{Condition, ConnectionLimit, DemotionReason, PartitionNames};
+use ringlog_metrics::history::{Event, EventKind};
 use ringlog_metrics::incidents::{Incident, IncidentKind};
-use ringlog_metrics::layout::{Broker, Layout, LogPosition, Partition, ReadProgress, ShareStatus, Topic};
+use ringlog_metrics::layout::{
+    Broker, Layout, LogPosition, Partition, ReadProgress, ShareStatus, Topic, TransactionalWriter,
+};
+use ringlog_metrics::recent_lines::LoggedLine;
 use ringlog_wire::collections::array;
 use ringlog_wire::{DecodeError, Reader, Str, Writer};
 use std::time::Duration;
@@ -192,6 +196,8 @@ enums! {
         15 Progress { skip },
         16 Positions(positions),
         17 Shares { skip },
+        20 Writers(ids),
+        21 LastWords { node, why },
     }
     Answer {
         0 Unknown,
@@ -210,6 +216,7 @@ enums! {
         15 Progress(list),
         16 Positions(list),
         17 Shares(list),
+        20 Writers(list),
     }
     Condition {
         0 NoController { silent },
@@ -244,6 +251,15 @@ enums! {
         30 Clock { wall_ms, jump_ms, jump_ago_ms },
         31 Version(version),
         32 JournalSpace { dead_bytes, spare_bytes },
+        40 CertificateLifetime { listener, seconds },
+        41 Event(event),
+        42 Logged(line),
+        43 Caller { node, started_ms, host, span_ms, ago_ms },
+        44 Inodes { total, free },
+        45 DirUnusable { dir, why },
+        46 Starved { percent },
+        47 Setting { name, value },
+        48 RoundTrip { node, ms, span_ms },
         50 Demoted { broker, reason },
         51 FetchesStuck { leader },
         52 NotReached,
@@ -252,6 +268,15 @@ enums! {
         0 Disk,
         1 Network,
         2 Stalls,
+    }
+    EventKind {
+        0 Restarted,
+        1 RestartedUnclean,
+        2 Registered,
+        3 Fenced,
+        4 Stalled,
+        5 Failed,
+        6 Elected,
     }
     ConnectionLimit {
         0 Resources { files_max },
@@ -270,6 +295,14 @@ enums! {
         8 OnlyLogMissing,
         9 AllReplicasCrashed,
         10 UncleanElection,
+        20 Failed,
+        21 NewProducer,
+        22 ExpiredOnArrival,
+        23 PeerUnreachable,
+        24 PeerRejected,
+        25 PeerInterrupted,
+        26 CallerRefused,
+        27 NewConnection,
     }
     RebalanceReason {
         0 Joined,
@@ -288,6 +321,9 @@ structs! {
     TopicPartition { topic, partition }
     PartitionNames { count, first }
     Incident { kind, client, host, what, resource, name, count, span_ms, ago_ms, paused_ms, rate }
+    Event { kind, node, ago_ms, lasted_ms, detail }
+    LoggedLine { is_error, module, place, text, count, span_ms, ago_ms, is_followed }
+    TransactionalWriter { id, idle_ms, pause_max_ms, is_connected }
     Layout { cluster, node, brokers, voters, topics }
     Broker { id, addresses, is_active }
     Topic { name, min_in_sync, partitions }

@@ -15,7 +15,7 @@ use ringlog_group::CommittedOffset;
 use ringlog_group::rebalance_history::Rebalance;
 use ringlog_metrics::activity::ShardActivity;
 use ringlog_metrics::condition::Condition;
-use ringlog_metrics::layout::{Layout, LogPosition, ReadProgress, ShareStatus};
+use ringlog_metrics::layout::{Layout, LogPosition, ReadProgress, ShareStatus, TransactionalWriter};
 use ringlog_wire::Str;
 
 /// The page size of list queries. A shard builds one page in well under a millisecond. A shorter page marks the end of
@@ -65,6 +65,13 @@ pub enum Query {
     Shares {
         skip: usize,
     },
+    /// What the shard has seen of the producers with these transactional IDs.
+    Writers(Vec<String>),
+    /// The asking node is about to end for this reason, and leaves it with the other nodes. The answer is `Nothing`.
+    LastWords {
+        node: i32,
+        why: String,
+    },
 }
 
 /// One shard's answer to a `Query`.
@@ -95,6 +102,7 @@ pub enum Answer {
     /// The lag of the positions whose partitions the shard has, each with its index in the query.
     Lag(Vec<(usize, ConsumerLag)>),
     Shares(Vec<ShareStatus>),
+    Writers(Vec<TransactionalWriter>),
 }
 
 /// The conditions that one shard of a node reports.

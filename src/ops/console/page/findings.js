@@ -34,9 +34,10 @@ export const toneOf = (some) => (some.some((finding) => finding.level === "error
 const withCode = (text) => text.split("`").map((part, nth) => (nth % 2 === 1 ? h("code", {}, part) : part));
 
 const entry = (finding) => h("li", { class: finding.level },
-  h("p", { class: "strong" }, badge(finding.level, TONES[finding.level]), withCode(finding.problem)),
+  h("p", { class: "strong" }, badge(finding.silenced ? "silenced" : finding.level, TONES[finding.level]), withCode(finding.problem)),
   Boolean(finding.effect) && h("p", {}, withCode(finding.effect)),
   Boolean(finding.advice) && h("p", {}, h("span", { class: "dim" }, "What to do: "), withCode(finding.advice)),
+  ...(finding.evidence ?? []).map((line) => h("p", { class: "dim" }, line)),
   finding.brokers.length > 0 &&
     h("p", {}, finding.brokers.map((id) => h("a", { href: link("broker", id) }, `Broker ${id}`))));
 

@@ -48,12 +48,21 @@ impl<'a> CertificateFields<'a> {
         self.issuer == self.subject
     }
 
+    /// The beginning of the validity period, as time since the Unix epoch.
+    pub(super) fn not_before(&self) -> der::Result<Duration> {
+        self.validity_time(0)
+    }
+
     /// The end of the validity period, as time since the Unix epoch.
     pub(super) fn not_after(&self) -> der::Result<Duration> {
-        match elements(self.validity)?[..] {
-            [_, end] if end.tag() == Tag::UtcTime => Ok(end.decode_as::<UtcTime>()?.to_unix_duration()),
-            [_, end] => Ok(end.decode_as::<GeneralizedTime>()?.to_unix_duration()),
-            _ => Err(Tag::Sequence.length_error().into()),
+        self.validity_time(1)
+    }
+
+    fn validity_time(&self, index: usize) -> der::Result<Duration> {
+        match elements(self.validity)?.get(index) {
+            Some(time) if time.tag() == Tag::UtcTime => Ok(time.decode_as::<UtcTime>()?.to_unix_duration()),
+            Some(time) => Ok(time.decode_as::<GeneralizedTime>()?.to_unix_duration()),
+            None => Err(Tag::Sequence.length_error().into()),
         }
     }
 }

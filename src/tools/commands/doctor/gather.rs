@@ -10,7 +10,7 @@ use ringlog_base::ErrorCode;
 use ringlog_client::{BrokerConnection, ClientError, api};
 use ringlog_diagnosis::{Facts, names};
 use ringlog_io::{NetError, World as _};
-use ringlog_metrics::condition::{Condition, PartitionNames};
+use ringlog_metrics::condition::{Condition, PartitionNames, RACK_SETTING};
 use ringlog_metrics::layout::{Broker, Partition, Topic};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::describe_configs_request::{DescribeConfigsRequest, DescribeConfigsResource};
@@ -66,7 +66,8 @@ pub(crate) async fn layout(session: &mut Session, answer: &MetadataResponse, fac
     for broker in &answer.brokers {
         let (id, addresses) = (broker.node_id, vec![format!("{}:{}", broker.host, broker.port)]);
         facts.layout.brokers.push(Broker { id, addresses, is_active: true });
-        facts.nodes.insert(id, Vec::new());
+        let rack = broker.rack.as_deref().unwrap_or_default().to_owned();
+        facts.nodes.insert(id, vec![Condition::Setting { name: RACK_SETTING.to_owned(), value: rack }]);
         let why = match session.broker(id).await {
             Ok(broker) => match stranger(broker, id, &facts.layout.cluster).await {
                 Some(who) => format!("{who} answers there"),

@@ -7,24 +7,33 @@
 //! | file | duty |
 //! |---|---|
 //! | `gather`, `groups` | collect facts with the Kafka protocol |
+//! | `bundle` | collects what a maintainer would ask for |
 //! | `rights` | which requests the user may send |
 
+mod bundle;
 pub(crate) mod gather;
 mod groups;
 mod rights;
 
-use super::session::Session;
-use crate::activity::likely_addresses;
+pub(super) use bundle::write as write_bundle;
+
+use super::session::{BrokerFlags, Session};
+use crate::activity::{AdminFlags, likely_addresses};
 use crate::advice::explain;
 use crate::report::pretty_json;
+use clap::Args;
 use ringlog_base::escape::printable;
 use ringlog_client::ClientError;
-use ringlog_diagnosis::{DiskUse, FINDINGS_PAGE, Facts, Finding, Kind, Level, Report, judge};
+use ringlog_diagnosis::{
+    DiskUse, FINDINGS_PAGE, Facts, Finding, Kind, Level, NodeWarnings, Report, Silence, WARNINGS_PAGE, judge,
+    silence,
+};
 use ringlog_io::World as _;
-use ringlog_rt::get_page;
+use ringlog_rt::{PageLogin, get_page};
 use ringlog_wire::generated::metadata_response::MetadataResponse;
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Time limit for each request. A broker that needs longer is in trouble.
@@ -40,18 +49,40 @@ const WATCHING_MAX: Duration = Duration::from_secs(52);
 /// Maximum number of admin addresses to try if the user hasn't named an address.
 const ADDRESSES_MAX: usize = 4;
 
+/// Time limit for a page that a node answers by itself, and the maximum number of silent brokers that are asked for it.
+const OWN_PAGE_TIMEOUT: Duration = Duration::from_secs(1);
+const SILENT_ASKED_MAX: usize = 3;
+
+/// The flags of `ringlog doctor`.
+#[derive(Clone, Debug, Args)]
+pub struct Doctor {
+    /// Leave out the findings of a kind, or those of them whose first sentence has these words, such as
+    /// group_behind:reports. The setting doctor.silence does so for everybody, and for the console and the alerts.
+    #[arg(long, value_name = "KIND[:WORDS]", value_delimiter = ',')]
+    silence: Vec<Silence>,
+    /// Also write what a maintainer would ask for to a new JSON file: findings, history, recent warnings, settings,
+    /// metrics, topics and groups, but no records or secrets [default: ringlog-bundle-TIME.json].
+    #[arg(long, value_name = "FILE")]
+    #[expect(clippy::option_option, reason = "clap's form for a flag whose value may be left out")]
+    bundle: Option<Option<PathBuf>>,
+    #[command(flatten)]
+    pub(super) brokers: BrokerFlags,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
 /// What to print, and the exit status.
 pub(super) struct Diagnosis {
+    /// The file for the bundle and its content, if one was requested.
+    pub(super) bundle: Option<(PathBuf, String)>,
     pub(super) text: String,
     pub(super) status: u8,
 }
 
-/// Examines the cluster. `admin` is the value of `--admin`, if given.
-pub(super) async fn run(
-    session: &mut Session,
-    as_json: bool,
-    admin: Option<&str>,
-) -> Result<Diagnosis, ClientError> {
+/// Examines the cluster.
+pub(super) async fn run(session: &mut Session, flags: &Doctor) -> Result<Diagnosis, ClientError> {
+    let named = flags.admin.admin.clone().or_else(|| session.admin.clone());
+    let (admin, mut answering) = (named.as_deref(), None);
     session.limit_calls(CALL_TIMEOUT);
     let begun = session.world.mono();
     let metadata = session.metadata(None).await;
@@ -59,32 +90,73 @@ pub(super) async fn run(
     if let Ok(metadata) = &metadata {
         gather::layout(session, metadata, &mut facts).await;
     }
-    let findings = match (ask_for_report(session, &facts, admin, begun + ASKING_MAX), metadata) {
-        (Ok((report, asked_ms)), metadata) => {
-            let mut findings = report.with_outside_view(&facts, asked_ms);
-            if let Err(error) = metadata {
-                let problem = format!("This command can't use the cluster as a client: {}", explain(&error));
-                let advice = "If no other finding explains that, correct --bootstrap or --command-config.";
-                let effect = "Other clients with the same settings fail too.";
-                let at = findings.partition_point(|finding| finding.level == Level::Error);
-                findings.insert(at, Kind::Address.error(problem, effect, advice));
+    let mut findings: Vec<Finding> =
+        match (ask_for_report(session, &facts, admin, begun + ASKING_MAX), metadata) {
+            (Ok((mut report, asked_ms, address)), metadata) => {
+                answering = Some(address);
+                for (id, addresses) in report.silent.clone().iter().take(SILENT_ASKED_MAX) {
+                    let own = node_pages(session, (&report.cluster, *id), None, addresses);
+                    own.iter().for_each(|(_, own)| report.add_running(own));
+                }
+                let mut findings = report.with_outside_view(&facts, asked_ms);
+                if let Err(error) = metadata {
+                    let problem =
+                        format!("This command can't use the cluster as a client: {}", explain(&error));
+                    let advice =
+                        "If no other finding explains that, correct --bootstrap or --command-config.";
+                    let effect = "Other clients with the same settings fail too.";
+                    let at = findings.partition_point(|finding| finding.level == Level::Error);
+                    findings.insert(at, Kind::Address.error(problem, effect, advice));
+                }
+                findings
             }
-            findings
-        }
-        (Err(problem), metadata) => {
-            gather::all(session, &metadata?, &mut facts, begun + WATCHING_MAX).await;
-            let note = Kind::Unknown.warning(
+            (Err(problem), metadata) => {
+                gather::all(session, &metadata?, &mut facts, begun + WATCHING_MAX).await;
+                let note = Kind::Unknown.warning(
                 "Nobody looked at certificates, limits, damage, clocks, or refused and throttled clients."
                     .to_owned(),
                 format!("Only Ringlog brokers know that, at admin.listen, and none answers: {problem}."),
                 "Name the address with --admin, or run `ringlog doctor` on the machine of a broker.",
             );
-            judge(&facts).into_iter().chain([note.at(Level::Note)]).collect()
-        }
+                judge(&facts).into_iter().chain([note.at(Level::Note)]).collect()
+            }
+        };
+    silence(&mut findings, &flags.silence);
+    let mut bundle = None;
+    if let Some(path) = flags.bundle.clone() {
+        let path =
+            path.unwrap_or_else(|| format!("ringlog-bundle-{}.json", session.world.wall_ms() / 1000).into());
+        let pages = bundle::Pages { named: admin, answering: answering.as_deref() };
+        bundle = Some((path, bundle::collect(session, &facts, &findings, pages).await));
+    }
+    let text = match flags.brokers.json {
+        true => pretty_json(&BTreeMap::from([("findings", &findings)])),
+        false => text(&findings),
     };
-    let text =
-        if as_json { pretty_json(&BTreeMap::from([("findings", &findings)])) } else { text(&findings) };
-    Ok(Diagnosis { text, status: status(&findings) })
+    Ok(Diagnosis { bundle, text, status: status(&findings) })
+}
+
+/// The login for an admin address. A guessed address may belong to any program.
+fn page_login(session: &Session, address: &str, named: Option<&str>) -> PageLogin {
+    let login = session.page_login.clone();
+    if named == Some(address) { login } else { login.for_guessed_address() }
+}
+
+/// Finds the admin address of a node of a cluster, among the address that the user has named and those near the node's
+/// addresses for clients. Returns it with the node's warnings.
+fn node_pages(
+    session: &Session,
+    node: (&str, i32),
+    named: Option<&str>,
+    addresses: &[String],
+) -> Option<(String, NodeWarnings)> {
+    let guessed = likely_addresses(addresses).into_iter().take(ADDRESSES_MAX);
+    named.map(str::to_owned).into_iter().chain(guessed).find_map(|address| {
+        let text = get_page(&address, WARNINGS_PAGE, &page_login(session, &address, named), OWN_PAGE_TIMEOUT)
+            .ok()?;
+        let own = serde_json::from_str::<NodeWarnings>(&text).ok()?;
+        ((own.cluster.as_str(), own.node) == node).then_some((address, own))
+    })
 }
 
 /// What fills the brokers' disks, according to a broker's report, or why no broker has answered.
@@ -96,16 +168,17 @@ pub(super) async fn disk_uses(
     let until = session.world.mono() + ASKING_MAX;
     let mut facts = Facts { bootstrap: session.bootstrap().to_vec(), ..Facts::default() };
     gather::layout(session, metadata, &mut facts).await;
-    ask_for_report(session, &facts, admin, until).map(|(report, _)| report.disks)
+    ask_for_report(session, &facts, admin, until).map(|(report, ..)| report.disks)
 }
 
-/// Requests a broker's report. Returns it with this machine's wall clock before and after the request.
+/// Requests a broker's report. Returns it with this machine's wall clock before and after the request, and with
+/// the address that has answered.
 fn ask_for_report(
     session: &Session,
     facts: &Facts,
     admin: Option<&str>,
     until: Duration,
-) -> Result<(Report, (i64, i64)), String> {
+) -> Result<(Report, (i64, i64), String), String> {
     let login = session.page_login.clone();
     let (login, addresses) = match admin {
         Some(admin) => (login, vec![admin.to_owned()]),
@@ -120,7 +193,7 @@ fn ask_for_report(
         }
         cluster => report.cluster == cluster,
     };
-    let (mut problems, mut doubtful) = (Vec::new(), None);
+    let (mut problems, mut doubtful) = (Vec::new(), Vec::new());
     for address in addresses.iter().take_while(|_| session.world.mono() < until) {
         let before = session.world.wall_ms();
         let text = get_page(address, FINDINGS_PAGE, &login, PAGE_TIMEOUT).map_err(|error| error.to_string());
@@ -132,15 +205,13 @@ fn ask_for_report(
             Ok(Ok(report)) if !is_wanted(&report) => {
                 problems.push(format!("{address} belongs to another cluster"))
             }
-            Ok(Ok(report)) if report.is_doubtful() => {
-                doubtful = doubtful.or(Some((report, asked_ms)));
-            }
-            Ok(Ok(report)) => return Ok((report, asked_ms)),
+            Ok(Ok(report)) if report.doubt() > 0 => doubtful.push((report, asked_ms, address.clone())),
+            Ok(Ok(report)) => return Ok((report, asked_ms, address.clone())),
             Ok(Err(_)) => problems.push(format!("{address}: no Ringlog broker of this version")),
             Err(problem) => problems.push(format!("{address}: {problem}")),
         }
     }
-    doubtful.ok_or_else(|| problems.join("; "))
+    doubtful.into_iter().min_by_key(|(report, ..)| report.doubt()).ok_or_else(|| problems.join("; "))
 }
 
 /// The likely admin addresses. Those of brokers that have answered come first, because a broker that hangs costs time.
@@ -164,17 +235,26 @@ fn status(findings: &[Finding]) -> u8 {
 
 fn text(findings: &[Finding]) -> String {
     let mut out = String::new();
-    for Finding { level, problem, effect, advice, .. } in findings {
+    for Finding { level, kind, problem, effect, advice, evidence, .. } in
+        findings.iter().filter(|it| !it.silenced)
+    {
         let level = match level {
             Level::Error => "ERROR",
             Level::Warning => "WARNING",
             Level::Note => "NOTE",
         };
-        let _ = writeln!(out, "{level:<9}{}", printable(problem));
+        let _ = writeln!(out, "{level:<9}{} [{}]", printable(problem), <&str>::from(*kind));
         for line in [effect, advice] {
             let _ = writeln!(out, "{:9}{}", "", printable(line));
         }
+        for (nth, line) in evidence.iter().enumerate() {
+            let _ =
+                writeln!(out, "{:9}{:10}{}", "", if nth == 0 { "Evidence:" } else { "" }, printable(line));
+        }
         out.push('\n');
+    }
+    if let silenced @ 1.. = findings.iter().filter(|finding| finding.silenced).count() {
+        let _ = writeln!(out, "Silenced: {silenced}. --json shows them.");
     }
     let count = |level| findings.iter().filter(|finding| finding.level == level).count();
     let _ = match (count(Level::Error), count(Level::Warning)) {
@@ -194,7 +274,11 @@ mod tests {
         let [warning, note] = [Level::Warning, Level::Note].map(|level| error.clone().at(level));
         let both = [warning, error];
         assert_eq!([status(&[]), status(&both[..1]), status(&both)], [0, 3, 1]);
-        assert!(text(&both).contains("ERROR    a\\u{1b}\n         b\n         c\n"), "{}", text(&both));
+        assert!(
+            text(&both).contains("ERROR    a\\u{1b} [damage]\n         b\n         c\n"),
+            "{}",
+            text(&both)
+        );
         assert!(text(&both).ends_with("Errors: 1. Warnings: 1.\n"));
         let note = [note];
         assert!(status(&note) == 0 && text(&note).ends_with("Nothing found.\n"));

@@ -246,6 +246,11 @@ impl Connection {
             .get_or_init(|| usage.client(request.client_id.as_deref().unwrap_or_default(), self.host()))
     }
 
+    /// Whether a request of this connection has been counted.
+    pub(super) fn has_traffic(&self) -> bool {
+        self.traffic.get().is_some()
+    }
+
     pub(super) fn host(&self) -> Str {
         self.identity.client().host.clone()
     }

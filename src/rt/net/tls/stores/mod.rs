@@ -149,12 +149,15 @@ impl Store {
         Ok(own.iter().any(|certificate| theirs.contains(certificate)))
     }
 
-    /// The expiry time of this key store's own certificate, in seconds since 1970. `None` if the store is invalid.
+    /// The beginning and the end of this key store's own certificate, in seconds since 1970. `None` if the store is
+    /// invalid.
     #[must_use]
-    pub fn certificate_end(&self) -> Option<i64> {
+    pub fn certificate_validity(&self) -> Option<(i64, i64)> {
         let own = self.certified_key().ok()?;
         let fields = CertificateFields::read(own.cert.first()?).ok()?;
-        i64::try_from(fields.not_after().ok()?.as_secs()).ok()
+        // A beginning before 1970 can't be decoded.
+        let [begin, end] = [fields.not_before().unwrap_or_default(), fields.not_after().ok()?];
+        Some((i64::try_from(begin.as_secs()).ok()?, i64::try_from(end.as_secs()).ok()?))
     }
 
     /// The path or the setting from which the store comes.

@@ -1,0 +1,70 @@
+//! Nodes whose replies take long, although no request fails.
+
+use crate::facts::Facts;
+use crate::finding::{Finding, Kind, Level, capitalized, numbered};
+use ringlog_metrics::condition::Condition;
+use std::collections::BTreeMap;
+
+/// A link is slow if its round trips have taken this long for the second time. Distance on the earth rarely explains
+/// that.
+const SLOW_MS: u64 = 250;
+const LASTING_MS: u64 = 20_000;
+
+const EFFECT: &str =
+    "Producers with acks=all wait at least that long for every partition with replicas at both ends.";
+const ADVICE: &str = "Measure delay and loss (`ping`, `ss -ti`), and look for a full link or a limit on its rate \
+                      (`tc -s qdisc`). If the network is fine, look at the load with `ringlog top`.";
+
+/// Adds the slow links, except those of nodes whose problem is known.
+pub(crate) fn add(facts: &Facts, found: &mut Vec<Finding>) {
+    let (mut slow, mut fast) = (BTreeMap::new(), Vec::new());
+    for (id, condition) in facts.conditions() {
+        let &Condition::RoundTrip { node, ms, span_ms } = condition else { continue };
+        let link = [id.min(node), id.max(node)];
+        if ms >= SLOW_MS && span_ms >= LASTING_MS {
+            slow.insert(link, ms);
+        } else if ms < SLOW_MS / 2 {
+            fast.push(link);
+        }
+    }
+    let waits = crate::history::processor_waits(facts);
+    let is_explained = |id: &i32| {
+        let mut causes =
+            found.iter().filter(|it| it.kind <= Kind::PeerUnreachable && it.level != Level::Note);
+        !facts.nodes.contains_key(id) || waits.contains_key(id) || causes.any(|it| it.brokers.contains(id))
+    };
+    slow.retain(|link, _| !link.iter().any(is_explained));
+    // If one end of a slow link has a fast link too, and the other end has none, the delay is at the other end.
+    let has_fast = |id: i32| fast.iter().any(|link| link.contains(&id) && !slow.contains_key(link));
+    let mut by_suspect: BTreeMap<i32, (Vec<i32>, u64)> = BTreeMap::new();
+    for (&[one, other], &ms) in &slow {
+        let (suspect, partner) = match (has_fast(one), has_fast(other)) {
+            (false, true) => (one, other),
+            (true, false) => (other, one),
+            _ => {
+                let problem = format!(
+                    "The network between node {one} and node {other} is slow: a round trip takes {ms} ms."
+                );
+                found.push(Finding {
+                    brokers: vec![one, other],
+                    ..Kind::SlowLink.warning(problem, EFFECT, ADVICE)
+                });
+                continue;
+            }
+        };
+        let (partners, longest_ms) = by_suspect.entry(suspect).or_default();
+        partners.push(partner);
+        *longest_ms = ms.max(*longest_ms);
+    }
+    for (id, (partners, ms)) in by_suspect {
+        let problem = format!(
+            "{} has a slow network connection: a round trip takes {ms} ms.",
+            capitalized(&facts.name(id))
+        );
+        let effect = format!(
+            "That was measured with {}, whose other links are fast. {EFFECT}",
+            numbered("node", &partners)
+        );
+        found.push(Kind::SlowLink.warning(problem, effect, ADVICE).on(id));
+    }
+}
