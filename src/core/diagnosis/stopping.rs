@@ -15,9 +15,10 @@ pub struct StopVerdict {
     pub unavoidable: Vec<String>,
 }
 
-/// Judges the stop of node `id`. `working` has the voters that take part in the quorum.
+/// Judges the stop of node `id`. `working` has the voters that take part in the quorum. Without `shows_names`, partitions
+/// are only counted.
 #[must_use]
-pub fn judge_stop(layout: &Layout, working: &BTreeSet<i32>, id: i32) -> StopVerdict {
+pub fn judge_stop(layout: &Layout, working: &BTreeSet<i32>, id: i32, shows_names: bool) -> StopVerdict {
     let mut verdict = StopVerdict::default();
     let is_out = |voter: &i32| layout.brokers.iter().any(|it| it.id == *voter && !it.is_active);
     let missing = layout.voters.iter().filter(|it| **it != id && (!working.contains(it) || is_out(it)));
@@ -38,7 +39,7 @@ pub fn judge_stop(layout: &Layout, working: &BTreeSet<i32>, id: i32) -> StopVerd
             let (replicas, left) =
                 (partition.replicas.len() - partition.adding.len(), partition.in_sync.len() - 1);
             let list = match left {
-                0 if replicas <= 1 => &mut single,
+                0 if partition.replicas.len() <= 1 => &mut single,
                 0 => &mut offline,
                 _ if left >= topic.min_in_sync => continue,
                 _ if left + 1 >= replicas => &mut strict,
@@ -47,7 +48,10 @@ pub fn judge_stop(layout: &Layout, working: &BTreeSet<i32>, id: i32) -> StopVerd
             list.add(&topic.name, partition.index);
         }
     }
-    let text = |(what, list): (&str, PartitionNames)| (list.count > 0).then(|| format!("{what}: {list}"));
+    let text = |(what, list): (&str, PartitionNames)| {
+        (list.count > 0)
+            .then(|| if shows_names { format!("{what}: {list}") } else { format!("{} {what}", list.count) })
+    };
     let obstacles = [
         ("partitions would go offline, because their other replicas aren't in sync", offline),
         (
@@ -73,7 +77,7 @@ mod tests {
     use ringlog_metrics::layout::{Broker, Partition, Topic};
 
     fn counts(layout: &Layout, working: &[i32]) -> (usize, usize) {
-        let verdict = judge_stop(layout, &working.iter().copied().collect(), 1);
+        let verdict = judge_stop(layout, &working.iter().copied().collect(), 1, true);
         (verdict.obstacles.len(), verdict.unavoidable.len())
     }
 
@@ -93,6 +97,18 @@ mod tests {
         assert_eq!(judged(&[1, 2], &[1], 2), (1, 0));
         assert_eq!(judged(&[1, 2], &[1, 2], 2), (0, 1));
         assert_eq!(judged(&[1], &[1], 2), (0, 1));
+    }
+
+    #[test]
+    fn the_only_copy_waits_for_its_move_and_strangers_learn_no_name() {
+        let partition =
+            Partition { replicas: vec![2, 1], adding: vec![2], in_sync: vec![1], ..Partition::default() };
+        let topics = vec![Topic { name: "payroll".into(), min_in_sync: 1, partitions: vec![partition] }];
+        let layout = Layout { topics, ..Layout::default() };
+        for shows_names in [false, true] {
+            let obstacles = judge_stop(&layout, &BTreeSet::new(), 1, shows_names).obstacles;
+            assert_eq!((obstacles.len(), obstacles[0].contains("payroll")), (1, shows_names));
+        }
     }
 
     #[test]

@@ -92,7 +92,7 @@ impl Route {
     }
 
     /// Makes this route reuse its response for equal requests within `time`. Clients that ask at the same time wait for
-    /// a single response, so many clients cost no more than one.
+    /// a single response, so many clients cost no more than one. A page for everybody gets no query.
     #[must_use]
     pub fn shared(self, time: Duration) -> Self {
         Route { shared: Some((time, Mutex::default())), ..self }
@@ -127,7 +127,10 @@ impl Route {
             self.changes_made.fetch_add(u64::from(self.changes), Ordering::Relaxed);
             return page;
         };
-        let name = format!("{}?{}", request.rest, request.query);
+        // A stranger must not make the node build an expensive page again by varying the query.
+        let query = if self.audience == Audience::Everybody { "" } else { request.query };
+        let request = &PageRequest { query, ..*request };
+        let name = format!("{}?{query}", request.rest);
         let mut last = last.lock().unwrap_or_else(PoisonError::into_inner);
         let changes = self.changes_made.load(Ordering::Relaxed);
         last.retain(|it| it.changes == changes && it.at.elapsed() < *time);
@@ -296,7 +299,7 @@ mod tests {
         let source = move |_: &PageRequest<'_>| {
             Some(Page::text(made.fetch_add(1, std::sync::atomic::Ordering::Relaxed).to_string()))
         };
-        let route = Route::new("/lag", Audience::Everybody, "", source).shared(Duration::from_secs(3600));
+        let route = Route::new("/lag", Audience::Operators, "", source).shared(Duration::from_secs(3600));
         let get =
             |query| route.page(&PageRequest { rest: "/lag", query, accept: "", body: None, user: None }).body;
         assert_eq!([get(""), get(""), get("group=a"), get("group=a")], ["0", "0", "1", "1"]);
@@ -312,6 +315,10 @@ mod tests {
                 .body
         };
         assert_eq!(["a", "b", "a", "b"].map(get_as), ["4", "5", "4", "5"], "each user has its own");
+        let route = Route { audience: Audience::Everybody, ..route };
+        let get =
+            |query| route.page(&PageRequest { rest: "/lag", query, accept: "", body: None, user: None }).body;
+        assert_eq!([get("1"), get("2")], ["6", "6"], "a stranger can't get past the cache");
     }
 
     #[test]

@@ -20,19 +20,20 @@ pub(crate) fn ready(node: &dyn NodeHandle) -> Page {
     if is_ready { page } else { page.unavailable() }
 }
 
-/// Whether this node may stop now.
-pub(crate) fn safe_to_stop(node: &dyn NodeHandle) -> Page {
-    let StopVerdict { obstacles, unavoidable } = stop_verdict(node).unwrap_or_else(|why| StopVerdict {
-        obstacles: vec![format!("this node doesn't know the state of the cluster: {why}")],
-        unavoidable: Vec::new(),
-    });
+/// Whether this node may stop now. `shows_names` says whether everybody may know the names of topics.
+pub(crate) fn safe_to_stop(node: &dyn NodeHandle, shows_names: bool) -> Page {
+    let StopVerdict { obstacles, unavoidable } =
+        stop_verdict(node, shows_names).unwrap_or_else(|why| StopVerdict {
+            obstacles: vec![format!("this node doesn't know the state of the cluster: {why}")],
+            unavoidable: Vec::new(),
+        });
     let is_safe = obstacles.is_empty();
     let page = json!({ "safe_to_stop": is_safe, "obstacles": obstacles, "unavoidable": unavoidable });
     let page = Page::json(format!("{page}\n"));
     if is_safe { page } else { page.unavailable() }
 }
 
-fn stop_verdict(node: &dyn NodeHandle) -> Result<StopVerdict, &'static str> {
+fn stop_verdict(node: &dyn NodeHandle, shows_names: bool) -> Result<StopVerdict, &'static str> {
     let facts = findings::conditions(&|query| node.ask_cluster(query));
     let mut layout = findings::layout(node).ok_or("it is starting, or too busy to answer")?;
     let id = layout.node;
@@ -56,7 +57,7 @@ fn stop_verdict(node: &dyn NodeHandle) -> Result<StopVerdict, &'static str> {
     for partition in layout.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
         partition.in_sync.retain(|other| *other == id || works(other));
     }
-    Ok(judge_stop(&layout, &layout.voters.iter().copied().filter(works).collect(), id))
+    Ok(judge_stop(&layout, &layout.voters.iter().copied().filter(works).collect(), id, shows_names))
 }
 
 /// Lists the distinct reasons why the node isn't ready. The first shard must have answered, because only that shard

@@ -123,8 +123,9 @@ fn routes(pages: &Arc<Pages>, net: &NetSettings) -> Vec<Route> {
         route("/health/ready", Everybody, "whether the broker is ready, or what is missing", |pages, _| {
             Some(health::ready(&*pages.node))
         }),
-        route("/health/safe-to-stop", Everybody, "whether this node may stop now", |pages, _| {
-            Some(health::safe_to_stop(&*pages.node))
+        Route::new("/health/safe-to-stop", Everybody, "whether this node may stop now", {
+            let pages = pages.clone();
+            move |_| Some(health::safe_to_stop(&*pages.node, of_activity == Everybody))
         })
         .shared(ACTIVITY_SHARED),
         route("/metrics", of_metrics, "metrics for Prometheus", |pages, request| {

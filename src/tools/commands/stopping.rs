@@ -5,9 +5,11 @@ use super::doctor::gather;
 use super::report::Report;
 use super::session::{BrokerFlags, Session};
 use clap::Args;
-use ringlog_client::ClientError;
+use ringlog_client::{ClientError, api};
 use ringlog_diagnosis::{Facts, StopVerdict, judge_stop};
 use ringlog_io::World as _;
+use ringlog_wire::generated::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Time between two checks.
@@ -68,5 +70,30 @@ pub(crate) async fn judge(session: &mut Session, id: i32) -> Result<StopVerdict,
     let now_ms = voters.iter().map(|voter| voter.last_caught_up_timestamp).max().unwrap_or(0);
     let working = voters.iter().filter(|voter| now_ms - voter.last_caught_up_timestamp <= VOTER_BEHIND_MS);
     let working = working.map(|voter| voter.replica_id).filter(|id| !facts.unreachable.contains_key(id));
-    Ok(judge_stop(&layout, &working.collect(), id))
+    let mut verdict = judge_stop(&layout, &working.collect(), id, true);
+    if metadata.brokers.iter().any(|broker| broker.node_id == id) && !facts.unreachable.contains_key(&id) {
+        let mut hidden = stored_topics(session, id).await?;
+        for topic in &layout.topics {
+            hidden.remove(&topic.name);
+        }
+        if !hidden.is_empty() {
+            verdict.obstacles.push(format!(
+                "{} of the broker's topics can't be judged; the user needs the ACL to describe all topics",
+                hidden.len()
+            ));
+        }
+    }
+    Ok(verdict)
+}
+
+/// The topics that a broker has replicas of. Unlike Metadata, DescribeLogDirs also has the topics that ACLs hide.
+async fn stored_topics(session: &mut Session, id: i32) -> Result<BTreeSet<String>, ClientError> {
+    let (broker, request) = (session.broker(id).await?, DescribeLogDirsRequest { topics: None });
+    let answer: DescribeLogDirsResponse = broker.call(api::DESCRIBE_LOG_DIRS, &request).await?;
+    if answer.error_code != 0 {
+        return Err(broker.refused(api::DESCRIBE_LOG_DIRS, "its disks", answer.error_code, None));
+    }
+    let topics =
+        answer.results.iter().flat_map(|dir| &dir.topics).filter(|topic| !topic.partitions.is_empty());
+    Ok(topics.map(|topic| topic.name.to_string()).collect())
 }
