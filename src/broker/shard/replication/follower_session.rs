@@ -128,6 +128,9 @@ pub(super) struct FollowerSession {
     /// The partition that a new session names first, so that a leader without sessions serves all partitions in turn.
     first: Option<TopicPartition>,
     window: Window,
+    /// Whether the next fetch only measures the round trip. The sessions of a broker that comes back begin together, so the
+    /// first records of each would wait behind those of the others, and the windows would take that queue for distance.
+    needs_probe: bool,
     paused_until: Option<Duration>,
 }
 
@@ -146,6 +149,7 @@ impl FollowerSession {
             wants_more: false,
             first: None,
             window: kind.new_window(),
+            needs_probe: kind == SessionKind::CatchUp,
             paused_until: None,
         }
     }
@@ -203,6 +207,14 @@ impl FollowerSession {
         }
         // A new session waits for the flushes, which its first fetch then reports.
         if self.is_empty() || self.paused_until.is_some() || self.last == 0 && self.unflushed > 0 {
+            return None;
+        }
+        if std::mem::take(&mut self.needs_probe) {
+            let (session, positions) = self.take_changes(number);
+            self.calls.push_back(Call { number, window: 0, max_bytes: 0, began: now, result: None });
+            return Some(NextFetch { session, positions, max_bytes: 0 });
+        }
+        if !self.is_confirmed && !self.calls.is_empty() && self.calls.iter().all(|call| call.max_bytes == 0) {
             return None;
         }
         let window = limits.map_or(0, |limits| self.window.bytes(limits));
@@ -286,7 +298,7 @@ impl FollowerSession {
             return Some(Received { released: self.end(), ..Received::default() });
         }
         let (bytes, has_more) = (reply.bytes(), reply.left_out.is_some());
-        if let Some(at_leader) = reply.service_time.filter(|_| call.max_bytes > 0) {
+        if let Some(at_leader) = reply.service_time.filter(|_| call.max_bytes > 0 || !self.is_confirmed) {
             let (transit, is_cut_short) =
                 ((arrived - call.began).saturating_sub(at_leader), has_more && bytes > 0);
             self.window.observe(Transfer {

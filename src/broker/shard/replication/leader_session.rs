@@ -320,7 +320,7 @@ impl LeaderSession {
     /// The response to a fetch that asks for no records.
     pub(super) fn empty_response(&self) -> ReplicaFetchReply {
         let session = self.applied.map(|applied| SessionReply { applied, offsets: Vec::new() });
-        ReplicaFetchReply { session, ..ReplicaFetchReply::default() }
+        ReplicaFetchReply { session, service_time: Some(Duration::ZERO), ..ReplicaFetchReply::default() }
     }
 }
 

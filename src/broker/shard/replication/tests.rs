@@ -47,6 +47,11 @@ impl Pair {
             Pair { follower: FollowerSession::new(kind), leader, ends, waiting: VecDeque::new(), number: 0 };
         (0..).take(pair.ends.len()).for_each(|partition| pair.place(partition, 0));
         pair.send();
+        if kind == SessionKind::CatchUp {
+            assert!(pair.waiting.is_empty(), "the first fetch only measures the round trip");
+            assert!(pair.receive().is_empty());
+            pair.send();
+        }
         pair.respond(0);
         assert!(pair.receive().is_empty());
         pair
