@@ -76,6 +76,9 @@ pub struct Host(pub i32);
 
 const SMALL_PACKET_BYTES: usize = 1400;
 
+/// TCP sends a lost packet again after this time, which doubles with each loss of the same packet.
+const RETRANSMISSION: Duration = Duration::from_millis(250);
+
 /// The host of all clients.
 pub const CLIENTS: Host = Host(-1);
 
@@ -94,6 +97,8 @@ struct NetworkState {
     closed_ports: RefCell<BTreeSet<Host>>,
     /// Nodes that lose the large packets to and from other nodes. TCP then delivers nothing behind such a packet either.
     small_mtus: RefCell<BTreeSet<Host>>,
+    /// How many of a hundred packets between nodes are lost.
+    loss_percent: Cell<u64>,
     /// Nodes with a slow name server, and how long a lookup takes.
     lookup_times: RefCell<BTreeMap<Host, Duration>>,
     /// The time at which a DNS lookup completes, by host and address.
@@ -169,6 +174,11 @@ impl Network {
         self.state.small_mtus.borrow_mut().insert(host);
     }
 
+    /// Loses this share of the packets between nodes, until `repair_all`. Each loss pauses one direction of a connection.
+    pub fn lose_packets(&self, percent: u64) {
+        self.state.loss_percent.set(percent);
+    }
+
     /// Makes a node's DNS lookups take this long. A process waits only for the first lookup of each name.
     pub fn slow_down_lookups(&self, host: Host, time: Duration) {
         self.state.lookup_times.borrow_mut().insert(host, time);
@@ -179,6 +189,7 @@ impl Network {
         self.state.links.borrow_mut().clear();
         self.state.closed_ports.borrow_mut().clear();
         self.state.small_mtus.borrow_mut().clear();
+        self.state.loss_percent.set(0);
         self.state.lookup_times.borrow_mut().clear();
         self.state.cut.borrow_mut().clear();
         self.state.slow.borrow_mut().clear();
@@ -217,6 +228,11 @@ impl Network {
     async fn wait_until_open(&self, from: Host, to: Host, side: Side, bytes: usize) {
         if self.state.slow.borrow().contains(&(from, to)) {
             self.exec.sleep(self.exec.micros(100, 60_000)).await;
+        }
+        let (percent, mut pause) = (self.state.loss_percent.get(), RETRANSMISSION);
+        while percent > 0 && from != CLIENTS && to != CLIENTS && self.exec.chance(percent) {
+            self.exec.sleep(pause).await;
+            pause *= 2;
         }
         poll_fn(|context| {
             let is_blocked = self.is_cut(from, to) || side == Side::Accepted && self.is_port_closed(from, to);

@@ -623,8 +623,10 @@ pub struct RateUse {
 /// calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PeerLane {
-    /// Raft messages, heartbeats, metadata, transactions.
+    /// Raft messages, every second heartbeat, metadata, transactions.
     Metadata,
+    /// The other heartbeats. After two lost packets TCP pauses a connection for most of a session.
+    Heartbeats,
     /// Records of replicas that are in sync.
     Replication,
     /// Records of replicas that catch up.

@@ -3,11 +3,11 @@
 use super::configs::{ConfigEdit, ConfigTarget};
 use super::entry::{Endpoint, Topic};
 use super::version::{HistoryId, MetadataVersion};
+use crate::demotion::Demotion;
 use ringlog_base::limits::VOTER_CATCH_UP_MS;
 use ringlog_base::{
     BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex, TopicId, TopicPartition,
 };
-use ringlog_metrics::condition::DemotionReason;
 use ringlog_security::acl::{AclBinding, AclFilter};
 use ringlog_security::delegation::DelegationToken;
 use ringlog_security::quota::QuotaChange;
@@ -156,7 +156,7 @@ pub enum Command {
     DemoteBroker {
         broker: NodeId,
         epoch: BrokerEpoch,
-        reason: Option<DemotionReason>,
+        demotion: Option<Demotion>,
     },
     /// Remove a follower that can't fetch from a leader from the ISR of the leader's partitions, where enough replicas are
     /// left. Proposed by `Sessions`, and never sent to another node.

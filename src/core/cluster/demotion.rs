@@ -11,24 +11,41 @@ use ringlog_base::NodeId;
 use ringlog_metrics::condition::DemotionReason;
 use std::collections::BTreeSet;
 
-const DEMOTED_KEY: &str = "broker.demoted";
+/// The dynamic setting of one broker that holds its demotion. Clients may delete it, but never set it.
+pub const DEMOTED_KEY: &str = "broker.demoted";
+
+/// Ends the setting's value if `Demotion::can_follow`.
+const FOLLOWING: &str = ",following";
+
+/// Why a broker is demoted, and what it is still good for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Demotion {
+    pub reason: DemotionReason,
+    /// Whether the broker gets records and writes them at present. It then stays a partition's second copy.
+    pub can_follow: bool,
+}
 
 impl ClusterState {
     /// Why a broker is demoted, if it is.
     #[must_use]
     pub fn demotion(&self, id: NodeId) -> Option<DemotionReason> {
-        DemotionReason::from_name(self.node_configs.get(&id)?.get(DEMOTED_KEY)?)
+        self.stored_demotion(id).map(|demotion| demotion.reason)
+    }
+
+    fn stored_demotion(&self, id: NodeId) -> Option<Demotion> {
+        let value = self.node_configs.get(&id)?.get(DEMOTED_KEY)?;
+        let reason = DemotionReason::from_name(value.strip_suffix(FOLLOWING).unwrap_or(value))?;
+        Some(Demotion { reason, can_follow: value.ends_with(FOLLOWING) })
     }
 
     /// The record that begins or ends a demotion. `None` if nothing changes.
-    pub(super) fn demotion_record(
-        &self,
-        id: NodeId,
-        reason: Option<DemotionReason>,
-    ) -> Option<MetadataRecord> {
+    pub(super) fn demotion_record(&self, id: NodeId, demotion: Option<Demotion>) -> Option<MetadataRecord> {
         let mut configs = self.node_configs(id).clone();
-        match reason {
-            Some(reason) => configs.insert(DEMOTED_KEY.to_owned(), reason.name().to_owned()),
+        match demotion {
+            Some(Demotion { reason, can_follow }) => {
+                let value = [reason.name(), if can_follow { FOLLOWING } else { "" }].concat();
+                configs.insert(DEMOTED_KEY.to_owned(), value)
+            }
             None => configs.remove(DEMOTED_KEY),
         };
         (configs != *self.node_configs(id)).then_some(MetadataRecord::NodeConfigs { id, configs })
@@ -39,17 +56,20 @@ impl ClusterState {
         self.is_in_maintenance(id) || self.demotion(id).is_some()
     }
 
-    /// The number of in-sync replicas with which a partition accepts acks=all.
-    pub(super) fn required_isr_size(&self, topic: &Topic, entry: &PartitionEntry) -> usize {
-        self.min_insync_replicas(topic).clamp(1, entry.replicas.len().max(1))
+    /// How many other replicas must be in sync for a partition to do without a demoted broker: enough for acks=all and, if
+    /// the broker `can_follow`, enough to outlive a crash.
+    pub(super) fn isr_size_without(&self, topic: &Topic, entry: &PartitionEntry, can_follow: bool) -> usize {
+        let copies = if can_follow { 2 } else { 1 };
+        self.min_insync_replicas(topic).max(copies).min(entry.replicas.len().max(1))
     }
 
     /// Whether a replica must not join the ISR: its broker is demoted, and the partition works without it.
     #[must_use]
     pub fn is_barred(&self, topic: &Topic, entry: &PartitionEntry, id: NodeId) -> bool {
-        self.demotion(id).is_some()
-            && !entry.isr.contains(&id)
-            && entry.isr.len() >= self.required_isr_size(topic, entry)
+        self.stored_demotion(id).is_some_and(|demotion| {
+            !entry.isr.contains(&id)
+                && entry.isr.len() >= self.isr_size_without(topic, entry, demotion.can_follow)
+        })
     }
 }
 

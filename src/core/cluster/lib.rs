@@ -26,7 +26,7 @@ pub use command::{
 };
 pub use configs::{ConfigEdit, ConfigTarget, apply_edit};
 pub use decide::decide;
-pub use demotion::Withdrawal;
+pub use demotion::{DEMOTED_KEY, Demotion, Withdrawal};
 pub use entry::{BrokerEntry, Endpoint, NO_LEADER, PartitionEntry, Topic, VoterEntry};
 pub use names::{check_topic_name, is_internal_topic};
 pub use placement::{assignment_error, owner_shard};

@@ -42,7 +42,9 @@ pub struct Heartbeat {
     pub wants_fence: bool,
     /// The broker asks for a controlled shutdown: it stops once other brokers lead its partitions.
     pub wants_shutdown: bool,
-    /// Ringlog 0.2 neither sends nor reads them.
+    /// Counts the heartbeats of a process from 1, because they take two connections and may overtake each other. Ringlog 0.2
+    /// neither sends nor reads this field and the next.
+    pub sequence: u64,
     pub symptoms: Symptoms,
 }
 
@@ -73,6 +75,7 @@ pub enum FenceReason {
 struct Session {
     epoch: BrokerEpoch,
     last_heartbeat: Duration,
+    sequence: u64,
     applied: u64,
     /// Whether a heartbeat was received in this session. Until then the broker keeps its state, unless the session
     /// expires.
@@ -144,12 +147,14 @@ impl Sessions {
         let Some(session) = self.sessions.get_mut(&beat.broker).filter(|_| entry.epoch == beat.epoch) else {
             return HeartbeatReply { error: ErrorCode::StaleBrokerEpoch, ..silent };
         };
-        let expected =
-            if session.has_heartbeat { session.last_heartbeat + self.rules.heartbeat_interval } else { now };
-        self.examiner.observe(now, (beat.broker, beat.epoch), now.saturating_sub(expected), &beat.symptoms);
-        (session.last_heartbeat, session.has_heartbeat) = (now, true);
-        session.applied = session.applied.max(beat.applied);
-        (session.wants_fence, session.wants_shutdown) = (beat.wants_fence, beat.wants_shutdown);
+        if beat.sequence >= session.sequence {
+            let due = session.last_heartbeat + self.rules.heartbeat_interval;
+            let delay = if session.has_heartbeat { now.saturating_sub(due) } else { Duration::ZERO };
+            self.examiner.observe(now, beat, delay);
+            (session.last_heartbeat, session.sequence, session.has_heartbeat) = (now, beat.sequence, true);
+            session.applied = session.applied.max(beat.applied);
+            (session.wants_fence, session.wants_shutdown) = (beat.wants_fence, beat.wants_shutdown);
+        }
         let caught_up = has_caught_up(session);
         self.due |= self.wanted_flags(now, state, beat.broker, entry) != entry.flags();
         HeartbeatReply {
@@ -245,6 +250,7 @@ impl Sessions {
             let fresh = || Session {
                 epoch: entry.epoch,
                 last_heartbeat: now,
+                sequence: 0,
                 applied: 0,
                 has_heartbeat: false,
                 wants_fence: false,

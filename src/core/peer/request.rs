@@ -323,18 +323,16 @@ fn read_long_text(r: &mut Reader) -> Result<Str, DecodeError> {
 
 /// The tag of a heartbeat's symptoms.
 const SYMPTOMS_TAG: u32 = 0;
+const SEQUENCE_TAG: u32 = 1;
 
 fn encode_heartbeat(beat: &Heartbeat, w: &mut Writer) {
-    let Heartbeat { broker, epoch, applied, wants_fence, wants_shutdown, symptoms } = beat;
+    let Heartbeat { broker, epoch, applied, wants_fence, wants_shutdown, sequence, symptoms } = beat;
     w.i32(broker.0);
     w.i64(epoch.0);
     w.i64(applied.cast_signed());
     w.bool(*wants_fence);
     w.bool(*wants_shutdown);
-    if *symptoms == Symptoms::default() {
-        return w.no_tagged_fields();
-    }
-    w.uvarint(1);
+    w.uvarint(2);
     put_tagged(w, SYMPTOMS_TAG, |w| {
         w.uvarint(u32::try_from(symptoms.disk_wait.as_millis()).unwrap_or(u32::MAX));
         w.array_len(Some(symptoms.stuck_fetches.len()), true);
@@ -343,6 +341,7 @@ fn encode_heartbeat(beat: &Heartbeat, w: &mut Writer) {
             w.bool(*is_in_sync);
         }
     });
+    put_tagged(w, SEQUENCE_TAG, |w| w.i64(sequence.cast_signed()));
 }
 
 fn decode_heartbeat(r: &mut Reader) -> Result<Heartbeat, DecodeError> {
@@ -352,6 +351,7 @@ fn decode_heartbeat(r: &mut Reader) -> Result<Heartbeat, DecodeError> {
         applied: r.i64()?.cast_unsigned(),
         wants_fence: r.bool()?,
         wants_shutdown: r.bool()?,
+        sequence: 0,
         symptoms: Symptoms::default(),
     };
     r.tagged_fields(|tag, r| {
@@ -359,8 +359,10 @@ fn decode_heartbeat(r: &mut Reader) -> Result<Heartbeat, DecodeError> {
             let disk_wait = Duration::from_millis(r.uvarint()?.into());
             let stuck = |r: &mut Reader| Ok(StuckFetch { leader: NodeId(r.i32()?), is_in_sync: r.bool()? });
             beat.symptoms = Symptoms { disk_wait, stuck_fetches: array(r, true, stuck)? };
+        } else if tag == SEQUENCE_TAG {
+            beat.sequence = r.i64()?.cast_unsigned();
         }
-        Ok(tag == SYMPTOMS_TAG)
+        Ok(matches!(tag, SYMPTOMS_TAG | SEQUENCE_TAG))
     })?;
     Ok(beat)
 }

@@ -89,6 +89,7 @@ fn requests() -> Vec<PeerRequest> {
         applied: 40,
         wants_fence: true,
         wants_shutdown: false,
+        sequence: 300,
         symptoms: ringlog_cluster::Symptoms {
             disk_wait: std::time::Duration::from_millis(2750),
             stuck_fetches: vec![ringlog_cluster::StuckFetch { leader: NodeId(3), is_in_sync: true }],

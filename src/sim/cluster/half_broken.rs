@@ -184,6 +184,18 @@ fn unequal_disks_and_links_move_no_leader_and_remove_no_follower() {
 }
 
 #[test]
+fn lost_packets_move_no_leader() {
+    Seeds::new(1, 4).run(|seed| {
+        run(seed, PARTITIONS, async |cluster, _| {
+            let before = leaders(cluster, 1).await;
+            cluster.network.lose_packets(2);
+            cluster.exec.sleep(300 * SECOND).await;
+            assert_eq!(leaders(cluster, 1).await, before);
+        });
+    });
+}
+
+#[test]
 fn a_new_process_is_not_ready_before_the_others_reach_it() {
     run(0, PARTITIONS, async |cluster, node| {
         node.end(ProcessEnd::Stop).await;

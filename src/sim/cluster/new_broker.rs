@@ -53,6 +53,10 @@ async fn leads(cluster: &Rc<Cluster>, id: i32) -> usize {
 async fn scenario(cluster: Rc<Cluster>) {
     let (late, others): (Vec<_>, Vec<_>) = cluster.nodes.iter().partition(|node| node.id() == 4);
     others.iter().for_each(|node| node.launch());
+    health::wait_until(&cluster, "the first broker serves", async || {
+        Router::new(cluster.clone()).node(1).is_some()
+    })
+    .await;
     cluster.create_topic(0, PARTITIONS).await;
     let places = (0..PARTITIONS).map(|partition| ((0, partition), PartitionHistory::default()));
     cluster.histories.borrow_mut().extend(places);

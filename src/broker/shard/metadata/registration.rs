@@ -9,13 +9,15 @@ use crate::BrokerRuntime;
 use crate::message::ShardMessage;
 use crate::node::NodeContext;
 use futures_lite::future::or;
+use ringlog_base::notify::OneShot;
 use ringlog_base::{BrokerEpoch, ErrorCode};
 use ringlog_cluster::{
-    Command, CommandError, CommandOutcome, ConfigEdit, ConfigTarget, Heartbeat, LastRun, Registration,
+    Command, CommandError, CommandOutcome, ConfigEdit, ConfigTarget, DEMOTED_KEY, Heartbeat, HeartbeatReply,
+    LastRun, Registration,
 };
 use ringlog_conf::ValueSource;
 use ringlog_io::World;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -37,6 +39,12 @@ pub(super) struct BrokerLifecycle<B: BrokerRuntime> {
     shutdown: Rc<Shutdown>,
     /// Why the active controller doesn't register this broker.
     rejection: RefCell<Option<String>>,
+    /// The `Heartbeat::sequence` of the last heartbeat that was sent, and of the last one that was answered.
+    sent: Cell<u64>,
+    answered: Cell<u64>,
+    /// The epoch that the active controller no longer accepts.
+    stale_epoch: Cell<Option<BrokerEpoch>>,
+    is_ending_demotion: Cell<bool>,
 }
 
 impl<B: BrokerRuntime> BrokerLifecycle<B> {
@@ -46,7 +54,17 @@ impl<B: BrokerRuntime> BrokerLifecycle<B> {
         health: Rc<Health>,
         shutdown: Rc<Shutdown>,
     ) -> Rc<Self> {
-        Rc::new(BrokerLifecycle { node, quorum, health, shutdown, rejection: RefCell::default() })
+        Rc::new(BrokerLifecycle {
+            node,
+            quorum,
+            health,
+            shutdown,
+            rejection: RefCell::default(),
+            sent: Cell::new(0),
+            answered: Cell::new(0),
+            stale_epoch: Cell::new(None),
+            is_ending_demotion: Cell::new(false),
+        })
     }
 
     /// Why the active controller doesn't register this broker, if it has given a reason.
@@ -72,7 +90,8 @@ impl<B: BrokerRuntime> BrokerLifecycle<B> {
         }
         self.tell_every_shard(|| ShardMessage::Serve);
         while self.node.conf().cluster.has_peers() {
-            if !self.keep_session(epoch).await {
+            self.keep_session(epoch).await;
+            if self.stale_epoch.take() == Some(epoch) {
                 epoch = self.register(incarnation, Some(epoch)).await;
             }
         }
@@ -199,37 +218,67 @@ impl<B: BrokerRuntime> BrokerLifecycle<B> {
         format!("another process with node.id {id} is running; each node needs an ID of its own")
     }
 
-    /// Sends a heartbeat, and waits until the next one is due. Returns false if the broker has to register again.
-    async fn keep_session(&self, epoch: BrokerEpoch) -> bool {
-        let wants_shutdown = self.shutdown.is_requested();
+    /// Sends a heartbeat, and waits until the next one is due. A reply that is late doesn't delay the next heartbeat, which
+    /// takes another connection.
+    async fn keep_session(self: &Rc<Self>, epoch: BrokerEpoch) {
+        let (world, wants_shutdown) = (self.node.world(), self.shutdown.is_requested());
+        self.sent.set(self.sent.get() + 1);
         let heartbeat = Heartbeat {
             broker: self.node.id(),
             epoch,
             applied: self.quorum.records_applied(),
             wants_fence: self.health.wants_fence(),
             wants_shutdown,
-            symptoms: self.health.symptoms(self.node.world().mono()),
+            sequence: self.sent.get(),
+            symptoms: self.health.symptoms(world.mono()),
         };
+        let result = OneShot::default();
+        world.spawn(self.clone().deliver(heartbeat, result.clone()));
+        let early = async {
+            match result.receive().await {
+                None => self.quorum.wait_for_role_change(RETRY).await,
+                Some(reply) if reply.error != ErrorCode::None => {}
+                Some(reply) if reply.fenced || wants_shutdown => world.sleep(RETRY).await,
+                Some(_) => self.shutdown.requested().await,
+            }
+        };
+        or(world.sleep(self.node.conf().cluster.heartbeat_interval), early).await;
+    }
+
+    /// Delivers one heartbeat, and acts on its reply.
+    async fn deliver(self: Rc<Self>, heartbeat: Heartbeat, result: OneShot<Option<HeartbeatReply>>) {
+        let Heartbeat { broker, epoch, sequence, .. } = heartbeat;
+        let was_demoted = self.node.view().read().demotion(broker).is_some();
         self.health.contact.borrow_mut().note_sent();
-        let Some(reply) = self.quorum.send_heartbeat(heartbeat).await else {
-            self.quorum.wait_for_role_change(RETRY).await;
-            return true;
-        };
+        let reply = self.quorum.send_heartbeat(heartbeat, || self.answered.get() > sequence).await;
+        result.send(reply);
+        let Some(reply) = reply else { return };
+        self.answered.set(sequence);
         self.health.contact.borrow_mut().note_answered(&reply);
         if reply.error != ErrorCode::None {
-            tracing::warn!(error = ?reply.error, "this broker has to register again");
-            return false;
-        }
-        if reply.may_shut_down {
+            if self.stale_epoch.replace(Some(epoch)) != Some(epoch) {
+                tracing::warn!(error = ?reply.error, "this broker has to register again");
+            }
+        } else if reply.may_shut_down {
             self.shutdown.complete();
+        } else if was_demoted && reply.demotion.is_none() {
+            self.end_forgotten_demotion().await;
         }
-        let pause = self.node.conf().cluster.heartbeat_interval;
-        // A broker that is fenced or shutting down sends its next heartbeat sooner.
-        if reply.fenced || wants_shutdown {
-            self.node.world().sleep(pause.min(RETRY)).await;
-        } else {
-            or(self.node.world().sleep(pause), self.shutdown.requested()).await;
+    }
+
+    /// An active controller of Ringlog 0.2 doesn't know demotions, so it would never end one that it has inherited.
+    async fn end_forgotten_demotion(&self) {
+        if self.is_ending_demotion.replace(true) {
+            return;
         }
-        true
+        // The end of a demotion may just be on its way.
+        self.node.world().sleep(PATIENCE).await;
+        let id = self.node.id();
+        if self.node.view().read().demotion(id).is_some() && self.health.contact.borrow().demotion().is_none()
+        {
+            let edits = vec![(DEMOTED_KEY.to_owned(), ConfigEdit::Remove)];
+            self.node.command(vec![Command::EditConfigs { target: ConfigTarget::Broker(id), edits }]).await;
+        }
+        self.is_ending_demotion.set(false);
     }
 }

@@ -79,6 +79,7 @@ fn changed(context: &Context<'_>, resource: &AlterConfigsResource) -> Result<Opt
     }
     let target = resolve_target(context, resource.resource_type, &resource.resource_name)?;
     let mut after = context.cluster.configs_of(&target).cloned().unwrap_or_default();
+    after.remove(ringlog_cluster::DEMOTED_KEY);
     let mut edits = Vec::with_capacity(resource.configs.len());
     for config in &resource.configs {
         let change = change(context, &target, config)?;
@@ -250,6 +251,18 @@ mod tests {
         }
         let rate = [("leader.replication.throttled.rate", SET, Some("1000"))];
         assert_eq!(alter(&mut fixture, BROKER, "1", &rate), 0, "reassignment tools set it");
+    }
+
+    #[test]
+    fn the_settings_of_a_demoted_broker_change_but_no_client_demotes_it() {
+        let (mut fixture, key) = (Fixture::new(), ringlog_cluster::DEMOTED_KEY);
+        let configs = set(&[(key, "disk")]);
+        fixture.cluster.apply(&ringlog_cluster::MetadataRecord::NodeConfigs { id: NodeId(1), configs });
+        assert_eq!(alter(&mut fixture, BROKER, "1", &[("broker.maintenance", SET, Some("true"))]), 0);
+        assert!(fixture.cluster.demotion(NodeId(1)).is_some());
+        assert_eq!(alter(&mut fixture, BROKER, "1", &[(key, DELETE, None)]), 0);
+        assert_ne!(alter(&mut fixture, BROKER, "1", &[(key, SET, Some("disk"))]), 0);
+        assert_eq!(fixture.cluster.demotion(NodeId(1)), None);
     }
 
     #[test]

@@ -45,11 +45,12 @@ impl Command {
                 w.bool(*fenced);
                 w.bool(*shutting_down);
             }
-            Command::DemoteBroker { broker, epoch, reason } => {
+            Command::DemoteBroker { broker, epoch, demotion } => {
                 w.i8(52);
                 put_node(w, broker);
                 w.i64(epoch.0);
-                w.string(reason.map_or("", DemotionReason::name), true);
+                w.string(demotion.map_or("", |it| it.reason.name()), true);
+                w.bool(demotion.is_some_and(|it| it.can_follow));
             }
             Command::RemoveFollower { leader, follower } => {
                 w.i8(53);
@@ -211,7 +212,9 @@ impl Command {
             52 => Command::DemoteBroker {
                 broker: read_node(r)?,
                 epoch: read_broker_epoch(r)?,
-                reason: DemotionReason::from_name(&r.string(true)?),
+                demotion: DemotionReason::from_name(&r.string(true)?)
+                    .zip(Some(r.bool()?))
+                    .map(|(reason, can_follow)| crate::Demotion { reason, can_follow }),
             },
             53 => Command::RemoveFollower { leader: read_node(r)?, follower: read_node(r)? },
             51 => Command::YieldLeadership {

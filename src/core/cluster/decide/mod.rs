@@ -57,7 +57,7 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
         Command::YieldLeadership { leader, successions } => {
             Ok((succession::yield_leadership(state, leader, &successions), CommandOutcome::Done))
         }
-        Command::DemoteBroker { broker, epoch, reason } => demotion::demote(state, broker, epoch, reason),
+        Command::DemoteBroker { broker, epoch, demotion } => demotion::demote(state, broker, epoch, demotion),
         Command::RemoveFollower { leader, follower } => {
             Ok((demotion::remove_follower(state, leader, follower), CommandOutcome::Done))
         }
@@ -82,7 +82,11 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
         Command::AddPartitions { name, count, assignment, validate_only } => {
             topics::add_partitions(state, &name, count, assignment, validate_only)
         }
-        Command::SetConfigs { target, configs } => configure(state, target, |now| *now = configs),
+        Command::SetConfigs { target, configs } => configure(state, target, |now| {
+            let demotion = now.remove_entry(crate::DEMOTED_KEY);
+            *now = configs;
+            now.extend(demotion);
+        }),
         Command::EditConfigs { target, edits } => configure(state, target, |now| {
             edits.iter().for_each(|(name, change)| apply_edit(now, name, change));
         }),

@@ -4,14 +4,16 @@
 //! One node judges all reports, so two brokers can't accuse each other in turn. A symptom counts only if it singles a broker
 //! out: moving leaders doesn't help if all disks are slow, or all links are bad.
 
+use super::Heartbeat;
 use crate::command::Command;
+use crate::demotion::Demotion;
 use crate::state::ClusterState;
 use ringlog_base::{BrokerEpoch, NodeId};
 use ringlog_metrics::condition::DemotionReason;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// The times below are meant for this `broker.session.timeout.ms`. A longer timeout delays each verdict by the difference.
+/// The times below hold for a `broker.session.timeout.ms` up to this one. A longer timeout delays each verdict.
 const USUAL_SESSION_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// A disk hangs if no commit has ended for this long.
@@ -29,6 +31,8 @@ const LINK_PATIENCE: Duration = Duration::from_millis(1200);
 /// Reports about a broker that has been in service for less time may stem from its absence.
 const SETTLING: Duration = Duration::from_secs(4);
 
+/// A demoted broker counts as a working follower again after this time without a slow disk or a stuck fetch.
+const RECOVERY: Duration = Duration::from_secs(5);
 /// A demotion ends after this time without a symptom. The time doubles with each relapse, because some faults show only in
 /// a leader.
 const PROBATION: Duration = Duration::from_secs(15);
@@ -59,6 +63,8 @@ pub struct StuckFetch {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Record {
     epoch: BrokerEpoch,
+    /// False for Ringlog 0.2, which would neither obey a demotion nor end it under a controller of its version.
+    knows_demotions: bool,
     disk_wait: Duration,
     disk_slow_at: Option<Duration>,
     /// Each report with the time at which it first came.
@@ -68,6 +74,8 @@ struct Record {
     /// From this time on, reports about the broker count.
     settled_at: Duration,
     last_symptom: Duration,
+    /// When records last didn't reach the broker's disk.
+    blocked_at: Option<Duration>,
     relapses: u32,
     restored_at: Option<Duration>,
     repeat_at: Duration,
@@ -77,12 +85,14 @@ impl Record {
     fn new(epoch: BrokerEpoch, now: Duration) -> Self {
         Record {
             epoch,
+            knows_demotions: false,
             disk_wait: Duration::ZERO,
             disk_slow_at: None,
             stuck: BTreeMap::new(),
             gaps: VecDeque::new(),
             settled_at: now,
             last_symptom: now,
+            blocked_at: None,
             relapses: 0,
             restored_at: None,
             repeat_at: now,
@@ -104,6 +114,7 @@ pub(super) struct Examiner {
 
 impl Examiner {
     pub(super) fn new(session_timeout: Duration) -> Self {
+        let session_timeout = session_timeout.max(USUAL_SESSION_TIMEOUT);
         Examiner { session_timeout, records: BTreeMap::new(), remove_followers_at: Duration::ZERO }
     }
 
@@ -116,21 +127,17 @@ impl Examiner {
     }
 
     /// Takes a heartbeat. `delay` is how much later it has come than it should.
-    pub(super) fn observe(
-        &mut self,
-        now: Duration,
-        (id, epoch): (NodeId, BrokerEpoch),
-        delay: Duration,
-        symptoms: &Symptoms,
-    ) {
+    pub(super) fn observe(&mut self, now: Duration, beat: &Heartbeat, delay: Duration) {
+        let symptoms = &beat.symptoms;
         let is_gap = delay >= self.session_timeout / 2;
-        let record = self.record(id, epoch, now);
+        let record = self.record(beat.broker, beat.epoch, now);
+        record.knows_demotions = beat.sequence > 0;
         if is_gap {
             record.gaps.push_back((now, delay));
         }
         record.disk_wait = symptoms.disk_wait;
         if symptoms.disk_wait >= DISK_SLOW {
-            record.disk_slow_at = Some(now);
+            (record.disk_slow_at, record.blocked_at) = (Some(now), Some(now));
         }
         if is_gap || symptoms.disk_wait >= DISK_SLOW {
             record.last_symptom = now;
@@ -165,6 +172,7 @@ impl Examiner {
             record.repeat_at = now + REPEAT;
             if state.demotion(broker).is_none() {
                 record.last_symptom = now;
+                record.blocked_at = (reason != Some(DemotionReason::Stalls)).then_some(now);
                 if let Some(at) = record.restored_at.take() {
                     record.relapses =
                         if now < at + RELAPSE { (record.relapses + 1).min(DOUBLINGS_MAX) } else { 0 };
@@ -176,11 +184,9 @@ impl Examiner {
                 record.restored_at = Some(now);
                 record.gaps.clear();
             }
-            commands.push(Command::DemoteBroker {
-                broker,
-                epoch: record.epoch,
-                reason: reason.filter(|_| !is_over),
-            });
+            let can_follow = record.blocked_at.is_none_or(|at| now >= at + RECOVERY);
+            let demotion = reason.filter(|_| !is_over).map(|reason| Demotion { reason, can_follow });
+            commands.push(Command::DemoteBroker { broker, epoch: record.epoch, demotion });
         }
         if commands.is_empty() && now >= self.remove_followers_at {
             let lasting = links.iter().filter(|(_, since)| now >= **since + LINK_PATIENCE);
@@ -203,8 +209,9 @@ impl Examiner {
         let ends = self.records.iter().flat_map(|(id, it)| it.stuck.keys().map(|fetch| [*id, fetch.leader]));
         let ends: Vec<NodeId> =
             ends.filter(|ends| ends.iter().all(|id| state.is_active(*id))).flatten().collect();
-        for id in ends {
-            self.records.entry(id).and_modify(|record| record.last_symptom = now);
+        // A stuck link counts only against an end that is known for its bad network.
+        for id in ends.into_iter().filter(|id| state.demotion(*id) == Some(DemotionReason::Network)) {
+            self.records.entry(id).and_modify(|it| (it.last_symptom, it.blocked_at) = (now, Some(now)));
         }
     }
 
@@ -238,7 +245,7 @@ impl Examiner {
         id: NodeId,
         links: &BTreeMap<(NodeId, NodeId), Duration>,
     ) -> Option<DemotionReason> {
-        let record = self.records.get(&id).filter(|_| state.is_active(id))?;
+        let record = self.records.get(&id).filter(|it| it.knows_demotions && state.is_active(id))?;
         let is_rare = |has_symptom: &dyn Fn(&Record) -> bool| {
             let others =
                 || self.records.iter().filter(|(other, _)| **other != id && state.is_active(**other));

@@ -66,8 +66,15 @@ impl Fixture {
     fn beat_at(&mut self, id: i32, wants: Wants, applied: u64) -> HeartbeatReply {
         let (broker, epoch) = (NodeId(id), self.entry(id).epoch);
         let (wants_fence, wants_shutdown) = (wants == Wants::Fence, wants == Wants::Shutdown);
-        let beat =
-            Heartbeat { broker, epoch, applied, wants_fence, wants_shutdown, symptoms: Symptoms::default() };
+        let beat = Heartbeat {
+            broker,
+            epoch,
+            applied,
+            wants_fence,
+            wants_shutdown,
+            sequence: 1,
+            symptoms: Symptoms::default(),
+        };
         let reply = self.sessions.handle_heartbeat(self.now, &self.state, &beat);
         self.tick();
         reply
@@ -160,6 +167,21 @@ fn a_pending_command_is_not_repeated_at_once() {
 }
 
 #[test]
+fn a_heartbeat_that_was_overtaken_takes_no_wish_back() {
+    let mut it = Fixture::new(1, RULES);
+    it.beat(1, Wants::Nothing);
+    let (broker, epoch, applied) = (NodeId(1), it.entry(1).epoch, u64::from(u32::MAX));
+    for (sequence, wants_fence, is_fenced) in [(3, true, true), (2, false, true), (4, false, false)] {
+        let symptoms = Symptoms::default();
+        let beat =
+            Heartbeat { broker, epoch, applied, wants_fence, wants_shutdown: false, sequence, symptoms };
+        it.sessions.handle_heartbeat(it.now, &it.state, &beat);
+        it.tick();
+        assert_eq!(it.entry(1).fenced, is_fenced, "heartbeat {sequence}");
+    }
+}
+
+#[test]
 fn heartbeats_of_old_registrations_and_unknown_brokers_are_rejected() {
     let mut it = Fixture::new(1, RULES);
     let old = it.entry(1).epoch;
@@ -170,6 +192,7 @@ fn heartbeats_of_old_registrations_and_unknown_brokers_are_rejected() {
         applied: 99,
         wants_fence: false,
         wants_shutdown: false,
+        sequence: 1,
         symptoms: Symptoms::default(),
     };
     let now = it.now;

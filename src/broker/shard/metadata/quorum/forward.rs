@@ -60,13 +60,20 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         }
     }
 
-    /// Sends a broker's heartbeat to the active controller. `None` if it wasn't reached.
-    pub(in crate::metadata) async fn send_heartbeat(&self, heartbeat: Heartbeat) -> Option<HeartbeatReply> {
+    /// Sends a broker's heartbeat to the active controller. `None` if it wasn't reached, or if the reply `is_overtaken`
+    /// by the reply to a later heartbeat.
+    pub(in crate::metadata) async fn send_heartbeat(
+        &self,
+        heartbeat: Heartbeat,
+        is_overtaken: impl Fn() -> bool,
+    ) -> Option<HeartbeatReply> {
         if self.is_active_controller() {
             return self.take_heartbeat(&heartbeat).inspect(|_| self.locator.note_heard());
         }
         let to = self.node_to_ask(usize::try_from(self.node.world().random() % 7).unwrap_or(0))?;
-        match self.node.call(to, PeerLane::Metadata, PeerRequest::Heartbeat(heartbeat)).await {
+        let lane = if heartbeat.sequence % 2 == 1 { PeerLane::Metadata } else { PeerLane::Heartbeats };
+        match self.node.call(to, lane, PeerRequest::Heartbeat(heartbeat)).await {
+            _ if is_overtaken() => {}
             Ok(PeerReply::Heartbeat(Ok(reply))) => {
                 self.locator.note_reported(Some(to));
                 self.locator.note_heard();

@@ -8,9 +8,10 @@ use crate::message::PeerLane;
 use crate::metadata::voter_address;
 use crate::outbox::Outbox;
 use bytes::Bytes;
+use futures_lite::future::or;
 use ringlog_base::NodeId;
 use ringlog_base::limits::VOTER_CATCH_UP_MS;
-use ringlog_base::notify::Notify;
+use ringlog_base::notify::{Notify, OneShot};
 use ringlog_cluster::ClusterState;
 use ringlog_io::World;
 use ringlog_peer::PeerRequest;
@@ -18,7 +19,7 @@ use ringlog_quorum::{
     LogContent, LogWrite, QuorumConf, QuorumEffects, QuorumInput, QuorumMembers, QuorumNode,
 };
 use ringlog_wire::Str;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -27,6 +28,9 @@ use std::time::Duration;
 const OUTGOING_MAX: usize = 4096;
 /// Maximum number of nodes with a queue of messages. This is far more than there are ever voters.
 const OUTGOING_NODES_MAX: usize = 64;
+/// A call of at most so many bytes doesn't hold up the next call for longer than a tick, up to the number of calls below.
+const SMALL_CALL_BYTES: usize = 1000;
+const CALLS_MAX: usize = 8;
 /// Pause after a message couldn't be delivered.
 const REACH_PAUSE: Duration = Duration::from_millis(20);
 
@@ -47,6 +51,8 @@ pub(super) struct Voter<B: BrokerRuntime> {
 struct Outgoing {
     messages: RefCell<Vec<Bytes>>,
     due: Notify,
+    /// The calls that wait for their replies.
+    calls: Cell<usize>,
 }
 
 /// The result of a step, besides the effects of the state machine.
@@ -242,7 +248,8 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         self.step(QuorumInput::Unreachable(node), out);
     }
 
-    /// Sends messages to one node, one call at a time. Messages that arrive during a call go with the next call.
+    /// Sends messages to one node. Messages that arrive during a call go with the next call. A late reply doesn't stop the
+    /// heartbeats: TCP notices a lost packet by the packets behind it, and would otherwise wait about an election timeout.
     async fn send_task(self: Rc<Self>, to: NodeId, outgoing: Rc<Outgoing>) {
         while self.has_voter() {
             outgoing.due.notified().await;
@@ -250,12 +257,32 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             if messages.is_empty() {
                 continue;
             }
-            let request = PeerRequest::Raft { from: self.node.id(), messages };
-            if self.node.call(to, PeerLane::Metadata, request).await.is_err() {
-                self.step_in_task(QuorumInput::Unreachable(to));
-                self.node.world().sleep(REACH_PAUSE).await;
+            let is_small = messages.iter().map(Bytes::len).sum::<usize>() <= SMALL_CALL_BYTES;
+            let (world, done) = (self.node.world(), OneShot::default());
+            outgoing.calls.set(outgoing.calls.get() + 1);
+            world.spawn(self.clone().deliver(to, messages, outgoing.clone(), done.clone()));
+            if is_small && outgoing.calls.get() < CALLS_MAX {
+                or(done.receive(), world.sleep(self.node.conf().cluster.quorum_heartbeat_interval)).await;
+            } else {
+                done.receive().await;
             }
         }
+    }
+
+    async fn deliver(
+        self: Rc<Self>,
+        to: NodeId,
+        messages: Vec<Bytes>,
+        outgoing: Rc<Outgoing>,
+        done: OneShot<()>,
+    ) {
+        let request = PeerRequest::Raft { from: self.node.id(), messages };
+        if self.node.call(to, PeerLane::Metadata, request).await.is_err() {
+            self.step_in_task(QuorumInput::Unreachable(to));
+            self.node.world().sleep(REACH_PAUSE).await;
+        }
+        outgoing.calls.set(outgoing.calls.get() - 1);
+        done.send(());
     }
 }
 

@@ -5,7 +5,7 @@ use super::*;
 use crate::IsrChange;
 use ringlog_base::{PartitionIndex, TopicPartition};
 
-const USUAL: SessionRules = SessionRules { timeout: Duration::from_millis(1500), ..RULES };
+const USUAL: SessionRules = SessionRules { timeout: Duration::from_millis(800), ..RULES };
 
 fn cluster(min_isr: &str) -> Fixture {
     let mut it = Fixture::new(3, USUAL);
@@ -31,7 +31,15 @@ fn stuck(links: &[(i32, i32)], id: i32) -> Symptoms {
 impl Fixture {
     fn report(&mut self, id: i32, applied: u64, symptoms: Symptoms) {
         let (broker, epoch) = (NodeId(id), self.entry(id).epoch);
-        let beat = Heartbeat { broker, epoch, applied, wants_fence: false, wants_shutdown: false, symptoms };
+        let beat = Heartbeat {
+            broker,
+            epoch,
+            applied,
+            wants_fence: false,
+            wants_shutdown: false,
+            sequence: 1,
+            symptoms,
+        };
         self.sessions.handle_heartbeat(self.now, &self.state, &beat);
     }
 
@@ -93,6 +101,50 @@ fn a_demoted_broker_joins_only_where_it_is_needed() {
     assert!(!it.lets_first_broker_join());
     it.live_with(&[1, 2], 2, |_| disk(0));
     assert!(it.demotions()[0].is_some() && it.lets_first_broker_join());
+}
+
+#[test]
+fn a_demoted_broker_is_the_second_copy_as_soon_as_it_can_follow() {
+    let mut it = cluster("1");
+    it.live_with(&[1, 2], 2, |_| disk(0));
+    it.live_with(&[1, 2], 10, first_disk_hangs);
+    assert_eq!(it.isr_sizes(), [1, 1, 1, 1]);
+    assert!(!it.lets_first_broker_join());
+    it.live_with(&[1, 2], 7, |_| disk(0));
+    assert!(it.lets_first_broker_join());
+    it.live_with(&[1, 2], 3, |_| disk(0));
+    assert_eq!((it.demotions()[0], it.isr_sizes()[0]), (Some(DemotionReason::Disk), 2));
+    it.live_with(&[1, 2], 2, first_disk_hangs);
+    assert_eq!(it.isr_sizes()[0], 1, "the disk hangs again");
+}
+
+#[test]
+fn short_pauses_demote_nobody() {
+    let mut it = cluster("2");
+    for _ in 0..30 {
+        for _ in 0..2 {
+            it.now += Duration::from_millis(275);
+            it.all_beat(&[2, 3]);
+        }
+        it.live(1, |_| disk(0));
+        assert_eq!(it.demotions(), [None; 3]);
+    }
+}
+
+#[test]
+fn the_stuck_fetch_of_another_broker_prolongs_no_demotion_for_a_disk() {
+    let mut it = cluster("2");
+    it.live(1, first_disk_hangs);
+    it.live(17, |id| stuck(&[(2, 1)], id));
+    assert_eq!(it.demotions(), [None; 3]);
+}
+
+#[test]
+fn a_client_that_replaces_all_settings_of_a_broker_ends_no_demotion() {
+    let mut it = cluster("2");
+    it.live(1, first_disk_hangs);
+    it.run(Command::SetConfigs { target: ConfigTarget::Broker(NodeId(1)), configs: [].into() });
+    assert!(it.demotions()[0].is_some());
 }
 
 #[test]
@@ -171,7 +223,8 @@ fn a_broker_stays_out_until_it_knows_that_it_has_lost_its_partitions() {
         let mut it = cluster("2");
         let applied = it.state.applied();
         it.report(1, applied, disk(if is_fenced { 0 } else { 3000 }));
-        it.live_with(&[2, 3], u32::from(is_fenced) + 1, |_| disk(0));
+        it.tick();
+        it.live_with(&[2, 3], u32::from(is_fenced), |_| disk(0));
         for _ in 0..40 {
             it.report(1, applied, disk(0));
             it.now += USUAL.heartbeat_interval / 2;
