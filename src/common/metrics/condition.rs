@@ -84,6 +84,13 @@ pub enum Condition {
         broker: i32,
         records: u64,
     },
+    /// For `span_ms`, an in-sync follower has needed at least a second for all new records of a partition that this shard
+    /// leads, and `took_ms` for the last ones. Producers with acks=all wait as long.
+    FollowerSlow {
+        broker: i32,
+        took_ms: u64,
+        span_ms: u64,
+    },
     /// The space on the disk with the data directory.
     Disk {
         dir: String,

@@ -24,8 +24,11 @@ pub(crate) fn add(facts: &Facts, found: &mut Vec<Finding>) {
             let finding = Kind::Address.error(
                 format!("Broker {id} can't be reached at {address}: {why}."),
                 "Clients get this address from the cluster, and fail when they need this broker.",
-                "The cluster counts the broker as running. Correct its advertised.listeners, or open this port in the \
-                 firewall. If the broker has only just failed, start it.",
+                match concerns_certificate(why) {
+                    true => "Give the broker a certificate that has this name, from an authority that the clients trust.",
+                    false => "The cluster counts the broker as running. Correct its advertised.listeners, or open this \
+                              port in the firewall. If the broker has only just failed, start it.",
+                },
             );
             found.push(finding.on(id));
         }
@@ -41,6 +44,10 @@ pub(crate) fn add(facts: &Facts, found: &mut Vec<Finding>) {
         );
         found.push(Finding { brokers, ..finding });
     }
+}
+
+pub(crate) fn concerns_certificate(why: &str) -> bool {
+    why.contains("certificate")
 }
 
 /// Whether the finding explains why a client can't connect to its brokers.

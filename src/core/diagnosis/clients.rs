@@ -66,7 +66,8 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
             }
             IncidentKind::Rejected => rejected(&incident),
             IncidentKind::Failed
-                if keeps_failing(&incident) && !OF_THE_CLUSTER.contains(&&*incident.what) =>
+                // `doctor` provokes an error to learn which broker answers at an address.
+                if keeps_failing(&incident) && incident.client != "ringlog-cli" && !OF_THE_CLUSTER.contains(&&*incident.what) =>
             {
                 rejected(&incident)
             }

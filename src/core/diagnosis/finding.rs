@@ -119,6 +119,9 @@ pub struct Finding {
     /// What the nodes have recently logged about a problem whose cause isn't known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub evidence: Vec<String>,
+    /// Partitions have no leader or refuse records because of the problem. The finding can't be silenced then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_outage: bool,
     /// An operator has silenced the finding, which has made it a note.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub silenced: bool,
@@ -137,6 +140,7 @@ impl Kind {
             advice,
             brokers,
             evidence,
+            is_outage: false,
             silenced: false,
         }
     }

@@ -49,9 +49,8 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
     let throttled: Vec<_> =
         throttled.filter(|it| it.what == "consumer_byte_rate" && is_held_back(it)).collect();
     for (group, readings) in groups {
-        // The ID of a classic member begins with its client ID.
         let is_throttled =
-            |it: &&Reading| throttled.iter().any(|by| it.progress.reader.starts_with(&by.client));
+            |it: &&Reading| throttled.iter().any(|by| is_member_of(&by.client, &it.progress.reader));
         if let Some(finding) = overrun(group, &readings) {
             // Records that had expired when they arrived have a finding of their own.
             let mut expired = facts.incidents(IncidentKind::ExpiredOnArrival);
@@ -65,6 +64,14 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
     }
     found.extend(crate::shares::judge(facts));
     found
+}
+
+/// The ID of a classic member is its client ID, a hyphen and a UUID.
+fn is_member_of(client: &str, member: &str) -> bool {
+    const UUID_CHARS: usize = 36;
+    member
+        .strip_prefix(client)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with('-') && rest.len() <= 1 + UUID_CHARS)
 }
 
 fn rebalances(condition: &Condition) -> Option<(&str, Finding)> {
@@ -99,7 +106,10 @@ fn rebalances(condition: &Condition) -> Option<(&str, Finding)> {
         "While it rebalances, its members read little or nothing.",
         format!("{advice} `ringlog group why {}` shows each rebalance.", shell_word(group)),
     );
-    Some((group, finding))
+    // In a rolling deployment each member leaves once, and its successor joins in up to two rebalances.
+    let may_be_deployment = matches!(condition, Condition::RestlessGroup { client, reason, caused: ..=3, .. }
+        if !client.is_empty() && !reason.contains("heartbeat") && !reason.contains("in time"));
+    Some((group, finding.at(if may_be_deployment { Level::Note } else { Level::Warning })))
 }
 
 /// The records that the group could read now. A group that waits at an open transaction isn't to blame for the rest.

@@ -5,6 +5,7 @@ use crate::finding::{Finding, Kind, Level, capitalized, names, numbered, size, t
 use crate::{peers, producers};
 use ringlog_metrics::condition::{Condition, ConnectionLimit};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 /// A certificate is a warning this many seconds before its end, and an error from the second limit on. A
 /// short-lived certificate gets only a part of its life for each, because tools renew it when a third is left.
@@ -65,17 +66,35 @@ fn closed_ports(facts: &Facts) -> Vec<Finding> {
             ports.insert(*broker, address);
         }
     }
-    let finding = |(id, address)| {
-        Kind::PeerPortClosed
-            .error(
-                format!("The other nodes can't connect to broker {id} at {address}."),
-                "The broker runs, but no follower can fetch from it, so it leads nothing and isn't in sync.",
-                "Open this port in the firewall, or correct peer.listen and peer.advertised there. No restart is \
-                 needed after a change of the firewall.",
-            )
-            .on(id)
+    let finding = |(id, address): (i32, &String)| {
+        let (why, advice) = match stale_address(facts, id) {
+            Some((stale, real)) => (
+                format!(": in DNS its name leads to {stale}, but it calls from {real}"),
+                "Correct the name in DNS, or wait until the caches have expired. If the broker has both addresses, open \
+                 this port in the firewall.",
+            ),
+            None => (
+                String::new(),
+                "Open this port in the firewall, or correct peer.listen and peer.advertised there. No restart is needed \
+                 after a change of the firewall.",
+            ),
+        };
+        let problem = format!("The other nodes can't connect to broker {id} at {address}{why}.");
+        let effect =
+            "The broker runs, but no follower can fetch from it, so it leads nothing and isn't in sync.";
+        Kind::PeerPortClosed.error(problem, effect, advice).on(id)
     };
     ports.into_iter().map(finding).collect()
+}
+
+/// The address that the other nodes have tried for a node's name, and the address of the node's own requests, if they differ.
+fn stale_address(facts: &Facts, id: i32) -> Option<(IpAddr, IpAddr)> {
+    let tried = peers::last_error(facts, id)?.rsplit_once(" at ")?.1.parse().ok()?;
+    let callers = facts.conditions().filter_map(|(_, condition)| match condition {
+        Condition::Caller { node, host, ago_ms, .. } if *node == id => Some((ago_ms, host.parse().ok()?)),
+        _ => None,
+    });
+    callers.min().map(|(_, real)| (tried, real)).filter(|(tried, real)| tried != real)
 }
 
 /// The quorum has no leader if no node knows one. Otherwise the nodes that know no leader are cut off.
@@ -291,10 +310,10 @@ fn connections(id: i32, conditions: &[Condition]) -> Vec<Finding> {
         let top =
             clients.into_iter().max_by_key(|(_, count)| *count).filter(|(_, count)| count * 4 > open.max(8));
         let top =
-            top.map_or_else(String::new, |(client, count)| format!(" Client {client} has {count} of them."));
-        let problem = format!("Broker {id} doesn't accept more connections: {what}.");
+            top.map_or_else(String::new, |(client, count)| format!(", and client {client} has {count} open"));
+        let problem = format!("Broker {id} doesn't accept more connections: {what}{top}.");
         let effect = format!(
-            "New clients were turned away or had to wait in the last minute. Open connections: {open}.{top}"
+            "New clients were turned away or had to wait in the last minute. Open connections: {open}."
         );
         Kind::Connections
             .error(problem, effect, format!("Close connections that aren't needed, or {cure}."))

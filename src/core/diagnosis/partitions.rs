@@ -164,6 +164,7 @@ impl<'a> Effects<'a> {
                 &format!(" {}: {lacking}.", counted(lacking, "lacks a replica", "lack a replica"));
         }
         finding.level = finding.level.min(level);
+        finding.is_outage |= level == Level::Error;
     }
 }
 
@@ -188,17 +189,29 @@ fn follower_behind(facts: &Facts, id: i32, effects: &Effects<'_>) -> Finding {
     finding.on(id)
 }
 
+/// A partition's part of the bytes that its topic gets in a second, estimated by its size.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "an estimate of a rate")]
+fn share_of(rate: f64, topic: &Topic, partition: &Partition) -> u64 {
+    let all: u128 = topic.partitions.iter().map(|it| u128::from(it.bytes)).sum();
+    (rate as u128 * u128::from(partition.bytes) / all.max(1)) as u64
+}
+
 /// The finding about replicas that a throttle holds back. A throttled move is intended, and so is only a note unless it
 /// is very slow.
 fn throttled(facts: &Facts) -> Option<Finding> {
     let (id, throttle) = facts.incidents(IncidentKind::ReplicationThrottled).min_by_key(|(_, it)| it.rate)?;
     let (mut copying, mut bytes, mut brokers) = (PartitionNames::default(), 0u64, BTreeSet::new());
+    let (written, mut inflows) = (facts.activity.topics(), BTreeMap::<i32, u64>::new());
     for (topic, partition) in facts.partitions() {
         let waits = |id: &&i32| !partition.in_sync.contains(id) && facts.is_active(**id);
         let waiting: Vec<i32> = partition.replicas.iter().filter(waits).copied().collect();
         if !waiting.is_empty() {
             copying.add(&topic.name, partition.index);
             bytes += partition.bytes;
+            let rate = written.iter().find(|it| it.topic == topic.name).map_or(0.0, |it| it.produced_bytes);
+            for id in &waiting {
+                *inflows.entry(*id).or_default() += share_of(rate, topic, partition);
+            }
             brokers.extend(waiting);
         }
     }
@@ -209,14 +222,22 @@ fn throttled(facts: &Facts) -> Option<Finding> {
     let (setting, ms) = (&throttle.what, (bytes / throttle.rate.max(1)).saturating_mul(1000));
     let is_move = facts.partitions().any(|(_, partition)| !partition.adding.is_empty());
     let what = if is_move { "A move of partitions" } else { "Replication" };
+    let inflow = inflows.into_values().max().filter(|inflow| *inflow >= throttle.rate);
+    let outlook = match inflow {
+        Some(inflow) => {
+            format!("Producers write about {} a second to them, so the copy never ends.", size(inflow))
+        }
+        None => format!("At this rate, their {} take {}.", size(bytes), time(ms)),
+    };
     let finding = Kind::ReplicationThrottled.warning(
         format!("{what} is throttled to {} a second by {setting} of broker {id}.", size(throttle.rate)),
-        format!("Still to copy: {copying}. At this rate, their {} take {}.", size(bytes), time(ms)),
+        format!("Still to copy: {copying}. {outlook}"),
         format!(
             "Raise the rate: `ringlog cluster moves throttle RATE` during a move, or `ringlog config alter --broker \
              {id} --set {setting}=N`. `ringlog cluster moves` shows the moves, and can cancel them."
         ),
     );
-    let level = if throttle.rate < RATE_MIN || ms > THROTTLED_MS_MAX { Level::Warning } else { Level::Note };
+    let is_too_slow = inflow.is_some() || throttle.rate < RATE_MIN || ms > THROTTLED_MS_MAX;
+    let level = if is_too_slow { Level::Warning } else { Level::Note };
     Some(Finding { brokers: brokers.into_iter().collect(), ..finding.at(level) })
 }

@@ -64,7 +64,7 @@ fn duplicates(facts: &Facts) -> Vec<Finding> {
         let finding = Kind::DuplicateNode.error(
             format!("Two processes run with node.id {id}: one at {older}, and a later one at {newer}."),
             "The cluster uses only one of them. When that one restarts, the other may take its place, without its data.",
-            "Stop the process that doesn't belong there. Give it a node.id of its own and an empty data directory.",
+            "Stop the process that doesn't belong there. Give it a node.id of its own and a new data directory.",
         );
         Some(finding.on(id))
     };

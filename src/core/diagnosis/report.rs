@@ -114,6 +114,10 @@ impl Report {
         let mut found = self.findings;
         let has_addresses = !outside.layout.brokers.is_empty();
         found.retain(|it| it.kind != Kind::Clock && !(has_addresses && it.kind == Kind::Address));
+        // Clients that reject a wrong certificate aren't to blame.
+        if outside.unreachable.values().any(|why| addresses::concerns_certificate(why)) {
+            found.retain(|it| it.kind != Kind::ClientTls);
+        }
         addresses::add(outside, &mut found);
         let ahead_ms = match self.finished_ms {
             finished if finished.saturating_add(SHARED_MS) < before => before.saturating_sub(finished),

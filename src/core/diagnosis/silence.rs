@@ -28,7 +28,7 @@ impl FromStr for Silence {
 
 /// Makes the selected findings notes, and puts them last.
 pub fn silence(found: &mut [Finding], silences: &[Silence]) {
-    for finding in found.iter_mut() {
+    for finding in found.iter_mut().filter(|it| !it.is_outage) {
         let problem = finding.problem.to_lowercase();
         if silences
             .iter()

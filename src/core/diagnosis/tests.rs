@@ -160,6 +160,15 @@ fn a_throttle_or_a_maintenance_explains_what_it_causes() {
         Level::Warning,
         &["move", "1 kB"],
     );
+    let mut written = with(moving.clone(), 1, throttle(150_000));
+    written.layout.topics[0].partitions[0].bytes = 1_000_000;
+    let topics = vec![ringlog_metrics::activity::TopicActivity {
+        topic: "t".into(),
+        produced_bytes: 4e5,
+        ..Default::default()
+    }];
+    written.activity.shards.push(ringlog_metrics::activity::ShardActivity { topics, ..Default::default() });
+    only(&written, Kind::ReplicationThrottled, Level::Warning, &["400 kB", "never ends"]);
     only(&with(moving, 1, throttle(50_000_000)), Kind::ReplicationThrottled, Level::Note, &[]);
     assert_eq!(kinds(&with(healthy(), 1, throttle(1000))), [], "the move has ended");
     let mut uneven = cluster(&[&[1, 2, 3][..], &[2, 3, 1], &[3, 1, 2]].repeat(4));

@@ -261,7 +261,10 @@ impl RebalanceHistory {
             for cause in &rebalance.causes {
                 let client = (cause.client_id.as_str(), cause.client_host.as_str());
                 let (last, count) = clients.entry(client).or_insert((cause, 0));
-                *last = cause;
+                // Why a member was lost says more than that it came back.
+                if !matches!(cause.reason, RebalanceReason::Joined | RebalanceReason::Rejoined) {
+                    *last = cause;
+                }
                 *count += usize::from(counted.insert(client));
             }
         }

@@ -20,7 +20,7 @@ pub use event::{
     AssignedReplica, Assignment, Awaited, FetchPosition, Finding, IsrProposal, ReplicaEffects, ReplicaEvent,
     Successor, WaitingFetch,
 };
-pub use machine::{AppendOrigin, FollowerFacts, FollowerLog, Replica};
+pub use machine::{AppendOrigin, FollowerFacts, FollowerLog, Replica, SlowCopies};
 pub use query::{AnsweredBy, ReadBounds};
 pub use ringlog_log::state::{Append, RecoveredState};
 pub use rules::{Durability, Rules};

@@ -24,7 +24,7 @@ mod leading;
 mod transactions;
 
 pub use comparison::FollowerLog;
-pub use leading::FollowerFacts;
+pub use leading::{FollowerFacts, SlowCopies};
 pub use transactions::AppendOrigin;
 
 #[derive(Debug)]

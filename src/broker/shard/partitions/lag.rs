@@ -5,6 +5,7 @@ use crate::BrokerRuntime;
 use crate::conditions::LISTED_MAX;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_group::lag::WaitingSince;
+use ringlog_io::World;
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::layout::LogPosition;
 use ringlog_peer::query::ConsumerLag;
@@ -14,12 +15,24 @@ use std::collections::BTreeMap;
 /// `transaction.max.timeout.ms`.
 const STABLE_OFFSET_STUCK_MS: u64 = 15 * 60 * 1000;
 
+/// A follower is reported as slow until this long after its last slow copy.
+const SLOW_MEMORY_MS: i64 = 15_000;
+
 impl<B: BrokerRuntime> Partitions<B> {
-    /// The followers that aren't in sync with leaders on this shard, and the last stable offsets that are stuck.
+    /// The followers that are slow or aren't in sync with leaders on this shard, and the last stable offsets that are stuck.
     pub(crate) fn conditions(&self) -> Vec<Condition> {
         let (now_ms, mut lags, mut found) = (self.node.now().mono_ms, BTreeMap::new(), Vec::new());
+        let (wall_ms, mut slowest) = (self.node.world().wall_ms(), BTreeMap::<i32, (i64, i64)>::new());
         for (key, partition) in &self.table.borrow().partitions {
             let replica = &partition.replica;
+            for (id, slow) in replica.followers().filter_map(|it| Some((it.id.0, it.slow?))) {
+                // A single stall says nothing about the time before it.
+                let span_ms = slow.last_ms - slow.first_ms - slow.took_ms;
+                if wall_ms - slow.last_ms < SLOW_MEMORY_MS {
+                    let longest = slowest.entry(id).or_default();
+                    *longest = (span_ms, slow.took_ms).max(*longest);
+                }
+            }
             for follower in replica.followers().filter(|follower| !follower.in_sync) {
                 *lags.entry(follower.id.0).or_default() += follower.lag.map_or(0, i64::unsigned_abs);
             }
@@ -32,6 +45,11 @@ impl<B: BrokerRuntime> Partitions<B> {
                 found.push(Condition::StableOffsetStuck { topic, partition: key.partition.0, offset });
             }
         }
+        found.extend(slowest.into_iter().map(|(broker, (span_ms, took_ms))| Condition::FollowerSlow {
+            broker,
+            took_ms: took_ms.unsigned_abs(),
+            span_ms: span_ms.unsigned_abs(),
+        }));
         found.extend(lags.into_iter().map(|(broker, records)| Condition::FollowerBehind { broker, records }));
         found
     }

@@ -36,6 +36,27 @@ fn deleting_records_is_not_advised_if_other_files_fill_the_disk() {
 }
 
 #[test]
+fn an_outage_is_never_silenced() {
+    let silences = ["node_down".parse().unwrap()];
+    for (replicas, is_silenced) in [(&[1, 2, 3][..], true), (&[2], false)] {
+        let mut found = judge(&down(cluster(&[replicas]), 2));
+        silence(&mut found, &silences);
+        assert_eq!(found.iter().find(|it| it.kind == Kind::NodeDown).unwrap().silenced, is_silenced);
+    }
+}
+
+#[test]
+fn a_rolling_deployment_of_consumers_is_a_note() {
+    for (caused, reason, level) in
+        [(2, "left", Level::Note), (8, "left", Level::Warning), (2, "sent no heartbeat", Level::Warning)]
+    {
+        let (group, client, reason) = ("web".into(), "web-5".into(), reason.into());
+        let restless = Condition::RestlessGroup { group, rebalances: 15, client, reason, caused };
+        only(&with(healthy(), 1, restless), Kind::GroupRebalancing, level, &[]);
+    }
+}
+
+#[test]
 fn a_short_lived_certificate_warns_only_near_its_end() {
     let with_days_left = |days: i64| {
         let (listener, left_s) = ("SSL".to_owned(), days * 86_400);

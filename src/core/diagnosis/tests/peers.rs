@@ -54,6 +54,30 @@ fn a_slow_link_is_blamed_on_the_end_that_has_no_fast_link() {
 }
 
 #[test]
+fn slow_copies_are_blamed_on_the_broker_that_all_of_them_share() {
+    let slow = |broker, span_ms| Condition::FollowerSlow { broker, took_ms: 4000, span_ms };
+    assert_eq!(kinds(&with(healthy(), 1, slow(2, 3000))), [], "a moment");
+    let one = with(healthy(), 1, slow(2, 20_000));
+    assert_eq!(only(&one, Kind::SlowLink, Level::Warning, &["4s", "brokers 1 and 2"]).brokers, [1, 2]);
+    for (id, second) in [(3, slow(2, 20_000)), (2, Condition::FetchesStuck { leader: 3 })] {
+        let both = with(one.clone(), id, second);
+        assert_eq!(only(&both, Kind::SlowLink, Level::Warning, &["broker 2 and the other"]).brokers, [2]);
+    }
+    assert_eq!(kinds(&with(one, 2, Condition::SlowFlushes { mean_ms: 900 })), [Kind::SlowDisk]);
+}
+
+#[test]
+fn a_name_that_leads_to_another_address_is_named() {
+    let key = IncidentKey { name: "2", what: "b2:9093: timed out at 10.0.0.2", ..IncidentKey::default() };
+    let closed = with(healthy(), 1, Condition::PortClosed { broker: 2, address: "b2:9093".into() });
+    let closed = with(closed, 1, incident(IncidentKind::PeerUnreachable, key, 1, Pause::default()));
+    for (host, is_stale) in [("10.0.0.2", false), ("10.0.0.9", true)] {
+        let caller = Condition::Caller { node: 2, started_ms: 1, host: host.into(), span_ms: 9, ago_ms: 0 };
+        assert_eq!(judge(&with(closed.clone(), 1, caller))[0].problem.contains("DNS"), is_stale);
+    }
+}
+
+#[test]
 fn a_lack_of_processor_time_is_a_warning_only_if_it_singles_a_node_out() {
     let starved = |ids: &[i32]| {
         ids.iter().fold(healthy(), |facts, id| with(facts, *id, Condition::Starved { percent: 90 }))

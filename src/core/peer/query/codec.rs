@@ -263,6 +263,7 @@ enums! {
         50 Demoted { broker, reason },
         51 FetchesStuck { leader },
         52 NotReached,
+        53 FollowerSlow { broker, took_ms, span_ms },
     }
     DemotionReason {
         0 Disk,

@@ -26,6 +26,20 @@ struct FetchMoment {
     leader_end: Offset,
 }
 
+/// A follower is slow while it needs this long to flush new records.
+const SLOW_COPY_MS: i64 = 1000;
+/// A longer time without records ends a period of slow copies.
+const SLOW_PAUSE_MS_MAX: i64 = 10_000;
+
+/// A period in which an in-sync follower was slow with all new records. The times are by the wall clock, in ms.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlowCopies {
+    pub first_ms: i64,
+    pub last_ms: i64,
+    /// How long the last records have taken.
+    pub took_ms: i64,
+}
+
 /// A leader's view of another replica.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Follower {
@@ -45,6 +59,7 @@ pub(super) struct Follower {
     caught_up_ms: i64,
     /// The moment that the follower has to reach next. Its reports may be several fetches old.
     goal: FetchMoment,
+    slow: Option<SlowCopies>,
     /// Whether the follower is in the ISR according to the metadata.
     pub(super) in_sync: bool,
     /// Whether the follower is in the ISR that was proposed last.
@@ -72,6 +87,7 @@ impl Follower {
             log_start: -1,
             caught_up_ms: 0,
             goal: FetchMoment { at_ms: 0, leader_end: -1 },
+            slow: None,
             in_sync: false,
             proposed: false,
             joining_since: None,
@@ -91,6 +107,18 @@ impl Follower {
     /// network does.
     fn record_fetch(&mut self, read: &FollowerRead, end: Offset, fetch: FetchMoment) {
         let kept = read.flushed.min(end);
+        if self.flushed < self.goal.leader_end && kept >= self.goal.leader_end {
+            let (took_ms, last_ms) = (fetch.at_ms - self.goal.at_ms, fetch.at_ms);
+            let first_ms = self
+                .slow
+                .filter(|slow| self.goal.at_ms - slow.last_ms < SLOW_PAUSE_MS_MAX)
+                .map_or(self.goal.at_ms, |slow| slow.first_ms);
+            self.slow = (self.in_sync && took_ms >= SLOW_COPY_MS).then_some(SlowCopies {
+                first_ms,
+                last_ms,
+                took_ms,
+            });
+        }
         if kept >= fetch.leader_end {
             (self.caught_up_ms, self.goal) = (fetch.at_ms, fetch);
         } else if kept >= self.goal.leader_end {
@@ -111,6 +139,7 @@ pub struct FollowerFacts {
     pub in_sync: bool,
     /// Number of records that the follower lacks. `None` if it hasn't fetched under this leader's epoch.
     pub lag: Option<i64>,
+    pub slow: Option<SlowCopies>,
 }
 
 /// An ISR proposal whose outcome the metadata hasn't shown yet.
@@ -451,6 +480,7 @@ impl Replica {
             id: follower.replica.id,
             in_sync: follower.in_sync,
             lag: (follower.end >= 0).then(|| (self.log_end.0 - follower.end).max(0)),
+            slow: follower.slow,
         })
     }
 }

@@ -492,3 +492,22 @@ fn the_committed_end_is_known_once_the_epoch_start_is_committed() {
     bench.fetch(A, 10, 10);
     assert!(bench.replica.has_committed_epoch_start());
 }
+
+#[test]
+fn a_follower_is_slow_until_it_is_quick_once_or_has_nothing_to_copy() {
+    let mut it = Bench::new(&[ME, A]);
+    it.fetch(A, 0, 0);
+    let mut span_after = |idle_ms, took_ms| {
+        let before = it.replica.log_end();
+        it.now_ms += idle_ms;
+        it.fetch(A, before, before);
+        it.send(-1);
+        it.flush();
+        it.fetch(A, before, before);
+        it.now_ms += took_ms;
+        it.fetch(A, before + 1, before + 1);
+        it.replica.followers().next().unwrap().slow.map(|slow| slow.last_ms - slow.first_ms)
+    };
+    assert_eq!([span_after(0, 2000), span_after(500, 3000)], [Some(2000), Some(5500)]);
+    assert_eq!([span_after(60_000, 2000), span_after(0, 10)], [Some(2000), None]);
+}
