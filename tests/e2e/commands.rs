@@ -431,6 +431,7 @@ fn findings_can_be_silenced_for_one_run_or_for_everybody() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the test reads the file that a command has written")]
 fn a_bundle_has_what_a_maintainer_needs_and_no_secret() {
     const SECRET: &str = "hush-4711";
     let scratch = TestDir::new("commands-bundle");

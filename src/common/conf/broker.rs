@@ -227,11 +227,9 @@ impl BrokerConf {
             None
         });
         problems.extend(cluster.security_problems(&layers, authorizer.is_some()));
-        let unused = unused_overrides(&layers).into_iter();
-        problems
-            .extend(unused.map(|(name, source, why)| {
-                format!("{name} ({source}): would have no effect, because {why}")
-            }));
+        for (name, source, why) in unused_overrides(&layers) {
+            problems.push(format!("{name} ({source}): would have no effect, because {why}"));
+        }
         problems.extend(super::connections::problem(&layers));
         let admin_login = AdminLogin::of(&layers, &listeners, &mut problems);
         problems.extend(LocalClients::problem(&layers, admin_login.is_some(), authorizer.is_some()));

@@ -69,7 +69,7 @@ impl Write for JsonText {
 }
 
 enum Parsed {
-    Avro(AvroSchema),
+    Avro(Box<AvroSchema>),
     Protobuf(ProtobufSchema),
     Json,
 }
@@ -80,7 +80,7 @@ pub(crate) type Failure = Box<dyn std::error::Error>;
 impl Parsed {
     fn new(schema: &Schema) -> Result<Self, Failure> {
         Ok(match schema.schema_type {
-            SchemaType::Avro => Parsed::Avro(AvroSchema::new(&schema.files)?),
+            SchemaType::Avro => Parsed::Avro(Box::new(AvroSchema::new(&schema.files)?)),
             SchemaType::Protobuf => Parsed::Protobuf(ProtobufSchema::new(&schema.files)?),
             SchemaType::Json => Parsed::Json,
         })
