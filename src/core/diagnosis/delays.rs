@@ -65,15 +65,14 @@ fn add_slow_copies(facts: &Facts, found: &mut Vec<Finding>) {
 }
 
 fn add_round_trips(facts: &Facts, found: &mut Vec<Finding>) {
-    let (mut slow, mut fast) = (BTreeMap::new(), Vec::new());
+    let (mut slow, mut longest) = (BTreeMap::new(), BTreeMap::new());
     for (id, condition) in facts.conditions() {
         let &Condition::RoundTrip { node, ms, span_ms } = condition else { continue };
         let link = [id.min(node), id.max(node)];
         if ms >= SLOW_MS && span_ms >= LASTING_MS {
             slow.insert(link, ms);
-        } else if ms < SLOW_MS / 2 {
-            fast.push(link);
         }
+        longest.entry(link).and_modify(|most| *most = ms.max(*most)).or_insert(ms);
     }
     let waits = crate::history::processor_waits(facts);
     let is_explained = |id: &i32| {
@@ -83,7 +82,7 @@ fn add_round_trips(facts: &Facts, found: &mut Vec<Finding>) {
     };
     slow.retain(|link, _| !link.iter().any(is_explained));
     // If one end of a slow link has a fast link too, and the other end has none, the delay is at the other end.
-    let has_fast = |id: i32| fast.iter().any(|link| link.contains(&id) && !slow.contains_key(link));
+    let has_fast = |id: i32| longest.iter().any(|(link, ms)| link.contains(&id) && *ms < SLOW_MS / 2);
     let mut by_suspect: BTreeMap<i32, (Vec<i32>, u64)> = BTreeMap::new();
     for (&[one, other], &ms) in &slow {
         let (suspect, partner) = match (has_fast(one), has_fast(other)) {

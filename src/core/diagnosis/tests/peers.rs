@@ -48,6 +48,8 @@ fn a_slow_link_is_blamed_on_the_end_that_has_no_fast_link() {
     assert_eq!(only(&slow, Kind::SlowLink, Level::Warning, &["between node 1 and node 2"]).brokers, [1, 2]);
     let slow = with(slow, 1, trip(3, 1, 5000));
     assert_eq!(only(&slow, Kind::SlowLink, Level::Warning, &["Broker 2 has a slow", "400 ms"]).brokers, [2]);
+    let one_way = with(with(slow.clone(), 2, trip(3, 1, 5000)), 3, trip(2, 400, 5000));
+    assert_eq!(only(&one_way, Kind::SlowLink, Level::Warning, &[]).brokers, [2]);
     assert_eq!(kinds(&with(slow, 2, Condition::Starved { percent: 90 })), [Kind::Stalls]);
     assert_eq!(kinds(&with(healthy(), 1, trip(2, 150, 25_000))), [], "another continent");
     assert_eq!(kinds(&with(healthy(), 1, trip(2, 900, 5000))), [], "a moment");
