@@ -40,6 +40,20 @@ class Authority:
         file.write_bytes((self.folder / f"{name}.key").read_bytes() + certificate)
         return file
 
+    def issue_aged(self, name, days_past, days_left):
+        """Like `issue`, for a certificate that began in the past. Only `openssl ca` can date one back."""
+        folder, file = self.folder, self.issue(name)
+        (folder / "issued.txt").touch()
+        (folder / "ca.conf").write_text(
+            f"[ca]\ndefault_ca = own\n[own]\ndatabase = {folder}/issued.txt\nnew_certs_dir = {folder}\nrand_serial = yes\n"
+            "default_md = sha256\ncopy_extensions = copy\npolicy = names\n[names]\ncommonName = supplied\n")
+        request = _openssl("x509", "-x509toreq", "-in", file, "-key", folder / f"{name}.key", "-copy_extensions", "copy")
+        start, end = (time.strftime("%Y%m%d%H%M%SZ", time.gmtime(time.time() + days * 86400)) for days in (-days_past, days_left))
+        certificate = _openssl("ca", "-batch", "-notext", "-config", folder / "ca.conf", "-cert", self.certificate, "-keyfile",
+                               folder / "ca.key", "-startdate", start, "-enddate", end, "-in", "/dev/stdin", data=request)
+        file.write_bytes((folder / f"{name}.key").read_bytes() + certificate)
+        return file
+
 
 class TokenServer:
     """Signs tokens as an authorization server does. Its public key is in the file jwks.json in the folder."""
