@@ -5,9 +5,11 @@ use super::doctor::gather;
 use super::report::Report;
 use super::session::{BrokerFlags, Session};
 use clap::Args;
+use ringlog_base::plural;
 use ringlog_client::{ClientError, api};
 use ringlog_diagnosis::{Facts, StopVerdict, judge_stop};
 use ringlog_io::World as _;
+use ringlog_metrics::layout::Layout;
 use ringlog_wire::generated::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -71,29 +73,51 @@ pub(crate) async fn judge(session: &mut Session, id: i32) -> Result<StopVerdict,
     let working = voters.iter().filter(|voter| now_ms - voter.last_caught_up_timestamp <= VOTER_BEHIND_MS);
     let working = working.map(|voter| voter.replica_id).filter(|id| !facts.unreachable.contains_key(id));
     let mut verdict = judge_stop(&layout, &working.collect(), id, true);
-    if metadata.brokers.iter().any(|broker| broker.node_id == id) && !facts.unreachable.contains_key(&id) {
-        let mut hidden = stored_topics(session, id).await?;
-        for topic in &layout.topics {
-            hidden.remove(&topic.name);
-        }
-        if !hidden.is_empty() {
-            verdict.obstacles.push(format!(
-                "{} of the broker's topics can't be judged; the user needs the ACL to describe all topics",
-                hidden.len()
-            ));
-        }
+    // If the broker doesn't answer, the others know the topics that it shares with them.
+    let running =
+        metadata.brokers.iter().map(|broker| broker.node_id).filter(|it| !facts.unreachable.contains_key(it));
+    let asked: Vec<i32> = running.filter(|it| *it == id || facts.unreachable.contains_key(&id)).collect();
+    if let hidden @ 1.. = count_hidden_topics(session, &asked, &layout).await? {
+        verdict.obstacles.push(format!(
+            "{} can't be judged; the user needs the ACL to describe all topics",
+            plural(hidden, "topic")
+        ));
     }
     Ok(verdict)
 }
 
-/// The topics that a broker has replicas of. Unlike Metadata, DescribeLogDirs also has the topics that ACLs hide.
-async fn stored_topics(session: &mut Session, id: i32) -> Result<BTreeSet<String>, ClientError> {
-    let (broker, request) = (session.broker(id).await?, DescribeLogDirsRequest { topics: None });
-    let answer: DescribeLogDirsResponse = broker.call(api::DESCRIBE_LOG_DIRS, &request).await?;
-    if answer.error_code != 0 {
-        return Err(broker.refused(api::DESCRIBE_LOG_DIRS, "its disks", answer.error_code, None));
+/// Counts the topics that these brokers store, and that ACLs hide from the user.
+async fn count_hidden_topics(
+    session: &mut Session,
+    brokers: &[i32],
+    known: &Layout,
+) -> Result<usize, ClientError> {
+    let mut hidden = stored_topics(session, brokers).await?;
+    for topic in &known.topics {
+        hidden.remove(&topic.name);
     }
-    let topics =
-        answer.results.iter().flat_map(|dir| &dir.topics).filter(|topic| !topic.partitions.is_empty());
-    Ok(topics.map(|topic| topic.name.to_string()).collect())
+    if hidden.is_empty() {
+        return Ok(0);
+    }
+    // A topic may just have been created or deleted.
+    session.world.sleep(PAUSE).await;
+    for topic in session.metadata(None).await?.topics {
+        hidden.remove(topic.name.as_deref().unwrap_or_default());
+    }
+    Ok(stored_topics(session, brokers).await?.intersection(&hidden).count())
+}
+
+/// The topics that brokers have replicas of. Unlike Metadata, DescribeLogDirs also has the topics that ACLs hide.
+async fn stored_topics(session: &mut Session, brokers: &[i32]) -> Result<BTreeSet<String>, ClientError> {
+    let mut names = BTreeSet::new();
+    for id in brokers {
+        let (broker, request) = (session.broker(*id).await?, DescribeLogDirsRequest { topics: None });
+        let answer: DescribeLogDirsResponse = broker.call(api::DESCRIBE_LOG_DIRS, &request).await?;
+        if answer.error_code != 0 {
+            return Err(broker.refused(api::DESCRIBE_LOG_DIRS, "its disks", answer.error_code, None));
+        }
+        let topics = answer.results.iter().flat_map(|dir| &dir.topics);
+        names.extend(topics.filter(|topic| !topic.partitions.is_empty()).map(|topic| topic.name.to_string()));
+    }
+    Ok(names)
 }

@@ -205,7 +205,9 @@ pub(crate) async fn settings(
         for topic in topics {
             topic.min_in_sync = values.get(topic.name.as_str()).copied().flatten().unwrap_or(0);
         }
-        if let Some(result) = answer.results.iter().find(|result| result.error_code != 0) {
+        // A topic may have been deleted since the metadata was read.
+        let harmless = [0, ErrorCode::UnknownTopicOrPartition.code()];
+        if let Some(result) = answer.results.iter().find(|result| !harmless.contains(&result.error_code)) {
             let subject = format!("topic {}", result.resource_name);
             return Err(broker.refused(api::DESCRIBE_CONFIGS, &subject, result.error_code, None));
         }
