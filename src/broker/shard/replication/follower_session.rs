@@ -291,6 +291,7 @@ impl FollowerSession {
             Ok(reply) => reply,
             Err(error) => {
                 (self.window, self.paused_until) = (self.kind.new_window(), Some(arrived + CALL_PAUSE));
+                self.needs_probe = self.kind == SessionKind::CatchUp;
                 return Some(Received { error: Some(error), released: self.end(), ..Received::default() });
             }
         };

@@ -205,6 +205,9 @@ impl Examiner {
             if !entry.is_active() {
                 (record.settled_at, record.disk_wait) = (now + SETTLING, Duration::ZERO);
             }
+            if record.stuck.keys().any(|fetch| state.is_active(fetch.leader)) {
+                record.blocked_at = Some(now);
+            }
         }
         let ends = self.records.iter().flat_map(|(id, it)| it.stuck.keys().map(|fetch| [*id, fetch.leader]));
         let ends: Vec<NodeId> =

@@ -116,6 +116,10 @@ fn a_demoted_broker_is_the_second_copy_as_soon_as_it_can_follow() {
     assert_eq!((it.demotions()[0], it.isr_sizes()[0]), (Some(DemotionReason::Disk), 2));
     it.live_with(&[1, 2], 2, first_disk_hangs);
     assert_eq!(it.isr_sizes()[0], 1, "the disk hangs again");
+    it.live_with(&[1, 2], 7, |_| disk(0));
+    assert!(it.lets_first_broker_join());
+    it.live_with(&[1, 2], 2, |id| stuck(&[(1, 2)], id));
+    assert_eq!(it.isr_sizes()[0], 1, "its fetches are stuck");
 }
 
 #[test]
