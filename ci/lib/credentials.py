@@ -40,9 +40,9 @@ class Authority:
         file.write_bytes((self.folder / f"{name}.key").read_bytes() + certificate)
         return file
 
-    def issue_aged(self, name, days_past, days_left):
+    def issue_aged(self, name, days_past, days_left, *hosts):
         """Like `issue`, for a certificate that began in the past. Only `openssl ca` can date one back."""
-        folder, file = self.folder, self.issue(name)
+        folder, file = self.folder, self.issue(name, *hosts)
         (folder / "issued.txt").touch()
         (folder / "ca.conf").write_text(
             f"[ca]\ndefault_ca = own\n[own]\ndatabase = {folder}/issued.txt\nnew_certs_dir = {folder}\nrand_serial = yes\n"
