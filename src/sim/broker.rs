@@ -175,7 +175,10 @@ impl SimNode {
         });
         exec.spawn(group, async move {
             for shard in shards.iter().rev() {
-                shard.start().await.expect("the metadata can be read");
+                if let Err(why) = shard.start().await {
+                    // The fault that has made the disk fail ends the process in a moment.
+                    return assert!(node.disk.has_fault(), "the start has failed on a sound disk: {why}");
+                }
             }
             for shard in &shards {
                 shard.ready().await;
