@@ -11,6 +11,8 @@ use std::sync::LazyLock;
 pub struct PartitionHistory {
     /// All values that were sent, as (producer, number). Each producer's numbers increase.
     sent: BTreeSet<(u32, u64)>,
+    /// Values whose producer has given up on their response, and has gone on over another connection.
+    abandoned: BTreeSet<(u32, u64)>,
     acknowledged: BTreeMap<Offset, (u32, u64)>,
     seen: BTreeMap<Offset, (u32, u64)>,
     /// Records below `deletion_requested` may be deleted. Records below `deleted` are deleted.
@@ -49,6 +51,11 @@ impl PartitionHistory {
     /// Records a value that is about to be sent.
     pub fn note_sent(&mut self, producer: u32, number: u64) {
         assert!(self.sent.insert((producer, number)), "values are sent once");
+    }
+
+    /// Records a value that may still arrive, even after later values of its producer.
+    pub fn note_abandoned(&mut self, producer: u32, number: u64) {
+        self.abandoned.insert((producer, number));
     }
 
     /// Forgets what was acknowledged and read, after a fault that may lose records.
@@ -159,7 +166,12 @@ impl PartitionHistory {
             assert_eq!(self.seen.get(offset), Some(record), "acknowledged at {offset}, but not there");
         }
         let mut last: BTreeMap<u32, u64> = BTreeMap::new();
-        for (offset, (producer, number)) in &self.seen {
+        let mut late = BTreeSet::new();
+        for (offset, record @ (producer, number)) in &self.seen {
+            if self.abandoned.contains(record) {
+                assert!(late.insert(record), "producer {producer}: {number} is at {offset} a second time");
+                continue;
+            }
             let before = last.insert(*producer, *number);
             assert!(
                 before.is_none_or(|before| before < *number),

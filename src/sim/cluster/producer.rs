@@ -169,6 +169,9 @@ impl Producer {
             let answer = client.answer::<ProduceResponse>(PRODUCE).await;
             let Some(answer) = answer else {
                 in_order = false;
+                if !self.idempotent {
+                    self.abandon();
+                }
                 break;
             };
             // When a batch must be sent again, all later batches are sent again too.
@@ -179,6 +182,15 @@ impl Producer {
             self.unanswered.clear();
         }
         in_order
+    }
+
+    /// A request that has timed out may wait in the network. Only sequence numbers would keep it from arriving late.
+    fn abandon(&self) {
+        let mut histories = self.cluster.histories.borrow_mut();
+        let history = histories.get_mut(&self.place).expect("every partition has a history");
+        for number in self.unanswered.iter().flat_map(|batch| batch.first..batch.first + batch.count) {
+            history.note_abandoned(self.id, number);
+        }
     }
 
     /// Processes the response to the oldest batch.
