@@ -96,11 +96,17 @@ groups:
       - alert: RinglogShareGroupBehind
         expr: >-
           max by (cluster, group, topic) (ringlog_share_oldest_seconds
-          and ringlog_share_lag_records > 5 and ringlog_share_delayed_records == 0) > 300
+          and ringlog_share_lag_records > 5 and ringlog_share_delayed_records == 0 and ringlog_share_paused == 0) > 300
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "The share group {{ $labels.group }} is {{ $value | humanizeDuration }} behind in {{ $labels.topic }}."
+      - alert: RinglogShareRecordsAtRisk
+        expr: max by (cluster, group, topic) (ringlog_share_retention_used_ratio) >= 0.75
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Retention will soon delete records of {{ $labels.topic }} that the share group {{ $labels.group }} hasn't finished."
       - alert: RinglogShareRecordsDropped
         expr: >-
           sum by (cluster, group, topic)

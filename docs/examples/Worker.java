@@ -38,9 +38,9 @@ public class Worker {
             "bootstrap.servers", args[0],
             "group.id", args[2],
             "share.acknowledgement.mode", "explicit",
-            // The jobs of one poll must be done before their locks run out.
+            // Further jobs would wait for the first, while their locks run and other workers are idle. Raise it for quick jobs.
             "share.acquire.mode", "record_limit",
-            "max.poll.records", 10);
+            "max.poll.records", 1);
         try (var consumer = new KafkaShareConsumer<>(settings, new StringDeserializer(), new StringDeserializer())) {
             consumer.subscribe(List.of(args[1]));
             while (true) {

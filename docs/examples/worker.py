@@ -33,8 +33,8 @@ def main(broker, topic, group):
         "bootstrap.servers": broker,
         "group.id": group,
         "share.acknowledgement.mode": "explicit",
-        # The jobs of one poll must be done before their locks run out.
-        "max.poll.records": 10,
+        # Further jobs would wait for the first, while their locks run and other workers are idle. Raise it for quick jobs.
+        "max.poll.records": 1,
     }
     with ShareConsumer(settings) as consumer:
         consumer.subscribe([topic])

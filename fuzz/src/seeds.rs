@@ -38,8 +38,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-const PROFILE: NodeProfile =
-    NodeProfile { versions: VersionRange::THIS_BUILD, history: Some(HistoryId([3; 16])) };
+const PROFILE: NodeProfile = NodeProfile {
+    versions: VersionRange::THIS_BUILD,
+    history: Some(HistoryId([3; 16])),
+    has_share_coordinator: true,
+};
 
 const CODECS: [Codec; 5] = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
 
@@ -154,6 +157,7 @@ fn peer_frames() -> Vec<Vec<u8>> {
         PeerRequest::FetchMetadata { broker: NodeId(2), from: 4, wait_ms: 1000 },
         PeerRequest::Fetch(fetch),
         PeerRequest::Share(super::share::calls()),
+        PeerRequest::Recall(vec![("g".into(), ringlog_share::MemberKey(1))]),
         PeerRequest::OperatorQuery(Query::Partitions { after: Some(topic) }),
     ];
     let proposals = commands().into_iter().map(|command| PeerRequest::Propose { commands: vec![command] });
@@ -164,6 +168,7 @@ fn peer_frames() -> Vec<Vec<u8>> {
         PeerReply::Propose(Ok(ProposeReply { outcomes: outcomes(), index: 4 })),
         PeerReply::FetchMetadata(Ok(followed)),
         PeerReply::Share(super::share::replies()),
+        PeerReply::Recall,
         PeerReply::OperatorQuery(vec![Answer::Activity(Box::default()).encode()]),
         PeerReply::Heartbeat(Err(NotController { leader: Some(NodeId(3)) })),
         PeerReply::Fetch(ReplicaFetchReply {

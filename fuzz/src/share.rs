@@ -1,12 +1,14 @@
 //! The fuzz target for what share groups store, and the seeds for their calls between brokers.
 
 use bytes::Bytes;
-use ringlog_base::{Call, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{Call, LeaderEpoch, Now, PartitionIndex, TopicId, TopicPartition};
 use ringlog_share::call::{
-    Chunk, GroupAction, Heartbeat, LoadedState, ShareGroupReply, ShareReply, ShareRequest, StateEpoch,
-    StateOp, StateWrite,
+    Chunk, GroupAction, Heartbeat, LoadedState, Refresh, ShareGroupReply, ShareReply, ShareRequest,
+    StateEpoch, StateOp, StateWrite,
 };
-use ringlog_share::{GroupContext, ShareGroup, SharePartition, ShareRecord, ShareSettings, StateRecord};
+use ringlog_share::{
+    GroupContext, LogEpochs, STATE_TOPIC, ShareGroup, SharePartition, ShareRecord, ShareSettings, StateRecord,
+};
 use ringlog_wire::Reader;
 use ringlog_wire::generated::ShareGroupHeartbeatRequest;
 use std::sync::LazyLock;
@@ -25,7 +27,8 @@ fn step(group: &mut ShareGroup, action: &GroupAction) -> (ShareGroupReply, Vec<S
     let mut context = GroupContext {
         now_ms: 0,
         log_end: EPOCH.0,
-        topic: &|_| Some((PARTITION.topic, 1)),
+        topic: &|name| (name != STATE_TOPIC).then_some((PARTITION.topic, 1)),
+        leader: &|_| ringlog_base::NodeId(1),
         has_room: &|_| true,
         record_bytes_max: usize::MAX,
         records: Vec::new(),
@@ -54,20 +57,24 @@ pub fn share_state(mut data: &[u8]) {
         let (ShareGroupReply::State(ShareReply::Loaded(state)), _) = step(&mut group, &load) else {
             panic!("a listed state can be loaded")
         };
-        let Ok(mut partition) = SharePartition::load(0, SETTINGS.clone(), &state, 0) else { continue };
+        let load =
+            |state| SharePartition::load(Now::default(), SETTINGS.clone(), state, 0, LogEpochs::default());
+        let Ok((mut partition, _)) = load(&state) else { continue };
         partition.tick(u64::MAX / 2);
-        if let Some(write) = partition.begin_write() {
+        if let Some(write) = partition.begin_write(Now::default()) {
             let written = LoadedState { epoch: write.epoch, end: write.end, chunks: write.chunks };
-            SharePartition::load(0, SETTINGS.clone(), &written, 0)
+            SharePartition::load(Now::default(), SETTINGS.clone(), &written, 0, LogEpochs::default())
                 .expect("what a leader writes can be loaded");
         }
     }
 }
 
-/// Records that wait, are held, are out of deliveries, and are rejected.
+/// Records that wait, are held, are out of deliveries, and are rejected; with due times and notes.
 fn chunks() -> Vec<Chunk> {
     let runs = [&[0, 2, 0, 1][..], &[1, 1, 1, 0], &[5; 8], &[0, 3, 2, 5], &[9, 1, 3, 1]].concat();
-    vec![(0, runs.clone().into()), (2, runs.into())]
+    let (times, notes) =
+        ([&[0, 0, 0, 0, 0, 0, 9, 0][..], &[0, 2, 7]].concat(), [&[1, 1][..], &[0; 12]].concat());
+    vec![(-1, times.into()), (0, runs.clone().into()), (2, runs.into()), (i64::MAX, notes.into())]
 }
 
 fn write() -> StateOp {
@@ -104,8 +111,13 @@ pub fn seed() -> Vec<u8> {
 #[must_use]
 pub fn calls() -> Vec<Call<ShareRequest>> {
     let state = |op| ShareRequest::State { group: "g".into(), partition: PARTITION, op };
-    let refresh =
-        ShareRequest::Refresh { group: "g".into(), epoch: EPOCH, is_started: true, has_members: true };
+    let refresh = ShareRequest::Refresh(Refresh {
+        group: "g".into(),
+        generation: EPOCH,
+        is_started: true,
+        has_members: true,
+        listed: 1,
+    });
     let ops =
         [state(StateOp::Load(LeaderEpoch(1))), state(write()), refresh, ShareRequest::Append("batch".into())];
     ops.map(|op| Call { partition: PARTITION, op }).into()

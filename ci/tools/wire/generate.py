@@ -244,11 +244,18 @@ class Field:
 # Ringlog's own tagged fields, by the structure that gets them. Their tag is far above Apache Kafka's, which skips them.
 OWN_TAG = {"versions": "0+", "taggedVersions": "0+", "tag": 10000}
 OWN_FIELDS = {
-    "DescribeShareGroupOffsetsRequest": [{"name": "IncludeDetails", "type": "bool", **OWN_TAG}],
+    "DescribeShareGroupOffsetsRequest": [{"name": "IncludeDetails", "type": "bool", **OWN_TAG},
+                                         {"name": "ListedRecords", "type": "int32", **OWN_TAG, "tag": 10001}],
     "DescribeShareGroupOffsetsResponsePartition": [{"name": "Details", "type": "ShareDetails", **OWN_TAG, "fields": [
         *({"name": name, "type": "int64", "versions": "0+", "default": "-1"}
           for name in ("Locks", "Delayed", "Blocked", "OldestAgeMs", "Redeliveries", "DeadLetters")),
         {"name": "Problem", "type": "string", "versions": "0+"},
+        {"name": "Records", "type": "[]ListedRecord", **OWN_TAG, "fields": [
+            {"name": "State", "type": "int8", "versions": "0+"},
+            {"name": "Deliveries", "type": "int16", "versions": "0+"},
+            *({"name": name, "type": "int64", "versions": "0+", "default": "-1"}
+              for name in ("Offset", "Member", "RemainingMs", "Predecessor")),
+        ]},
     ]}],
 }
 

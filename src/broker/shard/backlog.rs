@@ -61,7 +61,9 @@ fn may_wait(message: &ShardMessage) -> bool {
         | ShardMessage::InterBroker(_)
         | ShardMessage::Shares(_)
         | ShardMessage::Partitions(ToPartitions::Calls(_) | ToPartitions::Verified { .. })
-        | ShardMessage::Coordinators(ToCoordinators::GroupCalls(_) | ToCoordinators::TxnCalls(_))
+        | ShardMessage::Coordinators(
+            ToCoordinators::GroupCalls(_) | ToCoordinators::TxnCalls(_) | ToCoordinators::ShareCalls(_),
+        )
         | ShardMessage::Drained(_) => true,
         _ => false,
     }

@@ -20,7 +20,7 @@ use ringlog_base::memory::Pools;
 use ringlog_conf::BrokerConf;
 use ringlog_io::{TimeSlice, World};
 use ringlog_metrics::ShardTables;
-use ringlog_metrics::layout::ShareStatus;
+use ringlog_metrics::shares::ShareStatus;
 use ringlog_security::peers::PeerSecrets;
 use ringlog_security::sasl::TokenVerifier;
 use ringlog_storage::SharedDisk;

@@ -6,7 +6,7 @@ use futures_lite::future::BoxedLocal;
 use ringlog_base::{
     ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicPartition, TransactionGuard,
 };
-use ringlog_share::{BatchSpan, LogBounds};
+use ringlog_share::{BatchSpan, LogBounds, LogEpochs};
 use ringlog_storage::Batches;
 use std::ops::Range;
 use std::rc::Rc;
@@ -90,6 +90,12 @@ pub(super) trait ShareLog {
     /// The leader epoch and the offsets of a partition. `None` unless this broker leads it and serves its clients. From
     /// now on, `ToShares::Advanced` reports its new high watermarks.
     fn watch(&self, key: TopicPartition) -> Option<(LeaderEpoch, LogBounds)>;
+
+    /// The epochs and the end of a log. `None` unless this broker leads it in this epoch.
+    fn epochs(&self, key: TopicPartition, epoch: LeaderEpoch) -> Option<LogEpochs>;
+
+    /// The size of a log.
+    fn bytes(&self, key: TopicPartition) -> u64;
 
     /// Reads up to `bytes` of the batches with some offsets, but at least one batch, unless that batch exceeds
     /// `first_batch_bytes_max`.

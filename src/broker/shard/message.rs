@@ -2,17 +2,13 @@
 //!
 //! Record bytes in a message are shared, never copied.
 
-use crate::outbox::Outbox;
 use bytes::Bytes;
-use ringlog_api::Fetched;
-use ringlog_base::memory::Holder;
+use ringlog_api::ShareFetched;
 use ringlog_base::{
     BrokerEpoch, Call, ErrorCode, LeaderEpoch, NodeId, Offset, Origin, PartitionEpoch, ProducerId, ReplyTo,
     ShardId, TopicId, TopicPartition,
 };
-use ringlog_cluster::{
-    Command, CommandOutcome, HistoryId, MetadataRecord, StuckFetch, Withdrawal, owner_shard,
-};
+use ringlog_cluster::{Command, CommandOutcome, HistoryId, MetadataRecord, StuckFetch, Withdrawal};
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_peer::query::{EncodedAnswer, Query};
 use ringlog_peer::{
@@ -22,15 +18,14 @@ use ringlog_replica::call::{MarkOp, PartitionOp, PartitionReply, ReadOp, ReadRep
 use ringlog_replica::{FetchPosition, IsrProposal, WaitingFetch};
 use ringlog_security::quota::Limit;
 use ringlog_security::sasl::Revocation;
-use ringlog_share::acknowledgement::Acknowledgements;
-use ringlog_share::call::{ShareReply, ShareRequest, StateEpoch};
-use ringlog_share::{Demand, MemberKey, Refusal, SessionRequest};
+use ringlog_share::call::{Refresh, ShareMember, ShareOp, ShareOpReply, ShareReply, ShareRequest, StoreCall};
+use ringlog_share::{Acquired, Demand, MemberKey};
 use ringlog_storage::FlushTimes;
 use ringlog_storage::Replayed;
 use ringlog_txn::MarkerOrder;
 use ringlog_txn::call::{TxnOp, TxnReply, VerifyOp};
 use ringlog_wire::Str;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,6 +74,9 @@ pub enum ToRequests {
     PartitionReplies(Vec<(ReplyTo, PartitionReply, Waited)>),
     GroupReplies(Vec<(ReplyTo, GroupReply)>),
     TxnReplies(Vec<(ReplyTo, TxnReply)>),
+    ShareReplies(Vec<(ReplyTo, ShareOpReply)>),
+    /// End the wait of this connection's ShareFetch, or of its next. Another broker has records for the member.
+    Recall(Origin),
     /// An event for a consumer's pending fetch.
     Fetch {
         set: u64,
@@ -160,6 +158,7 @@ pub enum ToPartitions {
 pub enum ToCoordinators {
     GroupCalls(Calls<GroupOp>),
     TxnCalls(Calls<TxnOp>),
+    ShareCalls(Calls<StoreCall>),
     /// This broker now leads the partition. If the partition holds a coordinator's log, the coordinator starts.
     Led {
         partition: TopicPartition,
@@ -194,73 +193,45 @@ pub enum ToCoordinators {
 /// Messages for `shares`.
 #[derive(Debug)]
 pub enum ToShares {
-    /// Open, continue or close a session that hashes to the receiver. The answer is its partitions, or an error.
-    Session {
-        from: Origin,
-        request: Box<SessionRequest>,
-        connection: Origin,
-    },
+    Calls(Calls<ShareOp>),
     /// To every shard: a connection has ended, and with it the sessions that it has opened.
     Disconnected(Origin),
-    /// Apply acknowledgements. When they are durable, the answer is the partitions where they have failed.
-    Acknowledge {
-        from: Origin,
-        member: ShareMember,
-        partitions: Vec<(TopicPartition, Acknowledgements)>,
+    /// Take back a member's records, because its connection has ended.
+    Release {
+        group: Str,
+        member: MemberKey,
+        partitions: Vec<TopicPartition>,
+    },
+    /// Undo an acquisition, because its fetch has lost its connection.
+    TakeBack {
+        group: Str,
+        member: MemberKey,
+        acquired: Vec<(TopicPartition, Vec<Acquired>)>,
     },
     /// Acquire records. The answer is `ShareAttempted`.
     Acquire {
         from: Origin,
         attempt: Box<ShareAttempt>,
     },
-    /// A member's fetch no longer waits. With `releases`, the member also gives back its records.
-    Leave {
-        member: ShareMember,
-        partitions: Vec<TopicPartition>,
-        releases: bool,
+    /// A member's fetch no longer waits. With `is_served`, it has got records on another shard.
+    StopWaiting {
+        group: Str,
+        member: MemberKey,
+        is_served: bool,
     },
+    /// Other brokers have records for these members of these groups, whose sessions hash to the receiver.
+    Recall(Vec<(Str, MemberKey)>),
     /// Execute `ShareRequest::Refresh`. The answer is a list of one `ShareReply`.
     Refresh {
         from: Origin,
         partition: TopicPartition,
-        group: Str,
-        epoch: StateEpoch,
-        is_started: bool,
-        has_members: bool,
+        refresh: Refresh,
     },
     /// The high watermarks of these partitions have moved.
     Advanced(Vec<TopicPartition>),
     /// This broker doesn't lead the partitions any more, or their log failed.
     Resigned(Vec<TopicPartition>),
     SettingsChanged,
-}
-
-/// A member of a share group.
-#[derive(Clone, Debug)]
-pub struct ShareMember {
-    pub group: Str,
-    pub key: MemberKey,
-    /// The user that the memory of the group's share partitions is billed to.
-    pub user: Option<Holder>,
-}
-
-impl ShareMember {
-    /// Sends `ToShares::Leave` to the owners of some partitions.
-    pub(crate) fn leave(
-        &self,
-        partitions: Vec<TopicPartition>,
-        releases: bool,
-        shards: u16,
-        out: &mut Outbox,
-    ) {
-        let mut by_owner: BTreeMap<ShardId, Vec<TopicPartition>> = BTreeMap::new();
-        partitions
-            .into_iter()
-            .for_each(|key| by_owner.entry(owner_shard(key, shards)).or_default().push(key));
-        for (shard, partitions) in by_owner {
-            out.send(shard, ToShares::Leave { member: self.clone(), partitions, releases });
-        }
-    }
 }
 
 /// One attempt of a ShareFetch on one shard.
@@ -281,9 +252,8 @@ pub struct ShareAttempt {
 pub struct ShareAttempted {
     /// What is left of the demand.
     pub demand: Demand,
-    /// The partitions that have records or an error.
-    pub fetched: Vec<(TopicPartition, Result<Fetched, Refusal>)>,
-    /// Whether the member waits in a partition, and so has to leave it.
+    pub fetched: ShareFetched,
+    /// Whether the member waits on the shard, which so has to be told when the fetch ends.
     pub is_waiting: bool,
     /// The size of the batch with which the response must begin, if the fetch has no memory for it. Otherwise 0.
     pub unread_batch_bytes: usize,
@@ -472,8 +442,7 @@ answers!(
     Group(Box<GroupReply>),
     Partition(Box<PartitionReply>),
     ShareReplies(Vec<ShareReply>),
-    ShareSession(Result<Vec<TopicPartition>, ErrorCode>),
-    ShareRefusals(Vec<(TopicPartition, Refusal)>),
+    Stored(Box<ShareReply>),
     ShareAttempted(Box<ShareAttempted>)
 );
 

@@ -241,7 +241,11 @@ impl<B: BrokerRuntime> NodeContext<B> {
 
     /// The profile that this node sends to other nodes in the connection handshake.
     pub(super) fn profile(&self) -> NodeProfile {
-        NodeProfile { versions: VersionRange::THIS_BUILD, history: self.history() }
+        NodeProfile {
+            versions: VersionRange::THIS_BUILD,
+            history: self.history(),
+            has_share_coordinator: true,
+        }
     }
 
     /// The settings of this broker that are in effect.

@@ -5,13 +5,14 @@
 //! the last one has arrived.
 
 use crate::BrokerRuntime;
-use crate::message::{Calls, ShardMessage, TaskAnswer, ToCoordinators, ToPartitions};
+use crate::message::{Calls, ShardMessage, TaskAnswer, ToCoordinators, ToPartitions, ToShares};
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
-use ringlog_base::{Call, ErrorCode, Origin, ReplyTo, ShardId};
+use ringlog_base::{Call, ErrorCode, Origin, ReplyTo, ShardId, TopicPartition};
 use ringlog_cluster::owner_shard;
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_replica::call::{PartitionOp, PartitionReply};
+use ringlog_share::call::{ShareOp, ShareOpReply, ShareReply, StoreCall};
 use ringlog_txn::call::{TxnOp, TxnReply};
 use std::collections::BTreeMap;
 
@@ -47,6 +48,35 @@ impl Operation for TxnOp {
     }
 }
 
+impl Operation for ShareOp {
+    type Reply = ShareOpReply;
+
+    fn message(calls: Calls<Self>) -> ShardMessage {
+        ToShares::Calls(calls).into()
+    }
+}
+
+impl Operation for StoreCall {
+    type Reply = ShareReply;
+
+    fn message(calls: Calls<Self>) -> ShardMessage {
+        ToCoordinators::ShareCalls(calls).into()
+    }
+}
+
+/// Groups items by the shards that own their partitions. The items of a shard keep their order.
+pub(crate) fn by_owner<T>(
+    items: impl IntoIterator<Item = T>,
+    partition: impl Fn(&T) -> TopicPartition,
+    shards: u16,
+) -> BTreeMap<ShardId, Vec<T>> {
+    let mut groups: BTreeMap<ShardId, Vec<T>> = BTreeMap::new();
+    items
+        .into_iter()
+        .for_each(|item| groups.entry(owner_shard(partition(&item), shards)).or_default().push(item));
+    groups
+}
+
 /// The outcome of `PartitionOp::Mark`.
 pub(crate) fn marker_error(reply: &PartitionReply) -> ErrorCode {
     match reply {
@@ -64,10 +94,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
         calls: impl IntoIterator<Item = (u32, Call<O>)>,
         out: &mut Outbox,
     ) -> bool {
-        let mut by_owner: BTreeMap<ShardId, Vec<(u32, Call<O>)>> = BTreeMap::new();
-        for (index, call) in calls {
-            by_owner.entry(owner_shard(call.partition, self.shards())).or_default().push((index, call));
-        }
+        let by_owner = by_owner(calls, |(_, call)| call.partition, self.shards());
         let from = Origin { shard: self.shard_id(), set };
         let seen = self.view().read().applied();
         let here = by_owner.contains_key(&from.shard);
@@ -77,7 +104,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
         here
     }
 
-    /// Makes one call to a partition or a group coordinator of this broker, and waits for the reply.
+    /// Makes one call to a partition or a coordinator of this broker, and waits for the reply.
     pub(crate) async fn call_here<O: Operation>(&self, call: Call<O>) -> O::Reply
     where
         Box<O::Reply>: TryFrom<TaskAnswer, Error = TaskAnswer>,

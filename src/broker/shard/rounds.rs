@@ -2,14 +2,13 @@
 //! there may be more records.
 
 use super::message::{FetchEvent, ReadBudget, ToPartitions};
+use super::operation::by_owner;
 use super::outbox::Outbox;
 use bytes::Bytes;
+use ringlog_base::TopicPartition;
 use ringlog_base::limits::READ_BYTES_MAX;
-use ringlog_base::{ShardId, TopicPartition};
-use ringlog_cluster::owner_shard;
 use ringlog_replica::call::{ReadOp, ReadReply};
 use ringlog_replica::{Awaited, WaitingFetch};
-use std::collections::BTreeMap;
 
 /// Tracks the read attempts (rounds) of one fetch.
 pub(super) struct FetchRounds {
@@ -64,10 +63,8 @@ impl FetchRounds {
 
     /// Begins a round. If there is nothing to read, it is complete at once.
     pub(super) fn begin(&mut self, mut budget: ReadBudget, out: &mut Outbox) {
-        let mut by_owner: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
-        for (index, (key, op)) in (0u32..).zip(&self.reads) {
-            by_owner.entry(owner_shard(*key, self.shards)).or_default().push((index, *key, *op));
-        }
+        let reads = (0u32..).zip(&self.reads).map(|(index, (key, op))| (index, *key, *op));
+        let by_owner = by_owner(reads, |(_, key, _)| *key, self.shards);
         self.round += 1;
         self.woken = false;
         self.missing = by_owner.len();
@@ -126,10 +123,7 @@ pub(super) fn unwatch(
     partitions: impl Iterator<Item = (TopicPartition, usize)>,
     out: &mut Outbox,
 ) {
-    let mut by_owner: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
-    partitions
-        .for_each(|partition| by_owner.entry(owner_shard(partition.0, shards)).or_default().push(partition));
-    for (shard, partitions) in by_owner {
+    for (shard, partitions) in by_owner(partitions, |(key, _)| *key, shards) {
         out.send(shard, ToPartitions::Unwatch { fetch, partitions });
     }
 }

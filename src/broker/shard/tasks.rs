@@ -1,16 +1,17 @@
 //! Requests of tasks to other parts, to other shards and, through `peers`, to other nodes.
 
-use super::message::{PeerError, PeerLane, ShardMessage, TaskAnswer, ToMetadata, ToPeers};
+use super::message::{PeerError, PeerLane, ShardMessage, TaskAnswer, ToInterBroker, ToMetadata, ToPeers};
 use super::node::NodeContext;
 use super::operation::TASK_SETS_FROM;
 use super::{BrokerRuntime, FIRST_SHARD};
 use ringlog_base::job::{Job, RunningJob};
 use ringlog_base::memory::{PoolKind, WorkMemory};
 use ringlog_base::notify::OneShot;
-use ringlog_base::{NodeId, Origin, ShardId};
+use ringlog_base::{Call, NodeId, Origin, ShardId};
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_io::{World, resize_work_memory};
 use ringlog_peer::{PeerReply, PeerRequest};
+use ringlog_share::call::{ShareReply, ShareRequest};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
@@ -102,6 +103,14 @@ impl<B: BrokerRuntime> NodeContext<B> {
                 return job;
             }
         }
+    }
+
+    /// Makes calls about share groups at the leaders of their partitions, on any broker. The replies are in order.
+    pub(super) async fn call_leaders(&self, calls: Vec<Call<ShareRequest>>) -> Vec<ShareReply> {
+        if calls.is_empty() {
+            return Vec::new();
+        }
+        self.ask(self.shard_id(), |from| ToInterBroker::Share { from, calls, is_forwarded: false }).await
     }
 
     /// Sends a request to another node and waits for the reply.

@@ -65,6 +65,8 @@ pub enum PoolKind {
     LargeBatches,
     Replication,
     Groups,
+    Queues,
+    SplitBatches,
     Transactions,
     Producers,
     FetchSessions,
@@ -75,7 +77,7 @@ pub enum PoolKind {
 
 impl PoolKind {
     /// All kinds, in the order of their declaration, with their names in metrics and logs.
-    pub const ALL: [(PoolKind, &'static str); 13] = [
+    pub const ALL: [(PoolKind, &'static str); 15] = [
         (PoolKind::Cache, "cache"),
         (PoolKind::Appends, "appends"),
         (PoolKind::Requests, "requests"),
@@ -83,6 +85,8 @@ impl PoolKind {
         (PoolKind::LargeBatches, "large_batches"),
         (PoolKind::Replication, "replication"),
         (PoolKind::Groups, "groups"),
+        (PoolKind::Queues, "queues"),
+        (PoolKind::SplitBatches, "split_batches"),
         (PoolKind::Transactions, "transactions"),
         (PoolKind::Producers, "producers"),
         (PoolKind::FetchSessions, "fetch_sessions"),

@@ -18,7 +18,7 @@ use Source::{Broker, Fixed};
 
 #[derive(Clone, Copy)]
 enum Kind {
-    /// A number between two bounds, which are Apache Kafka's. The broker's own value is always allowed.
+    /// A number between two bounds. The broker's own value is always allowed.
     Int(Source, Source),
     Bool,
     OneOf(&'static [&'static str]),
@@ -36,6 +36,7 @@ struct GroupConfigKey {
 
 const SESSION: &str = "consumer.session.timeout.ms";
 const HEARTBEAT: &str = "consumer.heartbeat.interval.ms";
+pub const PAUSED: &str = "share.paused";
 const SESSIONS: Kind = Kind::Int(Fixed("45000"), Fixed("60000"));
 const HEARTBEATS: Kind = Kind::Int(Fixed("5000"), Fixed("15000"));
 
@@ -54,6 +55,7 @@ const GROUP_KEYS: &[GroupConfigKey] = &[
     GroupConfigKey { name: "share.isolation.level", default: Fixed("read_uncommitted"), kind: Kind::OneOf(&["read_committed", "read_uncommitted"]), doc: "read_committed: records of open and aborted transactions aren't delivered." },
     GroupConfigKey { name: "share.order", default: Fixed("none"), kind: Kind::OneOf(&["none", "key"]), doc: "key: a record is delivered only when all earlier records with its key are finished." },
     GroupConfigKey { name: "share.partition.max.record.locks", default: Broker("group.share.partition.max.record.locks"), kind: Kind::Int(Fixed("100"), Broker("group.share.max.partition.max.record.locks")), doc: "The most records of one partition that members hold at a time." },
+    GroupConfigKey { name: PAUSED, default: Fixed("false"), kind: Kind::Bool, doc: "Whether members get no further records. They can still acknowledge those that they hold, and the group doesn't expire." },
     GroupConfigKey { name: "share.record.lock.duration.ms", default: Broker("group.share.record.lock.duration.ms"), kind: Kind::Int(Broker("group.share.min.record.lock.duration.ms"), Broker("group.share.max.record.lock.duration.ms")), doc: "Time that a member has to acknowledge a record, before another member may get it." },
     GroupConfigKey { name: "share.renew.acknowledge.enable", default: Fixed("true"), kind: Kind::Bool, doc: "Whether members may renew their locks." },
     GroupConfigKey { name: "share.retry.backoff.ms", default: Fixed("0"), kind: Kind::Int(Fixed("0"), Fixed("3600000")), doc: "Pause before a released record is delivered again. It doubles with each delivery, up to an hour." },
@@ -131,6 +133,7 @@ pub(super) fn value<'a>(
 pub struct GroupOverrides {
     pub session_ms: Option<u64>,
     pub heartbeat_ms: Option<i32>,
+    pub is_paused: bool,
 }
 
 impl GroupOverrides {
@@ -140,6 +143,7 @@ impl GroupOverrides {
         GroupOverrides {
             session_ms: configs.get(SESSION).and_then(|text| text.parse().ok()),
             heartbeat_ms: configs.get(HEARTBEAT).and_then(|text| text.parse().ok()),
+            is_paused: configs.get(PAUSED).is_some_and(|text| text.trim().eq_ignore_ascii_case("true")),
         }
     }
 }

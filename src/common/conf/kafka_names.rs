@@ -130,7 +130,7 @@ const NAMES: &[(&str, Counterpart)] = &[
     ("sasl.", Unneeded(NO_PEER_LISTENER)),
     ("security.inter.broker.protocol", Unneeded(NO_PEER_LISTENER)),
     ("security.providers", Missing(JAVA)),
-    ("share.", Unneeded("group coordinators store the state of share groups, in __consumer_offsets")),
+    ("share.", Unneeded("__share_group_state is made with the settings offsets.topic.*")),
     ("socket.connection.setup.", Unneeded(NO_PEER_LISTENER)),
     ("socket.", Unneeded("the kernel sizes the buffers and queues of sockets")),
     ("ssl.allow.", Unneeded("certificates may change")),

@@ -50,6 +50,10 @@ pub struct MemorySettings {
     /// The size of each of the three parts of replication memory (see `REPLICATION_PARTS`).
     pub replication_part_bytes: usize,
     group_bytes: usize,
+    /// The unfinished records of share groups, and what their leaders have read ahead.
+    queue_bytes: usize,
+    /// Batches that are cut into parts for the members of share groups.
+    split_batch_bytes: usize,
     transaction_bytes: usize,
     producer_bytes: usize,
     pub fetch_session_bytes: usize,
@@ -84,6 +88,8 @@ impl MemorySettings {
             response_bytes: buffers(10),
             replication_part_bytes: if demands.has_peers { buffers(3) } else { 0 },
             group_bytes,
+            queue_bytes: share(2).max(share(5).clamp(4 * MIB, 64 * MIB)),
+            split_batch_bytes: share(1).max(share(3).clamp(4 * MIB, 32 * MIB)),
             transaction_bytes,
             producer_bytes,
             common_bytes: states.iter().sum::<usize>() - group_bytes - transaction_bytes - producer_bytes,
@@ -109,6 +115,8 @@ impl MemorySettings {
             PoolKind::Responses => self.response_bytes,
             PoolKind::Replication => REPLICATION_PARTS * self.replication_part_bytes,
             PoolKind::Groups => self.group_bytes,
+            PoolKind::Queues => self.queue_bytes,
+            PoolKind::SplitBatches => self.split_batch_bytes,
             PoolKind::Transactions => self.transaction_bytes,
             PoolKind::Producers => self.producer_bytes,
             PoolKind::FetchSessions => self.fetch_session_bytes,
@@ -145,8 +153,8 @@ mod tests {
 
     #[test]
     fn the_pools_add_up_to_the_total() {
-        for (has_tls, least) in [(false, 1600), (true, 1920)] {
-            for total_bytes in [least, 2048, 8192, 1 << 20].map(|mib| mib * MIB) {
+        for (has_tls, least) in [(false, 2560), (true, 2560)] {
+            for total_bytes in [least, 4096, 8192, 1 << 20].map(|mib| mib * MIB) {
                 let memory = MemorySettings::divide(MemoryDemands { total_bytes, has_tls, ..CLUSTER });
                 assert_eq!(memory.sum_of_limits(), total_bytes, "{memory:?}");
             }

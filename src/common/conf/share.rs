@@ -60,6 +60,7 @@ pub struct ShareSettings {
     pub reset: OffsetReset,
     pub read_committed: bool,
     pub may_renew: bool,
+    pub is_paused: bool,
     /// `share.order=key`.
     pub is_ordered: bool,
     /// `share.delay=header`.
@@ -89,6 +90,7 @@ impl ShareSettings {
             reset: OffsetReset::parse(text("share.auto.offset.reset")).unwrap_or(OffsetReset::Latest),
             read_committed: text("share.isolation.level") == "read_committed",
             may_renew: flag("share.renew.acknowledge.enable"),
+            is_paused: flag(group::PAUSED),
             is_ordered: text("share.order") == "key",
             has_delays: text("share.delay") == "header",
             backoff_ms: number("share.retry.backoff.ms"),

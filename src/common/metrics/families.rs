@@ -43,6 +43,10 @@ families! {
         "Records that a share group hasn't finished, and that the log still has.";
     Gauge SHARE_OLDEST = "share_oldest_seconds",
         "Age of the oldest unfinished record, by its timestamp.";
+    Gauge SHARE_RETENTION = "share_retention_used_ratio",
+        "How much of retention.ms or retention.bytes the oldest unfinished record has used up.";
+    Gauge SHARE_PAUSED = "share_paused",
+        "1 if the group is paused.";
     Gauge SHARE_LOCKS = "share_locked_records",
         "Records that members hold.";
     Gauge SHARE_DELAYED = "share_delayed_records",

@@ -32,6 +32,7 @@ mod process;
 pub mod recent_lines;
 mod runtime;
 mod shard;
+pub mod shares;
 mod stages;
 mod table;
 mod text;

@@ -35,7 +35,7 @@ pub use fetch_session::FetchSessions;
 pub use k36_sasl_authenticate::plan_bare_message;
 pub use plan::{FetchContinuation, FetchPlan, Plan, PlanContinuation, Response};
 pub use registry::{API_TABLE, Api, Urgency, api_name, is_served, plan, urgency};
-pub use share::{Fetched, ShareFetchLimits, ShareOutcome, SharePlan};
+pub use share::{Fetched, ShareFetchPlan, ShareFetched};
 pub use steps::ResponseRoom;
 
 use ringlog_base::{ErrorCode, PartitionIndex, TopicId, TopicPartition};

@@ -1,16 +1,15 @@
 //! The steps that a request asks its shard to perform, up to the response.
 
-use super::{Context, ShareOutcome, SharePlan};
+use super::{Context, ShareFetchPlan, ShareFetched};
 use bytes::{Bytes, BytesMut};
 use ringlog_base::job::{Job, RunningJob};
-use ringlog_base::{Call, ErrorCode, TopicPartition};
+use ringlog_base::{Call, TopicPartition};
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_group::call::{GroupCall, GroupReply};
 use ringlog_replica::call::{PartitionCall, PartitionReply, ReadOp, ReadReply};
 use ringlog_security::delegation::TokenKeys;
 use ringlog_security::sasl::{Handshake, SaslOutcome};
-use ringlog_share::SessionRequest;
-use ringlog_share::call::{ShareReply, ShareRequest};
+use ringlog_share::call::{ShareOp, ShareOpReply};
 use ringlog_txn::call::{TxnCall, TxnReply, VerifyOp};
 use ringlog_wire::Str;
 
@@ -70,6 +69,8 @@ pub enum Plan {
     Groups(Vec<GroupCall>, PlanContinuation<Vec<GroupReply>>),
     /// Call transaction coordinators, on whichever shards they live. Replies are in the order of the calls.
     Txns(Vec<TxnCall>, PlanContinuation<Vec<TxnReply>>),
+    /// Call share sessions and share partitions. Replies are in the order of the calls.
+    Shares(Vec<Call<ShareOp>>, PlanContinuation<Vec<ShareOpReply>>),
     /// Ask transaction coordinators about partitions, on whichever brokers they live. Replies are in the order of the
     /// calls.
     Verify(Vec<Call<VerifyOp>>, PlanContinuation<Vec<TxnReply>>),
@@ -80,19 +81,8 @@ pub enum Plan {
     Compute(Box<dyn Job>, PlanContinuation<RunningJob>),
     /// Read from partitions, and wait for more data if there is too little.
     Fetch(Box<FetchPlan>),
-    /// Open, continue or close a share session, and continue with its partitions. A session that is refused for lack of
-    /// memory is reported only after `max_wait_ms`.
-    ShareSession {
-        request: Box<SessionRequest>,
-        max_wait_ms: u32,
-        then: PlanContinuation<Result<Vec<TopicPartition>, ErrorCode>>,
-    },
-    /// Acknowledge and acquire records for a member of a share group.
-    Share(Box<SharePlan>, PlanContinuation<ShareOutcome>),
-    /// Wait for so many milliseconds, because other members may be about to join a share group.
-    ShareJoin(u32, PlanContinuation<()>),
-    /// Call the leaders of share partitions, on whichever brokers they live. Replies are in the order of the calls.
-    ShareCalls(Vec<Call<ShareRequest>>, PlanContinuation<Vec<ShareReply>>),
+    /// Acquire records for a member of a share group, and wait if there are none.
+    ShareFetch(Box<ShareFetchPlan>, PlanContinuation<ShareFetched>),
     /// Start SASL authentication of the connection (SaslHandshake).
     ShakeHands { mechanism: Str, then: PlanContinuation<Handshake> },
     /// Process the next SASL message of the connection (SaslAuthenticate).

@@ -3,12 +3,12 @@
 
 use super::{
     Client, Context, FetchSessions, NodeInfo, Plan, ProducerIdBlock, RequestHeader, ResponseRoom,
-    ShareOutcome, SharePlan,
+    ShareFetched,
 };
 use bytes::Bytes;
 use ringlog_base::memory::Pool;
 use ringlog_base::{
-    ErrorCode, LeaderEpoch, NodeId, Offset, Origin, PartitionIndex, ShardId, TopicId, TopicPartition,
+    ErrorCode, LeaderEpoch, NodeId, Offset, PartitionIndex, ShardId, TopicId, TopicPartition,
 };
 use ringlog_cluster::{
     ClusterState, Command, CommandError, CommandOutcome, ConfigEdit, ConfigTarget, CredentialChange,
@@ -27,7 +27,7 @@ use ringlog_security::sasl::{
     ScramMechanism,
 };
 use ringlog_share::ShareSessions;
-use ringlog_share::call::ShareReply;
+use ringlog_share::call::{ShareOp, ShareOpReply, ShareReply, ShareRequest};
 use ringlog_txn::call::{TxnCall, TxnReply};
 use ringlog_wire::generated::SCHEMAS;
 use ringlog_wire::{Decode, Encode, Reader, Str, Writer};
@@ -74,7 +74,7 @@ pub(super) struct Fixture {
     pub(super) overtaking: Vec<Command>,
     share_sessions: ShareSessions,
     /// What requests have asked of share partitions, which have no records here.
-    pub(super) share_plans: Vec<SharePlan>,
+    pub(super) share_steps: Vec<String>,
     /// The partitions whose leaders were told to refresh a share partition. The leaders don't answer.
     pub(super) refreshed: Vec<TopicPartition>,
 }
@@ -130,7 +130,7 @@ impl Fixture {
             held: RefCell::default(),
             overtaking: Vec::new(),
             share_sessions: ShareSessions::new(Pool::unlimited()),
-            share_plans: Vec::new(),
+            share_steps: Vec::new(),
             refreshed: Vec::new(),
         }
     }
@@ -312,7 +312,6 @@ impl Fixture {
                     let replies = calls.iter().map(self.partitions).collect();
                     self.with_context(&header, |context| then(context, replies))
                 }
-                Plan::ShareJoin(_, then) => self.with_context(&header, |context| then(context, ())),
                 Plan::Groups(calls, then) => {
                     let replies = calls.into_iter().map(|call| self.ask_group(call)).collect();
                     self.with_context(&header, |context| then(context, replies))
@@ -351,9 +350,7 @@ impl Fixture {
                     let job = ringlog_base::job::RunningJob::new(job).run_here();
                     self.with_context(&header, |context| then(context, job))
                 }
-                Plan::ShareSession { .. } | Plan::Share(..) | Plan::ShareCalls(..) => {
-                    self.perform_share(&header, plan)
-                }
+                Plan::Shares(..) | Plan::ShareFetch(..) => self.perform_share(&header, plan),
                 Plan::Fetch(plan) => {
                     // The shard's tests cover reading records.
                     let records = self.records.clone();
@@ -372,18 +369,35 @@ impl Fixture {
 
     fn perform_share(&mut self, header: &RequestHeader, plan: Plan) -> Plan {
         match plan {
-            Plan::ShareSession { request, then, .. } => {
-                let session = self.share_sessions.advance(*request, Origin { shard: ShardId(0), set: 1 });
-                self.with_context(header, |context| then(context, session))
-            }
-            Plan::Share(plan, then) => {
-                self.share_plans.push(*plan);
-                self.with_context(header, |context| then(context, ShareOutcome::default()))
-            }
-            Plan::ShareCalls(calls, then) => {
-                self.refreshed.extend(calls.iter().map(|call| call.partition));
-                let replies = vec![ShareReply::Failed(ErrorCode::RequestTimedOut); calls.len()];
+            Plan::Shares(calls, then) => {
+                let mut execute = |ringlog_base::Call { partition, op }| {
+                    let step = match op {
+                        ShareOp::Session(request) => {
+                            return ShareOpReply::Session(self.share_sessions.advance(*request));
+                        }
+                        ShareOp::Forward(op) => {
+                            self.refreshed
+                                .extend(matches!(op, ShareRequest::Refresh(_)).then_some(partition));
+                            let is_store = matches!(op, ShareRequest::Store(_));
+                            let error = if is_store {
+                                ErrorCode::FencedStateEpoch
+                            } else {
+                                ErrorCode::RequestTimedOut
+                            };
+                            return ShareOpReply::Forwarded(ShareReply::Failed(error));
+                        }
+                        ShareOp::Acknowledge(..) => "acknowledge",
+                        ShareOp::Release(_) => "release",
+                    };
+                    self.share_steps.push(step.to_owned());
+                    ShareOpReply::Done
+                };
+                let replies = calls.into_iter().map(&mut execute).collect();
                 self.with_context(header, |context| then(context, replies))
+            }
+            Plan::ShareFetch(plan, then) => {
+                self.share_steps.push(format!("fetch {}", plan.partitions.len()));
+                self.with_context(header, |context| then(context, ShareFetched::new()))
             }
             other => other,
         }

@@ -3,9 +3,8 @@
 use ringlog_metrics::activity::ClusterActivity;
 use ringlog_metrics::condition::{Condition, SILENCE_SETTING};
 use ringlog_metrics::incidents::{Incident, IncidentKind};
-use ringlog_metrics::layout::{
-    Layout, LogPosition, Partition, ReadProgress, ShareStatus, Topic, TransactionalWriter,
-};
+use ringlog_metrics::layout::{Layout, LogPosition, Partition, ReadProgress, Topic, TransactionalWriter};
+use ringlog_metrics::shares::ShareStatus;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What is known about a cluster. Any part may be empty, and then causes no findings.

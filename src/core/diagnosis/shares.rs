@@ -5,7 +5,7 @@ use crate::finding::{Finding, Kind, Level, names, time};
 use crate::groups::{ABANDONED_EFFECT, ABANDONED_MS, SMALL_LAG, STANDING_MS};
 use ringlog_base::escape::shell_word;
 use ringlog_base::plural;
-use ringlog_metrics::layout::ShareStatus;
+use ringlog_metrics::shares::{LetterProblem, ShareStatus};
 
 /// Expired records are reported for this long.
 const EXPIRED_SHOWN_MS: u64 = 600_000;
@@ -36,48 +36,79 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
     for group in facts.shares.chunk_by(|one, other| one.group == other.group) {
         found.extend(dead_letters(group));
-        found.extend(expired(group));
-        found.extend(unreadable(group).or_else(|| full(group)).or_else(|| standing(group)));
+        found.extend(expired(group).or_else(|| near_retention(group)));
+        found.extend(
+            paused(group).or_else(|| unreadable(group)).or_else(|| full(group)).or_else(|| standing(group)),
+        );
     }
     found
 }
 
 fn dead_letters(group: &[ShareStatus]) -> Option<Finding> {
-    let part = Part::of(group, |it| it.dead_letter_problem.is_some())?;
-    let (name, why, word) = (&part.first.group, part.first.dead_letter_problem.as_ref()?, &part.word);
-    let topic = why.strip_prefix("the dead letter topic ").and_then(|rest| rest.split(' ').next());
+    let part = Part::of(group, |it| it.letter_problem.is_some())?;
+    let (name, why, word) = (&part.first.group, part.first.letter_problem.as_ref()?, &part.word);
     let enable = "--set errors.deadletterqueue.group.enable=true";
-    let cure = match topic.map(shell_word) {
-        Some(topic) if why.ends_with("doesn't exist") => {
-            format!("Create it: `ringlog topic create {topic} {enable}`.")
+    let cure = match why {
+        LetterProblem::NoTopic { topic } => {
+            format!("Create it: `ringlog topic create {} {enable}`.", shell_word(topic))
         }
-        Some(topic) if why.contains(" lacks ") => {
-            format!("Allow them: `ringlog topic alter {topic} {enable}`.")
+        LetterProblem::NotEnabled { topic } => {
+            format!("Allow them: `ringlog topic alter {} {enable}`.", shell_word(topic))
         }
-        Some(topic) => format!("Look at that topic's leaders and limits: `ringlog topic describe {topic}`."),
-        None => "Remove that cause.".to_owned(),
+        LetterProblem::Refused { topic, .. } => {
+            format!(
+                "Look at that topic's leaders and limits: `ringlog topic describe {}`.",
+                shell_word(topic)
+            )
+        }
+        LetterProblem::Other { .. } => "Remove that cause.".to_owned(),
     };
     Some(Kind::DeadLetters.warning(
         format!("Share group {name} can't write dead letters: {why}."),
-        format!("Unfinished for that reason: {} of {}. Nothing is lost before retention ends.", part.records(|it| it.dead), part.names),
+        format!("Unfinished for that reason: {} of {}. Nothing is lost before retention ends.", part.records(|it| it.progress.dead), part.names),
         format!("{cure} Or name another topic: `ringlog config alter --group {word} --set errors.deadletterqueue.topic.name=TOPIC`."),
     ))
 }
 
 fn expired(group: &[ShareStatus]) -> Option<Finding> {
     let is_recent = |it: &ShareStatus| {
-        it.expired > SMALL_LAG.unsigned_abs() && it.expired_ago_ms.is_some_and(|ago| ago < EXPIRED_SHOWN_MS)
+        it.counts.expired > SMALL_LAG.unsigned_abs()
+            && it.expired_ago_ms.is_some_and(|ago| ago < EXPIRED_SHOWN_MS)
     };
     let part = Part::of(group, is_recent)?;
     let (ShareStatus { group, topic, .. }, word) = (part.first, &part.word);
     Some(Kind::GroupOverrun.warning(
-        format!("{} of {} were deleted before share group {group} had finished them.", part.records(|it| it.expired), part.names),
+        format!("{} of {} were deleted before share group {group} had finished them.", part.records(|it| it.counts.expired), part.names),
         "Retention or a deletion has removed them. The group goes on with the records that are left.",
         format!(
             "Keep records longer (`ringlog topic alter {topic} --set retention.ms=N`, and retention.bytes), also longer \
              than their delays, and keep the members running. If the group isn't needed any more: `ringlog group delete {word}`."
         ),
     ))
+}
+
+fn near_retention(group: &[ShareStatus]) -> Option<Finding> {
+    let part = Part::of(group, ShareStatus::is_near_retention)?;
+    let (ShareStatus { group, topic, .. }, word) = (part.first, &part.word);
+    let percent = part.all.iter().map(|it| it.retention_percent).max()?;
+    Some(Kind::GroupOverrun.warning(
+        format!("Retention will soon delete records of {} that share group {group} hasn't finished.", part.names),
+        format!("The oldest of them has used up {percent} % of retention.ms or retention.bytes. Unfinished: {}.", part.records(|it| it.progress.lag)),
+        format!(
+            "Keep records longer (`ringlog topic alter {topic} --set retention.ms=N`, and retention.bytes), or let members \
+             finish them. `ringlog group records {word}` shows what they wait for."
+        ),
+    ))
+}
+
+fn paused(group: &[ShareStatus]) -> Option<Finding> {
+    let part = Part::of(group, |it| it.is_paused)?;
+    let finding = Kind::ShareHeldUp.warning(
+        format!("Share group {} is paused.", part.first.group),
+        format!("Its members get no records. Unfinished: {}.", part.records(|it| it.progress.lag)),
+        format!("`ringlog group resume {}` ends the pause.", part.word),
+    );
+    Some(finding.at(Level::Note))
 }
 
 fn unreadable(group: &[ShareStatus]) -> Option<Finding> {
@@ -96,17 +127,20 @@ fn unreadable(group: &[ShareStatus]) -> Option<Finding> {
 
 fn full(group: &[ShareStatus]) -> Option<Finding> {
     let is_held_up = |it: &ShareStatus| {
-        it.lacks_memory() || it.is_full && it.delayed + it.dead > 0 && it.standing_ms >= STANDING_MS
+        it.lacks_memory()
+            || it.progress.is_full
+                && it.progress.delayed + it.progress.dead > 0
+                && it.standing_ms >= STANDING_MS
     };
     let part = Part::of(group, is_held_up)?;
     Some(Kind::ShareHeldUp.warning(
         format!("Share group {} has too many unfinished records in {}.", part.first.group, part.names),
         format!(
             "No later record is delivered until some are finished. Delayed: {}; behind their keys: {}; waiting for dead letters: {}.",
-            part.records(|it| it.delayed), part.records(|it| it.blocked), part.records(|it| it.dead)
+            part.records(|it| it.progress.delayed), part.records(|it| it.progress.blocked), part.records(|it| it.progress.dead)
         ),
         "Spread the records over more partitions, or give long delays a topic of their own. If few records are \
-         unfinished, the memory pool of groups is full: raise memory.bytes.",
+         unfinished, the memory pool queues is full: raise memory.bytes.",
     ))
 }
 
@@ -130,10 +164,10 @@ fn standing(group: &[ShareStatus]) -> Option<Finding> {
                 .at(Level::Note)
         });
     }
-    let advice = match part.all.iter().any(|it| it.locks > 0) {
+    let advice = match part.all.iter().any(|it| it.progress.locks > 0) {
         true => format!(
             "Members get records, but release them or let their locks run out. Look at their logs. If they are only slow, \
-             lower their max.poll.records, or run `ringlog config alter --group {word} --set share.record.lock.duration.ms=60000`."
+             lower their max.poll.records, or run `ringlog config alter --group {word} --set share.record.lock.duration.ms=5m`."
         ),
         false => format!(
             "Members hold no records. Look why they don't poll, and restart them. `ringlog group describe {word}` shows their hosts."

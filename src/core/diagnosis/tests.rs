@@ -6,7 +6,8 @@ use super::*;
 use ringlog_metrics::activity::{ClientActivity, ShardActivity};
 use ringlog_metrics::condition::{Condition, ConnectionLimit, PartitionNames};
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind, Incidents, Pause};
-use ringlog_metrics::layout::{Broker, Layout, LogPosition, Partition, ReadProgress, ShareStatus, Topic};
+use ringlog_metrics::layout::{Broker, Layout, LogPosition, Partition, ReadProgress, Topic};
+use ringlog_metrics::shares::{LetterProblem, ShareCounts, ShareProgress, ShareStatus};
 
 const GB: u64 = 1_000_000_000;
 
@@ -374,23 +375,53 @@ fn share_groups_are_judged_by_what_waits_for_their_members() {
     let of = |shares: &[ShareStatus]| Facts { shares: shares.to_vec(), ..healthy() };
     let warns = |status, kind, words: &[&str]| drop(only(&of(&[status]), kind, Level::Warning, words));
     let standing = || ShareStatus { standing_ms: STANDING_MS, ..busy() };
-    assert_eq!(kinds(&of(&[ShareStatus { is_full: true, blocked: 100_000, ..busy() }])), []);
-    assert_eq!(kinds(&of(&[ShareStatus { waiting: 0, delayed: 99, ..standing() }])), []);
+    let (none, counts) = (ShareProgress::default(), ShareCounts { expired: 9, ..Default::default() });
+    assert_eq!(
+        kinds(&of(&[ShareStatus {
+            progress: ShareProgress { is_full: true, blocked: 100_000, ..none },
+            ..busy()
+        }])),
+        []
+    );
+    assert_eq!(
+        kinds(&of(&[ShareStatus {
+            waiting: 0,
+            progress: ShareProgress { delayed: 99, ..none },
+            ..standing()
+        }])),
+        []
+    );
     assert_eq!(kinds(&of(&[standing(), busy()])), []);
-    assert_eq!(kinds(&of(&[ShareStatus { expired: 9, expired_ago_ms: Some(3_600_000), ..busy() }])), []);
+    assert_eq!(kinds(&of(&[ShareStatus { counts, expired_ago_ms: Some(3_600_000), ..busy() }])), []);
     warns(standing(), Kind::GroupStuck, &["t-0", "don't poll"]);
-    warns(ShareStatus { locks: 1, ..standing() }, Kind::GroupStuck, &["lock.duration"]);
+    warns(
+        ShareStatus { progress: ShareProgress { locks: 1, ..none }, ..standing() },
+        Kind::GroupStuck,
+        &["lock.duration"],
+    );
     let gone = ShareStatus { has_members: false, ..standing() };
     only(&of(&[gone]), Kind::GroupAbandoned, Level::Note, &["99 records"]);
-    warns(ShareStatus { is_full: true, ..standing() }, Kind::ShareHeldUp, &["too many"]);
+    warns(
+        ShareStatus { progress: ShareProgress { is_full: true, ..none }, ..standing() },
+        Kind::ShareHeldUp,
+        &["too many"],
+    );
     warns(
         ShareStatus { scan_problem: Some("why".into()), ..standing() },
         Kind::ShareHeldUp,
         &["why", "--topic t:0"],
     );
-    warns(ShareStatus { expired: 9, expired_ago_ms: Some(1), ..busy() }, Kind::GroupOverrun, &["9 records"]);
-    let dead_letter_problem = Some("the dead letter topic d doesn't exist".into());
-    warns(ShareStatus { dead_letter_problem, ..busy() }, Kind::DeadLetters, &["topic create d --set"]);
+    warns(ShareStatus { counts, expired_ago_ms: Some(1), ..busy() }, Kind::GroupOverrun, &["9 records"]);
+    assert_eq!(kinds(&of(&[ShareStatus { retention_percent: 74, ..busy() }])), []);
+    warns(ShareStatus { retention_percent: 75, ..busy() }, Kind::GroupOverrun, &["will soon delete", "75 %"]);
+    only(
+        &of(&[ShareStatus { is_paused: true, ..standing() }]),
+        Kind::ShareHeldUp,
+        Level::Note,
+        &["group resume"],
+    );
+    let letter_problem = Some(LetterProblem::NoTopic { topic: "d".into() });
+    warns(ShareStatus { letter_problem, ..busy() }, Kind::DeadLetters, &["topic create d --set"]);
 }
 
 /// Broker 1 has two shards, and a disk of 100 GB of which 2 GB are free. Each of its two replicas has this size.

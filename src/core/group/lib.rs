@@ -27,4 +27,4 @@ pub use consumer::{GroupJob, Topics};
 pub use coordinator::{CommittedOffset, GroupCoordinator, GroupEffects, GroupEvent, TopicChange};
 pub use partition::{OFFSETS_TOPIC, partition_of};
 pub use record::GroupRecord;
-pub use settings::{GroupSettings, GroupTimings, MigrationPolicy, Now, TopicAccess};
+pub use settings::{GroupSettings, Leaders, MigrationPolicy, Now, OwnSettings, TopicAccess};

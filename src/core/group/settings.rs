@@ -3,6 +3,7 @@
 use super::call::ClientIdentity;
 pub use ringlog_base::Now;
 use ringlog_base::memory::Pool;
+use ringlog_base::{NodeId, TopicPartition};
 use ringlog_wire::Str;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -43,13 +44,15 @@ impl MigrationPolicy {
     }
 }
 
-/// Settings that one group of the consumer protocol overrides.
+/// Settings that one group overrides.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct GroupTimings {
+pub struct OwnSettings {
     /// `consumer.session.timeout.ms`.
     pub session_ms: Option<u64>,
     /// `consumer.heartbeat.interval.ms`.
     pub heartbeat_ms: Option<i32>,
+    /// `share.paused`.
+    pub is_paused: bool,
 }
 
 /// Decides which topics a client's regular expression may match. When permissions change, the caller must send the
@@ -61,6 +64,16 @@ pub trait TopicAccess {
 impl fmt::Debug for dyn TopicAccess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("TopicAccess")
+    }
+}
+
+/// Looks up the present leader of a partition, for the assignments of share groups.
+#[derive(Clone)]
+pub struct Leaders(pub Rc<dyn Fn(TopicPartition) -> NodeId>);
+
+impl fmt::Debug for Leaders {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Leaders")
     }
 }
 
@@ -80,7 +93,7 @@ pub struct GroupSettings {
     /// `group.consumer.heartbeat.interval.ms`.
     pub consumer_heartbeat_ms: i32,
     /// Overrides by group ID.
-    pub group_overrides: Arc<BTreeMap<Str, GroupTimings>>,
+    pub group_overrides: Arc<BTreeMap<Str, OwnSettings>>,
     /// `group.consumer.max.size`.
     pub consumer_members_max: usize,
     /// `group.consumer.migration.policy`.
@@ -98,6 +111,7 @@ pub struct GroupSettings {
     pub memory: Arc<Pool>,
     /// Checks topic permissions; `None` if every client may see every topic.
     pub topic_access: Option<Rc<dyn TopicAccess>>,
+    pub leaders: Leaders,
 }
 
 impl GroupSettings {
@@ -117,6 +131,7 @@ impl Default for GroupSettings {
     fn default() -> Self {
         GroupSettings {
             topic_access: None,
+            leaders: Leaders(Rc::new(|_| NodeId(0))),
             initial_rebalance_delay_ms: 3000,
             session_timeout_min_ms: 6000,
             session_timeout_max_ms: 1_800_000,

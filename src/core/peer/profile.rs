@@ -5,18 +5,21 @@ use ringlog_cluster::{HistoryId, VersionRange};
 use ringlog_wire::{DecodeError, Reader, Writer};
 
 /// The length of an encoded profile. A later build may append fields.
-pub(super) const PROFILE_BYTES: u32 = 21;
+pub(super) const PROFILE_BYTES: u32 = 22;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeProfile {
     pub versions: VersionRange,
     /// The ID of the node's metadata history; `None` until the node has committed metadata.
     pub history: Option<HistoryId>,
+    /// Whether the node can work with `__share_group_state`. 0.2.0 can't, and has the same metadata versions.
+    pub has_share_coordinator: bool,
 }
 
 impl NodeProfile {
     /// The profile that is assumed if a node sends no profile, as builds of `MetadataVersion::V1` do.
-    pub const UNNAMED: NodeProfile = NodeProfile { versions: VersionRange::UNNAMED, history: None };
+    pub const UNNAMED: NodeProfile =
+        NodeProfile { versions: VersionRange::UNNAMED, history: None, has_share_coordinator: false };
 
     /// Whether the node is known to have a different metadata history than `own`.
     #[must_use]
@@ -41,12 +44,14 @@ impl NodeProfile {
         w.i16(self.versions.max);
         w.bool(self.history.is_some());
         w.uuid(&self.history.unwrap_or_default().0);
+        w.bool(self.has_share_coordinator);
     }
 
     pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
         let versions = VersionRange { min: r.i16()?, max: r.i16()? };
         let (has_history, history) = (r.bool()?, HistoryId(r.uuid()?));
+        let has_share_coordinator = r.remaining() > 0 && r.bool()?;
         r.take(r.remaining())?;
-        Ok(NodeProfile { versions, history: has_history.then_some(history) })
+        Ok(NodeProfile { versions, history: has_history.then_some(history), has_share_coordinator })
     }
 }

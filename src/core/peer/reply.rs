@@ -78,6 +78,7 @@ pub enum PeerReply {
     Txn(Vec<PartitionErrors>),
     /// One reply for each call.
     Share(Vec<ShareReply>),
+    Recall,
     /// The answers of the shards.
     OperatorQuery(Vec<EncodedAnswer>),
     /// The response frame; empty if the request has no response.
@@ -98,6 +99,7 @@ impl PeerReply {
             PeerReply::Range(_) => PeerRequestKind::Range,
             PeerReply::Txn(_) => PeerRequestKind::Txn,
             PeerReply::Share(_) => PeerRequestKind::Share,
+            PeerReply::Recall => PeerRequestKind::Recall,
             PeerReply::OperatorQuery(_) => PeerRequestKind::OperatorQuery,
             PeerReply::Relay(_) => PeerRequestKind::Relay,
         }
@@ -136,6 +138,7 @@ impl PeerReply {
             PeerReply::Fetch(fetched) => return fetched.encode(w),
             PeerReply::Range(reply) => reply.encode(w),
             PeerReply::Share(replies) => share::encode_replies(replies, w),
+            PeerReply::Recall => {}
             PeerReply::Txn(errors) => encode_errors(errors, w),
             PeerReply::OperatorQuery(answers) => return put_answers(w, answers),
             PeerReply::Relay(frame) => w.records(Some(std::slice::from_ref(frame)), true),
@@ -185,6 +188,7 @@ impl PeerReply {
             PeerRequestKind::Fetch => return Ok(PeerReply::Fetch(ReplicaFetchReply::decode(r)?)),
             PeerRequestKind::Range => PeerReply::Range(RangeReply::decode(r)?),
             PeerRequestKind::Share => PeerReply::Share(array(r, true, share::decode_reply)?),
+            PeerRequestKind::Recall => PeerReply::Recall,
             PeerRequestKind::Txn => PeerReply::Txn(decode_errors(r)?),
             PeerRequestKind::OperatorQuery => return read_answers(r).map(PeerReply::OperatorQuery),
             PeerRequestKind::Relay => PeerReply::Relay(r.bytes(true)?),

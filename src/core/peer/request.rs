@@ -12,6 +12,7 @@ use ringlog_base::{BrokerEpoch, NodeId};
 use ringlog_cluster::{Command, Heartbeat, StuckFetch, Symptoms};
 use ringlog_security::Principal;
 use ringlog_security::peers::{NONCE_BYTES, Nonce, Proof};
+use ringlog_share::MemberKey;
 use ringlog_share::call::ShareRequest;
 use ringlog_wire::collections::array;
 use ringlog_wire::{DecodeError, Reader, Str, Writer};
@@ -134,6 +135,9 @@ pub enum PeerRequest {
     Txn(Vec<TxnRequest>),
     /// Calls about share groups to partitions that the receiver leads. Sent only from `MetadataVersion::V2` on.
     Share(Vec<Call<ShareRequest>>),
+    /// These members of these share groups should not wait for records at the receiver. Sent only if
+    /// `__share_group_state` exists.
+    Recall(Vec<(Str, MemberKey)>),
     /// An operator's query about the state of the receiver.
     OperatorQuery(Query),
     /// A Kafka protocol request that the receiver answers as if a client had sent it.
@@ -167,6 +171,7 @@ pub enum PeerRequestKind {
     Relay = 20_009,
     Range = 20_010,
     Share = 20_013,
+    Recall = 20_014,
 }
 
 impl PeerRequestKind {
@@ -181,6 +186,7 @@ impl PeerRequestKind {
         PeerRequestKind::Range,
         PeerRequestKind::Txn,
         PeerRequestKind::Share,
+        PeerRequestKind::Recall,
         PeerRequestKind::OperatorQuery,
         PeerRequestKind::Relay,
     ];
@@ -205,6 +211,7 @@ impl PeerRequest {
             PeerRequest::Range(_) => PeerRequestKind::Range,
             PeerRequest::Txn(_) => PeerRequestKind::Txn,
             PeerRequest::Share(_) => PeerRequestKind::Share,
+            PeerRequest::Recall(_) => PeerRequestKind::Recall,
             PeerRequest::OperatorQuery(_) => PeerRequestKind::OperatorQuery,
             PeerRequest::Relay(_) => PeerRequestKind::Relay,
         }
@@ -219,7 +226,7 @@ impl PeerRequest {
             // Allow time for the receiver's connection attempt to time out first.
             PeerRequest::CallBack { .. } => 1000,
             PeerRequest::Range(_) => RANGE_WAIT_MS,
-            PeerRequest::Share(_) => share::WAIT_MS,
+            PeerRequest::Share(_) | PeerRequest::Recall(_) => share::WAIT_MS,
             PeerRequest::Propose { commands } => commands.iter().map(Command::wait_ms).max().unwrap_or(0),
             PeerRequest::Hello(_) | PeerRequest::Raft { .. } => 0,
             PeerRequest::Heartbeat(_) | PeerRequest::Txn(_) => 0,
@@ -257,6 +264,7 @@ impl PeerRequest {
             PeerRequest::Fetch(fetch) => return fetch.encode(w),
             PeerRequest::Range(read) => read.encode(w),
             PeerRequest::Share(calls) => share::encode_calls(calls, w),
+            PeerRequest::Recall(members) => share::encode_recall(members, w),
             PeerRequest::Txn(all) => {
                 w.array_len(Some(all.len()), true);
                 all.iter().for_each(|request| request.encode(w));
@@ -302,6 +310,7 @@ impl PeerRequest {
             PeerRequestKind::Fetch => return ReplicaFetch::decode(r).map(PeerRequest::Fetch),
             PeerRequestKind::Range => PeerRequest::Range(RangeRead::decode(r)?),
             PeerRequestKind::Share => PeerRequest::Share(array(r, true, share::decode_call)?),
+            PeerRequestKind::Recall => PeerRequest::Recall(array(r, true, share::decode_recalled)?),
             PeerRequestKind::Txn => PeerRequest::Txn(array(r, true, TxnRequest::decode)?),
             PeerRequestKind::OperatorQuery => return read_query(r).map(PeerRequest::OperatorQuery),
             PeerRequestKind::Relay => PeerRequest::Relay(OperatorRequest {

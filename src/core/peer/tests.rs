@@ -7,8 +7,11 @@ use ringlog_base::{
 use ringlog_cluster::{Command, CommandOutcome, Heartbeat, HeartbeatReply, HistoryId, VersionRange};
 use ringlog_wire::{DecodeError, Writer};
 
-const PROFILE: NodeProfile =
-    NodeProfile { versions: VersionRange::THIS_BUILD, history: Some(HistoryId([3; 16])) };
+const PROFILE: NodeProfile = NodeProfile {
+    versions: VersionRange::THIS_BUILD,
+    history: Some(HistoryId([3; 16])),
+    has_share_coordinator: true,
+};
 
 fn partition(number: i32) -> TopicPartition {
     TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(number) }
@@ -108,6 +111,7 @@ fn requests() -> Vec<PeerRequest> {
         PeerRequest::Range(RangeRead { partition: partition(1), offset: 70 }),
         PeerRequest::Txn(txn_requests()),
         PeerRequest::Share(crate::share::examples().0),
+        PeerRequest::Recall(vec![("g".into(), ringlog_share::MemberKey(u64::MAX))]),
         PeerRequest::OperatorQuery(query::Query::Rebalances { group: "g".into() }),
         PeerRequest::Relay(OperatorRequest {
             principal: ringlog_security::Principal::user("alice"),
@@ -134,6 +138,7 @@ fn replies() -> Vec<PeerReply> {
     let outcomes = vec![CommandOutcome::Done, CommandOutcome::ProducerIds { first: 0, count: 1000 }];
     vec![
         PeerReply::Share(crate::share::examples().1),
+        PeerReply::Recall,
         PeerReply::Txn(vec![vec![ErrorCode::None, ErrorCode::InvalidTxnState], vec![]]),
         PeerReply::OperatorQuery(vec![query::Answer::Nothing.encode()]),
         PeerReply::Relay(Bytes::from_static(b"response")),

@@ -1,9 +1,10 @@
-//! Calls about share groups: those of clients to a coordinator, and those between coordinators and partition leaders.
+//! Calls about share groups: those that clients' requests make, and those between coordinators and partition leaders.
 
-use crate::ShareSettings;
+use crate::acknowledgement::Acknowledgements;
+use crate::{MemberKey, Refusal, SessionRequest, ShareSettings};
 use bytes::Bytes;
 use ringlog_base::memory::Holder;
-use ringlog_base::{ErrorCode, LeaderEpoch, Offset, TopicId, TopicPartition};
+use ringlog_base::{Call, ErrorCode, LeaderEpoch, Offset, TopicId, TopicPartition};
 use ringlog_wire::Str;
 use ringlog_wire::generated::describe_share_group_offsets_response::ShareDetails;
 use ringlog_wire::generated::share_group_describe_response::DescribedGroup;
@@ -12,11 +13,14 @@ use ringlog_wire::generated::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatRes
 /// The `end` of a share partition whose start `share.auto.offset.reset` still has to decide.
 pub const NOT_STARTED: Offset = -1;
 
-/// Fences the writers of a stored state. It rises whenever a leader loads the state or an administrator changes it.
+/// An offset in a coordinator's log, which orders the lives of a state.
+///
+/// A share coordinator begins a new epoch whenever a leader loads the state, and so fences earlier writers. A group
+/// coordinator begins one whenever the group starts anew in the partition. That epoch is the state's *generation*.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StateEpoch(pub i64);
 
-/// The unfinished records among 1,024 offsets: the chunk's number, and bytes that only the partition's leader decodes.
+/// A part of a stored state: its number, and bytes that only the partition's leader decodes.
 pub type Chunk = (i64, Bytes);
 
 /// The stored state of a share partition. The records below `end` are finished, except those in `chunks`.
@@ -43,12 +47,40 @@ pub struct StateWrite {
     pub chunks: Vec<Chunk>,
 }
 
-/// A leader's call to the coordinator that stores its state.
+/// A call to a group's coordinator about one of its partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StateOp {
-    /// Read the state, and fence all earlier writers.
+    /// Read the state with which the present generation begins. If it is `NOT_STARTED`, it starts at this offset.
+    Open(Offset),
+    /// Succeeds if this is the present generation. FENCED_STATE_EPOCH is certain, even from a deposed coordinator.
+    Verify(StateEpoch),
+    /// Like `StoreOp::Load`. A cluster uses this and `Write` only while it lacks `__share_group_state`, which it does as
+    /// long as it has a node of 0.2.0.
     Load(LeaderEpoch),
     Write(StateWrite),
+}
+
+/// A call to a share coordinator about the state of one share partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoreCall {
+    pub group: Str,
+    pub partition: TopicPartition,
+    pub op: StoreOp,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StoreOp {
+    /// Read the state, and fence all earlier writers. `origin` is the reply to `StateOp::Open`, and replaces the state of
+    /// an earlier generation.
+    Load {
+        leader_epoch: LeaderEpoch,
+        origin: LoadedState,
+    },
+    Write(StateWrite),
+    /// Reply with the position at the last write, if the state has this generation.
+    Describe(StateEpoch),
+    /// Delete the state, if it has this generation.
+    Delete(StateEpoch),
 }
 
 /// A call to the leader of a partition, on any broker. Each may be executed twice.
@@ -56,11 +88,56 @@ pub enum StateOp {
 pub enum ShareRequest {
     /// To a partition of `__consumer_offsets`.
     State { group: Str, partition: TopicPartition, op: StateOp },
-    /// To a consumed partition: forget a state that is older than `epoch`. With `is_started`, also load the state and
-    /// reply with the position.
-    Refresh { group: Str, epoch: StateEpoch, is_started: bool, has_members: bool },
+    /// To a partition of `__share_group_state`.
+    Store(StoreCall),
+    /// To a consumed partition.
+    Refresh(Refresh),
     /// To a partition of a dead letter topic: append this batch with `acks=all`.
     Append(Bytes),
+}
+
+/// Tells a leader to forget a state of an earlier generation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refresh {
+    pub group: Str,
+    pub generation: StateEpoch,
+    /// Whether to load the state, and to reply with the position.
+    pub is_started: bool,
+    pub has_members: bool,
+    /// The position lists this many records of each `RecordState`.
+    pub listed: u16,
+}
+
+/// A member of a share group.
+#[derive(Clone, Debug)]
+pub struct ShareMember {
+    pub group: Str,
+    pub key: MemberKey,
+    /// The user that the memory of the group's share partitions is billed to.
+    pub user: Holder,
+}
+
+/// A call that a client's request makes to a shard of this broker.
+#[derive(Debug)]
+pub enum ShareOp {
+    /// To the `session_home`: open, continue or close a session.
+    Session(Box<SessionRequest>),
+    /// Apply acknowledgements. The reply comes when they are durable.
+    Acknowledge(ShareMember, Acknowledgements),
+    /// The member's session has ended: take back its records.
+    Release(ShareMember),
+    /// Pass the call on to the leader of its partition.
+    Forward(ShareRequest),
+}
+
+/// The reply to a `ShareOp`.
+#[derive(Debug)]
+pub enum ShareOpReply {
+    Done,
+    Refused(Refusal),
+    /// The partitions of the session, or the error of the whole request.
+    Session(Result<Vec<TopicPartition>, ErrorCode>),
+    Forwarded(ShareReply),
 }
 
 /// The reply to a `ShareRequest`.
@@ -72,12 +149,12 @@ pub enum ShareReply {
     Position { start: Offset, lag: i64, details: Box<ShareDetails> },
 }
 
-/// What a coordinator knows about one share partition.
+/// What a group's coordinator knows about one share partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateSummary {
     pub partition: TopicPartition,
-    pub epoch: StateEpoch,
-    /// The first unfinished offset at the last write, or `NOT_STARTED`.
+    pub generation: StateEpoch,
+    /// The offset at which the generation has begun, or `NOT_STARTED`.
     pub start: Offset,
     /// Whether a member of the group subscribes to the topic.
     pub has_members: bool,
@@ -86,10 +163,16 @@ pub struct StateSummary {
 impl StateSummary {
     /// The call that brings the partition's leader in line with this state.
     #[must_use]
-    pub fn refresh(&self, group: &Str) -> ringlog_base::Call<ShareRequest> {
-        let (is_started, has_members) = (self.start != NOT_STARTED, self.has_members);
-        let op = ShareRequest::Refresh { group: group.clone(), epoch: self.epoch, is_started, has_members };
-        ringlog_base::Call { partition: self.partition, op }
+    pub fn refresh(&self, group: &Str, listed: u16) -> Call<ShareRequest> {
+        let StateSummary { partition, generation, start, has_members } = *self;
+        let refresh = Refresh {
+            group: group.clone(),
+            generation,
+            is_started: start != NOT_STARTED,
+            has_members,
+            listed,
+        };
+        Call { partition, op: ShareRequest::Refresh(refresh) }
     }
 }
 

@@ -13,8 +13,10 @@ const DELIVER_AT: &[u8] = b"deliver-at";
 /// A record is held back for at most a week after the leader has read its header.
 pub const DELAY_MS_MAX: i64 = 7 * 24 * 3_600_000;
 
-/// A scan ends after this many records, so that the shard takes in its result quickly.
-const RECORDS_MAX: usize = 4096;
+/// A scan ends with the batch in which it reaches the first number, so that no batch is decompressed twice. It ends within
+/// a batch at the second number, which limits its memory.
+const RECORDS_ENOUGH: usize = 4096;
+const RECORDS_MAX: usize = 1 << 16;
 
 /// How much of a key, and of the headers of a compressed record, a scan looks at.
 const RECORD_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -81,7 +83,7 @@ impl Job for ScanJob {
             }
         });
         match visited {
-            Ok(()) if scanned.records.len() < RECORDS_MAX => return JobStep::More,
+            Ok(()) if scanned.records.len() < RECORDS_ENOUGH => return JobStep::More,
             Ok(()) => {}
             Err(error) => self.scanned = Err(error),
         }
@@ -135,6 +137,6 @@ mod tests {
     fn a_scan_of_a_huge_batch_ends_within_the_batch() {
         let batch =
             (0..=RECORDS_MAX).fold(BatchBuilder::new(Codec::None, 0), |batch, _| batch.record(0, None, None));
-        assert_eq!(scan(10, 9000, &batch).upto, 10 + RECORDS_MAX as i64);
+        assert_eq!(scan(10, 90_000, &batch).upto, 10 + RECORDS_MAX as i64);
     }
 }

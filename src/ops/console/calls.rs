@@ -81,6 +81,7 @@ calls! {
     66 1 ListTransactionsRequest ListTransactionsResponse,
     69 1 ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse,
     77 1 ShareGroupDescribeRequest ShareGroupDescribeResponse,
+    90 1 DescribeShareGroupOffsetsRequest DescribeShareGroupOffsetsResponse,
 }
 
 fn is_flexible<C: Call>() -> bool {

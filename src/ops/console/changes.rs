@@ -119,21 +119,32 @@ pub(crate) fn alter_settings(cluster: &Cluster<'_>, body: &Value) -> Result<Valu
         }
     };
     let steps: Vec<String> = wanted.iter().map(step).collect();
+    change_settings(cluster, (TOPIC_RESOURCE, topic), wanted, is_preview)?;
+    Ok(report(is_preview, &steps))
+}
+
+/// Sets the settings of a resource, which is a type and a name. A setting without a value returns to its default.
+pub(crate) fn change_settings(
+    cluster: &Cluster<'_>,
+    (resource_type, name): (i8, &str),
+    wanted: Vec<(&str, Option<&str>)>,
+    is_preview: bool,
+) -> Result<(), Problem> {
     let config = |(name, value): (&str, Option<&str>)| AlterableConfig {
         name: name.into(),
         config_operation: if value.is_some() { SET } else { DELETE },
         value: value.map(Into::into),
     };
     let resource = AlterConfigsResource {
-        resource_type: TOPIC_RESOURCE,
-        resource_name: topic.into(),
+        resource_type,
+        resource_name: name.into(),
         configs: wanted.into_iter().map(config).collect(),
     };
     let request = IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: is_preview };
     for result in cluster.ask(&request)?.responses {
         check(result.error_code, result.error_message.as_deref())?;
     }
-    Ok(report(is_preview, &steps))
+    Ok(())
 }
 
 /// Deletes a topic. The body is `{"topic"}`.
@@ -227,7 +238,12 @@ fn given_offsets(body: &Value) -> Result<Offsets, Problem> {
 }
 
 /// The committed offsets of a group in these partitions.
-fn committed(cluster: &Cluster<'_>, group: &str, topic: &str, wanted: &Offsets) -> Result<Offsets, Problem> {
+pub(crate) fn committed(
+    cluster: &Cluster<'_>,
+    group: &str,
+    topic: &str,
+    wanted: &Offsets,
+) -> Result<Offsets, Problem> {
     let topics = OffsetFetchRequestTopics {
         name: topic.into(),
         partition_indexes: wanted.keys().copied().collect(),
@@ -246,7 +262,12 @@ fn committed(cluster: &Cluster<'_>, group: &str, topic: &str, wanted: &Offsets) 
     Ok(known.map(|partition| (partition.partition_index, partition.committed_offset)).collect())
 }
 
-fn commit(cluster: &Cluster<'_>, group: &str, topic: &str, wanted: &Offsets) -> Result<(), Problem> {
+pub(crate) fn commit(
+    cluster: &Cluster<'_>,
+    group: &str,
+    topic: &str,
+    wanted: &Offsets,
+) -> Result<(), Problem> {
     let partition = |(index, offset): (&i32, &i64)| OffsetCommitRequestPartition {
         partition_index: *index,
         committed_offset: *offset,

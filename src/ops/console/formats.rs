@@ -20,7 +20,7 @@ const TRANSACTION_STATES: [&str; 6] =
 /// format is unknown. `None` for other topics and unknown keys.
 pub(crate) fn decode_internal(topic: &str, key: &[u8], value: Option<&[u8]>) -> Option<[Value; 2]> {
     let decode_key = match topic {
-        "__consumer_offsets" => group_key,
+        "__consumer_offsets" | "__share_group_state" => group_key,
         "__transaction_state" => transaction_key,
         _ => return None,
     };
@@ -62,7 +62,7 @@ fn group_key(key: &mut Reader) -> Option<(Value, ValueDecoder)> {
     Some((json, value))
 }
 
-/// The records of share groups, which `src/core/share/group/records.rs` describes.
+/// The records of share groups, which `src/core/share/records.rs` describes.
 fn share_key(kind: i16, key: &mut Reader) -> Option<(Value, ValueDecoder)> {
     let (title, value): (_, ValueDecoder) = match kind {
         1000 => ("share group", |bytes| Some(json!({ "epoch": share_value(bytes)?.i32().ok()? }))),

@@ -34,6 +34,7 @@ mod overview;
 mod page;
 mod produce;
 mod query;
+mod queues;
 mod quotas;
 mod schemas;
 mod space;
@@ -97,6 +98,7 @@ impl Console {
             }
             "groups" => groups::list(&cluster),
             "group" => groups::describe(&cluster, query),
+            "queue" => queues::records(&cluster, query),
             "broker" => broker::describe(&cluster, query),
             "held" => topic::held(&cluster, query),
             "acls" => acls::list(&cluster),
@@ -112,17 +114,23 @@ impl Console {
     /// answer says what would happen, and nothing is changed.
     #[must_use]
     pub fn change(&self, relay: &dyn Relay, name: &str, body: &[u8]) -> Option<Page> {
-        let change = match name {
-            "create-topic" => changes::create_topic,
-            "topic-settings" => changes::alter_settings,
-            "delete-topic" => changes::delete_topic,
-            "group-offsets" => changes::set_offsets,
-            "produce" => produce::produce,
-            "add-acls" => acls::add,
-            "remove-acl" => acls::remove,
-            "quotas" => quotas::set,
-            "abort-transaction" => transactions::abort,
-            "cancel-move" => moves::cancel,
+        let replay = |cluster: &Cluster<'_>, body: &Value| {
+            let _reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
+            queues::replay(cluster, body, &self.work_memory)
+        };
+        let change: &dyn Fn(&Cluster<'_>, &Value) -> Result<Value, Problem> = match name {
+            "create-topic" => &changes::create_topic,
+            "topic-settings" => &changes::alter_settings,
+            "delete-topic" => &changes::delete_topic,
+            "group-offsets" => &changes::set_offsets,
+            "pause" => &queues::set_paused,
+            "replay" => &replay,
+            "produce" => &produce::produce,
+            "add-acls" => &acls::add,
+            "remove-acl" => &acls::remove,
+            "quotas" => &quotas::set,
+            "abort-transaction" => &transactions::abort,
+            "cancel-move" => &moves::cancel,
             _ => return None,
         };
         let body: Result<Value, _> = serde_json::from_slice(body);

@@ -114,7 +114,7 @@ fn wanted(query: &Query) -> Result<Wanted<'_>, Problem> {
 
 /// Reserves the memory for decoding a partition's batches.
 #[expect(clippy::disallowed_methods, reason = "no shard runs on the threads that use the console")]
-fn wait_for_memory(pool: &Arc<Pool>, data: &PartitionData) -> WorkMemory {
+pub(crate) fn wait_for_memory(pool: &Arc<Pool>, data: &PartitionData) -> WorkMemory {
     let mut memory = WorkMemory::new(pool);
     let pieces = data.records.iter().flat_map(|records| &records.0);
     let bytes = pieces.map(|batches| decoding_bytes(batches)).sum();

@@ -80,7 +80,7 @@ pub(crate) fn produce(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Prob
 }
 
 /// Returns the record's offset.
-fn send(
+pub(crate) fn send(
     cluster: &Cluster<'_>,
     leader: NodeId,
     topic: &str,

@@ -5,7 +5,7 @@ use crate::findings::{Ask, SLICES_TIME};
 use ringlog_base::escape::printable;
 use ringlog_base::limits::LAG_SERIES_MAX;
 use ringlog_diagnosis::SMALL_LAG;
-use ringlog_metrics::layout::ShareStatus;
+use ringlog_metrics::shares::{ShareProgress, ShareStatus};
 use ringlog_metrics::{MetricsText, families};
 use ringlog_peer::query::{Answer, NodeHandle, Query, SLICE};
 use serde_json::{Value, json};
@@ -45,27 +45,29 @@ pub(crate) fn of_group(node: &dyn NodeHandle, group: &str) -> Vec<ShareStatus> {
 }
 
 pub(crate) fn write_metrics(list: &[ShareStatus], text: &mut MetricsText) {
+    fn labels(it: &ShareStatus) -> [(&'static str, &dyn Display); 3] {
+        [("group", &it.group), ("topic", &it.topic), ("partition", &it.partition)]
+    }
+    let mut samples = text.family(families::SHARE_RETENTION);
+    list.iter().for_each(|it| samples.sample(&labels(it), it.retention_percent as f64 / 100.0));
     let mut write = |family, value: fn(&ShareStatus) -> u64| {
         let mut samples = text.family(family);
-        for it in list {
-            let labels: [(&str, &dyn Display); 3] =
-                [("group", &it.group), ("topic", &it.topic), ("partition", &it.partition)];
-            samples.sample(&labels, value(it));
-        }
+        list.iter().for_each(|it| samples.sample(&labels(it), value(it)));
     };
-    write(families::SHARE_LAG, |it| it.lag);
+    write(families::SHARE_LAG, |it| it.progress.lag);
     write(families::SHARE_OLDEST, |it| it.oldest_ms / 1000);
-    write(families::SHARE_LOCKS, |it| it.locks);
-    write(families::SHARE_DELAYED, |it| it.delayed);
-    write(families::SHARE_BLOCKED, |it| it.blocked);
-    write(families::SHARE_DEAD, |it| it.dead);
-    write(families::SHARE_DELIVERIES, |it| it.delivered);
-    write(families::SHARE_REDELIVERIES, |it| it.redelivered);
-    write(families::SHARE_ACCEPTED, |it| it.accepted);
-    write(families::SHARE_TIMEOUTS, |it| it.timed_out);
-    write(families::SHARE_DEAD_LETTERS, |it| it.dead_letters);
-    write(families::SHARE_GIVEN_UP, |it| it.given_up);
-    write(families::SHARE_EXPIRED, |it| it.expired);
+    write(families::SHARE_PAUSED, |it| it.is_paused.into());
+    write(families::SHARE_LOCKS, |it| it.progress.locks);
+    write(families::SHARE_DELAYED, |it| it.progress.delayed);
+    write(families::SHARE_BLOCKED, |it| it.progress.blocked);
+    write(families::SHARE_DEAD, |it| it.progress.dead);
+    write(families::SHARE_DELIVERIES, |it| it.counts.delivered);
+    write(families::SHARE_REDELIVERIES, |it| it.counts.redelivered);
+    write(families::SHARE_ACCEPTED, |it| it.counts.accepted);
+    write(families::SHARE_TIMEOUTS, |it| it.counts.timed_out);
+    write(families::SHARE_DEAD_LETTERS, |it| it.counts.dead_letters);
+    write(families::SHARE_GIVEN_UP, |it| it.counts.given_up);
+    write(families::SHARE_EXPIRED, |it| it.counts.expired);
     write(families::SHARE_INVALID_HEADERS, |it| it.invalid_headers);
 }
 
@@ -76,7 +78,7 @@ pub(crate) fn page(node: &dyn NodeHandle, group: &str) -> Option<String> {
     let mut out =
         format!("{:<width$} partition        start        lag   oldest s      locks  problem\n", "topic");
     for it in &list {
-        let ShareStatus { topic, partition, start, lag, locks, .. } = it;
+        let ShareStatus { topic, partition, progress: ShareProgress { start, lag, locks, .. }, .. } = it;
         let (seconds, problem) = (it.oldest_ms / 1000, it.problem().unwrap_or_default());
         let problem = printable(&problem);
         let _ = writeln!(
@@ -84,12 +86,12 @@ pub(crate) fn page(node: &dyn NodeHandle, group: &str) -> Option<String> {
             "{topic:<width$} {partition:>9} {start:>12} {lag:>10} {seconds:>10} {locks:>10}  {problem}"
         );
     }
-    let _ = writeln!(out, "\n{} records aren't finished", list.iter().map(|it| it.lag).sum::<u64>());
+    let _ = writeln!(out, "\n{} records aren't finished", list.iter().map(|it| it.progress.lag).sum::<u64>());
     Some(out)
 }
 
 fn keeps_up(it: &ShareStatus) -> bool {
-    let is_young = it.oldest_ms <= KEEPS_UP_MS || it.delayed > 0 && it.standing_ms <= KEEPS_UP_MS;
+    let is_young = it.oldest_ms <= KEEPS_UP_MS || it.progress.delayed > 0 && it.standing_ms <= KEEPS_UP_MS;
     it.problem().is_none() && (it.waiting <= SMALL_LAG.unsigned_abs() || it.has_members && is_young)
 }
 
@@ -98,15 +100,15 @@ pub(crate) fn group_json(list: &[ShareStatus]) -> Value {
     let mut topics: Vec<&str> = list.iter().map(|it| it.topic.as_str()).collect();
     topics.dedup();
     json!({
-        "records": list.iter().map(|it| it.lag).sum::<u64>(), "ms": list.iter().map(|it| it.oldest_ms).max(),
+        "records": list.iter().map(|it| it.progress.lag).sum::<u64>(), "ms": list.iter().map(|it| it.oldest_ms).max(),
         "partitions": list.len(), "topics": topics, "keeps_up": list.iter().all(keeps_up),
     })
 }
 
 pub(crate) fn partition_json(it: &ShareStatus) -> Value {
     json!({
-        "topic": it.topic, "partition": it.partition, "start": it.start, "records": it.lag, "ms": it.oldest_ms,
-        "locks": it.locks, "delayed": it.delayed, "blocked": it.blocked, "redeliveries": it.redelivered,
-        "dead_letters": it.dead_letters, "problem": it.problem(), "keeps_up": keeps_up(it),
+        "topic": it.topic, "partition": it.partition, "start": it.progress.start, "records": it.progress.lag, "ms": it.oldest_ms,
+        "locks": it.progress.locks, "delayed": it.progress.delayed, "blocked": it.progress.blocked, "redeliveries": it.counts.redelivered,
+        "dead_letters": it.counts.dead_letters, "problem": it.problem(), "keeps_up": keeps_up(it),
     })
 }

@@ -1,4 +1,4 @@
-//! The share group of `crate::shares` on a cluster. The leaders of its topic and its coordinator fail and are moved.
+//! The share group of `crate::shares` on a cluster. The leaders of its topic and its coordinators fail and are moved.
 
 use super::router::Router;
 use super::{Cluster, ClusterLayout, faults, health, reassignments, run_with_settings, settings};
@@ -68,8 +68,9 @@ fn separate(cluster: &Rc<Cluster>) {
 async fn move_coordinator(cluster: Rc<Cluster>) {
     while cluster.faults_over.get().is_none() {
         let mut router = Router::new(cluster.clone());
+        let topic = if cluster.exec.chance(30) { "__consumer_offsets" } else { "__share_group_state" };
         let replicas = reassignments::random_replicas(&cluster, cluster.layout.factor);
-        reassignments::reassign_named(&mut router, "__consumer_offsets", 0, Some(replicas)).await;
+        reassignments::reassign_named(&mut router, topic, 0, Some(replicas)).await;
         cluster.exec.sleep(cluster.exec.micros(50_000, 1_500_000)).await;
         router.disconnect_all();
         reassignments::elect(&mut router).await;

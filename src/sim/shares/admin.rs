@@ -124,6 +124,17 @@ pub(super) async fn open_letters(caller: &mut Caller) {
     configure(caller, TOPIC_RESOURCE, LETTERS, &[("max.message.bytes", LETTER_BYTES_MAX)]).await;
 }
 
+/// Pauses and resumes the group during the faults.
+pub(super) async fn pause_and_resume(mut caller: Caller) {
+    let queue = caller.queue.clone();
+    while queue.stage.get() == Stage::Faults {
+        for (value, pauses) in [("true", 100), ("false", 20)] {
+            queue.pause(pauses).await;
+            configure(&mut caller, GROUP_RESOURCE, GROUP, &[("share.paused", value)]).await;
+        }
+    }
+}
+
 /// Deletes records during the faults, whatever the group has done with them.
 pub(super) async fn delete_records(mut caller: Caller) {
     let queue = caller.queue.clone();
@@ -181,7 +192,7 @@ async fn wait_for_positions(caller: &mut Caller, is_good: impl Fn(&Position) -> 
     let groups = vec![DescribeShareGroupOffsetsRequestGroup { group_id: GROUP.into(), topics: None }];
     let (to, request) = (
         (Target::GroupCoordinator, DESCRIBE_SHARE_OFFSETS),
-        DescribeShareGroupOffsetsRequest { groups, include_details: false },
+        DescribeShareGroupOffsetsRequest { groups, ..Default::default() },
     );
     good(&insist(caller, to, &request, |it| good(it).len() == count).await)
 }

@@ -38,6 +38,8 @@ struct Session {
     client: Client,
     epoch: i32,
     partitions: Vec<i32>,
+    /// The partitions for which the broker has named another leader.
+    moved: Vec<i32>,
 }
 
 /// Works until the round is over.
@@ -126,15 +128,19 @@ impl Member {
         });
         let (node, client) = self.caller.connect(leader)?;
         let partitions: Vec<i32> = all.iter().map(|it| it.partition_index).collect();
-        self.held.retain(|lock| partitions.contains(&lock.partition));
-        Some(Session { node, client, epoch: 0, partitions })
+        let dropped: Vec<Lock> =
+            self.held.extract_if(.., |lock| !partitions.contains(&lock.partition)).collect();
+        self.queue.history.borrow_mut().let_go(&dropped, self.queue.exec.now());
+        Some(Session { node, client, epoch: 0, partitions, moved: Vec::new() })
     }
 
     async fn run_session(&mut self) -> Option<()> {
         let mut session = self.open_session().await?;
         let outcome = self.exchange(&mut session).await;
-        // The end of the connection releases the records.
-        self.queue.history.borrow_mut().let_go(&self.held, self.queue.exec.now());
+        // The end of the connection releases the records, except those whose locks a new leader has inherited.
+        let mut released = self.held.clone();
+        released.retain(|lock| !(self.queue.plan.is_ordered && session.moved.contains(&lock.partition)));
+        self.queue.history.borrow_mut().let_go(&released, self.queue.exec.now());
         outcome
     }
 
@@ -243,8 +249,8 @@ impl Member {
             max_wait_ms: exec.below(plan.pace_us / 100) as i32,
             min_bytes: if exec.chance(10) { 500 } else { 1 },
             max_bytes: 1 << (6 + exec.below(15)),
-            // The first request of a session can't acknowledge the records of the last.
-            max_records: if self.held.is_empty() { records } else { 0 },
+            // With order by key, a member may fetch ahead while it works, as franz-go does.
+            max_records: if self.held.is_empty() || plan.is_ordered { records } else { 0 },
             batch_size: 1 << exec.below(8),
             share_acquire_mode: exec.chance(50).into(),
             is_renew_ack: false,
@@ -258,7 +264,9 @@ impl Member {
 
     async fn fetch(&mut self, session: &mut Session) -> Option<()> {
         let queue = self.queue.clone();
-        let acks = if session.epoch == 0 { Vec::new() } else { self.decide() };
+        // The first request of a session can't acknowledge the records of the last.
+        let is_busy = session.epoch == 0 || queue.plan.is_ordered && queue.misbehaves(30);
+        let acks = if is_busy { Vec::new() } else { self.decide() };
         let (request, sent_at) = (self.fetch_request(session, &acks), queue.exec.now());
         let is_deposed = {
             let mut history = queue.history.borrow_mut();
@@ -283,7 +291,7 @@ impl Member {
         check_session(answer.error_code)?;
         let fetch =
             Fetch { sent_at, answered_at: queue.exec.now(), wall_ms: wall_ms(&queue.exec), is_deposed };
-        let (before, mut is_led) = (self.held.len(), true);
+        let (mut count, mut is_led) = (0, true);
         for data in answer.responses.iter().flat_map(|topic| &topic.partitions) {
             let error = data.error_code;
             assert!(
@@ -293,13 +301,11 @@ impl Member {
             );
             is_led &= error == 0;
             self.answered(&acks, data.partition_index, data.acknowledge_error_code, sent_at);
+            session.moved.extend((data.current_leader.leader_id >= 0).then_some(data.partition_index));
+            count += data.acquired_records.iter().map(|it| it.last_offset + 1 - it.first_offset).sum::<i64>();
             self.take(data, fetch);
         }
-        let count = (self.held.len() - before) as i32;
-        assert!(
-            request.share_acquire_mode == 0 || count <= request.max_records,
-            "{count} records are too many"
-        );
+        assert!(count <= request.max_records.into(), "{count} records are too many");
         is_led.then_some(())
     }
 
@@ -309,6 +315,9 @@ impl Member {
         for range in &data.acquired_records {
             assert!(range.first_offset >= next, "the acquired ranges are sorted and disjoint");
             next = range.last_offset + 1;
+            // A lock that has run out may come back to its member.
+            self.held
+                .retain(|it| it.partition != partition || !(range.first_offset..next).contains(&it.offset));
             for offset in range.first_offset..next {
                 let record = found.get(&offset);
                 assert!(record.is_some() || self.queue.plan.is_compacted, "{partition}@{offset} isn't sent");

@@ -164,6 +164,9 @@ impl Queue {
         if self.plan.has_deletions {
             self.spawn(&self.writers, admin::delete_records(Caller::new(self)));
         }
+        if self.exec.chance(20) {
+            self.spawn(&self.writers, admin::pause_and_resume(Caller::new(self)));
+        }
         for _ in 0..1 + self.exec.below(4) {
             self.spawn(&self.members, member::work(Caller::new(self)));
         }

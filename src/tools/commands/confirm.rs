@@ -109,6 +109,7 @@ impl TopicConfirmFlags {
             let content = match name {
                 "__consumer_offsets" => "the committed offsets of all groups",
                 "__transaction_state" => "the state of all transactions",
+                "__share_group_state" => "which records the share groups have finished",
                 _ => "state of the cluster itself",
             };
             let why = format!("{name} is internal, and holds {content}; add --allow-internal if you mean it");

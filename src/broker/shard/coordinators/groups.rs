@@ -3,27 +3,26 @@
 use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event, replay_records};
 use crate::BrokerRuntime;
 use crate::log_access::{Author, LogRecord};
-use crate::message::{ShardMessage, ToCoordinators, ToInterBroker, ToRequests};
+use crate::message::{ShardMessage, ToCoordinators, ToRequests};
 use crate::node::NodeContext;
 use crate::operation::{CallingPart, answers};
 use crate::outbox::Outbox;
 use crate::view::MetadataView;
 use ringlog_base::memory::PoolKind;
 use ringlog_base::{ErrorCode, LeaderEpoch, Now, Offset, ProducerEpoch, ProducerId, ReplyTo, TopicPartition};
-use ringlog_cluster::Topic;
+use ringlog_cluster::{NO_LEADER, Topic};
 use ringlog_conf::AuthorizerSettings;
 use ringlog_conf::group::GroupOverrides;
 use ringlog_group::call::{ClientIdentity, GroupOp, GroupReply};
 use ringlog_group::rebalance_history::Rebalance;
 use ringlog_group::{
-    CommittedOffset, GroupCoordinator, GroupJob, GroupRecord, GroupSettings, GroupTimings, MigrationPolicy,
-    OFFSETS_TOPIC, TopicAccess, TopicChange, Topics,
+    CommittedOffset, GroupCoordinator, GroupJob, GroupRecord, GroupSettings, Leaders, MigrationPolicy,
+    OFFSETS_TOPIC, OwnSettings, TopicAccess, TopicChange, Topics,
 };
 use ringlog_io::World;
 use ringlog_replica::call::MarkOp;
 use ringlog_security::Principal;
 use ringlog_security::acl::{AclOperation, Authorizer, ResourceType};
-use ringlog_share::call::ShareReply;
 use ringlog_wire::Str;
 use ringlog_wire::batch::{BatchMeta, EndMarker};
 use std::collections::BTreeMap;
@@ -68,6 +67,11 @@ impl CoordinatorMachine for GroupCoordinator {
     ) {
         self.set_record_bytes_max(bytes_max);
         step(self);
+        for group in self.take_expired_groups() {
+            let what =
+                "a share group has expired, because it has had no members for offsets.retention.minutes";
+            tracing::info!(group = group.as_str(), "{what}");
+        }
         if let Some(group) = self.take_oversized_group()
             && let Some(suppressed) = node.may_log("oversized group")
         {
@@ -148,7 +152,10 @@ impl CoordinatorMachine for GroupCoordinator {
 fn settings<B: BrokerRuntime>(node: &NodeContext<B>, record_bytes_max: usize) -> GroupSettings {
     let conf = &node.conf().groups;
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let view = node.view().clone();
+    let leader = move |key| view.read().partition(key).map_or(NO_LEADER, |entry| entry.leader);
     GroupSettings {
+        leaders: Leaders(Rc::new(leader)),
         initial_rebalance_delay_ms: millis(conf.initial_rebalance_delay),
         session_timeout_min_ms: conf.session_timeout_min_ms,
         session_timeout_max_ms: conf.session_timeout_max_ms,
@@ -186,10 +193,10 @@ impl TopicAccess for Acls {
     }
 }
 
-fn settings_of_groups<B: BrokerRuntime>(node: &NodeContext<B>) -> BTreeMap<Str, GroupTimings> {
+fn settings_of_groups<B: BrokerRuntime>(node: &NodeContext<B>) -> BTreeMap<Str, OwnSettings> {
     let own = |(group, configs): (&Str, &BTreeMap<String, String>)| {
-        let GroupOverrides { session_ms, heartbeat_ms } = GroupOverrides::read(configs);
-        (group.clone(), GroupTimings { session_ms, heartbeat_ms })
+        let GroupOverrides { session_ms, heartbeat_ms, is_paused } = GroupOverrides::read(configs);
+        (group.clone(), OwnSettings { session_ms, heartbeat_ms, is_paused })
     };
     node.view().read().group_configs().iter().map(own).collect()
 }
@@ -238,12 +245,9 @@ impl<B: BrokerRuntime> CoordinatorHost<B, GroupCoordinator> {
             for key in self.keys() {
                 let mut calls = Vec::new();
                 self.with_ready(key, |it| {
-                    calls.extend(it.share_states().map(|(group, state)| state.refresh(group)))
+                    calls.extend(it.share_states().map(|(group, state)| state.refresh(group, 0)))
                 });
-                if !calls.is_empty() {
-                    let message = |from| ToInterBroker::Share { from, calls, is_forwarded: false };
-                    let _: Vec<ShareReply> = self.node.ask(self.node.shard_id(), message).await;
-                }
+                self.node.call_leaders(calls).await;
             }
         }
     }

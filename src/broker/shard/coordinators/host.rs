@@ -28,7 +28,7 @@ const TIMER_SLACK: Duration = Duration::from_millis(1);
 /// Pause before a log that couldn't be read is read again.
 const LOAD_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The interface of a hosted coordinator. `group::GroupCoordinator` and `txn::TxnCoordinator` implement it.
+/// The interface of a hosted coordinator. The coordinators of groups, transactions and share states implement it.
 pub(super) trait CoordinatorMachine: Sized + 'static {
     type Op: 'static;
     type Reply: 'static;
@@ -48,19 +48,23 @@ pub(super) trait CoordinatorMachine: Sized + 'static {
     fn begin<B: BrokerRuntime>(node: &NodeContext<B>, epoch: LeaderEpoch, record_bytes_max: usize) -> Self;
 
     /// Updates the settings. They may have changed while the log was read.
-    fn update_settings<B: BrokerRuntime>(&mut self, node: &NodeContext<B>, record_bytes_max: usize);
+    fn update_settings<B: BrokerRuntime>(&mut self, _node: &NodeContext<B>, _record_bytes_max: usize) {}
 
     /// Runs a step with the size limit that the log has now. A copy would miss changes of the topic's settings and of
     /// the broker's defaults.
     fn step_within<B: BrokerRuntime>(
         &mut self,
-        node: &NodeContext<B>,
-        record_bytes_max: usize,
+        _node: &NodeContext<B>,
+        _record_bytes_max: usize,
         step: impl FnOnce(&mut Self),
-    );
+    ) {
+        step(self);
+    }
 
     /// An event that the coordinator needs before its first request.
-    fn initial_event<B: BrokerRuntime>(node: &NodeContext<B>) -> Option<Self::Specific>;
+    fn initial_event<B: BrokerRuntime>(_node: &NodeContext<B>) -> Option<Self::Specific> {
+        None
+    }
 
     /// Applies one batch of the log. Called in order.
     fn replay(&mut self, key: TopicPartition, meta: &BatchMeta, batch: &[u8]);
@@ -73,13 +77,17 @@ pub(super) trait CoordinatorMachine: Sized + 'static {
     fn placed(&mut self, end: Offset, effects: &mut Effects<Self>);
 
     /// When the next `Tick` is due, in milliseconds of the monotonic clock.
-    fn deadline_ms(&self) -> Option<u64>;
+    fn deadline_ms(&self) -> Option<u64> {
+        None
+    }
 
     /// Whether an operation appends no records, so that it can be answered while the log can't accept any.
     fn only_reads(op: &Self::Op) -> bool;
 
     /// The author of the records that an operation appends.
-    fn author(op: &Self::Op) -> Author;
+    fn author(_op: &Self::Op) -> Author {
+        Author::Coordinator
+    }
 
     /// Builds the message that returns replies to the calling part of the shard.
     fn replies(part: CallingPart, replies: Vec<(ReplyTo, Self::Reply)>) -> ShardMessage;

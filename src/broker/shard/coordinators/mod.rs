@@ -1,5 +1,5 @@
-//! Group and transaction coordinators. Each is a pure state machine for one partition of `__consumer_offsets` or
-//! `__transaction_state` that this shard leads. There is one `CoordinatorHost` for each of the two kinds.
+//! Group, transaction and share coordinators. Each is a pure state machine for one partition of `__consumer_offsets`,
+//! `__transaction_state` or `__share_group_state` that this shard leads. There is one `CoordinatorHost` for each kind.
 //!
 //! A new kind of coordinator needs a state machine in a folder of its own, beside `src/core/group` and `src/core/txn`, and here:
 //! an implementation of `host::CoordinatorMachine` and a field in `Coordinators`. Its calls travel as an `Operation`
@@ -7,6 +7,7 @@
 
 mod groups;
 mod host;
+mod shares;
 mod txns;
 
 use super::BrokerRuntime;
@@ -30,13 +31,16 @@ pub(super) struct Coordinators<B: BrokerRuntime> {
     node: Rc<NodeContext<B>>,
     groups: Rc<CoordinatorHost<B, ringlog_group::GroupCoordinator>>,
     txns: Rc<CoordinatorHost<B, ringlog_txn::TxnCoordinator>>,
+    shares: Rc<CoordinatorHost<B, ringlog_share::ShareCoordinator>>,
 }
 
 impl<B: BrokerRuntime> Coordinators<B> {
     pub(super) fn new(node: Rc<NodeContext<B>>, log: Rc<dyn CoordinatorLog>) -> Rc<Self> {
-        let (groups, txns) =
-            (CoordinatorHost::new(node.clone(), log.clone()), CoordinatorHost::new(node.clone(), log));
-        Rc::new(Coordinators { node, groups, txns })
+        let (groups, txns) = (
+            CoordinatorHost::new(node.clone(), log.clone()),
+            CoordinatorHost::new(node.clone(), log.clone()),
+        );
+        Rc::new(Coordinators { groups, txns, shares: CoordinatorHost::new(node.clone(), log), node })
     }
 
     /// Starts the coordinators' timers.
@@ -44,27 +48,33 @@ impl<B: BrokerRuntime> Coordinators<B> {
         self.node.world().spawn(self.groups.clone().timer_task());
         self.node.world().spawn(self.txns.clone().timer_task());
         self.node.world().spawn(self.groups.clone().refresh_task());
+        self.node.world().spawn(self.shares.clone().cleanup_task());
     }
 
     pub(super) fn handle(&self, message: ToCoordinators, out: &mut Outbox) {
         match message {
             ToCoordinators::GroupCalls(calls) => self.groups.handle_calls(calls, out),
             ToCoordinators::TxnCalls(calls) => self.txns.handle_calls(calls, out),
+            ToCoordinators::ShareCalls(calls) => self.shares.handle_calls(calls, out),
             ToCoordinators::Led { partition, topic, epoch } => {
                 self.groups.begin(partition, &topic, epoch);
                 self.txns.begin(partition, &topic, epoch);
+                self.shares.begin(partition, &topic, epoch);
             }
             ToCoordinators::Resigned(partitions) => {
                 self.groups.resign(&partitions, out);
                 self.txns.resign(&partitions, out);
+                self.shares.resign(&partitions, out);
             }
             ToCoordinators::Committed(partitions) => {
                 self.groups.committed(&partitions, out);
                 self.txns.committed(&partitions, out);
+                self.shares.committed(&partitions, out);
             }
             ToCoordinators::Stalled(partitions) => {
                 self.groups.stalled(&partitions, out);
                 self.txns.stalled(&partitions, out);
+                self.shares.stalled(&partitions, out);
             }
             ToCoordinators::MarkersAppended(markers) => self.groups.end_transactions(&markers),
             ToCoordinators::MarkersWritten { markers, codes } => self.txns.end_markers(*markers, codes, out),
@@ -76,6 +86,7 @@ impl<B: BrokerRuntime> Coordinators<B> {
             ToCoordinators::MetadataApplied => {
                 self.groups.handle_early_calls(out);
                 self.txns.handle_early_calls(out);
+                self.shares.handle_early_calls(out);
             }
         }
     }
@@ -85,6 +96,7 @@ impl<B: BrokerRuntime> Coordinators<B> {
         let mut out = self.node.outbox();
         self.groups.close(&mut out);
         self.txns.close(&mut out);
+        self.shares.close(&mut out);
         self.node.route(out);
     }
 

@@ -92,9 +92,9 @@ impl<B: BrokerRuntime> InterBroker<B> {
                     _ => ShareReply::Failed(ErrorCode::UnknownServerError),
                 }
             }
-            ShareRequest::Refresh { group, epoch, is_started, has_members } => {
-                let message =
-                    |from| ToShares::Refresh { from, partition, group, epoch, is_started, has_members };
+            ShareRequest::Store(op) => self.node.call_here(Call { partition, op }).await,
+            ShareRequest::Refresh(refresh) => {
+                let message = |from| ToShares::Refresh { from, partition, refresh };
                 let mut replies: Vec<ShareReply> =
                     self.node.ask(owner_shard(partition, self.node.shards()), message).await;
                 replies.remove(0)

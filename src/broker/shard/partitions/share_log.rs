@@ -6,9 +6,9 @@ use crate::BrokerRuntime;
 use crate::log_access::{ShareLog, ShareRead};
 use futures_lite::future::BoxedLocal;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
-use ringlog_share::{BatchSpan, LogBounds};
+use ringlog_share::{BatchSpan, LogBounds, LogEpochs};
 use ringlog_storage::{Batches, LogState, ReadOutcome};
-use ringlog_wire::batch::BatchMeta;
+use ringlog_wire::batch::{BatchMeta, Codec};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
@@ -31,6 +31,19 @@ impl<B: BrokerRuntime> ShareLog for ShareLogs<B> {
         let replica = &partition.replica;
         let (start, last_stable) = (replica.log_start(), replica.last_stable_offset());
         Some((replica.epoch(), LogBounds { start, last_stable, high_watermark: replica.high_watermark() }))
+    }
+
+    fn epochs(&self, key: TopicPartition, epoch: LeaderEpoch) -> Option<LogEpochs> {
+        self.watch(key).filter(|(led_in, _)| *led_in == epoch)?;
+        let table = self.partitions.table.borrow();
+        let replica = &table.partitions.get(&key)?.replica;
+        let (mut epochs, end) = (replica.epochs().clone(), replica.log_end());
+        epochs.assign(epoch, end);
+        Some(LogEpochs { starts: epochs.entries().to_vec(), end })
+    }
+
+    fn bytes(&self, key: TopicPartition) -> u64 {
+        self.watch(key).map_or(0, |_| self.partitions.reader(key).size_bytes())
     }
 
     fn read(
@@ -93,6 +106,7 @@ impl<B: BrokerRuntime> ShareLog for ShareLogs<B> {
                 offsets: meta.base_offset..meta.last_offset() + 1,
                 bytes: meta.bytes,
                 has_records: meta.count > 0 && !meta.is_control() && !is_aborted(meta),
+                is_compressed: meta.codec() != Some(Codec::None),
             };
             let spans: Vec<BatchSpan> = batches.headers.iter().map(span).collect();
             // A read returns nothing only if compaction has removed all batches below `upto`.

@@ -2,7 +2,8 @@
 
 use super::Peers;
 use super::introduction::Called;
-use crate::message::{ToInterBroker, ToMetadata, ToPartitions, ToReplication, ToRequests};
+use crate::message::{ToInterBroker, ToMetadata, ToPartitions, ToReplication, ToRequests, ToShares};
+use crate::operation::by_owner;
 use crate::{BrokerRuntime, FIRST_SHARD};
 use bytes::Bytes;
 use futures_lite::future::or;
@@ -13,6 +14,7 @@ use ringlog_cluster::owner_shard;
 use ringlog_io::{FrameReader, FrameWriter, NetError, Stream, World};
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_peer::{Hello, HelloReply, NodeProfile, PeerReply, PeerRequest, read_request, write_reply};
+use ringlog_share::session_home;
 use std::cell::{Cell, RefCell};
 use std::fmt::Display;
 use std::rc::Rc;
@@ -286,6 +288,16 @@ impl<B: BrokerRuntime> Peers<B> {
                 node.ask(node.shard_id(), |from| ToInterBroker::Share { from, calls, is_forwarded: true })
                     .await,
             ),
+            PeerRequest::Recall(members) => {
+                let mut out = node.outbox();
+                for (shard, members) in
+                    by_owner(members, |(group, member)| session_home(group, *member), node.shards())
+                {
+                    out.send(shard, ToShares::Recall(members));
+                }
+                node.route(out);
+                PeerReply::Recall
+            }
             PeerRequest::OperatorQuery(query) => PeerReply::OperatorQuery(self.describe_broker(&query).await),
             PeerRequest::Relay(request) => PeerReply::Relay(
                 node.ask(node.shard_id(), |from| ToRequests::AnswerOperator {

@@ -12,6 +12,7 @@ use ringlog_api::PlanContinuation;
 use ringlog_base::{Call, Origin, ReplyTo};
 use ringlog_group::call::GroupReply;
 use ringlog_replica::call::PartitionReply;
+use ringlog_share::call::ShareOpReply;
 use ringlog_txn::call::{TxnReply, VerifyOp};
 use std::iter::Zip;
 use std::ops::RangeFrom;
@@ -26,6 +27,7 @@ pub(super) struct PendingCalls {
     pub(super) partitions: Sets<PartitionReply>,
     groups: Sets<GroupReply>,
     txns: Sets<TxnReply>,
+    shares: Sets<ShareOpReply>,
 }
 
 type Sets<R> = CallSets<R, (Ticket, PlanContinuation<Vec<R>>)>;
@@ -75,6 +77,14 @@ impl CallReply for TxnReply {
     }
 }
 
+impl CallReply for ShareOpReply {
+    const CALLS_PER_STEP_MAX: usize = 1024;
+
+    fn sets(pending: &mut PendingCalls) -> &mut Sets<Self> {
+        &mut pending.shares
+    }
+}
+
 impl Default for PendingCalls {
     fn default() -> Self {
         let part = CallingPart::Requests;
@@ -82,13 +92,14 @@ impl Default for PendingCalls {
             partitions: CallSets::new(part),
             groups: CallSets::new(part),
             txns: CallSets::new(part),
+            shares: CallSets::new(part),
         }
     }
 }
 
 impl PendingCalls {
     pub(super) fn is_empty(&self) -> bool {
-        self.partitions.is_empty() && self.groups.is_empty() && self.txns.is_empty()
+        self.partitions.is_empty() && self.groups.is_empty() && self.txns.is_empty() && self.shares.is_empty()
     }
 }
 
@@ -162,7 +173,8 @@ impl<B: BrokerRuntime> Requests<B> {
     /// Forgets the pending calls of a connection that has ended. They could otherwise keep their requests in memory for
     /// minutes, while they wait for the other members of a group or for replicas. The calls still take effect.
     pub(super) fn forget_calls_of(&self, connection: &Rc<Connection>) {
-        let PendingCalls { partitions, groups, txns } = &mut *self.calls.borrow_mut();
+        // A share request has further steps that must take effect too, and its calls wait for seconds at most.
+        let PendingCalls { partitions, groups, txns, shares: _ } = &mut *self.calls.borrow_mut();
         partitions.forget(|(ticket, _)| ticket.is_of(connection));
         groups.forget(|(ticket, _)| ticket.is_of(connection));
         txns.forget(|(ticket, _)| ticket.is_of(connection));

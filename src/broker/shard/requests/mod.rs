@@ -54,7 +54,6 @@ use ringlog_security::SubjectRules;
 use ringlog_security::sasl::RecentLogins;
 use ringlog_storage::AppendRoom;
 use ringlog_wire::{DecodeError, Reader};
-use share::ShareRequestTask;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
@@ -93,6 +92,7 @@ pub(super) struct Requests<B: BrokerRuntime> {
     pub(super) habits: ProducerHabits,
     slowest: RefCell<FlightRecorder>,
     sasl_connections: revocation::SaslConnections,
+    share_connections: share::ShareConnections,
     /// `None` before the first login with a password.
     logins: RefCell<Option<RecentLogins>>,
     password_queue: password_queue::PasswordQueue,
@@ -133,6 +133,7 @@ impl<B: BrokerRuntime> Requests<B> {
             habits: ProducerHabits::default(),
             slowest: RefCell::default(),
             sasl_connections: revocation::SaslConnections::default(),
+            share_connections: share::ShareConnections::default(),
             logins: RefCell::default(),
             password_queue: password_queue::PasswordQueue::default(),
             token_derivations: Cell::default(),
@@ -145,6 +146,8 @@ impl<B: BrokerRuntime> Requests<B> {
             ToRequests::PartitionReplies(replies) => self.take_partition_replies(replies, out),
             ToRequests::GroupReplies(replies) => self.take_replies(replies, out),
             ToRequests::TxnReplies(replies) => self.take_replies(replies, out),
+            ToRequests::ShareReplies(replies) => self.take_replies(replies, out),
+            ToRequests::Recall(connection) => self.share_connections.recall(connection, &self.node),
             ToRequests::Fetch { set, event } => self.take_fetch_event(set, event, out),
             ToRequests::QuotaUse(uses) => self.take_report(&uses),
             ToRequests::AnswerOperator { from, request } => self.answer_operator(from, *request),
@@ -308,22 +311,8 @@ impl<B: BrokerRuntime> Requests<B> {
                 ticket.request.memory.take();
                 self.begin_fetch(ticket, *plan, out);
             }
-            Plan::ShareSession { request, max_wait_ms, then } => {
-                ShareRequestTask { requests: self.clone(), ticket }.advance_session(
-                    request,
-                    max_wait_ms,
-                    then,
-                );
-            }
-            Plan::Share(plan, then) => {
-                ShareRequestTask { requests: self.clone(), ticket }.exchange(*plan, then)
-            }
-            Plan::ShareJoin(wait_ms, then) => {
-                ShareRequestTask { requests: self.clone(), ticket }.sleep(wait_ms, then)
-            }
-            Plan::ShareCalls(calls, then) => {
-                ShareRequestTask { requests: self.clone(), ticket }.call_leaders(calls, then)
-            }
+            Plan::Shares(calls, then) => share::call(self, ticket, calls, then, out),
+            Plan::ShareFetch(plan, then) => share::begin_fetch(self, ticket, *plan, then),
             Plan::ShakeHands { mechanism, then } => self.shake_hands(ticket, &mechanism, then, out),
             Plan::Authenticate { message, then } => self.authenticate(ticket, &message, then, out),
             Plan::DeriveTokenKeys { hmac, then } => self.derive_token_keys(ticket, hmac, then),

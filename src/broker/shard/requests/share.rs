@@ -1,32 +1,27 @@
-//! The steps of requests about share groups. Each runs as a task that asks `shares` on the shards concerned.
+//! What requests about share groups need from their connections, and the wait of a ShareFetch.
 //!
-//! A fetch visits those shards one after the other, because its limits hold for all partitions together, and records that
+//! A fetch visits the shards one after the other, because its limits hold for all partitions together, and records that
 //! are acquired can't be left out of the response.
 
 use super::Requests;
 use super::connection::{Connection, Ticket};
 use super::response_memory::BatchMemory;
 use crate::BrokerRuntime;
-use crate::message::{ShareAttempt, ShareAttempted, ShareMember, ToInterBroker, ToShares};
+use crate::message::{ShareAttempt, ShareAttempted, ToShares};
 use crate::node::NodeContext;
+use crate::operation::by_owner;
 use crate::outbox::Outbox;
-use futures_lite::future::BoxedLocal;
-use ringlog_api::{Fetched, PlanContinuation, ShareFetchLimits, ShareOutcome, SharePlan};
+use ringlog_api::{PlanContinuation, ShareFetchPlan, ShareFetched};
 use ringlog_base::limits::READ_BYTES_MAX;
-use ringlog_base::memory::name_hash;
-use ringlog_base::{Call, ErrorCode, Origin, ShardId, TopicPartition, join_all};
-use ringlog_cluster::owner_shard;
+use ringlog_base::{Call, Origin, ShardId, TopicPartition};
 use ringlog_io::World;
 use ringlog_metrics::Stage;
-use ringlog_share::call::{ShareReply, ShareRequest};
-use ringlog_share::{Demand, Refusal, SessionRequest, ShareSettings};
-use ringlog_wire::Str;
-use std::cell::Cell;
+use ringlog_share::Demand;
+use ringlog_share::call::{ShareMember, ShareOp, ShareOpReply};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
-
-/// A client that gets no session is kept waiting for at most this long, so that it doesn't ask in a busy loop.
-const REFUSAL_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// The part of a connection's state that concerns share groups.
 #[derive(Debug, Default)]
@@ -35,8 +30,10 @@ pub(super) struct ShareState {
     name: Cell<Option<Origin>>,
     /// The number of the answer that wakes the connection's waiting fetch.
     wake: Cell<Option<u64>>,
-    /// The connection has asked for the wait of its fetch to end.
+    /// The connection's fetch, or its next, must not wait.
     is_hurried: Cell<bool>,
+    /// The lock time of the connection's last session.
+    lock_ms: Cell<u64>,
 }
 
 impl ShareState {
@@ -52,35 +49,91 @@ impl ShareState {
         }
     }
 
-    /// Ends the sessions that the connection has opened, and so releases their records.
-    pub(super) fn end_sessions<B: BrokerRuntime>(&self, node: &NodeContext<B>) {
-        let Some(name) = self.name.get() else { return };
-        let mut out = node.outbox();
+    /// For how long the connection must stay open without a request. Its end would release the records of a long job.
+    pub(super) fn idle_min(&self) -> Duration {
+        Duration::from_millis(2 * self.lock_ms.get())
+    }
+}
+
+/// The connections that have used share sessions, by their names.
+#[derive(Default)]
+pub(super) struct ShareConnections(RefCell<BTreeMap<u64, Rc<Connection>>>);
+
+impl ShareConnections {
+    fn name<B: BrokerRuntime>(&self, connection: &Rc<Connection>, node: &NodeContext<B>) -> Origin {
+        connection.share.name.get().unwrap_or_else(|| {
+            let name = node.unique_origin();
+            connection.share.name.set(Some(name));
+            self.0.borrow_mut().insert(name.set, connection.clone());
+            name
+        })
+    }
+
+    /// Ends the wait of a connection's fetch, or of its next.
+    pub(super) fn recall<B: BrokerRuntime>(&self, name: Origin, node: &NodeContext<B>) {
+        let connection = self.0.borrow().get(&name.set).cloned();
+        connection.inspect(|it| it.share.is_hurried.set(true)).inspect(|it| it.share.stop_waiting(node));
+    }
+
+    /// Ends the sessions that a connection has opened, and so releases their records.
+    pub(super) fn end<B: BrokerRuntime>(
+        &self,
+        connection: &Connection,
+        node: &NodeContext<B>,
+        out: &mut Outbox,
+    ) {
+        let Some(name) = connection.share.name.get() else { return };
+        self.0.borrow_mut().remove(&name.set);
         node.every_shard().for_each(|shard| out.send(shard, ToShares::Disconnected(name)));
-        node.route(out);
     }
 }
 
-/// One request about a share group.
-pub(super) struct ShareRequestTask<B: BrokerRuntime> {
-    pub(super) requests: Rc<Requests<B>>,
-    pub(super) ticket: Ticket,
-}
-
-/// Groups items by the shards that own their partitions, in the order in which the shards first appear.
-fn by_shard<T>(items: Vec<T>, key: fn(&T) -> TopicPartition, shards: u16) -> Vec<(ShardId, Vec<T>)> {
-    let mut groups: Vec<(ShardId, Vec<T>)> = Vec::new();
-    for item in items {
-        let owner = owner_shard(key(&item), shards);
-        match groups.iter_mut().find(|(shard, _)| *shard == owner) {
-            Some((_, items)) => items.push(item),
-            None => groups.push((owner, vec![item])),
-        }
+/// Makes a request's calls. A call to a session names the connection.
+pub(super) fn call<B: BrokerRuntime>(
+    requests: &Rc<Requests<B>>,
+    ticket: Ticket,
+    mut calls: Vec<Call<ShareOp>>,
+    then: PlanContinuation<Vec<ShareOpReply>>,
+    out: &mut Outbox,
+) {
+    let (connection, mut has_session) = (ticket.connection.clone(), false);
+    if let [Call { op: ShareOp::Session(request), .. }] = &mut calls[..] {
+        request.connection = Some(requests.share_connections.name(&connection, &requests.node));
+        connection.share.lock_ms.set(request.lock_ms);
+        has_session = true;
     }
-    groups
+    requests.ask(ticket, calls, then, out);
+    if has_session && connection.is_closing() {
+        requests.share_connections.end(&connection, &requests.node, out);
+    }
 }
 
-impl<B: BrokerRuntime> ShareRequestTask<B> {
+/// Runs a fetch as a task, and continues its request with the records.
+pub(super) fn begin_fetch<B: BrokerRuntime>(
+    requests: &Rc<Requests<B>>,
+    ticket: Ticket,
+    plan: ShareFetchPlan,
+    then: PlanContinuation<ShareFetched>,
+) {
+    let task = ShareFetchTask { requests: requests.clone(), ticket };
+    requests.node.world().spawn(async move {
+        let (fetched, ShareFetchTask { requests, ticket }) = (task.fetch(plan).await, &task);
+        requests.end_stage(ticket, Stage::Wait);
+        requests.wait_for_turn(&ticket.connection).await;
+        requests.work_for(&ticket.connection, || {
+            let mut out = requests.node.outbox();
+            requests.resume(ticket.clone(), then, fetched, &mut out);
+            requests.node.route(out);
+        });
+    });
+}
+
+struct ShareFetchTask<B: BrokerRuntime> {
+    requests: Rc<Requests<B>>,
+    ticket: Ticket,
+}
+
+impl<B: BrokerRuntime> ShareFetchTask<B> {
     fn node(&self) -> &NodeContext<B> {
         &self.requests.node
     }
@@ -89,117 +142,19 @@ impl<B: BrokerRuntime> ShareRequestTask<B> {
         &self.ticket.connection
     }
 
-    /// Runs a step as a task, and continues the request with its result.
-    fn run<T: 'static>(self, step: impl FnOnce(Rc<Self>) -> BoxedLocal<T>, then: PlanContinuation<T>) {
-        let (requests, task) = (self.requests.clone(), Rc::new(self));
-        let result = step(task.clone());
-        requests.node.world().spawn(async move {
-            let (result, requests) = (result.await, &task.requests);
-            requests.wait_for_turn(&task.ticket.connection).await;
-            requests.work_for(&task.ticket.connection, || {
-                let mut out = requests.node.outbox();
-                requests.resume(task.ticket.clone(), then, result, &mut out);
-                requests.node.route(out);
-            });
-        });
-    }
-
-    pub(super) fn advance_session(
-        self,
-        request: Box<SessionRequest>,
-        max_wait_ms: u32,
-        then: PlanContinuation<Result<Vec<TopicPartition>, ErrorCode>>,
-    ) {
-        let step = move |task: Rc<Self>| -> BoxedLocal<_> {
-            Box::pin(async move {
-                let (node, state) = (task.node(), &task.connection().share);
-                let connection = state.name.get().unwrap_or_else(|| node.unique_origin());
-                state.name.set(Some(connection));
-                let home =
-                    (name_hash(&request.group) ^ name_hash(&request.member)) % u32::from(node.shards());
-                let session = node
-                    .ask(ShardId(home as u16), |from| ToShares::Session { from, request, connection })
-                    .await;
-                if task.connection().is_closing() {
-                    state.end_sessions(node);
-                }
-                if session == Err(ErrorCode::ShareSessionLimitReached) {
-                    node.world()
-                        .sleep(Duration::from_millis(max_wait_ms.into()).min(REFUSAL_PAUSE_MAX))
-                        .await;
-                }
-                session
-            })
-        };
-        self.run(step, then);
-    }
-
-    pub(super) fn sleep(self, wait_ms: u32, then: PlanContinuation<()>) {
-        let wait = Duration::from_millis(wait_ms.into());
-        self.run(|task| Box::pin(async move { task.node().world().sleep(wait).await }), then);
-    }
-
-    pub(super) fn call_leaders(
-        self,
-        calls: Vec<Call<ShareRequest>>,
-        then: PlanContinuation<Vec<ShareReply>>,
-    ) {
-        let message = |from| ToInterBroker::Share { from, calls, is_forwarded: false };
-        self.run(
-            |task| Box::pin(async move { task.node().ask(task.node().shard_id(), message).await }),
-            then,
-        );
-    }
-
-    pub(super) fn exchange(self, plan: SharePlan, then: PlanContinuation<ShareOutcome>) {
-        self.run(|task| Box::pin(async move { task.acknowledge_and_fetch(plan).await }), then);
-    }
-
-    async fn acknowledge_and_fetch(&self, plan: SharePlan) -> ShareOutcome {
-        let SharePlan { group, member, user, acknowledgements, partitions, is_last, fetch } = plan;
-        let (node, member) = (self.node(), ShareMember { group, key: member, user: Some(user) });
-        let mut outcome = ShareOutcome::default();
-        if !acknowledgements.is_empty() {
-            let acknowledge = |(shard, partitions)| {
-                let member = member.clone();
-                node.ask(shard, |from| ToShares::Acknowledge { from, member, partitions })
-            };
-            let by_shard = by_shard(acknowledgements, |(key, _)| *key, node.shards());
-            let refused: Vec<Vec<(TopicPartition, Refusal)>> =
-                join_all(by_shard.into_iter().map(acknowledge)).await;
-            outcome.refused = refused.concat();
-            self.requests.end_stage(&self.ticket, Stage::Flush);
-        }
-        if is_last {
-            self.send(|out| member.leave(partitions, true, node.shards(), out));
-        } else if let Some(limits) = fetch.filter(|limits| limits.demand.records > 0) {
-            outcome.fetched = self.fetch(&member, partitions, limits).await;
-            self.requests.end_stage(&self.ticket, Stage::Wait);
-        }
-        outcome
-    }
-
-    fn send(&self, send: impl FnOnce(&mut Outbox)) {
-        let mut out = self.node().outbox();
-        send(&mut out);
-        self.node().route(out);
-    }
-
-    async fn fetch(
-        &self,
-        member: &ShareMember,
-        partitions: Vec<TopicPartition>,
-        ShareFetchLimits { mut demand, max_wait_ms }: ShareFetchLimits,
-    ) -> Vec<(TopicPartition, Result<Fetched, Refusal>)> {
-        let (node, connection) = (self.node(), self.connection());
+    async fn fetch(&self, plan: ShareFetchPlan) -> ShareFetched {
+        let ShareFetchPlan { member, partitions, mut demand, max_wait_ms } = plan;
+        let (node, connection, member, first) =
+            (self.node(), self.connection(), &member, partitions.first().copied());
         let wait = Duration::from_millis(max_wait_ms.into()).min(node.conf().net.idle_max);
-        let (deadline, by_shard) =
-            (node.world().mono() + wait, by_shard(partitions.clone(), |key| *key, node.shards()));
+        let (deadline, mut by_shard) =
+            (node.world().mono() + wait, Vec::from_iter(by_owner(partitions, |key| *key, node.shards())));
+        let turn = by_shard.iter().position(|(_, partitions)| partitions.first() == first.as_ref());
+        by_shard.rotate_left(turn.unwrap_or(0));
         self.requests.limit_fetch(&self.ticket.request, &mut demand.bytes, &mut demand.bytes_min);
         // A waiting fetch must not hold up large requests.
         self.ticket.request.memory.take();
         connection.fetch.begin_wait(wait);
-        connection.share.is_hurried.set(false);
         let is_gone = || connection.fetch.has_hung_up.get() || connection.is_abandoned();
         let (mut fetched, mut is_waiting, mut is_withheld) = (Vec::new(), false, false);
         while !is_gone() {
@@ -224,21 +179,23 @@ impl<B: BrokerRuntime> ShareRequestTask<B> {
                 break;
             }
         }
+        connection.share.is_hurried.set(false);
         connection.fetch.withheld.update(|before| if is_withheld { before.saturating_add(1) } else { 0 });
-        // The session may have ended before these records were acquired. But the member may have a new session by now, and
-        // a release would take the records of that too. With order by key, the locks run out instead.
-        let releases = is_gone() && !fetched.is_empty() && !self.is_ordered(&member.group);
-        if is_waiting || releases {
-            self.send(|out| member.leave(partitions, releases, node.shards(), out));
+        let (ShareMember { group, key: member, .. }, mut out) = (member, node.outbox());
+        // The session may have ended, and have released its records, before these were acquired.
+        let unsent =
+            fetched.extract_if(.., |_| is_gone()).filter_map(|(key, it)| Some((key, it.ok()?.acquired)));
+        for (shard, acquired) in by_owner(unsent, |(key, _)| *key, node.shards()) {
+            out.send(shard, ToShares::TakeBack { group: group.clone(), member: *member, acquired });
         }
+        let is_served = fetched.iter().any(|(_, it)| it.is_ok());
+        for (shard, _) in by_shard.into_iter().filter(|_| is_waiting) {
+            out.send(shard, ToShares::StopWaiting { group: group.clone(), member: *member, is_served });
+        }
+        node.route(out);
         let records = fetched.iter().filter_map(|(_, it)| it.as_ref().ok()).flat_map(|it| &it.records);
         node.metrics().count_fetched_bytes(records.map(|piece| piece.len()).sum());
         fetched
-    }
-
-    fn is_ordered(&self, group: &Str) -> bool {
-        let view = self.node().view().read();
-        ShareSettings::read(view.group_configs().get(group), &self.node().settings(&view)).is_ordered
     }
 
     /// Acquires records. If the first batch exceeds the fetch's memory, waits for more and tries again.

@@ -2,7 +2,6 @@
 //! decode the batches.
 
 use super::hosted::Hosted;
-use super::status::ShareProblem;
 use crate::BrokerRuntime;
 use bytes::Bytes;
 use ringlog_base::digest::DigestKey;
@@ -10,14 +9,17 @@ use ringlog_base::memory::WorkMemory;
 use ringlog_base::{Offset, PartitionIndex, TopicPartition};
 use ringlog_conf::TopicConf;
 use ringlog_io::{World, resize_work_memory};
+use ringlog_metrics::shares::LetterProblem;
 use ringlog_share::Refusal;
 use ringlog_share::call::{ShareReply, ShareRequest};
-use ringlog_share::{DeadLetterJob, Letters, ScanJob};
+use ringlog_share::{DeadLetterJob, LetterFormat, ScanJob};
 use ringlog_wire::batch::window_bytes;
+use std::cell::RefCell;
+use std::fmt::Display;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The bytes that a scan, or the search for dead records, reads at a time.
+/// The bytes that the search for dead records reads at a time.
 const READ_BYTES: usize = 256 << 10;
 
 /// The pause after a scan or a dead letter has failed.
@@ -29,8 +31,12 @@ const KEY_DIGEST: DigestKey = DigestKey::new([0x243f_6a88_85a3_08d3, 0x1319_8a2e
 impl<B: BrokerRuntime> Hosted<B> {
     /// Reads the batches that have records for members, each in one piece. Also returns the offset after the read, and
     /// the memory for decoding the batches.
-    async fn read_records(&self, from: Offset) -> Result<(Vec<Bytes>, Offset, WorkMemory), Refusal> {
-        let (read, mut memory) = self.read_for_work(from, READ_BYTES).await?;
+    async fn read_records(
+        &self,
+        from: Offset,
+        bytes: usize,
+    ) -> Result<(Vec<Bytes>, Offset, WorkMemory), Refusal> {
+        let (read, mut memory) = self.read_for_work(from, bytes).await?;
         let headers = read.batches.headers.iter().zip(&read.spans).filter(|(_, span)| span.has_records);
         let batches: Vec<_> = headers.map(|(header, _)| read.batches.whole(header)).collect();
         let bytes = batches.iter().map(|batch| 2 * batch.len() + window_bytes(batch)).max();
@@ -40,11 +46,11 @@ impl<B: BrokerRuntime> Hosted<B> {
 
     /// Scans records until enough are known.
     pub(super) async fn scan_task(self: Rc<Self>) {
-        while let Ok(Some(from)) = self.step(|machine, _| machine.next_scan()) {
-            let outcome = self.scan(from).await;
+        while let Ok(Some((from, bytes))) = self.step(|machine, _| machine.next_scan()) {
+            let outcome = self.scan(from, bytes).await;
             self.note(
                 outcome,
-                ShareProblem::Scan,
+                &self.notes.scan_problem,
                 "a share group can't read the keys and headers of records",
             )
             .await;
@@ -52,16 +58,18 @@ impl<B: BrokerRuntime> Hosted<B> {
         self.is_scanning.set(false);
     }
 
-    async fn scan(self: &Rc<Self>, from: Offset) -> Result<(), String> {
+    async fn scan(self: &Rc<Self>, from: Offset, bytes: usize) -> Result<(), String> {
         let (batches, next, memory) =
-            self.read_records(from).await.map_err(|(error, _)| error.to_string())?;
+            self.read_records(from, bytes).await.map_err(|(error, _)| error.to_string())?;
         let job = ScanJob::new(from, next, batches, KEY_DIGEST);
         let job: ScanJob = self.node.run_job(Box::new(job), |_| true).await.into_job();
         drop(memory);
         let scanned = job.finish().map_err(|error| format!("a batch from offset {from} on: {error}"))?;
-        _ = self.step(|machine, now| machine.classify(now, &scanned));
+        while self.step(|machine, now| machine.classify(now, &scanned)) == Ok(true) {
+            self.node.world().yield_now().await;
+        }
         if scanned.invalid_headers > 0 && self.look(|it| it.settings().has_delays) == Some(true) {
-            self.notes.borrow_mut().invalid_headers += scanned.invalid_headers;
+            self.notes.invalid_headers.update(|count| count + scanned.invalid_headers);
             self.warn(
                 "deliver-at",
                 "a header deliver-at isn't a time in ms; its record isn't held back",
@@ -77,21 +85,21 @@ impl<B: BrokerRuntime> Hosted<B> {
             let outcome = self.send_letters().await;
             self.note(
                 outcome,
-                ShareProblem::DeadLetters,
+                &self.notes.letter_problem,
                 "a share group can't write dead letters; the records wait",
             )
             .await;
         }
         self.is_sending_letters.set(self.node.is_draining());
-        self.notes.borrow_mut().problem.take_if(|problem| matches!(problem, ShareProblem::DeadLetters(_)));
+        self.notes.letter_problem.take();
     }
 
-    async fn send_letters(self: &Rc<Self>) -> Result<(), String> {
+    async fn send_letters(self: &Rc<Self>) -> Result<(), LetterProblem> {
         let Some((dead, version)) = self.look(|machine| (machine.dead_records(), machine.version())) else {
             return Ok(());
         };
         // A record that has a letter must not be delivered again by the next leader.
-        if self.durable(version, self.node.world().mono() + RETRY_PAUSE).await.is_err() {
+        if self.durable(version, self.node.world().mono() + RETRY_PAUSE, |_| false).await.is_err() {
             return Ok(());
         }
         let Ok((start, settings)) = self.step(|machine, _| (machine.start(), machine.settings().clone()))
@@ -99,84 +107,76 @@ impl<B: BrokerRuntime> Hosted<B> {
             return Ok(());
         };
         let Some(name) = settings.dead_letter_topic else { return Ok(()) };
-        let (target, bytes_max) = self.letter_partition(&name)?;
+        let (target, conf) = self.letter_partition(&name)?;
         let from = dead[0].offsets.start.max(start);
-        let read = self.read_records(from).await;
-        let (batches, next, memory) =
-            read.map_err(|(error, _)| format!("the records can't be read: {error}"))?;
+        let read = self.read_records(from, READ_BYTES).await;
+        let (batches, next, memory) = read.map_err(|(error, _)| LetterProblem::Other {
+            why: format!("the records can't be read: {error}"),
+        })?;
         // A delivered record can be invisible: the group has changed to `read_committed`, or the leader is new.
         if next <= from {
             self.node.world().sleep(RETRY_PAUSE).await;
             return Ok(());
         }
         let topic = self.node.view().read().topic_by_id(self.key.topic).map(|topic| topic.name.clone());
-        let job = DeadLetterJob {
+        let format = LetterFormat {
             group: self.group.clone(),
             topic: topic.unwrap_or_default(),
             partition: self.key.partition.0,
             copies_record: settings.copies_record,
-            bytes_max,
+            is_compacted: conf.cleanup_compact,
+            bytes_max: conf.max_message_bytes.min(conf.segment_bytes),
             now_ms: self.node.world().wall_ms(),
-            dead,
-            batches: batches.into_iter().rev().collect(),
-            upto: next,
-            letters: Letters::default(),
         };
-        let mut job: DeadLetterJob = self.node.run_job(Box::new(job), |_| true).await.into_job();
-        let upto = job.covered_upto();
-        drop((std::mem::take(&mut job.batches), memory));
-        let (batch, count) =
-            job.letters.finish().map_err(|error| format!("a batch can't be decoded: {error}"))?;
-        if let Some(batch) = batch
+        let job = DeadLetterJob::new(format, dead.clone(), batches, from..next);
+        let letters = self.node.run_job(Box::new(job), |_| true).await.into_job::<DeadLetterJob>().finish();
+        drop(memory);
+        let (batch, count, upto) = letters
+            .map_err(|error| LetterProblem::Other { why: format!("a batch can't be decoded: {error}") })?;
+        if count > 0
             && let ShareReply::Failed(error) = self.call(target, ShareRequest::Append(batch)).await
         {
-            return Err(format!("the dead letter topic {name} answers {error}"));
+            return Err(LetterProblem::Refused { topic: name, error: error.to_string() });
         }
-        _ = self.step(|machine, _| machine.end_dead_letters(&job.dead, upto, count));
+        _ = self.step(|machine, _| machine.end_dead_letters(&dead, upto, count));
         Ok(())
     }
 
-    /// The partition that gets this partition's letters, and the size limit of its batches.
-    fn letter_partition(&self, name: &str) -> Result<(TopicPartition, usize), String> {
+    /// The partition that gets this partition's letters, and the settings of its topic.
+    fn letter_partition(&self, name: &str) -> Result<(TopicPartition, TopicConf), LetterProblem> {
         let view = self.node.view().read();
-        let topic = view.topic(name).ok_or_else(|| format!("the dead letter topic {name} doesn't exist"))?;
+        let topic = view.topic(name).ok_or_else(|| LetterProblem::NoTopic { topic: name.to_owned() })?;
         let is_enabled = topic.configs.get("errors.deadletterqueue.group.enable");
         if !is_enabled.is_some_and(|value| value.trim().eq_ignore_ascii_case("true")) {
-            return Err(format!(
-                "the dead letter topic {name} lacks errors.deadletterqueue.group.enable=true"
-            ));
+            return Err(LetterProblem::NotEnabled { topic: name.to_owned() });
         }
         if topic.id == self.key.topic {
-            return Err(format!("the group would get its own dead letters, because it consumes {name}"));
+            return Err(LetterProblem::Other {
+                why: format!("the group would get its own dead letters, because it consumes {name}"),
+            });
         }
         let conf = TopicConf::check(&topic.configs, &self.node.settings(&view))
-            .map_err(|problems| problems.join("; "))?;
+            .map_err(|problems| LetterProblem::Other { why: problems.join("; ") })?;
         let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
         let partition =
             TopicPartition { topic: topic.id, partition: PartitionIndex(self.key.partition.0 % count) };
-        Ok((partition, conf.max_message_bytes.min(conf.segment_bytes)))
+        Ok((partition, conf))
     }
 
-    /// Keeps the reason of a failure for operators, and pauses. A success ends a problem of its kind.
-    async fn note(&self, outcome: Result<(), String>, problem: fn(String) -> ShareProblem, what: &str) {
-        match outcome {
-            Ok(()) => {
-                let kind = std::mem::discriminant(&problem(String::new()));
-                self.notes.borrow_mut().problem.take_if(|it| std::mem::discriminant(it) == kind);
-                self.node.world().yield_now().await;
-            }
-            Err(reason) => {
-                if self.notes.borrow_mut().problem.replace(problem(reason.clone())).is_none()
-                    && self.error().is_none()
-                {
-                    self.warn("share problem", what, &reason);
-                }
-                self.node.world().sleep(RETRY_PAUSE).await;
-            }
+    /// Keeps the reason of a failure for operators, and pauses. A success ends the problem.
+    async fn note<P: Display>(&self, outcome: Result<(), P>, problem: &RefCell<Option<P>>, what: &str) {
+        let Err(reason) = outcome else {
+            problem.take();
+            return self.node.world().yield_now().await;
+        };
+        if problem.borrow().is_none() && self.error().is_none() {
+            self.warn("share problem", what, &reason);
         }
+        problem.replace(Some(reason));
+        self.node.world().sleep(RETRY_PAUSE).await;
     }
 
-    pub(super) fn warn(&self, kind: &'static str, what: &str, detail: &dyn std::fmt::Display) {
+    pub(super) fn warn(&self, kind: &'static str, what: &str, detail: &dyn Display) {
         if let Some(suppressed) = self.node.may_log(kind) {
             let (group, partition) = (self.group.as_str(), self.node.name_of(self.key));
             tracing::warn!(?group, %partition, %detail, suppressed, "{what}");

@@ -1,9 +1,10 @@
 //! One share partition on its leader, and what follows each of its changes.
 
+use super::Shares;
+use super::room::Room;
 use super::status::Notes;
 use crate::BrokerRuntime;
 use crate::log_access::{ShareLog, ShareRead};
-use crate::message::ToInterBroker;
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use ringlog_base::memory::{Holder, Ledger, PoolKind, WorkMemory};
@@ -11,7 +12,7 @@ use ringlog_base::notify::Notify;
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, Now, Offset, TopicPartition};
 use ringlog_io::{World, resize_work_memory};
 use ringlog_share::call::{ShareReply, ShareRequest, StateEpoch};
-use ringlog_share::{MemberKey, Refusal, SharePartition, ShareSettings};
+use ringlog_share::{Refusal, SharePartition, ShareSettings, SplitCache, Supply};
 use ringlog_wire::Str;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -30,12 +31,13 @@ pub(super) const NO_COORDINATOR: Refusal = (
 /// Approximate memory of a share partition without records, including its task.
 const HOSTED_BYTES: usize = 4096;
 
-/// A share partition takes in further records only while its pool has this much room.
-const GROWTH_BYTES: usize = 512 << 10;
-
 pub(super) struct Hosted<B: BrokerRuntime> {
     pub(super) node: Rc<NodeContext<B>>,
     pub(super) log: Rc<dyn ShareLog>,
+    pub(super) room: Rc<Room<B>>,
+    pub(super) splits: Rc<RefCell<SplitCache>>,
+    /// Identifies the share partition in `splits`.
+    pub(super) number: u64,
     pub(super) key: TopicPartition,
     pub(super) group: Str,
     pub(super) leader_epoch: LeaderEpoch,
@@ -43,49 +45,64 @@ pub(super) struct Hosted<B: BrokerRuntime> {
     pub(super) machine: RefCell<Option<SharePartition>>,
     /// Why this share partition has ended. The next request loads another.
     error: Cell<Option<Refusal>>,
-    /// A state with a lower epoch is outdated.
-    epoch_min: Cell<StateEpoch>,
+    /// The generation of the loaded state, and the lowest that isn't known to be outdated.
+    pub(super) generation: Cell<StateEpoch>,
+    generation_min: Cell<StateEpoch>,
     /// When the coordinator last said that the state exists.
     pub(super) refreshed_at: Cell<Duration>,
-    memory: RefCell<Ledger<Str>>,
-    /// A fetch waits for the disk. Others would read the same batches.
+    /// The memory of this struct, which is billed to the first user who fetches, and whether one has.
+    own_memory: RefCell<(Ledger<Str>, bool)>,
+    /// The memory of the unfinished records, which is billed to the group, in a pool that sessions don't need.
+    record_memory: RefCell<Ledger<Str>>,
+    holder: Holder,
+    /// A fetch acquires records. Others would read the same batches.
     pub(super) is_reading: Cell<bool>,
     pub(super) is_scanning: Cell<bool>,
     pub(super) is_sending_letters: Cell<bool>,
     /// The time for which `store_task` sleeps, by the monotonic clock.
     pub(super) alarm_ms: Cell<u64>,
     pub(super) store_due: Notify,
-    /// Notified when the state was loaded, a write is durable, or the share partition ends.
+    /// Notified when the state was loaded, a write is durable or has stalled, or the share partition ends.
     pub(super) stored: Notify,
-    pub(super) notes: RefCell<Notes>,
+    pub(super) notes: Notes,
 }
 
 impl<B: BrokerRuntime> Hosted<B> {
     pub(super) fn new(
-        node: Rc<NodeContext<B>>,
-        log: Rc<dyn ShareLog>,
+        shares: &Shares<B>,
         key: TopicPartition,
-        group: Str,
+        room: Rc<Room<B>>,
         leader_epoch: LeaderEpoch,
     ) -> Rc<Self> {
+        let (node, group, holder) = (shares.node.clone(), room.group.clone(), Holder::named(&room.group));
+        let [mut own_memory, mut record_memory] =
+            [PoolKind::Groups, PoolKind::Queues].map(|it| Ledger::new(node.pool(it).clone()));
+        own_memory.set("", HOSTED_BYTES);
+        record_memory.bill("", holder);
         Rc::new(Hosted {
-            memory: RefCell::new(Ledger::new(node.pool(PoolKind::Groups).clone())),
+            own_memory: RefCell::new((own_memory, false)),
+            record_memory: RefCell::new(record_memory),
+            holder,
             refreshed_at: Cell::new(node.world().mono()),
             node,
-            log,
+            log: shares.log.clone(),
+            room,
+            splits: shares.splits.clone(),
+            number: shares.opened.get(),
             key,
             group,
             leader_epoch,
             machine: RefCell::default(),
             error: Cell::default(),
-            epoch_min: Cell::default(),
+            generation: Cell::default(),
+            generation_min: Cell::default(),
             is_reading: Cell::default(),
             is_scanning: Cell::default(),
             is_sending_letters: Cell::default(),
             alarm_ms: Cell::default(),
             store_due: Notify::default(),
             stored: Notify::default(),
-            notes: RefCell::default(),
+            notes: Notes::default(),
         })
     }
 
@@ -98,9 +115,20 @@ impl<B: BrokerRuntime> Hosted<B> {
         ShareSettings::read(view.group_configs().get(&self.group), &self.node.settings(&view))
     }
 
-    /// Bills the memory to the first user who fetches.
-    pub(super) fn bill(&self, user: Option<Holder>) {
-        user.into_iter().for_each(|user| self.memory.borrow_mut().bill("", user));
+    pub(super) fn update_settings(self: &Rc<Self>, out: &mut Outbox) {
+        let settings = self.settings();
+        if self.look(|it| *it.settings() != settings) == Some(true) {
+            // Which batches have records for members depends on the isolation level.
+            self.splits.borrow_mut().drop_upto(self.number, Offset::MAX);
+            _ = self.change(out, |it, now| it.set_settings(now.mono_ms, settings));
+        }
+    }
+
+    pub(super) fn bill(&self, user: Holder) {
+        let (memory, is_billed) = &mut *self.own_memory.borrow_mut();
+        if !std::mem::replace(is_billed, true) {
+            memory.bill("", user);
+        }
     }
 
     /// Reads the state machine. `None` while it is loaded, and after the end.
@@ -136,23 +164,36 @@ impl<B: BrokerRuntime> Hosted<B> {
 
     fn prepare(&self, out: &mut Outbox) -> Result<Now, Refusal> {
         let bounds = self.log.watch(self.key).filter(|(epoch, _)| *epoch == self.leader_epoch);
-        if bounds.is_none() || self.look(|it| it.epoch() < self.epoch_min.get()) == Some(true) {
+        if bounds.is_none()
+            || self.machine.borrow().is_some() && self.generation.get() < self.generation_min.get()
+        {
             self.end(NOT_LEADER, out);
         }
         let now = self.node.now();
         if let (Some(machine), Some((_, bounds))) = (self.machine.borrow_mut().as_mut(), bounds) {
+            self.tell_surroundings(machine);
             machine.set_log(bounds);
             machine.tick(now.mono_ms);
         }
         self.error().map_or(Ok(now), Err)
     }
 
+    fn tell_surroundings(&self, machine: &mut SharePartition) {
+        let pool_room = self.record_memory.borrow().pool().room_for_new_state(self.holder);
+        machine.set_surroundings(pool_room, self.room.look().has_members());
+    }
+
     fn follow_up(self: &Rc<Self>, out: &mut Outbox) {
-        let (mut machine, mut memory) = (self.machine.borrow_mut(), self.memory.borrow_mut());
+        let mut machine = self.machine.borrow_mut();
         let Some(machine) = machine.as_mut() else { return };
-        memory.set("", HOSTED_BYTES + machine.bytes());
-        machine.set_may_grow(memory.has_spare_room("", GROWTH_BYTES));
-        machine.next_to_wake().into_iter().for_each(|fetch| out.answer(fetch, ()));
+        self.record_memory.borrow_mut().set("", machine.bytes());
+        self.tell_surroundings(machine);
+        let supply = match (machine.supply(), self.is_reading.get()) {
+            (0, _) => Supply::Empty,
+            (_, true) => Supply::Reading,
+            (_, false) => Supply::Ready,
+        };
+        self.room.change(out, |room| room.offer(self.key, supply, machine.take_change()));
         if !machine.is_durable(machine.version())
             || machine.deadline_ms().is_some_and(|at| at < self.alarm_ms.get())
         {
@@ -168,29 +209,23 @@ impl<B: BrokerRuntime> Hosted<B> {
 
     /// Ends the share partition. What wasn't durable is forgotten, and no client was told otherwise.
     pub(super) fn end(&self, error: Refusal, out: &mut Outbox) {
-        self.error.update(|first| first.or(Some(error)));
-        let waiting = self.machine.take().map(|mut machine| machine.wake_all());
-        waiting.into_iter().flatten().for_each(|fetch| out.answer(fetch, ()));
-        self.memory.borrow_mut().remove("");
+        if self.error().is_some() {
+            return;
+        }
+        self.error.set(Some(error));
+        self.machine.take();
+        self.room.change(out, |room| room.close(self.key));
+        self.splits.borrow_mut().drop_upto(self.number, Offset::MAX);
+        self.record_memory.borrow_mut().remove("");
         self.store_due.notify();
         self.stored.notify();
     }
 
-    /// Notes that the coordinator has the state in this epoch, and ends the share partition if its state is older.
-    pub(super) fn require(&self, epoch: StateEpoch, out: &mut Outbox) {
-        self.epoch_min.update(|before| before.max(epoch));
+    /// Notes that the coordinator has the state in this generation, and ends the share partition if its state is older.
+    pub(super) fn require(&self, generation: StateEpoch, out: &mut Outbox) {
+        self.generation_min.update(|before| before.max(generation));
         self.refreshed_at.set(self.node.world().mono());
         _ = self.prepare(out);
-    }
-
-    /// Ends the wait of a member's fetch. With `releases`, also takes back the member's records.
-    pub(super) fn leave(self: &Rc<Self>, member: MemberKey, releases: bool, out: &mut Outbox) {
-        _ = self.change(out, |machine, _| {
-            machine.stop_waiting(member);
-            if releases {
-                machine.release(member);
-            }
-        });
     }
 
     /// Waits until the state is loaded or the share partition has ended.
@@ -198,11 +233,18 @@ impl<B: BrokerRuntime> Hosted<B> {
         self.stored.until(|| self.error().is_some() || self.machine.borrow().is_some()).await;
     }
 
-    /// Waits until a version is durable, at most until a time of the monotonic clock.
-    pub(super) async fn durable(&self, version: i64, until: Duration) -> Result<(), Refusal> {
+    /// Waits until a version is durable, at most until a time of the monotonic clock, or until `gives_up` holds.
+    pub(super) async fn durable(
+        &self,
+        version: i64,
+        until: Duration,
+        gives_up: fn(&SharePartition) -> bool,
+    ) -> Result<(), Refusal> {
         let is_durable = || self.look(|machine| machine.is_durable(version)) == Some(true);
         if !is_durable() {
-            let stored = self.stored.until(|| is_durable() || self.error().is_some());
+            let stored = self
+                .stored
+                .until(|| is_durable() || self.error().is_some() || self.look(gives_up) == Some(true));
             self.node.within(until.saturating_sub(self.node.world().mono()), stored).await;
         }
         if is_durable() { Ok(()) } else { Err(self.error().unwrap_or(NO_COORDINATOR)) }
@@ -243,9 +285,6 @@ impl<B: BrokerRuntime> Hosted<B> {
 
     /// Calls the leader of a partition, on any broker.
     pub(super) async fn call(&self, partition: TopicPartition, op: ShareRequest) -> ShareReply {
-        let calls = vec![Call { partition, op }];
-        let message = |from| ToInterBroker::Share { from, calls, is_forwarded: false };
-        let mut replies: Vec<ShareReply> = self.node.ask(self.node.shard_id(), message).await;
-        replies.remove(0)
+        self.node.call_leaders(vec![Call { partition, op }]).await.remove(0)
     }
 }

@@ -4,75 +4,113 @@
 //! | file | duty |
 //! |---|---|
 //! | `hosted` | one share partition, and what follows each of its changes |
-//! | `store` | loads a share partition from its group's coordinator, and writes its changes there |
+//! | `store` | loads a share partition from its coordinators, and writes its changes |
 //! | `serve` | acknowledgements and acquisitions |
+//! | `room` | wakes waiting fetches, here and on other brokers |
+//! | `split` | cuts a member's records out of their batches |
 //! | `background` | scans for keys and delays, and dead letters |
 //! | `status` | what operators see |
 
 mod background;
 mod hosted;
+mod room;
 mod serve;
+mod split;
 mod status;
 mod store;
 
 use crate::BrokerRuntime;
 use crate::log_access::ShareLog;
-use crate::message::{ShareMember, ToShares};
+use crate::message::{Calls, ToRequests, ToShares};
 use crate::node::NodeContext;
+use crate::operation::by_owner;
 use crate::outbox::Outbox;
 use hosted::{Hosted, NOT_LEADER};
-use ringlog_base::TopicPartition;
-use ringlog_base::memory::PoolKind;
+use ringlog_base::memory::{Holder, PoolKind};
+use ringlog_base::{Call, Origin, ReplyTo, TopicPartition};
 use ringlog_io::World;
-use ringlog_metrics::layout::ShareStatus;
-use ringlog_share::{MemberKey, Refusal, ShareSessions};
+use ringlog_metrics::shares::ShareStatus;
+use ringlog_share::call::{ShareOp, ShareOpReply, ShareRequest};
+use ringlog_share::{MemberKey, Refusal, ShareSessions, SplitCache};
 use ringlog_wire::Str;
-use std::cell::RefCell;
+use room::Rooms;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-type ByPartitionAndGroup<B> = BTreeMap<(TopicPartition, Str), Rc<Hosted<B>>>;
+/// The share partitions of one partition, by their groups.
+type ByGroup<B> = BTreeMap<Str, Rc<Hosted<B>>>;
 
 /// The share partitions and share sessions of one shard.
 pub(super) struct Shares<B: BrokerRuntime> {
     node: Rc<NodeContext<B>>,
     log: Rc<dyn ShareLog>,
     sessions: RefCell<ShareSessions>,
-    hosted: RefCell<ByPartitionAndGroup<B>>,
+    hosted: RefCell<BTreeMap<TopicPartition, ByGroup<B>>>,
+    /// The number of share partitions that were ever opened.
+    opened: Cell<u64>,
+    rooms: Rc<Rooms<B>>,
+    splits: Rc<RefCell<SplitCache>>,
 }
 
 impl<B: BrokerRuntime> Shares<B> {
     pub(super) fn new(node: Rc<NodeContext<B>>, log: Rc<dyn ShareLog>) -> Rc<Self> {
         let sessions = RefCell::new(ShareSessions::new(node.pool(PoolKind::Groups).clone()));
-        Rc::new(Shares { node, log, sessions, hosted: RefCell::default() })
+        let splits = SplitCache::new(
+            node.pool(PoolKind::SplitBatches).clone(),
+            Holder::from_number(node.shard_id().0),
+        );
+        let (rooms, splits) = (Rooms::new(node.clone()), Rc::new(RefCell::new(splits)));
+        Rc::new(Shares {
+            node,
+            log,
+            sessions,
+            hosted: RefCell::default(),
+            opened: Cell::new(0),
+            rooms,
+            splits,
+        })
     }
 
     pub(super) fn handle(self: &Rc<Self>, message: ToShares, out: &mut Outbox) {
         let world = self.node.world();
         match message {
-            ToShares::Session { from, request, connection } => {
-                out.answer(from, self.sessions.borrow_mut().advance(*request, connection));
-            }
+            ToShares::Calls(calls) => self.handle_calls(calls, out),
             ToShares::Disconnected(connection) => {
                 for ((group, member), partitions) in self.sessions.borrow_mut().disconnect(connection) {
-                    let member = ShareMember { group, key: MemberKey::of(&member), user: None };
-                    member.leave(partitions, true, self.node.shards(), out);
+                    for (shard, partitions) in by_owner(partitions, |key| *key, self.node.shards()) {
+                        out.send(shard, ToShares::Release { group: group.clone(), member, partitions });
+                    }
                 }
             }
-            ToShares::Acknowledge { from, member, partitions } => {
-                world.spawn(self.clone().acknowledge(from, member, partitions));
+            ToShares::Release { group, member, partitions } => {
+                partitions.into_iter().for_each(|key| self.release(key, &group, member, out));
+            }
+            ToShares::TakeBack { group, member, acquired } => {
+                for (key, acquired) in acquired {
+                    self.find(key, &group).map(|it| it.change(out, |it, _| it.take_back(member, &acquired)));
+                }
             }
             ToShares::Acquire { from, attempt } => world.spawn(self.clone().acquire(from, *attempt)),
-            ToShares::Leave { member, partitions, releases } => {
-                for hosted in partitions.into_iter().filter_map(|key| self.find(key, &member.group)) {
-                    hosted.leave(member.key, releases, out);
+            ToShares::StopWaiting { group, member, is_served } => {
+                self.rooms
+                    .find(&group)
+                    .inspect(|room| room.change(out, |it| it.stop_waiting(member, is_served)));
+            }
+            ToShares::Recall(members) => {
+                let sessions = self.sessions.borrow();
+                for connection in
+                    members.iter().filter_map(|(group, member)| sessions.fetcher(group, *member))
+                {
+                    out.send(connection.shard, ToRequests::Recall(connection));
                 }
             }
-            ToShares::Refresh { from, partition, group, epoch, is_started, has_members } => {
+            ToShares::Refresh { from, partition, refresh } => {
                 // This happens at once, so that no later request sees the old state.
-                self.find(partition, &group).inspect(|hosted| hosted.require(epoch, out));
-                let hosted = is_started.then(|| self.open(partition, &group));
-                world.spawn(self.clone().answer_refresh(from, hosted, has_members));
+                self.find(partition, &refresh.group)
+                    .inspect(|hosted| hosted.require(refresh.generation, out));
+                let hosted = refresh.is_started.then(|| self.open(partition, &refresh.group));
+                world.spawn(self.clone().answer_refresh(from, hosted, refresh));
             }
             ToShares::Advanced(partitions) => {
                 self.of_partitions(&partitions).iter().for_each(|hosted| _ = hosted.change(out, |_, _| ()));
@@ -81,27 +119,68 @@ impl<B: BrokerRuntime> Shares<B> {
                 self.of_partitions(&partitions).iter().for_each(|hosted| hosted.end(NOT_LEADER, out));
             }
             ToShares::SettingsChanged => {
-                let all: Vec<_> = self.hosted.borrow().values().cloned().collect();
-                all.iter()
-                    .for_each(|hosted| _ = hosted.change(out, |it, _| it.set_settings(hosted.settings())));
+                let all: Vec<_> = self.hosted.borrow().values().flat_map(ByGroup::values).cloned().collect();
+                all.iter().for_each(|hosted| hosted.update_settings(out));
             }
         }
     }
 
+    /// Answers the calls that need no wait, and starts tasks for the others.
+    fn handle_calls(self: &Rc<Self>, Calls { from, calls, .. }: Calls<ShareOp>, out: &mut Outbox) {
+        let (mut replies, mut acknowledgements, mut forwarded) = (Vec::new(), Vec::new(), Vec::new());
+        for (index, Call { partition, op }) in calls {
+            let to = from.call(index);
+            match op {
+                ShareOp::Session(request) => {
+                    replies.push((to, ShareOpReply::Session(self.sessions.borrow_mut().advance(*request))));
+                }
+                ShareOp::Release(member) => {
+                    self.release(partition, &member.group, member.key, out);
+                    replies.push((to, ShareOpReply::Done));
+                }
+                ShareOp::Acknowledge(member, acks) => acknowledgements.push((to, partition, member, acks)),
+                ShareOp::Forward(op) => forwarded.push((to, Call { partition, op })),
+            }
+        }
+        if !replies.is_empty() {
+            out.send(from.shard, ToRequests::ShareReplies(replies));
+        }
+        if !acknowledgements.is_empty() {
+            self.node.world().spawn(self.clone().acknowledge(from, acknowledgements));
+        }
+        if !forwarded.is_empty() {
+            self.node.world().spawn(self.clone().forward(from, forwarded));
+        }
+    }
+
+    async fn forward(self: Rc<Self>, from: Origin, calls: Vec<(ReplyTo, Call<ShareRequest>)>) {
+        let (callers, calls): (Vec<_>, Vec<_>) = calls.into_iter().unzip();
+        let replies = self.node.call_leaders(calls).await;
+        self.reply(from, callers.into_iter().zip(replies.into_iter().map(ShareOpReply::Forwarded)).collect());
+    }
+
+    fn reply(&self, to: Origin, replies: Vec<(ReplyTo, ShareOpReply)>) {
+        let mut out = self.node.outbox();
+        out.send(to.shard, ToRequests::ShareReplies(replies));
+        self.node.route(out);
+    }
+
+    /// Takes back the records of a member whose session has ended.
+    fn release(&self, key: TopicPartition, group: &Str, member: MemberKey, out: &mut Outbox) {
+        let Some(hosted) = self.find(key, group) else { return };
+        hosted.room.change(out, |room| room.leave(member));
+        if hosted.look(|it| it.is_holder(member)) == Some(true) {
+            _ = hosted.change(out, |it, _| it.release(member));
+        }
+    }
+
     fn find(&self, key: TopicPartition, group: &Str) -> Option<Rc<Hosted<B>>> {
-        self.hosted.borrow().get(&(key, group.clone())).filter(|hosted| hosted.error().is_none()).cloned()
+        self.hosted.borrow().get(&key)?.get(group).filter(|hosted| hosted.error().is_none()).cloned()
     }
 
     fn of_partitions(&self, keys: &[TopicPartition]) -> Vec<Rc<Hosted<B>>> {
         let hosted = self.hosted.borrow();
-        let of_one = |key: &TopicPartition| {
-            let key = *key;
-            hosted
-                .range((key, Str::EMPTY)..)
-                .take_while(move |((it, _), _)| *it == key)
-                .map(|(_, it)| it.clone())
-        };
-        keys.iter().flat_map(of_one).collect()
+        keys.iter().filter_map(|key| hosted.get(key)).flat_map(ByGroup::values).cloned().collect()
     }
 
     /// Returns a share partition, which may still be loading.
@@ -110,14 +189,19 @@ impl<B: BrokerRuntime> Shares<B> {
             return Ok(hosted);
         }
         let (leader_epoch, _) = self.log.watch(key).ok_or(NOT_LEADER)?;
-        let hosted = Hosted::new(self.node.clone(), self.log.clone(), key, group.detached(), leader_epoch);
-        let (name, shares, running) = ((key, hosted.group.clone()), self.clone(), hosted.clone());
-        self.hosted.borrow_mut().insert(name.clone(), hosted.clone());
+        self.opened.update(|count| count + 1);
+        let hosted = Hosted::new(self, key, self.rooms.open(group), leader_epoch);
+        self.hosted.borrow_mut().entry(key).or_default().insert(hosted.group.clone(), hosted.clone());
+        let (shares, running) = (self.clone(), hosted.clone());
         self.node.world().spawn(async move {
             running.store_task().await;
             let mut hosted = shares.hosted.borrow_mut();
-            if hosted.get(&name).is_some_and(|it| Rc::ptr_eq(it, &running)) {
-                hosted.remove(&name);
+            let Some(groups) = hosted.get_mut(&key) else { return };
+            if groups.get(&running.group).is_some_and(|it| Rc::ptr_eq(it, &running)) {
+                groups.remove(&running.group);
+            }
+            if groups.is_empty() {
+                hosted.remove(&key);
             }
         });
         Ok(hosted)
@@ -126,7 +210,7 @@ impl<B: BrokerRuntime> Shares<B> {
     /// The share partitions of this shard without the first `skip`, at most `most`.
     pub(super) fn reports(&self, skip: usize, most: usize) -> Vec<ShareStatus> {
         let hosted = self.hosted.borrow();
-        let loaded = hosted.values().filter(|hosted| hosted.look(|_| ()).is_some());
+        let loaded = hosted.values().flat_map(ByGroup::values).filter(|hosted| hosted.look(|_| ()).is_some());
         loaded.skip(skip).take(most).filter_map(|hosted| hosted.status()).collect()
     }
 }

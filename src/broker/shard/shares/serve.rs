@@ -2,19 +2,17 @@
 
 use super::Shares;
 use super::hosted::{Hosted, NO_COORDINATOR};
+use super::split::own_offsets;
 use crate::BrokerRuntime;
-use crate::log_access::ShareRead;
-use crate::message::{ShareAttempt, ShareAttempted, ShareMember, TaskAnswer};
+use crate::message::{ShareAttempt, ShareAttempted, TaskAnswer};
 use crate::rounds::detach_short;
 use bytes::Bytes;
 use ringlog_api::Fetched;
-use ringlog_base::{Offset, Origin, TopicPartition};
+use ringlog_base::{Offset, Origin, ReplyTo, TopicPartition};
 use ringlog_io::{TimeSlice, World};
 use ringlog_share::acknowledgement::Acknowledgements;
-use ringlog_share::call::ShareReply;
-use ringlog_share::{Acquired, Refusal, SharePartition};
-use ringlog_wire::batch::{Codec, select_records};
-use std::ops::Range;
+use ringlog_share::call::{Refresh, ShareMember, ShareOpReply, ShareReply};
+use ringlog_share::{Acquisition, MemberKey, Refusal, SharePartition};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -22,11 +20,20 @@ use std::time::Duration;
 /// 30 s for which clients wait.
 const STORE_WAIT: Duration = Duration::from_secs(20);
 
-/// How long a fetch, or the question of a coordinator, waits for states that are being loaded.
+/// How long a fetch, or the question of a coordinator, waits for the states that it has begun to load. Later fetches don't
+/// wait, so that a partition whose coordinator is away holds up no others.
 const LOAD_WAIT: Duration = Duration::from_secs(1);
 
-/// A member that gets less than half of a batch of this size gets a copy with only its own records.
-const SELECTED_BYTES_MIN: usize = 8 << 10;
+/// A fetch looks at the clock after this many partitions that have nothing for it.
+const SKIPPED_PER_CHECK: usize = 256;
+
+/// What an attempt has found out about its member, beside the records.
+#[derive(Default)]
+struct Visit {
+    holds_locks: bool,
+    /// A partition may have more for the member.
+    is_incomplete: bool,
+}
 
 impl<B: BrokerRuntime> Shares<B> {
     fn answer(&self, to: Origin, answer: impl Into<TaskAnswer>) {
@@ -35,102 +42,119 @@ impl<B: BrokerRuntime> Shares<B> {
         self.node.route(out);
     }
 
-    /// Opens share partitions, and waits until they are loaded. Also returns whether it had to wait.
+    /// Opens share partitions. Waits until they are loaded: all for an acknowledgement, and the new ones for a fetch.
     async fn open_all(
         self: &Rc<Self>,
         member: &ShareMember,
         keys: impl Iterator<Item = TopicPartition>,
-        wait: Duration,
-    ) -> (Vec<Result<Rc<Hosted<B>>, Refusal>>, bool) {
-        let (world, mut opened) = (self.node.world(), Vec::new());
+        is_fetch: bool,
+    ) -> Vec<Result<Rc<Hosted<B>>, Refusal>> {
+        let (world, mut opened, mut loading) = (self.node.world(), Vec::new(), Vec::new());
         let slice = TimeSlice::begin(world);
-        for key in keys {
-            opened.push(self.open(key, &member.group).inspect(|hosted| hosted.bill(member.user)));
-            slice.yield_if_over(world).await;
+        for (nth, key) in keys.enumerate() {
+            let before = self.opened.get();
+            let hosted = self.open(key, &member.group);
+            let is_new = self.opened.get() > before;
+            if let Ok(hosted) = &hosted {
+                hosted.bill(member.user);
+                loading
+                    .extend((is_new || !is_fetch && hosted.look(|_| ()).is_none()).then(|| hosted.clone()));
+            }
+            opened.push(hosted);
+            if is_new || nth % SKIPPED_PER_CHECK == SKIPPED_PER_CHECK - 1 {
+                slice.yield_if_over(world).await;
+            }
         }
-        let is_loading = opened.iter().flatten().any(|hosted| hosted.look(|_| ()).is_none());
-        if is_loading {
+        if !loading.is_empty() {
             let all_loaded = async {
-                for hosted in opened.iter().flatten() {
+                for hosted in loading {
                     hosted.loaded().await;
                 }
             };
-            self.node.within(wait, all_loaded).await;
+            self.node.within(if is_fetch { LOAD_WAIT } else { STORE_WAIT }, all_loaded).await;
         }
-        (opened, is_loading)
+        opened
     }
 
-    /// Applies acknowledgements. When they are durable, answers with the partitions where they have failed.
+    /// Applies the acknowledgements of one request, and replies when they are durable.
     pub(super) async fn acknowledge(
         self: Rc<Self>,
         from: Origin,
-        member: ShareMember,
-        partitions: Vec<(TopicPartition, Acknowledgements)>,
+        calls: Vec<(ReplyTo, TopicPartition, ShareMember, Acknowledgements)>,
     ) {
         let world = self.node.world();
         let (until, slice, mut applied) = (world.mono() + STORE_WAIT, TimeSlice::begin(world), Vec::new());
-        let (opened, _) = self.open_all(&member, partitions.iter().map(|(key, _)| *key), STORE_WAIT).await;
-        for ((key, acks), hosted) in partitions.into_iter().zip(opened) {
+        let member = calls[0].2.clone();
+        let opened = self.open_all(&member, calls.iter().map(|(_, key, ..)| *key), false).await;
+        for ((to, _, _, acks), hosted) in calls.into_iter().zip(opened) {
             // Even an acknowledgement that changes nothing waits, because it may repeat one that isn't durable yet.
             let apply = |hosted: Rc<Hosted<B>>| {
                 let version = hosted
                     .step(|it, now| it.acknowledge(now.mono_ms, member.key, &acks).map(|()| it.version()));
                 Ok((version??, hosted))
             };
-            applied.push((key, hosted.and_then(apply)));
+            applied.push((to, hosted.and_then(apply)));
             slice.yield_if_over(world).await;
         }
-        let mut refused = Vec::new();
-        for (key, outcome) in applied {
+        let mut replies = Vec::new();
+        for (to, outcome) in applied {
             let stored = match outcome {
-                Ok((version, hosted)) => hosted.durable(version, until).await,
+                Ok((version, hosted)) => hosted.durable(version, until, |_| false).await,
                 Err(refusal) => Err(refusal),
             };
-            refused.extend(stored.err().map(|refusal| (key, refusal)));
+            replies.push((to, stored.map_or_else(ShareOpReply::Refused, |()| ShareOpReply::Done)));
         }
-        self.answer(from, refused);
+        self.rooms.find(&member.group).inspect(|room| room.step(|room| room.recall(member.key)));
+        self.reply(from, replies);
     }
 
     /// Makes one attempt of a fetch on the partitions of this shard, in order.
     pub(super) async fn acquire(self: Rc<Self>, from: Origin, attempt: ShareAttempt) {
-        let (ShareAttempt { member, partitions, demand, first_batch_bytes_max, wake }, world) =
-            (attempt, self.node.world());
-        let (opened, has_waited) = self.open_all(&member, partitions.iter().copied(), LOAD_WAIT).await;
+        let ShareAttempt { member, partitions, demand, first_batch_bytes_max, wake } = attempt;
+        let (world, room) = (self.node.world(), self.rooms.open(&member.group));
+        room.step(|room| room.begin_attempt(self.node.now().mono_ms, member.key, &partitions));
+        let opened = self.open_all(&member, partitions.iter().copied(), true).await;
         let mut result =
             ShareAttempted { demand, fetched: Vec::new(), is_waiting: false, unread_batch_bytes: 0 };
-        let (slice, until, mut locked) = (TimeSlice::begin(world), world.mono() + STORE_WAIT, Vec::new());
-        for (key, hosted) in partitions.into_iter().zip(opened) {
+        let (slice, mut visit, mut locked) = (TimeSlice::begin(world), Visit::default(), Vec::new());
+        for (key, hosted) in partitions.iter().zip(&opened) {
             if result.demand.records == 0 || result.unread_batch_bytes > 0 {
                 break;
             }
-            let outcome = match &hosted {
-                Ok(hosted) => hosted.acquire(&mut result, first_batch_bytes_max, wake, &slice).await,
+            let outcome = match hosted {
+                Ok(hosted) if hosted.has_nothing(member.key, &mut visit) => continue,
+                Ok(hosted) => hosted.acquire(&mut result, first_batch_bytes_max, &mut visit, &slice).await,
                 Err(refusal) => Err(*refusal),
             };
             match (outcome, hosted) {
-                (Ok(fetched), _) if fetched.acquired.is_empty() => {
-                    result.is_waiting |= !result.demand.has_records
-                }
+                (Ok(fetched), _) if fetched.acquired.is_empty() => {}
                 // Clients take the error for fatal, although the state only isn't loaded yet.
                 (Err(NO_COORDINATOR), _) => {}
                 (Ok(fetched), Ok(hosted)) => {
                     let version = hosted.look(|it| it.settings().is_ordered.then(|| it.version())).flatten();
                     locked.extend(version.map(|version| (result.fetched.len(), version, hosted)));
-                    result.fetched.push((key, Ok(fetched)));
-                    // The next shard would load its states too. Apache Kafka also answers with the first loaded partition.
-                    if has_waited {
-                        result.demand.records = 0;
-                    }
+                    result.fetched.push((*key, Ok(fetched)));
                 }
-                (outcome, _) => result.fetched.push((key, outcome)),
+                (outcome, _) => result.fetched.push((*key, outcome)),
             }
             slice.yield_if_over(world).await;
         }
-        // With order by key, a new leader has to know the locks. Records whose locks aren't stored come back by timeout.
+        let wake = wake.filter(|_| !result.demand.has_records);
+        result.is_waiting = wake.is_some();
+        room.step(|room| match wake {
+            Some(fetch) => room.wait(member.key, fetch, visit.holds_locks, visit.is_incomplete),
+            None => room.stop_waiting(member.key, result.demand.has_records),
+        });
+        // With order by key, a new leader has to know the locks.
+        let until = world.mono() + STORE_WAIT;
         for (index, version, hosted) in locked {
-            if hosted.durable(version, until).await.is_err() {
-                result.fetched[index].1 = Ok(Fetched::default());
+            if hosted.durable(version, until, SharePartition::is_stalled).await.is_err() {
+                let unsent = result.fetched[index].1.as_mut().map(std::mem::take).unwrap_or_default();
+                _ = hosted.step(|it, _| it.take_back(member.key, &unsent.acquired));
             }
+        }
+        if result.demand.has_records && !demand.has_records {
+            room.step(|room| room.recall(member.key));
         }
         self.answer(from, Box::new(result));
     }
@@ -139,14 +163,14 @@ impl<B: BrokerRuntime> Shares<B> {
         self: Rc<Self>,
         from: Origin,
         hosted: Option<Result<Rc<Hosted<B>>, Refusal>>,
-        has_members: bool,
+        refresh: Refresh,
     ) {
         let reply = match hosted {
             None => Ok(ShareReply::Done),
             Some(Err(refusal)) => Err(refusal),
             Some(Ok(hosted)) => {
                 self.node.within(LOAD_WAIT, hosted.loaded()).await;
-                hosted.refresh(has_members).await
+                hosted.refresh(&refresh).await
             }
         };
         self.answer(from, vec![reply.unwrap_or_else(|(error, _)| ShareReply::Failed(error))]);
@@ -154,75 +178,78 @@ impl<B: BrokerRuntime> Shares<B> {
 }
 
 impl<B: BrokerRuntime> Hosted<B> {
-    /// Acquires records for a fetch, and lowers its demand. If the fetch has nothing, `wake` is answered when it should
-    /// try again.
+    /// Whether a fetch may pass the partition. Most partitions of a large topic have nothing, so this must be cheap.
+    fn has_nothing(&self, member: MemberKey, visit: &mut Visit) -> bool {
+        let (knows_members, is_holder) =
+            self.look(|it| (it.has_members(), it.is_holder(member))).unwrap_or((true, false));
+        let has_records = self.room.look().has_records(self.key);
+        visit.holds_locks |= is_holder;
+        visit.is_incomplete |= has_records && self.is_reading.get();
+        self.error().is_none() && (self.is_reading.get() || knows_members && !has_records)
+    }
+
+    /// Acquires records for a fetch, and lowers its demand.
     async fn acquire(
         self: &Rc<Self>,
         ShareAttempted { demand, unread_batch_bytes, .. }: &mut ShareAttempted,
         first_batch_bytes_max: usize,
-        wake: Option<Origin>,
+        visit: &mut Visit,
         slice: &TimeSlice,
     ) -> Result<Fetched, Refusal> {
-        let (mut acquisition, mut records) = (self.step(|it, _| it.begin_acquisition(*demand))?, Vec::new());
-        let next_read = |acquisition: &_| self.look(|it| it.next_read(acquisition)).flatten();
-        while let Some((from, bytes)) = next_read(&acquisition).filter(|_| !self.is_reading.get()) {
-            self.is_reading.set(true);
-            let is_first = !acquisition.demand.has_records;
-            let batch_bytes_max = if is_first { first_batch_bytes_max } else { acquisition.demand.bytes };
-            let read = self.read(from, bytes, batch_bytes_max).await;
-            self.is_reading.set(false);
-            let read = match read {
-                Err(_) if !records.is_empty() => break,
-                read => read?,
-            };
-            if read.unread_batch_bytes > 0 {
-                match is_first {
-                    true => *unread_batch_bytes = read.unread_batch_bytes,
+        let (rivals, mut records) = (self.room.look().rivals(demand.member, self.key), Vec::new());
+        self.is_reading.set(true);
+        let outcome = async {
+            let mut acquisition = self.step(|it, _| it.begin_acquisition(*demand, rivals))?;
+            while let Some(wanted) = self.look(|it| it.next_read(&acquisition)).flatten() {
+                let is_first = !acquisition.demand.has_records;
+                let batch_bytes_max = if is_first { first_batch_bytes_max } else { acquisition.demand.bytes };
+                match self.acquire_from(wanted, batch_bytes_max, &mut acquisition, &mut records).await {
+                    Ok(0) => slice.yield_if_over(self.node.world()).await,
+                    Ok(batch_bytes) if is_first => {
+                        *unread_batch_bytes = batch_bytes;
+                        break;
+                    }
                     // The response is full.
-                    false => acquisition.demand.records = 0,
+                    Ok(_) => acquisition.demand.records = 0,
+                    Err(_) if !records.is_empty() => break,
+                    Err(refusal) => return Err(refusal),
                 }
-                break;
             }
-            let known = acquisition.acquired.len().saturating_sub(1);
-            self.step(|it, now| it.acquire(now.mono_ms, &mut acquisition, from..read.next, &read.spans))?;
-            add_batches(&read, &acquisition.acquired[known..], &mut records);
-            slice.yield_if_over(self.node.world()).await;
-        }
+            Ok(acquisition)
+        };
+        let outcome = outcome.await;
+        self.is_reading.set(false);
+        let (is_led, acquisition) = (self.step(|_, _| ()), outcome?);
+        is_led?;
         *demand = acquisition.demand;
-        self.step(|machine: &mut SharePartition, _| match wake.filter(|_| !demand.has_records) {
-            Some(fetch) => machine.wait(&acquisition, fetch),
-            None => machine.stop_waiting(demand.member),
-        })?;
+        visit.is_incomplete |= acquisition.has_more_to_read();
         detach_short(&mut records);
         Ok(Fetched { acquired: acquisition.acquired, records })
     }
-}
 
-/// Adds the batches of a read that have acquired records.
-fn add_batches(read: &ShareRead, mut acquired: &[Acquired], records: &mut Vec<Bytes>) {
-    let mut whole: Range<u64> = 0..0;
-    for (header @ (meta, position), span) in read.batches.headers.iter().zip(&read.spans) {
-        acquired = &acquired[acquired.iter().take_while(|it| it.offsets.end <= span.offsets.start).count()..];
-        let own = || {
-            let own = acquired.iter().take_while(|it| it.offsets.start < span.offsets.end);
-            own.map(|it| it.offsets.start.max(span.offsets.start)..it.offsets.end.min(span.offsets.end))
-        };
-        let count: Offset = own().map(|offsets| offsets.end - offsets.start).sum();
-        if count == 0 {
-            continue;
+    /// Acquires records of about so many bytes of batches from an offset on. Returns the size of a first batch that exceeds
+    /// `batch_bytes_max`, or 0.
+    async fn acquire_from(
+        self: &Rc<Self>,
+        (from, bytes): (Offset, usize),
+        batch_bytes_max: usize,
+        acquisition: &mut Acquisition,
+        records: &mut Vec<Bytes>,
+    ) -> Result<usize, Refusal> {
+        if let Some(entry) =
+            self.find_split(from).filter(|it| it.is_split() && it.span.bytes <= batch_bytes_max)
+        {
+            let (read, batches) = (from..entry.span.offsets.end, std::slice::from_ref(&entry.span));
+            self.step(|it, now| it.acquire(now.mono_ms, acquisition, read, batches))?;
+            let own = own_offsets(&acquisition.acquired, &entry.span);
+            records.extend(Some(own).filter(|own| !own.is_empty()).and_then(|own| entry.select(&own)));
+            return Ok(0);
         }
-        let is_wasteful = meta.bytes >= SELECTED_BYTES_MIN
-            && count * 2 < meta.count.into()
-            && meta.codec() == Some(Codec::None);
-        let selected =
-            is_wasteful.then(|| select_records(&read.batches.whole(header), &own().collect::<Vec<_>>()));
-        let (selected, end) = (selected.flatten(), position + meta.bytes as u64);
-        if selected.is_some() || whole.end != *position {
-            records.extend(read.batches.slices(whole));
-            whole = if selected.is_some() { end..end } else { *position..end };
-            records.extend(selected.map(Bytes::from));
+        let read = self.read(from, bytes, batch_bytes_max).await?;
+        if read.unread_batch_bytes == 0 {
+            self.step(|it, now| it.acquire(now.mono_ms, acquisition, from..read.next, &read.spans))?;
+            self.add_batches(&read, &acquisition.acquired, records).await;
         }
-        whole.end = end;
+        Ok(read.unread_batch_bytes)
     }
-    records.extend(read.batches.slices(whole));
 }

@@ -3,34 +3,42 @@
 use super::hosted::{Hosted, NO_COORDINATOR};
 use crate::BrokerRuntime;
 use ringlog_base::Offset;
+use ringlog_conf::TopicConf;
 use ringlog_io::World;
-use ringlog_metrics::layout::ShareStatus;
-use ringlog_share::call::ShareReply;
-use ringlog_share::{Refusal, ShareCounts, ShareProgress};
+use ringlog_metrics::shares::{LetterProblem, ShareCounts, ShareProgress, ShareStatus};
+use ringlog_share::Refusal;
+use ringlog_share::call::{Refresh, ShareReply};
 use ringlog_wire::generated::describe_share_group_offsets_response::ShareDetails;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
 /// How long a position waits for the timestamp of the oldest record. A slow disk must not hold up the coordinator.
 const TIMESTAMP_WAIT: Duration = Duration::from_millis(200);
 
-/// Why a share partition doesn't make progress.
-pub(super) enum ShareProblem {
-    /// Dead letters can't be written, for this reason. Their records wait.
-    DeadLetters(String),
-    /// Keys and headers can't be read, for this reason.
-    Scan(String),
-}
+/// A split batch that no member has needed for this long is dropped.
+const SPLIT_UNUSED_MS_MAX: u64 = 10_000;
 
 #[derive(Default)]
 pub(super) struct Notes {
-    pub(super) invalid_headers: u64,
-    pub(super) problem: Option<ShareProblem>,
+    pub(super) invalid_headers: Cell<u64>,
+    pub(super) letter_problem: RefCell<Option<LetterProblem>>,
+    /// Why keys and headers can't be read.
+    pub(super) scan_problem: RefCell<Option<String>>,
+    seen: RefCell<Seen>,
+}
+
+/// What the refreshes have found.
+#[derive(Default)]
+struct Seen {
     /// An offset that was the first unfinished one, and its timestamp.
     oldest: Option<(Offset, i64)>,
     is_reading_oldest: bool,
     /// The count of expired offsets at the last warning, and the time of that warning.
     expired: (u64, Option<u64>),
+    /// The topic's `retention.ms`, and how much of its `retention.bytes` the unfinished records take, in percent.
+    retention: (Option<i64>, u64),
+    was_near_retention: bool,
     has_members: bool,
     standstill: Standstill,
 }
@@ -70,34 +78,64 @@ fn waiting(progress: &ShareProgress, hidden: u64) -> u64 {
 
 impl<B: BrokerRuntime> Hosted<B> {
     /// Takes in what the coordinator knows, and returns the position.
-    pub(super) async fn refresh(self: &Rc<Self>, has_members: bool) -> Result<ShareReply, Refusal> {
+    pub(super) async fn refresh(self: &Rc<Self>, refresh: &Refresh) -> Result<ShareReply, Refusal> {
+        self.forget_absent_members();
+        self.splits.borrow_mut().drop_unused(self.node.now().mono_ms.saturating_sub(SPLIT_UNUSED_MS_MAX));
+        self.step(|it, now| it.forget_unused_keys(now.mono_ms))?;
         let (start, end, expired) = self.step(|it, _| (it.start(), it.visible_end(), it.counts().expired))?;
-        if self.update_notes(start..end, expired, has_members) {
+        if self.update_notes(start..end, expired, refresh.has_members) {
             self.node.world().spawn(self.clone().read_oldest(start));
             self.node
-                .within(TIMESTAMP_WAIT, self.stored.until(|| !self.notes.borrow().is_reading_oldest))
+                .within(TIMESTAMP_WAIT, self.stored.until(|| !self.notes.seen.borrow().is_reading_oldest))
                 .await;
         }
         let status = self.status().ok_or(NO_COORDINATOR)?;
+        let was_near = std::mem::replace(
+            &mut self.notes.seen.borrow_mut().was_near_retention,
+            status.is_near_retention(),
+        );
+        let ShareStatus { progress, counts, retention_percent, .. } = status;
+        if status.is_near_retention() && !was_near {
+            let what = "retention will soon remove records that a share group hasn't finished";
+            self.warn(
+                "share retention",
+                what,
+                &format_args!("offset {} has used up {retention_percent} %", progress.start),
+            );
+        }
         let details = ShareDetails {
-            locks: status.locks.cast_signed(),
-            delayed: status.delayed.cast_signed(),
-            blocked: status.blocked.cast_signed(),
+            locks: progress.locks.cast_signed(),
+            delayed: progress.delayed.cast_signed(),
+            blocked: progress.blocked.cast_signed(),
             oldest_age_ms: status.oldest_ms.cast_signed(),
-            redeliveries: status.redelivered.cast_signed(),
-            dead_letters: status.dead_letters.cast_signed(),
+            redeliveries: counts.redelivered.cast_signed(),
+            dead_letters: counts.dead_letters.cast_signed(),
             problem: status.problem().unwrap_or_default().into(),
+            records: self
+                .look(|it| it.list(self.node.now().mono_ms, refresh.listed.into()))
+                .unwrap_or_default(),
         };
         Ok(ShareReply::Position {
-            start: status.start,
-            lag: status.lag.cast_signed(),
+            start: progress.start,
+            lag: progress.lag.cast_signed(),
             details: Box::new(details),
         })
     }
 
+    /// The value for `Seen::retention`. The bytes are an estimate, which takes all records to be of one size.
+    fn retention(&self, start: Offset) -> Option<(Option<i64>, u64)> {
+        let view = self.node.view().read();
+        let conf =
+            TopicConf::check(&view.topic_by_id(self.key.topic)?.configs, &self.node.settings(&view)).ok()?;
+        let (_, log) = self.log.watch(self.key).filter(|_| conf.cleanup_delete)?;
+        let unfinished = (log.high_watermark - start) as f64 / (log.high_watermark - log.start).max(1) as f64;
+        let used = |limit: u64| 100.0 * unfinished * self.log.bytes(self.key) as f64 / limit.max(1) as f64;
+        Some((conf.retention_ms, conf.retention_bytes.map_or(0, |limit| used(limit) as u64)))
+    }
+
     /// Warns of records that have expired. Returns whether the oldest record's timestamp has to be read.
     fn update_notes(&self, unfinished: std::ops::Range<Offset>, expired: u64, has_members: bool) -> bool {
-        let mut notes = self.notes.borrow_mut();
+        let mut notes = self.notes.seen.borrow_mut();
         if std::mem::replace(&mut notes.has_members, has_members) != has_members {
             notes.standstill.began = None;
         }
@@ -107,6 +145,8 @@ impl<B: BrokerRuntime> Hosted<B> {
             notes.expired = (expired, Some(self.node.now().mono_ms));
         }
         notes.oldest.take_if(|_| unfinished.is_empty());
+        notes.retention =
+            (!unfinished.is_empty()).then(|| self.retention(unfinished.start)).flatten().unwrap_or_default();
         let is_known = unfinished.is_empty() || notes.oldest.is_some_and(|(at, _)| at == unfinished.start);
         !is_known && !std::mem::replace(&mut notes.is_reading_oldest, true)
     }
@@ -115,7 +155,7 @@ impl<B: BrokerRuntime> Hosted<B> {
         let read = self.read_for_work(start, 1).await.ok();
         let first =
             read.and_then(|(read, _)| read.batches.headers.first().map(|(meta, _)| meta.timestamp_of(0)));
-        let mut notes = self.notes.borrow_mut();
+        let mut notes = self.notes.seen.borrow_mut();
         (notes.oldest, notes.is_reading_oldest) = (first.map(|timestamp| (start, timestamp)), false);
         drop(notes);
         self.stored.notify();
@@ -123,17 +163,18 @@ impl<B: BrokerRuntime> Hosted<B> {
 
     /// `None` while the state is loaded, and after the end.
     pub(super) fn status(&self) -> Option<ShareStatus> {
-        let (progress, counts, visible_end, is_in_use) =
-            self.look(|it| (it.progress(), it.counts(), it.visible_end(), it.is_in_use()))?;
+        let (progress, counts, visible_end, is_paused) =
+            self.look(|it| (it.progress(), it.counts(), it.visible_end(), it.settings().is_paused))?;
         let end = self.log.watch(self.key).map_or(visible_end, |(_, bounds)| bounds.high_watermark);
-        let waiting = waiting(&progress, (end - visible_end).max(0).unsigned_abs());
-        let (now, mut notes) = (self.node.now(), self.notes.borrow_mut());
+        let waiting =
+            if is_paused { 0 } else { waiting(&progress, (end - visible_end).max(0).unsigned_abs()) };
+        let (now, mut notes) = (self.node.now(), self.notes.seen.borrow_mut());
         let oldest = notes.oldest.filter(|(_, timestamp)| progress.lag > 0 && *timestamp >= 0);
-        let (dead_letter_problem, scan_problem) = match &notes.problem {
-            Some(ShareProblem::DeadLetters(why)) => (Some(why.clone()), None),
-            Some(ShareProblem::Scan(why)) => (None, Some(why.clone())),
-            None => (None, None),
-        };
+        let oldest_ms = oldest.map_or(0, |(_, timestamp)| (now.wall_ms - timestamp).max(0).unsigned_abs());
+        let (retention_ms, bytes_percent) =
+            if progress.lag > 0 { notes.retention } else { Default::default() };
+        let time_percent =
+            retention_ms.map_or(0, |ms| oldest_ms.saturating_mul(100) / ms.unsigned_abs().max(1));
         Some(ShareStatus {
             group: self.group.to_string(),
             topic: self
@@ -143,28 +184,18 @@ impl<B: BrokerRuntime> Hosted<B> {
                 .topic_by_id(self.key.topic)
                 .map_or_else(String::new, |it| it.name.to_string()),
             partition: self.key.partition.0,
-            has_members: notes.has_members || is_in_use,
-            start: progress.start,
-            lag: progress.lag,
-            oldest_ms: oldest.map_or(0, |(_, timestamp)| (now.wall_ms - timestamp).max(0).unsigned_abs()),
-            locks: progress.locks,
-            delayed: progress.delayed,
-            blocked: progress.blocked,
-            dead: progress.dead,
+            has_members: notes.has_members || progress.locks > 0 || self.room.look().has_members(),
+            is_paused,
+            progress,
+            counts,
+            oldest_ms,
+            retention_percent: time_percent.max(bytes_percent).min(100),
             waiting,
             standing_ms: notes.standstill.observe(now.mono_ms, waiting, progress.locks, counts),
-            is_full: progress.is_full,
-            delivered: counts.delivered,
-            redelivered: counts.redelivered,
-            accepted: counts.accepted,
-            timed_out: counts.timed_out,
-            dead_letters: counts.dead_letters,
-            given_up: counts.given_up,
-            expired: counts.expired,
             expired_ago_ms: notes.expired.1.map(|at| now.mono_ms - at),
-            invalid_headers: notes.invalid_headers,
-            dead_letter_problem,
-            scan_problem,
+            invalid_headers: self.notes.invalid_headers.get(),
+            letter_problem: self.notes.letter_problem.borrow().clone(),
+            scan_problem: self.notes.scan_problem.borrow().clone(),
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Loads a share partition from its group's coordinator, and writes its changes there.
+//! Loads a share partition from its coordinators, and writes its changes.
 //!
 //! One write is in progress at a time, and has all changes since the last. So a slower coordinator gets larger writes.
 
@@ -10,8 +10,11 @@ use ringlog_conf::share::OffsetReset;
 use ringlog_group::{OFFSETS_TOPIC, partition_of};
 use ringlog_io::World;
 use ringlog_replica::call::{PartitionOp, PartitionReply};
-use ringlog_share::call::{NOT_STARTED, ShareReply, ShareRequest, StateOp};
-use ringlog_share::{Refusal, SharePartition};
+use ringlog_share::call::{
+    LoadedState, NOT_STARTED, ShareReply, ShareRequest, StateOp, StateWrite, StoreCall, StoreOp,
+};
+use ringlog_share::{Refusal, STATE_TOPIC, SharePartition, state_partition};
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -22,6 +25,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// A share partition that nobody uses is dropped if its coordinator hasn't mentioned it for this long.
 const UNREFRESHED_MAX: Duration = Duration::from_secs(60);
 
+/// A member that hasn't fetched for this long no longer keeps the leader reading ahead.
+const ABSENT_MS_MAX: u64 = 60_000;
+
 /// Locks and delays that end within this time of each other end together.
 const TIMER_SLACK: Duration = Duration::from_millis(5);
 
@@ -31,12 +37,24 @@ const NO_STATE: Refusal = (
     "The share group has no state for this partition. A member has to subscribe first.",
 );
 
+/// Where a share partition writes its changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Store {
+    ShareCoordinator,
+    /// The cluster doesn't have `__share_group_state` yet.
+    GroupCoordinator,
+}
+
+fn loaded(reply: ShareReply) -> Result<LoadedState, Refusal> {
+    if let ShareReply::Loaded(state) = reply { Ok(state) } else { Err(NO_COORDINATOR) }
+}
+
 impl<B: BrokerRuntime> Hosted<B> {
     /// Loads the state, stores its changes and fires its timers, until the share partition ends.
     pub(super) async fn store_task(self: &Rc<Self>) {
         let outcome = async {
-            self.load().await?;
-            self.store_changes().await
+            let store = self.load().await?;
+            self.store_changes(store).await
         };
         let Err(error) = outcome.await;
         let mut out = self.node.outbox();
@@ -44,13 +62,33 @@ impl<B: BrokerRuntime> Hosted<B> {
         self.node.route(out);
     }
 
-    async fn load(self: &Rc<Self>) -> Result<(), Refusal> {
-        let ShareReply::Loaded(state) = self.call_coordinator(StateOp::Load(self.leader_epoch)).await? else {
-            return Err(NO_COORDINATOR);
+    async fn read_state(self: &Rc<Self>) -> Result<(LoadedState, Store), Refusal> {
+        let store = Cell::new(Store::GroupCoordinator);
+        let open = || {
+            let exists = self.node.view().read().topic(STATE_TOPIC).is_some();
+            store.set(if exists { Store::ShareCoordinator } else { Store::GroupCoordinator });
+            self.to_group(if exists { StateOp::Open(NOT_STARTED) } else { StateOp::Load(self.leader_epoch) })
         };
+        let mut origin = loaded(self.call_coordinator(open).await?)?;
+        if store.get() == Store::ShareCoordinator && origin.end == NOT_STARTED {
+            let start = self.first_offset().await?;
+            origin = loaded(self.call_coordinator(|| self.to_group(StateOp::Open(start))).await?)?;
+        }
+        self.generation.set(origin.epoch);
+        if store.get() == Store::GroupCoordinator {
+            return Ok((origin, store.get()));
+        }
+        let load =
+            || self.to_store(StoreOp::Load { leader_epoch: self.leader_epoch, origin: origin.clone() });
+        Ok((loaded(self.call_coordinator(load).await?)?, store.get()))
+    }
+
+    async fn load(self: &Rc<Self>) -> Result<Store, Refusal> {
+        let (state, store) = self.read_state().await?;
         let reset_to = if state.end == NOT_STARTED { self.first_offset().await? } else { state.end };
-        let loaded = SharePartition::load(self.node.now().mono_ms, self.settings(), &state, reset_to);
-        let mut machine = loaded.map_err(|error| {
+        let epochs = self.log.epochs(self.key, self.leader_epoch).ok_or(NOT_LEADER)?;
+        let loaded = SharePartition::load(self.node.now(), self.settings(), &state, reset_to, epochs);
+        let (mut machine, lost) = loaded.map_err(|error| {
             if let Some(suppressed) = self.node.may_log("share state") {
                 let (group, partition) = (self.group.as_str(), self.node.name_of(self.key));
                 let what =
@@ -60,14 +98,19 @@ impl<B: BrokerRuntime> Hosted<B> {
             (ErrorCode::UnknownServerError, "The stored state of the partition can't be decoded.")
         })?;
         // With `latest`, a successor that had to choose the start again would skip records.
-        if let Some(write) = machine.begin_write() {
-            self.call_coordinator(StateOp::Write(write)).await?;
+        if let Some(write) = machine.begin_write(self.node.now()) {
+            self.write(store, write).await?;
             machine.end_write(self.node.now().mono_ms);
         }
+        if !lost.is_empty() {
+            let what = "a log has lost records that a share group has seen; the group gets those that take their offsets";
+            self.warn("share cut", what, &format_args!("offsets {} to {}", lost.start, lost.end - 1));
+        }
         self.error().map_or(Ok(()), Err)?;
+        machine.set_settings(self.node.now().mono_ms, self.settings());
         self.machine.replace(Some(machine));
         self.stored.notify();
-        Ok(())
+        Ok(store)
     }
 
     /// Applies `share.auto.offset.reset`.
@@ -98,11 +141,12 @@ impl<B: BrokerRuntime> Hosted<B> {
         }
     }
 
-    async fn store_changes(self: &Rc<Self>) -> Result<std::convert::Infallible, Refusal> {
+    async fn store_changes(self: &Rc<Self>, store: Store) -> Result<std::convert::Infallible, Refusal> {
         let world = self.node.world();
         loop {
-            if let Some(write) = self.step(|machine, _| machine.begin_write())? {
-                self.call_coordinator(StateOp::Write(write)).await?;
+            if let Some(write) = self.step(|machine, now| machine.begin_write(now))? {
+                self.splits.borrow_mut().drop_upto(self.number, write.start);
+                self.write(store, write).await?;
                 self.step(|machine, now| machine.end_write(now.mono_ms))?;
                 self.stored.notify();
                 continue;
@@ -121,25 +165,56 @@ impl<B: BrokerRuntime> Hosted<B> {
         }
     }
 
-    fn is_forgotten(&self) -> bool {
-        self.node.world().mono() > self.refreshed_at.get() + UNREFRESHED_MAX
-            && self.look(SharePartition::is_in_use) != Some(true)
+    pub(super) fn forget_absent_members(&self) {
+        self.room.step(|room| room.forget_absent(self.node.now().mono_ms.saturating_sub(ABSENT_MS_MAX)));
     }
 
-    /// Calls the group's coordinator until it has answered.
+    fn is_forgotten(&self) -> bool {
+        if self.node.world().mono() <= self.refreshed_at.get() + UNREFRESHED_MAX {
+            return false;
+        }
+        self.forget_absent_members();
+        !self.room.look().has_members() && self.look(SharePartition::has_locks) != Some(true)
+    }
+
+    async fn write(self: &Rc<Self>, store: Store, mut write: StateWrite) -> Result<ShareReply, Refusal> {
+        if store == Store::ShareCoordinator {
+            return self.call_coordinator(|| self.to_store(StoreOp::Write(write.clone()))).await;
+        }
+        write.keep_only_runs();
+        self.call_coordinator(|| self.to_group(StateOp::Write(write.clone()))).await
+    }
+
+    fn to_group(&self, op: StateOp) -> Option<Call<ShareRequest>> {
+        let count = self.node.view().read().topic(OFFSETS_TOPIC)?.partitions.len();
+        let index = partition_of(&self.group, i32::try_from(count).unwrap_or(i32::MAX));
+        let op = ShareRequest::State { group: self.group.clone(), partition: self.key, op };
+        Some(Call { partition: self.node.view().find(OFFSETS_TOPIC, index)?, op })
+    }
+
+    fn to_store(&self, op: StoreOp) -> Option<Call<ShareRequest>> {
+        let count = self.node.view().read().topic(STATE_TOPIC)?.partitions.len();
+        let op = ShareRequest::Store(StoreCall { group: self.group.clone(), partition: self.key, op });
+        Some(Call {
+            partition: self.node.view().find(STATE_TOPIC, state_partition(&self.group, self.key, count))?,
+            op,
+        })
+    }
+
+    /// Makes a call to a coordinator until it has answered.
     ///
     /// # Errors
     /// The state has another owner or is gone, or the share partition has ended.
-    async fn call_coordinator(&self, op: StateOp) -> Result<ShareReply, Refusal> {
-        let request = ShareRequest::State { group: self.group.clone(), partition: self.key, op };
+    async fn call_coordinator(
+        self: &Rc<Self>,
+        call: impl Fn() -> Option<Call<ShareRequest>>,
+    ) -> Result<ShareReply, Refusal> {
         let mut pause = PAUSE_MIN;
         loop {
             self.error().map_or(Ok(()), Err)?;
             // The first member of a cluster may fetch before this broker has learnt of the topic.
-            let count = self.node.view().read().topic(OFFSETS_TOPIC).ok_or(NO_COORDINATOR)?.partitions.len();
-            let index = partition_of(&self.group, i32::try_from(count).unwrap_or(i32::MAX));
-            let coordinator = self.node.view().find(OFFSETS_TOPIC, index).ok_or(NO_COORDINATOR)?;
-            match self.call(coordinator, request.clone()).await {
+            let Call { partition, op } = call().ok_or(NO_COORDINATOR)?;
+            match self.call(partition, op).await {
                 ShareReply::Failed(ErrorCode::GroupIdNotFound) => return Err(NO_STATE),
                 ShareReply::Failed(ErrorCode::FencedLeaderEpoch | ErrorCode::FencedStateEpoch) => {
                     return Err(NOT_LEADER);
@@ -147,7 +222,11 @@ impl<B: BrokerRuntime> Hosted<B> {
                 ShareReply::Failed(_) if self.node.is_draining() || self.is_forgotten() => {
                     return Err(NOT_LEADER);
                 }
-                ShareReply::Failed(_) => self.node.world().sleep(pause).await,
+                ShareReply::Failed(_) => {
+                    _ = self.step(|machine, _| machine.stall_write());
+                    self.stored.notify();
+                    self.node.world().sleep(pause).await;
+                }
                 reply => return Ok(reply),
             }
             pause = (pause * 2).min(PAUSE_MAX);

@@ -125,38 +125,6 @@ fn check_size(bytes: usize) -> Result<(), RecordError> {
     if bytes > FRAME_BYTES_MAX { Err(RecordError::Compression(CompressError::TooLarge)) } else { Ok(()) }
 }
 
-/// Copies an uncompressed batch with only the records in some sorted ranges of offsets. `None` if the batch is
-/// compressed or malformed.
-#[must_use]
-pub fn select_records(batch: &[u8], mut offsets: &[std::ops::Range<i64>]) -> Option<Vec<u8>> {
-    let meta = BatchMeta::read(batch).filter(|meta| meta.codec() == Some(Codec::None))?;
-    let payload = batch.get(BATCH_HEADER_BYTES..meta.bytes)?;
-    let (mut source, mut selected, mut count) = (RecordSource::new(payload), vec![0; BATCH_HEADER_BYTES], 0);
-    let left_at_start = source.left();
-    while !offsets.is_empty() && !source.is_at_end().ok()? {
-        let from = left_at_start - source.left();
-        let RecordPrefix { offset_delta, rest, .. } = source.read_prefix().ok()?;
-        source.skip(rest).ok()?;
-        let offset = meta.base_offset.wrapping_add(offset_delta);
-        offsets = &offsets[offsets.iter().take_while(|range| range.end <= offset).count()..];
-        if offsets.first().is_some_and(|range| range.start <= offset) {
-            selected.extend_from_slice(&payload[from..left_at_start - source.left()]);
-            count += 1;
-        }
-    }
-    let new_header = FilteredHeader {
-        payload_bytes: selected.len() - BATCH_HEADER_BYTES,
-        count,
-        codec: Codec::None,
-        base_timestamp: meta.base_timestamp,
-        horizon: meta.delete_horizon_ms().is_some(),
-        max_timestamp: meta.max_timestamp,
-    };
-    selected[..BATCH_HEADER_BYTES].copy_from_slice(&encode_filtered_header(batch, &new_header));
-    seal(&mut selected);
-    Some(selected)
-}
-
 /// Builds an empty copy of a batch. Its header still preserves the producer's last sequence number and the last offset.
 #[must_use]
 pub fn without_records(header: &[u8], meta: &BatchMeta) -> Vec<u8> {
@@ -196,16 +164,6 @@ mod tests {
             builder = builder.record(1000 + i64::from(nth) * 31 % 400, Some(&[nth]), value);
         }
         builder.build_at(500, LeaderEpoch(3))
-    }
-
-    #[test]
-    fn selected_records_keep_their_offsets() {
-        let batch =
-            (0..9).fold(BatchBuilder::new(Codec::None, 0), |it, nth| it.record(nth, None, Some(b"value")));
-        let selected = select_records(&batch.build_at(10, LeaderEpoch(0)), &[5..11, 13..15, 18..30]).unwrap();
-        assert!(BatchMeta::read(&selected).unwrap().crc_fits(&selected));
-        let kept: Vec<_> = records(&selected).unwrap().iter().map(|it| (it.offset, it.timestamp)).collect();
-        assert_eq!(kept, [(10, 0), (13, 3), (14, 4), (18, 8)]);
     }
 
     #[test]

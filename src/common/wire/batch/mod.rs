@@ -11,6 +11,7 @@ mod recompress;
 mod record_source;
 mod records;
 mod search;
+mod split;
 mod template;
 mod validate;
 
@@ -19,7 +20,7 @@ mod tests;
 
 pub use batch_iter::{BatchIter, iter_batches};
 pub use builder::BatchBuilder;
-pub use filter_records::{BatchRewriter, select_records, without_records};
+pub use filter_records::{BatchRewriter, without_records};
 pub use header::{
     BatchMeta, BatchTimestamps, CONTROL, CRC_DATA_START, Codec, TRANSACTIONAL, patch_offsets,
     rewrite_timestamps,
@@ -32,6 +33,7 @@ pub use records::{
     window_bytes,
 };
 pub use search::{SearchProgress, TimestampSearch};
+pub use split::SplitBatch;
 pub use template::{
     BatchHeaderFields, BatchTemplate, CompressedRecords, RecordShape, replace_producer, seal_compressed,
 };

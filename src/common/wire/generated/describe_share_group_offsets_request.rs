@@ -6,6 +6,7 @@ use crate::{Decode, DecodeError, Encode, EncodeError, Reader, Str, Writer};
 pub struct DescribeShareGroupOffsetsRequest {
     pub groups: Vec<DescribeShareGroupOffsetsRequestGroup>,
     pub include_details: bool,
+    pub listed_records: i32,
 }
 
 impl Decode for DescribeShareGroupOffsetsRequest {
@@ -20,6 +21,7 @@ impl Decode for DescribeShareGroupOffsetsRequest {
         r.tagged_fields(|tag, r| {
             match tag {
                 10000 => out.include_details = r.bool()?,
+                10001 => out.listed_records = r.i32()?,
                 _ => return Ok(false),
             }
             Ok(true)
@@ -36,10 +38,16 @@ impl Encode for DescribeShareGroupOffsetsRequest {
         for item in &self.groups {
             item.encode(w, version)?;
         }
-        w.uvarint(u32::from(!(!self.include_details)));
+        w.uvarint(u32::from(!(!self.include_details)) + u32::from(!(self.listed_records == 0)));
         if !(!self.include_details) {
             w.tagged_field(10000, |w| {
                 w.bool(self.include_details);
+                Ok(())
+            })?;
+        }
+        if !(self.listed_records == 0) {
+            w.tagged_field(10001, |w| {
+                w.i32(self.listed_records);
                 Ok(())
             })?;
         }

@@ -193,6 +193,7 @@ pub struct ShareDetails {
     pub redeliveries: i64,
     pub dead_letters: i64,
     pub problem: Str,
+    pub records: Vec<ListedRecord>,
 }
 
 impl Default for ShareDetails {
@@ -205,13 +206,14 @@ impl Default for ShareDetails {
             redeliveries: -1,
             dead_letters: -1,
             problem: Str::EMPTY,
+            records: Vec::new(),
         }
     }
 }
 
 impl Decode for ShareDetails {
     #[inline]
-    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
+    fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = ShareDetails::default();
         out.locks = r.i64()?;
@@ -221,14 +223,20 @@ impl Decode for ShareDetails {
         out.redeliveries = r.i64()?;
         out.dead_letters = r.i64()?;
         out.problem = r.string(flexible)?;
-        r.skip_tagged_fields()?;
+        r.tagged_fields(|tag, r| {
+            match tag {
+                10000 => out.records = array(r, flexible, |r| Ok(ListedRecord::decode(r, version)?))?,
+                _ => return Ok(false),
+            }
+            Ok(true)
+        })?;
         Ok(out)
     }
 }
 
 impl Encode for ShareDetails {
     #[inline]
-    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
+    fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i64(self.locks);
         w.i64(self.delayed);
@@ -237,6 +245,60 @@ impl Encode for ShareDetails {
         w.i64(self.redeliveries);
         w.i64(self.dead_letters);
         w.string(&self.problem, flexible);
+        w.uvarint(u32::from(!(self.records.is_empty())));
+        if !(self.records.is_empty()) {
+            w.tagged_field(10000, |w| {
+                w.array_len(Some(self.records.len()), flexible);
+                for item in &self.records {
+                    item.encode(w, version)?;
+                }
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct ListedRecord {
+    pub state: i8,
+    pub deliveries: i16,
+    pub offset: i64,
+    pub member: i64,
+    pub remaining_ms: i64,
+    pub predecessor: i64,
+}
+
+impl Default for ListedRecord {
+    fn default() -> Self {
+        ListedRecord { state: 0, deliveries: 0, offset: -1, member: -1, remaining_ms: -1, predecessor: -1 }
+    }
+}
+
+impl Decode for ListedRecord {
+    #[inline]
+    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
+        let mut out = ListedRecord::default();
+        out.state = r.i8()?;
+        out.deliveries = r.i16()?;
+        out.offset = r.i64()?;
+        out.member = r.i64()?;
+        out.remaining_ms = r.i64()?;
+        out.predecessor = r.i64()?;
+        r.skip_tagged_fields()?;
+        Ok(out)
+    }
+}
+
+impl Encode for ListedRecord {
+    #[inline]
+    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
+        w.i8(self.state);
+        w.i16(self.deliveries);
+        w.i64(self.offset);
+        w.i64(self.member);
+        w.i64(self.remaining_ms);
+        w.i64(self.predecessor);
         w.no_tagged_fields();
         Ok(())
     }

@@ -37,7 +37,7 @@ fn plan_decoded(context: &Context<'_>, request: FindCoordinatorRequest) -> Plan 
     let absent = |topic: &str| context.cluster.topic(topic).is_none();
     let kind = request.key_type;
     let create = match kind {
-        GROUP if absent(OFFSETS_TOPIC) => create_topic(context),
+        GROUP if absent(OFFSETS_TOPIC) => create_topic(context, OFFSETS_TOPIC),
         TRANSACTION if absent(TRANSACTIONS_TOPIC) => txn::create_topic(context),
         _ => return answer(context, request),
     };
@@ -62,8 +62,8 @@ fn authorize(context: &Context<'_>, kind: i8, key: &str) -> Result<(), ErrorCode
     }
 }
 
-/// The command that creates `__consumer_offsets` with Apache Kafka's settings.
-pub(crate) fn create_topic(context: &Context<'_>) -> Command {
+/// The command that creates `__consumer_offsets` with Apache Kafka's settings, or `__share_group_state` with the same.
+pub(crate) fn create_topic(context: &Context<'_>, name: &'static str) -> Command {
     let conf = &context.conf.groups;
     let configs = BTreeMap::from([
         ("cleanup.policy".to_owned(), "compact".to_owned()),
@@ -71,7 +71,7 @@ pub(crate) fn create_topic(context: &Context<'_>) -> Command {
         ("segment.bytes".to_owned(), conf.topic_segment_bytes.to_string()),
     ]);
     let topic = NewTopic {
-        name: OFFSETS_TOPIC.into(),
+        name: name.into(),
         id: context.new_topic_id(),
         partitions: conf.topic_partitions,
         replication_factor: context.internal_replication_factor(conf.topic_replication_factor),

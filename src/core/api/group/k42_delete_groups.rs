@@ -33,24 +33,21 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
                 groups.clone(),
                 |group| group.len(),
                 delete,
-                |_, calls| send_calls(calls, |context, replies| tell_leaders(context, groups, replies)),
+                |_, calls| send_calls(calls, |_, replies| tell_leaders(groups, replies)),
             )
         },
     ))
 }
 
 /// Makes the leaders of a deleted share group's partitions drop their states.
-fn tell_leaders(context: &Context<'_>, groups: Vec<Str>, replies: Vec<GroupReply>) -> Plan {
+fn tell_leaders(groups: Vec<Str>, replies: Vec<GroupReply>) -> Plan {
     let mut calls = Vec::new();
     for (group, reply) in groups.iter().zip(&replies) {
         if let GroupReply::Share(ShareGroupReply::States(states)) = reply {
-            calls.extend(states.iter().map(|state| state.refresh(group)));
+            calls.extend(states.iter().map(|state| state.refresh(group, 0)));
         }
     }
-    if calls.is_empty() {
-        return answer(context, groups, replies);
-    }
-    Plan::ShareCalls(calls, Box::new(|context, _| answer(context, groups, replies)))
+    crate::share::call_leaders(calls.into_iter(), |context, _| answer(context, groups, replies))
 }
 
 fn answer(context: &Context<'_>, groups: Vec<Str>, replies: Vec<GroupReply>) -> Plan {

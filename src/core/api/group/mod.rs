@@ -5,7 +5,7 @@
 
 pub(super) mod k08_offset_commit;
 pub(super) mod k09_offset_fetch;
-pub(super) mod k10_find_coordinator;
+pub(crate) mod k10_find_coordinator;
 pub(super) mod k11_join_group;
 pub(super) mod k12_heartbeat;
 pub(super) mod k13_leave_group;

@@ -1,18 +1,21 @@
 //! What ShareFetch and ShareAcknowledge have in common. A request advances its session, acknowledges records, and then
 //! either acquires records or, at the end of the session, releases those that the member still holds.
 
-use super::{Context, Failure, GROUP_ID_BYTES_MAX, Plan, admit};
-use crate::{PlanContinuation, resolve, steps};
+use super::{Context, Failure, GROUP_ID_BYTES_MAX, Plan, admit, settings};
+use crate::{resolve, steps};
 use bytes::Bytes;
-use ringlog_base::memory::Holder;
-use ringlog_base::{ErrorCode, NodeId, TopicId, TopicPartition};
+use ringlog_base::{Call, ErrorCode, NodeId, TopicId, TopicPartition};
 use ringlog_security::acl::AclOperation;
 use ringlog_share::acknowledgement::Acknowledgements;
-use ringlog_share::{Acquired, Demand, MemberKey, Refusal, SessionRequest};
+use ringlog_share::call::{ShareMember, ShareOp, ShareOpReply};
+use ringlog_share::{Acquired, Demand, MemberKey, Refusal, SessionRequest, session_home};
 use ringlog_wire::{DecodeError, Reader, Str};
 use std::collections::BTreeMap;
 
 const MEMBER_ID_BYTES_MAX: usize = i16::MAX as usize;
+
+/// A client that gets no session is kept waiting for at most this long, so that it doesn't ask in a busy loop.
+const REFUSAL_PAUSE_MS_MAX: u32 = 2000;
 
 /// What a run of records with the same acknowledge type counts towards the limit of a request.
 const RUN_BYTES: usize = 64;
@@ -25,23 +28,19 @@ pub(super) fn count_runs(body: &mut Reader, types: &[i8]) -> Result<(), DecodeEr
 
 /// What a ShareFetch may get, and how long it waits for it.
 #[derive(Clone, Copy, Debug)]
-pub struct ShareFetchLimits {
-    pub demand: Demand,
-    pub max_wait_ms: u32,
+pub(super) struct ShareFetchLimits {
+    pub(super) demand: Demand,
+    pub(super) max_wait_ms: u32,
 }
 
-/// The work of a request on partitions that this broker leads.
+/// A fetch from partitions that this broker leads.
 #[derive(Debug)]
-pub struct SharePlan {
-    pub group: Str,
-    pub member: MemberKey,
-    pub user: Holder,
-    pub acknowledgements: Vec<(TopicPartition, Acknowledgements)>,
-    /// The partitions of the session, in the order in which they are served.
+pub struct ShareFetchPlan {
+    pub member: ShareMember,
+    /// In the order in which they are served.
     pub partitions: Vec<TopicPartition>,
-    /// Whether the session ends, so that the member's records are released.
-    pub is_last: bool,
-    pub fetch: Option<ShareFetchLimits>,
+    pub demand: Demand,
+    pub max_wait_ms: u32,
 }
 
 /// What a fetch got from one partition.
@@ -52,14 +51,8 @@ pub struct Fetched {
     pub records: Vec<Bytes>,
 }
 
-/// The results of a `SharePlan`.
-#[derive(Debug, Default)]
-pub struct ShareOutcome {
-    /// The partitions whose acknowledgements have failed.
-    pub refused: Vec<(TopicPartition, Refusal)>,
-    /// The partitions that have records or an error.
-    pub fetched: Vec<(TopicPartition, Result<Fetched, Refusal>)>,
-}
+/// The result of a `ShareFetchPlan`: the partitions that have records or an error.
+pub type ShareFetched = Vec<(TopicPartition, Result<Fetched, Refusal>)>;
 
 /// A request of either API.
 pub(super) struct Exchange {
@@ -82,8 +75,41 @@ pub(super) struct PartitionResult {
 
 pub(super) type Results = BTreeMap<TopicPartition, PartitionResult>;
 
-/// Builds the response from the group and its partitions, or from an error of the whole request.
-pub(super) type Finish = fn(&Context<'_>, &str, Result<Results, Failure>) -> Plan;
+/// Builds the response from the group's lock time and its partitions, or from an error of the whole request.
+pub(super) type Finish = fn(&Context<'_>, u64, Result<Results, Failure>) -> Plan;
+
+/// What the later steps of a request need.
+struct Sequel {
+    member: ShareMember,
+    lock_ms: u64,
+    finish: Finish,
+}
+
+impl Sequel {
+    /// Acquires records, and then answers. `results` has the errors so far.
+    fn fetch(
+        self,
+        limits: ShareFetchLimits,
+        partitions: Vec<TopicPartition>,
+        results: Result<Results, Failure>,
+    ) -> Plan {
+        let Sequel { member, lock_ms, finish } = self;
+        let (demand, max_wait_ms) = (Demand { member: member.key, ..limits.demand }, limits.max_wait_ms);
+        let then = move |context: &Context<'_>, fetched: ShareFetched| {
+            let add = |mut results: Results| {
+                for (key, fetched) in fetched {
+                    match fetched {
+                        Ok(fetched) => results.entry(key).or_default().fetched = fetched,
+                        Err(refusal) => results.entry(key).or_default().error = refusal.into(),
+                    }
+                }
+                results
+            };
+            finish(context, lock_ms, results.map(add))
+        };
+        Plan::ShareFetch(Box::new(ShareFetchPlan { member, partitions, demand, max_wait_ms }), Box::new(then))
+    }
+}
 
 impl Exchange {
     /// Adds a partition of the request, with its acknowledgement batches.
@@ -124,36 +150,42 @@ impl Exchange {
     pub(super) fn plan(mut self, context: &Context<'_>, finish: Finish) -> Plan {
         let (group, member) = match self.check(context) {
             Ok(ids) => ids,
-            Err(failure) => return finish(context, "", Err(failure)),
+            Err(failure) => return finish(context, 0, Err(failure)),
         };
+        let (settings, key) = (settings(context, &group), MemberKey::of(&member));
+        let member = ShareMember { group, key, user: context.memory_holder() };
+        let sequel = Sequel { member: member.clone(), lock_ms: settings.lock_ms, finish };
         // Partitions that don't exist are answered, but take no memory in the session.
         let joins =
             |key: &&TopicPartition| self.fetch.is_some() && context.cluster.partition(**key).is_some();
+        let partition = session_home(&member.group, key);
         let request = SessionRequest {
-            group: group.clone(),
-            member: member.clone(),
+            member,
             epoch: self.epoch,
-            user: context.memory_holder(),
+            connection: None,
+            is_fetch: self.fetch.is_some(),
+            lock_ms: sequel.lock_ms,
             added: self.named.keys().filter(joins).copied().collect(),
             forgotten: std::mem::take(&mut self.forgotten),
         };
-        let max_wait_ms = self.fetch.map_or(0, |fetch| fetch.max_wait_ms);
-        let then: PlanContinuation<Result<Vec<TopicPartition>, ErrorCode>> =
-            Box::new(move |context, session| match session {
-                Ok(partitions) => self.locate(context, (group, MemberKey::of(&member)), partitions, finish),
-                Err(error) => finish(context, &group, Err(error.into())),
-            });
-        Plan::ShareSession { request: Box::new(request), max_wait_ms, then }
+        let then =
+            move |context: &Context<'_>, mut replies: Vec<ShareOpReply>| match (replies.pop(), self.fetch) {
+                (Some(ShareOpReply::Session(Ok(partitions))), _) => self.locate(context, sequel, partitions),
+                (
+                    Some(ShareOpReply::Session(Err(error @ ErrorCode::ShareSessionLimitReached))),
+                    Some(limits),
+                ) => {
+                    let max_wait_ms = limits.max_wait_ms.min(REFUSAL_PAUSE_MS_MAX);
+                    sequel.fetch(ShareFetchLimits { max_wait_ms, ..limits }, Vec::new(), Err(error.into()))
+                }
+                (Some(ShareOpReply::Session(Err(error))), _) => finish(context, 0, Err(error.into())),
+                _ => finish(context, 0, Err(ErrorCode::UnknownServerError.into())),
+            };
+        Plan::Shares(vec![Call { partition, op: ShareOp::Session(Box::new(request)) }], Box::new(then))
     }
 
     /// Finds the partitions that the client may read here. Permissions and leaders change during a session.
-    fn locate(
-        self,
-        context: &Context<'_>,
-        ids: (Str, MemberKey),
-        session: Vec<TopicPartition>,
-        finish: Finish,
-    ) -> Plan {
+    fn locate(self, context: &Context<'_>, sequel: Sequel, session: Vec<TopicPartition>) -> Plan {
         let uses_session = self.fetch.is_some() || self.epoch == -1;
         let mut all: Vec<_> = session.iter().filter(|_| uses_session).map(|key| (*key, true)).collect();
         let is_extra = |key: &&TopicPartition| !uses_session || session.binary_search(key).is_err();
@@ -169,19 +201,16 @@ impl Exchange {
             let led = found.and(context.leads(key).then_some(()).ok_or(ErrorCode::NotLeaderOrFollower));
             (key, is_in_session, led)
         };
-        steps::map_many(context, all, steps::MANY, find, move |context, located| {
-            self.perform(context, ids, located, finish)
-        })
+        steps::map_many(context, all, steps::MANY, find, move |_, located| self.perform(sequel, located))
     }
 
+    /// Acknowledges records, and then fetches or ends the session.
     fn perform(
         mut self,
-        context: &Context<'_>,
-        (group, member): (Str, MemberKey),
+        sequel: Sequel,
         located: &mut dyn Iterator<Item = (TopicPartition, bool, Result<(), ErrorCode>)>,
-        finish: Finish,
     ) -> Plan {
-        let (mut results, mut acknowledgements, mut partitions) = (Results::new(), Vec::new(), Vec::new());
+        let (mut results, mut calls, mut partitions) = (Results::new(), Vec::new(), Vec::new());
         let (is_last, mut has_errors) = (self.epoch == -1, false);
         let fetch = self.fetch.filter(|_| !is_last);
         for (key, is_in_session, led) in located {
@@ -201,7 +230,9 @@ impl Exchange {
                 continue;
             }
             match named.filter(|_| has_acks) {
-                Some(Ok(acks)) => acknowledgements.push((key, acks)),
+                Some(Ok(acks)) => {
+                    calls.push(Call { partition: key, op: ShareOp::Acknowledge(sequel.member.clone(), acks) })
+                }
                 Some(Err(refusal)) => results.entry(key).or_default().acknowledged = refusal.into(),
                 None => {}
             }
@@ -213,26 +244,31 @@ impl Exchange {
         }
         let first = first_partition(self.epoch, partitions.len());
         partitions.rotate_left(first);
-        let fetch = fetch.map(|limits| ShareFetchLimits {
-            demand: Demand { member, ..limits.demand },
-            max_wait_ms: if has_errors { 0 } else { limits.max_wait_ms },
-        });
-        let user = context.memory_holder();
-        let plan =
-            SharePlan { group: group.clone(), member, user, acknowledgements, partitions, is_last, fetch };
-        let then = move |context: &Context<'_>, outcome: ShareOutcome| {
-            for (key, refusal) in outcome.refused {
-                results.entry(key).or_default().acknowledged = refusal.into();
-            }
-            for (key, fetched) in outcome.fetched {
-                match fetched {
-                    Ok(fetched) => results.entry(key).or_default().fetched = fetched,
-                    Err(refusal) => results.entry(key).or_default().error = refusal.into(),
+        let acknowledged: Vec<TopicPartition> = calls.iter().map(|call| call.partition).collect();
+        let then = move |context: &Context<'_>, replies: Vec<ShareOpReply>| {
+            for (key, reply) in acknowledged.into_iter().zip(replies) {
+                if let ShareOpReply::Refused(refusal) = reply {
+                    results.entry(key).or_default().acknowledged = refusal.into();
                 }
             }
-            finish(context, &group, Ok(results))
+            let Sequel { lock_ms, finish, .. } = sequel;
+            if is_last {
+                let release = |partition| Call { partition, op: ShareOp::Release(sequel.member.clone()) };
+                let calls = partitions.into_iter().map(release).collect();
+                return Plan::Shares(
+                    calls,
+                    Box::new(move |context, _| finish(context, lock_ms, Ok(results))),
+                );
+            }
+            match fetch.filter(|limits| limits.demand.records > 0) {
+                Some(limits) if has_errors => {
+                    sequel.fetch(ShareFetchLimits { max_wait_ms: 0, ..limits }, partitions, Ok(results))
+                }
+                Some(limits) => sequel.fetch(limits, partitions, Ok(results)),
+                None => finish(context, lock_ms, Ok(results)),
+            }
         };
-        Plan::Share(Box::new(plan), Box::new(then))
+        Plan::Shares(calls, Box::new(then))
     }
 }
 

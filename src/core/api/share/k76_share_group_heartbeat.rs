@@ -1,16 +1,18 @@
 //! ShareGroupHeartbeat (key 76), version 1: a member of a share group joins, learns its assignment, and leaves.
 //!
 //! Deviations from Apache Kafka:
-//! - The first heartbeat already gets an assignment, unless the group has had one within `share.assignment.interval.ms`.
-//!   The member is then told to send its next heartbeat sooner. Members that join an empty group get their responses
-//!   after about 100 ms.
+//! - All members get all partitions, unless the group is large. The first heartbeat already gets that assignment. In a large
+//!   group, a member may be told to send its next heartbeat sooner.
+//! - The first heartbeat of a cluster creates `__share_group_state`.
 //! - A member with an older epoch is told its assignment again, and isn't fenced.
 
 use super::{Api, Context, Failure, Plan, admit, call, settings};
+use crate::group::k10_find_coordinator::create_topic;
 use crate::group::send_calls;
 use ringlog_base::ErrorCode;
 use ringlog_group::call::{GroupCall, GroupReply};
 use ringlog_security::acl::AclOperation;
+use ringlog_share::STATE_TOPIC;
 use ringlog_share::call::{GroupAction, Heartbeat, ShareGroupReply};
 use ringlog_wire::generated::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 use ringlog_wire::{Decode, DecodeError, Reader};
@@ -21,29 +23,22 @@ pub(crate) const API: Api = Api { key: 76, name: "ShareGroupHeartbeat", min: 1, 
 const TOPICS_MAX: usize = 4096;
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
-    Ok(send(context, ShareGroupHeartbeatRequest::decode(body, context.header.version)?))
+    let call = match heartbeat(context, ShareGroupHeartbeatRequest::decode(body, context.header.version)?) {
+        Ok(call) => call,
+        Err(failure) => return Ok(refuse(context, failure)),
+    };
+    if context.cluster.topic(STATE_TOPIC).is_some() {
+        return Ok(send(call));
+    }
+    // While the topic can't be created, the groups' coordinators store the states.
+    Ok(Plan::Cluster(vec![create_topic(context, STATE_TOPIC)], Box::new(|_, _| send(call))))
 }
 
-/// Calls the coordinator. A join that comes before the group's first assignment is answered when the assignment is due.
-/// A client without an assignment may ask in a busy loop, or only after its next poll.
-fn send(context: &Context<'_>, request: ShareGroupHeartbeatRequest) -> Plan {
-    let join = (request.member_epoch == 0).then(|| request.clone());
-    let finish = |context: &Context<'_>, mut replies: Vec<GroupReply>| match replies.remove(0) {
-        GroupReply::Share(ShareGroupReply::Heartbeat(response)) => {
-            let Some(join) = join.filter(|_| response.assignment.is_none()) else {
-                return context.respond(&response);
-            };
-            // Epoch 0 would bring back a member that has left in the meantime.
-            let next = ShareGroupHeartbeatRequest { member_epoch: response.member_epoch, ..join };
-            let wait_ms = response.heartbeat_interval_ms.unsigned_abs();
-            Plan::ShareJoin(wait_ms, Box::new(|context, ()| send(context, next)))
-        }
+fn send(call: GroupCall) -> Plan {
+    send_calls(vec![Ok(call)], |context, mut replies| match replies.remove(0) {
+        GroupReply::Share(ShareGroupReply::Heartbeat(response)) => context.respond(&response),
         other => refuse(context, other.into()),
-    };
-    match heartbeat(context, request) {
-        Ok(call) => send_calls(vec![Ok(call)], finish),
-        Err(failure) => refuse(context, failure),
-    }
+    })
 }
 
 fn heartbeat(context: &Context<'_>, request: ShareGroupHeartbeatRequest) -> Result<GroupCall, Failure> {

@@ -1,16 +1,18 @@
 //! ShareFetch (key 78), versions 1 and 2: acknowledges records, and acquires new records.
 //!
 //! Deviations from Apache Kafka:
-//! - A member gets at most its fair share while other members work or wait, even if that cuts a batch.
-//! - Markers and aborted records are never acquired. A large uncompressed batch is sent without the records of others.
+//! - A member never gets more than MaxRecords, and at most its fair share while other members work or wait, even if that
+//!   cuts a batch. It is then sent an uncompressed batch with only its own records.
+//! - Markers and aborted records are never acquired.
+//! - A fetch ends before MaxWaitMs if another broker has records for its member, or has just given it some.
 //! - MinBytes has to be reached by one partition.
-//! - An unknown topic ID is error 100 on its partitions, and an unknown acquire mode is error 42. Apache Kafka answers -1
-//!   for the whole request.
+//! - An unknown acquire mode is error 42. Apache Kafka answers -1.
+//! - Every partition that a request names is in the response.
 //! - A partition that doesn't exist is answered once, and doesn't join the session.
 //! - Memory limits the sessions (error 133). There is no `group.share.max.share.sessions`.
 
 use super::exchange::{Exchange, Leaders, Results, ShareFetchLimits, by_topic, count_runs};
-use super::{Api, Context, Failure, Plan, settings};
+use super::{Api, Context, Failure, Plan};
 use ringlog_base::{ErrorCode, PartitionIndex, TopicPartition};
 use ringlog_share::{Acquired, Demand, MemberKey};
 use ringlog_wire::generated::share_fetch_response::{
@@ -30,7 +32,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             .try_for_each(|it| count_runs(body, &it.acknowledge_types))?;
     }
     let ShareFetchRequest { max_wait_ms, min_bytes, max_bytes, max_records, batch_size, .. } = request;
-    let invalid = |why| Ok(answer(context, "", Err((ErrorCode::InvalidRequest, why).into())));
+    let invalid = |why| Ok(answer(context, 0, Err((ErrorCode::InvalidRequest, why).into())));
     if !matches!(request.share_acquire_mode, 0 | 1) {
         return invalid("Unknown share acquire mode.");
     }
@@ -70,7 +72,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     Ok(exchange.plan(context, answer))
 }
 
-fn answer(context: &Context<'_>, group: &str, results: Result<Results, Failure>) -> Plan {
+fn answer(context: &Context<'_>, lock_ms: u64, results: Result<Results, Failure>) -> Plan {
     let results = match results {
         Ok(results) => results,
         Err(Failure(error_code, error_message)) => {
@@ -101,7 +103,7 @@ fn answer(context: &Context<'_>, group: &str, results: Result<Results, Failure>)
     let responses = by_topic(partitions).map(topic).collect();
     let endpoint = |(node_id, host, port, rack)| NodeEndpoint { node_id, host, port, rack };
     context.respond(&ShareFetchResponse {
-        acquisition_lock_timeout_ms: i32::try_from(settings(context, group).lock_ms).unwrap_or(i32::MAX),
+        acquisition_lock_timeout_ms: i32::try_from(lock_ms).unwrap_or(i32::MAX),
         responses,
         node_endpoints: leaders.endpoints().map(endpoint).collect(),
         ..Default::default()

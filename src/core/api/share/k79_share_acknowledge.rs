@@ -4,7 +4,7 @@
 //! Deviation from Apache Kafka: an acknowledgement whose state can't be stored in time gets error 15, but isn't undone.
 
 use super::exchange::{Exchange, Leaders, Results, by_topic, count_runs};
-use super::{Api, Context, Failure, Plan, settings};
+use super::{Api, Context, Failure, Plan};
 use ringlog_base::{PartitionIndex, TopicPartition};
 use ringlog_wire::generated::share_acknowledge_response::{
     LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareAcknowledgeTopicResponse,
@@ -45,7 +45,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     Ok(exchange.plan(context, answer))
 }
 
-fn answer(context: &Context<'_>, group: &str, results: Result<Results, Failure>) -> Plan {
+fn answer(context: &Context<'_>, lock_ms: u64, results: Result<Results, Failure>) -> Plan {
     let results = match results {
         Ok(results) => results,
         Err(Failure(error_code, error_message)) => {
@@ -70,7 +70,7 @@ fn answer(context: &Context<'_>, group: &str, results: Result<Results, Failure>)
     let responses = by_topic(partitions).map(topic).collect();
     let endpoint = |(node_id, host, port, rack)| NodeEndpoint { node_id, host, port, rack };
     context.respond(&ShareAcknowledgeResponse {
-        acquisition_lock_timeout_ms: i32::try_from(settings(context, group).lock_ms).unwrap_or(i32::MAX),
+        acquisition_lock_timeout_ms: i32::try_from(lock_ms).unwrap_or(i32::MAX),
         responses,
         node_endpoints: leaders.endpoints().map(endpoint).collect(),
         ..Default::default()

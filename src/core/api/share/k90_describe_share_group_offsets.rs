@@ -4,16 +4,20 @@
 //! - The partitions' leaders supply both numbers, so they are current and respect the log's start. If a leader can't be
 //!   asked, the start offset is that of the last write, and the lag is -1.
 //! - A client that sets Ringlog's tagged field IncludeDetails also gets locks, ages and problems, for `ringlog group`.
+//!   With ListedRecords, it gets so many of each partition's held, delayed, blocked and dead records.
 //! - Groups that don't fit into the response are error 14, so that clients ask for them again.
 
 use super::exchange::by_topic;
-use super::{Api, Context, Failure, Plan, admit, call};
+use super::{Api, Context, Failure, Plan, admit, call, call_leaders};
 use crate::PlanContinuation;
 use crate::steps::{self, Query, WhenFull};
 use ringlog_base::{Call, ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition};
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_security::acl::AclOperation;
-use ringlog_share::call::{GroupAction, ShareGroupReply, ShareReply, StateSummary};
+use ringlog_share::call::{
+    GroupAction, NOT_STARTED, ShareGroupReply, ShareReply, ShareRequest, StateSummary, StoreCall, StoreOp,
+};
+use ringlog_share::{STATE_TOPIC, state_partition};
 use ringlog_wire::generated::describe_share_group_offsets_request::{
     DescribeShareGroupOffsetsRequestGroup as RequestedGroup,
     DescribeShareGroupOffsetsRequestTopic as AskedTopic,
@@ -34,6 +38,9 @@ pub(crate) const API: Api =
 const ELEMENT_BYTES: &ElementBytes =
     &ElementBytes { structure: steps::CHEAP_GROUPS.structure, ..ElementBytes::DEFAULT };
 
+/// The most records of each kind that one step of a request lists, in all partitions together.
+const LISTED_MAX: usize = 10_000;
+
 /// The start offset, the lag and the details of each partition.
 type Positions = BTreeMap<TopicPartition, (Offset, i64, Box<ShareDetails>)>;
 
@@ -46,6 +53,8 @@ struct Wanted {
     group: Str,
     /// `None` for all that the client may see.
     partitions: Option<BTreeSet<TopicPartition>>,
+    /// The number of records of each kind to list for a partition.
+    listed: usize,
 }
 
 impl Wanted {
@@ -114,26 +123,15 @@ impl Query for PositionQuery {
             let select =
                 |(wanted, reply): (&Wanted, _)| states(reply).map(|all| wanted.select(context, &all));
             let listed: Vec<_> = groups.iter().zip(replies).map(select).collect();
-            let of_groups = groups
-                .iter()
-                .zip(&listed)
-                .filter_map(|(wanted, it)| Some((&wanted.group, it.as_ref().ok()?)));
-            let calls = of_groups
-                .flat_map(|(group, states)| states.iter().map(|state| state.refresh(group)))
-                .collect();
-            let combine = move |context: &Context<'_>, replies: Vec<ShareReply>| {
-                let mut replies = replies.into_iter();
-                let mut position = |state: StateSummary| match replies.next() {
-                    Some(ShareReply::Position { start, lag, details }) => {
-                        (state.partition, (start, lag, details))
-                    }
-                    _ => (state.partition, (state.start, -1, Box::default())),
-                };
-                let positions =
-                    listed.into_iter().map(|states| Ok(states?.into_iter().map(&mut position).collect()));
-                then(context, positions.collect())
-            };
-            Plan::ShareCalls(calls, Box::new(combine))
+            let of_groups =
+                groups.iter().zip(&listed).filter_map(|(wanted, it)| Some((wanted, it.as_ref().ok()?)));
+            let states = of_groups
+                .flat_map(|(wanted, states)| states.iter().map(|state| (wanted.group.clone(), *state)));
+            let most = groups.first().map_or(0, |wanted| wanted.listed);
+            ask_for_positions(context, states.collect(), most, move |context, mut positions| {
+                let mut of_group = |states: Vec<_>| positions.by_ref().take(states.len()).collect();
+                then(context, listed.into_iter().map(|states| states.map(&mut of_group)).collect())
+            })
         };
         Plan::Groups(calls, Box::new(ask_leaders))
     }
@@ -142,6 +140,50 @@ impl Query for PositionQuery {
         let Failure(code, message) = error.into();
         Err((code, message))
     }
+}
+
+type Position = (TopicPartition, (Offset, i64, Box<ShareDetails>));
+
+/// Asks the leaders for their positions, and the share coordinators instead of the leaders that don't answer.
+fn ask_for_positions(
+    context: &Context<'_>,
+    states: Vec<(Str, StateSummary)>,
+    listed: usize,
+    then: impl FnOnce(&Context<'_>, std::vec::IntoIter<Position>) -> Plan + 'static,
+) -> Plan {
+    let store = context.cluster.topic(STATE_TOPIC).map(|topic| (topic.id, topic.partitions.len()));
+    let listed = store.map_or(0, |_| listed.min(LISTED_MAX.div_ceil(states.len().max(1)))) as u16;
+    let calls: Vec<_> = states.iter().map(|(group, state)| state.refresh(group, listed)).collect();
+    call_leaders(calls.into_iter(), move |_, mut replies| {
+        let describe =
+            |(nth, (group, StateSummary { partition, generation, start, .. })): (usize, &(Str, _))| {
+                let (topic, count) = store
+                    .filter(|_| *start != NOT_STARTED && matches!(replies[nth], ShareReply::Failed(_)))?;
+                let op = ShareRequest::Store(StoreCall {
+                    group: group.clone(),
+                    partition: *partition,
+                    op: StoreOp::Describe(*generation),
+                });
+                let partition = TopicPartition {
+                    topic,
+                    partition: PartitionIndex(state_partition(group, *partition, count)),
+                };
+                Some((nth, Call { partition, op }))
+            };
+        let (places, calls): (Vec<usize>, Vec<_>) = states.iter().enumerate().filter_map(describe).unzip();
+        call_leaders(calls.into_iter(), move |context, stored| {
+            let position = |((_, state), reply): ((_, StateSummary), _)| match reply {
+                ShareReply::Position { start, lag, details } => (state.partition, (start, lag, details)),
+                // No leader has loaded the state yet.
+                ShareReply::Failed(ErrorCode::FencedStateEpoch) => {
+                    (state.partition, (state.start, -1, Box::default()))
+                }
+                _ => (state.partition, (if store.is_some() { -1 } else { state.start }, -1, Box::default())),
+            };
+            places.into_iter().zip(stored).for_each(|(nth, reply)| replies[nth] = reply);
+            then(context, states.into_iter().zip(replies).map(position).collect::<Vec<_>>().into_iter())
+        })
+    })
 }
 
 fn states(reply: GroupReply) -> Result<Vec<StateSummary>, (i16, Option<Str>)> {
@@ -157,7 +199,7 @@ fn states(reply: GroupReply) -> Result<Vec<StateSummary>, (i16, Option<Str>)> {
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     body.count_elements_as(ELEMENT_BYTES);
-    let DescribeShareGroupOffsetsRequest { groups, include_details } =
+    let DescribeShareGroupOffsetsRequest { groups, include_details, listed_records } =
         DescribeShareGroupOffsetsRequest::decode(body, context.header.version)?;
     // One group may name thousands of topics, so their ACLs are looked up in steps.
     let mut topics = Vec::new();
@@ -172,23 +214,34 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             id,
             topics: count.map(|count| topics.take(count).collect()),
         };
-        describe_groups(context, counts.into_iter().map(group).collect(), include_details)
+        describe_groups(
+            context,
+            counts.into_iter().map(group).collect(),
+            include_details.then(|| usize::try_from(listed_records).unwrap_or(0)),
+        )
     }))
 }
 
-fn describe_groups(context: &Context<'_>, groups: Vec<AskedGroup>, include_details: bool) -> Plan {
+/// `listed` is `None` if the client wants no details.
+fn describe_groups(context: &Context<'_>, groups: Vec<AskedGroup>, listed: Option<usize>) -> Plan {
     steps::gather(
         context,
         groups,
         WhenFull::LeaveOut,
-        |context, asked| {
+        move |context, asked| {
             admit(context, AclOperation::Describe, &asked.id)?;
             let Call { partition, op } = call(context, &asked.id, GroupAction::ListOffsets)?;
             let partitions = asked
                 .topics
                 .as_deref()
                 .map(|topics| topics.iter().flat_map(NamedTopic::partitions).collect());
-            Ok(Call { partition, op: PositionQuery(Wanted { group: asked.id.clone(), partitions }, op) })
+            Ok(Call {
+                partition,
+                op: PositionQuery(
+                    Wanted { group: asked.id.clone(), partitions, listed: listed.unwrap_or(0) },
+                    op,
+                ),
+            })
         },
         move |context, asked, reply, entries| {
             let mut group = DescribedGroup { group_id: asked.id.clone(), ..Default::default() };
@@ -199,7 +252,7 @@ fn describe_groups(context: &Context<'_>, groups: Vec<AskedGroup>, include_detai
                     group.topics = topics.iter().map(|topic| topic.describe(context, &positions)).collect();
                 }
             }
-            if !include_details {
+            if listed.is_none() {
                 let partitions = group.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
                 partitions.for_each(|partition| partition.details = ShareDetails::default());
             }

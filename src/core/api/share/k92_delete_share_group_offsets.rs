@@ -53,7 +53,12 @@ fn answer(
                 }
                 Err(error) => error.into(),
             };
-            DeletedTopic { topic_name, topic_id: id.unwrap_or_default(), error_code, error_message }
+            DeletedTopic {
+                topic_name,
+                topic_id: id.ok().filter(|_| error_code == 0).unwrap_or_default(),
+                error_code,
+                error_message,
+            }
         })),
     }
     context.respond(&response)

@@ -14,17 +14,19 @@ pub(super) mod k92_delete_share_group_offsets;
 #[cfg(test)]
 mod tests;
 
-pub use exchange::{Fetched, ShareFetchLimits, ShareOutcome, SharePlan};
+pub use exchange::{Fetched, ShareFetchPlan, ShareFetched};
 
 use super::{Api, Context, Plan};
 use crate::access::denial;
 use crate::group::local_group_partition;
-use ringlog_base::ErrorCode;
+use ringlog_base::{Call, ErrorCode};
 use ringlog_cluster::MetadataVersion;
 use ringlog_group::call::{GroupCall, GroupOp, GroupReply};
 use ringlog_security::acl::AclOperation;
 use ringlog_share::ShareSettings;
-use ringlog_share::call::{GroupAction, ShareGroupOp, ShareGroupReply, StateSummary};
+use ringlog_share::call::{
+    GroupAction, ShareGroupOp, ShareGroupReply, ShareOp, ShareOpReply, ShareReply, ShareRequest, StateSummary,
+};
 use ringlog_wire::Str;
 
 /// The longest ID of a share group. The ID is part of a record and of a call for each partition, and one heartbeat can
@@ -95,6 +97,22 @@ fn call(context: &Context<'_>, group: &Str, action: GroupAction) -> Result<Group
     Ok(GroupCall { partition: local_group_partition(context, group)?, op })
 }
 
+/// Calls the leaders of partitions, on whichever brokers they live.
+pub(crate) fn call_leaders(
+    calls: impl Iterator<Item = Call<ShareRequest>>,
+    then: impl FnOnce(&Context<'_>, Vec<ShareReply>) -> Plan + 'static,
+) -> Plan {
+    let forwarded = |reply| match reply {
+        ShareOpReply::Forwarded(reply) => reply,
+        _ => ShareReply::Failed(ErrorCode::UnknownServerError),
+    };
+    let calls = calls.map(|Call { partition, op }| Call { partition, op: ShareOp::Forward(op) }).collect();
+    Plan::Shares(
+        calls,
+        Box::new(move |context, replies| then(context, replies.into_iter().map(forwarded).collect())),
+    )
+}
+
 /// Changes the stored states of a group. The request continues when the leaders of the partitions have dropped theirs.
 fn change_states(
     context: &Context<'_>,
@@ -105,8 +123,8 @@ fn change_states(
     let call = call(context, &group, action);
     crate::group::send_calls(vec![call], move |context, mut replies| match replies.remove(0) {
         GroupReply::Share(ShareGroupReply::States(states)) => {
-            let calls = states.iter().map(|state| state.refresh(&group)).collect();
-            Plan::ShareCalls(calls, Box::new(move |context, _| finish(context, Ok(states))))
+            let calls = states.clone().into_iter().map(|state| state.refresh(&group, 0));
+            call_leaders(calls, move |context, _| finish(context, Ok(states)))
         }
         other => finish(context, Err(other.into())),
     })

@@ -88,7 +88,7 @@ fn offsets(fixture: &mut Fixture, partitions: Option<Vec<i32>>) -> (i16, Vec<(i1
         .map(|partitions| vec![DescribeShareGroupOffsetsRequestTopic { topic_name: "t".into(), partitions }]);
     let groups = vec![DescribeShareGroupOffsetsRequestGroup { group_id: "g".into(), topics }];
     let response: DescribeShareGroupOffsetsResponse =
-        fixture.ask(90, 1, &DescribeShareGroupOffsetsRequest { groups, include_details: false }).message();
+        fixture.ask(90, 1, &DescribeShareGroupOffsetsRequest { groups, ..Default::default() }).message();
     let partitions = response.groups[0].topics.iter().flat_map(|topic| &topic.partitions);
     (response.groups[0].error_code, partitions.map(|it| (it.error_code, it.start_offset)).collect())
 }
@@ -138,7 +138,7 @@ fn an_invalid_fetch_opens_no_session() {
         let response = fetch(fixture, &invalid);
         assert!(response.error_code == 42 && response.error_message.is_some(), "{invalid:?}");
     }
-    assert_eq!((acknowledge(fixture, 1), fixture.share_plans.len()), (122, 0));
+    assert_eq!((acknowledge(fixture, 1), fixture.share_steps.len()), (122, 0));
 }
 
 #[test]
@@ -148,8 +148,7 @@ fn both_apis_count_the_epochs_of_one_session() {
     assert_eq!([0, 2, 1, 1].map(|epoch| acknowledge(fixture, epoch)), [123, 123, 0, 123]);
     assert_eq!(fetch(fixture, &request(2, &[], &[])).error_code, 0);
     assert_eq!([-1, -1].map(|epoch| acknowledge(fixture, epoch)), [0, 122]);
-    let plans: Vec<_> = fixture.share_plans.iter().map(|it| (it.partitions.len(), it.is_last)).collect();
-    assert_eq!(plans, [(1, false), (0, false), (1, false), (1, true)]);
+    assert_eq!(fixture.share_steps, ["fetch 1", "fetch 1", "release"]);
 }
 
 #[test]
@@ -159,9 +158,7 @@ fn an_error_of_one_partition_leaves_the_others_alone() {
     assert_eq!(codes(&fetch(fixture, &request(0, &named, &[]))), [(0, 0), (3, 0), (100, 0)]);
     assert_eq!(codes(&fetch(fixture, &request(1, &named, &[1]))), [(0, 0), (3, 3), (100, 100)]);
     assert_eq!(codes(&fetch(fixture, &request(2, &named[..1], &[5]))), [(0, 42)]);
-    let plans: Vec<_> =
-        fixture.share_plans.iter().map(|it| (it.partitions.len(), it.acknowledgements.len())).collect();
-    assert_eq!(plans, [(1, 0), (1, 1), (1, 0)]);
+    assert_eq!(fixture.share_steps, ["fetch 1", "acknowledge", "fetch 1", "fetch 1"]);
 }
 
 #[test]
@@ -171,9 +168,7 @@ fn a_session_notices_that_a_permission_is_gone() {
     fixture.allow_only(&[READS_GROUP]);
     assert_eq!(codes(&fetch(fixture, &request(1, &[], &[]))), [(29, 0)]);
     assert_eq!(codes(&fetch(fixture, &request(2, &[(T, 0)], &[1]))), [(29, 29)]);
-    assert!(
-        fixture.share_plans[1..].iter().all(|it| it.partitions.is_empty() && it.acknowledgements.is_empty())
-    );
+    assert_eq!(fixture.share_steps, ["fetch 1", "fetch 0", "fetch 0"]);
 }
 
 #[test]

@@ -27,7 +27,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         return Ok(answer(context, error));
     }
     if context.cluster.topic(OFFSETS_TOPIC).is_none() {
-        let create = vec![create_topic(context)];
+        let create = vec![create_topic(context, OFFSETS_TOPIC)];
         return Ok(Plan::Cluster(create, Box::new(move |context, _| add(context, request))));
     }
     Ok(add(context, request))

@@ -175,7 +175,12 @@ mod tests {
 
     #[test]
     fn the_topics_of_coordinators_never_grow() {
-        for (name, grows) in [("__consumer_offsets", false), ("__transaction_state", false), ("t", true)] {
+        for (name, grows) in [
+            ("__consumer_offsets", false),
+            ("__transaction_state", false),
+            ("__share_group_state", false),
+            ("t", true),
+        ] {
             let (mut state, id, replicas) = (ClusterState::new("c"), TopicId([1; 16]), vec![NodeId(1)]);
             state.apply(&MetadataRecord::Broker { id: NodeId(1), entry: BrokerEntry::example() });
             state.apply(&MetadataRecord::Topic { id, name: name.into(), configs: Default::default() });

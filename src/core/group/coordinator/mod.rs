@@ -57,6 +57,8 @@ pub(super) struct Output {
     pub(super) causes: Vec<RebalanceCause>,
     /// A group that was refused something which a higher `GroupSettings::record_bytes_max` would allow.
     pub(super) oversized: Option<Str>,
+    /// Share groups that have expired.
+    expired: Vec<Str>,
 }
 
 /// What a group can access while it handles an event.

@@ -16,6 +16,7 @@ impl GroupCoordinator {
             self.expire_offsets(&id, now);
             // A topic may have been deleted while the group had no coordinator.
             self.delete_share_states(&id, &|topics, topic| topics.name(topic).is_none());
+            self.expire_share_group(&id, now);
             if self.groups.get(&id).is_some_and(Group::is_unused) && self.offsets.is_empty(&id) {
                 self.delete_group(&id);
             }

@@ -8,7 +8,7 @@ use crate::record::GroupRecord;
 use crate::settings::Now;
 use crate::timers::Timer;
 use ringlog_base::{ErrorCode, TopicId};
-use ringlog_share::call::{GroupAction, ShareGroupOp, ShareGroupReply, StateSummary};
+use ringlog_share::call::{GroupAction, ShareGroupOp, ShareGroupReply, StateOp, StateSummary};
 use ringlog_share::{GroupContext, ShareGroup, StateRecord};
 use ringlog_wire::Str;
 
@@ -47,24 +47,30 @@ impl GroupCoordinator {
             GroupAction::AlterOffsets(_) => true,
             _ => false,
         };
-        if is_new && !creates {
-            return Err((ErrorCode::GroupIdNotFound, format!("Group {id} not found.")));
+        // A group that isn't kept gives the answer about a state of a deleted group.
+        let verifies = matches!(op.action, GroupAction::State(_, StateOp::Verify(_)));
+        let mut deleted = (verifies && self.groups.share(id).is_none()).then(|| ShareGroup::new(id.clone()));
+        if is_new && !creates && !verifies {
+            let is_member = matches!(&op.action, GroupAction::Heartbeat(it) if it.request.member_epoch > 0);
+            let noun = if is_member { "Share group" } else { "Group" };
+            return Err((ErrorCode::GroupIdNotFound, format!("{noun} {id} not found.")));
         }
-        if !self.has_room_for_group(id) {
+        if creates && !self.has_room_for_group(id) {
             return Err((
                 ErrorCode::CoordinatorNotAvailable,
                 "The coordinator has no memory for this group.".to_owned(),
             ));
         }
-        if is_new {
+        if is_new && creates {
             self.groups.insert(Group::Share(ShareGroup::new(id.detached())));
         }
         let other_kind = || (ErrorCode::GroupIdNotFound, format!("Group {id} is not a share group."));
-        let group = self.groups.share(id).ok_or_else(other_kind)?;
+        let group = deleted.as_mut().or(self.groups.share(id)).ok_or_else(other_kind)?;
         let mut context = GroupContext {
             now_ms: now.mono_ms,
             log_end: self.appended,
             topic: &|name| self.topics.get(name).copied(),
+            leader: &*self.settings.leaders.0,
             has_room: &|bytes| self.ledger.has_room(id, bytes),
             record_bytes_max: self.settings.record_bytes_max,
             records: Vec::new(),
@@ -99,6 +105,25 @@ impl GroupCoordinator {
         self.output.records.extend(converted(records));
         self.settle(id);
         deleted
+    }
+
+    /// Deletes a share group that has had no members for `offsets.retention.minutes`, unless it is paused.
+    pub(super) fn expire_share_group(&mut self, id: &Str, now: Now) {
+        let Some(group) = self.groups.share(id) else { return };
+        let is_paused = self.settings.group_overrides.get(id).is_some_and(|own| own.is_paused);
+        let mut records = Vec::new();
+        let abandoned_ms = group.abandoned_ms(now.wall_ms, is_paused, &mut records);
+        self.output.records.extend(converted(records));
+        if abandoned_ms.is_some_and(|ms| ms >= self.settings.offsets_retention_ms) {
+            self.delete_share_states(id, &|_, _| true);
+            self.delete_group(id);
+            self.output.expired.push(id.clone());
+        }
+    }
+
+    /// The share groups that have expired since the previous call.
+    pub fn take_expired_groups(&mut self) -> Vec<Str> {
+        std::mem::take(&mut self.output.expired)
     }
 
     /// The stored states of all share groups.

@@ -18,9 +18,10 @@ use ringlog_metrics::condition::{Condition, ConnectionLimit, DemotionReason, Par
 use ringlog_metrics::history::{Event, EventKind};
 use ringlog_metrics::incidents::{Incident, IncidentKind};
 use ringlog_metrics::layout::{
-    Broker, Layout, LogPosition, Partition, ReadProgress, ShareStatus, Topic, TransactionalWriter,
+    Broker, Layout, LogPosition, Partition, ReadProgress, Topic, TransactionalWriter,
 };
 use ringlog_metrics::recent_lines::LoggedLine;
+use ringlog_metrics::shares::{LetterProblem, ShareCounts, ShareProgress, ShareStatus};
 use ringlog_wire::collections::array;
 use ringlog_wire::{DecodeError, Reader, Str, Writer};
 use std::time::Duration;
@@ -195,9 +196,9 @@ enums! {
         14 Layout { skip },
         15 Progress { skip },
         16 Positions(positions),
-        17 Shares { skip },
         20 Writers(ids),
         21 LastWords { node, why },
+        22 Shares { skip },
     }
     Answer {
         0 Unknown,
@@ -215,8 +216,14 @@ enums! {
         14 Layout(layout),
         15 Progress(list),
         16 Positions(list),
-        17 Shares(list),
         20 Writers(list),
+        22 Shares(list),
+    }
+    LetterProblem {
+        0 NoTopic { topic },
+        1 NotEnabled { topic },
+        2 Refused { topic, error },
+        3 Other { why },
     }
     Condition {
         0 NoController { silent },
@@ -333,10 +340,11 @@ structs! {
         group, topic, partition, committed, reader, has_members, settled_ms, standing_ms, interval_ms, read_rate
     }
     ShareStatus {
-        group, topic, partition, has_members, start, lag, oldest_ms, locks, delayed, blocked, dead, waiting, standing_ms,
-        is_full, delivered, redelivered, accepted, timed_out, dead_letters, given_up, expired, expired_ago_ms,
-        invalid_headers, dead_letter_problem, scan_problem
+        group, topic, partition, has_members, is_paused, progress, counts, oldest_ms, retention_percent, waiting,
+        standing_ms, expired_ago_ms, invalid_headers, letter_problem, scan_problem
     }
+    ShareProgress { start, lag, locks, delayed, blocked, dead, is_full }
+    ShareCounts { delivered, redelivered, accepted, timed_out, dead_letters, given_up, expired }
     LogPosition { start, stable, end, waited_ms, write_rate }
     SlowRequestText { time, description }
     ApiUse { api, requests, errors }

@@ -15,7 +15,8 @@ use ringlog_group::CommittedOffset;
 use ringlog_group::rebalance_history::Rebalance;
 use ringlog_metrics::activity::ShardActivity;
 use ringlog_metrics::condition::Condition;
-use ringlog_metrics::layout::{Layout, LogPosition, ReadProgress, ShareStatus, TransactionalWriter};
+use ringlog_metrics::layout::{Layout, LogPosition, ReadProgress, TransactionalWriter};
+use ringlog_metrics::shares::ShareStatus;
 use ringlog_wire::Str;
 
 /// The page size of list queries. A shard builds one page in well under a millisecond. A shorter page marks the end of

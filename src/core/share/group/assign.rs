@@ -1,79 +1,62 @@
-//! Divides the partitions of one topic among its subscribers. With more members than partitions, all partitions get the
-//! same number of members, as with Apache Kafka's assignor `simple`.
+//! Assigns the partitions of one topic to its subscribers.
 //!
-//! Members keep what they can, because a client releases the records of a partition that it loses.
+//! Every member gets every partition, so that any idle member can take the next record. Only a large group shares less,
+//! because a fetch costs time and memory for each partition of its member.
 
-/// Changes `assignments`, which has the sorted partitions of each subscriber, to a balanced assignment.
-pub(super) fn balance(assignments: &mut [Vec<i32>], partitions: i32) {
-    let count = usize::try_from(partitions).unwrap_or(0);
-    if count == 0 || assignments.is_empty() {
-        return assignments.iter_mut().for_each(Vec::clear);
-    }
-    let sharing = assignments.len().div_ceil(count);
-    let (least, mut larger) = (count * sharing / assignments.len(), count * sharing % assignments.len());
-    let mut vacancies = vec![sharing; count];
-    let mut take = |partition: i32| {
-        let vacancy = usize::try_from(partition).ok().and_then(|index| vacancies.get_mut(index));
-        vacancy.filter(|left| **left > 0).map(|left| *left -= 1).is_some()
-    };
-    for own in assignments.iter_mut() {
-        let (most, mut kept) = (least + usize::from(larger > 0), 0);
-        own.retain(|partition| {
-            let stays = kept < most && take(*partition);
-            kept += usize::from(stays);
-            stays
-        });
-        larger -= usize::from(kept > least);
-    }
-    // Each partition is offered once before any is offered twice, so no partition stays without a member.
-    let rounds = (1..=sharing)
-        .rev()
-        .flat_map(|level| (0..count).filter(|it| vacancies[*it] >= level).collect::<Vec<_>>());
-    let mut vacant: std::collections::VecDeque<i32> = rounds.map(|index| index as i32).collect();
-    for size in [least, least + 1] {
-        for own in assignments.iter_mut() {
-            while own.len() < size
-                && let Some(at) = vacant.iter().position(|partition| sharing == 1 || !own.contains(partition))
-            {
-                own.extend(vacant.remove(at));
-            }
-        }
-    }
-    assignments.iter_mut().for_each(|own| own.sort_unstable());
+use ringlog_base::NodeId;
+
+/// The most pairs of a member and a partition in a group, unless that leaves a partition fewer than `SHARING_MIN` members.
+const PAIRS_MAX: usize = 100_000;
+const SHARING_MIN: usize = 4;
+
+/// The most members that get the same partition, in a group with so many partitions.
+pub(super) fn sharing(partitions: usize) -> usize {
+    (PAIRS_MAX / partitions.max(1)).max(SHARING_MIN)
+}
+
+/// The sorted partitions of each member. `leaders` has the leader of each partition.
+///
+/// The partitions form a ring in the order of their leaders, and each member gets an arc of it. So a member fetches from
+/// few brokers, and when another member joins or leaves, only the ends of its arc move.
+pub(super) fn divide(leaders: Vec<NodeId>, members: usize, sharing: usize) -> impl Iterator<Item = Vec<i32>> {
+    let mut ring: Vec<(NodeId, i32)> = leaders.into_iter().zip(0..).collect();
+    ring.sort_unstable();
+    let length = (ring.len() * sharing.min(members)).div_ceil(members.max(1));
+    (0..members).map(move |nth| {
+        let (before, after) = ring.split_at(nth * ring.len() / members);
+        let mut own: Vec<i32> = after.iter().chain(before).take(length).map(|(_, index)| *index).collect();
+        own.sort_unstable();
+        own
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeSet;
+
+    /// The partitions take turns on ten brokers.
+    fn assignments(partitions: i32, members: usize) -> Vec<Vec<i32>> {
+        let leaders = (0..partitions).map(|index| NodeId(index % 10)).collect();
+        divide(leaders, members, sharing(partitions as usize)).collect()
+    }
 
     #[test]
-    fn everybody_has_work_and_a_change_moves_little() {
-        for partitions in 1..12 {
-            let mut assignments: Vec<Vec<i32>> = Vec::new();
-            for joins in (0..40).map(|step| step < 25) {
-                if joins {
-                    assignments.push(Vec::new())
-                } else {
-                    drop(assignments.remove(3))
-                }
-                let before = assignments.clone();
-                balance(&mut assignments, partitions);
-                let sizes = || assignments.iter().map(Vec::len);
-                assert!(
-                    sizes().min() > Some(0) && sizes().max() <= sizes().min().map(|it| it + 1),
-                    "{assignments:?}"
-                );
-                assert!(
-                    (0..partitions).all(|it| assignments.iter().any(|own| own.contains(&it))),
-                    "{assignments:?}"
-                );
-                assert!(assignments.iter().all(|own| own.is_sorted_by(|a, b| a < b)), "{assignments:?}");
-                let lost = before
-                    .iter()
-                    .zip(&assignments)
-                    .flat_map(|(old, new)| old.iter().filter(|it| !new.contains(it)));
-                assert!(lost.count() <= 2 * partitions as usize, "{before:?} to {assignments:?}");
-            }
+    fn all_members_get_all_partitions_unless_the_group_is_large() {
+        for (partitions, members) in [(1, 2000), (4, 4), (500, 200), (50_000, 3)] {
+            assert!(assignments(partitions, members).iter().all(|own| own.iter().copied().eq(0..partitions)));
         }
+    }
+
+    #[test]
+    fn a_member_of_a_large_group_has_few_brokers_and_keeps_most_of_its_partitions() {
+        let [before, after] = [200, 201].map(|members| assignments(10_000, members));
+        let mut members = vec![0; 10_000];
+        for (old, new) in before.iter().zip(&after) {
+            old.iter().for_each(|index| members[*index as usize] += 1);
+            assert!(old.iter().map(|index| index % 10).collect::<BTreeSet<_>>().len() <= 2);
+            assert!(old.iter().filter(|index| new.binary_search(index).is_ok()).count() * 10 > old.len() * 8);
+        }
+        assert!(members.iter().all(|count| *count == 10));
     }
 }

@@ -1,9 +1,9 @@
 //! ShareGroupHeartbeat: members join, change their subscriptions, learn their assignments, and leave.
 
-use super::records::Records;
-use super::state::STATE_BYTES;
-use super::{GroupContext, Member, NO_MEMORY, Profile, ShareGroup, StateRecord, assign, refused};
+use super::{GroupContext, Member, NO_MEMORY, Profile, ShareGroup, assign, refused};
 use crate::call::{Heartbeat, NOT_STARTED, ShareGroupReply};
+use crate::records::{Records, StateRecord};
+use crate::state::STATE_BYTES;
 use ringlog_base::limits::group_bytes_max;
 use ringlog_base::{ErrorCode, PartitionIndex, TopicId, TopicPartition};
 use ringlog_wire::Str;
@@ -13,10 +13,6 @@ use std::collections::BTreeMap;
 
 /// A member that waits for an assignment sends its next heartbeat this long after the assignment is due.
 const ASSIGNMENT_SLACK_MS: u64 = 20;
-
-/// An empty group waits this long for further members. Otherwise the first of several that start together would get all
-/// partitions, and take a short backlog alone.
-const GATHERING_MS: u64 = 100;
 
 /// A subscribed topic: its name, its ID and the number of its partitions, or `None` if it doesn't exist.
 type TopicNews = (Str, Option<(TopicId, i32)>);
@@ -108,24 +104,25 @@ impl ShareGroup {
             _ => {}
         }
         let settings = &heartbeat.settings;
-        if self.members.is_empty() {
-            self.first_due_ms = context.now_ms + GATHERING_MS.min(settings.assignment_interval_ms);
-        }
         if let Err(reply) = self.update_member(heartbeat, context) {
             return *reply;
         }
-        let due_ms =
-            self.assigned.map_or(self.first_due_ms, |(at_ms, _)| at_ms + settings.assignment_interval_ms);
-        if self.is_stale && context.now_ms >= due_ms {
+        if self.header.empty_since_ms.is_some() {
+            self.write_header(&mut context.records);
+        }
+        let due_ms = self.assigned.map_or(0, |(at_ms, _)| at_ms + settings.assignment_interval_ms);
+        // Where all members get all partitions, a newcomer takes nothing from the others, and so needn't wait.
+        let is_welcome = || epoch == 0 && self.members.len() <= self.sharing();
+        if self.is_stale && (context.now_ms >= due_ms || is_welcome()) {
             self.assign(context);
         }
         let wait_ms = if self.is_stale { due_ms - context.now_ms + ASSIGNMENT_SLACK_MS } else { u64::MAX };
         let member = self.members.get_mut(id).expect("the member was just updated");
         let is_asked = heartbeat.request.subscribed_topic_names.is_some();
-        // A member with an older epoch has missed a response. After a change of coordinator, nobody has an assignment yet.
-        let tells = (is_asked || epoch < member.epoch || !member.is_informed) && self.assigned.is_some();
-        member.is_informed |= tells;
-        member.epoch = member.epoch.max(self.assigned.map_or(self.epoch, |(_, epoch)| epoch));
+        // A member with an older epoch has missed a response.
+        let tells = is_asked || epoch < member.epoch || !member.is_informed;
+        member.is_informed = true;
+        member.epoch = member.epoch.max(self.assigned.map_or(self.header.epoch, |(_, epoch)| epoch));
         let topic = |(id, partitions): (&TopicId, &Vec<i32>)| TopicPartitions {
             topic_id: *id,
             partitions: partitions.clone(),
@@ -203,13 +200,17 @@ impl ShareGroup {
     pub fn remove_member(&mut self, id: &str, out: &mut Vec<StateRecord>) {
         let Some(member) = self.members.remove(id) else { return };
         self.member_bytes -= member.profile.bytes(id);
-        (self.epoch, self.is_stale) = (self.epoch.saturating_add(1), true);
-        let mut records = Records { group: &self.id, out };
-        records.member(id, None);
-        records.group(Some(self.epoch));
+        (self.header.epoch, self.is_stale) = (self.header.epoch.saturating_add(1), true);
+        Records { group: &self.id, out }.member(id, None);
+        self.write_header(out);
         if self.members.is_empty() {
             (self.topics, self.assigned) = (BTreeMap::new(), None);
         }
+    }
+
+    /// The most members that get the same partition.
+    fn sharing(&self) -> usize {
+        assign::sharing(self.topics.values().map(|(_, count)| count.unsigned_abs() as usize).sum())
     }
 
     fn assign(&mut self, context: &mut GroupContext<'_>) {
@@ -222,22 +223,20 @@ impl ShareGroup {
                 .for_each(|name| subscribers.entry(name.clone()).or_default().push(number));
         }
         self.topics.retain(|name, _| subscribers.contains_key(name));
-        let members: Vec<&mut Member> = self.members.values_mut().collect();
-        let mut assignments = vec![BTreeMap::new(); members.len()];
-        for (name, (topic, partitions)) in &self.topics {
-            let before = |number: &usize| members[*number].assignment.get(topic).cloned().unwrap_or_default();
-            let mut shares: Vec<Vec<i32>> = subscribers[name].iter().map(before).collect();
-            assign::balance(&mut shares, *partitions);
+        let (mut assignments, sharing) = (vec![BTreeMap::new(); self.members.len()], self.sharing());
+        for (name, topic) in &self.topics {
+            let leaders = partitions_of(*topic).map(context.leader).collect();
+            let shares = assign::divide(leaders, subscribers[name].len(), sharing);
             for (number, share) in subscribers[name].iter().zip(shares) {
-                assignments[*number].insert(*topic, share);
+                assignments[*number].insert(topic.0, share);
             }
         }
-        for (member, assignment) in members.into_iter().zip(assignments) {
+        for (member, assignment) in self.members.values_mut().zip(assignments) {
             member.is_informed &= member.assignment == assignment;
             member.assignment = assignment;
         }
-        self.epoch = self.epoch.saturating_add(1);
-        (self.is_stale, self.assigned) = (false, Some((context.now_ms, self.epoch)));
-        Records { group: &self.id, out: &mut context.records }.group(Some(self.epoch));
+        self.header.epoch = self.header.epoch.saturating_add(1);
+        (self.is_stale, self.assigned) = (false, Some((context.now_ms, self.header.epoch)));
+        self.write_header(&mut context.records);
     }
 }

@@ -1,24 +1,21 @@
-//! A share group on its coordinator: its members, their assignments, and the stored states of its partitions.
+//! A share group on its coordinator: its members, their assignments, and the state with which it begins in each partition.
 //!
 //! The group coordinator of `ringlog-group` hosts it, appends its records, and holds each reply back until they are
-//! durable. A share group never expires.
+//! durable.
 
 mod assign;
 mod heartbeat;
-mod records;
-mod state;
 #[cfg(test)]
 mod tests;
 
-pub use records::{ShareRecord, StateRecord};
-
+use crate::STATE_TOPIC;
 use crate::call::{GroupAction, NOT_STARTED, ShareGroupReply, ShareReply, StateEpoch, StateOp, StateSummary};
-use records::{Content, Records};
+use crate::records::{Content, GroupHeader, Records, ShareRecord, StateHeader, StateRecord};
+use crate::state::{STATE_BYTES, StoredState};
 use ringlog_base::limits::GROUP_MEMBER_OVERHEAD_BYTES;
-use ringlog_base::{ErrorCode, Offset, TopicId, TopicPartition};
+use ringlog_base::{ErrorCode, NodeId, Offset, TopicId, TopicPartition};
 use ringlog_wire::Str;
 use ringlog_wire::generated::share_group_describe_response as describe;
-use state::{STATE_BYTES, StoredState};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What a group can see and do during a step.
@@ -29,6 +26,7 @@ pub struct GroupContext<'a> {
     pub log_end: Offset,
     /// The ID of a topic, and the number of its partitions.
     pub topic: &'a dyn Fn(&str) -> Option<(TopicId, i32)>,
+    pub leader: &'a dyn Fn(TopicPartition) -> NodeId,
     /// Whether the group may grow by so many bytes.
     pub has_room: &'a dyn Fn(usize) -> bool,
     /// The largest record that the log accepts.
@@ -38,13 +36,13 @@ pub struct GroupContext<'a> {
 
 /// What is stored about a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Profile {
-    client_id: Str,
-    client_host: Str,
-    rack: Option<Str>,
-    session_ms: u64,
+pub(crate) struct Profile {
+    pub(crate) client_id: Str,
+    pub(crate) client_host: Str,
+    pub(crate) rack: Option<Str>,
+    pub(crate) session_ms: u64,
     /// Sorted.
-    topics: Vec<Str>,
+    pub(crate) topics: Vec<Str>,
 }
 
 impl Profile {
@@ -70,7 +68,7 @@ struct Member {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShareGroup {
     pub id: Str,
-    epoch: i32,
+    header: GroupHeader,
     members: BTreeMap<Str, Member>,
     /// The subscribed topics that have states, as of the last heartbeats.
     topics: BTreeMap<Str, (TopicId, i32)>,
@@ -78,8 +76,6 @@ pub struct ShareGroup {
     is_stale: bool,
     /// When the last assignment was made, and the group's epoch at that time.
     assigned: Option<(u64, i32)>,
-    /// The first assignment isn't made before this time.
-    first_due_ms: u64,
     states: BTreeMap<TopicPartition, StoredState>,
     member_bytes: usize,
     state_bytes: usize,
@@ -95,14 +91,14 @@ impl ShareGroup {
     /// A group that exists when it has written its first record.
     #[must_use]
     pub fn new(id: Str) -> Self {
-        ShareGroup { id, epoch: 1, ..ShareGroup::default() }
+        ShareGroup { id, header: GroupHeader { epoch: 1, empty_since_ms: None }, ..ShareGroup::default() }
     }
 
     /// Applies a record of the log. Returns false if the record deletes the group.
     pub fn replay(&mut self, record: ShareRecord) -> bool {
         match record.content {
             Content::Group(None) => return false,
-            Content::Group(Some(epoch)) => self.epoch = epoch,
+            Content::Group(Some(header)) => self.header = header,
             Content::Member(id, None) => drop(self.members.remove(&id)),
             Content::Member(id, Some(profile)) => {
                 self.members.insert(
@@ -126,7 +122,7 @@ impl ShareGroup {
         self.states.retain(|_, state| state.header.is_some());
         self.state_bytes = self.states.values().map(StoredState::bytes).sum();
         self.member_bytes = self.members.iter().map(|(id, member)| member.profile.bytes(id)).sum();
-        self.members.values_mut().for_each(|member| member.epoch = self.epoch);
+        self.members.values_mut().for_each(|member| member.epoch = self.header.epoch);
         self.is_stale = true;
     }
 
@@ -152,6 +148,22 @@ impl ShareGroup {
         if self.is_empty() { "Empty" } else { "Stable" }
     }
 
+    /// Writes the group's header. The group is in use, so its time to expire begins anew.
+    fn write_header(&mut self, out: &mut Vec<StateRecord>) {
+        self.header.empty_since_ms = None;
+        Records { group: &self.id, out }.group(Some(self.header));
+    }
+
+    /// For how long the group has been neither used nor paused, counted from the first call that has found it so.
+    pub fn abandoned_ms(&mut self, wall_ms: i64, is_paused: bool, out: &mut Vec<StateRecord>) -> Option<i64> {
+        let before = self.header.empty_since_ms;
+        self.header.empty_since_ms = (self.is_empty() && !is_paused).then(|| before.unwrap_or(wall_ms));
+        if self.header.empty_since_ms != before {
+            Records { group: &self.id, out }.group(Some(self.header));
+        }
+        self.header.empty_since_ms.map(|since_ms| wall_ms - since_ms)
+    }
+
     /// Handles a call.
     pub fn step(&mut self, action: &GroupAction, context: &mut GroupContext<'_>) -> ShareGroupReply {
         match action {
@@ -163,7 +175,7 @@ impl ShareGroup {
             }
             GroupAction::AlterOffsets(offsets) => self.alter_offsets(offsets, context),
             GroupAction::DeleteOffsets(topics) => {
-                let topics: std::collections::BTreeSet<_> = topics.iter().collect();
+                let topics: BTreeSet<_> = topics.iter().collect();
                 let records = &mut context.records;
                 ShareGroupReply::States(self.delete_states(
                     &|id| topics.contains(&id),
@@ -185,7 +197,7 @@ impl ShareGroup {
         self.states.iter().filter_map(move |(partition, state)| {
             state.header.map(|header| StateSummary {
                 partition: *partition,
-                epoch: header.epoch,
+                generation: header.epoch,
                 start: header.start,
                 has_members: subscribed.contains(&partition.topic),
             })
@@ -198,14 +210,40 @@ impl ShareGroup {
         op: &StateOp,
         context: &mut GroupContext<'_>,
     ) -> Result<ShareReply, ErrorCode> {
-        let state = self.states.get_mut(&partition).ok_or(ErrorCode::GroupIdNotFound)?;
-        let (before, records) = (state.bytes(), &mut Records { group: &self.id, out: &mut context.records });
+        let (state, has_moved) = (self.states.get_mut(&partition), (context.topic)(STATE_TOPIC).is_some());
+        let records = &mut Records { group: &self.id, out: &mut context.records };
+        let header = state.as_ref().and_then(|state| state.header);
+        if let StateOp::Verify(generation) = op
+            && header.is_none_or(|header| header.epoch != *generation)
+        {
+            // The reply waits for this record, which a deposed coordinator can't make durable.
+            records.state_header(partition, header.as_ref());
+            return Err(ErrorCode::FencedStateEpoch);
+        }
+        let (state, header) = state.zip(header).ok_or(ErrorCode::GroupIdNotFound)?;
+        let before = state.bytes();
         // A write is never refused for lack of memory, because it may be the one that frees some. The leader has the limit.
-        let reply = match op {
-            StateOp::Load(leader) => {
+        let reply = match (op, has_moved) {
+            (StateOp::Verify(_), _) => Ok(ShareReply::Done),
+            (StateOp::Open(start), true) => {
+                if header.end == NOT_STARTED && *start != NOT_STARTED {
+                    state.set_header(
+                        partition,
+                        StateHeader { start: *start, end: *start, ..header },
+                        records,
+                    );
+                }
+                state.read().map(ShareReply::Loaded)
+            }
+            (StateOp::Load(leader), false) => {
                 state.load(partition, *leader, StateEpoch(context.log_end), records).map(ShareReply::Loaded)
             }
-            StateOp::Write(write) => state.write(partition, write, records).map(|()| ShareReply::Done),
+            (StateOp::Write(write), false) => {
+                state.write(partition, write, records).map(|()| ShareReply::Done)
+            }
+            (StateOp::Write(_), true) => Err(ErrorCode::FencedStateEpoch),
+            // The leader and the coordinator will soon agree on whether the topic exists.
+            (StateOp::Open(_), false) | (StateOp::Load(_), true) => Err(ErrorCode::CoordinatorLoadInProgress),
         };
         self.state_bytes = self.state_bytes + state.bytes() - before;
         reply
@@ -222,7 +260,7 @@ impl ShareGroup {
         let records = &mut Records { group: &self.id, out: &mut context.records };
         self.states.entry(partition).or_default().reset(partition, start, epoch, records);
         self.state_bytes = self.state_bytes + STATE_BYTES - before;
-        StateSummary { partition, epoch, start, has_members: false }
+        StateSummary { partition, generation: epoch, start, has_members: false }
     }
 
     fn alter_offsets(
@@ -234,7 +272,7 @@ impl ShareGroup {
         if !(context.has_room)(new * STATE_BYTES) {
             return refused(ErrorCode::CoordinatorNotAvailable, NO_MEMORY);
         }
-        Records { group: &self.id, out: &mut context.records }.group(Some(self.epoch));
+        self.write_header(&mut context.records);
         let alter = |&(partition, start): &(_, Offset)| {
             self.reset_state(partition, if start == NOT_STARTED { start } else { start.max(0) }, context)
         };
@@ -255,7 +293,7 @@ impl ShareGroup {
                 self.state_bytes -= state.bytes();
                 self.is_stale = true;
                 state.delete(partition, epoch, records);
-                StateSummary { partition, epoch, start: NOT_STARTED, has_members: false }
+                StateSummary { partition, generation: epoch, start: NOT_STARTED, has_members: false }
             });
         deleted.collect()
     }
@@ -288,8 +326,8 @@ impl ShareGroup {
         describe::DescribedGroup {
             group_id: self.id.clone(),
             group_state: Str::from_static(self.state()),
-            group_epoch: self.epoch,
-            assignment_epoch: self.assigned.map_or(self.epoch, |(_, epoch)| epoch),
+            group_epoch: self.header.epoch,
+            assignment_epoch: self.assigned.map_or(self.header.epoch, |(_, epoch)| epoch),
             assignor_name: Str::from_static("simple"),
             members: self.members.iter().map(member).collect(),
             ..Default::default()

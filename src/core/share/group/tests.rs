@@ -4,7 +4,7 @@ use super::*;
 use crate::ShareSettings;
 use crate::call::{Heartbeat, LoadedState, StateWrite};
 use bytes::Bytes;
-use ringlog_base::{LeaderEpoch, PartitionIndex};
+use ringlog_base::{LeaderEpoch, NodeId, PartitionIndex};
 use ringlog_wire::Reader;
 use ringlog_wire::generated::ShareGroupHeartbeatRequest;
 
@@ -16,6 +16,7 @@ struct Fixture {
     log: Vec<StateRecord>,
     now_ms: u64,
     partitions: i32,
+    has_state_topic: bool,
 }
 
 fn replay<'a>(records: impl Iterator<Item = &'a StateRecord>) -> ShareGroup {
@@ -36,14 +37,24 @@ fn load(group: &ShareGroup) -> Option<LoadedState> {
 
 impl Fixture {
     fn new() -> Self {
-        Fixture { group: ShareGroup::new("g".into()), log: Vec::new(), now_ms: 0, partitions: 2 }
+        Fixture {
+            group: ShareGroup::new("g".into()),
+            log: Vec::new(),
+            now_ms: 0,
+            partitions: 2,
+            has_state_topic: false,
+        }
     }
 
     fn step(&mut self, action: &GroupAction) -> ShareGroupReply {
         let mut context = GroupContext {
             now_ms: self.now_ms,
             log_end: self.log.len() as Offset,
-            topic: &|name| (name == "t").then_some((TOPIC, self.partitions)),
+            topic: &|name| {
+                (name == "t" || self.has_state_topic && name == STATE_TOPIC)
+                    .then_some((TOPIC, self.partitions))
+            },
+            leader: &|_| NodeId(1),
             has_room: &|_| true,
             record_bytes_max: 1 << 20,
             records: Vec::new(),
@@ -54,9 +65,9 @@ impl Fixture {
             |(at, (key, _)): &(usize, &StateRecord)| self.log[at + 1..].iter().all(|(other, _)| other != key);
         let compacted =
             self.log.iter().enumerate().filter(is_last).map(|(_, it)| it).filter(|it| it.1.is_some());
-        let stored = |it: StateSummary| (it.partition, it.epoch, it.start);
+        let stored = |it: StateSummary| (it.partition, it.generation, it.start);
         let facts = |it: &ShareGroup| {
-            (it.epoch, it.bytes(), it.summaries().map(stored).collect::<Vec<_>>(), load(it))
+            (it.header, it.bytes(), it.summaries().map(stored).collect::<Vec<_>>(), load(it))
         };
         assert_eq!(
             [replay(self.log.iter()), replay(compacted)].each_ref().map(facts),
@@ -113,34 +124,70 @@ fn write(epoch: StateEpoch, version: i64, replaces_from: i64, chunks: &[(i64, &'
 #[test]
 fn members_get_their_assignments_at_once_or_are_told_when() {
     let mut it = Fixture::new();
-    it.heartbeat("a", 0).unwrap();
-    it.now_ms = 100;
-    assert_eq!(it.heartbeat("a", 0), Ok((2, 5000, Some(vec![0, 1]))));
-    it.now_ms = 500;
-    assert_eq!(it.heartbeat("b", 0), Ok((2, 620, Some(vec![]))));
-    it.now_ms = 1120;
-    assert_eq!(it.heartbeat("b", 2), Ok((3, 5000, Some(vec![1]))));
+    let all = || Some(vec![0, 1]);
+    assert_eq!(["a", "b"].map(|id| it.heartbeat(id, 0)), [2, 3].map(|epoch| Ok((epoch, 5000, all()))));
     assert_eq!(
-        [2, 3].map(|epoch| it.heartbeat("a", epoch)),
-        [Ok((3, 5000, Some(vec![0]))), Ok((3, 5000, None))]
+        [2, 2, 3].map(|epoch| it.heartbeat("a", epoch)),
+        [None, all(), None].map(|told| Ok((3, 5000, told)))
     );
     assert_eq!(
         [it.heartbeat("a", 4), it.heartbeat("c", 1)],
         [ErrorCode::FencedMemberEpoch, ErrorCode::UnknownMemberId].map(Err)
     );
     it.group = replay(it.log.iter());
-    assert_eq!(it.heartbeat("a", 3), Ok((4, 5000, Some(vec![0]))), "a new coordinator knows the members");
+    assert_eq!(it.heartbeat("a", 3), Ok((4, 5000, all())), "a new coordinator knows the members");
     assert_eq!((it.heartbeat("a", -1), it.group.members.len()), (Ok((-1, 0, None)), 1));
+    (it.partitions, it.now_ms) = (3, 400);
+    assert_eq!(it.heartbeat("b", 3), Ok((4, 620, all())));
 }
 
 #[test]
-fn members_that_start_together_share_the_first_assignment() {
+fn the_time_to_expire_survives_a_new_coordinator_and_begins_anew_with_a_member_or_a_pause() {
     let mut it = Fixture::new();
-    assert_eq!(it.heartbeat("a", 0), Ok((1, 120, None)));
-    it.now_ms = 30;
-    assert_eq!(it.heartbeat("b", 0), Ok((1, 90, None)));
-    it.now_ms = 120;
-    assert_eq!(["a", "b"].map(|id| it.heartbeat(id, 0)), [0, 1].map(|own| Ok((2, 5000, Some(vec![own])))));
+    let abandoned_ms = |it: &mut Fixture, wall_ms, is_paused| {
+        it.group = replay(it.log.iter());
+        it.group.abandoned_ms(wall_ms, is_paused, &mut it.log)
+    };
+    it.heartbeat("a", 0).unwrap();
+    assert_eq!(abandoned_ms(&mut it, 5, false), None);
+    it.heartbeat("a", -1).unwrap();
+    let times = [(10, false), (30, false), (40, true), (50, false)]
+        .map(|(at, is_paused)| abandoned_ms(&mut it, at, is_paused));
+    assert_eq!(times, [Some(0), Some(20), None, Some(0)]);
+    it.heartbeat("a", 0).and(it.heartbeat("a", -1)).unwrap();
+    assert_eq!(abandoned_ms(&mut it, 90, false), Some(0));
+}
+
+#[test]
+fn once_the_state_topic_exists_a_state_is_only_the_origin_of_its_generation() {
+    let mut it = Fixture::new();
+    it.heartbeat("a", 0).unwrap();
+    assert_eq!(it.state(StateOp::Open(5)), ShareReply::Failed(ErrorCode::CoordinatorLoadInProgress));
+    let epoch = it.load(1);
+    it.state(write(epoch, 7, 0, &[(0, "x")]));
+    it.has_state_topic = true;
+    assert_eq!(it.state(write(epoch, 8, 0, &[])), ShareReply::Failed(ErrorCode::FencedStateEpoch));
+    assert_eq!(
+        it.state(StateOp::Load(LeaderEpoch(2))),
+        ShareReply::Failed(ErrorCode::CoordinatorLoadInProgress)
+    );
+    let records = it.log.len();
+    assert_eq!(
+        it.state(StateOp::Open(5)),
+        ShareReply::Loaded(LoadedState { epoch, end: 7, chunks: vec![(0, "x".into())] })
+    );
+    assert_eq!((it.state(StateOp::Verify(epoch)), it.log.len()), (ShareReply::Done, records));
+
+    it.heartbeat("a", -1).unwrap();
+    it.step(&GroupAction::AlterOffsets(vec![(FIRST, NOT_STARTED)]));
+    let ends = [NOT_STARTED, 20, 30].map(|start| match it.state(StateOp::Open(start)) {
+        ShareReply::Loaded(state) => state.end,
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(ends, [NOT_STARTED, 20, 20], "the first leader chooses the start");
+    let records = it.log.len();
+    assert_eq!(it.state(StateOp::Verify(epoch)), ShareReply::Failed(ErrorCode::FencedStateEpoch));
+    assert_eq!(it.log.len(), records + 1, "a deposed coordinator must not have a state deleted");
 }
 
 #[test]
@@ -148,7 +195,7 @@ fn a_partition_that_is_added_is_read_from_its_beginning() {
     let mut it = Fixture::new();
     it.heartbeat("a", 0).unwrap();
     (it.partitions, it.now_ms) = (3, 5000);
-    assert_eq!(it.heartbeat("a", 1), Ok((2, 5000, Some(vec![0, 1, 2]))));
+    assert_eq!(it.heartbeat("a", 2), Ok((3, 5000, Some(vec![0, 1, 2]))));
     assert!(it.group.summaries().map(|it| it.start).eq([NOT_STARTED, NOT_STARTED, 0]));
 }
 

@@ -2,7 +2,7 @@
 //! letters.
 
 use super::SharePartition;
-use super::members::{Holder, MemberKey};
+use super::holders::{Holder, MemberKey};
 use super::unfinished::{Phase, State, count, overlap};
 use crate::acknowledgement::{Acknowledgements, Outcome};
 use crate::{DeadRecords, Refusal, ShareSettings};
@@ -34,8 +34,8 @@ impl SharePartition {
     /// Applies a member's acknowledgements, all or none. Offsets below the start are ignored, as in Apache Kafka.
     ///
     /// # Errors
-    /// INVALID_RECORD_STATE (121) if the member doesn't hold one of the records. INVALID_REQUEST (42) if one was never
-    /// delivered, or the group doesn't allow renewals.
+    /// INVALID_RECORD_STATE (121) if the member doesn't hold one of the records, or the group doesn't allow renewals.
+    /// INVALID_REQUEST (42) if one was never delivered.
     pub fn acknowledge(
         &mut self,
         now_ms: u64,
@@ -76,7 +76,8 @@ impl SharePartition {
         let start = self.start();
         for (offsets, outcome) in acks.ranges.iter().zip(&acks.outcomes) {
             if *outcome == Outcome::Renew && !self.settings.may_renew {
-                return invalid("Renewing acquisition locks is not enabled for the group.");
+                let why = "Renewing acquisition locks is not enabled for the group.";
+                return Err((ErrorCode::InvalidRecordState, why));
             } else if offsets.start >= self.end {
                 return invalid(
                     "Batch record not found. The first offset in request is past acquired records.",
@@ -90,7 +91,7 @@ impl SharePartition {
             for (part, state) in self.unfinished.within(offsets.clone()) {
                 if state.phase != Phase::Acquired || state.value <= now_ms {
                     return Err(not_acquired);
-                } else if self.members.holder(state.holder).member != member {
+                } else if self.holders.holder(state.holder).member != member {
                     let why = "The offset cannot be acknowledged. Another member has acquired it.";
                     return Err((ErrorCode::InvalidRecordState, why));
                 }
@@ -105,36 +106,34 @@ impl SharePartition {
 
     /// Takes back a member's records, because its session has ended. That counts as a delivery, or a record that crashes
     /// its consumers would come back for ever (KAFKA-19972).
+    ///
+    /// Locks from an earlier leader stay. They don't belong to the session, and the member may still be at work.
     pub fn release(&mut self, member: MemberKey) {
-        self.release_holders(&|holder| holder.member == member);
-    }
-
-    /// Takes back the records that a member got from an earlier leader. The member fetches again, so it is done with them.
-    pub(super) fn release_inherited(&mut self, member: MemberKey) {
-        self.release_holders(&|holder| *holder == Holder { member, is_inherited: true });
-    }
-
-    fn release_holders(&mut self, is_meant: &dyn Fn(&Holder) -> bool) {
-        if self.members.holds(&self.unfinished, is_meant) {
+        if self.is_holder(member) {
             let held = self.unfinished.in_phase(Phase::Acquired, 0..self.end);
-            let meant = held.filter(|(_, state)| is_meant(&self.members.holder(state.holder)));
+            let own = Holder { member, is_inherited: false };
+            let meant = held.filter(|(_, state)| self.holders.holder(state.holder) == own);
             self.end_locks(&meant.map(|(offsets, _)| offsets).collect::<Vec<_>>(), u64::MAX);
         }
     }
 
     /// Ends the locks and delays in some ranges that last until `until_ms` at most. Returns the number of locks.
     pub(super) fn end_locks(&mut self, ranges: &[Range<Offset>], until_ms: u64) -> u64 {
-        let (settings, mut locks, mut given_up) = (self.settings.clone(), 0, 0);
+        let (settings, holders, mut locks, mut given_up) =
+            (self.settings.clone(), std::mem::take(&mut self.holders), 0, 0);
         self.change(ranges, &mut |_, offsets, state| match state.phase {
             _ if state.deadline_ms().is_none_or(|at_ms| at_ms > until_ms) => Some(state),
             Phase::Acquired => {
-                let after = came_back(&settings, &offsets, state);
+                // Clients don't acknowledge to a new leader, so the record may not be at fault.
+                let deliveries = state.deliveries - u8::from(holders.holder(state.holder).is_inherited);
+                let after = came_back(&settings, &offsets, State { deliveries, ..state });
                 locks += count(&offsets);
                 given_up += if after.is_none() { count(&offsets) } else { 0 };
                 after
             }
             _ => Some(state.to(Phase::Available, if state.deliveries > 0 { count(&offsets) } else { 0 })),
         });
+        self.holders = holders;
         self.counts.given_up += given_up;
         locks
     }

@@ -2,8 +2,9 @@
 //! until `next_read` asks for nothing.
 
 use super::SharePartition;
-use super::members::{Holder, MemberKey};
+use super::holders::{Holder, MemberKey};
 use super::unfinished::{Phase, State, count, overlap};
+use crate::Rivals;
 use ringlog_base::Offset;
 use std::ops::Range;
 
@@ -22,7 +23,8 @@ pub struct Demand {
     pub bytes: usize,
     /// A partition gives nothing while it has fewer bytes.
     pub bytes_min: usize,
-    /// Whether `records` is a strict limit (KIP-1206). Otherwise the last batch may be completed.
+    /// Whether the member wants exactly `records` (KIP-1206). Otherwise it gets fewer if that leaves a compressed batch
+    /// whole. It never gets more.
     pub is_exact: bool,
     /// A range in the response ends with the batch in which it reaches this many records.
     pub range_records: u64,
@@ -37,6 +39,7 @@ pub struct BatchSpan {
     pub bytes: usize,
     /// False for a marker, an empty batch, and a batch of an aborted transaction that the group doesn't read.
     pub has_records: bool,
+    pub is_compressed: bool,
 }
 
 /// Records that a member has acquired.
@@ -62,12 +65,9 @@ pub struct Acquisition {
 }
 
 impl Acquisition {
-    pub(super) fn member(&self) -> MemberKey {
-        self.demand.member
-    }
-
     /// Whether the attempt has ended only because it has read so often.
-    pub(super) fn has_more_to_read(&self) -> bool {
+    #[must_use]
+    pub fn has_more_to_read(&self) -> bool {
         self.reads == READS_MAX
     }
 
@@ -78,7 +78,7 @@ impl Acquisition {
     fn add(&mut self, offsets: Range<Offset>, delivery_count: u8) {
         let Demand { is_exact, range_records, .. } = self.demand;
         self.share -= count(&offsets);
-        self.demand.records = self.demand.records.saturating_sub(count(&offsets));
+        self.demand.records -= count(&offsets);
         self.demand.has_records = true;
         match self.acquired.last_mut() {
             Some(last)
@@ -97,33 +97,35 @@ impl SharePartition {
     fn delivery_end(&self) -> Offset {
         match self.needs_scans() {
             true => self.visible_end().min(self.scanned),
-            false if self.is_full() => self.visible_end().min(self.end),
+            false if self.room() == 0 => self.visible_end().min(self.end),
             false => self.visible_end(),
         }
     }
 
     /// About how many records could be acquired now.
-    pub(super) fn supply(&self) -> u64 {
-        let free_locks = self.settings.locks_max.saturating_sub(self.unfinished.count(Phase::Acquired));
-        free_locks.min(self.unfinished.count(Phase::Available) + count(&(self.end..self.delivery_end())))
+    #[must_use]
+    pub fn supply(&self) -> u64 {
+        let records = self.unfinished.count(Phase::Available) + count(&(self.end..self.delivery_end()));
+        records.min(self.free_locks())
+    }
+
+    fn free_locks(&self) -> u64 {
+        let free = self.settings.locks_max.saturating_sub(self.unfinished.count(Phase::Acquired));
+        if self.settings.is_paused || self.is_stalled() { 0 } else { free }
     }
 
     /// Begins an attempt. The member's share is an equal part of the locks among all members that work or wait, and an
     /// equal part of the present supply among those that wait.
-    pub fn begin_acquisition(&mut self, demand: Demand) -> Acquisition {
-        self.release_inherited(demand.member);
-        let ((waiting, active), supply) =
-            (self.members.others(demand.member, &self.unfinished), self.supply());
+    #[must_use]
+    pub fn begin_acquisition(&self, demand: Demand, rivals: Rivals) -> Acquisition {
+        let holding = self.holders.holding(&self.unfinished).filter(|it| it.member != demand.member).count();
+        let (active, supply) = (holding as u64 + rivals.idle, self.supply());
         // With order by key, the keys limit the work, and a member would otherwise keep as many as it once got.
         let work = match self.settings.is_ordered {
             true => supply + self.unfinished.count(Phase::Acquired),
             false => self.settings.locks_max,
         };
-        let share = match active {
-            // A lone member gets whole batches even beyond the limit on locks, as in Apache Kafka.
-            0 if supply > 0 && !demand.is_exact => u64::MAX,
-            _ => work.div_ceil(active + 1).min(supply.div_ceil(waiting + 1)),
-        };
+        let share = work.div_ceil(active + 1).min(supply.div_ceil(rivals.waiting + 1));
         Acquisition { demand, acquired: Vec::new(), share, from: 0, reads: 0, is_over: false }
     }
 
@@ -155,8 +157,8 @@ impl SharePartition {
         read: Range<Offset>,
         batches: &[BatchSpan],
     ) {
-        let holder = Holder { member: acquisition.member(), is_inherited: false };
-        let holder = self.members.number_for(holder, |number| self.unfinished.locks_of(number) == 0);
+        let holder = Holder { member: acquisition.demand.member, is_inherited: false };
+        let holder = self.holders.number_for(holder, |number| self.unfinished.locks_of(number) == 0);
         let bytes: usize = batches.iter().map(|batch| batch.bytes).sum();
         let is_too_little = !acquisition.demand.has_records
             && bytes < acquisition.demand.bytes_min
@@ -184,7 +186,23 @@ impl SharePartition {
             taken.iter().map(|offsets| (overlap(offsets, &(self.end..Offset::MAX)), locked(State::NEW)));
         self.unfinished.extend(&new.collect::<Vec<_>>());
         self.end = taken.last().into_iter().chain(absent.last()).fold(self.end, |end, it| end.max(it.end));
-        self.changes += u64::from(!taken.is_empty() || !absent.is_empty());
+        self.is_changed |= !taken.is_empty() || !absent.is_empty();
+    }
+
+    /// Undoes an acquisition whose records the member will never get. That uses up no delivery.
+    pub fn take_back(&mut self, member: MemberKey, acquired: &[Acquired]) {
+        let (holders, own) = (std::mem::take(&mut self.holders), Holder { member, is_inherited: false });
+        let ranges: Vec<_> = acquired.iter().map(|it| it.offsets.clone()).collect();
+        self.change(&ranges, &mut |index, offsets, state| {
+            // The count differs if a later fetch of the member has acquired the record again.
+            let is_meant = state.phase == Phase::Acquired
+                && (holders.holder(state.holder), state.deliveries) == (own, acquired[index].delivery_count);
+            let (deliveries, records) = (state.deliveries.saturating_sub(1), count(&offsets));
+            let before =
+                State { deliveries, ..state.to(Phase::Available, if deliveries > 0 { records } else { 0 }) };
+            Some(if is_meant { before } else { state })
+        });
+        self.holders = holders;
     }
 
     /// Returns the offsets that the member gets, and the offsets that turn out to have no record.
@@ -195,8 +213,9 @@ impl SharePartition {
         batches: &[BatchSpan],
     ) -> (Vec<Range<Offset>>, Vec<Range<Offset>>) {
         let (mut taken, mut absent, mut at) = (Vec::<Range<Offset>>::new(), Vec::new(), read.start);
-        let mut free_locks = self.settings.locks_max.saturating_sub(self.unfinished.count(Phase::Acquired));
-        let after_last = BatchSpan { offsets: read.end..Offset::MAX, bytes: 0, has_records: true };
+        let mut free_locks = self.free_locks();
+        let after_last =
+            BatchSpan { offsets: read.end..Offset::MAX, bytes: 0, has_records: true, is_compressed: false };
         for batch in batches.iter().filter(|batch| batch.has_records).chain([&after_last]) {
             if acquisition.wanted() == 0 || free_locks == 0 {
                 break;
@@ -208,16 +227,18 @@ impl SharePartition {
                 .filter(|(new, _)| !new.is_empty());
             let mut is_paid = false;
             for (available, state) in self.unfinished.in_phase(Phase::Available, offsets).chain(new) {
-                let demand = &mut acquisition.demand;
                 let isolated = self.isolated_records(state);
-                if !is_paid && demand.has_records && batch.bytes > demand.bytes {
+                let records = count(&available)
+                    .min(acquisition.wanted())
+                    .min(free_locks)
+                    .min(isolated.unwrap_or(u64::MAX));
+                let demand = &mut acquisition.demand;
+                let is_cut = batch.is_compressed && !demand.is_exact && records < count(&available);
+                if !is_paid && demand.has_records && (batch.bytes > demand.bytes || is_cut) {
                     // The response is full. Reading the other partitions would cost a batch each, mostly in vain.
                     (acquisition.is_over, demand.records) = (true, 0);
                 }
                 acquisition.is_over |= isolated.is_some() && demand.has_records;
-                let limit = if demand.is_exact { demand.records.min(free_locks) } else { u64::MAX };
-                let records =
-                    count(&available).min(limit).min(acquisition.share).min(isolated.unwrap_or(u64::MAX));
                 if acquisition.is_over || records == 0 {
                     break;
                 }
@@ -228,7 +249,7 @@ impl SharePartition {
                 acquisition.add(part.clone(), state.deliveries.saturating_add(1));
                 self.counts.delivered += records;
                 self.counts.redelivered += if state.deliveries > 0 { records } else { 0 };
-                free_locks = free_locks.saturating_sub(records);
+                free_locks -= records;
                 match taken.last_mut() {
                     Some(last) if last.end == part.start => last.end = part.end,
                     _ => taken.push(part),

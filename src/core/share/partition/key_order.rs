@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 /// Approximate memory of a record in both trees.
-const RECORD_BYTES: usize = 72;
+pub(super) const RECORD_BYTES: usize = 72;
 
 #[derive(Debug, Default)]
 pub(super) struct KeyOrder {
@@ -27,6 +27,12 @@ impl KeyOrder {
 
     fn first(&self, key: u64) -> Option<Offset> {
         self.by_key.range((key, 0)..).next().filter(|(found, _)| *found == key).map(|(_, offset)| *offset)
+    }
+
+    /// The record before this one that has its key.
+    pub(super) fn predecessor(&self, offset: Offset) -> Option<Offset> {
+        let key = *self.keys.get(&offset)?;
+        self.by_key.range((key, 0)..(key, offset)).next_back().map(|(_, offset)| *offset)
     }
 
     /// Adds a record after all others. Returns whether it is the first of its key.

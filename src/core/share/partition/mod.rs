@@ -6,8 +6,10 @@
 //! | `acquire` | which records a fetch gets |
 //! | `acknowledge` | how locks end: acknowledgements, closed sessions and timeouts; dead letters |
 //! | `classify`, `key_order` | order by key, and delays |
-//! | `members` | who holds locks, and who waits |
+//! | `holders` | who holds locks |
 //! | `store` | the stored form, and what has to be written |
+//! | `epochs` | whether the log still has the records that the state is about |
+//! | `report` | what operators see |
 //!
 //! A change takes effect at once, and raises `version` if it has to be stored. The caller answers an acknowledgement when
 //! that version is durable. Nothing is ever rolled back: a leader that can't write goes on trying until it is fenced.
@@ -15,30 +17,41 @@
 mod acknowledge;
 mod acquire;
 mod classify;
+mod epochs;
+mod holders;
 mod key_order;
-mod members;
+mod report;
 mod store;
 #[cfg(test)]
 mod tests;
 mod unfinished;
 
 pub use acquire::{Acquired, Acquisition, BatchSpan, Demand};
-pub use members::MemberKey;
+pub use epochs::LogEpochs;
+pub use holders::MemberKey;
+pub use report::RecordState;
 
 use crate::ShareSettings;
+use holders::Holders;
 use key_order::KeyOrder;
-use members::Members;
-use ringlog_base::{Offset, Origin};
+use ringlog_base::Offset;
+use ringlog_metrics::shares::ShareCounts;
 use std::ops::Range;
 use store::Storing;
-use unfinished::{Change, Phase, Unfinished, chunk_of, count};
+use unfinished::{Change, Phase, State, Unfinished, chunk_of, count};
 
 /// With this much memory, a partition takes in no further records until some are finished. It is enough for 1.4 million
 /// delayed records.
 const BYTES_MAX: usize = 24 << 20;
 
-/// A partition may always use this much memory, so that a full pool stops no group.
+/// A partition may always use this much memory beside its locks, so that a full pool stops no group.
 const BYTES_MIN: usize = 16 << 10;
+
+/// The memory of a record whose neighbours have other states.
+const RUN_BYTES: usize = 16;
+
+/// A lower lock time also shortens the locks that members have, but not below this time.
+const SHORTENED_LOCK_MS_MIN: u64 = 60_000;
 
 /// The offsets of the partition's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,40 +59,6 @@ pub struct LogBounds {
     pub start: Offset,
     pub last_stable: Offset,
     pub high_watermark: Offset,
-}
-
-/// Numbers of records, since the state was loaded.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ShareCounts {
-    pub delivered: u64,
-    /// The deliveries after a record's first.
-    pub redelivered: u64,
-    pub accepted: u64,
-    /// Records that came back because their lock ran out.
-    pub timed_out: u64,
-    pub dead_letters: u64,
-    /// Records that were rejected or have used up their deliveries, in a group without a dead letter topic.
-    pub given_up: u64,
-    /// Unfinished offsets that retention or DeleteRecords has removed.
-    pub expired: u64,
-}
-
-/// How far a group has come in a partition.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ShareProgress {
-    /// The first unfinished offset that the log still has.
-    pub start: Offset,
-    /// The unfinished offsets below the high watermark. Markers and holes count until a fetch has passed them.
-    pub lag: u64,
-    pub locks: u64,
-    /// Records that wait for their time, as far as they were read.
-    pub delayed: u64,
-    /// Records that wait for an earlier record of their key, as far as they were read.
-    pub blocked: u64,
-    /// Records that wait for their dead letters.
-    pub dead: u64,
-    /// Whether the limit on memory keeps further records out.
-    pub is_full: bool,
 }
 
 /// One share partition, on its leader.
@@ -90,15 +69,20 @@ pub struct SharePartition {
     /// No record from here on was ever delivered.
     end: Offset,
     unfinished: Unfinished,
-    members: Members,
+    holders: Holders,
     /// With order by key or delays, the offset up to which the records were scanned. No later record is delivered.
     scanned: Offset,
+    /// Whether the due times of all unfinished records are known.
+    has_times: bool,
     keys: KeyOrder,
+    epochs: LogEpochs,
     storing: Storing,
-    /// Whether the memory pool has room for further records.
-    may_grow: bool,
-    /// Counts the events after which a fetch that got nothing may get something.
-    changes: u64,
+    /// The bytes by which the group may grow in the memory pool.
+    pool_room: usize,
+    /// Whether members fetch from this shard. Nothing is read ahead without them.
+    has_members: bool,
+    /// Whether a fetch that got nothing may now get something.
+    is_changed: bool,
     /// The average size of the records that were read last.
     record_bytes: usize,
     counts: ShareCounts,
@@ -110,19 +94,33 @@ impl SharePartition {
         &self.settings
     }
 
-    pub fn set_settings(&mut self, settings: ShareSettings) {
+    pub fn set_settings(&mut self, now_ms: u64, settings: ShareSettings) {
         let before = std::mem::replace(&mut self.settings, settings);
-        let now = &self.settings;
+        let now = self.settings.clone();
+        if before.has_delays != now.has_delays {
+            self.forget_times();
+        }
         if (before.is_ordered, before.has_delays) != (now.is_ordered, now.has_delays) {
-            self.scan_again();
+            self.forget_keys(now_ms);
+        }
+        // An operator can so end a lock of hours that nobody will acknowledge.
+        if now.lock_ms < before.lock_ms {
+            let end_ms = now_ms + now.lock_ms.max(SHORTENED_LOCK_MS_MIN);
+            self.change(
+                &self.unfinished.chunks_with(Phase::Acquired),
+                &mut |_, _, state| match state.phase {
+                    Phase::Acquired => Some(State { value: end_ms.min(state.value), ..state }),
+                    _ => Some(state),
+                },
+            );
         }
         self.give_up_without_letters();
-        self.changes += 1;
+        self.is_changed = true;
     }
 
     /// Follows the log. Records below its start are finished, whatever their state.
     pub fn set_log(&mut self, log: LogBounds) {
-        self.changes += u64::from(log != std::mem::replace(&mut self.log, log));
+        self.is_changed |= log != std::mem::replace(&mut self.log, log);
         if log.start > self.start() {
             let before = self.unfinished.total();
             self.change(std::slice::from_ref(&(0..log.start)), &mut |_, _, _| None);
@@ -132,8 +130,21 @@ impl SharePartition {
         }
     }
 
-    pub fn set_may_grow(&mut self, may_grow: bool) {
-        self.changes += u64::from(may_grow != std::mem::replace(&mut self.may_grow, may_grow));
+    /// Tells the partition by how many bytes its group may grow in the memory pool now, and whether the group has members.
+    pub fn set_surroundings(&mut self, pool_room: usize, has_members: bool) {
+        let was_full = self.room() == 0;
+        (self.pool_room, self.has_members) = (pool_room, has_members);
+        self.is_changed |= was_full && self.room() > 0;
+    }
+
+    #[must_use]
+    pub fn has_members(&self) -> bool {
+        self.has_members
+    }
+
+    /// Whether a fetch that got nothing at the last call may now get something.
+    pub fn take_change(&mut self) -> bool {
+        std::mem::take(&mut self.is_changed)
     }
 
     /// Approximate memory.
@@ -142,8 +153,11 @@ impl SharePartition {
         self.unfinished.bytes() + self.keys.bytes()
     }
 
-    fn is_full(&self) -> bool {
-        self.bytes() >= if self.may_grow { BYTES_MAX } else { BYTES_MIN }
+    /// The bytes by which the partition may grow. It leaves half as much as it has to the group's other partitions.
+    fn room(&self) -> usize {
+        let (bytes, locks) = (self.bytes(), self.unfinished.count(Phase::Acquired) as usize);
+        let granted = self.pool_room.saturating_sub(bytes / 2).min(BYTES_MAX.saturating_sub(bytes));
+        granted.max((BYTES_MIN + locks * RUN_BYTES).saturating_sub(bytes))
     }
 
     /// The first unfinished offset.
@@ -159,48 +173,14 @@ impl SharePartition {
     }
 
     #[must_use]
-    pub fn progress(&self) -> ShareProgress {
-        let in_phase = |phase| self.unfinished.count(phase);
-        ShareProgress {
-            start: self.start(),
-            lag: self.unfinished.total() + count(&(self.end..self.log.high_watermark)),
-            locks: in_phase(Phase::Acquired),
-            delayed: in_phase(Phase::Delayed),
-            blocked: in_phase(Phase::Blocked),
-            dead: in_phase(Phase::Dead),
-            is_full: self.is_full() || self.has_too_many_blocked(),
-        }
+    pub fn has_locks(&self) -> bool {
+        self.unfinished.count(Phase::Acquired) > 0
     }
 
+    /// Whether a member holds records.
     #[must_use]
-    pub fn counts(&self) -> ShareCounts {
-        self.counts
-    }
-
-    /// Whether members wait for records or hold some.
-    #[must_use]
-    pub fn is_in_use(&self) -> bool {
-        self.members.is_anyone_waiting() || self.unfinished.count(Phase::Acquired) > 0
-    }
-
-    /// Lets a fetch that got nothing wait. `next_to_wake` returns it when another attempt may succeed.
-    pub fn wait(&mut self, acquisition: &Acquisition, fetch: Origin) {
-        let seen = if acquisition.has_more_to_read() { 0 } else { self.changes };
-        self.members.wait(acquisition.member(), fetch, seen, &self.unfinished);
-    }
-
-    pub fn stop_waiting(&mut self, member: MemberKey) {
-        self.members.stop_waiting(member);
-    }
-
-    /// The waiting fetch that should try again now. Call this after every change.
-    pub fn next_to_wake(&mut self) -> Option<Origin> {
-        if self.supply() > 0 { self.members.wake_next(self.changes) } else { None }
-    }
-
-    /// All waiting fetches, for a partition that ends.
-    pub fn wake_all(&mut self) -> Vec<Origin> {
-        self.members.wake_all()
+    pub fn is_holder(&self, member: MemberKey) -> bool {
+        self.has_locks() && self.holders.holding(&self.unfinished).any(|holder| holder.member == member)
     }
 
     /// Changes unfinished records, and notes what has to be stored.
@@ -215,11 +195,16 @@ impl SharePartition {
                 storing.version = version;
                 storing.changed_chunks.insert(chunk_of(offsets.start));
             }
+            // A time that has passed may stay in the stored state.
+            if after.and_then(State::due_ms).is_some_and(|due_ms| Some(due_ms) != before.due_ms()) {
+                storing.version = version;
+                storing.changed_times.insert(chunk_of(offsets.start));
+            }
             if after.is_none() {
                 keys.finish(version, offsets);
             }
             after
         });
-        self.changes += u64::from(is_changed);
+        self.is_changed |= is_changed;
     }
 }

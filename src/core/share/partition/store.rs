@@ -1,21 +1,27 @@
-//! The stored form of a share partition.
+//! The stored form of a share partition. It has three kinds of chunks, whose numbers are unsigned varints unless said.
 //!
-//! A chunk is a list of runs. Each has the number of offsets since the previous run and its length (unsigned varints), a
-//! kind (one byte), and the number of deliveries that have ended (one byte). A held run also has its `MemberKey` (8 bytes).
+//! | number | content |
+//! |---|---|
+//! | n, from 0 on | The unfinished records among the 1,024 offsets from n × 1,024 on, as runs. A run has the number of offsets since the previous run, its length, a kind (1 byte), and the number of deliveries that have ended (1 byte). A held run also has its `MemberKey` (8 bytes). |
+//! | -1 - n | The due times of these records: a base time (8 bytes, in ms since the epoch), and runs with their gap, their length and their time after the base. They are a chunk of their own, so that an acknowledgement doesn't write them again. |
+//! | `NOTES` | Whether all due times are stored (1 byte), and the leader epochs of the last records (4 and 8 bytes each). |
 //!
-//! Locks are stored only with order by key, where a new leader must not give a key to a second member. Delays aren't
-//! stored, so the pause after a release ends with a change of leader.
+//! Locks are stored only with order by key, where a new leader must not give a key to a second member.
 
-use super::members::{Holder, MemberKey, Members};
+use super::epochs::{EpochStart, LogEpochs};
+use super::holders::{Holder, Holders, MemberKey};
 use super::unfinished::{CHUNK_OFFSETS, Phase, State, Unfinished, chunk_of, count, offsets_of, overlap};
 use super::{LogBounds, SharePartition};
 use crate::ShareSettings;
 use crate::call::{Chunk, LoadedState, NOT_STARTED, StateEpoch, StateWrite};
 use bytes::Bytes;
-use ringlog_base::Offset;
+use ringlog_base::{LeaderEpoch, Now, Offset};
 use ringlog_wire::{DecodeError, Reader, Writer};
 use std::collections::BTreeSet;
 use std::ops::Range;
+
+/// The number of the chunk that is about the whole state. It is written after the chunks that it speaks of.
+const NOTES: i64 = i64::MAX;
 
 const WAITING: i8 = 0;
 const HELD: i8 = 1;
@@ -28,7 +34,9 @@ pub(super) fn stored_form(state: State, stores_locks: bool) -> (i8, u8, u16) {
         Phase::Acquired if stores_locks => (HELD, state.deliveries.saturating_sub(1), state.holder),
         Phase::Acquired => (WAITING, state.deliveries.saturating_sub(1), 0),
         Phase::Dead => (if state.value == 1 { REJECTED } else { EXHAUSTED }, state.deliveries, 0),
-        Phase::Available | Phase::Delayed | Phase::Blocked => (WAITING, state.deliveries, 0),
+        Phase::Available | Phase::Delayed | Phase::Blocked | Phase::Unscanned => {
+            (WAITING, state.deliveries, 0)
+        }
     }
 }
 
@@ -39,29 +47,72 @@ pub(super) struct Storing {
     /// Rises with each change that has to be stored.
     pub(super) version: i64,
     durable: i64,
+    /// The coordinator has refused the write that is in progress.
+    is_stalled: bool,
     /// The version and the `end` of the last write that has begun.
     written: (i64, Offset),
     pub(super) changed_chunks: BTreeSet<i64>,
+    /// The chunks with new due times, and those that have due times in the stored state.
+    pub(super) changed_times: BTreeSet<i64>,
+    stored_times: BTreeSet<i64>,
 }
 
-fn decode(
-    (chunk, bytes): &Chunk,
-    lock_end_ms: u64,
-    members: &mut Members,
-    runs: &mut Vec<(Range<Offset>, State)>,
-) -> Result<(), DecodeError> {
-    let is_in_order = runs.last().is_none_or(|(last, _)| chunk_of(last.start) < *chunk);
-    if !is_in_order || !(0..Offset::MAX / CHUNK_OFFSETS).contains(chunk) {
+impl Storing {
+    pub(super) fn rewrite_times(&mut self) {
+        self.changed_times.extend(&self.stored_times);
+        self.version += 1;
+    }
+}
+
+impl StateWrite {
+    /// Leaves out the chunks that 0.2.0 can't read.
+    pub fn keep_only_runs(&mut self) {
+        self.chunks.retain(|(number, _)| (0..NOTES).contains(number));
+    }
+}
+
+/// Reads the gap and the length of a run that lies within `rest`, and moves `rest` behind it.
+fn read_run(reader: &mut Reader, rest: &mut Range<Offset>) -> Result<Range<Offset>, DecodeError> {
+    let (gap, len) = (i64::from(reader.uvarint()?), i64::from(reader.uvarint()?));
+    if len == 0 || gap + len > rest.end - rest.start {
         return Err(DecodeError::Value);
     }
-    let (mut reader, mut rest) = (Reader::new(bytes.clone()), offsets_of(*chunk));
-    while reader.remaining() > 0 {
-        let (gap, len) = (i64::from(reader.uvarint()?), i64::from(reader.uvarint()?));
-        if len == 0 || gap + len > rest.end - rest.start {
-            return Err(DecodeError::Value);
+    rest.start += gap + len;
+    Ok(rest.start - len..rest.start)
+}
+
+/// Writes runs of one chunk. Neighbours with the same `T` become one run.
+fn write_runs<T: Copy + PartialEq>(
+    writer: &mut Writer,
+    chunk: i64,
+    runs: impl Iterator<Item = (Range<Offset>, T)>,
+    write: impl Fn(&mut Writer, T),
+) {
+    let (mut runs, mut at) = (runs.peekable(), offsets_of(chunk).start);
+    while let Some((mut offsets, form)) = runs.next() {
+        while let Some((next, _)) = runs.next_if(|(next, same)| next.start == offsets.end && *same == form) {
+            offsets.end = next.end;
         }
-        let offsets = rest.start + gap..rest.start + gap + len;
-        rest.start = offsets.end;
+        writer.uvarint(count(&(at..offsets.start)) as u32);
+        writer.uvarint(count(&offsets) as u32);
+        write(writer, form);
+        at = offsets.end;
+    }
+}
+
+fn offsets_of_stored(chunk: i64) -> Result<Range<Offset>, DecodeError> {
+    (0..Offset::MAX / CHUNK_OFFSETS).contains(&chunk).then(|| offsets_of(chunk)).ok_or(DecodeError::Value)
+}
+
+fn decode_runs(
+    (chunk, bytes): &Chunk,
+    lock_end_ms: u64,
+    holders: &mut Holders,
+) -> Result<Vec<(Range<Offset>, State)>, DecodeError> {
+    let (mut reader, mut rest, mut runs) =
+        (Reader::new(bytes.clone()), offsets_of_stored(*chunk)?, Vec::new());
+    while reader.remaining() > 0 {
+        let offsets = read_run(&mut reader, &mut rest)?;
         let (kind, deliveries) = (reader.i8()?, reader.i8()?.cast_unsigned());
         let waiting =
             State { deliveries, value: if deliveries > 0 { count(&offsets) } else { 0 }, ..State::NEW };
@@ -74,58 +125,109 @@ fn decode(
                     deliveries: deliveries.saturating_add(1),
                     ..waiting.to(Phase::Acquired, lock_end_ms)
                 };
-                members.number_for(holder, |_| false).map_or(waiting, held)
+                holders.number_for(holder, |_| false).map_or(waiting, held)
             }
             EXHAUSTED | REJECTED => waiting.to(Phase::Dead, (kind == REJECTED).into()),
             _ => return Err(DecodeError::Value),
         };
         runs.push((offsets, state));
     }
-    Ok(())
+    Ok(runs)
+}
+
+/// Whether all due times are stored, and the epochs of the last records.
+fn decode_notes(bytes: &Bytes) -> Result<(bool, Vec<EpochStart>), DecodeError> {
+    let mut reader = Reader::new(bytes.clone());
+    let (has_times, count) = (reader.bool()?, reader.uvarint()?);
+    let epochs = (0..count).map(|_| Ok((LeaderEpoch(reader.i32()?), reader.i64()?)));
+    Ok((has_times, epochs.collect::<Result<_, _>>()?))
 }
 
 impl SharePartition {
-    /// Restores a share partition. A state that hasn't started begins at `reset_to`.
+    /// Restores a share partition. A state that hasn't started begins at `reset_to`. Also returns the delivered offsets
+    /// whose records the log has lost. The group gets the records that take their place.
+    ///
+    /// The caller must store the first write before it serves members.
     ///
     /// # Errors
     /// A chunk is malformed.
     pub fn load(
-        now_ms: u64,
+        now: Now,
         settings: ShareSettings,
         state: &LoadedState,
         reset_to: Offset,
-    ) -> Result<Self, DecodeError> {
-        let (mut members, mut runs, mut unfinished) = (Members::default(), Vec::new(), Unfinished::default());
-        state
-            .chunks
-            .iter()
-            .try_for_each(|chunk| decode(chunk, now_ms + settings.lock_ms, &mut members, &mut runs))?;
-        // A crash may have stored the chunks of a write without its end.
-        runs.iter_mut().for_each(|(offsets, _)| *offsets = overlap(offsets, &(0..state.end)));
-        unfinished.extend(&runs);
-        let is_new = state.end == NOT_STARTED;
-        let (version, written) = (is_new.into(), (0, state.end.max(0)));
+        epochs: LogEpochs,
+    ) -> Result<(Self, Range<Offset>), DecodeError> {
+        if !state.chunks.is_sorted_by(|one, next| one.0 < next.0) {
+            return Err(DecodeError::Value);
+        }
+        let notes = state.chunks.last().filter(|(number, _)| *number == NOTES);
+        let (has_times, stored_epochs) =
+            notes.map_or(Ok(Default::default()), |(_, bytes)| decode_notes(bytes))?;
+        let stored_end = if state.end == NOT_STARTED { reset_to } else { state.end };
+        let end = epochs.common_end(&stored_epochs, stored_end).min(stored_end);
+        let (mut holders, mut unfinished) = (Holders::default(), Unfinished::default());
+        for chunk in state.chunks.iter().filter(|(number, _)| (0..NOTES).contains(number)) {
+            let mut runs = decode_runs(chunk, now.mono_ms + settings.lock_ms, &mut holders)?;
+            // A crash may have stored the chunks of a write without its end.
+            runs.iter_mut().for_each(|(offsets, _)| *offsets = overlap(offsets, &(0..end)));
+            unfinished.extend(&runs);
+        }
+        let is_news = notes.is_none() || end != state.end || has_times && !settings.has_delays;
+        let written = (0, end.max(0));
         let mut partition = SharePartition {
+            has_times: has_times && settings.has_delays,
             settings,
             log: LogBounds::default(),
-            end: if is_new { reset_to } else { state.end },
+            end,
             unfinished,
-            members,
+            holders,
             scanned: 0,
             keys: super::KeyOrder::default(),
-            storing: Storing { epoch: state.epoch, version, written, ..Storing::default() },
-            may_grow: true,
-            changes: 1,
+            epochs,
+            storing: Storing { epoch: state.epoch, version: is_news.into(), written, ..Storing::default() },
+            pool_room: 0,
+            has_members: false,
+            is_changed: true,
             record_bytes: 0,
             counts: super::ShareCounts::default(),
         };
+        state
+            .chunks
+            .iter()
+            .filter(|(number, _)| *number < 0)
+            .try_for_each(|chunk| partition.load_times(now, chunk))?;
+        partition.forget_keys(now.mono_ms);
         partition.give_up_without_letters();
-        Ok(partition)
+        Ok((partition, end..stored_end))
     }
 
-    #[must_use]
-    pub fn epoch(&self) -> StateEpoch {
-        self.storing.epoch
+    fn load_times(&mut self, now: Now, (number, bytes): &Chunk) -> Result<(), DecodeError> {
+        let (chunk, mut reader) = (-1 - number, Reader::new(bytes.clone()));
+        let (mut rest, base_ms) = (offsets_of_stored(chunk)?, reader.i64()?);
+        let (mut ranges, mut delays) = (Vec::new(), Vec::new());
+        while reader.remaining() > 0 {
+            ranges.push(read_run(&mut reader, &mut rest)?);
+            delays.push(base_ms.saturating_add(reader.uvarint()?.into()).saturating_sub(now.wall_ms));
+        }
+        let has_delays = self.settings.has_delays;
+        self.unfinished.update(&ranges, &mut |index, _, state| {
+            let waits =
+                state.phase == Phase::Available && delays[index] > 0 && (has_delays || state.deliveries > 0);
+            // The two clocks are rounded separately, which must not make the record early.
+            Some(if waits {
+                state.to(Phase::Delayed, now.mono_ms + delays[index].unsigned_abs() + 1)
+            } else {
+                state
+            })
+        });
+        self.storing.stored_times.insert(chunk);
+        // Other records may get the offsets from the end on.
+        if rest.start > self.end || !has_delays {
+            self.storing.changed_times.insert(chunk);
+            self.storing.version = 1;
+        }
+        Ok(())
     }
 
     /// The version that has all changes so far.
@@ -141,44 +243,87 @@ impl SharePartition {
 
     /// Takes the changes since the last write. The caller must repeat the write until it succeeds, and then call
     /// `end_write`.
-    pub fn begin_write(&mut self) -> Option<StateWrite> {
+    pub fn begin_write(&mut self, now: Now) -> Option<StateWrite> {
         let Storing { epoch, version, written: (written, written_end), .. } = self.storing;
         if version == written {
             return None;
         }
         let (replaces_from, mut changed) =
             (chunk_of(written_end), std::mem::take(&mut self.storing.changed_chunks));
+        let mut timed = std::mem::take(&mut self.storing.changed_times);
+        let is_over = |chunk: &&i64| self.due_times(**chunk).next().is_none();
+        timed.extend(changed.intersection(&self.storing.stored_times).filter(is_over));
+        let mut chunks = Vec::new();
+        for chunk in timed.into_iter().rev() {
+            let (bytes, stored) = (self.encode_times(now, chunk), &mut self.storing.stored_times);
+            _ = if bytes.is_empty() { stored.remove(&chunk) } else { stored.insert(chunk) };
+            chunks.push((-1 - chunk, bytes));
+        }
         changed.split_off(&replaces_from);
         let numbers = changed.into_iter().chain(self.unfinished.chunks_from(replaces_from));
-        let chunks = numbers.map(|chunk| (chunk, self.encode(chunk))).collect();
+        chunks.extend(numbers.map(|chunk| (chunk, self.encode_runs(chunk))));
+        chunks.push((NOTES, self.encode_notes()));
         self.storing.written = (version, self.end);
         Some(StateWrite { epoch, version, start: self.start(), end: self.end, replaces_from, chunks })
     }
 
+    /// Notes that the write in progress has to be repeated.
+    pub fn stall_write(&mut self) {
+        self.storing.is_stalled = true;
+    }
+
+    /// Whether new locks would have to be stored, and can't be at present.
+    #[must_use]
+    pub fn is_stalled(&self) -> bool {
+        self.settings.is_ordered && self.storing.is_stalled
+    }
+
     pub fn end_write(&mut self, now_ms: u64) {
+        self.is_changed |= std::mem::take(&mut self.storing.is_stalled);
         self.storing.durable = self.storing.written.0;
         self.unblock(now_ms, self.storing.durable);
     }
 
-    fn encode(&self, chunk: i64) -> Bytes {
+    fn encode_runs(&self, chunk: i64) -> Bytes {
         let stored = |(offsets, state)| (offsets, stored_form(state, self.settings.is_ordered));
-        let mut runs = self.unfinished.within(offsets_of(chunk)).map(stored).peekable();
-        let (mut writer, mut at) = (Writer::new(), offsets_of(chunk).start);
-        while let Some((mut offsets, form)) = runs.next() {
-            while let Some((next, _)) =
-                runs.next_if(|(next, same)| next.start == offsets.end && *same == form)
-            {
-                offsets.end = next.end;
-            }
-            let (kind, deliveries, holder) = form;
-            writer.uvarint(count(&(at..offsets.start)) as u32);
-            writer.uvarint(count(&offsets) as u32);
+        let (runs, mut writer) = (self.unfinished.within(offsets_of(chunk)).map(stored), Writer::new());
+        write_runs(&mut writer, chunk, runs, |writer, (kind, deliveries, holder)| {
             writer.i8(kind);
             writer.i8(deliveries.cast_signed());
             if kind == HELD {
-                writer.i64(self.members.holder(holder).member.0.cast_signed());
+                writer.i64(self.holders.holder(holder).member.0.cast_signed());
             }
-            at = offsets.end;
+        });
+        writer.into_pieces().concat().into()
+    }
+
+    fn due_times(&self, chunk: i64) -> impl Iterator<Item = (Range<Offset>, u64)> {
+        self.unfinished
+            .within(offsets_of(chunk))
+            .filter_map(|(offsets, state)| Some((offsets, state.due_ms()?)))
+    }
+
+    fn encode_times(&self, now: Now, chunk: i64) -> Bytes {
+        let Some(first_ms) = self.due_times(chunk).map(|(_, due_ms)| due_ms.max(now.mono_ms)).min() else {
+            return Bytes::new();
+        };
+        let mut writer = Writer::new();
+        writer.i64(now.wall_ms.saturating_add_unsigned(first_ms - now.mono_ms));
+        write_runs(&mut writer, chunk, self.due_times(chunk), |writer, due_ms| {
+            writer.uvarint(u32::try_from(due_ms.saturating_sub(first_ms)).unwrap_or(u32::MAX))
+        });
+        writer.into_pieces().concat().into()
+    }
+
+    fn encode_notes(&self) -> Bytes {
+        // An administrator may set the offset beyond the log's end, where no record has an epoch yet.
+        let is_in_log = self.end <= self.epochs.end.max(self.log.high_watermark);
+        let (epochs, mut writer) = (if is_in_log { self.epochs.below(self.end) } else { &[] }, Writer::new());
+        writer.bool(self.has_times);
+        writer.uvarint(epochs.len() as u32);
+        for (epoch, start) in epochs {
+            writer.i32(epoch.0);
+            writer.i64(*start);
         }
         writer.into_pieces().concat().into()
     }

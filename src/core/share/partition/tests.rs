@@ -1,11 +1,13 @@
 //! A share partition beside a log of batches of ten records, and a coordinator that stores its writes.
 
 use super::*;
+use crate::Rivals;
 use crate::acknowledgement::Acknowledgements;
 use crate::call::{LoadedState, StateWrite};
 use crate::scan::{Scanned, ScannedRecord};
 use ringlog_base::random::Random;
-use ringlog_base::{ErrorCode, Now, ShardId};
+use ringlog_base::{ErrorCode, LeaderEpoch, Now};
+use ringlog_metrics::shares::ShareProgress;
 use std::collections::{BTreeMap, BTreeSet};
 
 const ACCEPT: i8 = 1;
@@ -24,6 +26,13 @@ struct Fixture {
     markers: Vec<Offset>,
     /// The MaxBytes of fetches. A batch has 100 bytes.
     bytes_max: usize,
+    is_compressed: bool,
+    rivals: Rivals,
+    /// The leader epochs of the log, with their first offsets.
+    epochs: Vec<(i32, Offset)>,
+    pool_room: usize,
+    /// The number of offsets that scans have read.
+    scanned: i64,
 }
 
 fn settings(change: impl FnOnce(&mut ShareSettings)) -> ShareSettings {
@@ -35,7 +44,8 @@ fn settings(change: impl FnOnce(&mut ShareSettings)) -> ShareSettings {
 impl Fixture {
     fn new(settings: ShareSettings, log_end: Offset) -> Self {
         let stored = LoadedState::default();
-        let partition = SharePartition::load(0, settings, &stored, 0).unwrap();
+        let partition =
+            SharePartition::load(Now::default(), settings, &stored, 0, LogEpochs::default()).unwrap().0;
         let mut fixture = Fixture {
             partition,
             stored,
@@ -44,8 +54,13 @@ impl Fixture {
             record: |_| (None, 0),
             markers: Vec::new(),
             bytes_max: usize::MAX,
+            is_compressed: false,
+            rivals: Rivals::default(),
+            epochs: vec![(0, 0)],
+            pool_room: usize::MAX,
+            scanned: 0,
         };
-        fixture.set_log_start(0);
+        fixture.change_leader();
         fixture
     }
 
@@ -53,16 +68,27 @@ impl Fixture {
         self.partition.set_log(LogBounds { start, last_stable: self.log_end, high_watermark: self.log_end });
     }
 
-    fn change_leader(&mut self) {
-        self.partition =
-            SharePartition::load(self.now_ms, self.partition.settings.clone(), &self.stored, 0).unwrap();
+    fn now(&self) -> Now {
+        Now { mono_ms: self.now_ms, wall_ms: self.now_ms.cast_signed() }
+    }
+
+    /// Returns the offsets that the new leader's log has lost.
+    fn change_leader(&mut self) -> Range<Offset> {
+        let starts = self.epochs.iter().map(|(epoch, start)| (LeaderEpoch(*epoch), *start)).collect();
+        let (settings, epochs) = (self.partition.settings.clone(), LogEpochs { starts, end: self.log_end });
+        let lost;
+        (self.partition, lost) = SharePartition::load(self.now(), settings, &self.stored, 0, epochs).unwrap();
         self.set_log_start(0);
+        self.store();
+        lost
     }
 
     fn store(&mut self) {
-        let Some(StateWrite { end, replaces_from, chunks, .. }) = self.partition.begin_write() else {
+        let Some(StateWrite { end, replaces_from, chunks, .. }) = self.partition.begin_write(self.now())
+        else {
             return;
         };
+        assert!(chunks.is_sorted_by_key(|(number, _)| *number));
         let mut all: BTreeMap<_, _> =
             self.stored.chunks.drain(..).filter(|(it, _)| *it < replaces_from).collect();
         all.extend(chunks);
@@ -77,16 +103,21 @@ impl Fixture {
     }
 
     fn scan(&mut self) {
-        while let Some(from) = self.partition.next_scan() {
-            let upto = (from + 500).min(self.log_end);
+        self.partition.set_surroundings(self.pool_room.saturating_sub(self.partition.bytes()), true);
+        while let Some((from, bytes)) = self.partition.next_scan() {
+            let upto = (from / 10 * 10 + if bytes > 100 { 5000 } else { 10 }).min(self.log_end);
+            self.scanned += upto - from;
             let record = |offset| {
                 let (key, deliver_at_ms) = (self.record)(offset);
                 ScannedRecord { offset, key, deliver_at_ms }
             };
             let present = (from..upto).filter(|offset| !self.markers.contains(&(offset / 10 * 10)));
             let scanned = Scanned { from, upto, records: present.map(record).collect(), invalid_headers: 0 };
-            self.partition
-                .classify(Now { mono_ms: self.now_ms, wall_ms: self.now_ms.cast_signed() }, &scanned);
+            let mut has_more = true;
+            while has_more {
+                has_more = self.partition.classify(self.now(), &scanned);
+                self.partition.set_surroundings(self.pool_room.saturating_sub(self.partition.bytes()), true);
+            }
         }
     }
 
@@ -95,11 +126,15 @@ impl Fixture {
         let (member, bytes) = (MemberKey(member), self.bytes_max);
         let demand =
             Demand { member, records, bytes, bytes_min: 1, is_exact, range_records: 500, has_records: false };
-        let mut acquisition = self.partition.begin_acquisition(demand);
+        let mut acquisition = self.partition.begin_acquisition(demand, self.rivals);
         while let Some((from, _)) = self.partition.next_read(&acquisition) {
             let next = (from / 10 * 10 + 200).min(self.log_end);
-            let batch =
-                |at| BatchSpan { offsets: at..at + 10, bytes: 100, has_records: !self.markers.contains(&at) };
+            let batch = |at| BatchSpan {
+                offsets: at..at + 10,
+                bytes: 100,
+                has_records: !self.markers.contains(&at),
+                is_compressed: self.is_compressed,
+            };
             let batches: Vec<_> = (from / 10 * 10..next).step_by(10).map(batch).collect();
             self.partition.acquire(self.now_ms, &mut acquisition, from..next, &batches);
         }
@@ -128,7 +163,7 @@ fn one_held_record_stops_no_others() {
         it.store();
     }
     assert_eq!(it.partition.progress(), ShareProgress { start: 0, lag: 1, locks: 1, ..Default::default() });
-    assert_eq!(it.stored.chunks.len(), 1, "finished records aren't stored");
+    assert_eq!(it.stored.chunks.len(), 2, "beside the notes, finished records aren't stored");
     it.change_leader();
     assert_eq!(it.fetch(2, 500), [(0, 0, 1)], "an acquisition isn't stored");
 }
@@ -144,34 +179,85 @@ fn a_batch_that_does_not_fit_ends_the_whole_fetch() {
 }
 
 #[test]
-fn a_fetch_gets_whole_batches_unless_its_limit_is_strict_and_never_gets_markers() {
+fn a_fetch_gets_no_more_than_it_asks_for_and_never_gets_markers() {
     let mut it = Fixture::new(ShareSettings::default(), 50);
     it.markers = vec![20, 40];
     assert_eq!(it.fetch(1, 3), [(0, 2, 1)]);
-    assert_eq!(it.attempt(1, 3, false).acquired, [Acquired { offsets: 3..10, delivery_count: 1 }]);
-    assert_eq!(it.fetch(1, 500), [(10, 19, 1), (30, 39, 1)]);
+    assert_eq!(it.attempt(1, 3, false).acquired, [Acquired { offsets: 3..6, delivery_count: 1 }]);
+    assert_eq!(it.fetch(1, 500), [(6, 19, 1), (30, 39, 1)]);
     assert_eq!(it.partition.progress().lag, 30);
+}
+
+#[test]
+fn a_fetch_that_has_records_cuts_a_compressed_batch_only_for_an_exact_limit() {
+    let mut it = Fixture::new(ShareSettings::default(), 100);
+    it.is_compressed = true;
+    let offsets = [(15, false), (5, false), (20, true)]
+        .map(|(most, is_exact)| it.attempt(1, most, is_exact).acquired[0].offsets.clone());
+    assert_eq!(offsets, [0..10, 10..15, 15..35]);
 }
 
 #[test]
 fn members_share_the_locks_and_waiting_members_share_a_small_supply() {
     let mut it = Fixture::new(ShareSettings::default(), 10_000);
-    let origin = |set| Origin { shard: ShardId(0), set };
-    assert_eq!(it.fetch(0, 2000), [(0, 1999, 1)]);
-    for member in 1..4 {
-        let nothing = it.attempt(member, 2000, false);
-        it.partition.wait(&nothing, origin(member));
-    }
-    assert_eq!(it.partition.next_to_wake(), None);
+    assert_eq!((it.fetch(0, 5000), it.partition.supply()), (vec![(0, 1999, 1)], 0));
     it.ack(0, 0, 29, ACCEPT).unwrap();
     for member in 1..4 {
-        assert_eq!([(); 2].map(|()| it.partition.next_to_wake()), [Some(origin(member)), None]);
+        it.rivals = Rivals { waiting: 3 - member, idle: 3 - member };
         let first = 1990 + 10 * member.cast_signed();
         assert_eq!(it.fetch(member, 2000), [(first, first + 9, 1)]);
-        it.partition.stop_waiting(MemberKey(member));
     }
     it.ack(0, 30, 1999, ACCEPT).unwrap();
     assert_eq!(it.fetch(0, 2000), [(2030, 2529, 1)]);
+}
+
+#[test]
+fn records_whose_locks_are_not_stored_use_up_no_delivery() {
+    let mut it = Fixture::new(settings(|it| it.is_ordered = true), 10);
+    it.record = |offset| (Some(offset.cast_unsigned() % 2), 0);
+    let acquired = it.attempt(1, 10, true).acquired;
+    it.partition.stall_write();
+    it.partition.take_back(MemberKey(1), &acquired);
+    assert_eq!(it.fetch(2, 10), [], "no fetch waits for a coordinator that is away");
+    it.store();
+    assert_eq!(it.fetch(1, 10), [(0, 1, 1)]);
+    it.partition.release(MemberKey(1));
+    assert_eq!(it.fetch(1, 10), [(0, 1, 2)]);
+    it.partition.take_back(MemberKey(1), &acquired);
+    assert_eq!(it.fetch(2, 10), [], "the locks of a later fetch stay");
+}
+
+#[test]
+fn a_paused_group_gets_nothing_and_can_still_acknowledge() {
+    let mut it = Fixture::new(ShareSettings::default(), 100);
+    it.fetch(1, 5);
+    it.partition.set_settings(0, settings(|it| it.is_paused = true));
+    assert_eq!((it.ack(1, 0, 3, ACCEPT), it.ack(1, 4, 4, RELEASE), it.fetch(1, 5)), (Ok(()), Ok(()), vec![]));
+    it.partition.set_settings(0, ShareSettings::default());
+    assert_eq!(it.fetch(1, 2), [(4, 4, 2), (5, 5, 1)]);
+}
+
+#[test]
+fn a_lower_lock_time_ends_a_lock_of_hours_within_a_minute() {
+    let mut it = Fixture::new(settings(|it| it.lock_ms = 7_200_000), 10);
+    it.fetch(1, 1);
+    it.pass(3_600_000);
+    it.partition.set_settings(it.now_ms, ShareSettings::default());
+    assert_eq!(it.partition.deadline_ms(), Some(3_660_000));
+}
+
+#[test]
+fn records_that_take_the_offsets_of_lost_ones_are_delivered_without_their_delays() {
+    let mut it = Fixture::new(settings(|it| it.has_delays = true), 3000);
+    it.record = |offset| (None, if offset % 1000 == 15 { 9_000_000 } else { 0 });
+    while let [(first, last, _), ..] = it.fetch(1, 15)[..] {
+        it.ack(1, first, last, ACCEPT).unwrap();
+        it.partition.release(MemberKey(1));
+    }
+    it.store();
+    (it.epochs, it.log_end, it.record) = (vec![(0, 0), (2, 10)], 4000, |_| (None, 0));
+    assert_eq!([(); 2].map(|()| it.change_leader()), [10..3000, 10..10]);
+    assert_eq!((it.fetch(1, 1500), it.partition.progress().lag), (vec![(10, 1509, 1)], 3990));
 }
 
 #[test]
@@ -249,21 +335,106 @@ fn the_pause_after_a_release_doubles() {
         assert_eq!(it.partition.deadline_ms(), Some(it.now_ms + pause_ms));
         it.pass(pause_ms);
     }
+    it.fetch(1, 1);
+    it.ack(1, 0, 0, RELEASE).unwrap();
+    it.store();
+    it.change_leader();
+    assert_eq!(it.partition.deadline_ms(), Some(it.now_ms + 801), "a new leader keeps the pause");
 }
 
 #[test]
 fn delayed_records_stop_no_others_and_take_16_bytes_each() {
     let mut it = Fixture::new(settings(|it| it.has_delays = true), 20_010);
-    it.record = |offset| (None, if offset < 20_000 { 50_000 - offset } else { 0 });
+    it.record = |offset| (None, if offset < 20_000 { 50 * (30_000 - offset) } else { 0 });
     assert_eq!(it.fetch(1, 500), [(20_000, 20_009, 1)]);
     assert!(it.partition.bytes() < 17 * 20_000, "{}", it.partition.bytes());
     it.ack(1, 20_000, 20_009, ACCEPT).unwrap();
     it.store();
     it.change_leader();
-    it.pass(30_001);
+    it.pass(500_052);
     assert_eq!(it.fetch(1, 500), [(19_999, 19_999, 1)]);
-    it.pass(3);
-    assert_eq!(it.fetch(1, 500), [(19_997, 19_998, 1)]);
+    it.ack(1, 19_999, 19_999, ACCEPT).unwrap();
+    let write = it.partition.begin_write(it.now()).unwrap();
+    assert!(write.chunks.iter().all(|(_, bytes)| bytes.len() < 20), "the times aren't written again");
+    it.pass(100);
+    assert_eq!(
+        (it.fetch(1, 500), it.scanned),
+        (vec![(19_997, 19_998, 1)], 20_010),
+        "the new leader has read nothing"
+    );
+}
+
+#[test]
+fn due_times_are_read_when_delays_are_switched_on_and_go_when_they_are_switched_off() {
+    let mut it = Fixture::new(ShareSettings::default(), 10);
+    it.record = |_| (None, 9000);
+    it.fetch(1, 1);
+    it.partition.release(MemberKey(1));
+    it.partition.set_settings(0, settings(|it| it.has_delays = true));
+    assert_eq!((it.fetch(1, 500), it.partition.progress().delayed), (vec![], 10));
+    it.store();
+    it.partition.settings.has_delays = false;
+    it.change_leader();
+    assert_eq!(it.fetch(1, 500), [(1, 9, 1)]);
+    it.partition.settings.has_delays = true;
+    it.change_leader();
+    assert_eq!(it.fetch(1, 500), []);
+}
+
+#[test]
+fn reading_ahead_needs_members_and_keeps_to_its_memory_also_after_a_load() {
+    let mut it = Fixture::new(settings(|it| it.is_ordered = true), 50_000);
+    it.record = |offset| (Some(offset.unsigned_abs() % 10), 0);
+    assert_eq!(it.partition.next_scan(), None);
+    it.scan();
+    assert_eq!(it.partition.progress().blocked, 49_990);
+    it.partition.set_surroundings(usize::MAX, false);
+    it.partition.forget_unused_keys(0);
+    assert!(it.partition.bytes() < 10_000);
+    assert_eq!(it.fetch(1, 500), [(0, 9, 1)]);
+    it.ack(1, 0, 9, ACCEPT).unwrap();
+    it.store();
+    for (pool_room, first) in [(300_000, 10), (0, 1010)] {
+        it.pool_room = pool_room;
+        it.change_leader();
+        for first in (first..).step_by(10).take(100) {
+            assert_eq!(it.fetch(1, 500), [(first, first + 9, 1)]);
+            assert!(it.partition.progress().is_full && it.partition.bytes() < pool_room.max(32_000));
+            it.ack(1, first, first + 9, ACCEPT).unwrap();
+            it.store();
+        }
+    }
+}
+
+#[test]
+fn a_new_leader_reads_only_the_batches_of_scattered_keys() {
+    let mut it = Fixture::new(settings(|it| (it.is_ordered, it.has_delays) = (true, true)), 2000);
+    it.record = |offset| (Some(offset.unsigned_abs()), if offset % 200 == 0 { 9_000_000 } else { 0 });
+    it.fetch(1, 2000).into_iter().for_each(|(first, last, _)| it.ack(1, first, last, ACCEPT).unwrap());
+    it.store();
+    (it.log_end, it.scanned) = (2010, 0);
+    it.change_leader();
+    assert_eq!((it.fetch(1, 500), it.scanned), (vec![(2001, 2009, 1)], 110));
+}
+
+#[test]
+fn the_list_says_what_each_record_waits_for() {
+    let mut it = Fixture::new(settings(|it| (it.is_ordered, it.has_delays) = (true, true)), 10);
+    it.record = |offset| (Some(offset.unsigned_abs() % 2), if offset == 1 { 5000 } else { 0 });
+    it.fetch(7, 500);
+    let listed = it.partition.list(1000, 2).into_iter();
+    let listed: Vec<_> = listed
+        .map(|it| (RecordState::name(it.state), it.offset, it.member, it.remaining_ms, it.predecessor))
+        .collect();
+    assert_eq!(
+        listed,
+        [
+            ("held", 0, 7, 29_000, -1),
+            ("delayed", 1, -1, 4001, -1),
+            ("blocked", 2, -1, -1, 0),
+            ("blocked", 3, -1, -1, 1)
+        ]
+    );
 }
 
 #[test]
@@ -277,9 +448,17 @@ fn a_key_moves_on_when_its_record_is_durably_finished_and_its_lock_outlives_the_
     assert_eq!(it.fetch(2, 500), [(2, 2, 1)]);
     it.store();
     it.change_leader();
-    assert_eq!((it.fetch(3, 500), it.fetch(1, 500)), (vec![], vec![(1, 1, 2)]));
+    assert_eq!(
+        (it.fetch(3, 500), it.fetch(1, 500)),
+        (vec![], vec![]),
+        "a holder may fetch ahead while it works"
+    );
+    it.partition.release(MemberKey(2));
+    it.ack(1, 1, 1, ACCEPT).unwrap();
+    it.store();
+    assert_eq!(it.partition.progress().locks, 1, "the end of a session ends no inherited lock");
     it.pass(30_000);
-    assert_eq!(it.fetch(3, 500), [(1, 1, 3), (2, 2, 2)]);
+    assert_eq!(it.fetch(3, 500), [(2, 3, 1)], "the inherited lock hasn't used up a delivery");
 }
 
 #[test]

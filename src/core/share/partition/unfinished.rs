@@ -18,15 +18,17 @@ pub(super) enum Phase {
     Available,
     /// `State::value` is the time at which the record becomes available.
     Delayed,
-    /// An earlier record has the same key. `State::value` is as in `Delayed`.
+    /// An earlier record has the same key. `State::value` is as in `Delayed`, or 0.
     Blocked,
+    /// The record's key or header has to be read again. `State::value` is as in `Blocked`.
+    Unscanned,
     /// `State::value` is the time at which the lock ends.
     Acquired,
     /// The record waits for its dead letter. `State::value` is 1 if it was rejected.
     Dead,
 }
 
-const PHASES: usize = 5;
+const PHASES: usize = 6;
 
 /// The state of an unfinished record. Times are milliseconds of the monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +48,18 @@ impl State {
     /// The state of the same record in another phase.
     pub(super) fn to(self, phase: Phase, value: u64) -> State {
         State { value, holder: 0, deliveries: self.deliveries, phase }
+    }
+
+    /// The time before which the record isn't delivered, if it has one.
+    pub(super) fn due_ms(self) -> Option<u64> {
+        let is_waiting = matches!(self.phase, Phase::Delayed | Phase::Blocked | Phase::Unscanned);
+        Some(self.value).filter(|due_ms| is_waiting && *due_ms > 0)
+    }
+
+    /// The state of a record that has no predecessor with its key.
+    pub(super) fn unblocked(self, now_ms: u64) -> State {
+        let due_ms = self.due_ms().filter(|due_ms| *due_ms > now_ms);
+        due_ms.map_or(self.to(Phase::Available, 0), |due_ms| self.to(Phase::Delayed, due_ms))
     }
 
     /// When the state ends by itself.

@@ -101,7 +101,7 @@ export function changeSetting(topic, setting, done) {
   });
 }
 
-// Previews a change that needs no details, and that destroys something.
+// Previews a change that needs no details. It counts as one that destroys something, unless `danger` is false.
 export async function destroy(options) {
   try {
     await confirm({ danger: true, ...options });
@@ -112,6 +112,21 @@ export async function destroy(options) {
 
 export function deleteTopic(topic, done) {
   destroy({ name: "delete-topic", body: { topic }, title: `Delete ${topic}`, verb: "Delete topic", done });
+}
+
+export function setPaused(group, paused, done) {
+  const verb = paused ? "Pause" : "Resume";
+  destroy({ name: "pause", body: { group, paused }, title: `${verb} ${group}`, verb, danger: false, done });
+}
+
+export function replayLetters(group, done) {
+  const title = `Replay the dead letters of ${group}`;
+  const report = ({ gone }) => {
+    const text = `Not replayed: ${gone}. These letters have no copy, and their records are no longer in the topic.`;
+    if (gone > 0) open(title, [h("p", { class: "bad" }, text), h("div", { class: "buttons" }, cancel("Close"))]);
+    return done();
+  };
+  destroy({ name: "replay", body: { group }, title, verb: "Replay", danger: false, done: report });
 }
 
 export function produce(topic, done) {

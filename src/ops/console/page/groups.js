@@ -1,5 +1,5 @@
 // Consumer groups and share groups: how far they are behind, their members, and why they were rebalanced.
-import { setOffsets } from "./changes.js";
+import { replayLetters, setOffsets, setPaused } from "./changes.js";
 import { get, repeat } from "./data.js";
 import { count, duration, h, NOTHING, number, rate, section, setText, table } from "./dom.js";
 import { heldNotice } from "./transactions.js";
@@ -115,6 +115,18 @@ const SHARE_LAG = [
   counted("redeliveries", "Redeliveries"), counted("dead_letters", "Dead letters"),
 ];
 
+function reason(row) {
+  if (row.state === "held") return `${row.member ?? "A member that has left"}, for up to ${duration(row.ms)}`;
+  if (row.state === "delayed") return `Its time, in ${duration(row.ms)}`;
+  return row.state === "blocked" ? `Offset ${row.predecessor}, which has its key` : "Its dead letter";
+}
+
+const WAITING = [
+  ...LAG.slice(0, 2), counted("offset", "Offset", "number"),
+  { id: "state", title: "State", value: (row) => ["held", "delayed", "blocked"].indexOf(row.state), text: (row) => row.state },
+  counted("deliveries", "Deliveries"), { id: "reason", title: "Waits for", text: reason },
+];
+
 // The first line of each rebalance says when it was, the others why and what moved.
 function rebalance([title, ...lines]) {
   const causes = lines.filter((text) => text.startsWith("  because ")).map((text) => text.trim());
@@ -137,6 +149,14 @@ export function groupPage({ words, isShown, report }) {
     label: "Unfinished records", columns: SHARE_LAG, key: (row) => `${row.topic}-${row.partition}`, sort: "records",
     descending: true, empty: "The group hasn't begun to read.",
   });
+  const waiting = table({
+    label: "Waiting records", columns: WAITING, key: (row) => `${row.topic}-${row.partition}-${row.offset}`, sort: "state",
+    empty: "No record is held, delayed or blocked.",
+  });
+  const queue = section("The first held, delayed and blocked records", waiting.element);
+  let paused = false;
+  const pause = h("button", { type: "button", hidden: true, onclick: () => setPaused(name, !paused, load) }, "Pause");
+  const replay = h("button", { type: "button", hidden: true, onclick: () => replayLetters(name, load) }, "Replay dead letters");
   const problem = h("p", { class: "notice warn", hidden: true });
   const history = h("ol", { class: "history" });
   const held = heldNotice();
@@ -158,12 +178,17 @@ export function groupPage({ words, isShown, report }) {
     if (group.type === "share") {
       // A share group has neither committed offsets nor rebalances.
       button.remove();
-      rebalances.remove();
+      rebalances.replaceWith(queue);
       lag.element.replaceWith(shares.element);
       shares.update(behind.partitions);
       const troubled = behind.partitions.find((one) => one.problem);
       problem.hidden = !troubled;
       setText(problem, troubled ? `${troubled.topic}-${troubled.partition}: ${troubled.problem}.` : "");
+      const listed = await get("queue", { group: name });
+      waiting.update(listed.records);
+      paused = listed.paused;
+      setText(pause, paused ? "Resume" : "Pause");
+      [pause.hidden, replay.hidden] = [false, !listed.letters];
       return;
     }
     const lagging = behind.partitions.filter((one) => one.records > 0).toSorted((a, b) => b.ms - a.ms);
@@ -179,6 +204,6 @@ export function groupPage({ words, isShown, report }) {
   };
   repeat(load, isShown, report, 4000);
   return h("div", {},
-    h("div", { class: "heading" }, h("h1", {}, name), button),
+    h("div", { class: "heading" }, h("h1", {}, name), button, replay, pause),
     facts, problem, held.element, section("Lag", lag.element), section("Members", members.element), rebalances);
 }

@@ -1,6 +1,6 @@
 //! `ringlog group delete` and `delete-offsets`.
 
-use super::{share, stored_offsets};
+use super::{GroupKind, stored_offsets};
 use crate::advice::{check, explain};
 use crate::confirm::{ConfirmFlags, counted, named};
 use crate::contents::{Selector, by_topic};
@@ -50,7 +50,7 @@ pub(super) async fn groups(session: &mut Session, flags: &DeleteGroups) -> Resul
     let (mut names, mut losses, mut problems) = (Vec::new(), Vec::new(), Vec::new());
     for name in &flags.groups {
         match stored_offsets(session, name).await {
-            Ok((offsets, _)) => {
+            Ok((_, offsets)) => {
                 names.push(name.clone());
                 losses.push(loss(name, &offsets.into_keys().collect::<Vec<_>>()));
             }
@@ -77,11 +77,11 @@ pub(super) async fn groups(session: &mut Session, flags: &DeleteGroups) -> Resul
 
 pub(super) async fn offsets(session: &mut Session, flags: &DeleteOffsets) -> Result<Report, ClientError> {
     let (group, subject) = (flags.group.as_str(), format!("group {}", flags.group));
-    let (stored, is_share) = stored_offsets(session, group).await?;
+    let (kind, stored) = stored_offsets(session, group).await?;
     let (places, kept): (Vec<Place>, Vec<Place>) =
         stored.into_keys().partition(|place| flags.topic.iter().any(|selector| selector.matches(place)));
     let topics = by_topic(&places);
-    if is_share && kept.iter().any(|(topic, _)| topics.contains_key(topic.as_str())) {
+    if kind == GroupKind::Share && kept.iter().any(|(topic, _)| topics.contains_key(topic.as_str())) {
         let why = "a share group forgets only whole topics; leave out the partition".to_owned();
         return Err(ClientError::Missing { what: "nothing was changed", why });
     }
@@ -92,10 +92,18 @@ pub(super) async fn offsets(session: &mut Session, flags: &DeleteOffsets) -> Res
     if let Some(preview) = flags.confirm.review(session, &subject, &[loss(group, &places)]).await? {
         return Ok(preview);
     }
-    if is_share {
-        share::delete(session, group, &places).await?;
-        return Ok(Report::default().fact("deleted offsets", places.len()));
-    }
+    let problems = kind.delete_offsets(session, group, &places).await?;
+    let deleted = places.len().saturating_sub(problems.len());
+    Ok(Report { problems, ..Report::default() }.fact("deleted offsets", deleted))
+}
+
+/// Returns the problems of the partitions whose offsets stay.
+pub(super) async fn committed_offsets(
+    session: &mut Session,
+    group: &str,
+    places: &[Place],
+) -> Result<Vec<String>, ClientError> {
+    let (topics, subject) = (by_topic(places), format!("group {group}"));
     let topic = |(name, indexes): (&str, Vec<i32>)| OffsetDeleteRequestTopic {
         name: name.into(),
         partitions: indexes
@@ -117,6 +125,5 @@ pub(super) async fn offsets(session: &mut Session, flags: &DeleteOffsets) -> Res
                 .extend(check(what, &broker, &place, partition.error_code, None).err().as_ref().map(explain));
         }
     }
-    let deleted = places.len().saturating_sub(problems.len());
-    Ok(Report { problems, ..Report::default() }.fact("deleted offsets", deleted))
+    Ok(problems)
 }

@@ -55,12 +55,12 @@ pub(crate) fn offsets_in(answer: &OffsetFetchResponse) -> BTreeMap<Place, i64> {
     offsets
 }
 
-/// Builds the lag table, with a row for each partition that the group has read or is reading.
+/// The sum of the lag, and a table with a row for each partition that the group has read or is reading.
 pub(super) async fn lag_table(
     session: &mut Session,
     group: &str,
     info: &GroupInfo,
-) -> Result<Table, ClientError> {
+) -> Result<(i64, Table), ClientError> {
     let committed = committed_offsets(session, group).await?;
     let mut readers: BTreeMap<&Place, &str> = BTreeMap::new();
     for member in &info.members {
@@ -77,9 +77,11 @@ pub(super) async fn lag_table(
             &["topic", "partition", "committed", "end offset", "lag", "client", "last stable offset"],
         ),
     };
+    let mut sum = 0;
     for place in &places {
         let (at, end) = (committed.get(place).copied(), ends.get(place).copied().flatten());
         let lag = at.zip(end).map(|(at, end)| (end - at).max(0));
+        sum += lag.unwrap_or(0);
         let mut row = vec![
             place.0.as_str().into(),
             place.1.into(),
@@ -91,7 +93,7 @@ pub(super) async fn lag_table(
         row.extend((!stable.is_empty()).then(|| stable.get(place).copied().into()));
         table.rows.push(row);
     }
-    Ok(table)
+    Ok((sum, table))
 }
 
 /// The last stable offsets that are below these end offsets, because a transaction is open.

@@ -1,5 +1,6 @@
 //! The state and the members of a group, of any type.
 
+use super::GroupKind;
 use super::share::SHARE;
 use crate::offsets::Place;
 use crate::report::Table;
@@ -33,13 +34,24 @@ pub(super) struct GroupInfo {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct GroupMember {
-    id: String,
+    pub(super) id: String,
     pub(super) client: String,
     host: String,
     pub(super) partitions: Vec<Place>,
 }
 
+impl GroupMember {
+    /// The client and its host.
+    pub(super) fn text(&self) -> String {
+        format!("{} {}", self.client, self.host)
+    }
+}
+
 impl GroupInfo {
+    pub(super) fn kind(&self) -> GroupKind {
+        if self.protocol == SHARE { GroupKind::Share } else { GroupKind::Consumer }
+    }
+
     pub(super) fn table(&self) -> Table {
         let mut table = Table::new("members", &["member", "client", "host", "partitions"]);
         for member in &self.members {
@@ -104,7 +116,7 @@ pub(super) async fn describe(session: &mut Session, name: &str) -> Result<GroupI
 }
 
 /// `None` if there is no share group with this name.
-pub(super) async fn share_group(session: &mut Session, name: &str) -> Result<Option<GroupInfo>, ClientError> {
+async fn share_group(session: &mut Session, name: &str) -> Result<Option<GroupInfo>, ClientError> {
     let request =
         ShareGroupDescribeRequest { group_ids: vec![name.into()], include_authorized_operations: false };
     let code = |answer: &ShareGroupDescribeResponse| answer.groups.first().map_or(0, |it| it.error_code);

@@ -7,24 +7,28 @@
 //! | `reset` | new committed offsets |
 //! | `delete` | deletes groups, or some of their offsets |
 //! | `share` | the same for the start offsets of share groups |
+//! | `queue` | the waiting records, the pause and the dead letters of a share group |
 
 mod delete;
 mod lag;
 mod members;
+mod queue;
 mod reset;
 mod share;
 
 use super::advice::explain;
 use super::offsets::Place;
-use super::report::{Cell, Report, Table};
+use super::report::{Report, Table};
 use super::session::{BrokerFlags, Session};
 use clap::Subcommand;
 use delete::{DeleteGroups, DeleteOffsets};
 pub(crate) use lag::{committed_offsets, offsets_in};
 use members::GroupInfo;
 pub(crate) use members::readers;
+use queue::{ListRecords, ReplayLetters};
 pub use reset::ResetGroup;
 pub(crate) use reset::commit_request;
+use ringlog_base::ErrorCode;
 use ringlog_client::{ClientError, api};
 use ringlog_wire::generated::{ListGroupsRequest, ListGroupsResponse};
 use share::SHARE;
@@ -50,6 +54,85 @@ pub enum GroupCommand {
     Delete(DeleteGroups),
     /// Delete the committed offsets of a group for topics that it no longer reads.
     DeleteOffsets(DeleteOffsets),
+    /// List the records of a share group that members hold, or that wait for their time, their key or their dead letter.
+    Records(ListRecords),
+    /// Give the members of a share group no further records. They can finish those that they hold.
+    Pause {
+        /// Name of the share group.
+        group: String,
+        #[command(flatten)]
+        brokers: BrokerFlags,
+    },
+    /// End the pause of a share group.
+    Resume {
+        /// Name of the share group.
+        group: String,
+        #[command(flatten)]
+        brokers: BrokerFlags,
+    },
+    /// Write the records of a share group's dead letters to their topics again. Each letter is replayed once.
+    Replay(ReplayLetters),
+}
+
+/// How a group stores its progress. The subcommands leave all differences between the kinds to this type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum GroupKind {
+    /// As committed offsets.
+    Consumer,
+    /// As start offsets, which are -1 until the group has begun to read the partition.
+    Share,
+}
+
+impl GroupKind {
+    async fn offsets(self, session: &mut Session, group: &str) -> Result<BTreeMap<Place, i64>, ClientError> {
+        match self {
+            GroupKind::Consumer => committed_offsets(session, group).await,
+            GroupKind::Share => {
+                let positions = share::positions(session, group, None, 0).await?;
+                Ok(positions.into_iter().map(|(place, it)| (place, it.start_offset)).collect())
+            }
+        }
+    }
+
+    async fn set_offsets(
+        self,
+        session: &mut Session,
+        group: &str,
+        offsets: &BTreeMap<Place, i64>,
+    ) -> Result<(), ClientError> {
+        match self {
+            GroupKind::Consumer => reset::commit(session, group, offsets).await,
+            GroupKind::Share => share::alter(session, group, offsets).await,
+        }
+    }
+
+    /// Returns the problems of the partitions whose offsets stay.
+    async fn delete_offsets(
+        self,
+        session: &mut Session,
+        group: &str,
+        places: &[Place],
+    ) -> Result<Vec<String>, ClientError> {
+        match self {
+            GroupKind::Consumer => delete::committed_offsets(session, group, places).await,
+            GroupKind::Share => share::delete(session, group, places).await.map(|()| Vec::new()),
+        }
+    }
+
+    /// The sum of the group's lag, and tables about its partitions.
+    async fn lag(
+        self,
+        session: &mut Session,
+        group: &str,
+        info: &GroupInfo,
+    ) -> Result<(i64, Vec<Table>), ClientError> {
+        match self {
+            GroupKind::Consumer => {
+                lag::lag_table(session, group, info).await.map(|(lag, table)| (lag, vec![table]))
+            }
+            GroupKind::Share => share::tables(session, group).await,
+        }
+    }
 }
 
 impl GroupCommand {
@@ -57,6 +140,10 @@ impl GroupCommand {
         match self {
             GroupCommand::List { brokers }
             | GroupCommand::Describe { brokers, .. }
+            | GroupCommand::Pause { brokers, .. }
+            | GroupCommand::Resume { brokers, .. }
+            | GroupCommand::Records(ListRecords { brokers, .. })
+            | GroupCommand::Replay(ReplayLetters { brokers, .. })
             | GroupCommand::Reset(ResetGroup { brokers, .. })
             | GroupCommand::Delete(DeleteGroups { brokers, .. })
             | GroupCommand::DeleteOffsets(DeleteOffsets { brokers, .. }) => brokers,
@@ -71,6 +158,10 @@ pub(crate) async fn run(session: &mut Session, command: &GroupCommand) -> Result
         GroupCommand::Reset(flags) => reset::run(session, flags).await,
         GroupCommand::Delete(flags) => delete::groups(session, flags).await,
         GroupCommand::DeleteOffsets(flags) => delete::offsets(session, flags).await,
+        GroupCommand::Records(flags) => queue::records(session, flags).await,
+        GroupCommand::Pause { group, .. } => queue::set_paused(session, group, true).await,
+        GroupCommand::Resume { group, .. } => queue::set_paused(session, group, false).await,
+        GroupCommand::Replay(flags) => queue::replay(session, flags).await,
     }
 }
 
@@ -84,7 +175,7 @@ async fn list(session: &mut Session) -> Result<Report, ClientError> {
                 for group in answer.groups {
                     if group.group_type.eq_ignore_ascii_case(SHARE) {
                         let found =
-                            share::positions(session, &group.group_id, Some(id)).await.unwrap_or_default();
+                            share::positions(session, &group.group_id, Some(id), 0).await.unwrap_or_default();
                         let started = found.iter().filter(|(_, it)| it.start_offset >= 0);
                         let lags: Vec<_> = started.map(|(_, it)| share::known(it.lag)).collect();
                         groups.push((group, id, BTreeMap::new(), lags));
@@ -127,40 +218,31 @@ async fn list(session: &mut Session) -> Result<Report, ClientError> {
 
 async fn describe(session: &mut Session, name: &str) -> Result<Report, ClientError> {
     let info = members::describe(session, name).await?;
-    let tables = lag_tables(session, name, &info).await?;
+    let (_, tables) = info.kind().lag(session, name, &info).await?;
     Ok(tables.into_iter().fold(facts(name, &info).table(info.table()), Report::table))
 }
 
-/// The first table has the lag in its fifth column.
-async fn lag_tables(session: &mut Session, name: &str, info: &GroupInfo) -> Result<Vec<Table>, ClientError> {
-    match info.protocol {
-        SHARE => share::tables(session, name).await,
-        _ => Ok(vec![lag::lag_table(session, name, info).await?]),
+/// Describes a group. `None` if it doesn't exist.
+async fn find(session: &mut Session, name: &str) -> Result<Option<GroupInfo>, ClientError> {
+    match members::describe(session, name).await {
+        Err(ClientError::Refused { code, .. }) if code == ErrorCode::GroupIdNotFound.code() => Ok(None),
+        other => other.map(Some),
     }
 }
 
-/// The committed offsets of a consumer group or the start offsets of a share group, and whether it is a share group. A
-/// start offset is -1 until the group has begun to read the partition.
+/// The kind of a group, and its offsets. A group that doesn't exist has none.
 async fn stored_offsets(
     session: &mut Session,
-    group: &str,
-) -> Result<(BTreeMap<Place, i64>, bool), ClientError> {
-    if members::share_group(session, group).await?.is_none() {
-        return Ok((committed_offsets(session, group).await?, false));
-    }
-    let positions = share::positions(session, group, None).await?;
-    Ok((positions.into_iter().map(|(place, it)| (place, it.start_offset)).collect(), true))
+    name: &str,
+) -> Result<(GroupKind, BTreeMap<Place, i64>), ClientError> {
+    let kind = find(session, name).await?.map_or(GroupKind::Consumer, |info| info.kind());
+    Ok((kind, kind.offsets(session, name).await?))
 }
 
 /// Reports a group's lag, without its state and members.
 pub(crate) async fn lag(session: &mut Session, name: &str) -> Result<Report, ClientError> {
     let info = members::describe(session, name).await?;
-    let tables = lag_tables(session, name, &info).await?;
-    let behind = tables[0].rows.iter().map(|row| match row[4] {
-        Cell::Number(lag) => lag,
-        _ => 0,
-    });
-    let behind: i64 = behind.sum();
+    let (behind, tables) = info.kind().lag(session, name, &info).await?;
     let report = Report::default().fact("group", name).fact("state", info.state.as_str()).fact("lag", behind);
     Ok(tables.into_iter().fold(report, Report::table))
 }

@@ -1,6 +1,7 @@
 //! `ringlog group reset`: resets the committed offsets of a group that has no members.
 
-use super::{members, share, stored_offsets};
+use super::members::GroupInfo;
+use super::{GroupKind, find};
 use crate::confirm::{ConfirmFlags, counted};
 use crate::contents::{Selector, partitions_of};
 use crate::offsets::{Isolation, Place};
@@ -8,7 +9,6 @@ use crate::position::{POSITION_HELP, Position};
 use crate::report::{Report, Table};
 use crate::session::{BrokerFlags, Session};
 use clap::Args;
-use ringlog_base::ErrorCode;
 use ringlog_client::{ClientError, CoordinatorType, api};
 use ringlog_wire::Str;
 use ringlog_wire::generated::offset_commit_request::{
@@ -41,8 +41,12 @@ fn position_help() -> String {
 }
 
 pub(super) async fn run(session: &mut Session, flags: &ResetGroup) -> Result<Report, ClientError> {
-    refuse_active_group(session, &flags.group).await?;
-    let (mut committed, is_share) = stored_offsets(session, &flags.group).await?;
+    // Offsets may be set for a new group before its first member joins.
+    let info = find(session, &flags.group).await?;
+    info.iter().try_for_each(|info| refuse_active_group(&flags.group, info))?;
+    let kind =
+        if flags.share { GroupKind::Share } else { info.map_or(GroupKind::Consumer, |info| info.kind()) };
+    let mut committed = kind.offsets(session, &flags.group).await?;
     let places: Vec<Place> = match &flags.topic[..] {
         [] => committed.keys().cloned().collect(),
         topics => partitions_of(&session.select(topics).await?).into_keys().collect(),
@@ -55,16 +59,14 @@ pub(super) async fn run(session: &mut Session, flags: &ResetGroup) -> Result<Rep
     let wanted = session.resolve(&places, flags.to, Isolation::ReadUncommitted).await?;
     let subject = format!("group {}", flags.group);
     let mut losses = Vec::from_iter(loss(&subject, &committed, &wanted));
-    if is_share && wanted.keys().any(|place| committed.contains_key(place)) {
+    if kind == GroupKind::Share && wanted.keys().any(|place| committed.contains_key(place)) {
         losses.push(format!(
             "{subject}: its delivery counts, and which records after the new offsets it has finished"
         ));
     }
     let preview = flags.confirm.review(session, &subject, &losses).await?;
-    match preview {
-        None if is_share || flags.share => share::alter(session, &flags.group, &wanted).await?,
-        None => commit(session, &flags.group, &wanted).await?,
-        Some(_) => {}
+    if preview.is_none() {
+        kind.set_offsets(session, &flags.group, &wanted).await?;
     }
     let mut table = Table::new("offsets", &["topic", "partition", "before", "after"]);
     for (place, offset) in &wanted {
@@ -86,22 +88,15 @@ fn loss(group: &str, before: &BTreeMap<Place, i64>, after: &BTreeMap<Place, i64>
 }
 
 /// Fails if the group has members. They would continue from their own positions, and overwrite the new offsets.
-async fn refuse_active_group(session: &mut Session, group: &str) -> Result<(), ClientError> {
-    match members::describe(session, group).await {
-        Ok(info) if !info.members.is_empty() => Err(ClientError::Missing {
-            what: "reset",
-            why: format!(
-                "group {group} has {} members, which would overwrite the offsets; stop them first",
-                info.members.len()
-            ),
-        }),
-        // Offsets may be set for a new group before its first member joins.
-        Err(ClientError::Refused { code, .. }) if code == ErrorCode::GroupIdNotFound.code() => Ok(()),
-        other => other.map(drop),
-    }
+fn refuse_active_group(group: &str, info: &GroupInfo) -> Result<(), ClientError> {
+    let why = format!(
+        "group {group} has {} members, which would overwrite the offsets; stop them first",
+        info.members.len()
+    );
+    if info.members.is_empty() { Ok(()) } else { Err(ClientError::Missing { what: "reset", why }) }
 }
 
-async fn commit(
+pub(super) async fn commit(
     session: &mut Session,
     group: &str,
     offsets: &BTreeMap<Place, i64>,

@@ -13,7 +13,7 @@ use ringlog_wire::generated::alter_share_group_offsets_request::{
 };
 use ringlog_wire::generated::delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic as DeletedTopic;
 use ringlog_wire::generated::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup as AskedGroup;
-use ringlog_wire::generated::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponsePartition as Position;
+pub(super) use ringlog_wire::generated::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponsePartition as Position;
 use ringlog_wire::generated::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, DeleteShareGroupOffsetsRequest,
     DeleteShareGroupOffsetsResponse, DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse,
@@ -23,14 +23,16 @@ use std::collections::BTreeMap;
 /// The type of share groups in ListGroups.
 pub(super) const SHARE: &str = "share";
 
-/// The partitions for which a group has a state. With the node ID of its `coordinator`, the connection is reused.
+/// The partitions for which a group has a state. With the node ID of its `coordinator`, the connection is reused. Each
+/// position lists `listed_records` of each state.
 pub(super) async fn positions(
     session: &mut Session,
     group: &str,
     coordinator: Option<i32>,
+    listed_records: i32,
 ) -> Result<Vec<(Place, Position)>, ClientError> {
     let groups = vec![AskedGroup { group_id: group.into(), topics: None }];
-    let request = DescribeShareGroupOffsetsRequest { groups, include_details: true };
+    let request = DescribeShareGroupOffsetsRequest { groups, include_details: true, listed_records };
     let what = api::DESCRIBE_SHARE_GROUP_OFFSETS;
     let code =
         |answer: &DescribeShareGroupOffsetsResponse| answer.groups.first().map_or(0, |it| it.error_code);
@@ -56,8 +58,8 @@ pub(super) fn known(number: i64) -> Option<i64> {
     (number >= 0).then_some(number)
 }
 
-/// The lag of each partition, and the problems if there are any. Only Ringlog has the columns after the lag.
-pub(super) async fn tables(session: &mut Session, group: &str) -> Result<Vec<Table>, ClientError> {
+/// The sum of the lag, the lag of each partition, and the problems if there are any. Only Ringlog has the columns after the lag.
+pub(super) async fn tables(session: &mut Session, group: &str) -> Result<(i64, Vec<Table>), ClientError> {
     const COLUMNS: &[&str] = &[
         "topic",
         "partition",
@@ -71,7 +73,7 @@ pub(super) async fn tables(session: &mut Session, group: &str) -> Result<Vec<Tab
         "redeliveries",
         "dead letters",
     ];
-    let positions = positions(session, group, None).await?;
+    let positions = positions(session, group, None, 0).await?;
     let places: Vec<Place> = positions.iter().map(|(place, _)| place.clone()).collect();
     let ends = super::lag::ends(session, &places).await?;
     let (mut offsets, mut problems) =
@@ -94,7 +96,8 @@ pub(super) async fn tables(session: &mut Session, group: &str) -> Result<Vec<Tab
             problems.row([place_text(place).into(), details.problem.as_str().into()]);
         }
     }
-    Ok(if problems.rows.is_empty() { vec![offsets] } else { vec![offsets, problems] })
+    let sum = positions.iter().filter_map(|(_, it)| known(it.lag)).sum();
+    Ok((sum, if problems.rows.is_empty() { vec![offsets] } else { vec![offsets, problems] }))
 }
 
 pub(super) async fn alter(

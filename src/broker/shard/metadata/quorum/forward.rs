@@ -152,6 +152,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             | PeerRequest::Range(_)
             | PeerRequest::Txn(_)
             | PeerRequest::Share(_)
+            | PeerRequest::Recall(_)
             | PeerRequest::OperatorQuery(_)
             | PeerRequest::Relay(_) => PeerReply::Raft,
         }

@@ -7,6 +7,7 @@ use crate::metadata::random_id;
 use ringlog_base::{ErrorCode, NodeId};
 use ringlog_cluster::{Command, CommandError, HistoryId, MetadataVersion, VersionRange};
 use ringlog_peer::NodeProfile;
+use ringlog_share::STATE_TOPIC;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of nodes whose handshake profile is kept. This is far more than a cluster has.
@@ -28,6 +29,13 @@ impl NodeProfiles {
         self.0.get(&node).map(|profile| profile.versions)
     }
 
+    /// Refuses `__share_group_state` for a node that can't work with it, or hasn't said whether it can.
+    fn check_share_coordinator(&self, node: NodeId) -> Option<CommandError> {
+        let why = || format!("Node {node} isn't known to be newer than 0.2.0, which {STATE_TOPIC} needs.");
+        let has_it = self.0.get(&node).is_some_and(|profile| profile.has_share_coordinator);
+        (!has_it).then(|| CommandError::new(ErrorCode::UnsupportedVersion, why()))
+    }
+
     fn all_speak(&self, version: MetadataVersion) -> bool {
         self.0.values().all(|profile| profile.versions.contains(version))
     }
@@ -39,6 +47,10 @@ impl NodeProfiles {
 
     /// Checks that a node's version can decode the commands. A node closes the connection if it can't decode a command.
     pub(super) fn check_receiver(&self, to: NodeId, commands: &[Command]) -> Option<CommandError> {
+        // An older controller would create the topic without a check.
+        if commands.iter().any(creates_state_topic) {
+            return self.check_share_coordinator(to);
+        }
         let versions = self.versions(to)?;
         let raises = commands.iter().any(|command| matches!(command, Command::RaiseVersion { .. }));
         let is_too_old = raises && versions.agreed() < Some(MetadataVersion::V2);
@@ -88,8 +100,24 @@ impl<B: BrokerRuntime> State<B> {
                 format!("{why} The cluster has that version."),
             ))
         };
+        let serves = |id: NodeId| {
+            self.cluster.topic(STATE_TOPIC).and(self.profiles.versions(id))?;
+            self.profiles.check_share_coordinator(id)
+        };
         match command {
-            Command::RegisterBroker(registration) => joins(registration.id),
+            Command::RegisterBroker(registration) => {
+                joins(registration.id).or_else(|| serves(registration.id))
+            }
+            // A broker that was only cut off returns without a new registration.
+            Command::SetBrokerState { broker, fenced: false, .. } => serves(*broker),
+            _ if creates_state_topic(command) => {
+                // A broker that has long been down must not keep the topic away. It is checked when it returns.
+                let mut known = self
+                    .cluster
+                    .brokers()
+                    .filter(|(id, it)| !it.fenced || self.profiles.versions(*id).is_some());
+                known.find_map(|(id, _)| self.profiles.check_share_coordinator(id))
+            }
             Command::AddVoter { id, .. } => joins(*id),
             Command::RaiseVersion { version, .. } if *version > current => {
                 let obstacle = |id: NodeId| match self.profiles.versions(id) {
@@ -112,6 +140,10 @@ impl<B: BrokerRuntime> State<B> {
         let members = self.voter.iter().flat_map(|voter| &voter.machine.members().all);
         self.cluster.brokers().map(|(id, _)| id).chain(members.map(|member| member.id)).collect()
     }
+}
+
+fn creates_state_topic(command: &Command) -> bool {
+    matches!(command, Command::CreateTopic { topic, .. } if topic.name.as_str() == STATE_TOPIC)
 }
 
 /// Builds the error message for a node that doesn't support a metadata version.

@@ -178,7 +178,8 @@ impl<B: BrokerRuntime, R: FrameReader> Receiver<'_, B, R> {
     async fn read(&mut self) -> Result<Option<Received>, NetError> {
         let (requests, connection, reader) = (self.requests, self.connection, &mut self.reader);
         let (net, world, identity) = (&requests.node.conf().net, requests.node.world(), &connection.identity);
-        let limits = (net.request_bytes_max.min(FRAME_BYTES_MAX), net.idle_max);
+        let limits =
+            (net.request_bytes_max.min(FRAME_BYTES_MAX), net.idle_max.max(connection.share.idle_min()));
         let (bytes_max, idle) = identity.frame_limits(limits, world.turn_start());
         let bytes = match identity.is_known() {
             true => reader.next(bytes_max, idle).await?,
@@ -274,7 +275,9 @@ impl<B: BrokerRuntime> Requests<B> {
             cause.into_iter().for_each(|cause| self.report_end(&connection, cause, &error.to_string()));
         }
         connection.close();
-        connection.share.end_sessions(&self.node);
+        let mut out = self.node.outbox();
+        self.share_connections.end(&connection, &self.node, &mut out);
+        self.node.route(out);
         if connection.has_orphans.get() {
             self.stop_waiting(&connection);
             self.forget_calls_of(&connection);

@@ -175,7 +175,7 @@ const SHARE_GROUPS: &[Row] = &[
         client
             .ask::<DescribeShareGroupOffsetsResponse>(&DescribeShareGroupOffsetsRequest {
                 groups,
-                include_details: false,
+                ..Default::default()
             })
             .groups[0]
             .error_code

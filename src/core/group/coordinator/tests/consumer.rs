@@ -1,7 +1,7 @@
 //! Tests of the consumer protocol (KIP-848); see `docs/kafka-behaviour.md`, row 115.
 
 use super::*;
-use crate::{GroupTimings, TopicAccess};
+use crate::{OwnSettings, TopicAccess};
 use ringlog_base::TopicId;
 use ringlog_base::random::Random;
 use ringlog_seeds::Seeds;
@@ -462,7 +462,7 @@ fn a_group_in_use_never_loses_its_place() {
 
 #[test]
 fn a_group_may_have_times_of_its_own() {
-    let own = GroupTimings { session_ms: Some(60_000), heartbeat_ms: Some(9000) };
+    let own = OwnSettings { session_ms: Some(60_000), heartbeat_ms: Some(9000), is_paused: false };
     let group_overrides = Arc::new(BTreeMap::from([(GROUP.into(), own)]));
     let mut bench = Bench::with_topics(&["t"]);
     bench.coordinator.set_settings(GroupSettings { group_overrides, ..GroupSettings::default() });

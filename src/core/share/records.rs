@@ -1,16 +1,19 @@
-//! The records of share groups in `__consumer_offsets`. Their types are far above Apache Kafka's, whose tools skip them.
+//! The records of share groups. Their types are far above Apache Kafka's, whose tools skip them.
 //!
 //! | type | key, after the type and the group | value, after its version (0) |
 //! |---|---|---|
-//! | 1000 | | the group's epoch |
+//! | 1000 | | the group's epoch; since when it has had no members, if that was noticed |
 //! | 1001 | member ID | client ID, host, rack, session timeout, subscribed topics |
-//! | 1002 | topic ID, partition | state epoch, leader epoch, version, start, end |
+//! | 1002 | topic ID, partition | state epoch, leader epoch, version, start, end; in `__share_group_state` also the generation |
 //! | 1003 | topic ID, partition, slot | the chunk's number, and its bytes |
+//!
+//! `__consumer_offsets` has groups, members, and the state with which each partition begins. `__share_group_state` has the
+//! states from then on.
 //!
 //! Strings and arrays have the lengths of flexible versions. Assignments aren't stored, because they grant nothing.
 
-use super::Profile;
 use crate::call::StateEpoch;
+use crate::group::Profile;
 use bytes::Bytes;
 use ringlog_base::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 use ringlog_wire::collections::array;
@@ -24,20 +27,29 @@ const STATE_SLOT: i16 = 1003;
 /// A record to append: its key, and its value or `None` for a tombstone.
 pub type StateRecord = (Bytes, Option<Bytes>);
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct GroupHeader {
+    pub(crate) epoch: i32,
+    /// When the coordinator first found the group without members, by the wall clock.
+    pub(crate) empty_since_ms: Option<i64>,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct StateHeader {
-    pub(super) epoch: StateEpoch,
+pub(crate) struct StateHeader {
+    pub(crate) epoch: StateEpoch,
     /// The highest leader epoch that has loaded the state.
-    pub(super) leader_epoch: LeaderEpoch,
-    pub(super) version: i64,
-    pub(super) start: Offset,
-    pub(super) end: Offset,
+    pub(crate) leader_epoch: LeaderEpoch,
+    pub(crate) version: i64,
+    pub(crate) start: Offset,
+    pub(crate) end: Offset,
+    /// `None` on a group's coordinator, and while the state is replaced.
+    pub(crate) generation: Option<StateEpoch>,
 }
 
 /// Encodes the records of one group.
-pub(super) struct Records<'a> {
-    pub(super) group: &'a str,
-    pub(super) out: &'a mut Vec<StateRecord>,
+pub(crate) struct Records<'a> {
+    pub(crate) group: &'a str,
+    pub(crate) out: &'a mut Vec<StateRecord>,
 }
 
 type Encoder<'a> = &'a dyn Fn(&mut Writer);
@@ -57,12 +69,17 @@ impl Records<'_> {
         self.out.push((key, value.map(|value| encode(0, value))));
     }
 
-    pub(super) fn group(&mut self, epoch: Option<i32>) {
-        let value = epoch.map(|epoch| move |w: &mut Writer| w.i32(epoch));
+    pub(crate) fn group(&mut self, header: Option<GroupHeader>) {
+        let value = header.map(|it| {
+            move |w: &mut Writer| {
+                w.i32(it.epoch);
+                it.empty_since_ms.into_iter().for_each(|since_ms| w.i64(since_ms));
+            }
+        });
         self.add(GROUP, &|_| {}, value.as_ref().map(|it| it as _));
     }
 
-    pub(super) fn member(&mut self, id: &str, profile: Option<&Profile>) {
+    pub(crate) fn member(&mut self, id: &str, profile: Option<&Profile>) {
         let value = profile.map(|it| {
             move |w: &mut Writer| {
                 w.string(&it.client_id, true);
@@ -76,18 +93,19 @@ impl Records<'_> {
         self.add(MEMBER, &|w| w.string(id, true), value.as_ref().map(|it| it as _));
     }
 
-    pub(super) fn state_header(&mut self, partition: TopicPartition, header: Option<&StateHeader>) {
+    pub(crate) fn state_header(&mut self, partition: TopicPartition, header: Option<&StateHeader>) {
         let value = header.map(|it| {
             move |w: &mut Writer| {
                 w.i64(it.epoch.0);
                 w.i32(it.leader_epoch.0);
                 [it.version, it.start, it.end].into_iter().for_each(|number| w.i64(number));
+                it.generation.into_iter().for_each(|generation| w.i64(generation.0));
             }
         });
         self.add(STATE_HEADER, &|w| put_partition(w, partition), value.as_ref().map(|it| it as _));
     }
 
-    pub(super) fn state_slot(&mut self, partition: TopicPartition, slot: i32, chunk: Option<(i64, &Bytes)>) {
+    pub(crate) fn state_slot(&mut self, partition: TopicPartition, slot: i32, chunk: Option<(i64, &Bytes)>) {
         let key = |w: &mut Writer| {
             put_partition(w, partition);
             w.i32(slot);
@@ -116,13 +134,13 @@ fn read_partition(r: &mut Reader) -> Result<TopicPartition, DecodeError> {
 pub struct ShareRecord {
     pub group: Str,
     pub is_tombstone: bool,
-    pub(super) content: Content,
+    pub(crate) content: Content,
 }
 
 /// `None` stands for a tombstone.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Content {
-    Group(Option<i32>),
+pub(crate) enum Content {
+    Group(Option<GroupHeader>),
     Member(Str, Option<Profile>),
     StateHeader(TopicPartition, Option<StateHeader>),
     StateSlot(TopicPartition, i32, Option<(i64, Bytes)>),
@@ -143,7 +161,7 @@ impl ShareRecord {
         }
         let value = value.as_mut();
         let content = match kind {
-            GROUP => Content::Group(value.map(Reader::i32).transpose()?),
+            GROUP => Content::Group(value.map(read_group).transpose()?),
             MEMBER => Content::Member(key.string(true)?.detached(), value.map(read_profile).transpose()?),
             STATE_HEADER => Content::StateHeader(read_partition(key)?, value.map(read_header).transpose()?),
             _ => {
@@ -153,6 +171,15 @@ impl ShareRecord {
         };
         Ok(Some(ShareRecord { group, is_tombstone, content }))
     }
+}
+
+/// Reads a last field that a value may lack.
+fn optional(r: &mut Reader) -> Result<Option<i64>, DecodeError> {
+    (r.remaining() > 0).then(|| r.i64()).transpose()
+}
+
+fn read_group(r: &mut Reader) -> Result<GroupHeader, DecodeError> {
+    Ok(GroupHeader { epoch: r.i32()?, empty_since_ms: optional(r)? })
 }
 
 fn read_profile(r: &mut Reader) -> Result<Profile, DecodeError> {
@@ -167,5 +194,6 @@ fn read_profile(r: &mut Reader) -> Result<Profile, DecodeError> {
 
 fn read_header(r: &mut Reader) -> Result<StateHeader, DecodeError> {
     let (epoch, leader_epoch) = (StateEpoch(r.i64()?), LeaderEpoch(r.i32()?));
-    Ok(StateHeader { epoch, leader_epoch, version: r.i64()?, start: r.i64()?, end: r.i64()? })
+    let (version, start, end) = (r.i64()?, r.i64()?, r.i64()?);
+    Ok(StateHeader { epoch, leader_epoch, version, start, end, generation: optional(r)?.map(StateEpoch) })
 }

@@ -1,23 +1,23 @@
-//! The stored state of one share partition, on the group's coordinator: a header, and chunks that only the partition's
-//! leader decodes.
+//! The stored state of one share partition, on a coordinator: a header, and chunks that only the partition's leader
+//! decodes.
 //!
 //! Each chunk has a slot, which is part of its record's key. Slots are used again, so the compacted log has only as many
 //! keys as there were chunks at one time. A crash may keep any beginning of a change's records, and each beginning is safe.
 
-use super::records::{Records, StateHeader};
 use crate::call::{LoadedState, NOT_STARTED, StateEpoch, StateWrite};
+use crate::records::{Records, StateHeader};
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Approximate memory of a state without chunks, and of a chunk without its bytes.
-pub(super) const STATE_BYTES: usize = 320;
+pub(crate) const STATE_BYTES: usize = 320;
 const CHUNK_BYTES: usize = 192;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct StoredState {
+pub(crate) struct StoredState {
     /// `None` only while the log is replayed.
-    pub(super) header: Option<StateHeader>,
+    pub(crate) header: Option<StateHeader>,
     /// The slot and the bytes of each chunk.
     chunks: BTreeMap<i64, (i32, Bytes)>,
     /// The chunk in each slot.
@@ -28,12 +28,12 @@ pub(super) struct StoredState {
 }
 
 impl StoredState {
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         STATE_BYTES + self.chunk_bytes
     }
 
     /// Replaces the content of a slot.
-    pub(super) fn set_slot(&mut self, slot: i32, chunk: Option<(i64, Bytes)>) {
+    pub(crate) fn set_slot(&mut self, slot: i32, chunk: Option<(i64, Bytes)>) {
         let before = self.slots.remove(&slot);
         before
             .into_iter()
@@ -57,13 +57,18 @@ impl StoredState {
         Some(slot)
     }
 
-    fn set_header(&mut self, partition: TopicPartition, header: StateHeader, records: &mut Records<'_>) {
+    pub(crate) fn set_header(
+        &mut self,
+        partition: TopicPartition,
+        header: StateHeader,
+        records: &mut Records<'_>,
+    ) {
         records.state_header(partition, Some(&header));
         self.header = Some(header);
     }
 
     /// Begins anew at an offset, or at `NOT_STARTED`. The header goes first: leftover chunks cause only duplicates.
-    pub(super) fn reset(
+    pub(crate) fn reset(
         &mut self,
         partition: TopicPartition,
         start: Offset,
@@ -74,21 +79,43 @@ impl StoredState {
         let slots = std::mem::take(self).slots;
         self.set_header(
             partition,
-            StateHeader { epoch, leader_epoch, version: 0, start, end: start },
+            StateHeader { epoch, leader_epoch, version: 0, start, end: start, generation: None },
             records,
         );
         slots.into_keys().for_each(|slot| records.state_slot(partition, slot, None));
     }
 
-    pub(super) fn delete(mut self, partition: TopicPartition, epoch: StateEpoch, records: &mut Records<'_>) {
+    pub(crate) fn delete(mut self, partition: TopicPartition, epoch: StateEpoch, records: &mut Records<'_>) {
         if !self.slots.is_empty() {
             self.reset(partition, NOT_STARTED, epoch, records);
         }
         records.state_header(partition, None);
     }
 
+    /// Replaces the state by the first of a generation. `load` must follow: it writes the header, which names the generation.
+    pub(crate) fn replace(
+        &mut self,
+        partition: TopicPartition,
+        origin: &LoadedState,
+        records: &mut Records<'_>,
+    ) {
+        self.reset(partition, NOT_STARTED, StateEpoch::default(), records);
+        for (slot, (number, bytes)) in (0..).zip(&origin.chunks) {
+            self.set_slot(slot, Some((*number, bytes.clone())));
+            records.state_slot(partition, slot, Some((*number, bytes)));
+        }
+        let (end, generation) = (origin.end, Some(origin.epoch));
+        self.header = self.header.map(|header| StateHeader { start: end, end, generation, ..header });
+    }
+
+    pub(crate) fn read(&self) -> Result<LoadedState, ErrorCode> {
+        let StateHeader { epoch, end, .. } = self.header.ok_or(ErrorCode::GroupIdNotFound)?;
+        let chunks = self.chunks.iter().map(|(number, (_, bytes))| (*number, bytes.clone())).collect();
+        Ok(LoadedState { epoch, end, chunks })
+    }
+
     /// Hands the state to a leader, under a new epoch.
-    pub(super) fn load(
+    pub(crate) fn load(
         &mut self,
         partition: TopicPartition,
         leader_epoch: LeaderEpoch,
@@ -100,12 +127,11 @@ impl StoredState {
             return Err(ErrorCode::FencedLeaderEpoch);
         }
         self.set_header(partition, StateHeader { epoch, leader_epoch, version: 0, ..header }, records);
-        let chunks = self.chunks.iter().map(|(number, (_, bytes))| (*number, bytes.clone())).collect();
-        Ok(LoadedState { epoch, end: header.end, chunks })
+        self.read()
     }
 
     /// Applies a write. The header goes last: its new end would declare the records of missing chunks finished.
-    pub(super) fn write(
+    pub(crate) fn write(
         &mut self,
         partition: TopicPartition,
         write: &StateWrite,

@@ -1,0 +1,110 @@
+//! Runs share coordinators, and deletes the states that their groups no longer have.
+
+use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event, replay_records};
+use crate::BrokerRuntime;
+use crate::log_access::LogRecord;
+use crate::message::ShardMessage;
+use crate::node::NodeContext;
+use crate::operation::{CallingPart, answers};
+use crate::outbox::Outbox;
+use ringlog_base::memory::PoolKind;
+use ringlog_base::{Call, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, TopicPartition};
+use ringlog_group::{OFFSETS_TOPIC, partition_of};
+use ringlog_io::World;
+use ringlog_share::call::{ShareReply, ShareRequest, StateOp, StoreCall, StoreOp};
+use ringlog_share::{STATE_TOPIC, ShareCoordinator, StateRecord};
+use ringlog_wire::batch::BatchMeta;
+use std::convert::Infallible;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Time between two searches for the states of deleted groups, offsets and topics.
+const CLEANUP_PAUSE: Duration = Duration::from_secs(30);
+
+impl CoordinatorMachine for ShareCoordinator {
+    type Op = StoreCall;
+    type Reply = ShareReply;
+    type Specific = Infallible;
+    type Order = Infallible;
+    type Record = StateRecord;
+
+    const TOPIC: &'static str = STATE_TOPIC;
+    const KEEPS: &'static str = "share partitions";
+
+    fn key_and_value(record: StateRecord) -> LogRecord {
+        record
+    }
+
+    fn begin<B: BrokerRuntime>(node: &NodeContext<B>, _: LeaderEpoch, _: usize) -> Self {
+        ShareCoordinator::new(node.pool(PoolKind::Queues).clone())
+    }
+
+    fn replay(&mut self, key: TopicPartition, _: &BatchMeta, batch: &[u8]) {
+        replay_records(key, batch, |key, value| self.replay(key, value));
+    }
+
+    fn loaded(&mut self, end: Offset, _: Now, _: &mut Effects<Self>) {
+        self.loaded(end);
+    }
+
+    fn step(&mut self, _: Now, event: Event<Self>, effects: &mut Effects<Self>) {
+        self.step(event, effects);
+    }
+
+    fn placed(&mut self, end: Offset, effects: &mut Effects<Self>) {
+        self.placed(end, effects);
+    }
+
+    fn only_reads(call: &StoreCall) -> bool {
+        matches!(call.op, StoreOp::Describe(_))
+    }
+
+    fn replies(_: CallingPart, replies: Vec<(ReplyTo, ShareReply)>) -> ShardMessage {
+        answers(replies.into_iter())
+    }
+
+    fn failed(error: ErrorCode) -> ShareReply {
+        ShareReply::Failed(error)
+    }
+
+    fn carry_out<B: BrokerRuntime>(_: &NodeContext<B>, _: TopicPartition, order: Infallible, _: &mut Outbox) {
+        match order {}
+    }
+}
+
+impl<B: BrokerRuntime> CoordinatorHost<B, ShareCoordinator> {
+    /// Asks the coordinators of groups whether the states that nobody uses still count, until the broker stops.
+    pub(super) async fn cleanup_task(self: Rc<Self>) {
+        while !self.node.is_draining() {
+            self.node.world().sleep(CLEANUP_PAUSE).await;
+            for key in self.keys() {
+                self.clean_up(key).await;
+            }
+        }
+    }
+
+    async fn clean_up(&self, key: TopicPartition) -> Option<()> {
+        let mut idle = Vec::new();
+        self.with_ready(key, |coordinator| idle = coordinator.idle_states());
+        let count = i32::try_from(self.node.view().read().topic(OFFSETS_TOPIC)?.partitions.len()).ok()?;
+        let mut questions = Vec::new();
+        for (group, partition, generation) in idle.iter().cloned() {
+            let coordinator = self.node.view().find(OFFSETS_TOPIC, partition_of(&group, count))?;
+            questions.push(Call {
+                partition: coordinator,
+                op: ShareRequest::State { group, partition, op: StateOp::Verify(generation) },
+            });
+        }
+        let replies = self.node.call_leaders(questions).await;
+        let gone = idle
+            .into_iter()
+            .zip(replies)
+            .filter(|(_, reply)| *reply == ShareReply::Failed(ErrorCode::FencedStateEpoch));
+        let delete = |((group, partition, generation), _)| Call {
+            partition: key,
+            op: ShareRequest::Store(StoreCall { group, partition, op: StoreOp::Delete(generation) }),
+        };
+        self.node.call_leaders(gone.map(delete).collect()).await;
+        Some(())
+    }
+}

@@ -1,0 +1,115 @@
+//! The waiting rooms of this shard, one for each group, and the recalls that they send to other brokers.
+
+use crate::BrokerRuntime;
+use crate::message::PeerLane;
+use crate::node::NodeContext;
+use crate::outbox::Outbox;
+use ringlog_base::NodeId;
+use ringlog_io::World;
+use ringlog_peer::PeerRequest;
+use ringlog_share::{Calls, MemberKey, STATE_TOPIC, WaitingRoom};
+use ringlog_wire::Str;
+use std::cell::{Ref, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+/// The pause before each recall to a broker. Meanwhile further members join it, and a member that was just served gets its
+/// response. Java's client would otherwise answer the end of its other fetches with new ones.
+const RECALL_PAUSE: Duration = Duration::from_millis(2);
+
+/// The most members in one recall. Others wait until their fetches time out.
+const RECALLED_MAX: usize = 4096;
+
+pub(super) struct Rooms<B: BrokerRuntime> {
+    node: Rc<NodeContext<B>>,
+    by_group: RefCell<BTreeMap<Str, Weak<Room<B>>>>,
+    /// The members for the next recall to each broker. A broker is listed while its `recall_task` runs.
+    recalled: RefCell<BTreeMap<NodeId, BTreeSet<(Str, MemberKey)>>>,
+}
+
+impl<B: BrokerRuntime> Rooms<B> {
+    pub(super) fn new(node: Rc<NodeContext<B>>) -> Rc<Self> {
+        Rc::new(Rooms { node, by_group: RefCell::default(), recalled: RefCell::default() })
+    }
+
+    pub(super) fn find(&self, group: &Str) -> Option<Rc<Room<B>>> {
+        self.by_group.borrow().get(group)?.upgrade()
+    }
+
+    pub(super) fn open(self: &Rc<Self>, group: &Str) -> Rc<Room<B>> {
+        self.find(group).unwrap_or_else(|| {
+            let room =
+                Rc::new(Room { group: group.detached(), state: RefCell::default(), rooms: self.clone() });
+            self.by_group.borrow_mut().insert(room.group.clone(), Rc::downgrade(&room));
+            room
+        })
+    }
+
+    /// A member's other topics may be led by any broker, so all are told.
+    fn recall(self: &Rc<Self>, group: &Str, members: &[MemberKey]) {
+        let (view, mut recalled) = (self.node.view().read(), self.recalled.borrow_mut());
+        let others = view.brokers().filter(|(id, broker)| *id != self.node.id() && broker.is_active());
+        for (id, _) in others.take_while(|_| view.topic(STATE_TOPIC).is_some()) {
+            let next = recalled.entry(id).or_insert_with(|| {
+                self.node.world().spawn(self.clone().recall_task(id));
+                BTreeSet::new()
+            });
+            next.extend(
+                members.iter().take(RECALLED_MAX - next.len()).map(|member| (group.clone(), *member)),
+            );
+        }
+    }
+
+    async fn recall_task(self: Rc<Self>, broker: NodeId) {
+        loop {
+            self.node.world().sleep(RECALL_PAUSE).await;
+            let members = self.recalled.borrow_mut().insert(broker, BTreeSet::new()).unwrap_or_default();
+            if members.is_empty() {
+                self.recalled.borrow_mut().remove(&broker);
+                return;
+            }
+            // A recall that is lost costs only time.
+            _ = self
+                .node
+                .call(broker, PeerLane::Shares, PeerRequest::Recall(members.into_iter().collect()))
+                .await;
+        }
+    }
+}
+
+/// The waiting room of a group. It lasts as long as the group's share partitions on this shard.
+pub(super) struct Room<B: BrokerRuntime> {
+    pub(super) group: Str,
+    state: RefCell<WaitingRoom>,
+    rooms: Rc<Rooms<B>>,
+}
+
+impl<B: BrokerRuntime> Room<B> {
+    pub(super) fn look(&self) -> Ref<'_, WaitingRoom> {
+        self.state.borrow()
+    }
+
+    /// Changes the room, and calls the members that it names.
+    pub(super) fn change(&self, out: &mut Outbox, change: impl FnOnce(&mut WaitingRoom)) {
+        change(&mut self.state.borrow_mut());
+        let Calls { woken, recalled } = self.state.borrow_mut().take_calls();
+        woken.into_iter().for_each(|fetch| out.answer(fetch, ()));
+        if !recalled.is_empty() {
+            self.rooms.recall(&self.group, &recalled);
+        }
+    }
+
+    /// Like `change`, from a task.
+    pub(super) fn step(&self, change: impl FnOnce(&mut WaitingRoom)) {
+        let mut out = self.rooms.node.outbox();
+        self.change(&mut out, change);
+        self.rooms.node.route(out);
+    }
+}
+
+impl<B: BrokerRuntime> Drop for Room<B> {
+    fn drop(&mut self) {
+        self.rooms.by_group.borrow_mut().remove(&self.group);
+    }
+}

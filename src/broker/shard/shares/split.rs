@@ -1,0 +1,104 @@
+//! Puts a member's records into its response: whole batches where it has most of their records, and otherwise only its own.
+
+use super::hosted::Hosted;
+use crate::BrokerRuntime;
+use crate::log_access::ShareRead;
+use bytes::Bytes;
+use ringlog_base::Offset;
+use ringlog_base::job::RunningJob;
+use ringlog_io::resize_work_memory;
+use ringlog_share::{Acquired, BatchSpan, SplitEntry, SplitJob};
+use ringlog_wire::batch::window_bytes;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+
+/// A smaller batch is always sent whole.
+const SPLIT_BYTES_MIN: usize = 1 << 10;
+
+/// An uncompressed batch up to this size is split on the shard whenever that is needed, which is cheaper than a job.
+const SPLIT_HERE_BYTES_MAX: usize = 64 << 10;
+
+/// The acquired offsets within a batch.
+pub(super) fn own_offsets(acquired: &[Acquired], batch: &BatchSpan) -> Vec<Range<Offset>> {
+    let Range { start, end } = batch.offsets;
+    let own = acquired[acquired.partition_point(|it| it.offsets.end <= start)..].iter();
+    own.take_while(|it| it.offsets.start < end)
+        .map(|it| it.offsets.start.max(start)..it.offsets.end.min(end))
+        .collect()
+}
+
+fn is_worth_splitting(own: &[Range<Offset>], batch: &BatchSpan) -> bool {
+    let count: Offset = own.iter().map(|offsets| offsets.end - offsets.start).sum();
+    batch.bytes >= SPLIT_BYTES_MIN && count > 0 && 4 * count < 3 * (batch.offsets.end - batch.offsets.start)
+}
+
+impl<B: BrokerRuntime> Hosted<B> {
+    /// The split batch that has an offset.
+    pub(super) fn find_split(&self, offset: Offset) -> Option<Rc<SplitEntry>> {
+        self.splits.borrow_mut().find(self.node.now().mono_ms, self.number, offset)
+    }
+
+    /// Adds the batches of a read that have acquired records.
+    pub(super) async fn add_batches(
+        &self,
+        read: &ShareRead,
+        acquired: &[Acquired],
+        records: &mut Vec<Bytes>,
+    ) {
+        let own: Vec<_> = read.spans.iter().map(|span| own_offsets(acquired, span)).collect();
+        let batches =
+            || read.batches.headers.iter().zip(&read.spans).zip(&own).filter(|(_, own)| !own.is_empty());
+        let (mut entries, mut here, mut large) = (BTreeMap::new(), Vec::new(), Vec::new());
+        for ((header, span), _) in batches().filter(|((_, span), own)| is_worth_splitting(own, span)) {
+            match self.find_split(span.offsets.start) {
+                Some(entry) => drop(entries.insert(span.offsets.start, entry)),
+                None if span.is_compressed || span.bytes > SPLIT_HERE_BYTES_MAX => {
+                    large.push((span.clone(), read.batches.whole(header)))
+                }
+                None => here.push((span.clone(), read.batches.whole(header))),
+            }
+        }
+        if !here.is_empty() {
+            let job: SplitJob = RunningJob::new(Box::new(SplitJob::new(here))).run_here().into_job();
+            entries.extend(job.finish().into_iter().map(|entry| (entry.span.offsets.start, Rc::new(entry))));
+        }
+        if !large.is_empty() {
+            entries
+                .extend(self.split(large).await.into_iter().map(|entry| (entry.span.offsets.start, entry)));
+        }
+        let mut whole: Range<u64> = 0..0;
+        for (((meta, position), span), own) in batches() {
+            let selected = entries.get(&span.offsets.start).and_then(|entry| entry.select(own));
+            let end = position + meta.bytes as u64;
+            if selected.is_some() || whole.end != *position {
+                records.extend(read.batches.slices(whole));
+                whole = if selected.is_some() { end..end } else { *position..end };
+                records.extend(selected);
+            }
+            whole.end = end;
+        }
+        records.extend(read.batches.slices(whole));
+    }
+
+    /// Splits batches on a helper thread, as far as there is memory, and keeps them for the next members.
+    async fn split(&self, batches: Vec<(BatchSpan, Bytes)>) -> Vec<Rc<SplitEntry>> {
+        let (mut window, mut memory) = (self.node.work_memory(), None);
+        let window_bytes = batches.iter().map(|(_, batch)| window_bytes(batch)).max().unwrap_or(0);
+        resize_work_memory(self.node.world(), &mut window, window_bytes).await;
+        let has_memory = |job: &RunningJob| {
+            drop(memory.take());
+            memory = self.splits.borrow_mut().reserve(job.grown_bytes());
+            memory.is_some()
+        };
+        let job: SplitJob = self.node.run_job(Box::new(SplitJob::new(batches)), has_memory).await.into_job();
+        drop((window, memory));
+        let entries: Vec<_> = job.finish().into_iter().map(Rc::new).collect();
+        if self.error().is_none() {
+            entries.iter().for_each(|entry| {
+                self.splits.borrow_mut().insert(self.node.now().mono_ms, self.number, entry)
+            });
+        }
+        entries
+    }
+}

@@ -1,0 +1,292 @@
+//! `ringlog group records`, `pause`, `resume` and `replay`: the daily work with a share group.
+
+use super::members::{self, GroupInfo};
+use super::{GroupKind, committed_offsets, reset, share};
+use crate::advice::check;
+use crate::confirm::{ConfirmFlags, counted, named};
+use crate::contents::{Selector, partitions_of, place_text};
+use crate::offsets::{EARLIEST, Isolation, LATEST, Place, is_leader_moving};
+use crate::report::{Cell, Report, Table};
+use crate::session::{BrokerFlags, Session};
+use crate::settings::{Assignment, Changes, Resource};
+use crate::units::millis_text;
+use bytes::Bytes;
+use clap::{Args, ValueEnum};
+use ringlog_base::ErrorCode;
+use ringlog_base::limits::FRAME_BYTES_MAX;
+use ringlog_client::{ClientError, FetchLimits, PartitionToFetch, SupportedApi, api, fetch_request};
+use ringlog_io::World;
+use ringlog_share::replay::{Replay, ReplayClient, position_group};
+use ringlog_share::{MemberKey, RecordState};
+use ringlog_wire::generated::produce_request::{PartitionProduceData, TopicProduceData};
+use ringlog_wire::generated::{FetchResponse, ProduceRequest, ProduceResponse};
+use ringlog_wire::{Decode, Encode, Records};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+
+const FETCH: FetchLimits =
+    FetchLimits { partition_bytes: 256 << 10, bytes_max: 256 << 10, bytes_min: 0, wait: Duration::ZERO };
+
+/// The most records that a replay names as gone.
+const GONE_NAMED_MAX: usize = 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum State {
+    /// A member has the record's lock.
+    Held = RecordState::Held as isize,
+    /// The record waits for the time in its header, or for the pause after its release.
+    Delayed = RecordState::Delayed as isize,
+    /// The record waits for an earlier record of its key.
+    Blocked = RecordState::Blocked as isize,
+    /// The record waits for its dead letter.
+    Dead = RecordState::Dead as isize,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct ListRecords {
+    /// Name of the share group.
+    group: String,
+    /// Only this topic, or one partition of it.
+    #[arg(long, value_name = "TOPIC[:PARTITION]")]
+    topic: Vec<Selector>,
+    /// Only the records in this state.
+    #[arg(long)]
+    state: Option<State>,
+    /// The most records of each state in each partition.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(i32).range(1..=10_000))]
+    limit: i32,
+    #[command(flatten)]
+    pub(crate) brokers: BrokerFlags,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct ReplayLetters {
+    /// Name of the share group.
+    group: String,
+    /// Write the records to this topic, instead of their own. Other groups of their own topics then don't get them again.
+    #[arg(long, value_name = "TOPIC")]
+    to: Option<String>,
+    /// Replay at most this many letters.
+    #[arg(long, value_name = "N")]
+    limit: Option<u64>,
+    #[command(flatten)]
+    confirm: ConfirmFlags,
+    #[command(flatten)]
+    pub(crate) brokers: BrokerFlags,
+}
+
+async fn share_group(session: &mut Session, name: &str) -> Result<GroupInfo, ClientError> {
+    let info = members::describe(session, name).await?;
+    let why = format!("{name} is a consumer group, and this command is for share groups");
+    if info.kind() == GroupKind::Share {
+        Ok(info)
+    } else {
+        Err(ClientError::Missing { what: "share group", why })
+    }
+}
+
+pub(super) async fn records(session: &mut Session, flags: &ListRecords) -> Result<Report, ClientError> {
+    const COLUMNS: &[&str] =
+        &["topic", "partition", "offset", "state", "deliveries", "for", "waits for offset", "member"];
+    let info = share_group(session, &flags.group).await?;
+    let members: BTreeMap<MemberKey, String> =
+        info.members.iter().map(|it| (MemberKey::of(&it.id), it.text())).collect();
+    let mut positions = share::positions(session, &flags.group, None, flags.limit).await?;
+    positions.retain(|(place, _)| flags.topic.is_empty() || flags.topic.iter().any(|it| it.matches(place)));
+    let (mut table, mut problems) = (Table::new("records", COLUMNS), Vec::new());
+    for (place, position) in &positions {
+        if position.start_offset >= 0 && position.details.locks < 0 {
+            problems.push(format!("{}: its leader doesn't list its records", place_text(place)));
+        }
+        for record in position
+            .details
+            .records
+            .iter()
+            .filter(|it| flags.state.is_none_or(|state| state as i8 == it.state))
+        {
+            let time =
+                |ms: i64| Cell::Formatted(millis_text(ms.unsigned_abs().next_multiple_of(1000)), ms.into());
+            let member = || {
+                members
+                    .get(&MemberKey(record.member.cast_unsigned()))
+                    .map_or("one that has left the group", String::as_str)
+            };
+            table.row([
+                place.0.as_str().into(),
+                place.1.into(),
+                record.offset.into(),
+                RecordState::name(record.state).into(),
+                i32::from(record.deliveries).into(),
+                share::known(record.remaining_ms).map(time).into(),
+                share::known(record.predecessor).into(),
+                (record.state == RecordState::Held as i8).then(member).into(),
+            ]);
+        }
+    }
+    let sum =
+        |count: fn(&share::Position) -> i64| positions.iter().map(|(_, it)| count(it).max(0)).sum::<i64>();
+    let report = Report { problems, ..Report::default() }.fact("unfinished", sum(|it| it.lag));
+    let report =
+        report.fact("held", sum(|it| it.details.locks)).fact("delayed", sum(|it| it.details.delayed));
+    Ok(report.fact("blocked", sum(|it| it.details.blocked)).table(table))
+}
+
+pub(super) async fn set_paused(
+    session: &mut Session,
+    group: &str,
+    is_paused: bool,
+) -> Result<Report, ClientError> {
+    share_group(session, group).await?;
+    let name = ringlog_conf::group::PAUSED.to_owned();
+    let changes = match is_paused {
+        true => Changes { set: vec![Assignment { name, value: "true".to_owned() }], reset: Vec::new() },
+        false => Changes { set: Vec::new(), reset: vec![name] },
+    };
+    session.change_settings(&Resource::Group(group.to_owned()), &changes).await?;
+    Ok(Report::default().fact(if is_paused { "paused" } else { "resumed" }, group))
+}
+
+/// The letters of a group that no replay has passed, in each partition of their topic.
+async fn unread_letters(
+    session: &mut Session,
+    group: &str,
+) -> Result<BTreeMap<Place, Range<i64>>, ClientError> {
+    let settings = session.settings(&Resource::Group(group.to_owned())).await?;
+    let setting = settings.iter().find(|it| &*it.name == "errors.deadletterqueue.topic.name");
+    let Some(topic) = setting.and_then(|it| it.value.as_deref()).filter(|name| !name.is_empty()) else {
+        let why = format!("group {group} has no errors.deadletterqueue.topic.name, so it has no letters");
+        return Err(ClientError::Missing { what: "nothing was replayed", why });
+    };
+    let places: Vec<Place> = partitions_of(&[session.topic(topic).await?]).into_keys().collect();
+    let replayed = committed_offsets(session, &position_group(group)).await?;
+    let starts = session.list_offsets(&places, EARLIEST, Isolation::ReadUncommitted).await?;
+    let ends = session.list_offsets(&places, LATEST, Isolation::ReadUncommitted).await?;
+    let unread = |place: Place| {
+        let start = starts[&place].max(replayed.get(&place).copied()).unwrap_or(0);
+        let end = ends[&place].unwrap_or(0);
+        (place, start..end)
+    };
+    Ok(places.into_iter().map(unread).collect())
+}
+
+pub(super) async fn replay(session: &mut Session, flags: &ReplayLetters) -> Result<Report, ClientError> {
+    let group = &flags.group;
+    share_group(session, group).await?;
+    let topics: BTreeSet<String> =
+        share::positions(session, group, None, 0).await?.into_iter().map(|((topic, _), _)| topic).collect();
+    let target = match &flags.to {
+        Some(name) => {
+            Some((name.clone(), i32::try_from(session.topic(name).await?.partitions.len()).unwrap_or(1)))
+        }
+        None => None,
+    };
+    let unread = unread_letters(session, group).await?;
+    let run = async |session: &mut Session, is_preview| {
+        let (letters_max, now_ms) = (flags.limit.unwrap_or(u64::MAX), session.world.wall_ms());
+        let (group, topics, target) = (group.clone(), topics.clone(), target.clone());
+        let mut replay = Replay {
+            group,
+            topics,
+            target,
+            letters_max,
+            record_bytes_max: FRAME_BYTES_MAX,
+            is_preview,
+            now_ms,
+            ..Replay::default()
+        };
+        for (place, offsets) in &unread {
+            replay.run(&mut Client { session, leaders: BTreeMap::new() }, place, offsets.clone()).await?;
+        }
+        Ok::<_, ClientError>(replay)
+    };
+    let planned = run(session, true).await?;
+    let steps = planned.steps();
+    if let Some(preview) =
+        flags.confirm.review(session, &format!("the letters of group {group}"), &steps).await?
+    {
+        return Ok(Report { problems: planned.obstacles, ..preview });
+    }
+    let replay = run(session, false).await?;
+    let gone: Vec<String> = replay
+        .gone
+        .iter()
+        .take(GONE_NAMED_MAX)
+        .map(|(place, offset)| format!("{}@{offset}", place_text(place)))
+        .collect();
+    let problem = format!(
+        "{} had no copy, and their topics no longer have the {}",
+        counted(replay.gone.len(), "letter"),
+        named("record", &gone)
+    );
+    let problems =
+        (!gone.is_empty()).then_some(problem).into_iter().chain(replay.obstacles.clone()).collect();
+    let report = Report { problems, ..Report::default() };
+    Ok(report.fact("replayed", replay.letters() as usize - replay.gone.len()))
+}
+
+struct Client<'a> {
+    session: &'a mut Session,
+    leaders: BTreeMap<Place, i32>,
+}
+
+impl Client<'_> {
+    /// Sends a request to the leader of a partition, and again while that moves. Returns the answer and the broker.
+    async fn call<A: Decode>(
+        &mut self,
+        place: &Place,
+        what: SupportedApi,
+        request: &impl Encode,
+        code: fn(&A) -> i16,
+    ) -> Result<(A, String), ClientError> {
+        let until = self.session.retry_until();
+        loop {
+            if !self.leaders.contains_key(place) {
+                let leader = self.session.leaders(std::slice::from_ref(place)).await?.into_keys().next();
+                self.leaders.extend(leader.map(|leader| (place.clone(), leader)));
+            }
+            let broker = self.session.broker(self.leaders[place]).await?;
+            let (answer, broker): (A, _) = (broker.call(what, request).await?, broker.broker().to_owned());
+            if !is_leader_moving(code(&answer)) || !self.session.may_retry(until) {
+                return Ok((answer, broker));
+            }
+            self.leaders.remove(place);
+            self.session.pause().await;
+        }
+    }
+}
+
+impl ReplayClient for Client<'_> {
+    type Error = ClientError;
+
+    async fn fetch(&mut self, place: &Place, offset: i64) -> Result<Bytes, ClientError> {
+        let wanted = [PartitionToFetch { partition: (0, place.1), offset }];
+        let request = fetch_request(&FETCH, std::slice::from_ref(&place.0), &wanted);
+        let code = |it: &FetchResponse| {
+            it.responses.iter().flat_map(|it| &it.partitions).fold(it.error_code, |_, it| it.error_code)
+        };
+        let (answer, broker) = self.call(place, api::FETCH, &request, code).await?;
+        if code(&answer) != ErrorCode::OffsetOutOfRange.code() {
+            check(api::FETCH, &broker, &place_text(place), code(&answer), None)?;
+        }
+        let records = answer.responses.into_iter().flat_map(|it| it.partitions).find_map(|it| it.records);
+        Ok(records.map(|it| it.0.concat()).unwrap_or_default().into())
+    }
+
+    async fn produce(&mut self, place: &Place, batch: Bytes) -> Result<(), ClientError> {
+        let partition_data =
+            vec![PartitionProduceData { index: place.1, records: Some(Records(vec![batch])) }];
+        let topic_data =
+            vec![TopicProduceData { name: place.0.as_str().into(), partition_data, ..Default::default() }];
+        let request = ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 10_000, topic_data };
+        let code = |it: &ProduceResponse| {
+            it.responses.iter().flat_map(|it| &it.partition_responses).fold(-1, |_, it| it.error_code)
+        };
+        let (answer, broker) = self.call(place, api::PRODUCE, &request, code).await?;
+        check(api::PRODUCE, &broker, &place_text(place), code(&answer), None)
+    }
+
+    async fn commit(&mut self, group: &str, place: &Place, offset: i64) -> Result<(), ClientError> {
+        reset::commit(self.session, group, &BTreeMap::from([(place.clone(), offset)])).await
+    }
+}
