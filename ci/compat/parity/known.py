@@ -15,6 +15,12 @@ LATER = "not supported yet"
 NAMES = "a broker describes its own settings, and those of Apache Kafka that it supports"
 FENCED = "the partition leader rejects a fenced producer before it asks the transaction coordinator"
 WORDS = "all problems are reported, not only the first"
+EPOCHS = "the epochs of a share group rise at other times"
+OLD_EPOCH = "a member of a share group with an older epoch is told its assignment again"
+NO_GROUP = "no share group has an empty ID"
+EXACT = "a fetch gets at most MaxRecords records; Apache Kafka completes the batch"
+NEGATIVE = "a negative start offset other than -1 counts as 0"
+BROKERS = "only Apache Kafka's brokers use the coordinators of share state"
 
 # Place (stars match anything, brackets only themselves), reason.
 KNOWN = [
@@ -59,6 +65,33 @@ KNOWN = [
     ("txn_*/LogStartOffset", FENCED),
     ("txn_tools/mark with an old epoch/*", "a fenced epoch isn't a failure of the broker"),
     ("alter_topic_configs/operation 9/*", "an invalid request isn't a failure of the broker"),
+    ("share_membership/an old epoch/*", OLD_EPOCH),
+    ("share_sessions/v* fetch, GroupId ''/AcquisitionLockTimeoutMs", NO_GROUP),
+    ("share_partitions/v* after an unknown topic/Responses*", "a partition that doesn't exist joins no session"),
+    ("share_isolation/*/AcquiredRecords", "markers and aborted records are never acquired"),
+    ("share_describe_offsets/v* no partitions/*", "an empty list of partitions isn't a failure of the broker"),
+]
+
+# Differences that are intended only with certain values: place, Ringlog's value, Apache Kafka's value, reason. The
+# values are regular expressions.
+KNOWN_VALUES = [
+    ("share_*/CurrentLeader/Leader*", "-1", "0", "clients take 0 for a broker (row 136)"),
+    ("share_membership/*Epoch", r"[1-9]\d*", r"[1-9]\d*", EPOCHS),
+    ("share_membership/a later epoch/ErrorMessage", ".* greater member epoch .*", ".* greater member epoch .*", EPOCHS),
+    ("share_sessions/v* GroupId ''/ErrorCode", "42", "0|122", NO_GROUP),
+    ("share_describe_offsets/no name, */Groups[0]/ErrorCode", "24", "0|-1", NO_GROUP),
+    ("share_describe_offsets/no name, named/*/ErrorMessage", ".* 1 to 255 bytes.", ".* unexpected error .*", NO_GROUP),
+    ("share_*_offsets/no name/ErrorMessage", ".* 1 to 255 bytes.", "The group id is invalid.", "the limit is named"),
+    ("share_malformed_*/v* of another member*Message", ".* Another member .*", ".* not the owner .*", "other words"),
+    ("share_fetch_limits/batch_optimized/*/AcquiredRecords", "15-16 delivery 1", "15-19 delivery 1", EXACT),
+    ("share_fetch_limits/batch_optimized/*/Records", "15:v0 16:v1", "15:v0 16:v1 .*", EXACT),
+    ("share_fetch_limits/unknown mode/ErrorCode", "42", "-1", "an invalid request isn't a failure of the broker"),
+    ("share_describe_offsets/after an acknowledgement/StartOffset", "2", "0", "the leader supplies the current offset"),
+    ("share_alter_offsets/at 100/Lag", "0", "-94", "a start offset beyond the log's end leaves no lag"),
+    ("share_alter_offsets/at -5/StartOffset", "0", "-5", NEGATIVE),
+    ("share_alter_offsets/at -5/Lag", "6", "11", NEGATIVE),
+    ("share_state_apis/*ShareGroupState*", "False", "True", BROKERS),
+    ("share_state_apis/FindCoordinator v6/", "42", "0", BROKERS),
 ]
 
 
@@ -68,6 +101,9 @@ def reason(place, here, there):
         return "a message where Apache Kafka sends none"
     for pattern, why in KNOWN:
         if re.fullmatch(pattern_of(pattern), place):
+            return why
+    for pattern, ours, theirs, why in KNOWN_VALUES:
+        if all(map(re.fullmatch, (pattern_of(pattern), ours, theirs), (place, here, there))):
             return why
     return None
 
