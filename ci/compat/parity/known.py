@@ -19,6 +19,7 @@ EPOCHS = "the epochs of a share group rise at other times"
 OLD_EPOCH = "a member of a share group with an older epoch is told its assignment again"
 NO_GROUP = "no share group has an empty ID"
 EXACT = "a fetch gets at most MaxRecords records; Apache Kafka completes the batch"
+NAMED = "a partition that a share request names is always in the response"
 NEGATIVE = "a negative start offset other than -1 counts as 0"
 BROKERS = "only Apache Kafka's brokers use the coordinators of share state"
 
@@ -68,6 +69,9 @@ KNOWN = [
     ("share_membership/an old epoch/*", OLD_EPOCH),
     ("share_sessions/v* fetch, GroupId ''/AcquisitionLockTimeoutMs", NO_GROUP),
     ("share_partitions/v* after an unknown topic/Responses*", "a partition that doesn't exist joins no session"),
+    ("share_partitions/v* named again, without records/Responses*", NAMED),
+    ("share_partitions/v* acknowledge no batch/Responses*", NAMED),
+    ("share_dead_letters/copy false/*/__dlq.errors.timestamp", "a replay has to recognize a record that isn't copied"),
     ("share_isolation/*/AcquiredRecords", "markers and aborted records are never acquired"),
     ("share_describe_offsets/v* no partitions/*", "an empty list of partitions isn't a failure of the broker"),
 ]

@@ -9,8 +9,7 @@ use ringlog_wire::Str;
 use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec, RecordError, RecordView, visit_record_starts};
 use std::ops::Range;
 
-/// The names of a letter's own headers begin with this.
-pub(crate) const PREFIX: &str = "__dlq.errors.";
+/// The first of a letter's own headers.
 pub(crate) const TOPIC: &str = "__dlq.errors.topic";
 pub(crate) const PARTITION: &str = "__dlq.errors.partition";
 pub(crate) const OFFSET: &str = "__dlq.errors.offset";

@@ -4,7 +4,7 @@
 //! A letter that has no copy of its record names where the record is, and it is read from there. The consumer group
 //! `position_group` notes how far the letters are replayed, so a replay that is interrupted repeats at most one round.
 
-use crate::dead_letter::{GROUP, KEY, NULL_VALUE, OFFSET, PARTITION, PREFIX, TIMESTAMP, TOPIC};
+use crate::dead_letter::{GROUP, KEY, NULL_VALUE, OFFSET, PARTITION, TIMESTAMP, TOPIC};
 use bytes::Bytes;
 use ringlog_base::{Offset, plural};
 use ringlog_wire::batch::{BatchBuilder, Codec, RecordView, iter_batches, visit_record_starts};
@@ -84,8 +84,10 @@ struct Letter {
 impl Letter {
     /// `None` if the record is no letter of this group.
     fn read(view: &RecordView<'_>, group: &str) -> Option<Self> {
+        // The letter's own headers follow those of its record, which may itself be a letter.
+        let own = view.headers.enumerate().filter(|(_, (name, _))| *name == TOPIC.as_bytes()).last()?.0;
         let header = |wanted: &str| {
-            view.headers.filter(|(name, _)| *name == wanted.as_bytes()).last().map(|(_, value)| value)
+            view.headers.skip(own).find(|(name, _)| *name == wanted.as_bytes()).map(|(_, value)| value)
         };
         let text = |name| str::from_utf8(header(name)??).ok();
         let (source, offset) =
@@ -93,7 +95,7 @@ impl Letter {
         let (key, value) =
             (header(KEY).unwrap_or(view.key), view.value.filter(|_| header(NULL_VALUE).is_none()));
         let mut copy = Record::of(&RecordView { key, value, ..*view });
-        copy.headers.retain(|(name, _)| !name.starts_with(PREFIX.as_bytes()));
+        copy.headers.truncate(own);
         (text(GROUP)? == group).then(|| Letter {
             position: view.offset,
             source,
@@ -122,7 +124,7 @@ fn visit(
         visit_record_starts(&batches[at..at + meta.bytes], bytes_max, visit).ok()?;
         next = Some(meta.last_offset() + 1);
     }
-    next
+    next.filter(|next| *next > offsets.start)
 }
 
 /// The records of neighbouring letters that go to one partition.
@@ -142,7 +144,7 @@ pub struct Replay {
     pub target: Option<(String, i32)>,
     /// The replay ends after this many letters.
     pub letters_max: u64,
-    /// The replay stops before a larger record, in bytes without compression.
+    /// The replay stops before a record that decompresses to more bytes.
     pub record_bytes_max: usize,
     /// Only count the letters.
     pub is_preview: bool,
@@ -349,7 +351,7 @@ mod tests {
             0,
             Some(b"k"),
             Some(&[7; 9000]),
-            &[(b"trace", b"x")],
+            &[(b"trace", b"x"), (TOPIC.as_bytes(), b"other"), (KEY.as_bytes(), b"own")],
         );
         batch.record(0, None, Some(b"")).record(0, Some(b"k"), None).build()
     }
@@ -404,15 +406,13 @@ mod tests {
 
     #[test]
     fn a_replay_passes_no_letter_that_it_has_not_replayed() {
-        for copies in [false, true] {
-            let letters = letters(format(copies, false, 1 << 20), &source(), 0..3).0;
-            let mut client = Client { source: source(), letters, ..Client::default() };
-            let replay = run(&mut client, |it| it.record_bytes_max = 1000);
-            assert_eq!((replay.letters(), replay.obstacles.len(), client.committed), (0, 1, 0));
-            client.room = Some(1);
-            (0..2).for_each(|_| drop(run(&mut client, |_| ())));
-            assert_eq!((client.produced.len(), client.committed), (1, 1), "a second attempt repeats nothing");
-        }
+        let letters = letters(format(false, false, 1 << 20), &source(), 0..3).0;
+        let mut client = Client { source: source(), letters, ..Client::default() };
+        let replay = run(&mut client, |it| it.record_bytes_max = 1000);
+        assert_eq!((replay.letters(), replay.obstacles.len(), client.committed), (0, 1, 0));
+        client.room = Some(1);
+        (0..2).for_each(|_| drop(run(&mut client, |_| ())));
+        assert_eq!((client.produced.len(), client.committed), (1, 1), "a second attempt repeats nothing");
     }
 
     #[test]

@@ -46,6 +46,7 @@ impl SplitEntry {
     fn bytes(&self) -> usize {
         ENTRY_BYTES
             + self.split.as_ref().map_or(0, SplitBatch::bytes)
+            + self.span.runs.as_deref().map_or(0, size_of_val)
             + self.compressed.as_ref().map_or(0, Bytes::len)
     }
 }
@@ -81,7 +82,8 @@ impl Job for SplitJob {
         }
         // A slice would keep a whole block of the log in memory.
         let compressed = (span.is_compressed && split.is_some()).then(|| Bytes::copy_from_slice(batch));
-        let entry = SplitEntry { span: span.clone(), split, compressed };
+        let runs = split.as_ref().filter(|_| span.is_sparse).map(|split| split.runs().collect());
+        let entry = SplitEntry { span: BatchSpan { runs, ..span.clone() }, split, compressed };
         self.done_bytes += entry.bytes();
         self.done.push(entry);
         self.batches.pop();
@@ -184,6 +186,7 @@ mod tests {
             bytes: batch.len(),
             has_records: true,
             is_compressed: true,
+            ..BatchSpan::default()
         };
         let job = RunningJob::new(Box::new(SplitJob::new(vec![(span, batch)]))).run_here();
         Rc::new(job.into_job::<SplitJob>().finish().remove(0))

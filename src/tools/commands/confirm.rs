@@ -23,9 +23,16 @@ pub struct ConfirmFlags {
     /// Say what would happen, and change nothing.
     #[arg(long)]
     dry_run: bool,
+    #[arg(skip)]
+    is_without_loss: bool,
 }
 
 impl ConfirmFlags {
+    /// The same flags, for a command that can't be undone but destroys nothing.
+    pub(crate) fn without_loss(&self) -> Self {
+        ConfirmFlags { is_without_loss: true, ..self.clone() }
+    }
+
     fn asks(&self) -> bool {
         !self.yes && std::io::stdin().is_terminal()
     }
@@ -35,7 +42,10 @@ impl ConfirmFlags {
         if losses.is_empty() {
             return true;
         }
-        eprint!("{}", announcement(losses));
+        eprint!(
+            "{}",
+            announcement(if self.is_without_loss { "This can't be undone" } else { "This destroys" }, losses)
+        );
         if !self.asks() {
             return true;
         }
@@ -48,7 +58,10 @@ impl ConfirmFlags {
     fn decide(&self, subject: &str, losses: &[String]) -> Result<Option<Report>, ClientError> {
         if self.dry_run {
             let report = Report::default().fact("would change", subject);
-            let mut table = Table::new("losses", &["would destroy"]);
+            let mut table = Table::new(
+                "losses",
+                if self.is_without_loss { &["would happen"] } else { &["would destroy"] },
+            );
             losses.iter().for_each(|loss| table.row([loss.as_str().into()]));
             return Ok(Some(if losses.is_empty() { report } else { report.table(table) }));
         }
@@ -119,8 +132,8 @@ impl TopicConfirmFlags {
     }
 }
 
-fn announcement(losses: &[String]) -> String {
-    let mut text = "This destroys:\n".to_owned();
+fn announcement(heading: &str, losses: &[String]) -> String {
+    let mut text = format!("{heading}:\n");
     losses.iter().take(LINES_MAX).for_each(|loss| text += &format!("  {}\n", printable(loss)));
     if losses.len() > LINES_MAX {
         text += &format!("  and {} more, which --dry-run lists\n", losses.len() - LINES_MAX);
@@ -161,7 +174,7 @@ mod tests {
 
     #[test]
     fn announcements_fit_on_a_screen_and_are_harmless() {
-        let text = announcement(&vec!["group \x1b[2J".to_owned(); 25]);
+        let text = announcement("", &vec!["group \x1b[2J".to_owned(); 25]);
         assert_eq!(text.lines().count(), 22);
         assert!(text.ends_with("and 5 more, which --dry-run lists\n") && !text.contains('\x1b'), "{text}");
     }

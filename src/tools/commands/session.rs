@@ -19,6 +19,9 @@ use std::time::Duration;
 /// How long to try again while a coordinator starts, or while a partition gets a new leader.
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
+/// The cluster may still name a broker that has crashed this long ago as a coordinator.
+const CRASH_NOTICE: Duration = Duration::from_secs(3);
+
 /// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -315,13 +318,14 @@ impl Session {
         name: &str,
     ) -> Result<BrokerConnection, ClientError> {
         let until = self.world.mono() + RETRY_MAX;
-        let key = Str::from(name);
+        let (key, noticed_at) = (Str::from(name), self.world.mono() + CRASH_NOTICE);
         loop {
             let found = match find_coordinator(self.connect_to_contact().await?, &key, kind).await {
                 Ok(address) => self.connect(&address).await,
                 Err(error) => Err(error),
             };
             let is_moving = match &found {
+                Err(ClientError::Unreachable { .. }) if self.is_before(noticed_at) => true,
                 Err(ClientError::Refused { code, .. }) => is_coordinator_moving(*code),
                 Err(error) => self.is_hanging(error),
                 Ok(_) => false,

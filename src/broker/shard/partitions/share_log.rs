@@ -107,6 +107,8 @@ impl<B: BrokerRuntime> ShareLog for ShareLogs<B> {
                 bytes: meta.bytes,
                 has_records: meta.count > 0 && !meta.is_control() && !is_aborted(meta),
                 is_compressed: meta.codec() != Some(Codec::None),
+                is_sparse: i64::from(meta.count) <= meta.last_offset() - meta.base_offset,
+                runs: None,
             };
             let spans: Vec<BatchSpan> = batches.headers.iter().map(span).collect();
             // A read returns nothing only if compaction has removed all batches below `upto`.

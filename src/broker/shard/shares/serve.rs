@@ -245,8 +245,9 @@ impl<B: BrokerRuntime> Hosted<B> {
             records.extend(Some(own).filter(|own| !own.is_empty()).and_then(|own| entry.select(&own)));
             return Ok(0);
         }
-        let read = self.read(from, bytes, batch_bytes_max).await?;
+        let mut read = self.read(from, bytes, batch_bytes_max).await?;
         if read.unread_batch_bytes == 0 {
+            self.find_runs(&mut read).await;
             self.step(|it, now| it.acquire(now.mono_ms, acquisition, from..read.next, &read.spans))?;
             self.add_batches(&read, &acquisition.acquired, records).await;
         }

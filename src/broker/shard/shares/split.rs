@@ -39,19 +39,25 @@ impl<B: BrokerRuntime> Hosted<B> {
         self.splits.borrow_mut().find(self.node.now().mono_ms, self.number, offset)
     }
 
-    /// Adds the batches of a read that have acquired records.
-    pub(super) async fn add_batches(
+    /// Finds out which offsets the sparse batches of a read still have.
+    pub(super) async fn find_runs(&self, read: &mut ShareRead) {
+        let entries = self.entries(read, |_, span| span.is_sparse && span.has_records).await;
+        for span in &mut read.spans {
+            span.runs = entries.get(&span.offsets.start).and_then(|entry| entry.span.runs.clone());
+        }
+    }
+
+    /// Splits some batches of a read, or finds them in the cache. Returns them by their first offsets.
+    async fn entries(
         &self,
         read: &ShareRead,
-        acquired: &[Acquired],
-        records: &mut Vec<Bytes>,
-    ) {
-        let own: Vec<_> = read.spans.iter().map(|span| own_offsets(acquired, span)).collect();
-        let batches =
-            || read.batches.headers.iter().zip(&read.spans).zip(&own).filter(|(_, own)| !own.is_empty());
+        is_wanted: impl Fn(usize, &BatchSpan) -> bool,
+    ) -> BTreeMap<Offset, Rc<SplitEntry>> {
         let (mut entries, mut here, mut large) = (BTreeMap::new(), Vec::new(), Vec::new());
-        for ((header, span), _) in batches().filter(|((_, span), own)| is_worth_splitting(own, span)) {
-            match self.find_split(span.offsets.start) {
+        let batches = read.batches.headers.iter().zip(&read.spans).enumerate();
+        for (_, (header, span)) in batches.filter(|(nth, (_, span))| is_wanted(*nth, span)) {
+            // Compaction may have changed the batch since it was split.
+            match self.find_split(span.offsets.start).filter(|entry| entry.span.bytes == span.bytes) {
                 Some(entry) => drop(entries.insert(span.offsets.start, entry)),
                 None if span.is_compressed || span.bytes > SPLIT_HERE_BYTES_MAX => {
                     large.push((span.clone(), read.batches.whole(header)))
@@ -67,8 +73,21 @@ impl<B: BrokerRuntime> Hosted<B> {
             entries
                 .extend(self.split(large).await.into_iter().map(|entry| (entry.span.offsets.start, entry)));
         }
+        entries
+    }
+
+    /// Adds the batches of a read that have acquired records.
+    pub(super) async fn add_batches(
+        &self,
+        read: &ShareRead,
+        acquired: &[Acquired],
+        records: &mut Vec<Bytes>,
+    ) {
+        let own: Vec<_> = read.spans.iter().map(|span| own_offsets(acquired, span)).collect();
+        let entries = self.entries(read, |nth, span| is_worth_splitting(&own[nth], span)).await;
+        let batches = read.batches.headers.iter().zip(&read.spans).zip(&own);
         let mut whole: Range<u64> = 0..0;
-        for (((meta, position), span), own) in batches() {
+        for (((meta, position), span), own) in batches.filter(|(_, own)| !own.is_empty()) {
             let selected = entries.get(&span.offsets.start).and_then(|entry| entry.select(own));
             let end = position + meta.bytes as u64;
             if selected.is_some() || whole.end != *position {

@@ -76,6 +76,7 @@ impl<B: BrokerRuntime> Hosted<B> {
         }
         self.generation.set(origin.epoch);
         if store.get() == Store::GroupCoordinator {
+            self.is_in_offsets_topic.set(true);
             return Ok((origin, store.get()));
         }
         let load =

@@ -65,6 +65,13 @@ impl SplitBatch {
         size_of::<Self>() + self.records.capacity() + self.starts.capacity() * size_of::<(u32, u32)>()
     }
 
+    /// The ranges of the offsets that have records, in ascending order.
+    pub fn runs(&self) -> impl Iterator<Item = Range<Offset>> {
+        let offset = |(delta, _): (u32, u32)| self.meta.base_offset + i64::from(delta);
+        let runs = self.starts.chunk_by(|one, next| one.0 + 1 == next.0);
+        runs.map(move |run| offset(run[0])..offset(run[0]) + run.len() as i64)
+    }
+
     /// The bytes of the records in a range of offsets, and their number.
     fn part(&self, offsets: &Range<Offset>) -> (&[u8], usize) {
         let [first, end] = [offsets.start, offsets.end].map(|offset| {

@@ -6,13 +6,11 @@
 //! - The first heartbeat of a cluster creates `__share_group_state`.
 //! - A member with an older epoch is told its assignment again, and isn't fenced.
 
-use super::{Api, Context, Failure, Plan, admit, call, settings};
-use crate::group::k10_find_coordinator::create_topic;
+use super::{Api, Context, Failure, Plan, admit, call, settings, with_state_topic};
 use crate::group::send_calls;
 use ringlog_base::ErrorCode;
 use ringlog_group::call::{GroupCall, GroupReply};
 use ringlog_security::acl::AclOperation;
-use ringlog_share::STATE_TOPIC;
 use ringlog_share::call::{GroupAction, Heartbeat, ShareGroupReply};
 use ringlog_wire::generated::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 use ringlog_wire::{Decode, DecodeError, Reader};
@@ -27,11 +25,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         Ok(call) => call,
         Err(failure) => return Ok(refuse(context, failure)),
     };
-    if context.cluster.topic(STATE_TOPIC).is_some() {
-        return Ok(send(call));
-    }
-    // While the topic can't be created, the groups' coordinators store the states.
-    Ok(Plan::Cluster(vec![create_topic(context, STATE_TOPIC)], Box::new(|_, _| send(call))))
+    Ok(with_state_topic(context, |_| send(call)))
 }
 
 fn send(call: GroupCall) -> Plan {

@@ -5,7 +5,7 @@
 //! - The new offsets take effect at once, even in open share sessions.
 //! - -1 lets `share.auto.offset.reset` decide again. Other negative offsets count as 0.
 
-use super::{Api, Context, Failure, Plan, admit, change_states};
+use super::{Api, Context, Failure, Plan, admit, change_states, with_state_topic};
 use crate::{authorize_topics, resolve_by_name};
 use ringlog_base::{PartitionIndex, TopicId};
 use ringlog_security::acl::AclOperation;
@@ -52,8 +52,10 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
                 });
             }
             let action = GroupAction::AlterOffsets(offsets.into_iter().collect());
-            change_states(context, group_id, action, |context, changed| {
-                answer(context, changed.map(|_| responses))
+            with_state_topic(context, |context| {
+                change_states(context, group_id, action, |context, changed| {
+                    answer(context, changed.map(|_| responses))
+                })
             })
         },
     ))

@@ -18,15 +18,16 @@ pub use exchange::{Fetched, ShareFetchPlan, ShareFetched};
 
 use super::{Api, Context, Plan};
 use crate::access::denial;
+use crate::group::k10_find_coordinator::create_topic;
 use crate::group::local_group_partition;
 use ringlog_base::{Call, ErrorCode};
 use ringlog_cluster::MetadataVersion;
 use ringlog_group::call::{GroupCall, GroupOp, GroupReply};
 use ringlog_security::acl::AclOperation;
-use ringlog_share::ShareSettings;
 use ringlog_share::call::{
     GroupAction, ShareGroupOp, ShareGroupReply, ShareOp, ShareOpReply, ShareReply, ShareRequest, StateSummary,
 };
+use ringlog_share::{STATE_TOPIC, ShareSettings};
 use ringlog_wire::Str;
 
 /// The longest ID of a share group. The ID is part of a record and of a call for each partition, and one heartbeat can
@@ -128,4 +129,13 @@ fn change_states(
         }
         other => finish(context, Err(other.into())),
     })
+}
+
+/// Creates `__share_group_state` before a request that may create the first state. While the topic can't be created, the
+/// groups' coordinators store the states.
+fn with_state_topic(context: &Context<'_>, then: impl FnOnce(&Context<'_>) -> Plan + 'static) -> Plan {
+    if context.cluster.topic(STATE_TOPIC).is_some() {
+        return then(context);
+    }
+    Plan::Cluster(vec![create_topic(context, STATE_TOPIC)], Box::new(|context, _| then(context)))
 }

@@ -7,6 +7,7 @@ use super::unfinished::{Phase, State, count, overlap};
 use crate::Rivals;
 use ringlog_base::Offset;
 use std::ops::Range;
+use std::sync::Arc;
 
 /// The bounds of one read from the log.
 const READ_BYTES_MIN: usize = 16 << 10;
@@ -33,13 +34,26 @@ pub struct Demand {
 }
 
 /// One batch of the log.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BatchSpan {
     pub offsets: Range<Offset>,
     pub bytes: usize,
     /// False for a marker, an empty batch, and a batch of an aborted transaction that the group doesn't read.
     pub has_records: bool,
     pub is_compressed: bool,
+    /// Compaction has removed some of its records.
+    pub is_sparse: bool,
+    /// The offsets that a sparse batch still has, once it is decoded. The others must not be acquired: librdkafka
+    /// acknowledges them only together with a record.
+    pub runs: Option<Arc<[Range<Offset>]>>,
+}
+
+impl BatchSpan {
+    /// The ranges of offsets that may have records, without those that end at `from` or before.
+    fn runs_from(&self, from: Offset) -> &[Range<Offset>] {
+        let runs = self.runs.as_deref().unwrap_or(std::slice::from_ref(&self.offsets));
+        &runs[runs.partition_point(|run| run.end <= from)..]
+    }
 }
 
 /// Records that a member has acquired.
@@ -214,18 +228,18 @@ impl SharePartition {
     ) -> (Vec<Range<Offset>>, Vec<Range<Offset>>) {
         let (mut taken, mut absent, mut at) = (Vec::<Range<Offset>>::new(), Vec::new(), read.start);
         let mut free_locks = self.free_locks();
-        let after_last =
-            BatchSpan { offsets: read.end..Offset::MAX, bytes: 0, has_records: true, is_compressed: false };
-        for batch in batches.iter().filter(|batch| batch.has_records).chain([&after_last]) {
+        let after_last = BatchSpan { offsets: read.end..Offset::MAX, ..BatchSpan::default() };
+        let batches = batches.iter().filter(|batch| batch.has_records).chain([&after_last]);
+        let mut paid = None;
+        for (batch, run) in batches.flat_map(|it| it.runs_from(read.start).iter().map(move |run| (it, run))) {
             if acquisition.wanted() == 0 || free_locks == 0 {
                 break;
             }
-            let offsets = overlap(&batch.offsets, &read);
+            let offsets = overlap(run, &read);
             absent.extend(Some(at..offsets.start.min(read.end)).filter(|gap| !gap.is_empty()));
             at = at.max(offsets.end);
             let new = Some((self.end.max(offsets.start)..offsets.end, State::NEW))
                 .filter(|(new, _)| !new.is_empty());
-            let mut is_paid = false;
             for (available, state) in self.unfinished.in_phase(Phase::Available, offsets).chain(new) {
                 let isolated = self.isolated_records(state);
                 let records = count(&available)
@@ -234,6 +248,7 @@ impl SharePartition {
                     .min(isolated.unwrap_or(u64::MAX));
                 let demand = &mut acquisition.demand;
                 let is_cut = batch.is_compressed && !demand.is_exact && records < count(&available);
+                let is_paid = paid == Some(batch.offsets.start);
                 if !is_paid && demand.has_records && (batch.bytes > demand.bytes || is_cut) {
                     // The response is full. Reading the other partitions would cost a batch each, mostly in vain.
                     (acquisition.is_over, demand.records) = (true, 0);
@@ -242,7 +257,8 @@ impl SharePartition {
                 if acquisition.is_over || records == 0 {
                     break;
                 }
-                if !std::mem::replace(&mut is_paid, true) {
+                if !is_paid {
+                    paid = Some(batch.offsets.start);
                     demand.bytes = demand.bytes.saturating_sub(batch.bytes);
                 }
                 let part = available.start..available.start + records.cast_signed();

@@ -27,6 +27,8 @@ struct Fixture {
     /// The MaxBytes of fetches. A batch has 100 bytes.
     bytes_max: usize,
     is_compressed: bool,
+    /// Each batch has only its records 2, 3 and 7 left.
+    is_compacted: bool,
     rivals: Rivals,
     /// The leader epochs of the log, with their first offsets.
     epochs: Vec<(i32, Offset)>,
@@ -55,6 +57,7 @@ impl Fixture {
             markers: Vec::new(),
             bytes_max: usize::MAX,
             is_compressed: false,
+            is_compacted: false,
             rivals: Rivals::default(),
             epochs: vec![(0, 0)],
             pool_room: usize::MAX,
@@ -134,6 +137,8 @@ impl Fixture {
                 bytes: 100,
                 has_records: !self.markers.contains(&at),
                 is_compressed: self.is_compressed,
+                is_sparse: self.is_compacted,
+                runs: self.is_compacted.then(|| [at + 2..at + 4, at + 7..at + 8].into()),
             };
             let batches: Vec<_> = (from / 10 * 10..next).step_by(10).map(batch).collect();
             self.partition.acquire(self.now_ms, &mut acquisition, from..next, &batches);
@@ -186,6 +191,27 @@ fn a_fetch_gets_no_more_than_it_asks_for_and_never_gets_markers() {
     assert_eq!(it.attempt(1, 3, false).acquired, [Acquired { offsets: 3..6, delivery_count: 1 }]);
     assert_eq!(it.fetch(1, 500), [(6, 19, 1), (30, 39, 1)]);
     assert_eq!(it.partition.progress().lag, 30);
+}
+
+#[test]
+fn offsets_that_compaction_has_removed_are_never_acquired() {
+    // With order by key, the leader has read ahead before the compaction.
+    for is_ordered in [false, true] {
+        let mut it = Fixture::new(settings(|it| it.is_ordered = is_ordered), 20);
+        it.record = |offset| (Some(offset.cast_unsigned() % 2), 0);
+        it.scan();
+        it.is_compacted = true;
+        let mut got = Vec::new();
+        for _ in 0..20 {
+            if let [(first, last, 1)] = it.fetch(1, 1)[..] {
+                it.ack(1, first, last, ACCEPT).unwrap();
+                got.push(first);
+            }
+            it.store();
+        }
+        got.sort_unstable();
+        assert_eq!((got, it.partition.progress().lag), (vec![2, 3, 7, 12, 13, 17], 0));
+    }
 }
 
 #[test]

@@ -70,7 +70,7 @@ pub enum GroupCommand {
         #[command(flatten)]
         brokers: BrokerFlags,
     },
-    /// Write the records of a share group's dead letters to their topics again. Each letter is replayed once.
+    /// Write the records of a share group's dead letters to their topics again. The next replay takes only newer letters.
     Replay(ReplayLetters),
 }
 

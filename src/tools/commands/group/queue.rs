@@ -90,6 +90,7 @@ pub(super) async fn records(session: &mut Session, flags: &ListRecords) -> Resul
     const COLUMNS: &[&str] =
         &["topic", "partition", "offset", "state", "deliveries", "for", "waits for offset", "member"];
     let info = share_group(session, &flags.group).await?;
+    session.select(&flags.topic).await?;
     let members: BTreeMap<MemberKey, String> =
         info.members.iter().map(|it| (MemberKey::of(&it.id), it.text())).collect();
     let mut positions = share::positions(session, &flags.group, None, flags.limit).await?;
@@ -137,7 +138,10 @@ pub(super) async fn set_paused(
     group: &str,
     is_paused: bool,
 ) -> Result<Report, ClientError> {
-    share_group(session, group).await?;
+    // The setting outlives a deleted group, and would pause the next group of its name.
+    if is_paused || super::find(session, group).await?.is_some() {
+        share_group(session, group).await?;
+    }
     let name = ringlog_conf::group::PAUSED.to_owned();
     let changes = match is_paused {
         true => Changes { set: vec![Assignment { name, value: "true".to_owned() }], reset: Vec::new() },
@@ -203,7 +207,7 @@ pub(super) async fn replay(session: &mut Session, flags: &ReplayLetters) -> Resu
     let planned = run(session, true).await?;
     let steps = planned.steps();
     if let Some(preview) =
-        flags.confirm.review(session, &format!("the letters of group {group}"), &steps).await?
+        flags.confirm.without_loss().review(session, &format!("the letters of group {group}"), &steps).await?
     {
         return Ok(Report { problems: planned.obstacles, ..preview });
     }
