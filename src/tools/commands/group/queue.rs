@@ -138,16 +138,20 @@ pub(super) async fn set_paused(
     group: &str,
     is_paused: bool,
 ) -> Result<Report, ClientError> {
-    // The setting outlives a deleted group, and would pause the next group of its name.
-    if is_paused || super::find(session, group).await?.is_some() {
-        share_group(session, group).await?;
+    let (name, resource) = (ringlog_conf::group::PAUSED.to_owned(), Resource::Group(group.to_owned()));
+    if let Err(error) = share_group(session, group).await {
+        // The setting outlives a deleted group, and would pause the next group of its name.
+        let settings = session.settings(&resource).await.unwrap_or_default();
+        let is_set = settings.iter().any(|it| *it.name == name && it.value.as_deref() == Some("true"));
+        if is_paused || !is_set {
+            return Err(error);
+        }
     }
-    let name = ringlog_conf::group::PAUSED.to_owned();
     let changes = match is_paused {
         true => Changes { set: vec![Assignment { name, value: "true".to_owned() }], reset: Vec::new() },
         false => Changes { set: Vec::new(), reset: vec![name] },
     };
-    session.change_settings(&Resource::Group(group.to_owned()), &changes).await?;
+    session.change_settings(&resource, &changes).await?;
     Ok(Report::default().fact(if is_paused { "paused" } else { "resumed" }, group))
 }
 
