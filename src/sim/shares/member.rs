@@ -31,6 +31,8 @@ struct Member {
     assignment: Vec<i32>,
     /// The member keeps its records when a session fails, and acknowledges them in the next.
     held: Vec<Lock>,
+    /// The chance that the member is still at work when it could acknowledge. Some hold records across a change of leader.
+    busy_percent: u64,
 }
 
 struct Session {
@@ -53,6 +55,7 @@ pub(super) async fn work(caller: Caller) {
         epoch: 0,
         assignment: Vec::new(),
         held: Vec::new(),
+        busy_percent: if queue.exec.chance(50) { 90 } else { 30 },
     };
     while queue.stage.get() != Stage::Over {
         // A member goes on with its old assignment while its coordinator is away.
@@ -159,7 +162,7 @@ impl Member {
             if queue.misbehaves(3) || queue.stage.get() == Stage::Over {
                 return Some(());
             }
-            if !self.held.is_empty() && queue.exec.chance(50) {
+            if !self.held.is_empty() && queue.exec.chance(50) && !self.is_busy() {
                 let acks = self.decide();
                 self.acknowledge(session, acks).await?;
             }
@@ -167,6 +170,10 @@ impl Member {
         session.epoch = -1;
         let acks = self.decide();
         self.acknowledge(session, acks).await
+    }
+
+    fn is_busy(&self) -> bool {
+        self.queue.plan.is_ordered && self.queue.misbehaves(self.busy_percent)
     }
 
     /// Decides what becomes of the held records.
@@ -265,8 +272,7 @@ impl Member {
     async fn fetch(&mut self, session: &mut Session) -> Option<()> {
         let queue = self.queue.clone();
         // The first request of a session can't acknowledge the records of the last.
-        let is_busy = session.epoch == 0 || queue.plan.is_ordered && queue.misbehaves(30);
-        let acks = if is_busy { Vec::new() } else { self.decide() };
+        let acks = if session.epoch == 0 || self.is_busy() { Vec::new() } else { self.decide() };
         let (request, sent_at) = (self.fetch_request(session, &acks), queue.exec.now());
         let is_deposed = {
             let mut history = queue.history.borrow_mut();
