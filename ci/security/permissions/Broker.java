@@ -92,11 +92,28 @@ final class Broker implements AutoCloseable {
             succeed(CREATE_DELEGATION_TOKEN, 3, new CreateDelegationTokenRequestData().setMaxLifetimeMs(-1)
                 .setOwnerPrincipalType("User").setOwnerPrincipalName(Scene.LENDER));
         }
+        createShareStateTopic();
         createUsers(users.stream().filter(user -> !Set.of(User.ROOT, User.ANONYMOUS).contains(user.name())).toList());
         List<AclBinding> acls = new ArrayList<>(User.FOR_ALL);
         users.forEach(user -> acls.addAll(user.acls()));
         createAcls(acls.stream().distinct().toList());
         learnNames();
+    }
+
+    /** The first request lets Apache Kafka create the topic, and the second Ringlog. Neither creates a group. */
+    private void createShareStateTopic() throws Exception {
+        var find = new FindCoordinatorRequestData().setKeyType((byte) 2)
+            .setCoordinatorKeys(List.of("any:" + Scene.UNKNOWN_ID + ":0"));
+        var alter = new AlterShareGroupOffsetsRequestData().setGroupId(Scene.CREW);
+        try (Connection own = connectAdmin()) {
+            own.ask(FIND_COORDINATOR, (short) 6, find);
+            own.ask(ALTER_SHARE_GROUP_OFFSETS, (short) 0, alter);
+        }
+        repeat("the topic of share states", () -> {
+            var topics = succeed(METADATA, 12, new MetadataRequestData().setTopics(null)).findValuesAsText("name");
+            if (!topics.containsAll(Scene.INTERNAL)) throw new IOException("there are only " + topics);
+            return topics;
+        });
     }
 
     private void createGroup(String group) throws Exception {

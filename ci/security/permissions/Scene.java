@@ -9,7 +9,7 @@ import org.apache.kafka.common.Uuid;
  */
 record Scene(short version, List<String> topics, String group, String transaction, boolean byId) {
     static final List<String> TOPICS = List.of("orders", "orders-eu", "payments", "public", "secret");
-    static final List<String> INTERNAL = List.of("__consumer_offsets", "__transaction_state");
+    static final List<String> INTERNAL = List.of("__consumer_offsets", "__transaction_state", "__share_group_state");
     static final List<String> GROUPS = List.of("billing", "billing-eu");
     /** A group with a member. */
     static final String CREW = "crew";
