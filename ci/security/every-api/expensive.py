@@ -495,7 +495,7 @@ def _(state):
 
 
 def acknowledge_one_batch(state):
-    """A batch is acquired whole, however many records it has. Each record gets another type than its neighbours."""
+    """A member takes all locks of a large batch. Each record gets another type than its neighbours."""
     name, count = "many-records", most(0, each=INT8_BYTES + RUN_BYTES)
     settings = [{"Name": "max.message.bytes", "Value": "4000000"}]
     topic = {"Name": name, "NumPartitions": -1, "ReplicationFactor": -1, "Configs": settings,
@@ -505,12 +505,14 @@ def acknowledge_one_batch(state):
     state.send("Produce", 12, Acks=-1, TimeoutMs=30_000, TopicData=[{"Name": name, "PartitionData": data}])
     state.call("ShareGroupHeartbeat", 1, **{**join_share(state.share, [name]), "MemberId": "large-batch"})
     session = {"GroupId": state.share, "MemberId": "large-batch"}
-    fetch = {"MaxBytes": 100 << 20, "MaxRecords": 1, "BatchSize": 1, "MaxWaitMs": 10_000}
+    fetch = {"MaxBytes": 100 << 20, "MaxRecords": count, "BatchSize": 1, "MaxWaitMs": 10_000}
     fetched = state.call("ShareFetch", 2, **session, **fetch, Topics=[{"TopicId": topic_id, "Partitions": [{}]}])
-    assert fetched["Responses"][0]["Partitions"][0]["AcquiredRecords"][-1]["LastOffset"] == count - 1
-    batches = [{"LastOffset": count - 1, "AcknowledgeTypes": [1 + nth % 2 for nth in range(count)]}]
-    topics = [{"TopicId": topic_id, "Partitions": [{"AcknowledgementBatches": batches}]}]
-    yield "every other record of a batch", 2, {**session, "ShareSessionEpoch": 1, "Topics": topics}
+    held = fetched["Responses"][0]["Partitions"][0]["AcquiredRecords"][-1]["LastOffset"] + 1
+    assert held == 2000, f"{held} records are acquired, and not as many as there are locks"
+    for epoch, (what, records) in enumerate([("of a batch", count), ("that is held", held)], 1):
+        batches = [{"LastOffset": records - 1, "AcknowledgeTypes": [1 + nth % 2 for nth in range(records)]}]
+        topics = [{"TopicId": topic_id, "Partitions": [{"AcknowledgementBatches": batches}]}]
+        yield f"every other record {what}", 2, {**session, "ShareSessionEpoch": epoch, "Topics": topics}
     state.send("ShareFetch", 2, **session, ShareSessionEpoch=-1)
     state.send("DeleteTopics", 5, TopicNames=[name], TimeoutMs=60_000)
 
