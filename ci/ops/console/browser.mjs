@@ -101,7 +101,7 @@ async function testTopics() {
   await button("Next").click();
   await confirm("Create topic", "Create the topic payments with 3 partitions", "Set retention.ms to 3600000.");
   await page.getByRole("searchbox").fill("pay");
-  await shows("1 of 6 topics");
+  await shows("1 of 8 topics");
   await link("payments").click();
   await heading("payments");
   await shows("There are no messages here.");
@@ -181,6 +181,8 @@ async function testFormats() {
   await visit("#/topic/__consumer_offsets");
   await page.getByLabel("Key contains").fill("billing");
   await button("Read").click();
+  // The list without the filter is there first.
+  await shows(/\d+ messages in \d+ records/);
   await page.locator("summary", { hasText: "leader_epoch" }).first().click();
   await shows('"group": "billing"');
   await picture("offsets");
@@ -346,6 +348,22 @@ async function testTopic() {
   await shows("set here");
 }
 
+async function testQueue() {
+  await menu("Groups");
+  await link("workers").click();
+  await heading("workers");
+  await row("Waiting records", "delayed").getByText("Its time, in").waitFor();
+  await picture("queue");
+  await button("Pause").click();
+  await confirm("Pause", "get no further records");
+  await button("Replay dead letters").click();
+  await confirm("Replay", "1 record will be written to jobs again");
+  await button("Resume").click();
+  await confirm("Resume", "get records again");
+  await button("Pause").waitFor();
+  await row("Unfinished records", "jobs").getByRole("cell", { name: "2", exact: true }).first().waitFor();
+}
+
 async function testGroups() {
   await menu("Groups");
   await link("billing").click();
@@ -415,7 +433,8 @@ async function testSizes() {
 
 for (const test of [
   testOverview, testBroker, testTopics, testMessages, testTopic, testSearch, testFormats, testProducing, testAccess,
-  testQuotas, testHeldBack, testHistory, testFindings, testSizes, testGroups, testRemovals, testDeletion, testKeyboard,
+  testQuotas, testHeldBack, testHistory, testFindings, testSizes, testQueue, testGroups, testRemovals, testDeletion,
+  testKeyboard,
 ]) {
   console.log(`   ${test.name}`);
   await test().catch(async (error) => {
