@@ -350,7 +350,7 @@ mod tests {
         let batch = BatchBuilder::new(Codec::Lz4, 0).record_with_headers(
             0,
             Some(b"k"),
-            Some(&[7; 9000]),
+            Some(&vec![7; 300_000]),
             &[(b"trace", b"x"), (TOPIC.as_bytes(), b"other"), (KEY.as_bytes(), b"own")],
         );
         batch.record(0, None, Some(b"")).record(0, Some(b"k"), None).build()
