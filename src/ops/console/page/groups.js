@@ -204,6 +204,6 @@ export function groupPage({ words, isShown, report }) {
   };
   repeat(load, isShown, report, 4000);
   return h("div", {},
-    h("div", { class: "heading" }, h("h1", {}, name), button, replay, pause),
+    h("div", { class: "heading" }, h("h1", {}, name), h("div", { class: "actions" }, button, replay, pause)),
     facts, problem, held.element, section("Lag", lag.element), section("Members", members.element), rebalances);
 }
