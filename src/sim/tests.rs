@@ -19,7 +19,7 @@ fn acknowledged_records_survive_every_seed() {
 
 #[test]
 fn groups_and_transactions_work_with_acknowledgements_from_memory() {
-    let runs = Seeds::new(2, 60).run(|seed| {
+    let runs = Seeds::new(6, 60).run(|seed| {
         let mut layers = ConfigLayers::default();
         layers.set("durability", "replicated", ValueSource::Flag("the run".to_owned()));
         run_with(seed, layers)
