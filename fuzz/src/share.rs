@@ -62,7 +62,7 @@ pub fn share_state(mut data: &[u8]) {
         let Ok((mut partition, _)) = load(&state) else { continue };
         partition.tick(u64::MAX / 2);
         if let Some(write) = partition.begin_write(Now::default()) {
-            // An empty chunk deletes the stored one.
+            // The coordinator takes an empty chunk as a deletion, and doesn't store it.
             let chunks = write.chunks.into_iter().filter(|(_, bytes)| !bytes.is_empty()).collect();
             let written = LoadedState { epoch: write.epoch, end: write.end, chunks };
             SharePartition::load(Now::default(), SETTINGS.clone(), &written, 0, LogEpochs::default())

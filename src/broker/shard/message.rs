@@ -253,7 +253,7 @@ pub struct ShareAttempted {
     /// What is left of the demand.
     pub demand: Demand,
     pub fetched: ShareFetched,
-    /// Whether the member waits on the shard, which so has to be told when the fetch ends.
+    /// Whether the member is in the shard's waiting room. If so, the fetch sends `StopWaiting` when it ends.
     pub is_waiting: bool,
     /// The size of the batch with which the response must begin, if the fetch has no memory for it. Otherwise 0.
     pub unread_batch_bytes: usize,

@@ -151,8 +151,8 @@ impl WaitingRoom {
         }
     }
 
-    /// Ends an attempt that got nothing. `fetch` is woken when another may succeed, which with `is_incomplete` is as soon
-    /// as a partition is ready.
+    /// Ends an attempt that got nothing. `fetch` is woken when another attempt may succeed. `is_incomplete` means that
+    /// the attempt has left records unread, so any partition that is ready wakes the fetch.
     pub fn wait(&mut self, member: MemberKey, fetch: Origin, holds_locks: bool, is_incomplete: bool) {
         let Some(place) = self.place(member) else { return };
         let visitor = &mut self.visitors[place];

@@ -1,4 +1,4 @@
-//! The share group of `crate::shares` on a cluster. The leaders of its topic and its coordinators fail and are moved.
+//! Runs the share group of `crate::shares` on a cluster, while partition leaders and coordinators fail and move.
 
 use super::router::Router;
 use super::{Cluster, ClusterLayout, faults, health, reassignments, run_with_settings, settings};

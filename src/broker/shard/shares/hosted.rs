@@ -167,7 +167,7 @@ impl<B: BrokerRuntime> Hosted<B> {
 
     fn prepare(&self, out: &mut Outbox) -> Result<Now, Refusal> {
         let bounds = self.log.watch(self.key).filter(|(epoch, _)| *epoch == self.leader_epoch);
-        // After the move, no acknowledgement of the records that this state hands out could be stored.
+        // The group's coordinator refuses writes once `__share_group_state` exists, so the state must be loaded again.
         let has_moved =
             self.is_in_offsets_topic.get() && self.node.view().read().topic(STATE_TOPIC).is_some();
         if bounds.is_none()
