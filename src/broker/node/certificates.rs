@@ -164,13 +164,12 @@ impl Certificates {
 
     fn config(&self) -> Result<TlsConfig, String> {
         let (key_store, trust_store) = self.stores.content.as_ref().map_err(Clone::clone)?;
-        let config = TlsConfig::new(&TlsSources {
+        TlsConfig::new(&TlsSources {
             key_store,
             trust_store: trust_store.as_ref(),
             requires_certificate: self.settings.client_auth == ClientAuth::Required,
             versions: self.settings.versions,
-        })?;
-        Ok(if self.settings.in_kernel { config.in_kernel() } else { config })
+        })
     }
 
     /// Reads the files again. Returns the new configuration if they have changed.
@@ -318,7 +317,6 @@ mod tests {
             trust_store: Some(StoreSettings::file(&path)),
             client_auth: ClientAuth::Required,
             versions: (true, true),
-            in_kernel: false,
             principal_rules: "DEFAULT".to_owned(),
         };
         let listener = Listener {
@@ -348,7 +346,6 @@ mod tests {
             trust_store: None,
             client_auth: ClientAuth::None,
             versions: (true, true),
-            in_kernel: false,
             principal_rules: "DEFAULT".to_owned(),
         };
         write(path, &certificate(), 0o600);

@@ -55,6 +55,7 @@ const LOG_LEVEL_VARIABLE: &str = "RINGLOG_LOG";
 const REMOVED_KEYS: &[(&str, &str)] = &[
     ("flush.overlap.bytes", "the sizes of writes follow the disk"),
     ("spin.lone.us", "shards spin only with spin.us"),
+    ("ssl.kernel.enable", "the broker always encrypts by itself"),
     ("write.behind.bytes", "the sizes of writes follow the disk"),
 ];
 
@@ -125,7 +126,9 @@ impl ConfigLayers {
             let why = "this mode has a new name: write durability = \"replicated\"";
             return self.problems.push(format!("{name} = {value} ({source}): {why}"));
         }
-        if let Some((_, why)) = REMOVED_KEYS.iter().find(|(removed, _)| *removed == name) {
+        let unscoped = name.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.'));
+        let unscoped = unscoped.map_or(name, |(_, setting)| setting);
+        if let Some((_, why)) = REMOVED_KEYS.iter().find(|(removed, _)| *removed == unscoped) {
             return self.hints.push(format!("{name} ({source}) was removed and is ignored: {why}"));
         }
         if let Some((listener, key)) = listener_key(name) {
@@ -377,6 +380,7 @@ mod tests {
             "spin.lone.us (file f) was removed and is ignored: shards spin only with spin.us"
         );
         assert!(in_variable.starts_with("write.behind.bytes (environment variable"), "{in_variable}");
+        layers.add_toml("listener.name.outside.ssl.kernel.enable = true", &ValueSource::File("f".into()));
         assert!(layers.problems().is_empty() && REMOVED_KEYS.iter().all(|(name, _)| key(name).is_none()));
     }
 

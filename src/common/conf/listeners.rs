@@ -29,7 +29,6 @@ pub(super) const LISTENER_KEYS: &[&str] = &[
     "sasl.oauthbearer.sub.claim.name",
     "ssl.client.auth",
     "ssl.enabled.protocols",
-    "ssl.kernel.enable",
     "ssl.key.location",
     "ssl.key.password",
     "ssl.keystore.certificate.chain",
@@ -110,8 +109,6 @@ pub struct TlsSettings {
     pub versions: (bool, bool),
     /// How the subject of a certificate becomes a user name, in Apache Kafka's notation.
     pub principal_rules: String,
-    /// Whether to use kernel TLS after the handshake.
-    pub in_kernel: bool,
 }
 
 /// The SASL settings of a listener.
@@ -342,8 +339,7 @@ fn tls_settings(
         return Err("ssl.enabled.protocols: must not be empty".to_owned());
     }
     let principal_rules = value("ssl.principal.mapping.rules").to_owned();
-    let in_kernel = value("ssl.kernel.enable") == "true";
-    Ok(TlsSettings { key_store, trust_store, client_auth, versions, principal_rules, in_kernel })
+    Ok(TlsSettings { key_store, trust_store, client_auth, versions, principal_rules })
 }
 
 /// The names of the SASL mechanisms that a listener has if it uses SASL.

@@ -13,7 +13,6 @@ table! {
     Counter connections_refused_total = "Connections refused because too many were open.";
     Counter connections_over_limit_total = "Connections closed because their address had too many open.";
     Counter connections_delayed_total = "Connections that had to wait for a limit of the broker or a listener.";
-    Counter connections_kernel_tls_total = "Connections whose encryption the kernel has taken over.";
     Counter accept_failures_total = "Connections that couldn't be accepted, for lack of file descriptors or memory.";
     Counter connections_timed_out_total = "Connections closed because the client was idle or slow.";
     Counter frames_received_total = "Protocol frames received.";

@@ -8,7 +8,7 @@
 //! messages of all connections in one system call per event-loop iteration (`ring::Arrivals`).
 //!
 //! Listeners and outgoing connections can use TLS. Encryption happens between the socket and the framing (`tls`), so
-//! higher layers see no difference. Data on a TLS connection is spliced only if the kernel encrypts it.
+//! higher layers see no difference. Data on a TLS connection is never spliced.
 //!
 //! The resources that peers can occupy on a shard are bounded: the number of connections, the bytes of incomplete and
 //! unread frames (`budget`), and the time that idle and slow peers get (`deadlines`). The length that a frame claims is
@@ -114,8 +114,6 @@ pub(super) struct NetShard {
     /// The unfinished TLS handshakes with other nodes. They are counted separately, so that clients can't crowd them
     /// out.
     peer_handshakes: Rc<Handshakes>,
-    /// Whether the warning that the kernel has no TLS has been logged.
-    lacks_kernel_tls: Cell<bool>,
     connections: ConnectionTable,
     strangers: Rc<Strangers>,
     limits: NetLimits,
@@ -158,7 +156,6 @@ impl NetShard {
             peer_handshakes: Handshakes::new(usize::MAX),
             connections: ConnectionTable::default(),
             strangers: Strangers::new(limits.unreserved_bytes_max),
-            lacks_kernel_tls: Cell::new(false),
             limits,
             crowded_descriptor: listen::crowded_descriptor(),
             crowding: Cell::new(None),

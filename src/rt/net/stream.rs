@@ -5,7 +5,6 @@ use super::buffers::COPY_BYTES_MAX;
 use super::deadlines::Deadlines;
 use super::reader::SocketReader;
 use super::strangers::Stranger;
-use super::tls::kernel::{self, KernelSession};
 use super::tls::session::{self, TlsSession};
 use super::tls::socket::TlsSocket;
 use super::writer::SocketWriter;
@@ -24,15 +23,6 @@ use std::time::Duration;
 /// With this many unread bytes, the receive window may be closed. Linux begins with a window of 64 KiB.
 const BACKLOG_BYTES_MIN: usize = 16 * 1024;
 
-/// Whether a connection is encrypted, and whether rustls or the kernel encrypts it.
-enum Encryption {
-    None,
-    Rustls(Box<TlsSocket>),
-    Kernel(KernelSession),
-    /// The kernel has refused the keys, which rustls no longer has. Nothing more may be sent or received.
-    Failed,
-}
-
 /// A connection of one shard, shared by its two halves.
 pub(crate) struct Socket {
     /// A pending request in the ring holds a reference of its own.
@@ -46,7 +36,7 @@ pub(crate) struct Socket {
     deadlines: Rc<Deadlines>,
     net: Rc<NetShard>,
     peer: String,
-    encryption: RefCell<Encryption>,
+    tls: RefCell<Option<Box<TlsSocket>>>,
     /// Whether it is still unknown if the peer uses TLS. Where TLS is optional, the peer's first byte decides.
     is_tls_undecided: Cell<bool>,
     permit: Option<ConnectionPermit>,
@@ -69,13 +59,9 @@ impl Socket {
         &self.deadlines
     }
 
-    /// The TLS session, if rustls encrypts this connection.
+    /// The TLS session, if the connection is encrypted.
     fn tls(&self) -> Option<RefMut<'_, TlsSocket>> {
-        let session = RefMut::filter_map(self.encryption.borrow_mut(), |encryption| match encryption {
-            Encryption::Rustls(tls) => Some(&mut **tls),
-            _ => None,
-        });
-        session.ok()
+        RefMut::filter_map(self.tls.borrow_mut(), Option::as_deref_mut).ok()
     }
 
     /// Sets whether the client counts towards the limits for unauthenticated clients.
@@ -105,10 +91,6 @@ impl Socket {
         self.stranger.borrow().iter().for_each(|stranger| stranger.charge(bytes));
     }
 
-    fn has_failed(&self) -> bool {
-        matches!(*self.encryption.borrow(), Encryption::Failed)
-    }
-
     /// Decides whether the TLS session is used. Returns false if nothing has arrived yet.
     fn decide_tls_use(&self) -> bool {
         let mut first = [0];
@@ -116,32 +98,10 @@ impl Socket {
         // The first byte tells TLS from plaintext: a plaintext connection begins with a small frame length, which is no
         // TLS record type. If the connection has already ended, the next receive notices it.
         if is_there && !session::begins_record(first[0]) {
-            self.encryption.replace(Encryption::None);
+            self.tls.take();
         }
         self.is_tls_undecided.set(!is_there);
         is_there
-    }
-
-    /// Hands the TLS session over to the kernel, if the listener uses kernel TLS and the session is ready for the
-    /// handover.
-    fn offer_to_kernel(&self) {
-        if self.tls().is_some_and(|mut tls| tls.prepare_kernel(self))
-            && let Encryption::Rustls(tls) = self.encryption.replace(Encryption::Failed)
-            && let Ok(session) = tls.into_kernel(self)
-        {
-            self.encryption.replace(Encryption::Kernel(session));
-            self.net.metrics.connections_kernel_tls_total.add(1);
-        }
-    }
-
-    /// Counts sent bytes, and closes the connection if the kernel's TLS key has reached its usage limit. The client
-    /// gets a new key when it reconnects.
-    pub(super) fn count_sent(&self, bytes: usize) {
-        if let Encryption::Kernel(session) = &mut *self.encryption.borrow_mut()
-            && !session.count_sent(bytes)
-        {
-            sys::shutdown(self.fd());
-        }
     }
 
     /// The error that describes why the connection has ended.
@@ -152,9 +112,6 @@ impl Socket {
         if self.deadlines.has_expired() {
             return NetError::TimedOut;
         }
-        if self.has_failed() {
-            return NetError::Tls("the kernel has refused the keys".to_owned());
-        }
         let tls_failure = self.tls().and_then(|tls| tls.failure().map(ToString::to_string));
         tls_failure.map_or(NetError::Closed, NetError::Tls)
     }
@@ -164,10 +121,9 @@ impl Socket {
         if self.is_tls_undecided.get() && !self.decide_tls_use() {
             return None;
         }
-        match &mut *self.encryption.borrow_mut() {
-            Encryption::None | Encryption::Kernel(_) => self.receive_raw(into),
-            Encryption::Rustls(tls) => tls.receive(self, &mut into),
-            Encryption::Failed => Some(Ok(0)),
+        match self.tls() {
+            Some(mut tls) => tls.receive(self, &mut into),
+            None => self.receive_raw(into),
         }
     }
 
@@ -202,10 +158,8 @@ impl Socket {
 
     /// Receives at most `limit` bytes into the free capacity of a buffer, without waiting.
     pub(super) fn receive_more(&self, into: &mut BytesMut, limit: usize) -> Option<io::Result<usize>> {
-        match &mut *self.encryption.borrow_mut() {
-            Encryption::None | Encryption::Kernel(_) => {}
-            Encryption::Rustls(tls) => return tls.receive(self, &mut into.limit(limit)),
-            Encryption::Failed => return Some(Ok(0)),
+        if let Some(mut tls) = self.tls() {
+            return tls.receive(self, &mut into.limit(limit));
         }
         if self.arrivals.is_in_use() {
             return self.take_arrivals(into.limit(limit));
@@ -242,7 +196,7 @@ impl Socket {
     }
 
     pub(super) fn is_plaintext(&self) -> bool {
-        matches!(*self.encryption.borrow(), Encryption::None)
+        self.tls.borrow().is_none()
     }
 
     /// Sends plaintext like `sys::send`, but batched in one system call with the other small messages of this
@@ -253,32 +207,20 @@ impl Socket {
         usize::try_from(result).map_or_else(failed, |bytes| Some(Ok(bytes)))
     }
 
-    /// Encrypts and sends as much as the socket accepts, like `TlsSocket::send`. `None` if rustls doesn't encrypt this
-    /// connection.
+    /// Encrypts and sends as much as the socket accepts, like `TlsSocket::send`. `None` if the connection has no TLS.
     pub(super) fn send_tls(&self, pieces: &[Bytes], skip: usize) -> Option<Option<io::Result<usize>>> {
-        self.offer_to_kernel();
-        match &mut *self.encryption.borrow_mut() {
-            Encryption::None | Encryption::Kernel(_) => None,
-            Encryption::Rustls(tls) => Some(tls.send(self, pieces, skip)),
-            Encryption::Failed => Some(Some(Err(io::ErrorKind::NotConnected.into()))),
-        }
+        Some(self.tls()?.send(self, pieces, skip))
     }
 
     /// The certificate with which the peer has authenticated, in DER.
     pub(super) fn peer_certificate(&self) -> Option<Vec<u8>> {
-        match &*self.encryption.borrow() {
-            Encryption::None | Encryption::Failed => None,
-            Encryption::Rustls(tls) => tls.peer_certificate().map(<[u8]>::to_vec),
-            Encryption::Kernel(session) => session.peer_certificate.clone(),
-        }
+        self.tls.borrow().as_ref()?.peer_certificate().map(<[u8]>::to_vec)
     }
 
     /// Closes the connection in both directions.
     pub(super) fn close(&self) {
-        match &mut *self.encryption.borrow_mut() {
-            Encryption::None | Encryption::Failed => {}
-            Encryption::Rustls(tls) => tls.close(self),
-            Encryption::Kernel(_) => kernel::send_close_notify(self.fd()),
+        if let Some(mut tls) = self.tls() {
+            tls.close(self);
         }
         sys::shutdown(self.fd());
     }
@@ -360,7 +302,7 @@ impl SocketStream {
                 deadlines,
                 net,
                 peer,
-                encryption: RefCell::new(tls.map(Box::new).map_or(Encryption::None, Encryption::Rustls)),
+                tls: RefCell::new(tls.map(Box::new)),
                 is_tls_undecided: Cell::new(is_optional),
                 permit,
                 stranger: RefCell::default(),

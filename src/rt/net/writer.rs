@@ -105,7 +105,6 @@ impl SocketWriter {
                 }
             }
         };
-        self.socket.count_sent(sent);
         net.metrics.sent_bytes_total.add(sent as u64);
         Ok(sent)
     }

@@ -125,24 +125,6 @@ fn frames_of_every_size_come_back_with_both_versions() {
     }
 }
 
-/// On a kernel without TLS support, this tests the fallback to rustls. `ci/security/kernel-tls` runs the test on a
-/// kernel with TLS support.
-#[test]
-fn the_kernel_takes_over_where_it_can() {
-    let authority = Authority::new("ca");
-    let server = start("tls-kernel", authority.broker(None).in_kernel(), |_| {});
-    for version in BOTH {
-        let mut client = authority.connect(&server, &[*version], None);
-        for len in [1, 0, 16_384, 40_000, 5_000_000] {
-            exchange(&mut client, len).unwrap();
-        }
-        client.write_all(b"\0\0\0\x05close").unwrap();
-        assert_eq!(client.read(&mut [0]).unwrap(), 0, "the broker ends the session before the connection");
-    }
-    let has_tls = std::path::Path::new("/proc/net/tls_stat").exists();
-    assert_eq!(server.end()[0].connections_kernel_tls_total, if has_tls { 2 } else { 0 });
-}
-
 #[test]
 fn records_may_come_a_byte_at_a_time() {
     let authority = Authority::new("ca");

@@ -73,17 +73,6 @@ impl TlsConfig {
         Ok(TlsConfig::from_server_config(config, false))
     }
 
-    /// Returns this configuration with kernel TLS turned on, for kernels that support it.
-    #[must_use]
-    pub fn in_kernel(mut self) -> Self {
-        Arc::make_mut(&mut self.config).enable_secret_extraction = true;
-        self
-    }
-
-    pub(super) fn uses_kernel(&self) -> bool {
-        self.config.enable_secret_extraction
-    }
-
     /// The rustls configuration, for a server that drives rustls itself.
     #[must_use]
     pub fn server_config(&self) -> Arc<ServerConfig> {

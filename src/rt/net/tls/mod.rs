@@ -7,7 +7,6 @@
 //! | `trust`, `verifier`, `version_1` | which certificates are accepted |
 //! | `session`, `socket` | the session of one connection, without I/O and over its socket |
 //! | `handshakes` | limits on unfinished handshakes |
-//! | `kernel` | sessions that the kernel has taken over |
 //! | `errors`, `refusals` | what went wrong, for operators |
 
 mod certificate;
@@ -15,7 +14,6 @@ pub(super) mod client_conf;
 pub(super) mod conf;
 mod errors;
 pub(super) mod handshakes;
-pub(super) mod kernel;
 pub(super) mod peers;
 mod refusals;
 pub(super) mod session;

@@ -12,7 +12,7 @@ use rustls::client::UnbufferedClientConnection;
 use rustls::pki_types::ServerName;
 use rustls::server::UnbufferedServerConnection;
 use rustls::unbuffered::{ConnectionState, EncodeError, EncodeTlsData, EncryptError, UnbufferedStatus};
-use rustls::{CommonState, ExtractedSecrets, ProtocolVersion};
+use rustls::CommonState;
 
 /// Maximum plaintext size of a TLS record (RFC 8446, section 5.1).
 pub(crate) const RECORD_BYTES: usize = 16 * 1024;
@@ -76,8 +76,6 @@ pub(crate) struct TlsSession {
     has_ended: bool,
     /// Whether the peer may connect without TLS.
     is_optional: bool,
-    /// Whether the session should be handed to kernel TLS, and the handover hasn't been tried yet.
-    is_for_kernel: bool,
 }
 
 impl TlsSession {
@@ -87,7 +85,6 @@ impl TlsSession {
         let connection = connection.expect("only an invalid maximum size of records is refused");
         TlsSession {
             is_optional: config.is_optional(),
-            is_for_kernel: config.uses_kernel(),
             ..Self::new(Side::Server(connection))
         }
     }
@@ -107,7 +104,6 @@ impl TlsSession {
             messages: Vec::new(),
             has_ended: false,
             is_optional: false,
-            is_for_kernel: false,
         }
     }
 
@@ -134,25 +130,6 @@ impl TlsSession {
     /// The peer's own certificate, in DER.
     pub(crate) fn peer_certificate(&self) -> Option<&[u8]> {
         self.state().peer_certificates()?.first().map(AsRef::as_ref)
-    }
-
-    /// Whether to hand the session to the kernel now. Returns true at most once, at a moment when the session holds no
-    /// data.
-    pub(super) fn take_kernel_offer(&mut self) -> bool {
-        if !self.is_for_kernel || self.is_handshaking() || self.has_ended || !self.plaintext.is_empty() {
-            return false;
-        }
-        self.is_for_kernel = false;
-        // Every kernel with TLS has AES-GCM, but ChaCha20 may be missing.
-        let suite = self.state().negotiated_cipher_suite().and_then(|suite| suite.suite().as_str());
-        suite.is_some_and(|name| name.contains("_GCM_"))
-    }
-
-    /// Consumes the rustls session, and returns the protocol version and secrets that the kernel needs to continue it.
-    pub(super) fn into_secrets(self) -> Option<(ProtocolVersion, ExtractedSecrets)> {
-        let Side::Server(connection) = self.side else { return None };
-        let (secrets, rest) = connection.dangerous_into_kernel_connection().ok()?;
-        Some((rest.protocol_version(), secrets))
     }
 
     /// Takes the pending TLS protocol messages, which must be sent before any application data.

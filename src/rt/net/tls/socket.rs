@@ -4,7 +4,6 @@
 //! while a record has arrived in part, or the socket accepts no more.
 
 use super::handshakes::{Handshake, HandshakeGuard};
-use super::kernel::{self, KernelSession};
 use super::session::{RECORD_BYTES, RECORD_OVERHEAD_MAX, TlsError, TlsSession};
 use crate::net::NetLimits;
 use crate::net::stream::Socket;
@@ -85,32 +84,6 @@ impl TlsSocket {
     /// The handshake, while it is unfinished.
     pub(crate) fn handshake(&self) -> Option<Rc<Handshake>> {
         self.handshake.as_ref().map(|guard| Rc::clone(&guard.0))
-    }
-
-    /// Prepares the socket for kernel TLS if the session is ready for the handover. If this returns true, the caller
-    /// must call `into_kernel`.
-    pub(crate) fn prepare_kernel(&mut self, socket: &Socket) -> bool {
-        let is_between_records =
-            self.pending.is_empty() && self.unsent.is_empty() && self.unsent_plaintext == 0;
-        if !is_between_records || self.failure.is_some() || !self.session.take_kernel_offer() {
-            return false;
-        }
-        let prepared = kernel::prepare(socket.fd());
-        let is_missing = prepared.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
-        if is_missing && !socket.net().lacks_kernel_tls.replace(true) {
-            tracing::warn!("ssl.kernel.enable has no effect, because the kernel's module tls isn't loaded");
-        }
-        prepared.is_ok()
-    }
-
-    /// Hands the session over to the kernel.
-    ///
-    /// # Errors
-    /// The kernel can't take over the session. Nothing more may be sent or received.
-    pub(crate) fn into_kernel(self, socket: &Socket) -> io::Result<KernelSession> {
-        let certificate = self.peer_certificate().map(<[u8]>::to_vec);
-        let (version, secrets) = self.session.into_secrets().ok_or(io::ErrorKind::InvalidData)?;
-        KernelSession::begin(socket.fd(), version, &secrets, certificate)
     }
 
     /// Sends the first message of the handshake, if this side is the client.
