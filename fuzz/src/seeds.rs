@@ -429,7 +429,6 @@ fn metadata_records() -> Vec<MetadataRecord> {
         MetadataRecord::PartitionChange { topic, partition, entry: entry.clone() },
         MetadataRecord::Topic { id: topic, name: "topic".into(), configs: configs.clone() },
         MetadataRecord::Partition { topic, entry },
-        MetadataRecord::Leader { topic, partition, leader, epoch: LeaderEpoch(5) },
         MetadataRecord::TopicConfigs { topic, configs: configs.clone() },
         MetadataRecord::BrokerConfigs { configs },
         MetadataRecord::RemoveTopic { topic },

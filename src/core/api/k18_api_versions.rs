@@ -29,8 +29,7 @@ const ELIGIBLE_VERSIONS: (i16, i16) = (0, 1);
 /// Levels of `group.version`. Level 1 adds the consumer protocol.
 const GROUP_VERSIONS: (i16, i16) = (0, 1);
 
-/// Levels of `share.version`. Level 1 adds share groups, and level 2 dead letters. Both come with `MetadataVersion::V2`.
-pub(super) const SHARE_VERSION: &str = "share.version";
+/// Levels of `share.version`. Level 1 adds share groups, and level 2 dead letters.
 const SHARE_VERSIONS: (i16, i16) = (0, 2);
 
 /// Levels of `transaction.version`. From level 1 on, records of `__transaction_state` have tagged fields. From level 2
@@ -42,7 +41,7 @@ pub(super) const FEATURES: [(&str, (i16, i16)); 5] = [
     ("eligible.leader.replicas.version", ELIGIBLE_VERSIONS),
     ("group.version", GROUP_VERSIONS),
     (METADATA_VERSION, (VersionRange::THIS_BUILD.min, VersionRange::THIS_BUILD.max)),
-    (SHARE_VERSION, SHARE_VERSIONS),
+    ("share.version", SHARE_VERSIONS),
     ("transaction.version", TRANSACTION_VERSIONS),
 ];
 
@@ -73,14 +72,11 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         let level = if name == METADATA_VERSION { context.cluster.metadata_version().level() } else { max };
         FinalizedFeatureKey { name: name.into(), max_version_level: level, min_version_level: level }
     };
-    let is_enabled = |(name, _): &(&str, _)| {
-        *name != SHARE_VERSION || context.cluster.metadata_version() >= ringlog_cluster::MetadataVersion::V2
-    };
     let response = ApiVersionsResponse {
         api_keys: API_TABLE.iter().map(entry).collect(),
         supported_features: FEATURES.into_iter().filter(is_listed).map(supported).collect(),
         finalized_features_epoch: i64::try_from(context.cluster.applied()).unwrap_or(i64::MAX),
-        finalized_features: FEATURES.into_iter().filter(is_enabled).map(finalized).collect(),
+        finalized_features: FEATURES.into_iter().map(finalized).collect(),
         ..Default::default()
     };
     Ok(context.respond(&response))
@@ -142,8 +138,7 @@ mod tests {
     fn old_clients_get_no_features_that_begin_at_level_0() {
         let supported = |version| -> Vec<String> {
             let response = ask(version, &request());
-            // `share.version` isn't finalized before `metadata.version` is raised.
-            assert!(version < 3 || response.finalized_features.len() == FEATURES.len() - 1);
+            assert!(version < 3 || response.finalized_features.len() == FEATURES.len());
             response.supported_features.iter().map(|feature| feature.name.to_string()).collect()
         };
         assert_eq!(supported(3), ["metadata.version"]);

@@ -12,7 +12,7 @@ use ringlog_base::{
 };
 use ringlog_cluster::{
     ClusterState, Command, CommandError, CommandOutcome, ConfigEdit, ConfigTarget, CredentialChange,
-    Endpoint, IsrChange, MetadataVersion, NewTopic, QuorumInfo, QuorumReplicaInfo, Registration, decide,
+    Endpoint, IsrChange, NewTopic, QuorumInfo, QuorumReplicaInfo, Registration, decide,
 };
 use ringlog_conf::loggers::LogLevels;
 use ringlog_conf::{AuthorizerSettings, BrokerConf, SaslSettings};
@@ -175,10 +175,6 @@ impl Fixture {
         };
         let acls = permissions.iter().map(acl).collect();
         self.run(Command::CreateAcls { acls });
-    }
-
-    pub(super) fn raise_version(&mut self) {
-        self.run(Command::RaiseVersion { version: MetadataVersion::NEWEST, validate_only: false });
     }
 
     /// From now on, the client is this user.

@@ -180,13 +180,13 @@ pub enum Command {
         partition: TopicPartition,
     },
     /// Remove a broker's replicas that can't append from the ISR, if another replica is in sync. The removed replicas
-    /// have lost no records, so they may stay in the ELR. Needs `MetadataVersion::V2`.
+    /// have lost no records, so they may stay in the ELR.
     LeaveIsr {
         broker: NodeId,
         broker_epoch: BrokerEpoch,
         partitions: Vec<TopicPartition>,
     },
-    /// Transfer partitions from `leader` to followers that have longer logs. Needs `MetadataVersion::V2`.
+    /// Transfer partitions from `leader` to followers that have longer logs.
     YieldLeadership {
         leader: NodeId,
         successions: Vec<Succession>,
@@ -255,8 +255,7 @@ pub enum Command {
     CreateToken {
         token: DelegationToken,
         /// The users that the token depends on, each with one of the credentials that it had when the request arrived.
-        /// The token is refused if a credential is gone, because the user's removal can't have covered the token. Must
-        /// be empty before `MetadataVersion::V2`.
+        /// The token is refused if a credential is gone, because the user's removal can't have covered the token.
         users: Vec<(Str, ScramCredential)>,
     },
     /// Change when a delegation token expires, in milliseconds since 1970. `None` removes it. The broker that received

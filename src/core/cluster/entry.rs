@@ -43,7 +43,7 @@ pub struct PartitionEntry {
     /// Replicas that a reassignment removes once the added ones are in sync; part of `replicas`.
     pub removing: Vec<NodeId>,
     /// The leader epoch that began with the last unclean election. Followers may truncate committed records of earlier
-    /// epochs. Always `None` before `MetadataVersion::V2`.
+    /// epochs.
     pub unclean_epoch: Option<LeaderEpoch>,
 }
 

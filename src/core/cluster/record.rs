@@ -1,18 +1,17 @@
 //! The records of the metadata log: committed changes of the cluster state.
 //!
 //! Encoding: a type byte, then the fields in Kafka's flexible primitives. Fields are never reordered or removed; a new
-//! field needs a new type byte, and a new type byte needs a new `MetadataVersion`. Types 1, 3 and 4 come from builds
-//! that supported only one broker. They are still read. Types 1 and 3 are written back as types 10 and 13.
+//! field needs a new type byte, and a new type byte needs a new `MetadataVersion`. Types 1, 3 and 4 are retired.
 
 use super::codec::{
     Decoded, EndpointLayout, put_acl, put_broker, put_credential, put_delegation_token, put_list, put_map,
     put_mechanism, put_node, put_partition, put_quota_change, put_voter, read_acl, read_broker,
-    read_credential, read_delegation_token, read_list, read_map, read_mechanism, read_node, read_nodes,
-    read_partition, read_quota_change, read_text, read_version, read_voter,
+    read_credential, read_delegation_token, read_list, read_map, read_mechanism, read_node, read_partition,
+    read_quota_change, read_text, read_version, read_voter,
 };
-use super::entry::{BrokerEntry, Endpoint, PartitionEntry, VoterEntry};
+use super::entry::{BrokerEntry, PartitionEntry, VoterEntry};
 use super::version::{HistoryId, MetadataVersion};
-use ringlog_base::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{LeaderEpoch, NodeId, PartitionIndex, TopicId, TopicPartition};
 use ringlog_security::acl::AclBinding;
 use ringlog_security::delegation::DelegationToken;
 use ringlog_security::quota::QuotaChange;
@@ -48,8 +47,6 @@ pub enum MetadataRecord {
         /// The complete new entry.
         entry: PartitionEntry,
     },
-    /// A partition has a new leader or a new leader epoch. Written by older builds only.
-    Leader { topic: TopicId, partition: PartitionIndex, leader: NodeId, epoch: LeaderEpoch },
     /// Replaces all settings of a topic.
     TopicConfigs { topic: TopicId, configs: BTreeMap<String, String> },
     /// Replaces the dynamic settings of all brokers.
@@ -93,7 +90,6 @@ impl MetadataRecord {
             MetadataRecord::Topic { id, .. } => Some(*id),
             MetadataRecord::Partition { topic, .. }
             | MetadataRecord::PartitionChange { topic, .. }
-            | MetadataRecord::Leader { topic, .. }
             | MetadataRecord::TopicConfigs { topic, .. }
             | MetadataRecord::RemoveTopic { topic } => Some(*topic),
             MetadataRecord::Version(_)
@@ -131,8 +127,7 @@ impl MetadataRecord {
     #[must_use]
     pub fn partition(&self) -> Option<TopicPartition> {
         match self {
-            MetadataRecord::PartitionChange { topic, partition, .. }
-            | MetadataRecord::Leader { topic, partition, .. } => {
+            MetadataRecord::PartitionChange { topic, partition, .. } => {
                 Some(TopicPartition { topic: *topic, partition: *partition })
             }
             _ => None,
@@ -189,12 +184,6 @@ impl MetadataRecord {
                 w.i32(partition.0);
                 put_partition(w, entry);
                 entry.unclean_epoch.into_iter().for_each(|epoch| w.i32(epoch.0));
-            }
-            MetadataRecord::Leader { topic, partition, leader, epoch } => {
-                begin(w, 4, topic);
-                w.i32(partition.0);
-                put_node(w, leader);
-                w.i32(epoch.0);
             }
             MetadataRecord::TopicConfigs { topic, configs } => {
                 begin(w, 5, topic);
@@ -266,15 +255,7 @@ impl MetadataRecord {
         Ok(match r.i8()? {
             40 => MetadataRecord::Version(read_version(r)?),
             41 => MetadataRecord::History(HistoryId(r.uuid()?)),
-            1 => read_lone_broker(r)?,
             2 => MetadataRecord::Topic { id: TopicId(r.uuid()?), name: read_text(r)?, configs: read_map(r)? },
-            3 => read_simple_partition(r)?,
-            4 => MetadataRecord::Leader {
-                topic: TopicId(r.uuid()?),
-                partition: PartitionIndex(r.i32()?),
-                leader: read_node(r)?,
-                epoch: LeaderEpoch(r.i32()?),
-            },
             5 => MetadataRecord::TopicConfigs { topic: TopicId(r.uuid()?), configs: read_map(r)? },
             6 => MetadataRecord::BrokerConfigs { configs: read_map(r)? },
             7 => MetadataRecord::RemoveTopic { topic: TopicId(r.uuid()?) },
@@ -326,37 +307,12 @@ fn read_unclean_partition(r: &mut Reader) -> Decoded<PartitionEntry> {
     Ok(PartitionEntry { unclean_epoch: Some(LeaderEpoch(r.i32()?)), ..entry })
 }
 
-/// Reads the legacy record type 1: the broker of a single-broker cluster.
-fn read_lone_broker(r: &mut Reader) -> Decoded<MetadataRecord> {
-    let id = read_node(r)?;
-    let entry = BrokerEntry {
-        epoch: BrokerEpoch(-1),
-        incarnation: [0; 16],
-        endpoints: vec![Endpoint::plaintext(read_text(r)?, r.u16()?)],
-        peer: Str::EMPTY,
-        rack: r.nullable_string(true)?.map(|rack| rack.detached()),
-        shards: 0,
-        fenced: false,
-        shutting_down: false,
-        resumed_epoch: None,
-    };
-    Ok(MetadataRecord::Broker { id, entry })
-}
-
-/// Reads the legacy record type 3: a partition without ELR, reassignment or partition epoch.
-fn read_simple_partition(r: &mut Reader) -> Decoded<MetadataRecord> {
-    let topic = TopicId(r.uuid()?);
-    let (leader, leader_epoch) = (read_node(r)?, LeaderEpoch(r.i32()?));
-    let (replicas, isr) = (read_nodes(r)?, read_nodes(r)?);
-    let entry = PartitionEntry { leader, leader_epoch, ..PartitionEntry::new(replicas, isr) };
-    Ok(MetadataRecord::Partition { topic, entry })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Endpoint;
     use bytes::Bytes;
-    use ringlog_base::PartitionEpoch;
+    use ringlog_base::{BrokerEpoch, PartitionEpoch};
     use ringlog_security::quota::{EntityName, QuotaEntity, QuotaKey, QuotaRate};
     use ringlog_security::sasl::ITERATIONS_MIN;
 
@@ -400,7 +356,7 @@ mod tests {
         };
         let partition = PartitionIndex(0);
         vec![
-            MetadataRecord::Version(MetadataVersion::V2),
+            MetadataRecord::Version(MetadataVersion::NEWEST),
             MetadataRecord::History(HistoryId([9; 16])),
             MetadataRecord::Broker { id: node(1), entry: broker },
             MetadataRecord::Broker { id: node(2), entry: other },
@@ -409,7 +365,6 @@ mod tests {
             MetadataRecord::Topic { id: topic, name: "t".into(), configs: configs.clone() },
             MetadataRecord::Partition { topic, entry: entry.clone() },
             MetadataRecord::PartitionChange { topic, partition, entry },
-            MetadataRecord::Leader { topic, partition, leader: node(1), epoch: LeaderEpoch(5) },
             MetadataRecord::TopicConfigs { topic, configs: configs.clone() },
             MetadataRecord::BrokerConfigs { configs: configs.clone() },
             MetadataRecord::NodeConfigs { id: node(1), configs: configs.clone() },
@@ -465,37 +420,5 @@ mod tests {
                 assert!(MetadataRecord::decode(&mut Reader::new(bytes.slice(..end))).is_err());
             }
         }
-    }
-
-    #[test]
-    fn records_of_older_builds_are_decoded() {
-        let read = |write: &dyn Fn(&mut Writer)| {
-            let mut writer = Writer::new();
-            write(&mut writer);
-            let mut reader = Reader::new(writer.into_pieces().concat().into());
-            let record = MetadataRecord::decode(&mut reader).unwrap();
-            assert_eq!(reader.finish(), Ok(()));
-            record
-        };
-        let broker = read(&|w| {
-            w.i8(1);
-            w.i32(7);
-            w.string("h", true);
-            w.u16(9092);
-            w.nullable_string(None, true);
-        });
-        let MetadataRecord::Broker { id: NodeId(7), entry } = broker else { panic!("{broker:?}") };
-        assert!(entry.is_active() && entry.is_standalone() && entry.endpoints[0].port == 9092);
-        let partition = read(&|w| {
-            w.i8(3);
-            w.uuid(&[3; 16]);
-            w.i32(7);
-            w.i32(2);
-            crate::codec::put_nodes(w, &[NodeId(7)]);
-            crate::codec::put_nodes(w, &[NodeId(7)]);
-        });
-        let (list, leader_epoch) = (vec![NodeId(7)], LeaderEpoch(2));
-        let entry = PartitionEntry { leader_epoch, ..PartitionEntry::new(list.clone(), list) };
-        assert_eq!(partition, MetadataRecord::Partition { topic: TopicId([3; 16]), entry });
     }
 }

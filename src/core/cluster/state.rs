@@ -7,7 +7,7 @@ use super::version::{HistoryId, MetadataVersion};
 use bytes::Bytes;
 use ringlog_base::limits::{DELEGATION_TOKEN_SHARES, METADATA_ENTRIES_DEFAULT, REQUEST_ELEMENT_BYTES};
 use ringlog_base::shared_names::METADATA_ENTRIES_KEY;
-use ringlog_base::{NodeId, PartitionEpoch, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{NodeId, PartitionIndex, TopicId, TopicPartition};
 use ringlog_security::Principal;
 use ringlog_security::acl::{AclFilter, AclIndex};
 use ringlog_security::delegation::DelegationTokens;
@@ -223,12 +223,6 @@ impl ClusterState {
                 );
                 *now = entry.clone();
             }
-            MetadataRecord::Leader { topic, partition, leader, epoch } => {
-                let now = self.partition_mut(*topic, *partition);
-                assert!(*epoch > now.leader_epoch, "a leader epoch never decreases");
-                (now.leader, now.leader_epoch) = (*leader, *epoch);
-                now.partition_epoch = PartitionEpoch(now.partition_epoch.0 + 1);
-            }
             MetadataRecord::TopicConfigs { topic, configs } => {
                 self.topic_mut(*topic).configs = configs.clone()
             }
@@ -295,7 +289,7 @@ impl ClusterState {
     pub fn records(&self) -> Vec<MetadataRecord> {
         let mut records = Vec::new();
         // The version comes first, so that a build which is too old fails at this record.
-        if self.version > MetadataVersion::V1 {
+        if (self.version, self.history) != Default::default() {
             records.extend([MetadataRecord::Version(self.version), MetadataRecord::History(self.history)]);
         }
         for (id, entry) in &self.brokers {

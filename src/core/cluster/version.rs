@@ -9,29 +9,32 @@ use std::fmt;
 ///
 /// The numbers are the levels of the feature `metadata.version`. Kafka's tools look them up in a list of their own, so
 /// each must be a level that Apache Kafka has too.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(i16)]
-pub enum MetadataVersion {
-    /// The version of the builds up to commit 965042d. Metadata without a version record has this version.
-    #[default]
-    V1 = 32,
-    /// Adds the records and commands with type bytes from 40 on.
-    V2 = 33,
-}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MetadataVersion(pub(crate) i16);
 
 impl MetadataVersion {
+    /// The version of 0.2.0.
+    pub const OLDEST: MetadataVersion = MetadataVersion(33);
+
     /// The version with which new clusters begin.
-    pub const NEWEST: MetadataVersion = MetadataVersion::V2;
+    pub const NEWEST: MetadataVersion = MetadataVersion(33);
 
     #[must_use]
     pub const fn level(self) -> i16 {
-        self as i16
+        self.0
     }
 
     /// The version with this feature level; `None` if this build doesn't support the level.
     #[must_use]
     pub fn from_level(level: i16) -> Option<Self> {
-        [MetadataVersion::V1, MetadataVersion::V2].into_iter().find(|version| version.level() == level)
+        Some(MetadataVersion(level)).filter(|version| VersionRange::THIS_BUILD.contains(*version))
+    }
+}
+
+/// The version of metadata that has no version record yet.
+impl Default for MetadataVersion {
+    fn default() -> Self {
+        MetadataVersion::OLDEST
     }
 }
 
@@ -50,11 +53,10 @@ pub struct VersionRange {
 
 impl VersionRange {
     pub const THIS_BUILD: VersionRange =
-        VersionRange { min: MetadataVersion::V1.level(), max: MetadataVersion::NEWEST.level() };
+        VersionRange { min: MetadataVersion::OLDEST.level(), max: MetadataVersion::NEWEST.level() };
 
-    /// The range that is assumed for a node that doesn't report its versions.
-    pub const UNNAMED: VersionRange =
-        VersionRange { min: MetadataVersion::V1.level(), max: MetadataVersion::V1.level() };
+    /// The range that is assumed for a node that doesn't report its versions. No supported build is that old.
+    pub const UNNAMED: VersionRange = VersionRange { min: 32, max: 32 };
 
     #[must_use]
     pub fn contains(self, version: MetadataVersion) -> bool {
@@ -85,7 +87,7 @@ impl fmt::Display for VersionRange {
 pub struct HistoryId(pub [u8; 16]);
 
 impl HistoryId {
-    /// The history ID of every cluster that was created with `MetadataVersion::V1`, because that version stores no ID.
+    /// The history ID of metadata that has no record with an ID.
     pub const UNNAMED: HistoryId = HistoryId([0; 16]);
 }
 
@@ -102,8 +104,9 @@ mod tests {
     #[test]
     fn two_nodes_agree_on_the_highest_version_that_both_speak() {
         let agreed = |min, max| VersionRange { min, max }.agreed();
-        assert_eq!(VersionRange::UNNAMED.agreed(), Some(MetadataVersion::V1));
-        assert_eq!(agreed(33, 40), Some(MetadataVersion::V2));
+        assert_eq!(VersionRange::UNNAMED.agreed(), None);
+        assert_eq!(agreed(32, 33), Some(MetadataVersion::OLDEST));
+        assert_eq!(agreed(33, 40), Some(MetadataVersion::NEWEST));
         assert_eq!((agreed(34, 40), agreed(7, 31)), (None, None));
     }
 }

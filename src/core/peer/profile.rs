@@ -17,7 +17,7 @@ pub struct NodeProfile {
 }
 
 impl NodeProfile {
-    /// The profile that is assumed if a node sends no profile, as builds of `MetadataVersion::V1` do.
+    /// Stands for a missing profile: a node tells its profile only to nodes that have authenticated.
     pub const UNNAMED: NodeProfile =
         NodeProfile { versions: VersionRange::UNNAMED, history: None, has_share_coordinator: false };
 

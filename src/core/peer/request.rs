@@ -133,7 +133,7 @@ pub enum PeerRequest {
     Range(RangeRead),
     /// Transaction requests for partitions that the receiver leads. They are processed independently of each other.
     Txn(Vec<TxnRequest>),
-    /// Calls about share groups to partitions that the receiver leads. Sent only from `MetadataVersion::V2` on.
+    /// Calls about share groups to partitions that the receiver leads.
     Share(Vec<Call<ShareRequest>>),
     /// These members of these share groups should not wait for records at the receiver. Sent only if
     /// `__share_group_state` exists.

@@ -12,10 +12,6 @@ use ringlog_wire::generated::{
 
 const FEATURE: &str = "metadata.version";
 
-/// The `metadata.version` of Ringlog builds that lack UpdateFeatures. These builds report Apache Kafka's levels instead
-/// of their own.
-const LEVEL_WITHOUT_UPDATES: i16 = 32;
-
 /// The flags of `ringlog cluster version`.
 #[derive(Clone, Debug, Args)]
 pub struct Version {
@@ -37,10 +33,6 @@ struct Levels {
 fn levels(answer: &ApiVersionsResponse) -> Option<Levels> {
     let supported = answer.supported_features.iter().find(|feature| &*feature.name == FEATURE)?;
     let finalized = answer.finalized_features.iter().find(|feature| &*feature.name == FEATURE)?;
-    if answer.api_keys.iter().all(|it| it.api_key != api::UPDATE_FEATURES.key) {
-        let level = LEVEL_WITHOUT_UPDATES;
-        return Some(Levels { min: level, max: level, current: level });
-    }
     Some(Levels {
         min: supported.min_version,
         max: supported.max_version,

@@ -10,7 +10,7 @@ use crate::message::{IsrDecision, ToCoordinators, ToReplication, ToShares};
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use ringlog_base::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicPartition};
-use ringlog_cluster::{MetadataVersion, NO_LEADER, PartitionEntry, Topic};
+use ringlog_cluster::{NO_LEADER, PartitionEntry, Topic};
 use ringlog_io::{TimeSlice, World};
 use ringlog_metrics::ReplicaCounts;
 use ringlog_replica::{AssignedReplica, Assignment, ReplicaEvent};
@@ -34,7 +34,7 @@ fn assignment<B: BrokerRuntime>(node: &NodeContext<B>, topic: &Topic, entry: &Pa
         isr: entry.isr.clone(),
         elr: entry.elr.clone(),
         unclean_epoch: entry.unclean_epoch,
-        allows_successors: state.metadata_version() >= MetadataVersion::V2,
+        allows_successors: true,
         registered: true,
         barred: entry.replicas.iter().copied().filter(|id| state.is_barred(topic, entry, *id)).collect(),
         is_withdrawn: node.view().withdrawal().successor(entry).is_some(),

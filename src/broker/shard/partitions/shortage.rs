@@ -12,7 +12,7 @@ use crate::message::{ToCoordinators, ToReplication};
 use crate::node::NodeContext;
 use ringlog_base::TopicPartition;
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
-use ringlog_cluster::{Command, MetadataVersion};
+use ringlog_cluster::Command;
 use ringlog_io::World;
 use ringlog_replica::ReplicaEvent;
 use ringlog_storage::{RETRY_PAUSE, StorageError};
@@ -96,9 +96,6 @@ fn leaving<B: BrokerRuntime>(
     blocked: &BTreeMap<TopicPartition, Duration>,
 ) -> Vec<TopicPartition> {
     let (view, me, now) = (node.view().read(), node.id(), node.world().mono());
-    if view.metadata_version() < MetadataVersion::V2 {
-        return Vec::new();
-    }
     let leaves = |(key, since): &(&TopicPartition, &Duration)| {
         let entry = view.partition(**key).filter(|entry| entry.can_leave_isr(me));
         entry.is_some_and(|entry| entry.leader != me || now >= **since + LEADER_DELAY)

@@ -13,7 +13,6 @@ use crate::message::{PeerError, PeerLane, ToMetadata, ToPeers};
 use crate::outbox::Outbox;
 use crate::{BrokerRuntime, FIRST_SHARD};
 use ringlog_base::{NodeId, join_all};
-use ringlog_cluster::MetadataVersion;
 use ringlog_io::World;
 use ringlog_metrics::condition::Condition;
 use ringlog_peer::{PeerReply, PeerRequest};
@@ -210,12 +209,6 @@ impl<B: BrokerRuntime> Peers<B> {
     /// Empty if there are fewer than `least`.
     fn witnesses(&self, turn: usize, least: usize) -> Vec<NodeId> {
         let view = self.node.view().read();
-        let is_closed = self.is_own_port_closed();
-        // An older version closes the connection when it is asked for a callback. But a broker that hasn't started
-        // doesn't know the cluster's version, possibly because its port is unreachable, so it asks anyway.
-        if !is_closed && self.node.has_started() && view.metadata_version() < MetadataVersion::V2 {
-            return Vec::new();
-        }
         let mut all: BTreeSet<NodeId> = view.voters().iter().map(|voter| voter.id).collect();
         if all.is_empty() {
             all.extend(self.node.conf().cluster.voters.iter().map(|voter| voter.id));

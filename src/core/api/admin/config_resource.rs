@@ -2,11 +2,8 @@
 //! and IncrementalAlterConfigs. The messages are Apache Kafka's (`ConfigAdminManager`, `ConfigHelper`).
 
 use super::{Context, Plan, denied, error_and_message};
-use ringlog_base::limits::CONFIG_VALUE_BYTES_MAX;
 use ringlog_base::{ErrorCode, NodeId};
-use ringlog_cluster::{
-    Command, CommandError, CommandOutcome, ConfigTarget, MetadataVersion, check_topic_name,
-};
+use ringlog_cluster::{Command, CommandError, CommandOutcome, ConfigTarget, check_topic_name};
 use ringlog_conf::TopicConf;
 use ringlog_conf::dynamic::{check_level, find_static_keys, normalize_dynamic_value};
 use ringlog_security::acl::AclOperation;
@@ -108,9 +105,7 @@ pub(super) fn check(
 ) -> Result<(), CommandError> {
     if let ConfigTarget::Group(_) = target {
         let checked = ringlog_conf::group::check(configs, &context.effective_conf());
-        checked.map_err(|why| CommandError::new(ErrorCode::InvalidConfig, why))?;
-        // An older broker would refuse all further changes of a group with a setting that it doesn't know.
-        return check_share_setting(context, configs.keys().find(|name| !name.starts_with("consumer.")));
+        return checked.map_err(|why| CommandError::new(ErrorCode::InvalidConfig, why));
     }
     if let ConfigTarget::Topic(_) = target {
         return check_topic(context, configs);
@@ -127,36 +122,13 @@ pub(super) fn check(
     problem.map_or(Ok(()), |why| Err(invalid(why)))
 }
 
-/// Refuses a setting of share groups while the cluster may have brokers without them.
-fn check_share_setting(context: &Context<'_>, name: Option<&String>) -> Result<(), CommandError> {
-    match name {
-        Some(name) if context.cluster.metadata_version() < MetadataVersion::V2 => {
-            let why = format!("{name} needs metadata.version 33. Run ringlog cluster version --raise.");
-            Err(CommandError::new(ErrorCode::InvalidConfig, why))
-        }
-        _ => Ok(()),
-    }
-}
-
 /// Checks the settings that a topic would have.
 pub(super) fn check_topic(
     context: &Context<'_>,
     configs: &BTreeMap<String, String>,
 ) -> Result<(), CommandError> {
-    let refused = |why: String| CommandError::new(ErrorCode::InvalidConfig, why);
-    TopicConf::check(configs, &context.effective_conf()).map_err(|problems| refused(problems.join("; ")))?;
-    // A broker that supports only `MetadataVersion::V1` can't read a topic for dead letters or a longer value, and would
-    // ignore all settings of the topic, including its retention.
-    let letters = configs.get_key_value("errors.deadletterqueue.group.enable");
-    let letters = letters.filter(|(_, value)| value.trim().eq_ignore_ascii_case("true"));
-    check_share_setting(context, letters.map(|(name, _)| name))?;
-    match configs.iter().find(|(_, value)| value.len() > CONFIG_VALUE_BYTES_MAX) {
-        Some((name, _)) if context.cluster.metadata_version() < MetadataVersion::V2 => Err(refused(format!(
-            "The value for configuration {name} can be longer than {CONFIG_VALUE_BYTES_MAX} bytes only when \
-             metadata.version has been raised"
-        ))),
-        _ => Ok(()),
-    }
+    let refused = |problems: Vec<String>| CommandError::new(ErrorCode::InvalidConfig, problems.join("; "));
+    TopicConf::check(configs, &context.effective_conf()).map(drop).map_err(refused)
 }
 
 /// Converts a setting's value to the canonical form in which it is stored.

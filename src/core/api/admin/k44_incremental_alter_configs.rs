@@ -305,22 +305,6 @@ mod tests {
     }
 
     #[test]
-    fn settings_of_share_groups_need_the_raised_version() {
-        let mut fixture = Fixture::new();
-        fixture.topic("t");
-        let codes = |fixture: &mut Fixture| {
-            [
-                alter(fixture, GROUP, "g", &[("share.order", SET, Some("key"))]),
-                alter(fixture, TOPIC, "t", &[("errors.deadletterqueue.group.enable", SET, Some("true"))]),
-                alter(fixture, TOPIC, "t", &[("errors.deadletterqueue.group.enable", SET, Some("false"))]),
-            ]
-        };
-        assert_eq!(codes(&mut fixture), [40, 40, 0]);
-        fixture.raise_version();
-        assert_eq!(codes(&mut fixture), [0; 3]);
-    }
-
-    #[test]
     fn a_resource_named_twice_changes_nothing() {
         let mut fixture = Fixture::new();
         let target = ConfigTarget::Topic(fixture.topic("t"));

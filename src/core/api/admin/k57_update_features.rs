@@ -4,7 +4,7 @@
 //! level can be lowered, and all other features have a fixed level.
 
 use super::{Api, Context, Plan, authorize_cluster, error_and_message};
-use crate::k18_api_versions::{FEATURES, METADATA_VERSION, SHARE_VERSION};
+use crate::k18_api_versions::{FEATURES, METADATA_VERSION};
 use ringlog_base::ErrorCode;
 use ringlog_cluster::{Command, CommandError, CommandOutcome, MetadataVersion, VersionRange};
 use ringlog_security::acl::AclOperation;
@@ -18,12 +18,11 @@ pub(crate) const API: Api = Api { key: 57, name: "UpdateFeatures", min: 0, serve
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let request = UpdateFeaturesRequest::decode(body, context.header.version)?;
     let (updates, validate_only) = (request.feature_updates, request.validate_only);
-    let version =
-        match authorize_cluster(context, AclOperation::Alter).and_then(|()| check(context, &updates)) {
-            Ok(Some(version)) if version != context.cluster.metadata_version() => version,
-            Ok(_) => return Ok(respond(context, &updates, None)),
-            Err(refusal) => return Ok(respond(context, &updates, Some(refusal))),
-        };
+    let version = match authorize_cluster(context, AclOperation::Alter).and_then(|()| check(&updates)) {
+        Ok(Some(version)) if version != context.cluster.metadata_version() => version,
+        Ok(_) => return Ok(respond(context, &updates, None)),
+        Err(refusal) => return Ok(respond(context, &updates, Some(refusal))),
+    };
     Ok(Plan::Cluster(
         vec![Command::RaiseVersion { version, validate_only }],
         Box::new(move |context, mut outcomes| match outcomes.pop() {
@@ -34,10 +33,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
 }
 
 /// Returns the `metadata.version` that the updates ask for, if any.
-fn check(
-    context: &Context<'_>,
-    updates: &[FeatureUpdateKey],
-) -> Result<Option<MetadataVersion>, CommandError> {
+fn check(updates: &[FeatureUpdateKey]) -> Result<Option<MetadataVersion>, CommandError> {
     let mut version = None;
     for FeatureUpdateKey { feature, max_version_level: level, .. } in updates {
         let invalid = |why: String| {
@@ -55,11 +51,6 @@ fn check(
                 "Its level is always {fixed}; only {METADATA_VERSION} can be raised."
             )));
         }
-    }
-    let has_shares = version.unwrap_or(context.cluster.metadata_version()) >= MetadataVersion::V2;
-    if !has_shares && updates.iter().any(|update| &*update.feature == SHARE_VERSION) {
-        let why = format!("{SHARE_VERSION} rises together with {METADATA_VERSION}.");
-        return Err(CommandError::new(ErrorCode::InvalidUpdateVersion, why));
     }
     Ok(version)
 }
@@ -107,17 +98,14 @@ mod tests {
     }
 
     #[test]
-    fn the_version_rises_only_on_a_request_that_is_valid_as_a_whole() {
+    fn only_the_levels_of_this_build_are_accepted() {
         let (mut fixture, invalid) = (Fixture::new(), ErrorCode::InvalidUpdateVersion.code());
-        assert_eq!(update(&mut fixture, &[(METADATA_VERSION, 33)], true), (0, 32));
-        assert_eq!(update(&mut fixture, &[(METADATA_VERSION, 34)], false), (invalid, 32));
-        assert_eq!(update(&mut fixture, &[(SHARE_VERSION, 2)], false), (invalid, 32));
-        assert_eq!(
-            update(&mut fixture, &[(METADATA_VERSION, 33), ("share.version", 1)], false),
-            (invalid, 32)
-        );
-        assert_eq!(update(&mut fixture, &[(METADATA_VERSION, 33), ("group.version", 1)], false), (0, 33));
-        assert_eq!(update(&mut fixture, &[(METADATA_VERSION, 32)], false), (invalid, 33));
-        assert_eq!(update(&mut fixture, &[("group.version", 0)], false), (invalid, 33));
+        let mut update = |levels: &[_], validate_only| update(&mut fixture, levels, validate_only);
+        assert_eq!(update(&[(METADATA_VERSION, 33)], true), (0, 33));
+        assert_eq!(update(&[(METADATA_VERSION, 33), ("group.version", 1)], false), (0, 33));
+        assert_eq!(update(&[(METADATA_VERSION, 33), ("share.version", 1)], false), (invalid, 33));
+        for wrong in [(METADATA_VERSION, 32), (METADATA_VERSION, 34), ("group.version", 0)] {
+            assert_eq!(update(&[wrong], false), (invalid, 33));
+        }
     }
 }

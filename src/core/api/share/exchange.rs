@@ -1,7 +1,7 @@
 //! What ShareFetch and ShareAcknowledge have in common. A request advances its session, acknowledges records, and then
 //! either acquires records or, at the end of the session, releases those that the member still holds.
 
-use super::{Context, Failure, GROUP_ID_BYTES_MAX, Plan, admit, settings};
+use super::{Context, Failure, GROUP_ID_BYTES_MAX, Plan, settings};
 use crate::{resolve, steps};
 use bytes::Bytes;
 use ringlog_base::{Call, ErrorCode, NodeId, TopicId, TopicPartition};
@@ -135,7 +135,7 @@ impl Exchange {
         };
         let group =
             id(&self.group, GROUP_ID_BYTES_MAX).ok_or_else(|| invalid("Invalid group id in the request."))?;
-        admit(context, AclOperation::Read, &group)?;
+        context.authorize_group(AclOperation::Read, &group)?;
         let member = id(&self.member, MEMBER_ID_BYTES_MAX)
             .ok_or_else(|| invalid("Invalid member id in the request."))?;
         match self.epoch {

@@ -6,7 +6,7 @@
 //! - The first heartbeat of a cluster creates `__share_group_state`.
 //! - A member with an older epoch is told its assignment again, and isn't fenced.
 
-use super::{Api, Context, Failure, Plan, admit, call, settings, with_state_topic};
+use super::{Api, Context, Failure, Plan, call, settings, with_state_topic};
 use crate::group::send_calls;
 use ringlog_base::ErrorCode;
 use ringlog_group::call::{GroupCall, GroupReply};
@@ -37,7 +37,7 @@ fn send(call: GroupCall) -> Plan {
 
 fn heartbeat(context: &Context<'_>, request: ShareGroupHeartbeatRequest) -> Result<GroupCall, Failure> {
     let (group, header) = (request.group_id.clone(), context.header);
-    admit(context, AclOperation::Read, &group)?;
+    context.authorize_group(AclOperation::Read, &group)?;
     let names = request.subscribed_topic_names.as_deref().unwrap_or_default();
     if names.len() > TOPICS_MAX {
         return Err((ErrorCode::InvalidRequest, "A member may subscribe to at most 4,096 topics.").into());

@@ -2,7 +2,7 @@
 //!
 //! Deviation from Apache Kafka: groups that don't fit into the response are error 14, so that clients ask for them again.
 
-use super::{Api, Context, Failure, Plan, admit, call};
+use super::{Api, Context, Failure, Plan, call};
 use crate::access::OPERATIONS_UNASKED;
 use crate::steps::{self, WhenFull};
 use ringlog_base::ErrorCode;
@@ -24,7 +24,8 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         request.group_ids,
         WhenFull::LeaveOut,
         |context, group| {
-            admit(context, AclOperation::Describe, group)
+            context
+                .authorize_group(AclOperation::Describe, group)
                 .and_then(|()| call(context, group, GroupAction::Describe))
         },
         move |context, group, reply, entries| {

@@ -8,7 +8,7 @@
 //! - Groups that don't fit into the response are error 14, so that clients ask for them again.
 
 use super::exchange::by_topic;
-use super::{Api, Context, Failure, Plan, admit, call, call_leaders};
+use super::{Api, Context, Failure, Plan, call, call_leaders};
 use crate::PlanContinuation;
 use crate::steps::{self, Query, WhenFull};
 use ringlog_base::{Call, ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition};
@@ -229,7 +229,7 @@ fn describe_groups(context: &Context<'_>, groups: Vec<AskedGroup>, listed: Optio
         groups,
         WhenFull::LeaveOut,
         move |context, asked| {
-            admit(context, AclOperation::Describe, &asked.id)?;
+            context.authorize_group(AclOperation::Describe, &asked.id)?;
             let Call { partition, op } = call(context, &asked.id, GroupAction::ListOffsets)?;
             let partitions = asked
                 .topics

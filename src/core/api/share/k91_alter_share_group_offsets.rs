@@ -5,7 +5,7 @@
 //! - The new offsets take effect at once, even in open share sessions.
 //! - -1 lets `share.auto.offset.reset` decide again. Other negative offsets count as 0.
 
-use super::{Api, Context, Failure, Plan, admit, change_states, with_state_topic};
+use super::{Api, Context, Failure, Plan, change_states, with_state_topic};
 use crate::{authorize_topics, resolve_by_name};
 use ringlog_base::{PartitionIndex, TopicId};
 use ringlog_security::acl::AclOperation;
@@ -23,7 +23,7 @@ pub(crate) const API: Api =
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let AlterShareGroupOffsetsRequest { group_id, topics } = Decode::decode(body, context.header.version)?;
-    if let Err(error) = admit(context, AclOperation::Read, &group_id) {
+    if let Err(error) = context.authorize_group(AclOperation::Read, &group_id) {
         return Ok(answer(context, Err(error.into())));
     }
     Ok(authorize_topics(

@@ -1,7 +1,7 @@
 //! DeleteShareGroupOffsets (key 92), version 0: deletes what a share group without members has stored about topics. The
 //! next member begins as `share.auto.offset.reset` says. There are no deviations from Apache Kafka.
 
-use super::{Api, Context, Failure, Plan, admit, change_states};
+use super::{Api, Context, Failure, Plan, change_states};
 use crate::authorize_topics;
 use ringlog_base::{ErrorCode, TopicId};
 use ringlog_security::acl::AclOperation;
@@ -16,7 +16,7 @@ pub(crate) const API: Api =
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let DeleteShareGroupOffsetsRequest { group_id, topics } = Decode::decode(body, context.header.version)?;
-    if let Err(error) = admit(context, AclOperation::Delete, &group_id) {
+    if let Err(error) = context.authorize_group(AclOperation::Delete, &group_id) {
         return Ok(answer(context, Vec::new(), Err(error.into())));
     }
     Ok(authorize_topics(

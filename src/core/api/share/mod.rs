@@ -1,4 +1,4 @@
-//! The APIs of share groups (KIP-932, `docs/queues.md`). They need `MetadataVersion::V2`, and are error 35 before.
+//! The APIs of share groups (KIP-932, `docs/queues.md`).
 //!
 //! Requests about a group go to its coordinator, like those about other groups. ShareFetch and ShareAcknowledge go to the
 //! leaders of the partitions. Kafka's APIs 83 to 87 aren't served, because only Kafka's brokers send them.
@@ -21,9 +21,7 @@ use crate::access::denial;
 use crate::group::k10_find_coordinator::create_topic;
 use crate::group::local_group_partition;
 use ringlog_base::{Call, ErrorCode};
-use ringlog_cluster::MetadataVersion;
 use ringlog_group::call::{GroupCall, GroupOp, GroupReply};
-use ringlog_security::acl::AclOperation;
 use ringlog_share::call::{
     GroupAction, ShareGroupOp, ShareGroupReply, ShareOp, ShareOpReply, ShareReply, ShareRequest, StateSummary,
 };
@@ -43,9 +41,6 @@ impl From<ErrorCode> for Failure {
         let message = match error {
             ErrorCode::None => return Failure::default(),
             ErrorCode::GroupAuthorizationFailed | ErrorCode::TopicAuthorizationFailed => denial(error),
-            ErrorCode::UnsupportedVersion => {
-                "Share groups need metadata.version 33. Run ringlog cluster version --raise."
-            }
             ErrorCode::UnknownTopicOrPartition => "This server does not host this topic-partition.",
             ErrorCode::InvalidGroupId => "The ID of a share group must have 1 to 255 bytes.",
             ErrorCode::UnknownTopicId => "This server does not host this topic ID.",
@@ -74,14 +69,6 @@ impl From<GroupReply> for Failure {
             _ => ErrorCode::UnknownServerError.into(),
         }
     }
-}
-
-/// Checks that the cluster has share groups, and that the client may use this one.
-fn admit(context: &Context<'_>, operation: AclOperation, group: &str) -> Result<(), ErrorCode> {
-    if context.cluster.metadata_version() < MetadataVersion::V2 {
-        return Err(ErrorCode::UnsupportedVersion);
-    }
-    context.authorize_group(operation, group)
 }
 
 fn settings(context: &Context<'_>, group: &str) -> ShareSettings {

@@ -19,7 +19,6 @@ const READS_GROUP: Permission = (AclOperation::Read, ResourceType::Group, "g");
 /// A broker with share groups, the topic `t`, and the internal topic for groups.
 fn fixture() -> Fixture {
     let mut fixture = Fixture::new();
-    fixture.raise_version();
     fixture.replicated("t", &[&[1], &[1]]);
     let request = FindCoordinatorRequest { key: "g".into(), ..Default::default() };
     let _: FindCoordinatorResponse = fixture.ask(10, 3, &request).message();
@@ -174,7 +173,6 @@ fn a_session_notices_that_a_permission_is_gone() {
 #[test]
 fn only_a_misdirected_partition_names_a_leader() {
     let fixture = &mut Fixture::cluster(2);
-    fixture.raise_version();
     fixture.replicated("t", &[&[1, 2], &[2, 1]]);
     let response = fetch(fixture, &request(0, &[(T, 0), (T, 1), (T, 2)], &[]));
     assert_eq!(codes(&response), [(0, 0), (6, 0), (3, 0)]);

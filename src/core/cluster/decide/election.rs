@@ -2,7 +2,6 @@
 //! elections that relieve brokers in maintenance.
 
 use super::refuse;
-use crate::MetadataVersion;
 use crate::change::{Election, StateOverrides};
 use crate::command::{CommandError, CommandOutcome, ElectionResult};
 use crate::entry::{PartitionEntry, Topic};
@@ -64,7 +63,7 @@ fn elect_one(
     match record {
         Some(MetadataRecord::PartitionChange { topic, partition, entry: mut after }) => {
             let lossy = !entry.isr.contains(&after.leader) && !entry.elr.contains(&after.leader);
-            if lossy && state.metadata_version() >= MetadataVersion::V2 {
+            if lossy {
                 after.unclean_epoch = Some(after.leader_epoch);
             }
             Ok((MetadataRecord::PartitionChange { topic, partition, entry: after }, lossy))

@@ -49,21 +49,15 @@ mod tests {
     }
 
     #[test]
-    fn the_version_of_an_older_cluster_rises_on_request_and_never_falls() {
-        let mut state = ClusterState::new("c");
-        state.apply(&MetadataRecord::ProducerIds { next: 1 });
-        let raise = |version, validate_only| Command::RaiseVersion { version, validate_only };
-        assert!(run(&mut state, raise(MetadataVersion::V2, true)));
-        assert_eq!(
-            state.records(),
-            [MetadataRecord::ProducerIds { next: 1 }],
-            "older builds can read a snapshot"
-        );
-        assert!(run(&mut state, raise(MetadataVersion::V2, false)));
-        assert!(!run(&mut state, raise(MetadataVersion::V1, false)));
-        assert_eq!(
-            (state.metadata_version(), state.history()),
-            (MetadataVersion::V2, Some(HistoryId::UNNAMED))
-        );
+    fn the_version_rises_on_request_and_never_falls() {
+        let (mut state, next) =
+            (ClusterState::new("c"), MetadataVersion(MetadataVersion::NEWEST.level() + 1));
+        let records =
+            |state: &_, version, validate_only| raise(state, version, validate_only).ok().map(|it| it.0);
+        assert_eq!(records(&state, next, true), Some(Vec::new()));
+        assert_eq!(records(&state, next, false), Some(vec![MetadataRecord::Version(next)]));
+        state.apply(&MetadataRecord::Version(next));
+        assert_eq!(records(&state, MetadataVersion::NEWEST, false), None);
+        assert!(ClusterState::decode(state.encode()).is_err(), "this build can't read the next version");
     }
 }

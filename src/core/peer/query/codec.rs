@@ -93,8 +93,7 @@ pub(crate) fn read_answers(r: &mut Reader) -> Result<Vec<EncodedAnswer>, DecodeE
     array(&mut Reader::for_request(body), true, |r| r.bytes(true).map(EncodedAnswer))
 }
 
-/// Writes an empty text, then the body as a tagged field. Builds up to commit 965042d read only the text, and treat an
-/// empty text as an unknown query or an empty answer.
+/// Writes an empty text, then the body as a tagged field. The text has no use, but 0.2.0 expects it.
 fn put_body(w: &mut Writer, body: &[u8]) {
     w.nullable_bytes(Some(&[]), true);
     w.uvarint(1);
@@ -103,7 +102,7 @@ fn put_body(w: &mut Writer, body: &[u8]) {
     w.raw(body);
 }
 
-/// Reads the body that `put_body` wrote. `None` if the sender is an old build that sent only a text.
+/// Reads the body that `put_body` wrote. `None` if the field is missing.
 fn read_body(r: &mut Reader) -> Result<Option<Bytes>, DecodeError> {
     r.bytes(true)?;
     let mut body = None;

@@ -8,11 +8,11 @@ use super::client_conf::TlsClientConfig;
 use super::conf::TlsConfig;
 use super::errors;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use rustls::CommonState;
 use rustls::client::UnbufferedClientConnection;
 use rustls::pki_types::ServerName;
 use rustls::server::UnbufferedServerConnection;
 use rustls::unbuffered::{ConnectionState, EncodeError, EncodeTlsData, EncryptError, UnbufferedStatus};
-use rustls::CommonState;
 
 /// Maximum plaintext size of a TLS record (RFC 8446, section 5.1).
 pub(crate) const RECORD_BYTES: usize = 16 * 1024;
@@ -83,10 +83,7 @@ impl TlsSession {
     pub(crate) fn server(config: &TlsConfig) -> Self {
         let connection = UnbufferedServerConnection::new(config.server_config());
         let connection = connection.expect("only an invalid maximum size of records is refused");
-        TlsSession {
-            is_optional: config.is_optional(),
-            ..Self::new(Side::Server(connection))
-        }
+        TlsSession { is_optional: config.is_optional(), ..Self::new(Side::Server(connection)) }
     }
 
     /// Creates the client side of a session with the server `host`, a name or an address.

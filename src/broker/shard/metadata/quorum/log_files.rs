@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The files in the data directory. The builds of `MetadataVersion::V1` use only the first.
+/// The files in the data directory.
 pub(super) const LOG_FILES: [&str; 2] = ["metadata.journal", "metadata.journal.copy"];
 /// Growth after which the log is rewritten.
 const COMPACT_BYTES: u64 = 8 << 20;

@@ -45,17 +45,10 @@ impl NodeProfiles {
         self.0.get(&node).is_some_and(|profile| profile.is_foreign(own))
     }
 
-    /// Checks that a node's version can decode the commands. A node closes the connection if it can't decode a command.
+    /// Checks that the active controller `to` is new enough for the commands.
     pub(super) fn check_receiver(&self, to: NodeId, commands: &[Command]) -> Option<CommandError> {
         // An older controller would create the topic without a check.
-        if commands.iter().any(creates_state_topic) {
-            return self.check_share_coordinator(to);
-        }
-        let versions = self.versions(to)?;
-        let raises = commands.iter().any(|command| matches!(command, Command::RaiseVersion { .. }));
-        let is_too_old = raises && versions.agreed() < Some(MetadataVersion::V2);
-        let why = lacks_version(to, versions, MetadataVersion::V2).filter(|_| is_too_old)?;
-        Some(CommandError::new(ErrorCode::InvalidUpdateVersion, why))
+        commands.iter().any(creates_state_topic).then(|| self.check_share_coordinator(to))?
     }
 }
 

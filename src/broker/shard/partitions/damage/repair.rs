@@ -11,7 +11,6 @@ use crate::partitions::Partitions;
 use crate::partitions::set_aside::is_replica;
 use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_base::{LeaderEpoch, NodeId, Offset, Origin, TopicPartition};
-use ringlog_cluster::MetadataVersion;
 use ringlog_io::IoError;
 use ringlog_log::damage::is_placeholder;
 use ringlog_peer::{PeerReply, PeerRequest, RangeRead, RangeReply};
@@ -72,14 +71,6 @@ impl<B: BrokerRuntime> Partitions<B> {
 
             RepairError::NeedsWholeLog if !self.node.is_last_replica(key) => return self.replace_log(key),
             RepairError::NeedsWholeLog => "no other replica is in sync yet".to_owned(),
-            // Builds of `MetadataVersion::V1` don't answer reads for a repair.
-            RepairError::Unanswered
-                if failed >= QUIET_ATTEMPTS
-                    && self.node.view().read().metadata_version() < MetadataVersion::V2
-                    && !self.node.is_last_replica(key) =>
-            {
-                return self.replace_log(key);
-            }
             RepairError::Unanswered => "a replica that may have the records doesn't answer".to_owned(),
             RepairError::Storage(error) => {
                 let is_needed = self.leads(key).is_some() || self.store.is_unopened(key);

@@ -374,7 +374,6 @@ fn fixture() -> Fixture {
     let mut fixture = Fixture::new();
     fixture.partitions =
         |_| PartitionReply::Deleted { error: ErrorCode::UnknownServerError, low_watermark: -1 };
-    fixture.raise_version();
     fixture.topic("t");
     for (key, key_type) in [("g", 0), ("x", 1)] {
         let request = FindCoordinatorRequest { key: text(key), key_type, ..Default::default() };

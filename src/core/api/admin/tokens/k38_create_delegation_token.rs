@@ -6,7 +6,7 @@
 
 use super::{Api, Context, NO_TIME, Plan, USER, after, check_client, command_result, issued};
 use ringlog_base::ErrorCode;
-use ringlog_cluster::{Command, MetadataVersion};
+use ringlog_cluster::Command;
 use ringlog_conf::Secret;
 use ringlog_security::Principal;
 use ringlog_security::acl::{AclOperation, ResourceType};
@@ -109,11 +109,10 @@ fn new_id(context: &Context<'_>) -> Str {
 }
 
 /// A user's name and one of its credentials, by which the active controller notices that the user was removed during
-/// the request. `None` for a user without a password, and while the controller may be too old for that check.
+/// the request. `None` for a user without a password.
 fn credential_of(context: &Context<'_>, user: &Principal) -> Option<(Str, ScramCredential)> {
     let (name, credentials) = context.cluster.users().get_key_value(user.name())?;
-    let is_checked = context.cluster.metadata_version() >= MetadataVersion::V2;
-    Some((name.clone(), credentials.values().next().filter(|_| is_checked)?.as_ref().clone()))
+    Some((name.clone(), credentials.values().next()?.as_ref().clone()))
 }
 
 fn add(

@@ -5,7 +5,7 @@ use ringlog_base::ErrorCode::{
     DelegationTokenNotFound, DelegationTokenOwnerMismatch, DelegationTokenRequestNotAllowed,
     InvalidPrincipalType,
 };
-use ringlog_cluster::{Command, CredentialChange, MetadataVersion};
+use ringlog_cluster::{Command, CredentialChange};
 use ringlog_conf::Secret;
 use ringlog_security::acl::{AclOperation, ResourceType};
 use ringlog_security::sasl::{ITERATIONS_MIN, ScramCredential, ScramMechanism};
@@ -181,7 +181,6 @@ fn a_user_who_is_removed_during_the_request_gets_no_token_even_if_the_name_is_us
     let commands = changes.map(|change| Command::AlterUser { name: "alice".into(), change });
     for count in 0..=commands.len() {
         let mut fixture = Fixture::with_sasl();
-        fixture.run(Command::RaiseVersion { version: MetadataVersion::V2, validate_only: false });
         fixture.conf.delegation_tokens.secret = Secret::new("secret");
         fixture.log_in("alice");
         fixture.overtaking = commands[..count].to_vec();

@@ -1,7 +1,7 @@
 //! Tests of the decisions that protect a partition from a replica with an incomplete log.
 
 use super::*;
-use crate::{MetadataVersion, Succession};
+use crate::Succession;
 
 fn yielding(cluster: &Cluster, successor: i32) -> Command {
     let PartitionEntry { leader, leader_epoch, .. } = *cluster.entry();
@@ -50,14 +50,11 @@ fn brokers_that_are_fenced_together_all_stay_eligible() {
 }
 
 #[test]
-fn an_unclean_election_is_remembered_if_all_nodes_can_read_that() {
-    for (version, remembered) in [(MetadataVersion::V1, None), (MetadataVersion::V2, Some(LeaderEpoch(2)))] {
-        let mut cluster = Cluster::new(2, &[1, 2], 1);
-        cluster.0.apply(&MetadataRecord::Version(version));
-        cluster.fence(&[2, 1]);
-        cluster.unfence(&[2]);
-        cluster.run(Command::ElectLeaders { partitions: None, unclean: true });
-        assert_eq!(cluster.entry().unclean_epoch, remembered);
-        assert_eq!(ClusterState::decode(cluster.0.encode()), Ok(cluster.0));
-    }
+fn an_unclean_election_is_remembered() {
+    let mut cluster = Cluster::new(2, &[1, 2], 1);
+    cluster.fence(&[2, 1]);
+    cluster.unfence(&[2]);
+    cluster.run(Command::ElectLeaders { partitions: None, unclean: true });
+    assert_eq!(cluster.entry().unclean_epoch, Some(LeaderEpoch(2)));
+    assert_eq!(ClusterState::decode(cluster.0.encode()), Ok(cluster.0));
 }
