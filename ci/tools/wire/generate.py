@@ -4,10 +4,11 @@
 usage: generate.py SCHEMA_DIR OUTPUT_DIR
 
 Each message gets a file with its structs, and with the code that reads and writes each version. mod.rs has the table of
-APIs.
+APIs. Only messages that the repository's Rust code names are generated: to get another one, use it and run this again.
 """
 import json
 import os
+import pathlib
 import re
 import sys
 
@@ -31,6 +32,17 @@ def snake(name):
 def load(path):
     text = open(path, encoding="utf-8").read()
     return json.loads(re.sub(r"^\s*//.*$", "", text, flags=re.M))
+
+
+def load_used(folder):
+    """The schemas of the messages that hand-written code names. A request and its response count as one."""
+    root = pathlib.Path(__file__).resolve().parents[3]
+    files = (file for part in ("src", "tests", "benches") for file in (root / part).rglob("*.rs"))
+    words = {word for file in files if file.parent.name != "generated" for word in re.findall(r"\w+", file.read_text())}
+    raws = [load(os.path.join(folder, name)) for name in sorted(os.listdir(folder)) if name.endswith(".json")]
+    subject = lambda raw: raw["apiKey"] if raw["type"] in ("request", "response") else raw["name"]
+    used = {subject(raw) for raw in raws if raw["name"] in words}
+    return [raw for raw in raws if raw["validVersions"] != "none" and subject(raw) in used]
 
 
 def versions(text):
@@ -64,6 +76,14 @@ def condition(inner, outer):
     if high:
         return f"version <= {inner[1]}"
     return True
+
+
+def negation(cond):
+    """The opposite of a Rust condition that has at most one comparison."""
+    for operator, opposite in ((" == ", " != "), (" >= ", " < "), (" <= ", " > ")):
+        if operator in cond:
+            return cond.replace(operator, opposite)
+    return cond[1:] if cond.startswith("!") else f"!{cond}"
 
 
 def literal(cond):
@@ -266,21 +286,21 @@ class Message:
         self.valid = versions(raw["validVersions"])
         self.flexible = versions(raw.get("flexibleVersions"))
         self.structs = {}
-        if self.valid:
-            self.collect(self.name, raw["fields"])
-            for common in raw.get("commonStructs", []):
-                self.collect(common["name"], common["fields"])
+        # The versions in which each struct can occur. Its code needs no condition that holds in all of them.
+        self.scopes = {}
+        self.collect(self.name, raw["fields"], self.valid)
+        for common in raw.get("commonStructs", []):
+            self.collect(common["name"], common["fields"], self.valid)
 
-    def collect(self, name, fields):
-        fields = fields + OWN_FIELDS.get(name, [])
-        self.structs[name] = [Field(f, self.name) for f in fields]
-        for field in fields:
-            if "fields" in field:
-                self.collect(re.sub(r"^\[\]", "", field["type"]), field["fields"])
+    def collect(self, name, fields, scope):
+        self.structs[name] = [Field(f, self.name) for f in fields + OWN_FIELDS.get(name, [])]
+        self.scopes[name] = scope
+        for field in self.structs[name]:
+            if "fields" in field.raw:
+                self.collect(field.base, field.raw["fields"], meet(field.versions, scope) or scope)
 
     def source(self):
-        flexible = literal(condition(self.flexible, self.valid))
-        body = "".join(self.struct(n, f, flexible) for n, f in self.structs.items())
+        body = "".join(self.struct(name, fields) for name, fields in self.structs.items())
         uses = [("use ringlog_base::TopicId;\n", r"\bTopicId\b"), ("use bytes::Bytes;\n", r"\bBytes\b")]
         wire = [n for n in ["Decode", "DecodeError", "Encode", "EncodeError", "Reader", "Str", "Writer"]
                 if re.search(rf"\b{n}\b", body)]
@@ -290,12 +310,11 @@ class Message:
             head += f"use crate::collections::{{{', '.join(helpers)}}};\n"
         return head + f"use crate::{{{', '.join(wire)}}};\n\n" + body
 
-    def struct(self, name, fields, flexible):
-        valid = self.valid
-        fields = [f for f in fields if meet(f.versions, valid)]
+    def struct(self, name, fields):
+        flexible = literal(condition(self.flexible, self.scopes[name]))
+        fields = [f for f in fields if meet(f.versions, self.scopes[name])]
         trivial = all(f.trivial_default() for f in fields)
-        floats = "" if any(f.base == "float64" for f in fields) else ""
-        out = f"#[derive(Clone, Debug, PartialEq{floats}{', Default' if trivial else ''})]\npub struct {name} {{\n"
+        out = f"#[derive(Clone, Debug, PartialEq{', Default' if trivial else ''})]\npub struct {name} {{\n"
         out += "".join(f"    pub {f.rust}: {f.rust_type()},\n" for f in fields) + "}\n\n"
         if not trivial:
             out += f"impl Default for {name} {{\n    fn default() -> Self {{\n        {name} {{\n"
@@ -310,16 +329,16 @@ class Message:
         return f"if {test} {{ return Err(DecodeError::Version); }}\n"
 
     def decoder(self, name, fields, flexible):
-        lines, tagged = [], []
+        lines, tagged, valid = [], [], self.scopes[name]
         for f in fields:
-            if f.tag is not None and meet(f.tagged, self.valid):
-                scope = meet(f.tagged, self.valid)
-                cond = condition(f.tagged, meet(self.flexible, self.valid) or self.valid)
+            if f.tag is not None and meet(f.tagged, valid):
+                scope = meet(f.tagged, valid)
+                cond = condition(f.tagged, meet(self.flexible, valid) or valid)
                 guard = "" if cond is True else f" if {cond}"
                 tagged.append(f"{f.tag}{guard} => out.{f.rust} = {f.read(scope)},")
                 continue
-            cond = condition(f.versions, self.valid)
-            read = f"out.{f.rust} = {f.read(meet(f.versions, self.valid))};"
+            cond = condition(f.versions, valid)
+            read = f"out.{f.rust} = {f.read(meet(f.versions, valid))};"
             lines.append(read if cond is True else f"if {cond} {{ {read} }}")
         skip = "r.skip_tagged_fields()?;"
         if tagged:
@@ -341,25 +360,24 @@ class Message:
                 f"Result<Self, DecodeError> {{\n{body}\n}}\n}}\n\n")
 
     def encoder(self, name, fields, flexible):
-        lines, tagged = [], []
+        lines, tagged, valid = [], [], self.scopes[name]
         for f in fields:
             value = f"self.{f.rust}"
             missing = f'return Err(EncodeError {{ field: "{self.name}.{f.name}", version }});'
-            refuse = "" if f.ignorable else f"if !({f.is_default(value)}) {{ {missing} }}"
-            if f.tag is not None and meet(f.tagged, self.valid):
-                scope = meet(f.tagged, self.valid)
-                cond = condition(f.tagged, self.valid)
-                test = f"!({f.is_default(value)})"
-                tagged.append((f.tag, test if cond is True else f"{cond} && {test}", f.write(scope)))
-                if cond is not True and refuse:
-                    lines.append(f"if !({cond}) {{ {refuse} }}")
+            is_set = negation(f.is_default(value))
+            if f.tag is not None and meet(f.tagged, valid):
+                scope = meet(f.tagged, valid)
+                cond = condition(f.tagged, valid)
+                tagged.append((f.tag, is_set if cond is True else f"{cond} && {is_set}", f.write(scope)))
+                if cond is not True and not f.ignorable:
+                    lines.append(f"if {negation(cond)} && {is_set} {{ {missing} }}")
                 continue
-            cond = condition(f.versions, self.valid)
-            write = f.write(meet(f.versions, self.valid))
+            cond = condition(f.versions, valid)
+            write = f.write(meet(f.versions, valid))
             if cond is True:
                 lines.append(write)
             else:
-                lines.append(f"if {cond} {{ {write} }}" + (f" else {{ {refuse} }}" if refuse else ""))
+                lines.append(f"if {cond} {{ {write} }}" + ("" if f.ignorable else f" else if {is_set} {{ {missing} }}"))
         if flexible != "false":
             tags = "w.no_tagged_fields();"
             if tagged:
@@ -379,17 +397,15 @@ class Message:
 def table(messages):
     pairs = {}
     for m in messages:
-        if m.valid and m.raw["type"] in ("request", "response"):
+        if m.raw["type"] in ("request", "response"):
             pairs.setdefault(m.raw["apiKey"], {})[m.raw["type"]] = m
     rows = []
     for key in sorted(pairs):
         request, response = pairs[key]["request"], pairs[key]["response"]
         name = request.name.removesuffix("Request")
         flexible = request.flexible[0] if request.flexible else 32767
-        unstable = str(request.raw.get("latestVersionUnstable", False)).lower()
-        listeners = " ".join(request.raw.get("listeners", []))
         rows.append(f'    Schema {{ key: {key}, name: "{name}", min: {request.valid[0]}, max: {request.valid[1]}, '
-                    f'flexible_from: {flexible}, latest_unstable: {unstable}, listeners: "{listeners}" }},\n')
+                    f'flexible_from: {flexible} }},\n')
     return pairs, "".join(rows)
 
 
@@ -403,18 +419,17 @@ def main():
     os.makedirs(output, exist_ok=True)
     for old in os.listdir(output):
         os.remove(os.path.join(output, old))
-    messages = [Message(load(os.path.join(source, f))) for f in sorted(os.listdir(source)) if f.endswith(".json")]
-    live = [m for m in messages if m.valid]
-    for m in live:
+    messages = [Message(raw) for raw in load_used(source)]
+    for m in messages:
         with open(os.path.join(output, m.module + ".rs"), "w", encoding="utf-8") as file:
             file.write(m.source())
     pairs, rows = table(messages)
     path = lambda m: f"{m.module}::{m.name}"
-    others = [m for m in live if m.raw["type"] not in ("request", "response")]
+    others = [m for m in messages if m.raw["type"] not in ("request", "response")]
     named = "".join(f'        "{m.name}" => run.run::<{path(m)}>(),\n' for m in others)
     with open(os.path.join(output, "mod.rs"), "w", encoding="utf-8") as file:
         file.write(HEAD + """//!
-//! Every API key and version, flexible and not, and Kafka's record schemas.
+//! The requests, responses and records that Ringlog uses, in all their versions.
 
 #![allow(
     missing_docs,
@@ -425,8 +440,8 @@ def main():
 )]
 
 """)
-        file.write("".join(f"pub mod {m.module};\n" for m in live) + "\n")
-        file.write("".join(f"pub use {path(m)};\n" for m in live))
+        file.write("".join(f"pub mod {m.module};\n" for m in messages) + "\n")
+        file.write("".join(f"pub use {path(m)};\n" for m in messages))
         file.write("""
 /// What the schemas say of one API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -437,8 +452,6 @@ pub struct Schema {
     pub max: i16,
     /// First flexible version (KIP-482); 32767 if there is none.
     pub flexible_from: i16,
-    pub latest_unstable: bool,
-    pub listeners: &'static str,
 }
 
 pub const SCHEMAS: &[Schema] = &[

@@ -11,7 +11,7 @@ import os
 import re
 import sys
 
-from generate import load
+from generate import load_used
 
 HEAD = """# Made by ci/tools/wire/generate from the message schemas of kafka-clients 4.4.0 (Apache-2.0). Do not edit.
 """
@@ -53,8 +53,7 @@ def message_lines(raw):
 
 def main():
     source, output = sys.argv[1:3]
-    raws = [load(os.path.join(source, name)) for name in sorted(os.listdir(source)) if name.endswith(".json")]
-    raws = [raw for raw in raws if raw["validVersions"] != "none"]
+    raws = load_used(source)
     api = ("request", "response")
     raws.sort(key=lambda raw: (raw["apiKey"] if raw["type"] in api else 1000, raw["type"], raw["name"]))
     os.makedirs(os.path.dirname(output), exist_ok=True)

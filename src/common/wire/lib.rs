@@ -1,5 +1,4 @@
-//! Encoding and decoding of Kafka's protocol: generated messages for every API key and version, and hand-written,
-//! zero-copy record batches.
+//! Encoding and decoding of Kafka's protocol: generated messages, and hand-written, zero-copy record batches.
 //!
 //! Decoders share the request's buffer: a decoded string or record set is a slice of the frame, never a copy. Memory is
 //! never allocated for a claimed length before that many bytes are known to be there.

@@ -52,47 +52,34 @@ impl Encode for AddPartitionsToTxnRequest {
             for item in &self.transactions {
                 item.encode(w, version)?;
             }
-        } else {
-            if !(self.transactions.is_empty()) {
-                return Err(EncodeError { field: "AddPartitionsToTxnRequest.Transactions", version });
-            }
+        } else if !self.transactions.is_empty() {
+            return Err(EncodeError { field: "AddPartitionsToTxnRequest.Transactions", version });
         }
         if version <= 3 {
             w.string(&self.v3_and_below_transactional_id, flexible);
-        } else {
-            if !(self.v3_and_below_transactional_id.is_empty()) {
-                return Err(EncodeError {
-                    field: "AddPartitionsToTxnRequest.V3AndBelowTransactionalId",
-                    version,
-                });
-            }
+        } else if !self.v3_and_below_transactional_id.is_empty() {
+            return Err(EncodeError {
+                field: "AddPartitionsToTxnRequest.V3AndBelowTransactionalId",
+                version,
+            });
         }
         if version <= 3 {
             w.i64(self.v3_and_below_producer_id);
-        } else {
-            if !(self.v3_and_below_producer_id == 0) {
-                return Err(EncodeError { field: "AddPartitionsToTxnRequest.V3AndBelowProducerId", version });
-            }
+        } else if self.v3_and_below_producer_id != 0 {
+            return Err(EncodeError { field: "AddPartitionsToTxnRequest.V3AndBelowProducerId", version });
         }
         if version <= 3 {
             w.i16(self.v3_and_below_producer_epoch);
-        } else {
-            if !(self.v3_and_below_producer_epoch == 0) {
-                return Err(EncodeError {
-                    field: "AddPartitionsToTxnRequest.V3AndBelowProducerEpoch",
-                    version,
-                });
-            }
+        } else if self.v3_and_below_producer_epoch != 0 {
+            return Err(EncodeError { field: "AddPartitionsToTxnRequest.V3AndBelowProducerEpoch", version });
         }
         if version <= 3 {
             w.array_len(Some(self.v3_and_below_topics.len()), flexible);
             for item in &self.v3_and_below_topics {
                 item.encode(w, version)?;
             }
-        } else {
-            if !(self.v3_and_below_topics.is_empty()) {
-                return Err(EncodeError { field: "AddPartitionsToTxnRequest.V3AndBelowTopics", version });
-            }
+        } else if !self.v3_and_below_topics.is_empty() {
+            return Err(EncodeError { field: "AddPartitionsToTxnRequest.V3AndBelowTopics", version });
         }
         if flexible {
             w.no_tagged_fields();
@@ -113,26 +100,14 @@ pub struct AddPartitionsToTxnTransaction {
 impl Decode for AddPartitionsToTxnTransaction {
     #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let flexible = version >= 3;
+        let flexible = true;
         let mut out = AddPartitionsToTxnTransaction::default();
-        if version >= 4 {
-            out.transactional_id = r.string(flexible)?;
-        }
-        if version >= 4 {
-            out.producer_id = r.i64()?;
-        }
-        if version >= 4 {
-            out.producer_epoch = r.i16()?;
-        }
-        if version >= 4 {
-            out.verify_only = r.bool()?;
-        }
-        if version >= 4 {
-            out.topics = array(r, flexible, |r| Ok(AddPartitionsToTxnTopic::decode(r, version)?))?;
-        }
-        if flexible {
-            r.skip_tagged_fields()?;
-        }
+        out.transactional_id = r.string(flexible)?;
+        out.producer_id = r.i64()?;
+        out.producer_epoch = r.i16()?;
+        out.verify_only = r.bool()?;
+        out.topics = array(r, flexible, |r| Ok(AddPartitionsToTxnTopic::decode(r, version)?))?;
+        r.skip_tagged_fields()?;
         Ok(out)
     }
 }
@@ -140,48 +115,16 @@ impl Decode for AddPartitionsToTxnTransaction {
 impl Encode for AddPartitionsToTxnTransaction {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
-        let flexible = version >= 3;
-        if version >= 4 {
-            w.string(&self.transactional_id, flexible);
-        } else {
-            if !(self.transactional_id.is_empty()) {
-                return Err(EncodeError { field: "AddPartitionsToTxnRequest.TransactionalId", version });
-            }
+        let flexible = true;
+        w.string(&self.transactional_id, flexible);
+        w.i64(self.producer_id);
+        w.i16(self.producer_epoch);
+        w.bool(self.verify_only);
+        w.array_len(Some(self.topics.len()), flexible);
+        for item in &self.topics {
+            item.encode(w, version)?;
         }
-        if version >= 4 {
-            w.i64(self.producer_id);
-        } else {
-            if !(self.producer_id == 0) {
-                return Err(EncodeError { field: "AddPartitionsToTxnRequest.ProducerId", version });
-            }
-        }
-        if version >= 4 {
-            w.i16(self.producer_epoch);
-        } else {
-            if !(self.producer_epoch == 0) {
-                return Err(EncodeError { field: "AddPartitionsToTxnRequest.ProducerEpoch", version });
-            }
-        }
-        if version >= 4 {
-            w.bool(self.verify_only);
-        } else {
-            if !(!self.verify_only) {
-                return Err(EncodeError { field: "AddPartitionsToTxnRequest.VerifyOnly", version });
-            }
-        }
-        if version >= 4 {
-            w.array_len(Some(self.topics.len()), flexible);
-            for item in &self.topics {
-                item.encode(w, version)?;
-            }
-        } else {
-            if !(self.topics.is_empty()) {
-                return Err(EncodeError { field: "AddPartitionsToTxnRequest.Topics", version });
-            }
-        }
-        if flexible {
-            w.no_tagged_fields();
-        }
+        w.no_tagged_fields();
         Ok(())
     }
 }

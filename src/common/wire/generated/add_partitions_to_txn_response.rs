@@ -50,26 +50,19 @@ impl Encode for AddPartitionsToTxnResponse {
             for item in &self.results_by_transaction {
                 item.encode(w, version)?;
             }
-        } else {
-            if !(self.results_by_transaction.is_empty()) {
-                return Err(EncodeError {
-                    field: "AddPartitionsToTxnResponse.ResultsByTransaction",
-                    version,
-                });
-            }
+        } else if !self.results_by_transaction.is_empty() {
+            return Err(EncodeError { field: "AddPartitionsToTxnResponse.ResultsByTransaction", version });
         }
         if version <= 3 {
             w.array_len(Some(self.results_by_topic_v3_and_below.len()), flexible);
             for item in &self.results_by_topic_v3_and_below {
                 item.encode(w, version)?;
             }
-        } else {
-            if !(self.results_by_topic_v3_and_below.is_empty()) {
-                return Err(EncodeError {
-                    field: "AddPartitionsToTxnResponse.ResultsByTopicV3AndBelow",
-                    version,
-                });
-            }
+        } else if !self.results_by_topic_v3_and_below.is_empty() {
+            return Err(EncodeError {
+                field: "AddPartitionsToTxnResponse.ResultsByTopicV3AndBelow",
+                version,
+            });
         }
         if flexible {
             w.no_tagged_fields();
@@ -87,18 +80,11 @@ pub struct AddPartitionsToTxnResult {
 impl Decode for AddPartitionsToTxnResult {
     #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let flexible = version >= 3;
+        let flexible = true;
         let mut out = AddPartitionsToTxnResult::default();
-        if version >= 4 {
-            out.transactional_id = r.string(flexible)?;
-        }
-        if version >= 4 {
-            out.topic_results =
-                array(r, flexible, |r| Ok(AddPartitionsToTxnTopicResult::decode(r, version)?))?;
-        }
-        if flexible {
-            r.skip_tagged_fields()?;
-        }
+        out.transactional_id = r.string(flexible)?;
+        out.topic_results = array(r, flexible, |r| Ok(AddPartitionsToTxnTopicResult::decode(r, version)?))?;
+        r.skip_tagged_fields()?;
         Ok(out)
     }
 }
@@ -106,27 +92,13 @@ impl Decode for AddPartitionsToTxnResult {
 impl Encode for AddPartitionsToTxnResult {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
-        let flexible = version >= 3;
-        if version >= 4 {
-            w.string(&self.transactional_id, flexible);
-        } else {
-            if !(self.transactional_id.is_empty()) {
-                return Err(EncodeError { field: "AddPartitionsToTxnResponse.TransactionalId", version });
-            }
+        let flexible = true;
+        w.string(&self.transactional_id, flexible);
+        w.array_len(Some(self.topic_results.len()), flexible);
+        for item in &self.topic_results {
+            item.encode(w, version)?;
         }
-        if version >= 4 {
-            w.array_len(Some(self.topic_results.len()), flexible);
-            for item in &self.topic_results {
-                item.encode(w, version)?;
-            }
-        } else {
-            if !(self.topic_results.is_empty()) {
-                return Err(EncodeError { field: "AddPartitionsToTxnResponse.TopicResults", version });
-            }
-        }
-        if flexible {
-            w.no_tagged_fields();
-        }
+        w.no_tagged_fields();
         Ok(())
     }
 }

@@ -61,10 +61,8 @@ impl Encode for AddRaftVoterRequest {
         }
         if version >= 1 {
             w.bool(self.ack_when_committed);
-        } else {
-            if !(self.ack_when_committed) {
-                return Err(EncodeError { field: "AddRaftVoterRequest.AckWhenCommitted", version });
-            }
+        } else if !self.ack_when_committed {
+            return Err(EncodeError { field: "AddRaftVoterRequest.AckWhenCommitted", version });
         }
         w.no_tagged_fields();
         Ok(())

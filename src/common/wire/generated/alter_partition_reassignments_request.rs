@@ -44,13 +44,11 @@ impl Encode for AlterPartitionReassignmentsRequest {
         w.i32(self.timeout_ms);
         if version >= 1 {
             w.bool(self.allow_replication_factor_change);
-        } else {
-            if !(self.allow_replication_factor_change) {
-                return Err(EncodeError {
-                    field: "AlterPartitionReassignmentsRequest.AllowReplicationFactorChange",
-                    version,
-                });
-            }
+        } else if !self.allow_replication_factor_change {
+            return Err(EncodeError {
+                field: "AlterPartitionReassignmentsRequest.AllowReplicationFactorChange",
+                version,
+            });
         }
         w.array_len(Some(self.topics.len()), flexible);
         for item in &self.topics {

@@ -76,12 +76,12 @@ impl Encode for ApiVersionsResponse {
         }
         if flexible {
             w.uvarint(
-                u32::from(version >= 3 && !(self.supported_features.is_empty()))
-                    + u32::from(version >= 3 && !(self.finalized_features_epoch == -1))
-                    + u32::from(version >= 3 && !(self.finalized_features.is_empty()))
-                    + u32::from(version >= 3 && !(!self.zk_migration_ready)),
+                u32::from(version >= 3 && !self.supported_features.is_empty())
+                    + u32::from(version >= 3 && self.finalized_features_epoch != -1)
+                    + u32::from(version >= 3 && !self.finalized_features.is_empty())
+                    + u32::from(version >= 3 && self.zk_migration_ready),
             );
-            if version >= 3 && !(self.supported_features.is_empty()) {
+            if version >= 3 && !self.supported_features.is_empty() {
                 w.tagged_field(0, |w| {
                     w.array_len(Some(self.supported_features.len()), flexible);
                     for item in &self.supported_features {
@@ -90,13 +90,13 @@ impl Encode for ApiVersionsResponse {
                     Ok(())
                 })?;
             }
-            if version >= 3 && !(self.finalized_features_epoch == -1) {
+            if version >= 3 && self.finalized_features_epoch != -1 {
                 w.tagged_field(1, |w| {
                     w.i64(self.finalized_features_epoch);
                     Ok(())
                 })?;
             }
-            if version >= 3 && !(self.finalized_features.is_empty()) {
+            if version >= 3 && !self.finalized_features.is_empty() {
                 w.tagged_field(2, |w| {
                     w.array_len(Some(self.finalized_features.len()), flexible);
                     for item in &self.finalized_features {
@@ -105,7 +105,7 @@ impl Encode for ApiVersionsResponse {
                     Ok(())
                 })?;
             }
-            if version >= 3 && !(!self.zk_migration_ready) {
+            if version >= 3 && self.zk_migration_ready {
                 w.tagged_field(3, |w| {
                     w.bool(self.zk_migration_ready);
                     Ok(())
@@ -162,20 +162,12 @@ pub struct SupportedFeatureKey {
 impl Decode for SupportedFeatureKey {
     #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let flexible = version >= 3;
+        let flexible = true;
         let mut out = SupportedFeatureKey::default();
-        if version >= 3 {
-            out.name = r.string(flexible)?;
-        }
-        if version >= 3 {
-            out.min_version = r.i16()?;
-        }
-        if version >= 3 {
-            out.max_version = r.i16()?;
-        }
-        if flexible {
-            r.skip_tagged_fields()?;
-        }
+        out.name = r.string(flexible)?;
+        out.min_version = r.i16()?;
+        out.max_version = r.i16()?;
+        r.skip_tagged_fields()?;
         Ok(out)
     }
 }
@@ -183,31 +175,11 @@ impl Decode for SupportedFeatureKey {
 impl Encode for SupportedFeatureKey {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
-        let flexible = version >= 3;
-        if version >= 3 {
-            w.string(&self.name, flexible);
-        } else {
-            if !(self.name.is_empty()) {
-                return Err(EncodeError { field: "ApiVersionsResponse.Name", version });
-            }
-        }
-        if version >= 3 {
-            w.i16(self.min_version);
-        } else {
-            if !(self.min_version == 0) {
-                return Err(EncodeError { field: "ApiVersionsResponse.MinVersion", version });
-            }
-        }
-        if version >= 3 {
-            w.i16(self.max_version);
-        } else {
-            if !(self.max_version == 0) {
-                return Err(EncodeError { field: "ApiVersionsResponse.MaxVersion", version });
-            }
-        }
-        if flexible {
-            w.no_tagged_fields();
-        }
+        let flexible = true;
+        w.string(&self.name, flexible);
+        w.i16(self.min_version);
+        w.i16(self.max_version);
+        w.no_tagged_fields();
         Ok(())
     }
 }
@@ -222,20 +194,12 @@ pub struct FinalizedFeatureKey {
 impl Decode for FinalizedFeatureKey {
     #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let flexible = version >= 3;
+        let flexible = true;
         let mut out = FinalizedFeatureKey::default();
-        if version >= 3 {
-            out.name = r.string(flexible)?;
-        }
-        if version >= 3 {
-            out.max_version_level = r.i16()?;
-        }
-        if version >= 3 {
-            out.min_version_level = r.i16()?;
-        }
-        if flexible {
-            r.skip_tagged_fields()?;
-        }
+        out.name = r.string(flexible)?;
+        out.max_version_level = r.i16()?;
+        out.min_version_level = r.i16()?;
+        r.skip_tagged_fields()?;
         Ok(out)
     }
 }
@@ -243,31 +207,11 @@ impl Decode for FinalizedFeatureKey {
 impl Encode for FinalizedFeatureKey {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
-        let flexible = version >= 3;
-        if version >= 3 {
-            w.string(&self.name, flexible);
-        } else {
-            if !(self.name.is_empty()) {
-                return Err(EncodeError { field: "ApiVersionsResponse.Name", version });
-            }
-        }
-        if version >= 3 {
-            w.i16(self.max_version_level);
-        } else {
-            if !(self.max_version_level == 0) {
-                return Err(EncodeError { field: "ApiVersionsResponse.MaxVersionLevel", version });
-            }
-        }
-        if version >= 3 {
-            w.i16(self.min_version_level);
-        } else {
-            if !(self.min_version_level == 0) {
-                return Err(EncodeError { field: "ApiVersionsResponse.MinVersionLevel", version });
-            }
-        }
-        if flexible {
-            w.no_tagged_fields();
-        }
+        let flexible = true;
+        w.string(&self.name, flexible);
+        w.i16(self.max_version_level);
+        w.i16(self.min_version_level);
+        w.no_tagged_fields();
         Ok(())
     }
 }

@@ -94,8 +94,8 @@ impl Encode for TopicPartitions {
         for item in &self.partitions {
             w.i32(*item);
         }
-        w.uvarint(u32::from(!(self.assignment_epochs.as_ref().is_some_and(|value| value.is_empty()))));
-        if !(self.assignment_epochs.as_ref().is_some_and(|value| value.is_empty())) {
+        w.uvarint(u32::from(!self.assignment_epochs.as_ref().is_some_and(|value| value.is_empty())));
+        if !self.assignment_epochs.as_ref().is_some_and(|value| value.is_empty()) {
             w.tagged_field(0, |w| {
                 w.array_len(self.assignment_epochs.as_ref().map(Vec::len), flexible);
                 for item in self.assignment_epochs.iter().flatten() {

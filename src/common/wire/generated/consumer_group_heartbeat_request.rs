@@ -75,13 +75,8 @@ impl Encode for ConsumerGroupHeartbeatRequest {
         }
         if version >= 1 {
             w.nullable_string(self.subscribed_topic_regex.as_deref(), flexible);
-        } else {
-            if !(self.subscribed_topic_regex.is_none()) {
-                return Err(EncodeError {
-                    field: "ConsumerGroupHeartbeatRequest.SubscribedTopicRegex",
-                    version,
-                });
-            }
+        } else if !self.subscribed_topic_regex.is_none() {
+            return Err(EncodeError { field: "ConsumerGroupHeartbeatRequest.SubscribedTopicRegex", version });
         }
         w.nullable_string(self.server_assignor.as_deref(), flexible);
         w.array_len(self.topic_partitions.as_ref().map(Vec::len), flexible);

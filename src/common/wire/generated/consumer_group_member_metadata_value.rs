@@ -77,8 +77,8 @@ impl Encode for ConsumerGroupMemberMetadataValue {
         w.nullable_string(self.subscribed_topic_regex.as_deref(), flexible);
         w.i32(self.rebalance_timeout_ms);
         w.nullable_string(self.server_assignor.as_deref(), flexible);
-        w.uvarint(u32::from(!(self.classic_member_metadata == Some(ClassicMemberMetadata::default()))));
-        if !(self.classic_member_metadata == Some(ClassicMemberMetadata::default())) {
+        w.uvarint(u32::from(self.classic_member_metadata != Some(ClassicMemberMetadata::default())));
+        if self.classic_member_metadata != Some(ClassicMemberMetadata::default()) {
             w.tagged_field(0, |w| {
                 match &self.classic_member_metadata {
                     None => w.i8(-1),

@@ -30,8 +30,8 @@ impl Encode for ConsumerGroupMetadataValue {
     #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i32(self.epoch);
-        w.uvarint(u32::from(!(self.metadata_hash == 0)));
-        if !(self.metadata_hash == 0) {
+        w.uvarint(u32::from(self.metadata_hash != 0));
+        if self.metadata_hash != 0 {
             w.tagged_field(0, |w| {
                 w.i64(self.metadata_hash);
                 Ok(())

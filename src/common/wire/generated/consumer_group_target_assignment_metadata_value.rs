@@ -30,8 +30,8 @@ impl Encode for ConsumerGroupTargetAssignmentMetadataValue {
     #[inline]
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i32(self.assignment_epoch);
-        w.uvarint(u32::from(!(self.assignment_timestamp == 0)));
-        if !(self.assignment_timestamp == 0) {
+        w.uvarint(u32::from(self.assignment_timestamp != 0));
+        if self.assignment_timestamp != 0 {
             w.tagged_field(0, |w| {
                 w.i64(self.assignment_timestamp);
                 Ok(())

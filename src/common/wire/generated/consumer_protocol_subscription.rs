@@ -80,39 +80,23 @@ pub struct TopicPartition {
 
 impl Decode for TopicPartition {
     #[inline]
-    fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
+    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = false;
         let mut out = TopicPartition::default();
-        if version >= 1 {
-            out.topic = r.string(flexible)?;
-        }
-        if version >= 1 {
-            out.partitions = array(r, flexible, |r| Ok(r.i32()?))?;
-        }
+        out.topic = r.string(flexible)?;
+        out.partitions = array(r, flexible, |r| Ok(r.i32()?))?;
         Ok(out)
     }
 }
 
 impl Encode for TopicPartition {
     #[inline]
-    fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
+    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = false;
-        if version >= 1 {
-            w.string(&self.topic, flexible);
-        } else {
-            if !(self.topic.is_empty()) {
-                return Err(EncodeError { field: "ConsumerProtocolSubscription.Topic", version });
-            }
-        }
-        if version >= 1 {
-            w.array_len(Some(self.partitions.len()), flexible);
-            for item in &self.partitions {
-                w.i32(*item);
-            }
-        } else {
-            if !(self.partitions.is_empty()) {
-                return Err(EncodeError { field: "ConsumerProtocolSubscription.Partitions", version });
-            }
+        w.string(&self.topic, flexible);
+        w.array_len(Some(self.partitions.len()), flexible);
+        for item in &self.partitions {
+            w.i32(*item);
         }
         Ok(())
     }

@@ -50,23 +50,13 @@ impl Encode for CreateDelegationTokenRequest {
         let flexible = version >= 2;
         if version >= 3 {
             w.nullable_string(self.owner_principal_type.as_deref(), flexible);
-        } else {
-            if !(self.owner_principal_type.as_ref().is_some_and(|value| value.is_empty())) {
-                return Err(EncodeError {
-                    field: "CreateDelegationTokenRequest.OwnerPrincipalType",
-                    version,
-                });
-            }
+        } else if !self.owner_principal_type.as_ref().is_some_and(|value| value.is_empty()) {
+            return Err(EncodeError { field: "CreateDelegationTokenRequest.OwnerPrincipalType", version });
         }
         if version >= 3 {
             w.nullable_string(self.owner_principal_name.as_deref(), flexible);
-        } else {
-            if !(self.owner_principal_name.as_ref().is_some_and(|value| value.is_empty())) {
-                return Err(EncodeError {
-                    field: "CreateDelegationTokenRequest.OwnerPrincipalName",
-                    version,
-                });
-            }
+        } else if !self.owner_principal_name.as_ref().is_some_and(|value| value.is_empty()) {
+            return Err(EncodeError { field: "CreateDelegationTokenRequest.OwnerPrincipalName", version });
         }
         w.array_len(Some(self.renewers.len()), flexible);
         for item in &self.renewers {

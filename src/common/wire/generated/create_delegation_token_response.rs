@@ -56,23 +56,19 @@ impl Encode for CreateDelegationTokenResponse {
         w.string(&self.principal_name, flexible);
         if version >= 3 {
             w.string(&self.token_requester_principal_type, flexible);
-        } else {
-            if !(self.token_requester_principal_type.is_empty()) {
-                return Err(EncodeError {
-                    field: "CreateDelegationTokenResponse.TokenRequesterPrincipalType",
-                    version,
-                });
-            }
+        } else if !self.token_requester_principal_type.is_empty() {
+            return Err(EncodeError {
+                field: "CreateDelegationTokenResponse.TokenRequesterPrincipalType",
+                version,
+            });
         }
         if version >= 3 {
             w.string(&self.token_requester_principal_name, flexible);
-        } else {
-            if !(self.token_requester_principal_name.is_empty()) {
-                return Err(EncodeError {
-                    field: "CreateDelegationTokenResponse.TokenRequesterPrincipalName",
-                    version,
-                });
-            }
+        } else if !self.token_requester_principal_name.is_empty() {
+            return Err(EncodeError {
+                field: "CreateDelegationTokenResponse.TokenRequesterPrincipalName",
+                version,
+            });
         }
         w.i64(self.issue_timestamp_ms);
         w.i64(self.expiry_timestamp_ms);

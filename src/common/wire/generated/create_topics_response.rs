@@ -125,8 +125,8 @@ impl Encode for CreatableTopicResult {
             }
         }
         if flexible {
-            w.uvarint(u32::from(version >= 5 && !(self.topic_config_error_code == 0)));
-            if version >= 5 && !(self.topic_config_error_code == 0) {
+            w.uvarint(u32::from(version >= 5 && self.topic_config_error_code != 0));
+            if version >= 5 && self.topic_config_error_code != 0 {
                 w.tagged_field(0, |w| {
                     w.error_code(self.topic_config_error_code);
                     Ok(())
@@ -160,69 +160,29 @@ impl Default for CreatableTopicConfigs {
 
 impl Decode for CreatableTopicConfigs {
     #[inline]
-    fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let flexible = version >= 5;
+    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
+        let flexible = true;
         let mut out = CreatableTopicConfigs::default();
-        if version >= 5 {
-            out.name = r.string(flexible)?;
-        }
-        if version >= 5 {
-            out.value = r.nullable_string(flexible)?;
-        }
-        if version >= 5 {
-            out.read_only = r.bool()?;
-        }
-        if version >= 5 {
-            out.config_source = r.i8()?;
-        }
-        if version >= 5 {
-            out.is_sensitive = r.bool()?;
-        }
-        if flexible {
-            r.skip_tagged_fields()?;
-        }
+        out.name = r.string(flexible)?;
+        out.value = r.nullable_string(flexible)?;
+        out.read_only = r.bool()?;
+        out.config_source = r.i8()?;
+        out.is_sensitive = r.bool()?;
+        r.skip_tagged_fields()?;
         Ok(out)
     }
 }
 
 impl Encode for CreatableTopicConfigs {
     #[inline]
-    fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
-        let flexible = version >= 5;
-        if version >= 5 {
-            w.string(&self.name, flexible);
-        } else {
-            if !(self.name.is_empty()) {
-                return Err(EncodeError { field: "CreateTopicsResponse.Name", version });
-            }
-        }
-        if version >= 5 {
-            w.nullable_string(self.value.as_deref(), flexible);
-        } else {
-            if !(self.value.as_ref().is_some_and(|value| value.is_empty())) {
-                return Err(EncodeError { field: "CreateTopicsResponse.Value", version });
-            }
-        }
-        if version >= 5 {
-            w.bool(self.read_only);
-        } else {
-            if !(!self.read_only) {
-                return Err(EncodeError { field: "CreateTopicsResponse.ReadOnly", version });
-            }
-        }
-        if version >= 5 {
-            w.i8(self.config_source);
-        }
-        if version >= 5 {
-            w.bool(self.is_sensitive);
-        } else {
-            if !(!self.is_sensitive) {
-                return Err(EncodeError { field: "CreateTopicsResponse.IsSensitive", version });
-            }
-        }
-        if flexible {
-            w.no_tagged_fields();
-        }
+    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
+        let flexible = true;
+        w.string(&self.name, flexible);
+        w.nullable_string(self.value.as_deref(), flexible);
+        w.bool(self.read_only);
+        w.i8(self.config_source);
+        w.bool(self.is_sensitive);
+        w.no_tagged_fields();
         Ok(())
     }
 }

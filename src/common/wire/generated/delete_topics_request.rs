@@ -41,10 +41,8 @@ impl Encode for DeleteTopicsRequest {
             for item in &self.topics {
                 item.encode(w, version)?;
             }
-        } else {
-            if !(self.topics.is_empty()) {
-                return Err(EncodeError { field: "DeleteTopicsRequest.Topics", version });
-            }
+        } else if !self.topics.is_empty() {
+            return Err(EncodeError { field: "DeleteTopicsRequest.Topics", version });
         }
         if version <= 5 {
             w.array_len(Some(self.topic_names.len()), flexible);
@@ -68,43 +66,23 @@ pub struct DeleteTopicState {
 
 impl Decode for DeleteTopicState {
     #[inline]
-    fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let flexible = version >= 4;
+    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
+        let flexible = true;
         let mut out = DeleteTopicState::default();
-        if version >= 6 {
-            out.name = r.nullable_string(flexible)?;
-        }
-        if version >= 6 {
-            out.topic_id = TopicId(r.uuid()?);
-        }
-        if flexible {
-            r.skip_tagged_fields()?;
-        }
+        out.name = r.nullable_string(flexible)?;
+        out.topic_id = TopicId(r.uuid()?);
+        r.skip_tagged_fields()?;
         Ok(out)
     }
 }
 
 impl Encode for DeleteTopicState {
     #[inline]
-    fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
-        let flexible = version >= 4;
-        if version >= 6 {
-            w.nullable_string(self.name.as_deref(), flexible);
-        } else {
-            if !(self.name.is_none()) {
-                return Err(EncodeError { field: "DeleteTopicsRequest.Name", version });
-            }
-        }
-        if version >= 6 {
-            w.uuid(&self.topic_id.0);
-        } else {
-            if !(self.topic_id == TopicId::ZERO) {
-                return Err(EncodeError { field: "DeleteTopicsRequest.TopicId", version });
-            }
-        }
-        if flexible {
-            w.no_tagged_fields();
-        }
+    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
+        let flexible = true;
+        w.nullable_string(self.name.as_deref(), flexible);
+        w.uuid(&self.topic_id.0);
+        w.no_tagged_fields();
         Ok(())
     }
 }

@@ -43,17 +43,13 @@ impl Encode for DescribeClusterRequest {
         w.bool(self.include_cluster_authorized_operations);
         if version >= 1 {
             w.i8(self.endpoint_type);
-        } else {
-            if !(self.endpoint_type == 1) {
-                return Err(EncodeError { field: "DescribeClusterRequest.EndpointType", version });
-            }
+        } else if self.endpoint_type != 1 {
+            return Err(EncodeError { field: "DescribeClusterRequest.EndpointType", version });
         }
         if version >= 2 {
             w.bool(self.include_fenced_brokers);
-        } else {
-            if !(!self.include_fenced_brokers) {
-                return Err(EncodeError { field: "DescribeClusterRequest.IncludeFencedBrokers", version });
-            }
+        } else if self.include_fenced_brokers {
+            return Err(EncodeError { field: "DescribeClusterRequest.IncludeFencedBrokers", version });
         }
         w.no_tagged_fields();
         Ok(())

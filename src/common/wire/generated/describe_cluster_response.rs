@@ -61,10 +61,8 @@ impl Encode for DescribeClusterResponse {
         w.nullable_string(self.error_message.as_deref(), flexible);
         if version >= 1 {
             w.i8(self.endpoint_type);
-        } else {
-            if !(self.endpoint_type == 1) {
-                return Err(EncodeError { field: "DescribeClusterResponse.EndpointType", version });
-            }
+        } else if self.endpoint_type != 1 {
+            return Err(EncodeError { field: "DescribeClusterResponse.EndpointType", version });
         }
         w.string(&self.cluster_id, flexible);
         w.i32(self.controller_id);
@@ -114,10 +112,8 @@ impl Encode for DescribeClusterBroker {
         w.nullable_string(self.rack.as_deref(), flexible);
         if version >= 2 {
             w.bool(self.is_fenced);
-        } else {
-            if !(!self.is_fenced) {
-                return Err(EncodeError { field: "DescribeClusterResponse.IsFenced", version });
-            }
+        } else if self.is_fenced {
+            return Err(EncodeError { field: "DescribeClusterResponse.IsFenced", version });
         }
         w.no_tagged_fields();
         Ok(())

@@ -40,10 +40,8 @@ impl Encode for DescribeConfigsRequest {
         w.bool(self.include_synonyms);
         if version >= 3 {
             w.bool(self.include_documentation);
-        } else {
-            if !(!self.include_documentation) {
-                return Err(EncodeError { field: "DescribeConfigsRequest.IncludeDocumentation", version });
-            }
+        } else if self.include_documentation {
+            return Err(EncodeError { field: "DescribeConfigsRequest.IncludeDocumentation", version });
         }
         if flexible {
             w.no_tagged_fields();

@@ -93,23 +93,19 @@ impl Encode for DescribedDelegationToken {
         w.string(&self.principal_name, flexible);
         if version >= 3 {
             w.string(&self.token_requester_principal_type, flexible);
-        } else {
-            if !(self.token_requester_principal_type.is_empty()) {
-                return Err(EncodeError {
-                    field: "DescribeDelegationTokenResponse.TokenRequesterPrincipalType",
-                    version,
-                });
-            }
+        } else if !self.token_requester_principal_type.is_empty() {
+            return Err(EncodeError {
+                field: "DescribeDelegationTokenResponse.TokenRequesterPrincipalType",
+                version,
+            });
         }
         if version >= 3 {
             w.string(&self.token_requester_principal_name, flexible);
-        } else {
-            if !(self.token_requester_principal_name.is_empty()) {
-                return Err(EncodeError {
-                    field: "DescribeDelegationTokenResponse.TokenRequesterPrincipalName",
-                    version,
-                });
-            }
+        } else if !self.token_requester_principal_name.is_empty() {
+            return Err(EncodeError {
+                field: "DescribeDelegationTokenResponse.TokenRequesterPrincipalName",
+                version,
+            });
         }
         w.i64(self.issue_timestamp);
         w.i64(self.expiry_timestamp);

@@ -37,13 +37,8 @@ impl Encode for DescribeGroupsRequest {
         }
         if version >= 3 {
             w.bool(self.include_authorized_operations);
-        } else {
-            if !(!self.include_authorized_operations) {
-                return Err(EncodeError {
-                    field: "DescribeGroupsRequest.IncludeAuthorizedOperations",
-                    version,
-                });
-            }
+        } else if self.include_authorized_operations {
+            return Err(EncodeError { field: "DescribeGroupsRequest.IncludeAuthorizedOperations", version });
         }
         if flexible {
             w.no_tagged_fields();

@@ -104,10 +104,8 @@ impl Encode for DescribedGroup {
         w.error_code(self.error_code);
         if version >= 6 {
             w.nullable_string(self.error_message.as_deref(), flexible);
-        } else {
-            if !(self.error_message.is_none()) {
-                return Err(EncodeError { field: "DescribeGroupsResponse.ErrorMessage", version });
-            }
+        } else if !self.error_message.is_none() {
+            return Err(EncodeError { field: "DescribeGroupsResponse.ErrorMessage", version });
         }
         w.string(&self.group_id, flexible);
         w.string(&self.group_state, flexible);
@@ -119,10 +117,8 @@ impl Encode for DescribedGroup {
         }
         if version >= 3 {
             w.i32(self.authorized_operations);
-        } else {
-            if !(self.authorized_operations == -2147483648) {
-                return Err(EncodeError { field: "DescribeGroupsResponse.AuthorizedOperations", version });
-            }
+        } else if self.authorized_operations != -2147483648 {
+            return Err(EncodeError { field: "DescribeGroupsResponse.AuthorizedOperations", version });
         }
         if flexible {
             w.no_tagged_fields();

@@ -60,10 +60,8 @@ impl Encode for DescribeQuorumResponse {
             for item in &self.nodes {
                 item.encode(w, version)?;
             }
-        } else {
-            if !(self.nodes.is_empty()) {
-                return Err(EncodeError { field: "DescribeQuorumResponse.Nodes", version });
-            }
+        } else if !self.nodes.is_empty() {
+            return Err(EncodeError { field: "DescribeQuorumResponse.Nodes", version });
         }
         w.no_tagged_fields();
         Ok(())
@@ -185,12 +183,8 @@ impl Decode for Node {
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Node::default();
-        if version >= 2 {
-            out.node_id = r.i32()?;
-        }
-        if version >= 2 {
-            out.listeners = array(r, flexible, |r| Ok(Listener::decode(r, version)?))?;
-        }
+        out.node_id = r.i32()?;
+        out.listeners = array(r, flexible, |r| Ok(Listener::decode(r, version)?))?;
         r.skip_tagged_fields()?;
         Ok(out)
     }
@@ -200,22 +194,10 @@ impl Encode for Node {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
-        if version >= 2 {
-            w.i32(self.node_id);
-        } else {
-            if !(self.node_id == 0) {
-                return Err(EncodeError { field: "DescribeQuorumResponse.NodeId", version });
-            }
-        }
-        if version >= 2 {
-            w.array_len(Some(self.listeners.len()), flexible);
-            for item in &self.listeners {
-                item.encode(w, version)?;
-            }
-        } else {
-            if !(self.listeners.is_empty()) {
-                return Err(EncodeError { field: "DescribeQuorumResponse.Listeners", version });
-            }
+        w.i32(self.node_id);
+        w.array_len(Some(self.listeners.len()), flexible);
+        for item in &self.listeners {
+            item.encode(w, version)?;
         }
         w.no_tagged_fields();
         Ok(())
@@ -231,18 +213,12 @@ pub struct Listener {
 
 impl Decode for Listener {
     #[inline]
-    fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
+    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let flexible = true;
         let mut out = Listener::default();
-        if version >= 2 {
-            out.name = r.string(flexible)?;
-        }
-        if version >= 2 {
-            out.host = r.string(flexible)?;
-        }
-        if version >= 2 {
-            out.port = r.u16()?;
-        }
+        out.name = r.string(flexible)?;
+        out.host = r.string(flexible)?;
+        out.port = r.u16()?;
         r.skip_tagged_fields()?;
         Ok(out)
     }
@@ -250,29 +226,11 @@ impl Decode for Listener {
 
 impl Encode for Listener {
     #[inline]
-    fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
+    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
-        if version >= 2 {
-            w.string(&self.name, flexible);
-        } else {
-            if !(self.name.is_empty()) {
-                return Err(EncodeError { field: "DescribeQuorumResponse.Name", version });
-            }
-        }
-        if version >= 2 {
-            w.string(&self.host, flexible);
-        } else {
-            if !(self.host.is_empty()) {
-                return Err(EncodeError { field: "DescribeQuorumResponse.Host", version });
-            }
-        }
-        if version >= 2 {
-            w.u16(self.port);
-        } else {
-            if !(self.port == 0) {
-                return Err(EncodeError { field: "DescribeQuorumResponse.Port", version });
-            }
-        }
+        w.string(&self.name, flexible);
+        w.string(&self.host, flexible);
+        w.u16(self.port);
         w.no_tagged_fields();
         Ok(())
     }
@@ -325,10 +283,8 @@ impl Encode for ReplicaState {
         w.i32(self.replica_id);
         if version >= 2 {
             w.uuid(&self.replica_directory_id.0);
-        } else {
-            if !(self.replica_directory_id == TopicId::ZERO) {
-                return Err(EncodeError { field: "DescribeQuorumResponse.ReplicaDirectoryId", version });
-            }
+        } else if self.replica_directory_id != TopicId::ZERO {
+            return Err(EncodeError { field: "DescribeQuorumResponse.ReplicaDirectoryId", version });
         }
         w.i64(self.log_end_offset);
         if version >= 1 {

@@ -38,14 +38,14 @@ impl Encode for DescribeShareGroupOffsetsRequest {
         for item in &self.groups {
             item.encode(w, version)?;
         }
-        w.uvarint(u32::from(!(!self.include_details)) + u32::from(!(self.listed_records == 0)));
-        if !(!self.include_details) {
+        w.uvarint(u32::from(self.include_details) + u32::from(self.listed_records != 0));
+        if self.include_details {
             w.tagged_field(10000, |w| {
                 w.bool(self.include_details);
                 Ok(())
             })?;
         }
-        if !(self.listed_records == 0) {
+        if self.listed_records != 0 {
             w.tagged_field(10001, |w| {
                 w.i32(self.listed_records);
                 Ok(())

@@ -173,8 +173,8 @@ impl Encode for DescribeShareGroupOffsetsResponsePartition {
         }
         w.error_code(self.error_code);
         w.nullable_string(self.error_message.as_deref(), flexible);
-        w.uvarint(u32::from(!(self.details == ShareDetails::default())));
-        if !(self.details == ShareDetails::default()) {
+        w.uvarint(u32::from(self.details != ShareDetails::default()));
+        if self.details != ShareDetails::default() {
             w.tagged_field(10000, |w| {
                 self.details.encode(w, version)?;
                 Ok(())
@@ -245,8 +245,8 @@ impl Encode for ShareDetails {
         w.i64(self.redeliveries);
         w.i64(self.dead_letters);
         w.string(&self.problem, flexible);
-        w.uvarint(u32::from(!(self.records.is_empty())));
-        if !(self.records.is_empty()) {
+        w.uvarint(u32::from(!self.records.is_empty()));
+        if !self.records.is_empty() {
             w.tagged_field(10000, |w| {
                 w.array_len(Some(self.records.len()), flexible);
                 for item in &self.records {

@@ -41,10 +41,8 @@ impl Encode for ElectLeadersRequest {
         let flexible = version >= 2;
         if version >= 1 {
             w.i8(self.election_type);
-        } else {
-            if !(self.election_type == 0) {
-                return Err(EncodeError { field: "ElectLeadersRequest.ElectionType", version });
-            }
+        } else if self.election_type != 0 {
+            return Err(EncodeError { field: "ElectLeadersRequest.ElectionType", version });
         }
         w.array_len(self.topic_partitions.as_ref().map(Vec::len), flexible);
         for item in self.topic_partitions.iter().flatten() {

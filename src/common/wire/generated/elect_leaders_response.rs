@@ -37,10 +37,8 @@ impl Encode for ElectLeadersResponse {
         w.throttle_time(self.throttle_time_ms);
         if version >= 1 {
             w.error_code(self.error_code);
-        } else {
-            if !(self.error_code == 0) {
-                return Err(EncodeError { field: "ElectLeadersResponse.ErrorCode", version });
-            }
+        } else if self.error_code != 0 {
+            return Err(EncodeError { field: "ElectLeadersResponse.ErrorCode", version });
         }
         w.array_len(Some(self.replica_election_results.len()), flexible);
         for item in &self.replica_election_results {

@@ -86,15 +86,11 @@ impl Encode for FetchRequest {
         let flexible = version >= 12;
         if version <= 14 {
             w.i32(self.replica_id);
-        } else {
-            if !(self.replica_id == -1) {
-                return Err(EncodeError { field: "FetchRequest.ReplicaId", version });
-            }
+        } else if self.replica_id != -1 {
+            return Err(EncodeError { field: "FetchRequest.ReplicaId", version });
         }
-        if !(version >= 15) {
-            if !(self.replica_state == ReplicaState::default()) {
-                return Err(EncodeError { field: "FetchRequest.ReplicaState", version });
-            }
+        if version < 15 && self.replica_state != ReplicaState::default() {
+            return Err(EncodeError { field: "FetchRequest.ReplicaState", version });
         }
         w.i32(self.max_wait_ms);
         w.i32(self.min_bytes);
@@ -115,26 +111,24 @@ impl Encode for FetchRequest {
             for item in &self.forgotten_topics_data {
                 item.encode(w, version)?;
             }
-        } else {
-            if !(self.forgotten_topics_data.is_empty()) {
-                return Err(EncodeError { field: "FetchRequest.ForgottenTopicsData", version });
-            }
+        } else if !self.forgotten_topics_data.is_empty() {
+            return Err(EncodeError { field: "FetchRequest.ForgottenTopicsData", version });
         }
         if version >= 11 {
             w.string(&self.rack_id, flexible);
         }
         if flexible {
             w.uvarint(
-                u32::from(version >= 12 && !(self.cluster_id.is_none()))
-                    + u32::from(version >= 15 && !(self.replica_state == ReplicaState::default())),
+                u32::from(version >= 12 && !self.cluster_id.is_none())
+                    + u32::from(version >= 15 && self.replica_state != ReplicaState::default()),
             );
-            if version >= 12 && !(self.cluster_id.is_none()) {
+            if version >= 12 && !self.cluster_id.is_none() {
                 w.tagged_field(0, |w| {
                     w.nullable_string(self.cluster_id.as_deref(), flexible);
                     Ok(())
                 })?;
             }
-            if version >= 15 && !(self.replica_state == ReplicaState::default()) {
+            if version >= 15 && self.replica_state != ReplicaState::default() {
                 w.tagged_field(1, |w| {
                     self.replica_state.encode(w, version)?;
                     Ok(())
@@ -159,43 +153,21 @@ impl Default for ReplicaState {
 
 impl Decode for ReplicaState {
     #[inline]
-    fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let flexible = version >= 12;
+    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = ReplicaState::default();
-        if version >= 15 {
-            out.replica_id = r.i32()?;
-        }
-        if version >= 15 {
-            out.replica_epoch = r.i64()?;
-        }
-        if flexible {
-            r.skip_tagged_fields()?;
-        }
+        out.replica_id = r.i32()?;
+        out.replica_epoch = r.i64()?;
+        r.skip_tagged_fields()?;
         Ok(out)
     }
 }
 
 impl Encode for ReplicaState {
     #[inline]
-    fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
-        let flexible = version >= 12;
-        if version >= 15 {
-            w.i32(self.replica_id);
-        } else {
-            if !(self.replica_id == -1) {
-                return Err(EncodeError { field: "FetchRequest.ReplicaId", version });
-            }
-        }
-        if version >= 15 {
-            w.i64(self.replica_epoch);
-        } else {
-            if !(self.replica_epoch == -1) {
-                return Err(EncodeError { field: "FetchRequest.ReplicaEpoch", version });
-            }
-        }
-        if flexible {
-            w.no_tagged_fields();
-        }
+    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
+        w.i32(self.replica_id);
+        w.i64(self.replica_epoch);
+        w.no_tagged_fields();
         Ok(())
     }
 }
@@ -316,10 +288,8 @@ impl Encode for FetchPartition {
         w.i64(self.fetch_offset);
         if version >= 12 {
             w.i32(self.last_fetched_epoch);
-        } else {
-            if !(self.last_fetched_epoch == -1) {
-                return Err(EncodeError { field: "FetchRequest.LastFetchedEpoch", version });
-            }
+        } else if self.last_fetched_epoch != -1 {
+            return Err(EncodeError { field: "FetchRequest.LastFetchedEpoch", version });
         }
         if version >= 5 {
             w.i64(self.log_start_offset);
@@ -327,16 +297,16 @@ impl Encode for FetchPartition {
         w.i32(self.partition_max_bytes);
         if flexible {
             w.uvarint(
-                u32::from(version >= 17 && !(self.replica_directory_id == TopicId::ZERO))
-                    + u32::from(version >= 18 && !(self.high_watermark == 9223372036854775807)),
+                u32::from(version >= 17 && self.replica_directory_id != TopicId::ZERO)
+                    + u32::from(version >= 18 && self.high_watermark != 9223372036854775807),
             );
-            if version >= 17 && !(self.replica_directory_id == TopicId::ZERO) {
+            if version >= 17 && self.replica_directory_id != TopicId::ZERO {
                 w.tagged_field(0, |w| {
                     w.uuid(&self.replica_directory_id.0);
                     Ok(())
                 })?;
             }
-            if version >= 18 && !(self.high_watermark == 9223372036854775807) {
+            if version >= 18 && self.high_watermark != 9223372036854775807 {
                 w.tagged_field(1, |w| {
                     w.i64(self.high_watermark);
                     Ok(())
@@ -359,15 +329,13 @@ impl Decode for ForgottenTopic {
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 12;
         let mut out = ForgottenTopic::default();
-        if (7..=12).contains(&version) {
+        if version <= 12 {
             out.topic = r.string(flexible)?;
         }
         if version >= 13 {
             out.topic_id = TopicId(r.uuid()?);
         }
-        if version >= 7 {
-            out.partitions = array(r, flexible, |r| Ok(r.i32()?))?;
-        }
+        out.partitions = array(r, flexible, |r| Ok(r.i32()?))?;
         if flexible {
             r.skip_tagged_fields()?;
         }
@@ -379,21 +347,15 @@ impl Encode for ForgottenTopic {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 12;
-        if (7..=12).contains(&version) {
+        if version <= 12 {
             w.string(&self.topic, flexible);
         }
         if version >= 13 {
             w.uuid(&self.topic_id.0);
         }
-        if version >= 7 {
-            w.array_len(Some(self.partitions.len()), flexible);
-            for item in &self.partitions {
-                w.i32(*item);
-            }
-        } else {
-            if !(self.partitions.is_empty()) {
-                return Err(EncodeError { field: "FetchRequest.Partitions", version });
-            }
+        w.array_len(Some(self.partitions.len()), flexible);
+        for item in &self.partitions {
+            w.i32(*item);
         }
         if flexible {
             w.no_tagged_fields();

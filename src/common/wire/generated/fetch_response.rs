@@ -53,23 +53,19 @@ impl Encode for FetchResponse {
         }
         if version >= 7 {
             w.i32(self.session_id);
-        } else {
-            if !(self.session_id == 0) {
-                return Err(EncodeError { field: "FetchResponse.SessionId", version });
-            }
+        } else if self.session_id != 0 {
+            return Err(EncodeError { field: "FetchResponse.SessionId", version });
         }
         w.array_len(Some(self.responses.len()), flexible);
         for item in &self.responses {
             item.encode(w, version)?;
         }
-        if !(version >= 16) {
-            if !(self.node_endpoints.is_empty()) {
-                return Err(EncodeError { field: "FetchResponse.NodeEndpoints", version });
-            }
+        if version < 16 && !self.node_endpoints.is_empty() {
+            return Err(EncodeError { field: "FetchResponse.NodeEndpoints", version });
         }
         if flexible {
-            w.uvarint(u32::from(version >= 16 && !(self.node_endpoints.is_empty())));
-            if version >= 16 && !(self.node_endpoints.is_empty()) {
+            w.uvarint(u32::from(version >= 16 && !self.node_endpoints.is_empty()));
+            if version >= 16 && !self.node_endpoints.is_empty() {
                 w.tagged_field(0, |w| {
                     w.array_len(Some(self.node_endpoints.len()), flexible);
                     for item in &self.node_endpoints {
@@ -207,20 +203,14 @@ impl Encode for PartitionData {
         if version >= 5 {
             w.i64(self.log_start_offset);
         }
-        if !(version >= 12) {
-            if !(self.diverging_epoch == EpochEndOffset::default()) {
-                return Err(EncodeError { field: "FetchResponse.DivergingEpoch", version });
-            }
+        if version < 12 && self.diverging_epoch != EpochEndOffset::default() {
+            return Err(EncodeError { field: "FetchResponse.DivergingEpoch", version });
         }
-        if !(version >= 12) {
-            if !(self.current_leader == LeaderIdAndEpoch::default()) {
-                return Err(EncodeError { field: "FetchResponse.CurrentLeader", version });
-            }
+        if version < 12 && self.current_leader != LeaderIdAndEpoch::default() {
+            return Err(EncodeError { field: "FetchResponse.CurrentLeader", version });
         }
-        if !(version >= 12) {
-            if !(self.snapshot_id == SnapshotId::default()) {
-                return Err(EncodeError { field: "FetchResponse.SnapshotId", version });
-            }
+        if version < 12 && self.snapshot_id != SnapshotId::default() {
+            return Err(EncodeError { field: "FetchResponse.SnapshotId", version });
         }
         w.array_len(self.aborted_transactions.as_ref().map(Vec::len), flexible);
         for item in self.aborted_transactions.iter().flatten() {
@@ -228,31 +218,29 @@ impl Encode for PartitionData {
         }
         if version >= 11 {
             w.i32(self.preferred_read_replica);
-        } else {
-            if !(self.preferred_read_replica == -1) {
-                return Err(EncodeError { field: "FetchResponse.PreferredReadReplica", version });
-            }
+        } else if self.preferred_read_replica != -1 {
+            return Err(EncodeError { field: "FetchResponse.PreferredReadReplica", version });
         }
         w.records(self.records.as_ref().map(|records| &records.0[..]), flexible);
         if flexible {
             w.uvarint(
-                u32::from(version >= 12 && !(self.diverging_epoch == EpochEndOffset::default()))
-                    + u32::from(version >= 12 && !(self.current_leader == LeaderIdAndEpoch::default()))
-                    + u32::from(version >= 12 && !(self.snapshot_id == SnapshotId::default())),
+                u32::from(version >= 12 && self.diverging_epoch != EpochEndOffset::default())
+                    + u32::from(version >= 12 && self.current_leader != LeaderIdAndEpoch::default())
+                    + u32::from(version >= 12 && self.snapshot_id != SnapshotId::default()),
             );
-            if version >= 12 && !(self.diverging_epoch == EpochEndOffset::default()) {
+            if version >= 12 && self.diverging_epoch != EpochEndOffset::default() {
                 w.tagged_field(0, |w| {
                     self.diverging_epoch.encode(w, version)?;
                     Ok(())
                 })?;
             }
-            if version >= 12 && !(self.current_leader == LeaderIdAndEpoch::default()) {
+            if version >= 12 && self.current_leader != LeaderIdAndEpoch::default() {
                 w.tagged_field(1, |w| {
                     self.current_leader.encode(w, version)?;
                     Ok(())
                 })?;
             }
-            if version >= 12 && !(self.snapshot_id == SnapshotId::default()) {
+            if version >= 12 && self.snapshot_id != SnapshotId::default() {
                 w.tagged_field(2, |w| {
                     self.snapshot_id.encode(w, version)?;
                     Ok(())
@@ -277,43 +265,21 @@ impl Default for EpochEndOffset {
 
 impl Decode for EpochEndOffset {
     #[inline]
-    fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let flexible = version >= 12;
+    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = EpochEndOffset::default();
-        if version >= 12 {
-            out.epoch = r.i32()?;
-        }
-        if version >= 12 {
-            out.end_offset = r.i64()?;
-        }
-        if flexible {
-            r.skip_tagged_fields()?;
-        }
+        out.epoch = r.i32()?;
+        out.end_offset = r.i64()?;
+        r.skip_tagged_fields()?;
         Ok(out)
     }
 }
 
 impl Encode for EpochEndOffset {
     #[inline]
-    fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
-        let flexible = version >= 12;
-        if version >= 12 {
-            w.i32(self.epoch);
-        } else {
-            if !(self.epoch == -1) {
-                return Err(EncodeError { field: "FetchResponse.Epoch", version });
-            }
-        }
-        if version >= 12 {
-            w.i64(self.end_offset);
-        } else {
-            if !(self.end_offset == -1) {
-                return Err(EncodeError { field: "FetchResponse.EndOffset", version });
-            }
-        }
-        if flexible {
-            w.no_tagged_fields();
-        }
+    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
+        w.i32(self.epoch);
+        w.i64(self.end_offset);
+        w.no_tagged_fields();
         Ok(())
     }
 }
@@ -332,43 +298,21 @@ impl Default for LeaderIdAndEpoch {
 
 impl Decode for LeaderIdAndEpoch {
     #[inline]
-    fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let flexible = version >= 12;
+    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = LeaderIdAndEpoch::default();
-        if version >= 12 {
-            out.leader_id = r.i32()?;
-        }
-        if version >= 12 {
-            out.leader_epoch = r.i32()?;
-        }
-        if flexible {
-            r.skip_tagged_fields()?;
-        }
+        out.leader_id = r.i32()?;
+        out.leader_epoch = r.i32()?;
+        r.skip_tagged_fields()?;
         Ok(out)
     }
 }
 
 impl Encode for LeaderIdAndEpoch {
     #[inline]
-    fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
-        let flexible = version >= 12;
-        if version >= 12 {
-            w.i32(self.leader_id);
-        } else {
-            if !(self.leader_id == -1) {
-                return Err(EncodeError { field: "FetchResponse.LeaderId", version });
-            }
-        }
-        if version >= 12 {
-            w.i32(self.leader_epoch);
-        } else {
-            if !(self.leader_epoch == -1) {
-                return Err(EncodeError { field: "FetchResponse.LeaderEpoch", version });
-            }
-        }
-        if flexible {
-            w.no_tagged_fields();
-        }
+    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
+        w.i32(self.leader_id);
+        w.i32(self.leader_epoch);
+        w.no_tagged_fields();
         Ok(())
     }
 }
@@ -387,27 +331,21 @@ impl Default for SnapshotId {
 
 impl Decode for SnapshotId {
     #[inline]
-    fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let flexible = version >= 12;
+    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = SnapshotId::default();
         out.end_offset = r.i64()?;
         out.epoch = r.i32()?;
-        if flexible {
-            r.skip_tagged_fields()?;
-        }
+        r.skip_tagged_fields()?;
         Ok(out)
     }
 }
 
 impl Encode for SnapshotId {
     #[inline]
-    fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
-        let flexible = version >= 12;
+    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         w.i64(self.end_offset);
         w.i32(self.epoch);
-        if flexible {
-            w.no_tagged_fields();
-        }
+        w.no_tagged_fields();
         Ok(())
     }
 }
@@ -455,63 +393,27 @@ pub struct NodeEndpoint {
 
 impl Decode for NodeEndpoint {
     #[inline]
-    fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let flexible = version >= 12;
+    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
+        let flexible = true;
         let mut out = NodeEndpoint::default();
-        if version >= 16 {
-            out.node_id = r.i32()?;
-        }
-        if version >= 16 {
-            out.host = r.string(flexible)?;
-        }
-        if version >= 16 {
-            out.port = r.i32()?;
-        }
-        if version >= 16 {
-            out.rack = r.nullable_string(flexible)?;
-        }
-        if flexible {
-            r.skip_tagged_fields()?;
-        }
+        out.node_id = r.i32()?;
+        out.host = r.string(flexible)?;
+        out.port = r.i32()?;
+        out.rack = r.nullable_string(flexible)?;
+        r.skip_tagged_fields()?;
         Ok(out)
     }
 }
 
 impl Encode for NodeEndpoint {
     #[inline]
-    fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
-        let flexible = version >= 12;
-        if version >= 16 {
-            w.i32(self.node_id);
-        } else {
-            if !(self.node_id == 0) {
-                return Err(EncodeError { field: "FetchResponse.NodeId", version });
-            }
-        }
-        if version >= 16 {
-            w.string(&self.host, flexible);
-        } else {
-            if !(self.host.is_empty()) {
-                return Err(EncodeError { field: "FetchResponse.Host", version });
-            }
-        }
-        if version >= 16 {
-            w.i32(self.port);
-        } else {
-            if !(self.port == 0) {
-                return Err(EncodeError { field: "FetchResponse.Port", version });
-            }
-        }
-        if version >= 16 {
-            w.nullable_string(self.rack.as_deref(), flexible);
-        } else {
-            if !(self.rack.is_none()) {
-                return Err(EncodeError { field: "FetchResponse.Rack", version });
-            }
-        }
-        if flexible {
-            w.no_tagged_fields();
-        }
+    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
+        let flexible = true;
+        w.i32(self.node_id);
+        w.string(&self.host, flexible);
+        w.i32(self.port);
+        w.nullable_string(self.rack.as_deref(), flexible);
+        w.no_tagged_fields();
         Ok(())
     }
 }

@@ -39,27 +39,21 @@ impl Encode for FindCoordinatorRequest {
         let flexible = version >= 3;
         if version <= 3 {
             w.string(&self.key, flexible);
-        } else {
-            if !(self.key.is_empty()) {
-                return Err(EncodeError { field: "FindCoordinatorRequest.Key", version });
-            }
+        } else if !self.key.is_empty() {
+            return Err(EncodeError { field: "FindCoordinatorRequest.Key", version });
         }
         if version >= 1 {
             w.i8(self.key_type);
-        } else {
-            if !(self.key_type == 0) {
-                return Err(EncodeError { field: "FindCoordinatorRequest.KeyType", version });
-            }
+        } else if self.key_type != 0 {
+            return Err(EncodeError { field: "FindCoordinatorRequest.KeyType", version });
         }
         if version >= 4 {
             w.array_len(Some(self.coordinator_keys.len()), flexible);
             for item in &self.coordinator_keys {
                 w.string(item, flexible);
             }
-        } else {
-            if !(self.coordinator_keys.is_empty()) {
-                return Err(EncodeError { field: "FindCoordinatorRequest.CoordinatorKeys", version });
-            }
+        } else if !self.coordinator_keys.is_empty() {
+            return Err(EncodeError { field: "FindCoordinatorRequest.CoordinatorKeys", version });
         }
         if flexible {
             w.no_tagged_fields();

@@ -72,44 +72,34 @@ impl Encode for FindCoordinatorResponse {
         }
         if version <= 3 {
             w.error_code(self.error_code);
-        } else {
-            if !(self.error_code == 0) {
-                return Err(EncodeError { field: "FindCoordinatorResponse.ErrorCode", version });
-            }
+        } else if self.error_code != 0 {
+            return Err(EncodeError { field: "FindCoordinatorResponse.ErrorCode", version });
         }
         if (1..=3).contains(&version) {
             w.nullable_string(self.error_message.as_deref(), flexible);
         }
         if version <= 3 {
             w.i32(self.node_id);
-        } else {
-            if !(self.node_id == 0) {
-                return Err(EncodeError { field: "FindCoordinatorResponse.NodeId", version });
-            }
+        } else if self.node_id != 0 {
+            return Err(EncodeError { field: "FindCoordinatorResponse.NodeId", version });
         }
         if version <= 3 {
             w.string(&self.host, flexible);
-        } else {
-            if !(self.host.is_empty()) {
-                return Err(EncodeError { field: "FindCoordinatorResponse.Host", version });
-            }
+        } else if !self.host.is_empty() {
+            return Err(EncodeError { field: "FindCoordinatorResponse.Host", version });
         }
         if version <= 3 {
             w.i32(self.port);
-        } else {
-            if !(self.port == 0) {
-                return Err(EncodeError { field: "FindCoordinatorResponse.Port", version });
-            }
+        } else if self.port != 0 {
+            return Err(EncodeError { field: "FindCoordinatorResponse.Port", version });
         }
         if version >= 4 {
             w.array_len(Some(self.coordinators.len()), flexible);
             for item in &self.coordinators {
                 item.encode(w, version)?;
             }
-        } else {
-            if !(self.coordinators.is_empty()) {
-                return Err(EncodeError { field: "FindCoordinatorResponse.Coordinators", version });
-            }
+        } else if !self.coordinators.is_empty() {
+            return Err(EncodeError { field: "FindCoordinatorResponse.Coordinators", version });
         }
         if flexible {
             w.no_tagged_fields();
@@ -143,79 +133,31 @@ impl Default for Coordinator {
 
 impl Decode for Coordinator {
     #[inline]
-    fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let flexible = version >= 3;
+    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
+        let flexible = true;
         let mut out = Coordinator::default();
-        if version >= 4 {
-            out.key = r.string(flexible)?;
-        }
-        if version >= 4 {
-            out.node_id = r.i32()?;
-        }
-        if version >= 4 {
-            out.host = r.string(flexible)?;
-        }
-        if version >= 4 {
-            out.port = r.i32()?;
-        }
-        if version >= 4 {
-            out.error_code = r.i16()?;
-        }
-        if version >= 4 {
-            out.error_message = r.nullable_string(flexible)?;
-        }
-        if flexible {
-            r.skip_tagged_fields()?;
-        }
+        out.key = r.string(flexible)?;
+        out.node_id = r.i32()?;
+        out.host = r.string(flexible)?;
+        out.port = r.i32()?;
+        out.error_code = r.i16()?;
+        out.error_message = r.nullable_string(flexible)?;
+        r.skip_tagged_fields()?;
         Ok(out)
     }
 }
 
 impl Encode for Coordinator {
     #[inline]
-    fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
-        let flexible = version >= 3;
-        if version >= 4 {
-            w.string(&self.key, flexible);
-        } else {
-            if !(self.key.is_empty()) {
-                return Err(EncodeError { field: "FindCoordinatorResponse.Key", version });
-            }
-        }
-        if version >= 4 {
-            w.i32(self.node_id);
-        } else {
-            if !(self.node_id == 0) {
-                return Err(EncodeError { field: "FindCoordinatorResponse.NodeId", version });
-            }
-        }
-        if version >= 4 {
-            w.string(&self.host, flexible);
-        } else {
-            if !(self.host.is_empty()) {
-                return Err(EncodeError { field: "FindCoordinatorResponse.Host", version });
-            }
-        }
-        if version >= 4 {
-            w.i32(self.port);
-        } else {
-            if !(self.port == 0) {
-                return Err(EncodeError { field: "FindCoordinatorResponse.Port", version });
-            }
-        }
-        if version >= 4 {
-            w.error_code(self.error_code);
-        } else {
-            if !(self.error_code == 0) {
-                return Err(EncodeError { field: "FindCoordinatorResponse.ErrorCode", version });
-            }
-        }
-        if version >= 4 {
-            w.nullable_string(self.error_message.as_deref(), flexible);
-        }
-        if flexible {
-            w.no_tagged_fields();
-        }
+    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
+        let flexible = true;
+        w.string(&self.key, flexible);
+        w.i32(self.node_id);
+        w.string(&self.host, flexible);
+        w.i32(self.port);
+        w.error_code(self.error_code);
+        w.nullable_string(self.error_message.as_deref(), flexible);
+        w.no_tagged_fields();
         Ok(())
     }
 }

@@ -39,10 +39,8 @@ impl Encode for HeartbeatRequest {
         w.string(&self.member_id, flexible);
         if version >= 3 {
             w.nullable_string(self.group_instance_id.as_deref(), flexible);
-        } else {
-            if !(self.group_instance_id.is_none()) {
-                return Err(EncodeError { field: "HeartbeatRequest.GroupInstanceId", version });
-            }
+        } else if !self.group_instance_id.is_none() {
+            return Err(EncodeError { field: "HeartbeatRequest.GroupInstanceId", version });
         }
         if flexible {
             w.no_tagged_fields();

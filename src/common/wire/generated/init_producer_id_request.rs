@@ -61,31 +61,23 @@ impl Encode for InitProducerIdRequest {
         w.i32(self.transaction_timeout_ms);
         if version >= 3 {
             w.i64(self.producer_id);
-        } else {
-            if !(self.producer_id == -1) {
-                return Err(EncodeError { field: "InitProducerIdRequest.ProducerId", version });
-            }
+        } else if self.producer_id != -1 {
+            return Err(EncodeError { field: "InitProducerIdRequest.ProducerId", version });
         }
         if version >= 3 {
             w.i16(self.producer_epoch);
-        } else {
-            if !(self.producer_epoch == -1) {
-                return Err(EncodeError { field: "InitProducerIdRequest.ProducerEpoch", version });
-            }
+        } else if self.producer_epoch != -1 {
+            return Err(EncodeError { field: "InitProducerIdRequest.ProducerEpoch", version });
         }
         if version >= 6 {
             w.bool(self.enable2_pc);
-        } else {
-            if !(!self.enable2_pc) {
-                return Err(EncodeError { field: "InitProducerIdRequest.Enable2Pc", version });
-            }
+        } else if self.enable2_pc {
+            return Err(EncodeError { field: "InitProducerIdRequest.Enable2Pc", version });
         }
         if version >= 6 {
             w.bool(self.keep_prepared_txn);
-        } else {
-            if !(!self.keep_prepared_txn) {
-                return Err(EncodeError { field: "InitProducerIdRequest.KeepPreparedTxn", version });
-            }
+        } else if self.keep_prepared_txn {
+            return Err(EncodeError { field: "InitProducerIdRequest.KeepPreparedTxn", version });
         }
         if flexible {
             w.no_tagged_fields();

@@ -59,17 +59,13 @@ impl Encode for InitProducerIdResponse {
         w.i16(self.producer_epoch);
         if version >= 6 {
             w.i64(self.ongoing_txn_producer_id);
-        } else {
-            if !(self.ongoing_txn_producer_id == -1) {
-                return Err(EncodeError { field: "InitProducerIdResponse.OngoingTxnProducerId", version });
-            }
+        } else if self.ongoing_txn_producer_id != -1 {
+            return Err(EncodeError { field: "InitProducerIdResponse.OngoingTxnProducerId", version });
         }
         if version >= 6 {
             w.i16(self.ongoing_txn_producer_epoch);
-        } else {
-            if !(self.ongoing_txn_producer_epoch == -1) {
-                return Err(EncodeError { field: "InitProducerIdResponse.OngoingTxnProducerEpoch", version });
-            }
+        } else if self.ongoing_txn_producer_epoch != -1 {
+            return Err(EncodeError { field: "InitProducerIdResponse.OngoingTxnProducerEpoch", version });
         }
         if flexible {
             w.no_tagged_fields();

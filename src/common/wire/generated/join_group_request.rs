@@ -71,10 +71,8 @@ impl Encode for JoinGroupRequest {
         w.string(&self.member_id, flexible);
         if version >= 5 {
             w.nullable_string(self.group_instance_id.as_deref(), flexible);
-        } else {
-            if !(self.group_instance_id.is_none()) {
-                return Err(EncodeError { field: "JoinGroupRequest.GroupInstanceId", version });
-            }
+        } else if !self.group_instance_id.is_none() {
+            return Err(EncodeError { field: "JoinGroupRequest.GroupInstanceId", version });
         }
         w.string(&self.protocol_type, flexible);
         w.array_len(Some(self.protocols.len()), flexible);

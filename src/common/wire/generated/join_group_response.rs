@@ -87,10 +87,8 @@ impl Encode for JoinGroupResponse {
         w.string(&self.leader, flexible);
         if version >= 9 {
             w.bool(self.skip_assignment);
-        } else {
-            if !(!self.skip_assignment) {
-                return Err(EncodeError { field: "JoinGroupResponse.SkipAssignment", version });
-            }
+        } else if self.skip_assignment {
+            return Err(EncodeError { field: "JoinGroupResponse.SkipAssignment", version });
         }
         w.string(&self.member_id, flexible);
         w.array_len(Some(self.members.len()), flexible);

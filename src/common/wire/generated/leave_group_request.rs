@@ -38,20 +38,16 @@ impl Encode for LeaveGroupRequest {
         w.string(&self.group_id, flexible);
         if version <= 2 {
             w.string(&self.member_id, flexible);
-        } else {
-            if !(self.member_id.is_empty()) {
-                return Err(EncodeError { field: "LeaveGroupRequest.MemberId", version });
-            }
+        } else if !self.member_id.is_empty() {
+            return Err(EncodeError { field: "LeaveGroupRequest.MemberId", version });
         }
         if version >= 3 {
             w.array_len(Some(self.members.len()), flexible);
             for item in &self.members {
                 item.encode(w, version)?;
             }
-        } else {
-            if !(self.members.is_empty()) {
-                return Err(EncodeError { field: "LeaveGroupRequest.Members", version });
-            }
+        } else if !self.members.is_empty() {
+            return Err(EncodeError { field: "LeaveGroupRequest.Members", version });
         }
         if flexible {
             w.no_tagged_fields();
@@ -72,12 +68,8 @@ impl Decode for MemberIdentity {
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 4;
         let mut out = MemberIdentity::default();
-        if version >= 3 {
-            out.member_id = r.string(flexible)?;
-        }
-        if version >= 3 {
-            out.group_instance_id = r.nullable_string(flexible)?;
-        }
+        out.member_id = r.string(flexible)?;
+        out.group_instance_id = r.nullable_string(flexible)?;
         if version >= 5 {
             out.reason = r.nullable_string(flexible)?;
         }
@@ -92,20 +84,8 @@ impl Encode for MemberIdentity {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
-        if version >= 3 {
-            w.string(&self.member_id, flexible);
-        } else {
-            if !(self.member_id.is_empty()) {
-                return Err(EncodeError { field: "LeaveGroupRequest.MemberId", version });
-            }
-        }
-        if version >= 3 {
-            w.nullable_string(self.group_instance_id.as_deref(), flexible);
-        } else {
-            if !(self.group_instance_id.is_none()) {
-                return Err(EncodeError { field: "LeaveGroupRequest.GroupInstanceId", version });
-            }
-        }
+        w.string(&self.member_id, flexible);
+        w.nullable_string(self.group_instance_id.as_deref(), flexible);
         if version >= 5 {
             w.nullable_string(self.reason.as_deref(), flexible);
         }

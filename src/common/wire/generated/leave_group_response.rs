@@ -44,10 +44,8 @@ impl Encode for LeaveGroupResponse {
             for item in &self.members {
                 item.encode(w, version)?;
             }
-        } else {
-            if !(self.members.is_empty()) {
-                return Err(EncodeError { field: "LeaveGroupResponse.Members", version });
-            }
+        } else if !self.members.is_empty() {
+            return Err(EncodeError { field: "LeaveGroupResponse.Members", version });
         }
         if flexible {
             w.no_tagged_fields();
@@ -74,15 +72,9 @@ impl Decode for MemberResponse {
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 4;
         let mut out = MemberResponse::default();
-        if version >= 3 {
-            out.member_id = r.string(flexible)?;
-        }
-        if version >= 3 {
-            out.group_instance_id = r.nullable_string(flexible)?;
-        }
-        if version >= 3 {
-            out.error_code = r.i16()?;
-        }
+        out.member_id = r.string(flexible)?;
+        out.group_instance_id = r.nullable_string(flexible)?;
+        out.error_code = r.i16()?;
         if flexible {
             r.skip_tagged_fields()?;
         }
@@ -94,27 +86,9 @@ impl Encode for MemberResponse {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
-        if version >= 3 {
-            w.string(&self.member_id, flexible);
-        } else {
-            if !(self.member_id.is_empty()) {
-                return Err(EncodeError { field: "LeaveGroupResponse.MemberId", version });
-            }
-        }
-        if version >= 3 {
-            w.nullable_string(self.group_instance_id.as_deref(), flexible);
-        } else {
-            if !(self.group_instance_id.as_ref().is_some_and(|value| value.is_empty())) {
-                return Err(EncodeError { field: "LeaveGroupResponse.GroupInstanceId", version });
-            }
-        }
-        if version >= 3 {
-            w.error_code(self.error_code);
-        } else {
-            if !(self.error_code == 0) {
-                return Err(EncodeError { field: "LeaveGroupResponse.ErrorCode", version });
-            }
-        }
+        w.string(&self.member_id, flexible);
+        w.nullable_string(self.group_instance_id.as_deref(), flexible);
+        w.error_code(self.error_code);
         if flexible {
             w.no_tagged_fields();
         }

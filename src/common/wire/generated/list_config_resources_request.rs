@@ -32,10 +32,8 @@ impl Encode for ListConfigResourcesRequest {
             for item in &self.resource_types {
                 w.i8(*item);
             }
-        } else {
-            if !(self.resource_types.is_empty()) {
-                return Err(EncodeError { field: "ListConfigResourcesRequest.ResourceTypes", version });
-            }
+        } else if !self.resource_types.is_empty() {
+            return Err(EncodeError { field: "ListConfigResourcesRequest.ResourceTypes", version });
         }
         w.no_tagged_fields();
         Ok(())

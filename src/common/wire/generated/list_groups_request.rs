@@ -38,20 +38,16 @@ impl Encode for ListGroupsRequest {
             for item in &self.states_filter {
                 w.string(item, flexible);
             }
-        } else {
-            if !(self.states_filter.is_empty()) {
-                return Err(EncodeError { field: "ListGroupsRequest.StatesFilter", version });
-            }
+        } else if !self.states_filter.is_empty() {
+            return Err(EncodeError { field: "ListGroupsRequest.StatesFilter", version });
         }
         if version >= 5 {
             w.array_len(Some(self.types_filter.len()), flexible);
             for item in &self.types_filter {
                 w.string(item, flexible);
             }
-        } else {
-            if !(self.types_filter.is_empty()) {
-                return Err(EncodeError { field: "ListGroupsRequest.TypesFilter", version });
-            }
+        } else if !self.types_filter.is_empty() {
+            return Err(EncodeError { field: "ListGroupsRequest.TypesFilter", version });
         }
         if flexible {
             w.no_tagged_fields();

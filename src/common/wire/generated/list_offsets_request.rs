@@ -40,10 +40,8 @@ impl Encode for ListOffsetsRequest {
         w.i32(self.replica_id);
         if version >= 2 {
             w.i8(self.isolation_level);
-        } else {
-            if !(self.isolation_level == 0) {
-                return Err(EncodeError { field: "ListOffsetsRequest.IsolationLevel", version });
-            }
+        } else if self.isolation_level != 0 {
+            return Err(EncodeError { field: "ListOffsetsRequest.IsolationLevel", version });
         }
         w.array_len(Some(self.topics.len()), flexible);
         for item in &self.topics {

@@ -131,10 +131,8 @@ impl Encode for ListOffsetsPartitionResponse {
         w.i64(self.offset);
         if version >= 4 {
             w.i32(self.leader_epoch);
-        } else {
-            if !(self.leader_epoch == -1) {
-                return Err(EncodeError { field: "ListOffsetsResponse.LeaderEpoch", version });
-            }
+        } else if self.leader_epoch != -1 {
+            return Err(EncodeError { field: "ListOffsetsResponse.LeaderEpoch", version });
         }
         if flexible {
             w.no_tagged_fields();

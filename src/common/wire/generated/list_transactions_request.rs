@@ -56,17 +56,13 @@ impl Encode for ListTransactionsRequest {
         }
         if version >= 1 {
             w.i64(self.duration_filter);
-        } else {
-            if !(self.duration_filter == -1) {
-                return Err(EncodeError { field: "ListTransactionsRequest.DurationFilter", version });
-            }
+        } else if self.duration_filter != -1 {
+            return Err(EncodeError { field: "ListTransactionsRequest.DurationFilter", version });
         }
         if version >= 2 {
             w.nullable_string(self.transactional_id_pattern.as_deref(), flexible);
-        } else {
-            if !(self.transactional_id_pattern.is_none()) {
-                return Err(EncodeError { field: "ListTransactionsRequest.TransactionalIdPattern", version });
-            }
+        } else if !self.transactional_id_pattern.is_none() {
+            return Err(EncodeError { field: "ListTransactionsRequest.TransactionalIdPattern", version });
         }
         w.no_tagged_fields();
         Ok(())

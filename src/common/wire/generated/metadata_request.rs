@@ -70,30 +70,18 @@ impl Encode for MetadataRequest {
         }
         if version >= 4 {
             w.bool(self.allow_auto_topic_creation);
-        } else {
-            if !(self.allow_auto_topic_creation) {
-                return Err(EncodeError { field: "MetadataRequest.AllowAutoTopicCreation", version });
-            }
+        } else if !self.allow_auto_topic_creation {
+            return Err(EncodeError { field: "MetadataRequest.AllowAutoTopicCreation", version });
         }
         if (8..=10).contains(&version) {
             w.bool(self.include_cluster_authorized_operations);
-        } else {
-            if !(!self.include_cluster_authorized_operations) {
-                return Err(EncodeError {
-                    field: "MetadataRequest.IncludeClusterAuthorizedOperations",
-                    version,
-                });
-            }
+        } else if self.include_cluster_authorized_operations {
+            return Err(EncodeError { field: "MetadataRequest.IncludeClusterAuthorizedOperations", version });
         }
         if version >= 8 {
             w.bool(self.include_topic_authorized_operations);
-        } else {
-            if !(!self.include_topic_authorized_operations) {
-                return Err(EncodeError {
-                    field: "MetadataRequest.IncludeTopicAuthorizedOperations",
-                    version,
-                });
-            }
+        } else if self.include_topic_authorized_operations {
+            return Err(EncodeError { field: "MetadataRequest.IncludeTopicAuthorizedOperations", version });
         }
         if flexible {
             w.no_tagged_fields();

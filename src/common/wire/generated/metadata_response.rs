@@ -83,10 +83,8 @@ impl Encode for MetadataResponse {
         }
         if (8..=10).contains(&version) {
             w.i32(self.cluster_authorized_operations);
-        } else {
-            if !(self.cluster_authorized_operations == -2147483648) {
-                return Err(EncodeError { field: "MetadataResponse.ClusterAuthorizedOperations", version });
-            }
+        } else if self.cluster_authorized_operations != -2147483648 {
+            return Err(EncodeError { field: "MetadataResponse.ClusterAuthorizedOperations", version });
         }
         if version >= 13 {
             w.error_code(self.error_code);
@@ -211,10 +209,8 @@ impl Encode for MetadataResponseTopic {
         }
         if version >= 8 {
             w.i32(self.topic_authorized_operations);
-        } else {
-            if !(self.topic_authorized_operations == -2147483648) {
-                return Err(EncodeError { field: "MetadataResponse.TopicAuthorizedOperations", version });
-            }
+        } else if self.topic_authorized_operations != -2147483648 {
+            return Err(EncodeError { field: "MetadataResponse.TopicAuthorizedOperations", version });
         }
         if flexible {
             w.no_tagged_fields();

@@ -60,10 +60,8 @@ impl Encode for OffsetCommitRequest {
         w.string(&self.member_id, flexible);
         if version >= 7 {
             w.nullable_string(self.group_instance_id.as_deref(), flexible);
-        } else {
-            if !(self.group_instance_id.is_none()) {
-                return Err(EncodeError { field: "OffsetCommitRequest.GroupInstanceId", version });
-            }
+        } else if !self.group_instance_id.is_none() {
+            return Err(EncodeError { field: "OffsetCommitRequest.GroupInstanceId", version });
         }
         if version <= 4 {
             w.i64(self.retention_time_ms);

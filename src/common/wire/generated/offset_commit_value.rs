@@ -69,8 +69,8 @@ impl Encode for OffsetCommitValue {
             w.i64(self.expire_timestamp);
         }
         if flexible {
-            w.uvarint(u32::from(version >= 4 && !(self.topic_id == TopicId::ZERO)));
-            if version >= 4 && !(self.topic_id == TopicId::ZERO) {
+            w.uvarint(u32::from(version >= 4 && self.topic_id != TopicId::ZERO));
+            if version >= 4 && self.topic_id != TopicId::ZERO {
                 w.tagged_field(0, |w| {
                     w.uuid(&self.topic_id.0);
                     Ok(())

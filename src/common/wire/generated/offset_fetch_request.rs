@@ -59,10 +59,8 @@ impl Encode for OffsetFetchRequest {
         let flexible = version >= 6;
         if version <= 7 {
             w.string(&self.group_id, flexible);
-        } else {
-            if !(self.group_id.is_empty()) {
-                return Err(EncodeError { field: "OffsetFetchRequest.GroupId", version });
-            }
+        } else if !self.group_id.is_empty() {
+            return Err(EncodeError { field: "OffsetFetchRequest.GroupId", version });
         }
         if version <= 7 {
             if version >= 2 {
@@ -80,27 +78,21 @@ impl Encode for OffsetFetchRequest {
                     item.encode(w, version)?;
                 }
             }
-        } else {
-            if !(self.topics.as_ref().is_some_and(|value| value.is_empty())) {
-                return Err(EncodeError { field: "OffsetFetchRequest.Topics", version });
-            }
+        } else if !self.topics.as_ref().is_some_and(|value| value.is_empty()) {
+            return Err(EncodeError { field: "OffsetFetchRequest.Topics", version });
         }
         if version >= 8 {
             w.array_len(Some(self.groups.len()), flexible);
             for item in &self.groups {
                 item.encode(w, version)?;
             }
-        } else {
-            if !(self.groups.is_empty()) {
-                return Err(EncodeError { field: "OffsetFetchRequest.Groups", version });
-            }
+        } else if !self.groups.is_empty() {
+            return Err(EncodeError { field: "OffsetFetchRequest.Groups", version });
         }
         if version >= 7 {
             w.bool(self.require_stable);
-        } else {
-            if !(!self.require_stable) {
-                return Err(EncodeError { field: "OffsetFetchRequest.RequireStable", version });
-            }
+        } else if self.require_stable {
+            return Err(EncodeError { field: "OffsetFetchRequest.RequireStable", version });
         }
         if flexible {
             w.no_tagged_fields();
@@ -120,12 +112,8 @@ impl Decode for OffsetFetchRequestTopic {
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 6;
         let mut out = OffsetFetchRequestTopic::default();
-        if version <= 7 {
-            out.name = r.string(flexible)?;
-        }
-        if version <= 7 {
-            out.partition_indexes = array(r, flexible, |r| Ok(r.i32()?))?;
-        }
+        out.name = r.string(flexible)?;
+        out.partition_indexes = array(r, flexible, |r| Ok(r.i32()?))?;
         if flexible {
             r.skip_tagged_fields()?;
         }
@@ -137,22 +125,10 @@ impl Encode for OffsetFetchRequestTopic {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
-        if version <= 7 {
-            w.string(&self.name, flexible);
-        } else {
-            if !(self.name.is_empty()) {
-                return Err(EncodeError { field: "OffsetFetchRequest.Name", version });
-            }
-        }
-        if version <= 7 {
-            w.array_len(Some(self.partition_indexes.len()), flexible);
-            for item in &self.partition_indexes {
-                w.i32(*item);
-            }
-        } else {
-            if !(self.partition_indexes.is_empty()) {
-                return Err(EncodeError { field: "OffsetFetchRequest.PartitionIndexes", version });
-            }
+        w.string(&self.name, flexible);
+        w.array_len(Some(self.partition_indexes.len()), flexible);
+        for item in &self.partition_indexes {
+            w.i32(*item);
         }
         if flexible {
             w.no_tagged_fields();
@@ -183,23 +159,17 @@ impl Default for OffsetFetchRequestGroup {
 impl Decode for OffsetFetchRequestGroup {
     #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let flexible = version >= 6;
+        let flexible = true;
         let mut out = OffsetFetchRequestGroup::default();
-        if version >= 8 {
-            out.group_id = r.string(flexible)?;
-        }
+        out.group_id = r.string(flexible)?;
         if version >= 9 {
             out.member_id = r.nullable_string(flexible)?;
         }
         if version >= 9 {
             out.member_epoch = r.i32()?;
         }
-        if version >= 8 {
-            out.topics = nullable_array(r, flexible, |r| Ok(OffsetFetchRequestTopics::decode(r, version)?))?;
-        }
-        if flexible {
-            r.skip_tagged_fields()?;
-        }
+        out.topics = nullable_array(r, flexible, |r| Ok(OffsetFetchRequestTopics::decode(r, version)?))?;
+        r.skip_tagged_fields()?;
         Ok(out)
     }
 }
@@ -207,33 +177,19 @@ impl Decode for OffsetFetchRequestGroup {
 impl Encode for OffsetFetchRequestGroup {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
-        let flexible = version >= 6;
-        if version >= 8 {
-            w.string(&self.group_id, flexible);
-        } else {
-            if !(self.group_id.is_empty()) {
-                return Err(EncodeError { field: "OffsetFetchRequest.GroupId", version });
-            }
-        }
+        let flexible = true;
+        w.string(&self.group_id, flexible);
         if version >= 9 {
             w.nullable_string(self.member_id.as_deref(), flexible);
         }
         if version >= 9 {
             w.i32(self.member_epoch);
         }
-        if version >= 8 {
-            w.array_len(self.topics.as_ref().map(Vec::len), flexible);
-            for item in self.topics.iter().flatten() {
-                item.encode(w, version)?;
-            }
-        } else {
-            if !(self.topics.as_ref().is_some_and(|value| value.is_empty())) {
-                return Err(EncodeError { field: "OffsetFetchRequest.Topics", version });
-            }
+        w.array_len(self.topics.as_ref().map(Vec::len), flexible);
+        for item in self.topics.iter().flatten() {
+            item.encode(w, version)?;
         }
-        if flexible {
-            w.no_tagged_fields();
-        }
+        w.no_tagged_fields();
         Ok(())
     }
 }
@@ -248,20 +204,16 @@ pub struct OffsetFetchRequestTopics {
 impl Decode for OffsetFetchRequestTopics {
     #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let flexible = version >= 6;
+        let flexible = true;
         let mut out = OffsetFetchRequestTopics::default();
-        if (8..=9).contains(&version) {
+        if version <= 9 {
             out.name = r.string(flexible)?;
         }
         if version >= 10 {
             out.topic_id = TopicId(r.uuid()?);
         }
-        if version >= 8 {
-            out.partition_indexes = array(r, flexible, |r| Ok(r.i32()?))?;
-        }
-        if flexible {
-            r.skip_tagged_fields()?;
-        }
+        out.partition_indexes = array(r, flexible, |r| Ok(r.i32()?))?;
+        r.skip_tagged_fields()?;
         Ok(out)
     }
 }
@@ -269,26 +221,18 @@ impl Decode for OffsetFetchRequestTopics {
 impl Encode for OffsetFetchRequestTopics {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
-        let flexible = version >= 6;
-        if (8..=9).contains(&version) {
+        let flexible = true;
+        if version <= 9 {
             w.string(&self.name, flexible);
         }
         if version >= 10 {
             w.uuid(&self.topic_id.0);
         }
-        if version >= 8 {
-            w.array_len(Some(self.partition_indexes.len()), flexible);
-            for item in &self.partition_indexes {
-                w.i32(*item);
-            }
-        } else {
-            if !(self.partition_indexes.is_empty()) {
-                return Err(EncodeError { field: "OffsetFetchRequest.PartitionIndexes", version });
-            }
+        w.array_len(Some(self.partition_indexes.len()), flexible);
+        for item in &self.partition_indexes {
+            w.i32(*item);
         }
-        if flexible {
-            w.no_tagged_fields();
-        }
+        w.no_tagged_fields();
         Ok(())
     }
 }

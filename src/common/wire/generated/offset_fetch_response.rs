@@ -50,10 +50,8 @@ impl Encode for OffsetFetchResponse {
             for item in &self.topics {
                 item.encode(w, version)?;
             }
-        } else {
-            if !(self.topics.is_empty()) {
-                return Err(EncodeError { field: "OffsetFetchResponse.Topics", version });
-            }
+        } else if !self.topics.is_empty() {
+            return Err(EncodeError { field: "OffsetFetchResponse.Topics", version });
         }
         if (2..=7).contains(&version) {
             w.error_code(self.error_code);
@@ -63,10 +61,8 @@ impl Encode for OffsetFetchResponse {
             for item in &self.groups {
                 item.encode(w, version)?;
             }
-        } else {
-            if !(self.groups.is_empty()) {
-                return Err(EncodeError { field: "OffsetFetchResponse.Groups", version });
-            }
+        } else if !self.groups.is_empty() {
+            return Err(EncodeError { field: "OffsetFetchResponse.Groups", version });
         }
         if flexible {
             w.no_tagged_fields();
@@ -86,12 +82,8 @@ impl Decode for OffsetFetchResponseTopic {
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 6;
         let mut out = OffsetFetchResponseTopic::default();
-        if version <= 7 {
-            out.name = r.string(flexible)?;
-        }
-        if version <= 7 {
-            out.partitions = array(r, flexible, |r| Ok(OffsetFetchResponsePartition::decode(r, version)?))?;
-        }
+        out.name = r.string(flexible)?;
+        out.partitions = array(r, flexible, |r| Ok(OffsetFetchResponsePartition::decode(r, version)?))?;
         if flexible {
             r.skip_tagged_fields()?;
         }
@@ -103,22 +95,10 @@ impl Encode for OffsetFetchResponseTopic {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
-        if version <= 7 {
-            w.string(&self.name, flexible);
-        } else {
-            if !(self.name.is_empty()) {
-                return Err(EncodeError { field: "OffsetFetchResponse.Name", version });
-            }
-        }
-        if version <= 7 {
-            w.array_len(Some(self.partitions.len()), flexible);
-            for item in &self.partitions {
-                item.encode(w, version)?;
-            }
-        } else {
-            if !(self.partitions.is_empty()) {
-                return Err(EncodeError { field: "OffsetFetchResponse.Partitions", version });
-            }
+        w.string(&self.name, flexible);
+        w.array_len(Some(self.partitions.len()), flexible);
+        for item in &self.partitions {
+            item.encode(w, version)?;
         }
         if flexible {
             w.no_tagged_fields();
@@ -153,21 +133,13 @@ impl Decode for OffsetFetchResponsePartition {
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 6;
         let mut out = OffsetFetchResponsePartition::default();
-        if version <= 7 {
-            out.partition_index = r.i32()?;
-        }
-        if version <= 7 {
-            out.committed_offset = r.i64()?;
-        }
-        if (5..=7).contains(&version) {
+        out.partition_index = r.i32()?;
+        out.committed_offset = r.i64()?;
+        if version >= 5 {
             out.committed_leader_epoch = r.i32()?;
         }
-        if version <= 7 {
-            out.metadata = r.nullable_string(flexible)?;
-        }
-        if version <= 7 {
-            out.error_code = r.i16()?;
-        }
+        out.metadata = r.nullable_string(flexible)?;
+        out.error_code = r.i16()?;
         if flexible {
             r.skip_tagged_fields()?;
         }
@@ -179,37 +151,13 @@ impl Encode for OffsetFetchResponsePartition {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
-        if version <= 7 {
-            w.i32(self.partition_index);
-        } else {
-            if !(self.partition_index == 0) {
-                return Err(EncodeError { field: "OffsetFetchResponse.PartitionIndex", version });
-            }
-        }
-        if version <= 7 {
-            w.i64(self.committed_offset);
-        } else {
-            if !(self.committed_offset == 0) {
-                return Err(EncodeError { field: "OffsetFetchResponse.CommittedOffset", version });
-            }
-        }
-        if (5..=7).contains(&version) {
+        w.i32(self.partition_index);
+        w.i64(self.committed_offset);
+        if version >= 5 {
             w.i32(self.committed_leader_epoch);
         }
-        if version <= 7 {
-            w.nullable_string(self.metadata.as_deref(), flexible);
-        } else {
-            if !(self.metadata.as_ref().is_some_and(|value| value.is_empty())) {
-                return Err(EncodeError { field: "OffsetFetchResponse.Metadata", version });
-            }
-        }
-        if version <= 7 {
-            w.error_code(self.error_code);
-        } else {
-            if !(self.error_code == 0) {
-                return Err(EncodeError { field: "OffsetFetchResponse.ErrorCode", version });
-            }
-        }
+        w.nullable_string(self.metadata.as_deref(), flexible);
+        w.error_code(self.error_code);
         if flexible {
             w.no_tagged_fields();
         }
@@ -227,20 +175,12 @@ pub struct OffsetFetchResponseGroup {
 impl Decode for OffsetFetchResponseGroup {
     #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let flexible = version >= 6;
+        let flexible = true;
         let mut out = OffsetFetchResponseGroup::default();
-        if version >= 8 {
-            out.group_id = r.string(flexible)?;
-        }
-        if version >= 8 {
-            out.topics = array(r, flexible, |r| Ok(OffsetFetchResponseTopics::decode(r, version)?))?;
-        }
-        if version >= 8 {
-            out.error_code = r.i16()?;
-        }
-        if flexible {
-            r.skip_tagged_fields()?;
-        }
+        out.group_id = r.string(flexible)?;
+        out.topics = array(r, flexible, |r| Ok(OffsetFetchResponseTopics::decode(r, version)?))?;
+        out.error_code = r.i16()?;
+        r.skip_tagged_fields()?;
         Ok(out)
     }
 }
@@ -248,34 +188,14 @@ impl Decode for OffsetFetchResponseGroup {
 impl Encode for OffsetFetchResponseGroup {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
-        let flexible = version >= 6;
-        if version >= 8 {
-            w.string(&self.group_id, flexible);
-        } else {
-            if !(self.group_id.is_empty()) {
-                return Err(EncodeError { field: "OffsetFetchResponse.GroupId", version });
-            }
+        let flexible = true;
+        w.string(&self.group_id, flexible);
+        w.array_len(Some(self.topics.len()), flexible);
+        for item in &self.topics {
+            item.encode(w, version)?;
         }
-        if version >= 8 {
-            w.array_len(Some(self.topics.len()), flexible);
-            for item in &self.topics {
-                item.encode(w, version)?;
-            }
-        } else {
-            if !(self.topics.is_empty()) {
-                return Err(EncodeError { field: "OffsetFetchResponse.Topics", version });
-            }
-        }
-        if version >= 8 {
-            w.error_code(self.error_code);
-        } else {
-            if !(self.error_code == 0) {
-                return Err(EncodeError { field: "OffsetFetchResponse.ErrorCode", version });
-            }
-        }
-        if flexible {
-            w.no_tagged_fields();
-        }
+        w.error_code(self.error_code);
+        w.no_tagged_fields();
         Ok(())
     }
 }
@@ -290,20 +210,16 @@ pub struct OffsetFetchResponseTopics {
 impl Decode for OffsetFetchResponseTopics {
     #[inline]
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let flexible = version >= 6;
+        let flexible = true;
         let mut out = OffsetFetchResponseTopics::default();
-        if (8..=9).contains(&version) {
+        if version <= 9 {
             out.name = r.string(flexible)?;
         }
         if version >= 10 {
             out.topic_id = TopicId(r.uuid()?);
         }
-        if version >= 8 {
-            out.partitions = array(r, flexible, |r| Ok(OffsetFetchResponsePartitions::decode(r, version)?))?;
-        }
-        if flexible {
-            r.skip_tagged_fields()?;
-        }
+        out.partitions = array(r, flexible, |r| Ok(OffsetFetchResponsePartitions::decode(r, version)?))?;
+        r.skip_tagged_fields()?;
         Ok(out)
     }
 }
@@ -311,26 +227,18 @@ impl Decode for OffsetFetchResponseTopics {
 impl Encode for OffsetFetchResponseTopics {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
-        let flexible = version >= 6;
-        if (8..=9).contains(&version) {
+        let flexible = true;
+        if version <= 9 {
             w.string(&self.name, flexible);
         }
         if version >= 10 {
             w.uuid(&self.topic_id.0);
         }
-        if version >= 8 {
-            w.array_len(Some(self.partitions.len()), flexible);
-            for item in &self.partitions {
-                item.encode(w, version)?;
-            }
-        } else {
-            if !(self.partitions.is_empty()) {
-                return Err(EncodeError { field: "OffsetFetchResponse.Partitions", version });
-            }
+        w.array_len(Some(self.partitions.len()), flexible);
+        for item in &self.partitions {
+            item.encode(w, version)?;
         }
-        if flexible {
-            w.no_tagged_fields();
-        }
+        w.no_tagged_fields();
         Ok(())
     }
 }
@@ -358,69 +266,29 @@ impl Default for OffsetFetchResponsePartitions {
 
 impl Decode for OffsetFetchResponsePartitions {
     #[inline]
-    fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let flexible = version >= 6;
+    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
+        let flexible = true;
         let mut out = OffsetFetchResponsePartitions::default();
-        if version >= 8 {
-            out.partition_index = r.i32()?;
-        }
-        if version >= 8 {
-            out.committed_offset = r.i64()?;
-        }
-        if version >= 8 {
-            out.committed_leader_epoch = r.i32()?;
-        }
-        if version >= 8 {
-            out.metadata = r.nullable_string(flexible)?;
-        }
-        if version >= 8 {
-            out.error_code = r.i16()?;
-        }
-        if flexible {
-            r.skip_tagged_fields()?;
-        }
+        out.partition_index = r.i32()?;
+        out.committed_offset = r.i64()?;
+        out.committed_leader_epoch = r.i32()?;
+        out.metadata = r.nullable_string(flexible)?;
+        out.error_code = r.i16()?;
+        r.skip_tagged_fields()?;
         Ok(out)
     }
 }
 
 impl Encode for OffsetFetchResponsePartitions {
     #[inline]
-    fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
-        let flexible = version >= 6;
-        if version >= 8 {
-            w.i32(self.partition_index);
-        } else {
-            if !(self.partition_index == 0) {
-                return Err(EncodeError { field: "OffsetFetchResponse.PartitionIndex", version });
-            }
-        }
-        if version >= 8 {
-            w.i64(self.committed_offset);
-        } else {
-            if !(self.committed_offset == 0) {
-                return Err(EncodeError { field: "OffsetFetchResponse.CommittedOffset", version });
-            }
-        }
-        if version >= 8 {
-            w.i32(self.committed_leader_epoch);
-        }
-        if version >= 8 {
-            w.nullable_string(self.metadata.as_deref(), flexible);
-        } else {
-            if !(self.metadata.as_ref().is_some_and(|value| value.is_empty())) {
-                return Err(EncodeError { field: "OffsetFetchResponse.Metadata", version });
-            }
-        }
-        if version >= 8 {
-            w.error_code(self.error_code);
-        } else {
-            if !(self.error_code == 0) {
-                return Err(EncodeError { field: "OffsetFetchResponse.ErrorCode", version });
-            }
-        }
-        if flexible {
-            w.no_tagged_fields();
-        }
+    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
+        let flexible = true;
+        w.i32(self.partition_index);
+        w.i64(self.committed_offset);
+        w.i32(self.committed_leader_epoch);
+        w.nullable_string(self.metadata.as_deref(), flexible);
+        w.error_code(self.error_code);
+        w.no_tagged_fields();
         Ok(())
     }
 }

@@ -44,14 +44,12 @@ impl Encode for ProduceResponse {
             item.encode(w, version)?;
         }
         w.throttle_time(self.throttle_time_ms);
-        if !(version >= 10) {
-            if !(self.node_endpoints.is_empty()) {
-                return Err(EncodeError { field: "ProduceResponse.NodeEndpoints", version });
-            }
+        if version < 10 && !self.node_endpoints.is_empty() {
+            return Err(EncodeError { field: "ProduceResponse.NodeEndpoints", version });
         }
         if flexible {
-            w.uvarint(u32::from(version >= 10 && !(self.node_endpoints.is_empty())));
-            if version >= 10 && !(self.node_endpoints.is_empty()) {
+            w.uvarint(u32::from(version >= 10 && !self.node_endpoints.is_empty()));
+            if version >= 10 && !self.node_endpoints.is_empty() {
                 w.tagged_field(0, |w| {
                     w.array_len(Some(self.node_endpoints.len()), flexible);
                     for item in &self.node_endpoints {
@@ -190,14 +188,12 @@ impl Encode for PartitionProduceResponse {
         if version >= 8 {
             w.nullable_string(self.error_message.as_deref(), flexible);
         }
-        if !(version >= 10) {
-            if !(self.current_leader == LeaderIdAndEpoch::default()) {
-                return Err(EncodeError { field: "ProduceResponse.CurrentLeader", version });
-            }
+        if version < 10 && self.current_leader != LeaderIdAndEpoch::default() {
+            return Err(EncodeError { field: "ProduceResponse.CurrentLeader", version });
         }
         if flexible {
-            w.uvarint(u32::from(version >= 10 && !(self.current_leader == LeaderIdAndEpoch::default())));
-            if version >= 10 && !(self.current_leader == LeaderIdAndEpoch::default()) {
+            w.uvarint(u32::from(version >= 10 && self.current_leader != LeaderIdAndEpoch::default()));
+            if version >= 10 && self.current_leader != LeaderIdAndEpoch::default() {
                 w.tagged_field(0, |w| {
                     self.current_leader.encode(w, version)?;
                     Ok(())
@@ -219,12 +215,8 @@ impl Decode for BatchIndexAndErrorMessage {
     fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
         let flexible = version >= 9;
         let mut out = BatchIndexAndErrorMessage::default();
-        if version >= 8 {
-            out.batch_index = r.i32()?;
-        }
-        if version >= 8 {
-            out.batch_index_error_message = r.nullable_string(flexible)?;
-        }
+        out.batch_index = r.i32()?;
+        out.batch_index_error_message = r.nullable_string(flexible)?;
         if flexible {
             r.skip_tagged_fields()?;
         }
@@ -236,20 +228,8 @@ impl Encode for BatchIndexAndErrorMessage {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 9;
-        if version >= 8 {
-            w.i32(self.batch_index);
-        } else {
-            if !(self.batch_index == 0) {
-                return Err(EncodeError { field: "ProduceResponse.BatchIndex", version });
-            }
-        }
-        if version >= 8 {
-            w.nullable_string(self.batch_index_error_message.as_deref(), flexible);
-        } else {
-            if !(self.batch_index_error_message.is_none()) {
-                return Err(EncodeError { field: "ProduceResponse.BatchIndexErrorMessage", version });
-            }
-        }
+        w.i32(self.batch_index);
+        w.nullable_string(self.batch_index_error_message.as_deref(), flexible);
         if flexible {
             w.no_tagged_fields();
         }
@@ -271,43 +251,21 @@ impl Default for LeaderIdAndEpoch {
 
 impl Decode for LeaderIdAndEpoch {
     #[inline]
-    fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let flexible = version >= 9;
+    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
         let mut out = LeaderIdAndEpoch::default();
-        if version >= 10 {
-            out.leader_id = r.i32()?;
-        }
-        if version >= 10 {
-            out.leader_epoch = r.i32()?;
-        }
-        if flexible {
-            r.skip_tagged_fields()?;
-        }
+        out.leader_id = r.i32()?;
+        out.leader_epoch = r.i32()?;
+        r.skip_tagged_fields()?;
         Ok(out)
     }
 }
 
 impl Encode for LeaderIdAndEpoch {
     #[inline]
-    fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
-        let flexible = version >= 9;
-        if version >= 10 {
-            w.i32(self.leader_id);
-        } else {
-            if !(self.leader_id == -1) {
-                return Err(EncodeError { field: "ProduceResponse.LeaderId", version });
-            }
-        }
-        if version >= 10 {
-            w.i32(self.leader_epoch);
-        } else {
-            if !(self.leader_epoch == -1) {
-                return Err(EncodeError { field: "ProduceResponse.LeaderEpoch", version });
-            }
-        }
-        if flexible {
-            w.no_tagged_fields();
-        }
+    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
+        w.i32(self.leader_id);
+        w.i32(self.leader_epoch);
+        w.no_tagged_fields();
         Ok(())
     }
 }
@@ -322,63 +280,27 @@ pub struct NodeEndpoint {
 
 impl Decode for NodeEndpoint {
     #[inline]
-    fn decode(r: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        let flexible = version >= 9;
+    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
+        let flexible = true;
         let mut out = NodeEndpoint::default();
-        if version >= 10 {
-            out.node_id = r.i32()?;
-        }
-        if version >= 10 {
-            out.host = r.string(flexible)?;
-        }
-        if version >= 10 {
-            out.port = r.i32()?;
-        }
-        if version >= 10 {
-            out.rack = r.nullable_string(flexible)?;
-        }
-        if flexible {
-            r.skip_tagged_fields()?;
-        }
+        out.node_id = r.i32()?;
+        out.host = r.string(flexible)?;
+        out.port = r.i32()?;
+        out.rack = r.nullable_string(flexible)?;
+        r.skip_tagged_fields()?;
         Ok(out)
     }
 }
 
 impl Encode for NodeEndpoint {
     #[inline]
-    fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
-        let flexible = version >= 9;
-        if version >= 10 {
-            w.i32(self.node_id);
-        } else {
-            if !(self.node_id == 0) {
-                return Err(EncodeError { field: "ProduceResponse.NodeId", version });
-            }
-        }
-        if version >= 10 {
-            w.string(&self.host, flexible);
-        } else {
-            if !(self.host.is_empty()) {
-                return Err(EncodeError { field: "ProduceResponse.Host", version });
-            }
-        }
-        if version >= 10 {
-            w.i32(self.port);
-        } else {
-            if !(self.port == 0) {
-                return Err(EncodeError { field: "ProduceResponse.Port", version });
-            }
-        }
-        if version >= 10 {
-            w.nullable_string(self.rack.as_deref(), flexible);
-        } else {
-            if !(self.rack.is_none()) {
-                return Err(EncodeError { field: "ProduceResponse.Rack", version });
-            }
-        }
-        if flexible {
-            w.no_tagged_fields();
-        }
+    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
+        let flexible = true;
+        w.i32(self.node_id);
+        w.string(&self.host, flexible);
+        w.i32(self.port);
+        w.nullable_string(self.rack.as_deref(), flexible);
+        w.no_tagged_fields();
         Ok(())
     }
 }

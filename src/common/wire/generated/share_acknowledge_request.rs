@@ -53,10 +53,8 @@ impl Encode for ShareAcknowledgeRequest {
         w.i32(self.share_session_epoch);
         if version >= 2 {
             w.bool(self.is_renew_ack);
-        } else {
-            if !(!self.is_renew_ack) {
-                return Err(EncodeError { field: "ShareAcknowledgeRequest.IsRenewAck", version });
-            }
+        } else if self.is_renew_ack {
+            return Err(EncodeError { field: "ShareAcknowledgeRequest.IsRenewAck", version });
         }
         w.array_len(Some(self.topics.len()), flexible);
         for item in &self.topics {

@@ -84,10 +84,8 @@ impl Encode for ShareFetchRequest {
         }
         if version >= 2 {
             w.bool(self.is_renew_ack);
-        } else {
-            if !(!self.is_renew_ack) {
-                return Err(EncodeError { field: "ShareFetchRequest.IsRenewAck", version });
-            }
+        } else if self.is_renew_ack {
+            return Err(EncodeError { field: "ShareFetchRequest.IsRenewAck", version });
         }
         w.array_len(Some(self.topics.len()), flexible);
         for item in &self.topics {

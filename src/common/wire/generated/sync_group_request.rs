@@ -51,10 +51,8 @@ impl Encode for SyncGroupRequest {
         w.string(&self.member_id, flexible);
         if version >= 3 {
             w.nullable_string(self.group_instance_id.as_deref(), flexible);
-        } else {
-            if !(self.group_instance_id.is_none()) {
-                return Err(EncodeError { field: "SyncGroupRequest.GroupInstanceId", version });
-            }
+        } else if !self.group_instance_id.is_none() {
+            return Err(EncodeError { field: "SyncGroupRequest.GroupInstanceId", version });
         }
         if version >= 5 {
             w.nullable_string(self.protocol_type.as_deref(), flexible);

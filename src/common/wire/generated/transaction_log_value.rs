@@ -72,21 +72,15 @@ impl Encode for TransactionLogValue {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.i64(self.producer_id);
-        if !(version >= 1) {
-            if !(self.previous_producer_id == -1) {
-                return Err(EncodeError { field: "TransactionLogValue.PreviousProducerId", version });
-            }
+        if version < 1 && self.previous_producer_id != -1 {
+            return Err(EncodeError { field: "TransactionLogValue.PreviousProducerId", version });
         }
-        if !(version >= 1) {
-            if !(self.next_producer_id == -1) {
-                return Err(EncodeError { field: "TransactionLogValue.NextProducerId", version });
-            }
+        if version < 1 && self.next_producer_id != -1 {
+            return Err(EncodeError { field: "TransactionLogValue.NextProducerId", version });
         }
         w.i16(self.producer_epoch);
-        if !(version >= 1) {
-            if !(self.next_producer_epoch == -1) {
-                return Err(EncodeError { field: "TransactionLogValue.NextProducerEpoch", version });
-            }
+        if version < 1 && self.next_producer_epoch != -1 {
+            return Err(EncodeError { field: "TransactionLogValue.NextProducerEpoch", version });
         }
         w.i32(self.transaction_timeout_ms);
         w.i8(self.transaction_status);
@@ -96,37 +90,35 @@ impl Encode for TransactionLogValue {
         }
         w.i64(self.transaction_last_update_timestamp_ms);
         w.i64(self.transaction_start_timestamp_ms);
-        if !(version >= 1) {
-            if !(self.client_transaction_version == 0) {
-                return Err(EncodeError { field: "TransactionLogValue.ClientTransactionVersion", version });
-            }
+        if version < 1 && self.client_transaction_version != 0 {
+            return Err(EncodeError { field: "TransactionLogValue.ClientTransactionVersion", version });
         }
         if flexible {
             w.uvarint(
-                u32::from(version >= 1 && !(self.previous_producer_id == -1))
-                    + u32::from(version >= 1 && !(self.next_producer_id == -1))
-                    + u32::from(version >= 1 && !(self.client_transaction_version == 0))
-                    + u32::from(version >= 1 && !(self.next_producer_epoch == -1)),
+                u32::from(version >= 1 && self.previous_producer_id != -1)
+                    + u32::from(version >= 1 && self.next_producer_id != -1)
+                    + u32::from(version >= 1 && self.client_transaction_version != 0)
+                    + u32::from(version >= 1 && self.next_producer_epoch != -1),
             );
-            if version >= 1 && !(self.previous_producer_id == -1) {
+            if version >= 1 && self.previous_producer_id != -1 {
                 w.tagged_field(0, |w| {
                     w.i64(self.previous_producer_id);
                     Ok(())
                 })?;
             }
-            if version >= 1 && !(self.next_producer_id == -1) {
+            if version >= 1 && self.next_producer_id != -1 {
                 w.tagged_field(1, |w| {
                     w.i64(self.next_producer_id);
                     Ok(())
                 })?;
             }
-            if version >= 1 && !(self.client_transaction_version == 0) {
+            if version >= 1 && self.client_transaction_version != 0 {
                 w.tagged_field(2, |w| {
                     w.i16(self.client_transaction_version);
                     Ok(())
                 })?;
             }
-            if version >= 1 && !(self.next_producer_epoch == -1) {
+            if version >= 1 && self.next_producer_epoch != -1 {
                 w.tagged_field(3, |w| {
                     w.i16(self.next_producer_epoch);
                     Ok(())

@@ -69,27 +69,18 @@ impl Encode for TxnOffsetCommitRequest {
         w.i16(self.producer_epoch);
         if version >= 3 {
             w.i32(self.generation_id_or_member_epoch);
-        } else {
-            if !(self.generation_id_or_member_epoch == -1) {
-                return Err(EncodeError {
-                    field: "TxnOffsetCommitRequest.GenerationIdOrMemberEpoch",
-                    version,
-                });
-            }
+        } else if self.generation_id_or_member_epoch != -1 {
+            return Err(EncodeError { field: "TxnOffsetCommitRequest.GenerationIdOrMemberEpoch", version });
         }
         if version >= 3 {
             w.string(&self.member_id, flexible);
-        } else {
-            if !(self.member_id.is_empty()) {
-                return Err(EncodeError { field: "TxnOffsetCommitRequest.MemberId", version });
-            }
+        } else if !self.member_id.is_empty() {
+            return Err(EncodeError { field: "TxnOffsetCommitRequest.MemberId", version });
         }
         if version >= 3 {
             w.nullable_string(self.group_instance_id.as_deref(), flexible);
-        } else {
-            if !(self.group_instance_id.is_none()) {
-                return Err(EncodeError { field: "TxnOffsetCommitRequest.GroupInstanceId", version });
-            }
+        } else if !self.group_instance_id.is_none() {
+            return Err(EncodeError { field: "TxnOffsetCommitRequest.GroupInstanceId", version });
         }
         w.array_len(Some(self.topics.len()), flexible);
         for item in &self.topics {

@@ -44,10 +44,8 @@ impl Encode for UpdateFeaturesRequest {
         }
         if version >= 1 {
             w.bool(self.validate_only);
-        } else {
-            if !(!self.validate_only) {
-                return Err(EncodeError { field: "UpdateFeaturesRequest.ValidateOnly", version });
-            }
+        } else if self.validate_only {
+            return Err(EncodeError { field: "UpdateFeaturesRequest.ValidateOnly", version });
         }
         w.no_tagged_fields();
         Ok(())
@@ -99,17 +97,13 @@ impl Encode for FeatureUpdateKey {
         w.i16(self.max_version_level);
         if version <= 0 {
             w.bool(self.allow_downgrade);
-        } else {
-            if !(!self.allow_downgrade) {
-                return Err(EncodeError { field: "UpdateFeaturesRequest.AllowDowngrade", version });
-            }
+        } else if self.allow_downgrade {
+            return Err(EncodeError { field: "UpdateFeaturesRequest.AllowDowngrade", version });
         }
         if version >= 1 {
             w.i8(self.upgrade_type);
-        } else {
-            if !(self.upgrade_type == 1) {
-                return Err(EncodeError { field: "UpdateFeaturesRequest.UpgradeType", version });
-            }
+        } else if self.upgrade_type != 1 {
+            return Err(EncodeError { field: "UpdateFeaturesRequest.UpgradeType", version });
         }
         w.no_tagged_fields();
         Ok(())
