@@ -38,10 +38,4 @@ jobs:
       - if: matrix.step == 'kubernetes'
         run: sudo apt-get update && sudo apt-get install -y busybox-static
       # Root may make network namespaces and mount file systems.
-      - if: matrix.step != 'kernel-tls'
-        run: sudo --preserve-env env "PATH=$PATH" .ci/run long ${{ matrix.step }}
-      # This step takes its kernel from Debian's packages.
-      - if: matrix.step == 'kernel-tls'
-        run: >
-          docker run --security-opt seccomp=unconfined --volume "$PWD:/source" --workdir /source rust:1.95-bookworm
-          sh -c 'apt-get update && apt-get install -y maven default-jdk-headless && .ci/run long kernel-tls'
+      - run: sudo --preserve-env env "PATH=$PATH" .ci/run long ${{ matrix.step }}

@@ -12,7 +12,7 @@ import time
 
 from cluster import ROOT, Broker
 
-EXAMPLES = ROOT / "docs" / "examples"
+EXAMPLES = ROOT / "docs/examples"
 PARTITIONS = 4
 LIMIT_S = 180
 
