@@ -40,6 +40,8 @@ pub struct RtConf {
     /// How long an idle shard polls for work before it sleeps. A value above zero costs CPU when idle and saves a
     /// wake-up when busy.
     pub spin: Duration,
+    /// How long an idle shard sleeps before it looks for timed-out connections and stop requests.
+    pub idle_tick: Duration,
     /// Whether timers fire within microseconds of their time. The kernel's default slack of 50 µs saves wake-ups; a
     /// program that sends at given times needs better precision.
     pub precise_timers: bool,
@@ -90,6 +92,7 @@ impl RtConf {
             backend: None,
             logs_fallback: false,
             spin: Duration::ZERO,
+            idle_tick: Duration::from_millis(100),
             precise_timers: false,
             data_dir: data_dir.into(),
             flush_scope: None,

@@ -27,9 +27,6 @@ use std::time::Duration;
 /// peers.
 const TICK: Duration = Duration::from_millis(5);
 
-/// Interval between ticks of an idle shard.
-const IDLE_TICK: Duration = Duration::from_millis(100);
-
 /// An event-loop iteration that takes longer than this counts as a stall, if the shard also used this much CPU time.
 const STALL_MIN: Duration = Duration::from_millis(10);
 
@@ -97,6 +94,7 @@ struct Driver {
     waker_eventfd: Rc<OwnedFd>,
     waker_readiness: Rc<Readiness>,
     spin_policy: SpinPolicy,
+    idle_tick: Duration,
     turn_start: Duration,
     last_tick: Duration,
     /// CPU time used until the last tick.
@@ -109,7 +107,12 @@ struct Driver {
 }
 
 /// Runs the shard's event loop until the shard ends.
-pub(super) async fn drive(world: RtWorld, waker: Arc<ThreadWaker>, spin_policy: SpinPolicy) {
+pub(super) async fn drive(
+    world: RtWorld,
+    waker: Arc<ThreadWaker>,
+    spin_policy: SpinPolicy,
+    idle_tick: Duration,
+) {
     let waker_eventfd = waker.eventfd().try_clone().expect("a descriptor for the waker");
     let now = world.mono();
     let mut driver = Driver {
@@ -118,6 +121,7 @@ pub(super) async fn drive(world: RtWorld, waker: Arc<ThreadWaker>, spin_policy: 
         waker_eventfd: Rc::new(waker_eventfd),
         waker_readiness: Rc::default(),
         spin_policy,
+        idle_tick,
         turn_start: now,
         last_tick: now,
         last_tick_cpu: thread_cpu_time(),
@@ -175,7 +179,7 @@ impl Driver {
     }
 
     fn sleep(&mut self, now: Duration) {
-        let tick = if self.world.net().needs_frequent_ticks() { TICK } else { IDLE_TICK };
+        let tick = if self.world.net().needs_frequent_ticks() { TICK } else { self.idle_tick };
         let until = self.world.next_timer().map_or(now + tick, |timer| timer.min(now + tick));
         self.waker_readiness.start_poll(self.world.ring(), &self.waker_eventfd, libc::POLLIN as u32);
         self.waker.arm();

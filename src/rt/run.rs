@@ -181,6 +181,7 @@ fn start_shards(conf: &RtConf, prepared: &PreparedConf, roots: RootTasks<'_>) ->
         let start = ShardStart {
             waker: Arc::clone(&wakers[index]),
             spin_policy: SpinPolicy::new(conf.spin),
+            idle_tick: conf.idle_tick,
             precise_timers: conf.precise_timers,
             conf: prepared.clone(),
             reporter: StatusReporter(sender.clone()),
@@ -248,6 +249,7 @@ fn builder(processor: Option<usize>) -> LocalExecutorBuilder {
 struct ShardStart {
     waker: Arc<ThreadWaker>,
     spin_policy: SpinPolicy,
+    idle_tick: Duration,
     precise_timers: bool,
     conf: PreparedConf,
     reporter: StatusReporter,
@@ -261,7 +263,7 @@ where
     F: Fn(ShardId, RtWorld, RtMesh<M>) -> Fut,
     Fut: Future<Output = T> + 'static,
 {
-    let ShardStart { waker, spin_policy, precise_timers, conf, reporter, gate } = start;
+    let ShardStart { waker, spin_policy, idle_tick, precise_timers, conf, reporter, gate } = start;
     let shard = mesh.shard_id();
     if precise_timers {
         disable_timer_slack();
@@ -275,7 +277,7 @@ where
             return;
         }
     };
-    spawn(drive(world.clone(), waker, spin_policy));
+    spawn(drive(world.clone(), waker, spin_policy, idle_tick));
     let _ = reporter.0.send(ShardStatus::Started);
     let life = async {
         if gate.pass(&world).await {

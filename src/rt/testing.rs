@@ -6,6 +6,22 @@ use ringlog_base::ShardId;
 use std::fs;
 use std::future::Future;
 use std::path::PathBuf;
+use std::time::Duration;
+
+/// How long a test waits for something that must happen. Machines that run tests are often busy.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(120);
+
+/// A time limit that no test reaches.
+pub(super) const NEVER: Duration = Duration::from_secs(3600);
+
+/// Runs a scene in which honest steps must beat a time limit. A busy machine may be too slow for them. The scene then
+/// returns an error, and runs again with twice the limit.
+pub(super) fn with_growing_limit(mut limit: Duration, scene: impl Fn(Duration) -> std::io::Result<()>) {
+    while let Err(error) = scene(limit) {
+        assert!(limit < WAIT_MAX / 4, "with a limit of {limit:?}: {error}");
+        limit *= 2;
+    }
+}
 
 /// A directory for one test on a real disk, emptied at the start and removed at the end.
 pub(super) struct Scratch(pub(super) PathBuf);
@@ -18,8 +34,16 @@ impl Scratch {
         Scratch(path)
     }
 
+    /// No connection times out, unless the test lowers a limit.
     pub(super) fn conf(&self, shards: u16) -> RtConf {
-        RtConf { pin: shards <= 2, ..RtConf::new(shards, &self.0) }
+        RtConf {
+            pin: shards <= 2,
+            receive_wait_max: NEVER,
+            slow_frame_max: NEVER,
+            send_stall_max: NEVER,
+            slow_send_max: NEVER,
+            ..RtConf::new(shards, &self.0)
+        }
     }
 }
 

@@ -57,6 +57,8 @@ enum Fault {
     Reject(usize),
     /// Responds to each Produce request with this throttle time, in ms.
     Throttle(i32),
+    /// Stands still for a second when this batch arrives.
+    Stop(usize),
 }
 
 #[derive(Default)]
@@ -109,6 +111,7 @@ impl State {
                 replace_producer(&mut batch, -1, -1, -1);
             }
             Fault::Move(every) if nth % every == every - 1 => self.leader = 1 - self.leader,
+            Fault::Stop(at) if at == nth => std::thread::sleep(Duration::from_secs(1)),
             Fault::MoveOnce(at) if at == nth => self.leader = 1,
             Fault::Disconnect(every) if nth % every == every - 1 => {
                 log.append(&batch);
@@ -479,6 +482,18 @@ fn what_is_refused_is_given_up_and_isnt_called_lost() {
     assert_eq!((phase.given_up + phase.acked.records, phase.errors["MESSAGE_TOO_LARGE"]), (600, 1));
     let verification = outcome.verification.as_ref().expect("it was verified");
     assert!(verification.good && verification.received == phase.acked.records, "{verification:?}");
+}
+
+#[test]
+fn a_stopped_broker_shows_in_the_corrected_latency() {
+    let cluster = Cluster::start(Fault::Stop(0), newest_versions);
+    let outcome = cluster.run("stop", &["--rate", "1k", "--in-flight", "1"]);
+    let phase = outcome.judged_phases().next().expect("one phase");
+    // Only one request meets the stop. But all records are due within 0.6 s, so each waits at least 0.4 s. A busy
+    // machine can only add to that.
+    let ack = &phase.latencies["ack"];
+    assert_eq!(ack.count, 600, "every record that was due counts");
+    assert!(ack.at(0.05) >= 0.39e9 && ack.max_ns >= 990_000_000, "{} {}", ack.at(0.05), ack.max_ns);
 }
 
 #[test]

@@ -73,6 +73,7 @@ struct Service {
     /// Checks logins; `None` if nobody can log in.
     logins: Option<LoginRunner>,
     local: LocalPeers,
+    head_timeout: Duration,
 }
 
 /// What is known about a client from its connection, before its request is read.
@@ -93,8 +94,12 @@ impl AdminServer {
     /// # Errors
     /// The async runtime can't be created.
     pub fn new(routes: Vec<Route>, logins: Option<Arc<dyn Logins>>, local: LocalPeers) -> io::Result<Self> {
-        let service =
-            Arc::new(Service { routes: Routes::new(routes), logins: logins.map(LoginRunner::new), local });
+        let service = Arc::new(Service {
+            routes: Routes::new(routes),
+            logins: logins.map(LoginRunner::new),
+            local,
+            head_timeout: HEAD_TIMEOUT,
+        });
         let mut builder = Builder::new_current_thread();
         let threads = builder
             .enable_all()
@@ -143,6 +148,12 @@ impl AdminServer {
     pub fn run(self) {
         self.runtime.block_on(std::future::pending())
     }
+
+    #[cfg(test)]
+    pub(crate) fn with_head_timeout(mut self, timeout: Duration) -> Self {
+        Arc::get_mut(&mut self.service).expect("nothing listens yet").head_timeout = timeout;
+        self
+    }
 }
 
 /// A socket that accepts connections.
@@ -168,7 +179,7 @@ impl Listener for TcpListener {
     /// The same port serves HTTP and HTTPS, so that probes and programs on this machine need no certificates.
     async fn serve(stream: TcpStream, open: OpenConnections, service: Arc<Service>) -> io::Result<()> {
         let (address, mut first) = (stream.peer_addr()?.ip().to_canonical(), [0]);
-        tokio::time::timeout(HEAD_TIMEOUT, stream.peek(&mut first)).await??;
+        tokio::time::timeout(service.head_timeout, stream.peek(&mut first)).await??;
         let logins = service.logins.as_ref().filter(|_| first == [TLS_HANDSHAKE]);
         let Some(tls) = logins.and_then(|runner| runner.logins.tls()) else {
             let door = Door::between(address, stream.local_addr()?.ip(), service.local);
@@ -176,7 +187,8 @@ impl Listener for TcpListener {
             return Ok(());
         };
         stream.set_nodelay(true)?;
-        let stream = tokio::time::timeout(HEAD_TIMEOUT, TlsAcceptor::from(tls).accept(stream)).await??;
+        let stream =
+            tokio::time::timeout(service.head_timeout, TlsAcceptor::from(tls).accept(stream)).await??;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let certificate = chain.first().map(|certificate| certificate.to_vec());
         serve(stream, Client::new(Door::Encrypted, address, certificate, open), service).await;
@@ -214,14 +226,14 @@ async fn accept<L: Listener>(listener: L, service: Arc<Service>) {
 }
 
 async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin + 'static, client: Client, service: Arc<Service>) {
-    let client = Arc::new(client);
+    let (client, head_timeout) = (Arc::new(client), service.head_timeout);
     let respond = service_fn(move |request| {
         let responded = tokio::time::timeout(PAGE_TIMEOUT, respond(request, client.clone(), service.clone()));
         async { Ok::<_, Infallible>(responded.await.unwrap_or_else(|_| timed_out())) }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIMEOUT)
+        .header_read_timeout(head_timeout)
         .max_buf_size(HEAD_BYTES_MAX)
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), respond);

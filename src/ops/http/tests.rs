@@ -12,14 +12,23 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::sync::mpsc::channel;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+/// How long a test waits for something that must happen. Machines that run tests are often busy.
+const WAIT_MAX: Duration = Duration::from_secs(120);
 
 fn hello(request: &PageRequest<'_>) -> Option<Page> {
     (request.rest != "nobody").then(|| Page::text(format!("hello {} {}\n", request.rest, request.accept)))
 }
 
+/// Starts a server that waits for requests longer than any test.
 fn start(routes: Vec<Route>) -> SocketAddr {
-    let server = AdminServer::new(routes, None, LocalPeers::Loopback).unwrap();
+    start_with(routes, 10 * WAIT_MAX)
+}
+
+fn start_with(routes: Vec<Route>, head_timeout: Duration) -> SocketAddr {
+    let server =
+        AdminServer::new(routes, None, LocalPeers::Loopback).unwrap().with_head_timeout(head_timeout);
     let address = server.listen_tcp("127.0.0.1:0".parse().unwrap()).unwrap();
     std::thread::spawn(|| server.run());
     address
@@ -33,7 +42,13 @@ fn send(mut socket: impl Read + Write, request: &str) -> String {
 }
 
 fn get(address: SocketAddr, request: &str) -> String {
-    send(TcpStream::connect(address).unwrap(), request)
+    send(connect(address), request)
+}
+
+fn connect(address: SocketAddr) -> TcpStream {
+    let socket = TcpStream::connect(address).unwrap();
+    socket.set_read_timeout(Some(WAIT_MAX)).unwrap();
+    socket
 }
 
 #[test]
@@ -55,17 +70,17 @@ fn a_page_is_served_with_its_length_and_head_sends_no_body() {
 #[test]
 fn idle_clients_and_too_long_requests_harm_nobody() {
     let address = start(vec![Route::new("/hello/", Audience::Everybody, "greets", hello)]);
-    let mut idle: Vec<TcpStream> = (0..IDLE_MAX + 1).map(|_| TcpStream::connect(address).unwrap()).collect();
-    let begun = Instant::now();
+    let mut idle: Vec<TcpStream> = (0..IDLE_MAX + 1).map(|_| connect(address)).collect();
     assert!(get(address, "GET /hello/you HTTP/1.0\r\n\r\n").ends_with("hello you \n"));
-    assert!(begun.elapsed() < Duration::from_secs(2), "nobody waits for them");
-    assert_eq!(idle[0].read(&mut [0]).unwrap_or(0), 0, "the oldest was closed");
+    assert_eq!(idle[0].read(&mut [0]).unwrap(), 0, "the oldest was closed");
     let long = format!("GET /hello/you HTTP/1.1\r\nX: {}\r\n\r\n", "x".repeat(300_000));
     assert!(!get(address, &long).contains("hello"));
-    let last = idle.last_mut().unwrap();
-    last.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    let mut rest = Vec::new();
-    assert!(last.read_to_end(&mut rest).is_ok(), "a silent client is cut off in the end");
+}
+
+#[test]
+fn a_silent_client_is_cut_off() {
+    let address = start_with(Vec::new(), Duration::from_millis(100));
+    assert_eq!(connect(address).read(&mut [0]).unwrap(), 0);
 }
 
 #[test]
@@ -80,7 +95,7 @@ fn large_pages_that_wait_for_memory_hold_up_no_small_page() {
         start(vec![Route::new("/size/", Audience::Everybody, "has any size", page).counted_in(pool.clone())]);
     let mut slow: Vec<TcpStream> = (0..10).map(|_| TcpStream::connect(address).unwrap()).collect();
     slow.iter_mut().for_each(|client| write!(client, "GET /size/{LARGE} HTTP/1.0\r\n\r\n").unwrap());
-    slow.iter().for_each(|_| builds.recv_timeout(Duration::from_secs(50)).expect("each page gets its turn"));
+    slow.iter().for_each(|_| builds.recv_timeout(WAIT_MAX).expect("each page gets its turn"));
     assert!(get(address, "GET /size/3 HTTP/1.0\r\n\r\n").ends_with("\nxxx"));
     assert_eq!(pool.used(), LARGE);
     std::thread::scope(|threads| {

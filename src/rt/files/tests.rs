@@ -145,8 +145,7 @@ fn memory_lives_as_long_as_its_readers_and_comes_back() {
         assert_eq!(world.stats().lent_bytes, 8192, "one reader remains");
         assert!(slice.iter().all(|&byte| byte == 7));
         drop(slice);
-        world.sleep(std::time::Duration::from_millis(150)).await;
-        assert_eq!(world.stats().lent_bytes, 0);
+        wait_until_nothing_is_lent(&world).await;
         assert_eq!(world.stats().file_memory_bytes, used - 8192);
         let mut again = files.alloc(8192);
         assert_eq!(again.bytes_mut().as_ptr(), address, "the same memory is reused");
@@ -227,13 +226,15 @@ async fn lend_to_others(world: &RtWorld, mesh: &RtMesh<Option<(u64, Bytes)>>, ro
     for other in [1, 2] {
         mesh.send(ringlog_base::ShardId(other), None).unwrap();
     }
-    for _ in 0..1000 {
-        if world.stats().lent_bytes == 0 {
-            return;
-        }
+    wait_until_nothing_is_lent(world).await;
+}
+
+async fn wait_until_nothing_is_lent(world: &RtWorld) {
+    let end = world.mono() + crate::testing::WAIT_MAX;
+    while world.stats().lent_bytes > 0 {
+        assert!(world.mono() < end, "{} bytes never came back", world.stats().lent_bytes);
         world.sleep(std::time::Duration::from_millis(5)).await;
     }
-    panic!("{} bytes never came back", world.stats().lent_bytes);
 }
 
 #[test]

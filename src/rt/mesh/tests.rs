@@ -1,7 +1,7 @@
 //! Tests of messages between shards.
 
-use crate::testing::Scratch;
-use crate::{RtMesh, RtWorld, run};
+use crate::testing::{NEVER, Scratch, WAIT_MAX};
+use crate::{RtConf, RtMesh, RtWorld, run};
 use ringlog_base::ShardId;
 use ringlog_base::limits::MESH_OUTBOX_MAX;
 use ringlog_io::{Mesh as _, World as _};
@@ -9,37 +9,35 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// A ping-pong between executors that sleep while they wait. With `Latency::Matters` on stock executors this hangs
-/// within seconds. It must not hang here, not even with more shards than processors. A lost wake-up would show as a
-/// round trip as long as a tick.
+/// within seconds. It must not hang here, not even with more shards than processors. No tick makes up for a
+/// lost wake-up, so that message would wait until its timer fires.
 #[test]
 fn a_long_ping_pong_never_hangs() {
     const ROUND_TRIPS: u32 = 10_000;
     for shards in [2, 4] {
         let scratch = Scratch::new(&format!("mesh-ping-pong-{shards}"));
         let main = |shard: ShardId, world: RtWorld, mesh: RtMesh<u32>| async move {
-            let peer = ShardId(shard.0 ^ 1);
-            let (began, mut slow, mut inbox) = (world.mono(), 0, Vec::new());
+            let (peer, mut inbox) = (ShardId(shard.0 ^ 1), Vec::new());
             if shard.0.is_multiple_of(2) {
                 mesh.send(peer, 0).unwrap();
             }
             loop {
-                let sent = world.mono();
-                mesh.receive(&mut inbox).await;
+                let hang = async {
+                    world.sleep(WAIT_MAX).await;
+                    panic!("a wake-up was lost");
+                };
+                futures_lite::future::or(hang, mesh.receive(&mut inbox)).await;
                 let count = inbox.pop().unwrap();
                 assert!(inbox.is_empty(), "one message is under way at a time");
-                slow += u32::from(world.mono() - sent > Duration::from_millis(100));
                 if count < ROUND_TRIPS {
                     mesh.send(peer, count + 1).unwrap();
                 }
                 if count + 1 >= ROUND_TRIPS {
-                    break (world.mono() - began, slow);
+                    break;
                 }
             }
         };
-        for (elapsed, slow) in run(&scratch.conf(shards), main).unwrap() {
-            assert!(elapsed < Duration::from_secs(20), "{elapsed:?}");
-            assert!(slow < 10, "{slow} messages took over 100 ms");
-        }
+        run(&RtConf { idle_tick: NEVER, ..scratch.conf(shards) }, main).unwrap();
     }
 }
 

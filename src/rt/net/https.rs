@@ -96,7 +96,7 @@ mod tests {
     use std::io::{Read, Write};
     use std::net::TcpListener;
 
-    const LIMITS: FetchLimits = FetchLimits { bytes_max: 10, time_max: Duration::from_secs(5) };
+    const LIMITS: FetchLimits = FetchLimits { bytes_max: 10, time_max: crate::testing::WAIT_MAX };
 
     fn certificate() -> Store {
         let key = KeyPair::generate().unwrap();

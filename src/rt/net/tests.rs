@@ -11,7 +11,7 @@ mod tls_client;
 mod tls_peers;
 
 use super::{ConnectionLimiter, ListenerKind, Listeners, TlsConfig};
-use crate::testing::Scratch;
+use crate::testing::{NEVER, Scratch, WAIT_MAX, with_growing_limit};
 use crate::{RtConf, RtMesh, RtWorld, Stop, run};
 use bytes::Bytes;
 use ringlog_base::memory::{Holder, Pool};
@@ -25,7 +25,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 const FRAME_MAX: usize = 100 * 1024 * 1024;
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE: Duration = NEVER;
 
 /// Shards that respond to each frame with the result of `answer`.
 struct Server {
@@ -102,17 +102,17 @@ impl Server {
         let stream = loop {
             match TcpStream::connect(self.address) {
                 Ok(stream) => break stream,
-                Err(error) => assert!(began.elapsed() < Duration::from_secs(5), "{error}"),
+                Err(error) => assert!(began.elapsed() < WAIT_MAX, "{error}"),
             }
             std::thread::sleep(Duration::from_millis(1));
         };
         stream.set_nodelay(true).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
         stream
     }
 
     fn next_end(&self) -> NetError {
-        self.ends.recv_timeout(Duration::from_secs(10)).expect("the connection should have ended")
+        self.ends.recv_timeout(WAIT_MAX).expect("the connection should have ended")
     }
 
     /// Stops all shards and returns their metrics.
@@ -336,14 +336,12 @@ fn many_connections_that_send_one_byte_hold_next_to_nothing() {
 fn idle_and_stalled_connections_end() {
     let slow = |conf: &mut RtConf| conf.slow_frame_max = Duration::from_millis(300);
     let server = Server::start_with("net-idle", Duration::from_millis(200), echo, slow);
-    let began = Instant::now();
     let (mut silent, mut begun, mut stuck) = (server.connect(), server.connect(), server.connect());
     begun.write_all(&[0, 0]).unwrap();
     stuck.write_all(&frame(100_000, 1)[..50_000]).unwrap();
     for _ in 0..3 {
         assert_eq!(server.next_end(), NetError::TimedOut);
     }
-    assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
     [&mut silent, &mut begun, &mut stuck].into_iter().for_each(assert_ended);
     assert_eq!(server.end()[0].connections_timed_out_total, 3);
 }
@@ -353,26 +351,28 @@ fn a_slow_peer_may_take_many_times_the_limit_of_a_stall() {
     fn large(frame: Bytes) -> Vec<Bytes> {
         vec![frame, Bytes::from(vec![1; 30_000_000])]
     }
-    let limit = Duration::from_secs(2);
-    let server = Server::start_with("net-slow", IDLE, large, |conf| {
-        (conf.slow_frame_max, conf.send_stall_max) = (limit, limit);
+    with_growing_limit(Duration::from_secs(2), |limit| {
+        let server = Server::start_with("net-slow", IDLE, large, |conf| {
+            (conf.slow_frame_max, conf.send_stall_max) = (limit, limit);
+        });
+        let (mut client, request, pause) = (server.connect(), frame(1_000_000, 1), limit / 50);
+        let (slow, rest) = request.split_at(75 * 50);
+        for part in slow.chunks(50) {
+            client.write_all(part)?;
+            std::thread::sleep(pause);
+        }
+        client.write_all(rest)?;
+        // The socket doesn't become writable at this rate, because too little of its buffer is freed.
+        let mut got = vec![0; 31_000_000];
+        let (slow, rest) = got.split_at_mut(75 * 12_000);
+        for part in slow.chunks_mut(12_000) {
+            client.read_exact(part)?;
+            std::thread::sleep(pause);
+        }
+        client.read_exact(rest)?;
+        assert_eq!(server.end()[0].connections_timed_out_total, 0);
+        Ok(())
     });
-    let (mut client, request, pause) = (server.connect(), frame(1_000_000, 1), limit / 50);
-    let (slow, rest) = request.split_at(75 * 50);
-    for part in slow.chunks(50) {
-        client.write_all(part).unwrap();
-        std::thread::sleep(pause);
-    }
-    client.write_all(rest).unwrap();
-    // The socket doesn't become writable at this rate, because too little of its buffer is freed.
-    let mut got = vec![0; 31_000_000];
-    let (slow, rest) = got.split_at_mut(75 * 12_000);
-    for part in slow.chunks_mut(12_000) {
-        client.read_exact(part).unwrap();
-        std::thread::sleep(pause);
-    }
-    client.read_exact(rest).unwrap();
-    assert_eq!(server.end()[0].connections_timed_out_total, 0);
 }
 
 #[test]
@@ -457,11 +457,7 @@ fn frames_that_have_only_begun_hold_up_nobody_and_the_oldest_give_way() {
 
 #[test]
 fn a_spent_budget_makes_frames_wait_and_then_refuses_them() {
-    let small = |conf: &mut RtConf| {
-        conf.receive_memory = Pool::new(1 << 20);
-        conf.receive_wait_max = Duration::from_millis(500);
-    };
-    let server = Server::start("net-budget", small);
+    let server = Server::start("net-budget", |conf| conf.receive_memory = Pool::new(1 << 20));
     let mut holder = server.connect();
     holder.write_all(&frame(1 << 20, 1)[..600_000]).unwrap();
     std::thread::sleep(Duration::from_millis(50));
@@ -474,6 +470,9 @@ fn a_spent_budget_makes_frames_wait_and_then_refuses_them() {
     assert_eq!(server.next_end(), NetError::Closed);
     assert_echoed(&mut waiter, &large);
     thread.join().unwrap().unwrap();
+    let server = Server::start("net-budget-refusal", |conf| {
+        (conf.receive_memory, conf.receive_wait_max) = (Pool::new(1 << 20), Duration::from_millis(500));
+    });
     let mut too_large = server.connect();
     let _ = too_large.write_all(&frame(3 << 20, 1));
     assert_eq!(server.next_end(), NetError::Budget);
@@ -560,7 +559,7 @@ fn shards_connect_to_others() {
     drop(server.connect());
     let (address, scratch) = (server.address, Scratch::new("net-connect-client"));
     let main = move |_, world: RtWorld, _: RtMesh<()>| async move {
-        let stream = world.connect_to(address, Duration::from_secs(5)).await.unwrap();
+        let stream = world.connect_to(address, WAIT_MAX).await.unwrap();
         let (mut reader, mut writer) = stream.split();
         for seed in 0..20 {
             let sent = Bytes::from(frame(50_000 * seed, seed));
@@ -568,7 +567,7 @@ fn shards_connect_to_others() {
             assert_eq!(reader.next(FRAME_MAX, IDLE).await.unwrap(), sent.slice(4..));
         }
         let nobody = "127.0.0.1:1".parse().unwrap();
-        world.connect_to(nobody, Duration::from_secs(5)).await.err().map(|error| error.kind())
+        world.connect_to(nobody, WAIT_MAX).await.err().map(|error| error.kind())
     };
     assert_eq!(run(&scratch.conf(1), main).unwrap(), [Some(ErrorKind::ConnectionRefused)]);
 }

@@ -125,14 +125,13 @@ impl Launch {
     pub(crate) fn start(&self) -> BrokerProcess {
         let before = fs::metadata(&self.log).map_or(0, |meta| meta.len());
         let mut child = self.spawn();
-        let begun = Instant::now();
         let address = wait_for("the broker's address", || {
             if let Some(status) = child.try_wait().expect("its status can be read") {
                 panic!("the broker ended while starting ({status}):\n{}", self.output());
             }
             listen_address(&read_from(&self.log, before))
         });
-        BrokerProcess { child, address, launch: self.clone(), start_duration: begun.elapsed() }
+        BrokerProcess { child, address, launch: self.clone() }
     }
 
     /// Runs a broker that is expected to fail at startup. Returns its exit status and output.
@@ -179,8 +178,6 @@ pub(crate) struct BrokerProcess {
     child: Child,
     pub(crate) address: SocketAddr,
     pub(crate) launch: Launch,
-    /// Time from the start of the process until it served clients.
-    pub(crate) start_duration: Duration,
 }
 
 impl BrokerProcess {

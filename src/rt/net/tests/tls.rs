@@ -195,22 +195,23 @@ fn a_client_without_tls_gets_kafkas_alert() {
 #[test]
 fn a_client_that_stops_in_the_middle_is_ended() {
     let authority = Authority::new("ca");
-    let slow = |conf: &mut RtConf| conf.slow_frame_max = Duration::from_millis(300);
-    let server = start("tls-slow", authority.broker(None), slow);
-    let mut hello = Vec::new();
-    authority.connect(&server, BOTH, None).conn.write_tls(&mut hello).unwrap();
-    assert_eq!(server.next_end(), NetError::Closed);
-    let (mut silent, mut begun, mut greeted) = (server.connect(), server.connect(), server.connect());
-    begun.write_all(&hello[..hello.len() / 2]).unwrap();
-    greeted.write_all(&hello).unwrap();
-    let mut client = authority.connect(&server, BOTH, None);
-    exchange(&mut client, 10).unwrap();
-    client.conn.writer().write_all(&[0; 1000]).unwrap();
-    let mut record = Vec::new();
-    client.conn.write_tls(&mut record).unwrap();
-    client.sock.write_all(&record[..500]).unwrap();
-    (0..4).for_each(|_| assert_eq!(server.next_end(), NetError::TimedOut));
-    assert_ended(&mut silent);
+    with_growing_limit(Duration::from_millis(300), |limit| {
+        let server = start("tls-slow", authority.broker(None), |conf| conf.slow_frame_max = limit);
+        let mut client = authority.connect(&server, BOTH, None);
+        exchange(&mut client, 10)?;
+        client.conn.writer().write_all(&[0; 1000]).unwrap();
+        let mut record = Vec::new();
+        client.conn.write_tls(&mut record).unwrap();
+        client.sock.write_all(&record[..500]).unwrap();
+        let (mut hello, mut greeted) = (Vec::new(), authority.connect(&server, BOTH, None));
+        greeted.conn.write_tls(&mut hello).unwrap();
+        greeted.sock.write_all(&hello)?;
+        let (mut silent, mut begun) = (server.connect(), server.connect());
+        begun.write_all(&hello[..hello.len() / 2])?;
+        (0..4).for_each(|_| assert_eq!(server.next_end(), NetError::TimedOut));
+        assert_ended(&mut silent);
+        Ok(())
+    });
 }
 
 #[test]

@@ -5,7 +5,7 @@ use super::*;
 use crate::net::{Store, TlsClientConfig, TlsClientSources, TlsSources};
 use std::net::TcpListener;
 
-const TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = WAIT_MAX;
 
 fn trusting(authority: &Authority) -> TlsClientConfig {
     config(authority, None, true)

@@ -9,7 +9,7 @@ use ringlog_io::Encryption;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-const TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = WAIT_MAX;
 
 const NODES: [&str; 2] = ["node-1", "node-2"];
 
