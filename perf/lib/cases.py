@@ -1,12 +1,8 @@
-"""The cases, each with its load for the Kafka protocol and, if there is a counterpart, for NATS."""
+"""The cases, each with its load."""
 import dataclasses
 import fnmatch
 import itertools
 import sys
-
-KAFKA_ONLY = "JetStream has no batches that are sent and acknowledged as one, and acknowledges only what it has stored"
-NO_TRANSACTIONS = "JetStream has no transactions over several streams"
-NO_FETCH_SIZE = "JetStream pushes messages: a consumer can't choose the size of a response"
 
 # 1 GB is far more than the CPU caches hold, and fits into the page cache of any machine that this runs on.
 BACKLOG_BYTES = 1_000_000_000
@@ -14,9 +10,6 @@ BACKLOG_BYTES = 1_000_000_000
 CACHED_BYTES = 400_000_000
 
 FOUR = "--partitions 16 --producers 4"
-NATS_FOUR = "-streams 16 -connections 4"
-# The same number of bytes in flight as five batches of 128 KiB, or of 16 KiB, on each of four connections.
-NATS_LARGE, NATS_SMALL = "-window 640", "-window 80"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -25,9 +18,6 @@ class Case:
     about: str
     # Arguments of ringlog-load. {half} and {half_own} are replaced with rates.
     words: str
-    # Arguments of the client for NATS; None without a counterpart, with the reason in `why_not`.
-    nats: str | None
-    why_not: str = ""
     # Whether a topic is filled first, and whether the caches are dropped before each run.
     filled: bool = False
     cold: bool = False
@@ -57,8 +47,6 @@ class Start:
     topics: int
     partitions: int
     shown: tuple = ("first_ack_ms", "rss_MB")
-    why_not: str = ""
-    nats = ""
     kind = "start"
 
 
@@ -69,8 +57,6 @@ class Idle:
     about: str
     consumers: int
     shown: tuple = ("cpu_percent",)
-    why_not: str = ""
-    nats = ""
     kind = "idle"
 
 
@@ -89,8 +75,6 @@ class Real:
     settings: dict = dataclasses.field(default_factory=dict)
     # The setting of the topics by which records expire.
     retention: str = ""
-    why_not = "the case is about Kafka's segments and batches"
-    nats = None
 
     @property
     def is_ours(self):
@@ -114,61 +98,51 @@ REQUEST_KIB = 256
 READ = "consume --consumers 4 --check none"
 LIGHT = f"produce {FOUR} --size 1KiB --batch 0 --in-flight 100 --rate 2k"
 FILL = f"produce {FOUR} --size 1KiB --batch 128KiB --in-flight 5 --stamps none"
-NATS_FILL = f"publish {NATS_FOUR} {NATS_LARGE} -size 1024"
 WARM = f"produce {FOUR} --size 1KiB --batch 16KiB --in-flight 5"
-NATS_WARM = f"publish {NATS_FOUR} {NATS_SMALL} -size 1024"
 
 
 def throughput():
     rate = ("MB_s", "cpu_s_per_GB")
     return [
         Case("produce-1k-128k", "1 KiB records in 128 KiB batches, 16 partitions, 4 connections, 5 in flight",
-             f"produce {FOUR} --size 1KiB --batch 128KiB --in-flight 5",
-             f"publish {NATS_FOUR} {NATS_LARGE} -size 1024", shown=rate),
-        Case("produce-1k-16k", "the same in 16 KiB batches", WARM, NATS_WARM, shown=rate),
+             f"produce {FOUR} --size 1KiB --batch 128KiB --in-flight 5", shown=rate),
+        Case("produce-1k-16k", "the same in 16 KiB batches", WARM, shown=rate),
         Case("produce-1k-16k-p2000", "the same with 2,000 partitions",
-             "produce --partitions 2000 --producers 4 --size 1KiB --batch 16KiB --in-flight 5",
-             f"publish -streams 2000 -connections 4 {NATS_SMALL} -size 1024", shown=rate),
+             "produce --partitions 2000 --producers 4 --size 1KiB --batch 16KiB --in-flight 5", shown=rate),
         Case("unbatched-200", "200 connections, one record of 100 B per request, 16 partitions",
              "produce --partitions 16 --size 100 --batch 0 --producers 200 --in-flight 1",
-             "publish -streams 16 -connections 200 -window 1 -size 100", shown=("records_s", "p99_us"), warms=True),
+             shown=("records_s", "p99_us"), warms=True),
         *(Case(f"unbatched-200-p{count}", f"the same with {count:,} partitions",
                f"produce --partitions {count} --size 100 --batch 0 --producers 200 --in-flight 1",
-               f"publish -streams {count} -connections 200 -window 1 -size 100", shown=("records_s", "p99_us"))
+               shown=("records_s", "p99_us"))
           for count in (200, 1000)),
         Case("unbatched-1", "one connection, one record of 100 B per request, one partition",
              "produce --partitions 1 --size 100 --batch 0 --producers 1 --in-flight 1",
-             "publish -streams 1 -connections 1 -window 1 -size 100", shown=("p50_us", "p99_us"), warms=True),
+             shown=("p50_us", "p99_us"), warms=True),
         Case("transact-200", "200 producers, one transaction after the other with one record of 100 B, 16 partitions",
-             "transact --partitions 16 --producers 200", None, NO_TRANSACTIONS, shown=("transactions_s", "p99_us"),
-             warms=True),
+             "transact --partitions 16 --producers 200", shown=("transactions_s", "p99_us"), warms=True),
     ]
 
 
 def open_loop():
     unbatched = f"produce {FOUR} --size 1KiB --batch 0 --in-flight 100"
-    nats = f"publish {NATS_FOUR} -window 100 -size 1024"
     batched = f"produce {FOUR} --size 1KiB --batch 16KiB --in-flight 100"
-    nats_batched = f"publish {NATS_FOUR} -window 8000 -size 1024"
     return [
-        Case("open-1k", "1,000 unbatched 1 KiB records/s, open loop", f"{unbatched} --rate 1k", f"{nats} -rate 1000"),
-        Case("open-10k", "10,000 unbatched 1 KiB records/s, open loop", f"{unbatched} --rate 10k",
-             f"{nats} -rate 10000"),
-        Case("half-load", "open loop at half of the lower of Ringlog's and Kafka's maximum, 1 KiB records; "
-             "NATS at half of its own", f"{batched} --rate {{half}}", f"{nats_batched} -rate {{half}}",
-             shown=("p99_us", "p999_us")),
+        Case("open-1k", "1,000 unbatched 1 KiB records/s, open loop", f"{unbatched} --rate 1k"),
+        Case("open-10k", "10,000 unbatched 1 KiB records/s, open loop", f"{unbatched} --rate 10k"),
+        Case("half-load", "open loop at half of the lower of Ringlog's and Kafka's maximum, 1 KiB records",
+             f"{batched} --rate {{half}}", shown=("p99_us", "p999_us")),
         Case("half-own", "open loop, each at half of its own maximum, 1 KiB records",
-             f"{batched} --rate {{half_own}}", f"{nats_batched} -rate {{half_own}}", shown=("p99_us", "p999_us")),
+             f"{batched} --rate {{half_own}}", shown=("p99_us", "p999_us")),
     ]
 
 
 def end_to_end():
     listed = []
-    for rate, number, batch, nats_window in (("1k", 1000, 0, 100), ("5k", 5000, 0, 100), ("50k", 50000, "16KiB", 8000)):
+    for rate, number, batch in (("1k", 1000, 0), ("5k", 5000, 0), ("50k", 50000, "16KiB")):
         how = "unbatched" if batch == 0 else "in batches of up to 16 KiB"
         listed.append(Case(f"e2e-{rate}", f"end to end at {number:,} records/s of 1 KiB, {how}",
                            f"e2e {FOUR} --size 1KiB --rate {rate} --batch {batch} --in-flight 100",
-                           f"e2e {NATS_FOUR} -window {nats_window} -size 1024 -rate {number}",
                            shown=("p50_us", "p99_us", "p999_us")))
     return listed
 
@@ -180,15 +154,13 @@ def fetches():
     rate = ("MB_s", "cpu_s_per_GB")
     return [
         Case("fetch-cached", "reading 400 MB that were just written, again and again, 1 MiB per partition and fetch",
-             read, "consume -streams 16 -size 1024", filled=True, fill_bytes=CACHED_BYTES, shown=rate),
+             read, filled=True, fill_bytes=CACHED_BYTES, shown=rate),
         Case("fetch-tail", "reading 1 GB that was just written, again and again, 1 MiB per partition and fetch", read,
-             "consume -streams 16 -size 1024", filled=True, shown=rate),
-        Case("fetch-small", "the same in fetches of at most 64 KiB", small, None, NO_FETCH_SIZE, filled=True,
-             shown=rate),
+             filled=True, shown=rate),
+        Case("fetch-small", "the same in fetches of at most 64 KiB", small, filled=True, shown=rate),
         Case("cold-large", "reading 1 GB once that is only on disk, 1 MiB per partition and fetch", f"{read} {once}",
-             "consume -streams 16 -size 1024", filled=True, cold=True, shown=rate),
-        Case("cold-small", "the same in fetches of at most 64 KiB", f"{small} {once}", None, NO_FETCH_SIZE,
              filled=True, cold=True, shown=rate),
+        Case("cold-small", "the same in fetches of at most 64 KiB", f"{small} {once}", filled=True, cold=True, shown=rate),
     ]
 
 
@@ -234,13 +206,11 @@ def real(gigabytes):
     size = f"{gigabytes:g} GB"
     single = "produce --partitions 64 --producers 50 --size 1KiB --batch 0 --in-flight 1000 --rate 10k"
     return [
-        Case("light-cpu", "2,000 unbatched 1 KiB records/s, open loop", LIGHT,
-             f"publish {NATS_FOUR} -window 100 -size 1024 -rate 2000", shown=("cpu_percent", "p99_us")),
+        Case("light-cpu", "2,000 unbatched 1 KiB records/s, open loop", LIGHT, shown=("cpu_percent", "p99_us")),
         Real("light-disturbed", f"the same: alone, while {size} are read from the disk, and while they are deleted",
              "disturbed", LIGHT, ("p99_us", "reading_times", "reader_MB_s", "deleting_times")),
         Case("last-written", f"reading {size} that were just written at 250 MB/s, again and again", READ,
-             "consume -streams 16 -size 1024", filled=True, fill_bytes=int(gigabytes * 1e9), fill_rate=245_000,
-             shown=("MB_s",)),
+             filled=True, fill_bytes=int(gigabytes * 1e9), fill_rate=245_000, shown=("MB_s",)),
         *(Real(f"volume-single-s{shards}", f"10,000 single records/s {VOLUME}, `--shards {shards}`", "volume", single,
                ("p50_us", "writes_s"), shards=shards) for shards in (1, 4)),
         *steady(),
@@ -257,8 +227,7 @@ def grid():
         words = (f"produce --partitions {partitions} --size {size} --batch {batch} --acks {acks} --compression {codec} "
                  "--producers 4 --in-flight 5 --ratio 2")
         about = f"{size} records, {batch} batches, acks={acks}, {partitions} partitions, {codec}"
-        listed.append(Case(f"grid-{short}-acks{acks}-p{partitions}-{codec}".lower(), about, words, None, KAFKA_ONLY,
-                           shown=("MB_s",)))
+        listed.append(Case(f"grid-{short}-acks{acks}-p{partitions}-{codec}".lower(), about, words, shown=("MB_s",)))
     return listed
 
 

@@ -1,25 +1,20 @@
-"""Runs the load generators, and reads their results."""
+"""Runs the load generator, and reads its results."""
 import json
 import pathlib
 import signal
 import subprocess
 import sys
 
-from lib.peers import BUILT, RINGLOG, Nats
+from lib.peers import RINGLOG
 
 
 class Client:
-    """A running load generator for the peer's protocol."""
+    """A running load generator."""
 
     def __init__(self, peer, options, words, out, extra=(), prefix=()):
-        if isinstance(peer, Nats):
-            mode, *rest = words.split()
-            command = [BUILT / "nats", mode, "-url", f"nats://127.0.0.1:{peer.port}", *rest, "-broker-pid",
-                       peer.pids[0], "-out", out, *extra]
-        else:
-            load = getattr(options, "program", RINGLOG).with_name("ringlog-load")
-            command = [load, *words.split(), "--bootstrap", peer.bootstrap, *peer.security(), "--broker-pid",
-                       ",".join(map(str, peer.pids)), "--allow-saturated", "--quiet", "--out", out, *extra]
+        load = getattr(options, "program", RINGLOG).with_name("ringlog-load")
+        command = [load, *words.split(), "--bootstrap", peer.bootstrap, *peer.security(), "--broker-pid",
+                   ",".join(map(str, peer.pids)), "--allow-saturated", "--quiet", "--out", out, *extra]
         self.command = [*prefix, "taskset", "-c", str(options.load_core), *map(str, command)]
         self.path = pathlib.Path(f"{out}.json")
         self.path.unlink(missing_ok=True)
@@ -51,9 +46,7 @@ def run_client(peer, options, words, out, extra=()):
         return client.result()
 
 
-def timing(peer, seconds, warmup):
-    if isinstance(peer, Nats):
-        return ["-duration", f"{seconds}s", "-warmup", f"{warmup}s"]
+def timing(seconds, warmup):
     return ["--duration", f"{seconds}s", "--warmup", f"{warmup}s"]
 
 

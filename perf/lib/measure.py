@@ -8,7 +8,7 @@ import time
 
 from lib import cases, real, start, steady, trend
 from lib.client import figures, run_client, timing
-from lib.peers import BUILT, Nats, drop_caches
+from lib.peers import BUILT, drop_caches
 
 ROUND_SECONDS = 5
 
@@ -36,7 +36,7 @@ def rounds(peer, options, words, raw):
     """Repeats a load until the broker gets no faster. Returns the records or transactions per second of each round."""
     rates = []
     while not trend.is_warm(rates) and len(rates) < options.warm_rounds:
-        found = figures(run_client(peer, options, words, raw / f"warm-{peer.side}", timing(peer, ROUND_SECONDS, 0)))
+        found = figures(run_client(peer, options, words, raw / f"warm-{peer.side}", timing(ROUND_SECONDS, 0)))
         rates.append(found.get("transactions_s") or found["records_s"])
     # With fewer rounds than a decision needs, the user has asked for a quick try. perf/summary refuses its record.
     if len(rates) >= trend.ROUNDS_MIN and not trend.is_warm(rates):
@@ -48,46 +48,36 @@ def rounds(peer, options, words, raw):
 def warm_up(peer, options, raw):
     """Loads a broker until Kafka's JVM has compiled its code, and caches and segments were used for the first time. All
     brokers get the same load. Returns the rate of each round in records per second."""
-    rates = rounds(peer, options, cases.NATS_WARM if isinstance(peer, Nats) else cases.WARM + copies(options), raw)
+    rates = rounds(peer, options, cases.WARM + copies(options), raw)
     # Single records and fetches use other code paths, which need a warm-up, too.
     for case in cases.chosen(["unbatched-200", "e2e-5k"], options) if rates else []:
-        run_client(peer, options, words_of(case, peer, {}), raw / f"warm-{peer.side}", timing(peer, ROUND_SECONDS, 0))
+        run_client(peer, options, words_of(case, peer, {}), raw / f"warm-{peer.side}", timing(ROUND_SECONDS, 0))
     return rates
 
 
 def words_of(case, peer, rates):
-    words = case.nats if isinstance(peer, Nats) else case.words
-    if words is None or "{" not in words:
-        return words
-    own = rates[peer.side] / 2
-    # NATS is so much slower than the others that half of the lowest rate would hardly load them.
-    both = own if isinstance(peer, Nats) else min(rate for side, rate in rates.items() if side != "nats") / 2
-    return words.format(half=int(both), half_own=int(own))
+    if "{" not in case.words:
+        return case.words
+    return case.words.format(half=int(min(rates.values()) / 2), half_own=int(rates[peer.side] / 2))
 
 
 def fill(peer, options, topic, case, raw):
-    size = case.fill_bytes
-    if isinstance(peer, Nats):
-        words, extra = cases.NATS_FILL, ["-name", topic, "-bytes", size, "-keep", "-duration", "120s"]
-    else:
-        words, extra = cases.FILL, ["--topic", topic, "--bytes", size, "--duration", "120s", "--warmup", "0s"]
-        extra += ["--rate", case.fill_rate] if case.fill_rate else []
-    run_client(peer, options, words, raw / f"fill-{peer.side}", extra)
+    extra = ["--topic", topic, "--bytes", case.fill_bytes, "--duration", "120s", "--warmup", "0s"]
+    extra += ["--rate", case.fill_rate] if case.fill_rate else []
+    run_client(peer, options, cases.FILL, raw / f"fill-{peer.side}", extra)
 
 
 def run_load(case, peer, options, rates, at, number):
     """Runs a load once, after the necessary preparations."""
     words, last = words_of(case, peer, rates), number == options.runs - 1
-    extra, topic = timing(peer, options.seconds, options.warmup), f"{case.name}-{number}"
+    extra, topic = timing(options.seconds, options.warmup), f"{case.name}-{number}"
     if case.cold:
         # Data that is read only once is written only once. There is no warm-up, because it would fill the caches.
         topic, extra = case.name, []
     if case.filled:
         if number == 0 or not case.cold:
             fill(peer, options, topic, case, at.parent)
-        extra += ["-name", topic] if isinstance(peer, Nats) else ["--topic", topic]
-        if case.cold and isinstance(peer, Nats) and not last:
-            extra += ["-keep"]
+        extra += ["--topic", topic]
     if case.cold:
         drop_caches(peer)
     phase = run_client(peer, options, words, at, extra)
@@ -100,24 +90,18 @@ def run_load(case, peer, options, rates, at, number):
 
 def run_idle(case, peer, options, at):
     """CPU usage of a broker whose consumers wait."""
-    if isinstance(peer, Nats):
-        words = f"idle -streams 1 -connections {case.consumers}"
-        phase = run_client(peer, options, words, at, timing(peer, 2 * options.seconds, options.warmup))
-        share = phase["broker"]["cpu_seconds"] / phase["seconds"]
-    else:
-        topic = at.name
-        client = peer.client()
-        client.create([topic], case.consumers)
-        words = f"consume --consumers {case.consumers} --check none --topic {topic}"
-        phase = run_client(peer, options, words, at, timing(peer, 2 * options.seconds, options.warmup))
-        client.delete([topic])
-        client.close()
-        share = phase["broker"]["cpu_share"]
-    return {"cpu_percent": share * 100, "rss_MB": phase["broker"]["rss_bytes"] / 1e6}
+    topic = at.name
+    client = peer.client()
+    client.create([topic], case.consumers)
+    words = f"consume --consumers {case.consumers} --check none --topic {topic}"
+    phase = run_client(peer, options, words, at, timing(2 * options.seconds, options.warmup))
+    client.delete([topic])
+    client.close()
+    return {"cpu_percent": phase["broker"]["cpu_share"] * 100, "rss_MB": phase["broker"]["rss_bytes"] / 1e6}
 
 
 def takes_part(case, side):
-    return not (side == "nats" and case.nats is None or side == "kafka" and getattr(case, "is_ours", False))
+    return not (side == "kafka" and getattr(case, "is_ours", False))
 
 
 def place(case):
@@ -156,7 +140,7 @@ def prepare(case, peers, options, warm, raw):
 
 
 def measure(case, peers, options, rates, raw):
-    """All runs of a case by side. A side without a counterpart has none."""
+    """All runs of a case by side. A side that doesn't take part has none."""
     runs = {peer.side: [] for peer in peers}
     count = options.runs if case.kind != "start" else min(options.runs, start.RUNS_MAX[case.name])
     peers = [peer for peer in peers if takes_part(case, peer.side)]

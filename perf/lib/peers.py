@@ -27,8 +27,6 @@ KAFKA_CONTROLLER = 10000
 
 # Settings for equal durability: nothing is acknowledged before it is flushed.
 KAFKA_EQUAL = "log.flush.interval.messages=1\n"
-NATS_EQUAL = "always"
-NATS_DEFAULT = "2m"
 
 
 def listens(host, port):
@@ -78,7 +76,6 @@ class Encryption:
 class Peer:
     """A broker with its own data folder, pinned to one core."""
 
-    wire = wire.Kafka
     # Whether the broker keeps caches in its own memory, so that only a restart empties them.
     caches_itself = False
     # The name in reports.
@@ -88,7 +85,7 @@ class Peer:
     host = "127.0.0.1"
     # The words that the broker's command begins with, to enter a network namespace or a control group.
     prefix = ()
-    # Further settings of a broker that speaks the Kafka protocol.
+    # Further settings of the broker.
     settings = {}
     # Set if the data folder is on a volume with limits.
     volume = None
@@ -156,7 +153,7 @@ class Peer:
         return other
 
     def client(self, patience=600):
-        return self.wire(self.host, self.port, patience)
+        return wire.Kafka(self.host, self.port, patience)
 
     @property
     def pids(self):
@@ -335,26 +332,6 @@ class Kafka(Peer):
         flush = "`log.flush.interval.messages=1`" if self.equal else "its defaults (no flush)"
         tls = ["TLS"] if self.encryption else []
         return ", ".join(["one KRaft node", f"`{self.HEAP}`", flush, *tls, *self.told_settings()])
-
-
-class Nats(Peer):
-    title = "NATS JetStream"
-    wire = wire.Nats
-    caches_itself = True
-
-    def __init__(self, side, work, port, core, equal=False):
-        super().__init__(side, work, port, core)
-        self.sync = NATS_EQUAL if equal else NATS_DEFAULT
-
-    def command(self):
-        conf = self.work / "nats.conf"
-        conf.write_text(f'listen: "127.0.0.1:{self.port}"\n'
-                        f'jetstream {{ store_dir: "{self.work}/data", sync_interval: {self.sync} }}\n')
-        return [BUILT / "nats-server", "-c", conf], {}
-
-    def told(self):
-        default = " (its default)" if self.sync == NATS_DEFAULT else ""
-        return f"JetStream, file storage, one replica, `sync_interval: {self.sync}`{default}"
 
 
 def drop_caches(peer):

@@ -82,14 +82,14 @@ def volume(case, peer, options, at):
         own.core = ",".join(map(str, [options.broker_core, *spare][:case.shards]))
         with running(own):
             phase = run_client(own, options, f"{case.words} --topic volume --disk {disk.device}", at,
-                               timing(own, options.seconds, options.warmup))
+                               timing(options.seconds, options.warmup))
             return figures(phase) | {"writes_s": phase["broker"]["disk_writes"] / phase["seconds"]}
 
 
 def read_once(peer, options, topic, seconds, at):
     """Returns MB/s."""
     words = f"{cases.READ} --topic {topic} --until end"
-    return figures(run_client(peer, options, words, at, timing(peer, seconds, 0)))["MB_s"]
+    return figures(run_client(peer, options, words, at, timing(seconds, 0)))["MB_s"]
 
 
 def disturbed(case, peer, options, at):
@@ -100,7 +100,7 @@ def disturbed(case, peer, options, at):
     words, warmup = f"{case.words} --topic light", max(options.warmup, 1)
     # The reader's load generator is on the same core, and must not delay this one.
     first = ("chrt", "--fifo", "1")
-    light = lambda name: Client(peer, options, words, f"{at}{name}", timing(peer, options.seconds, warmup), first)
+    light = lambda name: Client(peer, options, words, f"{at}{name}", timing(options.seconds, warmup), first)
     with light("") as client:
         found = figures(client.result())
     with light("-reading") as client:

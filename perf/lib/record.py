@@ -115,17 +115,8 @@ def table(peers, pairs, rows, measured):
     return lines
 
 
-def told(peers, measured):
-    lines = ["", "## Cases", ""] + [f"- `{case.name}`: {case.about}." for case in measured]
-    missing = [case for case in measured if case.nats is None]
-    if any(peer.side == "nats" for peer in peers):
-        lines += ["", "A partition is a stream of its own in NATS JetStream, a record a message, a batch or a request "
-                  "in flight as many unacknowledged messages of the same size; `perf/nats` is its client."]
-        why = {}
-        for case in missing:
-            why.setdefault(case.why_not, []).append(f"`{case.name}`")
-        lines += [f"It has no counterpart of {', '.join(names)}: {reason}." for reason, names in why.items()]
-    return lines
+def told(measured):
+    return ["", "## Cases", ""] + [f"- `{case.name}`: {case.about}." for case in measured]
 
 
 def middle_run(paths):
@@ -168,7 +159,7 @@ def write(folders, options, started, machine, peers, pairs, rows, measured):
     out, _ = folders
     lines, mode = header(options, started, machine, peers)
     lines += table(peers, pairs, rows, measured) + limits(machine) + draw(folders, peers, pairs, rows, measured)
-    lines += conditions(machine) + told(peers, measured)
+    lines += conditions(machine) + told(measured)
     (out / "README.md").write_text("\n".join(lines).rstrip() + "\n")
     summary = {"machine": machine, "mode": mode, "steady_seconds": options.steady_seconds,
                "sides": [peer.side for peer in peers],

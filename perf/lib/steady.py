@@ -112,7 +112,7 @@ def steady(case, peer, options, at):
     half = options.steady_seconds // 2
     with emptied(peer, case, {TOPIC: {}}) as own, own.volume.limited():
         phase = run_client(own, options, f"{case.words} --topic {TOPIC} --disk {own.volume.device}", at,
-                           timing(own, half, half))
+                           timing(half, half))
         found = written(own, phase)
         if "--consumers" in case.words:
             found["read_share"] = phase["received"]["records"] / max(phase["acked"]["records"], 1)
@@ -141,12 +141,12 @@ def expiry(case, peer, options, at):
     words = f"{case.words} --topic {TOPIC} --topics 2 --disk {peer.volume.device}"
     with emptied(peer, case, topics) as own, own.volume.limited(), contextlib.closing(own.client()) as client:
         expires = lambda topic: client.sum_of_start_offsets(topic, case.partitions) > 0
-        with Client(own, options, words, at.with_name(f"fill-{own.side}"), timing(own, patience, 0)):
+        with Client(own, options, words, at.with_name(f"fill-{own.side}"), timing(patience, 0)):
             if not wait_for("both topics to expire", lambda: all(map(expires, topics)), patience):
                 sys.exit(f"{case.name}: {own.side} deletes nothing")
         used, retained = [], []
         # The warm-up fills the queues again, which have drained since the first load generator ended.
-        with Client(own, options, words, at, timing(own, options.steady_seconds // 2, 2)) as load:
+        with Client(own, options, words, at, timing(options.steady_seconds // 2, 2)) as load:
             while load.process.poll() is None:
                 used.append(shutil.disk_usage(own.work).used)
                 retained.append(client.retained_bytes(topics, case.partitions))
@@ -161,8 +161,8 @@ def disk(case, peer, options, at):
     number of bytes, so it runs once for each half."""
     words, half = f"{case.words} --topic {TOPIC} --bytes {HALF_BYTES_MAX}", options.steady_seconds // 2
     with emptied(peer, case, {TOPIC: {}}) as own:
-        run_client(own, options, words, at.with_name(f"fill-{own.side}"), timing(own, half, 0))
-        phase = run_client(own, options, words, at, timing(own, half, 1))
+        run_client(own, options, words, at.with_name(f"fill-{own.side}"), timing(half, 0))
+        phase = run_client(own, options, words, at, timing(half, 1))
         return figures(phase) | {"unsorted_MB": megabytes(own.unsorted_bytes())}
 
 

@@ -1,8 +1,7 @@
-"""A minimal client for Kafka and NATS that creates topics, and notices when a broker acknowledges a record.
+"""A minimal Kafka client that creates topics, and notices when a broker acknowledges a record.
 
 It times the start of brokers, which the start of a client library would distort. It also reads single partitions.
 """
-import json
 import socket
 import struct
 import time
@@ -176,57 +175,3 @@ class Kafka:
                 answer.take("q"), answer.take("q")
                 if code:
                     raise Refused(f"{name}-{number}: error {code}")
-
-
-class Nats:
-    """A connection to NATS. Each partition of a topic is a stream."""
-
-    WINDOW = 64
-
-    def __init__(self, host, port, patience):
-        self.socket = socket.create_connection((host, port), timeout=patience)
-        self.file = self.socket.makefile("rb")
-        self.file.readline()
-        self.socket.sendall(b'CONNECT {"verbose":false,"pedantic":false}\r\nSUB perf.answers 1\r\n')
-
-    def close(self):
-        self.file.close()
-        self.socket.close()
-
-    def ask(self, questions):
-        """Publishes each (subject, body), at most WINDOW at a time, and waits for all responses."""
-        waiting = 0
-        for subject, body in questions:
-            self.socket.sendall(f"PUB {subject} perf.answers {len(body)}\r\n".encode() + body + b"\r\n")
-            waiting += 1
-            while waiting >= self.WINDOW:
-                waiting -= self.answered()
-        while waiting:
-            waiting -= self.answered()
-
-    def answered(self):
-        line = self.file.readline()
-        if not line:
-            raise ConnectionError("the server has closed the connection")
-        if line.startswith(b"PING"):
-            self.socket.sendall(b"PONG\r\n")
-        if not line.startswith(b"MSG"):
-            return 0
-        body = self.file.read(int(line.split()[-1]) + 2)
-        if b'"error"' in body:
-            raise Refused(body.decode())
-        return 1
-
-    def create(self, names, partitions):
-        def config(stream):
-            return json.dumps({"name": stream, "subjects": [stream], "retention": "limits", "storage": "file",
-                               "num_replicas": 1, "max_consumers": -1, "max_msgs": -1, "max_bytes": -1,
-                               "discard": "old"}).encode()
-        streams = [f"{name}-{number}" for name in names for number in range(partitions)]
-        self.ask((f"$JS.API.STREAM.CREATE.{stream}", config(stream)) for stream in streams)
-
-    def delete(self, names):
-        pass
-
-    def produce(self, name, partitions):
-        self.ask((f"{name}-{number}", b"is anybody there?") for number in range(partitions))
