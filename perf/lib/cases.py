@@ -24,7 +24,7 @@ class Case:
     fill_bytes: int = BACKLOG_BYTES
     # Records a second while the topic is filled; None for as many as possible.
     fill_rate: int | None = None
-    # Figures that the chart of ratios shows.
+    # Figures that are printed when the case has ended.
     shown: tuple = ("p99_us",)
     # Whether Kafka is first warmed up with this very load, because it uses code that the common warm-up hardly runs.
     warms: bool = False

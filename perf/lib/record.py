@@ -1,9 +1,7 @@
-"""Writes the record of a run: README.md with tables and charts, ratios.json, and a line of the history."""
+"""Writes the record of a run: README.md with its tables, and ratios.json."""
 import json
-import math
 
-from lib import pictures, trend
-from lib.peers import ROOT
+from lib import trend
 
 UNITS = {"records_s": "records/s", "transactions_s": "transactions/s", "MB_s": "MB/s", "p50_us": "p50, µs",
          "p99_us": "p99, µs", "p999_us": "p99.9, µs", "cpu_s_per_GB": "CPU s per GB", "rss_MB": "RSS, MB",
@@ -119,56 +117,10 @@ def told(measured):
     return ["", "## Cases", ""] + [f"- `{case.name}`: {case.about}." for case in measured]
 
 
-def middle_run(paths):
-    """Splits the percentile files of several runs into the one with the median p99 and the others."""
-    read = [points for path in paths if (points := pictures.read_hgrm(path))]
-    if not read:
-        return None
-    tail = lambda points: next((ms for quantile, ms in points if quantile >= 0.99), points[-1][1])
-    read.sort(key=tail)
-    best = read.pop((len(read) - 1) // 2)
-    return best, read
-
-
-def draw(folders, peers, pairs, rows, measured):
-    """Writes the charts, and returns the lines that show them."""
-    out, raw = folders
-    lines = ["", "## Pictures", ""]
-    for one, other in pairs:
-        found = [(case.name, name, ratio) for case in measured for name in case.shown
-                 if (ratio := rows[case.name].get(name, {}).get("ratios", {}).get(f"{one}/{other}"))]
-        if found:
-            path = out / f"ratios-{one}-{other}.svg"
-            path.write_text(pictures.bars(f"{one} beside {other}", found, (one, other)))
-            lines += [f"![{one} beside {other}]({path.name})", ""]
-    for case in measured:
-        if case.name.startswith("grid-"):
-            continue
-        kind = "e2e" if case.name.startswith("e2e") else "ack"
-        sides = [(peer.side, *found) for peer in peers
-                 if (found := middle_run(sorted(raw.glob(f"{case.name}-{peer.side}-[0-9].{kind}.hgrm"))))]
-        what = "end to end" if kind == "e2e" else "acknowledgement"
-        if len(sides) > 1 and (text := pictures.curves(f"{case.name}: {what}", sides)):
-            path = out / f"percentiles-{case.name}.svg"
-            path.write_text(text)
-            lines += [f"![{case.name}]({path.name})", ""]
-    return lines
-
-
-def write(folders, options, started, machine, peers, pairs, rows, measured):
-    out, _ = folders
+def write(out, options, started, machine, peers, pairs, rows, measured):
     lines, mode = header(options, started, machine, peers)
-    lines += table(peers, pairs, rows, measured) + limits(machine) + draw(folders, peers, pairs, rows, measured)
-    lines += conditions(machine) + told(measured)
+    lines += table(peers, pairs, rows, measured) + limits(machine) + conditions(machine) + told(measured)
     (out / "README.md").write_text("\n".join(lines).rstrip() + "\n")
     summary = {"machine": machine, "mode": mode, "steady_seconds": options.steady_seconds,
-               "sides": [peer.side for peer in peers],
-               "shown": {case.name: case.shown for case in measured}, "cases": rows}
+               "sides": [peer.side for peer in peers], "cases": rows}
     (out / "ratios.json").write_text(json.dumps(summary, indent=1) + "\n")
-    ratios = {case: {name: {pair: round(ratio, 3) for pair, ratio in figure["ratios"].items() if math.isfinite(ratio)}
-                     for name, figure in row.items() if name != "void"} for case, row in rows.items()}
-    line = {"at": started.isoformat(timespec="seconds"), "record": out.name, "commit": machine["commit"], "mode": mode,
-            "ratios": ratios}
-    if out.parent == ROOT / "perf/runs":
-        with open(ROOT / "perf/history.jsonl", "a") as history:
-            history.write(json.dumps(line) + "\n")
