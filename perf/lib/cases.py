@@ -160,7 +160,8 @@ def fetches():
         Case("fetch-small", "the same in fetches of at most 64 KiB", small, filled=True, shown=rate),
         Case("cold-large", "reading 1 GB once that is only on disk, 1 MiB per partition and fetch", f"{read} {once}",
              filled=True, cold=True, shown=rate),
-        Case("cold-small", "the same in fetches of at most 64 KiB", f"{small} {once}", filled=True, cold=True, shown=rate),
+        Case("cold-small", "the same in fetches of at most 64 KiB", f"{small} {once}", filled=True, cold=True,
+             shown=rate),
     ]
 
 
