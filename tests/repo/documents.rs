@@ -48,10 +48,8 @@ fn functions_that_the_architecture_names_exist() {
 #[test]
 fn paths_that_documents_name_exist() {
     let pattern = regex(r"`((?:src|tests|benches|ci|docs|config)/[A-Za-z0-9_./-]+)[` ]");
-    // Decision records and measurements are exempt, because they describe the repository as it was when they were
-    // written.
-    let is_history =
-        |file: &TextFile| file.path.starts_with("docs/adr/") || file.path.starts_with("perf/runs/");
+    // Measurements are exempt, because they describe the repository as it was when they were made.
+    let is_history = |file: &TextFile| file.path.starts_with("perf/runs/");
     let documents = tree::files().iter().filter(|file| file.path.ends_with(".md") && !is_history(file));
     assert_none(documents.chain(tree::sources("src/")).flat_map(|file| {
         let paths = pattern.captures_iter(&file.text).map(|captures| captures.extract::<1>().1[0]);
