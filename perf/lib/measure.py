@@ -88,9 +88,9 @@ def run_load(case, peer, options, rates, at, number):
     return figures(phase)
 
 
-def run_idle(case, peer, options, at):
+def run_idle(case, peer, options, at, number):
     """CPU usage of a broker whose consumers wait."""
-    topic = at.name
+    topic = f"{case.name}-{number}"
     client = peer.client()
     client.create([topic], case.consumers)
     words = f"consume --consumers {case.consumers} --check none --topic {topic}"
@@ -151,7 +151,7 @@ def measure(case, peers, options, rates, raw):
             if case.kind == "start":
                 found = start.life(peer, case, options, at)
             elif case.kind == "idle":
-                found = run_idle(case, peer, options, at)
+                found = run_idle(case, peer, options, at, number)
             elif case.kind == "disk":
                 # The speed of a virtual disk changes from minute to minute.
                 stream = limits(peer.work, options, "stream")["flushed_stream_MB_s"]
