@@ -352,8 +352,7 @@ impl CommandOutcome {
             })?),
             6 => CommandOutcome::Created(read_topic(r)?),
             7 => CommandOutcome::ProducerIds { first: r.i64()?, count: r.i64()? },
-            8 => CommandOutcome::Quorum(read_quorum_info(r, true)?),
-            10 => CommandOutcome::Quorum(read_quorum_info(r, false)?),
+            10 => CommandOutcome::Quorum(read_quorum_info(r)?),
             9 => CommandOutcome::Refused(read_command_error(r)?),
             11 => CommandOutcome::DeletedAcls(read_list(r, |r| read_list(r, read_acl))?),
             _ => return Err(DecodeError::Value),
@@ -595,8 +594,7 @@ fn put_quorum_info(w: &mut Writer, facts: &QuorumInfo) {
     }
 }
 
-/// Reads the state of the quorum. The `old` layout has no directory IDs.
-fn read_quorum_info(r: &mut Reader, old: bool) -> Decoded<QuorumInfo> {
+fn read_quorum_info(r: &mut Reader) -> Decoded<QuorumInfo> {
     let voter = |r: &mut Reader| {
         Ok(QuorumReplicaInfo {
             id: read_node(r)?,
@@ -605,7 +603,7 @@ fn read_quorum_info(r: &mut Reader, old: bool) -> Decoded<QuorumInfo> {
             end: r.i64()?.cast_unsigned(),
             heard_ms: r.i64()?,
             caught_up_ms: r.i64()?,
-            directory: if old { [0; 16] } else { r.uuid()? },
+            directory: r.uuid()?,
         })
     };
     Ok(QuorumInfo {
