@@ -89,7 +89,7 @@ fn large_pages_that_wait_for_memory_hold_up_no_small_page() {
     let (pool, (built, builds)) = (Pool::new(2 * LARGE), channel());
     let page = move |request: &PageRequest<'_>| {
         built.send(()).unwrap();
-        Some(Page::text("x".repeat(request.rest.parse().ok()?)))
+        Some(Page::new("text/plain", "x".repeat(request.rest.parse().ok()?)))
     };
     let address =
         start(vec![Route::new("/size/", Audience::Everybody, "has any size", page).counted_in(pool.clone())]);
