@@ -62,7 +62,7 @@ pub(super) enum DecodedRecord {
 }
 
 /// Encodes a record type or version, followed by the message.
-pub(super) fn encode_versioned(kind: i16, message: &impl Encode, version: i16) -> Bytes {
+pub(super) fn encode_versioned(kind: i16, message: &dyn Encode, version: i16) -> Bytes {
     let mut writer = Writer::new();
     writer.i16(kind);
     message.encode(&mut writer, version).expect("this version has every field that is set");

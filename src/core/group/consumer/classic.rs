@@ -2,10 +2,9 @@
 //! rejoin. They then send JoinGroup with the partitions that they own, and fetch their new assignment with SyncGroup.
 //! The coordinator computes the assignment, so there is no leader.
 
-use super::{
-    ConsumerGroup, ConsumerMember, MEMBER_BYTES, MemberAssignment, MemberState, OwnedPartitions, Topics,
-    name_bytes,
-};
+use super::members::{ConsumerMember, MEMBER_BYTES, Members};
+use super::reconcile::MemberState;
+use super::{ConsumerGroup, MemberAssignment, OwnedPartitions, Topics, name_bytes};
 use crate::classic::{Join, KNOWN_MEMBER_ID_FROM};
 use crate::coordinator::StepContext;
 use crate::migration::{self, CONSUMER, ClassicAssignment, ClassicMemberSettings};
@@ -17,7 +16,6 @@ use ringlog_wire::Str;
 use ringlog_wire::generated::leave_group_request::MemberIdentity;
 use ringlog_wire::generated::leave_group_response::MemberResponse;
 use ringlog_wire::generated::{HeartbeatRequest, JoinGroupResponse, SyncGroupRequest, SyncGroupResponse};
-use std::collections::BTreeMap;
 
 impl ConsumerGroup {
     /// Handles a JoinGroup. The response is sent at once, because members don't wait for each other.
@@ -32,11 +30,12 @@ impl ConsumerGroup {
         let request = join.request;
         let asks_for_id = request.member_id.is_empty();
         let id: Str = if asks_for_id { join.uuid.into() } else { request.member_id.detached() };
-        if self.is_full(&id, join.instance(), context) {
+        let known = self.members().known(&id, join.instance());
+        if known.is_none() && self.is_full(context) {
             return Err(ErrorCode::GroupMaxSizeReached);
         }
         let protocols = join.protocols();
-        if !self.supports(&request.protocol_type, &protocols) {
+        if request.protocol_type.as_str() != CONSUMER || !is_supported(self.members(), &protocols) {
             return Err(ErrorCode::InconsistentGroupProtocol);
         }
         if asks_for_id && join.instance().is_none() && join.version >= KNOWN_MEMBER_ID_FROM {
@@ -61,7 +60,7 @@ impl ConsumerGroup {
         let texts: usize = texts.into_iter().flatten().map(str::len).sum();
         let bytes =
             MEMBER_BYTES + texts + join.bytes() + subscription.topics.iter().map(name_bytes).sum::<usize>();
-        if !self.has_memory_for(&id, join.instance(), bytes, context) {
+        if !self.has_memory_for(known, bytes, context) {
             return Err(ErrorCode::CoordinatorNotAvailable);
         }
         let before = self.member_before_join(join.instance(), id, asks_for_id, context)?;
@@ -90,28 +89,14 @@ impl ConsumerGroup {
         let owned = to_topic_ids(&owned, context.topics);
         let member = self.update_member(&before, member, Some(&owned), join.client, context);
         // The member must send SyncGroup within this time.
-        self.start_rebalance_timer(&member, context);
+        self.members().start_rebalance_timer(&member, context);
         Ok(JoinGroupResponse {
-            generation_id: member.epoch,
+            generation_id: member.current.epoch,
             protocol_type: Some(Str::from_static(CONSUMER)),
             protocol_name: member.protocol().cloned(),
             member_id: member.id,
             ..Default::default()
         })
-    }
-
-    /// Whether all members of the classic protocol support one of these protocols.
-    fn supports(&self, protocol_type: &str, protocols: &[(Str, Bytes)]) -> bool {
-        let knows = |settings: &ClassicMemberSettings, name: &Str| {
-            settings.protocols.iter().any(|(known, _)| known == name)
-        };
-        let all_know = |name: &Str| {
-            self.members
-                .values()
-                .filter_map(|member| member.classic.as_ref())
-                .all(|settings| knows(settings, name))
-        };
-        protocol_type == CONSUMER && protocols.iter().any(|(name, _)| all_know(name))
     }
 
     /// The joining member's state before this request. It is an existing member, a new member, or the static member
@@ -123,10 +108,10 @@ impl ConsumerGroup {
         asks_for_id: bool,
         context: &mut StepContext<'_>,
     ) -> Result<ConsumerMember, ErrorCode> {
-        let Some(instance) = instance else {
-            return Ok(self.members.get(&id).cloned().unwrap_or_else(|| ConsumerMember::new(id)));
-        };
-        match self.static_member(instance).cloned() {
+        if instance.is_none() {
+            return Ok(self.members().get(&id).cloned().unwrap_or_else(|| ConsumerMember::new(id)));
+        }
+        match self.members().static_member(instance).cloned() {
             None if asks_for_id => Ok(ConsumerMember::new(id)),
             None => Err(ErrorCode::UnknownMemberId),
             Some(old) if asks_for_id => Ok(self.replace_static_member(&old, id, context)),
@@ -135,35 +120,14 @@ impl ConsumerGroup {
         }
     }
 
-    /// The member with this ID. If the request names a group instance ID, it must belong to the same member.
-    fn find_member(&self, id: &str, instance: Option<&str>) -> Result<&ConsumerMember, ErrorCode> {
-        let found = match instance {
-            None => self.members.get(id),
-            Some(instance) => self.static_member(instance),
-        };
-        match found {
-            None => Err(ErrorCode::UnknownMemberId),
-            Some(member) if member.id.as_str() != id => Err(ErrorCode::FencedInstanceId),
-            Some(member) => Ok(member),
-        }
-    }
-
-    /// The member with this ID, which must use the classic protocol.
-    fn classic_member(&self, id: &str, instance: Option<&str>) -> Result<&ConsumerMember, ErrorCode> {
-        let member = self.find_member(id, instance)?;
-        if member.classic.is_some() { Ok(member) } else { Err(ErrorCode::UnknownMemberId) }
-    }
-
     /// Handles a SyncGroup: returns the member's current assignment.
     pub(crate) fn sync(
-        &mut self,
+        &self,
         request: &SyncGroupRequest,
         context: &mut StepContext<'_>,
     ) -> Result<SyncGroupResponse, ErrorCode> {
-        let member = self.classic_member(&request.member_id, request.group_instance_id.as_deref())?;
-        if member.epoch != request.generation_id {
-            return Err(ErrorCode::IllegalGeneration);
-        }
+        let (members, instance) = (self.members(), request.group_instance_id.as_deref());
+        let member = classic_member(members, &request.member_id, instance, request.generation_id)?;
         let strange_type = request.protocol_type.as_ref().is_some_and(|name| name.as_str() != CONSUMER);
         let strange_name =
             request.protocol_name.is_some() && request.protocol_name.as_ref() != member.protocol();
@@ -172,17 +136,16 @@ impl ConsumerGroup {
         }
         // A member that has to revoke partitions learns of it from its assignment, even if the group epoch has moved
         // on.
-        if self.epoch > member.epoch && member.state != MemberState::Unrevoked {
-            self.ensure_rebalance_timer(member, context);
-            return Err(ErrorCode::RebalanceInProgress);
+        if self.epoch() > member.current.epoch && member.current.state != MemberState::Unrevoked {
+            return Err(ask_to_rejoin(members, member, context));
         }
-        context.timers.cancel(&self.rebalance_timer(&member.id));
-        self.renew_session(member, context);
+        context.timers.cancel(&members.rebalance_timer(&member.id));
+        members.renew_session(member, context);
         Ok(SyncGroupResponse {
             protocol_type: request.protocol_type.clone(),
             protocol_name: request.protocol_name.clone(),
             assignment: migration::assignment_bytes(
-                &to_topic_names(&member.assigned, context.topics),
+                &to_topic_names(&member.current.assigned, context.topics),
                 &member.metadata(),
             ),
             ..Default::default()
@@ -192,31 +155,21 @@ impl ConsumerGroup {
     /// Handles a Heartbeat. The error REBALANCE_IN_PROGRESS tells the member to rejoin, to revoke partitions or to
     /// receive new ones.
     pub(crate) fn classic_heartbeat(
-        &mut self,
+        &self,
         request: &HeartbeatRequest,
         context: &mut StepContext<'_>,
     ) -> Result<(), ErrorCode> {
-        let member = self.classic_member(&request.member_id, request.group_instance_id.as_deref())?;
-        if member.epoch != request.generation_id {
-            return Err(ErrorCode::IllegalGeneration);
-        }
-        self.renew_session(member, context);
-        let must_rejoin = member.epoch < self.epoch
-            || member.state == MemberState::Unrevoked
-            || member.state == MemberState::Unreleased && !self.waits_for_others(member);
+        let (members, instance) = (self.members(), request.group_instance_id.as_deref());
+        let member = classic_member(members, &request.member_id, instance, request.generation_id)?;
+        members.renew_session(member, context);
+        let must_rejoin = member.current.epoch < self.epoch()
+            || member.current.state == MemberState::Unrevoked
+            || member.current.state == MemberState::Unreleased
+                && !member.current.waits_for(members.others(&member.id), self.target().of(&member.id));
         if must_rejoin {
-            self.ensure_rebalance_timer(member, context);
-            return Err(ErrorCode::RebalanceInProgress);
+            return Err(ask_to_rejoin(members, member, context));
         }
         Ok(())
-    }
-
-    /// Starts the rebalance timeout of a member that was told to rejoin. If the timeout is already running, it isn't
-    /// extended.
-    fn ensure_rebalance_timer(&self, member: &ConsumerMember, context: &mut StepContext<'_>) {
-        if !context.timers.is_running(&self.rebalance_timer(&member.id)) {
-            self.start_rebalance_timer(member, context);
-        }
     }
 
     /// Handles a LeaveGroup. Tools send it too, to remove members of either protocol.
@@ -227,7 +180,14 @@ impl ConsumerGroup {
     ) -> Vec<MemberResponse> {
         let mut gone = Vec::new();
         let answers = members.iter().map(|asked| {
-            let error = self.find_leaving_member(asked).map(|member| gone.push(member.id.clone())).err();
+            let found = match asked.group_instance_id.as_deref() {
+                // A tool may name a static member by its instance ID alone.
+                instance @ Some(_) if asked.member_id.is_empty() => {
+                    self.members().static_member(instance).ok_or(ErrorCode::UnknownMemberId)
+                }
+                instance => self.members().find(&asked.member_id, instance),
+            };
+            let error = found.map(|member| gone.push(member.id.clone())).err();
             MemberResponse {
                 // The admin client looks for its result by the IDs that it has sent.
                 member_id: asked.member_id.clone(),
@@ -239,16 +199,34 @@ impl ConsumerGroup {
         self.fence_all(&gone, RebalanceReason::Left, context);
         answers
     }
+}
 
-    fn find_leaving_member(&self, asked: &MemberIdentity) -> Result<&ConsumerMember, ErrorCode> {
-        match asked.group_instance_id.as_deref() {
-            // A tool may name a static member by its instance ID alone.
-            Some(name) if asked.member_id.is_empty() => {
-                self.static_member(name).ok_or(ErrorCode::UnknownMemberId)
-            }
-            instance => self.find_member(&asked.member_id, instance),
-        }
+/// Whether all members of the classic protocol support one of these protocols.
+fn is_supported(members: &Members, protocols: &[(Str, Bytes)]) -> bool {
+    let classic = || members.iter().filter_map(|member| member.classic.as_ref());
+    protocols.iter().any(|(name, _)| classic().all(|it| it.protocols.iter().any(|(known, _)| known == name)))
+}
+
+/// The sender of a request, which must use the classic protocol and know its generation.
+fn classic_member<'a>(
+    members: &'a Members,
+    id: &str,
+    instance: Option<&str>,
+    generation: i32,
+) -> Result<&'a ConsumerMember, ErrorCode> {
+    match members.find(id, instance)? {
+        member if member.classic.is_none() => Err(ErrorCode::UnknownMemberId),
+        member if member.current.epoch != generation => Err(ErrorCode::IllegalGeneration),
+        member => Ok(member),
     }
+}
+
+/// Returns the error that tells a member to rejoin, and starts its rebalance timeout unless that is already running.
+fn ask_to_rejoin(members: &Members, member: &ConsumerMember, context: &mut StepContext<'_>) -> ErrorCode {
+    if !context.timers.is_running(&members.rebalance_timer(&member.id)) {
+        members.start_rebalance_timer(member, context);
+    }
+    ErrorCode::RebalanceInProgress
 }
 
 impl ConsumerMember {
@@ -258,7 +236,7 @@ impl ConsumerMember {
     }
 
     /// The member's metadata for the protocol that `protocol` returns.
-    pub(super) fn metadata(&self) -> Bytes {
+    fn metadata(&self) -> Bytes {
         let first = self.classic.as_ref().and_then(|settings| settings.protocols.first());
         first.map(|(_, metadata)| metadata.clone()).unwrap_or_default()
     }
@@ -274,5 +252,5 @@ fn to_topic_names(held: &OwnedPartitions, topics: &Topics) -> ClassicAssignment 
 /// Converts an assignment to topic IDs. Deleted topics are left out.
 pub(super) fn to_topic_ids(named: &ClassicAssignment, topics: &Topics) -> MemberAssignment {
     let own = named.iter().filter_map(|(name, own)| Some((topics.get(name)?.0, own.clone())));
-    own.collect::<BTreeMap<_, _>>()
+    own.collect()
 }

@@ -1,6 +1,7 @@
 //! ConsumerGroupDescribe: the state of a consumer group, for tools.
 
-use super::{ConsumerGroup, ConsumerMember, MemberAssignment, Topics};
+use super::members::ConsumerMember;
+use super::{ConsumerGroup, MemberAssignment, Topics};
 use ringlog_base::TopicId;
 use ringlog_wire::Str;
 use ringlog_wire::generated::consumer_group_describe_response::{
@@ -24,39 +25,27 @@ impl ConsumerGroup {
                 assignment.iter().filter_map(|(id, set)| own(id, set.iter().copied().collect()));
             Assignment { topic_partitions: topic_partitions.collect() }
         };
-        let empty = MemberAssignment::new();
         let member = |member: &ConsumerMember| DescribedMember {
             member_id: member.id.clone(),
             instance_id: member.instance.clone(),
             rack_id: member.rack.clone(),
-            member_epoch: member.epoch,
+            member_epoch: member.current.epoch,
             client_id: member.client_id.clone(),
             client_host: member.client_host.clone(),
             subscribed_topic_names: member.names.iter().cloned().collect(),
             subscribed_topic_regex: Some(member.regex.clone().unwrap_or_default()),
-            assignment: named(&member.held()),
-            target_assignment: named(self.targets.get(&member.id).unwrap_or(&empty)),
+            assignment: named(&member.current.held()),
+            target_assignment: named(self.target().of(&member.id)),
             member_type: if member.classic.is_some() { CLASSIC_MEMBER } else { CONSUMER_MEMBER },
         };
         DescribedGroup {
-            group_id: self.id.clone(),
+            group_id: self.id().clone(),
             group_state: Str::from_static(self.state()),
-            group_epoch: self.epoch,
-            assignment_epoch: self.assignment_epoch,
-            assignor_name: Str::from_static(super::target_assignment::preferred_assignor(&self.members)),
-            members: self.members.values().map(member).collect(),
+            group_epoch: self.epoch(),
+            assignment_epoch: self.target().epoch(),
+            assignor_name: Str::from_static(super::target_assignment::preferred_assignor(self.members())),
+            members: self.members().iter().map(member).collect(),
             ..Default::default()
         }
-    }
-}
-
-impl ConsumerMember {
-    /// A member holds a partition until it has revoked it. Tools show by this who blocks a rebalance.
-    fn held(&self) -> MemberAssignment {
-        let mut held = MemberAssignment::new();
-        for (topic, partitions) in self.assigned.iter().chain(&self.revoking) {
-            held.entry(*topic).or_default().extend(partitions.keys());
-        }
-        held
     }
 }

@@ -3,7 +3,9 @@
 //! it runs.
 
 use super::assign::{AssignorInput, Spend, assign};
-use super::{ConsumerGroup, MemberAssignment, Topics};
+use super::members::Members;
+use super::regexes::Regexes;
+use super::{MemberAssignment, Topics};
 use crate::call::ClientIdentity;
 use crate::pattern::{Pattern, TOPIC_PATTERN_BYTES_MAX};
 use ringlog_base::TopicId;
@@ -21,9 +23,9 @@ const INTERNAL: &str = "__";
 /// is dropped instead, a later heartbeat requests it again.
 #[derive(Debug)]
 pub struct GroupJob {
-    pub(super) group: Str,
+    group: Str,
     token: Arc<()>,
-    pub(super) work: Work,
+    work: Work,
 }
 
 #[derive(Debug)]
@@ -48,13 +50,12 @@ impl PendingJob {
         self.0.strong_count() > 0
     }
 
-    /// Returns whether `job` is the pending job, and if so marks it as no longer pending.
-    pub(super) fn end(&mut self, job: &GroupJob) -> bool {
-        let is_own = self.0.as_ptr() == Arc::as_ptr(&job.token);
-        if is_own {
+    /// Ends the pending job and returns its work. `None` if `job` belongs to an earlier group with the same ID.
+    pub(super) fn end(&mut self, job: GroupJob) -> Option<Work> {
+        (self.0.as_ptr() == Arc::as_ptr(&job.token)).then(|| {
             self.0 = Weak::new();
-        }
-        is_own
+            job.work
+        })
     }
 }
 
@@ -179,27 +180,33 @@ pub(super) struct Assigning {
 }
 
 impl Assigning {
-    pub(super) fn new(group: &ConsumerGroup, topics: &Topics) -> Self {
+    pub(super) fn new(
+        epoch: i32,
+        members: &Members,
+        regexes: &Regexes,
+        previous: &BTreeMap<Str, MemberAssignment>,
+        topics: &Topics,
+    ) -> Self {
         let mut name_sets = vec![BTreeSet::new()];
         let mut add = |names: &BTreeSet<Str>| {
             name_sets.push(names.clone());
             name_sets.len() - 1
         };
         let matched: BTreeMap<&Str, usize> =
-            group.matches.iter().map(|(regex, names)| (regex, add(names))).collect();
+            regexes.matches().iter().map(|(regex, names)| (regex, add(names))).collect();
         let mut named: BTreeMap<&BTreeSet<Str>, usize> = BTreeMap::new();
-        let members = group.members.values().map(|member| AssignedMember {
+        let assignor = super::target_assignment::preferred_assignor(members);
+        let members = members.iter().map(|member| AssignedMember {
             id: member.id.clone(),
             instance: member.instance.clone(),
             subscription: [
                 *named.entry(&member.names).or_insert_with(|| add(&member.names)),
                 member.regex.as_ref().and_then(|regex| matched.get(regex).copied()).unwrap_or(0),
             ],
-            previous: group.targets.get(&member.id).cloned(),
+            previous: previous.get(&member.id).cloned(),
         });
-        let (members, assignor) =
-            (members.collect(), super::target_assignment::preferred_assignor(&group.members));
-        Assigning { epoch: group.epoch, assignor, topics: topics.clone(), name_sets, members, targets: None }
+        let members = members.collect();
+        Assigning { epoch, assignor, topics: topics.clone(), name_sets, members, targets: None }
     }
 
     /// Computes the assignment into `targets`, unless `spend` reports that the work budget is used up.

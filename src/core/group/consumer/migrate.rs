@@ -1,10 +1,10 @@
 //! Conversion of a classic group to a consumer group and back, with all members.
 
 use super::classic::to_topic_ids;
-use super::{ConsumerGroup, ConsumerMember, MemberAssignment, OwnedPartitions, Topics};
-use crate::coordinator::StepContext;
+use super::members::ConsumerMember;
+use super::reconcile::CurrentAssignment;
+use super::{ConsumerGroup, MemberAssignment, Topics};
 use crate::migration::{self, ClassicAssignment, ClassicMemberSettings, MigratingMember};
-use crate::record::GroupRecord;
 use ringlog_wire::Str;
 use std::collections::BTreeSet;
 
@@ -17,11 +17,9 @@ impl ConsumerGroup {
         migrating_members: Vec<MigratingMember>,
         topics: &Topics,
     ) -> Option<Self> {
-        let mut group = ConsumerGroup::new(id);
-        (group.epoch, group.assignment_epoch) = (generation, generation);
         // The classic group's leader may have assigned a partition to two members, but a consumer group allows only one
         // owner.
-        let mut taken = BTreeSet::new();
+        let (mut members, mut taken) = (Vec::new(), BTreeSet::new());
         for migrant in migrating_members {
             let subscription = migration::subscription(&migrant.classic.protocols.first()?.1)?;
             let mut assignment = to_topic_ids(&migrant.owned, topics);
@@ -30,7 +28,9 @@ impl ConsumerGroup {
             }
             assignment.retain(|_, own| !own.is_empty());
             let since = |own: &BTreeSet<i32>| own.iter().map(|partition| (*partition, generation)).collect();
-            let member = ConsumerMember {
+            let assigned = assignment.iter().map(|(topic, own)| (*topic, since(own))).collect();
+            let (epoch, previous_epoch) = (generation, generation);
+            members.push(ConsumerMember {
                 instance: migrant.instance,
                 rack: subscription.rack_id.as_ref().map(Str::detached),
                 client_id: migrant.client_id,
@@ -38,46 +38,11 @@ impl ConsumerGroup {
                 names: super::name_set(&subscription.topics),
                 rebalance_timeout_ms: migrant.rebalance_timeout_ms,
                 classic: Some(migrant.classic),
-                epoch: generation,
-                previous_epoch: generation,
-                assigned: assignment
-                    .iter()
-                    .map(|(topic, own)| (*topic, since(own)))
-                    .collect::<OwnedPartitions>(),
+                current: CurrentAssignment { epoch, previous_epoch, assigned, ..Default::default() },
                 ..ConsumerMember::new(migrant.id)
-            };
-            group.targets.insert(member.id.clone(), assignment);
-            if let Some(instance) = &member.instance {
-                group.instances.insert(instance.clone(), member.id.clone());
-            }
-            group.members.insert(member.id.clone(), member);
+            });
         }
-        group.metadata_hash = group.hash_subscribed_topics(topics);
-        group.recount();
-        Some(group)
-    }
-
-    /// Writes the records of a group that has just been converted to this protocol, and starts the sessions of its
-    /// members.
-    pub(crate) fn start_converted(&mut self, context: &mut StepContext<'_>) {
-        self.assignment_timestamp_ms = context.now.wall_ms;
-        let records: Vec<GroupRecord> = self.all_records();
-        context.out.records.extend(records);
-        self.start_sessions(context);
-    }
-
-    /// Whether all members use the classic protocol. The group may then be converted back to a classic group.
-    pub(crate) fn is_all_classic(&self) -> bool {
-        !self.members.is_empty() && self.members.values().all(|member| member.classic.is_some())
-    }
-
-    /// Whether every member has its full target assignment.
-    pub(crate) fn is_settled(&self) -> bool {
-        self.members.values().all(|member| member.is_reconciled_to(self.epoch))
-    }
-
-    pub(crate) fn member_count(&self) -> usize {
-        self.members.len()
+        Some(ConsumerGroup::with_members(id, generation, members, topics))
     }
 
     /// The members with their target assignments.
@@ -95,16 +60,8 @@ impl ConsumerGroup {
                 .classic
                 .clone()
                 .unwrap_or(ClassicMemberSettings { session_timeout_ms: 0, protocols: Vec::new() }),
-            owned: self.targets.get(&member.id).map(named).unwrap_or_default(),
+            owned: named(self.target().of(&member.id)),
         };
-        self.members.values().map(migrant).collect()
-    }
-
-    /// Cancels the timers of a group that is being replaced.
-    pub(crate) fn cancel_timers(&self, context: &mut StepContext<'_>) {
-        for id in self.members.keys() {
-            context.timers.cancel(&self.session_timer(id));
-            context.timers.cancel(&self.rebalance_timer(id));
-        }
+        self.members().iter().map(migrant).collect()
     }
 }

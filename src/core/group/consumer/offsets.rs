@@ -1,6 +1,6 @@
 //! Checks of members that commit or fetch offsets.
 
-use super::{ConsumerGroup, ConsumerMember};
+use super::members::{ConsumerMember, Members};
 use ringlog_base::{ErrorCode, TopicId};
 
 /// The first version of OffsetCommit that members of the consumer protocol may use. Older versions don't have its error
@@ -28,11 +28,12 @@ impl CommitPermission<'_> {
     fn check(self, topic: TopicId, partition: i32) -> Result<(), ErrorCode> {
         match self {
             CommitPermission::All => Ok(()),
-            CommitPermission::OwnedSince(member, epoch) => match member.assignment_epoch_of(topic, partition)
-            {
-                Some(since) if epoch >= since => Ok(()),
-                _ => Err(member.stale_epoch_error()),
-            },
+            CommitPermission::OwnedSince(member, epoch) => {
+                match member.current.assignment_epoch_of(topic, partition) {
+                    Some(since) if epoch >= since => Ok(()),
+                    _ => Err(member.stale_epoch_error()),
+                }
+            }
         }
     }
 }
@@ -46,14 +47,14 @@ impl ConsumerMember {
     /// The partitions that the member may commit with this epoch.
     fn commit_permission(&self, epoch: i32) -> Result<CommitPermission<'_>, ErrorCode> {
         match epoch {
-            epoch if epoch == self.epoch => Ok(CommitPermission::All),
-            epoch if epoch > self.epoch => Err(self.stale_epoch_error()),
+            epoch if epoch == self.current.epoch => Ok(CommitPermission::All),
+            epoch if epoch > self.current.epoch => Err(self.stale_epoch_error()),
             epoch => Ok(CommitPermission::OwnedSince(self, epoch)),
         }
     }
 }
 
-impl ConsumerGroup {
+impl Members {
     /// Checks the sender of an OffsetCommit.
     pub(crate) fn check_commit(
         &self,
@@ -62,10 +63,10 @@ impl ConsumerGroup {
         version: i16,
     ) -> Result<CommitPermission<'_>, ErrorCode> {
         // The commit comes from an admin tool, not from a member.
-        if epoch < 0 && self.members.is_empty() {
+        if epoch < 0 && self.is_empty() {
             return Ok(CommitPermission::All);
         }
-        let member = self.members.get(member).ok_or(ErrorCode::UnknownMemberId)?;
+        let member = self.get(member).ok_or(ErrorCode::UnknownMemberId)?;
         if member.classic.is_none() && version < CONSUMERS_COMMIT_FROM {
             return Err(ErrorCode::UnsupportedVersion);
         }
@@ -80,17 +81,17 @@ impl ConsumerGroup {
         epoch: i32,
     ) -> Result<CommitPermission<'_>, ErrorCode> {
         let is_nobody = epoch == -1 && member.is_empty() && instance.is_none();
-        if is_nobody || epoch < 0 && self.members.is_empty() {
+        if is_nobody || epoch < 0 && self.is_empty() {
             return Ok(CommitPermission::All);
         }
-        self.members.get(member).ok_or(ErrorCode::UnknownMemberId)?.commit_permission(epoch)
+        self.get(member).ok_or(ErrorCode::UnknownMemberId)?.commit_permission(epoch)
     }
 
     /// Checks the sender of an OffsetFetch.
     pub(crate) fn check_fetch(&self, member: &str, epoch: i32) -> Result<(), ErrorCode> {
-        match self.members.get(member) {
+        match self.get(member) {
             None => Err(ErrorCode::UnknownMemberId),
-            Some(member) if member.epoch != epoch => Err(member.stale_epoch_error()),
+            Some(member) if member.current.epoch != epoch => Err(member.stale_epoch_error()),
             Some(_) => Ok(()),
         }
     }

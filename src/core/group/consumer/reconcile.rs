@@ -1,107 +1,136 @@
-//! Moves a member from its current assignment to its target assignment.
+//! Moves a member from its current assignment to its target assignment. Subscriptions play no part in this.
 
-use super::{ConsumerGroup, ConsumerMember, MemberAssignment, MemberState, OwnedPartitions};
-use crate::coordinator::StepContext;
+use super::{MemberAssignment, OwnedPartitions};
 use ringlog_base::TopicId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The partitions that a member reports as owned. `None` means unchanged since its last report.
 pub(super) type ReportedPartitions<'a> = Option<&'a MemberAssignment>;
 
-impl ConsumerGroup {
-    /// Takes a member one step closer to its target assignment, if possible.
-    pub(super) fn reconcile(
-        &mut self,
-        member: ConsumerMember,
-        owned: ReportedPartitions<'_>,
-        context: &mut StepContext<'_>,
-    ) -> ConsumerMember {
-        if member.is_reconciled_to(self.assignment_epoch) {
-            return member;
-        }
-        let after = self.reconciled(&member, owned);
-        if after != member {
-            context.out.records.push(self.current_record(&after));
-            // For a member of the classic protocol the timeout starts with each JoinGroup instead.
-            if after.classic.is_none() {
-                if after.state == MemberState::Unrevoked {
-                    self.start_rebalance_timer(&after, context);
-                } else {
-                    context.timers.cancel(&self.rebalance_timer(&after.id));
-                }
-            }
-            self.members.insert(after.id.clone(), after.clone());
-        }
-        after
+/// The state of a member on its way to its target assignment, with its number in Kafka's records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum MemberState {
+    /// The member has the full target assignment of its epoch.
+    #[default]
+    Stable = 0,
+    /// The member has partitions that it must revoke first.
+    Unrevoked = 1,
+    /// The member waits for partitions that other members still own.
+    Unreleased = 2,
+}
+
+/// What a member owns, and in which epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct CurrentAssignment {
+    pub(super) epoch: i32,
+    pub(super) previous_epoch: i32,
+    pub(super) state: MemberState,
+    pub(super) assigned: OwnedPartitions,
+    pub(super) revoking: OwnedPartitions,
+}
+
+impl CurrentAssignment {
+    pub(super) fn is_reconciled_to(&self, epoch: i32) -> bool {
+        self.state == MemberState::Stable && self.epoch == epoch
     }
 
-    fn reconciled(&self, member: &ConsumerMember, owned: ReportedPartitions<'_>) -> ConsumerMember {
-        if member.state == MemberState::Unrevoked && still_owns(&member.revoking, owned) {
-            return member.clone();
+    /// The epoch in which a partition was assigned to the member, if the member owns it.
+    pub(super) fn assignment_epoch_of(&self, topic: TopicId, partition: i32) -> Option<i32> {
+        let held = |held: &OwnedPartitions| held.get(&topic)?.get(&partition).copied();
+        held(&self.assigned).or_else(|| held(&self.revoking))
+    }
+
+    /// A member holds a partition until it has revoked it. Tools show by this who blocks a rebalance.
+    pub(super) fn held(&self) -> MemberAssignment {
+        let mut held = MemberAssignment::new();
+        for (topic, partitions) in self.assigned.iter().chain(&self.revoking) {
+            held.entry(*topic).or_default().extend(partitions.keys());
         }
-        let (none_wanted, none_held) = (BTreeSet::new(), BTreeMap::new());
-        let targets = self.targets.get(&member.id);
-        let wanted =
-            |topic: &TopicId| targets.and_then(|assignment| assignment.get(topic)).unwrap_or(&none_wanted);
-        let (mut keeps, mut revokes, mut gets) =
-            (OwnedPartitions::new(), OwnedPartitions::new(), OwnedPartitions::new());
-        for (topic, has) in &member.assigned {
+        held
+    }
+
+    /// Whether a heartbeat may have this epoch. The previous epoch is accepted too, because the response with the
+    /// current epoch may have been lost. The heartbeat must then list the member's partitions, and all of them must be
+    /// assigned to the member.
+    pub(super) fn accepts(&self, epoch: i32, owned: ReportedPartitions<'_>) -> bool {
+        let is_assigned = |(topic, own): (&TopicId, &BTreeSet<i32>)| {
+            self.assigned.get(topic).is_some_and(|all| own.iter().all(|it| all.contains_key(it)))
+        };
+        let is_previous = epoch < self.epoch && epoch == self.previous_epoch;
+        epoch == self.epoch || is_previous && owned.is_some_and(|owned| owned.iter().all(is_assigned))
+    }
+
+    /// The next step towards the `target` of an epoch. `None` while the member has partitions left to revoke.
+    pub(super) fn next<'a>(
+        &self,
+        target: &MemberAssignment,
+        epoch: i32,
+        owned: ReportedPartitions<'_>,
+        others: impl Iterator<Item = &'a Self>,
+    ) -> Option<Self> {
+        if self.state == MemberState::Unrevoked && still_owns(&self.revoking, owned) {
+            return None;
+        }
+        let (mut assigned, mut revoking) = (OwnedPartitions::new(), OwnedPartitions::new());
+        for (topic, has) in &self.assigned {
             for (partition, since) in has {
-                let side = if wanted(topic).contains(partition) { &mut keeps } else { &mut revokes };
+                let is_wanted = target.get(topic).is_some_and(|wanted| wanted.contains(partition));
+                let side = if is_wanted { &mut assigned } else { &mut revoking };
                 side.entry(*topic).or_default().insert(*partition, *since);
             }
         }
-        let (mut unreleased, held) = (false, self.held_by_others(member));
-        for (topic, wanted) in targets.into_iter().flatten() {
-            let has = member.assigned.get(topic).unwrap_or(&none_held);
-            for partition in wanted.iter().filter(|partition| !has.contains_key(partition)) {
-                if held.contains(&(*topic, *partition)) {
-                    unreleased = true;
-                } else {
-                    gets.entry(*topic).or_default().insert(*partition, self.assignment_epoch);
-                }
+        let previous_epoch = self.epoch;
+        if !revoking.is_empty() && still_owns(&revoking, owned) {
+            let state = MemberState::Unrevoked;
+            return Some(CurrentAssignment { epoch: self.epoch, previous_epoch, state, assigned, revoking });
+        }
+        let (mut state, held) = (MemberState::Stable, self.held_by(others, target));
+        for (topic, partition) in self.lacking(target) {
+            if held.contains(&(topic, partition)) {
+                state = MemberState::Unreleased;
+            } else {
+                assigned.entry(topic).or_default().insert(partition, epoch);
             }
         }
-        let revokes_first = !revokes.is_empty() && still_owns(&revokes, owned);
-        let mut after = member.clone();
-        after.previous_epoch = member.epoch;
-        if revokes_first {
-            (after.state, after.assigned, after.revoking) = (MemberState::Unrevoked, keeps, revokes);
-            return after;
-        }
-        for (topic, partitions) in gets {
-            keeps.entry(topic).or_default().extend(partitions);
-        }
-        after.epoch = self.assignment_epoch;
-        after.state = if unreleased { MemberState::Unreleased } else { MemberState::Stable };
-        (after.assigned, after.revoking) = (keeps, OwnedPartitions::new());
-        after
+        Some(CurrentAssignment { epoch, previous_epoch, state, assigned, revoking: OwnedPartitions::new() })
     }
 
-    /// The partitions of a member's target assignment that other members own. Partitions that this member was revoking
-    /// count as already revoked.
-    fn held_by_others(&self, member: &ConsumerMember) -> BTreeSet<(TopicId, i32)> {
+    /// The partitions of `target` that aren't assigned yet. Those that the member was revoking count as revoked.
+    fn lacking(&self, target: &MemberAssignment) -> impl Iterator<Item = (TopicId, i32)> {
+        target.iter().flat_map(|(topic, wanted)| {
+            let has = self.assigned.get(topic);
+            wanted
+                .iter()
+                .filter(move |it| has.is_none_or(|has| !has.contains_key(it)))
+                .map(|it| (*topic, *it))
+        })
+    }
+
+    /// The partitions of `target` that other members own. The others aren't visited if this member lacks nothing.
+    fn held_by<'a>(
+        &self,
+        others: impl Iterator<Item = &'a Self>,
+        target: &MemberAssignment,
+    ) -> BTreeSet<(TopicId, i32)> {
         let mut held = BTreeSet::new();
-        let lacks = |(topic, wanted): (&TopicId, &BTreeSet<i32>)| {
-            member.assigned.get(topic).is_none_or(|has| wanted.iter().any(|it| !has.contains_key(it)))
-        };
-        let Some(target) = self.targets.get(&member.id).filter(|target| target.iter().any(lacks)) else {
+        if self.lacking(target).next().is_none() {
             return held;
-        };
-        let others = self.members.values().filter(|other| other.id != member.id);
+        }
         for (topic, owned) in others.flat_map(|other| other.assigned.iter().chain(&other.revoking)) {
             if let Some(wanted) = target.get(topic) {
-                held.extend(
-                    owned.keys().filter(|it| wanted.contains(it)).map(|partition| (*topic, *partition)),
-                );
+                held.extend(owned.keys().filter(|it| wanted.contains(it)).map(|it| (*topic, *it)));
             }
         }
         held
     }
 
-    /// Whether other members own a partition that a member still lacks.
-    pub(super) fn waits_for_others(&self, member: &ConsumerMember) -> bool {
-        self.held_by_others(member).into_iter().any(|(topic, partition)| !member.owns(topic, partition))
+    /// Whether other members own a partition that this member still lacks.
+    pub(super) fn waits_for<'a>(
+        &self,
+        others: impl Iterator<Item = &'a Self>,
+        target: &MemberAssignment,
+    ) -> bool {
+        self.held_by(others, target).iter().any(|(topic, it)| self.assignment_epoch_of(*topic, *it).is_none())
     }
 }
 

@@ -75,7 +75,7 @@ impl GroupCoordinator {
             Some(Group::Classic(_)) | None => return self.check_classic(request, version, now),
         };
         let epoch = request.generation_id_or_member_epoch;
-        let commits = group.check_commit(&request.member_id, epoch, version)?;
+        let commits = group.members().check_commit(&request.member_id, epoch, version)?;
         commits.check_all(request.topics.iter().flat_map(|topic| {
             let id = self.topic_id(&topic.name, topic.topic_id);
             topic.partitions.iter().map(move |partition| (id, partition.partition_index))

@@ -17,7 +17,7 @@ impl GroupCoordinator {
         let member = request.member_id.clone().unwrap_or_default();
         let says_who = request.member_id.is_some() || request.member_epoch >= 0;
         if let Some(consumer) = self.groups.consumer(group).filter(|_| says_who)
-            && let Err(error) = consumer.check_fetch(&member, request.member_epoch)
+            && let Err(error) = consumer.members().check_fetch(&member, request.member_epoch)
         {
             let group_id = request.group_id.clone();
             let reply = OffsetFetchResponseGroup { group_id, topics: Vec::new(), error_code: error.code() };

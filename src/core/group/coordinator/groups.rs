@@ -109,7 +109,7 @@ impl Group {
     pub(super) fn id(&self) -> &Str {
         match self {
             Group::Classic(group) => &group.id,
-            Group::Consumer(group) => &group.id,
+            Group::Consumer(group) => group.id(),
             Group::Share(group) => &group.id,
         }
     }
@@ -130,7 +130,7 @@ impl Group {
             Group::Share(group) => share::start(group, context),
             Group::Consumer(group) => {
                 group.recount();
-                group.start_sessions(context);
+                group.members().start_sessions(context);
             }
         }
     }
@@ -174,9 +174,10 @@ impl Group {
             Group::Classic(group) => group.owners(),
             Group::Share(_) => None,
             Group::Consumer(group) => {
-                let named = group.owners().into_iter().filter_map(|((topic, partition), member)| {
-                    Some(((topics.name(topic)?.clone(), partition), member))
-                });
+                let named =
+                    group.members().owners().into_iter().filter_map(|((topic, partition), member)| {
+                        Some(((topics.name(topic)?.clone(), partition), member))
+                    });
                 Some(named.collect())
             }
         }
@@ -211,7 +212,7 @@ impl Group {
     pub(super) fn check_delete(&self) -> Result<(), ErrorCode> {
         match self {
             Group::Classic(group) => group.check_delete(),
-            Group::Consumer(group) if group.is_empty() => Ok(()),
+            Group::Consumer(group) if group.members().is_empty() => Ok(()),
             Group::Share(group) if group.is_empty() => Ok(()),
             Group::Consumer(_) | Group::Share(_) => Err(ErrorCode::NonEmptyGroup),
         }
@@ -249,7 +250,7 @@ impl Group {
     pub(super) fn is_unused(&self) -> bool {
         match self {
             Group::Classic(group) => group.is_empty() && !group.has_pending_members(),
-            Group::Consumer(group) => group.is_empty(),
+            Group::Consumer(group) => group.members().is_empty(),
             Group::Share(_) => false,
         }
     }
@@ -258,7 +259,7 @@ impl Group {
     pub(super) fn tombstones(&self) -> Vec<GroupRecord> {
         match self {
             Group::Classic(group) => vec![record::group_tombstone(&group.id)],
-            Group::Consumer(group) => group.group_tombstones(),
+            Group::Consumer(group) => group.tombstones(),
             Group::Share(group) => share::converted(group.tombstones()).collect(),
         }
     }

@@ -25,7 +25,9 @@ impl GroupCoordinator {
             return self.answer(reply_to, refuse(ErrorCode::InvalidSessionTimeout));
         }
         let is_new = match self.groups.get(id) {
-            Some(Group::Consumer(group)) if !group.is_empty() => return self.join_consumer(join, now),
+            Some(Group::Consumer(group)) if !group.members().is_empty() => {
+                return self.join_consumer(join, now);
+            }
             // A new classic group replaces an empty consumer group of the same name.
             Some(Group::Consumer(_)) | None => true,
             Some(Group::Classic(_)) => false,

@@ -76,7 +76,7 @@ impl GroupCoordinator {
         if let Some(group) = self.groups.remove_consumer(id) {
             let (settings, topics, ledger) = (&self.settings, &self.topics, &self.ledger);
             let (timers, out) = (&mut self.timers, &mut self.output);
-            group.cancel_timers(&mut StepContext { now, settings, topics, ledger, timers, out });
+            group.members().end_sessions(&mut StepContext { now, settings, topics, ledger, timers, out });
         }
         if let PreviousGroup::Classic(group) = before {
             self.groups.insert(Group::Classic(*group));
@@ -91,22 +91,22 @@ impl GroupCoordinator {
         let is_due = self
             .groups
             .consumer(id)
-            .is_some_and(|group| may && group.is_all_classic() && group.member_count() <= bound);
+            .is_some_and(|group| may && group.members().are_all_classic() && group.members().len() <= bound);
         if !is_due {
             return;
         }
         let Some(group) = self.groups.remove_consumer(id) else { return };
-        self.output.records.extend(group.group_tombstones());
+        self.output.records.extend(group.tombstones());
         let (settings, topics, ledger) = (&self.settings, &self.topics, &self.ledger);
         let (timers, out) = (&mut self.timers, &mut self.output);
-        group.cancel_timers(&mut StepContext { now, settings, topics, ledger, timers, out });
+        group.members().end_sessions(&mut StepContext { now, settings, topics, ledger, timers, out });
         let migrating_members = group.migrating_members(&self.topics);
         let is_settled = group.is_settled();
         if !is_settled {
             self.output.causes.push(RebalanceCause::without_member(RebalanceReason::ProtocolChanged));
         }
         let classic =
-            ClassicGroup::from_consumer(group.id.clone(), group.epoch(), migrating_members, now.wall_ms);
+            ClassicGroup::from_consumer(group.id().clone(), group.epoch(), migrating_members, now.wall_ms);
         self.groups.insert(Group::Classic(classic));
         self.step_classic(id, now, |group, context| group.start_converted(is_settled, context));
     }

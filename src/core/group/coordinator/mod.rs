@@ -154,13 +154,12 @@ impl GroupCoordinator {
                 self.offsets.put(&group, &topic, partition, (&value).into());
             }
             DecodedRecord::Consumer(kept) => {
-                let (group, ends) = kept.group();
-                let known = self.groups.remove_consumer(group);
+                let known = self.groups.remove_consumer(&kept.group);
                 // The tombstone is for something that is already gone.
-                if known.is_none() && ends {
+                if known.is_none() && kept.is_tombstone {
                     return Ok(());
                 }
-                let id = group.detached();
+                let id = kept.group.detached();
                 // Offsets that were replayed earlier created a classic group of that name.
                 self.groups.remove(&id);
                 let mut group = known.unwrap_or_else(|| ConsumerGroup::new(id));

@@ -74,7 +74,7 @@ impl GroupCoordinator {
         let (member, instance) = (&request.member_id, request.group_instance_id.as_deref());
         match self.groups.get(id) {
             Some(Group::Consumer(group)) => {
-                let commits = group.check_commit_in_transaction(member, instance, generation)?;
+                let commits = group.members().check_commit_in_transaction(member, instance, generation)?;
                 commits.check_all(request.topics.iter().flat_map(|topic| {
                     let id = self.topic_id(&topic.name, topic.topic_id);
                     topic.partitions.iter().map(move |partition| (id, partition.partition_index))

@@ -140,7 +140,7 @@ fn who_does_not_give_up_in_time_is_fenced() {
         ErrorCode::UnknownMemberId,
         "its session timed out"
     );
-    assert!(bench.consumer_group().is_empty());
+    assert!(bench.consumer_group().members().is_empty());
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn a_static_member_comes_back_to_its_share() {
     bench.restart();
     bench.step(GroupEvent::Specific(TopicChange::Updated(topics(&["t"]))));
     assert_eq!(bench.heartbeat_error(named("b", -1)), ErrorCode::None);
-    assert!(bench.consumer_group().is_empty());
+    assert!(bench.consumer_group().members().is_empty());
 }
 
 #[test]
@@ -418,7 +418,7 @@ fn no_partition_has_two_owners_at_any_time() {
             }
             // A client whose session timed out may not know yet that it was fenced. It is not checked.
             let known = |nth: usize| {
-                bench.consumer_group().check_fetch(&format!("m{nth}"), members[nth].epoch).is_ok()
+                bench.consumer_group().members().check_fetch(&format!("m{nth}"), members[nth].epoch).is_ok()
             };
             let owned: Vec<_> =
                 (0..4).filter(|nth| known(*nth)).flat_map(|nth| members[nth].owned.clone()).collect();
@@ -468,9 +468,9 @@ fn a_group_may_have_times_of_its_own() {
     bench.coordinator.set_settings(GroupSettings { group_overrides, ..GroupSettings::default() });
     assert_eq!(bench.consumer_heartbeat(first("a")).heartbeat_interval_ms, 9000);
     bench.pass(59_000);
-    assert!(!bench.consumer_group().is_empty());
+    assert!(!bench.consumer_group().members().is_empty());
     bench.pass(2000);
-    assert!(bench.consumer_group().is_empty());
+    assert!(bench.consumer_group().members().is_empty());
 }
 
 #[test]

@@ -230,7 +230,7 @@ fn a_tool_removes_members_of_the_consumer_protocol() {
     let question = bench.ask(GroupOp::Leave(request));
     let Some(GroupReply::Leave(left)) = bench.reply(question) else { panic!("no answer to a LeaveGroup") };
     assert_eq!((left.members[0].error_code, left.members[0].member_id.as_str()), (0, ""));
-    assert_eq!(bench.consumer_group().member_count(), 3);
+    assert_eq!(bench.consumer_group().members().len(), 3);
     assert_eq!(bench.leave(&[("dynamic", None)]), [ErrorCode::None]);
     assert_eq!(bench.group_types(), ["classic"]);
 }
@@ -264,7 +264,7 @@ fn no_classic_member_joins_a_consumer_group_if_migration_is_disabled() {
     bench.consumer_heartbeat(first("a"));
     let question = bench.join_with(3, joins("", &Owned::new()));
     assert_eq!(code(bench.joined(question).error_code), ErrorCode::InconsistentGroupProtocol);
-    assert_eq!(bench.consumer_group().member_count(), 1);
+    assert_eq!(bench.consumer_group().members().len(), 1);
 }
 
 #[test]
