@@ -1,11 +1,15 @@
 //! The events that a replica processes, and the effects that its shard performs.
 
 use super::call::{FollowerRead, Produced};
-use super::ends::DurableEnd;
-use super::machine::{AppendOrigin, FollowerLog};
+use super::{AppendOrigin, FollowerLog};
 use ringlog_base::{BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionEpoch, ReplyTo, ShardId};
 use ringlog_log::state::Append;
 use ringlog_wire::batch::{BatchContents, BatchMeta, EndMarker};
+
+/// End of the records that were flushed. It has its own type, because an acknowledgement that relies on another end of
+/// the log could lose records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DurableEnd(pub Offset);
 
 /// Identifies a waiting fetch, so that it can be woken when there is more to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,22 +5,30 @@
 //! durable, on this replica and on every other replica that must have them. The machine therefore decides the order of
 //! disk writes and replies; the shard doesn't.
 
-mod ack_queue;
 pub mod call;
-mod ends;
+mod comparison;
 mod event;
+mod following;
+mod isr;
+mod log;
 mod machine;
 #[cfg(test)]
 mod model;
 mod query;
 mod rules;
+mod standing;
+mod transactions;
+mod waiting;
 
-pub use ends::DurableEnd;
+pub use comparison::FollowerLog;
 pub use event::{
-    AssignedReplica, Assignment, Awaited, FetchPosition, Finding, IsrProposal, ReplicaEffects, ReplicaEvent,
-    Successor, WaitingFetch,
+    AssignedReplica, Assignment, Awaited, DurableEnd, FetchPosition, Finding, IsrProposal, ReplicaEffects,
+    ReplicaEvent, Successor, WaitingFetch,
 };
-pub use machine::{AppendOrigin, FollowerFacts, FollowerLog, Replica, SlowCopies};
+pub use isr::{FollowerFacts, SlowCopies};
+pub use log::ReplicaLog;
+pub use machine::Replica;
 pub use query::{AnsweredBy, ReadBounds};
 pub use ringlog_log::state::{Append, RecoveredState};
 pub use rules::{Durability, Rules};
+pub use transactions::AppendOrigin;

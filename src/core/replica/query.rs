@@ -1,11 +1,11 @@
-//! Read-only queries on a replica. Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 78 to 99.
+//! Read-only queries that depend on a replica's role. Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows
+//! 78 to 99.
 
-use super::machine::Replica;
-use super::rules::Rules;
-use crate::call::{FollowerRead, ReadOp, ReadReply};
+use crate::call::{ReadOp, ReadReply};
+use crate::event::{FetchPosition, ReplicaEvent};
+use crate::isr::{FollowerFacts, Isr};
+use crate::machine::{Replica, Role};
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset};
-use ringlog_log::epochs::EpochCache;
-use ringlog_log::producers::ProducerStates;
 
 /// The offsets that a read may return: from the batch that contains `from`, up to but not including `upto`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,30 +23,18 @@ pub enum AnsweredBy {
 }
 
 impl Replica {
-    /// Checks the leader epoch that a client or a follower sent (KIP-320), and then this replica's role. -1 means that no
-    /// epoch was sent. The epoch comes first, because its error tells the client whose metadata is out of date.
+    /// Checks the leader epoch that a client or a follower sent (KIP-320), and then this replica's role. -1 means that
+    /// no epoch was sent. The epoch comes first, because its error tells the client whose metadata is out of date.
     ///
     /// # Errors
     /// `FencedLeaderEpoch` for an older epoch, `UnknownLeaderEpoch` for a newer one, and `NotLeaderOrFollower`.
     pub fn check_request(&self, current: LeaderEpoch, answered_by: AnsweredBy) -> Result<(), ErrorCode> {
         let has_epoch = current != LeaderEpoch(-1);
         match answered_by {
-            _ if has_epoch && current < self.epoch => Err(ErrorCode::FencedLeaderEpoch),
-            _ if has_epoch && current > self.epoch => Err(ErrorCode::UnknownLeaderEpoch),
+            _ if has_epoch && current < self.epoch() => Err(ErrorCode::FencedLeaderEpoch),
+            _ if has_epoch && current > self.epoch() => Err(ErrorCode::UnknownLeaderEpoch),
             AnsweredBy::Leader if !self.is_serving() => Err(ErrorCode::NotLeaderOrFollower),
             _ => Ok(()),
-        }
-    }
-
-    /// A reply without records, with this partition's current offsets.
-    #[must_use]
-    pub fn read_reply(&self, read_committed: bool) -> ReadReply {
-        ReadReply {
-            high_watermark: self.high_watermark,
-            last_stable_offset: self.last_stable_offset(),
-            log_start_offset: self.log_start,
-            aborted: read_committed.then(Vec::new),
-            ..ReadReply::default()
         }
     }
 
@@ -57,19 +45,16 @@ impl Replica {
     /// reader's log diverges.
     pub fn read_bounds(&self, op: &ReadOp) -> Result<ReadBounds, ReadReply> {
         self.check_request(op.current_leader_epoch, AnsweredBy::AnyReplica).map_err(ReadReply::failed)?;
-        match op.follower {
+        match (&op.follower, self.role()) {
+            (Some(read), Role::Leader { isr, comparison, .. }) => {
+                comparison.check_fetch(op, read, self, isr, self.standing())?;
+            }
+            // A leader that doesn't serve may have an incomplete log. A consumer whose position is beyond its end would
+            // reset its offset.
+            (None, Role::Leader { .. }) if self.is_serving() => {}
             // Consumers may also read from a follower (KIP-392).
-            None if !self.has_leader() => return Err(ReadReply::failed(ErrorCode::NotLeaderOrFollower)),
-            // The leader's log may still be incomplete. A consumer whose position is beyond its end would reset its
-            // offset.
-            None if self.is_leading() && !self.is_serving() => {
-                return Err(ReadReply::failed(ErrorCode::NotLeaderOrFollower));
-            }
-            None => {}
-            Some(read @ FollowerRead { id, broker_epoch, .. }) => {
-                self.role.check_follower(id, broker_epoch).map_err(ReadReply::failed)?;
-                self.check_compared(op, &read)?;
-            }
+            (None, Role::Follower(following)) if following.has_leader() => {}
+            _ => return Err(ReadReply::failed(ErrorCode::NotLeaderOrFollower)),
         }
         if op.last_fetched_epoch.0 >= 0 {
             match self.divergence(op.last_fetched_epoch, op.offset) {
@@ -82,90 +67,96 @@ impl Replica {
                 None => {}
             }
         }
-        if op.offset < self.log_start || op.offset > self.log_end.0 {
+        if op.offset < self.log_start() || op.offset > self.log_end() {
             let reply = ReadReply::failed(ErrorCode::OffsetOutOfRange);
             // A follower restarts its log at the leader's log start offset.
-            let log_start_offset = if op.follower.is_some() { self.log_start } else { -1 };
+            let log_start_offset = if op.follower.is_some() { self.log_start() } else { -1 };
             return Err(ReadReply { log_start_offset, ..reply });
         }
         let upto = match op.follower {
-            Some(_) => self.sealed,
+            Some(_) => self.sealed(),
             None if op.read_committed => self.last_stable_offset(),
-            None => self.high_watermark,
+            None => self.high_watermark(),
         };
         Ok(ReadBounds { from: op.first_offset(), upto })
     }
 
-    /// Returns where a reader's log diverges from this one, if it does. KIP-595 requires this check for each fetch.
-    pub(super) fn divergence(&self, epoch: LeaderEpoch, offset: Offset) -> Option<(LeaderEpoch, Offset)> {
-        let (known, end) = self.epochs.end_for(epoch, self.epoch, self.log_end.0);
-        (known < epoch || end < offset).then_some((known, end))
-    }
-
-    /// Answers OffsetForLeaderEpoch with (epoch, end offset). Both are -1 if the epoch is unknown
-    /// (`docs/kafka-behaviour.md`, row 98).
-    #[must_use]
-    pub fn epoch_end(&self, epoch: LeaderEpoch) -> (LeaderEpoch, Offset) {
-        self.epochs.end_for(epoch, self.epoch, self.log_end.0)
+    pub(crate) fn isr(&self) -> Option<&Isr> {
+        if let Role::Leader { isr, .. } = self.role() { Some(isr) } else { None }
     }
 
     #[must_use]
-    pub fn log_start(&self) -> Offset {
-        self.log_start
+    pub fn is_leading(&self) -> bool {
+        self.isr().is_some()
     }
 
-    /// Next offset to append.
+    /// Whether this replica is the leader and may serve clients' reads and writes.
     #[must_use]
-    pub fn log_end(&self) -> Offset {
-        self.log_end.0
+    pub fn is_serving(&self) -> bool {
+        matches!(self.role(), Role::Leader { comparison, is_withdrawn: false, .. } if comparison.allows_serving())
     }
 
+    /// Returns the error with which appends are rejected at the moment, if they are. `for_all` stands for acks=all.
     #[must_use]
-    pub fn high_watermark(&self) -> Offset {
-        self.high_watermark
+    pub fn append_error(&self, for_all: bool) -> Option<ErrorCode> {
+        self.check_append_allowed(for_all).err().map(|rejection| rejection.error)
     }
 
-    /// The last stable offset (`docs/kafka-behaviour.md`, row 70): the first record of the earliest open transaction,
-    /// or the high watermark if that is lower. It never moves back, because a transaction begins at the end of the log.
+    /// Whether this replica leads, and the ISR is large enough for acks=all.
     #[must_use]
-    pub fn last_stable_offset(&self) -> Offset {
-        let unstable = self.producers.transactions().first_unstable();
-        // DeleteRecords may have deleted the beginning of an open transaction.
-        unstable.map_or(self.high_watermark, |first| self.high_watermark.min(first.max(self.log_start)))
+    pub fn has_min_isr(&self) -> bool {
+        self.isr().is_some_and(|isr| isr.has_min_size(self))
     }
 
-    /// Aborted transactions with records in `from..upto`, as (producer ID, first offset). The first offset may lie
-    /// below `from` (`docs/kafka-behaviour.md`, row 71).
+    /// Whether the high watermark has reached the start of this leader's epoch. Before that, the leader doesn't know
+    /// which of the records that it found in its log are committed (KIP-207).
     #[must_use]
-    pub fn aborted(&self, from: Offset, upto: Offset) -> Vec<(i64, Offset)> {
-        let aborted = self.producers.transactions().aborted(from, upto);
-        aborted.map(|aborted| (aborted.producer_id.0, aborted.first_offset)).collect()
+    pub fn has_committed_epoch_start(&self) -> bool {
+        self.is_serving() && self.isr().is_some_and(|isr| self.high_watermark() >= isr.epoch_start())
     }
 
-    /// The latest leader epoch that this replica knows.
+    /// Size of the ISR, including this replica; 0 if it doesn't lead.
     #[must_use]
-    pub fn epoch(&self) -> LeaderEpoch {
-        self.epoch
+    pub fn isr_size(&self) -> usize {
+        self.isr().map_or(0, Isr::size)
     }
 
-    /// The offset up to which records survive a power failure.
+    /// The lowest log start offset of this replica and all live followers (KIP-107).
     #[must_use]
-    pub fn durable(&self) -> Offset {
-        self.durable.0
+    pub fn low_watermark(&self) -> Offset {
+        self.isr().and_then(Isr::lowest_log_start).unwrap_or(Offset::MAX).min(self.log_start())
     }
 
-    #[must_use]
-    pub fn rules(&self) -> &Rules {
-        &self.rules
+    /// The progress of all followers; empty if this replica doesn't lead.
+    pub fn followers(&self) -> impl Iterator<Item = FollowerFacts> {
+        self.isr().map_or(&[][..], Isr::followers).iter().map(|follower| follower.facts(self.log_end()))
     }
 
+    /// Returns the event to pass to `step` before calling `read_bounds`. `None` unless the read comes from a follower
+    /// and may reveal something new about the follower's log.
     #[must_use]
-    pub fn producers(&self) -> &ProducerStates {
-        &self.producers
+    pub fn comparison_event(&self, op: &ReadOp, now_ms: i64) -> Option<ReplicaEvent> {
+        let Role::Leader { isr, comparison, .. } = self.role() else { return None };
+        let log = comparison.news(op, isr)?;
+        (op.current_leader_epoch == self.epoch()).then_some(ReplicaEvent::FollowerLog { log, now_ms })
     }
 
+    /// Whether this follower's log must be replaced: it has committed records that the leader has overwritten, and the
+    /// replica is in neither the ISR nor the ELR.
     #[must_use]
-    pub fn epochs(&self) -> &EpochCache {
-        &self.epochs
+    pub fn must_be_set_aside(&self) -> bool {
+        matches!(self.role(), Role::Follower(it) if it.is_overruled()) && !self.standing().is_relied_on()
+    }
+
+    /// Whether the partition has a leader, which may be this replica.
+    #[must_use]
+    pub fn has_leader(&self) -> bool {
+        !matches!(self.role(), Role::Follower(following) if !following.has_leader())
+    }
+
+    /// What to fetch next. `None` if there is no leader, or while the log is being truncated or replaced.
+    #[must_use]
+    pub fn fetch_position(&self) -> Option<FetchPosition> {
+        if let Role::Follower(it) = self.role() { it.fetch_position(self) } else { None }
     }
 }

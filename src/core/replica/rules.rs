@@ -1,6 +1,6 @@
 //! The topic settings that a replica obeys.
 
-use super::ends::{AppendedEnd, DurableEnd};
+use super::call::{InvalidRecords, Produced};
 use ringlog_base::{ErrorCode, Offset};
 use ringlog_wire::batch::{BatchContents, BatchTimestamps, RecordRequirements};
 
@@ -54,6 +54,16 @@ pub(super) struct AppendRejection {
 impl AppendRejection {
     pub(super) fn of(error: ErrorCode, message: &'static str) -> Self {
         AppendRejection { error, message, violated: None }
+    }
+
+    pub(super) fn reply(self, log_start: Offset) -> Produced {
+        // Kafka omits the log start offset if the batch is too large to be examined.
+        let unseen = matches!(self.error, ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge);
+        let log_start_offset = if unseen { -1 } else { log_start };
+        let invalid_records = self.violated.map(|requirements| {
+            Box::new(InvalidRecords { requirements, batch: None, count: 0, records: Vec::new() })
+        });
+        Produced { log_start_offset, invalid_records, ..Produced::rejected(self.error, Some(self.message)) }
     }
 }
 
@@ -111,14 +121,6 @@ impl Rules {
         RecordRequirements {
             key_required: self.compacted,
             timestamp_range: (!self.append_time).then_some(bounds),
-        }
-    }
-
-    /// Returns the offset up to which records may be acknowledged, given how far the log is appended and durable.
-    pub(super) fn ack_limit(&self, appended: AppendedEnd, durable: DurableEnd) -> Offset {
-        match self.durability {
-            Durability::Durable => durable.0,
-            Durability::Replicated => appended.0,
         }
     }
 }

@@ -1,12 +1,14 @@
 //! Tests that drive a replica with events.
 
 use super::*;
-use crate::{AssignedReplica, Durability};
-use ringlog_base::{BrokerEpoch, ShardId};
-use ringlog_wire::batch::BatchTimestamps;
+use crate::call::Produced;
+use crate::{Append, AppendOrigin, AssignedReplica, Durability, DurableEnd};
+use ringlog_base::{BrokerEpoch, LeaderEpoch, PartitionEpoch, ReplyTo, ShardId};
+use ringlog_log::epochs::EpochCache;
 use ringlog_wire::batch::{
     BatchBuilder, ClientRules, Codec, RecordRequirements, ValidBatch, validate_client_batch,
 };
+use ringlog_wire::batch::{BatchMeta, BatchTimestamps};
 
 mod comparison;
 mod followers;

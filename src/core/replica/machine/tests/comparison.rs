@@ -188,7 +188,9 @@ fn a_late_eligible_follower_takes_over_from_uncommitted_records() {
     let state = elected(&[A]);
     let mut leader = started(L, &[1], 1, &state);
     stop_waiting(&mut leader);
-    leader.log_end = AppendedEnd(5);
+    let ValidBatch { meta, contents } =
+        validate_client_batch(&at(&[NOW; 4]).build(), &ClientRules { zstd_allowed: true }).unwrap();
+    leader.log.append(AppendOrigin::Client, &meta, &contents, 100, NOW).unwrap();
     assert_eq!(fetch(&mut leader, &mut started(A, &[1, 1], 0, &state)).0.successor, SUCCESSOR);
 }
 

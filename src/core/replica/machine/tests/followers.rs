@@ -389,7 +389,8 @@ fn no_outdated_or_fenced_follower_joins_the_isr() {
     bench.assign(assigned(0, &[ME, A]));
     bench.fetch(B, 10, 10);
     assert_eq!(bench.isr_proposed(), [1, 2, 3]);
-    assert_eq!(bench.replica.role.check_follower(B, BrokerEpoch(6)), Err(ErrorCode::NotLeaderOrFollower));
+    let stale = bench.replica.isr().unwrap().check_follower(B, BrokerEpoch(6));
+    assert_eq!(stale.err(), Some(ErrorCode::NotLeaderOrFollower));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use super::*;
 use crate::AssignedReplica;
 use ringlog_base::BrokerEpoch;
+use ringlog_log::producers::AppendDecision;
 
 const ME: NodeId = NodeId(1);
 const LEADER: NodeId = NodeId(2);

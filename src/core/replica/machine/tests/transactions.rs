@@ -42,7 +42,7 @@ impl Bench {
         let guard = if implicit {
             TransactionGuard::ProducerEpoch
         } else {
-            self.leader.producers.guard(ProducerId(id))
+            self.leader.producers().guard(ProducerId(id))
         };
         AppendOrigin::Verified { guard, implicit }
     }

@@ -1,12 +1,10 @@
-//! How a leader checks transactional batches and the markers that end transactions. Kafka's behaviour is described in
-//! `docs/kafka-behaviour.md`, rows 65 to 77.
+//! How a leader checks transactional batches. Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 65 to
+//! 77.
 
-use super::{Append, Replica};
-use crate::ends::AppendedEnd;
 use crate::rules::AppendRejection;
 use ringlog_base::{ErrorCode, TransactionGuard};
 use ringlog_log::producers::{AppendDecision, ProducerStates};
-use ringlog_wire::batch::{BatchMeta, EndMarker};
+use ringlog_wire::batch::BatchMeta;
 
 /// Where a batch comes from, and whether its transaction coordinator has verified the transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,25 +74,5 @@ impl AppendOrigin {
             return Err(AppendRejection::of(ErrorCode::OutOfOrderSequenceNumber, why));
         }
         Ok(())
-    }
-}
-
-impl Replica {
-    pub(super) fn accept_marker(
-        &mut self,
-        meta: &BatchMeta,
-        marker: EndMarker,
-        raised: bool,
-        now_ms: i64,
-    ) -> Result<Append, AppendRejection> {
-        self.check_append_allowed(true)?;
-        let (id, epoch) = (meta.producer_id, meta.producer_epoch);
-        let why = "the marker has an old coordinator epoch or an old producer epoch";
-        let checked = self.producers.check_marker(id, epoch, marker.coordinator_epoch, raised);
-        checked.map_err(|error| AppendRejection::of(error, why))?;
-        let base_offset = self.log_end.0;
-        self.producers.apply_marker(meta, marker, base_offset, now_ms);
-        self.log_end = AppendedEnd(base_offset + 1);
-        Ok(Append { base_offset, leader_epoch: self.epoch, timestamps: None })
     }
 }
