@@ -180,9 +180,10 @@ impl Members {
 
     /// Applies a member's record, which keeps what the member owns. `None` is a tombstone.
     pub(super) fn replay(&mut self, id: &Str, member: Option<ConsumerMember>) {
-        let Some(member) = member else { return drop(self.take(id)) };
-        let current = self.by_id.remove(id).map(|old| old.current).unwrap_or_default();
-        self.insert(ConsumerMember { current, ..member });
+        let current = self.take(id).map(|old| old.current).unwrap_or_default();
+        if let Some(member) = member {
+            self.insert(ConsumerMember { current, ..member });
+        }
     }
 
     /// Applies the record of what a member owns. Compaction may have removed the member's earlier records.
@@ -201,8 +202,11 @@ impl Members {
     }
 
     fn insert(&mut self, member: ConsumerMember) {
+        // The member may have had another instance ID.
+        self.take(&member.id);
         self.instances.extend(member.instance.clone().map(|instance| (instance, member.id.clone())));
         self.by_id.insert(member.id.clone(), member);
+        assert!(self.instances.len() <= self.by_id.len(), "a member has at most one instance ID");
     }
 
     fn take(&mut self, id: &str) -> Option<ConsumerMember> {

@@ -122,6 +122,18 @@ fn partitions_move_once_they_are_given_up() {
 }
 
 #[test]
+fn a_member_that_changes_its_instance_id_releases_the_old_one() {
+    let mut bench = Bench::with_topics(&["t"]);
+    for (member, instance) in [("a", "old"), ("a", "new"), ("b", "old")] {
+        let request = ConsumerGroupHeartbeatRequest { instance_id: Some(instance.into()), ..first(member) };
+        assert_eq!(bench.heartbeat_error(request), ErrorCode::None);
+        let before = bench.coordinator.groups.clone();
+        bench.restart();
+        assert_eq!(bench.coordinator.groups, before);
+    }
+}
+
+#[test]
 fn who_does_not_give_up_in_time_is_fenced() {
     let mut bench = Bench::with_topics(&["t"]);
     let all = share(&bench.consumer_heartbeat(first("a"))).expect("a share");
