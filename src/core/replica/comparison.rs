@@ -156,9 +156,7 @@ impl Comparison {
         // Nothing is committed while the partition has an eligible leader replica (ELR), because the ISR is then too
         // small. So the records that this leader has appended in that time may be dropped.
         let is_eligible = standing.is_eligible(read.id);
-        let may_yield = standing.allows_successors()
-            && !compared.is_overruled
-            && (own.log_end() == found_end || is_eligible);
+        let may_yield = !compared.is_overruled && (own.log_end() == found_end || is_eligible);
         if log.last_epoch.0 < 0 {
             // The follower's log is empty because all its records were deleted. Only committed records are deleted, so
             // its end offset was committed.
@@ -263,7 +261,7 @@ impl Comparison {
         }
         // After an unclean election, offsets that a follower has deleted may hold new records. If the follower's empty
         // log kept its higher start offset, it would delete those records on all replicas once it became the leader.
-        let may_be_reused = standing.had_unclean_election() || !standing.allows_successors();
+        let may_be_reused = standing.had_unclean_election();
         let begins_later = read.log_start == op.offset && op.offset > own.log_start();
         let is_relied_on = || follower.limits_high_watermark() || standing.is_eligible(read.id);
         if may_be_reused && begins_later && !is_relied_on() {

@@ -56,9 +56,6 @@ pub struct Assignment {
     pub elr: Vec<NodeId>,
     /// The leader epoch that began with the last unclean election.
     pub unclean_epoch: Option<LeaderEpoch>,
-    /// Whether the cluster's `metadata.version` supports leader hand-over to a successor, and records unclean
-    /// elections.
-    pub allows_successors: bool,
     /// Whether the metadata has this process's own registration. If the registration is that of an earlier process,
     /// this replica must not lead: it may lack records that the earlier process wrote under the same leader epoch.
     pub registered: bool,

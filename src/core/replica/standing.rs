@@ -12,7 +12,6 @@ pub(crate) struct Standing {
     /// The eligible replicas before the last change, if this replica was one. An election may empty the list.
     eligible_before: Vec<NodeId>,
     unclean_epoch: Option<LeaderEpoch>,
-    allows_successors: bool,
     was_stopped_cleanly: bool,
 }
 
@@ -31,7 +30,7 @@ impl Standing {
         if !self.eligible_before.contains(&me) {
             self.eligible_before.clear();
         }
-        (self.unclean_epoch, self.allows_successors) = (*unclean_epoch, assignment.allows_successors);
+        self.unclean_epoch = *unclean_epoch;
         self.was_stopped_cleanly = assignment.was_stopped_cleanly;
     }
 
@@ -42,7 +41,7 @@ impl Standing {
 
     /// Whether this replica has to compare logs before it serves as the leader.
     pub(crate) fn must_compare(&self) -> bool {
-        self.allows_successors && !self.is_vouched_for
+        !self.is_vouched_for
     }
 
     /// Whether this replica is in the ISR or the ELR.
@@ -57,10 +56,6 @@ impl Standing {
     /// Whether another replica is in the ELR, or was in it together with this replica until the last change.
     pub(crate) fn was_eligible(&self, id: NodeId) -> bool {
         self.is_eligible(id) || self.eligible_before.contains(&id)
-    }
-
-    pub(crate) fn allows_successors(&self) -> bool {
-        self.allows_successors
     }
 
     pub(crate) fn was_stopped_cleanly(&self) -> bool {

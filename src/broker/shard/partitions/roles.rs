@@ -34,7 +34,6 @@ fn assignment<B: BrokerRuntime>(node: &NodeContext<B>, topic: &Topic, entry: &Pa
         isr: entry.isr.clone(),
         elr: entry.elr.clone(),
         unclean_epoch: entry.unclean_epoch,
-        allows_successors: true,
         registered: true,
         barred: entry.replicas.iter().copied().filter(|id| state.is_barred(topic, entry, *id)).collect(),
         is_withdrawn: node.view().withdrawal().successor(entry).is_some(),

@@ -44,7 +44,6 @@ fn leader(rules: Rules) -> Replica {
         isr: vec![id],
         elr: Vec::new(),
         unclean_epoch: None,
-        allows_successors: true,
         barred: Vec::new(),
         is_withdrawn: false,
         was_stopped_cleanly: false,

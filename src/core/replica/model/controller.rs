@@ -24,7 +24,6 @@ impl Controller {
             isr: nodes.to_vec(),
             elr: Vec::new(),
             unclean_epoch: None,
-            allows_successors: true,
             barred: Vec::new(),
             is_withdrawn: false,
             was_stopped_cleanly: false,

@@ -20,7 +20,6 @@ fn elected(elr: &[NodeId]) -> Assignment {
         isr: vec![L],
         elr: elr.to_vec(),
         unclean_epoch: None,
-        allows_successors: true,
         barred: Vec::new(),
         is_withdrawn: false,
         was_stopped_cleanly: false,

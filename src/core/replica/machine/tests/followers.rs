@@ -25,7 +25,6 @@ fn assigned(partition_epoch: i32, isr: &[NodeId]) -> Assignment {
         isr: isr.to_vec(),
         elr: Vec::new(),
         unclean_epoch: None,
-        allows_successors: false,
         barred: Vec::new(),
         is_withdrawn: false,
         was_stopped_cleanly: false,
@@ -62,8 +61,11 @@ impl Bench {
     fn new(isr: &[NodeId]) -> Self {
         let mut replica =
             Replica::new(ME, DURABLE, RecoveredState { log_end: 0, ..RecoveredState::default() });
-        let event = ReplicaEvent::Assigned { assignment: Box::new(assigned(0, isr)), now_ms: NOW };
-        replica.step(event, &mut ReplicaEffects::default());
+        // A former follower in the ISR leads at once, without comparing logs.
+        let before = Assignment { leader: Some(A), leader_epoch: LeaderEpoch(4), ..assigned(0, &[ME, A]) };
+        for assignment in [before, assigned(0, isr)].map(Box::new) {
+            replica.step(ReplicaEvent::Assigned { assignment, now_ms: NOW }, &mut ReplicaEffects::default());
+        }
         let (replies, proposals, wakes) = (Vec::new(), Vec::new(), Vec::new());
         Bench { replica, replies, proposals, wakes, followed_start: 0, now_ms: NOW }
     }

@@ -18,7 +18,6 @@ fn assigned(leader_epoch: i32, leader: NodeId) -> ReplicaEvent {
         isr: vec![LEADER, ME],
         elr: Vec::new(),
         unclean_epoch: None,
-        allows_successors: true,
         barred: Vec::new(),
         is_withdrawn: false,
         was_stopped_cleanly: false,
