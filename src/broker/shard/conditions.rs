@@ -1,5 +1,6 @@
 //! The facts that a shard reports about itself for a diagnosis (`docs/adr/0045-conditions.md`).
 
+use super::partitions::reports;
 use super::{BrokerRuntime, LogDamage, Shard};
 use ringlog_base::Offset;
 use ringlog_cluster::{ClusterState, PartitionEntry};
@@ -98,7 +99,7 @@ impl<B: BrokerRuntime> Shard<B> {
         found.extend((logs > 0).then_some(Condition::CompactionStopped { logs }));
         found.extend(parts.peers.conditions());
         found.extend(parts.peers.observations());
-        found.extend(parts.partitions.conditions());
+        found.extend(reports::conditions(parts.partitions.replicas()));
         found.extend(parts.coordinators.conditions());
         // A pause can last for minutes, but says nothing any more when the quotas are gone.
         let has_quotas = !node.view().read().quotas().is_empty();
@@ -162,7 +163,11 @@ impl<B: BrokerRuntime> Shard<B> {
     /// A partition's offsets, for a reader at `committed`. `None` unless this shard leads the partition.
     #[must_use]
     pub fn log_position(&self, topic: &str, partition: i32, committed: Offset) -> Option<LogPosition> {
-        self.0.partitions.log_position(self.0.node.view().find(topic, partition)?, committed)
+        reports::log_position(
+            self.0.partitions.replicas(),
+            self.0.node.view().find(topic, partition)?,
+            committed,
+        )
     }
 }
 

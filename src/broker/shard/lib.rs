@@ -47,7 +47,7 @@ pub use conditions::{BrokerStanding, Standings};
 pub use lifecycle::ShardSetup;
 pub use memory::MemoryReport;
 pub use message::ShardMessage;
-pub use partitions::{LogDamage, ReplicaFacts, Traffic};
+pub use partitions::{LogDamage, ReplicaFacts};
 pub use ringlog_storage::SharedDisk;
 
 use backlog::Backlog;

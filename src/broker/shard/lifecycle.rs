@@ -6,7 +6,7 @@ use super::interbroker::InterBroker;
 use super::message::ShardMessage;
 use super::metadata::Metadata;
 use super::node::{NodeContext, Route, ShardStage};
-use super::partitions::{CoordinatorLogs, Partitions, ReplicaFacts, ShareLogs};
+use super::partitions::{Partitions, ReplicaFacts, reports};
 use super::peers::Peers;
 use super::replication::Replication;
 use super::requests::Requests;
@@ -70,9 +70,8 @@ impl<B: BrokerRuntime> Shard<B> {
         let node = NodeContext::new(setup, view);
         let partitions = Partitions::new(node.clone());
         let requests = Requests::new(node.clone(), partitions.store().append_room());
-        let coordinators =
-            Coordinators::new(node.clone(), Rc::new(CoordinatorLogs { partitions: partitions.clone() }));
-        let shares = Shares::new(node.clone(), Rc::new(ShareLogs { partitions: partitions.clone() }));
+        let coordinators = Coordinators::new(node.clone(), partitions.coordinator_log());
+        let shares = Shares::new(node.clone(), partitions.share_log());
         let interbroker = InterBroker::new(node.clone());
         let replication = Replication::new(node.clone());
         let metadata = Metadata::new(node.clone(), writer);
@@ -234,6 +233,6 @@ impl<B: BrokerRuntime> Shard<B> {
     /// The state of this shard's replicas.
     #[must_use]
     pub fn replicas(&self) -> Vec<ReplicaFacts> {
-        self.0.partitions.replicas()
+        reports::facts(self.0.partitions.replicas())
     }
 }

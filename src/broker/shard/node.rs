@@ -115,6 +115,14 @@ impl<B: BrokerRuntime> NodeContext<B> {
         Outbox::new(self.shard_id(), self.buffers.borrow_mut().pop().unwrap_or_default())
     }
 
+    /// Does a task's work that sends messages, and delivers them. No `RefCell` may be borrowed meanwhile.
+    pub(super) fn with_outbox<T>(&self, work: impl FnOnce(&mut Outbox) -> T) -> T {
+        let mut out = self.outbox();
+        let result = work(&mut out);
+        self.route(out);
+        result
+    }
+
     /// Keeps an outbox's buffer for reuse, because every request needs several outboxes.
     pub(super) fn reuse(&self, mut buffer: Messages) {
         let mut buffers = self.buffers.borrow_mut();

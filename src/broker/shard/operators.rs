@@ -1,6 +1,7 @@
 //! The shard's interface for operators: lag and rebalances of consumer groups, slow requests, who uses the
 //! shard, queries to the whole cluster, and commands.
 
+use super::partitions::reports;
 use super::{BrokerRuntime, Shard};
 use bytes::Bytes;
 use ringlog_base::{ConnectionLimits, NodeId, Offset, TopicPartition};
@@ -29,13 +30,13 @@ impl<B: BrokerRuntime> Shard<B> {
     #[must_use]
     pub fn consumer_lag(&self, topic: &str, partition: i32, committed: Offset) -> Option<ConsumerLag> {
         let key = self.0.node.view().find(topic, partition)?;
-        self.0.partitions.consumer_lag(key, committed)
+        reports::consumer_lag(self.0.partitions.replicas(), key, committed)
     }
 
     /// The usage of at most `most` partitions on this shard, in order, beginning after the partition `after`.
     #[must_use]
     pub fn partition_use(&self, after: Option<TopicPartition>, most: usize) -> Vec<PartitionUse> {
-        self.0.partitions.partition_use(after, most)
+        reports::partition_use(self.0.partitions.replicas(), after, most)
     }
 
     /// At most `most` clients of this shard, in the order of their IDs, beginning after `after`.

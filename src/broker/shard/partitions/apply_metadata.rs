@@ -1,10 +1,14 @@
 //! Applies metadata changes to the replicas: opens the replicas that this node must have, updates their settings and
 //! roles, and removes replicas that were deleted or moved to other brokers.
 
-use super::Partitions;
-use super::effects::PendingEffects;
+use super::created::CreatedLogs;
+use super::damage::Damage;
+use super::incomplete::report_missing_logs;
 use super::partition::Partition;
-use super::set_aside::is_replica;
+use super::replicas::Replicas;
+use super::roles::assign;
+use super::set_aside::{is_replica, set_damaged_aside, set_diverged_aside, set_strays_aside};
+use super::shortage::Shortage;
 use crate::BrokerRuntime;
 use crate::message::{ChangeScope, ToCoordinators, ToReplication, ToShares};
 use crate::node::NodeContext;
@@ -23,85 +27,90 @@ use std::rc::Rc;
 /// Maximum number of logs that are opened concurrently.
 const OPENED_AT_ONCE: usize = 64;
 
-/// Applies one change of the metadata. Nothing else opens or closes replicas, and a shard applies one change at a time.
+/// Applies changes of the metadata, one at a time. Nothing else opens or closes replicas.
 pub(super) struct MetadataApplier<B: BrokerRuntime> {
-    pub(super) node: Rc<NodeContext<B>>,
-    pub(super) partitions: Rc<Partitions<B>>,
-    /// Limits the time between yields, because one change may concern all replicas and must not delay heartbeats.
-    slice: TimeSlice,
+    node: Rc<NodeContext<B>>,
+    replicas: Rc<Replicas<B>>,
+    damage: Rc<Damage<B>>,
+    shortage: Rc<Shortage<B>>,
+    created: CreatedLogs<B>,
 }
 
 impl<B: BrokerRuntime> MetadataApplier<B> {
-    pub(super) fn new(partitions: Rc<Partitions<B>>) -> Self {
-        let slice = TimeSlice::begin(partitions.node.world());
-        MetadataApplier { node: partitions.node.clone(), partitions, slice }
+    pub(super) fn new(
+        replicas: &Rc<Replicas<B>>,
+        damage: Rc<Damage<B>>,
+        shortage: Rc<Shortage<B>>,
+    ) -> Rc<Self> {
+        let (node, replicas) = (replicas.node().clone(), replicas.clone());
+        Rc::new(MetadataApplier { created: CreatedLogs::new(node.clone()), node, replicas, damage, shortage })
     }
 
     /// Applies a change of the metadata to all replicas that it concerns, and answers when that is done.
-    pub(super) async fn apply(self, from: Origin, scope: ChangeScope) {
+    pub(super) async fn apply(self: Rc<Self>, from: Origin, scope: ChangeScope) {
+        // One change may concern all replicas, and must not delay heartbeats.
+        let slice = &TimeSlice::begin(self.node.world());
         match scope {
             ChangeScope::Start => self.recover_all().await,
             ChangeScope::Changed { topics, mut partitions, brokers } => {
                 for topic in topics {
-                    self.slice.yield_if_over(self.node.world()).await;
-                    self.apply_topic(topic).await;
+                    slice.yield_if_over(self.node.world()).await;
+                    self.apply_topic(topic, slice).await;
                 }
                 if !brokers.is_empty() {
                     partitions.extend(self.replicas_beside(&brokers));
                 }
                 for key in partitions {
-                    self.apply_partition(key).await;
+                    self.apply_partition(key, slice).await;
                 }
             }
         }
-        let mut out = self.node.outbox();
-        out.answer(from, ());
-        self.node.route(out);
+        self.node.with_outbox(|out| out.answer(from, ()));
     }
 
     /// The local partitions that also have a replica on one of these brokers.
     fn replicas_beside(&self, brokers: &BTreeSet<NodeId>) -> Vec<TopicPartition> {
-        let (view, table) = (self.node.view().read(), self.partitions.table.borrow());
+        let (view, table) = (self.node.view().read(), self.replicas.all());
         let beside = |key: &&TopicPartition| {
             let entry = view.partition(**key);
             entry.is_some_and(|entry| entry.replicas.iter().any(|replica| brokers.contains(replica)))
         };
-        table.partitions.keys().filter(beside).copied().collect()
+        table.keys().filter(beside).copied().collect()
     }
 
     fn owns(&self, key: TopicPartition) -> bool {
         owner_shard(key, self.node.shards()) == self.node.shard_id()
     }
 
-    async fn recover_all(&self) {
+    async fn recover_all(self: &Rc<Self>) {
         let here: VecDeque<TopicPartition> = {
             let view = self.node.view().read();
             let all =
                 view.partitions().map(|(topic, partition, _)| TopicPartition { topic: topic.id, partition });
             all.filter(|key| self.owns(*key) && is_replica(&view, *key, self.node.id())).collect()
         };
-        let found = self.partitions.store.list().await;
+        let found = self.replicas.store().list().await;
         // Only a crash excuses a missing log. A backup of a stopped broker lacks newer logs together with their marks.
-        let marks = self.partitions.created.read().await.ok().filter(|_| self.node.clean_epoch().is_none());
+        let marks = self.created.read().await.ok().filter(|_| self.node.clean_epoch().is_none());
         let marks = marks.unwrap_or_default();
         // If the directory can't be listed, opening the logs reports the error.
-        found.iter().for_each(|found| self.report_missing_logs(&here, found, &marks));
+        found.iter().for_each(|found| report_missing_logs(&self.node, &here, found, &marks));
         self.open_all(here.clone(), LogOpening::Recover).await;
-        self.partitions.created.begin(here).await;
+        self.created.begin(here).await;
         match found {
-            Ok(found) => self.set_strays_aside(found).await,
+            Ok(found) => set_strays_aside(&self.replicas, found).await,
             Err(error) => tracing::warn!(%error, "could not look for logs of deleted partitions"),
         }
-        self.partitions.store.end_recovery();
+        self.replicas.store().end_recovery();
     }
 
     /// Opens the logs of several partitions.
-    async fn open_all(&self, keys: VecDeque<TopicPartition>, opening: LogOpening) {
+    async fn open_all(self: &Rc<Self>, keys: VecDeque<TopicPartition>, opening: LogOpening) {
         let tasks = keys.len().min(OPENED_AT_ONCE);
         let queue = Rc::new(RefCell::new(keys));
         let (left, done) = (Rc::new(Cell::new(tasks)), Rc::new(Notify::default()));
         for _ in 0..tasks {
-            let applier = MetadataApplier::new(self.partitions.clone());
+            let applier = self.clone();
             let (queue, left, done) = (queue.clone(), left.clone(), done.clone());
             self.node.world().spawn(async move {
                 loop {
@@ -118,7 +127,7 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
 
     /// Applies a topic's metadata to its local partitions: opens new partitions, removes deleted partitions, and
     /// updates the settings of the rest.
-    async fn apply_topic(&self, id: TopicId) {
+    async fn apply_topic(self: &Rc<Self>, id: TopicId, slice: &TimeSlice) {
         let wanted = {
             let view = self.node.view().read();
             view.topic_by_id(id).map(|topic| (topic.partitions.len(), self.settings(&view, topic)))
@@ -128,16 +137,13 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
             (0i32..).take(count).map(|index| TopicPartition { topic: id, partition: PartitionIndex(index) });
         let mut new = VecDeque::new();
         for key in keys.filter(|key| self.owns(*key)) {
-            let known = {
-                let mut table = self.partitions.table.borrow_mut();
-                table.partitions.get_mut(&key).map(|partition| {
-                    partition.set_rules(rules);
-                    self.partitions.store.configure(key, log_conf.clone());
-                })
-            };
+            let known = self.replicas.get_mut(key).map(|mut partition| {
+                partition.set_rules(rules);
+                self.replicas.store().configure(key, log_conf.clone());
+            });
             let here = is_replica(&self.node.view().read(), key, self.node.id());
             match known {
-                Some(()) => self.apply_partition(key).await,
+                Some(()) => self.apply_partition(key, slice).await,
                 None if here => new.push_back(key),
                 None => {}
             }
@@ -146,36 +152,36 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
     }
 
     /// Creates and opens the logs of new replicas.
-    async fn create_all(&self, keys: VecDeque<TopicPartition>) {
-        if let Some(opening) = self.partitions.store.create_dirs(keys.iter().copied()).await {
-            self.partitions.created.mark(keys.iter().copied()).await;
+    async fn create_all(self: &Rc<Self>, keys: VecDeque<TopicPartition>) {
+        if let Some(opening) = self.replicas.store().create_dirs(keys.iter().copied()).await {
+            self.created.mark(keys.iter().copied()).await;
             self.open_all(keys, opening).await;
         }
     }
 
     /// Applies a partition's metadata. Opens the replica if this node now has the partition, and removes the replica if
     /// it no longer has it.
-    async fn apply_partition(&self, key: TopicPartition) {
+    async fn apply_partition(self: &Rc<Self>, key: TopicPartition, slice: &TimeSlice) {
         if !self.owns(key) {
             return;
         }
-        self.slice.yield_if_over(self.node.world()).await;
+        slice.yield_if_over(self.node.world()).await;
         let here = is_replica(&self.node.view().read(), key, self.node.id());
-        let open = self.partitions.table.borrow().partitions.contains_key(&key);
+        let open = self.replicas.all().contains_key(&key);
         match (here, open) {
-            (true, _) if self.must_be_refetched(key) => self.refetch(key).await,
+            (true, _) if self.damage.must_be_refetched(key) => self.refetch(key).await,
             (true, true) => {
-                self.partitions.store.wait_for_truncation(key).await;
-                self.partitions.assign(key);
+                self.replicas.store().wait_for_truncation(key).await;
+                assign(&self.replicas, key);
                 self.set_aside_if_overruled(key).await;
             }
-            (true, false) if self.partitions.created.lacks(key) => self.create_all([key].into()).await,
+            (true, false) if self.created.lacks(key) => self.create_all([key].into()).await,
             (true, false) => self.open(key, LogOpening::Create).await,
             (false, true) => {
-                self.partitions.assign(key);
+                assign(&self.replicas, key);
                 self.drop_replicas(vec![key]).await;
             }
-            (false, false) if self.partitions.store.is_unopened(key) => {
+            (false, false) if self.replicas.store().is_unopened(key) => {
                 self.drop_replicas(vec![key]).await;
             }
             (false, false) => {}
@@ -194,7 +200,7 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
     }
 
     /// Creates or recovers the log of a replica, and assigns the replica's role.
-    pub(super) async fn open(&self, key: TopicPartition, opening: LogOpening) {
+    async fn open(&self, key: TopicPartition, opening: LogOpening) {
         let found = {
             let view = self.node.view().read();
             let epoch_max = view.partition(key).map(|entry| entry.leader_epoch);
@@ -203,7 +209,7 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
                 .zip(epoch_max)
         };
         let Some(((name, (rules, conf)), epoch_max)) = found else { return };
-        self.partitions.table.borrow_mut().beyond_repair.remove(&key);
+        self.damage.forget(key);
         let request = |opening| OpenRequest {
             key,
             opening,
@@ -212,49 +218,73 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
             is_last_copy: self.node.is_last_replica(key),
             is_relied_on: self.node.is_relied_on(key),
         };
-        let mut opened = self.partitions.store.open(request(opening)).await;
+        let mut opened = self.replicas.store().open(request(opening)).await;
         if let Err(OpenError::Damaged(error)) = &opened
-            && self.replace_damaged_log(key, error).await
+            && self.damage.replace_damaged_log(key, error).await
         {
-            opened = self.partitions.store.open(request(LogOpening::Create)).await;
+            opened = self.replicas.store().open(request(LogOpening::Create)).await;
         }
         match opened {
             Ok(OpenedLog { state, status }) => {
                 let replica = Replica::new(self.node.id(), rules, state);
-                self.partitions
-                    .table
-                    .borrow_mut()
-                    .partitions
-                    .insert(key, Partition::new(replica, status, name));
-                self.partitions.assign(key);
+                self.replicas.insert(Partition::new(key, replica, status, name));
+                assign(&self.replicas, key);
             }
-            Err(OpenError::Shortage) => self.partitions.replica_blocked.notify(),
+            Err(OpenError::Shortage) => self.shortage.note_blocked(),
             Err(OpenError::Repairing | OpenError::Damaged(_) | OpenError::Failed) => {}
         }
     }
 
     async fn drop_topic(&self, id: TopicId) {
         let of_topic = |key: &&TopicPartition| key.topic == id;
-        let mut keys: BTreeSet<_> =
-            self.partitions.table.borrow().partitions.keys().filter(of_topic).copied().collect();
-        keys.extend(self.partitions.store.forget_topic(id));
+        let mut keys: BTreeSet<_> = self.replicas.all().keys().filter(of_topic).copied().collect();
+        keys.extend(self.replicas.store().forget_topic(id));
         self.drop_replicas(keys.into_iter().collect()).await;
-        self.partitions.created.forget(id).await;
+        self.created.forget(id).await;
+    }
+
+    /// Takes a damaged replica out of service, and fetches the partition again from its leader.
+    async fn refetch(&self, key: TopicPartition) {
+        self.close_with_all_records(key).await;
+        if set_damaged_aside(&self.replicas, key).await {
+            self.open(key, LogOpening::Create).await;
+        }
+    }
+
+    /// Takes a replica out of service, after its directory has received the records that were only in the journal.
+    async fn close_with_all_records(&self, key: TopicPartition) {
+        if !self.replicas.store().flush(key).await {
+            let what = "a log is set aside without its newest records, which its files couldn't take in time";
+            tracing::warn!(partition = %self.node.name_of(key), "{what}");
+        }
+        self.close_replicas(&[key]).await;
+    }
+
+    /// If the leader's log contradicts committed records of this replica, renames the log's directory and starts an
+    /// empty log.
+    async fn set_aside_if_overruled(&self, key: TopicPartition) {
+        let epoch =
+            self.replicas.with(key, |it| it.replica().must_be_set_aside().then(|| it.replica().epoch()));
+        let Some(epoch) = epoch.flatten() else { return };
+        self.close_with_all_records(key).await;
+        if set_diverged_aside(&self.replicas, key, epoch).await {
+            self.open(key, LogOpening::Create).await;
+        }
     }
 
     /// Takes replicas out of service, and waits until no task writes to their files.
-    pub(super) async fn close_replicas(&self, keys: &[TopicPartition]) {
+    async fn close_replicas(&self, keys: &[TopicPartition]) {
         let mut out = self.node.outbox();
         out.send_local(ToShares::Resigned(keys.to_vec()));
         out.send_local(ToCoordinators::Resigned(keys.to_vec()));
         self.node.route(out);
-        let (mut pending, mut out) = (PendingEffects::default(), self.node.outbox());
-        let closing = self.partitions.store.close_logs(keys);
+        let mut out = self.node.outbox();
+        let closing = self.replicas.store().close_logs(keys);
         for &partition in keys {
-            self.partitions.table.borrow_mut().remove(partition, &mut pending);
+            self.damage.forget(partition);
             out.send_local(ToReplication::SetLeader { partition, leader: None });
         }
-        self.partitions.forward(pending, &mut out);
+        self.replicas.remove(keys, &mut out);
         self.node.route(out);
         closing.wait().await;
     }
@@ -263,7 +293,7 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
     async fn drop_replicas(&self, keys: Vec<TopicPartition>) {
         self.close_replicas(&keys).await;
         for key in keys {
-            self.partitions.store.delete(key).await;
+            self.replicas.store().delete(key).await;
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Reads and writes the logs in which coordinators keep their state.
 
-use super::Partitions;
-use super::effects::PendingEffects;
+use super::replicas::Replicas;
 use crate::BrokerRuntime;
 use crate::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
+use crate::message::Waited;
 use bytes::Bytes;
 use futures_lite::future::BoxedLocal;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, READ_BYTES_MAX};
@@ -23,34 +23,34 @@ use std::rc::Rc;
 const RECORD_OVERHEAD: usize = 32;
 
 /// The partitions of a shard, as its coordinators use them.
-pub(crate) struct CoordinatorLogs<B: BrokerRuntime> {
-    pub(crate) partitions: Rc<Partitions<B>>,
+pub(super) struct CoordinatorLogs<B: BrokerRuntime> {
+    pub(super) replicas: Rc<Replicas<B>>,
 }
 
 impl<B: BrokerRuntime> CoordinatorLog for CoordinatorLogs<B> {
     fn record_bytes_max(&self, key: TopicPartition) -> usize {
-        let table = self.partitions.table.borrow();
-        let rules = table.partitions.get(&key).map(|partition| partition.replica.rules());
+        let table = self.replicas.all();
+        let rules = table.get(&key).map(|partition| partition.replica().rules());
         let batch_bytes = rules.map_or(0, |rules| rules.max_message_bytes.min(rules.segment_bytes));
         batch_bytes.max(2 * BATCH_HEADER_BYTES) - BATCH_HEADER_BYTES
     }
 
     fn append_error(&self, key: TopicPartition) -> Option<ErrorCode> {
-        let table = self.partitions.table.borrow();
-        let Some(partition) = table.partitions.get(&key) else { return Some(ErrorCode::NotCoordinator) };
+        let table = self.replicas.all();
+        let Some(partition) = table.get(&key) else { return Some(ErrorCode::NotCoordinator) };
         match partition.state() {
             LogState::Offline => Some(ErrorCode::NotCoordinator),
-            _ if !partition.replica.is_serving() => Some(ErrorCode::NotCoordinator),
-            LogState::Online if partition.replica.has_min_isr() => None,
+            _ if !partition.replica().is_serving() => Some(ErrorCode::NotCoordinator),
+            LogState::Online if partition.replica().has_min_isr() => None,
             LogState::Online | LogState::Stalled => Some(ErrorCode::CoordinatorNotAvailable),
         }
     }
 
     fn check(&self, key: TopicPartition, author: Author) -> Result<(), ErrorCode> {
         let Author::Producer { id, epoch, guard } = author else { return Ok(()) };
-        let table = self.partitions.table.borrow();
-        let partition = table.partitions.get(&key).ok_or(ErrorCode::NotCoordinator)?;
-        partition.replica.producers().check_group_batch(id, epoch, guard)
+        let table = self.replicas.all();
+        let partition = table.get(&key).ok_or(ErrorCode::NotCoordinator)?;
+        partition.replica().producers().check_group_batch(id, epoch, guard)
     }
 
     fn append(
@@ -60,7 +60,7 @@ impl<B: BrokerRuntime> CoordinatorLog for CoordinatorLogs<B> {
         author: Author,
     ) -> Result<Offset, ErrorCode> {
         let bound = self.record_bytes_max(key);
-        let now_ms = self.partitions.node.world().wall_ms();
+        let now_ms = self.replicas.node().world().wall_ms();
         let mut rest = records;
         let mut end = 0;
         while !rest.is_empty() {
@@ -80,13 +80,13 @@ impl<B: BrokerRuntime> CoordinatorLog for CoordinatorLogs<B> {
             end = self.append_batch(key, &batch.build(), author, now_ms)?;
             rest = others;
         }
-        self.partitions.store.commit();
+        self.replicas.store().commit();
         Ok(end)
     }
 
     fn set_marker_error(&self, key: TopicPartition, error: Option<ErrorCode>) {
-        if let Some(partition) = self.partitions.table.borrow_mut().partitions.get_mut(&key) {
-            partition.marker_error = error;
+        if let Some(mut partition) = self.replicas.get_mut(key) {
+            partition.set_marker_error(error);
         }
     }
 
@@ -105,14 +105,14 @@ impl<B: BrokerRuntime> CoordinatorLogs<B> {
     /// doesn't lead under this epoch any more.
     async fn wait_until_established(&self, key: TopicPartition, epoch: LeaderEpoch) -> bool {
         let settled = || {
-            let table = self.partitions.table.borrow();
-            let replica = table.partitions.get(&key).map(|partition| &partition.replica);
+            let table = self.replicas.all();
+            let replica = table.get(&key).map(|partition| partition.replica());
             replica.is_none_or(|replica| {
                 replica.epoch() != epoch || !replica.is_leading() || replica.has_committed_epoch_start()
             })
         };
-        self.partitions.replica_changed.until(settled).await;
-        self.partitions.leads(key) == Some(epoch)
+        self.replicas.until(settled).await;
+        self.replicas.leads(key) == Some(epoch)
     }
 
     async fn read_log(&self, key: TopicPartition, epoch: LeaderEpoch, from: Option<Offset>) -> LogPart {
@@ -124,7 +124,7 @@ impl<B: BrokerRuntime> CoordinatorLogs<B> {
             Err(part) => return part,
         };
         let outcome = plan.run().await;
-        if self.partitions.leads(key) != Some(epoch) {
+        if self.replicas.leads(key) != Some(epoch) {
             return LogPart::NotLeader;
         }
         match outcome {
@@ -132,7 +132,7 @@ impl<B: BrokerRuntime> CoordinatorLogs<B> {
             Ok(pieces) if pieces.is_empty() => LogPart::End(upto),
             Ok(pieces) => LogPart::Batches(pieces.concat().into()),
             Err(error) => {
-                self.partitions.store.note_damage(key, &error);
+                self.replicas.store().note_damage(key, &error);
                 LogPart::Unreadable(error.to_string())
             }
         }
@@ -145,13 +145,13 @@ impl<B: BrokerRuntime> CoordinatorLogs<B> {
         epoch: LeaderEpoch,
         from: Option<Offset>,
     ) -> Result<(ReadPlan, Offset), LogPart> {
-        let table = self.partitions.table.borrow();
-        let partition = table.partitions.get(&key).filter(|_| self.partitions.leads(key) == Some(epoch));
+        let table = self.replicas.all();
+        let partition = table.get(&key).filter(|_| self.replicas.leads(key) == Some(epoch));
         let partition = partition.ok_or(LogPart::NotLeader)?;
-        let upto = partition.replica.high_watermark();
-        match from.unwrap_or(partition.replica.log_start()) {
+        let upto = partition.replica().high_watermark();
+        match from.unwrap_or(partition.replica().log_start()) {
             from if from >= upto => Err(LogPart::End(upto)),
-            from => Ok((self.partitions.reader(key).plan_read(from, upto, READ_BYTES_MAX, true), upto)),
+            from => Ok((self.replicas.reader(key).plan_read(from, upto, READ_BYTES_MAX, true), upto)),
         }
     }
 
@@ -171,11 +171,9 @@ impl<B: BrokerRuntime> CoordinatorLogs<B> {
             Ok(ValidBatch { meta, contents }),
             "the broker writes good batches"
         );
-        let mut table = self.partitions.table.borrow_mut();
-        let partition = table.partitions.get_mut(&key).ok_or(ErrorCode::NotCoordinator)?;
-        let mut effects = ReplicaEffects::default();
+        let mut partition = self.replicas.get_mut(key).ok_or(ErrorCode::NotCoordinator)?;
         let event = ReplicaEvent::Produce {
-            reply_to: ReplyTo { shard: self.partitions.node.shard_id(), set: 0, index: 0 },
+            reply_to: ReplyTo { shard: self.replicas.node().shard_id(), set: 0, index: 0 },
             origin: match author {
                 Author::Coordinator => AppendOrigin::Client,
                 Author::Producer { guard, .. } => AppendOrigin::Group { guard },
@@ -187,13 +185,13 @@ impl<B: BrokerRuntime> CoordinatorLogs<B> {
             now_ms,
             deadline_ms: i64::MAX,
         };
-        partition.replica.step(event, &mut effects);
+        let mut effects = partition.step_alone(event);
         let reply = effects.replies.pop();
         let Some(append) = effects.append.take() else {
             return Err(reply.map_or(ErrorCode::UnknownServerError, |(_, produced)| produced.error));
         };
-        let copied = self.partitions.appender(key).append(batch, &meta, append, now_ms);
-        self.partitions.node.metrics().count_append(batch.len(), copied);
+        let copied = self.replicas.appender(key).append(batch, &meta, append, now_ms);
+        self.replicas.node().metrics().count_append(batch.len(), copied);
         if effects.high_watermark_advanced || !effects.wakes.is_empty() {
             self.deliver_later(key, effects);
         }
@@ -202,12 +200,15 @@ impl<B: BrokerRuntime> CoordinatorLogs<B> {
 
     /// Delivers the effects of an append that waits for no flush. A task does so, because the coordinator is in the
     /// middle of a step and can't take an event.
-    fn deliver_later(&self, key: TopicPartition, mut effects: ReplicaEffects) {
-        let partitions = self.partitions.clone();
-        self.partitions.node.world().spawn(async move {
-            let mut pending = PendingEffects::default();
-            partitions.with_replica(key, |partition| pending.take(key, partition, &mut effects));
-            partitions.deliver(pending);
+    fn deliver_later(&self, key: TopicPartition, effects: ReplicaEffects) {
+        let replicas = self.replicas.clone();
+        self.replicas.node().world().spawn(async move {
+            replicas.change_in_task(|table, pending| {
+                if let Some(partition) = table.get_mut(key) {
+                    pending.step = effects;
+                    partition.collect(pending, |_| Waited::default());
+                }
+            });
         });
     }
 }

@@ -1,28 +1,29 @@
 //! Collects the effects of several steps of the replicas' state machines, so that they are sent together.
 
-use super::partition::Partition;
+use super::incomplete::{name_successors, report_finding};
 use super::verification::VerificationRequest;
+use crate::BrokerRuntime;
 use crate::message::{
     FetchEvent, ShardMessage, ToCoordinators, ToInterBroker, ToReplication, ToRequests, ToShares, Waited,
 };
+use crate::node::NodeContext;
 use crate::operation::{Caller, CallingPart, answers};
 use crate::outbox::Outbox;
-use ringlog_base::{Offset, ReplyTo, TopicPartition};
+use ringlog_base::{ErrorCode, Offset, ReplyTo, TopicPartition};
 use ringlog_replica::call::{MarkOp, PartitionReply};
 use ringlog_replica::{Awaited, Finding, IsrProposal, ReplicaEffects, Successor, WaitingFetch};
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
-/// The result of a call.
-#[must_use]
-pub(super) enum CallOutcome {
-    Now(PartitionReply),
-    /// The reply comes later, from the partition's state machine, a held batch or a task.
-    Later,
-}
+/// The reply to a call, or its error. `None` means that the reply comes later, from the partition's state machine, a
+/// held batch or a task.
+pub(super) type CallOutcome = Result<Option<PartitionReply>, ErrorCode>;
 
 /// Messages to other parts of the shard that the state machines have produced.
 #[derive(Default)]
 pub(super) struct PendingEffects {
+    /// The effects of the current step, which `end_step` moves to the other fields.
+    pub(super) step: ReplicaEffects,
     replies: BTreeMap<Caller, Vec<(ReplyTo, PartitionReply, Waited)>>,
     woken_consumers: BTreeSet<WaitingFetch>,
     /// The sessions of followers, each with the partitions that have woken it.
@@ -32,13 +33,14 @@ pub(super) struct PendingEffects {
     /// Markers that were appended, each with the log end offset after it.
     pub(super) markers: Vec<(TopicPartition, MarkOp, Offset)>,
     /// New high watermarks of partitions that hold the log of a coordinator.
-    committed: Vec<(TopicPartition, Offset)>,
+    pub(super) committed: Vec<(TopicPartition, Offset)>,
     /// Partitions with share groups whose high watermark has moved.
-    shared: Vec<TopicPartition>,
-    replicas_changed: bool,
+    pub(super) shared: Vec<TopicPartition>,
+    /// A high watermark or a follower's log start offset has moved, or a leader has begun to serve.
+    pub(super) replicas_changed: bool,
     proposals: Vec<(TopicPartition, IsrProposal)>,
-    pub(super) successors: Vec<(TopicPartition, Successor)>,
-    pub(super) findings: Vec<(TopicPartition, Finding)>,
+    successors: Vec<(TopicPartition, Successor)>,
+    findings: Vec<(TopicPartition, Finding)>,
 }
 
 impl PendingEffects {
@@ -46,41 +48,33 @@ impl PendingEffects {
         self.replies.entry(Caller::of(to)).or_default().push((to, reply, Waited::default()));
     }
 
-    /// Collects the replies of one step. `waited` tells what the batch at an offset has waited for.
-    pub(super) fn take_replies(&mut self, effects: &mut ReplicaEffects, waited: impl Fn(Offset) -> Waited) {
-        for (to, produced) in effects.replies.drain(..) {
-            let waited = waited(produced.base_offset);
-            self.replies.entry(Caller::of(to)).or_default().push((
-                to,
-                PartitionReply::Produced(produced),
-                waited,
-            ));
-        }
-    }
-
-    /// Sends the reply if the call has already been answered.
-    pub(super) fn settle(&mut self, to: ReplyTo, answered: CallOutcome) {
-        if let CallOutcome::Now(reply) = answered {
+    /// Sends the reply if the call has already been answered. `failed` makes the reply for an error.
+    pub(super) fn settle(
+        &mut self,
+        to: ReplyTo,
+        outcome: CallOutcome,
+        failed: fn(ErrorCode) -> PartitionReply,
+    ) {
+        if let Some(reply) = outcome.unwrap_or_else(|error| Some(failed(error))) {
             self.reply(to, reply);
         }
     }
 
     /// Collects the effects of one step of a replica's state machine.
-    pub(super) fn take(&mut self, key: TopicPartition, partition: &Partition, effects: &mut ReplicaEffects) {
-        self.take_replies(effects, |_| Waited::default());
+    pub(super) fn end_step(&mut self, key: TopicPartition, waited: impl Fn(Offset) -> Waited) {
+        let effects = &mut self.step;
+        for (to, produced) in effects.replies.drain(..) {
+            let waited = waited(produced.base_offset);
+            let reply = (to, PartitionReply::Produced(produced), waited);
+            self.replies.entry(Caller::of(to)).or_default().push(reply);
+        }
         for fetch in effects.wakes.drain(..) {
             match fetch.awaited {
                 Awaited::Committed => drop(self.woken_consumers.insert(fetch)),
                 Awaited::Appended => self.woken_followers.entry(fetch).or_default().push(key),
             }
         }
-        if std::mem::take(&mut effects.high_watermark_advanced) {
-            self.replicas_changed = true;
-            self.shared.extend(partition.has_share_groups.then_some(key));
-            if partition.holds_coordinator {
-                self.committed.push((key, partition.replica.high_watermark()));
-            }
-        }
+        self.replicas_changed |= std::mem::take(&mut effects.high_watermark_advanced);
         self.replicas_changed |= std::mem::take(&mut effects.follower_log_start_advanced);
         self.replicas_changed |= std::mem::take(&mut effects.began_serving);
         self.successors.extend(effects.successor.take().map(|successor| (key, successor)));
@@ -88,12 +82,18 @@ impl PendingEffects {
         self.proposals.extend(effects.isr_proposal.take().map(|proposal| (key, proposal)));
     }
 
-    /// Whether a high watermark or a follower's log start offset has moved, or a leader has begun to serve.
-    pub(super) fn changes_replicas(&self) -> bool {
-        self.replicas_changed
-    }
-
-    pub(super) fn send(self, out: &mut Outbox) {
+    /// Returns the empty buffer `step` for reuse.
+    pub(super) fn send<B: BrokerRuntime>(
+        self,
+        node: &Rc<NodeContext<B>>,
+        out: &mut Outbox,
+    ) -> ReplicaEffects {
+        for (key, finding) in self.findings {
+            report_finding(node, key, finding);
+        }
+        if !self.successors.is_empty() {
+            name_successors(node, self.successors);
+        }
         if !self.markers.is_empty() {
             out.send_local(ToCoordinators::MarkersAppended(self.markers));
         }
@@ -124,6 +124,7 @@ impl PendingEffects {
         if !self.proposals.is_empty() {
             out.send_local(ToReplication::ProposeIsr(self.proposals));
         }
+        self.step
     }
 }
 

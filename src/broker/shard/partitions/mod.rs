@@ -1,24 +1,25 @@
-//! The replicas on this shard: their state machines, their roles, and the calls to them. A storage engine has their
-//! logs, and does all work on files (`ringlog-storage`).
+//! The replicas on this shard. A storage engine has their logs, and does all work on files (`ringlog-storage`).
+//!
+//! `Partitions` only passes each message on. `docs/ARCHITECTURE.md` says which type owns which state.
 //!
 //! | file | duty |
 //! |---|---|
+//! | `replicas`, `partition` | the open replicas, on which all other files build |
+//! | `effects` | the messages that result from steps of the state machines |
 //! | `calls`, `produce`, `reads`, `offsets` | requests to partitions |
 //! | `disk_reads` | limits the memory of consumers' reads from the disk |
 //! | `verification` | batches that wait until their transaction is verified |
 //! | `producer_memory` | keeps the state of producers within its pool |
-//! | `effects` | the messages that result from steps of the state machines |
 //! | `flushes` | the times of flushes whose records still wait for followers |
 //! | `storage` | starts the engine, handles its events and answers its questions |
 //! | `shortage` | replicas that can't append leave the in-sync replicas |
-//! | `tick`, `lag`, `traffic` | timers, the lag of consumer groups, and how much the partitions are used |
+//! | `reports` | lag, usage and state of the replicas, for operators |
 //! | `apply_metadata`, `roles` | opens, assigns and removes replicas as the metadata demands |
 //! | `copy`, `truncation` | applies a leader's responses to the follower's log |
-//! | `damage`, `set_aside` | damaged logs, and logs without a replica |
-//! | `roles/incomplete` | logs that have lost their end or are missing |
+//! | `damage`, `repair`, `set_aside` | damaged logs, and logs without a replica |
+//! | `incomplete` | logs that have lost their end or are missing |
 //! | `created` | remembers which logs were created, so that a crash isn't taken for a loss |
-//! | `coordinator_log` | access for the coordinators that keep their state in a partition |
-//! | `share_log` | access for share partitions |
+//! | `coordinator_log`, `share_log` | access for coordinators and for share partitions |
 
 mod apply_metadata;
 mod calls;
@@ -29,188 +30,138 @@ mod damage;
 mod disk_reads;
 mod effects;
 mod flushes;
-mod lag;
+mod incomplete;
 mod offsets;
 mod partition;
 mod produce;
 mod producer_memory;
 mod reads;
+mod repair;
+mod replicas;
+pub(crate) mod reports;
 mod roles;
 mod set_aside;
 mod share_log;
 mod shortage;
 mod storage;
-mod tick;
-mod traffic;
 mod truncation;
 mod verification;
 
-pub(crate) use coordinator_log::CoordinatorLogs;
 pub use damage::LogDamage;
-pub use roles::ReplicaFacts;
-pub(crate) use share_log::ShareLogs;
-pub use traffic::Traffic;
+pub use reports::ReplicaFacts;
 
 use super::BrokerRuntime;
-use super::message::{Calls, ToPartitions};
+use super::log_access::{CoordinatorLog, ShareLog};
+use super::message::ToPartitions;
 use super::node::NodeContext;
 use super::outbox::Outbox;
 use apply_metadata::MetadataApplier;
-use effects::PendingEffects;
-use partition::Partition;
-use producer_memory::ProducerMemory;
-use ringlog_base::TopicPartition;
-use ringlog_base::memory::PoolKind;
-use ringlog_base::notify::Notify;
+use calls::PartitionCalls;
+use damage::Damage;
+use produce::Appends;
+use reads::{ReadRound, Reads};
+use replicas::Replicas;
 use ringlog_io::World;
-use ringlog_replica::call::PartitionOp;
-use ringlog_replica::{ReplicaEffects, ReplicaEvent};
 use ringlog_storage::LogStore;
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use shortage::Shortage;
 use std::rc::Rc;
+use std::time::Duration;
+
+/// Interval of `tick_task`.
+const TICK: Duration = Duration::from_secs(1);
 
 /// The replicas of this shard.
 pub(super) struct Partitions<B: BrokerRuntime> {
     node: Rc<NodeContext<B>>,
-    table: RefCell<Table>,
-    store: LogStore<B::World>,
-    created: created::CreatedLogs<B>,
-    lookups: RefCell<offsets::Lookups>,
-    disk_reads: disk_reads::DiskReads,
-    producer_memory: RefCell<ProducerMemory>,
-    /// Damaged replicas that are being reported to the active controller.
-    reporting: RefCell<BTreeSet<TopicPartition>>,
-    /// A high watermark or a follower's log start offset has moved, or a replica has another role.
-    replica_changed: Notify,
-    /// A replica has run out of space or file descriptors.
-    replica_blocked: Notify,
-}
-
-type PartitionMap = BTreeMap<TopicPartition, Partition>;
-
-/// The replicas, and the requests that wait for them.
-#[derive(Default)]
-struct Table {
-    partitions: PartitionMap,
-    /// Logs that are damaged beyond repair, and have to be fetched again as a whole.
-    beyond_repair: BTreeSet<TopicPartition>,
-    /// Batches that wait for the answer of their transaction's coordinator.
-    held: verification::HeldBatches,
-    /// Calls that arrived before their partitions were opened.
-    early: Vec<Calls<PartitionOp>>,
-    /// A buffer for the effects of a state machine, reused for every step.
-    step_effects: ReplicaEffects,
-}
-
-impl Table {
-    /// Rejects the requests that wait for a replica whose log has failed.
-    fn reject_all_as_failed(&mut self, key: TopicPartition, pending: &mut PendingEffects) {
-        if let Some(partition) = self.partitions.get_mut(&key) {
-            partition.replica.reject_all_as_failed(&mut self.step_effects);
-            pending.take(key, partition, &mut self.step_effects);
-        }
-    }
-
-    /// Removes a replica. Requests that wait for it get an error.
-    fn remove(&mut self, key: TopicPartition, pending: &mut PendingEffects) {
-        if let Some(mut partition) = self.partitions.remove(&key) {
-            partition.replica.reject_all_as_deleted(&mut self.step_effects);
-            pending.take(key, &partition, &mut self.step_effects);
-        }
-        self.beyond_repair.remove(&key);
-    }
-
-    /// Feeds an event to a replica's state machine, and collects the effects.
-    fn step(&mut self, key: TopicPartition, event: ReplicaEvent, pending: &mut PendingEffects) {
-        if let Some(partition) = self.partitions.get_mut(&key) {
-            partition.replica.step(event, &mut self.step_effects);
-            pending.take(key, partition, &mut self.step_effects);
-        }
-    }
+    replicas: Rc<Replicas<B>>,
+    calls: PartitionCalls<B>,
+    appends: Rc<Appends<B>>,
+    reads: Rc<Reads<B>>,
+    damage: Rc<Damage<B>>,
+    shortage: Rc<Shortage<B>>,
+    applier: Rc<MetadataApplier<B>>,
 }
 
 impl<B: BrokerRuntime> Partitions<B> {
     pub(super) fn new(node: Rc<NodeContext<B>>) -> Rc<Self> {
-        Rc::new(Partitions {
-            store: storage::new_store(&node),
-            created: created::CreatedLogs::new(node.clone()),
-            producer_memory: RefCell::new(ProducerMemory::new(node.pool(PoolKind::Producers).clone())),
-            disk_reads: disk_reads::DiskReads::new(node.pool(PoolKind::Work).clone()),
-            node,
-            table: RefCell::default(),
-            lookups: RefCell::default(),
-            reporting: RefCell::default(),
-            replica_changed: Notify::default(),
-            replica_blocked: Notify::default(),
-        })
+        let replicas = Replicas::new(node.clone(), storage::new_store(&node));
+        let (appends, reads) = (Appends::new(&replicas), Reads::new(&replicas));
+        let (damage, shortage) = (Damage::new(&replicas), Shortage::new(&replicas));
+        let calls = PartitionCalls::new(&replicas, appends.clone());
+        let applier = MetadataApplier::new(&replicas, damage.clone(), shortage.clone());
+        Rc::new(Partitions { node, replicas, calls, appends, reads, damage, shortage, applier })
     }
 
     /// Starts the background tasks.
     pub(super) fn start(self: &Rc<Self>) {
         let owner = Rc::downgrade(self);
-        self.store.start(owner, Rc::new(damage::OtherReplicas(self.node.clone())));
+        self.store().start(owner, Rc::new(repair::OtherReplicas(self.node.clone())));
         self.node.world().spawn(self.clone().tick_task());
-        self.node.world().spawn(self.clone().leave_task());
+        self.node.world().spawn(self.shortage.clone().leave_task());
     }
 
     /// The storage engine that holds the logs.
     pub(super) fn store(&self) -> &LogStore<B::World> {
-        &self.store
+        self.replicas.store()
     }
 
-    pub(super) fn handle(self: &Rc<Self>, message: ToPartitions, out: &mut Outbox) {
+    /// The argument for the functions of `reports`.
+    pub(super) fn replicas(&self) -> &Replicas<B> {
+        &self.replicas
+    }
+
+    pub(super) fn damaged_logs(&self) -> Vec<LogDamage> {
+        self.damage.logs()
+    }
+
+    pub(super) fn coordinator_log(&self) -> Rc<dyn CoordinatorLog> {
+        Rc::new(coordinator_log::CoordinatorLogs { replicas: self.replicas.clone() })
+    }
+
+    pub(super) fn share_log(&self) -> Rc<dyn ShareLog> {
+        Rc::new(share_log::ShareLogs { replicas: self.replicas.clone(), reads: self.reads.clone() })
+    }
+
+    pub(super) fn handle(&self, message: ToPartitions, out: &mut Outbox) {
+        let (world, replicas) = (self.node.world(), &self.replicas);
         match message {
-            ToPartitions::Calls(calls) => self.handle_calls(calls, out),
+            ToPartitions::Calls(calls) => self.calls.handle(calls, out),
             ToPartitions::Read { fetch, round, budget, reads } => {
-                self.read(reads::ReadRound { fetch, round, budget }, reads, out);
+                self.reads.read(ReadRound { fetch, round, budget }, reads, out);
             }
-            ToPartitions::Unwatch { fetch, partitions } => self.unwatch(fetch, &partitions),
+            ToPartitions::Unwatch { fetch, partitions } => self.reads.unwatch(fetch, &partitions, out),
             ToPartitions::Verified { batches, version, reply } => {
-                self.release_batches(&batches, version, &reply, out);
+                self.appends.release_batches(&batches, version, &reply, out);
             }
-            ToPartitions::JournalsReplayed(replayed) => self.store.note_replayed(*replayed),
+            ToPartitions::JournalsReplayed(replayed) => self.store().note_replayed(*replayed),
             ToPartitions::ApplyMetadata { from, scope } => {
-                self.node.world().spawn(MetadataApplier::new(self.clone()).apply(from, scope))
+                world.spawn(self.applier.clone().apply(from, scope))
             }
-            ToPartitions::MetadataApplied => self.handle_early_calls(out),
-            ToPartitions::WithdrawalChanged => self.node.world().spawn(roles::review_leaders(self.clone())),
+            ToPartitions::MetadataApplied => self.calls.handle_early_calls(out),
+            ToPartitions::WithdrawalChanged => world.spawn(roles::review_leaders(replicas.clone())),
             ToPartitions::FetchPositions { from, partitions } => {
-                out.answer(from, self.fetch_positions(&partitions))
+                out.answer(from, copy::fetch_positions(replicas, &partitions));
             }
             ToPartitions::Copy { from, leader, data } => {
-                let copied = self.copy(leader, data, out);
-                self.node.world().spawn(self.clone().answer_when_flushed(from, copied));
+                let copied = copy::copy(replicas, leader, data, out);
+                world.spawn(copy::answer_when_flushed(replicas.clone(), from, copied));
             }
             ToPartitions::ReadRange { from, read } => {
-                self.node.world().spawn(self.clone().answer_range_read(from, read));
+                world.spawn(repair::answer_range_read(replicas.clone(), from, read));
             }
-            ToPartitions::IsrDecided(decisions) => self.take_isr_decisions(decisions, out),
+            ToPartitions::IsrDecided(decisions) => roles::take_isr_decisions(replicas, decisions, out),
         }
     }
 
-    /// Delivers the effects of state machines from within a task. Message handlers use `forward` with their outbox
-    /// instead.
-    fn deliver(&self, pending: PendingEffects) {
-        let mut out = self.node.outbox();
-        self.forward(pending, &mut out);
-        self.node.route(out);
-    }
-
-    fn forward(&self, mut pending: PendingEffects, out: &mut Outbox) {
-        if pending.changes_replicas() {
-            self.replica_changed.notify();
+    /// Expires producers and requests, records how the logs grow, and updates metrics, until the shard ends.
+    async fn tick_task(self: Rc<Self>) {
+        loop {
+            self.node.world().sleep(TICK).await;
+            self.replicas.tick().await;
+            self.appends.recount_producers();
+            reports::update_metrics(&self.replicas);
+            self.damage.update_metrics();
+            self.node.update_node_metrics();
         }
-        for (key, finding) in std::mem::take(&mut pending.findings) {
-            self.report_finding(key, finding);
-        }
-        if !pending.successors.is_empty() {
-            self.name_successors(std::mem::take(&mut pending.successors));
-        }
-        pending.send(out);
-    }
-
-    fn with_replica<T>(&self, key: TopicPartition, look: impl FnOnce(&Partition) -> T) -> Option<T> {
-        self.table.borrow().partitions.get(&key).map(look)
     }
 }

@@ -1,18 +1,21 @@
 //! One replica on the shard that owns it: its state machine, and what the shard keeps beside it.
 
+use super::effects::PendingEffects;
 use super::flushes::UncommittedFlushes;
 use super::producer_memory::ProducerMemory;
-use super::traffic::Traffic;
+use crate::message::Waited;
+use bytes::Bytes;
 use ringlog_base::limits::REJECTED_PRODUCERS_MAX;
 use ringlog_base::memory::tree_bytes;
-use ringlog_base::{ErrorCode, Offset, ProducerEpoch, ProducerId};
+use ringlog_base::{ErrorCode, Now, Offset, ProducerEpoch, ProducerId, TopicPartition};
 use ringlog_cluster::is_internal_topic;
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_group::lag::EndOffsetHistory;
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::producers::ProducerStates;
-use ringlog_replica::{Replica, Rules};
-use ringlog_storage::{LogContents, LogState, LogStatus};
+use ringlog_peer::query::PartitionUse;
+use ringlog_replica::{Append, DurableEnd, Replica, ReplicaEffects, ReplicaEvent, Rules};
+use ringlog_storage::{FlushTimes, LogContents, LogState, LogStatus};
 use ringlog_wire::Str;
 use ringlog_wire::batch::BatchMeta;
 use std::collections::BTreeMap;
@@ -30,31 +33,38 @@ const REJECTED_FOR_MEMORY_MAX: usize = 64;
 
 /// One replica of a partition.
 pub(super) struct Partition {
+    key: TopicPartition,
+    topic: Str,
     /// The state machine, which makes the decisions.
-    pub(super) replica: Replica,
+    replica: Replica,
     log: LogStatus,
-    pub(super) topic: Str,
     /// Whether the log may belong to a group or transaction coordinator.
-    pub(super) holds_coordinator: bool,
+    holds_coordinator: bool,
     /// Whether a share group has consumed the partition here.
-    pub(super) has_share_groups: bool,
-
+    has_share_groups: bool,
     /// The high watermark over time, from which the lag of consumer groups in time is computed.
-    pub(super) end_offset_history: EndOffsetHistory,
-
-    pub(super) traffic: Traffic,
-    pub(super) flushes: UncommittedFlushes,
+    end_offset_history: EndOffsetHistory,
+    traffic: Traffic,
+    flushes: UncommittedFlushes,
     /// The last log start offset for which this follower has requested a checkpoint.
-    pub(super) awaited_start: Offset,
+    awaited_start: Offset,
     /// Whether the checkpoint has finished or timed out. The offset is reported from then on, durable or not.
-    pub(super) is_start_settled: bool,
+    is_start_settled: bool,
     /// The error for transaction markers while the group coordinator of this partition can't handle them.
-    pub(super) marker_error: Option<ErrorCode>,
+    marker_error: Option<ErrorCode>,
     /// Producers that the log doesn't know and whose first batch was rejected with a retriable error.
     rejected: BTreeMap<(ProducerId, ProducerEpoch), Rejected>,
     /// Until this time `rejected` is incomplete, because more producers were rejected for lack of memory than it can
     /// hold.
     unlisted_until_ms: i64,
+}
+
+/// What clients have written to a partition and read from it, since it was opened here.
+#[derive(Default)]
+struct Traffic {
+    produced_bytes: u64,
+    produced_records: u64,
+    fetched_bytes: u64,
 }
 
 /// A batch that was rejected.
@@ -67,13 +77,12 @@ struct Rejected {
 
 impl Partition {
     /// A partition whose log was just created or recovered.
-    pub(super) fn new(replica: Replica, log: LogStatus, topic: Str) -> Self {
+    pub(super) fn new(key: TopicPartition, replica: Replica, log: LogStatus, topic: Str) -> Self {
         Partition {
+            key,
             replica,
             log,
-
             end_offset_history: EndOffsetHistory::default(),
-
             traffic: Traffic::default(),
             flushes: UncommittedFlushes::default(),
             awaited_start: 0,
@@ -87,6 +96,22 @@ impl Partition {
         }
     }
 
+    pub(super) fn key(&self) -> TopicPartition {
+        self.key
+    }
+
+    pub(super) fn topic(&self) -> &Str {
+        &self.topic
+    }
+
+    pub(super) fn replica(&self) -> &Replica {
+        &self.replica
+    }
+
+    pub(super) fn end_offset_history(&self) -> &EndOffsetHistory {
+        &self.end_offset_history
+    }
+
     /// Whether the log takes appends.
     pub(super) fn state(&self) -> LogState {
         self.log.state()
@@ -95,6 +120,128 @@ impl Partition {
     /// Changes the settings, beginning with the next batch.
     pub(super) fn set_rules(&mut self, rules: Rules) {
         self.replica.set_rules(rules);
+    }
+
+    /// Feeds an event to the state machine, and collects the effects.
+    pub(super) fn step(&mut self, event: ReplicaEvent, pending: &mut PendingEffects) {
+        self.replica.step(event, &mut pending.step);
+        self.collect(pending, |_| Waited::default());
+    }
+
+    /// Like `step`, but returns the effects to the caller.
+    pub(super) fn step_alone(&mut self, event: ReplicaEvent) -> ReplicaEffects {
+        let mut effects = ReplicaEffects::default();
+        self.replica.step(event, &mut effects);
+        effects
+    }
+
+    /// Like `step`, for the fetch of a follower. The replies that it releases have waited for that follower.
+    pub(super) fn step_for_follower(&mut self, event: ReplicaEvent, pending: &mut PendingEffects) {
+        self.replica.step(event, &mut pending.step);
+        self.collect(pending, |offset| Waited { flush: self.flushes.of(offset), for_followers: true });
+    }
+
+    /// Like `step`, for an event that offers a batch. Returns how to append the batch, if the state machine accepts it.
+    pub(super) fn offer(
+        &mut self,
+        event: ReplicaEvent,
+        batch: &Bytes,
+        pending: &mut PendingEffects,
+    ) -> Option<Append> {
+        let effects = &mut pending.step;
+        self.replica.step(event, effects);
+        for invalid_records in effects.replies.iter_mut().filter_map(|(_, it)| it.invalid_records.as_mut()) {
+            invalid_records.batch = Some(batch.clone());
+        }
+        let append = effects.append.take();
+        self.collect(pending, |_| Waited::default());
+        append
+    }
+
+    /// Tells the state machine that a flush has made the log durable below `end`.
+    pub(super) fn flushed(&mut self, end: Offset, times: FlushTimes, pending: &mut PendingEffects) {
+        self.replica.step(ReplicaEvent::Durable { upto: DurableEnd(end) }, &mut pending.step);
+        self.collect(pending, |_| Waited { flush: Some(times), for_followers: false });
+        if self.replica.is_serving() {
+            self.flushes.record(end, times, self.replica.high_watermark());
+        }
+    }
+
+    pub(super) fn tick(&mut self, now: Now, pending: &mut PendingEffects) {
+        self.step(ReplicaEvent::Tick { now_ms: now.wall_ms }, pending);
+        self.end_offset_history.observe(now.mono_ms, self.replica.high_watermark());
+    }
+
+    /// Rejects the requests that wait for this replica, because its log has failed.
+    pub(super) fn fail(&mut self, pending: &mut PendingEffects) {
+        self.replica.reject_all_as_failed(&mut pending.step);
+        self.collect(pending, |_| Waited::default());
+    }
+
+    /// Rejects the requests that wait for this replica, because it is removed.
+    pub(super) fn close(mut self, pending: &mut PendingEffects) {
+        self.replica.reject_all_as_deleted(&mut pending.step);
+        self.collect(pending, |_| Waited::default());
+    }
+
+    /// Collects the effects of the last step. `waited` tells what the batch at an offset has waited for.
+    pub(super) fn collect(&self, pending: &mut PendingEffects, waited: impl Fn(Offset) -> Waited) {
+        if pending.step.high_watermark_advanced {
+            pending
+                .committed
+                .extend(self.holds_coordinator.then(|| (self.key, self.replica.high_watermark())));
+            pending.shared.extend(self.has_share_groups.then_some(self.key));
+        }
+        pending.end_step(self.key, waited);
+    }
+
+    /// From now on, `shares` learns of each new high watermark.
+    pub(super) fn watch_for_share_groups(&mut self) {
+        self.has_share_groups = true;
+    }
+
+    pub(super) fn marker_error(&self) -> Option<ErrorCode> {
+        self.marker_error
+    }
+
+    pub(super) fn set_marker_error(&mut self, error: Option<ErrorCode>) {
+        self.marker_error = error;
+    }
+
+    /// Holds back a log start offset until `settle_start`. Returns whether the offset is new, and so needs a
+    /// checkpoint.
+    pub(super) fn await_start(&mut self, start: Offset) -> bool {
+        let is_new = std::mem::replace(&mut self.awaited_start, start) != start;
+        self.is_start_settled &= !is_new;
+        is_new
+    }
+
+    pub(super) fn settle_start(&mut self, start: Offset) {
+        self.is_start_settled |= self.awaited_start == start;
+    }
+
+    pub(super) fn is_start_settled(&self) -> bool {
+        self.is_start_settled
+    }
+
+    /// Forgets the aborted transactions that compaction has removed.
+    pub(super) fn forget_aborted(&mut self, upto: Offset) {
+        self.replica.forget_aborted(upto);
+    }
+
+    pub(super) fn count_produced(&mut self, meta: &BatchMeta) {
+        self.traffic.produced_bytes += meta.bytes as u64;
+        self.traffic.produced_records += u64::from(meta.count.unsigned_abs());
+    }
+
+    pub(super) fn count_fetched(&mut self, bytes: usize) {
+        self.traffic.fetched_bytes += bytes as u64;
+    }
+
+    pub(super) fn usage(&self, size_bytes: u64) -> PartitionUse {
+        let (partition, topic) = (self.key, self.topic.clone());
+        let Traffic { produced_bytes, produced_records, fetched_bytes } = self.traffic;
+        PartitionUse { partition, topic, produced_bytes, produced_records, fetched_bytes, size_bytes }
     }
 
     /// The error for a batch that must be rejected although its sequence number may be right, because there is no space

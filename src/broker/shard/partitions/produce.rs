@@ -1,22 +1,28 @@
 //! Appends of producers' batches, and of the markers that end transactions.
 
-use super::calls::{CallTarget, Needs};
 use super::effects::{CallOutcome, PendingEffects};
-use super::partition::NO_MEMORY;
-use super::{Partitions, Table};
-use crate::{BrokerRuntime, FilesOf};
-use ringlog_base::{ErrorCode, ReplyTo, TopicPartition};
+use super::partition::{NO_MEMORY, Partition};
+use super::producer_memory::ProducerMemory;
+use super::replicas::{Needs, Replicas};
+use super::verification::{HeldBatches, for_client};
+use crate::BrokerRuntime;
+use crate::message::ProducerPartition;
+use crate::outbox::Outbox;
+use ringlog_base::memory::PoolKind;
+use ringlog_base::{ErrorCode, ReplyTo};
+use ringlog_io::World;
 use ringlog_replica::call::{MarkOp, PartitionReply, ProduceOp, Produced};
 use ringlog_replica::{AppendOrigin, ReplicaEvent};
-use ringlog_storage::Appender;
+use ringlog_txn::call::TxnReply;
 use ringlog_wire::batch::BatchMeta;
+use std::cell::RefCell;
+use std::rc::Rc;
 
 const WHY_NO_MEMORY: &str =
     "the broker has no memory for more producers or transactions in this topic for now";
 
 /// A batch to append.
 pub(super) struct ProducedBatch {
-    pub(super) key: TopicPartition,
     /// Where the reply goes.
     pub(super) to: ReplyTo,
     pub(super) op: ProduceOp,
@@ -24,16 +30,20 @@ pub(super) struct ProducedBatch {
     pub(super) now_ms: i64,
 }
 
-impl CallOutcome {
-    fn rejected(error: ErrorCode) -> Self {
-        CallOutcome::Now(PartitionReply::Produced(Produced::rejected(error, None)))
-    }
+pub(super) fn rejected(error: ErrorCode) -> PartitionReply {
+    PartitionReply::Produced(Produced::rejected(error, None))
 }
 
-impl<B: BrokerRuntime> Partitions<B> {
-    /// Returns an appender for the log of an open replica.
-    pub(super) fn appender(&self, key: TopicPartition) -> Appender<'_, FilesOf<B>> {
-        self.store.appender(key).expect("every replica has an open log")
+pub(super) struct Appends<B: BrokerRuntime> {
+    replicas: Rc<Replicas<B>>,
+    held: RefCell<HeldBatches>,
+    producer_memory: RefCell<ProducerMemory>,
+}
+
+impl<B: BrokerRuntime> Appends<B> {
+    pub(super) fn new(replicas: &Rc<Replicas<B>>) -> Rc<Self> {
+        let producer_memory = ProducerMemory::new(replicas.node().pool(PoolKind::Producers).clone()).into();
+        Rc::new(Appends { replicas: replicas.clone(), held: RefCell::default(), producer_memory })
     }
 
     /// Appends a batch, or holds it until its transaction is verified. The state machine assigns the offsets
@@ -41,32 +51,26 @@ impl<B: BrokerRuntime> Partitions<B> {
     /// demand.
     pub(super) fn produce(
         &self,
-        table: &mut Table,
-        ProducedBatch { key, to, op, origin, now_ms }: ProducedBatch,
+        partition: &mut Partition,
+        ProducedBatch { to, op, origin, now_ms }: ProducedBatch,
         pending: &mut PendingEffects,
     ) -> CallOutcome {
-        let partition = match self.find(&mut table.partitions, key, Needs::Replica) {
-            Ok(partition) => partition,
-            Err(error) => return CallOutcome::rejected(error),
-        };
+        let key = partition.key();
         if let Some(error) = partition.rejection(&op.meta, op.acks == -1, now_ms) {
-            return CallOutcome::rejected(error);
+            return Err(error);
         }
-        if !partition.replica.is_serving() {
-            return CallOutcome::rejected(ErrorCode::NotLeaderOrFollower);
+        if !partition.replica().is_serving() {
+            return Err(ErrorCode::NotLeaderOrFollower);
         }
         if !partition.admits(&op.meta, &mut self.producer_memory.borrow_mut(), now_ms) {
-            return CallOutcome::Now(PartitionReply::Produced(Produced::rejected(
-                NO_MEMORY,
-                Some(WHY_NO_MEMORY),
-            )));
+            return Ok(Some(PartitionReply::Produced(Produced::rejected(NO_MEMORY, Some(WHY_NO_MEMORY)))));
         }
         let needs_verification = op.transaction.is_some() && origin == AppendOrigin::Client;
         let op = if needs_verification {
-            let guard = partition.replica.producers().verification_guard(&op.meta);
-            match table.held.hold((key, op.meta.producer_id), guard, to, op, pending) {
+            let guard = partition.replica().producers().verification_guard(&op.meta);
+            match self.held.borrow_mut().hold((key, op.meta.producer_id), guard, to, op, pending) {
                 Some(op) => op,
-                None => return CallOutcome::Later,
+                None => return Ok(None),
             }
         } else {
             op
@@ -81,48 +85,74 @@ impl<B: BrokerRuntime> Partitions<B> {
             now_ms,
             deadline_ms: now_ms.saturating_add(i64::from(op.timeout_ms.max(0))),
         };
-        partition.replica.step(event, &mut table.step_effects);
-        if let Some(append) = table.step_effects.append.take() {
-            let copied = self.appender(key).append(&op.batch, &op.meta, append, now_ms);
-            partition.traffic.count_append(&op.meta);
-            self.node.metrics().count_append(op.batch.len(), copied);
+        if let Some(append) = partition.offer(event, &op.batch, pending) {
+            let copied = self.replicas.appender(key).append(&op.batch, &op.meta, append, now_ms);
+            partition.count_produced(&op.meta);
+            self.replicas.node().metrics().count_append(op.batch.len(), copied);
         }
-        for (_, produced) in &mut table.step_effects.replies {
-            if let Some(invalid_records) = &mut produced.invalid_records {
-                invalid_records.batch = Some(op.batch.clone());
+        Ok(None)
+    }
+
+    /// Appends or rejects the waiting batches, in order, after the coordinator has answered.
+    pub(super) fn release_batches(
+        &self,
+        batches: &[ProducerPartition],
+        version: i16,
+        reply: &TxnReply,
+        out: &mut Outbox,
+    ) {
+        let node = self.replicas.node();
+        let now_ms = node.world().wall_ms();
+        self.replicas.change(out, |table, pending| {
+            for (index, &at) in batches.iter().enumerate() {
+                let error = match reply {
+                    TxnReply::Partitions(errors) => errors.get(index).copied().unwrap_or_default(),
+                    TxnReply::Failed(error) => *error,
+                    _ => ErrorCode::UnknownServerError,
+                };
+                let released = self.held.borrow_mut().release(at, for_client(error, version));
+                for (to, verdict) in released {
+                    let outcome = match verdict {
+                        Ok((op, origin)) => table.find(node, at.0, Needs::Replica).and_then(|partition| {
+                            self.produce(partition, ProducedBatch { to, op, origin, now_ms }, pending)
+                        }),
+                        Err(refusal) => Ok(Some(PartitionReply::Produced(refusal))),
+                    };
+                    pending.settle(to, outcome, rejected);
+                }
             }
-        }
-        pending.take(key, partition, &mut table.step_effects);
-        CallOutcome::Later
+            self.replicas.store().commit();
+        });
+    }
+
+    pub(super) fn recount_producers(&self) {
+        let now_ms = self.replicas.node().world().wall_ms();
+        self.replicas
+            .change_in_task(|table, _| self.producer_memory.borrow_mut().recount(table.values_mut(), now_ms));
     }
 
     /// Appends the marker that ends a producer's transaction.
     pub(super) fn mark(
         &self,
-        table: &mut Table,
-        CallTarget { key, to }: CallTarget,
+        partition: &mut Partition,
+        to: ReplyTo,
         op: MarkOp,
         now_ms: i64,
         pending: &mut PendingEffects,
     ) -> CallOutcome {
-        let partition = match self.find(&mut table.partitions, key, Needs::Room) {
-            Ok(partition) => partition,
-            Err(error) => return CallOutcome::rejected(error),
-        };
-        if let Some(error) = partition.marker_error {
-            return CallOutcome::rejected(error);
+        let key = partition.key();
+        if let Some(error) = partition.marker_error() {
+            return Err(error);
         }
         let MarkOp { producer_id, producer_epoch, marker, raised } = op;
         let batch = marker.build(producer_id, producer_epoch, now_ms);
         let meta = BatchMeta::read(&batch).expect("the broker builds valid batches");
         let event = ReplicaEvent::Mark { reply_to: to, meta, marker, raised, now_ms };
-        partition.replica.step(event, &mut table.step_effects);
-        if let Some(append) = table.step_effects.append.take() {
-            let copied = self.appender(key).append(&batch, &meta, append, now_ms);
+        if let Some(append) = partition.offer(event, &batch, pending) {
+            let copied = self.replicas.appender(key).append(&batch, &meta, append, now_ms);
             pending.markers.push((key, op, append.base_offset + 1));
-            self.node.metrics().count_append(batch.len(), copied);
+            self.replicas.node().metrics().count_append(batch.len(), copied);
         }
-        pending.take(key, partition, &mut table.step_effects);
-        CallOutcome::Later
+        Ok(None)
     }
 }

@@ -5,7 +5,7 @@
 //! that has used up its share still serves known producers. New producers get a retriable error, and idle producers
 //! expire early to make room for them. A follower can't reject batches, so it only expires idle producers.
 
-use super::PartitionMap;
+use super::partition::Partition;
 use ringlog_base::ProducerId;
 use ringlog_base::memory::{Holder, Ledger, Pool};
 use ringlog_log::producers::{PRODUCER_BYTES, ProducerStates};
@@ -85,12 +85,12 @@ impl ProducerMemory {
     }
 
     /// Expires idle producers in topics that are short of memory, and recomputes the producer memory of all partitions.
-    pub(super) fn recount(&mut self, partitions: &mut PartitionMap, now_ms: i64) {
+    pub(super) fn recount<'a>(&mut self, partitions: impl Iterator<Item = &'a mut Partition>, now_ms: i64) {
         let mut topics = BTreeMap::new();
-        for partition in partitions.values_mut().filter(|partition| partition.producer_bytes() > 0) {
-            let is_short = !self.fits(&partition.topic);
+        for partition in partitions.filter(|partition| partition.producer_bytes() > 0) {
+            let is_short = !self.fits(partition.topic());
             partition.forget_producers(now_ms, is_short.then_some(IDLE_MS));
-            *topics.entry(partition.topic.clone()).or_default() += partition.producer_bytes();
+            *topics.entry(partition.topic().clone()).or_default() += partition.producer_bytes();
         }
         self.topics
             .keys()

@@ -1,21 +1,20 @@
 //! Reads for fetches. Cached batches are returned at once; other batches are read from the disk in a task.
 
-use super::Partitions;
-use super::disk_reads::{UNRESERVED_BATCH_BYTES_MAX, unreserved_bytes};
+use super::disk_reads::{DiskReads, UNRESERVED_BATCH_BYTES_MAX, unreserved_bytes};
 use super::effects::{PendingEffects, fetch_event};
 use super::partition::Partition;
-use crate::message::{FetchEvent, ReadBudget, Waited};
+use super::replicas::{Needs, Replicas, Table};
+use crate::BrokerRuntime;
+use crate::message::{FetchEvent, ReadBudget};
+use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use crate::rounds::detach_short;
-use crate::{BrokerRuntime, FilesOf};
+use ringlog_base::memory::PoolKind;
 use ringlog_base::{ErrorCode, Offset, TopicPartition, join_all};
 use ringlog_io::World;
 use ringlog_replica::call::{ReadOp, ReadReply};
-use ringlog_replica::{Awaited, ReplicaEffects, ReplicaEvent, WaitingFetch};
-use ringlog_storage::LogState;
-use ringlog_storage::ReadPlan;
-use ringlog_storage::StorageError;
-use ringlog_storage::{LogReader, LogStore, ReadOutcome};
+use ringlog_replica::{Awaited, ReplicaEvent, WaitingFetch};
+use ringlog_storage::{LogStore, ReadOutcome, ReadPlan, StorageError};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -68,10 +67,16 @@ pub(super) struct ReadRound {
     pub(super) budget: ReadBudget,
 }
 
-impl<B: BrokerRuntime> Partitions<B> {
-    /// Returns a reader for the log of an open replica.
-    pub(super) fn reader(&self, key: TopicPartition) -> LogReader<'_, FilesOf<B>> {
-        self.store.reader(key).expect("every replica has an open log")
+pub(super) struct Reads<B: BrokerRuntime> {
+    node: Rc<NodeContext<B>>,
+    replicas: Rc<Replicas<B>>,
+    disk_reads: DiskReads,
+}
+
+impl<B: BrokerRuntime> Reads<B> {
+    pub(super) fn new(replicas: &Rc<Replicas<B>>) -> Rc<Self> {
+        let disk_reads = DiskReads::new(replicas.node().pool(PoolKind::Work).clone());
+        Rc::new(Reads { node: replicas.node().clone(), replicas: replicas.clone(), disk_reads })
     }
 
     /// Performs the reads of a fetch, in order. They share one budget.
@@ -81,19 +86,19 @@ impl<B: BrokerRuntime> Partitions<B> {
         reads: Vec<(u32, TopicPartition, ReadOp)>,
         out: &mut Outbox,
     ) {
-        let (mut reads, watches) = self.plan_reads(&round, &reads, out);
+        // The fetch of a follower reports its progress, which may complete requests of producers.
+        let (mut reads, watches) =
+            self.replicas.change(out, |table, pending| self.plan_reads(&round, &reads, table, pending));
         if reads.iter().any(Read::is_cold) {
             reads.iter_mut().for_each(Read::detach_cached);
-            let partitions = self.clone();
+            let this = self.clone();
             self.node.world().spawn(async move {
                 let replies = match round.fetch.awaited {
-                    Awaited::Committed => partitions.perform_reads_in_turn(reads).await,
+                    Awaited::Committed => this.perform_reads_in_turn(reads).await,
                     // Followers don't wait for consumers. Their windows limit their memory.
-                    Awaited::Appended => partitions.perform_reads(reads).await,
+                    Awaited::Appended => this.perform_reads(reads).await,
                 };
-                let mut out = partitions.node.outbox();
-                partitions.end_reads(&round, replies, &watches, &mut out);
-                partitions.node.route(out);
+                this.node.with_outbox(|out| this.end_reads(&round, replies, &watches, out));
             });
         } else {
             let replies = reads.into_iter().map(Read::into_cached).collect();
@@ -106,31 +111,21 @@ impl<B: BrokerRuntime> Partitions<B> {
         &self,
         round: &ReadRound,
         reads: &[(u32, TopicPartition, ReadOp)],
-        out: &mut Outbox,
+        table: &mut Table,
+        pending: &mut PendingEffects,
     ) -> (Vec<Read>, Vec<Watch>) {
         let now_ms = self.node.world().wall_ms();
-        let (mut pending, mut effects) = (PendingEffects::default(), ReplicaEffects::default());
-        let mut table = self.table.borrow_mut();
         let mut first = !round.budget.without_records;
         let mut room = if first { round.budget.max_bytes } else { 0 };
         let (mut watches, mut cold) = (Vec::new(), 0);
         let mut planned = Vec::with_capacity(reads.len());
-        let mut planner = LogPlanner { store: &self.store, unannounced: reads };
+        let mut planner = LogPlanner { store: self.replicas.store(), unannounced: reads };
         for &(index, key, mut op) in reads {
             op.first_whole = first;
             op.max_bytes = op.max_bytes.min(room);
-            let Planned { mut reply, plan, bytes, end } = match table.partitions.get_mut(&key) {
-                Some(partition) => {
-                    let planned = plan_read(&mut planner, key, partition, &op, now_ms, &mut effects);
-                    // Only the fetch of a follower releases replies.
-                    pending.take_replies(&mut effects, |offset| Waited {
-                        flush: partition.flushes.of(offset),
-                        for_followers: true,
-                    });
-                    pending.take(key, partition, &mut effects);
-                    planned
-                }
-                None => Planned::failed(self.missing_partition_error(key)),
+            let Planned { mut reply, plan, bytes, end } = match table.find(&self.node, key, Needs::Replica) {
+                Ok(partition) => plan_read(&mut planner, partition, &op, now_ms, pending),
+                Err(error) => Planned::failed(error),
             };
             first &= bytes == 0;
             room = room.saturating_sub(bytes);
@@ -148,22 +143,19 @@ impl<B: BrokerRuntime> Partitions<B> {
             };
             planned.push(Read { index, key, reply, plan, max_bytes: op.max_bytes, first_batch_bytes_max });
         }
-        drop(table);
-        // The fetch of a follower reports its progress, which may complete requests of producers.
-        self.forward(pending, out);
         (planned, watches)
     }
 
     /// Performs a consumer's reads when those of other consumers leave enough memory. A fetch of many partitions takes
     /// a turn for every few of them, so that other consumers don't wait for all its reads.
-    async fn perform_reads_in_turn(self: &Rc<Self>, reads: Vec<Read>) -> Vec<(u32, ReadReply)> {
+    async fn perform_reads_in_turn(&self, reads: Vec<Read>) -> Vec<(u32, ReadReply)> {
         let (mut replies, mut reads) = (Vec::with_capacity(reads.len()), reads.into_iter());
         while reads.len() > 0 {
             let some: Vec<_> = reads.by_ref().take(self.node.conf().fetch_disk_reads).collect();
             let cold = || some.iter().filter(|read| read.is_cold());
-            let batch_bytes = cold().next().and_then(|first| {
-                Some(self.table.borrow().partitions.get(&first.key)?.replica.rules().max_message_bytes)
-            });
+            let batch_bytes = cold()
+                .next()
+                .and_then(|first| self.replicas.with(first.key, |it| it.replica().rules().max_message_bytes));
             let bytes = unreserved_bytes(cold().count(), batch_bytes.unwrap_or_default());
             if bytes == 0 || !self.disk_reads.begin(bytes).await {
                 replies.extend(some.into_iter().map(Read::into_cached));
@@ -184,7 +176,7 @@ impl<B: BrokerRuntime> Partitions<B> {
     }
 
     /// Reads the batches that aren't cached from disk, several partitions at a time.
-    async fn perform_reads(self: &Rc<Self>, reads: Vec<Read>) -> Vec<(u32, ReadReply)> {
+    async fn perform_reads(&self, reads: Vec<Read>) -> Vec<(u32, ReadReply)> {
         let mut replies = Vec::with_capacity(reads.len());
         let mut reads = reads.into_iter();
         while reads.len() > 0 {
@@ -194,7 +186,7 @@ impl<B: BrokerRuntime> Partitions<B> {
         replies
     }
 
-    async fn perform_read(self: &Rc<Self>, read: Read) -> (u32, ReadReply) {
+    async fn perform_read(&self, read: Read) -> (u32, ReadReply) {
         let Read { index, key, mut reply, plan, first_batch_bytes_max, .. } = read;
         if let Some(plan) = plan {
             let is_cold = plan.is_cold();
@@ -210,9 +202,29 @@ impl<B: BrokerRuntime> Partitions<B> {
         (index, reply)
     }
 
-    pub(super) fn failed_read(self: &Rc<Self>, key: TopicPartition, error: &StorageError) -> ReadReply {
+    /// Performs one read of a share partition, in turn with the consumers' reads. `batch_bytes` is the topic's size
+    /// limit for a batch.
+    pub(super) async fn perform_for_share(
+        &self,
+        key: TopicPartition,
+        plan: ReadPlan,
+        batch_bytes: usize,
+        first_batch_bytes_max: usize,
+    ) -> Result<ReadOutcome, ErrorCode> {
+        let reserved = plan.is_cold().then(|| unreserved_bytes(1, batch_bytes));
+        if let Some(bytes) = reserved
+            && !self.disk_reads.begin(bytes).await
+        {
+            return Err(ErrorCode::KafkaStorageError);
+        }
+        let outcome = plan.run_within(first_batch_bytes_max).await;
+        reserved.into_iter().for_each(|bytes| self.disk_reads.end(bytes));
+        outcome.map_err(|error| self.failed_read(key, &error).error)
+    }
+
+    fn failed_read(&self, key: TopicPartition, error: &StorageError) -> ReadReply {
         if error.is_damage() {
-            self.store.note_damage(key, error);
+            self.replicas.store().note_damage(key, error);
         } else if let Some(suppressed) = self.node.may_log("read") {
             let name = self.node.name_of(key);
             tracing::error!(partition = %name, %error, suppressed, "a read failed");
@@ -236,28 +248,30 @@ impl<B: BrokerRuntime> Partitions<B> {
         let enough = bytes >= budget.min_bytes || replies.iter().any(|(_, reply)| !reply.error.is_ok());
         out.send(fetch.shard, fetch_event(fetch, FetchEvent::Read { round, replies }));
         if budget.watch && !enough || fetch.awaited == Awaited::Appended {
-            let mut pending = PendingEffects::default();
-            let mut table = self.table.borrow_mut();
-            for &(key, beyond) in watches {
-                table.step(key, ReplicaEvent::FetchAnswered { fetch }, &mut pending);
-                table.step(key, ReplicaEvent::FetchWaiting { fetch, beyond }, &mut pending);
-            }
-            drop(table);
-            self.forward(pending, out);
+            self.replicas.change(out, |table, pending| {
+                for &(key, beyond) in watches {
+                    let Some(partition) = table.get_mut(key) else { continue };
+                    partition.step(ReplicaEvent::FetchAnswered { fetch }, pending);
+                    partition.step(ReplicaEvent::FetchWaiting { fetch, beyond }, pending);
+                }
+            });
         }
     }
 
     /// Stops waking a fetch that has its response. Each partition comes with the bytes that a consumer gets from it.
-    pub(super) fn unwatch(&self, fetch: WaitingFetch, partitions: &[(TopicPartition, usize)]) {
-        let mut table = self.table.borrow_mut();
-        for &(key, bytes) in partitions {
-            table.step(key, ReplicaEvent::FetchAnswered { fetch }, &mut PendingEffects::default());
-            if bytes > 0
-                && let Some(partition) = table.partitions.get_mut(&key)
-            {
-                partition.traffic.fetched_bytes += bytes as u64;
+    pub(super) fn unwatch(
+        &self,
+        fetch: WaitingFetch,
+        partitions: &[(TopicPartition, usize)],
+        out: &mut Outbox,
+    ) {
+        self.replicas.change(out, |table, pending| {
+            for &(key, bytes) in partitions {
+                let Some(partition) = table.get_mut(key) else { continue };
+                partition.step(ReplicaEvent::FetchAnswered { fetch }, pending);
+                partition.count_fetched(bytes);
             }
-        }
+        });
     }
 }
 
@@ -314,19 +328,16 @@ impl<W: World> LogPlanner<'_, W> {
 /// Plans one read. The position that a follower reports counts only if its log hasn't diverged from the leader's log.
 fn plan_read(
     planner: &mut LogPlanner<'_, impl World>,
-    key: TopicPartition,
     partition: &mut Partition,
     op: &ReadOp,
     now_ms: i64,
-    effects: &mut ReplicaEffects,
+    pending: &mut PendingEffects,
 ) -> Planned {
-    if partition.state() == LogState::Offline {
-        return Planned::failed(ErrorCode::KafkaStorageError);
+    let key = partition.key();
+    if let Some(event) = partition.replica().comparison_event(op, now_ms) {
+        partition.step_for_follower(event, pending);
     }
-    if let Some(event) = partition.replica.comparison_event(op, now_ms) {
-        partition.replica.step(event, effects);
-    }
-    let bounds = match partition.replica.read_bounds(op) {
+    let bounds = match partition.replica().read_bounds(op) {
         Ok(bounds) => bounds,
         Err(reply) => return Planned::nothing(reply, -1),
     };
@@ -338,9 +349,9 @@ fn plan_read(
     if let Some(mut read) = op.follower {
         // Where a read from the disk ends is known only afterwards.
         read.sent = plan.as_ref().filter(|plan| !plan.is_cold()).map_or(bounds.from, ReadPlan::next_offset);
-        partition.replica.step(ReplicaEvent::ReplicaFetch { read, offset: op.offset, now_ms }, effects);
+        partition.step_for_follower(ReplicaEvent::ReplicaFetch { read, offset: op.offset, now_ms }, pending);
     }
-    let mut reply = partition.replica.read_reply(op.read_committed);
+    let mut reply = partition.replica().read_reply(op.read_committed);
     // Consumers wait for the high watermark, even if they can only read up to the last stable offset.
     let end = if op.follower.is_some() { bounds.upto } else { reply.high_watermark };
     let Some(plan) = plan else {
@@ -352,7 +363,7 @@ fn plan_read(
     reply.is_size_limited =
         plan.next_offset() < bounds.upto || reply.takes_turns || op.follower.is_some() && plan.is_cold();
     if op.read_committed {
-        reply.aborted = Some(partition.replica.aborted(bounds.from, plan.next_offset()));
+        reply.aborted = Some(partition.replica().aborted(bounds.from, plan.next_offset()));
     }
     Planned { reply, plan: Some(plan), bytes, end }
 }

@@ -4,14 +4,14 @@
 //! still become durable. The replica leaves the in-sync replicas, so that the others go on without it. The last in-sync
 //! replica stays (`docs/adr/0030-full-disks.md`).
 
-use super::Partitions;
-use super::effects::PendingEffects;
+use super::replicas::Replicas;
 use crate::BrokerRuntime;
 use crate::log_format::PartitionList;
 use crate::message::{ToCoordinators, ToReplication};
 use crate::node::NodeContext;
 use ringlog_base::TopicPartition;
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
+use ringlog_base::notify::Notify;
 use ringlog_cluster::Command;
 use ringlog_io::World;
 use ringlog_replica::ReplicaEvent;
@@ -24,7 +24,27 @@ use std::time::Duration;
 /// same time. A new leader that can't flush its log would never learn which records are committed.
 const LEADER_DELAY: Duration = Duration::from_millis(200);
 
-impl<B: BrokerRuntime> Partitions<B> {
+pub(super) struct Shortage<B: BrokerRuntime> {
+    node: Rc<NodeContext<B>>,
+    replicas: Rc<Replicas<B>>,
+    /// A replica has run out of space or file descriptors.
+    blocked: Notify,
+}
+
+impl<B: BrokerRuntime> Shortage<B> {
+    pub(super) fn new(replicas: &Rc<Replicas<B>>) -> Rc<Self> {
+        Rc::new(Shortage {
+            node: replicas.node().clone(),
+            replicas: replicas.clone(),
+            blocked: Notify::default(),
+        })
+    }
+
+    /// Has the replicas whose logs are blocked leave the in-sync replicas.
+    pub(super) fn note_blocked(&self) {
+        self.blocked.notify();
+    }
+
     /// Rejects the requests that wait for appends which couldn't be written.
     pub(super) fn stall(
         &self,
@@ -32,20 +52,19 @@ impl<B: BrokerRuntime> Partitions<B> {
         newly: &[TopicPartition],
         cause: Option<&StorageError>,
     ) {
-        let (mut pending, mut rejecting) = (PendingEffects::default(), PartitionList::default());
-        for &key in keys {
-            self.table.borrow_mut().step(key, ReplicaEvent::NoSpace, &mut pending);
-        }
+        let mut rejecting = PartitionList::default();
         for &key in newly {
-            self.with_replica(key, |partition| rejecting.add(&partition.topic, key.partition));
+            self.replicas.with(key, |partition| rejecting.add(partition.topic(), key.partition));
         }
         if let (Some(error), Some(suppressed)) = (cause, self.node.may_log("appends rejected")) {
             let what = rejecting.counted("rejects", "reject");
             tracing::error!(%error, suppressed, "{what} appends until there is room: {rejecting}");
         }
-        self.replica_blocked.notify();
+        self.note_blocked();
         let mut out = self.node.outbox();
-        self.forward(pending, &mut out);
+        self.replicas.change(&mut out, |table, pending| {
+            keys.iter().for_each(|&key| table.step(key, ReplicaEvent::NoSpace, pending));
+        });
         out.send_local(ToCoordinators::Stalled(keys.to_vec()));
         self.node.route(out);
     }
@@ -54,10 +73,10 @@ impl<B: BrokerRuntime> Partitions<B> {
     pub(super) fn resume(&self, keys: &[TopicPartition]) {
         let (mut accepting, mut out) = (PartitionList::default(), self.node.outbox());
         for &key in keys {
-            self.with_replica(key, |partition| {
-                accepting.add(&partition.topic, key.partition);
+            self.replicas.with(key, |partition| {
+                accepting.add(partition.topic(), key.partition);
                 // A stalled follower doesn't fetch, so its fetch task may be idle and has to be woken.
-                if let Some(position) = partition.replica.fetch_position() {
+                if let Some(position) = partition.replica().fetch_position() {
                     out.send_local(ToReplication::SetLeader {
                         partition: key,
                         leader: Some(position.leader),
@@ -75,8 +94,8 @@ impl<B: BrokerRuntime> Partitions<B> {
     /// Takes replicas that can't append out of the in-sync replicas, until the shard ends.
     pub(super) async fn leave_task(self: Rc<Self>) {
         loop {
-            self.replica_blocked.until(|| !self.store.blocked_logs().is_empty()).await;
-            let partitions = leaving(&self.node, &self.store.blocked_logs());
+            self.blocked.until(|| !self.replicas.store().blocked_logs().is_empty()).await;
+            let partitions = leaving(&self.node, &self.replicas.store().blocked_logs());
             if let Some(broker_epoch) = self.node.broker_epoch().filter(|_| !partitions.is_empty()) {
                 if let Some(suppressed) = self.node.may_log("leaving") {
                     let what = "replicas that can't append leave the in-sync replicas until there is room";

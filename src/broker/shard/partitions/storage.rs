@@ -1,14 +1,15 @@
 //! Connects the replicas to the storage engine: its events become events of their state machines.
 
-use super::effects::PendingEffects;
+use super::Partitions;
+use super::replicas::Replicas;
 use super::set_aside::is_replica;
-use super::{Partitions, Table};
-use crate::message::{ToCoordinators, ToMetadata, ToPartitions, ToShares, Waited};
+use super::truncation::end_truncation;
+use crate::message::{ToCoordinators, ToMetadata, ToPartitions, ToShares};
 use crate::node::NodeContext;
 use crate::{BrokerRuntime, FIRST_SHARD};
 use ringlog_base::memory::PoolKind;
 use ringlog_base::{Offset, TopicPartition};
-use ringlog_replica::{DurableEnd, ReplicaEvent};
+use ringlog_replica::ReplicaEvent;
 use ringlog_storage::{
     Demand, FlushTimes, LogContents, LogOwner, LogStore, StorageError, StoreConf, StoreEvent, StoreSetup,
 };
@@ -43,37 +44,35 @@ impl<B: BrokerRuntime> LogOwner for Partitions<B> {
     fn handle(self: Rc<Self>, event: StoreEvent<'_>) {
         match event {
             // Followers may fetch and flush these batches while this broker writes them.
-            StoreEvent::Sealed(ends) => self.step_all(ends, |upto| ReplicaEvent::Sealed { upto }),
-            StoreEvent::Durable { ends, times } => self.step_durable(ends, times),
-            StoreEvent::Stalled { logs, newly, cause } => self.stall(logs, newly, cause),
-            StoreEvent::Resumed(logs) => self.resume(logs),
+            StoreEvent::Sealed(ends) => step_all(&self.replicas, ends, |upto| ReplicaEvent::Sealed { upto }),
+            StoreEvent::Durable { ends, times } => step_durable(&self.replicas, ends, times),
+            StoreEvent::Stalled { logs, newly, cause } => self.shortage.stall(logs, newly, cause),
+            StoreEvent::Resumed(logs) => self.shortage.resume(logs),
             // Followers that wait for records learn of the new log start offset.
             StoreEvent::StartMoved { log, start } => {
-                self.step_all(&[(log, start)], |offset| ReplicaEvent::LogStart { offset });
+                step_all(&self.replicas, &[(log, start)], |offset| ReplicaEvent::LogStart { offset });
             }
             StoreEvent::Compacted { log, upto } => {
-                if let Some(partition) = self.table.borrow_mut().partitions.get_mut(&log) {
-                    partition.replica.forget_aborted(upto);
-                }
+                self.replicas
+                    .get_mut(log)
+                    .into_iter()
+                    .for_each(|mut partition| partition.forget_aborted(upto));
             }
-            StoreEvent::Truncated { log, done } => self.end_truncation(log, done),
+            StoreEvent::Truncated { log, done } => end_truncation(&self.replicas, log, done),
             StoreEvent::Failed { log, error } => {
-                let mut pending = PendingEffects::default();
-                self.table.borrow_mut().reject_all_as_failed(log, &mut pending);
-                self.deliver(pending);
+                self.replicas.change_in_task(|table, pending| table.get_mut(log).map(|it| it.fail(pending)));
                 if error.is_damage() {
-                    self.replace_log(log);
+                    self.damage.replace_log(log);
                 }
             }
-            StoreEvent::DirFailed => self.fail_all(),
+            StoreEvent::DirFailed => fail_all(&self.replicas),
             StoreEvent::RepairFailed { log, error, earlier } => {
-                self.handle_failed_repair(log, error, earlier)
+                self.damage.handle_failed_repair(log, error, earlier)
             }
-            StoreEvent::MayOpen(log) => self.request_reopen(log),
+            StoreEvent::MayOpen(log) => self.damage.request_reopen(log),
             StoreEvent::DiskWaits(wait) => {
-                let mut out = self.node.outbox();
-                out.send(FIRST_SHARD, ToMetadata::DiskWaits { shard: self.node.shard_id(), wait });
-                self.node.route(out);
+                let shard = self.node.shard_id();
+                self.node.with_outbox(|out| out.send(FIRST_SHARD, ToMetadata::DiskWaits { shard, wait }));
             }
             StoreEvent::Space { total_bytes, usable_bytes } => {
                 self.node.info().space.set((total_bytes, usable_bytes))
@@ -82,8 +81,7 @@ impl<B: BrokerRuntime> LogOwner for Partitions<B> {
     }
 
     fn contents(&self, log: TopicPartition) -> Option<Ref<'_, dyn LogContents>> {
-        Ref::filter_map(self.table.borrow(), |table| Some(table.partitions.get(&log)? as &dyn LogContents))
-            .ok()
+        Ref::filter_map(self.replicas.all(), |table| Some(table.get(&log)? as &dyn LogContents)).ok()
     }
 
     fn demand(&self, log: TopicPartition) -> Demand {
@@ -109,50 +107,45 @@ impl<B: BrokerRuntime> Partitions<B> {
     /// # Errors
     /// A file can't be read or written.
     pub(crate) async fn replay_journals(&self) -> Result<(), StorageError> {
-        let (replayed, mut out) = (self.store.replay_journals().await?, self.node.outbox());
+        let (replayed, mut out) = (self.store().replay_journals().await?, self.node.outbox());
         for (shard, replayed) in self.node.every_shard().zip(replayed) {
             out.send(shard, ToPartitions::JournalsReplayed(Box::new(replayed)));
         }
         self.node.route(out);
         Ok(())
     }
+}
 
-    /// Feeds an event with an offset to each of some replicas, and delivers the effects.
-    fn step_all(&self, offsets: &[(TopicPartition, Offset)], event: impl Fn(Offset) -> ReplicaEvent) {
-        let (mut table, mut pending) = (self.table.borrow_mut(), PendingEffects::default());
-        offsets.iter().for_each(|&(key, offset)| table.step(key, event(offset), &mut pending));
-        drop(table);
-        self.deliver(pending);
-    }
+/// Feeds an event with an offset to each of some replicas, and delivers the effects.
+fn step_all<B: BrokerRuntime>(
+    replicas: &Replicas<B>,
+    offsets: &[(TopicPartition, Offset)],
+    event: impl Fn(Offset) -> ReplicaEvent,
+) {
+    replicas.change_in_task(|table, pending| {
+        offsets.iter().for_each(|&(key, offset)| table.step(key, event(offset), pending));
+    });
+}
 
-    /// Tells replicas what a flush has made durable, and delivers the effects.
-    fn step_durable(&self, ends: &[(TopicPartition, Offset)], times: FlushTimes) {
-        let (mut table, mut pending) = (self.table.borrow_mut(), PendingEffects::default());
-        let Table { partitions, step_effects, .. } = &mut *table;
+/// Tells replicas what a flush has made durable, and delivers the effects.
+fn step_durable<B: BrokerRuntime>(
+    replicas: &Replicas<B>,
+    ends: &[(TopicPartition, Offset)],
+    times: FlushTimes,
+) {
+    replicas.change_in_task(|table, pending| {
         for &(key, end) in ends {
-            let Some(partition) = partitions.get_mut(&key) else { continue };
-            partition.replica.step(ReplicaEvent::Durable { upto: DurableEnd(end) }, step_effects);
-            pending.take_replies(step_effects, |_| Waited { flush: Some(times), for_followers: false });
-            pending.take(key, partition, step_effects);
-            if partition.replica.is_serving() {
-                partition.flushes.record(end, times, partition.replica.high_watermark());
-            }
+            table.get_mut(key).into_iter().for_each(|partition| partition.flushed(end, times, pending));
         }
-        drop(table);
-        self.deliver(pending);
-    }
+    });
+}
 
-    /// Takes all replicas out of service, because the log directory has failed.
-    fn fail_all(&self) {
-        let (mut pending, mut out) = (PendingEffects::default(), self.node.outbox());
-        let keys: Vec<TopicPartition> = self.table.borrow().partitions.keys().copied().collect();
-        for &key in &keys {
-            self.table.borrow_mut().reject_all_as_failed(key, &mut pending);
-        }
-        self.forward(pending, &mut out);
-        out.send_local(ToShares::Resigned(keys.clone()));
-        out.send_local(ToCoordinators::Resigned(keys));
-        out.send(FIRST_SHARD, ToMetadata::LogDirFailed);
-        self.node.route(out);
-    }
+/// Takes all replicas out of service, because the log directory has failed.
+fn fail_all<B: BrokerRuntime>(replicas: &Replicas<B>) {
+    let (keys, mut out) = (replicas.keys(), replicas.node().outbox());
+    replicas.change(&mut out, |table, pending| table.values_mut().for_each(|it| it.fail(pending)));
+    out.send_local(ToShares::Resigned(keys.clone()));
+    out.send_local(ToCoordinators::Resigned(keys));
+    out.send(FIRST_SHARD, ToMetadata::LogDirFailed);
+    replicas.node().route(out);
 }

@@ -1,78 +1,82 @@
 //! Truncates a follower's log that has diverged from its leader's. The truncation is durable before the follower
 //! fetches or appends anything else.
 
-use super::Partitions;
+use super::replicas::Replicas;
 use crate::BrokerRuntime;
 use crate::message::{ToMetadata, ToReplication};
 use crate::outbox::Outbox;
 use ringlog_base::{Offset, TopicPartition};
-use ringlog_replica::{ReplicaEffects, ReplicaEvent};
+use ringlog_replica::ReplicaEvent;
 use ringlog_storage::{LogState, Truncation};
 
-impl<B: BrokerRuntime> Partitions<B> {
-    /// Tells a follower's state machine that its log has diverged from the leader's, and performs the truncation that
-    /// the state machine decides on.
-    pub(super) fn reconcile(&self, key: TopicPartition, event: ReplicaEvent, out: &mut Outbox) {
-        let mut effects = ReplicaEffects::default();
-        if let Some(partition) = self.table.borrow_mut().partitions.get_mut(&key)
-            && partition.state() != LogState::Offline
-        {
-            partition.replica.step(event, &mut effects);
+/// Tells a follower's state machine that its log has diverged from the leader's, and performs the truncation that
+/// the state machine decides on.
+pub(super) fn reconcile<B: BrokerRuntime>(
+    replicas: &Replicas<B>,
+    key: TopicPartition,
+    event: ReplicaEvent,
+    out: &mut Outbox,
+) {
+    let effects =
+        replicas.get_mut(key).filter(|it| it.state() != LogState::Offline).map(|mut it| it.step_alone(event));
+    let Some(effects) = effects else { return };
+    if effects.overruled {
+        let name = replicas.node().name_of(key);
+        // No records are lost yet: a replica in the ISR or ELR keeps its log, and the leader can commit nothing
+        // without it.
+        if replicas.node().is_relied_on(key) {
+            let what = "the leader lacks committed records that this replica has";
+            tracing::error!(partition = %name, "{what}");
+        } else {
+            replicas.node().metrics().count_unclean_elections(1);
+            let what =
+                "committed records are lost: the leader lacks them, and has accepted others in their place";
+            tracing::error!(partition = %name, "{what}");
         }
-        if effects.overruled {
-            let name = self.node.name_of(key);
-            // No records are lost yet: a replica in the ISR or ELR keeps its log, and the leader can commit nothing
-            // without it.
-            if self.node.is_relied_on(key) {
-                let what = "the leader lacks committed records that this replica has";
-                tracing::error!(partition = %name, "{what}");
-            } else {
-                self.node.metrics().count_unclean_elections(1);
-                let what = "committed records are lost: the leader lacks them, and has accepted others in their place";
-                tracing::error!(partition = %name, "{what}");
-            }
-            out.send_local(ToMetadata::Reopen(key));
-        }
-        let truncation =
-            effects.truncate_to.map(Truncation::To).or(effects.restart_at.map(Truncation::Restart));
-        let Some(truncation) = truncation else { return };
-        if let Some(suppressed) = self.node.may_log("truncation") {
-            let name = self.node.name_of(key);
-            let what = "this replica removes records that its leader lacks";
-            tracing::info!(partition = %name, ?truncation, suppressed, "{what}");
-        }
-        self.store.truncate(key, truncation);
+        out.send_local(ToMetadata::Reopen(key));
     }
+    let truncation = effects.truncate_to.map(Truncation::To).or(effects.restart_at.map(Truncation::Restart));
+    let Some(truncation) = truncation else { return };
+    if let Some(suppressed) = replicas.node().may_log("truncation") {
+        let name = replicas.node().name_of(key);
+        let what = "this replica removes records that its leader lacks";
+        tracing::info!(partition = %name, ?truncation, suppressed, "{what}");
+    }
+    replicas.store().truncate(key, truncation);
+}
 
-    /// Removes the whole log, because the follower may have missed tombstones. The new log starts at offset `at`.
-    pub(super) fn recopy(&self, key: TopicPartition, at: Offset) {
-        if let Some(suppressed) = self.node.may_log("recopy") {
-            let name = self.node.name_of(key);
-            let what = "this replica is further behind than delete.retention.ms, and copies the log again";
-            tracing::warn!(partition = %name, suppressed, "{what}");
-        }
-        self.store.truncate(key, Truncation::Restart(at));
+/// Removes the whole log, because the follower may have missed tombstones. The new log starts at offset `at`.
+pub(super) fn recopy<B: BrokerRuntime>(replicas: &Replicas<B>, key: TopicPartition, at: Offset) {
+    if let Some(suppressed) = replicas.node().may_log("recopy") {
+        let name = replicas.node().name_of(key);
+        let what = "this replica is further behind than delete.retention.ms, and copies the log again";
+        tracing::warn!(partition = %name, suppressed, "{what}");
     }
+    replicas.store().truncate(key, Truncation::Restart(at));
+}
 
-    /// Tells a follower what was removed from its log, and lets it fetch again.
-    pub(super) fn end_truncation(&self, key: TopicPartition, done: Option<Truncation>) {
-        let position = self.table.borrow_mut().partitions.get_mut(&key).and_then(|partition| {
-            let event = done.map(|done| match done {
-                Truncation::To(to) => ReplicaEvent::Truncated { to },
-                Truncation::Restart(at) => ReplicaEvent::Restarted { at },
-            });
-            if let Some(event) = event {
-                partition.replica.step(event, &mut ReplicaEffects::default());
-            }
-            partition.replica.fetch_position()
+/// Tells a follower what was removed from its log, and lets it fetch again.
+pub(super) fn end_truncation<B: BrokerRuntime>(
+    replicas: &Replicas<B>,
+    key: TopicPartition,
+    done: Option<Truncation>,
+) {
+    let position = replicas.get_mut(key).and_then(|mut partition| {
+        let event = done.map(|done| match done {
+            Truncation::To(to) => ReplicaEvent::Truncated { to },
+            Truncation::Restart(at) => ReplicaEvent::Restarted { at },
         });
-        let mut out = self.node.outbox();
-        // The leader must not go on after the records that it has sent.
-        out.send_local(ToReplication::SetLeader { partition: key, leader: None });
-        out.send_local(ToReplication::SetLeader {
-            partition: key,
-            leader: position.map(|position| position.leader),
-        });
-        self.node.route(out);
-    }
+        if let Some(event) = event {
+            partition.step_alone(event);
+        }
+        partition.replica().fetch_position()
+    });
+    let mut out = replicas.node().outbox();
+    // The leader must not go on after the records that it has sent.
+    out.send_local(ToReplication::SetLeader { partition: key, leader: None });
+    out.send_local(ToReplication::SetLeader {
+        partition: key,
+        leader: position.map(|position| position.leader),
+    });
+    replicas.node().route(out);
 }

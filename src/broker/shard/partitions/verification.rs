@@ -3,17 +3,12 @@
 //! producer wait too, because their order must not change.
 
 use super::effects::PendingEffects;
-use super::produce::ProducedBatch;
-use super::{Partitions, Table};
-use crate::BrokerRuntime;
 use crate::message::{BrokerCalls, ProducerPartition, ToInterBroker, ToPartitions};
-use crate::outbox::Outbox;
 use ringlog_base::limits::UNVERIFIED_BATCHES_PER_PRODUCER_MAX;
 use ringlog_base::{Call, ErrorCode, ProducerEpoch, ProducerId, ReplyTo, TopicPartition, TransactionGuard};
-use ringlog_io::World;
 use ringlog_replica::AppendOrigin;
 use ringlog_replica::call::{BatchTransaction, PartitionReply, ProduceOp, Produced};
-use ringlog_txn::call::{ProducerIdentity, TxnReply, VerifyOp};
+use ringlog_txn::call::{ProducerIdentity, VerifyOp};
 use ringlog_wire::Str;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -69,6 +64,32 @@ impl HeldBatches {
         self.0.insert(at, Held { guard, epoch, batches: VecDeque::from([(to, op)]) });
         None
     }
+
+    /// Removes a producer's batches after the coordinator has answered. Returns them in order, each with its origin or
+    /// with the reply that rejects it.
+    pub(super) fn release(
+        &mut self,
+        at: ProducerPartition,
+        error: ErrorCode,
+    ) -> impl Iterator<Item = (ReplyTo, Result<(ProduceOp, AppendOrigin), Produced>)> + use<> {
+        let judge = move |op: ProduceOp, guard, epoch| {
+            // The coordinator's answer holds only for the verified producer epoch. A batch of a later transaction needs
+            // its own verification.
+            if op.meta.producer_epoch != epoch {
+                return Ok((op, AppendOrigin::Client));
+            }
+            if !error.is_ok() {
+                let unadded = error == ErrorCode::InvalidTxnState;
+                let why = unadded.then_some("Partition was not added to the transaction");
+                return Err(Produced::rejected(error, why));
+            }
+            let implicit = op.transaction.as_deref().is_some_and(BatchTransaction::is_implicit);
+            Ok((op, AppendOrigin::Verified { guard, implicit }))
+        };
+        self.0.remove(&at).into_iter().flat_map(move |Held { guard, epoch, batches }| {
+            batches.into_iter().map(move |(to, op)| (to, judge(op, guard, epoch)))
+        })
+    }
 }
 
 /// Combines the partitions of a transaction into one request to its coordinator.
@@ -94,63 +115,9 @@ pub(super) fn by_transaction(requests: Vec<VerificationRequest>) -> impl Iterato
     })
 }
 
-impl<B: BrokerRuntime> Partitions<B> {
-    /// Appends or rejects the waiting batches, in order, after the coordinator has answered.
-    pub(super) fn release_batches(
-        &self,
-        batches: &[ProducerPartition],
-        version: i16,
-        reply: &TxnReply,
-        out: &mut Outbox,
-    ) {
-        let now_ms = self.node.world().wall_ms();
-        let mut pending = PendingEffects::default();
-        {
-            let mut table = self.table.borrow_mut();
-            for (index, at) in batches.iter().enumerate() {
-                let error = match reply {
-                    TxnReply::Partitions(errors) => errors.get(index).copied().unwrap_or_default(),
-                    TxnReply::Failed(error) => *error,
-                    _ => ErrorCode::UnknownServerError,
-                };
-                self.release(&mut table, *at, for_client(error, version), now_ms, &mut pending);
-            }
-            self.store.commit();
-        }
-        self.forward(pending, out);
-    }
-
-    fn release(
-        &self,
-        table: &mut Table,
-        at: ProducerPartition,
-        error: ErrorCode,
-        now_ms: i64,
-        pending: &mut PendingEffects,
-    ) {
-        let Some(Held { guard, epoch, batches }) = table.held.0.remove(&at) else { return };
-        for (to, op) in batches {
-            // The coordinator's answer holds only for the verified producer epoch. A batch of a later transaction needs
-            // its own verification.
-            let concerned = op.meta.producer_epoch == epoch;
-            if concerned && !error.is_ok() {
-                let unadded = error == ErrorCode::InvalidTxnState;
-                let why = unadded.then_some("Partition was not added to the transaction");
-                pending.reply(to, PartitionReply::Produced(Produced::rejected(error, why)));
-                continue;
-            }
-            let implicit = op.transaction.as_deref().is_some_and(BatchTransaction::is_implicit);
-            let origin =
-                if concerned { AppendOrigin::Verified { guard, implicit } } else { AppendOrigin::Client };
-            let answered = self.produce(table, ProducedBatch { key: at.0, to, op, origin, now_ms }, pending);
-            pending.settle(to, answered);
-        }
-    }
-}
-
 /// Translates a coordinator's error for the client. Older clients don't know every code, and temporary errors become an
 /// error that makes the client retry (`AddPartitionsToTxnManager`, `ReplicaManager`).
-fn for_client(error: ErrorCode, version: i16) -> ErrorCode {
+pub(super) fn for_client(error: ErrorCode, version: i16) -> ErrorCode {
     match error {
         ErrorCode::ProducerFenced => ErrorCode::InvalidProducerEpoch,
         ErrorCode::TransactionAbortable if version < 11 => ErrorCode::InvalidTxnState,

@@ -1,0 +1,207 @@
+//! Fetches the batches for the repair of a segment from the other replicas, and answers the reads with which other
+//! replicas repair theirs (`docs/adr/0014-damage.md`).
+//!
+//! Records count as lost only when every other replica has answered that it lacks them.
+
+use super::replicas::Replicas;
+use super::set_aside::{DAMAGED_EXTENSION, is_replica};
+use crate::BrokerRuntime;
+use crate::message::PeerLane;
+use crate::node::NodeContext;
+use ringlog_base::limits::READ_BYTES_MAX;
+use ringlog_base::{LeaderEpoch, NodeId, Offset, Origin, TopicPartition};
+use ringlog_io::IoError;
+use ringlog_log::damage::is_placeholder;
+use ringlog_peer::{PeerReply, PeerRequest, RangeRead, RangeReply};
+use ringlog_storage::{Fetching, RepairError, RepairSource, Salvaged, StorageError, Supplied, Wanted};
+use ringlog_wire::batch::BatchMeta;
+use std::rc::Rc;
+
+/// Answers the read of another replica that repairs its log.
+pub(super) async fn answer_range_read<B: BrokerRuntime>(
+    replicas: Rc<Replicas<B>>,
+    from: Origin,
+    read: RangeRead,
+) {
+    let reply = read_range(&replicas, read).await;
+    replicas.node().with_outbox(|out| out.answer(from, PeerReply::Range(reply)));
+}
+
+async fn read_range<B: BrokerRuntime>(
+    replicas: &Replicas<B>,
+    RangeRead { partition: key, offset }: RangeRead,
+) -> RangeReply {
+    let planned = replicas.with(key, |partition| {
+        let (start, end) = (partition.replica().log_start(), partition.replica().log_end());
+        let log = replicas.reader(key);
+        match offset {
+            _ if log.is_truncating() => Err(RangeReply::Unavailable),
+            _ if offset >= end => Err(RangeReply::Absent),
+            _ if start == end => Err(RangeReply::Deleted(start)),
+            // The log start offset may lie within a batch, and batches are copied whole.
+            _ => Ok((log.plan_read(offset.max(start), end, READ_BYTES_MAX, true), start, end)),
+        }
+    });
+    match planned {
+        // A replica that is refetching its log may still have the batches in the renamed directory of its damaged
+        // log.
+        Some(Err(RangeReply::Absent)) if !replicas.node().is_relied_on(key) => {
+            return salvage(replicas, key, Some(DAMAGED_EXTENSION), offset).await;
+        }
+        Some(Err(reply)) => return reply,
+        Some(Ok((plan, start, end))) => match plan.run().await.map(|pieces| pieces.concat()) {
+            Ok(bytes) => {
+                return match BatchMeta::read(&bytes).map(|first| first.base_offset) {
+                    None => RangeReply::Deleted(end),
+                    Some(first) if offset < start.min(first) => RangeReply::Deleted(first),
+                    Some(_) => RangeReply::Batches(bytes.into()),
+                };
+            }
+            Err(error) if error.is_damage() => replicas.store().note_damage(key, &error),
+            Err(_) => return RangeReply::Unavailable,
+        },
+        None if replicas.store().is_unopened(key) => {}
+        None => {
+            let view = replicas.node().view().read();
+            let is_gone = view.partition(key).is_some() && !is_replica(&view, key, replicas.node().id());
+            return if is_gone { RangeReply::Absent } else { RangeReply::Unavailable };
+        }
+    }
+    salvage(replicas, key, None, offset).await
+}
+
+async fn salvage<B: BrokerRuntime>(
+    replicas: &Replicas<B>,
+    key: TopicPartition,
+    set_aside_for: Option<&str>,
+    offset: Offset,
+) -> RangeReply {
+    match replicas.store().salvage(key, set_aside_for, offset).await {
+        Ok(Salvaged::Batches(batches)) => RangeReply::Batches(batches),
+        Ok(Salvaged::Damaged(upto)) => RangeReply::Damaged(upto),
+        // This log is damaged, so its end says nothing about what is committed.
+        Ok(Salvaged::Absent) | Err(StorageError::Io(IoError::NotFound(_))) => {
+            RangeReply::Damaged(Offset::MAX)
+        }
+        Err(_) => RangeReply::Unavailable,
+    }
+}
+
+/// The replicas on other brokers, as the source of repairs.
+pub(super) struct OtherReplicas<B: BrokerRuntime>(pub(super) Rc<NodeContext<B>>);
+
+impl<B: BrokerRuntime> OtherReplicas<B> {
+    /// The other replicas, each with whether it has all acknowledged records. Complete replicas come first.
+    fn others(&self, key: TopicPartition) -> Vec<(NodeId, bool)> {
+        let (view, me) = (self.0.view().read(), self.0.id());
+        let Some(entry) = view.partition(key) else { return Vec::new() };
+        // Unregistered brokers are skipped, because an operator unregisters only a broker that won't come back.
+        let others = entry.replicas.iter().filter(|id| **id != me && view.broker(**id).is_some());
+        let mut others: Vec<_> =
+            others.map(|id| (*id, entry.isr.contains(id) || entry.elr.contains(id))).collect();
+        others.sort_by_key(|(id, is_complete)| (!view.is_active(*id), !is_complete, *id != entry.leader));
+        others
+    }
+
+    async fn read(&self, from: NodeId, partition: TopicPartition, offset: Offset) -> RangeReply {
+        match self.0.call(from, PeerLane::Repair, PeerRequest::Range(RangeRead { partition, offset })).await {
+            Ok(PeerReply::Range(reply)) => reply,
+            _ => RangeReply::Unavailable,
+        }
+    }
+
+    /// Asks one replica for the wanted batches. If the replica doesn't have them, its reply is the error.
+    async fn ask(
+        &self,
+        from: NodeId,
+        key: TopicPartition,
+        wanted: &Wanted<'_>,
+    ) -> Result<Supplied, RangeReply> {
+        let bytes = match self.read(from, key, wanted.offsets.start).await {
+            RangeReply::Batches(bytes) => bytes,
+            reply => return Err(reply),
+        };
+        let batches = wanted.select(bytes.clone());
+        if batches.is_empty() {
+            return Err(match BatchMeta::read(&bytes) {
+                Some(first) if first.base_offset > wanted.offsets.start => {
+                    RangeReply::Deleted(first.base_offset)
+                }
+                Some(first) if is_placeholder(&first) => RangeReply::Damaged(first.last_offset() + 1),
+                _ => RangeReply::Absent,
+            });
+        }
+        // The anchor is an offset next to the damage whose leader epoch shows whether the logs match. It needn't be
+        // fetched if the first batch has the same epoch, because an epoch has a single leader.
+        let is_needed = |(_, epoch): &(Offset, LeaderEpoch)| batches[0].0.leader_epoch != *epoch;
+        if let Some((offset, epoch)) = wanted.anchor.filter(is_needed) {
+            match self.read(from, key, offset).await {
+                RangeReply::Batches(bytes)
+                    if BatchMeta::read(&bytes).is_some_and(|it| it.leader_epoch == epoch) => {}
+                RangeReply::Deleted(_) => {}
+                // The other replica will repair its damaged batch from this replica, and can answer afterwards.
+                RangeReply::Unavailable | RangeReply::Damaged(_) => return Err(RangeReply::Unavailable),
+                _ => return Err(RangeReply::Absent),
+            }
+        }
+        Ok(Supplied::Batches(batches))
+    }
+}
+
+impl<B: BrokerRuntime> RepairSource for OtherReplicas<B> {
+    fn fetch<'a>(&'a self, log: TopicPartition, wanted: &'a Wanted<'a>) -> Fetching<'a> {
+        Box::pin(async move {
+            let mut replies = Vec::new();
+            for (replica, is_complete) in self.others(log) {
+                match self.ask(replica, log, wanted).await {
+                    Ok(supplied) => return Ok(supplied),
+                    Err(reply) => replies.push((reply, is_complete)),
+                }
+            }
+            decide_without_batches(&replies)
+        })
+    }
+
+    fn has_whole_log(&self, log: TopicPartition) -> bool {
+        !self.0.is_last_replica(log)
+    }
+}
+
+/// Decides what to do about offsets for which no other replica has sent batches. Each reply is paired with whether its
+/// replica has all acknowledged records.
+fn decide_without_batches(replies: &[(RangeReply, bool)]) -> Result<Supplied, RepairError> {
+    let (mut deleted, mut damaged) = (None, Offset::MAX);
+    for (reply, _) in replies {
+        match reply {
+            RangeReply::Deleted(upto) => deleted = deleted.max(Some(*upto)),
+            RangeReply::Damaged(upto) => damaged = damaged.min(*upto),
+            _ => {}
+        }
+    }
+    if let Some(upto) = deleted {
+        return Ok(Supplied::Removed(upto));
+    }
+    if replies.contains(&(RangeReply::Absent, true)) {
+        // The damaged batches were never committed.
+        return Err(RepairError::NeedsWholeLog);
+    }
+    if replies.iter().any(|(reply, _)| *reply == RangeReply::Unavailable) {
+        return Err(RepairError::Unanswered);
+    }
+    Ok(Supplied::Lost(damaged))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::RangeReply::{Absent, Damaged, Deleted, Unavailable};
+    use super::*;
+
+    #[test]
+    fn records_are_lost_only_if_every_replica_lacks_them() {
+        let decide = |replies: &[(RangeReply, bool)]| format!("{:?}", decide_without_batches(replies));
+        assert_eq!(decide(&[(Damaged(9), true), (Damaged(7), true), (Absent, false)]), "Ok(Lost(7))");
+        assert_eq!(decide(&[(Damaged(9), true), (Unavailable, false)]), "Err(Unanswered)");
+        assert_eq!(decide(&[(Absent, true), (Damaged(9), true)]), "Err(NeedsWholeLog)");
+        assert_eq!(decide(&[(Unavailable, true), (Deleted(5), false)]), "Ok(Removed(5))");
+    }
+}

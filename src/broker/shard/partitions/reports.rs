@@ -1,0 +1,155 @@
+//! What operators and the simulator learn about the replicas: lag, usage and state. Nothing here changes a replica.
+
+use super::replicas::Replicas;
+use crate::BrokerRuntime;
+use crate::conditions::LISTED_MAX;
+use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
+use ringlog_cluster::PartitionEntry;
+use ringlog_group::lag::WaitingSince;
+use ringlog_io::World;
+use ringlog_metrics::ReplicaCounts;
+use ringlog_metrics::condition::Condition;
+use ringlog_metrics::layout::LogPosition;
+use ringlog_peer::query::{ConsumerLag, PartitionUse};
+use ringlog_storage::LogState;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+/// A last stable offset is reported after it has stood still for this long, which is the default of
+/// `transaction.max.timeout.ms`.
+const STABLE_OFFSET_STUCK_MS: u64 = 15 * 60 * 1000;
+
+/// A follower is reported as slow until this long after its last slow copy.
+const SLOW_MEMORY_MS: i64 = 15_000;
+
+/// The state of one replica, for the simulator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaFacts {
+    pub partition: TopicPartition,
+    /// The epoch under which the replica leads and serves clients, if it does.
+    pub leads: Option<LeaderEpoch>,
+    /// The log end offset.
+    pub end: Offset,
+    /// Everything below this offset is durable.
+    pub durable: Offset,
+    pub high_watermark: Offset,
+    /// The metadata of the partition, as far as this node knows.
+    pub entry: Option<PartitionEntry>,
+}
+
+/// The followers that are slow or out of sync with leaders on this shard, and the last stable offsets that are stuck.
+pub(crate) fn conditions<B: BrokerRuntime>(replicas: &Replicas<B>) -> Vec<Condition> {
+    let (now_ms, mut lags, mut found) = (replicas.node().now().mono_ms, BTreeMap::new(), Vec::new());
+    let (wall_ms, mut slowest) = (replicas.node().world().wall_ms(), BTreeMap::<i32, (i64, i64)>::new());
+    for (key, partition) in replicas.all().iter() {
+        let replica = partition.replica();
+        for (id, slow) in replica.followers().filter_map(|it| Some((it.id.0, it.slow?))) {
+            // A single stall says nothing about the time before it.
+            let span_ms = slow.last_ms - slow.first_ms - slow.took_ms;
+            if wall_ms - slow.last_ms < SLOW_MEMORY_MS {
+                let longest = slowest.entry(id).or_default();
+                *longest = (span_ms, slow.took_ms).max(*longest);
+            }
+        }
+        for follower in replica.followers().filter(|follower| !follower.in_sync) {
+            *lags.entry(follower.id.0).or_default() += follower.lag.map_or(0, i64::unsigned_abs);
+        }
+        let offset = replica.last_stable_offset();
+        let since = partition.end_offset_history().waiting_since(offset, now_ms, replica.high_watermark());
+        let is_stuck = since.is_some_and(|since| now_ms.saturating_sub(since.ms) > STABLE_OFFSET_STUCK_MS);
+        if is_stuck && replica.is_serving() && found.len() < LISTED_MAX {
+            let topic = partition.topic().to_string();
+            found.push(Condition::StableOffsetStuck { topic, partition: key.partition.0, offset });
+        }
+    }
+    found.extend(slowest.into_iter().map(|(broker, (span_ms, took_ms))| Condition::FollowerSlow {
+        broker,
+        took_ms: took_ms.unsigned_abs(),
+        span_ms: span_ms.unsigned_abs(),
+    }));
+    found.extend(lags.into_iter().map(|(broker, records)| Condition::FollowerBehind { broker, records }));
+    found
+}
+
+/// A partition's offsets, for a reader at `committed`. `None` unless this shard leads the partition.
+pub(crate) fn log_position<B: BrokerRuntime>(
+    replicas: &Replicas<B>,
+    key: TopicPartition,
+    committed: Offset,
+) -> Option<LogPosition> {
+    let table = replicas.all();
+    let replica = table.get(&key).map(|it| it.replica()).filter(|it| it.is_serving())?;
+    let stable = replica.last_stable_offset();
+    // A consumer that commits only what it has processed stays in front of markers and aborted records.
+    let unread = if committed <= stable {
+        let next = replica.producers().skip_aborted(committed.max(replica.log_start()), stable);
+        if next < stable { next } else { replica.high_watermark() }
+    } else {
+        committed
+    };
+    let ConsumerLag { end, waited_ms, rate: write_rate, .. } = consumer_lag(replicas, key, unread)?;
+    Some(LogPosition { start: replica.log_start(), stable, end, waited_ms, write_rate })
+}
+
+/// The lag of a committed offset. `None` if the partition isn't on this shard.
+pub(crate) fn consumer_lag<B: BrokerRuntime>(
+    replicas: &Replicas<B>,
+    key: TopicPartition,
+    committed: Offset,
+) -> Option<ConsumerLag> {
+    let now_ms = replicas.node().now().mono_ms;
+    let table = replicas.all();
+    let partition = table.get(&key)?;
+    let end = partition.replica().high_watermark();
+    // Deleted records can't be read any more, so they don't count.
+    let oldest = committed.max(partition.replica().log_start());
+    let since = partition.end_offset_history().waiting_since(oldest, now_ms, end);
+    let WaitingSince { ms, is_at_least } = since.unwrap_or(WaitingSince { ms: now_ms, is_at_least: false });
+    let rate = partition.end_offset_history().rate(now_ms, end);
+    Some(ConsumerLag { end, waited_ms: now_ms.saturating_sub(ms), is_at_least, rate })
+}
+
+pub(crate) fn facts<B: BrokerRuntime>(replicas: &Replicas<B>) -> Vec<ReplicaFacts> {
+    let (table, view) = (replicas.all(), replicas.node().view().read());
+    let online = table.iter().filter(|(_, partition)| partition.state() == LogState::Online);
+    let facts = online.map(|(key, partition)| {
+        let replica = partition.replica();
+        ReplicaFacts {
+            partition: *key,
+            leads: replica.is_serving().then(|| replica.epoch()),
+            end: replica.log_end(),
+            durable: replica.durable(),
+            high_watermark: replica.high_watermark(),
+            entry: view.partition(*key).cloned(),
+        }
+    });
+    facts.collect()
+}
+
+pub(super) fn update_metrics<B: BrokerRuntime>(replicas: &Replicas<B>) {
+    let mut seen = ReplicaCounts::default();
+    for partition in replicas.all().values() {
+        let replica = partition.replica();
+        seen.leaderless += usize::from(!replica.has_leader());
+        seen.refusing_appends += usize::from(partition.state() == LogState::Stalled);
+        if !replica.is_leading() {
+            continue;
+        }
+        seen.led += 1;
+        seen.under_min_isr += usize::from(!replica.has_min_isr());
+        seen.under_replicated += usize::from(replica.followers().any(|follower| !follower.in_sync));
+        let lag = replica.followers().filter_map(|follower| follower.lag).max().unwrap_or(0);
+        seen.lag_max = seen.lag_max.max(usize::try_from(lag).unwrap_or(0));
+    }
+    replicas.node().metrics().set_replica_counts(seen);
+}
+
+/// The usage of at most `most` partitions, in order, beginning after `after`.
+pub(crate) fn partition_use<B: BrokerRuntime>(
+    replicas: &Replicas<B>,
+    after: Option<TopicPartition>,
+    most: usize,
+) -> Vec<PartitionUse> {
+    let (table, rest) = (replicas.all(), (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+    table.range(rest).take(most).map(|(key, it)| it.usage(replicas.reader(*key).size_bytes())).collect()
+}
