@@ -135,13 +135,13 @@ impl<B: BrokerRuntime> Shard<B> {
     /// The last write under a transactional ID, if it came through this shard.
     #[must_use]
     pub fn transactional_writer(&self, id: &str) -> Option<TransactionalWriter> {
-        self.0.requests.habits.writer(self.0.node.now().mono_ms, id)
+        self.0.requests.habits().writer(self.0.node.now().mono_ms, id)
     }
 
     /// The client ID with the most connections to this shard, and their number.
     #[must_use]
     pub fn most_connected_client(&self) -> (String, usize) {
-        self.0.requests.most_connected_client()
+        self.0.requests.usage().most_connected()
     }
 
     /// The brokers, and one slice of the topics without the first `skip`.

@@ -106,8 +106,7 @@ impl<B: BrokerRuntime> Shard<B> {
         self.0.coordinators.start();
         self.0.replication.start();
         self.0.peers.start();
-        world.spawn(self.0.requests.clone().fetch_timer_task());
-        world.spawn(self.0.requests.clone().turns_task());
+        self.0.requests.start();
         world.spawn(self.clone().backlog_task());
         if self.is_first() {
             // The journals are replayed first. The other shards open their logs only when this shard sends them the

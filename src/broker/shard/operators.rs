@@ -42,13 +42,13 @@ impl<B: BrokerRuntime> Shard<B> {
     /// At most `most` clients of this shard, in the order of their IDs, beginning after `after`.
     #[must_use]
     pub fn clients(&self, after: Option<&str>, most: usize) -> Vec<ClientUse> {
-        self.0.requests.clients(after, most)
+        self.0.requests.usage().clients(after, most)
     }
 
     /// The APIs that clients of this shard have used.
     #[must_use]
     pub fn apis(&self) -> Vec<ApiUse> {
-        self.0.requests.apis()
+        self.0.requests.usage().apis()
     }
 
     /// The last rebalances of a group, with the current time by the wall clock in ms. `None` if the group's coordinator
@@ -75,7 +75,7 @@ impl<B: BrokerRuntime> Shard<B> {
     /// The slowest requests of the last minutes, the slowest first. Each has its time in the broker and a description.
     #[must_use]
     pub fn slowest_requests(&self) -> Vec<(Duration, String)> {
-        self.0.requests.slowest()
+        self.0.requests.tracer().slowest(self.0.node.world())
     }
 
     /// Sends a command to the active controller, and waits until this node has applied the result.
@@ -101,7 +101,7 @@ impl<B: BrokerRuntime> Shard<B> {
     /// # Errors
     /// Why the page is refused.
     pub async fn log_in(&self, proof: &OperatorProof, host: &str) -> Result<Principal, OperatorRefusal> {
-        self.0.requests.log_in_operator(proof, host).await
+        self.0.requests.logins().log_in_operator(proof, host).await
     }
 
     /// Returns the answers of all shards of the other brokers.

@@ -1,21 +1,18 @@
-//! Authenticates clients on SASL listeners. `SaslSession` is the state machine. This file runs its password checks on
-//! another thread, and delays the responses to failed logins.
+//! Authenticates clients on SASL listeners. `SaslSession` is the state machine, and `logins` checks the
+//! credentials. This file continues the requests with the results, and delays the responses to failed logins.
 
 use super::Requests;
 use super::connection::Ticket;
 use crate::BrokerRuntime;
 use crate::outbox::Outbox;
 use bytes::Bytes;
-use futures_lite::future::or;
 use ringlog_api::{Client, PlanContinuation, RequestHeader, is_served};
 use ringlog_base::memory::Holder;
 use ringlog_conf::Listener;
 use ringlog_io::World;
 use ringlog_metrics::DisconnectReason;
-use ringlog_security::delegation::{IssuedTokens, TokenKeys};
-use ringlog_security::sasl::{
-    Handshake, LoginContext, PasswordCheck, RecentLogins, Revocation, SaslOutcome, SaslSession, SaslStep,
-};
+use ringlog_security::delegation::TokenKeys;
+use ringlog_security::sasl::{Handshake, Revocation, SaslOutcome, SaslSession, SaslStep};
 use ringlog_security::{Principal, SubjectRules};
 use ringlog_wire::Str;
 use std::cell::{Cell, Ref, RefCell};
@@ -35,10 +32,6 @@ const FRAME_BYTES_MAX: usize = 32 * 1024;
 
 /// Like `FRAME_BYTES_MAX`, on a listener that accepts bearer tokens. The rest is for the header and SASL extensions.
 const TOKEN_FRAME_BYTES_MAX: usize = ringlog_security::sasl::TOKEN_BYTES_MAX + 4 * 1024;
-
-/// Maximum number of delegation tokens whose keys wait to be derived. The same thread checks passwords, so a long queue
-/// would block logins.
-const TOKEN_DERIVATIONS_MAX: usize = 50;
 
 /// The API key of SaslAuthenticate. Bare SASL messages, which have no request header, are counted under this key.
 const SASL_AUTHENTICATE: i16 = 36;
@@ -159,7 +152,7 @@ impl Identity {
     }
 
     /// Begins an authentication. `version` is that of the request.
-    fn shake_hands(&self, mechanism: &str, version: i16, now: Duration) -> Handshake {
+    pub(super) fn shake_hands(&self, mechanism: &str, version: i16, now: Duration) -> Handshake {
         let Some(session) = &self.session else { return Handshake::unexpected() };
         if self.is_known() {
             self.deadline.set(now + AUTHENTICATION_MAX);
@@ -168,7 +161,7 @@ impl Identity {
     }
 
     /// Continues an authentication.
-    fn step(&self, step: impl FnOnce(&mut SaslSession) -> SaslStep) -> SaslStep {
+    pub(super) fn step(&self, step: impl FnOnce(&mut SaslSession) -> SaslStep) -> SaslStep {
         let Some(session) = &self.session else { return SaslStep::Outcome(SaslOutcome::Unexpected) };
         let mut session = session.borrow_mut();
         let step = step(&mut session);
@@ -181,7 +174,7 @@ impl Identity {
     }
 
     /// Why the bearer token that the client has just sent is invalid; `None` if it isn't invalid.
-    fn token_problem(&self) -> Option<&'static str> {
+    pub(super) fn token_problem(&self) -> Option<&'static str> {
         self.session.as_ref()?.borrow().token_problem()
     }
 
@@ -203,19 +196,6 @@ impl fmt::Debug for Identity {
 }
 
 impl<B: BrokerRuntime> Requests<B> {
-    /// Handles a SaslHandshake request, and continues the request with the result.
-    pub(super) fn shake_hands(
-        self: &Rc<Self>,
-        ticket: Ticket,
-        mechanism: &str,
-        then: PlanContinuation<Handshake>,
-        out: &mut Outbox,
-    ) {
-        let (version, now) = (ticket.request.version, self.node.world().mono());
-        let handshake = ticket.identity().shake_hands(mechanism, version, now);
-        self.resume(ticket, then, handshake, out);
-    }
-
     /// Processes a client's SASL message, and continues the request when the result is known.
     pub(super) fn authenticate(
         self: &Rc<Self>,
@@ -224,95 +204,20 @@ impl<B: BrokerRuntime> Requests<B> {
         then: PlanContinuation<SaslOutcome>,
         out: &mut Outbox,
     ) {
-        let (world, identity) = (self.node.world(), ticket.identity());
-        let tokens = self.node.token_verifier(&identity.client().listener);
-        let cluster = self.node.view().read();
-        let secret = self.node.conf().delegation_tokens.secret.as_ref();
-        let context = LoginContext {
-            users: cluster.users(),
-            tokens: tokens.as_deref(),
-            delegation_tokens: secret
-                .map(|secret| IssuedTokens { secret, tokens: cluster.delegation_tokens() }),
-            random: world.secret(),
-            now: world.mono(),
-            wall_ms: world.wall_ms(),
+        let check = match self.logins.take_message(ticket.identity(), message) {
+            SaslStep::Outcome(outcome) => return self.resume(ticket, then, outcome, out),
+            SaslStep::CheckPassword(check) => check,
         };
-        let step = identity.step(|session| session.take(message, &context));
-        drop(cluster);
-        if let Some(reason) = identity.token_problem()
-            && let Some(suppressed) = self.node.may_log("token")
-        {
-            let client = identity.client().clone();
-            tracing::info!(host = &*client.host, reason, suppressed, "a client's bearer token is invalid");
-        }
-        match step {
-            SaslStep::Outcome(outcome) => self.resume(ticket, then, outcome, out),
-            SaslStep::CheckPassword(check) => {
-                world.spawn(self.clone().end_password_check(ticket, check, then));
+        let this = self.clone();
+        self.node.world().spawn(async move {
+            let (host, gone) = (ticket.connection.host(), ticket.connection.abandoned());
+            let Some((check, matches)) = this.logins.check_password(check, &host, gone).await else { return };
+            let now = this.node.world().mono();
+            if let SaslStep::Outcome(outcome) = ticket.identity().step(|it| it.conclude(check, matches, now))
+            {
+                this.node.with_outbox(|out| this.resume(ticket, then, outcome, out));
             }
-        }
-    }
-
-    async fn end_password_check(
-        self: Rc<Self>,
-        ticket: Ticket,
-        check: PasswordCheck,
-        then: PlanContinuation<SaslOutcome>,
-    ) {
-        let (host, gone) = (ticket.connection.host(), ticket.connection.abandoned());
-        let Some((check, matches)) = self.check_password(check, &host, gone).await else { return };
-        let now = self.node.world().mono();
-        let step = ticket.identity().step(|session| session.conclude(check, matches, now));
-        if let SaslStep::Outcome(outcome) = step {
-            let mut out = self.node.outbox();
-            self.resume(ticket, then, outcome, &mut out);
-            self.node.route(out);
-        }
-    }
-
-    /// Whether the same login has succeeded recently. These clients are served even while an attacker fills the queue
-    /// with password guesses.
-    fn has_succeeded_recently(&self, check: &PasswordCheck) -> bool {
-        let world = self.node.world();
-        let mut logins = self.logins.borrow_mut();
-        let logins = logins.get_or_insert_with(|| RecentLogins::new(world.secret()));
-        check.fingerprint(logins.key()).is_some_and(|login| logins.contains(login, world.mono()))
-    }
-
-    /// Checks a password that a client at `host` has sent, on another thread if necessary. `None` if `gone` completes
-    /// before the check has begun.
-    pub(super) async fn check_password(
-        &self,
-        check: PasswordCheck,
-        host: &str,
-        gone: impl Future<Output = ()>,
-    ) -> Option<(PasswordCheck, bool)> {
-        if self.has_succeeded_recently(&check) {
-            return Some((check, true));
-        }
-        let give_up = async {
-            gone.await;
-            None
-        };
-        let _turn =
-            or(give_up, async { Some(self.password_queue.wait_for_turn(host, check.user()).await) }).await?;
-        // If many clients of one user connect at once, only the first needs a check.
-        if self.has_succeeded_recently(&check) {
-            return Some((check, true));
-        }
-        let world = self.node.world();
-        let (check, matches) = world
-            .compute(move || {
-                let matches = check.run();
-                (check, matches)
-            })
-            .await;
-        if let (true, Some(logins)) = (matches, &mut *self.logins.borrow_mut())
-            && let Some(login) = check.fingerprint(logins.key())
-        {
-            logins.insert(login, world.mono());
-        }
-        Some((check, matches))
+        });
     }
 
     /// Derives the keys of a new delegation token on another thread, and then continues the request.
@@ -322,29 +227,26 @@ impl<B: BrokerRuntime> Requests<B> {
         hmac: Bytes,
         then: PlanContinuation<TokenKeys>,
     ) {
-        let waiting = self.token_derivations.get();
-        if waiting >= TOKEN_DERIVATIONS_MAX {
+        let Some(keys) = self.logins.derive_token_keys(hmac) else {
             let reason = "too many clients wait for delegation tokens";
-            return self.close_connection(&ticket, DisconnectReason::Unanswerable, reason);
-        }
-        self.token_derivations.set(waiting + 1);
-        let requests = self.clone();
+            return ticket.close_connection(&self.node, DisconnectReason::Unanswerable, reason);
+        };
+        let this = self.clone();
         self.node.world().spawn(async move {
-            let keys = requests.node.world().compute(move || TokenKeys::derive(&hmac)).await;
-            requests.token_derivations.set(requests.token_derivations.get() - 1);
-            let mut out = requests.node.outbox();
-            requests.resume(ticket, then, keys, &mut out);
-            requests.node.route(out);
+            let keys = keys.await;
+            this.node.with_outbox(|out| this.resume(ticket, then, keys, out));
         });
     }
 
     /// Sends the last response to a client that can't be authenticated, and closes the connection.
     pub(super) fn refuse(self: &Rc<Self>, ticket: Ticket, frame: Vec<Bytes>) {
-        let requests = self.clone();
+        let node = self.node.clone();
         self.node.world().spawn(async move {
-            requests.node.world().sleep(REFUSAL_DELAY).await;
+            node.world().sleep(REFUSAL_DELAY).await;
             let reason = format!("authentication has failed ({})", ticket.identity().attempt());
-            requests.answer_last(&ticket, frame, DisconnectReason::Unauthenticated, &reason);
+            ticket.connection.report_end(&node, DisconnectReason::Unauthenticated, &reason);
+            ticket.connection.end_after_responses();
+            ticket.answer(frame);
         });
     }
 }

@@ -2,8 +2,7 @@
 
 use super::Requests;
 use super::connection::{Connection, Ticket};
-use super::pauses::{Awaited, pause, pause_plan};
-use super::request_memory::RequestMemory;
+use super::pauses::Awaited;
 use crate::BrokerRuntime;
 use crate::message::{BrokerCalls, ToInterBroker, ToRequests, Waited};
 use crate::operation::{CallSets, CallingPart, Operation};
@@ -14,6 +13,7 @@ use ringlog_group::call::GroupReply;
 use ringlog_replica::call::PartitionReply;
 use ringlog_share::call::ShareOpReply;
 use ringlog_txn::call::{TxnReply, VerifyOp};
+use std::cell::RefCell;
 use std::iter::Zip;
 use std::ops::RangeFrom;
 use std::rc::Rc;
@@ -24,13 +24,13 @@ const OFFSETS_PER_STEP_MAX: usize = 8192;
 
 /// The requests of this shard that wait for replies.
 pub(super) struct PendingCalls {
-    pub(super) partitions: Sets<PartitionReply>,
+    partitions: Sets<PartitionReply>,
     groups: Sets<GroupReply>,
     txns: Sets<TxnReply>,
     shares: Sets<ShareOpReply>,
 }
 
-type Sets<R> = CallSets<R, (Ticket, PlanContinuation<Vec<R>>)>;
+type Sets<R> = RefCell<CallSets<R, (Ticket, PlanContinuation<Vec<R>>)>>;
 
 /// The type of a reply.
 pub(super) trait CallReply: Sized + 'static {
@@ -38,7 +38,7 @@ pub(super) trait CallReply: Sized + 'static {
     const CALLS_PER_STEP_MAX: usize;
 
     /// Selects the pending calls that wait for replies of this type.
-    fn sets(pending: &mut PendingCalls) -> &mut Sets<Self>;
+    fn sets(pending: &PendingCalls) -> &Sets<Self>;
 
     /// Whether making the reply and encoding it would be too much for one step.
     fn is_large(&self) -> bool {
@@ -49,8 +49,8 @@ pub(super) trait CallReply: Sized + 'static {
 impl CallReply for PartitionReply {
     const CALLS_PER_STEP_MAX: usize = 1024;
 
-    fn sets(pending: &mut PendingCalls) -> &mut Sets<Self> {
-        &mut pending.partitions
+    fn sets(pending: &PendingCalls) -> &Sets<Self> {
+        &pending.partitions
     }
 }
 
@@ -58,8 +58,8 @@ impl CallReply for GroupReply {
     /// One call may concern thousands of members or offsets.
     const CALLS_PER_STEP_MAX: usize = 1;
 
-    fn sets(pending: &mut PendingCalls) -> &mut Sets<Self> {
-        &mut pending.groups
+    fn sets(pending: &PendingCalls) -> &Sets<Self> {
+        &pending.groups
     }
 
     fn is_large(&self) -> bool {
@@ -72,34 +72,54 @@ impl CallReply for TxnReply {
     /// One call may concern thousands of transactions or partitions.
     const CALLS_PER_STEP_MAX: usize = 1;
 
-    fn sets(pending: &mut PendingCalls) -> &mut Sets<Self> {
-        &mut pending.txns
+    fn sets(pending: &PendingCalls) -> &Sets<Self> {
+        &pending.txns
     }
 }
 
 impl CallReply for ShareOpReply {
     const CALLS_PER_STEP_MAX: usize = 1024;
 
-    fn sets(pending: &mut PendingCalls) -> &mut Sets<Self> {
-        &mut pending.shares
+    fn sets(pending: &PendingCalls) -> &Sets<Self> {
+        &pending.shares
     }
 }
 
 impl Default for PendingCalls {
     fn default() -> Self {
-        let part = CallingPart::Requests;
-        PendingCalls {
-            partitions: CallSets::new(part),
-            groups: CallSets::new(part),
-            txns: CallSets::new(part),
-            shares: CallSets::new(part),
+        fn sets<R>() -> Sets<R> {
+            RefCell::new(CallSets::new(CallingPart::Requests))
         }
+        PendingCalls { partitions: sets(), groups: sets(), txns: sets(), shares: sets() }
     }
 }
 
 impl PendingCalls {
+    /// Registers a request that waits for `count` replies. Returns the ID of its calls.
+    pub(super) fn begin<R: CallReply>(
+        &self,
+        count: usize,
+        ticket: Ticket,
+        then: PlanContinuation<Vec<R>>,
+    ) -> u64 {
+        R::sets(self).borrow_mut().begin(count, (ticket, then))
+    }
+
     pub(super) fn is_empty(&self) -> bool {
-        self.partitions.is_empty() && self.groups.is_empty() && self.txns.is_empty() && self.shares.is_empty()
+        let PendingCalls { partitions, groups, txns, shares } = self;
+        partitions.borrow().is_empty()
+            && groups.borrow().is_empty()
+            && txns.borrow().is_empty()
+            && shares.borrow().is_empty()
+    }
+
+    /// Forgets the pending calls of a connection that has ended. They could otherwise keep their requests in memory for
+    /// minutes, while they wait for the other members of a group or for replicas. The calls still take effect.
+    pub(super) fn forget(&self, connection: &Rc<Connection>) {
+        // A share request has further steps that must take effect too, and its calls wait for seconds at most.
+        self.partitions.borrow_mut().forget(|(ticket, _)| ticket.is_of(connection));
+        self.groups.borrow_mut().forget(|(ticket, _)| ticket.is_of(connection));
+        self.txns.borrow_mut().forget(|(ticket, _)| ticket.is_of(connection));
     }
 }
 
@@ -117,8 +137,8 @@ impl<B: BrokerRuntime> Requests<B> {
             self.resume(ticket, then, Vec::new(), out);
             return false;
         }
-        let set = O::Reply::sets(&mut self.calls.borrow_mut()).begin(calls.len(), (ticket.clone(), then));
-        send_in_steps(self, ticket, set, (0..).zip(calls), out)
+        let set = self.calls.begin(calls.len(), ticket.clone(), then);
+        self.send_in_steps(ticket, set, (0..).zip(calls), out)
     }
 
     /// Like `ask`, for transaction coordinators that may be on other brokers.
@@ -129,7 +149,7 @@ impl<B: BrokerRuntime> Requests<B> {
         then: PlanContinuation<Vec<TxnReply>>,
         out: &mut Outbox,
     ) {
-        let set = self.calls.borrow_mut().txns.begin(calls.len(), (ticket, then));
+        let set = self.calls.begin(calls.len(), ticket, then);
         let from = Origin { shard: self.node.shard_id(), set };
         out.send_local(ToInterBroker::Verify(BrokerCalls::new(calls, move |replies| {
             ToRequests::TxnReplies((0..).map(|index| from.call(index)).zip(replies).collect())
@@ -143,9 +163,9 @@ impl<B: BrokerRuntime> Requests<B> {
         out: &mut Outbox,
     ) {
         for (reply_to, reply, waited) in replies {
-            let complete = self.calls.borrow_mut().partitions.fill(reply_to, reply);
+            let complete = self.calls.partitions.borrow_mut().fill(reply_to, reply);
             let Some((replies, (ticket, then))) = complete else { continue };
-            self.end_wait(&ticket, waited);
+            ticket.request.end_wait(self.node.world(), waited);
             self.resume(ticket, then, replies, out);
         }
     }
@@ -153,12 +173,10 @@ impl<B: BrokerRuntime> Requests<B> {
     /// Handles replies of coordinators. Replies for a connection that has ended are ignored.
     pub(super) fn take_replies<R: CallReply>(self: &Rc<Self>, replies: Vec<(ReplyTo, R)>, out: &mut Outbox) {
         for (reply_to, reply) in replies {
-            let complete = R::sets(&mut self.calls.borrow_mut()).fill(reply_to, reply);
+            let complete = R::sets(&self.calls).borrow_mut().fill(reply_to, reply);
             let Some((replies, (ticket, then))) = complete else { continue };
             // Many requests may have started before the first reply showed how large their responses are.
-            let is_counted =
-                || ticket.request.memory.borrow().as_ref().is_some_and(RequestMemory::is_listing);
-            let awaited = if ticket.connection.memory().is_exhausted() && !is_counted() {
+            let awaited = if ticket.connection.memory().is_exhausted() && !ticket.request.is_listing() {
                 Awaited::ResponseMemory
             } else if replies.iter().any(R::is_large) {
                 Awaited::OtherClients
@@ -166,36 +184,26 @@ impl<B: BrokerRuntime> Requests<B> {
                 self.resume(ticket, then, replies, out);
                 continue;
             };
-            pause_plan(self, ticket, awaited, Box::new(|context, ()| then(context, replies)));
+            self.pause_plan(ticket, awaited, Box::new(|context, ()| then(context, replies)));
         }
     }
 
-    /// Forgets the pending calls of a connection that has ended. They could otherwise keep their requests in memory for
-    /// minutes, while they wait for the other members of a group or for replicas. The calls still take effect.
-    pub(super) fn forget_calls_of(&self, connection: &Rc<Connection>) {
-        // A share request has further steps that must take effect too, and its calls wait for seconds at most.
-        let PendingCalls { partitions, groups, txns, shares: _ } = &mut *self.calls.borrow_mut();
-        partitions.forget(|(ticket, _)| ticket.is_of(connection));
-        groups.forget(|(ticket, _)| ticket.is_of(connection));
-        txns.forget(|(ticket, _)| ticket.is_of(connection));
+    /// Sends the first of a request's calls now, and the rest after the shard has served other clients. Returns whether
+    /// any of the first calls concerns this shard.
+    fn send_in_steps<O: Operation<Reply: CallReply>>(
+        self: &Rc<Self>,
+        ticket: Ticket,
+        set: u64,
+        mut calls: Zip<RangeFrom<u32>, IntoIter<Call<O>>>,
+        out: &mut Outbox,
+    ) -> bool {
+        let here = self.node.send_calls(set, calls.by_ref().take(O::Reply::CALLS_PER_STEP_MAX), out);
+        if calls.size_hint().0 > 0 {
+            let rest = move |requests: &Rc<Self>, ticket, out: &mut Outbox| {
+                requests.send_in_steps(ticket, set, calls, out);
+            };
+            self.pause(ticket, Awaited::Nothing, Box::new(rest));
+        }
+        here
     }
-}
-
-/// Sends the first of a request's calls now, and the rest after the shard has served other clients. Returns whether any
-/// of the first calls concerns this shard.
-fn send_in_steps<B: BrokerRuntime, O: Operation<Reply: CallReply>>(
-    requests: &Rc<Requests<B>>,
-    ticket: Ticket,
-    set: u64,
-    mut calls: Zip<RangeFrom<u32>, IntoIter<Call<O>>>,
-    out: &mut Outbox,
-) -> bool {
-    let here = requests.node.send_calls(set, calls.by_ref().take(O::Reply::CALLS_PER_STEP_MAX), out);
-    if calls.size_hint().0 > 0 {
-        let rest = move |requests: &Rc<Requests<B>>, ticket, out: &mut Outbox| {
-            send_in_steps(requests, ticket, set, calls, out);
-        };
-        pause(requests, ticket, Awaited::Nothing, Box::new(rest));
-    }
-    here
 }

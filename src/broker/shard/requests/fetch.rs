@@ -1,24 +1,23 @@
 //! Fetches of consumers. They read at once, and wait if there are too few records.
 
-use super::Requests;
 use super::connection::{Connection, Ticket};
-use super::pauses::during_shortage;
+use super::quotas::Quotas;
 use super::response_memory::BatchMemory;
 use crate::BrokerRuntime;
 use crate::message::{FetchEvent, ReadBudget};
+use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use crate::rounds::{FetchRounds, RoundState, detach_short};
 use futures_lite::future::or;
 use ringlog_api::{FetchContinuation, FetchPlan};
 use ringlog_base::TopicPartition;
-use ringlog_base::memory::MEMORY_CHECK_PAUSE;
 use ringlog_base::notify::Notify;
-use ringlog_io::{TimeSlice, World};
+use ringlog_io::World;
 use ringlog_metrics::Stage;
 use ringlog_replica::call::{ReadOp, ReadReply};
 use ringlog_replica::{Awaited, WaitingFetch};
 use ringlog_storage::batches_within;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -44,11 +43,11 @@ pub(super) struct FetchState {
     /// The number of the fetch in progress.
     set: Cell<Option<u64>>,
     /// Notified when a fetch begins that may wait longer than `LONG_WAIT`.
-    pub(super) long_wait: Notify,
+    long_wait: Notify,
     /// The client has hung up, so its fetches don't wait.
-    pub(super) has_hung_up: Cell<bool>,
+    has_hung_up: Cell<bool>,
     /// How many of the last fetches in a row got no records because of the client's quota.
-    pub(super) withheld: Cell<u32>,
+    withheld: Cell<u32>,
     /// The partition with which the next fetch begins, instead of the first in its request.
     next_in_turn: Cell<Option<TopicPartition>>,
 }
@@ -61,14 +60,62 @@ impl FetchState {
         }
     }
 
+    /// Completes when a fetch begins that may wait for long.
+    pub(super) async fn long_wait_begun(&self) {
+        self.long_wait.notified().await;
+    }
+
+    pub(super) fn hang_up(&self) {
+        self.has_hung_up.set(true);
+    }
+
+    pub(super) fn has_hung_up(&self) -> bool {
+        self.has_hung_up.get()
+    }
+
+    pub(super) fn withheld(&self) -> u32 {
+        self.withheld.get()
+    }
+
+    /// Notes whether the client's quota has kept the records from a fetch that ends.
+    pub(super) fn count_withheld(&self, is_withheld: bool) {
+        self.withheld.update(|before| if is_withheld { before.saturating_add(1) } else { 0 });
+    }
+
     pub(super) fn is_in_progress(&self) -> bool {
         self.set.get().is_some()
     }
 }
 
 /// Fetches of clients on this shard that have no response yet.
+pub(super) struct Fetches<B: BrokerRuntime> {
+    node: Rc<NodeContext<B>>,
+    quotas: Rc<Quotas<B>>,
+    table: RefCell<Table>,
+    /// Notified when a fetch has an earlier deadline than all others.
+    earlier_deadline: Notify,
+}
+
+/// What a fetch needs after a step.
+#[must_use]
+pub(super) enum Progress {
+    /// The fetch waits for replies, for records or for its deadline, or has already ended.
+    Waits,
+    /// The fetch goes on with `take_memory`, when these bytes are reserved for its first batch.
+    LacksMemory {
+        set: u64,
+        connection: Rc<Connection>,
+        bytes: usize,
+    },
+    Done {
+        ticket: Ticket,
+        then: FetchContinuation,
+        replies: Vec<ReadReply>,
+    },
+}
+
 #[derive(Default)]
-pub(super) struct Fetches {
+struct Table {
     /// The number of the last fetch.
     last: u64,
     sets: BTreeMap<u64, Fetch>,
@@ -98,8 +145,7 @@ struct Fetch {
     first_batch: Option<BatchMemory>,
     /// The partition of that batch, if it is too large to be read from the disk before its memory is reserved.
     large_batch_in: Option<TopicPartition>,
-    /// The bytes that the last read attempt has lacked. If there are any, only `read_when_memory_is_free` continues the
-    /// fetch.
+    /// The bytes that the last read attempt has lacked. If there are any, only `take_memory` continues the fetch.
     lacking_bytes: usize,
     deadline: Duration,
     /// The memory that is reserved for the fetch's partitions, so that it may wait.
@@ -189,16 +235,20 @@ fn next_in_turn(replies: &[ReadReply], reads: &[(TopicPartition, ReadOp)]) -> Op
     replies.iter().zip(reads).skip(1).find(|(reply, (_, op))| has_waited(reply, op)).map(|(_, (key, _))| *key)
 }
 
-impl<B: BrokerRuntime> Requests<B> {
-    pub(super) fn begin_fetch(self: &Rc<Self>, ticket: Ticket, mut plan: FetchPlan, out: &mut Outbox) {
-        self.limit_fetch(&ticket.request, &mut plan.max_bytes, &mut plan.min_bytes);
+impl<B: BrokerRuntime> Fetches<B> {
+    pub(super) fn new(node: Rc<NodeContext<B>>, quotas: Rc<Quotas<B>>) -> Self {
+        Fetches { node, quotas, table: RefCell::default(), earlier_deadline: Notify::default() }
+    }
+
+    pub(super) fn begin(&self, ticket: Ticket, mut plan: FetchPlan, out: &mut Outbox) -> Progress {
+        self.quotas.limit_fetch(&ticket.request, &mut plan.max_bytes, &mut plan.min_bytes);
         let FetchPlan { mut reads, max_wait_ms, min_bytes, max_bytes, then } = plan;
         let (conf, state, is_over_quota) =
-            (self.node.conf(), &ticket.connection.fetch, self.is_over_quota(&ticket));
+            (self.node.conf(), ticket.connection.fetch(), self.quotas.is_over_quota(&ticket));
         let first = state.next_in_turn.take();
         let rotated = first.and_then(|first| reads.iter().position(|(key, _)| *key == first)).unwrap_or(0);
         reads.rotate_left(rotated);
-        let mut fetches = self.fetches.borrow_mut();
+        let mut fetches = self.table.borrow_mut();
         // Waiting fetches may take half of the memory for responses. A further large fetch is answered at once.
         let bytes = if reads.len() > UNCOUNTED_PARTITIONS_MAX { reads.len() * PARTITION_BYTES } else { 0 };
         let memory = ticket.connection.memory();
@@ -235,26 +285,26 @@ impl<B: BrokerRuntime> Requests<B> {
         };
         fetches.sets.insert(set, fetch);
         drop(fetches);
-        self.read_round(set, out);
+        self.read_round(set, out)
     }
 
     /// Ends the wait of a connection's fetch, as if its time were over.
     pub(super) fn stop_waiting(&self, connection: &Connection) {
-        connection.share.stop_waiting(&self.node);
-        let Some(set) = connection.fetch.set.get() else { return };
-        let Fetches { sets, deadlines, .. } = &mut *self.fetches.borrow_mut();
+        connection.share().stop_waiting(&self.node);
+        let Some(set) = connection.fetch().set.get() else { return };
+        let Table { sets, deadlines, .. } = &mut *self.table.borrow_mut();
         let Some(fetch) = sets.get_mut(&set) else { return };
         deadlines.remove(&(std::mem::take(&mut fetch.deadline), set));
         deadlines.insert((fetch.deadline, set));
-        self.fetch_timer.notify();
+        self.earlier_deadline.notify();
     }
 
     /// Begins a read attempt on all shards that own a partition of the fetch.
-    fn read_round(self: &Rc<Self>, set: u64, out: &mut Outbox) {
+    fn read_round(&self, set: u64, out: &mut Outbox) -> Progress {
         let now = self.node.world().mono();
         let complete = {
-            let mut fetches = self.fetches.borrow_mut();
-            let Some(fetch) = fetches.sets.get_mut(&set) else { return };
+            let mut fetches = self.table.borrow_mut();
+            let Some(fetch) = fetches.sets.get_mut(&set) else { return Progress::Waits };
             (fetch.partial, fetch.lacking_bytes) = (false, 0);
             let memory = fetch.ticket.connection.memory();
             fetch.room = fetch.max_bytes.min(memory.response_bytes_max());
@@ -268,13 +318,11 @@ impl<B: BrokerRuntime> Requests<B> {
             fetch.rounds.begin(ReadBudget { max_bytes, min_bytes, watch, without_records, large_batch }, out);
             fetch.rounds.is_complete()
         };
-        if complete {
-            self.end_round(set, out);
-        }
+        if complete { self.end_round(set, out) } else { Progress::Waits }
     }
 
-    pub(super) fn take_fetch_event(self: &Rc<Self>, set: u64, mut event: FetchEvent, out: &mut Outbox) {
-        let next = self.fetches.borrow_mut().sets.get_mut(&set).map(|fetch| {
+    pub(super) fn take_event(&self, set: u64, mut event: FetchEvent, out: &mut Outbox) -> Progress {
+        let next = self.table.borrow_mut().sets.get_mut(&set).map(|fetch| {
             if let FetchEvent::Read { replies, .. } = &mut event {
                 fetch.count_first_batch(replies);
             }
@@ -286,63 +334,32 @@ impl<B: BrokerRuntime> Requests<B> {
         match next {
             Some(RoundState::Complete) => self.end_round(set, out),
             Some(RoundState::ReadAgain) => self.read_round(set, out),
-            Some(RoundState::Wait) | None => {}
+            Some(RoundState::Wait) | None => Progress::Waits,
         }
     }
 
-    /// Waits behind the user's earlier fetches until the memory for a first batch is reserved. `None` if the client has
-    /// gone.
-    pub(super) async fn wait_for_batch_memory(
-        &self,
-        connection: &Connection,
-        bytes: usize,
-    ) -> Option<BatchMemory> {
-        let (memory, world) = (connection.memory(), self.node.world());
-        let reserve = async {
-            let place = memory.line_for_batch(bytes).join();
-            place.until_first().await;
-            let mut reserved = None;
-            while reserved.is_none() {
-                let is_reserved = || {
-                    reserved = memory.try_reserve_batch(bytes);
-                    reserved.is_some()
-                };
-                or(memory.until(is_reserved), world.sleep(MEMORY_CHECK_PAUSE)).await;
-            }
-            reserved
-        };
-        connection.unless_abandoned(during_shortage(world, reserve)).await.flatten()
-    }
-
-    async fn read_when_memory_is_free(self: Rc<Self>, set: u64, connection: Rc<Connection>, bytes: usize) {
-        let reserved = self.wait_for_batch_memory(&connection, bytes).await;
-        let mut out = self.node.outbox();
-        match reserved {
-            None => self.finish_fetch(set, &mut out),
-            reserved => {
-                self.fetches.borrow_mut().sets.entry(set).and_modify(|fetch| fetch.first_batch = reserved);
-                self.read_round(set, &mut out);
-            }
+    /// Continues a fetch that has waited for memory. `None` means that the client has gone.
+    pub(super) fn take_memory(&self, set: u64, memory: Option<BatchMemory>, out: &mut Outbox) -> Progress {
+        if memory.is_none() {
+            return self.finish(set, out);
         }
-        self.node.route(out);
+        self.table.borrow_mut().sets.entry(set).and_modify(|fetch| fetch.first_batch = memory);
+        self.read_round(set, out)
     }
 
     /// Handles a read attempt to which all shards have replied: responds to the client, reads again, or waits.
-    fn end_round(self: &Rc<Self>, set: u64, out: &mut Outbox) {
+    fn end_round(&self, set: u64, out: &mut Outbox) -> Progress {
         let now = self.node.world().mono();
         let again = {
-            let mut fetches = self.fetches.borrow_mut();
-            let Fetches { sets, deadlines, .. } = &mut *fetches;
-            let Some(fetch) = sets.get_mut(&set) else { return };
+            let mut fetches = self.table.borrow_mut();
+            let Table { sets, deadlines, .. } = &mut *fetches;
+            let Some(fetch) = sets.get_mut(&set) else { return Progress::Waits };
             fetch.ticket.connection.memory().release(std::mem::take(&mut fetch.set_aside));
             fetch.check_for_large_batch();
             if fetch.lacking_bytes > 0 {
                 fetch.begin_waiting();
                 let (connection, bytes) = (fetch.ticket.connection.clone(), fetch.lacking_bytes);
-                return self
-                    .node
-                    .world()
-                    .spawn(self.clone().read_when_memory_is_free(set, connection, bytes));
+                return Progress::LacksMemory { set, connection, bytes };
             }
             let over = fetch.is_done() || now >= fetch.deadline;
             if !over && !fetch.rounds.is_woken() {
@@ -350,83 +367,57 @@ impl<B: BrokerRuntime> Requests<B> {
                 let end = (fetch.deadline, set);
                 deadlines.insert(end);
                 if deadlines.first() == Some(&end) {
-                    self.fetch_timer.notify();
+                    self.earlier_deadline.notify();
                 }
-                return;
+                return Progress::Waits;
             }
             !over
         };
-        if again { self.read_round(set, out) } else { self.finish_fetch(set, out) }
+        if again { self.read_round(set, out) } else { self.finish(set, out) }
     }
 
-    /// Responds to fetches that have reached their time limit, until the shard ends.
-    pub(crate) async fn fetch_timer_task(self: Rc<Self>) {
-        loop {
-            let next = self.expire_fetches().await;
-            let earlier = self.fetch_timer.notified();
-            match next {
-                Some(next) => {
-                    let wait = next.saturating_sub(self.node.world().mono()).max(TIMER_SLACK);
-                    or(self.node.world().sleep(wait), earlier).await;
-                }
-                None => earlier.await,
-            }
-        }
+    /// Waits until a fetch may have reached its time limit.
+    pub(super) async fn wait_for_deadline(&self) {
+        let (world, earlier) = (self.node.world(), self.earlier_deadline.notified());
+        let first = self.table.borrow().deadlines.first().copied();
+        let Some((next, _)) = first else { return earlier.await };
+        or(world.sleep(next.saturating_sub(world.mono()).max(TIMER_SLACK)), earlier).await;
     }
 
-    /// Ends the fetches that have reached their time limit, for one time slice in each event-loop iteration. Returns the
-    /// next deadline.
-    async fn expire_fetches(self: &Rc<Self>) -> Option<Duration> {
-        let world = self.node.world();
-        let (now, slice) = (world.mono(), TimeSlice::begin(world));
-        loop {
-            let (set, partial) = {
-                let mut fetches = self.fetches.borrow_mut();
-                let &(deadline, set) = fetches.deadlines.first()?;
-                if deadline > now {
-                    return Some(deadline);
-                }
-                fetches.deadlines.pop_first();
-                // If a read attempt is in progress or due, the deadline is checked when that attempt ends.
-                let is_idle = |fetch: &&Fetch| fetch.rounds.is_complete() && fetch.lacking_bytes == 0;
-                let Some(fetch) = fetches.sets.get(&set).filter(is_idle) else {
-                    continue;
-                };
-                (set, fetch.partial)
-            };
-            let mut out = self.node.outbox();
-            if partial {
-                self.read_round(set, &mut out)
-            } else {
-                self.finish_fetch(set, &mut out)
-            }
-            self.node.route(out);
-            slice.yield_if_over(world).await;
-        }
+    /// The next fetch that had reached its time limit by `now`. The caller passes it to `expire`.
+    pub(super) fn next_expired(&self, now: Duration) -> Option<u64> {
+        let Table { sets, deadlines, .. } = &mut *self.table.borrow_mut();
+        // If a read attempt is in progress or due, the deadline is checked when that attempt ends.
+        let is_idle = |fetch: &Fetch| fetch.rounds.is_complete() && fetch.lacking_bytes == 0;
+        let mut expired = deadlines.extract_if(..=(now, u64::MAX), |_| true).map(|(_, set)| set);
+        expired.find(|set| sets.get(set).is_some_and(is_idle))
     }
 
-    fn finish_fetch(self: &Rc<Self>, set: u64, out: &mut Outbox) {
+    pub(super) fn expire(&self, set: u64, out: &mut Outbox) -> Progress {
+        let partial = self.table.borrow().sets[&set].partial;
+        if partial { self.read_round(set, out) } else { self.finish(set, out) }
+    }
+
+    fn finish(&self, set: u64, out: &mut Outbox) -> Progress {
         let mut fetch = {
-            let mut fetches = self.fetches.borrow_mut();
-            let Some(fetch) = fetches.sets.remove(&set) else { return };
+            let mut fetches = self.table.borrow_mut();
+            let Some(fetch) = fetches.sets.remove(&set) else { return Progress::Waits };
             fetches.deadlines.remove(&(fetch.deadline, set));
             fetches.kept_bytes -= fetch.kept_bytes;
             fetch
         };
-        fetch.first_batch.iter_mut().for_each(BatchMemory::hand_over);
-        fetch.ticket.request.first_batch.replace(fetch.first_batch.take());
+        fetch.ticket.request.keep_batch(fetch.first_batch.take());
         let Fetch { ticket, then, mut rounds, rotated, room, kept_bytes, is_over_quota, idle_pause, .. } =
             fetch;
         let memory = ticket.connection.memory();
         memory.release(kept_bytes);
-        let (state, (reads, replies)) = (&ticket.connection.fetch, rounds.parts_mut());
+        let (state, (reads, replies)) = (ticket.connection.fetch(), rounds.parts_mut());
         state.set.set(None);
         // Other fetches may have used up the quota meanwhile: one append wakes all fetches that wait for it.
-        if is_over_quota || self.is_over_quota(&ticket) {
-            state.withheld.set(state.withheld.get().saturating_add(1));
+        let is_withheld = is_over_quota || self.quotas.is_over_quota(&ticket);
+        state.count_withheld(is_withheld);
+        if is_withheld {
             replies.iter_mut().for_each(|reply| reply.records.clear());
-        } else {
-            state.withheld.set(0);
         }
         trim(replies, reads, room);
         state.next_in_turn.set(next_in_turn(replies, reads));
@@ -435,18 +426,17 @@ impl<B: BrokerRuntime> Requests<B> {
             replies.iter_mut().for_each(|reply| detach_short(&mut reply.records));
         }
         if let Some(pause) = idle_pause.filter(|_| replies.iter().all(|reply| reply.records.is_empty())) {
-            let until = &ticket.connection.throttled_until;
-            until.set(until.get().max(Some(self.node.world().mono() + pause)));
+            ticket.connection.throttle_until(self.node.world().mono() + pause);
         }
         let is_consumer = !ticket.connection.is_console();
         rounds.end(is_consumer, out);
         let mut replies = rounds.into_replies();
         replies.rotate_right(rotated);
-        self.end_stage(&ticket, Stage::Wait);
+        ticket.request.end_stage(self.node.world(), Stage::Wait);
         if is_consumer {
             self.node.metrics().count_fetched_bytes(replies.iter().map(ReadReply::bytes).sum());
         }
-        self.resume(ticket, then, replies, out);
+        Progress::Done { ticket, then, replies }
     }
 }
 

@@ -17,20 +17,38 @@ const APPEND_CALLS_MAX: usize = 1024;
 /// The converted batches of one Produce request may take this much memory, however little is free.
 const CONVERTED_BYTES_MIN: usize = 16 * 1024 * 1024;
 
-/// Runs a part of a request in a task. The connection reads no further request until the task has ended.
-pub(super) fn spawn_job<B: BrokerRuntime>(
-    requests: &Rc<Requests<B>>,
-    connection: Rc<Connection>,
-    work: impl Future<Output = ()> + 'static,
-) {
-    let this = requests.clone();
-    connection.begin_job();
-    this.jobs_in_progress.set(this.jobs_in_progress.get() + 1);
-    requests.node.world().spawn(async move {
-        work.await;
-        this.jobs_in_progress.set(this.jobs_in_progress.get() - 1);
-        connection.end_job();
-    });
+/// The tasks that continue requests, for which a stopping shard waits. Each has a clone of the `Rc`.
+#[derive(Default)]
+pub(super) struct Tasks(Rc<()>);
+
+impl Tasks {
+    pub(super) fn spawn(&self, world: &impl World, work: impl Future<Output = ()> + 'static) {
+        let counted = self.0.clone();
+        world.spawn(async move {
+            work.await;
+            drop(counted);
+        });
+    }
+
+    /// Like `spawn`, but the connection reads no further request until the task has ended.
+    pub(super) fn spawn_job(
+        &self,
+        world: &impl World,
+        connection: Rc<Connection>,
+        work: impl Future<Output = ()> + 'static,
+    ) {
+        let counted = self.0.clone();
+        connection.begin_job();
+        world.spawn(async move {
+            work.await;
+            drop(counted);
+            connection.end_job();
+        });
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        Rc::strong_count(&self.0) == 1
+    }
 }
 
 impl<B: BrokerRuntime> Requests<B> {
@@ -43,7 +61,9 @@ impl<B: BrokerRuntime> Requests<B> {
         then: PlanContinuation<RunningJob>,
     ) {
         let (requests, connection) = (self.clone(), ticket.connection.clone());
-        spawn_job(self, connection, async move { requests.run_job(ticket, job, then).await });
+        self.tasks.spawn_job(self.node.world(), connection, async move {
+            requests.run_job(ticket, job, then).await
+        });
     }
 
     async fn run_job(self: &Rc<Self>, ticket: Ticket, job: Box<dyn Job>, then: PlanContinuation<RunningJob>) {
@@ -61,7 +81,8 @@ impl<B: BrokerRuntime> Requests<B> {
         if is_produce && !job.is_done() && !connection.is_closing() {
             // The unchecked batches get an error, and the producer's next request would overtake them.
             let reason = "the batches of a Produce request take too much time or memory to check";
-            self.make_last(&connection, DisconnectReason::Unanswerable, reason);
+            connection.report_end(&self.node, DisconnectReason::Unanswerable, reason);
+            connection.end_after_responses();
         }
         if let Some(time) = ticket.request.busy_time() {
             ticket.request.set_busy_time(time + job.used());
@@ -70,18 +91,14 @@ impl<B: BrokerRuntime> Requests<B> {
         if connection.is_closing() {
             ticket.end_without_response();
         } else {
-            let plan =
-                self.work_for(&connection, || self.with_context(&ticket, |context| then(context, job)));
+            let plan = self
+                .work_for(&connection, |_| self.planner.with_context(&ticket, |context| then(context, job)));
             match plan {
                 Plan::Partitions(calls, then) if !calls.is_empty() => {
                     self.count_produced(&ticket, &calls);
                     self.append_in_turns(ticket, calls, then).await
                 }
-                plan => self.work_for(&connection, || {
-                    let mut out = self.node.outbox();
-                    self.perform(ticket, plan, &mut out);
-                    self.node.route(out);
-                }),
+                plan => drop(self.work_for(&connection, |out| self.perform(ticket, plan, out))),
             }
         }
         memory.release(held);
@@ -94,7 +111,7 @@ impl<B: BrokerRuntime> Requests<B> {
         then: PlanContinuation<Vec<PartitionReply>>,
     ) {
         let connection = ticket.connection.clone();
-        let set = self.calls.borrow_mut().partitions.begin(calls.len(), (ticket, then));
+        let set = self.calls.begin(calls.len(), ticket, then);
         let mut calls = (0..).zip(calls).peekable();
         while calls.peek().is_some() {
             self.append_room.wait().await;
@@ -107,11 +124,7 @@ impl<B: BrokerRuntime> Requests<B> {
                 before < APPEND_BYTES_MAX
             };
             let some = std::iter::from_fn(|| calls.next_if(&mut fits)).take(APPEND_CALLS_MAX);
-            self.work_for(&connection, || {
-                let mut out = self.node.outbox();
-                self.node.send_calls(set, some, &mut out);
-                self.node.route(out);
-            });
+            self.work_for(&connection, |out| self.node.send_calls(set, some, out));
             if calls.peek().is_some() {
                 self.node.world().yield_now().await;
             }

@@ -1,27 +1,31 @@
 //! Client connections, and the processing of requests.
 //!
-//! `connection` reads requests and sends responses in order. `api::plan` decides what a request needs, and `perform`
-//! does it: calls partitions, coordinators or the active controller (`calls`), or reads records (`fetch`). The plan is
-//! then resumed with the results. On listeners with SASL, `authentication` comes before everything else.
-//! `turns` shares the shard's time among the connections, and `jobs` leaves long work to helper threads.
-//! Large requests are processed in steps (`pauses`), and their memory is counted (`request_memory`).
-//! `share` has the steps of share groups. `operator` answers requests that have no connection.
-//! `observations` remembers what requests show for a diagnosis.
+//! `serve` reads requests and sends responses in order. `api::plan` decides what a request needs (`planner`), and
+//! `perform` passes each step on: calls to partitions, coordinators or the active controller (`calls`), or reads of
+//! records (`fetch`). The plan is then resumed with the results. On listeners with SASL, `authentication` and `logins`
+//! come before everything else. `turns` shares the shard's time among the connections, and `jobs` leaves long work to
+//! helper threads. Large requests are processed in steps (`pauses`), and their memory is counted (`request_memory`).
+//! `share` has the steps of share groups. `observations` remembers what requests show for a diagnosis.
+//!
+//! `Requests` has no state of its own. `docs/ARCHITECTURE.md` says which type owns which state.
 
 mod authentication;
 mod calls;
 mod connection;
 mod fetch;
+mod gate;
 mod jobs;
+mod logins;
 mod observations;
-mod operator;
 mod password_queue;
 mod pauses;
+mod planner;
 mod quota_holds;
 mod quotas;
 mod request_memory;
 mod response_memory;
 mod revocation;
+mod serve;
 mod share;
 mod trace;
 mod turns;
@@ -31,36 +35,24 @@ use super::BrokerRuntime;
 use super::message::ToRequests;
 use super::node::NodeContext;
 use super::outbox::Outbox;
-use connection::Ticket;
+use connection::{Connection, Ticket};
+use fetch::{Fetches, Progress};
+use logins::Logins;
 use observations::{ProducerHabits, note_connection, note_errors};
-use pauses::{Awaited, command_in_steps, pause, pause_plan};
-use ringlog_api::{
-    Context, FetchSessions, Plan, PlanContinuation, ProducerIdBlock, RefusedOperations, RequestHeader,
-    api_name,
-};
-use ringlog_base::limits::{DECODED_BYTES_MAX, SMALL_REQUEST_BYTES_MAX};
+use pauses::{Awaited, command_in_steps, wait_for_batch_memory};
+use quotas::Quotas;
+use ringlog_api::{Plan, PlanContinuation};
+use ringlog_base::limits::SMALL_REQUEST_BYTES_MAX;
 use ringlog_base::memory::PoolKind;
-use ringlog_base::notify::Notify;
 use ringlog_cluster::{Command, CommandOutcome};
-use ringlog_conf::{Listener, SecurityProtocol};
-use ringlog_group::OFFSETS_TOPIC;
 use ringlog_group::call::GroupOp;
-use ringlog_io::World;
-use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
-use ringlog_metrics::{DisconnectReason, FlightRecorder, Stage};
-use ringlog_peer::query::{ApiUse, ClientUse};
+use ringlog_io::{TimeSlice, World};
+use ringlog_metrics::{DisconnectReason, Stage};
 use ringlog_replica::call::PartitionCall;
-use ringlog_security::SubjectRules;
-use ringlog_security::sasl::RecentLogins;
 use ringlog_storage::AppendRoom;
 use ringlog_wire::{DecodeError, Reader};
-use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
-use trace::TracedRequest;
-
-/// A shorter request can't name enough groups to reach its memory limit.
-const MANY_ELEMENTS_BYTES_MIN: usize = 32 * 1024;
 
 /// The API key of Produce.
 const PRODUCE: i16 = 0;
@@ -73,72 +65,52 @@ const PLANNED_WITHOUT_PAUSE_BYTES_MAX: usize = 512 * 1024;
 pub(super) struct Requests<B: BrokerRuntime> {
     node: Rc<NodeContext<B>>,
     append_room: AppendRoom,
-    /// The rules that map certificates to principals, for each listener with certificate authentication.
-    subject_rules: Vec<Option<Rc<SubjectRules>>>,
-    /// The memory of responses that clients haven't received yet.
     memory: Rc<response_memory::Budget>,
-    calls: RefCell<calls::PendingCalls>,
-    fetches: RefCell<fetch::Fetches>,
-    /// Notified when a fetch has an earlier deadline than all others.
-    fetch_timer: Notify,
-    /// The number of requests that wait for the active controller.
-    commands_in_progress: Cell<usize>,
-    jobs_in_progress: Cell<usize>,
+    planner: planner::Planner<B>,
+    calls: calls::PendingCalls,
+    fetches: Fetches<B>,
+    tasks: jobs::Tasks,
     turns: turns::Turns,
-    sessions: RefCell<FetchSessions>,
-    producer_ids: RefCell<ProducerIdBlock>,
-    quota_use: quotas::QuotaUse,
-    usage: usage::Usage,
-    pub(super) habits: ProducerHabits,
-    slowest: RefCell<FlightRecorder>,
+    quotas: Rc<Quotas<B>>,
+    holds: quota_holds::QuotaHolds<B>,
+    logins: Logins<B>,
     sasl_connections: revocation::SaslConnections,
     share_connections: share::ShareConnections,
-    /// `None` before the first login with a password.
-    logins: RefCell<Option<RecentLogins>>,
-    password_queue: password_queue::PasswordQueue,
-    /// The number of delegation tokens whose keys are being derived.
-    token_derivations: Cell<usize>,
-    /// The number of requests so far. Every n-th request is timed precisely.
-    count: Cell<u64>,
-}
-
-/// The rules for a listener's client certificates. A SASL listener has no rules, because SASL decides who the client
-/// is.
-fn subject_rules(listener: &Listener) -> Option<Rc<SubjectRules>> {
-    let tls = listener.tls.as_ref().filter(|_| listener.protocol == SecurityProtocol::Ssl)?;
-    Some(Rc::new(SubjectRules::parse(&tls.principal_rules).expect("checked before the shards started")))
+    usage: usage::Usage,
+    habits: ProducerHabits,
+    tracer: trace::Tracer,
 }
 
 impl<B: BrokerRuntime> Requests<B> {
     pub(super) fn new(node: Rc<NodeContext<B>>, append_room: AppendRoom) -> Rc<Self> {
         let response_bytes = node.conf().memory.response_bytes / usize::from(node.shards());
         let memory = response_memory::Budget::new(response_bytes, node.pool(PoolKind::LargeBatches).clone());
-        let session_bytes = node.conf().memory.fetch_session_bytes / usize::from(node.shards());
-        let subject_rules = node.conf().net.listeners.iter().map(subject_rules).collect();
+        let quotas = Quotas::new(node.clone());
         Rc::new(Requests {
-            node,
             append_room,
-            subject_rules,
             memory,
-            calls: RefCell::default(),
-            fetches: RefCell::default(),
-            fetch_timer: Notify::default(),
-            commands_in_progress: Cell::default(),
-            jobs_in_progress: Cell::default(),
-            turns: turns::Turns::default(),
-            sessions: RefCell::new(FetchSessions::new(session_bytes)),
-            producer_ids: RefCell::default(),
-            quota_use: quotas::QuotaUse::default(),
-            usage: usage::Usage::default(),
-            habits: ProducerHabits::default(),
-            slowest: RefCell::default(),
-            sasl_connections: revocation::SaslConnections::default(),
-            share_connections: share::ShareConnections::default(),
-            logins: RefCell::default(),
-            password_queue: password_queue::PasswordQueue::default(),
-            token_derivations: Cell::default(),
-            count: Cell::default(),
+            planner: planner::Planner::new(node.clone(), quotas.clone()),
+            calls: Default::default(),
+            fetches: Fetches::new(node.clone(), quotas.clone()),
+            tasks: Default::default(),
+            turns: Default::default(),
+            holds: quota_holds::QuotaHolds::new(node.clone(), quotas.clone()),
+            quotas,
+            logins: Logins::new(node.clone()),
+            sasl_connections: Default::default(),
+            share_connections: Default::default(),
+            usage: Default::default(),
+            habits: Default::default(),
+            tracer: Default::default(),
+            node,
         })
+    }
+
+    /// Starts the background tasks.
+    pub(super) fn start(self: &Rc<Self>) {
+        let (world, this) = (self.node.world(), self.clone());
+        world.spawn(self.clone().fetch_timer_task());
+        world.spawn(async move { this.turns.call_task(this.node.world()).await });
     }
 
     pub(super) fn handle(self: &Rc<Self>, message: ToRequests, out: &mut Outbox) {
@@ -148,46 +120,45 @@ impl<B: BrokerRuntime> Requests<B> {
             ToRequests::TxnReplies(replies) => self.take_replies(replies, out),
             ToRequests::ShareReplies(replies) => self.take_replies(replies, out),
             ToRequests::Recall(connection) => self.share_connections.recall(connection, &self.node),
-            ToRequests::Fetch { set, event } => self.take_fetch_event(set, event, out),
-            ToRequests::QuotaUse(uses) => self.take_report(&uses),
-            ToRequests::AnswerOperator { from, request } => self.answer_operator(from, *request),
-            ToRequests::Revoke(revocation) => self.revoke(&revocation),
+            ToRequests::Fetch { set, event } => {
+                self.continue_fetch(self.fetches.take_event(set, event, out), out)
+            }
+            ToRequests::QuotaUse(uses) => self.quotas.take_report(&uses),
+            ToRequests::AnswerOperator { from, request } => self.answer_operator(from, *request, out),
+            ToRequests::Revoke(revocation) => self.sasl_connections.revoke(&self.node, &revocation),
         }
     }
 
     /// The bytes that responses use, and the bytes that fetch sessions use.
     pub(super) fn memory_use(&self) -> (usize, usize) {
-        (self.memory.used(), self.sessions.borrow().bytes())
+        (self.memory.used(), self.planner.session_bytes())
     }
 
-    /// At most `most` clients of this shard, in the order of their IDs, beginning after `after`.
-    pub(super) fn clients(&self, after: Option<&str>, most: usize) -> Vec<ClientUse> {
-        self.usage.clients(after, most)
+    pub(super) fn usage(&self) -> &usage::Usage {
+        &self.usage
     }
 
-    pub(super) fn most_connected_client(&self) -> (String, usize) {
-        self.usage.most_connected()
+    pub(super) fn habits(&self) -> &ProducerHabits {
+        &self.habits
     }
 
-    /// The APIs that clients of this shard have used.
-    pub(super) fn apis(&self) -> Vec<ApiUse> {
-        self.usage.apis()
+    pub(super) fn tracer(&self) -> &trace::Tracer {
+        &self.tracer
+    }
+
+    pub(super) fn logins(&self) -> &Logins<B> {
+        &self.logins
     }
 
     /// Whether all requests have their responses, except fetches that wait for records.
     pub(super) fn is_idle(&self) -> bool {
-        self.calls.borrow().is_empty()
-            && self.commands_in_progress.get() == 0
-            && self.jobs_in_progress.get() == 0
+        self.calls.is_empty() && self.tasks.is_empty()
     }
 
     /// Starts to process a request. Its response goes to the ticket, now or later. Returns whether any of its calls
     /// concerns this shard.
     fn begin(self: &Rc<Self>, ticket: Ticket, mut body: Reader, out: &mut Outbox) -> bool {
-        if body.remaining() > MANY_ELEMENTS_BYTES_MIN && ticket.request.api_key != PRODUCE {
-            body.allow_memory(self.naming_bytes_of_groups());
-        }
-        body.allow_memory(self.node.view().read().naming_bytes());
+        self.planner.allow_naming(ticket.request.api_key, &mut body);
         self.node.metrics().count_request(ticket.request.api_key);
         self.usage.count_request(ticket.request.api_key);
         if !ticket.connection.has_traffic() {
@@ -195,20 +166,10 @@ impl<B: BrokerRuntime> Requests<B> {
         }
         ticket.connection.traffic(&self.usage, &ticket.request).count_request(ticket.request.bytes);
         // Authentication requests don't count towards quotas, because the client isn't known yet.
-        if self.has_quotas() && ticket.identity().is_known() {
+        if self.quotas.exist() && ticket.identity().is_known() {
             ticket.request.set_busy_time(Duration::ZERO);
         }
         self.plan_request(ticket, body, out)
-    }
-
-    /// What a request that names each group of the cluster may count in addition to its fixed limit. A broker knows only
-    /// the groups that it coordinates. Half of the fixed limit is left as a margin, because others may have more.
-    fn naming_bytes_of_groups(&self) -> usize {
-        let view = self.node.view().read();
-        let partitions = view.topic(OFFSETS_TOPIC).map_or(&[][..], |topic| &topic.partitions);
-        let led = partitions.iter().filter(|partition| partition.leader == self.node.id()).count();
-        let bytes = (self.node.pool(PoolKind::Groups).naming_bytes() * partitions.len()).checked_div(led);
-        bytes.unwrap_or(0).saturating_sub(DECODED_BYTES_MAX / 2).min(self.node.conf().memory.total_bytes / 32)
     }
 
     /// Decodes a request and begins to execute it. If the request is large and there is no memory, waits and tries
@@ -223,22 +184,22 @@ impl<B: BrokerRuntime> Requests<B> {
         // meanwhile.
         let may_pause = unread.is_none();
         let memory_left = body.memory_left();
-        let plan = self.with_context(&ticket, |context| ringlog_api::plan(context, &mut body));
+        let plan = self.planner.with_context(&ticket, |context| ringlog_api::plan(context, &mut body));
         if let (Err(DecodeError::Elements), Some(body)) = (&plan, unread) {
             let again = |requests: &Rc<Self>, ticket: Ticket, out: &mut Outbox| {
                 if !ticket.connection.is_closing() {
                     requests.plan_request(ticket, body, out);
                 }
             };
-            pause(self, ticket, Awaited::RequestMemory, Box::new(again));
+            self.pause(ticket, Awaited::RequestMemory, Box::new(again));
             return false;
         }
         let decoded = memory_left - body.memory_left();
         if decoded > SMALL_REQUEST_BYTES_MAX {
-            memory.charge(&ticket.request, |memory| memory.set_decoded(decoded));
+            ticket.request.charge(&memory, |memory| memory.set_decoded(decoded));
         }
-        self.end_stage(&ticket, Stage::Decode);
-        self.count_producer_use(&ticket);
+        ticket.request.end_stage(self.node.world(), Stage::Decode);
+        self.quotas.count_producer_use(&ticket);
         match plan {
             Ok(plan) => {
                 if decoded <= PLANNED_WITHOUT_PAUSE_BYTES_MAX || !may_pause {
@@ -247,11 +208,11 @@ impl<B: BrokerRuntime> Requests<B> {
                 let perform = |requests: &Rc<Self>, ticket, out: &mut Outbox| {
                     requests.perform(ticket, plan, out);
                 };
-                pause(self, ticket, Awaited::OtherClients, Box::new(perform));
+                self.pause(ticket, Awaited::OtherClients, Box::new(perform));
                 false
             }
             Err(error) => {
-                self.close_connection(&ticket, DisconnectReason::Malformed, &error.to_string());
+                ticket.close_connection(&self.node, DisconnectReason::Malformed, &error.to_string());
                 false
             }
         }
@@ -262,11 +223,8 @@ impl<B: BrokerRuntime> Requests<B> {
             let records = calls.iter().map(|call| call.op.produced_records()).sum();
             ticket.connection.traffic(&self.usage, &ticket.request).count_produce(records);
             self.habits.observe(&self.node, ticket, calls);
-            let topic = calls.first().map(|call| call.partition.topic);
-            ticket
-                .request
-                .topic
-                .set(topic.filter(|topic| calls.iter().all(|call| call.partition.topic == *topic)));
+            let first = calls.first().map(|call| call.partition.topic);
+            ticket.request.set_topic(first.filter(|id| calls.iter().all(|it| it.partition.topic == *id)));
         }
     }
 
@@ -278,17 +236,19 @@ impl<B: BrokerRuntime> Requests<B> {
                 return self.ask(ticket, calls, then, out);
             }
             Plan::Respond(mut response) => {
-                self.end_stage(&ticket, Stage::Answer);
+                ticket.request.end_stage(self.node.world(), Stage::Answer);
                 self.usage.count_errors(ticket.request.api_key, &response.errors);
                 note_errors(&self.node, &ticket, &response.errors);
-                self.count_response(&ticket, &mut response);
+                self.quotas.count_response(&ticket, &mut response);
                 ticket.answer(response.frame);
             }
             Plan::NoResponse => ticket.end_without_response(),
-            Plan::Close(reason) => self.close_connection(&ticket, DisconnectReason::Unanswerable, reason),
+            Plan::Close(reason) => {
+                ticket.close_connection(&self.node, DisconnectReason::Unanswerable, reason)
+            }
             Plan::Pause { needs_memory, then } => {
                 let awaited = if needs_memory { Awaited::ListingMemory } else { Awaited::Nothing };
-                pause_plan(self, ticket, awaited, then);
+                self.pause_plan(ticket, awaited, then);
             }
             Plan::Groups(calls, then) => {
                 // A group member's request may wait for minutes, so its memory is released here. The coordinator
@@ -297,7 +257,7 @@ impl<B: BrokerRuntime> Requests<B> {
                     .first()
                     .is_some_and(|call| matches!(call.op, GroupOp::Join { .. } | GroupOp::Sync(_)))
                 {
-                    ticket.request.memory.take();
+                    ticket.request.release_memory();
                 }
                 self.ask(ticket, calls, then, out);
             }
@@ -308,12 +268,16 @@ impl<B: BrokerRuntime> Requests<B> {
             Plan::Fetch(plan) => {
                 // Release the request's memory, so that a waiting fetch doesn't hold up large requests. Fetches do
                 // their own accounting.
-                ticket.request.memory.take();
-                self.begin_fetch(ticket, *plan, out);
+                ticket.request.release_memory();
+                self.continue_fetch(self.fetches.begin(ticket, *plan, out), out);
             }
-            Plan::Shares(calls, then) => share::call(self, ticket, calls, then, out),
-            Plan::ShareFetch(plan, then) => share::begin_fetch(self, ticket, *plan, then),
-            Plan::ShakeHands { mechanism, then } => self.shake_hands(ticket, &mechanism, then, out),
+            Plan::Shares(calls, then) => self.call_shares(ticket, calls, then, out),
+            Plan::ShareFetch(plan, then) => self.begin_share_fetch(ticket, *plan, then),
+            Plan::ShakeHands { mechanism, then } => {
+                let (version, now) = (ticket.request.version, self.node.world().mono());
+                let handshake = ticket.identity().shake_hands(&mechanism, version, now);
+                self.resume(ticket, then, handshake, out);
+            }
             Plan::Authenticate { message, then } => self.authenticate(ticket, &message, then, out),
             Plan::DeriveTokenKeys { hmac, then } => self.derive_token_keys(ticket, hmac, then),
             Plan::Refuse(frame) => self.refuse(ticket, frame),
@@ -323,7 +287,7 @@ impl<B: BrokerRuntime> Requests<B> {
 
     /// Continues a request with the results that it has waited for.
     fn resume<T>(self: &Rc<Self>, ticket: Ticket, then: PlanContinuation<T>, answers: T, out: &mut Outbox) {
-        let plan = self.with_context(&ticket, |context| then(context, answers));
+        let plan = self.planner.with_context(&ticket, |context| then(context, answers));
         self.perform(ticket, plan, out);
     }
 
@@ -333,78 +297,56 @@ impl<B: BrokerRuntime> Requests<B> {
         commands: Vec<Command>,
         then: PlanContinuation<Vec<CommandOutcome>>,
     ) {
-        self.commands_in_progress.set(self.commands_in_progress.get() + 1);
-        let requests = self.clone();
-        self.node.world().spawn(async move {
-            let outcomes = command_in_steps(&requests.node, commands).await;
-            let connection = ticket.connection.clone();
-            requests.wait_for_turn(&connection).await;
-            requests.commands_in_progress.set(requests.commands_in_progress.get() - 1);
-            requests.work_for(&connection, || {
-                let mut out = requests.node.outbox();
-                requests.resume(ticket, then, outcomes, &mut out);
-                requests.node.route(out);
-            });
+        let this = self.clone();
+        self.tasks.spawn(self.node.world(), async move {
+            let outcomes = command_in_steps(&this.node, commands).await;
+            this.resume_in_turn(ticket, then, outcomes).await;
         });
     }
 
-    /// Builds the context in which a request is processed, and calls `run` with it.
-    fn with_context<T>(self: &Rc<Self>, ticket: &Ticket, run: impl FnOnce(&Context<'_>) -> T) -> T {
-        let request: &TracedRequest = &ticket.request;
-        let (view, world) = (self.node.view(), self.node.world());
-        let random = || world.random();
-        let (started, memory) = (OnceCell::new(), ticket.connection.memory());
-        let stopwatch = || {
-            let now = world.mono();
-            now - *started.get_or_init(|| now)
-        };
-        let count_mutations = |partitions, strict| self.count_mutations(request, partitions, strict);
-        let busy = request.busy_time().map(|time| (time, world.mono()));
-        let context = Context {
-            header: request,
-            cluster: &view.read(),
-            withdrawal: &view.withdrawal(),
-            conf: self.node.conf(),
-            node: self.node.info(),
-            active_controller: view.controller(),
-            now_ms: world.wall_ms(),
-            stopwatch: &stopwatch,
-            random: &random,
-            sessions: &self.sessions,
-            producer_ids: &self.producer_ids,
-            refused: RefCell::default(),
-            count_mutations: &count_mutations,
-            room: memory.response_room(request),
-        };
-        let result = run(&context);
-        if let Some(bytes) = context.room.held.get() {
-            memory.charge(request, |memory| memory.set_listing(bytes));
-        }
-        if let Some(refused) = context.refused.take() {
-            log_refused(&self.node, ticket, &refused);
-        }
-        if let Some((time, began)) = busy {
-            request.set_busy_time(time + (world.mono() - began));
-        }
-        result
+    /// Like `resume`, from a task and when it is the connection's turn.
+    async fn resume_in_turn<T>(self: &Rc<Self>, ticket: Ticket, then: PlanContinuation<T>, answers: T) {
+        let connection = ticket.connection.clone();
+        self.wait_for_turn(&connection).await;
+        self.work_for(&connection, |out| self.resume(ticket, then, answers, out));
     }
-}
 
-fn log_refused<B: BrokerRuntime>(node: &NodeContext<B>, ticket: &Ticket, refused: &RefusedOperations) {
-    let header: &RequestHeader = &ticket.request;
-    let (principal, host) = (header.client.principal.as_str(), header.client.host.as_str());
-    let (operation, resource) = (refused.operation.name(), refused.resource.name());
-    let (api, name, total) = (api_name(header.api_key), refused.name.as_str(), refused.total);
-    // The console asks for everything that it can show, whatever its user may see.
-    if !ticket.connection.is_console() {
-        node.note(
-            IncidentKind::Denied,
-            IncidentKey { client: principal, host, what: operation, resource, name },
-        );
+    /// Waits until it is the connection's turn. The caller should then do its work in `work_for`.
+    async fn wait_for_turn(&self, connection: &Connection) {
+        self.turns.wait(connection.cost(), || self.node.world().turn_start()).await;
     }
-    let Some(suppressed) = node.may_log("authorizer") else { return };
-    tracing::info!(
-        target: "authorizer", principal, host, api, operation, resource, name, total, suppressed,
-        "refused an operation"
-    );
+
+    /// Does work for a connection, delivers its messages, and counts the time of both.
+    fn work_for<T>(&self, connection: &Connection, work: impl FnOnce(&mut Outbox) -> T) -> T {
+        self.turns.measure(self.node.world(), connection.cost(), || self.node.with_outbox(work))
+    }
+
+    fn continue_fetch(self: &Rc<Self>, progress: Progress, out: &mut Outbox) {
+        match progress {
+            Progress::Waits => {}
+            Progress::Done { ticket, then, replies } => self.resume(ticket, then, replies, out),
+            Progress::LacksMemory { set, connection, bytes } => {
+                let this = self.clone();
+                self.node.world().spawn(async move {
+                    let memory = wait_for_batch_memory(this.node.world(), &connection, bytes).await;
+                    this.node.with_outbox(|out| {
+                        this.continue_fetch(this.fetches.take_memory(set, memory, out), out)
+                    });
+                });
+            }
+        }
+    }
+
+    /// Ends the fetches that have reached their time limit, for one time slice in each event-loop iteration.
+    async fn fetch_timer_task(self: Rc<Self>) {
+        let world = self.node.world();
+        loop {
+            let (now, slice) = (world.mono(), TimeSlice::begin(world));
+            while let Some(set) = self.fetches.next_expired(now) {
+                self.node.with_outbox(|out| self.continue_fetch(self.fetches.expire(set, out), out));
+                slice.yield_if_over(world).await;
+            }
+            self.fetches.wait_for_deadline().await;
+        }
+    }
 }

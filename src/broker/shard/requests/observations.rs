@@ -7,6 +7,7 @@ use crate::node::NodeContext;
 use ringlog_api::api_name;
 use ringlog_base::{ErrorCode, ProducerId, TopicId};
 use ringlog_conf::topic::TopicConf;
+use ringlog_metrics::DisconnectReason;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_metrics::layout::TransactionalWriter;
 use ringlog_replica::call::{PartitionCall, PartitionOp};
@@ -134,11 +135,43 @@ pub(super) fn note_connection<B: BrokerRuntime>(
     }
 }
 
+/// Counts the reason for which the broker ends a connection, and logs it unless there are too many.
+pub(super) fn note_end<B: BrokerRuntime>(
+    node: &NodeContext<B>,
+    connection: &Connection,
+    cause: DisconnectReason,
+    reason: &str,
+) {
+    node.metrics().count_disconnect(cause);
+    if let Some(kind) = incident_of_end(cause) {
+        node.note(kind, IncidentKey { host: &connection.host(), what: reason, ..IncidentKey::default() });
+    }
+    if let Some(suppressed) = node.may_log(cause.log_kind()) {
+        tracing::info!(peer = %connection.peer(), reason, suppressed, "closing a connection");
+    }
+}
+
+/// The incident that a closed connection counts as. Idle connections are closed routinely.
+fn incident_of_end(cause: DisconnectReason) -> Option<IncidentKind> {
+    use DisconnectReason as Reason;
+    match cause {
+        Reason::IdleOrSlow => None,
+        Reason::Unauthenticated => Some(IncidentKind::LoginFailed),
+        Reason::FailedTls => Some(IncidentKind::TlsFailed),
+        Reason::InvalidFrameLength | Reason::Malformed | Reason::Unanswerable => {
+            Some(IncidentKind::BadRequest)
+        }
+        Reason::NoReceiveMemory | Reason::UnreadResponses | Reason::OverQuota => {
+            Some(IncidentKind::Disconnected)
+        }
+    }
+}
+
 /// Remembers the errors of a response.
 pub(super) fn note_errors<B: BrokerRuntime>(node: &NodeContext<B>, ticket: &Ticket, errors: &[(i16, u32)]) {
     for error in errors.iter().filter_map(|(code, _)| ErrorCode::from_code(*code)) {
         if let Some(kind) = incident_of(error).filter(|_| !ticket.connection.is_console()) {
-            note(node, ticket, kind, error.name(), ticket.request.topic.get());
+            note(node, ticket, kind, error.name(), ticket.request.topic());
         }
     }
 }

@@ -2,15 +2,16 @@
 //! memory (`docs/adr/0036-request-budgets.md`). A small request doesn't pause, and allocates nothing here.
 
 use super::Requests;
-use super::connection::Ticket;
-use super::jobs::spawn_job;
+use super::connection::{Connection, Ticket};
 use super::request_memory::RequestMemory;
+use super::response_memory::{BatchMemory, ResponseMemory};
 use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use futures_lite::future::{or, poll_once};
 use ringlog_api::PlanContinuation;
 use ringlog_base::ErrorCode;
+use ringlog_base::memory::MEMORY_CHECK_PAUSE;
 use ringlog_base::notify::Place;
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_io::World;
@@ -43,92 +44,105 @@ pub(super) enum Awaited {
 /// Continues a paused request.
 type Continuation<B> = Box<dyn FnOnce(&Rc<Requests<B>>, Ticket, &mut Outbox)>;
 
-/// Continues a request in a task, when it is the connection's turn. The connection's next request waits until then, so
-/// batches keep their order.
-pub(super) fn pause<B: BrokerRuntime>(
-    requests: &Rc<Requests<B>>,
-    ticket: Ticket,
-    awaited: Awaited,
-    then: Continuation<B>,
-) {
-    let (this, connection) = (requests.clone(), ticket.connection.clone());
-    spawn_job(requests, connection.clone(), async move {
-        this.node.world().yield_now().await;
-        let abandoned = async || {
-            connection.abandoned().await;
-            None
-        };
-        let has_memory = || or(wait_for(&this, awaited, &ticket), abandoned());
-        let _place = match awaited {
-            // A producer with acks=0 may have hung up, and its request must still be processed.
-            Awaited::RequestMemory => wait_for(&this, awaited, &ticket).await,
-            _ => has_memory().await,
-        };
-        connection.cost.expect_further_step();
-        this.wait_for_turn(&connection).await;
-        // Other large responses may have taken the memory while this request waited for its turn. The turn is then lost,
-        // or all requests that waited would run at once when the memory is freed.
-        while awaited == Awaited::ListingMemory && poll_once(has_memory()).await.is_none() {
-            has_memory().await;
+impl<B: BrokerRuntime> Requests<B> {
+    /// Continues a request in a task, when it is the connection's turn. The connection's next request waits until then,
+    /// so batches keep their order.
+    pub(super) fn pause(self: &Rc<Self>, ticket: Ticket, awaited: Awaited, then: Continuation<B>) {
+        let (this, connection) = (self.clone(), ticket.connection.clone());
+        self.tasks.spawn_job(self.node.world(), connection.clone(), async move {
+            this.node.world().yield_now().await;
+            let abandoned = async || {
+                connection.abandoned().await;
+                None
+            };
+            let has_memory = || or(wait_for(this.node.world(), awaited, &ticket), abandoned());
+            let _place = match awaited {
+                // A producer with acks=0 may have hung up, and its request must still be processed.
+                Awaited::RequestMemory => wait_for(this.node.world(), awaited, &ticket).await,
+                _ => has_memory().await,
+            };
+            connection.cost().expect_further_step();
             this.wait_for_turn(&connection).await;
-        }
-        this.work_for(&connection, || {
-            let mut out = this.node.outbox();
-            then(&this, ticket, &mut out);
-            this.node.route(out);
+            // Other large responses may have taken the memory while this request waited for its turn. The turn is then
+            // lost, or all requests that waited would run at once when the memory is freed.
+            while awaited == Awaited::ListingMemory && poll_once(has_memory()).await.is_none() {
+                has_memory().await;
+                this.wait_for_turn(&connection).await;
+            }
+            this.work_for(&connection, |out| then(&this, ticket, out));
         });
-    });
-}
+    }
 
-/// Continues a request after a pause, unless the client has disconnected. A producer with acks=0 may hang up before its
-/// batches are appended.
-pub(super) fn pause_plan<B: BrokerRuntime>(
-    requests: &Rc<Requests<B>>,
-    ticket: Ticket,
-    awaited: Awaited,
-    then: PlanContinuation<()>,
-) {
-    let resume = |requests: &Rc<Requests<B>>, ticket: Ticket, out: &mut Outbox| {
-        let is_produce = ticket.request.api_key == super::PRODUCE;
-        if !ticket.connection.is_closing() && (is_produce || !ticket.connection.is_abandoned()) {
-            requests.resume(ticket, then, (), out);
-        }
-    };
-    pause(requests, ticket, awaited, Box::new(resume));
+    /// Continues a request after a pause, unless the client has disconnected. A producer with acks=0 may hang up before
+    /// its batches are appended.
+    pub(super) fn pause_plan(self: &Rc<Self>, ticket: Ticket, awaited: Awaited, then: PlanContinuation<()>) {
+        let resume = |requests: &Rc<Self>, ticket: Ticket, out: &mut Outbox| {
+            let is_produce = ticket.request.api_key == super::PRODUCE;
+            if !ticket.connection.is_closing() && (is_produce || !ticket.connection.is_abandoned()) {
+                requests.resume(ticket, then, (), out);
+            }
+        };
+        self.pause(ticket, awaited, Box::new(resume));
+    }
 }
 
 /// Returns the request's place in the line for memory, if it has one.
-async fn wait_for<B: BrokerRuntime>(
-    requests: &Requests<B>,
-    awaited: Awaited,
-    ticket: &Ticket,
-) -> Option<Place> {
+async fn wait_for(world: &impl World, awaited: Awaited, ticket: &Ticket) -> Option<Place> {
     let (memory, request) = (ticket.connection.memory(), &ticket.request);
     match awaited {
         Awaited::Nothing => return None,
         Awaited::OtherClients => {
             for _ in 0..TURNS_OF_SMALL_REQUEST {
-                requests.node.world().yield_now().await;
+                world.yield_now().await;
             }
             return None;
         }
-        Awaited::ResponseMemory => return Some(requests.wait_for_memory(&memory).await),
-        Awaited::ListingMemory => memory.charge(request, RequestMemory::join_large_listings),
+        Awaited::ResponseMemory => return Some(wait_for_memory(world, &memory).await),
+        Awaited::ListingMemory => request.charge(&memory, RequestMemory::join_large_listings),
         Awaited::RequestMemory => {}
     }
     let limit = || memory.request_bytes_in_shortage(request.api_key);
     let refused_at = limit();
     let has_memory = || match awaited {
         Awaited::RequestMemory => memory.admits_large_request() || limit() > refused_at,
-        _ => memory.may_grow(request.memory.borrow().as_ref()),
+        _ => memory.may_grow(request.memory().as_ref()),
     };
-    during_shortage(requests.node.world(), memory.large_request_ended().until(has_memory)).await;
+    during_shortage(world, memory.large_request_ended().until(has_memory)).await;
     None
+}
+
+/// Waits until a user has memory for a response. The caller keeps the place until its request has started.
+pub(super) async fn wait_for_memory(world: &impl World, memory: &ResponseMemory) -> Place {
+    during_shortage(world, memory.wait_for_room()).await
+}
+
+/// Waits behind the user's earlier fetches until the memory for a first batch is reserved. `None` if the client has
+/// gone.
+pub(super) async fn wait_for_batch_memory(
+    world: &impl World,
+    connection: &Connection,
+    bytes: usize,
+) -> Option<BatchMemory> {
+    let memory = connection.memory();
+    let reserve = async {
+        let place = memory.line_for_batch(bytes).join();
+        place.until_first().await;
+        let mut reserved = None;
+        while reserved.is_none() {
+            let is_reserved = || {
+                reserved = memory.try_reserve_batch(bytes);
+                reserved.is_some()
+            };
+            or(memory.until(is_reserved), world.sleep(MEMORY_CHECK_PAUSE)).await;
+        }
+        reserved
+    };
+    connection.unless_abandoned(during_shortage(world, reserve)).await.flatten()
 }
 
 /// Runs a wait for memory. If it takes long, clients that receive nothing at all are disconnected sooner than usual,
 /// because they may hold the memory.
-pub(super) async fn during_shortage<T>(world: &impl World, wait: impl Future<Output = T>) -> T {
+async fn during_shortage<T>(world: &impl World, wait: impl Future<Output = T>) -> T {
     let report = async {
         loop {
             world.sleep(PATIENCE).await;

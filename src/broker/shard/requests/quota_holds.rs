@@ -9,10 +9,11 @@
 //! | `producer_byte_rate` | the first Produce of a connection, and each after a hang-up | the client, or its new connections alone, are within the quota |
 //! | `controller_mutation_rate` | versions that have no error for this quota | the client is within the quota |
 
+use super::PRODUCE;
 use super::connection::Connection;
-use super::quotas::THROTTLE_FOR_TIME_MS_MAX;
-use super::{PRODUCE, Requests};
+use super::quotas::{Quotas, THROTTLE_FOR_TIME_MS_MAX};
 use crate::BrokerRuntime;
+use crate::node::NodeContext;
 use bytes::Bytes;
 use ringlog_api::{RequestHeader, is_throttled_after_mutations};
 use ringlog_io::World;
@@ -42,8 +43,8 @@ const SHORT_WAIT: Duration = Duration::from_secs(1);
 /// Which kinds of requests a connection has sent while there were quotas.
 #[derive(Debug, Default)]
 pub(super) struct FirstRequests {
-    has_asked: Cell<bool>,
-    has_produced: Cell<bool>,
+    has_asked: bool,
+    has_produced: bool,
 }
 
 /// The quotas for which a request may have to wait.
@@ -56,38 +57,6 @@ struct Hold {
     mutations: Option<Limit>,
     /// False for a Produce with acks=0.
     expects_response: bool,
-}
-
-/// Waits until the quotas allow a request. Returns false if the connection must be closed instead, because the request
-/// would wait too long or too much memory is held. Clients then send the request again.
-pub(super) async fn hold<B: BrokerRuntime>(
-    requests: &Rc<Requests<B>>,
-    connection: &Connection,
-    frame: &Bytes,
-) -> bool {
-    let Some(hold) = Hold::of(requests, connection, frame) else { return true };
-    let time_left = hold.time_left(requests);
-    if !time_left.is_zero() {
-        let (node, held) = (&requests.node, &requests.quota_use.held_bytes);
-        let bytes_max = node.conf().memory.request_bytes / usize::from(node.shards()) / HELD_SHARE;
-        let bytes = frame.len().max(HELD_BYTES_MIN);
-        let has_room = held.get() == 0 || held.get() + bytes <= bytes_max.max(ALL_HELD_BYTES_MIN);
-        if !has_room && time_left > SHORT_WAIT {
-            return false;
-        }
-        held.set(held.get() + bytes);
-        let _counted = HeldBytes(held, bytes);
-        node.metrics().count_throttled_request();
-        if !hold.wait(requests, connection).await {
-            return false;
-        }
-    }
-    if let Some([all, first]) = &hold.produced
-        && requests.quota_use.nearly_exceeded_ms(all, requests.node.now().mono_ms) > 0
-    {
-        requests.count(first, frame.len() as f64);
-    }
-    true
 }
 
 /// The `acks` field of a Produce request. The transactional ID precedes it from version 3, in compact form from 9.
@@ -107,57 +76,101 @@ impl Drop for HeldBytes<'_> {
     }
 }
 
-impl Hold {
+pub(super) struct QuotaHolds<B: BrokerRuntime> {
+    node: Rc<NodeContext<B>>,
+    quotas: Rc<Quotas<B>>,
+    /// The memory of the requests that are held.
+    held_bytes: Cell<usize>,
+}
+
+impl<B: BrokerRuntime> QuotaHolds<B> {
+    pub(super) fn new(node: Rc<NodeContext<B>>, quotas: Rc<Quotas<B>>) -> Self {
+        QuotaHolds { node, quotas, held_bytes: Cell::new(0) }
+    }
+
+    /// Waits until the quotas allow a request. Returns false if the connection must be closed instead, because the
+    /// request would wait too long or too much memory is held. Clients then send the request again.
+    pub(super) async fn hold(
+        &self,
+        connection: &Connection,
+        sent: &mut FirstRequests,
+        frame: &Bytes,
+    ) -> bool {
+        let Some(hold) = self.hold_of(connection, sent, frame) else { return true };
+        let time_left = self.time_left(&hold);
+        if !time_left.is_zero() {
+            let (node, held) = (&self.node, &self.held_bytes);
+            let bytes_max = node.conf().memory.request_bytes / usize::from(node.shards()) / HELD_SHARE;
+            let bytes = frame.len().max(HELD_BYTES_MIN);
+            let has_room = held.get() == 0 || held.get() + bytes <= bytes_max.max(ALL_HELD_BYTES_MIN);
+            if !has_room && time_left > SHORT_WAIT {
+                return false;
+            }
+            held.set(held.get() + bytes);
+            let _counted = HeldBytes(held, bytes);
+            node.metrics().count_throttled_request();
+            if !self.wait(&hold, connection).await {
+                return false;
+            }
+        }
+        if let Some([all, first]) = &hold.produced
+            && self.quotas.exceeded_ms(all, all.rate) > 0
+        {
+            self.quotas.count(first, frame.len() as f64);
+        }
+        true
+    }
+
     /// `None` for most requests, which the pauses of their connection keep within the quotas.
-    fn of<B: BrokerRuntime>(requests: &Requests<B>, connection: &Connection, frame: &Bytes) -> Option<Self> {
+    fn hold_of(&self, connection: &Connection, sent: &mut FirstRequests, frame: &Bytes) -> Option<Hold> {
         let [key_high, key_low, version_high, version_low] = *frame.first_chunk()?;
         let api_key = i16::from_be_bytes([key_high, key_low]);
-        let is_first = !connection.first_requests.has_asked.replace(true);
+        let is_first = !std::mem::replace(&mut sent.has_asked, true);
         // A client that has hung up notices no pause, so each request that it has left behind counts as a first one.
         let is_first_produce = api_key == PRODUCE
-            && (!connection.first_requests.has_produced.replace(true)
-                || connection.fetch.has_hung_up.get()
+            && (!std::mem::replace(&mut sent.has_produced, true)
+                || connection.fetch().has_hung_up()
                 || connection.is_abandoned());
         let mutates = is_throttled_after_mutations(api_key, i16::from_be_bytes([version_high, version_low]));
         if !(is_first || is_first_produce || mutates) {
             return None;
         }
-        let (header, body) = RequestHeader::parse(frame.clone(), &connection.identity.client()).ok()?;
-        let limit = |applies: bool, key| applies.then(|| requests.limit(key, &header)).flatten();
+        let (header, body) = RequestHeader::parse(frame.clone(), &connection.identity().client()).ok()?;
+        let limit = |applies: bool, key| applies.then(|| self.quotas.limit(key, &header)).flatten();
         let pause_ms = limit(is_first, QuotaKey::RequestPercentage)
-            .map_or(0, |limit| requests.quota_use.exceeded_ms(&limit, requests.node.now().mono_ms));
+            .map_or(0, |limit| self.quotas.exceeded_ms(&limit, 0.0));
         let with_first = |all: Limit| [all.clone(), Limit { meter: all.meter.of_first_requests(), ..all }];
         Some(Hold {
-            until: requests.node.world().mono()
-                + Duration::from_millis(pause_ms.min(THROTTLE_FOR_TIME_MS_MAX)),
+            until: self.node.world().mono() + Duration::from_millis(pause_ms.min(THROTTLE_FOR_TIME_MS_MAX)),
             produced: limit(is_first_produce, QuotaKey::ProducerByteRate).map(with_first),
             mutations: limit(mutates, QuotaKey::ControllerMutationRate),
             expects_response: api_key != PRODUCE || acks_of(header.version, body) != Some(0),
         })
     }
 
-    fn time_left<B: BrokerRuntime>(&self, requests: &Requests<B>) -> Duration {
-        let exceeded_ms = |limit| requests.quota_use.exceeded_ms(limit, requests.node.now().mono_ms);
+    fn time_left(&self, hold: &Hold) -> Duration {
+        let exceeded_ms = |limit| self.quotas.exceeded_ms(limit, 0.0);
         // A request is counted after it has passed, so the last second of the burst is kept for those that are under way.
-        let produced_ms = self.produced.as_ref().map(|[all, first]| {
-            requests.quota_use.nearly_exceeded_ms(all, requests.node.now().mono_ms).min(exceeded_ms(first))
-        });
-        let ms = produced_ms.max(self.mutations.as_ref().map(exceeded_ms)).unwrap_or(0);
-        Duration::from_millis(ms).max(self.until.saturating_sub(requests.node.world().mono()))
+        let produced_ms = hold
+            .produced
+            .as_ref()
+            .map(|[all, first]| self.quotas.exceeded_ms(all, all.rate).min(exceeded_ms(first)));
+        let ms = produced_ms.max(hold.mutations.as_ref().map(exceeded_ms)).unwrap_or(0);
+        Duration::from_millis(ms).max(hold.until.saturating_sub(self.node.world().mono()))
     }
 
     /// Returns whether the quotas have allowed the request in time. A client that hangs up without its response sends
     /// the request again, so this copy is dropped. But a producer with acks=0 may close its socket right after the
     /// request.
-    async fn wait<B: BrokerRuntime>(&self, requests: &Requests<B>, connection: &Connection) -> bool {
-        let world = requests.node.world();
+    async fn wait(&self, hold: &Hold, connection: &Connection) -> bool {
+        let world = self.node.world();
         let deadline = world.mono() + HOLD_MAX;
         loop {
             world.sleep(CHECK_PAUSE).await;
-            if self.expects_response && connection.is_abandoned() {
+            if hold.expects_response && connection.is_abandoned() {
                 return false;
             }
-            let (left, patience) = (self.time_left(requests), deadline.saturating_sub(world.mono()));
+            let (left, patience) = (self.time_left(hold), deadline.saturating_sub(world.mono()));
             if left.is_zero() {
                 return true;
             }

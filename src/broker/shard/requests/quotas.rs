@@ -13,18 +13,18 @@
 //!
 //! Without quotas nothing is measured, and no report is sent.
 
+use super::PRODUCE;
 use super::connection::{Connection, Ticket};
 use super::trace::TracedRequest;
-use super::{PRODUCE, Requests};
 use crate::BrokerRuntime;
 use crate::message::ToRequests;
-use futures_lite::future::or;
+use crate::node::NodeContext;
 use ringlog_api::{RequestHeader, Response};
 use ringlog_io::World;
 use ringlog_metrics::DisconnectReason;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind, Pause};
 use ringlog_security::quota::{Limit, MeterId, Meters, QuotaKey};
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -57,25 +57,11 @@ pub(super) const SHARE_FETCH: i16 = 78;
 const METADATA: i16 = 3;
 
 /// What clients have used of their quotas.
-#[derive(Default)]
-pub(super) struct QuotaUse {
+pub(super) struct Quotas<B: BrokerRuntime> {
+    node: Rc<NodeContext<B>>,
     meters: RefCell<Meters>,
     /// The usage that hasn't been reported to the other shards yet.
     unreported: RefCell<BTreeMap<MeterId, (Limit, f64)>>,
-    /// The memory of the requests that wait in `quota_holds`.
-    pub(super) held_bytes: Cell<usize>,
-}
-
-impl QuotaUse {
-    /// The time in milliseconds until a client is within its quota again.
-    pub(super) fn exceeded_ms(&self, limit: &Limit, now_ms: u64) -> u64 {
-        self.meters.borrow().throttle_ms(limit, 0.0, now_ms)
-    }
-
-    /// The time in milliseconds until a client has a second of its quota left.
-    pub(super) fn nearly_exceeded_ms(&self, limit: &Limit, now_ms: u64) -> u64 {
-        self.meters.borrow().throttle_ms(limit, limit.rate, now_ms)
-    }
 }
 
 /// How long a consumer is throttled if its quota is free again in `exceeded_ms`, and its last `withheld` fetches got no
@@ -91,8 +77,17 @@ fn consumer_throttle_ms(exceeded_ms: u64, withheld: u32) -> u64 {
     }
 }
 
-impl<B: BrokerRuntime> Requests<B> {
-    pub(super) fn has_quotas(&self) -> bool {
+impl<B: BrokerRuntime> Quotas<B> {
+    pub(super) fn new(node: Rc<NodeContext<B>>) -> Rc<Self> {
+        Rc::new(Quotas { node, meters: RefCell::default(), unreported: RefCell::default() })
+    }
+
+    /// The time in milliseconds until a client is within its quota again, and has `spare` of it left.
+    pub(super) fn exceeded_ms(&self, limit: &Limit, spare: f64) -> u64 {
+        self.meters.borrow().throttle_ms(limit, spare, self.node.now().mono_ms)
+    }
+
+    pub(super) fn exist(&self) -> bool {
         !self.node.view().read().quotas().is_empty()
     }
 
@@ -138,7 +133,7 @@ impl<B: BrokerRuntime> Requests<B> {
             Some((key @ QuotaKey::ConsumerByteRate, bytes)) => {
                 // Responses whose records were withheld don't count against the quota. Otherwise they alone could keep
                 // a small quota exceeded for ever.
-                let withheld = ticket.connection.fetch.withheld.get();
+                let withheld = ticket.connection.fetch().withheld();
                 let exceeded_ms = count(key, if withheld > 0 { 0.0 } else { bytes as f64 });
                 request.throttle(consumer_throttle_ms(exceeded_ms, withheld));
             }
@@ -150,8 +145,7 @@ impl<B: BrokerRuntime> Requests<B> {
             self.node.metrics().count_throttled_request();
             // The pause is capped, because a hang-up behind many unread requests is noticed only when they are read.
             let pause = Duration::from_millis(throttle_ms).min(self.node.conf().net.idle_max);
-            let (until, end) = (&ticket.connection.throttled_until, self.node.world().mono() + pause);
-            until.set(until.get().max(Some(end)));
+            ticket.connection.throttle_until(self.node.world().mono() + pause);
             let for_bytes = bytes.filter(|_| throttle_ms > for_time_ms);
             self.note_throttle(request, for_bytes.map_or(QuotaKey::RequestPercentage, |(key, _)| key), pause);
         }
@@ -173,17 +167,17 @@ impl<B: BrokerRuntime> Requests<B> {
 
     /// Counts what a client has used. Returns for how many milliseconds it must be throttled.
     pub(super) fn count(self: &Rc<Self>, limit: &Limit, amount: f64) -> u64 {
-        let (use_, now_ms) = (&self.quota_use, self.node.now().mono_ms);
-        let is_measured = use_.meters.borrow_mut().add(limit, amount, now_ms);
+        let now_ms = self.node.now().mono_ms;
+        let is_measured = self.meters.borrow_mut().add(limit, amount, now_ms);
         if is_measured && amount != 0.0 && self.node.shards() > 1 {
             self.report(limit, amount);
         }
-        use_.exceeded_ms(limit, now_ms)
+        self.meters.borrow().throttle_ms(limit, 0.0, now_ms)
     }
 
     fn report(self: &Rc<Self>, limit: &Limit, amount: f64) {
         let (is_first, total) = {
-            let mut unreported = self.quota_use.unreported.borrow_mut();
+            let mut unreported = self.unreported.borrow_mut();
             let is_first = unreported.is_empty();
             let (_, total) = unreported.entry(limit.meter.clone()).or_insert_with(|| (limit.clone(), 0.0));
             *total += amount;
@@ -192,16 +186,16 @@ impl<B: BrokerRuntime> Requests<B> {
         if limit.meter.is_rarely_used() || total >= limit.rate * REPORT_PAUSE.as_secs_f64() {
             self.send_report();
         } else if is_first {
-            let requests = self.clone();
+            let quotas = self.clone();
             self.node.world().spawn(async move {
-                requests.node.world().sleep(REPORT_PAUSE).await;
-                requests.send_report();
+                quotas.node.world().sleep(REPORT_PAUSE).await;
+                quotas.send_report();
             });
         }
     }
 
     fn send_report(&self) {
-        let unreported = std::mem::take(&mut *self.quota_use.unreported.borrow_mut());
+        let unreported = std::mem::take(&mut *self.unreported.borrow_mut());
         let uses: Arc<Vec<_>> = Arc::new(unreported.into_values().collect());
         let others = self.node.every_shard().filter(|shard| *shard != self.node.shard_id());
         for shard in others.filter(|_| !uses.is_empty()) {
@@ -212,7 +206,7 @@ impl<B: BrokerRuntime> Requests<B> {
     /// Counts what clients have used on another shard.
     pub(super) fn take_report(&self, uses: &[(Limit, f64)]) {
         let now_ms = self.node.now().mono_ms;
-        let mut meters = self.quota_use.meters.borrow_mut();
+        let mut meters = self.meters.borrow_mut();
         for (limit, amount) in uses {
             meters.add(limit, *amount, now_ms);
         }
@@ -232,8 +226,7 @@ impl<B: BrokerRuntime> Requests<B> {
             request.shorten_throttle(self.count(&limit, partitions as f64));
             return true;
         }
-        let now_ms = self.node.now().mono_ms;
-        let exceeded_ms = self.quota_use.exceeded_ms(&limit, now_ms);
+        let exceeded_ms = self.exceeded_ms(&limit, 0.0);
         if is_strict && exceeded_ms > 0 {
             // Metadata requests aren't throttled, because clients need them to produce and consume, which this quota
             // doesn't limit.
@@ -253,8 +246,8 @@ impl<B: BrokerRuntime> Requests<B> {
     pub(super) fn is_over_quota(&self, Ticket { request, connection, .. }: &Ticket) -> bool {
         let limit = request.busy_time().and_then(|_| self.limit(QuotaKey::ConsumerByteRate, request));
         limit.is_some_and(|limit| {
-            let allowance_ms = u64::from(connection.fetch.withheld.get()) * WITHHELD_ALLOWANCE_MS;
-            self.quota_use.exceeded_ms(&limit, self.node.now().mono_ms) > allowance_ms
+            let allowance_ms = u64::from(connection.fetch().withheld()) * WITHHELD_ALLOWANCE_MS;
+            self.exceeded_ms(&limit, 0.0) > allowance_ms
         })
     }
 
@@ -270,30 +263,17 @@ impl<B: BrokerRuntime> Requests<B> {
 
     /// Whether the client's address may open another connection now (KIP-612). Rejected connections don't count.
     pub(super) fn admits(self: &Rc<Self>, connection: &Connection) -> bool {
-        if !self.has_quotas() {
+        if !self.exist() {
             return true;
         }
         let limit = self.node.view().read().quotas().address_limit(&connection.host());
         let Some(limit) = limit else { return true };
-        let now_ms = self.node.now().mono_ms;
-        if self.quota_use.meters.borrow().throttle_ms(&limit, 1.0, now_ms) > 0 {
+        if self.exceeded_ms(&limit, 1.0) > 0 {
             let why = "its address has opened too many connections";
-            self.report_end(connection, DisconnectReason::OverQuota, why);
+            connection.report_end(&self.node, DisconnectReason::OverQuota, why);
             return false;
         }
         self.count(&limit, 1.0);
         true
-    }
-
-    /// Waits while a connection is throttled.
-    pub(super) async fn wait_while_throttled(&self, connection: &Connection) {
-        while let Some(until) = connection.throttled_until.get() {
-            let pause = until.saturating_sub(self.node.world().mono());
-            if pause.is_zero() || connection.is_abandoned() {
-                connection.throttled_until.set(None);
-            } else {
-                or(self.node.world().sleep(pause), connection.abandoned()).await;
-            }
-        }
     }
 }

@@ -78,7 +78,7 @@ impl ResponseMemory {
     /// The memory that a request's response may take in the next step.
     pub(super) fn response_room(&self, request: &TracedRequest) -> ResponseRoom {
         ResponseRoom {
-            may_be_large: self.may_grow(request.memory.borrow().as_ref()),
+            may_be_large: self.may_grow(request.memory().as_ref()),
             bytes_max: (self.max() / 4).clamp(LISTING_BYTES.0, LISTING_BYTES.1),
             held: Cell::new(None),
         }
@@ -128,15 +128,8 @@ pub(super) struct RequestMemory {
     number: Option<u64>,
 }
 
-impl ResponseMemory {
-    /// Changes the memory that is counted for a request.
-    pub(super) fn charge(&self, request: &TracedRequest, change: impl FnOnce(&mut RequestMemory)) {
-        change(request.memory.borrow_mut().get_or_insert_with(|| RequestMemory::new(self.clone())));
-    }
-}
-
 impl RequestMemory {
-    fn new(pool: ResponseMemory) -> Self {
+    pub(super) fn new(pool: ResponseMemory) -> Self {
         RequestMemory { pool, charge: Charge::default(), number: None }
     }
 

@@ -1,9 +1,9 @@
 //! Closes the connections of users and delegation tokens that were removed. They are closed at once, and not at their
 //! next request: by then a new user may have the same name, and a waiting fetch would still get records.
 
-use super::Requests;
 use super::connection::Connection;
 use crate::BrokerRuntime;
+use crate::node::NodeContext;
 use ringlog_metrics::DisconnectReason;
 use ringlog_security::sasl::Revocation;
 use std::cell::RefCell;
@@ -33,23 +33,20 @@ impl SaslConnections {
         slots[slot] = Some(connection.clone());
         Listed { list: self, slot }
     }
+
+    pub(super) fn revoke<B: BrokerRuntime>(&self, node: &NodeContext<B>, revocation: &Revocation) {
+        for connection in
+            self.slots.borrow().iter().flatten().filter(|it| it.identity().is_revoked(revocation))
+        {
+            let reason = format!("the login is revoked ({})", connection.identity().attempt());
+            connection.close_for(node, DisconnectReason::Unauthenticated, &reason);
+        }
+    }
 }
 
 impl Drop for Listed<'_> {
     fn drop(&mut self) {
         self.list.slots.borrow_mut()[self.slot] = None;
         self.list.free.borrow_mut().push(self.slot);
-    }
-}
-
-impl<B: BrokerRuntime> Requests<B> {
-    pub(super) fn revoke(&self, revocation: &Revocation) {
-        let all = self.sasl_connections.slots.borrow();
-        for connection in all.iter().flatten().filter(|connection| connection.identity.is_revoked(revocation))
-        {
-            let reason = format!("the login is revoked ({})", connection.identity.attempt());
-            self.report_end(connection, DisconnectReason::Unauthenticated, &reason);
-            connection.close();
-        }
     }
 }

@@ -5,6 +5,8 @@
 
 use super::Requests;
 use super::connection::{Connection, Ticket};
+use super::pauses::{wait_for_batch_memory, wait_for_memory};
+use super::quotas::Quotas;
 use super::response_memory::BatchMemory;
 use crate::BrokerRuntime;
 use crate::message::{ShareAttempt, ShareAttempted, ToShares};
@@ -61,9 +63,9 @@ pub(super) struct ShareConnections(RefCell<BTreeMap<u64, Rc<Connection>>>);
 
 impl ShareConnections {
     fn name<B: BrokerRuntime>(&self, connection: &Rc<Connection>, node: &NodeContext<B>) -> Origin {
-        connection.share.name.get().unwrap_or_else(|| {
+        connection.share().name.get().unwrap_or_else(|| {
             let name = node.unique_origin();
-            connection.share.name.set(Some(name));
+            connection.share().name.set(Some(name));
             self.0.borrow_mut().insert(name.set, connection.clone());
             name
         })
@@ -72,7 +74,7 @@ impl ShareConnections {
     /// Ends the wait of a connection's fetch, or of its next.
     pub(super) fn recall<B: BrokerRuntime>(&self, name: Origin, node: &NodeContext<B>) {
         let connection = self.0.borrow().get(&name.set).cloned();
-        connection.inspect(|it| it.share.is_hurried.set(true)).inspect(|it| it.share.stop_waiting(node));
+        connection.inspect(|it| it.share().is_hurried.set(true)).inspect(|it| it.share().stop_waiting(node));
     }
 
     /// Ends the sessions that a connection has opened, and so releases their records.
@@ -82,89 +84,81 @@ impl ShareConnections {
         node: &NodeContext<B>,
         out: &mut Outbox,
     ) {
-        let Some(name) = connection.share.name.get() else { return };
+        let Some(name) = connection.share().name.get() else { return };
         self.0.borrow_mut().remove(&name.set);
         node.every_shard().for_each(|shard| out.send(shard, ToShares::Disconnected(name)));
     }
 }
 
-/// Makes a request's calls. A call to a session names the connection.
-pub(super) fn call<B: BrokerRuntime>(
-    requests: &Rc<Requests<B>>,
-    ticket: Ticket,
-    mut calls: Vec<Call<ShareOp>>,
-    then: PlanContinuation<Vec<ShareOpReply>>,
-    out: &mut Outbox,
-) {
-    let (connection, mut has_session) = (ticket.connection.clone(), false);
-    if let [Call { op: ShareOp::Session(request), .. }] = &mut calls[..] {
-        request.connection = Some(requests.share_connections.name(&connection, &requests.node));
-        connection.share.lock_ms.set(request.lock_ms);
-        has_session = true;
+impl<B: BrokerRuntime> Requests<B> {
+    /// Makes a request's calls. A call to a session names the connection.
+    pub(super) fn call_shares(
+        self: &Rc<Self>,
+        ticket: Ticket,
+        mut calls: Vec<Call<ShareOp>>,
+        then: PlanContinuation<Vec<ShareOpReply>>,
+        out: &mut Outbox,
+    ) {
+        let (connection, mut has_session) = (ticket.connection.clone(), false);
+        if let [Call { op: ShareOp::Session(request), .. }] = &mut calls[..] {
+            request.connection = Some(self.share_connections.name(&connection, &self.node));
+            connection.share().lock_ms.set(request.lock_ms);
+            has_session = true;
+        }
+        self.ask(ticket, calls, then, out);
+        if has_session && connection.is_closing() {
+            self.share_connections.end(&connection, &self.node, out);
+        }
     }
-    requests.ask(ticket, calls, then, out);
-    if has_session && connection.is_closing() {
-        requests.share_connections.end(&connection, &requests.node, out);
-    }
-}
 
-/// Runs a fetch as a task, and continues its request with the records.
-pub(super) fn begin_fetch<B: BrokerRuntime>(
-    requests: &Rc<Requests<B>>,
-    ticket: Ticket,
-    plan: ShareFetchPlan,
-    then: PlanContinuation<ShareFetched>,
-) {
-    let task = ShareFetchTask { requests: requests.clone(), ticket };
-    requests.node.world().spawn(async move {
-        let (fetched, ShareFetchTask { requests, ticket }) = (task.fetch(plan).await, &task);
-        requests.end_stage(ticket, Stage::Wait);
-        requests.wait_for_turn(&ticket.connection).await;
-        requests.work_for(&ticket.connection, || {
-            let mut out = requests.node.outbox();
-            requests.resume(ticket.clone(), then, fetched, &mut out);
-            requests.node.route(out);
+    /// Runs a fetch as a task, and continues its request with the records.
+    pub(super) fn begin_share_fetch(
+        self: &Rc<Self>,
+        ticket: Ticket,
+        plan: ShareFetchPlan,
+        then: PlanContinuation<ShareFetched>,
+    ) {
+        let this = self.clone();
+        self.node.world().spawn(async move {
+            let fetched =
+                ShareFetch { node: &this.node, quotas: &this.quotas, ticket: &ticket }.fetch(plan).await;
+            ticket.request.end_stage(this.node.world(), Stage::Wait);
+            this.resume_in_turn(ticket, then, fetched).await;
         });
-    });
+    }
 }
 
-struct ShareFetchTask<B: BrokerRuntime> {
-    requests: Rc<Requests<B>>,
-    ticket: Ticket,
+/// One ShareFetch, until it has its records.
+struct ShareFetch<'a, B: BrokerRuntime> {
+    node: &'a NodeContext<B>,
+    quotas: &'a Quotas<B>,
+    ticket: &'a Ticket,
 }
 
-impl<B: BrokerRuntime> ShareFetchTask<B> {
-    fn node(&self) -> &NodeContext<B> {
-        &self.requests.node
-    }
-
-    fn connection(&self) -> &Connection {
-        &self.ticket.connection
-    }
-
+impl<B: BrokerRuntime> ShareFetch<'_, B> {
     async fn fetch(&self, plan: ShareFetchPlan) -> ShareFetched {
         let ShareFetchPlan { member, partitions, mut demand, max_wait_ms } = plan;
         let (node, connection, member, first) =
-            (self.node(), self.connection(), &member, partitions.first().copied());
+            (self.node, &self.ticket.connection, &member, partitions.first().copied());
         let wait = Duration::from_millis(max_wait_ms.into()).min(node.conf().net.idle_max);
         let (deadline, mut by_shard) =
             (node.world().mono() + wait, Vec::from_iter(by_owner(partitions, |key| *key, node.shards())));
         let turn = by_shard.iter().position(|(_, partitions)| partitions.first() == first.as_ref());
         by_shard.rotate_left(turn.unwrap_or(0));
-        self.requests.limit_fetch(&self.ticket.request, &mut demand.bytes, &mut demand.bytes_min);
+        self.quotas.limit_fetch(&self.ticket.request, &mut demand.bytes, &mut demand.bytes_min);
         // A waiting fetch must not hold up large requests.
-        self.ticket.request.memory.take();
-        connection.fetch.begin_wait(wait);
-        let is_gone = || connection.fetch.has_hung_up.get() || connection.is_abandoned();
+        self.ticket.request.release_memory();
+        connection.fetch().begin_wait(wait);
+        let is_gone = || connection.fetch().has_hung_up() || connection.is_abandoned();
         let (mut fetched, mut is_waiting, mut is_withheld) = (Vec::new(), false, false);
         while !is_gone() {
-            is_withheld = self.requests.is_over_quota(&self.ticket);
-            let is_late = connection.share.is_hurried.get() || node.world().mono() >= deadline;
+            is_withheld = self.quotas.is_over_quota(self.ticket);
+            let is_late = connection.share().is_hurried.get() || node.world().mono() >= deadline;
             if is_withheld || is_late && is_waiting && demand.bytes_min <= 1 {
                 break;
             }
             let (wake, woken) = node.expect_answer();
-            connection.share.wake.set(Some(wake.set));
+            connection.share().wake.set(Some(wake.set));
             let demand = Demand { bytes_min: if is_late { 0 } else { demand.bytes_min }, ..demand };
             let attempted = self.attempt(member, &by_shard, demand, Some(wake).filter(|_| !is_late)).await;
             (fetched, is_waiting) = (attempted.fetched, is_waiting || attempted.is_waiting);
@@ -174,13 +168,13 @@ impl<B: BrokerRuntime> ShareFetchTask<B> {
                 node.within(deadline.saturating_sub(node.world().mono()), woken).await;
             }
             node.deliver_answer(wake.set, ().into());
-            connection.share.wake.set(None);
+            connection.share().wake.set(None);
             if is_over {
                 break;
             }
         }
-        connection.share.is_hurried.set(false);
-        connection.fetch.withheld.update(|before| if is_withheld { before.saturating_add(1) } else { 0 });
+        connection.share().is_hurried.set(false);
+        connection.fetch().count_withheld(is_withheld);
         let (ShareMember { group, key: member, .. }, mut out) = (member, node.outbox());
         // The session may have ended, and have released its records, before these were acquired.
         let unsent =
@@ -211,13 +205,13 @@ impl<B: BrokerRuntime> ShareFetchTask<B> {
             let mut all = self.ask_shards(member, by_shard, demand, first_batch.as_ref(), wake).await;
             all.is_waiting |= was_waiting;
             if all.unread_batch_bytes == 0 || !all.fetched.is_empty() {
-                first_batch.iter_mut().for_each(BatchMemory::hand_over);
-                self.ticket.request.first_batch.replace(first_batch.filter(|_| !all.fetched.is_empty()));
+                self.ticket.request.keep_batch(first_batch.filter(|_| !all.fetched.is_empty()));
                 return all;
             }
             drop(first_batch);
             first_batch =
-                self.requests.wait_for_batch_memory(self.connection(), all.unread_batch_bytes).await;
+                wait_for_batch_memory(self.node.world(), &self.ticket.connection, all.unread_batch_bytes)
+                    .await;
             if first_batch.is_none() {
                 return all;
             }
@@ -234,8 +228,8 @@ impl<B: BrokerRuntime> ShareFetchTask<B> {
         first_batch: Option<&BatchMemory>,
         wake: Option<Origin>,
     ) -> ShareAttempted {
-        let memory = self.connection().memory();
-        let place = self.requests.wait_for_memory(&memory).await;
+        let memory = self.ticket.connection.memory();
+        let place = wait_for_memory(self.node.world(), &memory).await;
         let bytes = demand.bytes.min(memory.response_bytes_max());
         memory.reserve(bytes);
         drop(place);
@@ -252,7 +246,7 @@ impl<B: BrokerRuntime> ShareFetchTask<B> {
                 wake,
             };
             let message = |from| ToShares::Acquire { from, attempt: Box::new(attempt) };
-            let mut one: Box<ShareAttempted> = self.node().ask(*shard, message).await;
+            let mut one: Box<ShareAttempted> = self.node.ask(*shard, message).await;
             (all.demand, all.is_waiting) = (one.demand, all.is_waiting || one.is_waiting);
             all.fetched.append(&mut one.fetched);
             all.unread_batch_bytes = one.unread_batch_bytes;

@@ -1,17 +1,16 @@
 //! Measures how long the stages of requests take. The times are recorded when the response is sent: in histograms and,
 //! for slow requests, in the flight recorder.
 
-use super::Requests;
-use super::connection::Ticket;
 use super::request_memory::RequestMemory;
-use super::response_memory::BatchMemory;
+use super::response_memory::{BatchMemory, ResponseMemory};
 use crate::BrokerRuntime;
 use crate::message::Waited;
+use crate::node::NodeContext;
 use ringlog_api::RequestHeader;
 use ringlog_base::TopicId;
 use ringlog_io::World;
-use ringlog_metrics::{RequestTiming, SlowRequest, Stage};
-use std::cell::{Cell, RefCell};
+use ringlog_metrics::{FlightRecorder, RequestTiming, SlowRequest, Stage};
+use std::cell::{Cell, Ref, RefCell};
 use std::ops::Deref;
 use std::rc::Rc;
 use std::time::Duration;
@@ -29,11 +28,11 @@ pub(super) struct TracedRequest {
     /// How long the client is throttled because of this request.
     throttle_ms: Cell<u64>,
     /// The memory that is counted for the request. `None` for a small request.
-    pub(super) memory: RefCell<Option<RequestMemory>>,
+    memory: RefCell<Option<RequestMemory>>,
     /// The memory of a fetch's first batch, if that exceeds the limits of the fetch.
-    pub(super) first_batch: RefCell<Option<BatchMemory>>,
+    first_batch: RefCell<Option<BatchMemory>>,
     /// The topic of a Produce request, if all its partitions belong to one topic.
-    pub(super) topic: Cell<Option<TopicId>>,
+    topic: Cell<Option<TopicId>>,
 }
 
 impl TracedRequest {
@@ -72,6 +71,61 @@ impl TracedRequest {
         self.throttle_ms.set(self.throttle_ms.get().min(ms));
     }
 
+    pub(super) fn topic(&self) -> Option<TopicId> {
+        self.topic.get()
+    }
+
+    pub(super) fn set_topic(&self, topic: Option<TopicId>) {
+        self.topic.set(topic);
+    }
+
+    pub(super) fn memory(&self) -> Ref<'_, Option<RequestMemory>> {
+        self.memory.borrow()
+    }
+
+    /// Changes the memory that is counted for the request.
+    pub(super) fn charge(&self, pool: &ResponseMemory, change: impl FnOnce(&mut RequestMemory)) {
+        change(self.memory.borrow_mut().get_or_insert_with(|| RequestMemory::new(pool.clone())));
+    }
+
+    /// Stops counting the request's memory, because it may wait for long.
+    pub(super) fn release_memory(&self) {
+        self.memory.take();
+    }
+
+    /// Whether the request builds its response in steps, and is charged for it meanwhile.
+    pub(super) fn is_listing(&self) -> bool {
+        self.memory().as_ref().is_some_and(RequestMemory::is_listing)
+    }
+
+    /// The request has ended, and its connection has reserved `bytes` for the response.
+    pub(super) fn answered(&self, bytes: usize) {
+        self.memory.borrow_mut().iter_mut().for_each(|memory| memory.answered(bytes));
+    }
+
+    /// Keeps the memory of a large batch until the response is sent. The connection counts the response from now on.
+    pub(super) fn keep_batch(&self, mut batch: Option<BatchMemory>) {
+        batch.iter_mut().for_each(BatchMemory::hand_over);
+        self.first_batch.replace(batch);
+    }
+
+    /// Records that a stage of the request has ended.
+    pub(super) fn end_stage(&self, world: &impl World, stage: Stage) {
+        self.end(stage, time_for(world, &self.timing.get()));
+    }
+
+    /// Records what the last of the request's partitions has waited for.
+    pub(super) fn end_wait(&self, world: &impl World, waited: Waited) {
+        if let Some(times) = waited.flush {
+            self.end(Stage::Queue, times.begun);
+            self.end(Stage::Write, times.written);
+            self.end(Stage::Flush, times.durable);
+        }
+        if waited.for_followers {
+            self.end_stage(world, Stage::Replicate);
+        }
+    }
+
     fn end(&self, stage: Stage, at: Duration) {
         let mut timing = self.timing.get();
         timing.end(stage, at);
@@ -87,75 +141,63 @@ impl Deref for TracedRequest {
     }
 }
 
-impl<B: BrokerRuntime> Requests<B> {
+fn time_for(world: &impl World, timing: &RequestTiming) -> Duration {
+    if timing.is_precise() { world.mono() } else { world.turn_start() }
+}
+
+fn turn_ms(world: &impl World) -> i64 {
+    i64::try_from(world.turn_start().as_millis()).unwrap_or(i64::MAX)
+}
+
+#[derive(Default)]
+pub(crate) struct Tracer {
+    /// The number of requests so far.
+    count: Cell<u64>,
+    slowest: RefCell<FlightRecorder>,
+}
+
+impl Tracer {
     /// Begins to measure a request whose frame was read between `began` and `complete`.
-    pub(super) fn begin_trace(&self, began: Duration, complete: Duration) -> RequestTiming {
+    pub(super) fn begin(&self, world: &impl World, began: Duration, complete: Duration) -> RequestTiming {
         let number = self.count.get() + 1;
         self.count.set(number);
         let mut timing = RequestTiming::begin(began, number.is_multiple_of(PRECISE_EVERY));
         timing.end(Stage::Read, complete);
-        timing.end(Stage::Line, self.time_for(&timing));
+        timing.end(Stage::Line, time_for(world, &timing));
         timing
     }
 
-    fn time_for(&self, timing: &RequestTiming) -> Duration {
-        let world = self.node.world();
-        if timing.is_precise() { world.mono() } else { world.turn_start() }
-    }
-
-    /// Records that a stage of a request has ended.
-    pub(super) fn end_stage(&self, ticket: &Ticket, stage: Stage) {
-        let request = &ticket.request;
-        request.end(stage, self.time_for(&request.timing.get()));
-    }
-
-    /// Records what the last of a request's partitions has waited for.
-    pub(super) fn end_wait(&self, ticket: &Ticket, waited: Waited) {
-        if let Some(times) = waited.flush {
-            ticket.request.end(Stage::Queue, times.begun);
-            ticket.request.end(Stage::Write, times.written);
-            ticket.request.end(Stage::Flush, times.durable);
-        }
-        if waited.for_followers {
-            self.end_stage(ticket, Stage::Replicate);
-        }
-    }
-
     /// Records that the response was sent.
-    pub(super) fn end_trace(&self, request: &TracedRequest, bytes: usize, peer: &str) {
-        request.end(Stage::Send, self.time_for(&request.timing.get()));
+    pub(super) fn end<B: BrokerRuntime>(
+        &self,
+        node: &NodeContext<B>,
+        request: &TracedRequest,
+        bytes: usize,
+        peer: &str,
+    ) {
+        request.end_stage(node.world(), Stage::Send);
         let timing = request.timing.get();
         if timing.is_precise()
-            && let Some(times) = self.node.stages().of(request.api_key)
+            && let Some(times) = node.stages().of(request.api_key)
         {
             times.record(&timing);
         }
-        let ended_ms = self.turn_ms();
+        let ended_ms = turn_ms(node.world());
         if self.slowest.borrow().is_among_slowest(ended_ms, timing.broker_time()) {
             let client = request.client_id.as_ref().map_or("", |id| id);
             let client = format!("{peer} ({client})");
-            let (api_key, version) = (request.api_key, request.version);
-            self.slowest.borrow_mut().record(SlowRequest {
-                ended_ms,
-                api_key,
-                version,
-                client,
-                bytes,
-                timing,
-            });
+            let RequestHeader { api_key, version, .. } = request.header;
+            let slow = SlowRequest { ended_ms, api_key, version, client, bytes, timing };
+            self.slowest.borrow_mut().record(slow);
         }
     }
 
-    fn turn_ms(&self) -> i64 {
-        i64::try_from(self.node.world().turn_start().as_millis()).unwrap_or(i64::MAX)
-    }
-
     /// The slowest requests of the last minutes, the slowest first, with a description of each.
-    pub(crate) fn slowest(&self) -> Vec<(Duration, String)> {
+    pub(crate) fn slowest(&self, world: &impl World) -> Vec<(Duration, String)> {
         let slowest = self.slowest.borrow();
         let line = |slow: &&SlowRequest| {
             (slow.timing.broker_time(), slow.format_line(ringlog_api::api_name(slow.api_key)))
         };
-        slowest.slowest(self.turn_ms()).iter().map(line).collect()
+        slowest.slowest(turn_ms(world)).iter().map(line).collect()
     }
 }

@@ -9,15 +9,11 @@
 //! A Produce request needs several iterations and a flush, and must not find a long step in each iteration. So after a
 //! long step, the connections that may make long steps rest for a while: those that have made one, and new ones.
 
-use super::Requests;
-use super::connection::Connection;
-use crate::BrokerRuntime;
 use ringlog_base::TurnQueue;
 use ringlog_base::notify::Notify;
 use ringlog_io::{TIME_SLICE, World};
 use std::cell::Cell;
 use std::ops::Range;
-use std::rc::Rc;
 use std::time::Duration;
 
 const CHEAP_MAX: Duration = Duration::from_micros(200);
@@ -103,7 +99,7 @@ impl Turns {
     }
 
     /// Waits until a request may start. `turn` returns the start of the current event-loop iteration.
-    async fn wait(&self, estimate: &CostEstimate, turn: impl Fn() -> Duration) {
+    pub(super) async fn wait(&self, estimate: &CostEstimate, turn: impl Fn() -> Duration) {
         let rests = || estimate.may_be_long() && turn() < self.rest_end.get();
         let has_time = || self.used(estimate, turn()).get() < TIME_SLICE && !rests();
         let due = self.clock.get().saturating_add(estimate.nanos());
@@ -116,6 +112,30 @@ impl Turns {
         }
     }
 
+    /// Does work for a connection, and counts its time.
+    pub(super) fn measure<T>(
+        &self,
+        world: &impl World,
+        estimate: &CostEstimate,
+        work: impl FnOnce() -> T,
+    ) -> T {
+        let began = world.mono();
+        let result = work();
+        self.count(estimate, world.turn_start(), began..world.mono());
+        result
+    }
+
+    /// Wakes waiting requests once in each event-loop iteration, until the shard ends.
+    pub(super) async fn call_task(&self, world: &impl World) {
+        loop {
+            self.queued.notified().await;
+            while !self.queue.is_empty() {
+                self.queue.call_first(CALLED_PER_TURN);
+                world.yield_now().await;
+            }
+        }
+    }
+
     fn count(&self, estimate: &CostEstimate, turn: Duration, work: Range<Duration>) {
         let cost = work.end - work.start;
         if cost >= LONG_MIN {
@@ -125,34 +145,6 @@ impl Turns {
         used.set(used.get() + cost);
         // The estimate falls slowly, or a client could hide each expensive request behind a cheap request.
         estimate.0.set(Some(cost.max(estimate.get() / 2)));
-    }
-}
-
-impl<B: BrokerRuntime> Requests<B> {
-    /// Waits until it is the connection's turn. The caller should then do its work in `work_for`, which measures the
-    /// cost.
-    pub(super) async fn wait_for_turn(&self, connection: &Connection) {
-        self.turns.wait(&connection.cost, || self.node.world().turn_start()).await;
-    }
-
-    /// Does work for a connection, and counts its time.
-    pub(super) fn work_for<T>(&self, connection: &Connection, work: impl FnOnce() -> T) -> T {
-        let world = self.node.world();
-        let began = world.mono();
-        let result = work();
-        self.turns.count(&connection.cost, world.turn_start(), began..world.mono());
-        result
-    }
-
-    /// Wakes waiting requests once in each event-loop iteration, until the shard ends.
-    pub(crate) async fn turns_task(self: Rc<Self>) {
-        loop {
-            self.turns.queued.notified().await;
-            while !self.turns.queue.is_empty() {
-                self.turns.queue.call_first(CALLED_PER_TURN);
-                self.node.world().yield_now().await;
-            }
-        }
     }
 }
 

@@ -1,23 +1,25 @@
 //! The two tasks of a connection: one receives requests, and the other sends responses.
 
-use super::gate::{Conditions, Frame, Memory, Step, Wait, next_step};
-use super::{Connection, Outgoing, Ticket};
+use super::Requests;
+use super::authentication::Identity;
+use super::connection::{CONSOLE, Connection, Outgoing};
+use super::gate::{Conditions, Frame, Step, Wait, next_step};
+use super::pauses::wait_for_memory;
+use super::quota_holds::FirstRequests;
+use super::trace::TracedRequest;
 use crate::BrokerRuntime;
 use crate::node::NodeContext;
-use crate::requests::authentication::Identity;
-use crate::requests::pauses::during_shortage;
-use crate::requests::response_memory::ResponseMemory;
-use crate::requests::trace::TracedRequest;
-use crate::requests::{Requests, quota_holds};
+use crate::outbox::Outbox;
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_api::{Client, RequestHeader, plan_bare_message};
+use ringlog_base::Origin;
 use ringlog_base::limits::FRAME_BYTES_MAX;
 use ringlog_base::notify::Place;
 use ringlog_io::{FrameReader, FrameWriter, NetError, PeerWatch, Stream, World};
 use ringlog_metrics::condition::DemotionReason;
-use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_metrics::{DisconnectReason, RequestTiming, Stage};
+use ringlog_peer::OperatorRequest;
 use ringlog_wire::Str;
 use std::rc::Rc;
 use std::time::Duration;
@@ -31,22 +33,6 @@ const HANG_UP_GRACE: Duration = Duration::from_secs(1);
 
 /// Interval at which a connection with a waiting fetch is checked for a backlog of unread requests.
 const BACKLOG_PAUSE: Duration = Duration::from_secs(2);
-
-/// The incident that a closed connection counts as. Idle connections are closed routinely.
-fn incident_of(cause: DisconnectReason) -> Option<IncidentKind> {
-    use DisconnectReason as Reason;
-    match cause {
-        Reason::IdleOrSlow => None,
-        Reason::Unauthenticated => Some(IncidentKind::LoginFailed),
-        Reason::FailedTls => Some(IncidentKind::TlsFailed),
-        Reason::InvalidFrameLength | Reason::Malformed | Reason::Unanswerable => {
-            Some(IncidentKind::BadRequest)
-        }
-        Reason::NoReceiveMemory | Reason::UnreadResponses | Reason::OverQuota => {
-            Some(IncidentKind::Disconnected)
-        }
-    }
-}
 
 /// The address without the port.
 fn host_of(peer: &str) -> Str {
@@ -80,6 +66,7 @@ struct Receiver<'a, B: BrokerRuntime, R> {
     place: Option<Place>,
     /// The client as it was when the connection was last billed to a user.
     billed: Option<Rc<Client>>,
+    sent: FirstRequests,
 }
 
 /// Closes a connection that can't be read because unwritten records fill the memory, once other brokers have taken over.
@@ -113,45 +100,30 @@ impl<B: BrokerRuntime, R: FrameReader> Receiver<'_, B, R> {
     }
 
     fn conditions(&self) -> Conditions {
-        let (requests, connection) = (self.requests, self.connection);
-        let (memory, in_flight) = (connection.memory.borrow(), connection.in_flight());
-        let has_memory = if self.place.is_some() { !memory.is_exhausted() } else { memory.is_open() };
         Conditions {
-            is_closing: connection.is_closing(),
-            is_ending: connection.sends_last.get(),
-            is_abandoned: connection.is_abandoned(),
-            in_flight,
-            is_occupied: connection.jobs.get() > 0 || self.runs_alone && in_flight > 0,
-            is_throttled: connection.throttled_until.get().is_some(),
-            has_write_room: requests.append_room.has_room() && requests.node.mesh().has_room(),
+            has_write_room: self.requests.append_room.has_room() && self.requests.node.mesh().has_room(),
             frame: self.frame.as_ref().map(|frame| frame.kind),
-            has_unsent_responses: connection.has_unsent_responses(),
-            memory: match has_memory {
-                true if memory.left_for_fetches() > 0 => Memory::Plenty,
-                true => Memory::Little,
-                false => Memory::Nothing,
-            },
             has_turn: self.has_turn,
+            ..self.connection.conditions(self.runs_alone, self.place.is_some())
         }
     }
 
     async fn wait(&mut self, wait: Wait) {
-        let (requests, connection) = (self.requests, self.connection);
+        let (requests, connection, world) = (self.requests, self.connection, self.requests.node.world());
         self.has_turn = wait == Wait::Turn;
         match wait {
             Wait::Earlier => {
                 self.place = None;
-                connection.changed.until(|| next_step(&self.conditions()) != Step::Wait(wait)).await;
+                connection.until(|| next_step(&self.conditions()) != Step::Wait(wait)).await;
             }
-            Wait::Throttle => requests.wait_while_throttled(connection).await,
+            Wait::Throttle => connection.wait_while_throttled(world).await,
             Wait::WriteRoom => {
                 or(requests.append_room.wait(), close_if_disk_hangs(&requests.node, connection)).await;
                 requests.node.mesh().wait_for_room().await;
             }
             Wait::Memory => {
                 self.place = None;
-                self.place =
-                    connection.unless_abandoned(requests.wait_for_memory(&connection.memory())).await;
+                self.place = connection.unless_abandoned(wait_for_memory(world, &connection.memory())).await;
             }
             Wait::Turn => requests.wait_for_turn(connection).await,
         }
@@ -159,7 +131,7 @@ impl<B: BrokerRuntime, R: FrameReader> Receiver<'_, B, R> {
 
     /// Bills the connection to its user, who changes with a login or a certificate.
     fn bill_to_user(&mut self) {
-        let (connection, identity) = (self.connection, &self.connection.identity);
+        let (connection, identity) = (self.connection, self.connection.identity());
         let is_billed = self.billed.as_ref().is_some_and(|billed| Rc::ptr_eq(billed, &identity.client()));
         // A request in progress returns its memory to the user from whom it has taken it.
         if is_billed || !identity.is_known() || connection.in_flight() > 0 {
@@ -177,9 +149,10 @@ impl<B: BrokerRuntime, R: FrameReader> Receiver<'_, B, R> {
     /// Reads the next frame, and holds it if a quota demands that. Returns `None` if the connection must end.
     async fn read(&mut self) -> Result<Option<Received>, NetError> {
         let (requests, connection, reader) = (self.requests, self.connection, &mut self.reader);
-        let (net, world, identity) = (&requests.node.conf().net, requests.node.world(), &connection.identity);
+        let (net, world, identity) =
+            (&requests.node.conf().net, requests.node.world(), connection.identity());
         let limits =
-            (net.request_bytes_max.min(FRAME_BYTES_MAX), net.idle_max.max(connection.share.idle_min()));
+            (net.request_bytes_max.min(FRAME_BYTES_MAX), net.idle_max.max(connection.share().idle_min()));
         let (bytes_max, idle) = identity.frame_limits(limits, world.turn_start());
         let bytes = match identity.is_known() {
             true => reader.next(bytes_max, idle).await?,
@@ -189,33 +162,32 @@ impl<B: BrokerRuntime, R: FrameReader> Receiver<'_, B, R> {
         };
         let times = (reader.frame_start(), world.turn_start());
         let close = |cause, reason| {
-            requests.report_end(connection, cause, reason);
-            connection.close();
+            connection.close_for(&requests.node, cause, reason);
             Ok(None)
         };
         // The first frame comes after the TLS handshake, so the client's certificate is known.
-        if connection.traffic.get().is_none() {
+        if !connection.has_traffic() {
             self.billed = None;
         }
         if let Err(reason) = identity.take_certificate(|| reader.peer_certificate()) {
             return close(DisconnectReason::FailedTls, reason);
         }
-        if requests.has_quotas()
+        if requests.quotas.exist()
             && identity.is_known()
-            && !quota_holds::hold(requests, connection, &bytes).await
+            && !requests.holds.hold(connection, &mut self.sent, &bytes).await
         {
             let reason = "the client is over a quota, and its request can't wait that long";
             return close(DisconnectReason::OverQuota, reason);
         }
         if requests.node.is_draining() {
             // The client will send this request again to another broker. Earlier requests still get their responses.
-            connection.sends_last.set(true);
+            connection.end_after_responses();
             return Ok(None);
         }
         let kind =
             if bytes.starts_with(&PRODUCE) && identity.is_known() { Frame::Produce } else { Frame::Other };
         if kind == Frame::Other {
-            connection.cost.expect_frame(bytes.len());
+            connection.cost().expect_frame(bytes.len());
         }
         Ok(Some(Received { bytes, kind, times }))
     }
@@ -224,11 +196,12 @@ impl<B: BrokerRuntime, R: FrameReader> Receiver<'_, B, R> {
     fn start(&mut self) {
         let (requests, connection) = (self.requests, self.connection);
         let Received { bytes, kind, times } = self.frame.take().expect("only a frame is started");
-        let is_setup = bytes.starts_with(&API_VERSIONS) || !connection.identity.is_known();
-        let timing = requests.begin_trace(times.0, times.1);
-        requests.work_for(connection, || requests.take_request(connection, bytes, timing));
+        let is_setup = bytes.starts_with(&API_VERSIONS) || !connection.identity().is_known();
+        let world = requests.node.world();
+        let timing = requests.tracer.begin(world, times.0, times.1);
+        requests.turns.measure(world, connection.cost(), || requests.take_request(connection, bytes, timing));
         if is_setup {
-            connection.cost.note_setup();
+            connection.cost().note_setup();
         }
         (self.runs_alone, self.has_turn, self.place) = (kind == Frame::Other, false, None);
     }
@@ -237,25 +210,32 @@ impl<B: BrokerRuntime, R: FrameReader> Receiver<'_, B, R> {
 impl<B: BrokerRuntime> Requests<B> {
     /// Serves one connection until either side ends it.
     pub(crate) async fn serve(self: Rc<Self>, stream: <B::World as World>::Stream, listener: usize) {
-        let subject_rules = self.subject_rules[listener].clone();
-        let listener = &self.node.conf().net.listeners[listener];
-        let now = self.node.world().turn_start();
         let peer = stream.peer();
-        let identity = Identity::new(host_of(&peer), listener, subject_rules, now);
+        let identity = self.logins.new_identity(host_of(&peer), listener);
         let connection = Connection::new(peer, identity, &self.memory);
-        let _listed = listener.sasl.is_some().then(|| self.sasl_connections.add(&connection));
+        let has_sasl = self.node.conf().net.listeners[listener].sasl.is_some();
+        let _listed = has_sasl.then(|| self.sasl_connections.add(&connection));
         let watch = stream.watch();
         let (mut reader, writer) = stream.split();
-        if !connection.identity.is_known() {
+        if !connection.identity().is_known() {
             reader.set_login_pending(true);
         }
         self.node.world().spawn(self.clone().send_responses(connection.clone(), writer));
-        let end = match self.admits(&connection) {
+        let end = match self.quotas.admits(&connection) {
             true => {
-                let (frame, runs_alone, has_turn, place, billed) = Default::default();
+                let (frame, runs_alone, has_turn, place, billed, sent) = Default::default();
                 let (requests, connection) = (&self, &connection);
-                let receiver =
-                    Receiver { requests, connection, reader, frame, runs_alone, has_turn, place, billed };
+                let receiver = Receiver {
+                    requests,
+                    connection,
+                    reader,
+                    frame,
+                    runs_alone,
+                    has_turn,
+                    place,
+                    billed,
+                    sent,
+                };
                 or(receiver.run(), self.watch_client(connection, watch)).await
             }
             false => None,
@@ -268,19 +248,17 @@ impl<B: BrokerRuntime> Requests<B> {
                 NetError::TimedOut => Some(DisconnectReason::IdleOrSlow),
                 NetError::Budget => Some(DisconnectReason::NoReceiveMemory),
                 NetError::Evicted => {
-                    (!connection.identity.is_known()).then_some(DisconnectReason::Unauthenticated)
+                    (!connection.identity().is_known()).then_some(DisconnectReason::Unauthenticated)
                 }
                 NetError::Tls(_) => Some(DisconnectReason::FailedTls),
             };
-            cause.into_iter().for_each(|cause| self.report_end(&connection, cause, &error.to_string()));
+            cause.into_iter().for_each(|cause| connection.report_end(&self.node, cause, &error.to_string()));
         }
         connection.close();
-        let mut out = self.node.outbox();
-        self.share_connections.end(&connection, &self.node, &mut out);
-        self.node.route(out);
-        if connection.has_orphans.get() {
-            self.stop_waiting(&connection);
-            self.forget_calls_of(&connection);
+        self.node.with_outbox(|out| self.share_connections.end(&connection, &self.node, out));
+        if connection.has_orphans() {
+            self.fetches.stop_waiting(&connection);
+            self.calls.forget(&connection);
         }
     }
 
@@ -294,11 +272,11 @@ impl<B: BrokerRuntime> Requests<B> {
         // because a closed socket replies with a reset.
         let end_blocking_fetches = async {
             loop {
-                connection.fetch.long_wait.notified().await;
-                while connection.fetch.is_in_progress() || connection.share.is_waiting() {
+                connection.fetch().long_wait_begun().await;
+                while connection.fetch().is_in_progress() || connection.share().is_waiting() {
                     self.node.world().sleep(BACKLOG_PAUSE).await;
                     if watch.has_backlog() {
-                        self.stop_waiting(connection);
+                        self.fetches.stop_waiting(connection);
                     }
                 }
             }
@@ -306,164 +284,89 @@ impl<B: BrokerRuntime> Requests<B> {
         if or(watch.hung_up(), end_blocking_fetches).await == NetError::Evicted {
             return Some(NetError::Evicted);
         }
-        connection.fetch.has_hung_up.set(true);
-        self.stop_waiting(connection);
+        connection.fetch().hang_up();
+        self.fetches.stop_waiting(connection);
         self.node.world().sleep(HANG_UP_GRACE).await;
         connection.abandon();
         std::future::pending().await
     }
 
-    /// Closes the connection because a request can't be served.
-    pub(in crate::requests) fn close_connection(
-        &self,
-        ticket: &Ticket,
-        cause: DisconnectReason,
-        reason: &str,
-    ) {
-        let RequestHeader { api_key, version, .. } = **ticket.request;
-        let reason = format!("{reason} (API {api_key}, version {version})");
-        self.report_end(&ticket.connection, cause, &reason);
-        ticket.connection.close();
-    }
-
-    /// Sends the last response of a connection, and closes it.
-    pub(in crate::requests) fn answer_last(
-        &self,
-        ticket: &Ticket,
-        frame: Vec<Bytes>,
-        cause: DisconnectReason,
-        reason: &str,
-    ) {
-        self.make_last(&ticket.connection, cause, reason);
-        ticket.answer(frame);
-    }
-
-    /// Starts no further request of a connection, and closes the connection after the responses that it still owes.
-    pub(in crate::requests) fn make_last(
-        &self,
-        connection: &Connection,
-        cause: DisconnectReason,
-        reason: &str,
-    ) {
-        self.report_end(connection, cause, reason);
-        connection.sends_last.set(true);
-    }
-
-    /// Counts the reason for which the broker ends a connection, and logs it unless there are too many.
-    pub(in crate::requests) fn report_end(
-        &self,
-        connection: &Connection,
-        cause: DisconnectReason,
-        reason: &str,
-    ) {
-        if connection.end_reported.replace(true) {
-            return;
+    /// Answers a request from the operators' pages with its response frame, which is empty if the request has no
+    /// response. The request is processed like a client's, so the pages need no logic of their own, and ACLs apply.
+    pub(super) fn answer_operator(self: &Rc<Self>, from: Origin, request: OperatorRequest, out: &mut Outbox) {
+        let OperatorRequest { principal, host, frame } = request;
+        let listeners = &self.node.conf().net.listeners;
+        // A node without listeners isn't a broker: it has no ACLs, and would allow everything.
+        if listeners.is_empty() {
+            return out.answer(from, Bytes::new());
         }
-        self.node.metrics().count_disconnect(cause);
-        if let Some(kind) = incident_of(cause) {
-            self.node
-                .note(kind, IncidentKey { host: &connection.host(), what: reason, ..IncidentKey::default() });
-        }
-        if let Some(suppressed) = self.node.may_log(cause.log_kind()) {
-            tracing::info!(peer = %connection.peer, reason, suppressed, "closing a connection");
-        }
+        let identity = Identity::console(principal, host, listeners);
+        let (this, connection) = (self.clone(), Connection::new(CONSOLE.to_owned(), identity, &self.memory));
+        self.node.world().spawn(async move {
+            let (world, mut sent) = (this.node.world(), Outgoing::default());
+            if !this.node.is_draining() {
+                let place = wait_for_memory(world, &connection.memory()).await;
+                let now = world.turn_start();
+                this.take_request(&connection, frame, this.tracer.begin(world, now, now));
+                drop(place);
+                let bytes = connection.begin_send(&mut sent).await;
+                this.count_sent(&connection, &mut sent);
+                connection.end_send(bytes);
+            }
+            let response =
+                if sent.pieces.len() == 1 { sent.pieces.remove(0) } else { sent.pieces.concat().into() };
+            this.node.with_outbox(|out| out.answer(from, response));
+        });
     }
 
-    /// Processes a request that didn't arrive over a socket. Returns its response in one piece, which is empty if there
-    /// is no response.
-    pub(in crate::requests) async fn answer_frame(
-        self: &Rc<Self>,
-        connection: &Rc<Connection>,
-        frame: Bytes,
-    ) -> Bytes {
-        let place = self.wait_for_memory(&connection.memory()).await;
-        let now = self.node.world().turn_start();
-        self.take_request(connection, frame, self.begin_trace(now, now));
-        drop(place);
-        let (mut out, mut taken) = (Outgoing::default(), None);
-        let ready = || {
-            taken = connection.take_ready(&mut out);
-            taken.is_some() || connection.is_closing()
-        };
-        connection.changed.until(ready).await;
-        for (bytes, request) in out.requests.drain(..) {
+    fn count_sent(&self, connection: &Connection, sent: &mut Outgoing) {
+        for (bytes, request) in sent.requests.drain(..) {
             connection.traffic(&self.usage, &request).count_response(bytes);
-            self.end_trace(&request, bytes, &connection.peer);
-        }
-        connection.release(taken.unwrap_or_default());
-        match out.pieces.len() {
-            1 => out.pieces.remove(0),
-            _ => out.pieces.concat().into(),
+            self.tracer.end(&self.node, &request, bytes, connection.peer());
         }
     }
 
     fn take_request(self: &Rc<Self>, connection: &Rc<Connection>, frame: Bytes, timing: RequestTiming) {
-        let identity = &connection.identity;
+        let identity = connection.identity();
         if let Some(header) = identity.header_of_bare_message() {
             let ticket = connection.ticket(TracedRequest::new(header, timing));
-            let mut out = self.node.outbox();
-            self.perform(ticket, plan_bare_message(frame), &mut out);
-            return self.node.route(out);
+            self.node.with_outbox(|out| self.perform(ticket, plan_bare_message(frame), out));
+            return;
         }
         let parsed = RequestHeader::parse(frame, &identity.client());
-        match parsed {
-            Ok((mut header, body)) => {
-                connection.detach_client_id(&mut header);
-                if let Err(reason) = identity.admit(&header, self.node.world().turn_start()) {
-                    self.report_end(connection, DisconnectReason::Unauthenticated, reason);
-                    return connection.close();
-                }
-                let ticket = connection.ticket(TracedRequest::new(header, timing));
-                let mut out = self.node.outbox();
-                let appends = self.begin(ticket.clone(), body, &mut out);
-                self.node.route(out);
-                if appends {
-                    self.end_stage(&ticket, Stage::Append);
-                }
-            }
+        let (mut header, body) = match parsed {
+            Ok(parsed) => parsed,
             Err(error) => {
                 let reason = format!("malformed request header: {error}");
-                self.report_end(connection, DisconnectReason::Malformed, &reason);
-                connection.close();
+                return connection.close_for(&self.node, DisconnectReason::Malformed, &reason);
             }
+        };
+        connection.detach_client_id(&mut header);
+        if let Err(reason) = identity.admit(&header, self.node.world().turn_start()) {
+            return connection.close_for(&self.node, DisconnectReason::Unauthenticated, reason);
         }
-    }
-
-    /// Waits until a user has memory for a response. The caller keeps the place until its request has started.
-    pub(in crate::requests) async fn wait_for_memory(&self, memory: &ResponseMemory) -> Place {
-        during_shortage(self.node.world(), memory.wait_for_room()).await
+        let ticket = connection.ticket(TracedRequest::new(header, timing));
+        if self.node.with_outbox(|out| self.begin(ticket.clone(), body, out)) {
+            ticket.request.end_stage(self.node.world(), Stage::Append);
+        }
     }
 
     /// Sends responses in order until the connection ends.
     async fn send_responses(self: Rc<Self>, connection: Rc<Connection>, mut writer: impl FrameWriter) {
         let mut out = Outgoing::default();
         loop {
-            let mut taken = None;
-            let ready = || {
-                taken = connection.take_ready(&mut out);
-                taken.is_some() || connection.is_closing()
-            };
-            connection.changed.until(ready).await;
+            let bytes = connection.begin_send(&mut out).await;
             if connection.is_closing() {
-                connection.release(taken.unwrap_or_default());
+                connection.end_send(bytes);
                 break;
             }
-            // The slots are already free, so the next request may start before the responses are sent.
-            connection.changed.notify();
             let sent = if out.pieces.is_empty() { Ok(()) } else { writer.send(&mut out.pieces).await };
-            for (bytes, request) in out.requests.drain(..) {
-                connection.traffic(&self.usage, &request).count_response(bytes);
-                self.end_trace(&request, bytes, &connection.peer);
-            }
-            connection.release(taken.unwrap_or_default());
-            connection.changed.notify();
+            self.count_sent(&connection, &mut out);
+            connection.end_send(bytes);
             if let Err(error) = sent {
                 if error == NetError::TimedOut {
-                    self.report_end(
-                        &connection,
-                        DisconnectReason::UnreadResponses,
-                        "the client doesn't receive its responses",
-                    );
+                    let reason = "the client doesn't receive its responses";
+                    connection.report_end(&self.node, DisconnectReason::UnreadResponses, reason);
                 }
                 // A client that has closed its socket may have left Produce requests behind, which are still read.
                 match error {

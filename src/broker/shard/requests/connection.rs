@@ -1,29 +1,30 @@
-//! One client connection: reads requests, and sends responses in the same order.
+//! The state of one client connection, whose responses are sent in the order of their requests.
 //!
 //! Produce requests of a connection are processed concurrently, so that many of them share a flush. Any other request
 //! starts only when all earlier ones have their responses, and must have its own before the next one starts. Apache
 //! Kafka processes a connection's requests one after the other (row 7 of `docs/kafka-behaviour.md`).
 //!
-//! This file has the state of a connection, `serve` has its tasks, and `gate` decides when a request may start.
-
-mod gate;
-mod serve;
+//! `serve` has the tasks of a connection, and `gate` decides when a request may start.
 
 use super::authentication::Identity;
 use super::fetch::FetchState;
-use super::quota_holds::FirstRequests;
+use super::gate::{Conditions, Memory};
+use super::observations::note_end;
 use super::quotas::{FETCH, SHARE_FETCH};
-use super::request_memory::RequestMemory;
-use super::response_memory::{BatchMemory, Budget, ResponseMemory};
+use super::response_memory::{Budget, ResponseMemory};
 use super::share::ShareState;
 use super::trace::TracedRequest;
 use super::turns::CostEstimate;
 use super::usage::{ClientTraffic, Usage};
+use crate::BrokerRuntime;
+use crate::node::NodeContext;
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_api::RequestHeader;
 use ringlog_base::limits::{COPIED_FRAME_BYTES_MAX, MEASURED_NAME_BYTES_MAX, SMALL_RESPONSE_BYTES_MAX};
 use ringlog_base::notify::Notify;
+use ringlog_io::World;
+use ringlog_metrics::DisconnectReason;
 use ringlog_wire::Str;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
@@ -32,6 +33,9 @@ use std::time::Duration;
 
 /// Ready responses are combined into one send until they reach this size.
 const SEND_BYTES: usize = 1024 * 1024;
+
+/// The placeholder that log lines show instead of a client address for requests from the admin pages.
+pub(super) const CONSOLE: &str = "console";
 
 /// The place of a response in the order of the connection.
 #[derive(Debug, Default)]
@@ -55,10 +59,10 @@ impl ResponseSlot {
 
 /// Responses that are sent together.
 #[derive(Default)]
-struct Outgoing {
-    pieces: Vec<Bytes>,
+pub(super) struct Outgoing {
+    pub(super) pieces: Vec<Bytes>,
     /// The size of each response, and its request.
-    requests: Vec<(usize, Rc<TracedRequest>)>,
+    pub(super) requests: Vec<(usize, Rc<TracedRequest>)>,
 }
 
 /// The state that the connection's two tasks and its requests share.
@@ -84,17 +88,16 @@ pub(super) struct Connection {
     changed: Notify,
     /// The client's address and port, for log messages.
     peer: String,
-    pub(super) identity: Identity,
+    identity: Identity,
     /// The traffic counters for the client ID of the connection's first request.
     traffic: OnceCell<Rc<ClientTraffic>>,
     /// The end of the pause during which no requests are read, because the client has exceeded a quota.
-    pub(super) throttled_until: Cell<Option<Duration>>,
-    pub(super) first_requests: FirstRequests,
-    pub(super) cost: CostEstimate,
+    throttled_until: Cell<Option<Duration>>,
+    cost: CostEstimate,
     /// The number of requests that wait for a job or pause between two steps. No further request is read meanwhile.
     jobs: Cell<usize>,
-    pub(super) fetch: FetchState,
-    pub(super) share: ShareState,
+    fetch: FetchState,
+    share: ShareState,
     /// A copy of the client ID of an earlier large request, which saves later requests an allocation.
     client_id: RefCell<Str>,
 }
@@ -123,7 +126,6 @@ impl Connection {
             identity,
             traffic: OnceCell::new(),
             throttled_until: Cell::new(None),
-            first_requests: FirstRequests::default(),
             cost: CostEstimate::default(),
             jobs: Cell::new(0),
             fetch: FetchState::default(),
@@ -133,12 +135,32 @@ impl Connection {
         })
     }
 
+    pub(super) fn peer(&self) -> &str {
+        &self.peer
+    }
+
+    pub(super) fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    pub(super) fn cost(&self) -> &CostEstimate {
+        &self.cost
+    }
+
+    pub(super) fn fetch(&self) -> &FetchState {
+        &self.fetch
+    }
+
+    pub(super) fn share(&self) -> &ShareState {
+        &self.share
+    }
+
     pub(super) fn memory(&self) -> ResponseMemory {
         self.memory.borrow().clone()
     }
 
     /// Moves the unsent responses to the user who has just logged in.
-    fn change_user(&self, memory: ResponseMemory) {
+    pub(super) fn change_user(&self, memory: ResponseMemory) {
         memory.reserve(self.unsent.get());
         self.memory.replace(memory).release(self.unsent.get());
     }
@@ -153,7 +175,7 @@ impl Connection {
         self.memory.borrow().release(bytes);
     }
 
-    fn ticket(self: &Rc<Self>, request: Rc<TracedRequest>) -> Ticket {
+    pub(super) fn ticket(self: &Rc<Self>, request: Rc<TracedRequest>) -> Ticket {
         let mut slots = self.slots.borrow_mut();
         let number = self.first.get() + slots.len() as u64;
         match self.is_abandoned() {
@@ -163,7 +185,7 @@ impl Connection {
         Ticket { connection: self.clone(), number, request }
     }
 
-    fn in_flight(&self) -> usize {
+    pub(super) fn in_flight(&self) -> usize {
         self.slots.borrow().len()
     }
 
@@ -186,6 +208,99 @@ impl Connection {
         any.then_some(bytes)
     }
 
+    /// Waits until responses are ready or the connection closes, and moves the responses to `out`. Returns their size,
+    /// which the caller passes to `end_send`.
+    pub(super) async fn begin_send(&self, out: &mut Outgoing) -> usize {
+        let mut taken = None;
+        let is_ready = || {
+            taken = self.take_ready(out);
+            taken.is_some() || self.is_closing()
+        };
+        self.until(is_ready).await;
+        // The slots are already free, so the next request may start before the responses are sent.
+        self.changed.notify();
+        taken.unwrap_or_default()
+    }
+
+    pub(super) fn end_send(&self, bytes: usize) {
+        self.release(bytes);
+        self.changed.notify();
+    }
+
+    /// Waits for a condition that depends on the connection's requests, its responses or its end.
+    pub(super) async fn until(&self, condition: impl FnMut() -> bool) {
+        self.changed.until(condition).await;
+    }
+
+    /// Reports why the broker ends the connection. Only the first reason counts.
+    pub(super) fn report_end<B: BrokerRuntime>(
+        &self,
+        node: &NodeContext<B>,
+        cause: DisconnectReason,
+        reason: &str,
+    ) {
+        if !self.end_reported.replace(true) {
+            note_end(node, self, cause, reason);
+        }
+    }
+
+    pub(super) fn close_for<B: BrokerRuntime>(
+        &self,
+        node: &NodeContext<B>,
+        cause: DisconnectReason,
+        reason: &str,
+    ) {
+        self.report_end(node, cause, reason);
+        self.close();
+    }
+
+    /// Starts no further request, and closes the connection after the responses that it still owes.
+    pub(super) fn end_after_responses(&self) {
+        self.sends_last.set(true);
+    }
+
+    /// Reads no further request before this time.
+    pub(super) fn throttle_until(&self, end: Duration) {
+        self.throttled_until.update(|until| until.max(Some(end)));
+    }
+
+    pub(super) async fn wait_while_throttled(&self, world: &impl World) {
+        while let Some(until) = self.throttled_until.get() {
+            let pause = until.saturating_sub(world.mono());
+            if pause.is_zero() || self.is_abandoned() {
+                self.throttled_until.set(None);
+            } else {
+                or(world.sleep(pause), self.abandoned()).await;
+            }
+        }
+    }
+
+    /// What the connection's state contributes to the decision of the gate. `has_place` says that the connection is the
+    /// first in its user's line for memory.
+    pub(super) fn conditions(&self, runs_alone: bool, has_place: bool) -> Conditions {
+        let (memory, in_flight) = (self.memory.borrow(), self.in_flight());
+        let has_memory = if has_place { !memory.is_exhausted() } else { memory.is_open() };
+        Conditions {
+            is_closing: self.is_closing(),
+            is_ending: self.sends_last.get(),
+            is_abandoned: self.is_abandoned(),
+            in_flight,
+            is_occupied: self.jobs.get() > 0 || runs_alone && in_flight > 0,
+            is_throttled: self.throttled_until.get().is_some(),
+            has_unsent_responses: self.has_unsent_responses(),
+            memory: match has_memory {
+                true if memory.left_for_fetches() > 0 => Memory::Plenty,
+                true => Memory::Little,
+                false => Memory::Nothing,
+            },
+            ..Conditions::default()
+        }
+    }
+
+    pub(super) fn has_orphans(&self) -> bool {
+        self.has_orphans.get()
+    }
+
     /// Ends the connection and drops the responses that aren't sent yet.
     pub(super) fn close(&self) {
         self.closing.set(true);
@@ -193,7 +308,7 @@ impl Connection {
     }
 
     /// Drops all responses, now and in future. Requests can still be read.
-    fn abandon(&self) {
+    pub(super) fn abandon(&self) {
         self.abandoned.set(true);
         let slots = self.slots.take();
         if slots.iter().any(|slot| matches!(slot, ResponseSlot::Pending)) {
@@ -218,12 +333,12 @@ impl Connection {
 
     /// Whether the requests come from the console, and not over a socket.
     pub(super) fn is_console(&self) -> bool {
-        self.peer == super::operator::PEER
+        self.peer == CONSOLE
     }
 
     /// Replaces the client ID of a large request by a copy. The header is kept until the response is sent, and a slice
     /// would keep the whole frame in the receive memory.
-    fn detach_client_id(&self, header: &mut RequestHeader) {
+    pub(super) fn detach_client_id(&self, header: &mut RequestHeader) {
         if let Some(id) = header.client_id.as_mut().filter(|_| header.bytes > COPIED_FRAME_BYTES_MAX) {
             let mut kept = self.client_id.borrow_mut();
             *id = if *kept == *id { kept.clone() } else { id.detached() };
@@ -297,21 +412,27 @@ impl Ticket {
         self.settle(ResponseSlot::NoResponse);
     }
 
+    /// Closes the connection, because the request can't be served.
+    pub(super) fn close_connection<B: BrokerRuntime>(
+        &self,
+        node: &NodeContext<B>,
+        cause: DisconnectReason,
+        reason: &str,
+    ) {
+        let RequestHeader { api_key, version, .. } = **self.request;
+        self.connection.close_for(node, cause, &format!("{reason} (API {api_key}, version {version})"));
+    }
+
     /// Counts a large response that was built at once, such as the members of a group for its leader, like a large batch.
     /// A slow client would otherwise hold up the other requests of its user.
     fn move_to_large_batches(&self, bytes: usize) {
-        if bytes <= SMALL_RESPONSE_BYTES_MAX {
-            return;
-        }
-        let (memory, mut batch) = (self.connection.memory(), self.request.first_batch.borrow_mut());
-        let is_listing = self.request.memory.borrow().as_ref().is_some_and(RequestMemory::is_listing);
-        if memory.is_large_batch(bytes)
-            && batch.is_none()
-            && !is_listing
-            && !matches!(self.request.api_key, FETCH | SHARE_FETCH)
+        let (request, memory) = (&self.request, self.connection.memory.borrow());
+        if bytes > SMALL_RESPONSE_BYTES_MAX
+            && memory.is_large_batch(bytes)
+            && !request.is_listing()
+            && !matches!(request.api_key, FETCH | SHARE_FETCH)
         {
-            *batch = memory.try_reserve_batch(bytes);
-            batch.iter_mut().for_each(BatchMemory::hand_over);
+            request.keep_batch(memory.try_reserve_batch(bytes));
         }
     }
 
@@ -334,9 +455,7 @@ impl Ticket {
             self.move_to_large_batches(bytes);
             connection.hold(bytes);
         }
-        if let Some(memory) = self.request.memory.borrow_mut().as_mut() {
-            memory.answered(bytes);
-        }
+        self.request.answered(bytes);
         connection.changed.notify();
     }
 }

@@ -1,0 +1,217 @@
+//! Checks the credentials of clients and of operators, who log in with the same credentials as clients. Passwords are
+//! checked on another thread.
+
+use super::authentication::Identity;
+use super::password_queue::PasswordQueue;
+use crate::BrokerRuntime;
+use crate::node::NodeContext;
+use bytes::Bytes;
+use futures_lite::future::or;
+use ringlog_base::limits::USER_BYTES_MAX;
+use ringlog_conf::{Listener, SecurityProtocol};
+use ringlog_io::World;
+use ringlog_peer::query::{OperatorProof, OperatorRefusal};
+use ringlog_security::acl::{AclOperation, Authorizer, CLUSTER_NAME, ResourceType};
+use ringlog_security::delegation::{IssuedTokens, TokenKeys};
+use ringlog_security::sasl::{HttpLogin, LoginContext, PasswordCheck, RecentLogins, SaslStep};
+use ringlog_security::{Principal, SubjectRules};
+use ringlog_wire::Str;
+use std::cell::RefCell;
+use std::rc::Rc;
+
+/// Maximum number of delegation tokens whose keys wait to be derived. The same thread checks passwords, so a long queue
+/// would block logins.
+const TOKEN_DERIVATIONS_MAX: usize = 50;
+
+pub(crate) struct Logins<B: BrokerRuntime> {
+    node: Rc<NodeContext<B>>,
+    /// The rules that map certificates to principals, for each listener with certificate authentication.
+    subject_rules: Vec<Option<Rc<SubjectRules>>>,
+    /// `None` before the first login with a password.
+    recent: RefCell<Option<RecentLogins>>,
+    password_queue: PasswordQueue,
+    /// Each delegation token whose keys are being derived has a clone.
+    token_derivations: Rc<()>,
+}
+
+/// The rules for a listener's client certificates. A SASL listener has no rules, because SASL decides who the client
+/// is.
+fn subject_rules(listener: &Listener) -> Option<Rc<SubjectRules>> {
+    let tls = listener.tls.as_ref().filter(|_| listener.protocol == SecurityProtocol::Ssl)?;
+    Some(Rc::new(SubjectRules::parse(&tls.principal_rules).expect("checked before the shards started")))
+}
+
+/// A principal for the log, without the bytes that no user's name can have. The log escapes the text.
+fn shortened(principal: &Principal) -> &str {
+    let text = principal.as_str();
+    &text[..text.floor_char_boundary(text.len() - principal.name().len() + USER_BYTES_MAX)]
+}
+
+impl<B: BrokerRuntime> Logins<B> {
+    pub(super) fn new(node: Rc<NodeContext<B>>) -> Self {
+        let subject_rules = node.conf().net.listeners.iter().map(subject_rules).collect();
+        let (recent, password_queue, token_derivations) = Default::default();
+        Logins { node, subject_rules, recent, password_queue, token_derivations }
+    }
+
+    /// The identity of a client that has just connected to the listener with this number.
+    pub(super) fn new_identity(&self, host: Str, listener: usize) -> Identity {
+        let (rules, now) = (self.subject_rules[listener].clone(), self.node.world().turn_start());
+        Identity::new(host, &self.node.conf().net.listeners[listener], rules, now)
+    }
+
+    /// Processes a client's SASL message.
+    pub(super) fn take_message(&self, identity: &Identity, message: &[u8]) -> SaslStep {
+        let world = self.node.world();
+        let tokens = self.node.token_verifier(&identity.client().listener);
+        let cluster = self.node.view().read();
+        let secret = self.node.conf().delegation_tokens.secret.as_ref();
+        let context = LoginContext {
+            users: cluster.users(),
+            tokens: tokens.as_deref(),
+            delegation_tokens: secret
+                .map(|secret| IssuedTokens { secret, tokens: cluster.delegation_tokens() }),
+            random: world.secret(),
+            now: world.mono(),
+            wall_ms: world.wall_ms(),
+        };
+        let step = identity.step(|session| session.take(message, &context));
+        drop(cluster);
+        if let Some(reason) = identity.token_problem()
+            && let Some(suppressed) = self.node.may_log("token")
+        {
+            let client = identity.client().clone();
+            tracing::info!(host = &*client.host, reason, suppressed, "a client's bearer token is invalid");
+        }
+        step
+    }
+
+    /// Whether the same login has succeeded recently. These clients are served even while an attacker fills the queue
+    /// with password guesses.
+    fn has_succeeded_recently(&self, check: &PasswordCheck) -> bool {
+        let world = self.node.world();
+        let mut logins = self.recent.borrow_mut();
+        let logins = logins.get_or_insert_with(|| RecentLogins::new(world.secret()));
+        check.fingerprint(logins.key()).is_some_and(|login| logins.contains(login, world.mono()))
+    }
+
+    /// Checks a password that a client at `host` has sent, on another thread if necessary. `None` if `gone` completes
+    /// before the check has begun.
+    pub(super) async fn check_password(
+        &self,
+        check: PasswordCheck,
+        host: &str,
+        gone: impl Future<Output = ()>,
+    ) -> Option<(PasswordCheck, bool)> {
+        if self.has_succeeded_recently(&check) {
+            return Some((check, true));
+        }
+        let give_up = async {
+            gone.await;
+            None
+        };
+        let _turn =
+            or(give_up, async { Some(self.password_queue.wait_for_turn(host, check.user()).await) }).await?;
+        // If many clients of one user connect at once, only the first needs a check.
+        if self.has_succeeded_recently(&check) {
+            return Some((check, true));
+        }
+        let world = self.node.world();
+        let (check, matches) = world
+            .compute(move || {
+                let matches = check.run();
+                (check, matches)
+            })
+            .await;
+        if let (true, Some(logins)) = (matches, &mut *self.recent.borrow_mut())
+            && let Some(login) = check.fingerprint(logins.key())
+        {
+            logins.insert(login, world.mono());
+        }
+        Some((check, matches))
+    }
+
+    /// Derives the keys of a new delegation token on another thread. `None` if too many derivations wait.
+    pub(super) fn derive_token_keys(&self, hmac: Bytes) -> Option<impl Future<Output = TokenKeys> + use<B>> {
+        let waiting = Rc::strong_count(&self.token_derivations) - 1;
+        let (counted, node) = (self.token_derivations.clone(), self.node.clone());
+        (waiting < TOKEN_DERIVATIONS_MAX).then_some(async move {
+            let _counted = counted;
+            node.world().compute(move || TokenKeys::derive(&hmac)).await
+        })
+    }
+
+    pub(crate) async fn log_in_operator(
+        &self,
+        proof: &OperatorProof,
+        host: &str,
+    ) -> Result<Principal, OperatorRefusal> {
+        let mut claimed = None;
+        let outcome = self
+            .authenticate_operator(proof, host, &mut claimed)
+            .await
+            .and_then(|user| self.authorize_operator(user, host));
+        let (principal, reason) = match &outcome {
+            Err(OperatorRefusal::Unknown(reason)) => (claimed.as_ref().map(shortened), *reason),
+            Err(OperatorRefusal::Denied(user)) => {
+                (Some(user.as_str()), "no ACL allows Describe on the cluster")
+            }
+            Ok(_) | Err(OperatorRefusal::Unavailable) => return outcome,
+        };
+        if let Some(suppressed) = self.node.may_log("operator") {
+            tracing::info!(
+                target: "authorizer", principal, host, reason, suppressed, "refused a login at admin.listen"
+            );
+        }
+        outcome
+    }
+
+    /// Sets `claimed` to the user whose password the client has tried. That user may not exist.
+    async fn authenticate_operator(
+        &self,
+        proof: &OperatorProof,
+        host: &str,
+        claimed: &mut Option<Principal>,
+    ) -> Result<Principal, OperatorRefusal> {
+        use OperatorRefusal::{Unavailable, Unknown};
+        let net = &self.node.conf().net;
+        // Until the broker has started, its metadata may lack the ACL that keeps somebody out.
+        let settings = net.admin_login.filter(|_| self.node.has_started()).ok_or(Unavailable)?;
+        let login = match proof {
+            OperatorProof::Certificate(certificate) => {
+                let rules = self.subject_rules[settings.listener].as_ref();
+                let principal = rules.and_then(|rules| rules.principal(certificate));
+                return principal
+                    .ok_or(Unknown("no rule of ssl.principal.mapping.rules matches the certificate"));
+            }
+            OperatorProof::Header(header) => {
+                let cluster = self.node.view().read();
+                // The HTTP service passes on no password from a client that may not send one.
+                let accepts_passwords = settings.accepts_passwords || settings.accepts_local_passwords;
+                let users = accepts_passwords.then(|| cluster.users());
+                let tokens = self.node.token_verifier(&net.listeners[settings.listener].name);
+                HttpLogin::read(header, users, tokens.as_deref(), self.node.world().wall_ms())
+            }
+        };
+        match login.map_err(Unknown)? {
+            HttpLogin::Token(user) => Ok(user),
+            HttpLogin::Password(user, check) => {
+                *claimed = Some(user.clone());
+                let (_, matches) =
+                    self.check_password(check, host, std::future::pending()).await.ok_or(Unavailable)?;
+                matches.then_some(user).ok_or(Unknown("the user or the password is wrong"))
+            }
+        }
+    }
+
+    /// Requires permission to describe the cluster. The admin pages list all topics and groups, as DescribeLogDirs and
+    /// ListGroups do for users with that permission.
+    fn authorize_operator(&self, principal: Principal, host: &str) -> Result<Principal, OperatorRefusal> {
+        let cluster = self.node.view().read();
+        let is_allowed = self.node.conf().authorizer.as_ref().is_some_and(|settings| {
+            let authorizer = Authorizer { settings, acls: cluster.acls(), principal: &principal, host };
+            authorizer.allows(AclOperation::Describe, ResourceType::Cluster, CLUSTER_NAME)
+        });
+        if is_allowed { Ok(principal) } else { Err(OperatorRefusal::Denied(principal)) }
+    }
+}
