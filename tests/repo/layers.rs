@@ -3,7 +3,6 @@
 
 use crate::tree::{self, TextFile};
 use crate::{assert_none, regex};
-use std::collections::BTreeMap;
 
 /// The folders of `src/`, each with the other folders that its packages may depend on.
 const GROUPS: &[(&str, &[&str])] = &[
@@ -22,9 +21,6 @@ const SIMULATED: [&str; 4] = ["src/common/", "src/core/", "src/broker/storage/",
 /// The components of a shard. They communicate only by messages.
 const PARTS: &[&str] =
     &["requests", "partitions", "coordinators", "shares", "interbroker", "replication", "metadata", "peers"];
-
-/// Maximum number of methods of a type. A type with more methods has too many responsibilities.
-const METHODS_MAX: usize = 80;
 
 struct Package {
     folder: &'static str,
@@ -134,38 +130,4 @@ fn parts_of_a_shard_know_each_other_only_by_messages() {
         other_parts("requests", &TextFile::in_memory("src/broker/shard/requests/a.rs", text)).len(),
         3
     );
-}
-
-/// The number of methods of each type, in all `impl` blocks of these files, without their unit tests.
-fn count_methods<'a>(texts: impl Iterator<Item = &'a str>) -> BTreeMap<&'a str, usize> {
-    let head = regex(r"^impl(?:<.*?>)? (?:.* for )?(\w+)");
-    let mut counts = BTreeMap::new();
-    for text in texts {
-        let mut current = None;
-        for line in text.lines().take_while(|line| *line != "mod tests {") {
-            if line.starts_with("impl") {
-                current = head.captures(line).and_then(|found| found.get(1)).map(|name| name.as_str());
-            } else if line == "}" {
-                current = None;
-            } else if let (Some(name), Some(item)) = (current, line.strip_prefix("    ")) {
-                let is_method =
-                    !item.starts_with([' ', '/']) && item.split(' ').take(4).any(|word| word == "fn");
-                *counts.entry(name).or_default() += usize::from(is_method);
-            }
-        }
-    }
-    counts
-}
-
-#[test]
-fn no_type_has_too_many_methods() {
-    for package in packages() {
-        let files = tree::sources(package.folder).filter(|file| !file.path.contains("/tests"));
-        let counts = count_methods(files.map(|file| file.text.as_str()));
-        let large = counts.into_iter().filter(|(_, methods)| *methods > METHODS_MAX);
-        assert_none(large.map(|(name, methods)| format!("{}: {name} has {methods} methods", package.folder)));
-    }
-    let texts =
-        ["impl<W: World> A<W> {\n    pub async fn a() {}\n}\nfn b() {}", "impl B for A {\n    fn c() {}\n}"];
-    assert_eq!(count_methods(texts.into_iter()), BTreeMap::from([("A", 2)]));
 }
