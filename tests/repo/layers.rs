@@ -131,3 +131,33 @@ fn parts_of_a_shard_know_each_other_only_by_messages() {
         3
     );
 }
+
+/// Why code outside `text` could reach the fields of the type `name`. A child module sees its parent's private fields.
+fn exposure(name: &str, text: &str) -> Option<&'static str> {
+    let definition = regex(&format!(r"(?ms)^(?:pub\S* )?struct {name}\b([^{{;]*;|.*?^\}})"));
+    let Some(found) = definition.captures(text) else { return Some("it isn't a struct of this file") };
+    let mut code = found[1].lines().filter(|line| !line.trim_start().starts_with("//"));
+    let (public, module) = (regex(r"\bpub\b"), regex(r"(?m)^\s*(?:pub(?:\(.*\))? )?mod (\w+)"));
+    if code.any(|line| public.is_match(line)) {
+        return Some("it has a public field");
+    }
+    module.captures_iter(text).any(|found| &found[1] != "tests").then_some("its file has a child module")
+}
+
+#[test]
+fn only_its_own_file_reaches_the_fields_of_an_owner() {
+    let (_, rest) = tree::text("docs/ARCHITECTURE.md").split_once("\n## Who owns which state\n").unwrap();
+    let section = rest.split("\n## ").next().unwrap();
+    let rows: Vec<_> = section.lines().filter(|line| line.starts_with("| `")).collect();
+    assert!(!rows.is_empty(), "the section has tables");
+    let pattern = regex(r"^\| `(\w+)` \| `(src/\S+\.rs)` \|");
+    assert_none(rows.into_iter().filter_map(|row| {
+        let Some(found) = pattern.captures(row) else { return Some(format!("not a type and a file: {row}")) };
+        exposure(&found[1], tree::text(&found[2])).map(|why| format!("{} in {}: {why}", &found[1], &found[2]))
+    }));
+    let private = "pub struct A<T> {\n    /// pub\n    a: T,\n}\npub struct B(pub u8);\nmod tests;";
+    assert_eq!(exposure("A", private), None);
+    let wrong =
+        ["struct AB;", "struct A(pub u8);", "struct A {\n    pub(super) a: u8,\n}", "mod b;\nstruct A;"];
+    assert_eq!(wrong.map(|text| exposure("A", text).is_some()), [true; 4]);
+}
