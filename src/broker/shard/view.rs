@@ -2,6 +2,7 @@
 
 use ringlog_base::{NodeId, PartitionIndex, TopicPartition};
 use ringlog_cluster::{ClusterState, Withdrawal};
+use ringlog_group::{OFFSETS_TOPIC, partition_of};
 use std::cell::{Cell, Ref, RefCell};
 use std::rc::Rc;
 
@@ -41,6 +42,12 @@ impl MetadataView {
         let topic = state.topic(topic)?;
         let exists = usize::try_from(index).is_ok_and(|index| index < topic.partitions.len());
         exists.then_some(TopicPartition { topic: topic.id, partition: PartitionIndex(index) })
+    }
+
+    /// The partition that holds the log of a group's coordinator. `None` until its topic is created.
+    pub(super) fn group_partition(&self, group: &str) -> Option<TopicPartition> {
+        let count = i32::try_from(self.read().topic(OFFSETS_TOPIC)?.partitions.len()).ok()?;
+        self.find(OFFSETS_TOPIC, partition_of(group, count))
     }
 }
 

@@ -26,6 +26,15 @@ use std::rc::Rc;
 /// Maximum number of open transactions that one coordinator reports.
 const OPEN_LISTED_MAX: usize = 3;
 
+/// Calls a method of the host of each kind. The hosts have different types.
+macro_rules! on_each_host {
+    ($all:ident.$method:ident($($argument:expr),*)) => {{
+        $all.groups.$method($($argument),*);
+        $all.txns.$method($($argument),*);
+        $all.shares.$method($($argument),*);
+    }};
+}
+
 /// The coordinators whose logs are on this shard.
 pub(super) struct Coordinators<B: BrokerRuntime> {
     node: Rc<NodeContext<B>>,
@@ -57,25 +66,11 @@ impl<B: BrokerRuntime> Coordinators<B> {
             ToCoordinators::TxnCalls(calls) => self.txns.handle_calls(calls, out),
             ToCoordinators::ShareCalls(calls) => self.shares.handle_calls(calls, out),
             ToCoordinators::Led { partition, topic, epoch } => {
-                self.groups.begin(partition, &topic, epoch);
-                self.txns.begin(partition, &topic, epoch);
-                self.shares.begin(partition, &topic, epoch);
+                on_each_host!(self.begin(partition, &topic, epoch))
             }
-            ToCoordinators::Resigned(partitions) => {
-                self.groups.resign(&partitions, out);
-                self.txns.resign(&partitions, out);
-                self.shares.resign(&partitions, out);
-            }
-            ToCoordinators::Committed(partitions) => {
-                self.groups.committed(&partitions, out);
-                self.txns.committed(&partitions, out);
-                self.shares.committed(&partitions, out);
-            }
-            ToCoordinators::Stalled(partitions) => {
-                self.groups.stalled(&partitions, out);
-                self.txns.stalled(&partitions, out);
-                self.shares.stalled(&partitions, out);
-            }
+            ToCoordinators::Resigned(partitions) => on_each_host!(self.resign(&partitions, out)),
+            ToCoordinators::Committed(partitions) => on_each_host!(self.committed(&partitions, out)),
+            ToCoordinators::Stalled(partitions) => on_each_host!(self.stalled(&partitions, out)),
             ToCoordinators::MarkersAppended(markers) => self.groups.end_transactions(&markers),
             ToCoordinators::MarkersWritten { markers, codes } => self.txns.end_markers(*markers, codes, out),
             ToCoordinators::TopicsChanged { deleted } => self.groups.change_topics(deleted, out),
@@ -83,21 +78,13 @@ impl<B: BrokerRuntime> Coordinators<B> {
                 self.groups.node.world().spawn(self.groups.clone().run_job(partition, job));
             }
             ToCoordinators::GroupSettingsChanged => self.groups.change_settings(),
-            ToCoordinators::MetadataApplied => {
-                self.groups.handle_early_calls(out);
-                self.txns.handle_early_calls(out);
-                self.shares.handle_early_calls(out);
-            }
+            ToCoordinators::MetadataApplied => on_each_host!(self.handle_early_calls(out)),
         }
     }
 
     /// Prepares for shutdown: ends the requests that wait for other clients, such as JoinGroup.
     pub(super) fn close(&self) {
-        let mut out = self.node.outbox();
-        self.groups.close(&mut out);
-        self.txns.close(&mut out);
-        self.shares.close(&mut out);
-        self.node.route(out);
+        self.node.with_outbox(|out| on_each_host!(self.close(out)));
     }
 
     /// The committed offsets of one group, or of all groups, without the first `skip`. Returns at most `most`.

@@ -9,7 +9,6 @@ use crate::operation::{CallingPart, answers};
 use crate::outbox::Outbox;
 use ringlog_base::memory::PoolKind;
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, TopicPartition};
-use ringlog_group::{OFFSETS_TOPIC, partition_of};
 use ringlog_io::World;
 use ringlog_share::call::{ShareReply, ShareRequest, StateOp, StoreCall, StoreOp};
 use ringlog_share::{STATE_TOPIC, ShareCoordinator, StateRecord};
@@ -86,10 +85,9 @@ impl<B: BrokerRuntime> CoordinatorHost<B, ShareCoordinator> {
     async fn clean_up(&self, key: TopicPartition) -> Option<()> {
         let mut idle = Vec::new();
         self.with_ready(key, |coordinator| idle = coordinator.idle_states());
-        let count = i32::try_from(self.node.view().read().topic(OFFSETS_TOPIC)?.partitions.len()).ok()?;
         let mut questions = Vec::new();
         for (group, partition, generation) in idle.iter().cloned() {
-            let coordinator = self.node.view().find(OFFSETS_TOPIC, partition_of(&group, count))?;
+            let coordinator = self.node.view().group_partition(&group)?;
             questions.push(Call {
                 partition: coordinator,
                 op: ShareRequest::State { group, partition, op: StateOp::Verify(generation) },

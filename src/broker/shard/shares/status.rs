@@ -36,11 +36,18 @@ struct Seen {
     is_reading_oldest: bool,
     /// The count of expired offsets at the last warning, and the time of that warning.
     expired: (u64, Option<u64>),
-    /// The topic's `retention.ms`, and how much of its `retention.bytes` the unfinished records take, in percent.
-    retention: (Option<i64>, u64),
+    retention: Retention,
     was_near_retention: bool,
     has_members: bool,
     standstill: Standstill,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Retention {
+    /// The topic's `retention.ms`.
+    limit_ms: Option<i64>,
+    /// How much of the topic's `retention.bytes` the unfinished records take.
+    bytes_percent: u64,
 }
 
 /// Measures for how long records have waited while the group has finished none.
@@ -122,15 +129,16 @@ impl<B: BrokerRuntime> Hosted<B> {
         })
     }
 
-    /// The value for `Seen::retention`. The bytes are an estimate, which takes all records to be of one size.
-    fn retention(&self, start: Offset) -> Option<(Option<i64>, u64)> {
+    /// The bytes are an estimate, which takes all records to be of one size.
+    fn retention(&self, start: Offset) -> Option<Retention> {
         let view = self.node.view().read();
         let conf =
             TopicConf::check(&view.topic_by_id(self.key.topic)?.configs, &self.node.settings(&view)).ok()?;
         let (_, log) = self.log.watch(self.key).filter(|_| conf.cleanup_delete)?;
         let unfinished = (log.high_watermark - start) as f64 / (log.high_watermark - log.start).max(1) as f64;
         let used = |limit: u64| 100.0 * unfinished * self.log.bytes(self.key) as f64 / limit.max(1) as f64;
-        Some((conf.retention_ms, conf.retention_bytes.map_or(0, |limit| used(limit) as u64)))
+        let bytes_percent = conf.retention_bytes.map_or(0, |limit| used(limit) as u64);
+        Some(Retention { limit_ms: conf.retention_ms, bytes_percent })
     }
 
     /// Warns of records that have expired. Returns whether the oldest record's timestamp has to be read.
@@ -171,10 +179,9 @@ impl<B: BrokerRuntime> Hosted<B> {
         let (now, mut notes) = (self.node.now(), self.notes.seen.borrow_mut());
         let oldest = notes.oldest.filter(|(_, timestamp)| progress.lag > 0 && *timestamp >= 0);
         let oldest_ms = oldest.map_or(0, |(_, timestamp)| (now.wall_ms - timestamp).max(0).unsigned_abs());
-        let (retention_ms, bytes_percent) =
+        let Retention { limit_ms, bytes_percent } =
             if progress.lag > 0 { notes.retention } else { Default::default() };
-        let time_percent =
-            retention_ms.map_or(0, |ms| oldest_ms.saturating_mul(100) / ms.unsigned_abs().max(1));
+        let time_percent = limit_ms.map_or(0, |ms| oldest_ms.saturating_mul(100) / ms.unsigned_abs().max(1));
         Some(ShareStatus {
             group: self.group.to_string(),
             topic: self

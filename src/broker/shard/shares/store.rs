@@ -7,7 +7,6 @@ use crate::BrokerRuntime;
 use futures_lite::future::or;
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, Offset};
 use ringlog_conf::share::OffsetReset;
-use ringlog_group::{OFFSETS_TOPIC, partition_of};
 use ringlog_io::World;
 use ringlog_replica::call::{PartitionOp, PartitionReply};
 use ringlog_share::call::{
@@ -187,10 +186,8 @@ impl<B: BrokerRuntime> Hosted<B> {
     }
 
     fn to_group(&self, op: StateOp) -> Option<Call<ShareRequest>> {
-        let count = self.node.view().read().topic(OFFSETS_TOPIC)?.partitions.len();
-        let index = partition_of(&self.group, i32::try_from(count).unwrap_or(i32::MAX));
         let op = ShareRequest::State { group: self.group.clone(), partition: self.key, op };
-        Some(Call { partition: self.node.view().find(OFFSETS_TOPIC, index)?, op })
+        Some(Call { partition: self.node.view().group_partition(&self.group)?, op })
     }
 
     fn to_store(&self, op: StoreOp) -> Option<Call<ShareRequest>> {
