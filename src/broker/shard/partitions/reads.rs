@@ -5,7 +5,7 @@ use super::effects::{PendingEffects, fetch_event};
 use super::partition::Partition;
 use super::replicas::{Needs, Replicas, Table};
 use crate::BrokerRuntime;
-use crate::message::{FetchEvent, ReadBudget};
+use crate::message::{FetchEvent, ReadBudget, Wake};
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use crate::rounds::detach_short;
@@ -90,7 +90,10 @@ impl<B: BrokerRuntime> Reads<B> {
         let (mut reads, watches) =
             self.replicas.change(out, |table, pending| self.plan_reads(&round, &reads, table, pending));
         if reads.iter().any(Read::is_cold) {
-            reads.iter_mut().for_each(Read::detach_cached);
+            // Only a consumer may wait long, in the queue for the disk.
+            if round.fetch.awaited == Awaited::Committed {
+                reads.iter_mut().for_each(Read::detach_cached);
+            }
             let this = self.clone();
             self.node.world().spawn(async move {
                 let replies = match round.fetch.awaited {
@@ -233,9 +236,8 @@ impl<B: BrokerRuntime> Reads<B> {
         ReadReply::failed(ErrorCode::KafkaStorageError)
     }
 
-    /// Sends the replies of a read attempt. If they have too few bytes, first registers the fetch to be woken by new
-    /// records, so that no append in between is missed. A follower's session outlasts its response, and is always
-    /// registered.
+    /// Sends the replies of a read attempt. Registers the fetch to be woken by new records in the same step, so that no
+    /// append in between is missed.
     fn end_reads(
         &self,
         round: &ReadRound,
@@ -244,10 +246,16 @@ impl<B: BrokerRuntime> Reads<B> {
         out: &mut Outbox,
     ) {
         let ReadRound { fetch, round, budget } = *round;
-        let bytes: usize = replies.iter().map(|(_, reply)| reply.bytes()).sum();
-        let enough = bytes >= budget.min_bytes || replies.iter().any(|(_, reply)| !reply.error.is_ok());
+        let wakes = match budget.wake {
+            Wake::Never => false,
+            Wake::IfBelow(min_bytes) => {
+                let bytes: usize = replies.iter().map(|(_, reply)| reply.bytes()).sum();
+                bytes < min_bytes && replies.iter().all(|(_, reply)| reply.error.is_ok())
+            }
+            Wake::Always => true,
+        };
         out.send(fetch.shard, fetch_event(fetch, FetchEvent::Read { round, replies }));
-        if budget.watch && !enough || fetch.awaited == Awaited::Appended {
+        if wakes {
             self.replicas.change(out, |table, pending| {
                 for &(key, beyond) in watches {
                     let Some(partition) = table.get_mut(key) else { continue };

@@ -9,7 +9,7 @@ use super::leader_session::LeaderSession;
 use super::throttle::{Throttle, ThrottledSide};
 use super::{REPLICA_FETCH_BYTES_MAX, Replication};
 use crate::BrokerRuntime;
-use crate::message::{FetchEvent, ReadBudget};
+use crate::message::{FetchEvent, ReadBudget, Wake};
 use crate::outbox::Outbox;
 use crate::rounds::{FetchRounds, unwatch};
 use futures_lite::future::or;
@@ -265,8 +265,7 @@ impl<B: BrokerRuntime> SessionTask<B> {
         let (Replication { node, reply_room, .. }, inbox) = (&*self.replication, &self.inbox);
         let bytes_max = bytes_max.unwrap_or(0);
         let max_bytes = bytes_max.saturating_sub(self.session.response_bytes());
-        let budget =
-            ReadBudget { max_bytes, min_bytes: 0, watch: true, without_records: false, large_batch: None };
+        let budget = ReadBudget { max_bytes, wake: Wake::Always, without_records: false, large_batch: None };
         reply_room.borrow_mut().take(self.connection, max_bytes);
         let mut out = node.outbox();
         inbox

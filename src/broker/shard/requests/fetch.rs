@@ -4,7 +4,7 @@ use super::connection::{Connection, Ticket};
 use super::quotas::Quotas;
 use super::response_memory::BatchMemory;
 use crate::BrokerRuntime;
-use crate::message::{FetchEvent, ReadBudget};
+use crate::message::{FetchEvent, ReadBudget, Wake};
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use crate::rounds::{FetchRounds, RoundState, detach_short};
@@ -312,10 +312,10 @@ impl<B: BrokerRuntime> Fetches<B> {
             let wanted = reads.fold(0_usize, |sum, (_, op)| sum.saturating_add(op.max_bytes));
             fetch.set_aside = wanted.min(fetch.room);
             memory.reserve(fetch.set_aside);
-            let (max_bytes, min_bytes, watch) = (fetch.room, fetch.min_bytes, now < fetch.deadline);
-            let without_records = fetch.is_over_quota;
+            let wake = if now < fetch.deadline { Wake::IfBelow(fetch.min_bytes) } else { Wake::Never };
+            let (max_bytes, without_records) = (fetch.room, fetch.is_over_quota);
             let large_batch = fetch.large_batch_in.zip(fetch.first_batch.as_ref().map(BatchMemory::bytes));
-            fetch.rounds.begin(ReadBudget { max_bytes, min_bytes, watch, without_records, large_batch }, out);
+            fetch.rounds.begin(ReadBudget { max_bytes, wake, without_records, large_batch }, out);
             fetch.rounds.is_complete()
         };
         if complete { self.end_round(set, out) } else { Progress::Waits }
