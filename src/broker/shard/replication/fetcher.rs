@@ -84,17 +84,17 @@ impl<B: BrokerRuntime> Replication<B> {
     /// Sends the fetches that a session wants to send. Returns when the session goes on, if it has to pause.
     fn send_fetches(self: &Rc<Self>, leader: &Rc<Leader>, kind: SessionKind) -> Option<Duration> {
         let now = self.node.world().mono();
-        let (mut limits, mut pause) = (self.window_limits(kind), None);
-        if kind == SessionKind::Throttled
-            && !leader.session(kind).is_empty()
-            && let Some(throttle) = self.own_throttle()
-        {
-            (limits, pause) = (limits.at_most(throttle.window_bytes_max()), throttle.pause());
-            if pause.is_some() {
-                leader.note_progress(now);
+        let (mut limits, mut pause) = (None, None);
+        if !leader.session(kind).is_empty() {
+            limits = Some(self.window_limits(kind));
+            if let Some(throttle) = (kind == SessionKind::Throttled).then(|| self.own_throttle()).flatten() {
+                pause = throttle.pause();
+                limits = limits.filter(|_| pause.is_none()).map(|it| it.at_most(throttle.window_bytes_max()));
             }
         }
-        let limits = pause.is_none().then_some(limits);
+        if pause.is_some() {
+            leader.note_progress(now);
+        }
         while let Some(fetch) = { leader.session(kind).next_fetch(self.fetches.get() + 1, limits, now) } {
             let number = fetch.session.number;
             self.fetches.set(number);
@@ -182,6 +182,7 @@ impl<B: BrokerRuntime> Replication<B> {
         kind: SessionKind,
         data: Vec<(FetchPosition, ReplicaData)>,
     ) {
+        // The session has interrupted the partitions that the leader has refused.
         for (_, ReplicaData { partition, error, diverging, .. }) in &data {
             if !error.is_ok() {
                 self.pause(leader, *partition, *error);
@@ -196,7 +197,10 @@ impl<B: BrokerRuntime> Replication<B> {
         let (replication, leader) = (self.clone(), leader.clone());
         self.node.world().spawn(async move {
             let CopyResult { failed, .. } = copied.receive().await;
-            failed.into_iter().for_each(|(key, error)| replication.pause(&leader, key, error));
+            for (key, error) in failed {
+                leader.interrupt(key);
+                replication.pause(&leader, key, error);
+            }
             leader.session(kind).flushed();
             leader.note_changed(keys);
         });

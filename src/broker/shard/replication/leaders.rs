@@ -98,9 +98,13 @@ impl Leader {
         self.changed.notify();
     }
 
-    /// Discards what the leader has sent for a partition, and fetches it again: at once, or from the given time on.
-    pub(super) fn restart(&self, key: TopicPartition, at: Option<Duration>) {
+    /// Discards what the leader has sent for a partition.
+    pub(super) fn interrupt(&self, key: TopicPartition) {
         SessionKind::ALL.into_iter().for_each(|kind| self.session(kind).interrupt(key));
+    }
+
+    /// Fetches an interrupted partition again: at once, or from the given time on.
+    pub(super) fn restart(&self, key: TopicPartition, at: Option<Duration>) {
         let mut followed = self.followed.borrow_mut();
         match at {
             Some(at) => followed.paused.insert(key, at),
@@ -126,6 +130,7 @@ impl<B: BrokerRuntime> Replication<B> {
     pub(super) fn set_leader(self: &Rc<Self>, key: TopicPartition, id: Option<NodeId>) {
         for leader in self.leaders.borrow().values().filter(|leader| Some(leader.id) != id) {
             if leader.followed.borrow_mut().all.remove(&key).is_some() {
+                leader.interrupt(key);
                 leader.restart(key, None);
             }
         }
