@@ -2,22 +2,19 @@
 //! sent, and which partitions are read next.
 
 use super::review::Review;
+use super::serving_order::{ServingOrder, Turn};
 use bytes::Bytes;
 use ringlog_base::limits::BATCH_HEADER_BYTES;
 use ringlog_base::{BrokerEpoch, NodeId, Offset, TopicPartition};
 use ringlog_peer::{ReplicaData, ReplicaFetch, ReplicaFetchReply, ReplicaRead, SessionReply};
 use ringlog_replica::call::{FollowerRead, ReadOp, ReadReply};
 use ringlog_wire::batch::BatchMeta;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Maximum number of partitions that catch up at a time. The leader may have to read from the disk for each of them,
 /// however few records it sends.
 const CATCHING_UP_MAX: usize = 16;
-
-/// A partition that catches up keeps its place in the queue for this many bytes. The leader then reads its files
-/// sequentially, and partitions get in sync one after the other instead of all at the end.
-const TURN_BYTES: usize = 8 * 1024 * 1024;
 
 /// A response to replicas that catch up gets further reads until it has this size. A read from the journal may yield a
 /// single small batch, and a distant follower would get only a few of these in each round trip.
@@ -34,9 +31,7 @@ struct Served {
     /// The leader's offsets as the follower knows them.
     known_high_watermark: Offset,
     known_log_start: Offset,
-    is_queued: bool,
-    /// The bytes that were sent since the partition last went to the back of the queue.
-    turn_bytes: usize,
+    turn: Turn,
 }
 
 #[derive(Debug)]
@@ -50,7 +45,7 @@ pub(super) struct LeaderSession {
     /// The partitions that have a new report, new records, or their turn in the review.
     changed: BTreeSet<TopicPartition>,
     /// The partitions that have more records than a response had room for.
-    queue: VecDeque<TopicPartition>,
+    queue: ServingOrder,
     review: Review,
     /// The next response, with the follower's log end offset to which each entry applies.
     response: BTreeMap<TopicPartition, (Offset, ReplicaData)>,
@@ -70,7 +65,7 @@ impl LeaderSession {
             applied: None,
             partitions: BTreeMap::new(),
             changed: BTreeSet::new(),
-            queue: VecDeque::new(),
+            queue: ServingOrder::new(catches_up),
             review: Review::new(now),
             response: BTreeMap::new(),
             response_bytes: 0,
@@ -97,19 +92,19 @@ impl LeaderSession {
         let forgotten = session.into_iter().flat_map(|session| session.forgotten.iter().copied());
         self.remove(forgotten.chain(starts.iter().map(|start| start.partition)));
         for &report in starts {
+            // A fetch may name a partition twice.
+            if !self.changed.insert(report.partition) {
+                continue;
+            }
             let served = Served {
                 report,
                 report_number: number,
                 sent: report.offset,
                 known_high_watermark: report.high_watermark.max(report.log_start),
                 known_log_start: report.log_start,
-                is_queued: true,
-                turn_bytes: 0,
+                turn: self.queue.join(report.partition),
             };
-            if self.partitions.insert(report.partition, served).is_none() {
-                self.queue.push_back(report.partition);
-                self.changed.insert(report.partition);
-            }
+            self.partitions.insert(report.partition, served);
         }
     }
 
@@ -119,7 +114,7 @@ impl LeaderSession {
             self.changed.remove(&key);
             self.response_bytes -= self.response.remove(&key).map_or(0, |(_, data)| data.bytes());
             if let Some(served) = self.partitions.remove(&key) {
-                was_queued |= served.is_queued;
+                was_queued |= served.turn.is_queued();
                 self.removed.push(key);
             }
         }
@@ -139,7 +134,8 @@ impl LeaderSession {
 
     /// Notes that these partitions may have something new. Like `review`, it must be called only while a fetch waits.
     pub(super) fn wake(&mut self, keys: impl IntoIterator<Item = TopicPartition>) {
-        let is_idle = |key: &TopicPartition| self.partitions.get(key).is_some_and(|served| !served.is_queued);
+        let is_idle =
+            |key: &TopicPartition| self.partitions.get(key).is_some_and(|served| !served.turn.is_queued());
         self.changed.extend(keys.into_iter().filter(is_idle));
     }
 
@@ -156,7 +152,7 @@ impl LeaderSession {
     }
 
     pub(super) fn has_queue(&self) -> bool {
-        !self.queue.is_empty()
+        self.queue.iter().next().is_some()
     }
 
     /// Returns the next reads, whose replies must go to `take_replies`. A partition for which `may_send` is false is read
@@ -168,13 +164,14 @@ impl LeaderSession {
         let most = if self.catches_up { CATCHING_UP_MAX } else { usize::MAX };
         let (mut reads, mut changed) = (Vec::new(), std::mem::take(&mut self.changed));
         if let Some(may_send) = &mut may_send {
-            for &key in self.queue.iter().filter(|key| may_send(**key)).take(most) {
+            for key in self.queue.iter().filter(|key| may_send(*key)).take(most) {
                 changed.remove(&key);
                 reads.push((key, self.read_op(key, true)));
             }
         }
         for key in changed {
-            let sends = !self.partitions[&key].is_queued && may_send.as_mut().is_some_and(|may| may(key));
+            let sends =
+                !self.partitions[&key].turn.is_queued() && may_send.as_mut().is_some_and(|may| may(key));
             reads.push((key, self.read_op(key, sends)));
         }
         reads
@@ -213,7 +210,7 @@ impl LeaderSession {
         replies: Vec<ReadReply>,
         bytes_max: usize,
     ) -> bool {
-        let (mut failed, mut dequeued, mut back) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let mut failed = Vec::new();
         let is_barren = replies.iter().all(|reply| reply.records.is_empty());
         let mut has_advanced = false;
         for (&(key, op), mut reply) in reads.iter().zip(replies) {
@@ -231,29 +228,11 @@ impl LeaderSession {
             let (bytes, has_more) = (reply.bytes(), reply.is_size_limited);
             self.add(key, reply);
             let served = self.partitions.get_mut(&key).expect("only partitions of the session are read");
-            served.turn_bytes += bytes;
-            let turn_bytes_max = if self.catches_up { TURN_BYTES } else { 1 };
             // Partitions that yield nothing must not keep the others waiting.
-            let ends_turn = served.turn_bytes >= turn_bytes_max || is_barren && op.max_bytes > 0;
-            let was_queued = std::mem::replace(&mut served.is_queued, has_more);
-            has_advanced |= bytes > 0 || was_queued && !has_more;
-            if was_queued && (ends_turn || !has_more) {
-                dequeued.insert(key);
-            }
-            if ends_turn || !has_more {
-                served.turn_bytes = 0;
-            }
-            match has_more {
-                // This replica has kept up so far, so it is joining the ISR, and producers may wait for it.
-                true if !was_queued && self.catches_up && !ends_turn => self.queue.push_front(key),
-                true if !was_queued || ends_turn => back.push(key),
-                _ => {}
-            }
+            let must_yield = is_barren && op.max_bytes > 0;
+            has_advanced |= self.queue.count_read(key, &mut served.turn, bytes, has_more, must_yield);
         }
-        if !dequeued.is_empty() {
-            self.queue.retain(|key| !dequeued.contains(key));
-        }
-        self.queue.extend(back);
+        self.queue.end_reads();
         self.remove(failed.iter().map(|(key, ..)| *key));
         for (key, offset, reply) in failed {
             self.response.insert(key, (offset, data_of(key, reply)));
@@ -312,7 +291,7 @@ impl LeaderSession {
         ReplicaFetchReply {
             partitions,
             service_time: None,
-            left_out: self.queue.front().copied(),
+            left_out: self.queue.iter().next(),
             session: self.applied.map(|applied| SessionReply { applied, offsets }),
         }
     }

@@ -3,7 +3,7 @@
 //! | file | duty |
 //! |---|---|
 //! | `leaders`, `fetcher` | what a follower knows about each broker from which it fetches, and the task that fetches |
-//! | `follower_session`, `leader_session`, `review` | the two sides of a fetch session, without I/O |
+//! | `follower_session`, `leader_session`, `review`, `serving_order` | the two sides of a fetch session, without I/O |
 //! | `window` | how many bytes a follower may ask for |
 //! | `serve`, `reply_room` | a leader's responses, and the memory that they take until they are sent |
 //! | `throttle` | the rates that operators allow for replicas that catch up |
@@ -22,6 +22,7 @@ mod leaders;
 mod reply_room;
 mod review;
 mod serve;
+mod serving_order;
 #[cfg(test)]
 mod tests;
 mod throttle;
