@@ -141,9 +141,7 @@ impl<B: BrokerRuntime> Parts<B> {
     }
 
     fn deliver_and_route(&self, message: ShardMessage) {
-        let mut out = self.node.outbox();
-        self.deliver(message, &mut out);
-        self.node.route(out);
+        self.node.with_outbox(|out| self.deliver(message, out));
     }
 
     fn deliver(&self, message: ShardMessage, out: &mut Outbox) {

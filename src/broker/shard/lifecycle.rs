@@ -188,9 +188,9 @@ impl<B: BrokerRuntime> Shard<B> {
         {
             node.world().sleep(DRAIN_PAUSE).await;
         }
-        let mut out = node.outbox();
-        node.every_shard().for_each(|shard| out.send(shard, ShardMessage::Drained(node.shard_id())));
-        node.route(out);
+        node.with_outbox(|out| {
+            node.every_shard().for_each(|shard| out.send(shard, ShardMessage::Drained(node.shard_id())))
+        });
         let timeout = timeout.max(FLUSH_TIMEOUT);
         // Until all shards have drained, their clients' requests may still append here.
         node.within(timeout, node.all_drained()).await;

@@ -66,9 +66,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
     /// Like `ask`, but sends the message before the answer is awaited, so that messages keep their order.
     pub(super) fn ask_now(&self, to: ShardId, message: impl FnOnce(Origin) -> ShardMessage) -> PendingAnswer {
         let (from, answer) = self.expect_answer();
-        let mut out = self.outbox();
-        out.send(to, message(from));
-        self.route(out);
+        self.with_outbox(|out| out.send(to, message(from)));
         PendingAnswer(answer)
     }
 

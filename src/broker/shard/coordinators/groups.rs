@@ -232,9 +232,9 @@ impl<B: BrokerRuntime> CoordinatorHost<B, GroupCoordinator> {
             let group = job.group().as_str();
             tracing::warn!(?group, suppressed, "the regular expressions of a group take too long to match");
         }
-        let mut out = self.node.outbox();
-        self.step_by(key, |coordinator, now, effects| coordinator.finish_job(now, job, effects), &mut out);
-        self.node.route(out);
+        self.node.with_outbox(|out| {
+            self.step_by(key, |coordinator, now, effects| coordinator.finish_job(now, job, effects), out)
+        });
     }
 
     /// Reminds the leaders of share partitions of their states, until the broker stops. So a new leader writes dead letters

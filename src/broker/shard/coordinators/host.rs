@@ -275,9 +275,7 @@ impl<B: BrokerRuntime, M: CoordinatorMachine> CoordinatorHost<B, M> {
         }
         self.set_hosted(key, placed.then(|| Hosted::Ready(Box::new(machine))));
         self.timers_due.notify();
-        let mut out = self.node.outbox();
-        outcome.send(&self.node, &mut out);
-        self.node.route(out);
+        self.node.with_outbox(|out| outcome.send(&self.node, out));
     }
 
     /// Handles calls, or defers them until their partitions are open.
@@ -463,9 +461,7 @@ impl<B: BrokerRuntime, M: CoordinatorMachine> CoordinatorHost<B, M> {
     /// flush would make the shutdown unclean.
     pub(super) async fn timer_task(self: Rc<Self>) {
         while !self.state.borrow().closing {
-            let mut out = self.node.outbox();
-            let (ticked, wait) = self.tick(&mut out);
-            self.node.route(out);
+            let (ticked, wait) = self.node.with_outbox(|out| self.tick(out));
             match wait {
                 _ if ticked => self.node.world().yield_now().await,
                 None => self.timers_due.notified().await,

@@ -126,9 +126,9 @@ impl<B: BrokerRuntime> InterBroker<B> {
             self.node.world().spawn(async move {
                 while local.len() > 0 {
                     node.world().yield_now().await;
-                    let mut out = node.outbox();
-                    node.send_calls(set, local.by_ref().take(CALLS_PER_STEP_MAX), &mut out);
-                    node.route(out);
+                    node.with_outbox(|out| {
+                        node.send_calls(set, local.by_ref().take(CALLS_PER_STEP_MAX), out)
+                    });
                 }
             });
         }
@@ -151,9 +151,7 @@ impl<B: BrokerRuntime> InterBroker<B> {
         };
         let from = Origin { shard: self.node.shard_id(), set };
         let replies = indexes.into_iter().map(|index| from.call(index)).zip(O::replies(&calls, reply));
-        let mut out = self.node.outbox();
-        self.take_replies(O::sets, replies, &mut out);
-        self.node.route(out);
+        self.node.with_outbox(|out| self.take_replies(O::sets, replies, out));
     }
 
     fn take_replies<R>(

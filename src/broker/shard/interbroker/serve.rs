@@ -32,9 +32,7 @@ impl<B: BrokerRuntime> InterBroker<B> {
         for answer in begun {
             answers.push(answer.receive().await);
         }
-        let mut out = self.node.outbox();
-        out.answer(from, PeerReply::Txn(answers));
-        self.node.route(out);
+        self.node.with_outbox(|out| out.answer(from, PeerReply::Txn(answers)));
     }
 
     /// Executes another broker's call, and converts the reply with `answer`. The reply is `None` if this broker doesn't

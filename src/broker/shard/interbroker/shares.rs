@@ -48,9 +48,7 @@ impl<B: BrokerRuntime> InterBroker<B> {
         for (indexes, answered) in join_all(by_leader.into_iter().map(call)).await {
             indexes.into_iter().zip(answered).for_each(|(index, reply)| replies[index] = reply);
         }
-        let mut out = self.node.outbox();
-        out.answer(from, replies);
-        self.node.route(out);
+        self.node.with_outbox(|out| out.answer(from, replies));
     }
 
     /// Returns the replies up to the first call that has none. `leader` is `None` for this broker.

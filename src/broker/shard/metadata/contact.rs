@@ -145,10 +145,10 @@ impl<B: BrokerRuntime> Metadata<B> {
             let withdrawal = contact.borrow().withdrawal(node.id(), &voters, &others);
             if withdrawal != announced {
                 log_change(&announced, &withdrawal);
-                let mut out = node.outbox();
-                node.every_shard()
-                    .for_each(|to| out.send(to, ToMetadata::Withdraw(withdrawal.clone().into())));
-                node.route(out);
+                node.with_outbox(|out| {
+                    node.every_shard()
+                        .for_each(|to| out.send(to, ToMetadata::Withdraw(withdrawal.clone().into())))
+                });
                 announced = withdrawal;
             }
         }

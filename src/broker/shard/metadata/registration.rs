@@ -98,15 +98,11 @@ impl<B: BrokerRuntime> BrokerLifecycle<B> {
     }
 
     fn install_now(&self) {
-        let mut out = self.node.outbox();
-        self.quorum.install_everywhere(&mut out);
-        self.node.route(out);
+        self.node.with_outbox(|out| self.quorum.install_everywhere(out));
     }
 
     fn tell_every_shard(&self, message: impl Fn() -> ShardMessage) {
-        let mut out = self.node.outbox();
-        self.node.every_shard().for_each(|shard| out.send(shard, message()));
-        self.node.route(out);
+        self.node.with_outbox(|out| self.node.every_shard().for_each(|shard| out.send(shard, message())));
     }
 
     /// Makes this broker's `min.insync.replicas` the cluster-wide setting if the cluster has none yet, as Apache Kafka

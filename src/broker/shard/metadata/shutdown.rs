@@ -61,9 +61,9 @@ impl<B: BrokerRuntime> Metadata<B> {
         let timeout = if self.node.is_first() { timeout } else { timeout + MARGIN };
         self.node.within(timeout, self.shutdown.completed()).await;
         if self.node.is_first() {
-            let mut out = self.node.outbox();
-            self.node.every_shard().for_each(|shard| out.send(shard, ToMetadata::HandedOver));
-            self.node.route(out);
+            self.node.with_outbox(|out| {
+                self.node.every_shard().for_each(|shard| out.send(shard, ToMetadata::HandedOver))
+            });
         }
     }
 }

@@ -300,18 +300,14 @@ impl<B: BrokerRuntime> Peers<B> {
 
     /// Reports the result of a connection attempt to the first shard, which logs failures.
     fn report_attempt(&self, node: NodeId, result: Result<(), String>) {
-        let mut out = self.node.outbox();
-        out.send(FIRST_SHARD, ToPeers::Attempted { node, result });
-        self.node.route(out);
+        self.node.with_outbox(|out| out.send(FIRST_SHARD, ToPeers::Attempted { node, result }));
     }
 
     /// Notifies the metadata quorum that a connection broke. If the other node leads the quorum, it may have failed,
     /// and a follower sends no messages by which it would notice that.
     fn report_loss(&self, node: NodeId, lane: PeerLane) {
         if lane == PeerLane::Metadata && self.node.is_first() {
-            let mut out = self.node.outbox();
-            out.send_local(ToMetadata::PeerLost(node));
-            self.node.route(out);
+            self.node.with_outbox(|out| out.send_local(ToMetadata::PeerLost(node)));
         }
     }
 

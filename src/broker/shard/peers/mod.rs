@@ -125,15 +125,11 @@ impl<B: BrokerRuntime> Peers<B> {
 
     /// Sends the profile from another node's handshake to the first shard.
     fn report_profile(&self, node: NodeId, profile: NodeProfile) {
-        let mut out = self.node.outbox();
-        out.send(FIRST_SHARD, ToMetadata::Greeted { node, profile });
-        self.node.route(out);
+        self.node.with_outbox(|out| out.send(FIRST_SHARD, ToMetadata::Greeted { node, profile }));
     }
 
     fn answer(&self, from: Origin, answer: impl Into<TaskAnswer>) {
-        let mut out = self.node.outbox();
-        out.answer(from, answer);
-        self.node.route(out);
+        self.node.with_outbox(|out| out.answer(from, answer));
     }
 
     /// The address of a node. The broker's registration comes first, then the quorum's members, and then the

@@ -142,9 +142,7 @@ impl<B: BrokerRuntime> Peers<B> {
         let now = self.node.world().turn_start();
         if now >= self.ports.report_from.get() {
             self.ports.report_from.set(now + REPORT_INTERVAL);
-            let mut out = self.node.outbox();
-            out.send(FIRST_SHARD, ToPeers::Reached);
-            self.node.route(out);
+            self.node.with_outbox(|out| out.send(FIRST_SHARD, ToPeers::Reached));
         }
     }
 
@@ -198,9 +196,7 @@ impl<B: BrokerRuntime> Peers<B> {
                     tried_by = failed.join(","),
                     "the other nodes can't connect to this broker: asking for other leaders of its partitions"
                 );
-                let mut out = self.node.outbox();
-                out.send_local(ToMetadata::PortClosed(true));
-                self.node.route(out);
+                self.node.with_outbox(|out| out.send_local(ToMetadata::PortClosed(true)));
             }
         }
     }

@@ -120,9 +120,8 @@ impl<B: BrokerRuntime> Peers<B> {
                 or(received, send_replies(&connection, &mut writer)).await;
                 connection.outgoing.take();
                 connection.note_sent(u64::MAX);
-                let mut out = self.node.outbox();
-                out.send_local(ToReplication::Disconnected { connection: number });
-                self.node.route(out);
+                self.node
+                    .with_outbox(|out| out.send_local(ToReplication::Disconnected { connection: number }));
             }
             Ok(Some(objection)) => {
                 report("stranger", &objection);
@@ -253,9 +252,9 @@ impl<B: BrokerRuntime> Peers<B> {
                 let bytes = if let PeerReply::Fetch(fetched) = &reply { fetched.bytes() } else { 0 };
                 connection.finish_request(reply, header.correlation).await;
                 if bytes > 0 {
-                    let mut out = peers.node.outbox();
-                    out.send_local(ToReplication::Sent { connection: number, bytes });
-                    peers.node.route(out);
+                    peers
+                        .node
+                        .with_outbox(|out| out.send_local(ToReplication::Sent { connection: number, bytes }));
                 }
             });
         }
@@ -315,9 +314,7 @@ impl<B: BrokerRuntime> Peers<B> {
 
     /// Passes Raft messages to the first shard. They have no reply.
     fn pass_raft(&self, from: NodeId, messages: Vec<Bytes>) {
-        let mut out = self.node.outbox();
-        out.send(FIRST_SHARD, ToMetadata::Raft { from, messages });
-        self.node.route(out);
+        self.node.with_outbox(|out| out.send(FIRST_SHARD, ToMetadata::Raft { from, messages }));
     }
 }
 

@@ -241,9 +241,9 @@ impl<B: BrokerRuntime> SessionTask<B> {
 
     fn unwatch_removed(&mut self) {
         let (node, removed) = (&self.replication.node, self.session.take_removed());
-        let mut out = node.outbox();
-        unwatch(self.watcher, node.shards(), removed.into_iter().map(|key| (key, 0)), &mut out);
-        node.route(out);
+        node.with_outbox(|out| {
+            unwatch(self.watcher, node.shards(), removed.into_iter().map(|key| (key, 0)), out)
+        });
     }
 
     fn throttle(&self) -> Option<Throttle<B>> {
@@ -267,13 +267,8 @@ impl<B: BrokerRuntime> SessionTask<B> {
         let max_bytes = bytes_max.saturating_sub(self.session.response_bytes());
         let budget = ReadBudget { max_bytes, wake: Wake::Always, without_records: false, large_batch: None };
         reply_room.borrow_mut().take(self.connection, max_bytes);
-        let mut out = node.outbox();
-        inbox
-            .rounds
-            .borrow_mut()
-            .insert(FetchRounds::new(self.watcher, node.shards(), reads))
-            .begin(budget, &mut out);
-        node.route(out);
+        let rounds = FetchRounds::new(self.watcher, node.shards(), reads);
+        node.with_outbox(|out| inbox.rounds.borrow_mut().insert(rounds).begin(budget, out));
         inbox.changed.until(|| inbox.rounds.borrow().as_ref().is_some_and(FetchRounds::is_complete)).await;
         self.replication.free_room(self.connection, max_bytes);
         let mut rounds = inbox.rounds.take().expect("the reads were in progress");
@@ -290,9 +285,7 @@ impl<B: BrokerRuntime> SessionTask<B> {
         // `ToReplication::Sent` frees these bytes.
         reply_room.borrow_mut().take(self.connection, reply.bytes());
         node.metrics().count_replicated_bytes(reply.bytes());
-        let mut out = node.outbox();
-        out.answer(fetch.from, PeerReply::Fetch(reply));
-        node.route(out);
+        node.with_outbox(|out| out.answer(fetch.from, PeerReply::Fetch(reply)));
     }
 
     /// Waits until there may be something to read or to answer.

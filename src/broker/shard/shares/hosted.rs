@@ -159,10 +159,7 @@ impl<B: BrokerRuntime> Hosted<B> {
         self: &Rc<Self>,
         change: impl FnOnce(&mut SharePartition, Now) -> T,
     ) -> Result<T, Refusal> {
-        let mut out = self.node.outbox();
-        let result = self.change(&mut out, change);
-        self.node.route(out);
-        result
+        self.node.with_outbox(|out| self.change(out, change))
     }
 
     fn prepare(&self, out: &mut Outbox) -> Result<Now, Refusal> {

@@ -160,9 +160,7 @@ impl<B: BrokerRuntime> Shares<B> {
     }
 
     fn reply(&self, to: Origin, replies: Vec<(ReplyTo, ShareOpReply)>) {
-        let mut out = self.node.outbox();
-        out.send(to.shard, ToRequests::ShareReplies(replies));
-        self.node.route(out);
+        self.node.with_outbox(|out| out.send(to.shard, ToRequests::ShareReplies(replies)));
     }
 
     /// Takes back the records of a member whose session has ended.

@@ -102,9 +102,7 @@ impl<B: BrokerRuntime> Room<B> {
 
     /// Like `change`, from a task.
     pub(super) fn step(&self, change: impl FnOnce(&mut WaitingRoom)) {
-        let mut out = self.rooms.node.outbox();
-        self.change(&mut out, change);
-        self.rooms.node.route(out);
+        self.rooms.node.with_outbox(|out| self.change(out, change));
     }
 }
 

@@ -37,9 +37,7 @@ struct Visit {
 
 impl<B: BrokerRuntime> Shares<B> {
     fn answer(&self, to: Origin, answer: impl Into<TaskAnswer>) {
-        let mut out = self.node.outbox();
-        out.answer(to, answer);
-        self.node.route(out);
+        self.node.with_outbox(|out| out.answer(to, answer));
     }
 
     /// Opens share partitions. Waits until they are loaded: all for an acknowledgement, and the new ones for a fetch.

@@ -56,9 +56,7 @@ impl<B: BrokerRuntime> Hosted<B> {
             self.store_changes(store).await
         };
         let Err(error) = outcome.await;
-        let mut out = self.node.outbox();
-        self.end(error, &mut out);
-        self.node.route(out);
+        self.node.with_outbox(|out| self.end(error, out));
     }
 
     async fn read_state(self: &Rc<Self>) -> Result<(LoadedState, Store), Refusal> {

@@ -123,9 +123,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     /// Answers another node's request that concerns the metadata.
     pub(in crate::metadata) async fn answer_peer(self: Rc<Self>, from: Origin, request: PeerRequest) {
         let reply = self.reply_to(request).await;
-        let mut out = self.node.outbox();
-        out.answer(from, reply);
-        self.node.route(out);
+        self.node.with_outbox(|out| out.answer(from, reply));
     }
 
     async fn reply_to(&self, request: PeerRequest) -> PeerReply {

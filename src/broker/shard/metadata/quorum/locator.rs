@@ -59,9 +59,7 @@ impl<B: BrokerRuntime> ControllerLocator<B> {
     /// Records which active controller another node has reported; `None` if that node hasn't answered.
     pub(super) fn note_reported(&self, controller: Option<NodeId>) {
         self.active.set(self.elected.get().or(controller));
-        let mut out = self.node.outbox();
-        self.announce(&mut out);
-        self.node.route(out);
+        self.node.with_outbox(|out| self.announce(out));
     }
 
     /// Announces the active controller to every shard, if it has changed.

@@ -46,9 +46,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             self.node.world().sleep(CHECK_INTERVAL).await;
             for name in LOG_FILES {
                 if log.find_damage(name, is_replaced).await {
-                    let mut out = self.node.outbox();
-                    self.compact(&mut out);
-                    self.node.route(out);
+                    self.node.with_outbox(|out| self.compact(out));
                 }
             }
         }

@@ -168,9 +168,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
 
     /// Like `step`, but delivers the resulting messages itself, for callers that have no outbox.
     fn step_in_task(self: &Rc<Self>, input: QuorumInput) {
-        let mut out = self.node.outbox();
-        self.step(input, &mut out);
-        self.node.route(out);
+        self.node.with_outbox(|out| self.step(input, out));
     }
 
     async fn tick_task(self: Rc<Self>) {
