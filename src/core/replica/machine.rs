@@ -35,15 +35,6 @@ pub struct Replica {
     fetches: WaitingFetches,
 }
 
-/// Everybody may read the log's offsets, producers and epochs. Only the replica changes them.
-impl std::ops::Deref for Replica {
-    type Target = ReplicaLog;
-
-    fn deref(&self) -> &ReplicaLog {
-        &self.log
-    }
-}
-
 impl Replica {
     /// Creates a replica from its recovered log. It neither leads nor follows before the first `Assigned` event.
     #[must_use]
@@ -51,6 +42,12 @@ impl Replica {
         let (role, log) = (Role::Follower(Following::default()), ReplicaLog::new(rules, recovered));
         let (standing, acks, fetches) = Default::default();
         Replica { me, role, log, standing, acks, fetches }
+    }
+
+    /// The log's offsets, producers and epochs, which only the replica changes.
+    #[must_use]
+    pub fn log(&self) -> &ReplicaLog {
+        &self.log
     }
 
     pub(crate) fn role(&self) -> &Role {

@@ -31,8 +31,8 @@ impl Replica {
     pub fn check_request(&self, current: LeaderEpoch, answered_by: AnsweredBy) -> Result<(), ErrorCode> {
         let has_epoch = current != LeaderEpoch(-1);
         match answered_by {
-            _ if has_epoch && current < self.epoch() => Err(ErrorCode::FencedLeaderEpoch),
-            _ if has_epoch && current > self.epoch() => Err(ErrorCode::UnknownLeaderEpoch),
+            _ if has_epoch && current < self.log().epoch() => Err(ErrorCode::FencedLeaderEpoch),
+            _ if has_epoch && current > self.log().epoch() => Err(ErrorCode::UnknownLeaderEpoch),
             AnsweredBy::Leader if !self.is_serving() => Err(ErrorCode::NotLeaderOrFollower),
             _ => Ok(()),
         }
@@ -47,7 +47,7 @@ impl Replica {
         self.check_request(op.current_leader_epoch, AnsweredBy::AnyReplica).map_err(ReadReply::failed)?;
         match (&op.follower, self.role()) {
             (Some(read), Role::Leader { isr, comparison, .. }) => {
-                comparison.check_fetch(op, read, self, isr, self.standing())?;
+                comparison.check_fetch(op, read, self.log(), isr, self.standing())?;
             }
             // A leader that doesn't serve may have an incomplete log. A consumer whose position is beyond its end would
             // reset its offset.
@@ -57,26 +57,26 @@ impl Replica {
             _ => return Err(ReadReply::failed(ErrorCode::NotLeaderOrFollower)),
         }
         if op.last_fetched_epoch.0 >= 0 {
-            match self.divergence(op.last_fetched_epoch, op.offset) {
+            match self.log().divergence(op.last_fetched_epoch, op.offset) {
                 // The epoch is newer than this leader's, or this log has no epochs. No point of divergence is known.
                 Some((LeaderEpoch(-1), _)) => return Err(ReadReply::failed(ErrorCode::OffsetOutOfRange)),
                 Some(diverging) => {
-                    let reply = self.read_reply(op.read_committed);
+                    let reply = self.log().read_reply(op.read_committed);
                     return Err(ReadReply { diverging: Some(diverging), ..reply });
                 }
                 None => {}
             }
         }
-        if op.offset < self.log_start() || op.offset > self.log_end() {
+        if op.offset < self.log().log_start() || op.offset > self.log().log_end() {
             let reply = ReadReply::failed(ErrorCode::OffsetOutOfRange);
             // A follower restarts its log at the leader's log start offset.
-            let log_start_offset = if op.follower.is_some() { self.log_start() } else { -1 };
+            let log_start_offset = if op.follower.is_some() { self.log().log_start() } else { -1 };
             return Err(ReadReply { log_start_offset, ..reply });
         }
         let upto = match op.follower {
-            Some(_) => self.sealed(),
-            None if op.read_committed => self.last_stable_offset(),
-            None => self.high_watermark(),
+            Some(_) => self.log().sealed(),
+            None if op.read_committed => self.log().last_stable_offset(),
+            None => self.log().high_watermark(),
         };
         Ok(ReadBounds { from: op.first_offset(), upto })
     }
@@ -105,14 +105,14 @@ impl Replica {
     /// Whether this replica leads, and the ISR is large enough for acks=all.
     #[must_use]
     pub fn has_min_isr(&self) -> bool {
-        self.isr().is_some_and(|isr| isr.has_min_size(self))
+        self.isr().is_some_and(|isr| isr.has_min_size(self.log()))
     }
 
     /// Whether the high watermark has reached the start of this leader's epoch. Before that, the leader doesn't know
     /// which of the records that it found in its log are committed (KIP-207).
     #[must_use]
     pub fn has_committed_epoch_start(&self) -> bool {
-        self.is_serving() && self.isr().is_some_and(|isr| self.high_watermark() >= isr.epoch_start())
+        self.is_serving() && self.isr().is_some_and(|isr| self.log().high_watermark() >= isr.epoch_start())
     }
 
     /// Size of the ISR, including this replica; 0 if it doesn't lead.
@@ -124,12 +124,12 @@ impl Replica {
     /// The lowest log start offset of this replica and all live followers (KIP-107).
     #[must_use]
     pub fn low_watermark(&self) -> Offset {
-        self.isr().and_then(Isr::lowest_log_start).unwrap_or(Offset::MAX).min(self.log_start())
+        self.isr().and_then(Isr::lowest_log_start).unwrap_or(Offset::MAX).min(self.log().log_start())
     }
 
     /// The progress of all followers; empty if this replica doesn't lead.
     pub fn followers(&self) -> impl Iterator<Item = FollowerFacts> {
-        self.isr().map_or(&[][..], Isr::followers).iter().map(|follower| follower.facts(self.log_end()))
+        self.isr().map_or(&[][..], Isr::followers).iter().map(|follower| follower.facts(self.log().log_end()))
     }
 
     /// Returns the event to pass to `step` before calling `read_bounds`. `None` unless the read comes from a follower
@@ -138,7 +138,7 @@ impl Replica {
     pub fn comparison_event(&self, op: &ReadOp, now_ms: i64) -> Option<ReplicaEvent> {
         let Role::Leader { isr, comparison, .. } = self.role() else { return None };
         let log = comparison.news(op, isr)?;
-        (op.current_leader_epoch == self.epoch()).then_some(ReplicaEvent::FollowerLog { log, now_ms })
+        (op.current_leader_epoch == self.log().epoch()).then_some(ReplicaEvent::FollowerLog { log, now_ms })
     }
 
     /// Whether this follower's log must be replaced: it has committed records that the leader has overwritten, and the
@@ -157,6 +157,6 @@ impl Replica {
     /// What to fetch next. `None` if there is no leader, or while the log is being truncated or replaced.
     #[must_use]
     pub fn fetch_position(&self) -> Option<FetchPosition> {
-        if let Role::Follower(it) = self.role() { it.fetch_position(self) } else { None }
+        if let Role::Follower(it) = self.role() { it.fetch_position(self.log()) } else { None }
     }
 }

@@ -263,8 +263,9 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
     /// If the leader's log contradicts committed records of this replica, renames the log's directory and starts an
     /// empty log.
     async fn set_aside_if_overruled(&self, key: TopicPartition) {
-        let epoch =
-            self.replicas.with(key, |it| it.replica().must_be_set_aside().then(|| it.replica().epoch()));
+        let epoch = self
+            .replicas
+            .with(key, |it| it.replica().must_be_set_aside().then(|| it.replica().log().epoch()));
         let Some(epoch) = epoch.flatten() else { return };
         self.close_with_all_records(key).await;
         if set_diverged_aside(&self.replicas, key, epoch).await {

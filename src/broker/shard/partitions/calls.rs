@@ -92,22 +92,22 @@ impl<B: BrokerRuntime> PartitionCalls<B> {
             }
             PartitionOp::Mark(op) => self.appends.mark(partition, to, op, now_ms, pending),
             PartitionOp::Guard { producer_id, producer_epoch } => {
-                let guard = partition.replica().producers().producer_guard(producer_id, producer_epoch);
+                let guard = partition.replica().log().producers().producer_guard(producer_id, producer_epoch);
                 Ok(Some(PartitionReply::Guarded { error: ErrorCode::None, guard }))
             }
             PartitionOp::Producers => {
-                let producers = partition.replica().producers().describe().collect();
+                let producers = partition.replica().log().producers().describe().collect();
                 Ok(Some(PartitionReply::Producers { error: ErrorCode::None, producers }))
             }
             PartitionOp::EpochEnd { current_leader_epoch, epoch } => {
                 partition.replica().check_request(current_leader_epoch, AnsweredBy::Leader)?;
-                let (epoch, end_offset) = partition.replica().epoch_end(epoch);
+                let (epoch, end_offset) = partition.replica().log().epoch_end(epoch);
                 Ok(Some(PartitionReply::EpochEnd { error: ErrorCode::None, epoch, end_offset }))
             }
             PartitionOp::Describe => Ok(Some(PartitionReply::Described {
                 error: ErrorCode::None,
                 size_bytes: self.replicas.reader(partition.key()).size_bytes(),
-                log_start_offset: partition.replica().log_start(),
+                log_start_offset: partition.replica().log().log_start(),
             })),
             PartitionOp::ListOffset { current_leader_epoch, timestamp, read_committed, any_replica } => {
                 let query = Query { current_leader_epoch, timestamp, read_committed, any_replica };

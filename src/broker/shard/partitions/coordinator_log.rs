@@ -30,7 +30,7 @@ pub(super) struct CoordinatorLogs<B: BrokerRuntime> {
 impl<B: BrokerRuntime> CoordinatorLog for CoordinatorLogs<B> {
     fn record_bytes_max(&self, key: TopicPartition) -> usize {
         let table = self.replicas.all();
-        let rules = table.get(&key).map(|partition| partition.replica().rules());
+        let rules = table.get(&key).map(|partition| partition.replica().log().rules());
         let batch_bytes = rules.map_or(0, |rules| rules.max_message_bytes.min(rules.segment_bytes));
         batch_bytes.max(2 * BATCH_HEADER_BYTES) - BATCH_HEADER_BYTES
     }
@@ -50,7 +50,7 @@ impl<B: BrokerRuntime> CoordinatorLog for CoordinatorLogs<B> {
         let Author::Producer { id, epoch, guard } = author else { return Ok(()) };
         let table = self.replicas.all();
         let partition = table.get(&key).ok_or(ErrorCode::NotCoordinator)?;
-        partition.replica().producers().check_group_batch(id, epoch, guard)
+        partition.replica().log().producers().check_group_batch(id, epoch, guard)
     }
 
     fn append(
@@ -108,7 +108,7 @@ impl<B: BrokerRuntime> CoordinatorLogs<B> {
             let table = self.replicas.all();
             let replica = table.get(&key).map(|partition| partition.replica());
             replica.is_none_or(|replica| {
-                replica.epoch() != epoch || !replica.is_leading() || replica.has_committed_epoch_start()
+                replica.log().epoch() != epoch || !replica.is_leading() || replica.has_committed_epoch_start()
             })
         };
         self.replicas.until(settled).await;
@@ -148,8 +148,8 @@ impl<B: BrokerRuntime> CoordinatorLogs<B> {
         let table = self.replicas.all();
         let partition = table.get(&key).filter(|_| self.replicas.leads(key) == Some(epoch));
         let partition = partition.ok_or(LogPart::NotLeader)?;
-        let upto = partition.replica().high_watermark();
-        match from.unwrap_or(partition.replica().log_start()) {
+        let upto = partition.replica().log().high_watermark();
+        match from.unwrap_or(partition.replica().log().log_start()) {
             from if from >= upto => Err(LogPart::End(upto)),
             from => Ok((self.replicas.reader(key).plan_read(from, upto, READ_BYTES_MAX, true), upto)),
         }

@@ -33,7 +33,7 @@ pub(super) fn copy<B: BrokerRuntime>(
         let (key, sent, is_refusal) = (data.partition, data.bytes(), !data.error.is_ok());
         let outcome = copy_one(replicas, leader, position, data, out);
         if outcome.is_ok_and(|bytes| bytes > 0) {
-            copied.ends.extend(replicas.with(key, |partition| (key, partition.replica().log_end())));
+            copied.ends.extend(replicas.with(key, |partition| (key, partition.replica().log().log_end())));
         }
         match outcome {
             Err(error) if !is_refusal => copied.failed.push((key, error)),
@@ -64,7 +64,8 @@ pub(super) async fn answer_when_flushed<B: BrokerRuntime>(
         copied.ends.iter().all(|(key, end)| {
             table.get(key).is_none_or(|partition| {
                 let replica = partition.replica();
-                partition.state() != LogState::Online || replica.durable() >= replica.log_end().min(*end)
+                partition.state() != LogState::Online
+                    || replica.log().durable() >= replica.log().log_end().min(*end)
             })
         })
     };
@@ -97,7 +98,7 @@ pub(super) fn fetch_positions<B: BrokerRuntime>(
             position.log_start = durable_start;
         }
         let (high_watermark, may_begin) =
-            (partition.replica().high_watermark(), !is_moving || start < position.offset);
+            (partition.replica().log().high_watermark(), !is_moving || start < position.offset);
         Some(ReplicaPosition { partition: key, position, high_watermark, may_begin })
     };
     let positions = keys.iter().filter_map(position).collect();
@@ -178,7 +179,7 @@ fn take_records<B: BrokerRuntime>(
         let (copied, restart_at) = append_batches(partition, log, &joined(records), log_start, now_ms);
         if restart_at.is_none() {
             partition.step(ReplicaEvent::LeaderProgress { high_watermark, log_start }, pending);
-            replicas.store().set_log_start(key, partition.replica().log_start());
+            replicas.store().set_log_start(key, partition.replica().log().log_start());
         }
         (copied, restart_at)
     });
@@ -212,12 +213,12 @@ fn append_batches(
             damaged = true;
             break;
         }
-        if partition.replica().is_empty_and_begins_inside(&meta) {
+        if partition.replica().log().is_empty_and_begins_inside(&meta) {
             // The leader's log starts within this batch.
             partition.step_alone(ReplicaEvent::Restarted { at: meta.base_offset });
             log.start_at(meta.base_offset, now_ms);
         }
-        if partition.replica().is_behind_compaction(&meta) {
+        if partition.replica().log().is_behind_compaction(&meta) {
             let newest_ms = log.largest_timestamp();
             let event = ReplicaEvent::CompactedAhead { newest_ms, log_start: leaders_log_start, now_ms };
             restart_at = partition.step_alone(event).restart_at.or(restart_at);

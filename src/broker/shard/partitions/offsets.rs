@@ -83,15 +83,19 @@ impl<B: BrokerRuntime> Lookups<B> {
                 return Err(ErrorCode::OffsetNotAvailable);
             }
         }
-        let upto = if query.read_committed { replica.last_stable_offset() } else { replica.high_watermark() };
-        let epoch_at = |offset| replica.epochs().epoch_at(offset).unwrap_or(replica.epoch());
+        let upto = if query.read_committed {
+            replica.log().last_stable_offset()
+        } else {
+            replica.log().high_watermark()
+        };
+        let epoch_at = |offset| replica.log().epochs().epoch_at(offset).unwrap_or(replica.log().epoch());
         let plan = match query.timestamp {
             LATEST if query.any_replica => {
-                return Ok(Some(found(-1, replica.log_end(), replica.epoch())));
+                return Ok(Some(found(-1, replica.log().log_end(), replica.log().epoch())));
             }
-            LATEST => return Ok(Some(found(-1, upto, replica.epoch()))),
+            LATEST => return Ok(Some(found(-1, upto, replica.log().epoch()))),
             EARLIEST | EARLIEST_LOCAL => {
-                return Ok(Some(found(-1, replica.log_start(), epoch_at(replica.log_start()))));
+                return Ok(Some(found(-1, replica.log().log_start(), epoch_at(replica.log().log_start()))));
             }
             // There is no tiered storage.
             LATEST_TIERED | EARLIEST_PENDING_UPLOAD => {
@@ -99,7 +103,7 @@ impl<B: BrokerRuntime> Lookups<B> {
             }
             MAX_TIMESTAMP => self.replicas.reader(key).plan_max_timestamp(upto),
             timestamp if timestamp >= 0 => {
-                self.replicas.reader(key).plan_timestamp(timestamp, replica.log_start(), upto)
+                self.replicas.reader(key).plan_timestamp(timestamp, replica.log().log_start(), upto)
             }
             _ => return Err(ErrorCode::UnsupportedVersion),
         };
@@ -164,9 +168,9 @@ pub(super) fn delete_records<B: BrokerRuntime>(
     timeout_ms: i32,
     pending: &mut PendingEffects,
 ) -> CallOutcome {
-    let (key, high_watermark) = (partition.key(), partition.replica().high_watermark());
+    let (key, high_watermark) = (partition.key(), partition.replica().log().high_watermark());
     let target = if before == -1 { high_watermark } else { before };
-    if partition.replica().rules().compact_only {
+    if partition.replica().log().rules().compact_only {
         return Err(ErrorCode::PolicyViolation);
     }
     if target < 0 || target > high_watermark {
@@ -196,8 +200,8 @@ fn move_log_start<B: BrokerRuntime>(
     pending: &mut PendingEffects,
 ) -> bool {
     let replica = partition.replica();
-    let may_move = target <= replica.durable().min(replica.high_watermark());
-    if may_move && target > replica.log_start() {
+    let may_move = target <= replica.log().durable().min(replica.log().high_watermark());
+    if may_move && target > replica.log().log_start() {
         replicas.store().set_log_start(partition.key(), target);
         partition.step(ReplicaEvent::LogStart { offset: target }, pending);
     }
@@ -211,7 +215,7 @@ async fn move_log_start_when_flushed<B: BrokerRuntime>(
     timeout: Duration,
 ) {
     let epoch = replicas.leads(key);
-    let flushed = || replicas.with(key, |it| it.replica().durable() >= target).unwrap_or(true);
+    let flushed = || replicas.with(key, |it| it.replica().log().durable() >= target).unwrap_or(true);
     replicas.node().within(timeout, replicas.store().wait_for_commits(flushed)).await;
     if epoch.is_some() && replicas.leads(key) == epoch {
         replicas.change_in_task(|table, pending| {

@@ -163,13 +163,13 @@ impl Partition {
         self.replica.step(ReplicaEvent::Durable { upto: DurableEnd(end) }, &mut pending.step);
         self.collect(pending, |_| Waited { flush: Some(times), for_followers: false });
         if self.replica.is_serving() {
-            self.flushes.record(end, times, self.replica.high_watermark());
+            self.flushes.record(end, times, self.replica.log().high_watermark());
         }
     }
 
     pub(super) fn tick(&mut self, now: Now, pending: &mut PendingEffects) {
         self.step(ReplicaEvent::Tick { now_ms: now.wall_ms }, pending);
-        self.end_offset_history.observe(now.mono_ms, self.replica.high_watermark());
+        self.end_offset_history.observe(now.mono_ms, self.replica.log().high_watermark());
     }
 
     /// Rejects the requests that wait for this replica, because its log has failed.
@@ -189,7 +189,7 @@ impl Partition {
         if pending.step.high_watermark_advanced {
             pending
                 .committed
-                .extend(self.holds_coordinator.then(|| (self.key, self.replica.high_watermark())));
+                .extend(self.holds_coordinator.then(|| (self.key, self.replica.log().high_watermark())));
             pending.shared.extend(self.has_share_groups.then_some(self.key));
         }
         pending.end_step(self.key, waited);
@@ -258,7 +258,7 @@ impl Partition {
             return no_room;
         }
         self.rejected.retain(|_, rejected| now_ms.saturating_sub(rejected.at_ms) < REJECTED_MS);
-        if self.replica.producers().contains(meta.producer_id) {
+        if self.replica.log().producers().contains(meta.producer_id) {
             return no_room;
         }
         let (producer, sequence) = ((meta.producer_id, meta.producer_epoch), meta.base_sequence);
@@ -283,7 +283,7 @@ impl Partition {
     /// producer IDs overflows the list of rejected producers. So after a flood, an unknown producer has to begin with
     /// sequence number 0.
     pub(super) fn admits(&mut self, meta: &BatchMeta, memory: &mut ProducerMemory, now_ms: i64) -> bool {
-        let producers = self.replica.producers();
+        let producers = self.replica.log().producers();
         let is_unknown = || meta.is_idempotent() && !producers.contains(meta.producer_id);
         let may_overtake = now_ms < self.unlisted_until_ms && meta.base_sequence != 0 && is_unknown();
         if !may_overtake && memory.admits_batch(&self.topic, producers, meta) {
@@ -302,7 +302,7 @@ impl Partition {
     /// Approximate memory for what the partition knows about producers.
     pub(super) fn producer_bytes(&self) -> usize {
         let rejected = tree_bytes(self.rejected.len(), size_of::<((ProducerId, ProducerEpoch), Rejected)>());
-        self.replica.producers().bytes() + rejected
+        self.replica.log().producers().bytes() + rejected
     }
 
     /// Forgets old rejections. With `idle_ms`, also forgets the producers that haven't written for so long.
@@ -316,21 +316,21 @@ impl Partition {
 
 impl LogContents for Partition {
     fn producers(&self) -> &ProducerStates {
-        self.replica.producers()
+        self.replica.log().producers()
     }
 
     fn epochs(&self) -> &EpochCache {
-        self.replica.epochs()
+        self.replica.log().epochs()
     }
 
     /// Compaction must not remove a record because of a newer one that a crash could still lose.
     fn high_watermark(&self) -> Offset {
-        self.replica.high_watermark().min(self.replica.durable())
+        self.replica.log().high_watermark().min(self.replica.log().durable())
     }
 
     /// Compaction must not treat a transaction as complete while a crash could still lose its marker.
     fn last_stable_offset(&self) -> Offset {
-        let unflushed = self.replica.producers().transactions().first_unflushed();
-        self.replica.last_stable_offset().min(unflushed.unwrap_or(Offset::MAX))
+        let unflushed = self.replica.log().producers().transactions().first_unflushed();
+        self.replica.log().last_stable_offset().min(unflushed.unwrap_or(Offset::MAX))
     }
 }

@@ -67,7 +67,7 @@ impl<B: BrokerRuntime> Appends<B> {
         }
         let needs_verification = op.transaction.is_some() && origin == AppendOrigin::Client;
         let op = if needs_verification {
-            let guard = partition.replica().producers().verification_guard(&op.meta);
+            let guard = partition.replica().log().producers().verification_guard(&op.meta);
             match self.held.borrow_mut().hold((key, op.meta.producer_id), guard, to, op, pending) {
                 Some(op) => op,
                 None => return Ok(None),

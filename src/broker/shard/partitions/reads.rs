@@ -156,9 +156,9 @@ impl<B: BrokerRuntime> Reads<B> {
         while reads.len() > 0 {
             let some: Vec<_> = reads.by_ref().take(self.node.conf().fetch_disk_reads).collect();
             let cold = || some.iter().filter(|read| read.is_cold());
-            let batch_bytes = cold()
-                .next()
-                .and_then(|first| self.replicas.with(first.key, |it| it.replica().rules().max_message_bytes));
+            let batch_bytes = cold().next().and_then(|first| {
+                self.replicas.with(first.key, |it| it.replica().log().rules().max_message_bytes)
+            });
             let bytes = unreserved_bytes(cold().count(), batch_bytes.unwrap_or_default());
             if bytes == 0 || !self.disk_reads.begin(bytes).await {
                 replies.extend(some.into_iter().map(Read::into_cached));
@@ -359,7 +359,7 @@ fn plan_read(
         read.sent = plan.as_ref().filter(|plan| !plan.is_cold()).map_or(bounds.from, ReadPlan::next_offset);
         partition.step_for_follower(ReplicaEvent::ReplicaFetch { read, offset: op.offset, now_ms }, pending);
     }
-    let mut reply = partition.replica().read_reply(op.read_committed);
+    let mut reply = partition.replica().log().read_reply(op.read_committed);
     // Consumers wait for the high watermark, even if they can only read up to the last stable offset.
     let end = if op.follower.is_some() { bounds.upto } else { reply.high_watermark };
     let Some(plan) = plan else {
@@ -371,7 +371,7 @@ fn plan_read(
     reply.is_size_limited =
         plan.next_offset() < bounds.upto || reply.takes_turns || op.follower.is_some() && plan.is_cold();
     if op.read_committed {
-        reply.aborted = Some(partition.replica().aborted(bounds.from, plan.next_offset()));
+        reply.aborted = Some(partition.replica().log().aborted(bounds.from, plan.next_offset()));
     }
     Planned { reply, plan: Some(plan), bytes, end }
 }

@@ -32,7 +32,7 @@ async fn read_range<B: BrokerRuntime>(
     RangeRead { partition: key, offset }: RangeRead,
 ) -> RangeReply {
     let planned = replicas.with(key, |partition| {
-        let (start, end) = (partition.replica().log_start(), partition.replica().log_end());
+        let (start, end) = (partition.replica().log().log_start(), partition.replica().log().log_end());
         let log = replicas.reader(key);
         match offset {
             _ if log.is_truncating() => Err(RangeReply::Unavailable),

@@ -128,7 +128,7 @@ impl<B: BrokerRuntime> Replicas<B> {
 
     /// The epoch under which the replica here leads. `None` if it doesn't.
     pub(super) fn leads(&self, key: TopicPartition) -> Option<LeaderEpoch> {
-        self.with(key, |it| it.replica().is_leading().then(|| it.replica().epoch()))?
+        self.with(key, |it| it.replica().is_leading().then(|| it.replica().log().epoch()))?
     }
 
     /// A replica, for a change that has no effects to send.

@@ -54,8 +54,9 @@ pub(crate) fn conditions<B: BrokerRuntime>(replicas: &Replicas<B>) -> Vec<Condit
         for follower in replica.followers().filter(|follower| !follower.in_sync) {
             *lags.entry(follower.id.0).or_default() += follower.lag.map_or(0, i64::unsigned_abs);
         }
-        let offset = replica.last_stable_offset();
-        let since = partition.end_offset_history().waiting_since(offset, now_ms, replica.high_watermark());
+        let offset = replica.log().last_stable_offset();
+        let since =
+            partition.end_offset_history().waiting_since(offset, now_ms, replica.log().high_watermark());
         let is_stuck = since.is_some_and(|since| now_ms.saturating_sub(since.ms) > STABLE_OFFSET_STUCK_MS);
         if is_stuck && replica.is_serving() && found.len() < LISTED_MAX {
             let topic = partition.topic().to_string();
@@ -79,16 +80,16 @@ pub(crate) fn log_position<B: BrokerRuntime>(
 ) -> Option<LogPosition> {
     let table = replicas.all();
     let replica = table.get(&key).map(|it| it.replica()).filter(|it| it.is_serving())?;
-    let stable = replica.last_stable_offset();
+    let stable = replica.log().last_stable_offset();
     // A consumer that commits only what it has processed stays in front of markers and aborted records.
     let unread = if committed <= stable {
-        let next = replica.producers().skip_aborted(committed.max(replica.log_start()), stable);
-        if next < stable { next } else { replica.high_watermark() }
+        let next = replica.log().producers().skip_aborted(committed.max(replica.log().log_start()), stable);
+        if next < stable { next } else { replica.log().high_watermark() }
     } else {
         committed
     };
     let ConsumerLag { end, waited_ms, rate: write_rate, .. } = consumer_lag(replicas, key, unread)?;
-    Some(LogPosition { start: replica.log_start(), stable, end, waited_ms, write_rate })
+    Some(LogPosition { start: replica.log().log_start(), stable, end, waited_ms, write_rate })
 }
 
 /// The lag of a committed offset. `None` if the partition isn't on this shard.
@@ -100,9 +101,9 @@ pub(crate) fn consumer_lag<B: BrokerRuntime>(
     let now_ms = replicas.node().now().mono_ms;
     let table = replicas.all();
     let partition = table.get(&key)?;
-    let end = partition.replica().high_watermark();
+    let end = partition.replica().log().high_watermark();
     // Deleted records can't be read any more, so they don't count.
-    let oldest = committed.max(partition.replica().log_start());
+    let oldest = committed.max(partition.replica().log().log_start());
     let since = partition.end_offset_history().waiting_since(oldest, now_ms, end);
     let WaitingSince { ms, is_at_least } = since.unwrap_or(WaitingSince { ms: now_ms, is_at_least: false });
     let rate = partition.end_offset_history().rate(now_ms, end);
@@ -116,10 +117,10 @@ pub(crate) fn facts<B: BrokerRuntime>(replicas: &Replicas<B>) -> Vec<ReplicaFact
         let replica = partition.replica();
         ReplicaFacts {
             partition: *key,
-            leads: replica.is_serving().then(|| replica.epoch()),
-            end: replica.log_end(),
-            durable: replica.durable(),
-            high_watermark: replica.high_watermark(),
+            leads: replica.is_serving().then(|| replica.log().epoch()),
+            end: replica.log().log_end(),
+            durable: replica.log().durable(),
+            high_watermark: replica.log().high_watermark(),
             entry: view.partition(*key).cloned(),
         }
     });

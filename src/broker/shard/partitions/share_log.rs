@@ -30,15 +30,18 @@ impl<B: BrokerRuntime> ShareLog for ShareLogs<B> {
             .filter(|it| it.replica().is_serving() && it.state() != LogState::Offline)?;
         partition.watch_for_share_groups();
         let replica = partition.replica();
-        let (start, last_stable) = (replica.log_start(), replica.last_stable_offset());
-        Some((replica.epoch(), LogBounds { start, last_stable, high_watermark: replica.high_watermark() }))
+        let (start, last_stable) = (replica.log().log_start(), replica.log().last_stable_offset());
+        Some((
+            replica.log().epoch(),
+            LogBounds { start, last_stable, high_watermark: replica.log().high_watermark() },
+        ))
     }
 
     fn epochs(&self, key: TopicPartition, epoch: LeaderEpoch) -> Option<LogEpochs> {
         self.watch(key).filter(|(led_in, _)| *led_in == epoch)?;
         let table = self.replicas.all();
         let replica = table.get(&key)?.replica();
-        let (mut epochs, end) = (replica.epochs().clone(), replica.log_end());
+        let (mut epochs, end) = (replica.log().epochs().clone(), replica.log().log_end());
         epochs.assign(epoch, end);
         Some(LogEpochs { starts: epochs.entries().to_vec(), end })
     }
@@ -67,16 +70,16 @@ impl<B: BrokerRuntime> ShareLog for ShareLogs<B> {
             let (plan, aborted, batch_bytes) = {
                 let table = self.replicas.all();
                 let replica = table.get(&key).ok_or(ErrorCode::NotLeaderOrFollower)?.replica();
-                if from < replica.log_start() || from >= upto {
+                if from < replica.log().log_start() || from >= upto {
                     return Ok(nothing(0));
                 }
                 let plan = self.replicas.reader(key).plan_read(from, upto, bytes, true);
-                let aborted = replica.producers().transactions().aborted(from, plan.next_offset());
+                let aborted = replica.log().producers().transactions().aborted(from, plan.next_offset());
                 let aborted: BTreeMap<_, _> = aborted
                     .take_while(|_| read_committed)
                     .map(|it| ((it.producer_id, it.first_offset), it.last_offset))
                     .collect();
-                (plan, aborted, replica.rules().max_message_bytes)
+                (plan, aborted, replica.log().rules().max_message_bytes)
             };
             let batches =
                 match self.reads.perform_for_share(key, plan, batch_bytes, first_batch_bytes_max).await? {

@@ -41,7 +41,8 @@ impl World {
     fn has_agreed(&self) -> bool {
         let (state, log) = (self.controller.current(), &self.nodes[0].log);
         let is_current = |replica: &Replica| {
-            replica.epoch() == state.leader_epoch && replica.high_watermark() == replica.log_end()
+            replica.log().epoch() == state.leader_epoch
+                && replica.log().high_watermark() == replica.log().log_end()
         };
         state.isr.len() == self.nodes.len()
             && self.nodes.iter().all(|node| node.log == *log && node.replica.as_ref().is_some_and(is_current))

@@ -155,7 +155,8 @@ impl World {
 
     fn fetch(&mut self, at: usize) {
         let node = &self.nodes[at];
-        let position = node.replica.as_ref().and_then(|it| Some((it.fetch_position()?, it.high_watermark())));
+        let position =
+            node.replica.as_ref().and_then(|it| Some((it.fetch_position()?, it.log().high_watermark())));
         let Some(asked) = position.filter(|_| self.messages.len() < MESSAGES_MAX) else { return };
         let (from, broker_epoch) = (node.id, node.broker_epoch);
         self.messages.push(Message::Fetch { from, broker_epoch, asked });
@@ -334,9 +335,9 @@ impl World {
         for at in 0..self.nodes.len() {
             let node = &self.nodes[at];
             let Some(replica) = &node.replica else { continue };
-            let high_watermark = replica.high_watermark();
+            let high_watermark = replica.log().high_watermark();
             assert!(high_watermark <= node.log_end(), "I15: a high watermark beyond the log's end");
-            assert_eq!(replica.log_end(), node.log_end(), "machine and log end alike");
+            assert_eq!(replica.log().log_end(), node.log_end(), "machine and log end alike");
             let high_watermark = usize::try_from(high_watermark).unwrap();
             self.verify(at, high_watermark);
             let news = self.nodes[at].log[..high_watermark].iter().skip(self.committed.len());

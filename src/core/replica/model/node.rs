@@ -211,7 +211,7 @@ impl Node {
     /// Writes the high watermark to disk. A restart begins with it.
     pub(super) fn write_checkpoint(&mut self) {
         if let Some(replica) = &self.replica {
-            self.checkpoint = replica.high_watermark().min(self.durable);
+            self.checkpoint = replica.log().high_watermark().min(self.durable);
         }
     }
 
@@ -267,7 +267,7 @@ impl Node {
             outcome.acknowledged.extend(more.acknowledged);
             outcome.proposals.extend(more.proposals);
         }
-        let high_watermark = self.replica.as_ref()?.high_watermark();
+        let high_watermark = self.replica.as_ref()?.log().high_watermark();
         Some((FetchAnswer { asked, error, diverging, high_watermark, log_start, entries }, outcome))
     }
 

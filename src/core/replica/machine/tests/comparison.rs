@@ -60,7 +60,7 @@ fn fetch(leader: &mut Replica, follower: &mut Replica) -> (ReplicaEffects, Repli
             sent: at.offset,
             flushed: at.flushed,
             log_start: at.log_start,
-            high_watermark: follower.high_watermark(),
+            high_watermark: follower.log().high_watermark(),
             shared_end: at.shared_end,
         };
         let op = ReadOp {
@@ -104,9 +104,9 @@ fn a_restarted_leader_serves_when_it_has_seen_the_other_logs() {
     let mut leader = started(L, &[1, 1], 1, &state);
     assert_eq!(produce(&mut leader, &at(&[NOW])).0.error, ErrorCode::NotLeaderOrFollower);
     fetch(&mut leader, &mut started(A, &[1, 1], 1, &state));
-    assert!(!leader.is_serving() && leader.high_watermark() == 1);
+    assert!(!leader.is_serving() && leader.log().high_watermark() == 1);
     assert!(fetch(&mut leader, &mut started(B, &[1], 1, &state)).0.began_serving);
-    assert_eq!(leader.high_watermark(), 2);
+    assert_eq!(leader.log().high_watermark(), 2);
 }
 
 #[test]
@@ -219,15 +219,17 @@ fn an_unclean_election_lets_followers_truncate_and_begin_where_the_leader_does()
 fn a_follower_that_may_have_missed_tombstones_copies_the_log_once_more() {
     let mut follower = started(A, &[1, 1], 2, &elected(&[]));
     let batch = |offset| BatchMeta::read(&at(&[NOW]).build_at(offset, LeaderEpoch(1))).unwrap();
-    assert!(!follower.is_behind_compaction(&batch(5)), "the topic isn't compacted");
+    assert!(!follower.log().is_behind_compaction(&batch(5)), "the topic isn't compacted");
     follower.set_rules(Rules { compacted: true, ..RULES });
-    assert!(!follower.is_behind_compaction(&batch(2)) && follower.is_behind_compaction(&batch(5)));
-    assert!(follower.is_behind_compaction(&BatchMeta { count: 0, ..batch(2) }));
+    assert!(
+        !follower.log().is_behind_compaction(&batch(2)) && follower.log().is_behind_compaction(&batch(5))
+    );
+    assert!(follower.log().is_behind_compaction(&BatchMeta { count: 0, ..batch(2) }));
     let away = |ms| ReplicaEvent::CompactedAhead { newest_ms: NOW - ms, log_start: 0, now_ms: NOW };
     assert_eq!(step(&mut follower, away(RULES.delete_retention_ms - 1)).restart_at, None);
     assert_eq!(step(&mut follower, away(RULES.delete_retention_ms)).restart_at, Some(0));
     step(&mut follower, ReplicaEvent::Restarted { at: 0 });
     step(&mut follower, ReplicaEvent::Copied { meta: batch(1), marker: None, now_ms: NOW });
     step(&mut follower, ReplicaEvent::LeaderProgress { high_watermark: 9, log_start: 0 });
-    assert!(!follower.is_behind_compaction(&batch(5)), "the copy would never end");
+    assert!(!follower.log().is_behind_compaction(&batch(5)), "the copy would never end");
 }

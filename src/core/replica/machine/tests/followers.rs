@@ -103,7 +103,7 @@ impl Bench {
     }
 
     fn flush(&mut self) {
-        let upto = self.replica.log_end();
+        let upto = self.replica.log().log_end();
         self.step(ReplicaEvent::Durable { upto: DurableEnd(upto) });
     }
 
@@ -124,7 +124,7 @@ impl Bench {
     fn commit_with_a(&mut self) -> Offset {
         self.send(-1);
         self.flush();
-        let end = self.replica.log_end();
+        let end = self.replica.log().log_end();
         self.fetch(A, end, end);
         end
     }
@@ -166,13 +166,13 @@ fn a_record_is_committed_when_all_in_sync_have_flushed_it() {
     bench.flush();
     bench.fetch(A, 1, 0);
     bench.fetch(B, 1, 1);
-    assert_eq!((bench.replica.high_watermark(), bench.replies.len()), (0, 0), "A hasn't flushed it");
+    assert_eq!((bench.replica.log().high_watermark(), bench.replies.len()), (0, 0), "A hasn't flushed it");
     bench.fetch(A, 1, 1);
-    assert_eq!((bench.replica.high_watermark(), &bench.replies[..]), (1, &[ErrorCode::None][..]));
+    assert_eq!((bench.replica.log().high_watermark(), &bench.replies[..]), (1, &[ErrorCode::None][..]));
     bench.send(1);
     bench.flush();
     assert_eq!(
-        (bench.replica.high_watermark(), bench.replies.len()),
+        (bench.replica.log().high_watermark(), bench.replies.len()),
         (1, 2),
         "acks=1 waits for the leader alone"
     );
@@ -181,7 +181,7 @@ fn a_record_is_committed_when_all_in_sync_have_flushed_it() {
     bench.send(-1);
     bench.fetch(A, 3, 3);
     bench.fetch(B, 3, 3);
-    assert_eq!(bench.replica.high_watermark(), 2, "the leader's own flush counts as well");
+    assert_eq!(bench.replica.log().high_watermark(), 2, "the leader's own flush counts as well");
 }
 
 #[test]
@@ -192,10 +192,10 @@ fn below_min_isr_acks_all_is_rejected_and_nothing_is_committed() {
     bench.send(1);
     bench.flush();
     assert_eq!(bench.replies[1..], [ErrorCode::None]);
-    assert_eq!((bench.replica.high_watermark(), bench.replica.log_end()), (0, 1));
+    assert_eq!((bench.replica.log().high_watermark(), bench.replica.log().log_end()), (0, 1));
     bench.assign(assigned(1, &[ME, A]));
     bench.fetch(A, 1, 1);
-    assert_eq!(bench.replica.high_watermark(), 1);
+    assert_eq!(bench.replica.log().high_watermark(), 1);
     bench.send(-1);
     bench.flush();
     bench.assign(assigned(2, &[ME]));
@@ -239,15 +239,15 @@ fn a_follower_that_has_caught_up_and_flushed_is_proposed() {
     bench.send(-1);
     bench.flush();
     bench.fetch(A, 4, 4);
-    assert_eq!(bench.replica.high_watermark(), 3, "B holds it back until it has flushed");
+    assert_eq!(bench.replica.log().high_watermark(), 3, "B holds it back until it has flushed");
     bench.fetch(B, 4, 3);
     assert_eq!(bench.isr_proposed(), [1, 2, 3]);
     bench.fetch(B, 4, 4);
-    assert_eq!(bench.replica.high_watermark(), 4);
+    assert_eq!(bench.replica.log().high_watermark(), 4);
     bench.send(-1);
     bench.flush();
     bench.fetch(A, 5, 5);
-    assert_eq!(bench.replica.high_watermark(), 4, "it may be in sync already");
+    assert_eq!(bench.replica.log().high_watermark(), 4, "it may be in sync already");
     bench.fetch(B, 5, 5);
     assert_eq!(bench.proposals.len(), 1, "one proposal at a time");
 }
@@ -278,7 +278,7 @@ fn a_follower_that_is_too_slow_to_join_rarely_holds_the_high_watermark() {
         let flushed = (end / 20 * 20 - 20).max(0);
         // Every other read begins again at the follower's position.
         bench.report(progress(B, if second % 2 == 0 { end } else { flushed }, flushed), flushed);
-        held += usize::from(bench.replica.high_watermark() < end);
+        held += usize::from(bench.replica.log().high_watermark() < end);
         bench.tick(1000);
     }
     assert!(bench.proposals.is_empty() && (10..40).contains(&held), "{held} s");
@@ -294,7 +294,7 @@ fn a_follower_that_receives_nothing_holds_the_high_watermark_only_once() {
     }
     let end = bench.commit_with_a();
     bench.report(progress(B, end, 0), 0);
-    assert_eq!(bench.commit_with_a(), bench.replica.high_watermark());
+    assert_eq!(bench.commit_with_a(), bench.replica.log().high_watermark());
 }
 
 #[test]
@@ -318,9 +318,9 @@ fn a_follower_that_never_flushes_delays_the_high_watermark_only_briefly() {
     bench.send(-1);
     bench.flush();
     bench.fetch(A, 2, 2);
-    assert_eq!(bench.replica.high_watermark(), 1);
+    assert_eq!(bench.replica.log().high_watermark(), 1);
     bench.tick(1500);
-    assert_eq!(bench.replica.high_watermark(), 2);
+    assert_eq!(bench.replica.log().high_watermark(), 2);
 }
 
 #[test]
@@ -335,14 +335,14 @@ fn a_follower_whose_disk_hangs_leaves_the_isr() {
     }
     assert_eq!(bench.isr_proposed(), [1, 2]);
     bench.assign(assigned(1, &[ME, A]));
-    assert_eq!(bench.replica.high_watermark(), 4);
+    assert_eq!(bench.replica.log().high_watermark(), 4);
     bench.fetch(B, 4, 0);
     bench.tick(1500);
     bench.send(-1);
     bench.flush();
     bench.fetch(A, 5, 5);
     bench.fetch(B, 5, 0);
-    assert_eq!(bench.replica.high_watermark(), 5, "the leader waits for it only once");
+    assert_eq!(bench.replica.log().high_watermark(), 5, "the leader waits for it only once");
     bench.fetch(B, 5, 5);
     assert_eq!(bench.isr_proposed(), [1, 2, 3], "its disk works again");
 }
@@ -405,9 +405,9 @@ fn a_follower_that_falls_behind_falls_out_of_sync() {
         bench.fetch(A, 1, 1);
     }
     assert_eq!(bench.isr_proposed(), [1, 2]);
-    assert_eq!(bench.replica.high_watermark(), 0, "B counts until the ISR has changed");
+    assert_eq!(bench.replica.log().high_watermark(), 0, "B counts until the ISR has changed");
     bench.assign(assigned(1, &[ME, A]));
-    assert_eq!(bench.replica.high_watermark(), 1);
+    assert_eq!(bench.replica.log().high_watermark(), 1);
     assert_eq!(bench.replies, [ErrorCode::None]);
 }
 
@@ -441,9 +441,9 @@ fn a_proposal_counts_until_the_metadata_shows_its_outcome() {
     bench.send(-1);
     bench.flush();
     bench.fetch(A, 2, 2);
-    assert_eq!(bench.replica.high_watermark(), 1, "the first may have succeeded");
+    assert_eq!(bench.replica.log().high_watermark(), 1, "the first may have succeeded");
     bench.assign(assigned(1, &[ME, A]));
-    assert_eq!(bench.replica.high_watermark(), 2, "it had failed");
+    assert_eq!(bench.replica.log().high_watermark(), 2, "it had failed");
     bench.fetch(B, 2, 2);
     bench.step(ReplicaEvent::IsrProposalAnswered {
         partition_epoch: PartitionEpoch(1),
@@ -501,7 +501,7 @@ fn a_follower_is_slow_until_it_is_quick_once_or_has_nothing_to_copy() {
     let mut it = Bench::new(&[ME, A]);
     it.fetch(A, 0, 0);
     let mut span_after = |idle_ms, took_ms| {
-        let before = it.replica.log_end();
+        let before = it.replica.log().log_end();
         it.now_ms += idle_ms;
         it.fetch(A, before, before);
         it.send(-1);

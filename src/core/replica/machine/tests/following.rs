@@ -49,7 +49,7 @@ fn copy(replica: &mut Replica, offset: Offset, epoch: i32) -> bool {
 }
 
 fn flush(replica: &mut Replica) {
-    let upto = replica.log_end();
+    let upto = replica.log().log_end();
     step(replica, ReplicaEvent::Durable { upto: DurableEnd(upto) });
 }
 
@@ -67,7 +67,7 @@ fn batches_are_copied_as_they_are_and_promised_once_flushed() {
     assert_eq!((position.offset, position.flushed, position.last_epoch), (6, 0, LeaderEpoch(3)));
     flush(&mut replica);
     assert_eq!(replica.fetch_position().unwrap().flushed, 6);
-    assert_eq!(replica.epochs().entries(), [(LeaderEpoch(1), 0), (LeaderEpoch(3), 1)]);
+    assert_eq!(replica.log().epochs().entries(), [(LeaderEpoch(1), 0), (LeaderEpoch(3), 1)]);
 }
 
 #[test]
@@ -76,15 +76,15 @@ fn the_high_watermark_is_the_leaders_as_far_as_the_log_goes() {
     copy(&mut replica, 0, 1);
     let progress = |high_watermark, log_start| ReplicaEvent::LeaderProgress { high_watermark, log_start };
     assert!(step(&mut replica, progress(9, 0)).high_watermark_advanced);
-    assert_eq!(replica.high_watermark(), 1);
+    assert_eq!(replica.log().high_watermark(), 1);
     step(&mut replica, progress(0, 0));
-    assert_eq!(replica.high_watermark(), 1, "it never goes back");
+    assert_eq!(replica.log().high_watermark(), 1, "it never goes back");
     copy(&mut replica, 1, 1);
     step(&mut replica, progress(9, 5));
-    assert_eq!(replica.log_start(), 0, "the log start offset doesn't pass unflushed records");
+    assert_eq!(replica.log().log_start(), 0, "the log start offset doesn't pass unflushed records");
     flush(&mut replica);
     step(&mut replica, progress(9, 5));
-    assert_eq!((replica.high_watermark(), replica.log_start()), (2, 2));
+    assert_eq!((replica.log().high_watermark(), replica.log().log_start()), (2, 2));
 }
 
 #[test]
@@ -104,9 +104,9 @@ fn a_diverging_log_is_truncated_where_both_agree() {
     let parted = ReplicaEvent::Diverged { epoch: LeaderEpoch(4), end_offset: 3 };
     assert_eq!(step(&mut replica, parted).truncate_to, Some(3), "where epoch 4 ends there");
     step(&mut replica, ReplicaEvent::Truncated { to: 3 });
-    assert_eq!((replica.log_end(), replica.high_watermark()), (3, 2));
+    assert_eq!((replica.log().log_end(), replica.log().high_watermark()), (3, 2));
     assert!(copy(&mut replica, 3, 9));
-    assert_eq!(replica.epochs().entries().last(), Some(&(LeaderEpoch(9), 3)));
+    assert_eq!(replica.log().epochs().entries().last(), Some(&(LeaderEpoch(9), 3)));
 }
 
 #[test]
@@ -132,9 +132,9 @@ fn a_leader_that_was_replaced_forgets_the_epoch_in_which_it_wrote_nothing() {
     copy(&mut replica, 0, 1);
     flush(&mut replica);
     step(&mut replica, assigned(2, ME));
-    assert_eq!(replica.epochs().entries().len(), 2);
+    assert_eq!(replica.log().epochs().entries().len(), 2);
     step(&mut replica, assigned(3, LEADER));
-    assert_eq!(replica.epochs().entries(), [(LeaderEpoch(1), 0)]);
+    assert_eq!(replica.log().epochs().entries(), [(LeaderEpoch(1), 0)]);
     step(&mut replica, assigned(2, ME));
     assert!(!replica.is_leading(), "an older leader epoch is ignored");
 }
@@ -165,5 +165,5 @@ fn truncation_undoes_producer_state() {
     step(&mut replica, assigned(3, ME));
     let again = at(&[NOW]).producer(9, 0, 1).build();
     let meta = BatchMeta::read(&again).unwrap();
-    assert_eq!(replica.producers().check(&meta), AppendDecision::Append, "the batch was truncated");
+    assert_eq!(replica.log().producers().check(&meta), AppendDecision::Append, "the batch was truncated");
 }

@@ -42,7 +42,7 @@ impl Bench {
         let guard = if implicit {
             TransactionGuard::ProducerEpoch
         } else {
-            self.leader.producers().guard(ProducerId(id))
+            self.leader.log().producers().guard(ProducerId(id))
         };
         AppendOrigin::Verified { guard, implicit }
     }
@@ -57,13 +57,13 @@ impl Bench {
     }
 
     fn flush(&mut self) {
-        let upto = self.leader.log_end();
+        let upto = self.leader.log().log_end();
         self.step(ReplicaEvent::Durable { upto: DurableEnd(upto) });
     }
 
     /// High watermark and last stable offset.
     fn bounds(&self) -> (Offset, Offset) {
-        (self.leader.high_watermark(), self.leader.last_stable_offset())
+        (self.leader.log().high_watermark(), self.leader.log().last_stable_offset())
     }
 
     fn rejection(&mut self) -> ErrorCode {
@@ -92,7 +92,7 @@ fn a_replicated_transaction_is_acknowledged_and_stable_without_a_flush() {
     assert_eq!((bench.bounds(), bench.replies.len()), ((1, 0), 1));
     bench.mark(1, 0, true, false);
     assert_eq!((bench.bounds(), bench.replies.len()), ((2, 2), 2));
-    let checkpoint = bench.leader.producers().as_of(1);
+    let checkpoint = bench.leader.log().producers().as_of(1);
     assert_eq!(checkpoint.transactions().first_unstable(), Some(0), "a crash may still lose the marker");
 }
 
@@ -125,7 +125,7 @@ fn a_late_marker_does_not_end_the_next_transaction() {
     assert_eq!(bench.mark(1, 2, false, true), Some(3));
     let (id, epoch) = (ProducerId(1), ProducerEpoch(1));
     assert_eq!(
-        bench.leader.producers().check_group_batch(id, epoch, Some(TransactionGuard::ProducerEpoch)),
+        bench.leader.log().producers().check_group_batch(id, epoch, Some(TransactionGuard::ProducerEpoch)),
         Err(ErrorCode::InvalidProducerEpoch)
     );
 }
@@ -147,9 +147,9 @@ fn readers_of_committed_records_stop_at_the_first_open_transaction() {
     bench.mark(2, 0, false, false);
     bench.flush();
     assert_eq!(bench.bounds(), (5, 5));
-    assert_eq!(bench.leader.aborted(0, 5), [(2, 2)]);
-    assert_eq!(bench.leader.aborted(3, 5), [(2, 2)], "it began before the read and ended after");
-    assert_eq!((bench.leader.aborted(0, 2), bench.leader.aborted(5, 5)), (vec![], vec![]));
+    assert_eq!(bench.leader.log().aborted(0, 5), [(2, 2)]);
+    assert_eq!(bench.leader.log().aborted(3, 5), [(2, 2)], "it began before the read and ended after");
+    assert_eq!((bench.leader.log().aborted(0, 2), bench.leader.log().aborted(5, 5)), (vec![], vec![]));
     let op = ReadOp {
         current_leader_epoch: LeaderEpoch(-1),
         offset: 0,
@@ -197,7 +197,7 @@ fn a_raised_marker_fences_what_comes_late() {
 fn only_the_first_batch_of_a_transaction_gets_a_guard() {
     let mut bench = Bench::new();
     let needs = |bench: &Bench, batch: &BatchBuilder| {
-        bench.leader.producers().verification_guard(&BatchMeta::read(&batch.build()).unwrap())
+        bench.leader.log().producers().verification_guard(&BatchMeta::read(&batch.build()).unwrap())
     };
     assert_eq!(needs(&bench, &at(&[NOW])), None);
     assert_eq!(needs(&bench, &data(1, 0, 0)), Some(TransactionGuard::LastMarker(None)));
