@@ -1,14 +1,11 @@
 //! Lists users and ACLs, and adds and removes ACLs. JSON has the names of Kafka's protocol, such as `TOPIC` and `READ`.
 
-use super::calls::{Cluster, Problem, check};
+use super::calls::{Cluster, Problem};
 use super::changes::{is_preview, report, text};
+use ringlog_admin::acls::{self, Acl, Pattern};
+use ringlog_admin::{Outcome, users};
 use ringlog_base::ErrorCode;
-use ringlog_security::acl::{AclBinding, AclOperation, PatternType, Permission, ResourceType, describe_all};
-use ringlog_wire::generated::create_acls_request::AclCreation;
-use ringlog_wire::generated::delete_acls_request::DeleteAclsFilter;
-use ringlog_wire::generated::{
-    CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest, DescribeUserScramCredentialsRequest,
-};
+use ringlog_security::acl::{AclBinding, AclOperation, PatternType, Permission, ResourceType};
 use serde_json::{Value, json};
 
 /// Returns the name of a code.
@@ -25,60 +22,53 @@ fn code(names: Names, name: &Value) -> Result<i8, Problem> {
 
 /// All ACLs. `enforced` is false if the cluster has no authorizer.
 pub(crate) fn list(cluster: &Cluster<'_>) -> Result<Value, Problem> {
-    let response = cluster.ask(&describe_all())?;
-    let is_enforced = response.error_code != ErrorCode::SecurityDisabled.code();
-    if is_enforced {
-        check(response.error_code, response.error_message.as_deref())?;
-    }
-    let mut acls = Vec::new();
-    for resource in &response.resources {
-        acls.extend(resource.acls.iter().map(|acl| {
-            json!({
-                "resource": RESOURCES(resource.resource_type), "name": &*resource.resource_name,
-                "pattern": PATTERNS(resource.pattern_type), "principal": &*acl.principal, "host": &*acl.host,
-                "operation": OPERATIONS(acl.operation), "permission": PERMISSIONS(acl.permission_type),
-            })
-        }));
-    }
-    Ok(json!({ "enforced": is_enforced, "acls": acls }))
+    let (is_enforced, acls) = match cluster.run(acls::list(None).catching())? {
+        Err(refusal) if refusal.code == ErrorCode::SecurityDisabled.code() => (false, Vec::new()),
+        acls => (true, acls?),
+    };
+    let acls = acls.iter().map(|Acl { principal, pattern, operation, permission, host }| {
+        json!({
+            "resource": RESOURCES(pattern.resource_type), "name": pattern.name,
+            "pattern": PATTERNS(pattern.pattern_type), "principal": principal, "host": host,
+            "operation": OPERATIONS(*operation), "permission": PERMISSIONS(*permission),
+        })
+    });
+    Ok(json!({ "enforced": is_enforced, "acls": acls.collect::<Value>() }))
 }
 
 /// The users that have a password.
 pub(crate) fn users(cluster: &Cluster<'_>) -> Result<Value, Problem> {
-    let response = cluster.ask(&DescribeUserScramCredentialsRequest { users: None })?;
-    check(response.error_code, response.error_message.as_deref())?;
-    let users = response.results.iter().map(|user| {
-        let name = |mechanism| if mechanism == 1 { "SCRAM-SHA-256" } else { "SCRAM-SHA-512" };
-        let mechanisms: Value = user.credential_infos.iter().map(|info| name(info.mechanism)).collect();
-        json!({ "name": &*user.user, "mechanisms": mechanisms })
-    });
-    Ok(json!({ "users": users.collect::<Value>() }))
+    let user = |(name, mechanisms)| json!({ "name": name, "mechanisms": mechanisms });
+    Ok(json!({ "users": cluster.run(users::list())?.into_iter().map(user).collect::<Value>() }))
 }
 
 /// Reads an ACL from the fields that `list` returns, apart from the operation.
-fn acl_in(body: &Value, operation: &Value) -> Result<AclCreation, Problem> {
-    let acl = AclCreation {
-        resource_type: code(RESOURCES, &body["resource"])?,
-        resource_name: text(body, "name")?.into(),
-        resource_pattern_type: code(PATTERNS, &body["pattern"])?,
+fn acl_in(body: &Value, operation: &Value) -> Result<Acl, Problem> {
+    let acl = Acl {
+        pattern: Pattern {
+            resource_type: code(RESOURCES, &body["resource"])?,
+            name: text(body, "name")?.into(),
+            pattern_type: code(PATTERNS, &body["pattern"])?,
+        },
         principal: text(body, "principal")?.into(),
         host: text(body, "host")?.into(),
         operation: code(OPERATIONS, operation)?,
-        permission_type: code(PERMISSIONS, &body["permission"])?,
+        permission: code(PERMISSIONS, &body["permission"])?,
     };
-    if let Some(resource) = ResourceType::from_code(acl.resource_type) {
-        AclBinding::check_names(resource, &acl.resource_name, &acl.principal).map_err(Problem::Request)?;
+    if let Some(resource) = ResourceType::from_code(acl.pattern.resource_type) {
+        AclBinding::check_names(resource, &acl.pattern.name, &acl.principal).map_err(Problem::Request)?;
     }
     Ok(acl)
 }
 
 /// Says what an ACL means, such as "allow User:alice READ on the topic orders, from any host".
-fn meaning(acl: &AclCreation) -> String {
+fn meaning(acl: &Acl) -> String {
     let words = |names: Names, code| names(code).unwrap_or_default().to_lowercase().replace('_', " ");
-    let (kind, name) = (words(RESOURCES, acl.resource_type).replace(" id", " ID"), &*acl.resource_name);
-    let resource = if acl.resource_type == ResourceType::Cluster.code() {
+    let (kind, name) =
+        (words(RESOURCES, acl.pattern.resource_type).replace(" id", " ID"), &*acl.pattern.name);
+    let resource = if acl.pattern.resource_type == ResourceType::Cluster.code() {
         "the cluster".to_owned()
-    } else if acl.resource_pattern_type == PatternType::Prefixed.code() {
+    } else if acl.pattern.pattern_type == PatternType::Prefixed.code() {
         format!("every {kind} that begins with {name}")
     } else if name == "*" {
         format!("every {kind}")
@@ -86,23 +76,8 @@ fn meaning(acl: &AclCreation) -> String {
         format!("the {kind} {name}")
     };
     let host = if &*acl.host == "*" { "any host" } else { &acl.host };
-    let (permission, operation) = (words(PERMISSIONS, acl.permission_type), OPERATIONS(acl.operation));
+    let (permission, operation) = (words(PERMISSIONS, acl.permission), OPERATIONS(acl.operation));
     format!("{permission} {} {} on {resource}, from {host}", acl.principal, operation.unwrap_or_default())
-}
-
-/// Whether the cluster has this ACL, and whether it has any for the same resource pattern.
-fn look_up(cluster: &Cluster<'_>, acl: &AclCreation) -> Result<(bool, bool), Problem> {
-    let response = cluster.ask(&DescribeAclsRequest {
-        resource_type_filter: acl.resource_type,
-        resource_name_filter: Some(acl.resource_name.clone()),
-        pattern_type_filter: acl.resource_pattern_type,
-        ..describe_all()
-    })?;
-    check(response.error_code, response.error_message.as_deref())?;
-    let wanted = (&acl.principal, &acl.host, acl.operation, acl.permission_type);
-    let mut all = response.resources.iter().flat_map(|resource| &resource.acls);
-    let exists = all.any(|it| (&it.principal, &it.host, it.operation, it.permission_type) == wanted);
-    Ok((exists, !response.resources.is_empty()))
 }
 
 /// Adds an ACL for each of `"operations"`. The other fields are those that `list` returns.
@@ -113,16 +88,13 @@ pub(crate) fn add(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Problem>
     let first = creations.first().ok_or_else(|| Problem::Request("Choose an operation.".to_owned()))?;
     let mut steps: Vec<String> =
         creations.iter().map(|acl| format!("Add the ACL: {}.", meaning(acl))).collect();
-    let (_, has_others) = look_up(cluster, first)?;
-    if !has_others {
+    if cluster.run(acls::list(Some(&first.pattern)))?.is_empty() {
         let step = "No ACL has this resource yet. Whoever uses it only because of allow.everyone.if.no.acl.found \
             loses access, the console too.";
         steps.push(step.to_owned());
     }
     if !is_preview {
-        for result in cluster.ask(&CreateAclsRequest { creations })?.results {
-            check(result.error_code, result.error_message.as_deref())?;
-        }
+        cluster.run(acls::add(&creations))?.into_iter().collect::<Outcome<()>>()?;
     }
     Ok(report(is_preview, &steps))
 }
@@ -131,29 +103,13 @@ pub(crate) fn add(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Problem>
 pub(crate) fn remove(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Problem> {
     let is_preview = is_preview(body)?;
     let acl = acl_in(body, &body["operation"])?;
-    let (exists, _) = look_up(cluster, &acl)?;
-    if !exists {
+    if !cluster.run(acls::list(Some(&acl.pattern)))?.contains(&acl) {
         return Err(Problem::Request("This ACL doesn't exist any more.".to_owned()));
     }
     let steps =
         [format!("Remove the ACL: {}.", meaning(&acl)), "Connected clients are affected at once.".to_owned()];
     if !is_preview {
-        let filter = DeleteAclsFilter {
-            resource_type_filter: acl.resource_type,
-            resource_name_filter: Some(acl.resource_name),
-            pattern_type_filter: acl.resource_pattern_type,
-            principal_filter: Some(acl.principal),
-            host_filter: Some(acl.host),
-            operation: acl.operation,
-            permission_type: acl.permission_type,
-        };
-        for result in cluster.ask(&DeleteAclsRequest { filters: vec![filter] })?.filter_results {
-            check(result.error_code, result.error_message.as_deref())?;
-            result
-                .matching_acls
-                .iter()
-                .try_for_each(|it| check(it.error_code, it.error_message.as_deref()))?;
-        }
+        cluster.run(acls::remove(&[acl]))?.into_iter().collect::<Outcome<()>>()?;
     }
     Ok(report(is_preview, &steps))
 }

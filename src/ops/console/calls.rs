@@ -1,9 +1,11 @@
 //! Requests to brokers.
 
 use bytes::Bytes;
+use ringlog_admin::{
+    CoordinatorType, Failure, Operation, Recipient, Refusal, Reply, Request, SupportedApi, api, cluster,
+};
 use ringlog_base::{ErrorCode, NodeId};
-use ringlog_wire::generated::{self, SCHEMAS};
-use ringlog_wire::{Decode, DecodeError, Encode, Reader, Writer};
+use std::time::{Duration, Instant};
 
 /// Identifies the console in metrics and logs.
 const CLIENT_ID: &str = "console";
@@ -11,6 +13,25 @@ const CLIENT_ID: &str = "console";
 /// Maximum number of brokers that are asked at the same time. The relaying broker forwards only a few requests at a
 /// time.
 const CONCURRENT_MAX: usize = 16;
+
+/// The size of the length with which a frame begins.
+const LENGTH_BYTES: usize = size_of::<i32>();
+
+/// How long a broker may take for a change.
+pub(crate) const TIMEOUT_MS: i32 = 10_000;
+
+/// Errors of a coordinator that is starting, or is ending a transaction. The first request for any group may have to
+/// create `__consumer_offsets`.
+const NOT_READY: [ErrorCode; 4] = [
+    ErrorCode::CoordinatorLoadInProgress,
+    ErrorCode::CoordinatorNotAvailable,
+    ErrorCode::NotCoordinator,
+    ErrorCode::ConcurrentTransactions,
+];
+
+/// How long to keep retrying while a coordinator isn't ready. The retries need no backoff, because each response
+/// already waits for the shard's next tick (5 ms on a busy shard).
+const TRY_TIME: Duration = Duration::from_secs(5);
 
 /// Passes requests to brokers of the cluster.
 pub trait Relay: Send + Sync {
@@ -35,138 +56,152 @@ impl Problem {
     }
 }
 
-/// A request, with the API version that the console uses. These versions identify topics by name, not by ID.
-pub(crate) trait Call: Encode {
-    const KEY: i16;
-    const VERSION: i16;
-    type Response: Decode;
-}
-
-macro_rules! calls {
-    ($($key:literal $version:literal $request:ident $response:ident,)*) => {
-        $(impl Call for generated::$request {
-            const KEY: i16 = $key;
-            const VERSION: i16 = $version;
-            type Response = generated::$response;
-        })*
-    };
-}
-
-calls! {
-    0 11 ProduceRequest ProduceResponse,
-    1 12 FetchRequest FetchResponse,
-    2 8 ListOffsetsRequest ListOffsetsResponse,
-    3 12 MetadataRequest MetadataResponse,
-    8 9 OffsetCommitRequest OffsetCommitResponse,
-    9 9 OffsetFetchRequest OffsetFetchResponse,
-    10 4 FindCoordinatorRequest FindCoordinatorResponse,
-    15 5 DescribeGroupsRequest DescribeGroupsResponse,
-    16 5 ListGroupsRequest ListGroupsResponse,
-    19 7 CreateTopicsRequest CreateTopicsResponse,
-    20 6 DeleteTopicsRequest DeleteTopicsResponse,
-    22 4 InitProducerIdRequest InitProducerIdResponse,
-    29 3 DescribeAclsRequest DescribeAclsResponse,
-    30 3 CreateAclsRequest CreateAclsResponse,
-    31 3 DeleteAclsRequest DeleteAclsResponse,
-    32 4 DescribeConfigsRequest DescribeConfigsResponse,
-    35 4 DescribeLogDirsRequest DescribeLogDirsResponse,
-    44 1 IncrementalAlterConfigsRequest IncrementalAlterConfigsResponse,
-    45 0 AlterPartitionReassignmentsRequest AlterPartitionReassignmentsResponse,
-    46 0 ListPartitionReassignmentsRequest ListPartitionReassignmentsResponse,
-    48 1 DescribeClientQuotasRequest DescribeClientQuotasResponse,
-    49 1 AlterClientQuotasRequest AlterClientQuotasResponse,
-    50 0 DescribeUserScramCredentialsRequest DescribeUserScramCredentialsResponse,
-    60 2 DescribeClusterRequest DescribeClusterResponse,
-    65 0 DescribeTransactionsRequest DescribeTransactionsResponse,
-    66 1 ListTransactionsRequest ListTransactionsResponse,
-    69 1 ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse,
-    77 1 ShareGroupDescribeRequest ShareGroupDescribeResponse,
-    90 1 DescribeShareGroupOffsetsRequest DescribeShareGroupOffsetsResponse,
-}
-
-fn is_flexible<C: Call>() -> bool {
-    let schema = SCHEMAS.iter().find(|schema| schema.key == C::KEY);
-    schema.is_some_and(|schema| C::VERSION >= schema.flexible_from)
-}
-
-fn encode<C: Call>(request: &C) -> Result<Vec<u8>, Problem> {
-    let mut writer = Writer::new();
-    writer.i32(0);
-    writer.i16(C::KEY);
-    writer.i16(C::VERSION);
-    writer.i32(0);
-    writer.nullable_string(Some(CLIENT_ID), false);
-    if is_flexible::<C>() {
-        writer.no_tagged_fields();
+impl From<Refusal> for Problem {
+    fn from(refusal: Refusal) -> Self {
+        refused(refusal.code, refusal.message.as_deref())
     }
-    let encoded = request.encode(&mut writer, C::VERSION);
-    encoded.map_err(|error| Problem::Request(format!("The request can't be sent: {error}")))?;
-    Ok(writer.into_frame().concat().split_off(size_of::<i32>()))
 }
 
-fn decode<C: Call>(frame: Bytes) -> Result<C::Response, DecodeError> {
-    let mut reader = Reader::new(frame);
-    let (_length, _correlation) = (reader.i32()?, reader.i32()?);
-    if is_flexible::<C>() {
-        reader.skip_tagged_fields()?;
+impl From<Failure> for Problem {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Malformed { broker, .. } => no_answer(&broker),
+            Failure::Refused(refusal) => refusal.into(),
+        }
     }
-    C::Response::decode(&mut reader, C::VERSION)
+}
+
+/// The version of an API that the console uses. It can't ask each broker for its versions, but all run Ringlog.
+pub(crate) fn version(api: SupportedApi) -> i16 {
+    match api {
+        // Version 2 can list fenced brokers.
+        api::DESCRIBE_CLUSTER => 2,
+        // Version 5 describes a group that doesn't exist as dead, so the page of a deleted group shows no error.
+        api::DESCRIBE_GROUPS => 5,
+        _ => api.max,
+    }
 }
 
 /// The console's client for sending Kafka requests to the cluster's brokers.
 pub(crate) struct Cluster<'a>(pub(crate) &'a dyn Relay);
 
 impl Cluster<'_> {
-    /// Sends a request to the local broker.
-    pub(crate) fn ask<C: Call>(&self, request: &C) -> Result<C::Response, Problem> {
-        self.ask_broker(None, request)
+    /// Performs an operation. The local broker takes the requests that aren't for a certain broker or a coordinator.
+    pub(crate) fn run<T>(&self, operation: Operation<T>) -> Result<T, Problem> {
+        let mut result = None;
+        self.send(&operation.request, &mut |reply| result = Some(operation.read(reply)))?;
+        Ok(result.expect("a response was read")?)
     }
 
-    /// Sends a request to the given broker or, with `None`, to the local broker.
-    pub(crate) fn ask_broker<C: Call>(
+    /// Performs an operation with each of these brokers, at the same time. Returns the results in the same order.
+    pub(crate) fn run_each<T>(
         &self,
-        to: Option<NodeId>,
-        request: &C,
-    ) -> Result<C::Response, Problem> {
-        let frame = self.0.relay(vec![(to, encode(request)?)]).pop().flatten();
-        frame.and_then(|frame| decode::<C>(frame).ok()).ok_or_else(|| no_answer(to))
+        brokers: impl IntoIterator<Item = i32>,
+        operation: impl Fn(i32) -> Operation<T>,
+    ) -> Result<Vec<Answer<T>>, Problem> {
+        let (brokers, operations): (Vec<i32>, Vec<_>) =
+            brokers.into_iter().map(|id| (id, operation(id))).unzip();
+        Ok(brokers.into_iter().zip(self.run_all(&operations)?).collect())
     }
 
-    /// Sends requests to several brokers at the same time. Returns the responses in the same order, with `None` for
-    /// each response that doesn't arrive.
-    pub(crate) fn ask_brokers<C: Call>(
-        &self,
-        requests: &[(NodeId, C)],
-    ) -> Result<Vec<Option<C::Response>>, Problem> {
-        let mut responses = Vec::new();
-        for some in requests.chunks(CONCURRENT_MAX) {
-            let frames: Result<Vec<_>, Problem> =
-                some.iter().map(|(to, request)| Ok((Some(*to), encode(request)?))).collect();
-            let decoded = |frame: Option<Bytes>| decode::<C>(frame?).ok();
-            responses.extend(self.0.relay(frames?).into_iter().map(decoded));
+    /// Performs operations that are each for a certain broker, at the same time. Returns the results in the same order.
+    pub(crate) fn run_all<T>(&self, operations: &[Operation<T>]) -> Result<Vec<Result<T, Problem>>, Problem> {
+        let mut results = Vec::new();
+        for some in operations.chunks(CONCURRENT_MAX) {
+            let requests: Vec<_> = some.iter().map(|it| (certain_broker(&it.request), &it.request)).collect();
+            results.extend(some.iter().zip(self.relay(&requests)?).map(|(it, reply)| Ok(it.read(&reply?)?)));
         }
-        Ok(responses)
+        Ok(results)
+    }
+
+    /// The broker that coordinates a group or a transactional ID.
+    pub(crate) fn coordinator(&self, kind: CoordinatorType, name: &str) -> Result<i32, Problem> {
+        let (operation, mut found) = (cluster::find_coordinator(kind, name), None);
+        self.send_until_ready(None, &operation.request, &mut |reply| found = Some(operation.read(reply)))?;
+        Ok(found.expect("a response was read")?.0)
+    }
+
+    /// The IDs of all brokers that run.
+    pub(crate) fn brokers(&self) -> Result<Vec<i32>, Problem> {
+        Ok(self.run(cluster::describe(false))?.brokers.iter().map(|broker| broker.broker_id).collect())
+    }
+
+    fn send(&self, request: &Request, read: &mut dyn FnMut(&Reply)) -> Result<(), Problem> {
+        match &request.to {
+            Recipient::Coordinator(kind, name) => {
+                self.send_until_ready(Some(self.coordinator(*kind, name)?), request, read)
+            }
+            _ => self.ask(certain_broker(request), request).map(|reply| read(&reply)),
+        }
+    }
+
+    /// Asks again while a coordinator isn't ready, as clients do.
+    #[expect(clippy::disallowed_methods, reason = "no shard runs on the threads that use the console")]
+    fn send_until_ready(
+        &self,
+        to: Option<i32>,
+        request: &Request,
+        read: &mut dyn FnMut(&Reply),
+    ) -> Result<(), Problem> {
+        let begun = Instant::now();
+        loop {
+            let reply = self.ask(to, request)?;
+            read(&reply);
+            let Some(error) = NOT_READY.iter().find(|it| it.code() == reply.code()) else { return Ok(()) };
+            if begun.elapsed() > TRY_TIME {
+                return Err(Problem::Unavailable(format!(
+                    "The coordinator isn't ready ({}). Try again.",
+                    error.name()
+                )));
+            }
+        }
+    }
+
+    fn ask(&self, to: Option<i32>, request: &Request) -> Result<Reply, Problem> {
+        self.relay(&[(to, request)])?.swap_remove(0)
+    }
+
+    fn relay(&self, requests: &[(Option<i32>, &Request)]) -> Result<Vec<Result<Reply, Problem>>, Problem> {
+        let mut frames = Vec::new();
+        for (to, Request { api, body, .. }) in requests {
+            let frame = api.frame(version(*api), 0, CLIENT_ID, &**body);
+            let frame =
+                frame.map_err(|error| Problem::Request(format!("The request can't be sent: {error}")))?;
+            frames.push((to.map(NodeId), frame.concat().split_off(LENGTH_BYTES)));
+        }
+        let mut responses = self.0.relay(frames).into_iter();
+        let replies = requests.iter().map(|(to, request)| {
+            let broker = to.map_or_else(|| "This broker".to_owned(), |to| format!("Broker {to}"));
+            let frame = responses.next().flatten().filter(|frame| frame.len() >= LENGTH_BYTES);
+            let frame = frame.ok_or_else(|| no_answer(&broker))?.slice(LENGTH_BYTES..);
+            Ok(Reply::new(request.api, version(request.api), frame, broker))
+        });
+        Ok(replies.collect())
     }
 }
 
-pub(crate) fn no_answer(to: Option<NodeId>) -> Problem {
-    let who = to.map_or_else(|| "This broker".to_owned(), |to| format!("Broker {to}"));
+/// A broker, and the result of an operation with it.
+pub(crate) type Answer<T> = (i32, Result<T, Problem>);
+
+fn certain_broker(request: &Request) -> Option<i32> {
+    if let Recipient::Broker(id) = request.to { Some(id) } else { None }
+}
+
+fn no_answer(who: &str) -> Problem {
     Problem::Unavailable(format!("{who} doesn't answer. It may be starting, stopping or very busy."))
 }
 
 /// Turns a broker's error code into a result.
-///
-/// # Errors
-/// The code isn't 0. `message` is the broker's error message.
-pub(crate) fn check(code: i16, message: Option<&str>) -> Result<(), Problem> {
-    if code == 0 {
-        return Ok(());
-    }
+pub(crate) fn check(code: i16) -> Result<(), Problem> {
+    if code == 0 { Ok(()) } else { Err(refused(code, None)) }
+}
+
+fn refused(code: i16, message: Option<&str>) -> Problem {
     let name = ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError).name();
     let is_denied = name.ends_with("AUTHORIZATION_FAILED");
     let message = if is_denied { Some("The ACLs don't allow this.") } else { message };
     let message = message.filter(|message| !message.is_empty());
-    Err(Problem::Request(message.map_or_else(|| name.to_owned(), |message| format!("{message} ({name})"))))
+    Problem::Request(message.map_or_else(|| name.to_owned(), |message| format!("{message} ({name})")))
 }
 
 /// The name of an error code; `None` for success.

@@ -1,31 +1,14 @@
 //! Changes of topics, and of the offsets of groups. Each can be previewed: then the answer lists the same steps, and
 //! nothing is changed.
 
-use super::calls::{Cluster, Problem, check, error_name};
-use super::groups::{GROUP, ask_until_ready, coordinator};
-use super::topic::{
-    EARLIEST, LATEST, Offsets, TOPIC_RESOURCE, UNCOMMITTED, find, is_set, known_offsets, offsets, settings,
-};
+use super::calls::{Cluster, Problem, TIMEOUT_MS, error_name};
+use super::topic::{Offsets, find, is_set, known_offsets, offsets, settings};
+use ringlog_admin::partitions::Isolation::ReadUncommitted;
+use ringlog_admin::partitions::{EARLIEST, LATEST};
+use ringlog_admin::settings::{Resource, alter};
+use ringlog_admin::{CoordinatorType, Place, groups, topics};
 use ringlog_base::plural;
-use ringlog_wire::generated::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use ringlog_wire::generated::delete_topics_request::DeleteTopicState;
-use ringlog_wire::generated::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
-use ringlog_wire::generated::offset_commit_request::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use ringlog_wire::generated::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
-use ringlog_wire::generated::{
-    CreateTopicsRequest, DeleteTopicsRequest, IncrementalAlterConfigsRequest, OffsetCommitRequest,
-    OffsetFetchRequest,
-};
 use serde_json::{Value, json};
-
-/// How long a broker may take for a change.
-pub(crate) const TIMEOUT_MS: i32 = 10_000;
-
-/// Operations of IncrementalAlterConfigs.
-const SET: i8 = 0;
-const DELETE: i8 = 1;
 
 /// The result of a change, or of its preview.
 pub(crate) fn report(is_preview: bool, steps: &[String]) -> Value {
@@ -72,29 +55,17 @@ fn settings_in(body: &Value) -> Result<Vec<(&str, Option<&str>)>, Problem> {
 pub(crate) fn create_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Problem> {
     let is_preview = is_preview(body)?;
     let name = text(body, "name")?;
-    let configs = settings_in(body)?.into_iter();
-    let configs =
-        configs.map(|(name, value)| CreatableTopicConfig { name: name.into(), value: value.map(Into::into) });
-    let topic = CreatableTopic {
-        name: name.into(),
-        num_partitions: number(body, "partitions")?.unwrap_or(-1),
-        replication_factor: number(body, "replicas")?.unwrap_or(-1),
-        assignments: Vec::new(),
-        configs: configs.collect(),
-    };
-    let request =
-        CreateTopicsRequest { topics: vec![topic], timeout_ms: TIMEOUT_MS, validate_only: is_preview };
-    let created = cluster.ask(&request)?.topics.pop();
-    let created =
-        created.ok_or_else(|| Problem::Unavailable("The broker didn't say what it did.".to_owned()))?;
-    check(created.error_code, created.error_message.as_deref())?;
+    let set = settings_in(body)?;
+    let (partitions, replicas) =
+        (number(body, "partitions")?.unwrap_or(-1), number(body, "replicas")?.unwrap_or(-1));
+    let topic = topics::new_topic(name, partitions, replicas, &set);
+    let (partitions, replicas) = cluster.run(topics::create(topic, is_preview, TIMEOUT_MS))?;
     let mut steps = vec![format!(
         "Create the topic {name} with {} and {} of each.",
-        plural(created.num_partitions, "partition"),
-        plural(created.replication_factor, "replica")
+        plural(partitions, "partition"),
+        plural(replicas, "replica")
     )];
-    let set = settings_in(body)?.into_iter();
-    steps.extend(set.filter_map(|(name, value)| Some(format!("Set {name} to {}.", value?))));
+    steps.extend(set.into_iter().filter_map(|(name, value)| Some(format!("Set {name} to {}.", value?))));
     Ok(report(is_preview, &steps))
 }
 
@@ -119,32 +90,8 @@ pub(crate) fn alter_settings(cluster: &Cluster<'_>, body: &Value) -> Result<Valu
         }
     };
     let steps: Vec<String> = wanted.iter().map(step).collect();
-    change_settings(cluster, (TOPIC_RESOURCE, topic), wanted, is_preview)?;
+    cluster.run(alter(&Resource::Topic(topic.to_owned()), &wanted, is_preview))?;
     Ok(report(is_preview, &steps))
-}
-
-/// Sets the settings of a resource, which is a type and a name. A setting without a value returns to its default.
-pub(crate) fn change_settings(
-    cluster: &Cluster<'_>,
-    (resource_type, name): (i8, &str),
-    wanted: Vec<(&str, Option<&str>)>,
-    is_preview: bool,
-) -> Result<(), Problem> {
-    let config = |(name, value): (&str, Option<&str>)| AlterableConfig {
-        name: name.into(),
-        config_operation: if value.is_some() { SET } else { DELETE },
-        value: value.map(Into::into),
-    };
-    let resource = AlterConfigsResource {
-        resource_type,
-        resource_name: name.into(),
-        configs: wanted.into_iter().map(config).collect(),
-    };
-    let request = IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: is_preview };
-    for result in cluster.ask(&request)?.responses {
-        check(result.error_code, result.error_message.as_deref())?;
-    }
-    Ok(())
 }
 
 /// Deletes a topic. The body is `{"topic"}`.
@@ -158,7 +105,7 @@ pub(crate) fn delete_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value,
         )));
     }
     // A topic can be deleted while some of its leaders don't answer.
-    let ([starts, ends], _) = known_offsets(cluster, &topic, UNCOMMITTED, [EARLIEST, LATEST])?;
+    let ([starts, ends], _) = known_offsets(cluster, &topic, ReadUncommitted, [EARLIEST, LATEST])?;
     let records: i64 = ends.iter().map(|(partition, end)| end - starts.get(partition).unwrap_or(&0)).sum();
     let partitions = i64::try_from(topic.partitions.len()).unwrap_or(i64::MAX);
     let steps = [
@@ -167,11 +114,8 @@ pub(crate) fn delete_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value,
         format!("Delete its records on all brokers, {records} at most. They can't be restored."),
     ];
     if !is_preview {
-        let state = DeleteTopicState { name: Some(name.into()), ..Default::default() };
-        let request =
-            DeleteTopicsRequest { topics: vec![state], timeout_ms: TIMEOUT_MS, ..Default::default() };
-        for result in cluster.ask(&request)?.responses {
-            check(result.error_code, result.error_message.as_deref())?;
+        for deleted in cluster.run(topics::delete(&[name.to_owned()], TIMEOUT_MS))? {
+            deleted?;
         }
     }
     Ok(report(is_preview, &steps))
@@ -207,7 +151,7 @@ fn new_offsets(cluster: &Cluster<'_>, topic: &str, body: &Value) -> Result<Offse
     let at: Option<i64> = number(body, "at")?;
     let missing = || Problem::Request("The field at is missing.".to_owned());
     let time = if body["to"] == "time" { at.ok_or_else(missing)? } else { LATEST };
-    let [starts, ends, at_time] = offsets(cluster, &topic, UNCOMMITTED, [EARLIEST, LATEST, time])?;
+    let [starts, ends, at_time] = offsets(cluster, &topic, ReadUncommitted, [EARLIEST, LATEST, time])?;
     match body["to"].as_str() {
         Some("earliest") => Ok(starts),
         Some("latest") => Ok(ends),
@@ -244,22 +188,9 @@ pub(crate) fn committed(
     topic: &str,
     wanted: &Offsets,
 ) -> Result<Offsets, Problem> {
-    let topics = OffsetFetchRequestTopics {
-        name: topic.into(),
-        partition_indexes: wanted.keys().copied().collect(),
-        ..Default::default()
-    };
-    let asked =
-        OffsetFetchRequestGroup { group_id: group.into(), topics: Some(vec![topics]), ..Default::default() };
-    let request = OffsetFetchRequest { groups: vec![asked], ..Default::default() };
-    let coordinator = coordinator(cluster, GROUP, group)?;
-    let groups = ask_until_ready(|| {
-        let groups = cluster.ask_broker(Some(coordinator), &request)?.groups;
-        Ok((groups.first().map_or(0, |group| group.error_code), groups))
-    })?;
-    let partitions = groups.iter().flat_map(|group| &group.topics).flat_map(|topic| &topic.partitions);
-    let known = partitions.filter(|partition| partition.committed_offset >= 0);
-    Ok(known.map(|partition| (partition.partition_index, partition.committed_offset)).collect())
+    let places: Vec<Place> = wanted.keys().map(|partition| (topic.to_owned(), *partition)).collect();
+    let found = cluster.run(groups::committed_offsets(group, Some(&places)))?;
+    Ok(found.into_iter().map(|((_, partition), offset)| (partition, offset)).collect())
 }
 
 pub(crate) fn commit(
@@ -268,28 +199,14 @@ pub(crate) fn commit(
     topic: &str,
     wanted: &Offsets,
 ) -> Result<(), Problem> {
-    let partition = |(index, offset): (&i32, &i64)| OffsetCommitRequestPartition {
-        partition_index: *index,
-        committed_offset: *offset,
-        committed_leader_epoch: -1,
-        committed_metadata: None,
-    };
-    let partitions = wanted.iter().map(partition).collect();
-    let topics = vec![OffsetCommitRequestTopic { name: topic.into(), partitions, ..Default::default() }];
-    // This commit doesn't come from a member, so the coordinator accepts it only while the group is empty.
-    let request = OffsetCommitRequest {
-        group_id: group.into(),
-        generation_id_or_member_epoch: -1,
-        topics,
-        ..Default::default()
-    };
-    let response = cluster.ask_broker(Some(coordinator(cluster, GROUP, group)?), &request)?;
-    let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-    let error = partitions.filter_map(|partition| error_name(partition.error_code)).next();
-    error.map_or(Ok(()), |error| {
-        Err(Problem::Request(format!(
+    let offsets =
+        wanted.iter().map(|(partition, offset)| ((topic.to_owned(), *partition), *offset)).collect();
+    let coordinator = cluster.coordinator(CoordinatorType::Group, group)?;
+    cluster.run(groups::commit(group, &offsets, None).at(coordinator).catching())?.map_err(|refusal| {
+        let error = error_name(refusal.code).unwrap_or_default();
+        Problem::Request(format!(
             "The offsets weren't set ({error}). They can only be set while no member of the group runs."
-        )))
+        ))
     })
 }
 

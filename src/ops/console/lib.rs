@@ -1,7 +1,7 @@
 //! The web console: a page for browsers, and the JSON that it shows (`docs/console.md`).
 //!
-//! The console knows nothing about the broker. It sends ordinary requests of Kafka's protocol, which a `Relay` passes
-//! to a broker of the cluster, and turns the responses into JSON. So every broker can answer for the whole cluster.
+//! The console knows nothing about the broker. A `Relay` passes the requests of `ringlog-admin` to a broker of the
+//! cluster, and the console turns the results into JSON. So every broker can answer for the whole cluster.
 //!
 //! | file | content |
 //! |---|---|

@@ -5,8 +5,11 @@ use super::batches::{ANSWER_BYTES_MAX, Message, Wanted, decode, decoding_bytes};
 use super::calls::{Cluster, Problem, check};
 use super::query::Query;
 use super::schemas;
-use super::topic::{COMMITTED, EARLIEST, LATEST, by_leader, find, known_offsets};
+use super::topic::{by_leader, find, known_offsets};
 use super::unread::{Ranges, Unread, cursor, parse_cursor};
+use ringlog_admin::Place;
+use ringlog_admin::partitions::Isolation::ReadCommitted;
+use ringlog_admin::partitions::{self, EARLIEST, LATEST};
 use ringlog_base::memory::{MEMORY_CHECK_PAUSE, Pool, WorkMemory};
 use ringlog_schemas::{RecordDecoder, SchemaRegistry};
 use ringlog_wire::generated::FetchRequest;
@@ -154,7 +157,7 @@ impl Search<'_> {
         if let Some(cursor) = query.get("cursor") {
             self.ranges = parse_cursor(cursor)?;
             // Retention may have deleted records since the previous request.
-            let ([starts], problem) = known_offsets(cluster, &self.topic, COMMITTED, [EARLIEST])?;
+            let ([starts], problem) = known_offsets(cluster, &self.topic, ReadCommitted, [EARLIEST])?;
             self.problem = problem.map(Problem::into_text);
             for (partition, unread) in &mut self.ranges {
                 unread.is_paused = !starts.contains_key(partition);
@@ -170,7 +173,7 @@ impl Search<'_> {
         }
         let time = at.filter(|_| from == "time").unwrap_or(LATEST);
         let times = [EARLIEST, LATEST, time];
-        let ([starts, ends, at_time], problem) = known_offsets(cluster, &self.topic, COMMITTED, times)?;
+        let ([starts, ends, at_time], problem) = known_offsets(cluster, &self.topic, ReadCommitted, times)?;
         self.problem = problem.map(Problem::into_text);
         for (partition, end) in ends {
             let begin = match from {
@@ -198,7 +201,7 @@ impl Search<'_> {
             else {
                 continue;
             };
-            let response = match cluster.ask_broker(Some(leader), &request) {
+            let response = match cluster.run(partitions::fetch(leader, request.clone())) {
                 Err(Problem::Unavailable(_)) => {
                     self.problem = Some(format!("Broker {leader} doesn't answer."));
                     for asked in &request.topics[0].partitions {
@@ -219,9 +222,9 @@ impl Search<'_> {
         Ok(())
     }
 
-    fn fetch(&self, partitions: &[i32]) -> Option<FetchRequest> {
+    fn fetch(&self, partitions: &[Place]) -> Option<FetchRequest> {
         let share = FETCH_BYTES / i32::try_from(partitions.len().max(1)).unwrap_or(i32::MAX);
-        let fetch = |partition: &i32| {
+        let fetch = |(_, partition): &Place| {
             let next = self.ranges.get(partition).filter(|unread| is_due(unread))?.next;
             Some(FetchPartition {
                 partition: *partition,
@@ -237,7 +240,7 @@ impl Search<'_> {
         (!topics[0].partitions.is_empty()).then(|| FetchRequest {
             replica_id: -1,
             max_bytes: FETCH_BYTES,
-            isolation_level: COMMITTED,
+            isolation_level: ReadCommitted as i8,
             session_epoch: -1,
             topics,
             ..Default::default()
@@ -247,7 +250,7 @@ impl Search<'_> {
     fn take(&mut self, data: PartitionData) {
         let (partition, chunk) = (data.partition_index, self.chunk());
         let Some(unread) = self.ranges.get_mut(&partition).filter(|unread| is_due(unread)) else { return };
-        if let Err(problem) = check(data.error_code, None) {
+        if let Err(problem) = check(data.error_code) {
             self.problem = Some(format!("Partition {partition} can't be read: {}", problem.into_text()));
             unread.is_paused = true;
             return;

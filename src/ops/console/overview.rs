@@ -2,24 +2,19 @@
 
 use super::calls::{Cluster, Problem, error_name};
 use super::moves::Adding;
-use ringlog_base::NodeId;
+use ringlog_admin::cluster::{self, Disks};
+use ringlog_admin::{Outcome, topics};
 use ringlog_wire::generated::describe_cluster_response::DescribeClusterBroker;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
-use ringlog_wire::generated::{
-    DescribeClusterRequest, DescribeClusterResponse, DescribeLogDirsRequest, DescribeLogDirsResponse,
-    MetadataRequest, MetadataResponse,
-};
+use ringlog_wire::generated::{DescribeClusterResponse, MetadataResponse};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-
-/// Type of the endpoints that DescribeCluster lists: brokers.
-const BROKERS: i8 = 1;
 
 /// The bit of the operation Describe in the field `cluster_authorized_operations`.
 const MAY_DESCRIBE: i32 = 1 << 8;
 
 pub(crate) fn all_topics(cluster: &Cluster<'_>) -> Result<MetadataResponse, Problem> {
-    cluster.ask(&MetadataRequest { topics: None, allow_auto_topic_creation: false, ..Default::default() })
+    cluster.run(topics::metadata(None))
 }
 
 /// How many partitions have a problem.
@@ -51,39 +46,26 @@ struct Share {
     replicas: usize,
 }
 
-/// All registered brokers.
-fn brokers(cluster: &Cluster<'_>) -> Result<DescribeClusterResponse, Problem> {
-    let request = DescribeClusterRequest {
-        endpoint_type: BROKERS,
-        include_fenced_brokers: true,
-        include_cluster_authorized_operations: true,
-    };
-    cluster.ask(&request)
-}
-
 /// Requests the disk space of the running brokers.
 fn disks(
     cluster: &Cluster<'_>,
     described: &DescribeClusterResponse,
-) -> Result<BTreeMap<i32, DescribeLogDirsResponse>, Problem> {
-    // With an empty list of topics, DescribeLogDirs returns only the disk space.
-    let ask = |id: i32| (NodeId(id), DescribeLogDirsRequest { topics: Some(Vec::new()) });
-    let running = described.brokers.iter().filter(|broker| !broker.is_fenced);
-    let requests: Vec<_> = running.map(|broker| ask(broker.broker_id)).collect();
-    let answers = requests.iter().zip(cluster.ask_brokers(&requests)?);
-    Ok(answers.filter_map(|((id, _), disk)| Some((id.0, disk?))).collect())
+) -> Result<BTreeMap<i32, Outcome<Disks>>, Problem> {
+    let running = described.brokers.iter().filter(|broker| !broker.is_fenced).map(|broker| broker.broker_id);
+    let answers = cluster.run_each(running, |id| cluster::disks(id, Some(&[])).catching())?;
+    Ok(answers.into_iter().filter_map(|(id, disks)| Some((id, disks.ok()?))).collect())
 }
 
 /// The free bytes of each broker that answers.
 pub(crate) fn free_space(cluster: &Cluster<'_>) -> Result<Vec<(i32, i64)>, Problem> {
-    let described = brokers(cluster)?;
+    let described = cluster.run(cluster::describe(true))?;
     // Skip DescribeLogDirs without the Describe permission, or every broker would log an authorization failure every
     // minute.
     if described.cluster_authorized_operations & MAY_DESCRIBE == 0 {
         return Ok(Vec::new());
     }
     let disks = disks(cluster, &described)?;
-    let free = |(id, disk): (&i32, &DescribeLogDirsResponse)| Some((*id, disk.results.first()?.usable_bytes));
+    let free = |(id, disk): (&i32, &Outcome<Disks>)| Some((*id, disk.as_ref().ok()?.0.first()?.usable_bytes));
     Ok(disks.iter().filter_map(free).collect())
 }
 
@@ -92,7 +74,7 @@ pub(crate) fn cluster(
     cluster: &Cluster<'_>,
     full_in_seconds: impl Fn(i32) -> Option<u64>,
 ) -> Result<Value, Problem> {
-    let described = brokers(cluster)?;
+    let described = cluster.run(cluster::describe(true))?;
     let metadata = all_topics(cluster)?;
     let mut shares: BTreeMap<i32, Share> = BTreeMap::new();
     for partition in metadata.topics.iter().flat_map(|topic| &topic.partitions) {
@@ -100,10 +82,10 @@ pub(crate) fn cluster(
         partition.replica_nodes.iter().for_each(|node| shares.entry(*node).or_default().replicas += 1);
     }
     let disks = disks(cluster, &described)?;
-    let is_refused = disks.values().any(|disk| disk.error_code != 0);
+    let is_refused = disks.values().any(Result::is_err);
     let broker = |broker: &DescribeClusterBroker| {
         let disk = disks.get(&broker.broker_id);
-        let space = disk.and_then(|disk| disk.results.first());
+        let space = disk.and_then(|disk| disk.as_ref().ok()?.0.first());
         let share = shares.get(&broker.broker_id).copied().unwrap_or_default();
         json!({
             "id": broker.broker_id, "host": &*broker.host, "port": broker.port, "rack": broker.rack.as_deref(),
@@ -143,8 +125,10 @@ pub(crate) fn topics(cluster: &Cluster<'_>) -> Result<Value, Problem> {
 mod tests {
     use super::*;
     use crate::Relay;
-    use crate::calls::Call;
+    use crate::calls::version;
     use bytes::Bytes;
+    use ringlog_admin::api;
+    use ringlog_base::NodeId;
     use ringlog_wire::{Encode, Writer};
     use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -154,7 +138,7 @@ mod tests {
     impl Relay for Granting {
         fn relay(&self, requests: Vec<(Option<NodeId>, Vec<u8>)>) -> Vec<Option<Bytes>> {
             let answer = |(_, frame): &(_, Vec<u8>)| {
-                if !frame.starts_with(&DescribeClusterRequest::KEY.to_be_bytes()) {
+                if !frame.starts_with(&api::DESCRIBE_CLUSTER.key.to_be_bytes()) {
                     self.1.fetch_add(1, Ordering::Relaxed);
                     return None;
                 }
@@ -164,7 +148,7 @@ mod tests {
                     cluster_authorized_operations: self.0,
                     ..Default::default()
                 }
-                .encode(&mut body, DescribeClusterRequest::VERSION)
+                .encode(&mut body, version(api::DESCRIBE_CLUSTER))
                 .unwrap();
                 // The length, the correlation ID and the header's tagged fields come first.
                 Some([vec![0; 9], body.into_pieces().concat()].concat().into())

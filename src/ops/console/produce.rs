@@ -1,14 +1,13 @@
 //! Writes one record.
 
-use super::calls::{Cluster, Problem, check};
-use super::changes::{TIMEOUT_MS, is_preview, number, report, text};
+use super::calls::{Cluster, Problem};
+use super::changes::{is_preview, number, report, text};
 use super::topic::find;
-use ringlog_base::{NodeId, partition_of, plural};
-use ringlog_wire::Records;
+use bytes::Bytes;
+use ringlog_admin::{Place, partitions};
+use ringlog_base::{partition_of, plural};
 use ringlog_wire::batch::{BatchBuilder, Codec};
-use ringlog_wire::generated::ProduceRequest;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
-use ringlog_wire::generated::produce_request::{PartitionProduceData, TopicProduceData};
 use serde_json::Value;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -73,29 +72,18 @@ pub(crate) fn produce(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Prob
     result["partition"] = index.into();
     if !is_preview {
         let batch = BatchBuilder::new(Codec::None, now_ms).record_with_headers(now_ms, key, value, &headers);
-        let data = PartitionProduceData { index, records: Some(Records(vec![batch.build()])) };
-        result["offset"] = send(cluster, NodeId(partition.leader_id), name, data)?.into();
+        result["offset"] =
+            send(cluster, partition.leader_id, &(name.to_owned(), index), batch.build())?.into();
     }
     Ok(result)
 }
 
 /// Returns the record's offset.
-pub(crate) fn send(
-    cluster: &Cluster<'_>,
-    leader: NodeId,
-    topic: &str,
-    data: PartitionProduceData,
-) -> Result<i64, Problem> {
-    let topic = TopicProduceData { name: topic.into(), partition_data: vec![data], ..Default::default() };
-    let request =
-        ProduceRequest { transactional_id: None, acks: -1, timeout_ms: TIMEOUT_MS, topic_data: vec![topic] };
-    let response = cluster.ask_broker(Some(leader), &request).ok();
-    let written = response.and_then(|mut response| response.responses.pop()?.partition_responses.pop());
-    let written = written.ok_or_else(|| {
+pub(crate) fn send(cluster: &Cluster<'_>, leader: i32, place: &Place, batch: Bytes) -> Result<i64, Problem> {
+    let written = cluster.run(partitions::write(leader, place, batch).catching()).map_err(|_| {
         Problem::Unavailable(format!(
             "Broker {leader} doesn't answer. It may have written the record all the same."
         ))
     })?;
-    check(written.error_code, written.error_message.as_deref())?;
-    Ok(written.base_offset)
+    Ok(written?)
 }

@@ -1,57 +1,37 @@
 //! One topic: its partitions with their offsets and sizes, and its settings.
 
-use super::calls::{Cluster, Problem, check, error_name, no_answer};
+use super::calls::{Cluster, Problem, check, error_name};
 use super::moves::Adding;
 use super::query::Query;
-use ringlog_base::NodeId;
-use ringlog_wire::generated::describe_configs_request::DescribeConfigsResource;
-use ringlog_wire::generated::describe_configs_response::DescribeConfigsResourceResult;
-use ringlog_wire::generated::describe_log_dirs_request::DescribableLogDirTopic;
-use ringlog_wire::generated::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use ringlog_wire::generated::metadata_request::MetadataRequestTopic;
+use ringlog_admin::cluster::{Disks, disks};
+use ringlog_admin::partitions::Isolation::{self, ReadCommitted, ReadUncommitted};
+use ringlog_admin::partitions::{self, EARLIEST, FoundOffsets, LATEST};
+use ringlog_admin::settings::{self, Resource, Setting};
+use ringlog_admin::{Place, topics};
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
-use ringlog_wire::generated::{
-    DescribeConfigsRequest, DescribeLogDirsRequest, ListOffsetsRequest, ListOffsetsResponse, MetadataRequest,
-};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// The resource type of topics in requests about settings.
-pub(crate) const TOPIC_RESOURCE: i8 = 2;
-
 /// The config source of settings that were set on the topic itself (`DYNAMIC_TOPIC_CONFIG`).
 const SET_FOR_TOPIC: i8 = 1;
-
-/// The special ListOffsets timestamps for the latest and the earliest offset.
-pub(crate) const LATEST: i64 = -1;
-pub(crate) const EARLIEST: i64 = -2;
-
-/// Isolation levels: up to the high watermark, or up to the first open transaction.
-pub(crate) const UNCOMMITTED: i8 = 0;
-pub(crate) const COMMITTED: i8 = 1;
 
 /// Offsets by partition.
 pub(crate) type Offsets = BTreeMap<i32, i64>;
 
 /// A topic's metadata.
 pub(crate) fn find(cluster: &Cluster<'_>, name: &str) -> Result<MetadataResponseTopic, Problem> {
-    let wanted = MetadataRequestTopic { name: Some(name.into()), ..Default::default() };
-    let request = MetadataRequest {
-        topics: Some(vec![wanted]),
-        allow_auto_topic_creation: false,
-        ..Default::default()
-    };
-    let topic = cluster.ask(&request)?.topics.pop();
+    let topic = cluster.run(topics::metadata(Some(&[name.to_owned()])))?.topics.pop();
     let topic = topic.ok_or_else(|| Problem::Request(format!("There is no topic {name}.")))?;
-    check(topic.error_code, None)?;
+    check(topic.error_code)?;
     Ok(topic)
 }
 
 /// The partitions of a topic by their leaders. Partitions without a leader are left out.
-pub(crate) fn by_leader(topic: &MetadataResponseTopic) -> BTreeMap<NodeId, Vec<i32>> {
-    let mut leaders: BTreeMap<NodeId, Vec<i32>> = BTreeMap::new();
+pub(crate) fn by_leader(topic: &MetadataResponseTopic) -> BTreeMap<i32, Vec<Place>> {
+    let mut leaders: BTreeMap<i32, Vec<Place>> = BTreeMap::new();
     for partition in topic.partitions.iter().filter(|partition| partition.leader_id >= 0) {
-        leaders.entry(NodeId(partition.leader_id)).or_default().push(partition.partition_index);
+        let place = (topic.name.as_deref().unwrap_or_default().to_owned(), partition.partition_index);
+        leaders.entry(partition.leader_id).or_default().push(place);
     }
     leaders
 }
@@ -63,10 +43,10 @@ pub(crate) fn by_leader(topic: &MetadataResponseTopic) -> BTreeMap<NodeId, Vec<i
 pub(crate) fn offsets<const N: usize>(
     cluster: &Cluster<'_>,
     topic: &MetadataResponseTopic,
-    isolation_level: i8,
+    isolation: Isolation,
     timestamps: [i64; N],
 ) -> Result<[Offsets; N], Problem> {
-    let (found, problem) = known_offsets(cluster, topic, isolation_level, timestamps)?;
+    let (found, problem) = known_offsets(cluster, topic, isolation, timestamps)?;
     problem.map_or(Ok(found), Err)
 }
 
@@ -74,48 +54,34 @@ pub(crate) fn offsets<const N: usize>(
 pub(crate) fn known_offsets<const N: usize>(
     cluster: &Cluster<'_>,
     topic: &MetadataResponseTopic,
-    isolation_level: i8,
+    isolation: Isolation,
     timestamps: [i64; N],
 ) -> Result<([Offsets; N], Option<Problem>), Problem> {
-    let name = topic.name.clone().unwrap_or_default();
-    let mut requests = Vec::new();
+    let (leaders, mut operations) = (by_leader(topic), Vec::new());
     for timestamp in timestamps {
-        for (leader, partitions) in by_leader(topic) {
-            let ask = |partition_index| ListOffsetsPartition {
-                partition_index,
-                current_leader_epoch: -1,
-                timestamp,
-            };
-            let partitions = partitions.into_iter().map(ask).collect();
-            let topics = vec![ListOffsetsTopic { name: name.clone(), partitions }];
-            let request =
-                ListOffsetsRequest { replica_id: -1, isolation_level, topics, ..Default::default() };
-            requests.push((leader, request));
-        }
+        operations.extend(
+            leaders.iter().map(|(id, places)| partitions::offsets(*id, places, timestamp, isolation)),
+        );
     }
-    let leaders: Vec<NodeId> = requests.iter().take(requests.len() / N.max(1)).map(|(to, _)| *to).collect();
-    Ok(collect_offsets(&leaders, &cluster.ask_brokers(&requests)?))
+    Ok(collect_offsets(leaders.len(), cluster.run_all(&operations)?))
 }
 
-/// Merges the leaders' ListOffsets responses. They are ordered by the timestamp that was looked up, and then by leader.
+/// Merges the answers of this many leaders. They are ordered by the timestamp that was looked up, and then by leader.
 fn collect_offsets<const N: usize>(
-    leaders: &[NodeId],
-    responses: &[Option<ListOffsetsResponse>],
+    leaders: usize,
+    answers: Vec<Result<FoundOffsets, Problem>>,
 ) -> ([Offsets; N], Option<Problem>) {
     let mut found: [Offsets; N] = std::array::from_fn(|_| Offsets::new());
     let mut problem = None;
-    for (number, response) in responses.iter().enumerate() {
-        let Some(response) = response else {
-            problem = Some(no_answer(Some(leaders[number % leaders.len()])));
-            continue;
-        };
-        for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
-            let index = partition.partition_index;
-            if let Some(error) = error_name(partition.error_code) {
-                let text = format!("The offsets of partition {index} aren't known ({error}). Try again.");
-                problem = Some(Problem::Unavailable(text));
-            } else if partition.offset >= 0 {
-                found[number / leaders.len()].insert(index, partition.offset);
+    for (number, answer) in answers.into_iter().enumerate() {
+        for ((_, index), offset) in answer.map_err(|silence| problem = Some(silence)).unwrap_or_default() {
+            match offset {
+                Ok(offset) => found[number / leaders].extend(offset.map(|offset| (index, offset))),
+                Err(refusal) => {
+                    let error = error_name(refusal.code).unwrap_or_default();
+                    let text = format!("The offsets of partition {index} aren't known ({error}). Try again.");
+                    problem = Some(Problem::Unavailable(text));
+                }
             }
         }
     }
@@ -124,47 +90,23 @@ fn collect_offsets<const N: usize>(
 
 /// The size of each partition on the broker that leads it.
 fn sizes(cluster: &Cluster<'_>, topic: &MetadataResponseTopic) -> Result<BTreeMap<i32, i64>, Problem> {
-    let name = topic.name.clone().unwrap_or_default();
-    let ask = |(leader, partitions)| {
-        let topics = Some(vec![DescribableLogDirTopic { topic: name.clone(), partitions }]);
-        (leader, DescribeLogDirsRequest { topics })
-    };
-    let requests: Vec<_> = by_leader(topic).into_iter().map(ask).collect();
-    let responses = cluster.ask_brokers(&requests)?;
-    let dirs = responses.iter().flatten().flat_map(|response| &response.results);
-    let partitions = dirs.flat_map(|dir| &dir.topics).flat_map(|topic| &topic.partitions);
-    Ok(partitions.map(|partition| (partition.partition_index, partition.partition_size)).collect())
+    let operations: Vec<_> = by_leader(topic).iter().map(|(id, places)| disks(*id, Some(places))).collect();
+    let answers = cluster.run_all(&operations)?;
+    Ok(answers
+        .iter()
+        .flatten()
+        .flat_map(Disks::replicas)
+        .map(|(_, partition, bytes)| (partition, bytes))
+        .collect())
 }
 
 /// The settings of a topic, each with the value that applies.
-pub(crate) fn settings(
-    cluster: &Cluster<'_>,
-    name: &str,
-) -> Result<Vec<DescribeConfigsResourceResult>, Problem> {
-    settings_of(cluster, None, TOPIC_RESOURCE, name)
-}
-
-/// The settings of a topic or a broker. Only the broker itself knows its settings.
-pub(crate) fn settings_of(
-    cluster: &Cluster<'_>,
-    broker: Option<NodeId>,
-    resource_type: i8,
-    name: &str,
-) -> Result<Vec<DescribeConfigsResourceResult>, Problem> {
-    let resource =
-        DescribeConfigsResource { resource_type, resource_name: name.into(), configuration_keys: None };
-    let request = DescribeConfigsRequest {
-        resources: vec![resource],
-        include_documentation: true,
-        ..Default::default()
-    };
-    let Some(result) = cluster.ask_broker(broker, &request)?.results.pop() else { return Ok(Vec::new()) };
-    check(result.error_code, result.error_message.as_deref())?;
-    Ok(result.configs)
+pub(crate) fn settings(cluster: &Cluster<'_>, name: &str) -> Result<Vec<Setting>, Problem> {
+    cluster.run(settings::describe(&Resource::Topic(name.to_owned()), None, true))
 }
 
 /// Whether a setting was set for the topic, rather than for the broker or not at all.
-pub(crate) fn is_set(setting: &DescribeConfigsResourceResult) -> bool {
+pub(crate) fn is_set(setting: &Setting) -> bool {
     setting.config_source == SET_FOR_TOPIC
 }
 
@@ -172,8 +114,8 @@ pub(crate) fn is_set(setting: &DescribeConfigsResourceResult) -> bool {
 pub(crate) fn held(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Problem> {
     let topic = find(cluster, query.required("topic")?)?;
     // The ends are looked up first. Otherwise records that arrive in between would seem to be held back.
-    let ([ends], _) = known_offsets(cluster, &topic, UNCOMMITTED, [LATEST])?;
-    let ([stable], _) = known_offsets(cluster, &topic, COMMITTED, [LATEST])?;
+    let ([ends], _) = known_offsets(cluster, &topic, ReadUncommitted, [LATEST])?;
+    let ([stable], _) = known_offsets(cluster, &topic, ReadCommitted, [LATEST])?;
     let held =
         stable.iter().filter(|(partition, stable)| ends.get(partition).is_some_and(|end| end > stable));
     let held: Value = held.map(|(partition, stable)| (partition.to_string(), json!(stable))).collect();
@@ -183,7 +125,7 @@ pub(crate) fn held(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Proble
 pub(crate) fn describe(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Problem> {
     let name = query.required("name")?;
     let topic = find(cluster, name)?;
-    let ([starts, ends], _) = known_offsets(cluster, &topic, UNCOMMITTED, [EARLIEST, LATEST])?;
+    let ([starts, ends], _) = known_offsets(cluster, &topic, ReadUncommitted, [EARLIEST, LATEST])?;
     let sizes = sizes(cluster, &topic)?;
     let adding = Adding::of(cluster, std::slice::from_ref(&topic));
     let partitions = topic.partitions.iter().map(|partition| {
@@ -195,7 +137,7 @@ pub(crate) fn describe(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Pr
             "missing": adding.missing(&topic, partition), "error": error_name(partition.error_code),
         })
     });
-    let setting = |setting: &DescribeConfigsResourceResult| {
+    let setting = |setting: &Setting| {
         json!({
             "name": &*setting.name, "value": setting.value.as_deref(), "set": is_set(setting),
             "read_only": setting.read_only, "about": setting.documentation.as_deref(),
@@ -217,29 +159,19 @@ pub(crate) fn describe(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Pr
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringlog_admin::Refusal;
     use ringlog_base::ErrorCode;
-    use ringlog_wire::generated::list_offsets_response::{
-        ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
-    };
-
-    fn response(offset: i64, error: ErrorCode) -> Option<ListOffsetsResponse> {
-        let partition = ListOffsetsPartitionResponse {
-            partition_index: 7,
-            offset,
-            error_code: error.code(),
-            ..Default::default()
-        };
-        let topic = ListOffsetsTopicResponse { partitions: vec![partition], ..Default::default() };
-        Some(ListOffsetsResponse { topics: vec![topic], ..Default::default() })
-    }
 
     #[test]
     fn an_offset_that_is_unknown_differs_from_none() {
-        let collect = |second| collect_offsets(&[NodeId(1)], &[response(9, ErrorCode::None), second]);
+        let answer = |offset| Ok(vec![(("t".to_owned(), 7), offset)]);
+        let collect = |second| collect_offsets(1, vec![answer(Ok(Some(9))), second]);
         let end = Offsets::from([(7, 9)]);
-        assert_eq!(collect(response(3, ErrorCode::None)), ([end.clone(), Offsets::from([(7, 3)])], None));
-        assert_eq!(collect(response(-1, ErrorCode::None)), ([end.clone(), Offsets::new()], None));
-        for unknown in [response(-1, ErrorCode::NotLeaderOrFollower), None] {
+        assert_eq!(collect(answer(Ok(Some(3)))), ([end.clone(), Offsets::from([(7, 3)])], None));
+        assert_eq!(collect(answer(Ok(None))), ([end.clone(), Offsets::new()], None));
+        let code = ErrorCode::NotLeaderOrFollower.code();
+        let moved = Refusal { broker: String::new(), api: "", subject: String::new(), code, message: None };
+        for unknown in [answer(Err(moved)), Err(Problem::Unavailable(String::new()))] {
             let ([first, second], problem) = collect(unknown);
             assert_eq!((&first, second.len()), (&end, 0));
             assert!(matches!(problem, Some(Problem::Unavailable(_))), "{problem:?}");

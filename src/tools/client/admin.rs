@@ -3,23 +3,13 @@
 use super::cluster::{PartitionKey, Topology, connect_to_any};
 use super::connection::{BrokerConnection, ConnectOptions};
 use super::error::ClientError;
-use super::versions::{SupportedApi, api};
+use ringlog_admin::partitions::{self, EARLIEST, Isolation, LATEST};
+use ringlog_admin::settings::{self, DEFAULT_SOURCE, Resource};
+use ringlog_admin::{CoordinatorType, Place, cluster, topics, transactions};
 use ringlog_base::ErrorCode;
-use ringlog_conf::address::join_host_port;
 use ringlog_rt::RtWorld;
 use ringlog_wire::Str;
-use ringlog_wire::generated::create_topics_request::{
-    CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
-};
-use ringlog_wire::generated::describe_configs_request::{DescribeConfigsRequest, DescribeConfigsResource};
-use ringlog_wire::generated::list_offsets_request::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
-use ringlog_wire::generated::{
-    CreateTopicsResponse, DeleteTopicsRequest, DeleteTopicsResponse, DescribeConfigsResponse,
-    FindCoordinatorRequest, FindCoordinatorResponse, InitProducerIdRequest, InitProducerIdResponse,
-    ListOffsetsResponse,
-};
+use ringlog_wire::generated::create_topics_request::CreatableTopic;
 use std::collections::BTreeMap;
 
 /// Time limit for creating or deleting a topic, in ms.
@@ -36,43 +26,33 @@ pub async fn create_topic(
     topology: &Topology,
     topic: &CreatableTopic,
 ) -> Result<bool, ClientError> {
-    let request = CreateTopicsRequest {
-        topics: vec![topic.clone()],
-        timeout_ms: TOPIC_TIMEOUT_MS,
-        ..CreateTopicsRequest::default()
-    };
-    let mut last = None;
-    for broker in controllers(topology) {
-        let attempt = async {
-            let mut connection = BrokerConnection::open(world, broker, options).await?;
-            let answer: CreateTopicsResponse = connection.call(api::CREATE_TOPICS, &request).await?;
-            let (code, message) = answer.topics.first().map_or((-1, None), |topic| {
-                (topic.error_code, topic.error_message.as_ref().map(ToString::to_string))
-            });
-            match ErrorCode::from_code(code) {
-                Some(ErrorCode::None) => Ok(true),
-                Some(ErrorCode::TopicAlreadyExists) => Ok(false),
-                _ => Err(connection.refused(api::CREATE_TOPICS, &topic.name, code, message.as_deref())),
-            }
-        };
-        match attempt.await {
-            Ok(new) => return Ok(new),
-            Err(error) => last = Some(error),
-        }
-    }
-    Err(last.unwrap_or_else(no_broker))
+    let operation = topics::create(topic.clone(), false, TOPIC_TIMEOUT_MS).catching();
+    try_controllers(world, options, topology, async |connection| match connection.run(&operation).await? {
+        Err(refusal) if refusal.code == ErrorCode::TopicAlreadyExists.code() => Ok(false),
+        created => Ok(created.map(|_| true)?),
+    })
+    .await
 }
 
-/// The brokers in the order in which controller requests are tried: the controller first, then the others.
-fn controllers(topology: &Topology) -> impl Iterator<Item = &String> {
+/// Makes an attempt with the controller, and then with the other brokers until one succeeds.
+async fn try_controllers<T>(
+    world: &RtWorld,
+    options: &ConnectOptions,
+    topology: &Topology,
+    attempt: impl AsyncFn(&mut BrokerConnection) -> Result<T, ClientError>,
+) -> Result<T, ClientError> {
     let first = topology.brokers.get(&topology.controller);
     let others =
         topology.brokers.iter().filter(|(id, _)| **id != topology.controller).map(|(_, broker)| broker);
-    first.into_iter().chain(others)
-}
-
-fn no_broker() -> ClientError {
-    ClientError::Unreachable { broker: "(none)".to_owned(), why: "the cluster lists no brokers".to_owned() }
+    let why = "the cluster lists no brokers".to_owned();
+    let mut last = ClientError::Unreachable { broker: "(none)".to_owned(), why };
+    for broker in first.into_iter().chain(others) {
+        match async { attempt(&mut BrokerConnection::open(world, broker, options).await?).await }.await {
+            Ok(result) => return Ok(result),
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
 }
 
 /// Builds the entry for one topic in a CreateTopics request.
@@ -83,17 +63,8 @@ pub fn new_topic(
     replication: i16,
     configs: &[(String, String)],
 ) -> CreatableTopic {
-    let config = |(name, value): &(String, String)| CreatableTopicConfig {
-        name: name.as_str().into(),
-        value: Some(value.as_str().into()),
-    };
-    CreatableTopic {
-        name: name.into(),
-        num_partitions: partitions,
-        replication_factor: replication,
-        configs: configs.iter().map(config).collect(),
-        ..CreatableTopic::default()
-    }
+    let configs: Vec<_> = configs.iter().map(|(name, value)| (name.as_str(), Some(value.as_str()))).collect();
+    topics::new_topic(name, partitions, replication, &configs)
 }
 
 /// Deletes a topic, trying the controller first and then the other brokers.
@@ -106,28 +77,16 @@ pub async fn delete_topic(
     topology: &Topology,
     name: &str,
 ) -> Result<(), ClientError> {
-    let request = DeleteTopicsRequest {
-        topic_names: vec![name.into()],
-        timeout_ms: TOPIC_TIMEOUT_MS,
-        ..DeleteTopicsRequest::default()
-    };
-    let mut last = None;
-    for broker in controllers(topology) {
-        let attempt = async {
-            let mut connection = BrokerConnection::open(world, broker, options).await?;
-            let answer: DeleteTopicsResponse = connection.call(api::DELETE_TOPICS, &request).await?;
-            let code = answer.responses.first().map_or(-1, |topic| topic.error_code);
-            match ErrorCode::from_code(code) {
-                Some(ErrorCode::None | ErrorCode::UnknownTopicOrPartition) => Ok(()),
-                _ => Err(connection.refused(api::DELETE_TOPICS, name, code, None)),
+    let operation = topics::delete(&[name.to_owned()], TOPIC_TIMEOUT_MS);
+    try_controllers(world, options, topology, async |connection| {
+        match connection.run(&operation).await?.pop() {
+            Some(Err(refusal)) if refusal.code != ErrorCode::UnknownTopicOrPartition.code() => {
+                Err(refusal.into())
             }
-        };
-        match attempt.await {
-            Ok(()) => return Ok(()),
-            Err(error) => last = Some(error),
+            _ => Ok(()),
         }
-    }
-    Err(last.unwrap_or_else(no_broker))
+    })
+    .await
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,35 +110,16 @@ pub async fn list_offsets(
     partitions: &[PartitionKey],
     spec: OffsetSpec,
 ) -> Result<PartitionOffsets, ClientError> {
-    let timestamp = match spec {
-        OffsetSpec::Earliest => -2,
-        OffsetSpec::Latest => -1,
-    };
-    let mut topics: Vec<ListOffsetsTopic> = Vec::new();
-    for (nth, name) in names.iter().enumerate() {
-        let own = partitions.iter().filter(|(topic, _)| *topic as usize == nth);
-        let list: Vec<ListOffsetsPartition> = own
-            .map(|(_, partition)| ListOffsetsPartition {
-                partition_index: *partition,
-                timestamp,
-                ..ListOffsetsPartition::default()
-            })
-            .collect();
-        if !list.is_empty() {
-            topics.push(ListOffsetsTopic { name: name.as_str().into(), partitions: list });
-        }
-    }
-    let request = ListOffsetsRequest { replica_id: -1, topics, ..ListOffsetsRequest::default() };
-    let answer: ListOffsetsResponse = connection.call(api::LIST_OFFSETS, &request).await?;
+    let timestamp = if spec == OffsetSpec::Earliest { EARLIEST } else { LATEST };
+    let place = |&(topic, partition): &PartitionKey| Some((names.get(topic as usize)?.clone(), partition));
+    let keys: BTreeMap<Place, PartitionKey> =
+        partitions.iter().filter_map(|key| Some((place(key)?, *key))).collect();
+    let places: Vec<Place> = keys.keys().cloned().collect();
     let mut found = PartitionOffsets::new();
-    for topic in &answer.topics {
-        let Some(nth) = names.iter().position(|name| topic.name == name.as_str()) else { continue };
-        for partition in topic.partitions.iter().filter(|partition| partition.error_code == 0) {
-            found.insert(
-                (u32::try_from(nth).unwrap_or(0), partition.partition_index),
-                partition.offset.max(0),
-            );
-        }
+    // The connection leads to the leader, so its node ID isn't needed.
+    let operation = partitions::offsets(-1, &places, timestamp, Isolation::ReadUncommitted);
+    for (place, offset) in connection.run(&operation).await? {
+        found.extend(keys.get(&place).copied().zip(offset.ok().map(|offset| offset.unwrap_or(0))));
     }
     Ok(found)
 }
@@ -192,27 +132,7 @@ pub async fn init_producer_id(
     connection: &mut BrokerConnection,
     transactional: Option<&Str>,
 ) -> Result<(i64, i16), ClientError> {
-    let request = InitProducerIdRequest {
-        transactional_id: transactional.cloned(),
-        transaction_timeout_ms: 60_000,
-        producer_id: -1,
-        producer_epoch: -1,
-        ..InitProducerIdRequest::default()
-    };
-    let answer: InitProducerIdResponse = connection.call(api::INIT_PRODUCER_ID, &request).await?;
-    match answer.error_code {
-        0 => Ok((answer.producer_id, answer.producer_epoch)),
-        code => Err(connection.refused(api::INIT_PRODUCER_ID, "an idempotent producer", code, None)),
-    }
-}
-
-/// The type of a coordinator (the key type of FindCoordinator).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CoordinatorType {
-    /// The group coordinator of a consumer group.
-    Group = 0,
-    /// The transaction coordinator of a transactional ID.
-    Transaction = 1,
+    connection.run(&transactions::start_producer(transactional.map(|id| &**id), 60_000)).await
 }
 
 /// Connects to the coordinator of a group or of a transactional ID.
@@ -239,18 +159,9 @@ pub async fn find_coordinator(
     name: &Str,
     coordinator: CoordinatorType,
 ) -> Result<String, ClientError> {
-    let request = FindCoordinatorRequest {
-        key: name.clone(),
-        key_type: coordinator as i8,
-        ..FindCoordinatorRequest::default()
-    };
-    let answer: FindCoordinatorResponse = connection.call(api::FIND_COORDINATOR, &request).await?;
-    if answer.error_code != 0 {
-        let message = answer.error_message.as_deref();
-        return Err(connection.refused(api::FIND_COORDINATOR, name, answer.error_code, message));
-    }
+    let (_, address) = connection.run(&cluster::find_coordinator(coordinator, name)).await?;
     connection.close();
-    Ok(join_host_port(&answer.host, answer.port))
+    Ok(address)
 }
 
 /// Information about a cluster, for reports.
@@ -289,23 +200,8 @@ async fn broker_config(
     connection: &mut BrokerConnection,
     node: i32,
 ) -> Result<Vec<(String, String)>, ClientError> {
-    /// DescribeConfigs codes: the resource type of brokers, and the config source of default values.
-    const BROKER: i8 = 4;
-    const DEFAULT: i8 = 5;
-    let what: SupportedApi = api::DESCRIBE_CONFIGS;
-    let resource = DescribeConfigsResource {
-        resource_type: BROKER,
-        resource_name: Str::from(node.to_string()),
-        configuration_keys: None,
-    };
-    let request = DescribeConfigsRequest { resources: vec![resource], ..DescribeConfigsRequest::default() };
-    let answer: DescribeConfigsResponse = connection.call(what, &request).await?;
-    let Some(result) = answer.results.first() else { return Ok(Vec::new()) };
-    if result.error_code != 0 {
-        let message = result.error_message.as_deref();
-        return Err(connection.refused(what, &format!("broker {node}"), result.error_code, message));
-    }
-    let changed = result.configs.iter().filter(|config| config.config_source != DEFAULT);
+    let all = connection.run(&settings::describe(&Resource::Broker(Some(node)), None, false)).await?;
+    let changed = all.iter().filter(|config| config.config_source != DEFAULT_SOURCE);
     let value =
         |value: &Option<Str>| value.as_ref().map_or_else(|| "(hidden)".to_owned(), ToString::to_string);
     Ok(changed.map(|config| (config.name.to_string(), value(&config.value))).collect())

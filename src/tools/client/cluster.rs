@@ -2,14 +2,11 @@
 
 use super::connection::{BrokerConnection, ConnectOptions};
 use super::error::ClientError;
-use super::versions::api;
 use ringlog_base::TopicId;
 use ringlog_conf::address::join_host_port;
 use ringlog_io::World as _;
 use ringlog_rt::RtWorld;
-use ringlog_wire::Str;
 use ringlog_wire::generated::MetadataResponse;
-use ringlog_wire::generated::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
@@ -106,18 +103,7 @@ pub async fn request_metadata(
     connection: &mut BrokerConnection,
     topics: &[String],
 ) -> Result<Topology, ClientError> {
-    let names = topics.iter().map(|name| MetadataRequestTopic {
-        name: Some(Str::from(name.as_str())),
-        ..MetadataRequestTopic::default()
-    });
-    // A metadata request must not create the topics that it names.
-    let request = MetadataRequest {
-        topics: Some(names.collect()),
-        allow_auto_topic_creation: false,
-        ..MetadataRequest::default()
-    };
-    let answer: MetadataResponse = connection.call(api::METADATA, &request).await?;
-    Ok(read(&answer))
+    Ok(read(&connection.run(&ringlog_admin::topics::metadata(Some(topics))).await?))
 }
 
 fn read(answer: &MetadataResponse) -> Topology {

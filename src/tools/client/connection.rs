@@ -3,14 +3,15 @@
 use super::error::ClientError;
 use super::login::authenticate;
 use super::security_settings::ClientSecurity;
-use super::versions::{BrokerVersions, SupportedApi, api};
+use super::versions::BrokerVersions;
+use ringlog_admin::{Operation, Reply, Request, SupportedApi, api};
 use ringlog_base::limits::FRAME_BYTES_MAX;
 use ringlog_conf::address::host_of;
 use ringlog_io::{FrameReader, FrameWriter, NetError, Stream, World as _};
 use ringlog_rt::{RtWorld, SocketReader, SocketStream, SocketWriter, TlsClientConfig};
 use ringlog_security::sasl::ClientLogin;
 use ringlog_wire::generated::{ApiVersionsRequest, ApiVersionsResponse};
-use ringlog_wire::{Decode, Encode, Reader, Str, Writer};
+use ringlog_wire::{Decode, Encode, Str};
 use std::cell::RefCell;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::rc::Rc;
@@ -125,14 +126,14 @@ impl BrokerConnection {
         };
         let what = api::API_VERSIONS;
         let frame = self.exchange(what, what.max, &request).await?;
-        let first: Result<ApiVersionsResponse, _> = decode(what, what.max, frame.clone());
+        let first: Result<ApiVersionsResponse, _> = what.decode(what.max, frame.clone());
         if let Ok(answer) = first.as_ref().map_err(drop)
             && answer.error_code != UNSUPPORTED_VERSION
         {
             return self.read_versions(answer);
         }
         let frame = self.exchange(what, 0, &ApiVersionsRequest::default()).await?;
-        let second: Result<ApiVersionsResponse, _> = decode(what, 0, frame);
+        let second: Result<ApiVersionsResponse, _> = what.decode(0, frame);
         let answer = second.map_err(|_| self.malformed(what))?;
         self.read_versions(&answer)
     }
@@ -168,11 +169,29 @@ impl BrokerConnection {
     pub async fn call<A: Decode>(
         &mut self,
         what: SupportedApi,
-        request: &impl Encode,
+        request: &dyn Encode,
     ) -> Result<A, ClientError> {
         let version = self.versions.pick(what, &self.broker)?;
         let frame = self.exchange(what, version, request).await?;
-        decode(what, version, frame).map_err(|_| self.malformed(what))
+        what.decode(version, frame).map_err(|_| self.malformed(what))
+    }
+
+    /// Sends the request of an operation to this broker, whatever its recipient is, and reads the response.
+    ///
+    /// # Errors
+    /// As for `call`, or the broker refuses the request.
+    pub async fn run<T>(&mut self, operation: &Operation<T>) -> Result<T, ClientError> {
+        Ok(operation.read(&self.ask(&operation.request).await?)?)
+    }
+
+    /// Like `run`, but leaves the response unread.
+    ///
+    /// # Errors
+    /// There is no common version, or no response.
+    pub async fn ask(&mut self, request: &Request) -> Result<Reply, ClientError> {
+        let version = self.versions.pick(request.api, &self.broker)?;
+        let frame = self.exchange(request.api, version, &*request.body).await?;
+        Ok(Reply::new(request.api, version, frame, self.broker.clone()))
     }
 
     /// Sends a request without waiting for the response, which `receive_response` returns.
@@ -182,7 +201,7 @@ impl BrokerConnection {
     pub async fn send_request(
         &mut self,
         what: SupportedApi,
-        request: &impl Encode,
+        request: &dyn Encode,
     ) -> Result<(), ClientError> {
         let version = self.versions.pick(what, &self.broker)?;
         self.send(what, version, request).await
@@ -195,7 +214,7 @@ impl BrokerConnection {
     pub async fn receive_response<A: Decode>(&mut self, what: SupportedApi) -> Result<A, ClientError> {
         let version = self.versions.pick(what, &self.broker)?;
         let frame = self.receive(what).await?;
-        decode(what, version, frame).map_err(|_| self.malformed(what))
+        what.decode(version, frame).map_err(|_| self.malformed(what))
     }
 
     /// Sends an encoded request and waits for the frame of its response.
@@ -216,7 +235,7 @@ impl BrokerConnection {
         &mut self,
         what: SupportedApi,
         version: i16,
-        request: &impl Encode,
+        request: &dyn Encode,
     ) -> Result<bytes::Bytes, ClientError> {
         self.send(what, version, request).await?;
         self.receive(what).await
@@ -226,15 +245,13 @@ impl BrokerConnection {
         &mut self,
         what: SupportedApi,
         version: i16,
-        request: &impl Encode,
+        request: &dyn Encode,
     ) -> Result<(), ClientError> {
         self.correlation_id += 1;
-        let mut writer = Writer::new();
-        writer.i32(0);
-        write_header(&mut writer, what, version, self.correlation_id, &self.options.client_id);
-        request.encode(&mut writer, version).map_err(|_| self.malformed(what))?;
+        let frame = what.frame(version, self.correlation_id, &self.options.client_id, request);
+        let mut frame = frame.map_err(|_| self.malformed(what))?;
         let lost = |why: NetError| ClientError::Lost { broker: self.broker.clone(), api: what.name, why };
-        self.writer.send(&mut writer.into_frame()).await.map_err(lost)
+        self.writer.send(&mut frame).await.map_err(lost)
     }
 
     async fn receive(&mut self, what: SupportedApi) -> Result<bytes::Bytes, ClientError> {
@@ -280,39 +297,6 @@ impl BrokerConnection {
     pub fn into_parts(self) -> ConnectionParts {
         ConnectionParts { reader: self.reader, writer: self.writer, versions: self.versions }
     }
-}
-
-/// Writes a request's header, which follows the frame's length.
-pub(super) fn write_header(
-    writer: &mut Writer,
-    what: SupportedApi,
-    version: i16,
-    correlation: i32,
-    client_id: &str,
-) {
-    writer.i16(what.key);
-    writer.i16(version);
-    writer.i32(correlation);
-    writer.nullable_string(Some(client_id), false);
-    if what.is_flexible(version) {
-        writer.no_tagged_fields();
-    }
-}
-
-/// Decodes a response, including its header.
-pub(super) fn decode<A: Decode>(
-    what: SupportedApi,
-    version: i16,
-    frame: bytes::Bytes,
-) -> Result<A, ringlog_wire::DecodeError> {
-    let mut reader = Reader::new(frame);
-    reader.i32()?;
-    // The header of an ApiVersions response never has tagged fields, because the client doesn't know the broker's
-    // versions yet (KIP-511).
-    if what.is_flexible(version) && what != api::API_VERSIONS {
-        reader.skip_tagged_fields()?;
-    }
-    A::decode(&mut reader, version)
 }
 
 async fn connect(world: &RtWorld, broker: &str, options: &ConnectOptions) -> Result<SocketStream, String> {

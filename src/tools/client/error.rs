@@ -1,5 +1,6 @@
 //! Errors of requests to brokers. Their messages tell the user what to do.
 
+use ringlog_admin::{Failure, Refusal};
 use ringlog_base::ErrorCode;
 use ringlog_io::NetError;
 use ringlog_security::sasl::ServerFault;
@@ -77,6 +78,21 @@ impl fmt::Display for ClientError {
 }
 
 impl std::error::Error for ClientError {}
+
+impl From<Refusal> for ClientError {
+    fn from(Refusal { broker, api, subject, code, message }: Refusal) -> Self {
+        ClientError::Refused { broker, api, subject, code, message }
+    }
+}
+
+impl From<Failure> for ClientError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Malformed { broker, api } => ClientError::Malformed { broker, api },
+            Failure::Refused(refusal) => refusal.into(),
+        }
+    }
+}
 
 /// The protocol's name of an error code.
 #[must_use]

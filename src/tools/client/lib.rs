@@ -28,8 +28,8 @@ mod share;
 mod versions;
 
 pub use admin::{
-    ClusterInfo, CoordinatorType, OffsetSpec, PartitionOffsets, connect_to_coordinator, create_topic,
-    delete_topic, describe_cluster, find_coordinator, init_producer_id, list_offsets, new_topic,
+    ClusterInfo, OffsetSpec, PartitionOffsets, connect_to_coordinator, create_topic, delete_topic,
+    describe_cluster, find_coordinator, init_producer_id, list_offsets, new_topic,
 };
 pub use cluster::{PartitionKey, TopicInfo, Topology, connect_to_any, request_metadata};
 pub use connection::{BrokerConnection, ConnectOptions, ConnectionParts};
@@ -37,7 +37,8 @@ pub use delivery::{Acknowledged, Acknowledgement, Delivery};
 pub use error::{ClientError, code_name, is_retriable};
 pub use fetch::{FetchLimits, PartitionToFetch, fetch_request};
 pub use produce::{ProduceEncoder, ProduceResult, decode_produce_response};
+pub use ringlog_admin::{CoordinatorType, SupportedApi, api};
 pub use ringlog_base::partition_of;
 pub use security_settings::{ClientSecurity, schema_registry};
 pub use share::ShareMember;
-pub use versions::{BrokerVersions, SupportedApi, api};
+pub use versions::BrokerVersions;

@@ -3,7 +3,7 @@
 
 use super::connection::BrokerConnection;
 use super::error::ClientError;
-use super::versions::api;
+use ringlog_admin::api;
 use ringlog_rt::random_secret;
 use ringlog_security::sasl::{ClientExchange, ClientLogin};
 use ringlog_wire::Str;

@@ -3,8 +3,8 @@
 //! This code is written by hand because there is a request for nearly every batch, and the generated messages allocate
 //! several times for each. Tests compare it with the generated messages.
 
-use super::versions::api;
 use bytes::{BufMut, Bytes, BytesMut};
+use ringlog_admin::api;
 use ringlog_wire::DecodeError;
 
 /// Size of the buffer from which request headers are split off.

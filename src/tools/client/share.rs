@@ -2,12 +2,12 @@
 //!
 //! Acknowledgements travel with the next fetch, as those of Kafka's Java client do.
 
-use super::admin::{CoordinatorType, connect_to_coordinator};
+use super::admin::connect_to_coordinator;
 use super::cluster::{connect_to_any, request_metadata};
 use super::connection::{BrokerConnection, ConnectOptions};
 use super::delivery::{Acknowledged, Delivery};
 use super::error::{ClientError, is_retriable};
-use super::versions::api;
+use ringlog_admin::{CoordinatorType, api};
 use ringlog_base::{ErrorCode, PartitionIndex, TopicId, TopicPartition};
 use ringlog_io::World as _;
 use ringlog_rt::RtWorld;

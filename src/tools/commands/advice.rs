@@ -1,27 +1,17 @@
 //! Advice for the user about a broker's errors.
 
+use ringlog_admin::{Outcome, Refusal};
 use ringlog_base::ErrorCode;
-use ringlog_client::{ClientError, SupportedApi, api};
+use ringlog_client::{ClientError, api};
 use ringlog_io::NetError;
 
-/// Turns the error code of a response into an error, unless the code is 0.
-pub(crate) fn check(
-    what: SupportedApi,
-    broker: &str,
-    subject: &str,
-    code: i16,
-    message: Option<&str>,
-) -> Result<(), ClientError> {
-    if code == ErrorCode::None.code() {
-        return Ok(());
-    }
-    Err(ClientError::Refused {
-        broker: broker.to_owned(),
-        api: what.name,
-        subject: subject.to_owned(),
-        code,
-        message: message.map(str::to_owned),
-    })
+/// Returns the result for an entry of a request, or adds its refusal to the problems.
+pub(crate) fn or_problem<T>(outcome: Outcome<T>, problems: &mut Vec<String>) -> Option<T> {
+    outcome.map_err(|refusal| problems.push(explain_refusal(refusal))).ok()
+}
+
+pub(crate) fn explain_refusal(refusal: Refusal) -> String {
+    explain(&refusal.into())
 }
 
 /// Formats an error, and appends advice if there is any.

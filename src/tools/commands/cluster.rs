@@ -1,7 +1,7 @@
 //! `ringlog cluster health`, `brokers`, `disks` and `quorum`: show the state of a running cluster.
 
 use super::activity::AdminFlags;
-use super::advice::{check, explain};
+use super::advice::explain;
 use super::doctor;
 use super::elect::{self, Elect};
 use super::maintenance::{self, Maintenance};
@@ -13,18 +13,12 @@ use super::stopping::{self, SafeToStop};
 use super::version::{self, Version};
 use super::voters::{self, Voters};
 use clap::Subcommand;
-use ringlog_base::ErrorCode;
-use ringlog_client::{ClientError, api};
+use ringlog_admin::cluster::{self, Disks};
+use ringlog_admin::quorum;
+use ringlog_client::ClientError;
 use ringlog_diagnosis::DiskUse;
-use ringlog_wire::generated::describe_quorum_request::{DescribeQuorumRequest, PartitionData, TopicData};
-use ringlog_wire::generated::describe_quorum_response::{
-    DescribeQuorumResponse, Node, PartitionData as Quorum, ReplicaState,
-};
+use ringlog_wire::generated::describe_quorum_response::ReplicaState;
 use ringlog_wire::generated::metadata_response::MetadataResponse;
-use ringlog_wire::generated::{DescribeLogDirsRequest, DescribeLogDirsResponse};
-
-/// The topic name that identifies the metadata log in requests about the quorum (KIP-595).
-const METADATA_TOPIC: &str = "__cluster_metadata";
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum ClusterCommand {
@@ -171,8 +165,7 @@ fn unhealthy_table(answer: &MetadataResponse) -> Table {
 
 async fn brokers(session: &mut Session) -> Result<Report, ClientError> {
     let answer = session.metadata(None).await?;
-    let request = DescribeLogDirsRequest { topics: None };
-    let dirs = session.call_all::<DescribeLogDirsResponse>(api::DESCRIBE_LOG_DIRS, &request).await?;
+    let dirs = session.run_each(|id| cluster::disks(id, None).catching()).await?;
     let mut problems = Vec::new();
     let modes = maintenance::modes(session).await?;
     let columns =
@@ -181,7 +174,7 @@ async fn brokers(session: &mut Session) -> Result<Report, ClientError> {
     let partitions = || answer.topics.iter().flat_map(|topic| &topic.partitions);
     for (id, dirs) in dirs {
         let Some(broker) = answer.brokers.iter().find(|broker| broker.node_id == id) else { continue };
-        let dirs = dirs.map_err(|error| problems.push(explain(&error))).ok();
+        let dirs = dirs.map_err(|error| problems.push(explain(&error))).ok().and_then(Result::ok);
         let (used, free) = dirs.as_ref().map_or((None, None), disk_use);
         table.row([
             id.into(),
@@ -198,15 +191,14 @@ async fn brokers(session: &mut Session) -> Result<Report, ClientError> {
 }
 
 /// The size of a broker's partitions, and its free disk space; `None` if the broker doesn't say.
-fn disk_use(dirs: &DescribeLogDirsResponse) -> (Option<i64>, Option<i64>) {
-    if dirs.error_code != 0 || dirs.results.is_empty() {
+fn disk_use(dirs: &Disks) -> (Option<i64>, Option<i64>) {
+    if dirs.0.is_empty() {
         return (None, None);
     }
-    let partitions = dirs.results.iter().flat_map(|dir| &dir.topics).flat_map(|topic| &topic.partitions);
-    let free = dirs.results.iter().map(|dir| dir.usable_bytes).try_fold(0_i64, |sum, free| {
+    let free = dirs.0.iter().map(|dir| dir.usable_bytes).try_fold(0_i64, |sum, free| {
         Some(free).filter(|free| *free >= 0).and_then(|free| sum.checked_add(free))
     });
-    (Some(partitions.map(|partition| partition.partition_size).sum()), free)
+    (Some(dirs.replicas().map(|(.., bytes)| bytes).sum()), free)
 }
 
 async fn disks(session: &mut Session, flags: &AdminFlags) -> Result<Report, ClientError> {
@@ -243,31 +235,8 @@ fn disks_report(brokers: &[i32], disks: &[DiskUse]) -> Report {
     Report { problems, ..Report::default() }.table(table)
 }
 
-pub(crate) fn quorum_request() -> DescribeQuorumRequest {
-    let topic = TopicData {
-        topic_name: METADATA_TOPIC.into(),
-        partitions: vec![PartitionData { partition_index: 0 }],
-    };
-    DescribeQuorumRequest { topics: vec![topic] }
-}
-
-/// The error code of a response about the quorum.
-pub(crate) fn quorum_code(answer: &DescribeQuorumResponse) -> i16 {
-    let partition = answer.topics.first().and_then(|topic| topic.partitions.first());
-    let inner = partition.map_or(ErrorCode::UnknownServerError.code(), |partition| partition.error_code);
-    if answer.error_code == 0 { inner } else { answer.error_code }
-}
-
-/// The state of the metadata quorum, and the addresses of its voters.
-pub(crate) async fn describe_quorum(session: &mut Session) -> Result<(Quorum, Vec<Node>), ClientError> {
-    let (what, code) = (api::DESCRIBE_QUORUM, quorum_code);
-    let (mut answer, broker) = session.call_controller(what, &quorum_request(), code).await?;
-    check(what, &broker, "the metadata quorum", code(&answer), answer.error_message.as_deref())?;
-    Ok((answer.topics.swap_remove(0).partitions.swap_remove(0), answer.nodes))
-}
-
 async fn quorum(session: &mut Session) -> Result<Report, ClientError> {
-    let (partition, _) = describe_quorum(session).await?;
+    let (partition, _) = session.run(quorum::describe()).await?;
     let voters = partition.current_voters.iter();
     let end =
         voters.filter(|voter| voter.replica_id == partition.leader_id).map(|voter| voter.log_end_offset);

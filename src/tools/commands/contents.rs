@@ -3,9 +3,10 @@
 use super::confirm::counted;
 use super::offsets::{EARLIEST, Isolation, LATEST, Place};
 use super::session::Session;
-use ringlog_client::{ClientError, api};
+use ringlog_admin::cluster::{Disks, disks};
+pub(crate) use ringlog_admin::{by_topic, place_text};
+use ringlog_client::ClientError;
 use ringlog_wire::generated::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
-use ringlog_wire::generated::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
@@ -39,10 +40,6 @@ pub(crate) fn topic_name(topic: &MetadataResponseTopic) -> String {
     topic.name.as_deref().unwrap_or_default().to_owned()
 }
 
-pub(crate) fn place_text((topic, partition): &Place) -> String {
-    format!("{topic}-{partition}")
-}
-
 /// The partitions of topics, in order.
 pub(crate) fn partitions_of(topics: &[MetadataResponseTopic]) -> BTreeMap<Place, &MetadataResponsePartition> {
     let mut partitions = BTreeMap::new();
@@ -50,13 +47,6 @@ pub(crate) fn partitions_of(topics: &[MetadataResponseTopic]) -> BTreeMap<Place,
         partitions.extend(topic.partitions.iter().map(|it| ((topic_name(topic), it.partition_index), it)));
     }
     partitions
-}
-
-/// Groups partitions by their topics, as requests list them.
-pub(crate) fn by_topic(places: &[Place]) -> BTreeMap<&str, Vec<i32>> {
-    let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-    places.iter().for_each(|(topic, partition)| topics.entry(topic).or_default().push(*partition));
-    topics
 }
 
 /// The size of each replica that a broker reports, by partition and broker.
@@ -99,14 +89,10 @@ impl Session {
 
     /// Asks all brokers for the sizes of their replicas. Sizes on brokers that refuse or don't answer stay unknown.
     pub(crate) async fn replica_sizes(&mut self) -> Result<ReplicaSizes, ClientError> {
-        let request = DescribeLogDirsRequest { topics: None };
         let mut sizes: BTreeMap<Place, BTreeMap<i32, i64>> = BTreeMap::new();
-        for (id, dirs) in self.call_all::<DescribeLogDirsResponse>(api::DESCRIBE_LOG_DIRS, &request).await? {
-            for topic in dirs.iter().flat_map(|dirs| &dirs.results).flat_map(|dir| &dir.topics) {
-                for partition in &topic.partitions {
-                    let place = (topic.name.to_string(), partition.partition_index);
-                    sizes.entry(place).or_default().insert(id, partition.partition_size);
-                }
+        for (id, disks) in self.run_each(|id| disks(id, None)).await? {
+            for (topic, partition, bytes) in disks.iter().flat_map(Disks::replicas) {
+                sizes.entry((topic.to_owned(), partition)).or_default().insert(id, bytes);
             }
         }
         Ok(ReplicaSizes(sizes))

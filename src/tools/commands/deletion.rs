@@ -1,6 +1,6 @@
 //! `ringlog topic delete` and `delete-records`.
 
-use super::advice::{check, explain};
+use super::advice::{explain_refusal, or_problem};
 use super::confirm::{TopicConfirmFlags, counted, named};
 use super::contents::{Selector, by_topic, partitions_of, place_text, records_text, topic_name};
 use super::offsets::{EARLIEST, Isolation, LATEST, Place};
@@ -9,12 +9,8 @@ use super::report::{Report, Table};
 use super::session::{BrokerFlags, Session};
 use super::units::size_text;
 use clap::Args;
+use ringlog_admin::{Refusal, partitions, topics};
 use ringlog_client::{ClientError, api};
-use ringlog_wire::Str;
-use ringlog_wire::generated::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
-use ringlog_wire::generated::{
-    DeleteRecordsRequest, DeleteRecordsResponse, DeleteTopicsRequest, DeleteTopicsResponse,
-};
 use std::collections::BTreeMap;
 
 /// Time limit for deleting topics or records, in ms.
@@ -52,11 +48,13 @@ pub(crate) async fn delete_topics(
     let (mut topics, mut problems) = (Vec::new(), Vec::new());
     for topic in session.metadata(Some(&flags.topics)).await?.topics {
         // Only the topics that the user hears of are deleted.
-        let subject = format!("topic {}", topic_name(&topic));
-        match check(api::METADATA, &session.bootstrap().join(","), &subject, topic.error_code, None) {
-            Err(error) if topic.partitions.is_empty() => problems.push(explain(&error)),
-            _ => topics.push(topic),
+        if topic.error_code == 0 || !topic.partitions.is_empty() {
+            topics.push(topic);
+            continue;
         }
+        let (broker, subject) = (session.bootstrap().join(","), format!("topic {}", topic_name(&topic)));
+        let (api, code) = (api::METADATA.name, topic.error_code);
+        problems.push(explain_refusal(Refusal { broker, api, subject, code, message: None }));
     }
     if topics.is_empty() {
         return Ok(Report { problems, ..Report::default() });
@@ -72,21 +70,9 @@ pub(crate) async fn delete_topics(
     if let Some(preview) = flags.confirm.review(session, &named("topic", &names), &losses, &topics).await? {
         return Ok(Report { problems, ..preview });
     }
-    let request = DeleteTopicsRequest {
-        topic_names: names.into_iter().map(Str::from).collect(),
-        timeout_ms: TIMEOUT_MS,
-        ..DeleteTopicsRequest::default()
-    };
-    let code = |answer: &DeleteTopicsResponse| answer.responses.first().map_or(0, |topic| topic.error_code);
-    let (answer, broker) = session.call_controller(api::DELETE_TOPICS, &request, code).await?;
-    let mut deleted = Vec::new();
-    for result in &answer.responses {
-        let (name, message) = (result.name.as_deref().unwrap_or_default(), result.error_message.as_deref());
-        match check(api::DELETE_TOPICS, &broker, &format!("topic {name}"), result.error_code, message) {
-            Ok(()) => deleted.push(name),
-            Err(error) => problems.push(explain(&error)),
-        }
-    }
+    let outcomes = session.run(topics::delete(&names, TIMEOUT_MS)).await?;
+    let deleted: Vec<String> = outcomes.into_iter().filter_map(|it| or_problem(it, &mut problems)).collect();
+    let deleted: Vec<&str> = deleted.iter().map(String::as_str).collect();
     Ok(Report { problems, ..Report::default() }.list("deleted", &deleted))
 }
 
@@ -139,31 +125,9 @@ async fn raise_starts(
 ) -> Result<(Vec<Place>, Vec<String>), ClientError> {
     let (mut done, mut problems) = (Vec::new(), Vec::new());
     for (leader, places) in session.leaders(places).await? {
-        let topic = |(name, indexes): (&str, Vec<i32>)| {
-            let partition = |partition_index| DeleteRecordsPartition {
-                partition_index,
-                offset: offsets[&(name.to_owned(), partition_index)],
-            };
-            DeleteRecordsTopic { name: name.into(), partitions: indexes.into_iter().map(partition).collect() }
-        };
-        let topics = by_topic(&places).into_iter().map(topic).collect();
-        let request = DeleteRecordsRequest { topics, timeout_ms: TIMEOUT_MS };
-        let broker = session.broker(leader).await?;
-        let answer: DeleteRecordsResponse = broker.call(api::DELETE_RECORDS, &request).await?;
-        for topic in &answer.topics {
-            for partition in &topic.partitions {
-                let place = (topic.name.to_string(), partition.partition_index);
-                match check(
-                    api::DELETE_RECORDS,
-                    broker.broker(),
-                    &place_text(&place),
-                    partition.error_code,
-                    None,
-                ) {
-                    Ok(()) => done.extend(offsets.contains_key(&place).then_some(place)),
-                    Err(error) => problems.push(explain(&error)),
-                }
-            }
+        let starts: Vec<_> = places.iter().map(|place| (place.clone(), offsets[place])).collect();
+        for outcome in session.run(partitions::delete_records(leader, &starts, TIMEOUT_MS)).await? {
+            done.extend(or_problem(outcome, &mut problems).filter(|place| offsets.contains_key(place)));
         }
     }
     done.sort();

@@ -1,6 +1,5 @@
 //! `ringlog cluster elect`: gives partitions their preferred leaders, or any leader in an unclean election (KIP-460).
 
-use super::advice::check;
 use super::confirm::{TopicConfirmFlags, counted, named};
 use super::contents::{Selector, by_topic, partitions_of, place_text, topic_name};
 use super::maintenance;
@@ -9,14 +8,12 @@ use super::report::{Report, Table};
 use super::session::{BrokerFlags, Session};
 use super::units::size_text;
 use clap::Args;
-use ringlog_base::ErrorCode;
-use ringlog_client::{ClientError, api};
+use ringlog_admin::partitions;
+use ringlog_client::ClientError;
 use ringlog_io::World as _;
-use ringlog_wire::generated::elect_leaders_request::TopicPartitions;
 use ringlog_wire::generated::metadata_response::{
     MetadataResponsePartition as Partition, MetadataResponseTopic,
 };
-use ringlog_wire::generated::{ElectLeadersRequest, ElectLeadersResponse};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -159,7 +156,7 @@ async fn elect(
     let (mut pending, mut elected, until) = (places.to_vec(), BTreeMap::new(), session.retry_until());
     while !pending.is_empty() && session.may_retry(until) {
         for places in pending.chunks(REQUEST_PARTITIONS_MAX) {
-            request(session, places, unclean).await?;
+            session.run(partitions::elect(places, unclean, TIMEOUT_MS)).await?;
         }
         session.world.sleep(LOOK_PAUSE).await;
         let names: Vec<String> = by_topic(&pending).into_keys().map(str::to_owned).collect();
@@ -172,32 +169,6 @@ async fn elect(
         pending.retain(|place| !elected.contains_key(place));
     }
     Ok(elected)
-}
-
-async fn request(session: &mut Session, places: &[Place], unclean: bool) -> Result<(), ClientError> {
-    let topic = |(name, partitions): (&str, Vec<i32>)| TopicPartitions { topic: name.into(), partitions };
-    let request = ElectLeadersRequest {
-        election_type: unclean.into(),
-        topic_partitions: Some(by_topic(places).into_iter().map(topic).collect()),
-        timeout_ms: TIMEOUT_MS,
-    };
-    let code = |answer: &ElectLeadersResponse| answer.error_code;
-    let (answer, broker) = session.call_controller(api::ELECT_LEADERS, &request, code).await?;
-    check(api::ELECT_LEADERS, &broker, "the cluster", answer.error_code, None)?;
-    let ordinary = [
-        ErrorCode::ElectionNotNeeded,
-        ErrorCode::PreferredLeaderNotAvailable,
-        ErrorCode::EligibleLeadersNotAvailable,
-    ];
-    for topic in &answer.replica_election_results {
-        for it in
-            topic.partition_result.iter().filter(|it| !ordinary.map(ErrorCode::code).contains(&it.error_code))
-        {
-            let place = format!("{}-{}", topic.topic, it.partition_id);
-            check(api::ELECT_LEADERS, &broker, &place, it.error_code, it.error_message.as_deref())?;
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -1,8 +1,10 @@
 //! Commands for any cluster that speaks the Kafka protocol: topics, records, groups, settings and transactions.
 //!
+//! `ringlog-admin` builds the requests of administration, and reads their responses.
+//!
 //! | file | duty |
 //! |---|---|
-//! | `topic`, `produce`, `consume`, `group`, `config`, `cluster`, `txn` | one command each: flags, requests, result |
+//! | `topic`, `produce`, `consume`, `group`, `config`, `cluster`, `txn` | one command each: flags, steps, result |
 //! | `user`, `acl`, `quota` | users, what they may do, and how much they may use |
 //! | `deletion`, `elect`, `voters` | deleting topics and records; electing leaders; the voters of the quorum |
 //! | `confirm`, `contents`, `retention` | what a command will destroy, and the question before it |

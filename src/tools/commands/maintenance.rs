@@ -4,6 +4,7 @@ use super::report::{Report, Table};
 use super::session::{BrokerFlags, Session};
 use super::settings::{Assignment, Changes, Resource};
 use clap::{Args, ValueEnum};
+use ringlog_admin::settings::value_of;
 use ringlog_base::shared_names::MAINTENANCE_KEY;
 use ringlog_client::ClientError;
 use ringlog_io::World as _;
@@ -92,9 +93,7 @@ async fn set(session: &mut Session, id: i32, switch: Switch) -> Result<(), Clien
 /// Whether a broker is in maintenance; `None` if the broker doesn't support maintenance mode.
 async fn mode(session: &mut Session, id: i32) -> Result<Option<bool>, ClientError> {
     let settings = session.settings(&Resource::Broker(Some(id))).await?;
-    let value =
-        settings.iter().find(|setting| setting.name == *MAINTENANCE_KEY).and_then(|it| it.value.as_deref());
-    Ok(value.map(|value| value == "true"))
+    Ok(value_of(&settings, MAINTENANCE_KEY).map(|value| value == "true"))
 }
 
 /// Whether each broker is in maintenance; `None` if that is unknown.

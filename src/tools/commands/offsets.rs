@@ -2,29 +2,13 @@
 
 use super::position::Position;
 use super::session::Session;
+pub(crate) use ringlog_admin::Place;
+use ringlog_admin::partitions;
+pub(crate) use ringlog_admin::partitions::{EARLIEST, Isolation, LATEST};
 use ringlog_base::ErrorCode;
 use ringlog_client::{ClientError, api};
 use ringlog_io::World as _;
-use ringlog_wire::Str;
-use ringlog_wire::generated::ListOffsetsResponse;
-use ringlog_wire::generated::list_offsets_request::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
 use std::collections::{BTreeMap, BTreeSet};
-
-/// A topic's name and the number of a partition.
-pub(crate) type Place = (String, i32);
-
-/// The special timestamps of ListOffsets.
-pub(crate) const EARLIEST: i64 = -2;
-pub(crate) const LATEST: i64 = -1;
-
-/// The isolation level, which decides whether a partition ends at the high watermark or the last stable offset.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Isolation {
-    ReadUncommitted = 0,
-    ReadCommitted = 1,
-}
 
 impl Session {
     /// The offset of the first record at or after the timestamp in each partition; `None` if the partition has no
@@ -66,18 +50,10 @@ impl Session {
         found: &mut BTreeMap<Place, Option<i64>>,
     ) -> Result<(), ClientError> {
         for (leader, places) in self.leaders(places).await? {
-            let request = offsets_request(&places, timestamp, isolation);
-            let broker = self.broker(leader).await?;
-            let answer: ListOffsetsResponse = broker.call(api::LIST_OFFSETS, &request).await?;
-            for topic in &answer.topics {
-                for partition in &topic.partitions {
-                    let place = (topic.name.to_string(), partition.partition_index);
-                    if partition.error_code != 0 {
-                        let subject = format!("{}-{}", place.0, place.1);
-                        return Err(broker.refused(api::LIST_OFFSETS, &subject, partition.error_code, None));
-                    }
-                    found.insert(place, Some(partition.offset).filter(|offset| *offset >= 0));
-                }
+            for (place, offset) in
+                self.run(partitions::offsets(leader, &places, timestamp, isolation)).await?
+            {
+                found.insert(place, offset?);
             }
         }
         Ok(())
@@ -151,24 +127,4 @@ pub(crate) fn is_leader_moving(code: i16) -> bool {
                 | ErrorCode::KafkaStorageError
         )
     )
-}
-
-pub(crate) fn offsets_request(places: &[Place], timestamp: i64, isolation: Isolation) -> ListOffsetsRequest {
-    let mut topics: BTreeMap<&String, Vec<ListOffsetsPartition>> = BTreeMap::new();
-    for (topic, partition) in places {
-        topics.entry(topic).or_default().push(ListOffsetsPartition {
-            partition_index: *partition,
-            timestamp,
-            ..ListOffsetsPartition::default()
-        });
-    }
-    let topics = topics.into_iter();
-    let topics =
-        topics.map(|(name, partitions)| ListOffsetsTopic { name: Str::from(name.as_str()), partitions });
-    ListOffsetsRequest {
-        replica_id: -1,
-        isolation_level: isolation as i8,
-        topics: topics.collect(),
-        ..ListOffsetsRequest::default()
-    }
 }

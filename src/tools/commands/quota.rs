@@ -1,26 +1,15 @@
 //! `ringlog quota`: lists, sets and removes the quotas of users, client IDs and addresses (KIP-546).
 
-use super::advice::check;
 use super::report::{Cell, Report, Table};
 use super::session::{BrokerFlags, Session};
 use super::units::{parse_setting, size_text};
 use clap::{Args, Subcommand};
-use ringlog_client::{ClientError, api};
-use ringlog_wire::Str;
-use ringlog_wire::generated::alter_client_quotas_request::{EntityData, EntryData, OpData};
-use ringlog_wire::generated::{
-    AlterClientQuotasRequest, AlterClientQuotasResponse, DescribeClientQuotasRequest,
-    DescribeClientQuotasResponse,
-};
+use ringlog_admin::quotas::{Entity, Quotas, alter, list};
+use ringlog_client::ClientError;
 use std::collections::BTreeMap;
 
 /// The types of an entity's parts, in the order of the table's columns.
 const TYPES: [&str; 3] = ["user", "client-id", "ip"];
-
-/// Whose quotas are meant: a name for each type that the entity has, or `None` for the default of the type.
-type Entity = BTreeMap<String, Option<String>>;
-
-type Quotas = BTreeMap<String, f64>;
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum QuotaCommand {
@@ -116,8 +105,9 @@ pub(crate) async fn run(session: &mut Session, command: &QuotaCommand) -> Result
             Ok(Report::default().table(table(&found)))
         }
         QuotaCommand::Set { quotas, entity, .. } => {
-            let (entity, quotas) = (entity.required_entity()?, quotas.iter().cloned().collect());
-            alter(session, &entity, &quotas, false).await?;
+            let (entity, quotas) = (entity.required_entity()?, Quotas::from_iter(quotas.iter().cloned()));
+            let changes: Vec<_> = quotas.iter().map(|(name, value)| (name.as_str(), Some(*value))).collect();
+            session.run(alter(&entity, &changes, false)).await?;
             Ok(Report::default().fact("set", quotas.len()).table(table(&[(entity, quotas)].into())))
         }
         QuotaCommand::Remove { quotas: names, entity, .. } => {
@@ -129,46 +119,15 @@ pub(crate) async fn run(session: &mut Session, command: &QuotaCommand) -> Result
                     "there is no such quota; `ringlog quota list` shows the quotas that there are".to_owned();
                 return Err(ClientError::Missing { what: "nothing was changed", why });
             }
-            alter(session, &entity, &quotas, true).await?;
+            let changes: Vec<_> = quotas.keys().map(|name| (name.as_str(), None)).collect();
+            session.run(alter(&entity, &changes, false)).await?;
             Ok(Report::default().fact("removed", quotas.len()).table(table(&[(entity, quotas)].into())))
         }
     }
 }
 
 async fn all(session: &mut Session) -> Result<BTreeMap<Entity, Quotas>, ClientError> {
-    let request = DescribeClientQuotasRequest { components: Vec::new(), strict: false };
-    let (what, code) =
-        (api::DESCRIBE_CLIENT_QUOTAS, |answer: &DescribeClientQuotasResponse| answer.error_code);
-    let (answer, broker) = session.call_controller(what, &request, code).await?;
-    check(what, &broker, "the quotas", answer.error_code, answer.error_message.as_deref())?;
-    let mut found = BTreeMap::new();
-    for entry in answer.entries.iter().flatten() {
-        let parts = entry.entity.iter();
-        let entity =
-            parts.map(|it| (it.entity_type.to_string(), it.entity_name.as_deref().map(str::to_owned)));
-        found
-            .insert(entity.collect(), entry.values.iter().map(|it| (it.key.to_string(), it.value)).collect());
-    }
-    Ok(found)
-}
-
-async fn alter(
-    session: &mut Session,
-    entity: &Entity,
-    quotas: &Quotas,
-    remove: bool,
-) -> Result<(), ClientError> {
-    let part = |(kind, name): (&String, &Option<String>)| EntityData {
-        entity_type: kind.as_str().into(),
-        entity_name: name.as_deref().map(Str::from),
-    };
-    let ops = quotas.iter().map(|(name, value)| OpData { key: name.as_str().into(), value: *value, remove });
-    let entry = EntryData { entity: entity.iter().map(part).collect(), ops: ops.collect() };
-    let request = AlterClientQuotasRequest { entries: vec![entry], validate_only: false };
-    let code = |answer: &AlterClientQuotasResponse| answer.entries.first().map_or(0, |it| it.error_code);
-    let (answer, broker) = session.call_controller(api::ALTER_CLIENT_QUOTAS, &request, code).await?;
-    let message = answer.entries.first().and_then(|entry| entry.error_message.as_deref());
-    check(api::ALTER_CLIENT_QUOTAS, &broker, "the quotas", code(&answer), message)
+    Ok(session.run(list()).await?.into_iter().collect())
 }
 
 fn table(found: &BTreeMap<Entity, Quotas>) -> Table {

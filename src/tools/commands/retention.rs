@@ -7,9 +7,9 @@ use super::report::Report;
 use super::session::Session;
 use super::settings::{Changes, Resource};
 use super::units::{millis_text, size_text};
+use ringlog_admin::settings::{Setting, value_of};
 use ringlog_client::ClientError;
 use ringlog_io::World as _;
-use ringlog_wire::generated::describe_configs_response::DescribeConfigsResourceResult as Setting;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 use std::collections::BTreeMap;
 
@@ -52,9 +52,7 @@ fn name_at(resource: &Resource, key: &str) -> String {
 /// The rules by which a topic deletes more after the changes than before.
 fn stricter_rules(settings: &[Setting], resource: &Resource, changes: &Changes) -> Vec<Rule> {
     let setting = |key: &str| settings.iter().find(|setting| setting.name == key);
-    let before = |(key, default): (&str, &str)| {
-        setting(key).and_then(|setting| setting.value.as_deref()).unwrap_or(default).to_owned()
-    };
+    let before = |(key, default): (&str, &str)| value_of(settings, key).unwrap_or(default).to_owned();
     let after = |(key, default): (&str, &str)| {
         let (name, level) = (name_at(resource, key), resource.source());
         if setting(key).is_some_and(|setting| setting.config_source < level) {
@@ -141,10 +139,7 @@ async fn loss(
         }
         Rule::LargerThan { bytes } => {
             let (sizes, limit) = (session.replica_sizes().await?, i64::try_from(bytes).unwrap_or(i64::MAX));
-            let segment = |topic: &String| {
-                let setting = settings.get(topic)?.iter().find(|setting| setting.name == SEGMENT_BYTES)?;
-                setting.value.as_deref()?.parse().ok()
-            };
+            let segment = |topic: &String| value_of(settings.get(topic)?, SEGMENT_BYTES)?.parse().ok();
             let partitions: Option<Vec<_>> = partitions_of(topics)
                 .keys()
                 .map(|it| Some((sizes.of_partition(it)?, segment(&it.0))))

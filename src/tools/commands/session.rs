@@ -3,16 +3,17 @@
 use super::offsets::is_leader_moving;
 pub(crate) use super::target::BrokerFlags;
 use super::target::Target;
+use ringlog_admin::{Operation, Recipient, Reply, Request, topics};
 use ringlog_base::ErrorCode;
 use ringlog_client::{
-    BrokerConnection, ClientError, ConnectOptions, CoordinatorType, ShareMember, SupportedApi, api,
-    connect_to_any, find_coordinator,
+    BrokerConnection, ClientError, ConnectOptions, CoordinatorType, ShareMember, api, connect_to_any,
+    find_coordinator,
 };
+use ringlog_conf::address::join_host_port;
 use ringlog_io::World as _;
 use ringlog_rt::{PageLogin, RtWorld};
-use ringlog_wire::generated::metadata_request::{MetadataRequest, MetadataRequestTopic};
+use ringlog_wire::Str;
 use ringlog_wire::generated::metadata_response::{MetadataResponse, MetadataResponseTopic};
-use ringlog_wire::{Decode, Encode, Str};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -150,27 +151,14 @@ impl Session {
     /// Requests the metadata of these topics, or of all with `None`, and remembers the brokers.
     pub(crate) async fn metadata(
         &mut self,
-        topics: Option<&[String]>,
+        names: Option<&[String]>,
     ) -> Result<MetadataResponse, ClientError> {
-        let topic = |name: &String| MetadataRequestTopic {
-            name: Some(Str::from(name.as_str())),
-            ..MetadataRequestTopic::default()
-        };
-        let request = MetadataRequest {
-            topics: topics.map(|names| names.iter().map(topic).collect()),
-            allow_auto_topic_creation: false,
-            ..MetadataRequest::default()
-        };
         let mut connection = self.connect_to_contact().await?;
-        let answer: MetadataResponse = connection.call(api::METADATA, &request).await?;
+        let answer = connection.run(&topics::metadata(names)).await?;
         connection.close();
-        let address = |host: &str, port: i32| match host.contains(':') {
-            true => format!("[{host}]:{port}"),
-            false => format!("{host}:{port}"),
-        };
         let brokers = answer.brokers.iter();
         let brokers: BTreeMap<i32, String> =
-            brokers.map(|broker| (broker.node_id, address(&broker.host, broker.port))).collect();
+            brokers.map(|broker| (broker.node_id, join_host_port(&broker.host, broker.port))).collect();
         // A broker may have come back with another address.
         self.open.retain(|id, _| brokers.get(id) == self.brokers.get(id));
         (self.brokers, self.controller) = (brokers, answer.controller_id);
@@ -245,68 +233,56 @@ impl Session {
         self.open.clear();
     }
 
-    /// Sends a request to all brokers, and returns each broker's result.
-    pub(crate) async fn call_all<A: Decode>(
+    /// Performs an operation with the broker that it is for.
+    pub(crate) async fn run<T>(&mut self, operation: Operation<T>) -> Result<T, ClientError> {
+        let mut result = None;
+        self.send(&operation.request, &mut |reply| result = Some(operation.read(reply))).await?;
+        Ok(result.expect("a response was read")?)
+    }
+
+    /// Performs an operation with each broker, and returns each broker's result.
+    pub(crate) async fn run_each<T>(
         &mut self,
-        what: SupportedApi,
-        request: &impl Encode,
-    ) -> Result<Vec<(i32, Result<A, ClientError>)>, ClientError> {
-        let mut answers = Vec::new();
+        operation: fn(i32) -> Operation<T>,
+    ) -> Result<Vec<(i32, Result<T, ClientError>)>, ClientError> {
+        let mut results = Vec::new();
         for id in self.broker_ids().await? {
-            let answer = match self.broker(id).await {
-                Ok(broker) => broker.call(what, request).await,
-                Err(error) => Err(error),
-            };
-            answers.push((id, answer));
+            results.push((id, self.run(operation(id)).await));
         }
-        Ok(answers)
+        Ok(results)
     }
 
-    /// Calls the controller. `code` finds the error in the response. Returns the response and the broker's address.
-    pub(crate) async fn call_controller<A: Decode>(
-        &mut self,
-        what: SupportedApi,
-        request: &impl Encode,
-        code: impl Fn(&A) -> i16,
-    ) -> Result<(A, String), ClientError> {
-        let until = self.world.mono() + RETRY_MAX;
-        // Brokers forward requests to the controller. Only those of clusters with ZooKeeper don't.
-        let mut id = self.any_broker_id().await?;
+    /// Sends a request, and sends it again while its controller or coordinator is loading or moving.
+    async fn send(&mut self, request: &Request, read: &mut dyn FnMut(&Reply)) -> Result<(), ClientError> {
+        let (until, mut controller) = (self.retry_until(), None);
         loop {
-            let broker = self.broker(id).await?;
-            let answer: A = broker.call(what, request).await?;
-            let address = broker.broker().to_owned();
-            if code(&answer) != ErrorCode::NotController.code() || self.world.mono() > until {
-                return Ok((answer, address));
-            }
-            self.world.sleep(RETRY_PAUSE).await;
-            self.metadata(Some(&[])).await?;
-            id = match self.brokers.contains_key(&self.controller) {
-                true => self.controller,
-                false => self.any_broker_id().await?,
+            let reply = match (&request.to, controller) {
+                (Recipient::Coordinator(kind, name), _) => {
+                    let mut connection = self.coordinator(*kind, name).await?;
+                    let reply = connection.ask(request).await?;
+                    connection.close();
+                    reply
+                }
+                (&Recipient::Broker(id), _) | (_, Some(id)) => self.broker(id).await?.ask(request).await?,
+                (Recipient::AnyBroker | Recipient::Controller, None) => {
+                    let id = self.any_broker_id().await?;
+                    self.broker(id).await?.ask(request).await?
+                }
             };
-        }
-    }
-
-    /// Calls the coordinator of a group or transactional ID, and retries while the coordinator is loading or moving.
-    /// `code` finds the error in the response. Returns the response and the broker's address.
-    pub(crate) async fn call_coordinator<A: Decode>(
-        &mut self,
-        (kind, name): (CoordinatorType, &str),
-        what: SupportedApi,
-        request: &impl Encode,
-        code: impl Fn(&A) -> i16,
-    ) -> Result<(A, String), ClientError> {
-        let until = self.world.mono() + RETRY_MAX;
-        loop {
-            let mut connection = self.coordinator(kind, name).await?;
-            let answer: A = connection.call(what, request).await?;
-            let broker = connection.broker().to_owned();
-            connection.close();
-            if !is_coordinator_moving(code(&answer)) || self.world.mono() > until {
-                return Ok((answer, broker));
+            read(&reply);
+            let is_moving = match request.to {
+                Recipient::Controller => reply.code() == ErrorCode::NotController.code(),
+                Recipient::Coordinator(..) => is_coordinator_moving(reply.code()),
+                Recipient::AnyBroker | Recipient::Broker(_) => false,
+            };
+            if !is_moving || !self.is_before(until) {
+                return Ok(());
             }
-            self.world.sleep(RETRY_PAUSE).await;
+            self.pause().await;
+            if request.to == Recipient::Controller {
+                self.metadata(Some(&[])).await?;
+                controller = Some(self.controller).filter(|id| self.brokers.contains_key(id));
+            }
         }
     }
 

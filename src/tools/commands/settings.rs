@@ -3,21 +3,11 @@
 use super::report::{Cell, Table};
 use super::session::Session;
 use super::units::setting_text;
-use ringlog_client::{ClientError, api};
-use ringlog_wire::generated::describe_configs_request::{DescribeConfigsRequest, DescribeConfigsResource};
-use ringlog_wire::generated::describe_configs_response::{
-    DescribeConfigsResourceResult, DescribeConfigsResponse,
-};
-use ringlog_wire::generated::incremental_alter_configs_request::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
-};
-use ringlog_wire::generated::incremental_alter_configs_response::IncrementalAlterConfigsResponse;
+pub(crate) use ringlog_admin::settings::Resource;
+use ringlog_admin::settings::{self, DEFAULT_SOURCE, Setting};
+use ringlog_client::ClientError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
-
-/// Operations of IncrementalAlterConfigs.
-const SET: i8 = 0;
-const DELETE: i8 = 1;
 
 /// The most topics in one DescribeConfigs request, which keeps it below the limits of brokers.
 const REQUEST_TOPICS_MAX: usize = 1000;
@@ -38,50 +28,6 @@ impl FromStr for Assignment {
                 Ok(Assignment { name: name.to_owned(), value: value.to_owned() })
             }
             _ => Err("must be NAME=VALUE".to_owned()),
-        }
-    }
-}
-
-/// A topic, group or broker that has settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Resource {
-    Topic(String),
-    Group(String),
-    /// The settings of one broker or, with `None`, the defaults for all brokers.
-    Broker(Option<i32>),
-    /// The log levels of a broker.
-    Loggers(i32),
-}
-
-impl Resource {
-    /// The resource type and resource name, as DescribeConfigs and IncrementalAlterConfigs expect them.
-    fn key(&self) -> (i8, String) {
-        match self {
-            Resource::Topic(name) => (2, name.clone()),
-            Resource::Group(name) => (32, name.clone()),
-            Resource::Broker(id) => (4, id.map(|id| id.to_string()).unwrap_or_default()),
-            Resource::Loggers(id) => (8, id.to_string()),
-        }
-    }
-
-    /// The source of the values that are set at this resource. Values from a lower source take precedence.
-    pub(crate) fn source(&self) -> i8 {
-        match self {
-            Resource::Topic(_) => 1,
-            Resource::Broker(Some(_)) => 2,
-            Resource::Broker(None) => 3,
-            Resource::Loggers(_) => 6,
-            Resource::Group(_) => 8,
-        }
-    }
-
-    pub(crate) fn text(&self) -> String {
-        match self {
-            Resource::Topic(name) => format!("topic {name}"),
-            Resource::Group(name) => format!("group {name}"),
-            Resource::Broker(Some(id)) => format!("broker {id}"),
-            Resource::Broker(None) => "all brokers".to_owned(),
-            Resource::Loggers(id) => format!("the loggers of broker {id}"),
         }
     }
 }
@@ -110,38 +56,16 @@ impl Changes {
         self.names().find(|name| !seen.insert(*name))
     }
 
-    fn entries(&self) -> Vec<AlterableConfig> {
-        let entry = |name: &str, config_operation, value: Option<&str>| AlterableConfig {
-            name: name.into(),
-            config_operation,
-            value: value.map(Into::into),
-        };
-        let set = self.set.iter().map(|it| entry(&it.name, SET, Some(&it.value)));
-        set.chain(self.reset.iter().map(|name| entry(name, DELETE, None))).collect()
+    fn entries(&self) -> Vec<(&str, Option<&str>)> {
+        let set = self.set.iter().map(|it| (it.name.as_str(), Some(it.value.as_str())));
+        set.chain(self.reset.iter().map(|name| (name.as_str(), None))).collect()
     }
 }
 
 impl Session {
     /// Requests the settings of a topic or broker. A broker's settings are requested from that broker.
-    pub(crate) async fn settings(
-        &mut self,
-        resource: &Resource,
-    ) -> Result<Vec<DescribeConfigsResourceResult>, ClientError> {
-        let (resource_type, name) = resource.key();
-        let asked =
-            DescribeConfigsResource { resource_type, resource_name: name.into(), configuration_keys: None };
-        let request = DescribeConfigsRequest { resources: vec![asked], ..DescribeConfigsRequest::default() };
-        let id = self.responsible(resource).await?;
-        let broker = self.broker(id).await?;
-        let mut answer: DescribeConfigsResponse = broker.call(api::DESCRIBE_CONFIGS, &request).await?;
-        match answer.results.pop() {
-            Some(result) if result.error_code == 0 => Ok(result.configs),
-            Some(result) => {
-                let message = result.error_message.as_deref();
-                Err(broker.refused(api::DESCRIBE_CONFIGS, &resource.text(), result.error_code, message))
-            }
-            None => Ok(Vec::new()),
-        }
+    pub(crate) async fn settings(&mut self, resource: &Resource) -> Result<Vec<Setting>, ClientError> {
+        self.run(settings::describe(resource, None, false)).await
     }
 
     /// Requests some settings of topics with their synonyms, from the broker that is responsible for `view`. Topics
@@ -151,22 +75,12 @@ impl Session {
         view: &Resource,
         topics: &[String],
         keys: &[&str],
-    ) -> Result<BTreeMap<String, Vec<DescribeConfigsResourceResult>>, ClientError> {
-        let asked = |topic: &String| {
-            let (resource_type, name) = Resource::Topic(topic.clone()).key();
-            let configuration_keys = Some(keys.iter().map(|key| (*key).into()).collect());
-            DescribeConfigsResource { resource_type, resource_name: name.into(), configuration_keys }
-        };
+    ) -> Result<BTreeMap<String, Vec<Setting>>, ClientError> {
         let mut found = BTreeMap::new();
         for topics in topics.chunks(REQUEST_TOPICS_MAX) {
-            let resources = topics.iter().map(asked).collect();
-            let request =
-                DescribeConfigsRequest { resources, include_synonyms: true, include_documentation: false };
-            let id = self.responsible(view).await?;
-            let answer: DescribeConfigsResponse =
-                self.broker(id).await?.call(api::DESCRIBE_CONFIGS, &request).await?;
-            let described = answer.results.into_iter().filter(|result| result.error_code == 0);
-            found.extend(described.map(|result| (result.resource_name.to_string(), result.configs)));
+            found.extend(
+                self.run(settings::describe_topics(view, topics, keys, true)).await?.into_iter().flatten(),
+            );
         }
         Ok(found)
     }
@@ -199,33 +113,7 @@ impl Session {
             let why = format!("{name} is given twice; name each setting once");
             return Err(ClientError::Missing { what: "settings", why });
         }
-        let (resource_type, name) = resource.key();
-        let resources = vec![AlterConfigsResource {
-            resource_type,
-            resource_name: name.into(),
-            configs: changes.entries(),
-        }];
-        let request = IncrementalAlterConfigsRequest { resources, validate_only };
-        let id = self.responsible(resource).await?;
-        let broker = self.broker(id).await?;
-        let answer: IncrementalAlterConfigsResponse =
-            broker.call(api::INCREMENTAL_ALTER_CONFIGS, &request).await?;
-        match answer.responses.first() {
-            Some(result) if result.error_code != 0 => {
-                let message = result.error_message.as_deref();
-                let what = api::INCREMENTAL_ALTER_CONFIGS;
-                Err(broker.refused(what, &resource.text(), result.error_code, message))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// The broker to ask about a resource.
-    async fn responsible(&mut self, resource: &Resource) -> Result<i32, ClientError> {
-        match resource {
-            Resource::Broker(Some(id)) | Resource::Loggers(id) => Ok(*id),
-            _ => self.any_broker_id().await,
-        }
+        self.run(settings::alter(resource, &changes.entries(), validate_only)).await
     }
 }
 
@@ -244,12 +132,10 @@ fn source(code: i8) -> &'static str {
     }
 }
 
-const DEFAULT: i8 = 5;
-
 /// Builds a table of settings. With `all`, it includes the settings that have their default value.
-pub(crate) fn settings_table(configs: &[DescribeConfigsResourceResult], all: bool) -> Table {
+pub(crate) fn settings_table(configs: &[Setting], all: bool) -> Table {
     let mut table = Table::new("settings", &["name", "value", "source"]);
-    for config in configs.iter().filter(|config| all || config.config_source != DEFAULT) {
+    for config in configs.iter().filter(|config| all || config.config_source != DEFAULT_SOURCE) {
         let value = match &config.value {
             _ if config.is_sensitive => "(hidden)".into(),
             Some(value) => match setting_text(&config.name, value) {

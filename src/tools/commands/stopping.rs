@@ -1,16 +1,15 @@
 //! `ringlog cluster safe-to-stop`: says whether a node may stop now.
 
-use super::cluster::describe_quorum;
 use super::doctor::gather;
 use super::report::Report;
 use super::session::{BrokerFlags, Session};
 use clap::Args;
+use ringlog_admin::{cluster, quorum};
 use ringlog_base::plural;
-use ringlog_client::{ClientError, api};
+use ringlog_client::ClientError;
 use ringlog_diagnosis::{Facts, StopVerdict, judge_stop};
 use ringlog_io::World as _;
 use ringlog_metrics::layout::Layout;
-use ringlog_wire::generated::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -53,7 +52,7 @@ pub(crate) async fn run(session: &mut Session, command: &SafeToStop) -> Result<R
 
 /// Judges the stop of a node by what the Kafka protocol tells.
 pub(crate) async fn judge(session: &mut Session, id: i32) -> Result<StopVerdict, ClientError> {
-    let (quorum, _) = describe_quorum(session).await?;
+    let (quorum, _) = session.run(quorum::describe()).await?;
     let (metadata, mut facts) = (session.metadata(None).await?, Facts::default());
     gather::layout(session, &metadata, &mut facts).await;
     let asked = session.any_broker_id().await?;
@@ -111,13 +110,9 @@ async fn count_hidden_topics(
 async fn stored_topics(session: &mut Session, brokers: &[i32]) -> Result<BTreeSet<String>, ClientError> {
     let mut names = BTreeSet::new();
     for id in brokers {
-        let (broker, request) = (session.broker(*id).await?, DescribeLogDirsRequest { topics: None });
-        let answer: DescribeLogDirsResponse = broker.call(api::DESCRIBE_LOG_DIRS, &request).await?;
-        if answer.error_code != 0 {
-            return Err(broker.refused(api::DESCRIBE_LOG_DIRS, "its disks", answer.error_code, None));
-        }
-        let topics = answer.results.iter().flat_map(|dir| &dir.topics);
-        names.extend(topics.filter(|topic| !topic.partitions.is_empty()).map(|topic| topic.name.to_string()));
+        names.extend(
+            session.run(cluster::disks(*id, None)).await?.replicas().map(|(topic, ..)| topic.to_owned()),
+        );
     }
     Ok(names)
 }

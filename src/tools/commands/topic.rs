@@ -1,6 +1,5 @@
 //! `ringlog topic`: lists, describes, creates, changes and deletes topics.
 
-use super::advice::check;
 use super::confirm::TopicConfirmFlags;
 use super::deletion::{self, DeleteRecords, DeleteTopics};
 use super::offsets::{EARLIEST, Isolation, LATEST, Place};
@@ -11,11 +10,10 @@ use super::session::{BrokerFlags, Session};
 use super::settings::{Assignment, Changes, Resource, settings_table};
 use super::units::parse_setting;
 use clap::{Args, Subcommand};
+use ringlog_admin::topics;
 use ringlog_base::ErrorCode;
-use ringlog_client::{ClientError, api, new_topic};
-use ringlog_wire::generated::create_partitions_request::{CreatePartitionsRequest, CreatePartitionsTopic};
+use ringlog_client::ClientError;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
-use ringlog_wire::generated::{CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse};
 use std::collections::BTreeMap;
 
 /// Time limit for creating topics and partitions, in ms.
@@ -175,28 +173,21 @@ pub(crate) async fn describe(session: &mut Session, name: &str) -> Result<Report
 }
 
 async fn create(session: &mut Session, flags: &CreateTopic) -> Result<Report, ClientError> {
-    let configs: Vec<(String, String)> =
-        flags.set.iter().map(|it| (it.name.clone(), it.value.clone())).collect();
+    let set: Vec<_> = flags.set.iter().map(|it| (it.name.as_str(), Some(it.value.as_str()))).collect();
     let (partitions, replicas) = (flags.partitions.unwrap_or(-1), flags.replicas.unwrap_or(-1));
-    let request = CreateTopicsRequest {
-        topics: vec![new_topic(&flags.topic, partitions, replicas, &configs)],
-        timeout_ms: TIMEOUT_MS,
-        ..CreateTopicsRequest::default()
-    };
-    let code = |answer: &CreateTopicsResponse| answer.topics.first().map_or(0, |topic| topic.error_code);
-    let (answer, broker) = session.call_controller(api::CREATE_TOPICS, &request, code).await?;
-    let report = Report::default();
-    let Some(created) = answer.topics.first() else { return Ok(report) };
-    if flags.if_not_exists && created.error_code == ErrorCode::TopicAlreadyExists.code() {
-        return Ok(report.fact("exists", flags.topic.as_str()));
-    }
-    let subject = format!("topic {}", flags.topic);
-    check(api::CREATE_TOPICS, &broker, &subject, created.error_code, created.error_message.as_deref())?;
+    let (topic, report) = (topics::new_topic(&flags.topic, partitions, replicas, &set), Report::default());
+    let (partitions, replicas) =
+        match session.run(topics::create(topic, false, TIMEOUT_MS).catching()).await? {
+            Err(refusal) if flags.if_not_exists && refusal.code == ErrorCode::TopicAlreadyExists.code() => {
+                return Ok(report.fact("exists", flags.topic.as_str()));
+            }
+            created => created?,
+        };
     let known = |count: i32| Some(count).filter(|count| *count > 0);
     Ok(report
         .fact("created", flags.topic.as_str())
-        .fact("partitions", known(created.num_partitions))
-        .fact("replicas", known(created.replication_factor.into())))
+        .fact("partitions", known(partitions))
+        .fact("replicas", known(replicas.into())))
 }
 
 async fn alter(session: &mut Session, flags: &AlterTopic) -> Result<Report, ClientError> {
@@ -227,19 +218,5 @@ async fn add_partitions(
     validate_only: bool,
 ) -> Result<(), ClientError> {
     let Some(count) = flags.partitions else { return Ok(()) };
-    let topic = CreatePartitionsTopic { name: flags.topic.as_str().into(), count, assignments: None };
-    let request = CreatePartitionsRequest { topics: vec![topic], timeout_ms: TIMEOUT_MS, validate_only };
-    let code = |answer: &CreatePartitionsResponse| answer.results.first().map_or(0, |it| it.error_code);
-    let (answer, broker) = session.call_controller(api::CREATE_PARTITIONS, &request, code).await?;
-    if let Some(result) = answer.results.first() {
-        let message = result.error_message.as_deref();
-        check(
-            api::CREATE_PARTITIONS,
-            &broker,
-            &format!("topic {}", flags.topic),
-            result.error_code,
-            message,
-        )?;
-    }
-    Ok(())
+    session.run(topics::add_partitions(&flags.topic, count, validate_only, TIMEOUT_MS)).await
 }

@@ -4,11 +4,9 @@ use super::advice::explain;
 use super::report::{Report, Table};
 use super::session::{BrokerFlags, Session};
 use clap::Args;
-use ringlog_client::{ClientError, api};
-use ringlog_wire::generated::update_features_request::FeatureUpdateKey;
-use ringlog_wire::generated::{
-    ApiVersionsRequest, ApiVersionsResponse, UpdateFeaturesRequest, UpdateFeaturesResponse,
-};
+use ringlog_admin::cluster;
+use ringlog_client::ClientError;
+use ringlog_wire::generated::ApiVersionsResponse;
 
 const FEATURE: &str = "metadata.version";
 
@@ -41,14 +39,9 @@ fn levels(answer: &ApiVersionsResponse) -> Option<Levels> {
 }
 
 pub(crate) async fn run(session: &mut Session, command: &Version) -> Result<Report, ClientError> {
-    let request = ApiVersionsRequest {
-        client_software_name: "ringlog".into(),
-        client_software_version: env!("CARGO_PKG_VERSION").into(),
-        ..Default::default()
-    };
     let (mut table, mut problems, mut all) =
         (Table::new("brokers", &["broker", "lowest", "highest"]), Vec::new(), Vec::new());
-    for (id, answer) in session.call_all::<ApiVersionsResponse>(api::API_VERSIONS, &request).await? {
+    for (id, answer) in session.run_each(cluster::versions).await? {
         let levels = answer.map_err(|error| problems.push(explain(&error))).ok().as_ref().and_then(levels);
         let (min, max) = levels.map(|levels| (i32::from(levels.min), i32::from(levels.max))).unzip();
         table.row([id.into(), min.into(), max.into()]);
@@ -91,14 +84,6 @@ async fn update(
     level: i16,
     validate_only: bool,
 ) -> Result<Option<String>, ClientError> {
-    let update = FeatureUpdateKey { feature: FEATURE.into(), max_version_level: level, ..Default::default() };
-    let request =
-        UpdateFeaturesRequest { feature_updates: vec![update], validate_only, ..Default::default() };
-    let code = |answer: &UpdateFeaturesResponse| answer.error_code;
-    let (answer, _) = session.call_controller(api::UPDATE_FEATURES, &request, code).await?;
-    let results = answer.results.into_iter().map(|result| (result.error_code, result.error_message));
-    let refusal = std::iter::once((answer.error_code, answer.error_message))
-        .chain(results)
-        .find(|(code, _)| *code != 0);
-    Ok(refusal.map(|(code, why)| why.map_or_else(|| format!("error {code}"), |why| why.to_string())))
+    let refusal = session.run(cluster::raise_feature(FEATURE, level, validate_only)).await?;
+    Ok(refusal.map(|it| it.message.unwrap_or_else(|| format!("error {}", it.code))))
 }

@@ -1,17 +1,14 @@
 //! `ringlog cluster voters`: lists, adds and removes the voters of the metadata quorum (KIP-853).
 
-use super::advice::check;
-use super::cluster::describe_quorum;
 use super::confirm::{ConfirmFlags, counted};
 use super::report::{Report, Table};
 use super::session::{BrokerFlags, Session};
 use clap::{Args, Subcommand};
+use ringlog_admin::quorum;
 use ringlog_base::TopicId;
-use ringlog_client::{ClientError, api};
+use ringlog_client::ClientError;
+use ringlog_wire::generated::AddRaftVoterRequest;
 use ringlog_wire::generated::add_raft_voter_request::Listener;
-use ringlog_wire::generated::{
-    AddRaftVoterRequest, AddRaftVoterResponse, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
-};
 
 /// Time for a new voter to catch up, in ms.
 const TIMEOUT_MS: i32 = 30_000;
@@ -75,7 +72,7 @@ pub(crate) async fn run(session: &mut Session, voters: &Voters) -> Result<Report
 }
 
 async fn list(session: &mut Session) -> Result<Report, ClientError> {
-    let (quorum, nodes) = describe_quorum(session).await?;
+    let (quorum, nodes) = session.run(quorum::describe()).await?;
     let mut table = Table::new("voters", &["node", "role", "address", "lag"]);
     for voter in &quorum.current_voters {
         let node = nodes.iter().find(|node| node.node_id == voter.replica_id);
@@ -93,7 +90,7 @@ async fn list(session: &mut Session) -> Result<Report, ClientError> {
 
 async fn add(session: &mut Session, id: i32, (host, port): &(String, u16)) -> Result<Report, ClientError> {
     let cluster_id = session.metadata(Some(&[])).await?.cluster_id;
-    let (quorum, nodes) = describe_quorum(session).await?;
+    let (quorum, nodes) = session.run(quorum::describe()).await?;
     // Apache Kafka needs the ID of the node's directory, and the listener name that the other voters have. Ringlog
     // needs neither.
     let observers = quorum.observers.iter().filter(|observer| observer.replica_id == id);
@@ -107,16 +104,13 @@ async fn add(session: &mut Session, id: i32, (host, port): &(String, u16)) -> Re
         listeners: vec![Listener { name: name.into(), host: host.as_str().into(), port: *port }],
         ack_when_committed: true,
     };
-    let code = |answer: &AddRaftVoterResponse| answer.error_code;
-    let (answer, broker) = session.call_controller(api::ADD_RAFT_VOTER, &request, code).await?;
-    let message = answer.error_message.as_deref();
-    check(api::ADD_RAFT_VOTER, &broker, &format!("node {id}"), answer.error_code, message)?;
+    session.run(quorum::add_voter(request)).await?;
     Ok(Report::default().fact("added voter", id))
 }
 
 async fn remove(session: &mut Session, id: i32, confirm: &ConfirmFlags) -> Result<Report, ClientError> {
     let cluster_id = session.metadata(Some(&[])).await?.cluster_id;
-    let voters = describe_quorum(session).await?.0.current_voters;
+    let voters = session.run(quorum::describe()).await?.0.current_voters;
     let refusal = |why| Err(ClientError::Missing { what: "nothing was changed", why });
     let Some(voter) = voters.iter().find(|voter| voter.replica_id == id) else {
         return refusal(format!("node {id} isn't a voter; `ringlog cluster voters` shows the voters"));
@@ -133,10 +127,6 @@ async fn remove(session: &mut Session, id: i32, confirm: &ConfirmFlags) -> Resul
     if let Some(preview) = confirm.review(session, &subject, &[loss]).await? {
         return Ok(preview);
     }
-    let request =
-        RemoveRaftVoterRequest { cluster_id, voter_id: id, voter_directory_id: voter.replica_directory_id };
-    let code = |answer: &RemoveRaftVoterResponse| answer.error_code;
-    let (answer, broker) = session.call_controller(api::REMOVE_RAFT_VOTER, &request, code).await?;
-    check(api::REMOVE_RAFT_VOTER, &broker, &subject, answer.error_code, answer.error_message.as_deref())?;
+    session.run(quorum::remove_voter(cluster_id, id, voter.replica_directory_id)).await?;
     Ok(Report::default().fact("removed voter", id))
 }

@@ -1,39 +1,20 @@
 //! The flags that describe ACLs: the ACLs to add, or the ACLs to list or remove.
 
 use clap::Args;
+use ringlog_admin::acls::{Acl, Pattern};
 use ringlog_security::acl::{AclOperation, CLUSTER_NAME, PatternType, Permission, ResourceType};
 
 /// The name of an ACL that applies to all resources of its type, and the host that stands for all hosts.
 const WILDCARD: &str = "*";
 
-/// One ACL, with the protocol's codes. A newer broker may use codes that this program doesn't know.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Acl {
-    pub(crate) principal: String,
-    pub(super) pattern: Pattern,
-    pub(super) operation: i8,
-    pub(super) permission: i8,
-    pub(super) host: String,
-}
-
-/// The resources to which an ACL applies.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Pattern {
-    pub(super) resource_type: i8,
-    pub(super) name: String,
-    pub(super) pattern_type: i8,
-}
-
-impl Pattern {
-    /// Whether this pattern applies to all resources of the other pattern.
-    fn covers(&self, other: &Pattern) -> bool {
-        let covers_name = if self.pattern_type == PatternType::Prefixed.code() {
-            other.name.starts_with(&self.name)
-        } else {
-            self.name == WILDCARD || self == other
-        };
-        self.resource_type == other.resource_type && covers_name
-    }
+/// Whether a pattern applies to all resources of the other pattern.
+fn covers(pattern: &Pattern, other: &Pattern) -> bool {
+    let covers_name = if pattern.pattern_type == PatternType::Prefixed.code() {
+        other.name.starts_with(&pattern.name)
+    } else {
+        pattern.name == WILDCARD || pattern == other
+    };
+    pattern.resource_type == other.resource_type && covers_name
 }
 
 #[derive(Clone, Debug, Default, Args)]
@@ -207,7 +188,7 @@ impl AclFlags {
             let has_operation = acl.operation == AclOperation::All.code() || self.names_operation(acl);
             (principals.is_empty()
                 || principals.iter().any(|name| *name == acl.principal || is_for_all(name)))
-                && (patterns.is_empty() || patterns.iter().any(|pattern| acl.pattern.covers(pattern)))
+                && (patterns.is_empty() || patterns.iter().any(|pattern| covers(&acl.pattern, pattern)))
                 && (self.host.is_empty() || acl.host == WILDCARD || self.host.contains(&acl.host))
                 && (!self.deny || acl.permission == self.permission())
                 && has_operation

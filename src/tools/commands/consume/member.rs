@@ -1,18 +1,18 @@
 //! A member of a consumer group. The coordinator assigns its partitions (KIP-848).
 
-use crate::group::commit_request;
 use crate::offsets::Place;
 use crate::session::{Session, is_coordinator_moving, is_passing};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ringlog_admin::groups;
 use ringlog_base::ErrorCode;
 use ringlog_base::TopicId;
 use ringlog_client::{BrokerConnection, ClientError, CoordinatorType, api};
 use ringlog_io::World as _;
+use ringlog_wire::generated::ConsumerGroupHeartbeatResponse;
 use ringlog_wire::generated::consumer_group_heartbeat_request::{
     ConsumerGroupHeartbeatRequest, TopicPartitions,
 };
-use ringlog_wire::generated::{ConsumerGroupHeartbeatResponse, OffsetCommitResponse};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -157,34 +157,27 @@ impl Member {
         if offsets.is_empty() {
             return Ok(true);
         }
-        let request = commit_request(&self.group, offsets, (&self.id, self.epoch));
-        let until = session.retry_until();
-        let code = loop {
-            let answer = self.coordinator.call(api::OFFSET_COMMIT, &request).await;
-            let code = answer.map(|answer: OffsetCommitResponse| {
-                let partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
-                partitions.map(|partition| partition.error_code).find(|code| *code != 0).unwrap_or(0)
-            });
-            let is_moving = match &code {
-                Ok(code) => is_coordinator_moving(*code),
-                Err(error) => is_passing(error),
+        let (operation, until) =
+            (groups::commit(&self.group, offsets, Some((&self.id, self.epoch))), session.retry_until());
+        let is_fenced = |code| {
+            let fenced =
+                [ErrorCode::StaleMemberEpoch, ErrorCode::UnknownMemberId, ErrorCode::FencedMemberEpoch];
+            fenced.map(ErrorCode::code).contains(&code)
+        };
+        loop {
+            let error = match self.coordinator.run(&operation).await {
+                Ok(()) => return Ok(true),
+                Err(ClientError::Refused { code, .. }) if is_fenced(code) => return Ok(false),
+                Err(error) => error,
+            };
+            let is_moving = match &error {
+                ClientError::Refused { code, .. } => is_coordinator_moving(*code),
+                other => is_passing(other),
             };
             if !is_moving || !session.may_retry(until) {
-                break code?;
+                return Err(error);
             }
             self.find_coordinator(session).await?;
-        };
-        match ErrorCode::from_code(code) {
-            Some(ErrorCode::None) => Ok(true),
-            Some(ErrorCode::StaleMemberEpoch | ErrorCode::UnknownMemberId | ErrorCode::FencedMemberEpoch) => {
-                Ok(false)
-            }
-            _ => Err(self.coordinator.refused(
-                api::OFFSET_COMMIT,
-                &format!("group {}", self.group),
-                code,
-                None,
-            )),
         }
     }
 

@@ -16,7 +16,6 @@ mod member;
 mod schemas;
 mod share;
 
-use super::group::committed_offsets;
 use super::offsets::{Isolation, Place};
 use super::position::{POSITION_HELP, Position};
 use super::session::{BrokerFlags, Session, is_passing};
@@ -25,6 +24,7 @@ use clap::Args;
 use fetcher::{Fetcher, Silence};
 use format::{FormatFlags, RecordFormat};
 use member::Member;
+use ringlog_admin::groups::committed_offsets;
 use ringlog_base::ErrorCode;
 use ringlog_client::ClientError;
 use ringlog_io::World as _;
@@ -243,7 +243,7 @@ impl Consumer<'_> {
     ) -> Result<(), ClientError> {
         let until = session.retry_until();
         loop {
-            let assigned = match committed_offsets(session, group).await {
+            let assigned = match session.run(committed_offsets(group, None)).await {
                 Ok(committed) => self.assign(session, partitions, &committed).await,
                 Err(error) => Err(error),
             };

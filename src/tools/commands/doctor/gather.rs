@@ -1,23 +1,21 @@
 //! Collects facts with the Kafka protocol. A failed request is recorded, and the remaining requests are still sent.
 
 use super::groups;
-use super::rights::{Rights, allows, describe_cluster};
+use super::rights::{Rights, allows};
 use crate::advice::explain;
-use crate::cluster::{quorum_code, quorum_request};
 use crate::session::Session;
 use crate::txn::{all_open_transactions, hanging_transactions};
+use ringlog_admin::cluster;
+use ringlog_admin::quorum::{self, Quorum};
+use ringlog_admin::settings::{self, Resource, value_of};
 use ringlog_base::ErrorCode;
-use ringlog_client::{BrokerConnection, ClientError, api};
+use ringlog_client::{BrokerConnection, ClientError};
 use ringlog_diagnosis::{Facts, names};
 use ringlog_io::{NetError, World as _};
 use ringlog_metrics::condition::{Condition, PartitionNames, RACK_SETTING};
 use ringlog_metrics::layout::{Broker, Partition, Topic};
 use ringlog_security::acl::AclOperation;
-use ringlog_wire::generated::describe_configs_request::{DescribeConfigsRequest, DescribeConfigsResource};
-use ringlog_wire::generated::describe_configs_response::DescribeConfigsResponse;
-use ringlog_wire::generated::describe_quorum_response::{DescribeQuorumResponse, PartitionData};
 use ringlog_wire::generated::metadata_response::{MetadataResponse, MetadataResponseTopic};
-use ringlog_wire::generated::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -33,10 +31,6 @@ const VOTER_BEHIND_MS: i64 = 10_000;
 
 /// Maximum number of brokers that are asked about the quorum. Without a leader, each lets the request time out.
 const QUORUM_WITNESSES_MAX: usize = 2;
-
-/// Resource types in DescribeConfigs.
-const TOPIC_RESOURCE: i8 = 2;
-const BROKER_RESOURCE: i8 = 4;
 
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 
@@ -89,7 +83,7 @@ pub(crate) async fn layout(session: &mut Session, answer: &MetadataResponse, fac
 
 /// Says who has accepted a connection that was meant for broker `id`, if that is somebody else.
 async fn stranger(broker: &mut BrokerConnection, id: i32, cluster: &str) -> Option<String> {
-    let described = describe_cluster(broker).await.ok().filter(|it| it.error_code == 0)?;
+    let described = broker.run(&cluster::describe(false)).await.ok().filter(|it| it.error_code == 0)?;
     if !cluster.is_empty() && &*described.cluster_id != cluster {
         return Some(format!("a broker of the other cluster {}", described.cluster_id));
     }
@@ -97,14 +91,8 @@ async fn stranger(broker: &mut BrokerConnection, id: i32, cluster: &str) -> Opti
         return None;
     }
     // No response names its sender, but a broker names itself when it refuses to describe another broker.
-    let resource = DescribeConfigsResource {
-        resource_type: BROKER_RESOURCE,
-        resource_name: id.to_string().as_str().into(),
-        configuration_keys: Some(vec!["node.id".into()]),
-    };
-    let request = DescribeConfigsRequest { resources: vec![resource], ..DescribeConfigsRequest::default() };
-    let answer: DescribeConfigsResponse = broker.call(api::DESCRIBE_CONFIGS, &request).await.ok()?;
-    let message = answer.results.first()?.error_message.as_deref()?;
+    let own = settings::describe(&Resource::Broker(Some(id)), Some(&["node.id"]), false);
+    let message = broker.run(&own.catching()).await.ok()?.err()?.message?;
     let other = message.strip_prefix("Unexpected broker id, expected ")?.split(' ').next()?;
     Some(format!("broker {other}"))
 }
@@ -188,28 +176,18 @@ pub(crate) async fn settings(
     let mut all: Vec<&mut Topic> =
         facts.layout.topics.iter_mut().filter(|it| wanted.contains(it.name.as_str())).collect();
     for topics in all.chunks_mut(TOPICS_AT_ONCE) {
-        let resource = |topic: &&mut Topic| DescribeConfigsResource {
-            resource_type: TOPIC_RESOURCE,
-            resource_name: topic.name.as_str().into(),
-            configuration_keys: Some(vec![MIN_IN_SYNC.into()]),
-        };
-        let resources = topics.iter().map(resource).collect();
-        let request = DescribeConfigsRequest { resources, ..DescribeConfigsRequest::default() };
-        let broker = session.broker(id).await?;
-        let answer: DescribeConfigsResponse = broker.call(api::DESCRIBE_CONFIGS, &request).await?;
-        let mut values = BTreeMap::new();
-        for result in &answer.results {
-            let value = result.configs.iter().find(|config| &*config.name == MIN_IN_SYNC);
-            values.insert(&*result.resource_name, value.and_then(|it| it.value.as_ref()?.parse().ok()));
-        }
+        let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
+        let operation = settings::describe_topics(&Resource::Broker(Some(id)), &names, &[MIN_IN_SYNC], false);
+        let outcomes = session.run(operation).await?;
+        let values: BTreeMap<_, _> =
+            outcomes.iter().flatten().map(|(name, it)| (name, value_of(it, MIN_IN_SYNC))).collect();
         for topic in topics {
-            topic.min_in_sync = values.get(topic.name.as_str()).copied().flatten().unwrap_or(0);
+            topic.min_in_sync = values.get(&topic.name).and_then(|value| (*value)?.parse().ok()).unwrap_or(0);
         }
         // A topic may have been deleted since the metadata was read.
-        let harmless = [0, ErrorCode::UnknownTopicOrPartition.code()];
-        if let Some(result) = answer.results.iter().find(|result| !harmless.contains(&result.error_code)) {
-            let subject = format!("topic {}", result.resource_name);
-            return Err(broker.refused(api::DESCRIBE_CONFIGS, &subject, result.error_code, None));
+        let mut refusals = outcomes.into_iter().filter_map(Result::err);
+        if let Some(refusal) = refusals.find(|it| it.code != ErrorCode::UnknownTopicOrPartition.code()) {
+            return Err(refusal.into());
         }
     }
     Ok(())
@@ -217,24 +195,16 @@ pub(crate) async fn settings(
 
 /// Requests a broker's disk space, and the sizes of its partitions.
 async fn disks(session: &mut Session, id: i32, facts: &mut Facts) -> Result<(), ClientError> {
-    let (broker, request) = (session.broker(id).await?, DescribeLogDirsRequest { topics: None });
-    let answer: DescribeLogDirsResponse = broker.call(api::DESCRIBE_LOG_DIRS, &request).await?;
-    if answer.error_code != 0 {
-        return Err(broker.refused(api::DESCRIBE_LOG_DIRS, "its disks", answer.error_code, None));
-    }
-    let mut sizes = BTreeMap::new();
-    for dir in &answer.results {
+    let disks = session.run(cluster::disks(id, None)).await?;
+    let sizes: BTreeMap<_, _> =
+        disks.replicas().map(|(topic, partition, bytes)| ((topic, partition), bytes)).collect();
+    for dir in &disks.0 {
         if dir.error_code == ErrorCode::KafkaStorageError.code() {
             report(facts, id, Condition::DiskFailed);
         } else if let (Ok(total_bytes), Ok(free_bytes)) =
             (dir.total_bytes.try_into(), dir.usable_bytes.try_into())
         {
             report(facts, id, Condition::Disk { dir: dir.log_dir.to_string(), total_bytes, free_bytes });
-        }
-        for topic in &dir.topics {
-            sizes.extend(
-                topic.partitions.iter().map(|it| ((&*topic.name, it.partition_index), it.partition_size)),
-            );
         }
     }
     for Topic { name, partitions, .. } in &mut facts.layout.topics {
@@ -250,24 +220,14 @@ async fn disks(session: &mut Session, id: i32, facts: &mut Facts) -> Result<(), 
 async fn quorum(session: &mut Session, facts: &mut Facts) {
     let mut has_no_leader = false;
     for id in up(facts).into_iter().take(QUORUM_WITNESSES_MAX) {
-        let answer = match session.broker(id).await {
-            Ok(broker) => {
-                broker.call::<DescribeQuorumResponse>(api::DESCRIBE_QUORUM, &quorum_request()).await
-            }
-            Err(error) => Err(error),
-        };
-        match answer {
-            Ok(answer) if quorum_code(&answer) == ErrorCode::ClusterAuthorizationFailed.code() => {
+        match session.run(quorum::describe().at(id).catching()).await {
+            Ok(Err(refusal)) if refusal.code == ErrorCode::ClusterAuthorizationFailed.code() => {
                 return facts
                     .unknown
                     .push("the metadata quorum: the user needs the ACL to describe the cluster".to_owned());
             }
-            Ok(answer) => match answer.topics.first().and_then(|topic| topic.partitions.first()) {
-                Some(quorum) if quorum_code(&answer) == 0 && quorum.leader_id >= 0 => {
-                    return voters(quorum, facts);
-                }
-                _ => has_no_leader = true,
-            },
+            Ok(Ok((quorum, _))) if quorum.leader_id >= 0 => return voters(&quorum, facts),
+            Ok(_) => has_no_leader = true,
             // The broker forwards the request to the active controller, and waits while no controller is active.
             Err(ClientError::Lost { why: NetError::TimedOut, .. }) => has_no_leader = true,
             Err(error) => note(facts, &error),
@@ -279,7 +239,7 @@ async fn quorum(session: &mut Session, facts: &mut Facts) {
 }
 
 /// Records the voters. A voter that keeps up with the leader counts as a node that has answered.
-fn voters(quorum: &PartitionData, facts: &mut Facts) {
+fn voters(quorum: &Quorum, facts: &mut Facts) {
     let leader = quorum.current_voters.iter().find(|voter| voter.replica_id == quorum.leader_id);
     // The times come from the leader's clock, which may differ from this machine's.
     let now = leader.map_or(0, |leader| leader.last_caught_up_timestamp);

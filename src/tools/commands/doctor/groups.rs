@@ -6,19 +6,17 @@
 use super::gather::{note, report, up};
 use super::rights::Rights;
 use crate::consume::batches::{self, AbortedTransactions};
-use crate::group::{offsets_in, readers};
-use crate::offsets::{EARLIEST, Isolation, LATEST, Place, offsets_request};
+use crate::group::readers;
+use crate::offsets::{EARLIEST, Isolation, LATEST, Place};
 use crate::session::Session;
-use ringlog_client::{ClientError, FetchLimits, PartitionToFetch, api, fetch_request};
+use ringlog_admin::groups::{committed_offsets, list};
+use ringlog_admin::partitions;
+use ringlog_client::ClientError;
 use ringlog_diagnosis::{ABANDONED_MS, Facts, Reading, SMALL_LAG, STANDING_MS};
 use ringlog_io::{NetError, World as _};
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::layout::{LogPosition, ReadProgress};
 use ringlog_security::acl::AclOperation;
-use ringlog_wire::generated::{
-    FetchRequest, FetchResponse, ListGroupsRequest, ListGroupsResponse, ListOffsetsResponse,
-    OffsetFetchRequest, OffsetFetchResponse,
-};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -30,9 +28,7 @@ const USUAL_COMMIT_MS: u64 = 6000;
 /// A group is reported if every look in this time finds it rebalancing.
 const REBALANCING_MS: u64 = 15_000;
 
-/// Limits for looking whether a group has a record to read: for each fetch, and the number of fetches.
-const PEEK: FetchLimits =
-    FetchLimits { partition_bytes: 256 * 1024, bytes_max: 256 * 1024, bytes_min: 0, wait: Duration::ZERO };
+/// The most fetches for looking whether a group has a record to read.
 const PEEKS_MAX: usize = 16;
 
 /// States in which a group has no members.
@@ -165,12 +161,8 @@ async fn is_all_aborted(
     let topic = facts.layout.topics.iter().find(|topic| topic.name == place.0)?;
     let leader = topic.partitions.iter().find(|partition| partition.index == place.1)?.leader?;
     for _ in 0..PEEKS_MAX {
-        let wanted = [PartitionToFetch { partition: (0, place.1), offset: from }];
-        let request = fetch_request(&PEEK, std::slice::from_ref(&place.0), &wanted);
-        let request = FetchRequest { isolation_level: Isolation::ReadCommitted as i8, ..request };
-        let answer: FetchResponse =
-            session.broker(leader).await.ok()?.call(api::FETCH, &request).await.ok()?;
-        let data = answer.responses.first()?.partitions.first().filter(|data| data.error_code == 0)?;
+        let data = session.run(partitions::read(leader, place, from, Isolation::ReadCommitted)).await;
+        let data = data.ok().filter(|data| data.error_code == 0)?;
         let listed = data.aborted_transactions.iter().flatten();
         let mut aborted = AbortedTransactions::new(listed.map(|it| (it.producer_id, it.first_offset)));
         let (bytes, mut has_record) = (data.records.as_ref()?.0.concat(), false);
@@ -211,36 +203,19 @@ async fn look_at_coordinator(
     groups: &mut BTreeMap<String, Watched>,
     only: Option<(&BTreeSet<String>, u64)>,
 ) -> Result<(), ClientError> {
-    let (broker, now_ms) = (session.broker(id).await?, only.map_or(0, |(_, now_ms)| now_ms));
-    let listed: ListGroupsResponse = broker.call(api::LIST_GROUPS, &ListGroupsRequest::default()).await?;
-    if listed.error_code != 0 {
-        return Err(broker.refused(api::LIST_GROUPS, "its groups", listed.error_code, None));
-    }
-    for it in listed.groups.iter().filter(|group| &*group.protocol_type == "consumer") {
+    let now_ms = only.map_or(0, |(_, now_ms)| now_ms);
+    for it in session.run(list(id)).await?.iter().filter(|group| &*group.protocol_type == "consumer") {
         if only.is_some_and(|(names, _)| !names.contains(&*it.group_id)) {
             continue;
         }
-        let request = OffsetFetchRequest {
-            group_id: it.group_id.clone(),
-            topics: None,
-            ..OffsetFetchRequest::default()
-        };
-        let answer: OffsetFetchResponse = broker.call(api::OFFSET_FETCH, &request).await?;
-        if answer.error_code != 0 {
-            return Err(broker.refused(
-                api::OFFSET_FETCH,
-                &format!("group {}", it.group_id),
-                answer.error_code,
-                None,
-            ));
-        }
+        let committed = session.run(committed_offsets(&it.group_id, None).at(id)).await?;
         let group = groups.entry(it.group_id.to_string()).or_default();
         (group.coordinator, group.has_members) = (id, !WITHOUT_MEMBERS.contains(&&*it.group_state));
         match REBALANCING.contains(&&*it.group_state) {
             true => group.rebalancing_ms = now_ms,
             false => group.stable_ms = Some(now_ms),
         }
-        for (place, last) in offsets_in(&answer) {
+        for (place, last) in committed {
             let known =
                 group.offsets.entry(place).or_insert(Offset { first: last, last, ..Offset::default() });
             if known.last != last {
@@ -271,15 +246,9 @@ async fn offsets(
     let mut found = BTreeMap::new();
     for (leader, mut places) in wanted {
         places.sort_unstable();
-        let request = offsets_request(&places, timestamp, isolation);
-        let answer = match session.broker(leader).await {
-            Ok(broker) => broker.call::<ListOffsetsResponse>(api::LIST_OFFSETS, &request).await,
-            Err(error) => Err(error),
-        };
-        for topic in answer.map_err(|error| note(facts, &error)).iter().flat_map(|answer| &answer.topics) {
-            let known = topic.partitions.iter().filter(|it| it.error_code == 0 && it.offset >= 0);
-            found.extend(known.map(|it| ((topic.name.to_string(), it.partition_index), it.offset)));
-        }
+        let answer = session.run(partitions::offsets(leader, &places, timestamp, isolation)).await;
+        let offsets = answer.map_err(|error| note(facts, &error)).into_iter().flatten();
+        found.extend(offsets.filter_map(|(place, offset)| Some((place, offset.ok()??))));
     }
     found
 }

@@ -1,20 +1,15 @@
 //! `ringlog group delete` and `delete-offsets`.
 
 use super::{GroupKind, stored_offsets};
-use crate::advice::{check, explain};
+use crate::advice::{explain, or_problem};
 use crate::confirm::{ConfirmFlags, counted, named};
 use crate::contents::{Selector, by_topic};
 use crate::offsets::Place;
 use crate::report::Report;
 use crate::session::{BrokerFlags, Session};
 use clap::Args;
-use ringlog_client::{ClientError, CoordinatorType, api};
-use ringlog_wire::generated::offset_delete_request::{
-    OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
-};
-use ringlog_wire::generated::{
-    DeleteGroupsRequest, DeleteGroupsResponse, OffsetDeleteRequest, OffsetDeleteResponse,
-};
+use ringlog_admin::groups;
+use ringlog_client::ClientError;
 
 #[derive(Clone, Debug, Args)]
 pub struct DeleteGroups {
@@ -62,15 +57,8 @@ pub(super) async fn groups(session: &mut Session, flags: &DeleteGroups) -> Resul
     }
     let mut deleted = Vec::new();
     for name in &names {
-        let request = DeleteGroupsRequest { groups_names: vec![name.as_str().into()] };
-        let code = |answer: &DeleteGroupsResponse| answer.results.first().map_or(0, |group| group.error_code);
-        let coordinator = (CoordinatorType::Group, name.as_str());
-        let (answer, broker) =
-            session.call_coordinator(coordinator, api::DELETE_GROUPS, &request, code).await?;
-        match check(api::DELETE_GROUPS, &broker, &format!("group {name}"), code(&answer), None) {
-            Ok(()) => deleted.push(name.as_str()),
-            Err(error) => problems.push(explain(&error)),
-        }
+        let outcome = session.run(groups::delete(name).catching()).await?;
+        deleted.extend(or_problem(outcome, &mut problems).map(|()| name.as_str()));
     }
     Ok(Report { problems, ..Report::default() }.list("deleted", &deleted))
 }
@@ -95,35 +83,4 @@ pub(super) async fn offsets(session: &mut Session, flags: &DeleteOffsets) -> Res
     let problems = kind.delete_offsets(session, group, &places).await?;
     let deleted = places.len().saturating_sub(problems.len());
     Ok(Report { problems, ..Report::default() }.fact("deleted offsets", deleted))
-}
-
-/// Returns the problems of the partitions whose offsets stay.
-pub(super) async fn committed_offsets(
-    session: &mut Session,
-    group: &str,
-    places: &[Place],
-) -> Result<Vec<String>, ClientError> {
-    let (topics, subject) = (by_topic(places), format!("group {group}"));
-    let topic = |(name, indexes): (&str, Vec<i32>)| OffsetDeleteRequestTopic {
-        name: name.into(),
-        partitions: indexes
-            .into_iter()
-            .map(|partition_index| OffsetDeleteRequestPartition { partition_index })
-            .collect(),
-    };
-    let request =
-        OffsetDeleteRequest { group_id: group.into(), topics: topics.into_iter().map(topic).collect() };
-    let (what, code) = (api::OFFSET_DELETE, |answer: &OffsetDeleteResponse| answer.error_code);
-    let (answer, broker) =
-        session.call_coordinator((CoordinatorType::Group, group), what, &request, code).await?;
-    check(what, &broker, &subject, answer.error_code, None)?;
-    let mut problems = Vec::new();
-    for topic in &answer.topics {
-        for partition in &topic.partitions {
-            let place = format!("{}-{}", topic.name, partition.partition_index);
-            problems
-                .extend(check(what, &broker, &place, partition.error_code, None).err().as_ref().map(explain));
-        }
-    }
-    Ok(problems)
 }

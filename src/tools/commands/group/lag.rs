@@ -1,72 +1,24 @@
 //! The committed offsets of a group, and how far they are behind.
 
-use super::members::GroupInfo;
 use crate::offsets::{Isolation, LATEST, Place};
 use crate::report::Table;
 use crate::session::Session;
-use ringlog_client::{ClientError, CoordinatorType, api};
-use ringlog_wire::generated::{OffsetFetchRequest, OffsetFetchResponse};
+use ringlog_admin::groups::{Group, committed_offsets};
+use ringlog_client::ClientError;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The committed offsets of a group by partition.
-pub(crate) async fn committed_offsets(
-    session: &mut Session,
-    group: &str,
-) -> Result<BTreeMap<Place, i64>, ClientError> {
-    let request =
-        OffsetFetchRequest { group_id: group.into(), topics: None, ..OffsetFetchRequest::default() };
-    let code = |answer: &OffsetFetchResponse| answer.error_code;
-    let coordinator = (CoordinatorType::Group, group);
-    let (answer, broker) = session.call_coordinator(coordinator, api::OFFSET_FETCH, &request, code).await?;
-    if answer.error_code != 0 {
-        return Err(ClientError::Refused {
-            broker,
-            api: api::OFFSET_FETCH.name,
-            subject: format!("group {group}"),
-            code: answer.error_code,
-            message: None,
-        });
-    }
-    Ok(offsets_in(&answer))
-}
-
-/// The committed offsets of a group that a broker has listed as its own; `None` if the broker refuses them. This reuses
-/// the connection, because a cluster may have thousands of groups.
-pub(super) async fn offsets_at(
-    session: &mut Session,
-    coordinator: i32,
-    group: &str,
-) -> Result<Option<BTreeMap<Place, i64>>, ClientError> {
-    let request =
-        OffsetFetchRequest { group_id: group.into(), topics: None, ..OffsetFetchRequest::default() };
-    let answer: OffsetFetchResponse =
-        session.broker(coordinator).await?.call(api::OFFSET_FETCH, &request).await?;
-    Ok((answer.error_code == 0).then(|| offsets_in(&answer)))
-}
-
-/// Extracts the committed offsets from an OffsetFetch response.
-pub(crate) fn offsets_in(answer: &OffsetFetchResponse) -> BTreeMap<Place, i64> {
-    let mut offsets = BTreeMap::new();
-    for topic in &answer.topics {
-        for partition in topic.partitions.iter().filter(|partition| partition.committed_offset >= 0) {
-            offsets.insert((topic.name.to_string(), partition.partition_index), partition.committed_offset);
-        }
-    }
-    offsets
-}
 
 /// The sum of the lag, and a table with a row for each partition that the group has read or is reading.
 pub(super) async fn lag_table(
     session: &mut Session,
     group: &str,
-    info: &GroupInfo,
+    info: &Group,
 ) -> Result<(i64, Table), ClientError> {
-    let committed = committed_offsets(session, group).await?;
-    let mut readers: BTreeMap<&Place, &str> = BTreeMap::new();
+    let committed = session.run(committed_offsets(group, None)).await?;
+    let mut readers: BTreeMap<Place, &str> = BTreeMap::new();
     for member in &info.members {
-        readers.extend(member.partitions.iter().map(|place| (place, member.client.as_str())));
+        readers.extend(member.places().map(|place| (place, member.client.as_str())));
     }
-    let places: BTreeSet<&Place> = committed.keys().chain(readers.keys().copied()).collect();
+    let places: BTreeSet<&Place> = committed.keys().chain(readers.keys()).collect();
     let places: Vec<Place> = places.into_iter().cloned().collect();
     let ends = ends(session, &places).await?;
     let stable = stable_offsets(session, &ends).await?;

@@ -6,7 +6,7 @@
 //! | `lag` | committed offsets, and how far they are behind |
 //! | `reset` | new committed offsets |
 //! | `delete` | deletes groups, or some of their offsets |
-//! | `share` | the same for the start offsets of share groups |
+//! | `share` | the start offsets of share groups, and how far they are behind |
 //! | `queue` | the waiting records, the pause and the dead letters of a share group |
 
 mod delete;
@@ -16,22 +16,19 @@ mod queue;
 mod reset;
 mod share;
 
-use super::advice::explain;
+use super::advice::{explain, explain_refusal};
 use super::offsets::Place;
 use super::report::{Report, Table};
 use super::session::{BrokerFlags, Session};
 use clap::Subcommand;
 use delete::{DeleteGroups, DeleteOffsets};
-pub(crate) use lag::{committed_offsets, offsets_in};
-use members::GroupInfo;
 pub(crate) use members::readers;
 use queue::{ListRecords, ReplayLetters};
 pub use reset::ResetGroup;
-pub(crate) use reset::commit_request;
+use ringlog_admin::groups::{self, Group, GroupType};
+use ringlog_admin::shares;
 use ringlog_base::ErrorCode;
-use ringlog_client::{ClientError, api};
-use ringlog_wire::generated::{ListGroupsRequest, ListGroupsResponse};
-use share::SHARE;
+use ringlog_client::ClientError;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, Subcommand)]
@@ -84,11 +81,15 @@ enum GroupKind {
 }
 
 impl GroupKind {
+    fn of(group: &Group) -> Self {
+        if group.kind == GroupType::Share { GroupKind::Share } else { GroupKind::Consumer }
+    }
+
     async fn offsets(self, session: &mut Session, group: &str) -> Result<BTreeMap<Place, i64>, ClientError> {
         match self {
-            GroupKind::Consumer => committed_offsets(session, group).await,
+            GroupKind::Consumer => session.run(groups::committed_offsets(group, None)).await,
             GroupKind::Share => {
-                let positions = share::positions(session, group, None, 0).await?;
+                let positions = share::positions(session, group, 0).await?;
                 Ok(positions.into_iter().map(|(place, it)| (place, it.start_offset)).collect())
             }
         }
@@ -101,8 +102,8 @@ impl GroupKind {
         offsets: &BTreeMap<Place, i64>,
     ) -> Result<(), ClientError> {
         match self {
-            GroupKind::Consumer => reset::commit(session, group, offsets).await,
-            GroupKind::Share => share::alter(session, group, offsets).await,
+            GroupKind::Consumer => session.run(groups::commit(group, offsets, None)).await,
+            GroupKind::Share => session.run(shares::set_offsets(group, offsets)).await,
         }
     }
 
@@ -114,8 +115,11 @@ impl GroupKind {
         places: &[Place],
     ) -> Result<Vec<String>, ClientError> {
         match self {
-            GroupKind::Consumer => delete::committed_offsets(session, group, places).await,
-            GroupKind::Share => share::delete(session, group, places).await.map(|()| Vec::new()),
+            GroupKind::Consumer => {
+                let refusals = session.run(groups::delete_offsets(group, places)).await?;
+                Ok(refusals.into_iter().map(explain_refusal).collect())
+            }
+            GroupKind::Share => session.run(shares::delete_offsets(group, places)).await.map(|()| Vec::new()),
         }
     }
 
@@ -124,7 +128,7 @@ impl GroupKind {
         self,
         session: &mut Session,
         group: &str,
-        info: &GroupInfo,
+        info: &Group,
     ) -> Result<(i64, Vec<Table>), ClientError> {
         match self {
             GroupKind::Consumer => {
@@ -167,30 +171,20 @@ pub(crate) async fn run(session: &mut Session, command: &GroupCommand) -> Result
 
 async fn list(session: &mut Session) -> Result<Report, ClientError> {
     let (mut groups, mut problems) = (Vec::new(), Vec::new());
-    let answers =
-        session.call_all::<ListGroupsResponse>(api::LIST_GROUPS, &ListGroupsRequest::default()).await?;
-    for (id, answer) in answers {
-        match answer {
-            Ok(answer) if answer.error_code == 0 => {
-                for group in answer.groups {
-                    if group.group_type.eq_ignore_ascii_case(SHARE) {
-                        let found =
-                            share::positions(session, &group.group_id, Some(id), 0).await.unwrap_or_default();
-                        let started = found.iter().filter(|(_, it)| it.start_offset >= 0);
-                        let lags: Vec<_> = started.map(|(_, it)| share::known(it.lag)).collect();
-                        groups.push((group, id, BTreeMap::new(), lags));
-                    } else {
-                        let offsets = lag::offsets_at(session, id, &group.group_id).await?;
-                        groups.push((group, id, offsets.unwrap_or_default(), Vec::new()));
-                    }
-                }
+    for (id, listed) in session.run_each(groups::list).await? {
+        // The requests reuse the connection to the coordinator, because a cluster may have thousands of groups.
+        for group in listed.map_err(|error| problems.push(explain(&error))).unwrap_or_default() {
+            if group.group_type.eq_ignore_ascii_case(GroupType::Share.name()) {
+                let found =
+                    session.run(shares::positions(&group.group_id, 0).at(id)).await.unwrap_or_default();
+                let started = found.iter().filter(|(_, it)| it.start_offset >= 0);
+                let lags: Vec<_> = started.map(|(_, it)| shares::known(it.lag)).collect();
+                groups.push((group, id, BTreeMap::new(), lags));
+            } else {
+                let offsets =
+                    session.run(groups::committed_offsets(&group.group_id, None).at(id).catching()).await?;
+                groups.push((group, id, offsets.unwrap_or_default(), Vec::new()));
             }
-            Ok(answer) => {
-                let broker = session.broker(id).await?;
-                let error = broker.refused(api::LIST_GROUPS, "its groups", answer.error_code, None);
-                problems.push(explain(&error));
-            }
-            Err(error) => problems.push(explain(&error)),
         }
     }
     let places: BTreeSet<&Place> = groups.iter().flat_map(|(_, _, offsets, _)| offsets.keys()).collect();
@@ -218,12 +212,12 @@ async fn list(session: &mut Session) -> Result<Report, ClientError> {
 
 async fn describe(session: &mut Session, name: &str) -> Result<Report, ClientError> {
     let info = members::describe(session, name).await?;
-    let (_, tables) = info.kind().lag(session, name, &info).await?;
-    Ok(tables.into_iter().fold(facts(name, &info).table(info.table()), Report::table))
+    let (_, tables) = GroupKind::of(&info).lag(session, name, &info).await?;
+    Ok(tables.into_iter().fold(facts(name, &info).table(members::table(&info)), Report::table))
 }
 
 /// Describes a group. `None` if it doesn't exist.
-async fn find(session: &mut Session, name: &str) -> Result<Option<GroupInfo>, ClientError> {
+async fn find(session: &mut Session, name: &str) -> Result<Option<Group>, ClientError> {
     match members::describe(session, name).await {
         Err(ClientError::Refused { code, .. }) if code == ErrorCode::GroupIdNotFound.code() => Ok(None),
         other => other.map(Some),
@@ -235,22 +229,22 @@ async fn stored_offsets(
     session: &mut Session,
     name: &str,
 ) -> Result<(GroupKind, BTreeMap<Place, i64>), ClientError> {
-    let kind = find(session, name).await?.map_or(GroupKind::Consumer, |info| info.kind());
+    let kind = find(session, name).await?.map_or(GroupKind::Consumer, |info| GroupKind::of(&info));
     Ok((kind, kind.offsets(session, name).await?))
 }
 
 /// Reports a group's lag, without its state and members.
 pub(crate) async fn lag(session: &mut Session, name: &str) -> Result<Report, ClientError> {
     let info = members::describe(session, name).await?;
-    let (behind, tables) = info.kind().lag(session, name, &info).await?;
+    let (behind, tables) = GroupKind::of(&info).lag(session, name, &info).await?;
     let report = Report::default().fact("group", name).fact("state", info.state.as_str()).fact("lag", behind);
     Ok(tables.into_iter().fold(report, Report::table))
 }
 
-fn facts(name: &str, info: &GroupInfo) -> Report {
+fn facts(name: &str, info: &Group) -> Report {
     Report::default()
         .fact("group", name)
-        .fact("type", info.protocol)
+        .fact("type", info.kind.name())
         .fact("state", info.state.as_str())
         .fact("assignor", info.assignor.as_str())
         .fact("coordinator", info.coordinator.as_str())

@@ -1,8 +1,6 @@
 //! `ringlog group records`, `pause`, `resume` and `replay`: the daily work with a share group.
 
-use super::members::{self, GroupInfo};
-use super::{GroupKind, committed_offsets, reset, share};
-use crate::advice::check;
+use super::{members, share};
 use crate::confirm::{ConfirmFlags, counted, named};
 use crate::contents::{Selector, partitions_of, place_text};
 use crate::offsets::{EARLIEST, Isolation, LATEST, Place, is_leader_moving};
@@ -12,21 +10,17 @@ use crate::settings::{Assignment, Changes, Resource};
 use crate::units::millis_text;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
-use ringlog_base::ErrorCode;
+use ringlog_admin::groups::{self, Group, GroupType};
+use ringlog_admin::settings::value_of;
+use ringlog_admin::shares::{LETTERS_TOPIC, PAUSED, Position, known};
+use ringlog_admin::{Operation, partitions};
 use ringlog_base::limits::FRAME_BYTES_MAX;
-use ringlog_client::{ClientError, FetchLimits, PartitionToFetch, SupportedApi, api, fetch_request};
+use ringlog_client::ClientError;
 use ringlog_io::World;
 use ringlog_share::replay::{Replay, ReplayClient, position_group};
 use ringlog_share::{MemberKey, RecordState};
-use ringlog_wire::generated::produce_request::{PartitionProduceData, TopicProduceData};
-use ringlog_wire::generated::{FetchResponse, ProduceRequest, ProduceResponse};
-use ringlog_wire::{Decode, Encode, Records};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::time::Duration;
-
-const FETCH: FetchLimits =
-    FetchLimits { partition_bytes: 256 << 10, bytes_max: 256 << 10, bytes_min: 0, wait: Duration::ZERO };
 
 /// The most records that a replay names as gone.
 const GONE_NAMED_MAX: usize = 20;
@@ -76,10 +70,10 @@ pub struct ReplayLetters {
     pub(crate) brokers: BrokerFlags,
 }
 
-async fn share_group(session: &mut Session, name: &str) -> Result<GroupInfo, ClientError> {
+async fn share_group(session: &mut Session, name: &str) -> Result<Group, ClientError> {
     let info = members::describe(session, name).await?;
     let why = format!("{name} is a consumer group, and this command is for share groups");
-    if info.kind() == GroupKind::Share {
+    if info.kind == GroupType::Share {
         Ok(info)
     } else {
         Err(ClientError::Missing { what: "share group", why })
@@ -93,8 +87,8 @@ pub(super) async fn records(session: &mut Session, flags: &ListRecords) -> Resul
     session.select(&flags.topic).await?;
     let members: BTreeMap<MemberKey, String> =
         info.members.iter().map(|it| (MemberKey::of(&it.id), it.text())).collect();
-    let mut positions = share::positions(session, &flags.group, None, flags.limit).await?;
-    positions.retain(|(place, _)| flags.topic.is_empty() || flags.topic.iter().any(|it| it.matches(place)));
+    let mut positions = share::positions(session, &flags.group, flags.limit).await?;
+    positions.retain(|place, _| flags.topic.is_empty() || flags.topic.iter().any(|it| it.matches(place)));
     let (mut table, mut problems) = (Table::new("records", COLUMNS), Vec::new());
     for (place, position) in &positions {
         if position.start_offset >= 0 && position.details.locks < 0 {
@@ -119,14 +113,13 @@ pub(super) async fn records(session: &mut Session, flags: &ListRecords) -> Resul
                 record.offset.into(),
                 RecordState::name(record.state).into(),
                 i32::from(record.deliveries).into(),
-                share::known(record.remaining_ms).map(time).into(),
-                share::known(record.predecessor).into(),
+                known(record.remaining_ms).map(time).into(),
+                known(record.predecessor).into(),
                 (record.state == RecordState::Held as i8).then(member).into(),
             ]);
         }
     }
-    let sum =
-        |count: fn(&share::Position) -> i64| positions.iter().map(|(_, it)| count(it).max(0)).sum::<i64>();
+    let sum = |count: fn(&Position) -> i64| positions.values().map(|it| count(it).max(0)).sum::<i64>();
     let report = Report { problems, ..Report::default() }.fact("unfinished", sum(|it| it.lag));
     let report =
         report.fact("held", sum(|it| it.details.locks)).fact("delayed", sum(|it| it.details.delayed));
@@ -138,11 +131,11 @@ pub(super) async fn set_paused(
     group: &str,
     is_paused: bool,
 ) -> Result<Report, ClientError> {
-    let (name, resource) = (ringlog_conf::group::PAUSED.to_owned(), Resource::Group(group.to_owned()));
+    let (name, resource) = (PAUSED.to_owned(), Resource::Group(group.to_owned()));
     if let Err(error) = share_group(session, group).await {
         // The setting outlives a deleted group, and would pause the next group of its name.
         let settings = session.settings(&resource).await.unwrap_or_default();
-        let is_set = settings.iter().any(|it| *it.name == name && it.value.as_deref() == Some("true"));
+        let is_set = value_of(&settings, PAUSED) == Some("true");
         if is_paused || !is_set {
             return Err(error);
         }
@@ -161,13 +154,12 @@ async fn unread_letters(
     group: &str,
 ) -> Result<BTreeMap<Place, Range<i64>>, ClientError> {
     let settings = session.settings(&Resource::Group(group.to_owned())).await?;
-    let setting = settings.iter().find(|it| &*it.name == "errors.deadletterqueue.topic.name");
-    let Some(topic) = setting.and_then(|it| it.value.as_deref()).filter(|name| !name.is_empty()) else {
-        let why = format!("group {group} has no errors.deadletterqueue.topic.name, so it has no letters");
+    let Some(topic) = value_of(&settings, LETTERS_TOPIC).filter(|name| !name.is_empty()) else {
+        let why = format!("group {group} has no {LETTERS_TOPIC}, so it has no letters");
         return Err(ClientError::Missing { what: "nothing was replayed", why });
     };
     let places: Vec<Place> = partitions_of(&[session.topic(topic).await?]).into_keys().collect();
-    let replayed = committed_offsets(session, &position_group(group)).await?;
+    let replayed = session.run(groups::committed_offsets(&position_group(group), None)).await?;
     let starts = session.list_offsets(&places, EARLIEST, Isolation::ReadUncommitted).await?;
     let ends = session.list_offsets(&places, LATEST, Isolation::ReadUncommitted).await?;
     let unread = |place: Place| {
@@ -182,7 +174,7 @@ pub(super) async fn replay(session: &mut Session, flags: &ReplayLetters) -> Resu
     let group = &flags.group;
     share_group(session, group).await?;
     let topics: BTreeSet<String> =
-        share::positions(session, group, None, 0).await?.into_iter().map(|((topic, _), _)| topic).collect();
+        share::positions(session, group, 0).await?.into_keys().map(|(topic, _)| topic).collect();
     let target = match &flags.to {
         Some(name) => {
             Some((name.clone(), i32::try_from(session.topic(name).await?.partitions.len()).unwrap_or(1)))
@@ -239,24 +231,22 @@ struct Client<'a> {
 }
 
 impl Client<'_> {
-    /// Sends a request to the leader of a partition, and again while that moves. Returns the answer and the broker.
-    async fn call<A: Decode>(
+    /// Performs an operation with the leader of a partition, and again while that moves.
+    async fn run<T>(
         &mut self,
         place: &Place,
-        what: SupportedApi,
-        request: &impl Encode,
-        code: fn(&A) -> i16,
-    ) -> Result<(A, String), ClientError> {
+        operation: impl Fn(i32) -> Operation<T>,
+    ) -> Result<T, ClientError> {
         let until = self.session.retry_until();
         loop {
             if !self.leaders.contains_key(place) {
                 let leader = self.session.leaders(std::slice::from_ref(place)).await?.into_keys().next();
                 self.leaders.extend(leader.map(|leader| (place.clone(), leader)));
             }
-            let broker = self.session.broker(self.leaders[place]).await?;
-            let (answer, broker): (A, _) = (broker.call(what, request).await?, broker.broker().to_owned());
-            if !is_leader_moving(code(&answer)) || !self.session.may_retry(until) {
-                return Ok((answer, broker));
+            match self.session.run(operation(self.leaders[place])).await {
+                Err(ClientError::Refused { code, .. })
+                    if is_leader_moving(code) && self.session.may_retry(until) => {}
+                other => return other,
             }
             self.leaders.remove(place);
             self.session.pause().await;
@@ -268,33 +258,16 @@ impl ReplayClient for Client<'_> {
     type Error = ClientError;
 
     async fn fetch(&mut self, place: &Place, offset: i64) -> Result<Bytes, ClientError> {
-        let wanted = [PartitionToFetch { partition: (0, place.1), offset }];
-        let request = fetch_request(&FETCH, std::slice::from_ref(&place.0), &wanted);
-        let code = |it: &FetchResponse| {
-            it.responses.iter().flat_map(|it| &it.partitions).fold(it.error_code, |_, it| it.error_code)
-        };
-        let (answer, broker) = self.call(place, api::FETCH, &request, code).await?;
-        if code(&answer) != ErrorCode::OffsetOutOfRange.code() {
-            check(api::FETCH, &broker, &place_text(place), code(&answer), None)?;
-        }
-        let records = answer.responses.into_iter().flat_map(|it| it.partitions).find_map(|it| it.records);
-        Ok(records.map(|it| it.0.concat()).unwrap_or_default().into())
+        let data =
+            self.run(place, |id| partitions::read(id, place, offset, Isolation::ReadUncommitted)).await?;
+        Ok(data.records.map(|it| it.0.concat()).unwrap_or_default().into())
     }
 
     async fn produce(&mut self, place: &Place, batch: Bytes) -> Result<(), ClientError> {
-        let partition_data =
-            vec![PartitionProduceData { index: place.1, records: Some(Records(vec![batch])) }];
-        let topic_data =
-            vec![TopicProduceData { name: place.0.as_str().into(), partition_data, ..Default::default() }];
-        let request = ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 10_000, topic_data };
-        let code = |it: &ProduceResponse| {
-            it.responses.iter().flat_map(|it| &it.partition_responses).fold(-1, |_, it| it.error_code)
-        };
-        let (answer, broker) = self.call(place, api::PRODUCE, &request, code).await?;
-        check(api::PRODUCE, &broker, &place_text(place), code(&answer), None)
+        self.run(place, |leader| partitions::write(leader, place, batch.clone())).await.map(drop)
     }
 
     async fn commit(&mut self, group: &str, place: &Place, offset: i64) -> Result<(), ClientError> {
-        reset::commit(self.session, group, &BTreeMap::from([(place.clone(), offset)])).await
+        self.session.run(groups::commit(group, &BTreeMap::from([(place.clone(), offset)]), None)).await
     }
 }

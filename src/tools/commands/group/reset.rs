@@ -1,6 +1,5 @@
 //! `ringlog group reset`: resets the committed offsets of a group that has no members.
 
-use super::members::GroupInfo;
 use super::{GroupKind, find};
 use crate::confirm::{ConfirmFlags, counted};
 use crate::contents::{Selector, partitions_of};
@@ -9,12 +8,8 @@ use crate::position::{POSITION_HELP, Position};
 use crate::report::{Report, Table};
 use crate::session::{BrokerFlags, Session};
 use clap::Args;
-use ringlog_client::{ClientError, CoordinatorType, api};
-use ringlog_wire::Str;
-use ringlog_wire::generated::offset_commit_request::{
-    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use ringlog_wire::generated::offset_commit_response::OffsetCommitResponse;
+use ringlog_admin::groups::Group;
+use ringlog_client::ClientError;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Args)]
@@ -44,8 +39,11 @@ pub(super) async fn run(session: &mut Session, flags: &ResetGroup) -> Result<Rep
     // Offsets may be set for a new group before its first member joins.
     let info = find(session, &flags.group).await?;
     info.iter().try_for_each(|info| refuse_active_group(&flags.group, info))?;
-    let kind =
-        if flags.share { GroupKind::Share } else { info.map_or(GroupKind::Consumer, |info| info.kind()) };
+    let kind = if flags.share {
+        GroupKind::Share
+    } else {
+        info.map_or(GroupKind::Consumer, |info| GroupKind::of(&info))
+    };
     let mut committed = kind.offsets(session, &flags.group).await?;
     let places: Vec<Place> = match &flags.topic[..] {
         [] => committed.keys().cloned().collect(),
@@ -88,64 +86,10 @@ fn loss(group: &str, before: &BTreeMap<Place, i64>, after: &BTreeMap<Place, i64>
 }
 
 /// Fails if the group has members. They would continue from their own positions, and overwrite the new offsets.
-fn refuse_active_group(group: &str, info: &GroupInfo) -> Result<(), ClientError> {
+fn refuse_active_group(group: &str, info: &Group) -> Result<(), ClientError> {
     let why = format!(
         "group {group} has {} members, which would overwrite the offsets; stop them first",
         info.members.len()
     );
     if info.members.is_empty() { Ok(()) } else { Err(ClientError::Missing { what: "reset", why }) }
-}
-
-pub(super) async fn commit(
-    session: &mut Session,
-    group: &str,
-    offsets: &BTreeMap<Place, i64>,
-) -> Result<(), ClientError> {
-    let request = commit_request(group, offsets, ("", -1));
-    let failed = |answer: &OffsetCommitResponse| {
-        let partitions = answer.topics.iter().flat_map(|topic| &topic.partitions);
-        partitions.map(|partition| partition.error_code).find(|code| *code != 0).unwrap_or(0)
-    };
-    let coordinator = (CoordinatorType::Group, group);
-    let (answer, broker) =
-        session.call_coordinator(coordinator, api::OFFSET_COMMIT, &request, failed).await?;
-    match failed(&answer) {
-        0 => Ok(()),
-        code => Err(ClientError::Refused {
-            broker,
-            api: api::OFFSET_COMMIT.name,
-            subject: format!("group {group}"),
-            code,
-            message: None,
-        }),
-    }
-}
-
-/// Builds a request that commits offsets, either as a member with its epoch or, with epoch -1, from outside the group.
-pub(crate) fn commit_request(
-    group: &str,
-    offsets: &BTreeMap<Place, i64>,
-    (member, epoch): (&str, i32),
-) -> OffsetCommitRequest {
-    let mut topics: BTreeMap<&String, Vec<OffsetCommitRequestPartition>> = BTreeMap::new();
-    for ((topic, partition), offset) in offsets {
-        topics.entry(topic).or_default().push(OffsetCommitRequestPartition {
-            partition_index: *partition,
-            committed_offset: *offset,
-            committed_metadata: Some(Str::EMPTY),
-            ..OffsetCommitRequestPartition::default()
-        });
-    }
-    let topics = topics.into_iter().map(|(name, partitions)| OffsetCommitRequestTopic {
-        name: name.as_str().into(),
-        partitions,
-        ..OffsetCommitRequestTopic::default()
-    });
-    OffsetCommitRequest {
-        group_id: group.into(),
-        generation_id_or_member_epoch: epoch,
-        member_id: member.into(),
-        topics: topics.collect(),
-        ..OffsetCommitRequest::default()
-    }
 }

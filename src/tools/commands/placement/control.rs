@@ -1,6 +1,6 @@
 //! `ringlog cluster move` and `moves`: moves one partition, and shows, throttles and cancels the moves in progress.
 
-use super::moves::{self, Factor, carry_out};
+use super::moves::{self, carry_out};
 use super::places::{Change, table_of};
 use super::throttle::{self, parse_rate};
 use crate::contents::{Selector, partitions_of, place_text};
@@ -8,6 +8,7 @@ use crate::report::{Cell, Report, Table};
 use crate::session::{BrokerFlags, Session};
 use crate::units::size_text;
 use clap::{Args, Subcommand};
+use ringlog_admin::moves::Factor;
 use ringlog_client::ClientError;
 use ringlog_io::World as _;
 use std::slice;
@@ -109,13 +110,7 @@ pub(crate) async fn control_moves(session: &mut Session, flags: &Moves) -> Resul
 async fn in_progress(session: &mut Session) -> Result<Vec<Change>, ClientError> {
     let moves = moves::under_way(session).await?.into_iter();
     Ok(moves
-        .map(|((topic, partition), it)| Change {
-            topic,
-            partition,
-            from: it.before,
-            to: it.replicas,
-            bytes: 0,
-        })
+        .map(|((topic, partition), it)| Change { topic, partition, from: it.before, to: it.after, bytes: 0 })
         .collect())
 }
 

@@ -15,17 +15,17 @@ mod throttle;
 
 pub(crate) use control::{Move, Moves, control_moves, move_partition};
 
-use super::advice::check;
 use super::confirm::ConfirmFlags;
 use super::maintenance;
 use super::report::Report;
 use super::session::{BrokerFlags, Session};
 use clap::Args;
-use moves::{Factor, carry_out};
+use moves::carry_out;
 use places::{Places, table_of};
-use ringlog_client::{ClientError, api};
+use ringlog_admin::cluster::unregister;
+use ringlog_admin::moves::Factor;
+use ringlog_client::ClientError;
 use ringlog_io::World as _;
-use ringlog_wire::generated::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -155,10 +155,6 @@ pub(crate) async fn forget(session: &mut Session, command: &Forget) -> Result<Re
     if let Some(preview) = command.confirm.review(session, &subject, &[loss]).await? {
         return Ok(preview);
     }
-    let request = UnregisterBrokerRequest { broker_id: command.id };
-    let code = |answer: &UnregisterBrokerResponse| answer.error_code;
-    let (answer, broker) = session.call_controller(api::UNREGISTER_BROKER, &request, code).await?;
-    let message = answer.error_message.as_deref();
-    check(api::UNREGISTER_BROKER, &broker, &subject, answer.error_code, message)?;
+    session.run(unregister(command.id)).await?;
     Ok(Report::default().fact("forgotten broker", command.id))
 }

@@ -2,19 +2,12 @@
 
 use super::places::Change;
 use super::throttle;
-use crate::advice::check;
 use crate::session::Session;
+use ringlog_admin::Place;
+use ringlog_admin::moves::{self, Factor, Moving};
 use ringlog_base::ErrorCode;
-use ringlog_client::{ClientError, api};
+use ringlog_client::ClientError;
 use ringlog_io::World as _;
-use ringlog_wire::Str;
-use ringlog_wire::generated::alter_partition_reassignments_request::{
-    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
-};
-use ringlog_wire::generated::{
-    AlterPartitionReassignmentsResponse, ListPartitionReassignmentsRequest,
-    ListPartitionReassignmentsResponse,
-};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -29,14 +22,6 @@ const LOOK_PAUSE: Duration = Duration::from_millis(500);
 
 /// Time between two lines about the progress.
 const PROGRESS_PAUSE: Duration = Duration::from_secs(5);
-
-/// Whether the replication factor may change. With `Stays`, the cluster rejects a plan that is outdated because
-/// somebody else has changed the factor.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Factor {
-    Stays,
-    Changes,
-}
 
 /// Moves replicas, a few partitions at a time, and prints the progress to standard error. If the command is
 /// interrupted, the cluster completes the moves that have begun, and their throttle stays.
@@ -116,62 +101,18 @@ async fn reassign(
     changes: &[Change],
     factor: Option<Factor>,
 ) -> Result<(), ClientError> {
-    let mut topics: BTreeMap<&str, Vec<ReassignablePartition>> = BTreeMap::new();
-    for Change { topic, partition, to, .. } in changes {
-        let partition =
-            ReassignablePartition { partition_index: *partition, replicas: factor.map(|_| to.clone()) };
-        topics.entry(topic).or_default().push(partition);
-    }
-    let topics =
-        topics.into_iter().map(|(name, partitions)| ReassignableTopic { name: Str::from(name), partitions });
-    let request = AlterPartitionReassignmentsRequest {
-        timeout_ms: TIMEOUT_MS,
-        topics: topics.collect(),
-        allow_replication_factor_change: factor != Some(Factor::Stays),
-    };
-    let what = api::ALTER_PARTITION_REASSIGNMENTS;
-    let code = |answer: &AlterPartitionReassignmentsResponse| answer.error_code;
-    let (answer, broker) = session.call_controller(what, &request, code).await?;
-    check(what, &broker, "the new replicas", answer.error_code, answer.error_message.as_deref())?;
-    for topic in &answer.responses {
-        // A move may end just before it is cancelled.
-        let has_ended = |code| code == ErrorCode::NoReassignmentInProgress.code();
-        for partition in topic.partitions.iter().filter(|it| !has_ended(it.error_code)) {
-            let place = format!("{}-{}", topic.name, partition.partition_index);
-            check(what, &broker, &place, partition.error_code, partition.error_message.as_deref())?;
-        }
-    }
-    Ok(())
-}
-
-/// The replicas of a partition that is being reassigned.
-pub(super) struct Moving {
-    /// The replicas that stay or are being added.
-    pub(super) replicas: Vec<i32>,
-    pub(super) removing: Vec<i32>,
-    /// The replicas that stay or are being removed.
-    pub(super) before: Vec<i32>,
+    let changes = changes.iter().map(|it| ((it.topic.clone(), it.partition), factor.map(|_| it.to.clone())));
+    let operation =
+        moves::reassign(&changes.collect::<Vec<_>>(), factor.unwrap_or(Factor::Changes), TIMEOUT_MS);
+    // A move may end just before it is cancelled.
+    let has_ended = ErrorCode::NoReassignmentInProgress.code();
+    let refusal = session.run(operation).await?.into_iter().find(|refusal| refusal.code != has_ended);
+    refusal.map_or(Ok(()), |refusal| Err(refusal.into()))
 }
 
 /// Lists the partition reassignments in progress.
-pub(super) async fn under_way(session: &mut Session) -> Result<BTreeMap<(String, i32), Moving>, ClientError> {
-    let request = ListPartitionReassignmentsRequest { timeout_ms: TIMEOUT_MS, topics: None };
-    let what = api::LIST_PARTITION_REASSIGNMENTS;
-    let code = |answer: &ListPartitionReassignmentsResponse| answer.error_code;
-    let (answer, broker) = session.call_controller(what, &request, code).await?;
-    check(what, &broker, "the cluster", answer.error_code, answer.error_message.as_deref())?;
-    let topics = answer.topics.iter();
-    Ok(topics
-        .flat_map(|topic| {
-            topic.partitions.iter().map(|it| {
-                let removing = it.removing_replicas.clone();
-                let replicas = it.replicas.iter().filter(|id| !removing.contains(id)).copied().collect();
-                let before =
-                    it.replicas.iter().filter(|id| !it.adding_replicas.contains(id)).copied().collect();
-                ((topic.name.to_string(), it.partition_index), Moving { replicas, removing, before })
-            })
-        })
-        .collect())
+pub(super) async fn under_way(session: &mut Session) -> Result<BTreeMap<Place, Moving>, ClientError> {
+    Ok(session.run(moves::list(TIMEOUT_MS)).await?.into_iter().collect())
 }
 
 /// Prints the progress of the moves.

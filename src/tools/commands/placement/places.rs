@@ -58,7 +58,7 @@ impl Places {
             let Some(name) = topic.name.as_deref() else { continue };
             for partition in &topic.partitions {
                 let place = (name.to_owned(), partition.partition_index);
-                let replicas = moving.get(&place).map_or(&partition.replica_nodes, |it| &it.replicas).clone();
+                let replicas = moving.get(&place).map_or(&partition.replica_nodes, |it| &it.after).clone();
                 partitions.push(Partition { replicas, bytes: sizes.of_partition(&place).unwrap_or(0) });
                 names.push(place);
                 in_sync.push(partition.isr_nodes.clone());

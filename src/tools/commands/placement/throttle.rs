@@ -6,6 +6,7 @@ use crate::report::{Cell, Table};
 use crate::session::Session;
 use crate::settings::{Assignment, Changes, Resource};
 use crate::units::{parse_bytes, size_text};
+use ringlog_admin::settings::value_of;
 use ringlog_client::ClientError;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,8 +36,7 @@ pub(super) async fn lists(
     let mut found = BTreeMap::new();
     for (topic, settings) in session.topic_settings(&Resource::Broker(None), topics, &LISTS).await? {
         let lists: Lists = LISTS.map(|key| {
-            let value = settings.iter().find(|it| it.name == key).and_then(|it| it.value.as_deref());
-            let entries = value.unwrap_or_default().split(',').map(str::trim);
+            let entries = value_of(&settings, key).unwrap_or_default().split(',').map(str::trim);
             entries.filter(|entry| !entry.is_empty()).map(str::to_owned).collect()
         });
         if lists.iter().any(|list| !list.is_empty()) {
@@ -100,8 +100,9 @@ pub(super) async fn rates_table(session: &mut Session) -> Result<Table, ClientEr
     for id in session.broker_ids().await? {
         let settings = session.settings(&Resource::Broker(Some(id))).await?;
         let [sends, receives] = RATES.map(|key| {
-            let value = settings.iter().find(|it| it.name == key).and_then(|it| it.value.as_deref());
-            let rate = value.and_then(|value| value.parse::<i64>().ok()).filter(|rate| *rate < i64::MAX);
+            let rate = value_of(&settings, key)
+                .and_then(|value| value.parse::<i64>().ok())
+                .filter(|rate| *rate < i64::MAX);
             rate.map_or(Cell::Missing, |rate| Cell::Formatted(size_text(rate) + "/s", rate.into()))
         });
         if sends != Cell::Missing || receives != Cell::Missing {

@@ -1,30 +1,18 @@
 //! Transactions that are open in a partition, although their coordinator has ended or forgotten them (KIP-664).
 
-use super::{list_transactions, transaction};
+use super::list_transactions;
 use crate::advice::explain;
 use crate::confirm::{ConfirmFlags, counted};
 use crate::offsets::{Isolation, LATEST, Place};
 use crate::position::time_text;
 use crate::report::{Report, Table};
 use crate::session::Session;
-use ringlog_base::ErrorCode;
-use ringlog_client::{ClientError, api};
+use ringlog_admin::transactions::{self, ProducerState};
+use ringlog_client::ClientError;
 use ringlog_io::World as _;
-use ringlog_wire::Str;
-use ringlog_wire::generated::describe_producers_request::{DescribeProducersRequest, TopicRequest};
-use ringlog_wire::generated::describe_producers_response::{DescribeProducersResponse, ProducerState};
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
-use ringlog_wire::generated::write_txn_markers_request::{
-    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
-};
-use ringlog_wire::generated::write_txn_markers_response::WriteTxnMarkersResponse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
-
-/// Whether the error code means that the coordinator is still completing the transactional ID's previous transaction.
-pub(super) fn is_ending(code: i16) -> bool {
-    code == ErrorCode::ConcurrentTransactions.code()
-}
 
 /// Finds the hanging transactions of one topic, or of all topics.
 pub(super) async fn find(
@@ -78,32 +66,7 @@ async fn open_transactions(
 ) -> Result<Vec<(Place, ProducerState)>, ClientError> {
     let mut open = Vec::new();
     for (leader, places) in session.leaders(places).await? {
-        let mut topics: BTreeMap<&String, Vec<i32>> = BTreeMap::new();
-        places.iter().for_each(|(topic, partition)| topics.entry(topic).or_default().push(*partition));
-        let topics = topics.into_iter();
-        let topics = topics
-            .map(|(name, partition_indexes)| TopicRequest { name: Str::from(&**name), partition_indexes });
-        let request = DescribeProducersRequest { topics: topics.collect() };
-        let broker = session.broker(leader).await?;
-        let answer: DescribeProducersResponse = broker.call(api::DESCRIBE_PRODUCERS, &request).await?;
-        for topic in answer.topics {
-            for partition in topic.partitions {
-                let place = (topic.name.to_string(), partition.partition_index);
-                if partition.error_code != 0 {
-                    let (subject, message) =
-                        (format!("{}-{}", place.0, place.1), partition.error_message.as_deref());
-                    return Err(broker.refused(
-                        api::DESCRIBE_PRODUCERS,
-                        &subject,
-                        partition.error_code,
-                        message,
-                    ));
-                }
-                let producers = partition.active_producers.into_iter();
-                let producers = producers.filter(|producer| producer.current_txn_start_offset >= 0);
-                open.extend(producers.map(|producer| (place.clone(), producer)));
-            }
-        }
+        open.extend(session.run(transactions::open_in(leader, &places)).await?);
     }
     Ok(open)
 }
@@ -123,14 +86,10 @@ async fn known_transactions(
         return Err(ClientError::Missing { what: "coordinators", why: problem.clone() });
     }
     let producers: BTreeSet<i64> = open.iter().map(|(_, producer)| producer.producer_id).collect();
-    for it in listed.iter().filter(|it| producers.contains(&it.producer)) {
-        match transaction(session, &it.id).await {
+    for (it, _) in listed.iter().filter(|(it, _)| producers.contains(&it.producer_id)) {
+        match session.run(transactions::describe(&it.transactional_id)).await {
             Ok((state, _)) => {
-                for topic in &state.topics {
-                    let places =
-                        topic.partitions.iter().map(|partition| (topic.topic.to_string(), *partition));
-                    known.extend(places.map(|place| (state.producer_id, place)));
-                }
+                known.extend(transactions::places(&state).into_iter().map(|place| (state.producer_id, place)))
             }
             Err(error) => problems.push(explain(&error)),
         }
@@ -161,29 +120,10 @@ pub(super) async fn abort(
     if let Some(preview) = confirm.review(session, &subject, &[loss]).await? {
         return Ok(preview);
     }
-    let marker = WritableTxnMarker {
-        producer_id: producer.producer_id,
-        producer_epoch: i16::try_from(producer.producer_epoch).unwrap_or(i16::MAX),
-        transaction_result: false,
-        topics: vec![WritableTxnMarkerTopic {
-            name: place.0.as_str().into(),
-            partition_indexes: vec![place.1],
-        }],
-        // A producer that has never finished a transaction has no coordinator epoch.
-        coordinator_epoch: producer.coordinator_epoch.max(0),
-        ..WritableTxnMarker::default()
-    };
-    let leaders = session.leaders(std::slice::from_ref(place)).await?;
-    let broker = session.broker(leaders.keys().next().copied().unwrap_or(0)).await?;
-    let request = WriteTxnMarkersRequest { markers: vec![marker] };
-    let answer: WriteTxnMarkersResponse = broker.call(api::WRITE_TXN_MARKERS, &request).await?;
-    let partitions =
-        answer.markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions);
-    match partitions.map(|partition| partition.error_code).find(|code| *code != 0) {
-        Some(code) => Err(broker.refused(api::WRITE_TXN_MARKERS, &subject, code, None)),
-        None => Ok(Report::default()
-            .fact("aborted", subject)
-            .fact("start offset", start)
-            .fact("producer id", producer.producer_id)),
-    }
+    let leader = session.leaders(std::slice::from_ref(place)).await?.into_keys().next().unwrap_or(0);
+    session.run(transactions::abort_hanging(leader, place, producer)).await?;
+    Ok(Report::default()
+        .fact("aborted", subject)
+        .fact("start offset", start)
+        .fact("producer id", producer.producer_id))
 }

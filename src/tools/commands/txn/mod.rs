@@ -9,18 +9,13 @@ use super::report::{Report, Table};
 use super::session::{BrokerFlags, Session};
 use clap::{Args, Subcommand};
 pub(crate) use hanging::hanging_transactions;
-use ringlog_client::{ClientError, CoordinatorType, api};
+use ringlog_admin::transactions::{self, ListedTransaction, ONGOING, TransactionState};
+use ringlog_base::ErrorCode;
+use ringlog_client::ClientError;
 use ringlog_io::World as _;
-use ringlog_wire::generated::describe_transactions_response::TransactionState;
-use ringlog_wire::generated::{
-    DescribeTransactionsRequest, DescribeTransactionsResponse, InitProducerIdRequest, InitProducerIdResponse,
-    ListTransactionsRequest, ListTransactionsResponse,
-};
+use ringlog_wire::Str;
 use std::collections::BTreeMap;
 use std::time::Duration;
-
-/// The state of a transaction that is neither committed nor aborted yet.
-const ONGOING: &str = "Ongoing";
 
 /// The transaction timeout of the producer that takes over a transactional ID, in ms. It never begins a transaction.
 const TIMEOUT_MS: i32 = 60_000;
@@ -102,40 +97,18 @@ pub(crate) async fn run(session: &mut Session, command: &TxnCommand) -> Result<R
     }
 }
 
-/// A transactional ID, as its coordinator lists it.
-struct ListedTransaction {
-    id: String,
-    producer: i64,
-    state: String,
-    coordinator: i32,
-}
-
-/// The transactional IDs of all coordinators, and a problem for each coordinator that doesn't answer.
+/// The transactional IDs with their coordinators, and a problem for each coordinator that doesn't answer.
 async fn list_transactions(
     session: &mut Session,
-) -> Result<(Vec<ListedTransaction>, Vec<String>), ClientError> {
+) -> Result<(Vec<(ListedTransaction, i32)>, Vec<String>), ClientError> {
     let (mut found, mut problems) = (Vec::new(), Vec::new());
-    let request = ListTransactionsRequest::default();
-    for (id, answer) in session.call_all::<ListTransactionsResponse>(api::LIST_TRANSACTIONS, &request).await?
-    {
-        match answer {
-            Ok(answer) if answer.error_code == 0 => {
-                found.extend(answer.transaction_states.iter().map(|state| ListedTransaction {
-                    id: state.transactional_id.to_string(),
-                    producer: state.producer_id,
-                    state: state.transaction_state.to_string(),
-                    coordinator: id,
-                }));
-            }
-            Ok(answer) => {
-                let broker = session.broker(id).await?;
-                let what = api::LIST_TRANSACTIONS;
-                problems.push(explain(&broker.refused(what, "its transactions", answer.error_code, None)));
-            }
+    for (id, listed) in session.run_each(|id| transactions::list(id, &[], None)).await? {
+        match listed {
+            Ok(listed) => found.extend(listed.into_iter().map(|it| (it, id))),
             Err(error) => problems.push(explain(&error)),
         }
     }
-    found.sort_by(|a, b| a.id.cmp(&b.id));
+    found.sort_by(|a, b| a.0.transactional_id.cmp(&b.0.transactional_id));
     Ok((found, problems))
 }
 
@@ -144,9 +117,10 @@ async fn list(session: &mut Session) -> Result<Report, ClientError> {
     let (open, now_ms) = (open_transactions(session, &found).await, session.world.wall_ms());
     let columns = &["transactional id", "state", "open seconds", "producer id", "coordinator"];
     let mut table = Table::new("transactions", columns);
-    for it in found {
-        let age = open.get(&it.id).map(|open| (now_ms - open.transaction_start_time_ms).max(0) / 1000);
-        table.row([it.id.into(), it.state.into(), age.into(), it.producer.into(), it.coordinator.into()]);
+    for (it, coordinator) in found {
+        let (id, state) = (&*it.transactional_id, &*it.transaction_state);
+        let age = open.get(id).map(|open| (now_ms - open.transaction_start_time_ms).max(0) / 1000);
+        table.row([id.into(), state.into(), age.into(), it.producer_id.into(), coordinator.into()]);
     }
     Ok(Report { problems, ..Report::default() }.table(table))
 }
@@ -162,16 +136,14 @@ pub(crate) async fn all_open_transactions(
 /// Describes the listed transactions that are still open. A coordinator that doesn't answer is left out.
 async fn open_transactions(
     session: &mut Session,
-    listed: &[ListedTransaction],
+    listed: &[(ListedTransaction, i32)],
 ) -> BTreeMap<String, TransactionState> {
-    let (mut requests, mut open) = (BTreeMap::<i32, DescribeTransactionsRequest>::new(), BTreeMap::new());
-    for it in listed.iter().filter(|it| it.state == ONGOING) {
-        requests.entry(it.coordinator).or_default().transactional_ids.push(it.id.as_str().into());
+    let (mut ongoing, mut open) = (BTreeMap::<i32, Vec<Str>>::new(), BTreeMap::new());
+    for (it, coordinator) in listed.iter().filter(|(it, _)| &*it.transaction_state == ONGOING) {
+        ongoing.entry(*coordinator).or_default().push(it.transactional_id.clone());
     }
-    for (id, request) in requests {
-        let Ok(broker) = session.broker(id).await else { continue };
-        let answer = broker.call::<DescribeTransactionsResponse>(api::DESCRIBE_TRANSACTIONS, &request).await;
-        let states = answer.into_iter().flat_map(|answer| answer.transaction_states);
+    for (coordinator, ids) in ongoing {
+        let states = session.run(transactions::describe_listed(coordinator, ids)).await.into_iter().flatten();
         open.extend(
             states
                 .filter(|it| &*it.transaction_state == ONGOING)
@@ -181,36 +153,11 @@ async fn open_transactions(
     open
 }
 
-/// Asks the coordinator about a transactional ID.
-async fn transaction(session: &mut Session, id: &str) -> Result<(TransactionState, String), ClientError> {
-    let request = DescribeTransactionsRequest { transactional_ids: vec![id.into()] };
-    let code = |answer: &DescribeTransactionsResponse| {
-        answer.transaction_states.first().map_or(0, |it| it.error_code)
-    };
-    let coordinator = (CoordinatorType::Transaction, id);
-    let what = api::DESCRIBE_TRANSACTIONS;
-    let (mut answer, broker) = session.call_coordinator(coordinator, what, &request, code).await?;
-    let refused = code(&answer);
-    match answer.transaction_states.pop() {
-        Some(state) if refused == 0 => Ok((state, broker)),
-        _ => Err(ClientError::Refused {
-            broker,
-            api: what.name,
-            subject: format!("transactional ID {id}"),
-            code: refused,
-            message: None,
-        }),
-    }
-}
-
 async fn describe(session: &mut Session, id: &str) -> Result<Report, ClientError> {
-    let (state, coordinator) = transaction(session, id).await?;
+    let (state, coordinator) = session.run(transactions::describe(id)).await?;
     let mut table = Table::new("partitions", &["topic", "partition"]);
-    for topic in &state.topics {
-        topic
-            .partitions
-            .iter()
-            .for_each(|partition| table.row([topic.topic.to_string().into(), (*partition).into()]));
+    for (topic, partition) in transactions::places(&state) {
+        table.row([topic.into(), partition.into()]);
     }
     Ok(Report::default()
         .fact("transactional id", id)
@@ -227,11 +174,10 @@ async fn describe(session: &mut Session, id: &str) -> Result<Report, ClientError
 /// producer, and ends its transaction (KIP-98).
 async fn abort(session: &mut Session, id: &str, confirm: &ConfirmFlags) -> Result<Report, ClientError> {
     // Check that the transactional ID exists, because InitProducerId would create a mistyped ID.
-    let (before, _) = transaction(session, id).await?;
-    let partitions =
-        counted(before.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>(), "partition");
+    let (before, _) = session.run(transactions::describe(id)).await?;
+    let partitions = counted(transactions::places(&before).len(), "partition");
     let loss = match time_text(before.transaction_start_time_ms)
-        .filter(|_| before.transaction_state == "Ongoing")
+        .filter(|_| before.transaction_state == ONGOING)
     {
         Some(start) => format!("the transaction of {id}: what it has written to {partitions} since {start}"),
         None => format!("the session of the producer {id}, which is fenced; it has 0 open transactions"),
@@ -239,34 +185,14 @@ async fn abort(session: &mut Session, id: &str, confirm: &ConfirmFlags) -> Resul
     if let Some(preview) = confirm.review(session, &format!("transactional ID {id}"), &[loss]).await? {
         return Ok(preview);
     }
-    let request = InitProducerIdRequest {
-        transactional_id: Some(id.into()),
-        transaction_timeout_ms: TIMEOUT_MS,
-        producer_id: -1,
-        producer_epoch: -1,
-        ..InitProducerIdRequest::default()
-    };
     let until = session.retry_until();
-    loop {
-        let coordinator = (CoordinatorType::Transaction, id);
-        let code = |answer: &InitProducerIdResponse| answer.error_code;
-        let (answer, broker) =
-            session.call_coordinator(coordinator, api::INIT_PRODUCER_ID, &request, code).await?;
-        match answer.error_code {
-            0 => {
-                let state = before.transaction_state.to_string();
-                return Ok(Report::default().fact("fenced", id).fact("state before", state));
-            }
-            code if hanging::is_ending(code) && session.is_before(until) => session.pause().await,
-            code => {
-                return Err(ClientError::Refused {
-                    broker,
-                    api: api::INIT_PRODUCER_ID.name,
-                    subject: format!("transactional ID {id}"),
-                    code,
-                    message: None,
-                });
-            }
+    while let Err(refusal) =
+        session.run(transactions::start_producer(Some(id), TIMEOUT_MS).catching()).await?
+    {
+        if refusal.code != ErrorCode::ConcurrentTransactions.code() || !session.is_before(until) {
+            return Err(refusal.into());
         }
+        session.pause().await;
     }
+    Ok(Report::default().fact("fenced", id).fact("state before", before.transaction_state.to_string()))
 }

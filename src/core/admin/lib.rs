@@ -1,0 +1,60 @@
+//! The administration of any cluster that speaks the Kafka protocol, for the commands, the console and the client.
+//!
+//! Each function returns an `Operation`: a request, the broker that should get it, and how to read the response. This
+//! package does no I/O. The caller sends the request, and so decides about connections, identity, time limits and
+//! retries.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `operation` | requests, their recipients, and refusals |
+//! | `apis` | the APIs and their versions; the headers of frames |
+//! | `cluster`, `quorum` | brokers, their disks and coordinators; the voters of the metadata quorum |
+//! | `topics`, `settings` | topics; the settings of topics, groups and brokers |
+//! | `partitions`, `moves` | offsets, records and leaders of partitions; reassignments of their replicas |
+//! | `groups`, `shares` | groups and their committed offsets; the start offsets of share groups |
+//! | `transactions` | transactions, and the producers that have one open |
+//! | `acls`, `quotas`, `users` | what clients may do, how much they may use, and their credentials |
+
+pub mod acls;
+mod apis;
+pub mod cluster;
+pub mod groups;
+pub mod moves;
+mod operation;
+pub mod partitions;
+pub mod quorum;
+pub mod quotas;
+pub mod settings;
+pub mod shares;
+pub mod topics;
+pub mod transactions;
+pub mod users;
+
+pub use apis::{SupportedApi, api};
+pub use operation::{CoordinatorType, Failure, Operation, Outcome, Recipient, Refusal, Reply, Request};
+
+use std::collections::BTreeMap;
+
+/// A topic's name and the number of a partition.
+pub type Place = (String, i32);
+
+/// The name of a partition, such as `orders-3`.
+#[must_use]
+pub fn place_text((topic, partition): &Place) -> String {
+    format!("{topic}-{partition}")
+}
+
+/// Groups partitions by their topics, as requests list them.
+#[must_use]
+pub fn by_topic(places: &[Place]) -> BTreeMap<&str, Vec<i32>> {
+    per_topic(places.iter().map(|place| (place, place.1)))
+}
+
+/// Groups the entries of a request by the topics of their partitions.
+fn per_topic<'a, T>(entries: impl Iterator<Item = (&'a Place, T)>) -> BTreeMap<&'a str, Vec<T>> {
+    let mut topics: BTreeMap<&str, Vec<T>> = BTreeMap::new();
+    for ((topic, _), entry) in entries {
+        topics.entry(topic).or_default().push(entry);
+    }
+    topics
+}

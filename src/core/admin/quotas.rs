@@ -1,0 +1,53 @@
+//! Lists and changes the quotas of users, client IDs and addresses (KIP-546).
+
+use super::{Operation, Recipient, api};
+use ringlog_wire::Str;
+use ringlog_wire::generated::alter_client_quotas_request::{EntityData, EntryData, OpData};
+use ringlog_wire::generated::{
+    AlterClientQuotasRequest, AlterClientQuotasResponse, DescribeClientQuotasRequest,
+    DescribeClientQuotasResponse,
+};
+use std::collections::BTreeMap;
+
+/// Whose quotas are meant: a name for each type that the entity has, or `None` for the default of the type.
+pub type Entity = BTreeMap<String, Option<String>>;
+
+pub type Quotas = BTreeMap<String, f64>;
+
+/// Each entity with its quotas.
+pub fn list() -> Operation<Vec<(Entity, Quotas)>> {
+    let (api, request) =
+        (api::DESCRIBE_CLIENT_QUOTAS, DescribeClientQuotasRequest { components: Vec::new(), strict: false });
+    Operation::new(api, Recipient::Controller, request, |it: DescribeClientQuotasResponse, reply| {
+        reply.check("the quotas", it.error_code, it.error_message.as_ref())?;
+        let entries = it.entries.iter().flatten().map(|entry| {
+            let parts = entry.entity.iter();
+            let entity =
+                parts.map(|it| (it.entity_type.to_string(), it.entity_name.as_deref().map(str::to_owned)));
+            (entity.collect(), entry.values.iter().map(|it| (it.key.to_string(), it.value)).collect())
+        });
+        Ok(entries.collect())
+    })
+}
+
+/// Sets quotas of an entity. A quota without a value is removed.
+pub fn alter(entity: &Entity, changes: &[(&str, Option<f64>)], validate_only: bool) -> Operation<()> {
+    let part = |(kind, name): (&String, &Option<String>)| EntityData {
+        entity_type: kind.as_str().into(),
+        entity_name: name.as_deref().map(Str::from),
+    };
+    let op = |&(name, value): &(&str, Option<f64>)| OpData {
+        key: name.into(),
+        value: value.unwrap_or(0.0),
+        remove: value.is_none(),
+    };
+    let entry =
+        EntryData { entity: entity.iter().map(part).collect(), ops: changes.iter().map(op).collect() };
+    let (api, request) =
+        (api::ALTER_CLIENT_QUOTAS, AlterClientQuotasRequest { entries: vec![entry], validate_only });
+    Operation::new(api, Recipient::Controller, request, |it: AlterClientQuotasResponse, reply| {
+        it.entries
+            .iter()
+            .try_for_each(|it| reply.check("the quotas", it.error_code, it.error_message.as_ref()))
+    })
+}

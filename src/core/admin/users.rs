@@ -1,0 +1,36 @@
+//! Lists and changes the SCRAM credentials of users (KIP-554).
+
+use super::{Operation, Recipient, api};
+use ringlog_security::sasl::ScramMechanism;
+use ringlog_wire::generated::{
+    AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, DescribeUserScramCredentialsRequest,
+    DescribeUserScramCredentialsResponse,
+};
+use std::collections::BTreeMap;
+
+/// The users, each with the mechanisms for which it has a credential.
+pub fn list() -> Operation<BTreeMap<String, Vec<&'static str>>> {
+    let (api, request) =
+        (api::DESCRIBE_USER_SCRAM_CREDENTIALS, DescribeUserScramCredentialsRequest { users: None });
+    Operation::new(api, Recipient::Controller, request, |it: DescribeUserScramCredentialsResponse, reply| {
+        reply.check("the users", it.error_code, it.error_message.as_ref())?;
+        let mut users = BTreeMap::new();
+        for user in &it.results {
+            reply.check(&user.user, user.error_code, user.error_message.as_ref())?;
+            let has = |mechanism: &ScramMechanism| {
+                user.credential_infos.iter().any(|it| it.mechanism == mechanism.code())
+            };
+            let mechanisms = ScramMechanism::ALL.into_iter().filter(has).map(ScramMechanism::name);
+            users.insert(user.user.to_string(), mechanisms.collect());
+        }
+        Ok(users)
+    })
+}
+
+/// Sets or removes the credentials that the request names.
+pub fn alter(request: AlterUserScramCredentialsRequest) -> Operation<()> {
+    let api = api::ALTER_USER_SCRAM_CREDENTIALS;
+    Operation::new(api, Recipient::Controller, request, |it: AlterUserScramCredentialsResponse, reply| {
+        it.results.iter().try_for_each(|it| reply.check(&it.user, it.error_code, it.error_message.as_ref()))
+    })
+}
