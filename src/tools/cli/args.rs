@@ -62,11 +62,6 @@ pub enum Command {
         #[command(flatten)]
         flags: ConfigFlags,
     },
-    /// Correct the problems that `ringlog check` finds on this machine, as far as settings can.
-    ///
-    /// Without --apply, the command only prints what it would change, and why. The exit status is then 3 if there is
-    /// something to change, and 0 if not.
-    Tune(TuneFlags),
     /// Measure the disk of the data directory, so that the broker adapts to it.
     ///
     /// This takes about 20 seconds, in which no broker may use the data directory. The result is stored there, and the
@@ -150,28 +145,6 @@ pub enum Command {
 pub struct TextPageFlags {
     #[command(flatten)]
     pub pages: PageFlags,
-}
-
-/// The flags of `ringlog tune`.
-#[derive(Clone, Debug, Args)]
-pub struct TuneFlags {
-    /// Change the settings. This needs root.
-    #[arg(long, conflicts_with = "undo")]
-    pub apply: bool,
-    /// Also write files that reapply the settings at each boot.
-    #[arg(long, conflicts_with = "undo")]
-    pub persist: bool,
-    /// Restore everything that --apply has changed, and remove the files that it wrote.
-    #[arg(long)]
-    pub undo: bool,
-    /// Only say what --apply or --undo would do.
-    #[arg(long)]
-    pub dry_run: bool,
-    /// The folder that contains /proc, /sys, /etc and /var, for tests.
-    #[arg(long, value_name = "DIR", default_value = "/", hide = true)]
-    pub root: PathBuf,
-    #[command(flatten)]
-    pub config: ConfigFlags,
 }
 
 /// Settings of a cluster on this machine.

@@ -22,7 +22,7 @@ pub(super) fn run(as_json: bool, flags: &ConfigFlags) -> Result<u8, Vec<String>>
 }
 
 /// Returns the resources that a broker with this configuration needs from the machine.
-pub(super) fn needs(flags: &ConfigFlags) -> Result<BrokerNeeds, Vec<String>> {
+fn needs(flags: &ConfigFlags) -> Result<BrokerNeeds, Vec<String>> {
     let conf = memory::broker_conf(sources::layers(flags))?;
     Ok(BrokerNeeds {
         shards: shard_count(&conf),

@@ -50,10 +50,6 @@ pub fn run(cli: &Cli) -> u8 {
             Ok(status) => return status,
             Err(problems) => Err(problems),
         },
-        Command::Tune(flags) => match tuning::tune(flags) {
-            Ok(status) => return status,
-            Err(problems) => Err(problems),
-        },
         Command::Iotune(flags) => tuning::iotune(flags),
         Command::PreStop(flags) => pre_stop::run(flags),
         Command::Doctor(flags) => match ringlog_commands::diagnose(flags) {

@@ -39,6 +39,26 @@ pub struct Facts {
     pub huge_pages: String,
     /// Driver and governor of the processor's frequency; empty if the kernel doesn't control it.
     pub frequency: (String, String),
+    pub options: Options,
+}
+
+/// What decides which commands can correct a finding.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Options {
+    /// The IDs of the broker's user and of its group: those of the data directory, or else those of this process.
+    pub user: (u32, u32),
+    /// In a container, the container runtime sets the resource limits.
+    pub is_container: bool,
+    /// `fs.nr_open`, the highest limit on open files that the kernel accepts.
+    pub open_files_max: Option<u64>,
+    /// `kernel.io_uring_disabled`: 1 allows io_uring to root and to one group, and 2 to nobody.
+    pub ring_disabled: u8,
+    /// Whether `kernel.io_uring_group` names that group.
+    pub has_ring_group: bool,
+    /// The clock sources that the kernel offers, separated by spaces. It leaves out those that it has found unreliable.
+    pub clock_sources: String,
+    /// The governors that the processor's frequency driver offers, separated by spaces.
+    pub governors: String,
 }
 
 /// The broker's resource limits. These are the hard limits, to which the broker raises its soft limits.
@@ -63,6 +83,9 @@ pub enum DirectIo {
 pub struct DiskFacts {
     pub name: String,
     pub scheduler: String,
+    /// The schedulers that the kernel offers for the disk, separated by spaces.
+    pub schedulers: String,
+    pub is_rotational: bool,
     /// The fraction of the sampling period in which the disk was busy.
     pub busy: f64,
     /// The programs that wrote to disks during the check, heaviest writer first. Without root, only this user's

@@ -2,13 +2,14 @@
 #![expect(clippy::disallowed_methods, reason = "this runs in a command, beside no shard")]
 
 use super::facts::{
-    DirectIo, DiskFacts, Facts, Mount, SwapFacts, parse_busy_ms, parse_choice, parse_limits, parse_memory,
-    parse_mount,
+    DirectIo, DiskFacts, Facts, Mount, Options, SwapFacts, parse_busy_ms, parse_choice, parse_limits,
+    parse_memory, parse_mount,
 };
 use ringlog_conf::IoBackend;
 use ringlog_rt::{StartError, check_ring_access, clock_is_synchronized, disk_space, probe_direct_io};
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -35,49 +36,57 @@ pub struct BrokerNeeds {
 /// Examines this machine. That takes half a second, because it watches the disk.
 #[must_use]
 pub fn gather(needs: &BrokerNeeds) -> Facts {
-    gather_below(Path::new("/"), needs)
-}
-
-/// Like `gather`, but reads `/proc` and `/sys` below `root`, for tests.
-#[must_use]
-pub fn gather_below(root: &Path, needs: &BrokerNeeds) -> Facts {
     let BrokerNeeds { data_dir, shards, memory_bytes, memory_limit_bytes, backend } = needs;
-    let read = |path: &str| read(root.join(path));
-    let meminfo = read("proc/meminfo");
+    let meminfo = read("/proc/meminfo");
     // The directory may not exist yet. Its file system is that of the folder in which it will be created.
     let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.clone());
     let existing = data_dir.ancestors().find_map(|folder| folder.canonicalize().ok());
     let existing = existing.unwrap_or_else(|| PathBuf::from("/"));
-    let mount = parse_mount(&read("proc/self/mountinfo"), &existing);
-    let frequency = |name: &str| read(&format!("sys/devices/system/cpu/cpu0/cpufreq/scaling_{name}"));
+    let mount = parse_mount(&read("/proc/self/mountinfo"), &existing);
+    let frequency = |name: &str| read(format!("/sys/devices/system/cpu/cpu0/cpufreq/scaling_{name}"));
     Facts {
         backend: *backend,
         ring_refusal: check_ring_access().err().map(|refusal| refusal.to_string()),
-        kernel: read("proc/sys/kernel/osrelease"),
+        kernel: read("/proc/sys/kernel/osrelease"),
         shards: *shards,
         processors: std::thread::available_parallelism()
             .map_or(1, |count| u16::try_from(count.get()).unwrap_or(u16::MAX)),
-        limits: parse_limits(&read("proc/self/limits")),
+        limits: parse_limits(&read("/proc/self/limits")),
         direct_io: match probe_direct_io(&existing) {
             Ok(()) => DirectIo::Works,
             Err(StartError::DataDir { .. }) if !data_dir.exists() => DirectIo::Untested,
             Err(error) => DirectIo::Fails(error.to_string()),
         },
+        options: options(&data_dir),
         data_dir,
         space: disk_space(&existing).ok(),
-        disk: mount.as_ref().and_then(|mount| disk_folder(root, mount)).map(|folder| watch_disk(&folder)),
+        disk: mount.as_ref().and_then(disk_folder).map(|folder| watch_disk(&folder)),
         file_system: mount.map(|mount| mount.kind).unwrap_or_default(),
-        clock_source: read("sys/devices/system/clocksource/clocksource0/current_clocksource"),
+        clock_source: read("/sys/devices/system/clocksource/clocksource0/current_clocksource"),
         clock_is_synchronized: clock_is_synchronized(),
         memory_available_bytes: parse_memory(&meminfo, "MemAvailable")
             .map(|bytes| bytes.min(*memory_limit_bytes)),
         memory_wanted_bytes: *memory_bytes,
         swap: SwapFacts {
             total_bytes: parse_memory(&meminfo, "SwapTotal").unwrap_or(0),
-            swappiness: read("proc/sys/vm/swappiness").parse().unwrap_or(0),
+            swappiness: read("/proc/sys/vm/swappiness").parse().unwrap_or(0),
         },
-        huge_pages: parse_choice(&read("sys/kernel/mm/transparent_hugepage/enabled")),
+        huge_pages: parse_choice(&read("/sys/kernel/mm/transparent_hugepage/enabled")),
         frequency: (frequency("driver"), frequency("governor")),
+    }
+}
+
+fn options(data_dir: &Path) -> Options {
+    let owner = fs::metadata(data_dir).or_else(|_| fs::metadata("/proc/self"));
+    Options {
+        user: owner.map_or((0, 0), |it| (it.uid(), it.gid())),
+        // Docker and Podman create these files.
+        is_container: ["/.dockerenv", "/run/.containerenv"].iter().any(|path| Path::new(path).exists()),
+        open_files_max: read("/proc/sys/fs/nr_open").parse().ok(),
+        ring_disabled: read("/proc/sys/kernel/io_uring_disabled").parse().unwrap_or(0),
+        has_ring_group: read("/proc/sys/kernel/io_uring_group") != "-1",
+        clock_sources: read("/sys/devices/system/clocksource/clocksource0/available_clocksource"),
+        governors: read("/sys/devices/system/cpu/cpu0/cpufreq/scaling_available_governors"),
     }
 }
 
@@ -87,11 +96,11 @@ fn read(path: impl AsRef<Path>) -> String {
 }
 
 /// Finds the folder in `/sys` of the disk on which a file system is stored.
-fn disk_folder(root: &Path, mount: &Mount) -> Option<PathBuf> {
+fn disk_folder(mount: &Mount) -> Option<PathBuf> {
     // Btrfs reports a virtual device number that matches no disk, so the device name is needed too.
     let name = mount.source.rsplit('/').next().unwrap_or_default();
-    let found = root.join("sys/dev/block").join(&mount.device).canonicalize();
-    let mut folder = found.or_else(|_| root.join("sys/class/block").join(name).canonicalize()).ok()?;
+    let found = Path::new("/sys/dev/block").join(&mount.device).canonicalize();
+    let mut folder = found.or_else(|_| Path::new("/sys/class/block").join(name).canonicalize()).ok()?;
     if folder.join("partition").exists() {
         folder.pop();
     }
@@ -121,9 +130,12 @@ fn watch_disk(folder: &Path) -> DiskFacts {
         .map(|(bytes, pid)| (bytes, read(format!("/proc/{pid}/comm"))))
         .collect();
     writers.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
+    let schedulers = read(folder.join("queue/scheduler"));
     DiskFacts {
         name: folder.file_name().unwrap_or_default().to_string_lossy().into_owned(),
-        scheduler: parse_choice(&read(folder.join("queue/scheduler"))),
+        scheduler: parse_choice(&schedulers),
+        schedulers,
+        is_rotational: read(folder.join("queue/rotational")) == "1",
         busy: busy.min(1.0),
         writers: writers.into_iter().take(WRITERS_MAX).map(|(_, name)| name).collect(),
     }

@@ -1,6 +1,7 @@
 //! Evaluates the facts about a machine. Each function judges one subject.
 
 use super::facts::{DirectIo, Facts};
+use super::remedy::{self, Remedy};
 use ringlog_conf::IoBackend;
 use ringlog_rt::{LARGE_RING_MEMLOCK_BYTES_MIN, MEMLOCK_BYTES_MIN, RAISE_MEMLOCK, descriptors_needed};
 use serde::Serialize;
@@ -42,10 +43,18 @@ pub struct Finding {
     pub found: String,
     /// Why it matters and what to change. Empty if all is well.
     pub advice: String,
+    #[serde(flatten)]
+    pub remedy: Remedy,
 }
 
 fn ok(subject: &'static str, found: impl Into<String>) -> Finding {
-    Finding { subject, level: Level::Ok, found: found.into(), advice: String::new() }
+    Finding {
+        subject,
+        level: Level::Ok,
+        found: found.into(),
+        advice: String::new(),
+        remedy: Remedy::default(),
+    }
 }
 
 impl Finding {
@@ -55,6 +64,11 @@ impl Finding {
 
     fn fail_if(self, holds: bool, advice: impl Into<String>) -> Self {
         self.raise_if(holds, Level::Error, advice)
+    }
+
+    /// Adds the commands that correct the finding, unless all is well.
+    fn correct_with(self, remedy: Remedy) -> Self {
+        if self.level == Level::Ok { self } else { Finding { remedy, ..self } }
     }
 
     fn raise_if(self, holds: bool, level: Level, advice: impl Into<String>) -> Self {
@@ -69,7 +83,7 @@ pub fn judge(facts: &Facts) -> Vec<Finding> {
         ring(facts),
         ok("kernel", format!("Linux {}", facts.kernel)),
         open_files(facts),
-        locked_memory(facts),
+        locked_memory(facts).correct_with(remedy::locked_memory(&facts.options)),
         processors(facts),
         data_dir(facts),
         file_system(facts),
@@ -83,7 +97,14 @@ fn ring(facts: &Facts) -> Finding {
     match &facts.ring_refusal {
         _ if facts.backend == IoBackend::Epoll => ok("io_uring", "not used, because io.backend is epoll"),
         None => ok("io_uring", "allowed"),
-        Some(why) => without_ring(ok("io_uring", "refused"), facts, &sentence(why)),
+        Some(why) => {
+            let remedy = remedy::ring(&facts.options);
+            let why = match remedy.commands.is_empty() {
+                true => sentence(why),
+                false => "kernel.io_uring_disabled forbids io_uring to the broker's user.".to_owned(),
+            };
+            without_ring(ok("io_uring", "refused"), facts, &why).correct_with(remedy)
+        }
     }
 }
 
@@ -105,6 +126,7 @@ fn open_files(facts: &Facts) -> Finding {
             limit < OPEN_FILES_ADVISED,
             format!("Each connection and each partition counts. {RAISE_OPEN_FILES}"),
         )
+        .correct_with(remedy::open_files(&facts.options))
 }
 
 const RAISE_OPEN_FILES: &str = "Raise the limit with `ulimit -Hn 1048576` or LimitNOFILE=1048576.";
@@ -182,20 +204,16 @@ fn disk(facts: &Facts) -> Option<Finding> {
     let is_shared = disk.busy > BUSY_SHARE_MAX && (disk.writers.is_empty() || !others.is_empty());
     let busy = disk.busy * 100.0;
     let who = if others.is_empty() { "Another program".to_owned() } else { others.join(", ") };
-    Some(
-        ok("disk", format!("{}, scheduler {}, {busy:.0} % busy", disk.name, disk.scheduler))
-            .warn_if(
-                is_shared,
-                format!("{who} writes, and acknowledgements wait for the disk. Give the broker its own."),
-            )
-            .warn_if(
-                matches!(disk.scheduler.as_str(), "bfq" | "cfq"),
-                format!(
-                    "This scheduler delays flushes. Run `echo none > /sys/block/{}/queue/scheduler`, or mq-deadline.",
-                    disk.name
-                ),
-            ),
-    )
+    let finding = ok("disk", format!("{}, scheduler {}, {busy:.0} % busy", disk.name, disk.scheduler));
+    let shared = format!("{who} writes, and acknowledgements wait for the disk. Give the broker its own.");
+    Some(match disk.scheduler.as_str() {
+        "bfq" | "cfq" => {
+            let advice = "This scheduler delays flushes. Use none or mq-deadline.";
+            let advice = if is_shared { format!("{shared} {advice}") } else { advice.to_owned() };
+            finding.warn_if(true, advice).correct_with(remedy::scheduler(disk))
+        }
+        _ => finding.warn_if(is_shared, shared),
+    })
 }
 
 fn clock_source(facts: &Facts) -> Option<Finding> {
@@ -205,16 +223,20 @@ fn clock_source(facts: &Facts) -> Option<Finding> {
         "The broker reads the time often, and each reading is slow with it. Boot with clocksource=tsc if the \
          processor allows it.",
     );
-    Some(finding).filter(|_| !source.is_empty())
+    Some(finding.correct_with(remedy::clock_source(&facts.options))).filter(|_| !source.is_empty())
 }
 
 fn clock(facts: &Facts) -> Option<Finding> {
     let is_synchronized = facts.clock_is_synchronized?;
     let found = if is_synchronized { "synchronized" } else { "not synchronized" };
-    Some(ok("clock", found).warn_if(
-        !is_synchronized,
-        "Timestamps and retention go by it. Run a time service such as chrony or systemd-timesyncd.",
-    ))
+    Some(
+        ok("clock", found)
+            .warn_if(
+                !is_synchronized,
+                "Timestamps and retention go by it. Run a time service such as chrony or systemd-timesyncd.",
+            )
+            .correct_with(remedy::time_service()),
+    )
 }
 
 fn memory(facts: &Facts) -> Option<Finding> {
@@ -230,29 +252,25 @@ fn swap(facts: &Facts) -> Finding {
     if swap.total_bytes == 0 {
         return ok("swap", "none");
     }
-    ok("swap", format!("{}, vm.swappiness {}", size(swap.total_bytes), swap.swappiness)).warn_if(
-        swap.swappiness > SWAPPINESS_MAX,
-        "A shard stands still while its memory is read back. Run `sysctl -w vm.swappiness=1`.",
-    )
+    ok("swap", format!("{}, vm.swappiness {}", size(swap.total_bytes), swap.swappiness))
+        .warn_if(swap.swappiness > SWAPPINESS_MAX, "A shard stands still while its memory is read back.")
+        .correct_with(remedy::swappiness())
 }
 
 fn huge_pages(facts: &Facts) -> Option<Finding> {
     let mode = facts.huge_pages.as_str();
-    let finding = ok("huge pages", mode).warn_if(
-        mode == "never",
-        "The cache takes less of the processor with them. Run `echo madvise > \
-         /sys/kernel/mm/transparent_hugepage/enabled`.",
-    );
-    Some(finding).filter(|_| !mode.is_empty())
+    let finding =
+        ok("huge pages", mode).warn_if(mode == "never", "The cache takes less of the processor with them.");
+    Some(finding.correct_with(remedy::huge_pages())).filter(|_| !mode.is_empty())
 }
 
 fn frequency(facts: &Facts) -> Option<Finding> {
     let (driver, governor) = (facts.frequency.0.as_str(), facts.frequency.1.as_str());
     let finding = ok("processor frequency", format!("{governor} ({driver})")).warn_if(
         governor == "powersave" && !SELF_SCALING_DRIVERS.contains(&driver),
-        "The processor stays at its lowest frequency. Run `cpupower frequency-set -g performance`.",
+        "The processor stays at its lowest frequency. Use the governor performance.",
     );
-    Some(finding).filter(|_| !governor.is_empty())
+    Some(finding.correct_with(remedy::governor(&facts.options))).filter(|_| !governor.is_empty())
 }
 
 /// Formats an error message as a sentence.
@@ -274,7 +292,7 @@ fn size(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::facts::{DiskFacts, Limits, SwapFacts};
+    use crate::facts::{DiskFacts, Limits, Options, SwapFacts};
 
     fn good() -> Facts {
         Facts {
@@ -291,6 +309,8 @@ mod tests {
             disk: Some(DiskFacts {
                 name: "sda".into(),
                 scheduler: "none".into(),
+                schedulers: "none mq-deadline [bfq]".into(),
+                is_rotational: true,
                 busy: 0.01,
                 writers: vec![],
             }),
@@ -301,15 +321,19 @@ mod tests {
             swap: SwapFacts::default(),
             huge_pages: "madvise".into(),
             frequency: ("intel_pstate".into(), "powersave".into()),
+            options: Options { governors: "performance powersave".into(), ..Options::default() },
         }
     }
 
-    /// Applies `change` to the facts, and returns the subject, level and advice of each warning and error.
+    /// Applies `change` to the facts, and returns the subject, level, advice and commands of each warning and error.
     fn findings(change: impl Fn(&mut Facts)) -> Vec<(&'static str, Level, String)> {
         let mut facts = good();
         change(&mut facts);
         let bad = judge(&facts).into_iter().filter(|finding| finding.level > Level::Ok);
-        bad.map(|finding| (finding.subject, finding.level, finding.advice)).collect()
+        bad.map(|finding| {
+            (finding.subject, finding.level, finding.advice + &finding.remedy.commands.concat())
+        })
+        .collect()
     }
 
     #[test]
@@ -320,6 +344,7 @@ mod tests {
             (disk.busy, disk.writers) = (busy, writers.iter().map(ToString::to_string).collect());
         };
         assert_eq!(findings(|_| ()), []);
+        assert!(judge(&good()).iter().all(|finding| finding.remedy == Remedy::default()));
         assert_eq!(findings(|facts| disk(facts, 0.9, &["ringlog"])), [], "the broker itself may be busy");
         let cases: [(Change, &str, Level, &str); 16] = [
             (|f| f.ring_refusal = Some("seccomp".into()), "io_uring", Level::Warning, "Seccomp."),
@@ -341,12 +366,17 @@ mod tests {
                 "swappiness=1",
             ),
             (|f| f.huge_pages = "never".into(), "huge pages", Level::Warning, "madvise"),
-            (|f| f.frequency.0 = "acpi-cpufreq".into(), "processor frequency", Level::Warning, "performance"),
+            (
+                |f| f.frequency.0 = "acpi-cpufreq".into(),
+                "processor frequency",
+                Level::Warning,
+                "echo performance",
+            ),
             (
                 |f| f.disk.as_mut().unwrap().scheduler = "bfq".into(),
                 "disk",
                 Level::Warning,
-                "/sys/block/sda/",
+                "echo mq-deadline | tee /sys/block/sda/",
             ),
         ];
         for (change, subject, level, part) in cases {
