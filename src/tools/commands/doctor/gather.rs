@@ -63,7 +63,7 @@ pub(crate) async fn layout(session: &mut Session, answer: &MetadataResponse, fac
         let rack = broker.rack.as_deref().unwrap_or_default().to_owned();
         facts.nodes.insert(id, vec![Condition::Setting { name: RACK_SETTING.to_owned(), value: rack }]);
         let why = match session.broker(id).await {
-            Ok(broker) => match stranger(broker, id, &facts.layout.cluster).await {
+            Ok(broker) => match stranger(broker, id, answer).await {
                 Some(who) => format!("{who} answers there"),
                 None => continue,
             },
@@ -82,19 +82,26 @@ pub(crate) async fn layout(session: &mut Session, answer: &MetadataResponse, fac
 }
 
 /// Says who has accepted a connection that was meant for broker `id`, if that is somebody else.
-async fn stranger(broker: &mut BrokerConnection, id: i32, cluster: &str) -> Option<String> {
+async fn stranger(broker: &mut BrokerConnection, id: i32, metadata: &MetadataResponse) -> Option<String> {
     let described = broker.run(&cluster::describe(false)).await.ok().filter(|it| it.error_code == 0)?;
-    if !cluster.is_empty() && &*described.cluster_id != cluster {
+    if metadata.cluster_id.as_ref().is_some_and(|id| !id.is_empty() && *id != described.cluster_id) {
         return Some(format!("a broker of the other cluster {}", described.cluster_id));
     }
     if !allows(described.cluster_authorized_operations, AclOperation::DescribeConfigs) {
         return None;
     }
-    // No response names its sender, but a broker names itself when it refuses to describe another broker.
-    let own = settings::describe(&Resource::Broker(Some(id)), Some(&["node.id"]), false);
-    let message = broker.run(&own.catching()).await.ok()?.err()?.message?;
-    let other = message.strip_prefix("Unexpected broker id, expected ")?.split(' ').next()?;
-    Some(format!("broker {other}"))
+    // No response names its sender, but a broker describes only its own settings.
+    let mut describe = async |id| {
+        let operation = settings::describe(&Resource::Broker(Some(id)), Some(&["node.id"]), false);
+        broker.run(&operation.catching()).await.ok()
+    };
+    describe(id).await?.err().filter(|refusal| refusal.code == ErrorCode::InvalidRequest.code())?;
+    for other in metadata.brokers.iter().map(|it| it.node_id).filter(|other| *other != id) {
+        if describe(other).await?.is_ok() {
+            return Some(format!("broker {other}"));
+        }
+    }
+    Some("another broker".to_owned())
 }
 
 /// The topics on which the user may perform an operation. Records that `what` of the other topics wasn't examined.
