@@ -130,6 +130,8 @@ pub struct SaslSession {
     mechanism: Option<SaslMechanism>,
     /// The user or delegation token that the client last tried to log in as, whether or not it succeeded.
     account: Option<Account>,
+    /// Whether `account` is a user that doesn't exist. Its name may be a password in the wrong field.
+    is_unknown_user: bool,
     phase: Phase,
     login: Option<Login>,
     /// When the client last began to authenticate again.
@@ -149,6 +151,7 @@ impl SaslSession {
             mechanisms: SaslMechanism::ALL.into_iter().filter_map(enabled).collect(),
             mechanism: None,
             account: None,
+            is_unknown_user: false,
             phase: Phase::New { knows_versions: false },
             login: None,
             renewal: None,
@@ -247,7 +250,7 @@ impl SaslSession {
             Exchange::MechanismChanged => SaslOutcome::Ended,
             Exchange::Plain => {
                 let login = PlainLogin::read(message);
-                self.account = login.as_ref().ok().map(|login| Account::new(&login.user, false));
+                self.set_account(login.as_ref().ok().map(|login| Account::new(&login.user, false)), users);
                 match login.map(|login| login.check(users)) {
                     Ok(Some(check)) => return SaslStep::CheckPassword(check),
                     Ok(None) => self.refuse(wrong_password(), SaslMechanism::Plain),
@@ -255,7 +258,7 @@ impl SaslSession {
                 }
             }
             Exchange::Scram(mechanism) => {
-                self.account = named_account(message);
+                self.set_account(named_account(message), users);
                 let nonce = BASE64_STANDARD.encode(random);
                 match ScramExchange::begin(mechanism, message, context, &nonce) {
                     Ok((next, challenge)) => {
@@ -275,6 +278,11 @@ impl SaslSession {
             }
         };
         SaslStep::Outcome(outcome)
+    }
+
+    fn set_account(&mut self, account: Option<Account>, users: &Users) {
+        self.is_unknown_user = matches!(&account, Some(Account::User(name)) if !users.contains_key(name));
+        self.account = account;
     }
 
     fn take_token(&mut self, message: &[u8], bare: bool, context: &LoginContext<'_>) -> SaslOutcome {
@@ -361,11 +369,15 @@ impl SaslSession {
     }
 
     /// Describes the latest authentication for the log: its mechanism, and the user or token that the client specified.
+    /// A user that doesn't exist isn't named.
     #[must_use]
     pub fn attempt(&self) -> String {
         match (self.mechanism, &self.account) {
             (None, _) => "a mechanism that the listener doesn't have".to_owned(),
             (Some(mechanism), None) => format!("mechanism {}", mechanism.name()),
+            (Some(mechanism), _) if self.is_unknown_user => {
+                format!("mechanism {}, a user that doesn't exist", mechanism.name())
+            }
             (Some(mechanism), Some(account)) => format!("mechanism {}, {account}", mechanism.name()),
         }
     }
@@ -570,6 +582,13 @@ mod tests {
         for (mechanism, message, attempt, revoked) in [
             ("PLAIN", "\0alice\0alice-secret", "mechanism PLAIN, user alice", [true, false]),
             ("PLAIN", "\0bob\0wrong", "mechanism PLAIN, user bob", [false, false]),
+            ("PLAIN", "\0bob-secret\0bob", "mechanism PLAIN, a user that doesn't exist", [false, false]),
+            (
+                "SCRAM-SHA-256",
+                "n,,n=bob-secret,r=a",
+                "mechanism SCRAM-SHA-256, a user that doesn't exist",
+                [false, false],
+            ),
             ("PLAIN", "secret", "mechanism PLAIN", [false, false]),
             ("SCRAM-SHA-256", "n,,n=alice,r=a", "mechanism SCRAM-SHA-256, user alice", [true, false]),
             (
