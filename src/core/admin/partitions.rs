@@ -1,4 +1,4 @@
-//! Looks up offsets, reads, writes and deletes records, and elects leaders. All but elections go to a partition's leader.
+//! Looks up offsets, reads, writes and deletes records, and elects leaders.
 
 use super::{Operation, Outcome, Place, Recipient, api, by_topic, per_topic, place_text};
 use bytes::Bytes;
