@@ -1,8 +1,8 @@
 //! The load generator's subcommands and flags. Every setting of a job file is also a flag of the subcommands to which
 //! it applies.
 
-use crate::job::{CommandSet, JobKey, JobSettings, KEYS, ValueType};
 use clap::{Arg, ArgAction, ArgMatches, Command, builder::styling};
+use ringlog_generator::job::{CommandSet, JobKey, JobSettings, KEYS, ValueType};
 use std::ffi::OsString;
 
 const ABOUT: &str = "\

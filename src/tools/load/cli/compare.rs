@@ -4,9 +4,9 @@ use super::args::Invocation;
 use super::runner::{self, run_quietly};
 use super::{Failure, job_file, print};
 use crate::compare::{ComparedSide, comparison, comparison_text};
-use crate::job::{Job, JobSettings};
 use crate::report::{Exit, RunOutcome, overlay_page};
 use crate::sink::write;
+use ringlog_generator::job::{Job, JobSettings};
 use ringlog_rt::Stop;
 use std::io::Write as _;
 

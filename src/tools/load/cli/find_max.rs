@@ -4,9 +4,9 @@ use super::args::Invocation;
 use super::runner::{self, run_quietly};
 use super::{Failure, print};
 use crate::gate::Gate;
-use crate::job::{Job, JobSettings, parse_count};
 use crate::report::{Exit, PhaseOutcome, RunOutcome, format_count, format_ms};
 use crate::sink::write;
+use ringlog_generator::job::{Job, JobSettings, parse_count};
 use ringlog_rt::Stop;
 use std::io::Write as _;
 

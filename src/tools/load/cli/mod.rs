@@ -14,9 +14,9 @@ mod find_max;
 mod runner;
 mod share;
 
-use crate::job::{BUILTIN, Job, JobSettings, builtin};
 use crate::report::{Exit, RunOutcome};
 use args::Invocation;
+use ringlog_generator::job::{BUILTIN, Job, JobSettings, builtin};
 use std::fmt::Write as _;
 use std::io::Write as _;
 

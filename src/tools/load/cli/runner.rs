@@ -1,17 +1,18 @@
 //! Runs a job: its phases in order, verification, gates, and the result files.
 
 use super::{Failure, print};
-use crate::engine::{Engine, LedgerOptions, PhaseRun, TargetTopics};
 use crate::gate::{Gate, junit};
-use crate::job::{Check, Job, Load, Phase, StopAt, Warmup};
-use crate::measure::Measures;
-use crate::observe::check_metrics_page;
 use crate::report::{
     ClusterOutcome, Exit, PhaseInput, PhaseOutcome, RunOutcome, Verification, format_utc, page, summary,
 };
-use crate::sink::{IntervalLog, Progress, Sinks, hgrm, write};
+use crate::sink::{Progress, Sinks, hgrm, write};
 use ringlog_base::plural;
 use ringlog_client::ClientSecurity;
+use ringlog_generator::engine::{Engine, LedgerOptions, PhaseRun, TargetTopics};
+use ringlog_generator::interval_log::IntervalLog;
+use ringlog_generator::job::{Check, Job, Load, Phase, StopAt, Warmup};
+use ringlog_generator::measure::Measures;
+use ringlog_generator::observe::check_metrics_page;
 use ringlog_rt::Stop;
 use std::io::Write as _;
 use std::sync::mpsc::channel;
@@ -169,7 +170,7 @@ fn read_back(engine: &mut Engine, phases: &[Phase]) -> Result<(), Failure> {
         producers: 0,
         consumers,
         until: StopAt::End,
-        from: crate::job::StartAt::Beginning,
+        from: ringlog_generator::job::StartAt::Beginning,
         check: Check::Records,
         warmup: Warmup::Fixed(Duration::ZERO),
         duration: READ_BACK_TIME_MAX,

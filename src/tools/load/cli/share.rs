@@ -2,12 +2,12 @@
 
 use super::args::Invocation;
 use super::{Failure, job_of, print};
-use crate::engine::{Engine, LedgerOptions, SharePlan, ShareRun};
-use crate::job::{Load, parse_count, parse_duration};
 use crate::report::Exit;
-use crate::shape::KeyDistribution;
 use crate::sink::Sinks;
 use ringlog_client::ClientSecurity;
+use ringlog_generator::engine::{Engine, LedgerOptions, SharePlan, ShareRun};
+use ringlog_generator::job::{Load, parse_count, parse_duration};
+use ringlog_generator::shape::KeyDistribution;
 use ringlog_rt::Stop;
 use std::fmt::Write as _;
 

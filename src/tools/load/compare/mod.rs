@@ -5,8 +5,8 @@ mod rank;
 
 pub use rank::p_value;
 
-use crate::job::{JobKey, KEYS};
 use crate::report::{PhaseOutcome, RunOutcome, TableRow, format_bytes, format_count, format_ms};
+use ringlog_generator::job::{JobKey, KEYS};
 use std::collections::BTreeSet;
 
 /// The runs of one of the two clusters or configurations that are compared.

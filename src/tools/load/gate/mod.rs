@@ -5,8 +5,8 @@ mod junit;
 pub(crate) use junit::escape;
 pub use junit::junit;
 
-use crate::job::{parse_bytes, parse_count, parse_duration};
 use crate::report::{LATENCIES, PhaseOutcome, Verification};
+use ringlog_generator::job::{parse_bytes, parse_count, parse_duration};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -238,8 +238,8 @@ fn latency(phase: &PhaseOutcome, name: &str, value: Statistic) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::measure::new_hist;
     use crate::report::Latency;
+    use ringlog_generator::measure::new_hist;
 
     fn phase() -> PhaseOutcome {
         let mut hist = new_hist();

@@ -104,8 +104,8 @@ pub(super) fn cards(phase: &PhaseOutcome) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::measure::new_hist;
     use crate::report::{FlowOutcome, Latency};
+    use ringlog_generator::measure::new_hist;
 
     #[test]
     fn cards_have_what_was_measured_and_no_more() {

@@ -1,6 +1,6 @@
 //! The summary of a latency histogram in reports.
 
-use crate::measure::{Hist, quantiles};
+use ringlog_generator::measure::{Hist, quantiles};
 use serde::{Deserialize, Serialize};
 
 /// Names of the histograms.
@@ -95,7 +95,7 @@ impl Latency {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::measure::new_hist;
+    use ringlog_generator::measure::new_hist;
 
     #[test]
     fn values_between_the_usual_ones_are_found() {

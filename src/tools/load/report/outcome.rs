@@ -1,13 +1,13 @@
 //! All results of a run, as written to JSON and read back.
 
 use super::latency::Latency;
-use crate::engine::PhaseRun;
 use crate::gate::GateResult;
-use crate::job::Phase;
-use crate::measure::{Flow, GeneratorLoad, RunInterval, RunPart, saturation_reason};
-use crate::observe::{MachineInfo, ResourceUsage, STAGE_NAMES, StageTime, StageTimes};
-use crate::verify::VerificationResult;
 use ringlog_client::{ClusterInfo, code_name};
+use ringlog_generator::engine::PhaseRun;
+use ringlog_generator::job::Phase;
+use ringlog_generator::measure::{Flow, GeneratorLoad, RunInterval, RunPart, saturation_reason};
+use ringlog_generator::observe::{MachineInfo, ResourceUsage, STAGE_NAMES, StageTime, StageTimes};
+use ringlog_generator::verify::VerificationResult;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;

@@ -3,7 +3,7 @@
 use super::outcome::IntervalOutcome;
 use super::svg::{Axis, Chart, Line, Mark, Tip, failed_limits};
 use super::units::{format_bytes, format_count, format_decimal, format_ms};
-use crate::measure::heat_floor_ns;
+use ringlog_generator::measure::heat_floor_ns;
 
 /// The intervals of a phase.
 pub(super) struct OverTime<'a> {

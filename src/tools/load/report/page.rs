@@ -194,8 +194,8 @@ fn environment(html: &mut String, outcome: &RunOutcome) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::measure::new_hist;
     use crate::report::{IntervalOutcome, Latency};
+    use ringlog_generator::measure::new_hist;
 
     fn outcome() -> RunOutcome {
         let mut hist = new_hist();

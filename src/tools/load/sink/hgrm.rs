@@ -1,7 +1,7 @@
 //! Writes percentile distributions in the format of HdrHistogram's tools, which its plotter (hdrhistogram.github.io)
 //! reads.
 
-use crate::measure::Hist;
+use ringlog_generator::measure::Hist;
 use std::fmt::Write as _;
 
 /// The number of output lines for each halving of the distance to 100 %.
@@ -41,7 +41,7 @@ pub fn hgrm(hist: &Hist) -> String {
 #[cfg(test)]
 mod tests {
     use super::hgrm;
-    use crate::measure::new_hist;
+    use ringlog_generator::measure::new_hist;
 
     #[test]
     fn the_distribution_ends_with_the_largest_value() {

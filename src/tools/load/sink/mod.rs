@@ -1,15 +1,13 @@
 //! Writes the intervals and results of a run to the terminal and to files.
 
 mod hgrm;
-mod hlog;
 mod progress;
 
 pub use hgrm::hgrm;
-pub use hlog::IntervalLog;
 pub use progress::Progress;
 
-use crate::engine::Sink;
-use crate::measure::{Measures, RunInterval};
+use ringlog_generator::engine::Sink;
+use ringlog_generator::measure::{Measures, RunInterval};
 use std::io;
 use std::path::Path;
 

@@ -1,8 +1,8 @@
 //! Prints one line per interval while a phase runs.
 
-use crate::engine::Sink;
-use crate::measure::{Counts, Measures, RunInterval, RunPart};
 use crate::report::{format_bytes, format_count, format_ms};
+use ringlog_generator::engine::Sink;
+use ringlog_generator::measure::{Counts, Measures, RunInterval, RunPart};
 use std::io::Write as _;
 
 /// Prints progress to standard error.
@@ -100,7 +100,7 @@ fn line(interval: &RunInterval, total: &Counts) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::measure::Quantiles;
+    use ringlog_generator::measure::Quantiles;
 
     #[test]
     fn a_line_tells_rate_latency_and_errors() {
