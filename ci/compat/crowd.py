@@ -401,7 +401,9 @@ def main():
     with contextlib.nullcontext() if asked.broker else Broker() as broker:
         if broker:
             asked.broker, asked.pid = broker.address, broker.process.pid
-        print(json.dumps(asyncio.run(crowd(asked))))
+        print(json.dumps(outcome := asyncio.run(crowd(asked))))
+    if errors := outcome["steady"]["errors"]:
+        sys.exit(f"FAILED: heartbeats of settled members got errors: {errors}")
 
 
 if __name__ == "__main__":
