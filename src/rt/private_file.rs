@@ -140,43 +140,45 @@ mod tests {
         }
     }
 
-    /// Only root can change a file's owner, so this test checks nothing for other users.
-    #[test]
-    fn what_root_creates_belongs_to_the_owner_of_the_folder() {
-        let scratch = Scratch::new("given-file");
-        if std::fs::metadata(&scratch.0).unwrap().uid() != 0 {
-            return;
+    /// Gives a folder to another user, if the test runs as root. Returns the user and the group that own the folder.
+    fn give_away(folder: &Path) -> (u32, u32) {
+        if owner(folder).0 == 0 {
+            std::os::unix::fs::chown(folder, Some(1234), Some(1234)).unwrap();
         }
-        let user = 1234;
-        std::os::unix::fs::chown(&scratch.0, Some(user), Some(user)).unwrap();
+        owner(folder)
+    }
+
+    fn owner(path: &Path) -> (u32, u32) {
+        std::fs::metadata(path).map(|it| (it.uid(), it.gid())).unwrap()
+    }
+
+    #[test]
+    fn what_is_created_belongs_to_the_owner_of_the_folder() {
+        let scratch = Scratch::new("given-file");
+        let user = give_away(&scratch.0);
         let folder = scratch.0.join("a/b");
         create_folder(&folder).unwrap();
         create_folder(&folder).unwrap();
         write_private_file(&folder.join("file"), b"").unwrap();
         for path in [scratch.0.join("a"), folder.clone(), folder.join("file")] {
-            let metadata = std::fs::metadata(&path).unwrap();
-            assert_eq!((metadata.uid(), metadata.gid()), (user, user), "{}", path.display());
+            assert_eq!(owner(&path), user, "{}", path.display());
         }
     }
 
-    /// Only root can change a file's owner, so this test checks nothing for other users.
     #[test]
     fn a_folder_that_was_replaced_gets_nothing() {
         let scratch = Scratch::new("replaced-folder");
-        if std::fs::metadata(&scratch.0).unwrap().uid() != 0 {
-            return;
-        }
         let (users, system) = (scratch.0.join("users"), scratch.0.join("system"));
         std::fs::create_dir(&users).unwrap();
         std::fs::create_dir(&system).unwrap();
-        std::os::unix::fs::chown(&users, Some(1234), Some(1234)).unwrap();
+        let user = give_away(&users);
         let folder = Folder(open_folder(&users, libc::O_NOFOLLOW).unwrap());
         std::fs::rename(&users, scratch.0.join("moved")).unwrap();
         std::os::unix::fs::symlink(&system, &users).unwrap();
         let path = folder.path_of(&users.join("file")).unwrap();
         folder.give_to_owner(&File::create(path).unwrap()).unwrap();
         assert!(!system.join("file").exists());
-        assert_eq!(std::fs::metadata(scratch.0.join("moved/file")).unwrap().uid(), 1234);
+        assert_eq!(owner(&scratch.0.join("moved/file")), user);
         assert!(write_private_file(&users.join("file"), b"").is_err(), "the link isn't followed");
     }
 

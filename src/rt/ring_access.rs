@@ -194,9 +194,10 @@ mod tests {
 
     #[test]
     fn shards_use_io_uring_where_it_is_allowed_unless_epoll_is_chosen() {
-        if let Err(refusal) = claim_ring_access() {
-            return eprintln!("SKIPPED: {refusal}");
-        }
+        let expected = match claim_ring_access() {
+            Ok(_) => [Some(true), Some(true), Some(false)],
+            Err(_) => [Some(false), None, Some(false)],
+        };
         let test = || {
             // Only the threads of the epoll backend make this call.
             forbid(libc::SYS_pread64, libc::SYS_pread64, libc::EIO);
@@ -206,11 +207,13 @@ mod tests {
                     let file = world.files().create(Path::new(&world.random().to_string())).await.unwrap();
                     file.read(0, 1).await.is_ok()
                 };
-                run::<(), _, _, _>(&RtConf { backend: Some(backend), ..scratch.conf(1) }, main).unwrap()[0]
+                run::<(), _, _, _>(&RtConf { backend: Some(backend), ..scratch.conf(1) }, main)
+                    .ok()
+                    .map(|it| it[0])
             };
             [IoBackend::Auto, IoBackend::IoUring, IoBackend::Epoll].map(read)
         };
-        assert_eq!(std::thread::spawn(test).join().unwrap(), [true, true, false]);
+        assert_eq!(std::thread::spawn(test).join().unwrap(), expected);
     }
 
     #[test]

@@ -87,14 +87,14 @@ mod tests {
     #[test]
     fn a_remote_connection_gets_the_original_congestion_control() {
         let listener = socket();
-        if listener.set_tcp_congestion(b"bbr").is_err() {
-            return;
-        }
+        // Without BBR, the kernel's default must stay as it is.
+        let is_paced = listener.set_tcp_congestion(b"bbr").is_ok();
+        let original = congestion_control(&listener);
         let pacing = PacingOverride::apply(&listener);
-        assert_eq!(congestion_control(&listener), UNPACED);
+        assert_eq!(congestion_control(&listener), if is_paced { UNPACED } else { &original });
         // A socket without a peer doesn't count as connected to this machine.
         let connection = OwnedFd::from(listener);
         pacing.restore_unless_loopback(&connection);
-        assert_eq!(congestion_control(&SockRef::from(&connection)), b"bbr");
+        assert_eq!(congestion_control(&SockRef::from(&connection)), original);
     }
 }
