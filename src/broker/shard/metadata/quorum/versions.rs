@@ -5,7 +5,7 @@ use super::{MetadataQuorum, Proposal, Proposer, State};
 use crate::BrokerRuntime;
 use crate::metadata::random_id;
 use ringlog_base::{ErrorCode, NodeId};
-use ringlog_cluster::{Command, CommandError, HistoryId, MetadataVersion, VersionRange};
+use ringlog_cluster::{ClusterState, Command, CommandError, HistoryId, MetadataVersion, VersionRange};
 use ringlog_peer::NodeProfile;
 use ringlog_share::STATE_TOPIC;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +34,26 @@ impl NodeProfiles {
         let why = || format!("Node {node} isn't known to be newer than 0.2.0, which {STATE_TOPIC} needs.");
         let has_it = self.0.get(&node).is_some_and(|profile| profile.has_share_coordinator);
         (!has_it).then(|| CommandError::new(ErrorCode::UnsupportedVersion, why()))
+    }
+
+    /// Refuses a command after which `__share_group_state` would exist beside a serving broker that can't work with it.
+    fn check_state_topic(&self, cluster: &ClusterState, command: &Command) -> Option<CommandError> {
+        let serves = |id: NodeId| {
+            cluster.topic(STATE_TOPIC).and(self.versions(id))?;
+            self.check_share_coordinator(id)
+        };
+        match command {
+            Command::RegisterBroker(registration) => serves(registration.id),
+            // A broker that was only cut off returns without a new registration.
+            Command::SetBrokerState { broker, fenced: false, .. } => serves(*broker),
+            _ if creates_state_topic(command) => {
+                // A broker that has long been down must not keep the topic away. It is checked when it returns.
+                let mut known =
+                    cluster.brokers().filter(|(id, it)| !it.fenced || self.versions(*id).is_some());
+                known.find_map(|(id, _)| self.check_share_coordinator(id))
+            }
+            _ => None,
+        }
     }
 
     fn all_speak(&self, version: MetadataVersion) -> bool {
@@ -93,24 +113,8 @@ impl<B: BrokerRuntime> State<B> {
                 format!("{why} The cluster has that version."),
             ))
         };
-        let serves = |id: NodeId| {
-            self.cluster.topic(STATE_TOPIC).and(self.profiles.versions(id))?;
-            self.profiles.check_share_coordinator(id)
-        };
-        match command {
-            Command::RegisterBroker(registration) => {
-                joins(registration.id).or_else(|| serves(registration.id))
-            }
-            // A broker that was only cut off returns without a new registration.
-            Command::SetBrokerState { broker, fenced: false, .. } => serves(*broker),
-            _ if creates_state_topic(command) => {
-                // A broker that has long been down must not keep the topic away. It is checked when it returns.
-                let mut known = self
-                    .cluster
-                    .brokers()
-                    .filter(|(id, it)| !it.fenced || self.profiles.versions(*id).is_some());
-                known.find_map(|(id, _)| self.profiles.check_share_coordinator(id))
-            }
+        let refusal = match command {
+            Command::RegisterBroker(registration) => joins(registration.id),
             Command::AddVoter { id, .. } => joins(*id),
             Command::RaiseVersion { version, .. } if *version > current => {
                 let obstacle = |id: NodeId| match self.profiles.versions(id) {
@@ -125,7 +129,8 @@ impl<B: BrokerRuntime> State<B> {
                     .then(|| CommandError::new(ErrorCode::InvalidUpdateVersion, obstacles.join(" ")))
             }
             _ => None,
-        }
+        };
+        refusal.or_else(|| self.profiles.check_state_topic(&self.cluster, command))
     }
 
     /// All brokers, fenced or not, and all members of the quorum.
@@ -143,4 +148,29 @@ fn creates_state_topic(command: &Command) -> bool {
 fn lacks_version(id: NodeId, versions: VersionRange, version: MetadataVersion) -> Option<String> {
     (!versions.contains(version))
         .then(|| format!("Node {id} speaks metadata.version {versions}, not {version}."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringlog_base::{BrokerEpoch, TopicId};
+    use ringlog_cluster::MetadataRecord;
+
+    #[test]
+    fn an_old_broker_that_was_only_cut_off_stays_fenced_once_the_state_topic_exists() {
+        let (old, new) = (NodeId(1), NodeId(2));
+        let (mut cluster, mut profiles) = (ClusterState::new("c"), NodeProfiles::default());
+        profiles.insert(old, NodeProfile::UNNAMED);
+        profiles.insert(new, NodeProfile { has_share_coordinator: true, ..NodeProfile::UNNAMED });
+        let refusal = |cluster: &ClusterState, broker, fenced| {
+            let command =
+                Command::SetBrokerState { broker, epoch: BrokerEpoch(1), fenced, shutting_down: false };
+            profiles.check_state_topic(cluster, &command).map(|it| it.error)
+        };
+        assert_eq!(refusal(&cluster, old, false), None);
+        let (id, name) = (TopicId([1; 16]), STATE_TOPIC.into());
+        cluster.apply(&MetadataRecord::Topic { id, name, configs: Default::default() });
+        assert_eq!(refusal(&cluster, old, false), Some(ErrorCode::UnsupportedVersion));
+        assert_eq!([refusal(&cluster, old, true), refusal(&cluster, new, false)], [None; 2]);
+    }
 }
