@@ -78,3 +78,57 @@ impl<M: Mesh<ShardMessage>> BufferedMesh<M> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+    use std::rc::Rc;
+
+    /// A mesh with limited room. It keeps the numbers of the shards that its messages name.
+    #[derive(Default)]
+    struct SmallMesh {
+        room: Cell<usize>,
+        taken: RefCell<Vec<u16>>,
+    }
+
+    #[derive(Clone, Default)]
+    struct Endpoint(Rc<SmallMesh>);
+
+    impl Mesh<ShardMessage> for Endpoint {
+        fn shards(&self) -> u16 {
+            2
+        }
+
+        fn shard_id(&self) -> ShardId {
+            ShardId(0)
+        }
+
+        fn send(&self, _: ShardId, message: ShardMessage) -> Result<(), ShardMessage> {
+            let (ShardMessage::Drained(shard), 1..) = (&message, self.0.room.get()) else {
+                return Err(message);
+            };
+            self.0.room.update(|room| room - 1);
+            self.0.taken.borrow_mut().push(shard.0);
+            Ok(())
+        }
+
+        async fn receive(&self, _: &mut Vec<ShardMessage>) {}
+    }
+
+    #[test]
+    fn no_message_overtakes_one_that_a_full_queue_has_refused() {
+        let Endpoint(small) = Endpoint::default();
+        let mesh = BufferedMesh::new(Endpoint(small.clone()));
+        for (number, room) in [(1, 1), (2, 0), (3, 1)] {
+            small.room.set(room);
+            mesh.send(ShardId(1), ShardMessage::Drained(ShardId(number)));
+        }
+        mesh.retry();
+        assert!(!mesh.has_room());
+        small.room.set(1);
+        mesh.retry();
+        assert!(mesh.has_room());
+        assert_eq!(*small.taken.borrow(), [1, 2, 3]);
+    }
+}
