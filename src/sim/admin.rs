@@ -2,6 +2,7 @@
 
 use super::client::{CREATE_TOPICS, Client, DELETE_RECORDS, DELETE_TOPICS, PRODUCE};
 use super::history::value;
+use super::progress::Work;
 use super::workload::{SimPartition, SimRun, topic_name};
 use ringlog_wire::Records;
 use ringlog_wire::batch::{BatchBuilder, Codec};
@@ -71,7 +72,7 @@ pub(super) fn creatable_topic(
 
 /// From time to time deletes records that a consumer has read.
 pub(super) async fn delete_records(run: Rc<SimRun>, places: Vec<SimPartition>) {
-    while !run.ending.get() {
+    while run.progress.needs(Work::RecordDeletion) {
         run.exec.sleep(run.exec.micros(0, 20_000)).await;
         let place = places[usize::try_from(run.exec.below(places.len() as u64)).expect("an index")];
         let before = {
@@ -97,6 +98,7 @@ pub(super) async fn delete_records(run: Rc<SimRun>, places: Vec<SimPartition>) {
         if outcome.error_code == 0 {
             assert!(outcome.low_watermark >= before, "records below {before} are gone");
             run.histories.borrow_mut().get_mut(&place).expect("it has one").note_deleted(before);
+            run.progress.note(Work::RecordDeletion, 1);
         }
     }
 }
@@ -104,7 +106,7 @@ pub(super) async fn delete_records(run: Rc<SimRun>, places: Vec<SimPartition>) {
 /// Creates topics, writes to them, and deletes them while batches are in flight.
 pub(super) async fn churn_topics(run: Rc<SimRun>) {
     let mut number = 0;
-    while !run.ending.get() {
+    while run.progress.needs(Work::TopicDeletion) {
         number += 1;
         let name = format!("short-lived-{number}");
         create_topic(&run, &name).await;
@@ -114,6 +116,7 @@ pub(super) async fn churn_topics(run: Rc<SimRun>) {
         }
         run.exec.sleep(run.exec.micros(0, 2000)).await;
         delete_topic(&run, &name).await;
+        run.progress.note(Work::TopicDeletion, 1);
         while let Some(answer) = unanswered(&client).await {
             let error = answer.responses[0].partition_responses[0].error_code;
             assert!(matches!(error, 0 | 3 | 6 | 56), "a short-lived topic: error {error}");

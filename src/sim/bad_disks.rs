@@ -2,15 +2,16 @@
 
 use super::admin::{create_with, delete_topic};
 use super::broker::ProcessEnd;
-use super::client::PRODUCE;
+use super::client::{INIT_PRODUCER_ID, PRODUCE};
 use super::disk::DiskFault;
 use super::exec::Exec;
 use super::producer::request;
 use super::workload::{SimRun, topic_name};
+use ringlog_base::ErrorCode;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_conf::{ConfigLayers, ValueSource};
 use ringlog_wire::batch::{BatchBuilder, Codec};
-use ringlog_wire::generated::ProduceResponse;
+use ringlog_wire::generated::{InitProducerIdRequest, InitProducerIdResponse, ProduceResponse};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -69,4 +70,26 @@ fn a_stop_is_not_clean_after_a_failed_write() {
         });
     }
     assert!(failed_stops.get() > 8);
+}
+
+#[test]
+fn a_broker_whose_disk_has_failed_lets_producers_ask_again_for_an_id() {
+    after_record(100, async |run| {
+        let request = InitProducerIdRequest {
+            transactional_id: None,
+            producer_id: -1,
+            producer_epoch: -1,
+            ..Default::default()
+        };
+        let ask = async || {
+            let answer: Option<InitProducerIdResponse> =
+                run.client().await.call(INIT_PRODUCER_ID, &request).await;
+            answer.unwrap().error_code
+        };
+        run.node.disk().inject_fault(0, DiskFault::Fails);
+        assert_eq!(ask().await, ErrorCode::CoordinatorLoadInProgress.code());
+        run.node.end_now(ProcessEnd::Kill);
+        run.node.start().await;
+        assert_eq!(ask().await, 0);
+    });
 }

@@ -5,18 +5,21 @@ use super::exec::{Exec, TaskGroup};
 use super::net::{BrokerEnd, ClientEnd, Host, Network};
 use super::world::{SimMesh, World};
 use ringlog_api::{NodeInfo, advertised_endpoints};
+use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_base::memory::Pools;
 use ringlog_base::{BrokerEpoch, TopicPartition};
 use ringlog_conf::BrokerConf;
 use ringlog_conf::loggers::LogLevels;
 use ringlog_io::FlushScope;
-use ringlog_metrics::ShardTables;
+use ringlog_log::checkpoint::CHECKPOINT_FILE_NAME;
+use ringlog_metrics::{ShardMetrics, ShardTables};
 use ringlog_shard::{BrokerRuntime, ReplicaFacts, Shard, ShardMessage, ShardSetup};
 use ringlog_storage::SharedDisk;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a clean shutdown waits for requests in flight.
@@ -66,6 +69,23 @@ pub struct SimNode {
     has_fault: Cell<bool>,
     /// The reads of journal entries from the disk by earlier processes, after they had begun to serve.
     backlog_reads: Cell<u64>,
+    /// The metrics of all shards that the node has had.
+    metrics: RefCell<Vec<Arc<ShardMetrics>>>,
+}
+
+/// A damaged file, and the counter that shows when its node has dealt with the damage.
+pub struct ExpectedRepair {
+    pub path: PathBuf,
+    node: Rc<SimNode>,
+    counter: fn(&ShardMetrics) -> u64,
+    before: u64,
+}
+
+impl ExpectedRepair {
+    #[must_use]
+    pub fn is_done(&self) -> bool {
+        self.node.total(self.counter) > self.before
+    }
 }
 
 impl SimNode {
@@ -102,6 +122,7 @@ impl SimNode {
             clean_epoch: Cell::new(None),
             has_fault: Cell::new(false),
             backlog_reads: Cell::new(0),
+            metrics: RefCell::default(),
         })
     }
 
@@ -211,6 +232,8 @@ impl SimNode {
         clean_epoch: Option<BrokerEpoch>,
         (pools, disk): (Pools, SharedDisk),
     ) -> Shard<SimBroker> {
+        let tables = ShardTables::default();
+        self.metrics.borrow_mut().push(tables.shard.clone());
         Shard::new(ShardSetup {
             world,
             mesh,
@@ -231,7 +254,7 @@ impl SimNode {
             clean_epoch,
             pools,
             disk,
-            tables: ShardTables::default(),
+            tables,
         })
     }
 
@@ -260,20 +283,36 @@ impl SimNode {
         self.disk.partitions()
     }
 
-    /// Damages a segment file and returns its path; `None` if there is no segment to damage.
-    pub fn damage_segment(&self) -> Option<PathBuf> {
-        let mut segments = self.disk.files_ending_in(".seg");
-        segments.retain(|path| path.parent().is_some_and(|dir| dir.extension().is_none()));
-        let chosen = self.exec.below(segments.len().max(1) as u64);
-        let segment = segments.get(usize::try_from(chosen).expect("an index"))?;
-        let damage = self.disk.damage(segment);
-        tracing::info!(?damage, "a segment is damaged");
-        Some(segment.clone())
+    /// Damages the batches in some segment file. The node has to write that segment again.
+    pub fn damage_segment(self: &Rc<Self>) -> ExpectedRepair {
+        let path = self.random_log_file(".seg");
+        self.disk.damage_beyond(&path, SEGMENT_HEADER_BYTES);
+        self.expect_repair(path, |metrics| metrics.repaired_segments_total.get())
     }
 
-    /// Damages the checkpoint of some partition's log beyond repair. The next process notices that when it starts.
-    pub fn damage_checkpoint(&self) -> Option<PathBuf> {
-        self.disk.damage_file(ringlog_log::checkpoint::CHECKPOINT_FILE_NAME, 0)
+    /// Damages the checkpoint of some log. The next process has to give up the log, which it then copies again.
+    pub fn damage_checkpoint(self: &Rc<Self>) -> ExpectedRepair {
+        let path = self.random_log_file(CHECKPOINT_FILE_NAME);
+        self.disk.damage_end(&path);
+        self.expect_repair(path, |metrics| metrics.damage_found_total.get())
+    }
+
+    /// Draws a file with this ending from the logs that aren't set aside.
+    fn random_log_file(&self, ending: &str) -> PathBuf {
+        let mut paths = self.disk.files_ending_in(ending);
+        paths.retain(|path| path.parent().is_some_and(|dir| dir.extension().is_none()));
+        assert!(!paths.is_empty(), "node {} has no {ending} to damage", self.id());
+        paths.swap_remove(usize::try_from(self.exec.below(paths.len() as u64)).expect("an index"))
+    }
+
+    fn expect_repair(self: &Rc<Self>, path: PathBuf, counter: fn(&ShardMetrics) -> u64) -> ExpectedRepair {
+        tracing::info!(at = ?self.exec.now(), node = self.id(), ?path, "a file is damaged");
+        ExpectedRepair { path, node: self.clone(), counter, before: self.total(counter) }
+    }
+
+    /// The sum of a counter over all shards of all processes.
+    fn total(&self, counter: fn(&ShardMetrics) -> u64) -> u64 {
+        self.metrics.borrow().iter().map(|metrics| counter(metrics)).sum()
     }
 
     #[cfg(test)]

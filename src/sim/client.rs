@@ -87,6 +87,8 @@ pub struct Client {
     end: ClientEnd,
     next: Cell<i32>,
     answered: Cell<i32>,
+    /// Set after a timeout. The late response would be taken for the response to the next request.
+    is_given_up: Cell<bool>,
 }
 
 impl Drop for Client {
@@ -110,7 +112,15 @@ impl Client {
 
     fn create(exec: &Exec, end: ClientEnd, may_be_silent: bool) -> Self {
         let (next, answered) = (Cell::new(0), Cell::new(0));
-        Client { exec: exec.clone(), may_be_silent, client_id: "sim", end, next, answered }
+        Client {
+            exec: exec.clone(),
+            may_be_silent,
+            client_id: "sim",
+            end,
+            next,
+            answered,
+            is_given_up: Cell::new(false),
+        }
     }
 
     /// The same client with another client ID.
@@ -151,9 +161,13 @@ impl Client {
     /// # Panics
     /// The response is out of order, can't be decoded, or doesn't arrive. Each is a bug of the broker.
     pub async fn answer<T: Decode>(&self, call: Call) -> Option<T> {
+        if self.is_given_up.get() {
+            return None;
+        }
         let silent = async {
             if self.may_be_silent {
                 self.exec.sleep(CLUSTER_PATIENCE).await;
+                self.is_given_up.set(true);
                 return None;
             }
             self.exec.sleep(PATIENCE).await;

@@ -10,6 +10,7 @@ use super::admin;
 use super::broker::ProcessEnd;
 use super::client::{Client, END_TXN_V2, INIT_PRODUCER_ID, PRODUCE};
 use super::committed::committed_records;
+use super::progress::Work;
 use super::txns;
 use super::workload::SimRun;
 use bytes::Bytes;
@@ -100,7 +101,7 @@ pub(super) async fn write(run: Rc<SimRun>, topic: Rc<CompactedTopic>, id: u32) {
     let transactional_id = run.exec.chance(50).then(|| format!("keyed-{id}").into());
     let (identity, sequence, next) = (None, 0, 0);
     let mut writer = Writer { run, topic, id, keys, filling, transactional_id, identity, sequence, next };
-    while !writer.run.ending.get() {
+    while writer.run.progress.needs(Work::CompactedRecord) {
         if writer.transactional_id.is_some() {
             writer.transact().await;
         } else {
@@ -128,7 +129,12 @@ impl Writer {
     async fn send_alone(&mut self) {
         let count = 1 + self.run.exec.below(4);
         let placed = self.send(count).await;
-        self.topic.note_committed(&placed);
+        self.note_committed(&placed);
+    }
+
+    fn note_committed(&self, placed: &[AppendedRecord]) {
+        self.topic.acknowledged.borrow_mut().extend(placed.iter().map(|(_, key, written)| (*key, *written)));
+        self.run.progress.note(Work::CompactedRecord, placed.len() as u64);
     }
 
     /// Runs one transaction. The next transaction begins without waiting for this transaction's markers.
@@ -146,7 +152,7 @@ impl Writer {
         }
         self.end_transaction(commit).await;
         if commit {
-            self.topic.note_committed(&placed);
+            self.note_committed(&placed);
         }
     }
 
@@ -260,7 +266,7 @@ fn request(batch: &Bytes, transactional_id: Option<Str>) -> ProduceRequest {
 
 /// Reads the topic from the beginning again and again, across crashes.
 pub(super) async fn read(run: Rc<SimRun>, topic: Rc<CompactedTopic>) {
-    while !run.ending.get() {
+    while !run.progress.are_faults_over() {
         let client = run.client().await;
         let (before, begun) = (topic.acknowledged.borrow().clone(), run.exec.now());
         if let Some(found) = read_to_end(&run, &client).await
@@ -305,10 +311,6 @@ fn version_of(record: &Record) -> (Key, Option<u64>) {
 impl CompactedTopic {
     fn note_sent(&self, key: Key, written: RecordVersion) {
         self.sent.borrow_mut().entry(key).or_default().push(written);
-    }
-
-    fn note_committed(&self, placed: &[AppendedRecord]) {
-        self.acknowledged.borrow_mut().extend(placed.iter().map(|(_, key, written)| (*key, *written)));
     }
 
     fn note_appended(&self, placed: &[AppendedRecord]) {

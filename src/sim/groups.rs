@@ -9,6 +9,7 @@ use super::client::{
     SYNC_GROUP,
 };
 use super::member_requests::{MemberState, TOPIC, assigned_partitions};
+use super::progress::Work;
 use super::workload::{SimRun, topic_name};
 use bytes::Bytes;
 use ringlog_base::ErrorCode;
@@ -38,8 +39,6 @@ pub struct GroupHistory {
     floor: BTreeMap<i32, i64>,
     /// The latest generation in which a member received partitions.
     newest: i32,
-    /// Number of acknowledged commits.
-    pub commits: usize,
 }
 
 impl GroupHistory {
@@ -85,7 +84,7 @@ struct ClassicMember {
 pub(super) async fn run_member(run: Rc<SimRun>, number: u64, partitions: i32) {
     let instance = run.exec.chance(50).then(|| Str::from(format!("static-{number}")));
     let mut member = ClassicMember { run, partitions, instance, id: Str::EMPTY, generation: -1 };
-    while !member.run.ending.get() {
+    while member.run.progress.needs(Work::Commit) {
         let client = member.run.client().await;
         // However this attempt ends, the next attempt uses a new connection.
         let _ = member.run_session(&client).await;
@@ -113,7 +112,7 @@ impl ClassicMember {
         let mut share = self.sync(client, &members).await?;
         self.fetch_offsets(client, &mut share).await?;
         for _ in 0..self.run.exec.below(60) {
-            if self.run.ending.get() {
+            if !self.run.progress.needs(Work::Commit) {
                 break;
             }
             let exec = self.run.exec.clone();
@@ -238,7 +237,7 @@ impl ClassicMember {
                     let number = share.get_mut(&told.partition_index).expect("it was asked for");
                     *number += 1;
                     history.note_committed(told.partition_index, *number);
-                    history.commits += 1;
+                    self.run.progress.note(Work::Commit, 1);
                 }
                 error => failed = Some(error),
             }

@@ -5,8 +5,8 @@
 //! loses as much as `ringlog_io::files` allows. `net` and `world` carry messages. `broker` starts, kills and restarts the
 //! process. `client` speaks the Kafka protocol. `groups` and `mixed` simulate group members, whose common requests are
 //! in `member_requests`. `txns` simulates transactional producers, and `compacted_topic` a compacted topic. `workload`
-//! is one run, and `history` and `txn_history` check its results. `shares` has runs of a share group. `storage` tests
-//! the storage engine alone.
+//! is one run, `progress` counts its work, and `history` and `txn_history` check its results. `shares` has runs of a
+//! share group. `storage` tests the storage engine alone.
 #![cfg(test)]
 
 mod admin;
@@ -25,7 +25,9 @@ mod link;
 mod member_requests;
 mod mixed;
 pub mod net;
+mod pipelines;
 mod producer;
+mod progress;
 mod quotas;
 mod shares;
 mod storage;

@@ -9,6 +9,7 @@ use super::client::{
 };
 use super::groups::{self, GroupHistory, OwnedPartitions, error_code, is_coordinator_unavailable};
 use super::member_requests::{MemberState, REBALANCE_MS, TOPIC, assigned_partitions};
+use super::progress::Work;
 use super::workload::{SimRun, topic_name};
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, TopicId};
@@ -75,10 +76,10 @@ pub(super) async fn run_member(run: Rc<SimRun>, number: u64, partitions: i32) {
         topic: TopicId::ZERO,
         share: OwnedPartitions::new(),
     };
-    while !member.run.ending.get() {
+    while member.run.progress.needs(Work::MixedCommit) {
         let is_classic = member.is_classic();
         member.begin(is_classic);
-        while !member.run.ending.get() {
+        while member.run.progress.needs(Work::MixedCommit) {
             let client = member.run.client().await;
             let ended = if is_classic {
                 member.run_classic_session(&client).await
@@ -150,7 +151,7 @@ impl MixedMember {
     async fn run_session(&mut self, client: &Client) -> Step<()> {
         groups::find_coordinator(client, GROUP).await.ok_or(Interruption::Disconnected)?;
         for _ in 0..self.run.exec.below(80) {
-            if self.run.ending.get() {
+            if !self.run.progress.needs(Work::MixedCommit) {
                 break;
             }
             let exec = self.run.exec.clone();
@@ -269,9 +270,8 @@ impl MixedMember {
                     if let Some(mine) = self.share.get_mut(&index) {
                         *mine = number;
                     }
-                    let mut history = self.run.mixed.borrow_mut();
-                    history.note_committed(index, number);
-                    history.commits += 1;
+                    self.run.mixed.borrow_mut().note_committed(index, number);
+                    self.run.progress.note(Work::MixedCommit, 1);
                 }
                 error => failed = Some(error),
             }
@@ -300,7 +300,7 @@ impl MixedMember {
         let members = self.join(client).await?;
         self.sync(client, &members).await?;
         for _ in 0..self.run.exec.below(60) {
-            if self.run.ending.get() {
+            if !self.run.progress.needs(Work::MixedCommit) {
                 break;
             }
             let exec = self.run.exec.clone();

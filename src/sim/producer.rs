@@ -4,6 +4,7 @@
 
 use super::client::{Client, INIT_PRODUCER_ID, PRODUCE};
 use super::history::{PartitionHistory, value};
+use super::progress::Work;
 use super::workload::{SimPartition, SimRun, topic_name};
 use bytes::Bytes;
 use ringlog_base::Offset;
@@ -63,7 +64,7 @@ impl Producer {
     }
 
     fn done(&self) -> bool {
-        self.run.ending.get() && self.unanswered.is_empty()
+        !self.run.progress.needs(Work::Record) && self.unanswered.is_empty()
     }
 
     async fn init_producer_id(&mut self, client: &Client) -> bool {
@@ -92,7 +93,7 @@ impl Producer {
     /// Sends unanswered and new batches and processes the responses. Returns false if the producer has to reconnect.
     async fn exchange(&mut self, client: &Client) -> bool {
         let wanted = 1 + usize::try_from(self.run.exec.below(PIPELINE as u64)).expect("small");
-        while self.unanswered.len() < wanted && !self.run.ending.get() {
+        while self.unanswered.len() < wanted && self.run.progress.needs(Work::Record) {
             let batch = self.fill();
             self.unanswered.push_back(batch);
         }
@@ -125,6 +126,7 @@ impl Producer {
                     let offset = answer.base_offset + Offset::try_from(n).expect("small");
                     history.acknowledge(offset, self.id, first + n);
                 }
+                self.run.progress.note(Work::Record, count);
             }
             // The topic isn't known during startup (3), the broker isn't the leader (6), or the disk failed (56).
             // Idempotent producers try again, others give up. There is no timeout, because the simulated disk isn't

@@ -18,8 +18,10 @@ mod model;
 use super::disk::DiskFault;
 use futures_lite::future::or;
 use machine::{CONF, MOMENT, Machine, PATIENCE, key, keys};
-use ringlog_storage::{LogConf, LogState};
+use ringlog_base::join_all;
+use ringlog_storage::{LogConf, LogOpening, LogState};
 use ringlog_wire::batch::{BatchBuilder, Codec};
+use std::time::Duration;
 
 /// A `LARGE` batch takes most of a journal file, and a whole segment.
 const SMALL: u64 = 500;
@@ -143,9 +145,27 @@ fn old_records_that_are_copied_at_once_expire_by_their_own_times() {
             let batch = BatchBuilder::new(Codec::None, time_ms).record(time_ms, None, Some(b"x"));
             machine.append_batch(key(0), 0, batch);
         }
-        machine.exec.sleep(std::time::Duration::from_millis(10_500)).await;
+        machine.exec.sleep(Duration::from_millis(10_500)).await;
         store.request_retention();
         machine.exec.sleep(MOMENT).await;
         assert_eq!(machine.look(key(0), |log| log.start), 10);
+    });
+}
+
+/// While a reader waits for the disk, the others put the bytes that it wants next into the cache.
+#[test]
+fn readers_that_fill_the_cache_for_each_other_find_no_damage() {
+    Machine::run(5, async |machine| {
+        machine.start().await;
+        (0..40).for_each(|_| machine.append(key(0), 3_000));
+        machine.stop().await;
+        machine.start_engines().await;
+        machine.open(key(0), LogOpening::Recover, false).await.unwrap();
+        let read = async |delay_us: u64| {
+            machine.exec.sleep(Duration::from_micros(delay_us)).await;
+            machine.check_batches(key(0)).await;
+        };
+        join_all((0..240).step_by(30).map(read)).await;
+        machine.assert_undamaged();
     });
 }

@@ -61,8 +61,6 @@ pub struct TxnHistory {
     /// The highest last stable offset that was seen, by partition.
     stable: BTreeMap<i32, Offset>,
     ends_requested: usize,
-    /// Number of acknowledged commits.
-    pub commits: usize,
 }
 
 impl TxnHistory {
@@ -136,7 +134,6 @@ impl TxnHistory {
 
     pub(super) fn note_end_acknowledged(&mut self, transaction: u64, commit: bool) {
         self.of(transaction).end = if commit { TxnEnd::Committed } else { TxnEnd::Aborted };
-        self.commits += usize::from(commit);
     }
 
     /// Checks a record that a read_committed consumer saw, and adds it to the history.
@@ -227,9 +224,9 @@ async fn fetch(run: &SimRun, client: &Client, place: i32, position: Offset) -> O
 /// Reads committed records as they arrive, across crashes. Sometimes goes back to an earlier position.
 pub(super) async fn read(run: Rc<SimRun>, place: i32) {
     let mut position = 0;
-    while !run.ending.get() {
+    while !run.progress.are_faults_over() {
         let client = run.client().await;
-        while !run.ending.get() {
+        while !run.progress.are_faults_over() {
             let Some(data) = fetch(&run, &client, place, position).await else { break };
             position = run.txn_history.borrow_mut().check_fetch(place, position, &data);
             if run.exec.chance(5) {
@@ -262,7 +259,7 @@ async fn offsets(run: &SimRun) -> Option<BTreeMap<i32, i64>> {
 
 /// Fetches offsets from time to time. No offset may come from a transaction whose commit wasn't requested.
 pub(super) async fn check_offsets(run: Rc<SimRun>) {
-    while !run.ending.get() {
+    while !run.progress.are_faults_over() {
         if let Some(told) = offsets(&run).await {
             let mut txn_history = run.txn_history.borrow_mut();
             for (slot, offset) in told.into_iter().filter(|(_, offset)| *offset >= 0) {

@@ -9,6 +9,7 @@ use super::client::{
     ADD_OFFSETS_TO_TXN, ADD_PARTITIONS_TO_TXN, Call, Client, END_TXN, END_TXN_V2, FIND_COORDINATOR,
     INIT_PRODUCER_ID, PRODUCE, PRODUCE_TXN_V1, TXN_OFFSET_COMMIT, TXN_OFFSET_COMMIT_V2,
 };
+use super::progress::Work;
 use super::txn_history::{OFFSETS_GROUP, TOPIC, value};
 use super::workload::SimRun;
 use ringlog_base::{ErrorCode, ProducerEpoch, ProducerId};
@@ -95,7 +96,7 @@ struct Producer {
 /// Runs incarnations of one transactional ID until the run ends. Some incarnations continue as zombies beside their
 /// successor.
 pub(super) async fn run_producer(run: Rc<SimRun>, number: u64) {
-    while !run.ending.get() {
+    while run.progress.needs(Work::Transaction) {
         let is_txn_v2 = run.exec.chance(50);
         let begun = start_producer(&run, number, is_txn_v2).await;
         let Some((client, producer)) = begun else {
@@ -170,7 +171,7 @@ fn identity(id: i64, epoch: i16) -> ProducerIdentity {
 impl Producer {
     async fn work(mut self, mut client: Client) {
         for _ in 0..1 + self.run.exec.below(6) {
-            if self.run.ending.get() || self.transact(&client).await.is_none() {
+            if !self.run.progress.needs(Work::Transaction) || self.transact(&client).await.is_none() {
                 return;
             }
             if self.run.exec.chance(10) {
@@ -351,6 +352,7 @@ impl Producer {
                 Some((0, answer)) => {
                     assert!(current, "transaction {transaction}: a zombie was allowed to end it");
                     self.run.txn_history.borrow_mut().note_end_acknowledged(transaction, commit);
+                    self.run.progress.note(Work::Transaction, commit.into());
                     if self.is_txn_v2 {
                         self.identity = identity(answer.producer_id, answer.producer_epoch);
                         self.sequences = BTreeMap::new();
@@ -359,7 +361,7 @@ impl Producer {
                 }
                 Some((code, _)) if ErrorCode::from_code(code).is_some_and(is_retriable) => {}
                 Some((code, _)) => return self.check_error(call, code),
-                None if self.run.ending.get() => return None,
+                None if self.run.progress.are_faults_over() => return None,
                 None => again = Some(self.run.client().await),
             }
             self.run.exec.sleep(self.run.exec.micros(0, 5_000)).await;

@@ -11,6 +11,7 @@ use super::history::PartitionHistory;
 use super::mixed;
 use super::net::Network;
 use super::producer::Producer;
+use super::progress::{Progress, Work};
 use super::txn_history::{self, TxnHistory};
 use super::txns;
 use ringlog_base::Offset;
@@ -32,6 +33,9 @@ pub(super) const CLIENTS: TaskGroup = TaskGroup(0);
 /// A run that takes more steps counts as hanging.
 const STEPS_MAX: u64 = 3_000_000;
 
+/// Time limit for the clients to do their work after the faults.
+const FINISH_TIME_MAX: Duration = Duration::from_secs(30);
+
 /// A partition: the index of its topic, and its own index.
 pub type SimPartition = (u32, i32);
 
@@ -45,26 +49,25 @@ pub struct SimRun {
     /// History of the group that uses both protocols.
     pub mixed: RefCell<GroupHistory>,
     pub txn_history: RefCell<TxnHistory>,
-    /// Set when producers must stop sending new records.
-    pub ending: Cell<bool>,
+    pub progress: Progress,
     /// Number of clients that still have work to do.
     pub busy: Cell<u32>,
 }
 
-/// The result of a run.
+/// The result of a run. Only work that was acknowledged before the faults ended is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RunResult {
     /// A hash over all steps of the run, to check determinism.
     pub trace: u64,
     pub steps: u64,
     /// Number of acknowledged records.
-    pub acknowledged: usize,
+    pub acknowledged: u64,
     /// Number of acknowledged offset commits.
-    pub commits: usize,
+    pub commits: u64,
     /// Number of acknowledged offset commits in the group that uses both protocols.
-    pub mixed_commits: usize,
+    pub mixed_commits: u64,
     /// Number of transactions whose commit was acknowledged.
-    pub transactions: usize,
+    pub transactions: u64,
     /// Number of reads of unsorted batches from the disk.
     pub backlog_reads: u64,
 }
@@ -89,15 +92,13 @@ pub(super) fn run_with(seed: u64, mut layers: ConfigLayers) -> RunResult {
     draw_settings(&exec, &mut layers);
     let run = SimRun::new(&exec, layers);
     run.run_to_end(run.clone().run_workload());
-    let acknowledged = run.histories.borrow().values().map(PartitionHistory::acknowledged).sum();
-    let (group, mixed, txn_history) = (run.group.borrow(), run.mixed.borrow(), run.txn_history.borrow());
     RunResult {
         trace: exec.trace(),
         steps: exec.steps(),
-        acknowledged,
-        commits: group.commits,
-        mixed_commits: mixed.commits,
-        transactions: txn_history.commits,
+        acknowledged: run.progress.under_faults(Work::Record),
+        commits: run.progress.under_faults(Work::Commit),
+        mixed_commits: run.progress.under_faults(Work::MixedCommit),
+        transactions: run.progress.under_faults(Work::Transaction),
         backlog_reads: run.node.backlog_reads(),
     }
 }
@@ -147,7 +148,7 @@ impl SimRun {
             group: RefCell::default(),
             mixed: RefCell::default(),
             txn_history: RefCell::default(),
-            ending: Cell::new(false),
+            progress: Progress::default(),
             busy: Cell::new(0),
         })
     }
@@ -161,8 +162,14 @@ impl SimRun {
 
     /// Lets the clients complete their work, and waits until they have.
     pub(super) async fn finish(&self) {
-        self.ending.set(true);
+        self.progress.end_faults();
+        let until = self.exec.now() + FINISH_TIME_MAX;
         while self.busy.get() > 0 {
+            assert!(
+                self.exec.now() < until,
+                "a workload can't do its work after the faults: {:?}",
+                self.progress
+            );
             self.exec.sleep(Duration::from_millis(5)).await;
         }
     }
@@ -202,7 +209,7 @@ impl SimRun {
                 self.spawn(self.clone().consume(*place));
             }
         }
-        let producers = if exec.chance(40) || self.is_replicated() { 1 + exec.below(3) } else { 0 };
+        let producers = if exec.chance(50) || self.is_replicated() { 1 + exec.below(3) } else { 0 };
         if producers > 0 {
             self.start_transactions(producers).await;
         }
@@ -338,9 +345,9 @@ impl SimRun {
     /// Reads a partition from the beginning and follows it, across crashes.
     async fn consume(self: Rc<Self>, place: SimPartition) {
         let mut position = 0;
-        while !self.ending.get() {
+        while !self.progress.are_faults_over() {
             let client = self.client().await;
-            while !self.ending.get() {
+            while !self.progress.are_faults_over() {
                 let Some(answer) = self.fetch(&client, place, position).await else { break };
                 position = match answer.error_code {
                     1 => match self.earliest(&client, place, position).await {

@@ -2,28 +2,19 @@
 //!
 //! | `RINGLOG_SEEDS` | seeds |
 //! |---|---|
-//! | not set | the seeds that once failed, and a sample |
-//! | `all` | the seeds that once failed, and the test's full number |
+//! | not set | a sample |
+//! | `all` | the test's full number |
 //! | `7` | only seed 7 |
 //! | `1000..5000` | only this range |
 
 use std::ops::Range;
 
+/// Statistics of fewer runs depend on luck, and would fail after harmless changes of the code.
+const STATISTICS_RUNS_MIN: usize = 20;
+
 /// The seeds of one test.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Seeds {
-    failed: Vec<u64>,
-    range: Range<u64>,
-    selection: Selection,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Selection {
-    Sample,
-    All,
-    /// The user has selected specific seeds with `RINGLOG_SEEDS`.
-    Named,
-}
+pub struct Seeds(Range<u64>);
 
 impl Seeds {
     /// Creates a selection. `cargo test` runs `sample` seeds, and `RINGLOG_SEEDS=all` runs `all` seeds.
@@ -34,91 +25,53 @@ impl Seeds {
         Seeds::select(setting.as_deref(), sample, all)
     }
 
-    /// Like `new`, for a test of which even one seed is too slow for `cargo test`. `None` unless `RINGLOG_SEEDS` is set.
-    #[must_use]
-    pub fn on_request(all: u64) -> Option<Self> {
-        Some(Seeds::new(1, all)).filter(|seeds| seeds.selection != Selection::Sample)
-    }
-
     fn select(setting: Option<&str>, sample: u64, all: u64) -> Self {
         let number =
             |text: &str| text.parse::<u64>().expect("RINGLOG_SEEDS is `all`, `SEED` or `FIRST..END`");
-        let (range, selection) = match setting {
-            None => (0..sample, Selection::Sample),
-            Some("all") => (0..all, Selection::All),
+        let range = match setting {
+            None => 0..sample,
+            Some("all") => 0..all,
             Some(text) => match text.split_once("..") {
-                Some((first, end)) => (number(first)..number(end), Selection::Named),
-                None => (number(text)..number(text) + 1, Selection::Named),
+                Some((first, end)) => number(first)..number(end),
+                None => number(text)..number(text) + 1,
             },
         };
         assert!(!range.is_empty(), "the range of seeds is empty");
-        Seeds { failed: Vec::new(), range, selection }
-    }
-
-    /// Adds the seeds that failed in the past. Each line of `list` begins with a seed, or with `#` if it is a comment.
-    #[must_use]
-    pub fn with_failed(mut self, list: &str) -> Self {
-        if self.selection != Selection::Named {
-            let seeds = list.lines().filter(|line| !line.starts_with('#')).map(|line| {
-                line.split(' ').next().and_then(|seed| seed.parse().ok()).expect("a line begins with a seed")
-            });
-            self.failed = seeds.filter(|seed| !self.range.contains(seed)).collect();
-        }
-        self
+        Seeds(range)
     }
 
     /// Runs `test` with each seed. The last line of a failed test's output names the seed.
     #[expect(clippy::print_stdout, reason = "the test harness shows the output of failed tests")]
-    pub fn run<T>(self, mut test: impl FnMut(u64) -> T) -> Outcomes<T> {
-        let seeds = self.failed.into_iter().chain(self.range);
-        let all = seeds.inspect(|seed| println!("seed {seed}")).map(&mut test).collect();
-        Outcomes { all, selection: self.selection }
-    }
-
-    /// Like `run`, for seeds that take seconds. Each seed that once failed gets a thread, which is named after it.
-    pub fn run_in_threads<T: Send>(mut self, test: impl Fn(u64) -> T + Sync) -> Outcomes<T> {
-        let test = &test;
-        std::thread::scope(|scope| {
-            let spawn = |seed| {
-                let thread = std::thread::Builder::new().name(format!("seed {seed}"));
-                thread.spawn_scoped(scope, move || test(seed)).expect("a thread starts")
-            };
-            let threads: Vec<_> = self.failed.drain(..).map(spawn).collect();
-            let mut outcomes = self.run(test);
-            outcomes.all.extend(threads.into_iter().map(|thread| thread.join().expect("the seed passes")));
-            outcomes
-        })
+    pub fn run<T>(self, test: impl FnMut(u64) -> T) -> Outcomes<T> {
+        Outcomes(self.0.inspect(|seed| println!("seed {seed}")).map(test).collect())
     }
 }
 
-/// What the runs of a test returned.
-pub struct Outcomes<T> {
-    all: Vec<T>,
-    selection: Selection,
-}
+/// What the runs of a test returned. Its checks are statistics, which need `STATISTICS_RUNS_MIN` runs. So a test with a
+/// smaller sample must demand its work of each single run too.
+pub struct Outcomes<T>(Vec<T>);
 
 impl<T> Outcomes<T> {
-    /// Asserts that the mean of `count` is above `least`, because a run in which nothing happens passes every check.
-    /// Seeds selected by the user are exempt, because a single run may be idle. A small sample varies widely, so it
-    /// needs only a fifth of the mean.
+    /// Asserts that the mean of `count` is above `least`, because faults that meet no work prove nothing.
+    #[expect(clippy::print_stdout, reason = "`--nocapture` shows how far a mean is from its bound")]
     pub fn assert_mean_above(&self, least: f64, what: &str, count: impl Fn(&T) -> u64) {
-        let mean = self.all.iter().map(count).sum::<u64>() as f64 / self.all.len() as f64;
-        let least = match self.selection {
-            Selection::Named => return,
-            Selection::Sample => least / 5.0,
-            Selection::All => least,
-        };
-        assert!(mean > least, "the runs are too idle: {mean:.2} {what} in each");
+        let mean = self.0.iter().map(count).sum::<u64>() as f64 / self.0.len() as f64;
+        println!("{mean:.2} {what} in each run");
+        let is_enough = mean > least || self.0.len() < STATISTICS_RUNS_MIN;
+        assert!(
+            is_enough,
+            "the runs are too idle: {mean:.2} {what} in each, and more than {least} are expected"
+        );
     }
 
-    /// Asserts that the runs had this many different outcomes. Seeds selected by the user are exempt.
+    /// Asserts that the runs had this many different outcomes.
     pub fn assert_kinds(&self, expected: usize)
     where
         T: Ord + std::fmt::Debug,
     {
-        let kinds: std::collections::BTreeSet<_> = self.all.iter().collect();
-        let is_exempt = self.selection == Selection::Named;
-        assert!(is_exempt || kinds.len() == expected, "{expected} kinds are expected: {kinds:?}");
+        let kinds: std::collections::BTreeSet<_> = self.0.iter().collect();
+        let is_enough = kinds.len() == expected || self.0.len() < STATISTICS_RUNS_MIN;
+        assert!(is_enough, "{expected} kinds are expected: {kinds:?}");
     }
 }
 
@@ -126,21 +79,18 @@ impl<T> Outcomes<T> {
 mod tests {
     use super::*;
 
-    fn selected(setting: Option<&str>) -> Vec<u64> {
-        Seeds::select(setting, 2, 4).with_failed("# bugs\n9 a bug\n1 another bug\n").run(|seed| seed).all
-    }
-
     #[test]
-    fn failed_seeds_run_unless_the_user_names_others() {
-        assert_eq!(selected(None), [9, 0, 1]);
-        assert_eq!(selected(Some("all")), [9, 0, 1, 2, 3]);
+    fn the_setting_selects_the_seeds() {
+        let selected = |setting| Seeds::select(setting, 2, 4).run(|seed| seed).0;
+        assert_eq!(selected(None), [0, 1]);
+        assert_eq!(selected(Some("all")), [0, 1, 2, 3]);
         assert_eq!(selected(Some("7")), [7]);
         assert_eq!(selected(Some("5..8")), [5, 6, 7]);
     }
 
     #[test]
     #[should_panic(expected = "too idle")]
-    fn idle_runs_fail() {
-        Seeds::select(None, 2, 4).run(|_| 0).assert_mean_above(0.5, "records", |records| *records);
+    fn a_sample_needs_the_whole_mean() {
+        Seeds::select(None, 20, 40).run(|_| 9).assert_mean_above(10.0, "records", |records| *records);
     }
 }

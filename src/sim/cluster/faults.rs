@@ -104,7 +104,7 @@ fn isolate(cluster: &Rc<Cluster>, node: &Rc<SimNode>) {
 /// Stops injecting faults and repairs the network. Processes that are down restart by themselves.
 pub(super) fn stop(cluster: &Rc<Cluster>) {
     tracing::info!(at = ?cluster.exec.now(), "the faults are over");
-    cluster.faults_over.set(Some(cluster.exec.now()));
+    cluster.faults_over.set(true);
     cluster.network.repair_all();
     cluster.nodes.iter().for_each(|node| node.slow_down_flushes(Duration::ZERO));
 }

@@ -4,12 +4,11 @@ use super::Cluster;
 use super::consumer::read_all;
 use super::producer::Producer;
 use super::router::{Router, describe};
-use crate::broker::{ProcessEnd, SimNode};
+use crate::broker::{ExpectedRepair, ProcessEnd, SimNode};
 use crate::workload::SimPartition;
 use ringlog_base::TopicPartition;
 use ringlog_wire::generated::metadata_response::MetadataResponsePartition;
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -115,17 +114,20 @@ pub(super) async fn check_every_replica(cluster: &Rc<Cluster>) {
         check_histories(cluster).await;
         // Let the cluster recover before the next replica is damaged, because records that two replicas lack could be
         // lost.
-        if cluster.exec.chance(30) {
-            log_damage(cluster, node, node.damage_checkpoint());
-        }
+        let is_damaged = has_logs(node) && cluster.exec.chance(30);
+        let repair = is_damaged.then(|| node.damage_checkpoint());
         node.launch();
+        if let Some(repair) = repair {
+            wait_for_repair(cluster, repair).await;
+        }
         wait_until_healthy(cluster).await;
         check_for_stray_logs(node);
     }
     if cluster.layout.factor > 2 && cluster.layout.min_isr > 1 {
-        let all: Vec<&Rc<SimNode>> = brokers(cluster).collect();
-        let stopped = if cluster.exec.chance(50) { 2 } else { all.len() };
-        check_damaged_replica(cluster, &all[..stopped]).await;
+        let mut all: Vec<&Rc<SimNode>> = brokers(cluster).collect();
+        all.sort_by_key(|node| has_logs(node));
+        let running = if cluster.exec.chance(50) { all.len() - 2 } else { 0 };
+        check_damaged_replica(cluster, &all[running..]).await;
     }
     if cluster.exec.chance(50) {
         super::old_disk::restore_one_broker(cluster).await;
@@ -139,8 +141,8 @@ pub(super) async fn check_every_replica(cluster: &Rc<Cluster>) {
 /// Damages a segment of one broker: while it runs, or after all nodes were killed. No client reads the segment, but
 /// the broker must repair it, and then serve everything by itself when all other brokers are gone.
 async fn check_scrubbed_replica(cluster: &Rc<Cluster>) {
-    let chosen = cluster.exec.below(cluster.layout.brokers.unsigned_abs().into());
-    let node = &cluster.nodes[usize::try_from(chosen).expect("an index")];
+    let all: Vec<&Rc<SimNode>> = brokers(cluster).filter(|node| has_logs(node)).collect();
+    let node = all[usize::try_from(cluster.exec.below(all.len() as u64)).expect("an index")];
     // Restart the broker to empty its cache, so that the cache can't hide the damage done below.
     node.end(ProcessEnd::Stop).await;
     node.launch();
@@ -149,11 +151,11 @@ async fn check_scrubbed_replica(cluster: &Rc<Cluster>) {
     if is_killed {
         cluster.nodes.iter().for_each(|node| node.end_now(ProcessEnd::Kill));
     }
-    log_damage(cluster, node, node.damage_segment());
+    let repair = node.damage_segment();
     if is_killed {
         cluster.nodes.iter().for_each(SimNode::launch);
     }
-    cluster.exec.sleep(SCRUB_TIME).await;
+    wait_for_repair(cluster, repair).await;
     wait_until_healthy(cluster).await;
     let others = cluster.nodes.iter().filter(|other| other.id() != node.id());
     others.for_each(|other| other.end_now(ProcessEnd::Kill));
@@ -194,15 +196,23 @@ async fn check_damaged_replica(cluster: &Rc<Cluster>, stopped: &[&Rc<SimNode>]) 
     }
     let last = stopped[stopped.len() - 1];
     let records = cluster.exec.chance(50);
-    log_damage(cluster, last, if records { last.damage_segment() } else { last.damage_checkpoint() });
+    let repair = if records { last.damage_segment() } else { last.damage_checkpoint() };
     stopped.iter().for_each(|node| node.launch());
     wait_until_healthy(cluster).await;
     check_histories(cluster).await;
+    wait_for_repair(cluster, repair).await;
 }
 
-/// Traces that a replica on a stopped node was damaged. The other replicas still have all records.
-fn log_damage(cluster: &Cluster, node: &SimNode, damaged: Option<PathBuf>) {
-    tracing::info!(at = ?cluster.exec.now(), node = node.id(), ?damaged, "a copy is damaged");
+fn has_logs(node: &SimNode) -> bool {
+    !node.logs().is_empty()
+}
+
+async fn wait_for_repair(cluster: &Cluster, repair: ExpectedRepair) {
+    let until = cluster.exec.now() + SCRUB_TIME;
+    while !repair.is_done() {
+        assert!(cluster.exec.now() < until, "{} isn't repaired after {SCRUB_TIME:?}", repair.path.display());
+        cluster.pause().await;
+    }
 }
 
 pub(super) async fn check_histories(cluster: &Rc<Cluster>) {

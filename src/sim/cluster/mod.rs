@@ -31,6 +31,8 @@ mod reassignments;
 mod replaced;
 #[cfg(test)]
 mod replicated;
+#[cfg(test)]
+mod returning;
 mod router;
 #[cfg(test)]
 mod shares;
@@ -70,15 +72,15 @@ pub(super) struct Cluster {
     pub(super) nodes: Vec<Rc<SimNode>>,
     pub(super) layout: ClusterLayout,
     pub(super) histories: RefCell<BTreeMap<SimPartition, PartitionHistory>>,
-    /// When fault injection has ended.
-    faults_over: Cell<Option<Duration>>,
+    /// Set when fault injection has ended.
+    faults_over: Cell<bool>,
     /// Set when fault injection has ended a process.
     has_crashed: Cell<bool>,
     /// Set when producers must stop sending new records.
     ending: Cell<bool>,
     /// Number of clients that still have work to do.
     busy: Cell<u32>,
-    /// Number of times that a voter was added or removed.
+    /// Number of times that a voter was added or removed during the faults.
     voter_changes: Cell<u32>,
 }
 
@@ -114,9 +116,9 @@ pub(crate) struct ClusterRunResult {
     /// A hash over all steps of the run, to check determinism.
     pub(super) trace: u64,
     pub(super) steps: u64,
-    /// Number of acknowledged records.
+    /// Number of records that were acknowledged during the faults.
     pub(super) acknowledged: usize,
-    /// Number of times that a voter was added or removed.
+    /// Number of times that a voter was added or removed during the faults.
     pub(super) voter_changes: u32,
     /// Number of reads of unsorted batches from the disks.
     pub(super) backlog_reads: u64,
@@ -136,11 +138,11 @@ pub(crate) fn run(seed: u64, fault_plan: FaultPlan) -> ClusterRunResult {
     let coordinators = if fault_plan == FaultPlan::VotersChange { 0 } else { drawn.coordinators };
     let layout = ClusterLayout { coordinators, fault_plan, ..drawn };
     run_with_settings(&exec, layout, &settings(&exec), async |cluster| {
-        cluster.clone().run_workload().await;
+        let acknowledged = cluster.clone().run_workload().await;
         ClusterRunResult {
             trace: exec.trace(),
             steps: exec.steps(),
-            acknowledged: cluster.histories.borrow().values().map(PartitionHistory::acknowledged).sum(),
+            acknowledged,
             voter_changes: cluster.voter_changes.get(),
             backlog_reads: cluster.nodes.iter().map(|node| node.backlog_reads()).sum(),
             time: exec.now(),
@@ -192,7 +194,7 @@ impl Cluster {
             nodes,
             layout,
             histories: RefCell::default(),
-            faults_over: Cell::new(None),
+            faults_over: Cell::new(false),
             has_crashed: Cell::new(false),
             ending: Cell::new(false),
             busy: Cell::new(0),
@@ -200,7 +202,12 @@ impl Cluster {
         })
     }
 
-    async fn run_workload(self: Rc<Self>) {
+    fn acknowledged(&self) -> usize {
+        self.histories.borrow().values().map(PartitionHistory::acknowledged).sum()
+    }
+
+    /// Returns the number of records that were acknowledged during the faults.
+    async fn run_workload(self: Rc<Self>) -> usize {
         tracing::info!(shape = ?self.layout, "a cluster starts");
         self.nodes.iter().for_each(SimNode::launch);
         for topic in 0..1 + u32::try_from(self.exec.below(2)).expect("small") {
@@ -239,13 +246,17 @@ impl Cluster {
             }
         }
         faults::stop(&self);
+        let under_faults = self.acknowledged();
         health::wait_until_healthy(&self).await;
+        health::wait_until(&self, "records are acknowledged", async || self.acknowledged() > under_faults)
+            .await;
         self.exec.sleep(self.exec.micros(0, 200_000)).await;
         self.finish().await;
         if self.layout.fault_plan == FaultPlan::VotersChange {
             voters::wait_until_voters_agree(&self).await;
         }
         health::check_every_replica(&self).await;
+        under_faults
     }
 
     fn random_partitions(&self, most: u64) -> Vec<SimPartition> {

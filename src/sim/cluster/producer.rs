@@ -17,7 +17,6 @@ use ringlog_wire::generated::init_producer_id_response::InitProducerIdResponse;
 use ringlog_wire::generated::produce_response::{PartitionProduceResponse, ProduceResponse};
 use std::collections::VecDeque;
 use std::rc::Rc;
-use std::time::Duration;
 
 /// Maximum number of batches in flight on one connection.
 const PIPELINE: u64 = 4;
@@ -27,11 +26,6 @@ struct Batch {
     first: u64,
     count: u64,
 }
-
-/// Producers slow down this long after the faults. Followers that may fetch only one batch at a time would otherwise
-/// never reach a leader that is alone in sync.
-const SLOW_AFTER: Duration = Duration::from_secs(20);
-const SLOW_PAUSE: Duration = Duration::from_millis(50);
 
 /// The result of sending a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,10 +79,7 @@ impl Producer {
                 self.router.forget_leader(self.place, true);
                 self.cluster.pause().await;
             }
-            let exec = &self.cluster.exec;
-            let is_late = self.cluster.faults_over.get().is_some_and(|over| exec.now() > over + SLOW_AFTER);
-            exec.sleep(exec.micros(0, pause_max_us) + if is_late { SLOW_PAUSE } else { Duration::ZERO })
-                .await;
+            self.cluster.exec.sleep(self.cluster.exec.micros(0, pause_max_us)).await;
         }
     }
 

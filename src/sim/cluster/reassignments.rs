@@ -1,7 +1,7 @@
 //! A simulated operator. During the faults it moves replicas, lowers and raises their number, cancels reassignments and
 //! triggers leader elections.
 
-use super::router::Router;
+use super::router::{Router, describe};
 use super::{Cluster, health};
 use crate::client::{ALTER_PARTITION_REASSIGNMENTS, ELECT_LEADERS};
 use crate::workload::{SimPartition, topic_name};
@@ -13,10 +13,10 @@ use ringlog_wire::generated::elect_leaders_request::ElectLeadersRequest;
 use ringlog_wire::generated::elect_leaders_response::ElectLeadersResponse;
 use std::rc::Rc;
 
-/// Reassigns one partition after another until the faults are over.
+/// Reassigns one partition after another until the faults are over. Then some moves must complete.
 pub(super) async fn run(cluster: Rc<Cluster>) {
     let (mut router, factor) = (Router::new(cluster.clone()), cluster.layout.factor);
-    while cluster.faults_over.get().is_none() {
+    while !cluster.faults_over.get() {
         cluster.exec.sleep(cluster.exec.micros(50_000, 1_500_000)).await;
         let place = cluster.random_partitions(1)[0];
         let answered = match cluster.exec.below(4) {
@@ -31,16 +31,32 @@ pub(super) async fn run(cluster: Rc<Cluster>) {
             router.disconnect_all();
         }
     }
-    // The final checks of a run need every partition to have its full replication factor.
     health::wait_until_healthy(&cluster).await;
     let places: Vec<SimPartition> = cluster.histories.borrow().keys().copied().collect();
+    // The first partition loses a replica, so that its next move has to copy the log.
+    complete_move(&cluster, places[0], factor - 1).await;
+    // The final checks of a run need every partition to have its full replication factor.
     for place in places {
-        while reassign(&mut router, place, Some(random_replicas(&cluster, factor))).await != Some(0) {
-            router.disconnect_all();
-            cluster.pause().await;
-        }
+        complete_move(&cluster, place, factor).await;
     }
-    health::wait_until_healthy(&cluster).await;
+}
+
+/// Moves a partition to some random brokers, and waits until all brokers report that these replicas are in sync.
+async fn complete_move(cluster: &Rc<Cluster>, place: SimPartition, count: i16) {
+    let (mut router, target) = (Router::new(cluster.clone()), random_replicas(cluster, count));
+    while reassign(&mut router, place, Some(target.clone())).await != Some(0) {
+        router.disconnect_all();
+        cluster.pause().await;
+    }
+    for id in 1..=cluster.layout.brokers {
+        let has_moved = async || {
+            let client = Router::new(cluster.clone()).node(id)?;
+            let all = describe(&client, place.0).await?;
+            let found = all.into_iter().find(|it| it.partition_index == place.1)?;
+            (found.replica_nodes == target && found.isr_nodes.len() == target.len()).then_some(())
+        };
+        health::wait_until(cluster, "a move is complete", async || has_moved().await.is_some()).await;
+    }
 }
 
 /// Reassigns a partition, or cancels its reassignment. Returns the error code, or `None` if no broker responds.

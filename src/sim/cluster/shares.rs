@@ -13,7 +13,7 @@ use std::rc::Rc;
 fn run(seed: u64) -> ShareCounts {
     let exec = Exec::new(seed);
     let (layout, mut layers) = (ClusterLayout::draw(&exec), settings(&exec));
-    let plan = SharePlan::draw(&exec, 40_000, &mut layers);
+    let plan = SharePlan::draw(&exec, seed, 40_000, &mut layers);
     let mut set = |key: &str, value: u64| {
         layers.set(key, &value.to_string(), ValueSource::Flag("the run".to_owned()));
     };
@@ -37,7 +37,7 @@ fn run(seed: u64) -> ShareCounts {
 }
 
 async fn inject_faults(cluster: &Rc<Cluster>) {
-    cluster.faults_over.set(None);
+    cluster.faults_over.set(false);
     if cluster.exec.chance(50) {
         cluster.spawn(reassignments::run(cluster.clone()));
     }
@@ -66,7 +66,7 @@ fn separate(cluster: &Rc<Cluster>) {
 }
 
 async fn move_coordinator(cluster: Rc<Cluster>) {
-    while cluster.faults_over.get().is_none() {
+    while !cluster.faults_over.get() {
         let mut router = Router::new(cluster.clone());
         let topic = if cluster.exec.chance(30) { "__consumer_offsets" } else { "__share_group_state" };
         let replicas = reassignments::random_replicas(&cluster, cluster.layout.factor);
@@ -82,4 +82,5 @@ fn a_share_group_finishes_each_record_once() {
     let runs = Seeds::new(1, 60).run(run);
     runs.assert_mean_above(50.0, "accepted records", |run| run.accepted);
     runs.assert_mean_above(10.0, "redeliveries", |run| run.redelivered);
+    runs.assert_mean_above(2.0, "dead letters", |run| run.letters);
 }

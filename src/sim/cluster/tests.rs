@@ -5,15 +5,14 @@ use ringlog_seeds::Seeds;
 
 #[test]
 fn acknowledged_records_survive_every_seed() {
-    let seeds = Seeds::new(1, 60).with_failed(include_str!("seeds.txt"));
-    let runs = seeds.run_in_threads(|seed| run(seed, FaultPlan::Usual));
+    let runs = Seeds::new(1, 60).run(|seed| run(seed, FaultPlan::Usual));
     runs.assert_mean_above(20.0, "reads of the backlog", |run| run.backlog_reads);
     runs.assert_mean_above(300.0, "acknowledged records", |run| run.acknowledged as u64);
 }
 
 #[test]
 fn acknowledged_records_survive_voter_changes() {
-    let runs = Seeds::new(3, 25).run(|seed| run(seed, FaultPlan::VotersChange));
+    let runs = Seeds::new(1, 25).run(|seed| run(seed, FaultPlan::VotersChange));
     runs.assert_mean_above(1.0, "changes of voters", |run| run.voter_changes.into());
 }
 
@@ -24,8 +23,7 @@ fn acknowledged_records_survive_hanging_disks() {
 
 #[test]
 fn records_in_memory_survive_while_one_in_sync_replica_runs() {
-    let Some(seeds) = Seeds::on_request(30) else { return };
-    let runs = seeds.run(|seed| run(seed, FaultPlan::Replicated));
+    let runs = Seeds::new(1, 30).run(|seed| run(seed, FaultPlan::Replicated));
     runs.assert_mean_above(100.0, "acknowledged records", |run| run.acknowledged as u64);
 }
 

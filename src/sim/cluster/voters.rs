@@ -17,10 +17,10 @@ use std::rc::Rc;
 /// The only voter at the start of a run in which voters change.
 pub(super) const FIRST: i32 = 1;
 
-/// Adds and removes voters until the faults are over.
+/// Adds and removes voters until one change has succeeded after the faults.
 pub(super) async fn change(cluster: Rc<Cluster>) {
     let mut router = Router::new(cluster.clone());
-    while cluster.faults_over.get().is_none() {
+    loop {
         let Some(client) = router.any() else {
             cluster.pause().await;
             continue;
@@ -35,6 +35,7 @@ pub(super) async fn change(cluster: Rc<Cluster>) {
             answer.map(|answer| answer.error_code)
         };
         match answer {
+            Some(0) if cluster.faults_over.get() => return,
             Some(0) => cluster.voter_changes.set(cluster.voter_changes.get() + 1),
             // 7: another change is in progress, the node is down, or there is no active controller. 41: the active
             // controller has changed. 42: this is the last voter. 126, 127: the node is already a voter, or isn't one.
@@ -42,7 +43,10 @@ pub(super) async fn change(cluster: Rc<Cluster>) {
             None => router.disconnect_all(),
             Some(error) => panic!("voters can't be changed: error {error}"),
         }
-        cluster.exec.sleep(cluster.exec.micros(10_000, 1_500_000)).await;
+        cluster
+            .exec
+            .sleep(cluster.exec.micros(10_000, if cluster.faults_over.get() { 100_000 } else { 1_500_000 }))
+            .await;
     }
 }
 

@@ -25,6 +25,32 @@ impl Disk {
         state.names.files.keys().filter(|path| path.to_string_lossy().ends_with(ending)).cloned().collect()
     }
 
+    /// Damages the last bytes that a file uses.
+    pub fn damage_end(&self, path: &Path) {
+        let inode = self.inode(path).expect("the file exists");
+        let mut state = self.0.state.borrow_mut();
+        let file = state.inodes.get_mut(&inode).expect("a name has its file");
+        let end = file.used();
+        (end - 8..end).for_each(|at| file.flip_bits(at, 0x7e));
+    }
+
+    /// Damages a file at random, until a reader would notice it from this position on.
+    pub fn damage_beyond(&self, path: &Path, position: usize) {
+        let read = || {
+            let (inode, state) = (self.inode(path).ok()?, self.0.state.borrow());
+            let blocks = (inode, (position / BLOCK_BYTES) as u64)..=(inode, u64::MAX);
+            let file = &state.inodes[&inode];
+            let bytes = file.data.get(position..file.used())?;
+            state.unreadable.range(blocks).next().is_none().then(|| bytes.to_vec())
+        };
+        let before = read();
+        assert!(before.as_ref().is_some_and(|it| !it.is_empty()), "{} is too short", path.display());
+        while read() == before {
+            let damage = self.damage(path);
+            tracing::info!(?damage, ?path, "the disk does damage");
+        }
+    }
+
     /// Durably applies a random kind of damage to the used part of a file. Returns the kind and the position.
     pub fn damage(&self, path: &Path) -> (Damage, u64) {
         use Damage::{BadSector, FlippedBit, MisdirectedBlock, Missing, Truncated, ZeroedSector};

@@ -144,22 +144,6 @@ impl Disk {
         state.names.files.iter().filter(|(_, inode)| has(*inode)).map(|(path, _)| path.clone()).collect()
     }
 
-    /// Damages the last bytes of a file that has this suffix and uses more than `least` bytes. Returns the file's path,
-    /// or `None` if no file qualifies.
-    pub fn damage_file(&self, ending: &str, least: usize) -> Option<PathBuf> {
-        let mut state = self.0.state.borrow_mut();
-        let files = state.names.files.iter();
-        let named = files.filter(|(path, _)| path.to_str().is_some_and(|path| path.ends_with(ending)));
-        let long = |inode: &InodeId| state.inodes.get(inode).is_some_and(|file| file.used() > least.max(8));
-        let found = named.filter(|(_, inode)| long(inode)).map(|(path, inode)| (path.clone(), *inode));
-        let found: Vec<_> = found.collect();
-        let (path, inode) = found.get(index(self.0.exec.below(found.len().max(1) as u64)))?.clone();
-        let file = state.inodes.get_mut(&inode)?;
-        let end = file.used();
-        (end - 8..end).for_each(|at| file.flip_bits(at, 0x7e));
-        Some(path)
-    }
-
     /// Makes the blocks of a range of a file bad: reads of them fail with EIO until they are written again.
     pub fn make_unreadable(&self, path: &Path, range: Range<u64>) {
         let inode = self.inode(path).expect("the file exists");

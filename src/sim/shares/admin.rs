@@ -135,10 +135,10 @@ pub(super) async fn pause_and_resume(mut caller: Caller) {
     }
 }
 
-/// Deletes records during the faults, whatever the group has done with them.
+/// Deletes records during the faults, whatever the group has done with them. Goes on until a deletion has succeeded.
 pub(super) async fn delete_records(mut caller: Caller) {
-    let queue = caller.queue.clone();
-    while queue.stage.get() == Stage::Faults {
+    let (queue, mut has_deleted) = (caller.queue.clone(), false);
+    while queue.stage.get() == Stage::Faults || !has_deleted {
         queue.pause(60).await;
         let partition_index = queue.random_partition();
         let offset = queue.history.borrow().random_offset(&queue.exec, partition_index);
@@ -146,8 +146,9 @@ pub(super) async fn delete_records(mut caller: Caller) {
         let partitions = vec![DeleteRecordsPartition { partition_index, offset }];
         let topics = vec![DeleteRecordsTopic { name: TOPIC.into(), partitions }];
         let request = DeleteRecordsRequest { topics, timeout_ms: 1000 };
-        let _: Option<DeleteRecordsResponse> =
+        let answer: Option<DeleteRecordsResponse> =
             caller.call(Target::Leader(TOPIC, partition_index), DELETE_RECORDS, &request).await;
+        has_deleted |= answer.is_some_and(|it| it.topics[0].partitions[0].error_code == 0);
         caller.back_off().await;
     }
 }

@@ -180,13 +180,13 @@ impl Member {
     fn decide(&mut self) -> Acks {
         let (queue, mut held) = (&self.queue, std::mem::take(&mut self.held));
         queue.history.borrow_mut().let_go(&held, queue.exec.now());
-        let is_mixed = queue.misbehaves(40);
+        let (is_mixed, mut lacking) = (queue.misbehaves(40), queue.lacking_outcome());
         let decide = |lock: Lock| match if is_mixed { queue.exec.below(10) } else { 9 } {
             _ if lock.delivery.is_none() => Some((lock, Outcome::Gap)),
             0 => None,
             1..4 => Some((lock, Outcome::Release)),
             4 | 5 => Some((lock, Outcome::Reject)),
-            _ => Some((lock, Outcome::Accept)),
+            _ => Some((lock, lacking.take().unwrap_or(Outcome::Accept))),
         };
         held.sort_by_key(|lock| (lock.partition, lock.offset));
         let acks: Acks = held.into_iter().filter_map(decide).collect();

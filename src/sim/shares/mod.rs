@@ -2,7 +2,8 @@
 //! `admin` sets the group up and asks for its lag, and `history` checks the deliveries.
 //!
 //! A run has one round, or two with altered offsets between them. In each round the clients work during the faults. Then
-//! the members finish the remaining records.
+//! the group must show that it still accepts, redelivers and writes dead letters, and the members finish the remaining
+//! records.
 
 mod admin;
 mod caller;
@@ -18,7 +19,7 @@ use crate::broker::SimNode;
 use crate::exec::Exec;
 use crate::workload::CLIENTS;
 use caller::Caller;
-use history::History;
+use history::{History, Outcome};
 use ringlog_base::TopicId;
 use ringlog_conf::{ConfigLayers, ValueSource};
 use std::cell::{Cell, RefCell};
@@ -55,7 +56,7 @@ pub(crate) struct SharePlan {
 
 impl SharePlan {
     /// Draws a plan, and adds its settings to those of the brokers.
-    pub(crate) fn draw(exec: &Exec, pace_us: u64, layers: &mut ConfigLayers) -> Self {
+    pub(crate) fn draw(exec: &Exec, seed: u64, pace_us: u64, layers: &mut ConfigLayers) -> Self {
         let (has_long_batches, is_compacted) = (exec.chance(20), exec.chance(20));
         let plan = SharePlan {
             partitions: 1 + exec.below(3) as i32,
@@ -66,7 +67,8 @@ impl SharePlan {
             has_long_batches,
             is_ordered: exec.chance(40),
             has_delays: exec.chance(30),
-            has_letters: exec.chance(60),
+            // The smallest sample of seeds must have dead letters too.
+            has_letters: seed % 5 < 3,
             has_transactions: exec.chance(30),
             is_compacted,
             has_deletions: !is_compacted && exec.chance(25),
@@ -111,6 +113,8 @@ pub(crate) struct Queue {
     writers: Rc<Cell<u32>>,
     members: Rc<Cell<u32>>,
     history: RefCell<History>,
+    /// The counts that the group must exceed, while it has to show its work after the faults.
+    to_exceed: Cell<Option<ShareCounts>>,
 }
 
 impl Queue {
@@ -131,12 +135,13 @@ impl Queue {
             writers: Rc::default(),
             members: Rc::default(),
             history: RefCell::new(History::new(plan)),
+            to_exceed: Cell::new(None),
         });
         admin::set_up(&mut Caller::new(&queue)).await;
         queue
     }
 
-    /// Runs the rounds. `faults` returns when the brokers have recovered.
+    /// Runs the rounds. `faults` returns when the brokers have recovered. Returns what has happened during the faults.
     pub(crate) async fn run(self: &Rc<Self>, faults: impl AsyncFn()) -> ShareCounts {
         let mut caller = Caller::new(self);
         if self.plan.has_letters && self.exec.chance(80) {
@@ -147,16 +152,25 @@ impl Queue {
                 admin::create_letters(&mut caller, refuses).await;
             });
         }
+        let mut counts = ShareCounts::default();
         if self.exec.chance(30) {
             // Half of the alterations meet a state with unfinished records.
-            self.round(&mut caller, &faults, self.exec.chance(50)).await;
+            self.round(&mut caller, &faults, self.exec.chance(50), &mut counts).await;
             admin::alter_offsets(&mut caller).await;
         }
-        self.round(&mut caller, &faults, true).await;
-        self.history.borrow().counts
+        self.round(&mut caller, &faults, true, &mut counts).await;
+        counts
     }
 
-    async fn round(self: &Rc<Self>, caller: &mut Caller, faults: &impl AsyncFn(), drains: bool) {
+    /// Adds what happens during the faults to `counts`.
+    async fn round(
+        self: &Rc<Self>,
+        caller: &mut Caller,
+        faults: &impl AsyncFn(),
+        drains: bool,
+        counts: &mut ShareCounts,
+    ) {
+        let before = self.counts();
         self.stage.set(Stage::Faults);
         for number in 0..1 + self.exec.below(2) {
             self.spawn(&self.writers, writer::write(Caller::new(self), number));
@@ -173,11 +187,16 @@ impl Queue {
         faults().await;
         tracing::info!(at = ?self.exec.now(), "the share group is drained");
         self.stage.set(Stage::Draining);
+        counts.accepted += self.counts().accepted - before.accepted;
+        counts.redelivered += self.counts().redelivered - before.redelivered;
         self.wait_for(&self.writers, "writers").await;
         if self.plan.has_letters {
             admin::open_letters(caller).await;
         }
+        admin::read_letters(caller).await;
+        counts.letters += self.counts().letters - before.letters;
         if drains {
+            self.show_work(caller).await;
             admin::wait_until_drained(caller).await;
         }
         self.stage.set(Stage::Over);
@@ -186,6 +205,38 @@ impl Queue {
         if drains {
             self.history.borrow().check_at_end();
         }
+    }
+
+    fn counts(&self) -> ShareCounts {
+        self.history.borrow().counts
+    }
+
+    /// Writes records until the group has done each kind of its work once more.
+    async fn show_work(self: &Rc<Self>, caller: &mut Caller) {
+        let until = self.exec.now() + PATIENCE;
+        self.to_exceed.set(Some(self.counts()));
+        while let Some(outcome) = self.lacking_outcome() {
+            assert!(
+                self.exec.now() < until,
+                "{outcome:?} has no effect after the faults: {:?}",
+                self.counts()
+            );
+            writer::write_batch(Caller::new(self)).await;
+            self.pause(10).await;
+            admin::read_letters(caller).await;
+        }
+        self.to_exceed.set(None);
+    }
+
+    /// The acknowledgement that leads to the work which the group has yet to show.
+    fn lacking_outcome(&self) -> Option<Outcome> {
+        let (before, now) = (self.to_exceed.get()?, self.counts());
+        let lacking = [
+            (now.redelivered == before.redelivered, Outcome::Release),
+            (now.letters == before.letters && self.plan.has_letters, Outcome::Reject),
+            (now.accepted == before.accepted, Outcome::Accept),
+        ];
+        lacking.into_iter().find_map(|(is_lacking, outcome)| is_lacking.then_some(outcome))
     }
 
     fn spawn(&self, running: &Rc<Cell<u32>>, task: impl Future<Output = ()> + 'static) {

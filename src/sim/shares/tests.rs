@@ -9,7 +9,7 @@ use ringlog_seeds::Seeds;
 fn run(seed: u64) -> ShareCounts {
     let (exec, mut layers, mut counts) = (Exec::new(seed), ConfigLayers::default(), ShareCounts::default());
     draw_settings(&exec, &mut layers);
-    let plan = SharePlan::draw(&exec, 3000, &mut layers);
+    let plan = SharePlan::draw(&exec, seed, 3000, &mut layers);
     let run = SimRun::new(&exec, layers);
     let faults = async || {
         for _ in 0..2 + exec.below(5) {
@@ -36,4 +36,5 @@ fn a_share_group_finishes_each_record_once() {
     let runs = Seeds::new(2, 300).run(run);
     runs.assert_mean_above(50.0, "accepted records", |run| run.accepted);
     runs.assert_mean_above(10.0, "redeliveries", |run| run.redelivered);
+    runs.assert_mean_above(2.0, "dead letters", |run| run.letters);
 }

@@ -25,14 +25,17 @@ type Identity = (i64, i16);
 struct Writer {
     caller: Caller,
     records: u64,
+    has_committed: bool,
 }
 
-/// Writes until the faults are over.
+/// Writes until the faults are over. A writer with transactions also goes on until it has committed one.
 pub(super) async fn write(caller: Caller, number: u64) {
     let queue = caller.queue.clone();
-    let mut writer = Writer { caller, records: 0 };
+    let mut writer = Writer { caller, records: 0, has_committed: false };
     let (is_transactional, mut identity) = (queue.plan.has_transactions && number == 0, None);
-    while queue.stage.get() == Stage::Faults && writer.records < RECORDS_MAX {
+    while queue.stage.get() == Stage::Faults && writer.records < RECORDS_MAX
+        || is_transactional && !writer.has_committed
+    {
         let went_well = if is_transactional {
             identity = match identity {
                 Some(identity) => writer.transact(identity).await,
@@ -40,9 +43,7 @@ pub(super) async fn write(caller: Caller, number: u64) {
             };
             identity.is_some()
         } else {
-            let number = queue.history.borrow_mut().begin_write();
-            queue.history.borrow_mut().allow(number);
-            writer.send(queue.random_partition(), number, None).await.is_some()
+            writer.send_alone().await.is_some()
         };
         if !went_well {
             writer.caller.back_off().await;
@@ -54,7 +55,19 @@ pub(super) async fn write(caller: Caller, number: u64) {
     }
 }
 
+/// Tries to write one batch.
+pub(super) async fn write_batch(caller: Caller) {
+    Writer { caller, records: 0, has_committed: false }.send_alone().await;
+}
+
 impl Writer {
+    async fn send_alone(&mut self) -> Option<i32> {
+        let queue = self.caller.queue.clone();
+        let number = queue.history.borrow_mut().begin_write();
+        queue.history.borrow_mut().allow(number);
+        self.send(queue.random_partition(), number, None).await
+    }
+
     async fn begin_epoch(&mut self) -> Option<Identity> {
         let request = InitProducerIdRequest {
             transactional_id: Some(TRANSACTIONAL_ID.into()),
@@ -86,6 +99,7 @@ impl Writer {
         let request = EndTxnRequest { transactional_id: id.into(), producer_id, producer_epoch, committed };
         let answer: EndTxnResponse =
             self.caller.call(Target::TxnCoordinator(id), END_TXN_V2, &request).await?;
+        self.has_committed |= committed && answer.error_code == 0;
         (answer.error_code == 0).then_some((answer.producer_id, answer.producer_epoch))
     }
 

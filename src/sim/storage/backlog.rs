@@ -4,9 +4,13 @@ use super::machine::{CONF, MOMENT, Machine, PATIENCE, key, keys, split};
 use crate::disk::DiskFault;
 use futures_lite::future::or;
 use ringlog_base::limits::SECTOR_BYTES;
+use ringlog_seeds::Seeds;
 use ringlog_storage::{LogConf, LogOpening, StoreConf, Truncation};
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use std::time::Duration;
+
+/// One seed cuts the power at every seventh step, and seven seeds cover all steps.
+const STRIDE: u64 = 7;
 
 impl Machine {
     /// Durably appends batches of about 10 kB to all logs in turn.
@@ -39,10 +43,13 @@ impl Machine {
 /// Runs `test` with a disk that hangs after more and more operations, until `test` comes to its end. The power fails
 /// each time, and the next start must find everything.
 pub(super) fn cut_power_at_each_step(prepare: impl AsyncFn(&Machine), test: impl AsyncFn(&Machine)) {
-    let step = if ringlog_seeds::Seeds::on_request(1).is_some() { 1 } else { 7 };
-    for operations in (0..).step_by(step) {
+    Seeds::new(1, STRIDE).run(|seed| cut_power_at_some_steps(seed, &prepare, &test));
+}
+
+fn cut_power_at_some_steps(seed: u64, prepare: impl AsyncFn(&Machine), test: impl AsyncFn(&Machine)) {
+    for operations in (seed % STRIDE..).step_by(STRIDE as usize) {
         println!("the power fails after {operations} operations");
-        let is_complete = Machine::run(operations, async |machine| {
+        let is_complete = Machine::run(seed / STRIDE * 1000 + operations, async |machine| {
             prepare(machine).await;
             machine.disk.inject_fault(operations, DiskFault::Hangs);
             let complete = async {

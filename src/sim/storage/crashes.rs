@@ -3,6 +3,7 @@
 //! with everything that was reported as durable and nothing that was removed.
 
 use super::machine::{CONF, Machine, PATIENCE, key, keys, split};
+use super::model::ExpectedLog;
 use crate::disk::DiskFault;
 use futures_lite::future::{or, poll_once};
 use ringlog_base::TopicPartition;
@@ -10,7 +11,9 @@ use ringlog_seeds::Seeds;
 use ringlog_storage::{LogConf, Salvaged, Truncation};
 use std::time::Duration;
 
+/// A run has more processes only if these have done no work.
 const PROCESSES: u32 = 4;
+const PROCESSES_MAX: u32 = 40;
 
 /// What a run has covered.
 #[derive(Default)]
@@ -119,7 +122,7 @@ impl Machine {
             self.disk.inject_fault(exec.below(40), DiskFault::Hangs);
         }
         self.start_engines().await;
-        let is_settled = |log: &super::model::ExpectedLog| !log.is_removed && log.truncation.is_none();
+        let is_settled = |log: &ExpectedLog| !log.is_removed && log.truncation.is_none();
         if exec.chance(10) && self.model.logs.borrow().get(&key(0)).is_some_and(is_settled) {
             self.set_aside(key(0)).await;
             self.close_log(key(0)).await;
@@ -165,7 +168,11 @@ impl Machine {
 
 async fn run(machine: &Machine) -> Coverage {
     let (exec, mut coverage) = (&machine.exec, Coverage::default());
-    for process in 0..PROCESSES {
+    for process in 0.. {
+        if process >= PROCESSES && coverage.durable_batches > 0 && coverage.sorted_bytes > 0 {
+            break;
+        }
+        assert!(process < PROCESSES_MAX, "no process makes a batch durable, or none sorts a batch");
         if process == 0 || exec.chance(15) {
             let conf = &mut *machine.conf.borrow_mut();
             conf.shards = 1 + u16::from(exec.chance(30));
@@ -178,8 +185,8 @@ async fn run(machine: &Machine) -> Coverage {
         or(machine.live(), machine.wait_for_hang()).await;
         machine.assert_undamaged();
         coverage.sorted_bytes += machine.metrics().journal_sorted_bytes_total.get();
-        let durable = |key| machine.model.logs.borrow().get(&key).map_or(0, |log| log.batches.len() as u64);
-        coverage.durable_batches += keys().into_iter().map(durable).sum::<u64>();
+        let durable = |log: &ExpectedLog| (log.batches.len() - log.batches_from(log.durable).len()) as u64;
+        coverage.durable_batches += machine.model.logs.borrow().values().map(durable).sum::<u64>();
         machine.crash(exec.chance(60));
         coverage.backlog_files += machine.indexes(true).len() as u64;
         coverage.pages += u64::from(!machine.indexes(false).is_empty());
@@ -205,7 +212,7 @@ async fn run(machine: &Machine) -> Coverage {
 #[test]
 fn what_is_reported_as_durable_or_removed_stays_so_after_a_crash() {
     let runs = Seeds::new(30, 2000).run(|seed| Machine::run(seed, run));
-    runs.assert_mean_above(40.0, "batches", |run| run.durable_batches);
+    runs.assert_mean_above(40.0, "durable batches", |run| run.durable_batches);
     runs.assert_mean_above(1.0, "full journal files at restarts", |run| run.backlog_files);
     runs.assert_mean_above(200_000.0, "sorted bytes", |run| run.sorted_bytes);
     runs.assert_mean_above(0.1, "restarts with several lanes", |run| run.lanes);

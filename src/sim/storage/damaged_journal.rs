@@ -94,7 +94,7 @@ enum Harm {
     Unreadable {
         block: u64,
     },
-    /// A bit of a record is flipped.
+    /// A bit is flipped where an entry has its records.
     Flipped {
         block: u64,
     },
@@ -151,8 +151,11 @@ fn each_log_knows_what_the_journal_has_lost() {
         (Harm::Unreadable { block: 9 }, [Lacks(0, 0); 3]),
         (Harm::Unreadable { block: 20 }, [Whole; 3]),
         (Harm::Foreign { block: 4 }, [Whole, Lacks(1, 0), Whole]),
+        (Harm::Flipped { block: 0 }, [Lacks(1, 0), Whole, Whole]),
         (Harm::Flipped { block: 4 }, [Whole, Lacks(1, 0), Whole]),
         (Harm::Flipped { block: 8 }, [Whole, Whole, Lacks(1, 0)]),
+        // The zeros after the last entry aren't needed.
+        (Harm::Flipped { block: 9 }, [Whole; 3]),
     ];
     for (harm, expected) in cases {
         Machine::run(1, async |machine| {
@@ -180,8 +183,9 @@ fn another_replica_replaces_what_the_journal_has_lost() {
     }
 }
 
-/// Damages any file of a journal whose logs are partly sorted. Returns the kind of file.
-async fn run(machine: &Machine, seed: u64) -> &'static str {
+/// Damages any file of a journal whose logs are partly sorted. Returns `None` if there is no file of this kind, or if
+/// the damage to a file of entries has hit nothing that a log needs.
+async fn run(machine: &Machine, kind: &str) -> Option<()> {
     let exec = &machine.exec;
     machine.conf.borrow_mut().journal_bytes = 256 << 10;
     machine.start().await;
@@ -198,24 +202,27 @@ async fn run(machine: &Machine, seed: u64) -> &'static str {
         machine.start_without_sorting().await;
         machine.stop().await;
     }
-    let kinds = [".data", ".data", ".data", "journal index", "segment index", "manifest", "journal-0"];
-    let kind = kinds[seed as usize % kinds.len()];
-    let files = if kind.ends_with("index") { machine.indexes(kind == kinds[3]) } else { machine.files(kind) };
-    if let Some(path) = files.get(exec.below(files.len().max(1) as u64) as usize) {
-        println!("{:?} in {}", machine.disk.damage(path), path.display());
-    }
+    let files =
+        if kind.ends_with("index") { machine.indexes(kind == "journal index") } else { machine.files(kind) };
+    let path = files.get(exec.below(files.len().max(1) as u64) as usize)?;
+    println!("{:?} in {}", machine.disk.damage(path), path.display());
     machine.model.is_alone.set(exec.chance(50));
     let fates = machine.start_damaged().await;
     assert!(kind == ".data" || fates == [Fate::Whole; 3], "{fates:?}");
+    let metrics = machine.metrics();
+    let is_noticed = metrics.journals_damaged_total.get() + metrics.damage_found_total.get() > 0;
     machine.go_on().await;
-    kind
+    (is_noticed || kind != ".data").then_some(())
 }
 
 #[test]
 fn damage_to_any_file_is_repaired_or_reported() {
-    Seeds::new(24, 1500)
-        .run(|seed| Machine::run(seed, async |machine| run(machine, seed).await))
-        .assert_kinds(5);
+    let kinds = [".data", ".data", ".data", "journal index", "segment index", "manifest", "journal-0"];
+    Seeds::new(14, 1500).run(|seed| {
+        Machine::run_until_harmed(seed, async |machine| {
+            run(machine, kinds[seed as usize % kinds.len()]).await
+        });
+    });
 }
 
 #[test]

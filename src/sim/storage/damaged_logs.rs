@@ -3,6 +3,7 @@
 
 use super::machine::{Machine, PATIENCE, key};
 use crate::disk::Damage;
+use futures_lite::future::zip;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, SECTOR_BYTES, SEGMENT_HEADER_BYTES};
 use ringlog_base::{LeaderEpoch, TopicPartition};
 use ringlog_seeds::Seeds;
@@ -34,8 +35,8 @@ impl Machine {
     }
 }
 
-/// Returns the kind of damage.
-async fn run(machine: &Machine) -> Damage {
+/// Returns the kind of damage, if it has made the engine repair the segment.
+async fn run(machine: &Machine) -> Option<Damage> {
     let (exec, key) = (&machine.exec, key(0));
     machine.start().await;
     for _ in 0..5 + exec.below(20) {
@@ -49,6 +50,7 @@ async fn run(machine: &Machine) -> Damage {
     println!("{damage:?} at {position} of {}", segment.display());
     let is_alone = exec.chance(50);
     let lost_bytes = machine.start_and_repair(is_alone).await;
+    let is_repaired = machine.metrics().repaired_segments_total.get() > 0;
     assert!(is_alone || machine.lost(key).is_empty(), "the other replica has everything");
     if ![Damage::Truncated, Damage::Missing].contains(&damage) {
         let concerned = lost_bytes + machine.model.supplied_bytes.get();
@@ -60,12 +62,12 @@ async fn run(machine: &Machine) -> Damage {
     }
     machine.crash(true);
     assert_eq!(machine.start_and_repair(true).await, lost_bytes, "after a restart");
-    damage
+    is_repaired.then_some(damage)
 }
 
 #[test]
 fn damage_is_repaired_or_its_loss_is_exact() {
-    Seeds::new(40, 1000).run(|seed| format!("{:?}", Machine::run(seed, run))).assert_kinds(6);
+    Seeds::new(40, 1000).run(|seed| format!("{:?}", Machine::run_until_harmed(seed, run))).assert_kinds(6);
 }
 
 #[test]
@@ -119,5 +121,26 @@ fn a_batch_after_the_end_of_a_log_does_not_return_when_the_log_reaches_it() {
         machine.wait_until_durable(key(0)).await;
         machine.crash(true);
         machine.start_without_sorting().await;
+    });
+}
+
+#[test]
+fn two_readers_of_a_large_batch_with_a_flipped_bit_cause_one_repair() {
+    Machine::run(8, async |machine| {
+        machine.conf.borrow_mut().scrub_bytes_per_second = 0;
+        machine.start().await;
+        machine.append(key(0), 200_000);
+        machine.sort().await;
+        let path = &machine.files(".seg")[0];
+        let mut content = machine.content(path).await;
+        content[150_000] ^= 1;
+        machine.overwrite(path, 0, &content).await;
+        let (one, other) = zip(machine.read(key(0), 0), machine.read(key(0), 0)).await;
+        [one, other]
+            .into_iter()
+            .for_each(|read| machine.store(key(0)).note_damage(key(0), &read.unwrap_err()));
+        machine.exec.sleep(PATIENCE).await;
+        assert_eq!(machine.metrics().repaired_segments_total.get(), 1);
+        assert_eq!(machine.check_batches(key(0)).await, 0);
     });
 }

@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const STEPS_MAX: u64 = 3_000_000;
+const HISTORIES_MAX: u64 = 100;
 
 /// How long the tests wait: enough for any operation that isn't blocked by a fault.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
@@ -87,6 +88,13 @@ impl Machine {
         };
         let _end = EndTasksOnDrop(exec.clone());
         exec.run(test(&machine), STEPS_MAX)
+    }
+
+    /// Runs histories of a seed until `test` returns something. Random damage often hits bytes that nobody needs, and
+    /// such a history alone would prove nothing.
+    pub(super) fn run_until_harmed<T>(seed: u64, test: impl AsyncFn(&Machine) -> Option<T>) -> T {
+        let mut seeds = seed * HISTORIES_MAX..(seed + 1) * HISTORIES_MAX;
+        seeds.find_map(|seed| Machine::run(seed, &test)).expect("some history notices its damage")
     }
 
     pub(super) fn store(&self, key: TopicPartition) -> Rc<LogStore<World>> {
