@@ -23,6 +23,7 @@ pub mod groups;
 pub mod history;
 mod link;
 mod member_requests;
+mod metadata_files;
 mod mixed;
 pub mod net;
 mod pipelines;

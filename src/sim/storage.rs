@@ -6,12 +6,14 @@
 //! | `crashes` | random changes, with crashes at any disk operation |
 //! | `backlog` | the life of the journal's files, and starts and stops with unsorted batches |
 //! | `damaged_logs`, `damaged_journal` | damage to segments, and to the files of the journal |
+//! | `flushes` | what must be flushed before which step |
 //! | this file | full, failing and hanging disks; retention |
 
 mod backlog;
 mod crashes;
 mod damaged_journal;
 mod damaged_logs;
+mod flushes;
 mod machine;
 mod model;
 

@@ -188,6 +188,9 @@ fn what_only_the_old_program_can_handle_is_refused() {
     assert!(refusal("journal-0", &[0; 8192]).contains("before 0.2.0"));
     assert!(refusal("progress-0", &[]).contains("before 0.2.0"));
     assert!(refusal("journal-0", &[0; 4096]).contains("journal-0 is damaged"));
+    let mut flipped = head(true);
+    flipped[20] ^= 1;
+    assert!(refusal("journal-0", &flipped).contains("journal-0 is damaged"));
     assert!(refusal(&DATA.replace("-0", "-1"), &[]).contains("no journal has the file"));
     assert!(refusal("manifest", &[]).contains("a later version"));
     let dir = Scratch::new("refused");

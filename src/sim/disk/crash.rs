@@ -1,10 +1,9 @@
 //! Simulates the effects of a process crash and of a power failure on the disk.
 
-use super::state::{Block, InFlight, Inode, InodeId, NameChange, State, index};
+use super::state::{Block, InFlight, Inode, InodeId, State, index};
 use crate::exec::Exec;
 use ringlog_base::limits::BLOCK_BYTES;
 use std::collections::BTreeMap;
-use std::path::Path;
 
 /// The device writes each sector either completely or not at all.
 const SECTOR: usize = 512;
@@ -32,17 +31,15 @@ impl State {
         let mut kept = std::mem::take(&mut self.changes);
         kept.truncate(index(exec.below(kept.len() as u64 + 1)));
         for (nth, (_, change)) in kept.iter().enumerate() {
-            // A file system without a journal may keep a later change of a directory, and lose the name of a new file.
-            let is_needed = |path: &Path| {
-                kept[nth..]
-                    .iter()
-                    .any(|(_, later)| matches!(later, NameChange::Rename(from, _) if from == path))
-            };
-            if !matches!(change, NameChange::File(path, _) if !is_needed(path) && exec.chance(25)) {
+            // A file system without a journal may keep a later change of a directory, and lose that of another file.
+            let mut later_paths = kept[nth + 1..].iter().flat_map(|(_, later)| later.paths());
+            let may_be_lost = change.is_of_file() && !later_paths.any(|path| change.paths().contains(&path));
+            if !(may_be_lost && exec.chance(25)) {
                 self.durable_names.apply(change);
             }
         }
         self.names = self.durable_names.clone();
+        self.unflushed_names.clear();
         let named: BTreeMap<InodeId, ()> = self.names.files.values().map(|inode| (*inode, ())).collect();
         self.inodes.retain(|inode, _| named.contains_key(inode));
         for file in self.inodes.values_mut().filter(|file| !file.is_flushed()) {

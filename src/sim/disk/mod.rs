@@ -3,6 +3,7 @@
 
 mod crash;
 mod damage;
+mod flushes;
 mod snapshot;
 mod space;
 mod state;
@@ -48,6 +49,8 @@ struct Shared {
     read_bytes: Cell<u64>,
     journal_reads: Cell<u64>,
     journal_files: Cell<u64>,
+    /// What was unflushed before each operation, if a test has asked for that.
+    steps: RefCell<Option<Vec<flushes::Unflushed>>>,
 }
 
 /// A fault that affects operations from some moment on, until the process ends or `clear_fault` is called.
@@ -88,6 +91,7 @@ impl Disk {
             read_bytes: Cell::new(0),
             journal_reads: Cell::new(0),
             journal_files: Cell::new(0),
+            steps: RefCell::default(),
         }))
     }
 
@@ -137,10 +141,14 @@ impl Disk {
         self.0.journal_files.get()
     }
 
-    /// The files that have a sector with this content.
+    /// The files that have a sector with this content, now or after a power failure.
     pub fn files_with(&self, content: &[u8; SECTOR_BYTES]) -> Vec<PathBuf> {
         let state = self.0.state.borrow();
-        let has = |inode| state.inodes[inode].data.chunks(SECTOR_BYTES).any(|sector| sector == content);
+        let has = |inode| {
+            let Inode { data, durable, .. } = &state.inodes[inode];
+            let versions = durable.values().map(|(_, block)| block).chain([data]);
+            versions.flat_map(|bytes| bytes.chunks(SECTOR_BYTES)).any(|sector| sector == content)
+        };
         state.names.files.iter().filter(|(_, inode)| has(*inode)).map(|(path, _)| path.clone()).collect()
     }
 
@@ -175,6 +183,7 @@ impl Disk {
 
     async fn perform(&self, operation: &'static str, path: &Path, bytes: usize) -> Result<(), IoError> {
         let exec = &self.0.exec;
+        self.note_step(operation, path);
         exec.add_to_trace(bytes as u64);
         exec.sleep(exec.micros(5, 40 + bytes as u64 / 500)).await;
         if exec.chance(2) {
@@ -389,6 +398,7 @@ impl File for DiskFile {
         let mut state = shared.state.borrow_mut();
         covered.into_iter().for_each(|file| state.end_flush(file));
         state.commit_names(names);
+        state.unflushed_names.retain(|_, number| *number > names);
         Ok(())
     }
 
@@ -454,16 +464,23 @@ impl Files for Disk {
 
     async fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
         self.perform("rename", from, 0).await?;
-        if !self.0.state.borrow().names.dirs.contains(from) {
-            self.inode(from)?;
+        if self.0.state.borrow().names.dirs.contains(from) {
+            self.change(NameChange::RenameDir(from.to_owned(), to.to_owned()));
+            return Ok(());
         }
+        let inode = self.inode(from)?;
+        // A file of the journal is renamed before it gets its new entries.
+        let is_whole = has_entries(from) || self.0.state.borrow().inodes[&inode].is_flushed();
+        assert!(is_whole, "{} replaces a file before it is flushed", from.display());
         self.change(NameChange::Rename(from.to_owned(), to.to_owned()));
         Ok(())
     }
 
     async fn create_dir(&self, path: &Path) -> Result<(), IoError> {
         self.perform("mkdir", path, 0).await?;
-        self.change(NameChange::Dir(path.to_owned()));
+        if !self.0.state.borrow().names.dirs.contains(path) {
+            self.change(NameChange::Dir(path.to_owned()));
+        }
         Ok(())
     }
 
@@ -492,7 +509,7 @@ impl Files for Disk {
     async fn sync_dir(&self, path: &Path) -> Result<(), IoError> {
         let upto = self.0.state.borrow_mut().number();
         self.perform("fsync", path, 64 * 1024).await?;
-        self.0.state.borrow_mut().commit_names(upto);
+        self.0.state.borrow_mut().commit_dir(path, upto);
         Ok(())
     }
 

@@ -1,8 +1,8 @@
 //! The current and the durable content of a disk.
 //!
-//! A completed write is volatile until a flush completes that began after it. Directory operations are totally ordered,
-//! as in a journaling file system. A power failure preserves a prefix of them, which reaches at least to the last
-//! completed `sync_dir`.
+//! A completed write is volatile until a flush completes that began after it. A directory operation is
+//! volatile until a `sync_dir` of its directory completes. A file system with a journal would make all earlier
+//! operations durable too, but the broker must not rely on that.
 
 use ringlog_base::limits::BLOCK_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,8 +40,23 @@ pub(super) enum NameChange {
     Remove(PathBuf),
     /// Removes a directory and everything in it.
     RemoveDir(PathBuf),
-    /// Renames a file or a directory.
+    /// Renames a file within its directory.
     Rename(PathBuf, PathBuf),
+    RenameDir(PathBuf, PathBuf),
+}
+
+impl NameChange {
+    pub(super) fn paths(&self) -> [&Path; 2] {
+        use NameChange::{Dir, File, Remove, RemoveDir, Rename, RenameDir};
+        match self {
+            File(path, _) | Dir(path) | Remove(path) | RemoveDir(path) => [path, path],
+            Rename(from, to) | RenameDir(from, to) => [from, to],
+        }
+    }
+
+    pub(super) fn is_of_file(&self) -> bool {
+        matches!(self, NameChange::File(..) | NameChange::Remove(_) | NameChange::Rename(..))
+    }
 }
 
 /// The directory tree.
@@ -67,11 +82,11 @@ impl Names {
                 self.files.retain(|file, _| !file.starts_with(path));
                 self.dirs.retain(|dir| !dir.starts_with(path));
             }
-            NameChange::Rename(from, to) if self.files.contains_key(from) => {
+            NameChange::Rename(from, to) => {
                 let inode = self.files.remove(from);
                 self.files.extend(inode.map(|inode| (to.clone(), inode)));
             }
-            NameChange::Rename(from, to) => {
+            NameChange::RenameDir(from, to) => {
                 let moved = |path: &PathBuf| {
                     let rest = path.strip_prefix(from).ok()?;
                     // `join` with an empty path would append a slash to the directory's name.
@@ -108,6 +123,8 @@ pub(super) struct State {
     pub(super) durable_names: Names,
     /// Directory operations that no `sync_dir` has made durable, oldest first, with their sequence numbers.
     pub(super) changes: Vec<(u64, NameChange)>,
+    /// The paths that have changed since their own directory was flushed, each with the number of its last change.
+    pub(super) unflushed_names: BTreeMap<PathBuf, u64>,
     pub(super) in_flight: BTreeMap<u64, InFlight>,
     /// Blocks of files that can't be read.
     pub(super) unreadable: BTreeSet<(InodeId, u64)>,
@@ -125,6 +142,7 @@ impl State {
     pub(super) fn change(&mut self, change: NameChange) {
         self.names.apply(&change);
         let number = self.number();
+        self.unflushed_names.extend(change.paths().map(|path| (path.to_owned(), number)));
         self.changes.push((number, change));
     }
 
@@ -132,6 +150,20 @@ impl State {
     pub(super) fn commit_names(&mut self, upto: u64) {
         let later = self.changes.partition_point(|(number, _)| *number <= upto);
         for (_, change) in self.changes.drain(..later) {
+            self.durable_names.apply(&change);
+        }
+    }
+
+    /// Makes the operations in one directory durable, up to this sequence number. Changes are kept by their paths, so an
+    /// operation on a directory that is part of such a path takes all earlier operations with it.
+    pub(super) fn commit_dir(&mut self, dir: &Path, upto: u64) {
+        self.unflushed_names.retain(|path, number| *number > upto || path.parent() != Some(dir));
+        let is_inside = |change: &NameChange| change.paths()[0].parent() == Some(dir);
+        let is_above = |change: &NameChange| change.paths().iter().any(|path| dir.starts_with(path));
+        let of_dirs = self.changes.iter().filter(|(number, it)| *number <= upto && !it.is_of_file());
+        let last = of_dirs.filter(|(_, it)| is_inside(it) || is_above(it)).map(|(number, _)| *number).max();
+        self.commit_names(last.unwrap_or(0));
+        for (_, change) in self.changes.extract_if(.., |(number, it)| *number <= upto && is_inside(it)) {
             self.durable_names.apply(&change);
         }
     }

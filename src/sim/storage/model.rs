@@ -68,7 +68,7 @@ impl ExpectedLog {
         (self.end, self.sealed, self.durable, self.truncation) = (end, end, end, None);
     }
 
-    fn restart_at(&mut self, at: Offset) {
+    pub(super) fn restart_at(&mut self, at: Offset) {
         self.cut(0);
         self.cut(at);
         (self.start, self.durable_start) = (at, at);
@@ -171,7 +171,7 @@ impl LogOwner for Model {
                 (0, Some(&"hangs")) => trouble.push("works"),
                 _ => {}
             },
-            StoreEvent::Space { .. } | StoreEvent::MayOpen(_) => {}
+            StoreEvent::Space { .. } | StoreEvent::MayOpen(_) | StoreEvent::Compacted { .. } => {}
             event => panic!("unexpected: {event:?}"),
         }
     }

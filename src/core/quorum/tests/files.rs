@@ -105,6 +105,12 @@ fn a_flipped_bit_is_damage_and_is_never_corrected() {
     );
 }
 
+#[test]
+fn a_valid_frame_that_follows_another_predecessor_is_not_read() {
+    let (stale, _) = encode_frame(&state(2), None, &[entry(2, 1)], 7);
+    assert_eq!(read_it([file(1), stale.to_vec()].concat()).unwrap().last(), 1);
+}
+
 fn read_both(first: &[u8], second: &[u8]) -> Result<MergedLog, LogFileError> {
     read_copies(&[first.to_vec().into(), second.to_vec().into()], NODE)
 }
