@@ -265,6 +265,7 @@ fn run_weeks(seed: u64) -> Figures {
     }
     println!("{} GiB, erased up to {latest:?} late: {:?}", disk_bytes / GIB, shard.figures);
     assert_eq!(shard.figures.full, 0, "the disk was full");
+    assert!(shard.figures.freed_files > 0, "no file was freed");
     shard.figures
 }
 

@@ -22,7 +22,7 @@ use ringlog_base::random::Random;
 use ringlog_base::{BrokerEpoch, ErrorCode, NodeId, Offset, PartitionEpoch};
 use ringlog_seeds::Seeds;
 
-const STEPS: u32 = 2000;
+const STEPS: u32 = 3000;
 /// No further fetches are sent while this many messages are in flight.
 const MESSAGES_MAX: usize = 40;
 
@@ -418,8 +418,11 @@ impl World {
             self.unfence(at);
         }
         self.fault_percent = 0;
-        for _ in 0..500 {
+        let (before, mut steps) = (self.committed.len(), 0);
+        while steps < 500 || self.committed.len() == before {
+            assert!(steps < 100_000, "I17: records are committed again");
             self.act(false);
+            steps += 1;
         }
         // From here on no records are produced.
         let mut patience = 20_000;
