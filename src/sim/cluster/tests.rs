@@ -31,8 +31,9 @@ fn records_in_memory_survive_while_one_in_sync_replica_runs() {
 fn equal_seeds_give_equal_runs() {
     let mut previous = None;
     Seeds::new(1, 6).run(|seed| {
-        let outcome = run(seed, FaultPlan::Usual);
-        assert_eq!(outcome, run(seed, FaultPlan::Usual));
+        let plan = if seed.is_multiple_of(2) { FaultPlan::VotersChange } else { FaultPlan::Usual };
+        let outcome = run(seed, plan);
+        assert_eq!(outcome, run(seed, plan));
         assert_ne!(previous.replace(outcome.trace), Some(outcome.trace), "another seed is another run");
     });
 }
