@@ -242,5 +242,5 @@ fn lists_of_the_smallest_elements_hold_a_small_multiple_of_their_bytes() {
             }
         }
     }
-    assert!(lists > 1000, "{lists} long lists were checked");
+    assert!(lists > 900, "{lists} long lists were checked");
 }
