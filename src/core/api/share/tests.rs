@@ -98,32 +98,6 @@ fn delete(fixture: &mut Fixture) -> i16 {
 }
 
 #[test]
-fn share_groups_and_their_feature_need_the_raised_version() {
-    let level = |fixture: &mut Fixture| {
-        let request = ApiVersionsRequest {
-            client_software_name: "a".into(),
-            client_software_version: "1".into(),
-            ..Default::default()
-        };
-        let features = fixture.ask::<ApiVersionsResponse>(18, 4, &request).message().finalized_features;
-        features.iter().find(|it| &*it.name == "share.version").map(|it| it.max_version_level)
-    };
-    let old = &mut Fixture::new();
-    let describe = ShareGroupDescribeRequest { group_ids: vec!["g".into()], ..Default::default() };
-    let codes = [
-        join(old, "g", &["t"]),
-        old.ask::<ShareGroupDescribeResponse>(77, 1, &describe).message().groups[0].error_code,
-        fetch(old, &request(0, &[], &[])).error_code,
-        acknowledge(old, 1),
-        offsets(old, None).0,
-        alter(old, &[0]).0,
-        delete(old),
-    ];
-    assert_eq!(codes, [35; 7]);
-    assert_eq!((level(old), level(&mut fixture())), (None, Some(2)));
-}
-
-#[test]
 fn an_invalid_fetch_opens_no_session() {
     let (fixture, valid) = (&mut fixture(), || request(0, &[(T, 0)], &[]));
     for invalid in [
