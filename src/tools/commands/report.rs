@@ -114,7 +114,7 @@ impl Table {
 
     /// Appends a row, which has a cell for each column.
     pub(crate) fn row<const N: usize>(&mut self, cells: [Cell; N]) {
-        debug_assert_eq!(N, self.columns.len(), "a cell for each column of {}", self.name);
+        assert_eq!(N, self.columns.len(), "a cell for each column of {}", self.name);
         self.rows.push(cells.into());
     }
 

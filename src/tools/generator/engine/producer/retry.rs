@@ -133,7 +133,7 @@ impl LoadProducer {
             let slot = &mut partitions[batch.part];
             let before = batch.wire_bytes();
             batch.restamp(producer_id, epoch, slot.sequence);
-            debug_assert_eq!(before, batch.wire_bytes());
+            assert_eq!(before, batch.wire_bytes());
             slot.sequence = add_sequence(slot.sequence, batch.count);
         };
         // Within a partition, failed batches come first, then batches that wait for a leader, and then queued batches.
