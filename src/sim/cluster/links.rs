@@ -37,7 +37,8 @@ pub(super) fn run(seed: u64, partitions: i32, scenario: impl AsyncFn(&Rc<Cluster
     run_with_settings(&Exec::new(seed), LAYOUT, &settings, async |cluster| {
         cluster.nodes.iter().for_each(SimNode::launch);
         for (topic, partitions) in [(LARGE, partitions), (SMALL, 3)] {
-            cluster.create_topic(topic, partitions).await;
+            // Hundreds of tiny segments would take most of the time of these scenarios, which are about the network.
+            cluster.create_topic_with(topic, partitions, 8192).await;
             cluster.histories.borrow_mut().insert((topic, 0), PartitionHistory::default());
         }
         health::wait_until_healthy(&cluster).await;

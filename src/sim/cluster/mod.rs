@@ -265,10 +265,15 @@ impl Cluster {
         (0..1 + self.exec.below(most)).map(draw).collect()
     }
 
+    /// Creates a topic whose segments may be as short as one batch.
     async fn create_topic(self: &Rc<Self>, topic: u32, partitions: i32) {
+        self.create_topic_with(topic, partitions, 1 << self.exec.below(14)).await;
+    }
+
+    async fn create_topic_with(self: &Rc<Self>, topic: u32, partitions: i32, segment_ms: u64) {
         let settings = [
             ("segment.bytes", (1u64 << 20).to_string()),
-            ("segment.ms", (1u64 << self.exec.below(14)).to_string()),
+            ("segment.ms", segment_ms.to_string()),
             ("min.insync.replicas", self.layout.min_isr.to_string()),
         ];
         let topic = creatable_topic(&topic_name(topic), partitions, self.layout.factor, &settings);

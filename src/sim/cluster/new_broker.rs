@@ -57,7 +57,7 @@ async fn scenario(cluster: Rc<Cluster>) {
         Router::new(cluster.clone()).node(1).is_some()
     })
     .await;
-    cluster.create_topic(0, PARTITIONS).await;
+    cluster.create_topic_with(0, PARTITIONS, 8192).await;
     let places = (0..PARTITIONS).map(|partition| ((0, partition), PartitionHistory::default()));
     cluster.histories.borrow_mut().extend(places);
     for (id, partition) in [0, 5, 11].into_iter().enumerate() {
