@@ -102,7 +102,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
         assert!(self.router.set(router).is_ok(), "a shard has one router");
     }
 
-    /// Delivers the messages of a task. No `RefCell` may be borrowed meanwhile.
+    /// Delivers the messages of a task. The caller must hold no borrow of a `RefCell`.
     pub(super) fn route(&self, out: Outbox) {
         if out.is_empty() {
             self.reuse(out.into_messages());
@@ -115,7 +115,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
         Outbox::new(self.shard_id(), self.buffers.borrow_mut().pop().unwrap_or_default())
     }
 
-    /// Does a task's work that sends messages, and delivers them. No `RefCell` may be borrowed meanwhile.
+    /// Does a task's work that sends messages, and delivers them. The caller must hold no borrow of a `RefCell`.
     pub(super) fn with_outbox<T>(&self, work: impl FnOnce(&mut Outbox) -> T) -> T {
         let mut out = self.outbox();
         let result = work(&mut out);

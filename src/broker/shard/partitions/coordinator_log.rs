@@ -205,8 +205,9 @@ impl<B: BrokerRuntime> CoordinatorLogs<B> {
         self.replicas.node().world().spawn(async move {
             replicas.change_in_task(|table, pending| {
                 if let Some(partition) = table.get_mut(key) {
-                    pending.step = effects;
+                    let reusable = std::mem::replace(&mut pending.step, effects);
                     partition.collect(pending, |_| Waited::default());
+                    pending.step = reusable;
                 }
             });
         });

@@ -128,7 +128,7 @@ impl Partition {
         self.collect(pending, |_| Waited::default());
     }
 
-    /// Like `step`, but returns the effects to the caller.
+    /// Like `step`, but returns the effects. They are lost unless the caller handles them.
     pub(super) fn step_alone(&mut self, event: ReplicaEvent) -> ReplicaEffects {
         let mut effects = ReplicaEffects::default();
         self.replica.step(event, &mut effects);

@@ -1,4 +1,5 @@
-//! The open replicas of this shard. Every change that has effects goes through `Replicas::change`, which sends them.
+//! The open replicas of this shard. `Replicas::change` sends the effects of a change. The caller of
+//! `Partition::step_alone` must handle them itself.
 
 use super::effects::PendingEffects;
 use super::partition::Partition;
@@ -27,7 +28,7 @@ pub(crate) struct Replicas<B: BrokerRuntime> {
     changed: Notify,
 }
 
-/// The replicas during a change, which can neither add nor remove any.
+/// The replicas during a change. Only this file can add or remove one.
 #[derive(Default)]
 pub(super) struct Table(BTreeMap<TopicPartition, Partition>);
 

@@ -82,7 +82,8 @@ impl<B: BrokerRuntime> Quotas<B> {
         Rc::new(Quotas { node, meters: RefCell::default(), unreported: RefCell::default() })
     }
 
-    /// The time in milliseconds until a client is within its quota again, and has `spare` of it left.
+    /// The time in milliseconds until a client is within its quota again, and has `spare` of it left. `spare` has the
+    /// quota's unit, such as bytes, so the quota's rate stands for one second.
     pub(super) fn exceeded_ms(&self, limit: &Limit, spare: f64) -> u64 {
         self.meters.borrow().throttle_ms(limit, spare, self.node.now().mono_ms)
     }
