@@ -77,9 +77,15 @@ pub fn gather(needs: &BrokerNeeds) -> Facts {
 }
 
 fn options(data_dir: &Path) -> Options {
-    let owner = fs::metadata(data_dir).or_else(|_| fs::metadata("/proc/self"));
+    // Without a data directory, the broker's user is the one who runs the command, with or without sudo.
+    let owner = |path: &Path| fs::metadata(path).ok().map(|it| (it.uid(), it.gid()));
+    let number = |variable| std::env::var(variable).ok()?.parse().ok();
+    let before_sudo = || number("SUDO_UID").zip(number("SUDO_GID"));
     Options {
-        user: owner.map_or((0, 0), |it| (it.uid(), it.gid())),
+        user: owner(data_dir)
+            .or_else(before_sudo)
+            .or_else(|| owner(Path::new("/proc/self")))
+            .unwrap_or_default(),
         // Docker and Podman create these files.
         is_container: ["/.dockerenv", "/run/.containerenv"].iter().any(|path| Path::new(path).exists()),
         open_files_max: read("/proc/sys/fs/nr_open").parse().ok(),
