@@ -21,11 +21,12 @@ TABLE_HEAD = "| step | commit | date | count | result | minutes | digest |\n|---
 PASSED, FAILED, IMPOSSIBLE = "passed", "**failed**", "can't run here"
 
 # What `ringlog` and `ringlog-load` are built from, and the tests among these files.
-SOURCES = ("src", "build.rs", "Cargo.toml", "Cargo.lock", "rust-toolchain.toml", ".cargo", "config/profiles")
+SOURCES = ("src", "build.rs", "Cargo.toml", "Cargo.lock", "rust-toolchain.toml", ".cargo", "config/profiles",
+           "config/jobs")
 TESTS = re.compile(r"^src/sim/|^src/.*/tests(/|\.rs$)")
 # How a script names a file of the repository outside of its own folder. A parameter such as $1 may be any name.
 MENTION = re.compile(r'(?:(?:ROOT|root|parents\[\d\])(?: / "|/)|\.\./\.\./\.\./)'
-                     r"((?:ci|config|docs|packaging|tests)\b(?:[\w./-]|\$\d)*)")
+                     r"((?:ci|config|docs|packaging|perf|tests)\b(?:[\w./-]|\$\d)*)")
 
 
 @dataclasses.dataclass
@@ -79,7 +80,8 @@ def script_files(commands):
     found, paths = set(), re.findall(r"\bci/[\w./-]+", " ".join(commands))
     while paths:
         path = paths.pop()
-        if path.startswith("ci/") and path.count("/") > 2 and (ROOT / path).is_file() and os.access(ROOT / path, os.X_OK):
+        is_script = (ROOT / path).is_file() and os.access(ROOT / path, os.X_OK)
+        if is_script and path.startswith("ci/") and path.count("/") > 2:
             path = os.path.dirname(path)
         for name in below(path) - found:
             found.add(name)
@@ -94,6 +96,8 @@ def files(step):
 
 
 def digest(step):
+    for cached in (all_files, below, program_files, mentions):
+        cached.cache_clear()
     total = hashlib.sha256(repr(step.commands).encode())
     for name in files(step):
         total.update(name.encode() + hashlib.sha256((ROOT / name).read_bytes()).digest())
@@ -114,14 +118,22 @@ def parse(text):
     return {row.step: row for row in rows}
 
 
+def row_of(step):
+    return parse(PAGE.read_text()).get(step.name)
+
+
 def objection(step):
     """Why the page doesn't prove the step for the code as it is. None if it does, or says that the step can't run."""
-    row = parse(PAGE.read_text()).get(step.name)
+    row = row_of(step)
     if row is None:
         return "has never run"
     if row.digest != digest(step):
         return f"is stale: its code has changed since {row.commit}"
     return f"has failed on {row.commit}" if row.result == FAILED else None
+
+
+def is_proven(step):
+    return not objection(step) and row_of(step).result == PASSED
 
 
 def count(step, output):
@@ -138,7 +150,7 @@ def record(order, row):
         text = page.read()
         rows = parse(text)
         old = rows.get(row.step)
-        if not (row.result.startswith(IMPOSSIBLE) and old and old.digest == row.digest):
+        if not (row.result.startswith(IMPOSSIBLE) and old and (old.digest == row.digest or old.result == FAILED)):
             rows[row.step] = row
         before, _, rest = text.partition(TABLE_HEAD)
         lines = "".join(f"| {' | '.join(dataclasses.astuple(rows[name]))} |\n" for name in order if name in rows)

@@ -63,6 +63,11 @@ class Proofs(unittest.TestCase):
         self.assertEqual(self.prove(), 0)
         self.assert_objection("has never run")
 
+    def test_code_that_changes_during_the_run_proves_nothing(self):
+        self.commit_step(f"{PASSES}; touch src/new.rs")
+        self.assertEqual(self.prove(), 0)
+        self.assert_objection("has never run")
+
     def test_a_step_fails_if_it_fails_skips_or_shows_no_work(self):
         for script in (f"{PASSES}; exit 1", f"{PASSES}; echo SKIPPED: a part", "true"):
             self.commit_step(script)
