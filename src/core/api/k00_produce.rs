@@ -66,12 +66,8 @@ struct PendingTopic {
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let request = ProduceRequest::decode(body, context.header.version)?;
-    if request.topic_data.iter().map(|topic| topic.partition_data.len()).sum::<usize>() > steps::MANY {
-        // Decoding so many batches has been a long step already.
-        let then = Box::new(|context: &Context<'_>, ()| authorize_topics(context, request));
-        return Ok(Plan::Pause { needs_memory: false, then });
-    }
-    Ok(authorize_topics(context, request))
+    let batches = request.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
+    Ok(steps::between_passes(context, batches, |context| authorize_topics(context, request)))
 }
 
 fn authorize_topics(context: &Context<'_>, request: ProduceRequest) -> Plan {

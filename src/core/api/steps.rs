@@ -378,6 +378,19 @@ pub(crate) fn decode<T: Decode + 'static>(
     Ok(Plan::Pause { needs_memory: false, then: Box::new(move |context, ()| then(context, request)) })
 }
 
+/// Continues with `then`, after a pause if the request has more than `MANY` items. This keeps two passes over the items
+/// out of the same step.
+pub(crate) fn between_passes(
+    context: &Context<'_>,
+    items: usize,
+    then: impl FnOnce(&Context<'_>) -> Plan + 'static,
+) -> Plan {
+    if items <= MANY {
+        return then(context);
+    }
+    Plan::Pause { needs_memory: false, then: Box::new(|context, ()| then(context)) }
+}
+
 /// Converts each item, and continues with the results. `bytes` is the size of an item's text that `convert` parses.
 pub(crate) fn map<T: 'static, U: 'static>(
     context: &Context<'_>,

@@ -216,18 +216,21 @@ impl Exchange {
         for (key, is_in_session, led) in located {
             let named = self.named.remove(&key);
             let has_acks = named.as_ref().is_some_and(has_acknowledgements);
-            if named.is_some() {
-                results.entry(key).or_default();
-            }
             if let Err(error) = led {
-                if fetch.is_some() && (is_in_session || named.is_some()) {
-                    results.entry(key).or_default().error = error.into();
-                    has_errors = true;
-                }
-                if has_acks || named.is_some() && self.fetch.is_none() {
-                    results.entry(key).or_default().acknowledged = error.into();
+                let is_fetched = fetch.is_some() && (is_in_session || named.is_some());
+                if is_fetched || named.is_some() {
+                    let result = results.entry(key).or_default();
+                    if is_fetched {
+                        (result.error, has_errors) = (error.into(), true);
+                    }
+                    if has_acks || named.is_some() && self.fetch.is_none() {
+                        result.acknowledged = error.into();
+                    }
                 }
                 continue;
+            }
+            if named.is_some() {
+                results.entry(key).or_default();
             }
             match named.filter(|_| has_acks) {
                 Some(Ok(acks)) => {

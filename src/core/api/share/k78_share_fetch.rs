@@ -13,6 +13,7 @@
 
 use super::exchange::{Exchange, Leaders, Results, ShareFetchLimits, by_topic, count_runs};
 use super::{Api, Context, Failure, Plan};
+use crate::steps;
 use ringlog_base::{ErrorCode, PartitionIndex, TopicPartition};
 use ringlog_share::{Acquired, Demand, MemberKey};
 use ringlog_wire::generated::share_fetch_response::{
@@ -31,8 +32,13 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             .iter()
             .try_for_each(|it| count_runs(body, &it.acknowledge_types))?;
     }
+    let partitions = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+    Ok(steps::between_passes(context, partitions, |context| begin(context, request)))
+}
+
+fn begin(context: &Context<'_>, request: ShareFetchRequest) -> Plan {
     let ShareFetchRequest { max_wait_ms, min_bytes, max_bytes, max_records, batch_size, .. } = request;
-    let invalid = |why| Ok(answer(context, 0, Err((ErrorCode::InvalidRequest, why).into())));
+    let invalid = |why| answer(context, 0, Err((ErrorCode::InvalidRequest, why).into()));
     if !matches!(request.share_acquire_mode, 0 | 1) {
         return invalid("Unknown share acquire mode.");
     }
@@ -69,16 +75,22 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             exchange.name(key(topic.topic_id, partition.partition_index), batches, request.is_renew_ack);
         }
     }
-    Ok(exchange.plan(context, answer))
+    steps::between_passes(context, exchange.named.len(), |context| exchange.plan(context, answer))
 }
 
 fn answer(context: &Context<'_>, lock_ms: u64, results: Result<Results, Failure>) -> Plan {
-    let results = match results {
-        Ok(results) => results,
-        Err(Failure(error_code, error_message)) => {
-            return context.respond(&ShareFetchResponse { error_code, error_message, ..Default::default() });
+    match results {
+        Ok(results) => {
+            steps::between_passes(context, results.len(), move |context| list(context, lock_ms, results))
         }
-    };
+        Err(Failure(error_code, error_message)) => {
+            context.respond(&ShareFetchResponse { error_code, error_message, ..Default::default() })
+        }
+    }
+}
+
+fn list(context: &Context<'_>, lock_ms: u64, results: Results) -> Plan {
+    let count = results.len();
     let mut leaders = Leaders::default();
     let range = |Acquired { offsets, delivery_count }: Acquired| AcquiredRecords {
         first_offset: offsets.start,
@@ -102,10 +114,11 @@ fn answer(context: &Context<'_>, lock_ms: u64, results: Result<Results, Failure>
     let topic = |(topic_id, partitions)| ShareFetchableTopicResponse { topic_id, partitions };
     let responses = by_topic(partitions).map(topic).collect();
     let endpoint = |(node_id, host, port, rack)| NodeEndpoint { node_id, host, port, rack };
-    context.respond(&ShareFetchResponse {
+    let response = ShareFetchResponse {
         acquisition_lock_timeout_ms: i32::try_from(lock_ms).unwrap_or(i32::MAX),
         responses,
         node_endpoints: leaders.endpoints().map(endpoint).collect(),
         ..Default::default()
-    })
+    };
+    steps::between_passes(context, count, move |context| context.respond(&response))
 }
