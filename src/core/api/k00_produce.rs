@@ -119,7 +119,7 @@ fn check_batches(
         topics.push(PendingTopic { name, id: topic.topic_id, partitions });
     }
     if !checks.needs_job() {
-        return append(calls, topics, params.acks);
+        return steps::between_passes(context, calls.len(), move |_| append(calls, topics, params.acks));
     }
     Plan::compute(checks, move |context, checks| {
         let mut results = checks.into_results();
