@@ -78,8 +78,8 @@ impl Reply {
         Reply { api, version, frame, broker, first_code: Cell::new(None) }
     }
 
-    /// The error code of the whole response or, if the API has no such code, of its first entry. A client decides by
-    /// this code whether to send the request again. It is known after `Operation::read`.
+    /// The error code of the whole response or, if the API has no such code, of its first entry. Clients use this
+    /// code to decide whether to retry. `Operation::read` must be called first.
     #[must_use]
     pub fn code(&self) -> i16 {
         self.first_code.get().unwrap_or(0)

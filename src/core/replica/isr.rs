@@ -49,7 +49,7 @@ pub(crate) struct Follower {
     /// Log end offset and flushed offset; -1 until the follower has fetched under this leader's epoch.
     end: Offset,
     flushed: Offset,
-    /// -1 until the follower has fetched under this leader's epoch.
+    /// The follower's log start offset. It is -1 until the follower has fetched under this leader's epoch.
     log_start: Offset,
     /// The last time at which the follower had flushed all records that were available to it.
     caught_up_ms: i64,

@@ -32,7 +32,7 @@ pub struct ShareAttempt {
     pub demand: Demand,
     /// The size of a first batch for which the fetch has memory.
     pub first_batch_bytes_max: usize,
-    /// If the fetch gets nothing, this is answered when another attempt may succeed.
+    /// The task to wake when another attempt may succeed, if the fetch gets no records now.
     pub wake: Option<Origin>,
 }
 

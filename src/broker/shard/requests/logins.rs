@@ -112,7 +112,7 @@ impl<B: BrokerRuntime> Logins<B> {
         };
         let _turn =
             or(give_up, async { Some(self.password_queue.wait_for_turn(host, check.user()).await) }).await?;
-        // If many clients of one user connect at once, only the first needs a check.
+        // Another client may have logged in with the same password while this check waited in the queue.
         if self.has_succeeded_recently(&check) {
             return Some((check, true));
         }
