@@ -12,6 +12,7 @@ mod java_hash;
 pub mod job;
 mod join;
 pub mod limits;
+mod lookup;
 pub mod memory;
 pub mod notify;
 mod now;
@@ -34,6 +35,7 @@ pub use ids::{
 };
 pub use java_hash::partition_for;
 pub use join::join_all;
+pub use lookup::{LookupMap, Seen};
 pub use now::Now;
 pub use partitioner::partition_of;
 pub use plural::plural;

@@ -17,6 +17,7 @@ mod record;
 mod revocations;
 mod sessions;
 mod state;
+mod topics;
 mod version;
 
 pub use balancer::{BalanceStep, Balancer, Shortage, ShortageKind};

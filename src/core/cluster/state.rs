@@ -3,6 +3,7 @@
 use super::entry::{BrokerEntry, PartitionEntry, Topic, VoterEntry};
 use super::names::collision_key;
 use super::record::MetadataRecord;
+use super::topics::Topics;
 use super::version::{HistoryId, MetadataVersion};
 use bytes::Bytes;
 use ringlog_base::limits::{DELEGATION_TOKEN_SHARES, METADATA_ENTRIES_DEFAULT, REQUEST_ELEMENT_BYTES};
@@ -23,8 +24,7 @@ pub struct ClusterState {
     version: MetadataVersion,
     history: HistoryId,
     pub(super) brokers: BTreeMap<NodeId, BrokerEntry>,
-    pub(super) topics: BTreeMap<Str, Topic>,
-    pub(super) names: BTreeMap<TopicId, Str>,
+    pub(super) topics: Topics,
     naming_bytes: usize,
     /// Topic names by `collision_key`, to detect names that differ only in '.' and '_'.
     pub(super) collisions: BTreeMap<String, Str>,
@@ -81,17 +81,17 @@ impl ClusterState {
 
     /// All topics, sorted by name.
     pub fn topics(&self) -> impl Iterator<Item = &Topic> {
-        self.topics.values()
+        self.topics.iter()
     }
 
     #[must_use]
     pub fn topic(&self, name: &str) -> Option<&Topic> {
-        self.topics.get(name)
+        self.topics.by_name(name)
     }
 
     #[must_use]
     pub fn topic_by_id(&self, id: TopicId) -> Option<&Topic> {
-        self.topics.get(self.names.get(&id)?)
+        self.topics.by_id(id)
     }
 
     #[must_use]
@@ -203,11 +203,10 @@ impl ClusterState {
             MetadataRecord::Topic { id, name, configs } => {
                 let topic =
                     Topic { name: name.clone(), id: *id, configs: configs.clone(), partitions: Vec::new() };
-                self.names.insert(*id, name.clone());
                 if let Some(key) = collision_key(name) {
                     self.collisions.insert(key, name.clone());
                 }
-                self.topics.insert(name.clone(), topic);
+                self.topics.insert(topic);
                 self.naming_bytes += REQUEST_ELEMENT_BYTES + name.len();
             }
             MetadataRecord::Partition { topic, entry } => {
@@ -238,9 +237,9 @@ impl ClusterState {
             }
             MetadataRecord::ClientQuotas(change) => self.quotas.apply(change),
             MetadataRecord::RemoveTopic { topic } => {
-                let name = self.names.remove(topic).expect("a record names an existing topic");
-                let topic = self.topics.remove(&name).expect("both maps have the topic");
-                self.naming_bytes -= (1 + topic.partitions.len()) * REQUEST_ELEMENT_BYTES + name.len();
+                let Topic { name, partitions, .. } =
+                    self.topics.remove(*topic).expect("a record names an existing topic");
+                self.naming_bytes -= (1 + partitions.len()) * REQUEST_ELEMENT_BYTES + name.len();
                 if let Some(key) = collision_key(&name) {
                     self.collisions.remove(&key);
                 }
@@ -275,8 +274,7 @@ impl ClusterState {
     }
 
     fn topic_mut(&mut self, id: TopicId) -> &mut Topic {
-        let name = self.names.get(&id).expect("a record names an existing topic");
-        self.topics.get_mut(name).expect("both maps have the topic")
+        self.topics.by_id_mut(id).expect("a record names an existing topic")
     }
 
     fn partition_mut(&mut self, topic: TopicId, partition: PartitionIndex) -> &mut PartitionEntry {
@@ -295,7 +293,7 @@ impl ClusterState {
         for (id, entry) in &self.brokers {
             records.push(MetadataRecord::Broker { id: *id, entry: entry.clone() });
         }
-        for topic in self.topics.values() {
+        for topic in self.topics() {
             let Topic { name, id, configs, partitions } = topic.clone();
             records.push(MetadataRecord::Topic { id, name, configs });
             records

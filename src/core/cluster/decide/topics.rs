@@ -78,7 +78,7 @@ fn choose(
     }
     let size = |number: i32| usize::try_from(number).unwrap_or(0);
     let placed =
-        place_replicas(state, existing, size(partitions), size(i32::from(factor)), state.topics.len());
+        place_replicas(state, existing, size(partitions), size(i32::from(factor)), state.topics.count());
     placed.map_err(|why| {
         let why = format!("Unable to replicate the partition {factor} time(s): {why}");
         CommandError::new(ErrorCode::InvalidReplicationFactor, why)

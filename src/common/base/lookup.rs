@@ -1,0 +1,66 @@
+//! Hash tables that can't be iterated.
+//!
+//! The order of a hash table differs from run to run, so a seed of the simulator wouldn't replay. The code therefore uses
+//! `BTreeMap`. But a lookup in a tree compares dozens of keys, which is too slow for the 40,000 names of a large request.
+//! These tables have no order that anything could depend on. Their hash is keyed, so a client can't choose collisions.
+
+#![expect(clippy::disallowed_types, reason = "the order of the entries is never revealed")]
+
+use std::borrow::Borrow;
+use std::collections::{HashMap, HashSet};
+use std::hash::Hash;
+
+/// A map whose entries can be found only by their keys.
+#[derive(Clone)]
+pub struct LookupMap<K, V>(HashMap<K, V>);
+
+impl<K: Hash + Eq, V> LookupMap<K, V> {
+    pub fn get<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> Option<&V>
+    where
+        K: Borrow<Q>,
+    {
+        self.0.get(key)
+    }
+
+    pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        self.0.get_mut(key)
+    }
+
+    pub fn insert(&mut self, key: K, value: V) {
+        self.0.insert(key, value);
+    }
+
+    pub fn remove(&mut self, key: &K) -> Option<V> {
+        self.0.remove(key)
+    }
+}
+
+impl<K, V> Default for LookupMap<K, V> {
+    fn default() -> Self {
+        LookupMap(HashMap::new())
+    }
+}
+
+impl<K: Hash + Eq, V: PartialEq> PartialEq for LookupMap<K, V> {
+    fn eq(&self, other: &Self) -> bool {
+        self.0 == other.0
+    }
+}
+
+impl<K: Hash + Eq, V: Eq> Eq for LookupMap<K, V> {}
+
+/// Finds the duplicates in a list.
+pub struct Seen<T>(HashSet<T>);
+
+impl<T: Hash + Eq> Seen<T> {
+    /// With room for all `count` values, no value is hashed twice.
+    #[must_use]
+    pub fn with_capacity(count: usize) -> Self {
+        Seen(HashSet::with_capacity(count))
+    }
+
+    /// Remembers a value. Returns false if it has been seen before.
+    pub fn is_first(&mut self, value: T) -> bool {
+        self.0.insert(value)
+    }
+}
