@@ -8,7 +8,7 @@ use super::access::OPERATIONS_UNASKED;
 use super::admin::k19_create_topics::command;
 use super::{Api, Context, Plan, steps};
 use ringlog_base::limits::{AUTO_CREATED_PER_REQUEST_MAX, RECORDS_PER_PROPOSAL_MAX};
-use ringlog_base::{ErrorCode, NodeId, TopicId};
+use ringlog_base::{ErrorCode, NodeId, Seen, TopicId};
 use ringlog_cluster::{
     BrokerEntry, Command, CommandOutcome, Endpoint, NO_LEADER, NewTopic, PartitionEntry, Topic,
     check_topic_name, is_internal_topic,
@@ -19,14 +19,17 @@ use ringlog_wire::generated::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
 use ringlog_wire::generated::{MetadataRequest, MetadataResponse};
-use ringlog_wire::{Decode, DecodeError, Reader, Str};
-use std::collections::{BTreeMap, BTreeSet};
+use ringlog_wire::{DecodeError, Reader, Str};
+use std::collections::BTreeMap;
 
 pub(super) const API: Api = Api { key: 3, name: "Metadata", min: 0, served_min: 0, max: 13, plan };
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
+    steps::decode(context, body, plan_decoded)
+}
+
+fn plan_decoded(context: &Context<'_>, mut request: MetadataRequest) -> Plan {
     let version = context.header.version;
-    let mut request = MetadataRequest::decode(body, version)?;
     let all = match &request.topics {
         None => true,
         Some(topics) => version == 0 && topics.is_empty(),
@@ -35,22 +38,22 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     // whole request (`docs/kafka-behaviour.md`, row 17).
     let early = |topic: &&MetadataRequestTopic| topic.name.is_none() || !topic.topic_id.is_zero();
     if version < 12 && request.topics.iter().flatten().any(|topic| early(&topic)) {
-        return Ok(context.respond(&refused_whole(&request)));
+        return context.respond(&refused_whole(&request));
     }
     if all {
-        return Ok(list_all(context, request));
+        return list_all(context, request);
     }
     let asked = remove_duplicates(request.topics.take().unwrap_or_default());
     let create = auto_creations(context, &asked, &request);
     if create.is_empty() {
-        return Ok(list_asked(context, asked, request));
+        return list_asked(context, asked, request);
     }
     let then = move |context: &Context<'_>, outcomes: Vec<CommandOutcome>| {
         let refused = outcomes.iter().filter(|outcome| matches!(outcome, CommandOutcome::Refused(_))).count();
         context.return_mutations(refused * auto_created_partitions(context));
         list_asked(context, asked, request)
     };
-    Ok(Plan::Cluster(create, Box::new(then)))
+    Plan::Cluster(create, Box::new(then))
 }
 
 fn list_all(context: &Context<'_>, request: MetadataRequest) -> Plan {
@@ -149,11 +152,11 @@ fn auto_creations(
 /// Removes duplicates. Like Kafka, drops the topics that are given by name if any topic is given by ID. The name beside
 /// an ID is ignored, because Java clients send an empty name.
 fn remove_duplicates(mut list: Vec<MetadataRequestTopic>) -> Vec<MetadataRequestTopic> {
-    let mut seen = BTreeSet::new();
+    let mut seen = Seen::with_capacity(list.len());
     let key = |topic: &MetadataRequestTopic| {
         (topic.topic_id, topic.name.clone().filter(|_| topic.topic_id.is_zero()))
     };
-    list.retain(|topic| seen.insert(key(topic)));
+    list.retain(|topic| seen.is_first(key(topic)));
     if list.iter().any(|topic| !topic.topic_id.is_zero()) {
         list.retain(|topic| !topic.topic_id.is_zero());
     }

@@ -372,10 +372,8 @@ pub(crate) fn decode<T: Decode + 'static>(
 ) -> Result<Plan, DecodeError> {
     let memory_left = body.memory_left();
     let request = T::decode(body, context.header.version)?;
-    if memory_left - body.memory_left() <= MANY * REQUEST_ELEMENT_BYTES {
-        return Ok(then(context, request));
-    }
-    Ok(Plan::Pause { needs_memory: false, then: Box::new(move |context, ()| then(context, request)) })
+    let elements = (memory_left - body.memory_left()).div_ceil(REQUEST_ELEMENT_BYTES);
+    Ok(between_passes(context, elements, move |context| then(context, request)))
 }
 
 /// Continues with `then`, after a pause if the request has more than `MANY` items. This keeps two passes over the items

@@ -6,15 +6,15 @@
 use super::{Api, Context, Plan};
 use crate::steps;
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
-use ringlog_base::{ErrorCode, NodeId};
+use ringlog_base::{ErrorCode, NodeId, Seen};
 use ringlog_cluster::{Command, CommandError, CommandOutcome, NewTopic, Topic, check_topic_name};
 use ringlog_conf::topic::{describe, normalize};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::create_topics_request::CreatableTopic;
 use ringlog_wire::generated::create_topics_response::{CreatableTopicConfigs, CreatableTopicResult};
 use ringlog_wire::generated::{CreateTopicsRequest, CreateTopicsResponse};
-use ringlog_wire::{Decode, DecodeError, Reader, Str};
-use std::collections::BTreeMap;
+use ringlog_wire::{DecodeError, Reader, Str};
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const API: Api = Api { key: 19, name: "CreateTopics", min: 2, served_min: 2, max: 7, plan };
 
@@ -23,27 +23,34 @@ pub(crate) fn command(topic: NewTopic, validate_only: bool) -> Command {
 }
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
-    let request = CreateTopicsRequest::decode(body, context.header.version)?;
+    steps::decode(context, body, plan_decoded)
+}
+
+fn plan_decoded(context: &Context<'_>, request: CreateTopicsRequest) -> Plan {
     let CreateTopicsRequest { mut topics, validate_only, .. } = request;
     let creatable = topics.iter().filter(|topic| authorize(context, topic).is_ok());
     if creatable.map(|topic| records(context, topic)).sum::<usize>() > RECORDS_PER_PROPOSAL_MAX {
         let refusal = || Err(CommandError::new(ErrorCode::PolicyViolation, EXCESSIVE));
-        return Ok(answer(context, topics.into_iter().map(|topic| (topic.name, refusal())).collect()));
+        return answer(context, topics.into_iter().map(|topic| (topic.name, refusal())).collect());
     }
-    let mut times: BTreeMap<Str, usize> = BTreeMap::new();
-    // Remove duplicate topic names, so that the response lists each topic once.
-    topics.retain(|topic| *times.entry(topic.name.clone()).and_modify(|times| *times += 1).or_insert(1) == 1);
+    // The response lists each topic once.
+    let (mut seen, mut repeated) = (Seen::with_capacity(topics.len()), BTreeSet::new());
+    topics.retain(|topic| {
+        let is_first = seen.is_first(topic.name.clone());
+        repeated.extend((!is_first).then(|| topic.name.clone()));
+        is_first
+    });
     let text_bytes = |topic: &CreatableTopic| {
         topic.configs.iter().filter_map(|config| config.value.as_deref()).map(str::len).sum()
     };
     let check = move |context: &Context<'_>, topic: CreatableTopic| {
-        let checked = match times.get(&topic.name) {
-            Some(1) => check(context, &topic),
-            _ => Err(CommandError::new(ErrorCode::InvalidRequest, "Duplicate topic name.")),
+        let checked = match repeated.contains(&topic.name) {
+            false => check(context, &topic),
+            true => Err(CommandError::new(ErrorCode::InvalidRequest, "Duplicate topic name.")),
         };
         (topic.name, checked)
     };
-    Ok(steps::map(context, topics, text_bytes, check, move |_, checked| create(checked, validate_only)))
+    steps::map(context, topics, text_bytes, check, move |_, checked| create(checked, validate_only))
 }
 
 fn authorize(context: &Context<'_>, topic: &CreatableTopic) -> Result<(), CommandError> {

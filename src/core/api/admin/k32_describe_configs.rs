@@ -11,7 +11,7 @@
 use super::config_resource::{BROKER, GROUP, LOGGER, TOPIC, authorize, invalid};
 use super::{Api, Context, Plan};
 use crate::steps::{self, Entries, RESPONSE_FULL};
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, Seen};
 use ringlog_cluster::{CommandError, ConfigTarget, check_topic_name};
 use ringlog_conf::ConfigSynonym;
 use ringlog_conf::loggers::LogLevel;
@@ -22,7 +22,7 @@ use ringlog_wire::generated::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
 };
 use ringlog_wire::generated::{DescribeConfigsRequest, DescribeConfigsResponse};
-use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use ringlog_wire::{DecodeError, Reader, Str};
 use std::collections::BTreeSet;
 
 /// Kafka's code for the config source of log levels (`DescribeConfigsResponse.ConfigSource`).
@@ -32,12 +32,15 @@ pub(crate) const API: Api = Api { key: 32, name: "DescribeConfigs", min: 1, serv
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     body.count_elements_as(steps::CHEAP_VALUES);
-    let mut request = DescribeConfigsRequest::decode(body, context.header.version)?;
+    steps::decode(context, body, plan_decoded)
+}
+
+fn plan_decoded(context: &Context<'_>, mut request: DescribeConfigsRequest) -> Plan {
     // Duplicate resources are answered only once. A response entry is about a hundred times the size of a request
     // entry, so duplicates could make the response huge.
-    let mut seen = BTreeSet::new();
+    let mut seen = Seen::with_capacity(request.resources.len());
     let mut resources = std::mem::take(&mut request.resources);
-    resources.retain(|resource| seen.insert((resource.resource_type, resource.resource_name.clone())));
+    resources.retain(|resource| seen.is_first((resource.resource_type, resource.resource_name.clone())));
     let add = move |context: &Context<'_>, resource: &DescribeConfigsResource, entries: &mut Entries| {
         // Topics stay in a full response, because tools ask for all topics in one request and don't retry. Without
         // documentation, the number of topics bounds the size of these entries.
@@ -57,7 +60,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             },
         });
     };
-    Ok(steps::list(context, resources, add, |_, _| DescribeConfigsResponse::default()))
+    steps::list(context, resources, add, |_, _| DescribeConfigsResponse::default())
 }
 
 fn settings(

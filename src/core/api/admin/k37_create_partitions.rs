@@ -7,7 +7,7 @@ use super::k19_create_topics::EXCESSIVE;
 use super::{Api, Context, Plan, error_and_message};
 use crate::{Authorized, steps};
 use ringlog_base::limits::{PARTITIONS_PER_TOPIC_MAX, RECORDS_PER_PROPOSAL_MAX};
-use ringlog_base::{ErrorCode, NodeId};
+use ringlog_base::{ErrorCode, NodeId, Seen};
 use ringlog_cluster::{Command, CommandError, CommandOutcome};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::create_partitions_request::{CreatePartitionsAssignment, CreatePartitionsTopic};
@@ -30,9 +30,9 @@ fn added(context: &Context<'_>, topic: &CreatePartitionsTopic) -> usize {
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let request = CreatePartitionsRequest::decode(body, context.header.version)?;
     let validate_only = request.validate_only;
-    let mut seen = BTreeSet::new();
+    let mut seen = Seen::with_capacity(request.topics.len());
     let check = move |context: &Context<'_>, topic: CreatePartitionsTopic| {
-        let is_repeated = !seen.insert(topic.name.clone());
+        let is_repeated = !seen.is_first(topic.name.clone());
         let access = context.authorize_topic(AclOperation::Alter, &topic.name);
         (topic, is_repeated, access)
     };

@@ -38,10 +38,10 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         upsertions,
         |_| 0,
         check,
-        |_, upsertions| {
+        |context, upsertions| {
             // Sorting 40,000 users takes long enough to be a step of its own.
             let changes = changes(deletions, upsertions);
-            Plan::Pause { needs_memory: false, then: Box::new(|context, ()| alter(context, changes)) }
+            steps::between_passes(context, changes.len(), |context| alter(context, changes))
         },
     ))
 }

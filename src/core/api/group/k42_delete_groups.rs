@@ -3,12 +3,12 @@
 
 use super::{Api, Context, Plan, call, reply_error, send_calls};
 use crate::steps;
+use ringlog_base::Seen;
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_share::call::ShareGroupReply;
 use ringlog_wire::generated::delete_groups_response::DeletableGroupResult;
 use ringlog_wire::generated::{DeleteGroupsRequest, DeleteGroupsResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
-use std::collections::BTreeSet;
 
 pub(crate) const API: Api = Api { key: 42, name: "DeleteGroups", min: 0, served_min: 0, max: 3, plan };
 
@@ -16,8 +16,8 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     body.count_elements_as(steps::CHEAP_GROUPS);
     let request = DeleteGroupsRequest::decode(body, context.header.version)?;
     // Like Kafka, answer for each group once.
-    let mut seen = BTreeSet::new();
-    let first = move |_: &Context<'_>, group: Str| seen.insert(group.clone()).then_some(group);
+    let mut seen = Seen::with_capacity(request.groups_names.len());
+    let first = move |_: &Context<'_>, group: Str| seen.is_first(group.clone()).then_some(group);
     Ok(steps::map(
         context,
         request.groups_names,
@@ -47,7 +47,9 @@ fn tell_leaders(groups: Vec<Str>, replies: Vec<GroupReply>) -> Plan {
             calls.extend(states.iter().map(|state| state.refresh(group, 0)));
         }
     }
-    crate::share::call_leaders(calls.into_iter(), |context, _| answer(context, groups, replies))
+    crate::share::call_leaders(calls.into_iter(), |context, _| {
+        steps::between_passes(context, groups.len(), |context| answer(context, groups, replies))
+    })
 }
 
 fn answer(context: &Context<'_>, groups: Vec<Str>, replies: Vec<GroupReply>) -> Plan {

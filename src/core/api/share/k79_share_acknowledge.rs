@@ -5,6 +5,7 @@
 
 use super::exchange::{Exchange, Leaders, Results, by_topic, count_runs};
 use super::{Api, Context, Failure, Plan};
+use crate::steps;
 use ringlog_base::{PartitionIndex, TopicPartition};
 use ringlog_wire::generated::share_acknowledge_response::{
     LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareAcknowledgeTopicResponse,
@@ -22,6 +23,11 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             .iter()
             .try_for_each(|it| count_runs(body, &it.acknowledge_types))?;
     }
+    let partitions = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+    Ok(steps::between_passes(context, partitions, |context| begin(context, request)))
+}
+
+fn begin(context: &Context<'_>, request: ShareAcknowledgeRequest) -> Plan {
     let mut exchange = Exchange {
         group: request.group_id,
         member: request.member_id,
@@ -42,7 +48,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             exchange.name(key, batches, request.is_renew_ack);
         }
     }
-    Ok(exchange.plan(context, answer))
+    steps::between_passes(context, exchange.named.len(), |context| exchange.plan(context, answer))
 }
 
 fn answer(context: &Context<'_>, lock_ms: u64, results: Result<Results, Failure>) -> Plan {

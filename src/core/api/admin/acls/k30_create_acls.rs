@@ -8,6 +8,7 @@
 //! - `metadata.max.entries` limits the number of ACLs.
 
 use super::{Api, Context, Plan, check_access};
+use crate::steps;
 use ringlog_base::ErrorCode;
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
 use ringlog_cluster::{Command, CommandError, CommandOutcome};
@@ -15,7 +16,7 @@ use ringlog_security::acl::{AclBinding, AclHost, AclOperation, PatternType, Perm
 use ringlog_wire::generated::create_acls_request::AclCreation;
 use ringlog_wire::generated::create_acls_response::AclCreationResult;
 use ringlog_wire::generated::{CreateAclsRequest, CreateAclsResponse};
-use ringlog_wire::{Decode, DecodeError, Reader};
+use ringlog_wire::{DecodeError, Reader};
 
 pub(crate) const API: Api = Api { key: 30, name: "CreateAcls", min: 1, served_min: 1, max: 3, plan };
 
@@ -23,21 +24,25 @@ pub(crate) const API: Api = Api { key: 30, name: "CreateAcls", min: 1, served_mi
 const ACLS_PER_COMMAND_MAX: usize = 1000;
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
-    let request = CreateAclsRequest::decode(body, context.header.version)?;
+    steps::decode(context, body, plan_decoded)
+}
+
+fn plan_decoded(context: &Context<'_>, request: CreateAclsRequest) -> Plan {
     let access = check_access(context, AclOperation::Alter, "No Authorizer is configured.");
+    let read = move |_: &Context<'_>, creation: AclCreation| {
+        access.clone()?;
+        read_acl(&creation).map_err(|why| CommandError::new(ErrorCode::InvalidRequest, why))
+    };
+    let text_bytes = |acl: &AclCreation| acl.resource_name.len() + acl.principal.len() + acl.host.len();
+    steps::map(context, request.creations, text_bytes, read, create)
+}
+
+/// Creates the valid ACLs.
+fn create(context: &Context<'_>, read: Vec<Result<AclBinding, CommandError>>) -> Plan {
     let mut acls = Vec::new();
-    let checked: Vec<Result<(), CommandError>> = request
-        .creations
-        .iter()
-        .map(|creation| {
-            access.clone()?;
-            let acl = read_acl(creation).map_err(|why| CommandError::new(ErrorCode::InvalidRequest, why))?;
-            acls.push(acl);
-            Ok(())
-        })
-        .collect();
+    let checked: Vec<_> = read.into_iter().map(|read| read.map(|acl| acls.push(acl))).collect();
     if acls.is_empty() {
-        return Ok(respond(context, checked));
+        return respond(context, checked);
     }
     let count = acls.len();
     let commands = acls.chunks(ACLS_PER_COMMAND_MAX).map(|acls| Command::CreateAcls { acls: acls.to_vec() });
@@ -52,9 +57,9 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         respond(context, checked.into_iter().map(result).collect())
     };
     if count > RECORDS_PER_PROPOSAL_MAX {
-        return Ok(then(context, vec![CommandOutcome::excessive(); commands.len()]));
+        return then(context, vec![CommandOutcome::excessive(); commands.len()]);
     }
-    Ok(Plan::Cluster(commands.collect(), Box::new(then)))
+    Plan::Cluster(commands.collect(), Box::new(then))
 }
 
 fn respond(context: &Context<'_>, results: Vec<Result<(), CommandError>>) -> Plan {
