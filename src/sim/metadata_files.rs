@@ -1,12 +1,16 @@
-//! A node flushes the files of its metadata before it relies on them. `disk::flushes` explains the patterns.
+//! A node flushes the files of its metadata before it relies on them, and notices their damage. `disk::flushes` explains
+//! the patterns.
 
+use super::admin::create_with;
 use super::broker::ProcessEnd;
 use super::disk::{Disk, DiskFault};
 use super::exec::Exec;
-use super::workload::SimRun;
+use super::workload::{SimRun, topic_name};
+use bytes::Bytes;
 use futures_lite::future::or;
+use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_conf::{ConfigLayers, ValueSource};
-use ringlog_io::Files;
+use ringlog_io::{File, Files, WriteBuf};
 use std::path::Path;
 use std::time::Duration;
 
@@ -70,4 +74,88 @@ fn a_node_with_a_full_disk_flushes_the_names_of_its_metadata() {
         or(node.start(), exec.sleep(Duration::from_secs(1))).await;
         disk.before("write ./metadata.journal*").assert_lacks("name of ./metadata.journal*");
     });
+}
+
+/// Runs a test on a broker with one shard and one topic, whose disk has just begun to record its steps.
+fn with_topic(test: impl AsyncFnOnce(&SimRun, &Disk)) {
+    let run = SimRun::new(&Exec::new(1), ConfigLayers::default());
+    run.node.shards.set(1);
+    run.run_to_end(async {
+        run.node.start().await;
+        create_with(&run, &topic_name(0), 1, &[]).await;
+        run.exec.sleep(Duration::from_secs(1)).await;
+        run.node.disk().record_steps();
+        test(&run, run.node.disk()).await;
+    });
+}
+
+async fn first_block(disk: &Disk, path: &str) -> Bytes {
+    disk.open(Path::new(path)).await.unwrap().read(0, BLOCK_BYTES).await.unwrap()
+}
+
+/// Flips a bit near the start of a file. Returns the first block as it was before.
+async fn flip_bit(disk: &Disk, path: &str) -> Bytes {
+    let (sound, mut block) = (first_block(disk, path).await, disk.alloc(BLOCK_BYTES));
+    block.bytes_mut().copy_from_slice(&sound);
+    block.bytes_mut()[13] ^= 1;
+    disk.open(Path::new(path)).await.unwrap().write_durable(0, &block.seal(BLOCK_BYTES)).await.unwrap();
+    sound
+}
+
+#[test]
+fn a_running_node_repairs_one_copy_of_its_metadata_before_the_other_is_damaged() {
+    with_topic(async |run, disk| {
+        flip_bit(disk, "./metadata.journal.copy").await;
+        run.exec.sleep(Duration::from_secs(60)).await;
+        run.node.end_now(ProcessEnd::Kill);
+        disk.remove(Path::new("./metadata.journal")).await.unwrap();
+        disk.before("rename ./metadata.journal*");
+        run.node.start().await;
+        assert_eq!(run.node.replicas().len(), 1);
+    });
+}
+
+#[test]
+fn a_damaged_history_is_written_again() {
+    with_topic(async |run, disk| {
+        run.node.end_now(ProcessEnd::Kill);
+        let sound = flip_bit(disk, "./metadata.history").await;
+        or(run.node.start(), run.exec.sleep(Duration::from_secs(10))).await;
+        run.exec.sleep(Duration::from_secs(1)).await;
+        assert_eq!(first_block(disk, "./metadata.history").await, sound);
+    });
+}
+
+/// A log without a mark passes for one that was never created, so its loss wouldn't be reported.
+#[test]
+fn the_marks_of_created_logs_are_durable_before_they_count() {
+    with_topic(async |run, disk| {
+        create_with(run, &topic_name(1), 1, &[]).await;
+        run.exec.sleep(Duration::from_secs(1)).await;
+        disk.before("create ./created/*");
+        disk.unflushed().assert_lacks("name of ./created/*");
+        run.node.end_now(ProcessEnd::Kill);
+        disk.remove_dir(Path::new("./created")).await.unwrap();
+        disk.record_steps();
+        run.node.start().await;
+        disk.before("create ./created/*/complete").assert_lacks("name of ./created/*/*");
+    });
+}
+
+#[test]
+fn the_marks_do_not_count_as_complete_if_one_has_found_no_space() {
+    let mut failed_marks = 0;
+    for operations in 0..16 {
+        with_topic(async |run, disk| {
+            disk.inject_fault(operations, DiskFault::Full(1));
+            create_with(run, &topic_name(1), 1, &[]).await;
+            run.exec.sleep(Duration::from_secs(5)).await;
+            let mut names = disk.list(Path::new("./created/0-of-1")).await.unwrap();
+            let is_complete = names.extract_if(.., |name| name == "complete").count() == 1;
+            assert_eq!((run.node.logs().len(), is_complete), (2, names.len() == 2), "{operations}");
+            disk.unflushed().assert_lacks("name of ./created/*");
+            failed_marks += u32::from(!is_complete);
+        });
+    }
+    assert!(failed_marks > 0);
 }

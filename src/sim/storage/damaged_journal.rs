@@ -276,6 +276,38 @@ fn a_batch_of_another_log_is_never_served() {
     }
 }
 
+/// The files of all journals have the same names, so a restore or a cloned disk can mix them. Only their IDs differ.
+#[test]
+fn entries_and_indexes_of_another_journal_are_ignored() {
+    let write = async |machine: &Machine, byte: u8, batches: usize| {
+        machine.start_without_sorting().await;
+        for _ in 0..batches {
+            let value = vec![byte; 900 + usize::from(byte)];
+            machine.append_batch(key(0), 0, BatchBuilder::new(Codec::None, 1).record(1, None, Some(&value)));
+            machine.wait_until_durable(key(0)).await;
+        }
+        machine.exec.sleep(PATIENCE).await;
+        machine.crash(false);
+    };
+    let (entries, index_path, index) = Machine::run(6, async |other| {
+        write(other, 1, 100).await;
+        let index = other.indexes(true).remove(0);
+        (other.content(&other.files(".data")[0]).await, index.clone(), other.content(&index).await)
+    });
+    for (batches, has_foreign_index) in [(1, false), (100, true)] {
+        Machine::run(7, async |machine| {
+            write(machine, 2, batches).await;
+            match has_foreign_index {
+                true => machine.overwrite(&index_path, 0, &index).await,
+                false => machine.overwrite(&machine.files(".data")[0], BLOCK, &entries[BLOCK_BYTES..]).await,
+            }
+            machine.model.is_alone.set(true);
+            assert_eq!(machine.start_damaged().await, [Fate::Whole; 3]);
+            assert_eq!(machine.look(key(0), |log| log.batches.len()), batches);
+        });
+    }
+}
+
 #[test]
 fn a_damaged_copy_in_the_journal_never_replaces_the_sorted_batch() {
     let mut has_both = false;

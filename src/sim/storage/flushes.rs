@@ -318,6 +318,21 @@ fn a_log_that_is_set_aside_gets_a_new_checkpoint_only_with_the_marker_of_its_los
 }
 
 #[test]
+fn the_manifest_gives_up_an_earlier_run_only_when_the_receipts_are_durable() {
+    Machine::run(14, async |machine| {
+        machine.start_without_sorting().await;
+        machine.append_to_all(3).await;
+        machine.crash(false);
+        machine.start_without_sorting().await;
+        machine.disk.record_steps();
+        machine.begin_sorting();
+        machine.sort().await;
+        machine.disk.before("* ./log/receipts/*");
+        machine.disk.before("rename *manifest.new").assert_lacks("name of ./log/receipts/*");
+    });
+}
+
+#[test]
 fn a_receipt_is_lowered_durably_before_its_checkpoint() {
     Machine::run(14, async |machine| {
         machine.start().await;
