@@ -99,6 +99,7 @@ fn check_batches(
     for (topic, access) in authorized {
         let (name, id) = (&topic.name, topic.topic_id);
         let mut partitions = Vec::with_capacity(topic.partition_data.len());
+        calls.reserve(if access.is_ok() { topic.partition_data.len() } else { 0 });
         for data in topic.partition_data {
             let index = PartitionIndex(data.index);
             let records = data.records.and_then(|records| records.0.into_iter().next());
@@ -119,7 +120,7 @@ fn check_batches(
         topics.push(PendingTopic { name, id: topic.topic_id, partitions });
     }
     if !checks.needs_job() {
-        return steps::between_passes(context, calls.len(), move |_| append(calls, topics, params.acks));
+        return append(context, calls, topics, params.acks);
     }
     Plan::compute(checks, move |context, checks| {
         let mut results = checks.into_results();
@@ -130,12 +131,12 @@ fn check_batches(
                 *pending = add_call(context, partition, checked, &params, &mut calls);
             }
         }
-        append(calls, topics, params.acks)
+        append(context, calls, topics, params.acks)
     })
 }
 
 /// Sends the batches to their partitions, and builds the response from the results.
-fn append(calls: Vec<PartitionCall>, topics: Vec<PendingTopic>, acks: i16) -> Plan {
+fn append(context: &Context<'_>, calls: Vec<PartitionCall>, topics: Vec<PendingTopic>, acks: i16) -> Plan {
     let then = move |context: &Context<'_>, replies| {
         let mut search = InvalidRecordSearch::new(replies);
         if acks != 0 && search.is_needed() {
@@ -145,7 +146,7 @@ fn append(calls: Vec<PartitionCall>, topics: Vec<PendingTopic>, acks: i16) -> Pl
         }
         answer(context, topics, &search.replies, acks)
     };
-    Plan::Partitions(calls, Box::new(then))
+    steps::between_passes(context, calls.len(), |_| Plan::Partitions(calls, Box::new(then)))
 }
 
 /// A batch can belong to a transaction only if the request has a transactional ID that the client may use
