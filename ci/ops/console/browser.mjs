@@ -306,6 +306,8 @@ async function testRemovals() {
   await confirm("Cancel move", "Cancel the move of archive-0, which stays on broker");
   await shows("No partition is moving.");
   assert.equal((await api("topic?name=archive")).partitions[0].replicas.length, 1);
+  const isThrottle = (setting) => setting.name === "follower.replication.throttled.replicas";
+  assert.equal((await api("topic?name=archive")).settings.find(isThrottle).value, "");
   await menu("Cluster");
   await shows("3 brokers");
   await page.locator("main").getByText("lacks a replica").waitFor({ state: "detached" });

@@ -1,5 +1,6 @@
 //! Lists, begins and cancels reassignments of replicas (KIP-455).
 
+use super::settings::Resource;
 use super::{Operation, Place, Recipient, Refusal, api, per_topic};
 use ringlog_wire::generated::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
@@ -8,6 +9,31 @@ use ringlog_wire::generated::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
 };
+
+/// The throttle's settings (KIP-73) of brokers, and of topics: for the side that sends, and for the side that receives.
+pub const THROTTLE_RATES: [&str; 2] =
+    ["leader.replication.throttled.rate", "follower.replication.throttled.rate"];
+pub const THROTTLE_LISTS: [&str; 2] =
+    ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
+
+/// The settings to reset so that `topics`, or with `None` all topics, have no throttle. `throttled` are the topics that
+/// list replicas now. The rates of the brokers stay if another topic needs them.
+#[must_use]
+pub fn throttle_resets(
+    throttled: &[String],
+    topics: Option<&[String]>,
+    brokers: &[i32],
+) -> Vec<(Resource, [&'static str; 2])> {
+    let meant: Vec<&String> =
+        throttled.iter().filter(|it| topics.is_none_or(|topics| topics.contains(it))).collect();
+    let mut resets = Vec::new();
+    if topics.is_none() || !meant.is_empty() && meant.len() == throttled.len() {
+        let ids = brokers.iter().copied().map(Some).chain([None]);
+        resets.extend(ids.map(|id| (Resource::Broker(id), THROTTLE_RATES)));
+    }
+    resets.extend(meant.into_iter().map(|topic| (Resource::Topic(topic.clone()), THROTTLE_LISTS)));
+    resets
+}
 
 /// The replicas of a partition that is being reassigned.
 #[derive(Clone, Debug, Default)]

@@ -3,8 +3,9 @@
 use super::calls::{Cluster, Problem, TIMEOUT_MS};
 use super::changes::{is_preview, number, report, text};
 use ringlog_admin::cluster::disks;
-use ringlog_admin::moves::{self, Factor, Moving};
-use ringlog_admin::{Place, place_text};
+use ringlog_admin::moves::{self, Factor, Moving, THROTTLE_LISTS};
+use ringlog_admin::settings::{self, Resource, value_of};
+use ringlog_admin::{Place, place_text, topics};
 use ringlog_wire::generated::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -75,26 +76,62 @@ fn broker_list(brokers: &[i32]) -> String {
     format!("{} {}", if ids.len() == 1 { "broker" } else { "brokers" }, ids.join(", "))
 }
 
-/// Cancels the move of `{"topic", "partition"}`.
+/// The topics that list throttled replicas, as far as the user may see that.
+fn throttled_topics(cluster: &Cluster<'_>) -> Result<Vec<String>, Problem> {
+    let all = cluster.run(topics::metadata(None))?.topics;
+    let names: Vec<String> = all.iter().filter_map(|topic| Some(topic.name.as_ref()?.to_string())).collect();
+    let described =
+        cluster.run(settings::describe_topics(&Resource::Broker(None), &names, &THROTTLE_LISTS, false))?;
+    let throttled = described.into_iter().flatten().filter(|(_, settings)| {
+        THROTTLE_LISTS.iter().any(|key| value_of(settings, key).is_some_and(|list| !list.trim().is_empty()))
+    });
+    Ok(throttled.map(|(topic, _)| topic).collect())
+}
+
+/// Cancels the move of `{"topic", "partition"}`. The throttle ends with the last move of a topic, because it would slow
+/// down any replica that falls behind later.
 pub(crate) fn cancel(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Problem> {
     let is_preview = is_preview(body)?;
-    let name = text(body, "topic")?;
+    let topic = text(body, "topic")?;
     let partition_index: i32 = number(body, "partition")?
         .ok_or_else(|| Problem::Request("The field partition is missing.".to_owned()))?;
-    let place = (name.to_owned(), partition_index);
-    let name = place_text(&place);
-    let moving = cluster.run(moves::list(TIMEOUT_MS))?.into_iter().find(|(other, _)| *other == place);
+    let place = (topic.to_owned(), partition_index);
+    let (name, all) = (place_text(&place), cluster.run(moves::list(TIMEOUT_MS))?);
+    let moving = all.iter().find(|(other, _)| *other == place);
     let (_, moving) = moving.ok_or_else(|| Problem::Request(format!("{name} isn't moving any more.")))?;
+    let resets = match all.iter().filter(|((other, _), _)| other == topic).count() {
+        1 => moves::throttle_resets(
+            &throttled_topics(cluster)?,
+            Some(&[topic.to_owned()]),
+            &cluster.brokers()?,
+        ),
+        _ => Vec::new(),
+    };
     let mut steps =
         vec![format!("Cancel the move of {name}, which stays on {}.", broker_list(&moving.before))];
     if !moving.adding.is_empty() {
         steps.push(format!("Delete what was copied to {} so far.", broker_list(&moving.adding)));
     }
-    if !is_preview
-        && let Some(refusal) =
+    if !resets.is_empty() {
+        steps.push(format!("Remove the throttle of {topic}."));
+    }
+    if !is_preview {
+        if let Some(refusal) =
             cluster.run(moves::reassign(&[(place, None)], Factor::Changes, TIMEOUT_MS))?.pop()
-    {
-        return Err(refusal.into());
+        {
+            return Err(refusal.into());
+        }
+        // The topic comes first, because a user may be allowed to change topics but not brokers.
+        for (resource, keys) in resets.iter().rev() {
+            cluster.run(settings::alter(resource, &keys.map(|key| (key, None)), false)).map_err(
+                |problem| {
+                    Problem::Request(format!(
+                        "The move is cancelled, but a throttle stays: {}",
+                        problem.into_text()
+                    ))
+                },
+            )?;
+        }
     }
     Ok(report(is_preview, &steps))
 }

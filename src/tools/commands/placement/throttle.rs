@@ -6,13 +6,10 @@ use crate::report::{Cell, Table};
 use crate::session::Session;
 use crate::settings::{Assignment, Changes, Resource};
 use crate::units::{parse_bytes, size_text};
+use ringlog_admin::moves::{THROTTLE_LISTS as LISTS, THROTTLE_RATES as RATES, throttle_resets};
 use ringlog_admin::settings::value_of;
 use ringlog_client::ClientError;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The settings of brokers, and of topics: for the side that sends, and for the side that receives.
-const RATES: [&str; 2] = ["leader.replication.throttled.rate", "follower.replication.throttled.rate"];
-const LISTS: [&str; 2] = ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
 
 /// The entries of a topic's `LISTS`: `PARTITION:BROKER`, or `*` for all replicas.
 pub(super) type Lists = [BTreeSet<String>; 2];
@@ -78,18 +75,11 @@ pub(super) async fn set(session: &mut Session, changes: &[Change], rate: i64) ->
 
 /// Removes the lists of these topics. Removes the rates too, unless another topic has throttled replicas.
 pub(super) async fn remove(session: &mut Session, topics: Option<&[String]>) -> Result<(), ClientError> {
-    let reset = |keys: [&str; 2]| Changes { set: Vec::new(), reset: keys.map(str::to_owned).into() };
     let all: Vec<String> = session.metadata(None).await?.topics.iter().map(topic_name).collect();
-    let throttled = lists(session, &all).await?.into_keys();
-    let (meant, others): (Vec<String>, Vec<String>) =
-        throttled.partition(|topic| topics.is_none_or(|topics| topics.contains(topic)));
-    if topics.is_none() || !meant.is_empty() && others.is_empty() {
-        for id in session.broker_ids().await?.into_iter().map(Some).chain([None]) {
-            session.change_settings(&Resource::Broker(id), &reset(RATES)).await?;
-        }
-    }
-    for topic in meant {
-        session.change_settings(&Resource::Topic(topic), &reset(LISTS)).await?;
+    let throttled: Vec<String> = lists(session, &all).await?.into_keys().collect();
+    for (resource, keys) in throttle_resets(&throttled, topics, &session.broker_ids().await?) {
+        let changes = Changes { set: Vec::new(), reset: keys.map(str::to_owned).into() };
+        session.change_settings(&resource, &changes).await?;
     }
     Ok(())
 }
