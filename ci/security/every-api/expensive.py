@@ -68,6 +68,10 @@ def _(state):
 def _(state):
     topics = [{"Topic": WIDE, "Partitions": partitions({"Partition": NTH, "PartitionMaxBytes": 1 << 20})}]
     fetch = {"MaxBytes": 100 << 20, "Topics": topics, "SessionEpoch": -1, "IsolationLevel": 1}
+    # The size of the response depends on what the partitions hold, so it can't show that the request was served.
+    served = [it for topic in state.call("Fetch", 12, **fetch)["Responses"] for it in topic["Partitions"]]
+    led = {index for (topic, index), (leader, _) in state.leaders().items() if (topic, leader) == (WIDE, state.node.number)}
+    assert led and led <= {it["PartitionIndex"] for it in served if not it["ErrorCode"]}
     yield "everything", 12, fetch
     yield "waits", 12, {**fetch, "MinBytes": 1 << 30, "MaxWaitMs": 100, "RackId": LONG}
     topics = Many(most(11, 2), {"Topic": TOPIC, "Partitions": [{"PartitionMaxBytes": 1}]}, TOPICS)
