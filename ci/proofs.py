@@ -96,6 +96,7 @@ def files(step):
 
 
 def digest(step):
+    """Lists the step's files anew, because files may have been added while a step ran."""
     for cached in (all_files, below, program_files, mentions):
         cached.cache_clear()
     total = hashlib.sha256(repr(step.commands).encode())
