@@ -236,7 +236,8 @@ fn groups_continue_where_they_are_told_to() {
     assert_eq!(cluster.json("group describe g")["offsets"][0]["committed"], 3, "nothing has changed");
     cluster.expect("group reset g --to -2 --topic t:0", "");
     assert_eq!(sorted(&cluster.expect(read, "")), ["2", "3", "4"]);
-    assert_eq!(cluster.expect("group delete g", ""), "deleted  g\n");
+    assert_eq!(cluster.expect("group delete g g", ""), "deleted  g\n");
+    assert!(cluster.refused("group delete g --dry-run").contains("GROUP_ID_NOT_FOUND"));
     assert!(cluster.refused("group describe g").contains("GROUP_ID_NOT_FOUND"));
 
     // With a data directory, the command reads the broker's admin page.
@@ -371,6 +372,8 @@ fn a_cluster_tells_how_it_is() {
         assert!(disks["disks"][0][part].as_i64().is_some_and(|bytes| bytes > 0), "{disks}");
     }
     assert_eq!(cluster.json("cluster quorum")["nodes"][0]["role"], "leader");
+    assert!(cluster.refused("cluster drain 9").contains("broker 9 doesn't run and has no replicas"));
+    assert!(cluster.refused("topic create u --set retention.ms=1d --set retention.ms=2d").contains("twice"));
     let warning = cluster.refused("cluster maintenance on 1");
     assert!(warning.contains("broker 1 still leads 2 partitions"), "{warning}");
     assert_eq!(cluster.json("cluster health")["in_maintenance"], json!([1]));

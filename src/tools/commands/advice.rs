@@ -22,6 +22,11 @@ pub(crate) fn explain(error: &ClientError) -> String {
         {
             Some("records can be deleted only if the topic's cleanup.policy has `delete`")
         }
+        ClientError::Refused { api: "Metadata", subject, code, .. }
+            if *code == ErrorCode::LeaderNotAvailable.code() =>
+        {
+            return format!("{subject} has no leader; `ringlog cluster health` shows which brokers it needs");
+        }
         ClientError::Refused { code, .. } => ErrorCode::from_code(*code).and_then(advice),
         ClientError::Lost { why: NetError::TimedOut, api, .. } if *api == api::API_VERSIONS.name => {
             Some("it accepts connections, so it hangs or is still starting")

@@ -2,6 +2,7 @@
 
 use super::activity::AdminFlags;
 use super::advice::explain;
+use super::confirm::counted;
 use super::doctor;
 use super::elect::{self, Elect};
 use super::maintenance::{self, Maintenance};
@@ -19,6 +20,7 @@ use ringlog_client::ClientError;
 use ringlog_diagnosis::DiskUse;
 use ringlog_wire::generated::describe_quorum_response::ReplicaState;
 use ringlog_wire::generated::metadata_response::MetadataResponse;
+use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum ClusterCommand {
@@ -187,6 +189,16 @@ async fn brokers(session: &mut Session) -> Result<Report, ClientError> {
             modes.get(&id).copied().flatten().into(),
         ]);
     }
+    let mut absent: BTreeMap<i32, usize> = BTreeMap::new();
+    for id in partitions().flat_map(|partition| &partition.replica_nodes) {
+        if answer.brokers.iter().all(|broker| broker.node_id != *id) {
+            *absent.entry(*id).or_default() += 1;
+        }
+    }
+    let absent = absent.into_iter();
+    problems.extend(
+        absent.map(|(id, count)| format!("broker {id} doesn't run, and has {}", counted(count, "replica"))),
+    );
     Ok(Report { problems, ..Report::default() }.table(table))
 }
 

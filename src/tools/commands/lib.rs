@@ -137,8 +137,10 @@ fn finish(report: &Report, as_json: bool) -> Result<(), Vec<String>> {
     if *report != Report::default() {
         print(&if as_json { report.json() } else { report.text() });
     }
-    let problems: Vec<String> =
-        report.problems.iter().map(|problem| printable(problem).into_owned()).collect();
+    // Several requests may have failed for the same reason.
+    let mut seen = std::collections::BTreeSet::new();
+    let problems = report.problems.iter().filter(|problem| seen.insert(*problem));
+    let problems: Vec<String> = problems.map(|problem| printable(problem).into_owned()).collect();
     if problems.is_empty() { Ok(()) } else { Err(problems) }
 }
 

@@ -19,15 +19,26 @@ impl Session {
         timestamp: i64,
         isolation: Isolation,
     ) -> Result<BTreeMap<Place, Option<i64>>, ClientError> {
-        let until = self.retry_until();
         let mut found = BTreeMap::new();
+        self.gather_offsets(places, timestamp, isolation, &mut found).await.map(|()| found)
+    }
+
+    /// Like `list_offsets`. After an error, `found` has the offsets from the leaders that have answered.
+    pub(crate) async fn gather_offsets(
+        &mut self,
+        places: &[Place],
+        timestamp: i64,
+        isolation: Isolation,
+        found: &mut BTreeMap<Place, Option<i64>>,
+    ) -> Result<(), ClientError> {
+        let until = self.retry_until();
         loop {
             let missing: Vec<Place> =
                 places.iter().filter(|place| !found.contains_key(*place)).cloned().collect();
             if missing.is_empty() {
-                return Ok(found);
+                return Ok(());
             }
-            let round = self.list_offsets_once(&missing, timestamp, isolation, &mut found).await;
+            let round = self.list_offsets_once(&missing, timestamp, isolation, found).await;
             match round {
                 Ok(()) => {}
                 Err(ClientError::Refused { code, .. })
@@ -41,7 +52,7 @@ impl Session {
         }
     }
 
-    /// Sends one ListOffsets request to each leader, without retries.
+    /// Sends one ListOffsets request to each leader, without retries. Returns the first error.
     pub(crate) async fn list_offsets_once(
         &mut self,
         places: &[Place],
@@ -49,14 +60,17 @@ impl Session {
         isolation: Isolation,
         found: &mut BTreeMap<Place, Option<i64>>,
     ) -> Result<(), ClientError> {
+        let mut outcome = Ok(());
         for (leader, places) in self.leaders(places).await? {
-            for (place, offset) in
-                self.run(partitions::offsets(leader, &places, timestamp, isolation)).await?
-            {
-                found.insert(place, offset?);
-            }
+            let offsets = self.run(partitions::offsets(leader, &places, timestamp, isolation)).await;
+            outcome = outcome.and(offsets.and_then(|offsets| {
+                for (place, offset) in offsets {
+                    found.insert(place, offset?);
+                }
+                Ok(())
+            }));
         }
-        Ok(())
+        outcome
     }
 
     /// Groups partitions by their leaders.

@@ -49,16 +49,16 @@ impl Changes {
         self.set.iter().map(|it| it.name.as_str()).chain(self.reset.iter().map(String::as_str))
     }
 
-    /// Finds a setting that is both set and reset, or set twice. Brokers would reject the request without saying which
-    /// setting is at fault.
-    fn repeated(&self) -> Option<&str> {
+    /// The names with their new values. Fails if a setting is both set and reset, or set twice. Brokers would take the
+    /// last value, or reject the request without saying which setting is at fault.
+    pub(crate) fn entries(&self) -> Result<Vec<(&str, Option<&str>)>, ClientError> {
         let mut seen = BTreeSet::new();
-        self.names().find(|name| !seen.insert(*name))
-    }
-
-    fn entries(&self) -> Vec<(&str, Option<&str>)> {
+        if let Some(name) = self.names().find(|name| !seen.insert(*name)) {
+            let why = format!("{name} is given twice; name each setting once");
+            return Err(ClientError::Missing { what: "settings", why });
+        }
         let set = self.set.iter().map(|it| (it.name.as_str(), Some(it.value.as_str())));
-        set.chain(self.reset.iter().map(|name| (name.as_str(), None))).collect()
+        Ok(set.chain(self.reset.iter().map(|name| (name.as_str(), None))).collect())
     }
 }
 
@@ -109,11 +109,7 @@ impl Session {
         changes: &Changes,
         validate_only: bool,
     ) -> Result<(), ClientError> {
-        if let Some(name) = changes.repeated() {
-            let why = format!("{name} is given twice; name each setting once");
-            return Err(ClientError::Missing { what: "settings", why });
-        }
-        self.run(settings::alter(resource, &changes.entries(), validate_only)).await
+        self.run(settings::alter(resource, &changes.entries()?, validate_only)).await
     }
 }
 
@@ -165,7 +161,8 @@ mod tests {
     #[test]
     fn a_setting_that_is_named_twice_is_found() {
         let set = vec!["a=1".parse().unwrap(), "b=1".parse().unwrap()];
-        assert_eq!(Changes { set: set.clone(), reset: vec!["c".to_owned()] }.repeated(), None);
-        assert_eq!(Changes { set, reset: vec!["b".to_owned()] }.repeated(), Some("b"));
+        assert!(Changes { set: set.clone(), reset: vec!["c".to_owned()] }.entries().is_ok());
+        let repeated = Changes { set, reset: vec!["b".to_owned()] };
+        assert!(repeated.entries().unwrap_err().to_string().contains("b is given twice"));
     }
 }

@@ -1,5 +1,6 @@
 //! `ringlog topic`: lists, describes, creates, changes and deletes topics.
 
+use super::advice::explain;
 use super::confirm::TopicConfirmFlags;
 use super::deletion::{self, DeleteRecords, DeleteTopics};
 use super::offsets::{EARLIEST, Isolation, LATEST, Place};
@@ -140,16 +141,11 @@ pub(crate) async fn describe(session: &mut Session, name: &str) -> Result<Report
     let topic = session.topic(name).await?;
     let led = topic.partitions.iter().filter(|partition| partition.leader_id >= 0);
     let places: Vec<Place> = led.map(|partition| (name.to_owned(), partition.partition_index)).collect();
-    let mut problems = Vec::new();
-    let starts = session.list_offsets(&places, EARLIEST, Isolation::ReadUncommitted).await;
-    let ends = session.list_offsets(&places, LATEST, Isolation::ReadUncommitted).await;
-    let mut known = |offsets: Result<BTreeMap<Place, Option<i64>>, ClientError>| {
-        offsets.unwrap_or_else(|error| {
-            problems.push(super::advice::explain(&error));
-            BTreeMap::new()
-        })
-    };
-    let (starts, ends) = (known(starts), known(ends));
+    let (mut problems, mut starts, mut ends) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+    for (timestamp, found) in [(EARLIEST, &mut starts), (LATEST, &mut ends)] {
+        let outcome = session.gather_offsets(&places, timestamp, Isolation::ReadUncommitted, found).await;
+        problems.extend(outcome.err().map(|error| explain(&error)));
+    }
     let columns = &["partition", "leader", "replicas", "in sync", "start offset", "end offset"];
     let mut table = Table::new("partitions", columns);
     for partition in &topic.partitions {
@@ -167,13 +163,18 @@ pub(crate) async fn describe(session: &mut Session, name: &str) -> Result<Report
         Cell::Number(partition) => partition,
         _ => 0,
     });
-    let configs = session.settings(&Resource::Topic(name.to_owned())).await?;
-    let report = Report { problems, ..Report::default() };
-    Ok(report.fact("topic", name).table(table).table(settings_table(&configs, false)))
+    let mut report = Report::default().fact("topic", name).table(table);
+    // A user who may read a topic often may not see its settings.
+    match session.settings(&Resource::Topic(name.to_owned())).await {
+        Ok(configs) => report = report.table(settings_table(&configs, false)),
+        Err(error) => problems.push(explain(&error)),
+    }
+    Ok(Report { problems, ..report })
 }
 
 async fn create(session: &mut Session, flags: &CreateTopic) -> Result<Report, ClientError> {
-    let set: Vec<_> = flags.set.iter().map(|it| (it.name.as_str(), Some(it.value.as_str()))).collect();
+    let changes = Changes { set: flags.set.clone(), reset: Vec::new() };
+    let set = changes.entries()?;
     let (partitions, replicas) = (flags.partitions.unwrap_or(-1), flags.replicas.unwrap_or(-1));
     let (topic, report) = (topics::new_topic(&flags.topic, partitions, replicas, &set), Report::default());
     let (partitions, replicas) =

@@ -258,7 +258,8 @@ fn text(findings: &[Finding]) -> String {
     }
     let count = |level| findings.iter().filter(|finding| finding.level == level).count();
     let _ = match (count(Level::Error), count(Level::Warning)) {
-        (0, 0) => writeln!(out, "Nothing found."),
+        (0, 0) if findings.is_empty() => writeln!(out, "Nothing found."),
+        (0, 0) => writeln!(out, "No errors, and no warnings."),
         (errors, warnings) => writeln!(out, "Errors: {errors}. Warnings: {warnings}."),
     };
     out
@@ -281,6 +282,7 @@ mod tests {
         );
         assert!(text(&both).ends_with("Errors: 1. Warnings: 1.\n"));
         let note = [note];
-        assert!(status(&note) == 0 && text(&note).ends_with("Nothing found.\n"));
+        assert!(status(&note) == 0 && text(&note).ends_with("No errors, and no warnings.\n"));
+        assert!(text(&[]).ends_with("Nothing found.\n"));
     }
 }

@@ -1,6 +1,6 @@
 //! `ringlog group delete` and `delete-offsets`.
 
-use super::{GroupKind, stored_offsets};
+use super::{GroupKind, members, stored_offsets};
 use crate::advice::{explain, or_problem};
 use crate::confirm::{ConfirmFlags, counted, named};
 use crate::contents::{Selector, by_topic};
@@ -10,6 +10,7 @@ use crate::session::{BrokerFlags, Session};
 use clap::Args;
 use ringlog_admin::groups;
 use ringlog_client::ClientError;
+use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, Args)]
 pub struct DeleteGroups {
@@ -43,9 +44,14 @@ fn loss(group: &str, places: &[Place]) -> String {
 
 pub(super) async fn groups(session: &mut Session, flags: &DeleteGroups) -> Result<Report, ClientError> {
     let (mut names, mut losses, mut problems) = (Vec::new(), Vec::new(), Vec::new());
-    for name in &flags.groups {
-        match stored_offsets(session, name).await {
-            Ok((_, offsets)) => {
+    let mut seen = BTreeSet::new();
+    for name in flags.groups.iter().filter(|name| seen.insert(*name)) {
+        let offsets = match members::describe(session, name).await {
+            Ok(info) => GroupKind::of(&info).offsets(session, name).await,
+            Err(error) => Err(error),
+        };
+        match offsets {
+            Ok(offsets) => {
                 names.push(name.clone());
                 losses.push(loss(name, &offsets.into_keys().collect::<Vec<_>>()));
             }

@@ -7,12 +7,13 @@ use ringlog_admin::groups::{Group, committed_offsets};
 use ringlog_client::ClientError;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The sum of the lag, and a table with a row for each partition that the group has read or is reading.
+/// The sum of the lag, and a table with a row for each partition that the group has read or is reading. The sum is
+/// unknown while a partition with a committed offset has no leader.
 pub(super) async fn lag_table(
     session: &mut Session,
     group: &str,
     info: &Group,
-) -> Result<(i64, Table), ClientError> {
+) -> Result<(Option<i64>, Table), ClientError> {
     let committed = session.run(committed_offsets(group, None)).await?;
     let mut readers: BTreeMap<Place, &str> = BTreeMap::new();
     for member in &info.members {
@@ -29,11 +30,13 @@ pub(super) async fn lag_table(
             &["topic", "partition", "committed", "end offset", "lag", "client", "last stable offset"],
         ),
     };
-    let mut sum = 0;
+    let mut sum = Some(0);
     for place in &places {
         let (at, end) = (committed.get(place).copied(), ends.get(place).copied().flatten());
         let lag = at.zip(end).map(|(at, end)| (end - at).max(0));
-        sum += lag.unwrap_or(0);
+        if at.is_some() && ends.contains_key(place) {
+            sum = sum.zip(lag).map(|(sum, lag)| sum + lag);
+        }
         let mut row = vec![
             place.0.as_str().into(),
             place.1.into(),
@@ -53,7 +56,8 @@ async fn stable_offsets(
     session: &mut Session,
     ends: &BTreeMap<Place, Option<i64>>,
 ) -> Result<BTreeMap<Place, i64>, ClientError> {
-    let places: Vec<Place> = ends.keys().cloned().collect();
+    let places: Vec<Place> =
+        ends.iter().filter(|(_, end)| end.is_some()).map(|(place, _)| place.clone()).collect();
     let stable = session.list_offsets(&places, LATEST, Isolation::ReadCommitted).await?;
     let below = |(place, offset): (Place, Option<i64>)| {
         let offset = offset.filter(|offset| Some(*offset) < ends.get(&place).copied().flatten())?;
@@ -62,8 +66,8 @@ async fn stable_offsets(
     Ok(stable.into_iter().filter_map(below).collect())
 }
 
-/// Requests the end offsets of the partitions that exist and have a leader. A group may still have committed offsets
-/// for deleted topics.
+/// Requests the end offsets of the partitions that exist: `None` for a partition without a leader. A group may still
+/// have committed offsets for deleted topics.
 pub(super) async fn ends(
     session: &mut Session,
     places: &[Place],
@@ -71,13 +75,17 @@ pub(super) async fn ends(
     let names: BTreeSet<&String> = places.iter().map(|(topic, _)| topic).collect();
     let names: Vec<String> = names.into_iter().cloned().collect();
     let answer = session.metadata(Some(&names)).await?;
-    let mut led = BTreeSet::new();
+    let mut has_leader = BTreeMap::new();
     for topic in &answer.topics {
-        for partition in topic.partitions.iter().filter(|partition| partition.leader_id >= 0) {
-            led.insert((topic.name.as_deref().unwrap_or_default(), partition.partition_index));
-        }
+        let name = topic.name.as_deref().unwrap_or_default();
+        has_leader.extend(topic.partitions.iter().map(|it| ((name, it.partition_index), it.leader_id >= 0)));
     }
-    let led: Vec<Place> =
-        places.iter().filter(|place| led.contains(&(&*place.0, place.1))).cloned().collect();
-    session.list_offsets(&led, LATEST, Isolation::ReadUncommitted).await
+    let with = |leader: bool| {
+        let has_leader = &has_leader;
+        places.iter().filter(move |place| has_leader.get(&(&*place.0, place.1)) == Some(&leader)).cloned()
+    };
+    let led: Vec<Place> = with(true).collect();
+    let mut ends = session.list_offsets(&led, LATEST, Isolation::ReadUncommitted).await?;
+    ends.extend(with(false).map(|place| (place, None)));
+    Ok(ends)
 }

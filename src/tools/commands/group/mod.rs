@@ -123,13 +123,13 @@ impl GroupKind {
         }
     }
 
-    /// The sum of the group's lag, and tables about its partitions.
+    /// The sum of the group's lag if it is known, and tables about its partitions.
     async fn lag(
         self,
         session: &mut Session,
         group: &str,
         info: &Group,
-    ) -> Result<(i64, Vec<Table>), ClientError> {
+    ) -> Result<(Option<i64>, Vec<Table>), ClientError> {
         match self {
             GroupKind::Consumer => {
                 lag::lag_table(session, group, info).await.map(|(lag, table)| (lag, vec![table]))
@@ -237,7 +237,13 @@ async fn stored_offsets(
 pub(crate) async fn lag(session: &mut Session, name: &str) -> Result<Report, ClientError> {
     let info = members::describe(session, name).await?;
     let (behind, tables) = GroupKind::of(&info).lag(session, name, &info).await?;
-    let report = Report::default().fact("group", name).fact("state", info.state.as_str()).fact("lag", behind);
+    let unknown =
+        "the lag of some partitions isn't known; `ringlog cluster health` shows whether they have a leader";
+    let report = Report {
+        problems: Vec::from_iter(behind.is_none().then(|| unknown.to_owned())),
+        ..Report::default()
+    };
+    let report = report.fact("group", name).fact("state", info.state.as_str()).fact("lag", behind);
     Ok(tables.into_iter().fold(report, Report::table))
 }
 

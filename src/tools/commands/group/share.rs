@@ -19,7 +19,10 @@ pub(super) async fn positions(
 }
 
 /// The sum of the lag, the lag of each partition, and the problems if there are any. Only Ringlog has the columns after the lag.
-pub(super) async fn tables(session: &mut Session, group: &str) -> Result<(i64, Vec<Table>), ClientError> {
+pub(super) async fn tables(
+    session: &mut Session,
+    group: &str,
+) -> Result<(Option<i64>, Vec<Table>), ClientError> {
     const COLUMNS: &[&str] = &[
         "topic",
         "partition",
@@ -56,6 +59,6 @@ pub(super) async fn tables(session: &mut Session, group: &str) -> Result<(i64, V
             problems.row([place_text(place).into(), details.problem.as_str().into()]);
         }
     }
-    let sum = positions.values().filter_map(|it| known(it.lag)).sum();
+    let sum = positions.values().filter(|it| it.start_offset >= 0).map(|it| known(it.lag)).sum();
     Ok((sum, if problems.rows.is_empty() { vec![offsets] } else { vec![offsets, problems] }))
 }

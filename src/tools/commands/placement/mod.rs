@@ -79,6 +79,7 @@ pub(crate) async fn drain(session: &mut Session, command: &Drain) -> Result<Repo
     let mut report = Report::default();
     // Check first that enough other brokers exist, so that a drain that can't succeed doesn't move leadership.
     let places = Places::gather(session).await?;
+    leaving.iter().try_for_each(|id| places.check_known(*id))?;
     places.placements().drain(&leaving).map_err(|at| places.too_few_brokers(at))?;
     if !command.flags.dry_run {
         maintenance::begin_where_possible(session, &leaving).await?;
@@ -130,6 +131,7 @@ pub(crate) async fn set_factor(
     let places = Places::gather(session).await?;
     let changes = places.placements().set_factor(places.of_topic(topic), factor.into());
     let changes = changes.map_err(|at| places.too_few_brokers(at))?;
+    places.check_led(&changes)?;
     places.check_in_sync(&changes)?;
     if validate_only {
         return Ok(());

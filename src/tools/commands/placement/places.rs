@@ -4,6 +4,7 @@ use super::moves;
 use crate::maintenance;
 use crate::report::{Cell, Table};
 use crate::session::Session;
+use ringlog_admin::place_text;
 use ringlog_balance::{Broker, Partition, Placements};
 use ringlog_client::ClientError;
 use std::collections::BTreeSet;
@@ -34,6 +35,8 @@ pub(super) struct Places {
     partitions: Vec<Partition>,
     /// The in-sync replicas of each partition.
     in_sync: Vec<Vec<i32>>,
+    /// The partitions without a leader.
+    offline: BTreeSet<usize>,
     /// The brokers from which reassignments in progress are removing replicas.
     removing: BTreeSet<i32>,
 }
@@ -54,24 +57,46 @@ impl Places {
         };
         let brokers = answer.brokers.iter().map(|it| broker(it.node_id, it.rack.as_deref())).collect();
         let (mut names, mut partitions, mut in_sync) = (Vec::new(), Vec::new(), Vec::new());
+        let mut offline = BTreeSet::new();
         for topic in &answer.topics {
             let Some(name) = topic.name.as_deref() else { continue };
             for partition in &topic.partitions {
                 let place = (name.to_owned(), partition.partition_index);
                 let replicas = moving.get(&place).map_or(&partition.replica_nodes, |it| &it.after).clone();
                 partitions.push(Partition { replicas, bytes: sizes.of_partition(&place).unwrap_or(0) });
+                offline.extend((partition.leader_id < 0).then_some(names.len()));
                 names.push(place);
                 in_sync.push(partition.isr_nodes.clone());
             }
         }
         let removing = moving.into_values().flat_map(|moving| moving.removing).collect();
-        Ok(Places { brokers, names, partitions, in_sync, removing })
+        Ok(Places { brokers, names, partitions, in_sync, offline, removing })
     }
 
     /// Whether reassignments are still removing replicas from one of these brokers. Until they finish, the broker may
     /// have the only copy of a partition.
     pub(super) fn is_leaving(&self, brokers: &BTreeSet<i32>) -> bool {
         !self.removing.is_disjoint(brokers)
+    }
+
+    /// Refuses a broker that neither runs nor has replicas. Its ID is probably a mistake.
+    pub(super) fn check_known(&self, id: i32) -> Result<(), ClientError> {
+        let has_replicas =
+            self.removing.contains(&id) || self.partitions.iter().any(|it| it.replicas.contains(&id));
+        if has_replicas || self.brokers.iter().any(|broker| broker.id == id) {
+            return Ok(());
+        }
+        let why = format!("broker {id} doesn't run and has no replicas; see `ringlog cluster brokers`");
+        Err(ClientError::Missing { what: "nothing was changed", why })
+    }
+
+    /// Refuses changes of a partition without a leader, from which a new replica could copy.
+    pub(super) fn check_led(&self, changes: &[ringlog_balance::Change]) -> Result<(), ClientError> {
+        let Some((index, _)) = changes.iter().find(|(index, _)| self.offline.contains(index)) else {
+            return Ok(());
+        };
+        let why = format!("{} has no leader; try again when it has one", place_text(&self.names[*index]));
+        Err(ClientError::Missing { what: "nothing was changed", why })
     }
 
     pub(super) fn placements(&self) -> Placements {
