@@ -155,7 +155,7 @@ impl TestClient {
     ) -> io::Result<ErrorCode> {
         let partition = DeleteRecordsPartition { partition_index: partition, offset: before };
         let topics = vec![DeleteRecordsTopic { name: topic.into(), partitions: vec![partition] }];
-        let request = DeleteRecordsRequest { topics, timeout_ms: 30_000 };
+        let request = DeleteRecordsRequest { topics, timeout_ms: super::TIMEOUT_MS };
         let response: DeleteRecordsResponse = self.call(DELETE_RECORDS, &request)?;
         Ok(error_code(response.topics[0].partitions[0].error_code))
     }
@@ -250,7 +250,7 @@ pub(crate) fn error_code(number: i16) -> ErrorCode {
 pub(crate) fn produce_request(topic: &str, partition: i32, batch: Bytes, acks: i16) -> ProduceRequest {
     let data = PartitionProduceData { index: partition, records: Some(Records::from(batch)) };
     let topic = TopicProduceData { name: topic.into(), partition_data: vec![data], ..Default::default() };
-    ProduceRequest { transactional_id: None, acks, timeout_ms: 30_000, topic_data: vec![topic] }
+    ProduceRequest { transactional_id: None, acks, timeout_ms: super::TIMEOUT_MS, topic_data: vec![topic] }
 }
 
 pub(crate) fn list_offset_request(topic: &str, partition: i32, timestamp: i64) -> ListOffsetsRequest {

@@ -15,8 +15,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// How long a test waits for anything before it fails. Long, because machines that run tests are often busy.
-pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
+/// How long a test waits for anything before it fails. Long, because on a busy machine an unoptimized broker may get a
+/// few percent of a core. Below `connections.max.idle.ms`, or a wait for the end of a connection could never fail.
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(300);
+
+/// `WAIT_MAX` for the timeouts in requests.
+pub(crate) const TIMEOUT_MS: i32 = WAIT_MAX.as_millis() as i32;
 
 /// The broker binary: the one under test, or another build of it for measurements.
 pub(crate) fn binary() -> PathBuf {
