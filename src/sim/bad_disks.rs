@@ -2,7 +2,7 @@
 
 use super::admin::{create_with, delete_topic};
 use super::broker::ProcessEnd;
-use super::client::{INIT_PRODUCER_ID, PRODUCE};
+use super::client::{DELETE_RECORDS, INIT_PRODUCER_ID, PRODUCE};
 use super::disk::DiskFault;
 use super::exec::Exec;
 use super::producer::request;
@@ -11,7 +11,11 @@ use ringlog_base::ErrorCode;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_conf::{ConfigLayers, ValueSource};
 use ringlog_wire::batch::{BatchBuilder, Codec};
-use ringlog_wire::generated::{InitProducerIdRequest, InitProducerIdResponse, ProduceResponse};
+use ringlog_wire::generated::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
+use ringlog_wire::generated::{
+    DeleteRecordsRequest, DeleteRecordsResponse, InitProducerIdRequest, InitProducerIdResponse,
+    ProduceResponse,
+};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -50,6 +54,21 @@ fn a_broker_starts_and_deletes_a_topic_on_a_full_disk() {
         assert_eq!(run.node.replicas().iter().map(|replica| replica.end).collect::<Vec<_>>(), [1]);
         delete_topic(run, &topic_name(0)).await;
         assert!(run.node.logs().is_empty());
+    });
+}
+
+/// The deletion counts only when a new checkpoint is durable, and only the reserve has space for that.
+#[test]
+fn records_can_be_deleted_on_a_full_disk() {
+    after_record(30 << 10, async |run| {
+        run.exec.sleep(Duration::from_secs(60)).await;
+        run.node.disk().leave_free(Some(0));
+        let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset: 1 }];
+        let topics = vec![DeleteRecordsTopic { name: topic_name(0).into(), partitions }];
+        let request = DeleteRecordsRequest { topics, timeout_ms: 2000 };
+        let answer: DeleteRecordsResponse = run.client().await.call(DELETE_RECORDS, &request).await.unwrap();
+        let deleted = &answer.topics[0].partitions[0];
+        assert_eq!((deleted.error_code, deleted.low_watermark), (0, 1));
     });
 }
 
