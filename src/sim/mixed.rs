@@ -232,6 +232,13 @@ impl MixedMember {
             let mut late = late;
             let exec = late.run.exec.clone();
             exec.sleep(exec.micros(0, 60_000)).await;
+            // The commit does harm only after the new owner has gone further, which chance alone seldom brings about.
+            let until = exec.now() + exec.micros(0, 600_000);
+            let is_overtaken =
+                |(index, number): (&i32, &i64)| late.history().borrow().floor(*index) > number + 1;
+            while exec.now() < until && !gone.iter().any(is_overtaken) {
+                exec.sleep(exec.micros(1000, 5000)).await;
+            }
             if let Some(end) = late.run.node.connect() {
                 let client = Client::new(&exec, end);
                 let _ = late.commit(&client, gone).await;
