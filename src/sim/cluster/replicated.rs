@@ -49,7 +49,8 @@ fn warns(lines: &[String]) -> bool {
 
 #[test]
 fn after_a_crash_of_all_brokers_the_longest_log_leads() {
-    Seeds::new(1, 12).run(|seed| {
+    // Only about one run in four elects a broker that lacks records.
+    Seeds::new(1, 30).run(|seed| {
         let layout = ClusterLayout { min_isr: 1 + seed % 2, ..LAYOUT };
         let (_, lines) = lines_with_layout(seed, layout, async |cluster| {
             let all: Vec<_> = brokers(cluster).iter().collect();
