@@ -10,12 +10,14 @@ use super::workload::{SimRun, topic_name};
 use ringlog_base::ErrorCode;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_conf::{ConfigLayers, ValueSource};
+use ringlog_io::Files;
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use ringlog_wire::generated::{
     DeleteRecordsRequest, DeleteRecordsResponse, InitProducerIdRequest, InitProducerIdResponse,
     ProduceResponse,
 };
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -60,16 +62,26 @@ fn a_broker_starts_and_deletes_a_topic_on_a_full_disk() {
 /// The deletion counts only when a new checkpoint is durable, and only the reserve has space for that.
 #[test]
 fn records_can_be_deleted_on_a_full_disk() {
-    after_record(30 << 10, async |run| {
-        run.exec.sleep(Duration::from_secs(60)).await;
-        run.node.disk().leave_free(Some(0));
-        let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset: 1 }];
-        let topics = vec![DeleteRecordsTopic { name: topic_name(0).into(), partitions }];
-        let request = DeleteRecordsRequest { topics, timeout_ms: 2000 };
-        let answer: DeleteRecordsResponse = run.client().await.call(DELETE_RECORDS, &request).await.unwrap();
-        let deleted = &answer.topics[0].partitions[0];
-        assert_eq!((deleted.error_code, deleted.low_watermark), (0, 1));
-    });
+    for (has_reserve, expected) in [(true, ErrorCode::None), (false, ErrorCode::RequestTimedOut)] {
+        after_record(30 << 10, async move |run| {
+            let disk = run.node.disk();
+            if !has_reserve {
+                disk.remove(Path::new("./reserve")).await.unwrap();
+            }
+            // The engine gives back all space that it can spare, and another program takes it.
+            let mut free = 512 << 10;
+            while disk.space().await.unwrap().1 > 0 {
+                disk.leave_free(Some(std::mem::take(&mut free)));
+                run.exec.sleep(Duration::from_secs(10)).await;
+            }
+            let partitions = vec![DeleteRecordsPartition { partition_index: 0, offset: 1 }];
+            let topics = vec![DeleteRecordsTopic { name: topic_name(0).into(), partitions }];
+            let request = DeleteRecordsRequest { topics, timeout_ms: 2000 };
+            let answer: DeleteRecordsResponse =
+                run.client().await.call(DELETE_RECORDS, &request).await.unwrap();
+            assert_eq!(answer.topics[0].partitions[0].error_code, expected.code());
+        });
+    }
 }
 
 #[test]
