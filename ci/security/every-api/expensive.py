@@ -66,12 +66,15 @@ def _(state):
 
 @expensive("Fetch")
 def _(state):
-    topics = [{"Topic": WIDE, "Partitions": partitions({"Partition": NTH, "PartitionMaxBytes": 1 << 20})}]
+    led = {index for (topic, index), (leader, _) in state.leaders().items() if (topic, leader) == (WIDE, state.node.number)}
+    # The requests for DeleteRecords move the start of all these partitions.
+    earliest = [{"Name": WIDE, "Partitions": [{"PartitionIndex": min(led), "CurrentLeaderEpoch": -1, "Timestamp": -2}]}]
+    start = state.call("ListOffsets", 9, ReplicaId=-1, Topics=earliest)["Topics"][0]["Partitions"][0]["Offset"]
+    topics = [{"Topic": WIDE, "Partitions": partitions({"Partition": NTH, "FetchOffset": start, "PartitionMaxBytes": 1 << 20})}]
     fetch = {"MaxBytes": 100 << 20, "Topics": topics, "SessionEpoch": -1, "IsolationLevel": 1}
     # The size of the response depends on what the partitions hold, so it can't show that the request was served.
     served = [it for topic in state.call("Fetch", 12, **fetch)["Responses"] for it in topic["Partitions"]]
-    led = {index for (topic, index), (leader, _) in state.leaders().items() if (topic, leader) == (WIDE, state.node.number)}
-    assert led and led <= {it["PartitionIndex"] for it in served if not it["ErrorCode"]}
+    assert led <= {it["PartitionIndex"] for it in served if not it["ErrorCode"]}
     yield "everything", 12, fetch
     yield "waits", 12, {**fetch, "MinBytes": 1 << 30, "MaxWaitMs": 100, "RackId": LONG}
     topics = Many(most(11, 2), {"Topic": TOPIC, "Partitions": [{"PartitionMaxBytes": 1}]}, TOPICS)
