@@ -84,55 +84,97 @@ fn authorize_topics(context: &Context<'_>, request: ProduceRequest) -> Plan {
         (topic, access)
     };
     steps::map_many(context, request.topic_data, steps::MANY, authorize, |context, topics| {
-        check_batches(context, topics, params)
+        let (calls, checks, pending) = (Vec::new(), BatchChecks::default(), Vec::with_capacity(topics.len()));
+        Admission { params, calls, checks, topics: pending, is_within_topic: false }.step(context, topics)
     })
 }
 
-/// Checks the batches of each topic that the client may write to, and then appends them.
-fn check_batches(
-    context: &Context<'_>,
-    authorized: &mut dyn ExactSizeIterator<Item = Authorized<TopicProduceData>>,
+/// The batches of a request that have been checked so far.
+struct Admission {
     params: RequestParams,
-) -> Plan {
-    let (mut calls, mut checks) = (Vec::new(), BatchChecks::default());
-    let mut topics = Vec::with_capacity(authorized.len());
-    for (topic, access) in authorized {
-        let (name, id) = (&topic.name, topic.topic_id);
-        let mut partitions = Vec::with_capacity(topic.partition_data.len());
-        calls.reserve(if access.is_ok() { topic.partition_data.len() } else { 0 });
-        for data in topic.partition_data {
+    calls: Vec<PartitionCall>,
+    checks: BatchChecks,
+    topics: Vec<PendingTopic>,
+    /// The last step has ended before the last batch of the last topic.
+    is_within_topic: bool,
+}
+
+impl Admission {
+    /// Checks the batches of each topic that the client may write to, `steps::MANY` in a step, and then appends them.
+    fn step(
+        mut self,
+        context: &Context<'_>,
+        authorized: &mut dyn ExactSizeIterator<Item = Authorized<TopicProduceData>>,
+    ) -> Plan {
+        let mut room = steps::MANY;
+        while let Some((mut topic, access)) = authorized.next() {
+            let count = topic.partition_data.len().min(room);
+            self.check(context, &mut topic, access, count);
+            room = room.saturating_sub(count.max(1));
+            if room == 0 && (self.is_within_topic || authorized.len() > 0) {
+                let rest: Vec<_> =
+                    self.is_within_topic.then_some((topic, access)).into_iter().chain(authorized).collect();
+                let then = Box::new(|context: &Context<'_>, ()| self.step(context, &mut rest.into_iter()));
+                return Plan::Pause { needs_memory: false, then };
+            }
+        }
+        self.finish(context)
+    }
+
+    /// Takes the first `count` batches out of a topic, and checks them.
+    fn check(
+        &mut self,
+        context: &Context<'_>,
+        topic: &mut TopicProduceData,
+        access: Result<(), ErrorCode>,
+        count: usize,
+    ) {
+        let Admission { params, calls, checks, topics, is_within_topic } = self;
+        let (name, id, batches) = (&topic.name, topic.topic_id, &mut topic.partition_data);
+        if !*is_within_topic {
+            // Don't keep a slice of the request: it would hold the whole frame in memory while the response waits for
+            // followers.
+            let name =
+                context.cluster.topic(name).map_or_else(|| name.detached(), |known| known.name.clone());
+            topics.push(PendingTopic { name, id, partitions: Vec::with_capacity(batches.len()) });
+            calls.reserve(if access.is_ok() { batches.len() } else { 0 });
+        }
+        let partitions = &mut topics.last_mut().expect("a topic has begun").partitions;
+        for data in batches.drain(..count) {
             let index = PartitionIndex(data.index);
             let records = data.records.and_then(|records| records.0.into_iter().next());
             let target =
-                access.map_err(|error| (error, None)).and_then(|()| admit(context, name, id, index, &params));
+                access.map_err(|error| (error, None)).and_then(|()| admit(context, name, id, index, params));
             let pending = match target {
                 Err(refusal) => PendingProduce::Rejected(refusal),
                 Ok((topic, partition)) => match checks.check(context, topic, records.unwrap_or_default()) {
-                    Some(checked) => add_call(context, partition, checked, &params, &mut calls),
+                    Some(checked) => add_call(context, partition, checked, params, calls),
                     None => PendingProduce::Unchecked(partition),
                 },
             };
             partitions.push((index, pending));
         }
-        // Don't keep a slice of the request: it would hold the whole frame in memory while the response waits for
-        // followers.
-        let name = context.cluster.topic(name).map_or_else(|| name.detached(), |known| known.name.clone());
-        topics.push(PendingTopic { name, id: topic.topic_id, partitions });
+        *is_within_topic = !batches.is_empty();
     }
-    if !checks.needs_job() {
-        return append(context, calls, topics, params.acks);
-    }
-    Plan::compute(checks, move |context, checks| {
-        let mut results = checks.into_results();
-        for (_, pending) in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
-            if let PendingProduce::Unchecked(partition) = *pending
-                && let Some(checked) = results.next()
-            {
-                *pending = add_call(context, partition, checked, &params, &mut calls);
-            }
+
+    /// Lets a helper thread check the batches that the shard has deferred, and appends all batches.
+    fn finish(self, context: &Context<'_>) -> Plan {
+        let Admission { params, mut calls, checks, mut topics, .. } = self;
+        if !checks.needs_job() {
+            return append(context, calls, topics, params.acks);
         }
-        append(context, calls, topics, params.acks)
-    })
+        Plan::compute(checks, move |context, checks| {
+            let mut results = checks.into_results();
+            for (_, pending) in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+                if let PendingProduce::Unchecked(partition) = *pending
+                    && let Some(checked) = results.next()
+                {
+                    *pending = add_call(context, partition, checked, &params, &mut calls);
+                }
+            }
+            append(context, calls, topics, params.acks)
+        })
+    }
 }
 
 /// Sends the batches to their partitions, and builds the response from the results.

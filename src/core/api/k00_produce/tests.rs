@@ -61,6 +61,39 @@ fn invalid_records_get_the_log_start_offset() {
 }
 
 #[test]
+fn each_batch_gets_its_own_result_wherever_a_step_ends() {
+    let batches = [batch(Codec::None).build(), batch(Codec::None).record(5, None, None).build()];
+    let data = |nth: usize| PartitionProduceData {
+        index: 0,
+        records: Some(Records(vec![batches[nth % 3 % 2].clone()])),
+    };
+    let counts = [
+        ("t", steps::MANY - 1),
+        ("t", 1),
+        ("t", 0),
+        ("unknown", steps::MANY + 1),
+        ("t", 2 * steps::MANY),
+        ("t", 3),
+    ];
+    let topics = counts.map(|(name, count)| TopicProduceData {
+        name: name.into(),
+        partition_data: (0..count).map(data).collect(),
+        ..Default::default()
+    });
+    let request = ProduceRequest { topic_data: topics.into(), ..request(1, &[]) };
+    let responses = ask(&mut fixture(), &request).message().responses;
+    assert_eq!(responses.len(), counts.len());
+    for (response, (name, count)) in responses.iter().zip(counts) {
+        // The fixture returns the number of records as the base offset.
+        let expected = (0..count as i64).map(|nth| if name == "t" { 1 + nth % 3 % 2 } else { -1 });
+        assert!(
+            response.name == name
+                && response.partition_responses.iter().map(|it| it.base_offset).eq(expected)
+        );
+    }
+}
+
+#[test]
 fn batches_are_kept_in_the_topics_codec() {
     for (kept, wanted) in [
         ("producer", Codec::Snappy),
