@@ -76,7 +76,7 @@ fn a_node_with_a_full_disk_flushes_the_names_of_its_metadata() {
     });
 }
 
-/// Runs a test on a broker with one shard and one topic, whose disk has just begun to record its steps.
+/// Runs a test on a broker with one shard and one topic. The disk records its operations from the start of the test.
 fn with_topic(test: impl AsyncFnOnce(&SimRun, &Disk)) {
     let run = SimRun::new(&Exec::new(1), ConfigLayers::default());
     run.node.shards.set(1);

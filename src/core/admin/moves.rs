@@ -10,14 +10,15 @@ use ringlog_wire::generated::{
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
 };
 
-/// The throttle's settings (KIP-73) of brokers, and of topics: for the side that sends, and for the side that receives.
+/// The broker settings that limit the rate of replication, for leaders and for followers (KIP-73).
 pub const THROTTLE_RATES: [&str; 2] =
     ["leader.replication.throttled.rate", "follower.replication.throttled.rate"];
+/// The topic settings that list the replicas to which these limits apply.
 pub const THROTTLE_LISTS: [&str; 2] =
     ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
 
-/// The settings to reset so that `topics`, or with `None` all topics, have no throttle. `throttled` are the topics that
-/// list replicas now. The rates of the brokers stay if another topic needs them.
+/// Returns the settings to reset in order to remove the throttle from `topics`, or from all topics if that is `None`.
+/// `throttled` lists the topics that have a throttle now. The brokers keep their rates while any topic stays throttled.
 #[must_use]
 pub fn throttle_resets(
     throttled: &[String],

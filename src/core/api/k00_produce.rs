@@ -95,7 +95,7 @@ struct Admission {
     calls: Vec<PartitionCall>,
     checks: BatchChecks,
     topics: Vec<PendingTopic>,
-    /// The last step has ended before the last batch of the last topic.
+    /// Whether the last entry of `topics` still has batches to check.
     is_within_topic: bool,
 }
 

@@ -164,7 +164,7 @@ pub(crate) async fn describe(session: &mut Session, name: &str) -> Result<Report
         _ => 0,
     });
     let mut report = Report::default().fact("topic", name).table(table);
-    // A user who may read a topic often may not see its settings.
+    // Consumers often lack the permission to describe settings, but should still see the partitions.
     match session.settings(&Resource::Topic(name.to_owned())).await {
         Ok(configs) => report = report.table(settings_table(&configs, false)),
         Err(error) => problems.push(explain(&error)),

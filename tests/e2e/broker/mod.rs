@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 /// few percent of a core. Below `connections.max.idle.ms`, or a wait for the end of a connection could never fail.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(300);
 
-/// `WAIT_MAX` for the timeouts in requests.
+/// `WAIT_MAX` in milliseconds, for the timeout field of a request.
 pub(crate) const TIMEOUT_MS: i32 = WAIT_MAX.as_millis() as i32;
 
 /// The broker binary: the one under test, or another build of it for measurements.

@@ -90,7 +90,7 @@ impl Places {
         Err(ClientError::Missing { what: "nothing was changed", why })
     }
 
-    /// Refuses changes of a partition without a leader, from which a new replica could copy.
+    /// Refuses to change a partition that has no leader, because a new replica would have nothing to copy from.
     pub(super) fn check_led(&self, changes: &[ringlog_balance::Change]) -> Result<(), ClientError> {
         let Some((index, _)) = changes.iter().find(|(index, _)| self.offline.contains(index)) else {
             return Ok(());
