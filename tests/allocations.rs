@@ -51,13 +51,12 @@ unsafe impl GlobalAlloc for BrokerAllocationCounter {
 static ALLOCATOR: BrokerAllocationCounter = BrokerAllocationCounter;
 
 /// The number of measured requests, and the number of warm-up requests before them.
-const REQUESTS: u64 = 400;
-const WARM_UP: u64 = 100;
+const REQUESTS: usize = 400;
+const WARM_UP: usize = 100;
 
 /// Limits for the allocations of one request that is alone in its group commit; `docs/performance.md` explains them.
-/// The mean also contains what timers and ticks allocate meanwhile, which is more on a slow machine.
-const PER_PRODUCE: f64 = 40.0;
-const PER_FETCH: f64 = 50.0;
+const PER_PRODUCE: u64 = 40;
+const PER_FETCH: u64 = 50;
 
 /// Starts a broker on a thread of this process. It runs until the process ends.
 fn start(scratch: &TestDir) -> SocketAddr {
@@ -78,15 +77,17 @@ fn batch(records: usize) -> Bytes {
     (0..records).fold(builder, |builder, _| builder.record(now, None, Some(&[7; 100]))).build()
 }
 
-/// Mean number of allocations per call of `request`.
-fn per_request(mut request: impl FnMut()) -> f64 {
+/// The allocations during a call of `request`, as the first decile of many calls. The broker's timers allocate too, so
+/// a mean would be higher on a slow machine.
+fn per_request(mut request: impl FnMut()) -> u64 {
     (0..WARM_UP).for_each(|_| request());
-    let before = ALLOCATIONS.load(Ordering::Relaxed);
-    (0..REQUESTS).for_each(|_| request());
-    let made = ALLOCATIONS.load(Ordering::Relaxed) - before;
-    #[expect(clippy::cast_precision_loss, reason = "small numbers")]
-    let mean = made as f64 / REQUESTS as f64;
-    mean
+    let mut counts = [(); REQUESTS].map(|()| {
+        let before = ALLOCATIONS.load(Ordering::Relaxed);
+        request();
+        ALLOCATIONS.load(Ordering::Relaxed) - before
+    });
+    counts.sort_unstable();
+    counts[REQUESTS / 10]
 }
 
 #[test]
@@ -112,9 +113,9 @@ fn requests_allocate_what_is_accounted_for_and_records_nothing() {
     };
     let (fetch_one, fetch_many) = (fetch("one"), fetch("many"));
     println!("produce: {one} and {many}, fetch: {fetch_one} and {fetch_many} allocations per request");
-    assert!(many < one + 3.0, "100 records take {many} allocations, one takes {one}");
+    assert!(many < one + 3, "100 records take {many} allocations, one takes {one}");
     assert!(one < PER_PRODUCE, "{one} allocations for each produce");
     // The batches of the second topic hold a hundred times as many records.
-    assert!(fetch_many < fetch_one + 3.0, "{fetch_many} for many records, {fetch_one} for few");
+    assert!(fetch_many < fetch_one + 3, "{fetch_many} for many records, {fetch_one} for few");
     assert!(fetch_one < PER_FETCH, "{fetch_one} allocations for each fetch");
 }
