@@ -1,6 +1,6 @@
 //! Lists, begins and cancels reassignments of replicas (KIP-455).
 
-use super::settings::Resource;
+use super::settings::{Resource, Setting, value_of};
 use super::{Operation, Place, Recipient, Refusal, api, per_topic};
 use ringlog_wire::generated::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
@@ -9,6 +9,7 @@ use ringlog_wire::generated::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
 };
+use std::collections::BTreeSet;
 
 /// The broker settings that limit the rate of replication, for leaders and for followers (KIP-73).
 pub const THROTTLE_RATES: [&str; 2] =
@@ -16,6 +17,19 @@ pub const THROTTLE_RATES: [&str; 2] =
 /// The topic settings that list the replicas to which these limits apply.
 pub const THROTTLE_LISTS: [&str; 2] =
     ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
+
+/// The entries of a topic's `THROTTLE_LISTS`: `PARTITION:BROKER`, or `*` for all replicas.
+pub type ThrottleLists = [BTreeSet<String>; 2];
+
+/// Reads the throttled replicas from a topic's settings. Returns `None` if the topic has no throttle.
+#[must_use]
+pub fn throttle_lists(settings: &[Setting]) -> Option<ThrottleLists> {
+    let lists: ThrottleLists = THROTTLE_LISTS.map(|key| {
+        let entries = value_of(settings, key).unwrap_or_default().split(',').map(str::trim);
+        entries.filter(|entry| !entry.is_empty()).map(str::to_owned).collect()
+    });
+    lists.iter().any(|list| !list.is_empty()).then_some(lists)
+}
 
 /// Returns the settings to reset in order to remove the throttle from `topics`, or from all topics if that is `None`.
 /// `throttled` lists the topics that have a throttle now. The brokers keep their rates while any topic stays throttled.

@@ -4,7 +4,7 @@ use super::calls::{Cluster, Problem, TIMEOUT_MS};
 use super::changes::{is_preview, number, report, text};
 use ringlog_admin::cluster::disks;
 use ringlog_admin::moves::{self, Factor, Moving, THROTTLE_LISTS};
-use ringlog_admin::settings::{self, Resource, value_of};
+use ringlog_admin::settings::{self, Resource};
 use ringlog_admin::{Place, place_text, topics};
 use ringlog_wire::generated::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
 use serde_json::{Value, json};
@@ -82,9 +82,7 @@ fn throttled_topics(cluster: &Cluster<'_>) -> Result<Vec<String>, Problem> {
     let names: Vec<String> = all.iter().filter_map(|topic| Some(topic.name.as_ref()?.to_string())).collect();
     let described =
         cluster.run(settings::describe_topics(&Resource::Broker(None), &names, &THROTTLE_LISTS, false))?;
-    let throttled = described.into_iter().flatten().filter(|(_, settings)| {
-        THROTTLE_LISTS.iter().any(|key| value_of(settings, key).is_some_and(|list| !list.trim().is_empty()))
-    });
+    let throttled = described.into_iter().flatten().filter(|(_, it)| moves::throttle_lists(it).is_some());
     Ok(throttled.map(|(topic, _)| topic).collect())
 }
 

@@ -6,13 +6,12 @@ use crate::report::{Cell, Table};
 use crate::session::Session;
 use crate::settings::{Assignment, Changes, Resource};
 use crate::units::{parse_bytes, size_text};
-use ringlog_admin::moves::{THROTTLE_LISTS as LISTS, THROTTLE_RATES as RATES, throttle_resets};
+use ringlog_admin::moves::{
+    THROTTLE_LISTS as LISTS, THROTTLE_RATES as RATES, ThrottleLists, throttle_lists, throttle_resets,
+};
 use ringlog_admin::settings::value_of;
 use ringlog_client::ClientError;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The entries of a topic's `LISTS`: `PARTITION:BROKER`, or `*` for all replicas.
-pub(super) type Lists = [BTreeSet<String>; 2];
 
 /// Parses a rate in bytes per second.
 pub(super) fn parse_rate(text: &str) -> Result<i64, String> {
@@ -20,7 +19,7 @@ pub(super) fn parse_rate(text: &str) -> Result<i64, String> {
 }
 
 /// Whether the lists have a replica of this partition.
-pub(super) fn has_partition(lists: &Lists, partition: i32) -> bool {
+pub(super) fn has_partition(lists: &ThrottleLists, partition: i32) -> bool {
     let prefix = format!("{partition}:");
     lists.iter().flatten().any(|entry| entry == "*" || entry.starts_with(&prefix))
 }
@@ -29,18 +28,9 @@ pub(super) fn has_partition(lists: &Lists, partition: i32) -> bool {
 pub(super) async fn lists(
     session: &mut Session,
     topics: &[String],
-) -> Result<BTreeMap<String, Lists>, ClientError> {
-    let mut found = BTreeMap::new();
-    for (topic, settings) in session.topic_settings(&Resource::Broker(None), topics, &LISTS).await? {
-        let lists: Lists = LISTS.map(|key| {
-            let entries = value_of(&settings, key).unwrap_or_default().split(',').map(str::trim);
-            entries.filter(|entry| !entry.is_empty()).map(str::to_owned).collect()
-        });
-        if lists.iter().any(|list| !list.is_empty()) {
-            found.insert(topic, lists);
-        }
-    }
-    Ok(found)
+) -> Result<BTreeMap<String, ThrottleLists>, ClientError> {
+    let described = session.topic_settings(&Resource::Broker(None), topics, &LISTS).await?.into_iter();
+    Ok(described.filter_map(|(topic, settings)| Some((topic, throttle_lists(&settings)?))).collect())
 }
 
 pub(super) fn topics_of(changes: &[Change]) -> Vec<String> {
