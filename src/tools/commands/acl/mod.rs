@@ -56,9 +56,7 @@ pub(crate) async fn run(session: &mut Session, command: &AclCommand) -> Result<R
             flags.keep_applying(&mut acls);
             Ok(Report::default().table(table(&acls)))
         }
-        AclCommand::Add { acls, .. } => {
-            change(session, &acls.new_acls().map_err(mistake)?, acls::add, "added").await
-        }
+        AclCommand::Add { acls, .. } => add(session, &acls.new_acls().map_err(mistake)?).await,
         AclCommand::Remove { acls, confirm, .. } => remove(session, acls, confirm).await,
     }
 }
@@ -81,20 +79,27 @@ async fn all(session: &mut Session) -> Result<Vec<Acl>, ClientError> {
     Ok(acls)
 }
 
-/// Adds or removes ACLs. The report lists those that were changed, and has their number as the fact `done`.
+/// Adds or removes ACLs. Returns those that the cluster has accepted, and a report with the problems of the others.
 async fn change(
     session: &mut Session,
     acls: &[Acl],
     operation: fn(&[Acl]) -> Operation<Vec<Outcome<()>>>,
-    done: &'static str,
-) -> Result<Report, ClientError> {
+) -> Result<(Vec<Acl>, Report), ClientError> {
     let (mut changed, mut problems) = (Vec::new(), Vec::new());
     for acls in acls.chunks(REQUEST_ACLS_MAX) {
         for (acl, outcome) in acls.iter().zip(session.run(operation(acls)).await?) {
             changed.extend(or_problem(outcome, &mut problems).map(|()| acl.clone()));
         }
     }
-    Ok(Report { problems, ..Report::default() }.fact(done, changed.len()).table(table(&changed)))
+    Ok((changed, Report { problems, ..Report::default() }))
+}
+
+/// Sends the existing ACLs too, because the broker that lists them may not know of a recent removal yet.
+async fn add(session: &mut Session, acls: &[Acl]) -> Result<Report, ClientError> {
+    let before = session.run(acls::list(None).catching()).await?.unwrap_or_default();
+    let (accepted, report) = change(session, acls, acls::add).await?;
+    let existing = accepted.iter().filter(|acl| before.contains(acl)).count();
+    Ok(report.fact("added", accepted.len() - existing).fact("existed", existing).table(table(&accepted)))
 }
 
 async fn remove(
@@ -117,5 +122,6 @@ async fn remove(
     if let Some(preview) = confirm.review(session, &subject, &losses).await? {
         return Ok(preview);
     }
-    change(session, &acls, acls::remove, "removed").await
+    let (removed, report) = change(session, &acls, acls::remove).await?;
+    Ok(report.fact("removed", removed.len()).table(table(&removed)))
 }
