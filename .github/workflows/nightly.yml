@@ -30,8 +30,6 @@ jobs:
         with:
           distribution: temurin
           java-version: 17
-      - if: matrix.step == 'fuzz'
-        run: rustup toolchain install nightly --profile minimal && cargo install --locked cargo-fuzz
       - if: matrix.step == 'kubernetes' || matrix.step == 'deployments'
         uses: mamba-org/setup-micromamba@v2
       # The image of a pod's first container has nothing but a static busybox.
