@@ -52,8 +52,8 @@ pub struct RtConf {
     pub flush_scope: Option<FlushScope>,
     /// Memory of one shard for file I/O. When it is exhausted, more is allocated from the heap.
     pub file_memory_bytes: usize,
-    /// How much of `file_memory_bytes` a background thread per shard may prefault shortly before its use. 0
-    /// disables the thread.
+    /// How much of `file_memory_bytes` a background thread per shard may prefault shortly before its use. The rest is a
+    /// reserve, which returns to the kernel after a burst. 0 disables the thread, and all pages are kept.
     pub prefault_bytes_max: usize,
     /// While the process has more resident memory than this, the allocator keeps no free pages.
     pub resident_bytes_max: Option<usize>,

@@ -272,6 +272,7 @@ impl RtWorld {
 
     pub(super) fn tick(&self, now: Duration, elapsed: Duration) {
         self.inner.files.loans().reclaim();
+        self.inner.files.return_reserve(now);
         self.inner.net.tick(now, elapsed);
         if let Some(trim) = self.inner.trimmer.as_ref().and_then(|trimmer| trimmer.due_trim()) {
             self.inner.short_jobs.queue(Box::new(trim));

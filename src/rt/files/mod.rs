@@ -28,6 +28,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A shard's access to the data directory, which all shards share. Its memory comes from the shard's arena.
 #[derive(Clone)]
@@ -81,6 +82,11 @@ impl DirectFiles {
     /// Bytes of file memory that got new pages since the last call, because the old pages were spliced to sockets.
     pub(super) fn take_replaced_bytes(&self) -> u64 {
         self.inner.arena.take_replaced_bytes()
+    }
+
+    /// Returns the file memory of a burst to the kernel.
+    pub(super) fn return_reserve(&self, now: Duration) {
+        self.inner.arena.return_reserve(now);
     }
 
     fn ring(&self) -> &Rc<Ring> {

@@ -1,11 +1,12 @@
-//! One shard's memory for direct I/O: aligned blocks out of one mapping that is created once and never returned to the
-//! kernel. A busy shard thus touches the same pages again and again. (Clearing a new page costs the kernel more than
-//! all other work on its bytes.)
+//! One shard's memory for direct I/O: aligned blocks out of one mapping that is created once. Only its reserve returns
+//! to the kernel, so a busy shard touches the same pages again and again. (Clearing a new page costs the kernel more
+//! than all other work on its bytes.)
 #![expect(unsafe_code, reason = "maps memory and hands out its parts; see `Block` for their ownership")]
 
 use super::free_list::FreeList;
 use super::page_replacement::PageReplacer;
 use super::prefault::Prefaulter;
+use super::residency::Residency;
 use super::splice_marks::SpliceMarks;
 use ringlog_base::limits::BLOCK_BYTES;
 use std::alloc::Layout;
@@ -14,9 +15,11 @@ use std::ops::Range;
 use std::ptr::NonNull;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Size of a huge page. The mapping is aligned to it.
 pub(super) const REGION_BYTES: usize = 2 * 1024 * 1024;
+pub(super) const REGION_BLOCKS: usize = REGION_BYTES / BLOCK_BYTES;
 
 /// This fraction (1/4) of the memory that was used so far is prefaulted in addition, up to `PREFAULT_AHEAD_BYTES_MAX`.
 const PREFAULT_SHARE: usize = 4;
@@ -33,6 +36,7 @@ pub(crate) struct Arena {
     free_list: RefCell<FreeList>,
     splice_marks: Arc<SpliceMarks>,
     page_replacer: RefCell<PageReplacer>,
+    residency: RefCell<Residency>,
     /// Bytes of spliced pages that were replaced, since `take_replaced_bytes` was last called.
     replaced_bytes: Cell<u64>,
     /// Bytes of blocks allocated from the heap because the arena had no room.
@@ -55,6 +59,7 @@ impl Arena {
             free_list: RefCell::new(FreeList::new(bytes / BLOCK_BYTES)),
             splice_marks: Arc::new(SpliceMarks::new(regions)),
             page_replacer: RefCell::new(PageReplacer::new(regions, bytes / BLOCK_BYTES / WITHHELD_SHARE)),
+            residency: RefCell::new(Residency::new(regions, regions)),
             replaced_bytes: Cell::new(0),
             heap_bytes: Cell::new(0),
             reached_bytes: Cell::new(0),
@@ -64,10 +69,13 @@ impl Arena {
     }
 
     /// Like `new`, with a thread that populates the first pages, up to `prefault_bytes_max`, before they are needed.
+    /// The rest is a reserve, whose pages `return_reserve` drops after their use.
     pub(crate) fn with_prefault(bytes: usize, prefault_bytes_max: usize) -> Rc<Self> {
         let mut arena = Arena::new(bytes);
         if let Some(it) = Rc::get_mut(&mut arena) {
             it.prefault_bytes_max = prefault_bytes_max.next_multiple_of(REGION_BYTES).min(it.bytes);
+            *it.residency.get_mut() =
+                Residency::new(it.bytes / REGION_BYTES, it.prefault_bytes_max / REGION_BYTES);
             it.prefaulter = Prefaulter::start(it.range());
         }
         arena
@@ -118,6 +126,9 @@ impl Arena {
             Some(first) => {
                 let blocks = first..first + len / BLOCK_BYTES;
                 self.reach(blocks.end * BLOCK_BYTES);
+                self.residency
+                    .borrow_mut()
+                    .note_allocated(first / REGION_BLOCKS..blocks.end.div_ceil(REGION_BLOCKS));
                 self.splice_marks.forget_sent(&(blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES));
                 let stale = self.page_replacer.borrow_mut().take_stale_regions(blocks);
                 stale.into_iter().for_each(|region| self.replace_pages(region * REGION_BYTES, REGION_BYTES));
@@ -141,15 +152,30 @@ impl Arena {
         }
     }
 
+    /// Drops the pages of free regions that a burst has left behind. Must be called regularly.
+    pub(crate) fn return_reserve(&self, now: Duration) {
+        let free_list = self.free_list.borrow();
+        let whole_regions =
+            |run: Range<usize>| (run.start.div_ceil(REGION_BLOCKS)..run.end / REGION_BLOCKS).rev();
+        let free = free_list.long_runs(REGION_BLOCKS).flat_map(whole_regions);
+        for region in self.residency.borrow_mut().take_excess(now, free) {
+            self.drop_pages(region * REGION_BYTES, REGION_BYTES);
+        }
+    }
+
     /// Replaces the pages of free memory with new ones. Sockets that still refer to the old pages keep them unchanged.
     fn replace_pages(&self, from: usize, bytes: usize) {
+        self.drop_pages(from, bytes);
+        self.replaced_bytes.set(self.replaced_bytes.get() + bytes as u64);
+    }
+
+    fn drop_pages(&self, from: usize, bytes: usize) {
         // SAFETY: the range lies within the mapping and is free. It reads as zeros from now on, which is valid content.
         let result =
             unsafe { libc::madvise(self.start.add(from).as_ptr().cast(), bytes, libc::MADV_DONTNEED) };
         // `madvise` fails only for locked memory. Continuing with the old pages could overwrite data that is still
         // being sent.
         assert_eq!(result, 0, "the kernel doesn't replace pages: {}", std::io::Error::last_os_error());
-        self.replaced_bytes.set(self.replaced_bytes.get() + bytes as u64);
     }
 
     fn block_number(&self, start: NonNull<u8>) -> usize {
@@ -283,6 +309,23 @@ mod tests {
         let block = arena.allocate(REGION_BYTES);
         assert!(block.bytes().iter().all(|byte| *byte == 0));
         assert_eq!(arena.take_replaced_bytes(), REGION_BYTES as u64);
+    }
+
+    #[test]
+    fn the_pages_of_a_burst_are_dropped_and_blocks_in_use_keep_their_content() {
+        let arena = Arena::with_prefault(8 * REGION_BYTES, REGION_BYTES);
+        let filled = |len| {
+            let mut block = arena.allocate(len);
+            block.bytes_mut().fill(1);
+            block
+        };
+        let [first, burst, last] = [BLOCK_BYTES, 3 * REGION_BYTES, BLOCK_BYTES].map(filled);
+        drop(burst);
+        (0..2).for_each(|second| arena.return_reserve(Duration::from_secs(second)));
+        assert!(first.bytes().iter().chain(last.bytes()).all(|byte| *byte == 1));
+        let again = arena.allocate(3 * REGION_BYTES);
+        let dropped = again.bytes().chunks(BLOCK_BYTES).filter(|block| block[0] == 0);
+        assert_eq!(dropped.count(), 2 * REGION_BLOCKS, "the regions between the two blocks");
     }
 
     #[test]

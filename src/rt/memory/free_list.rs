@@ -69,6 +69,12 @@ impl FreeList {
         self.insert(first, blocks);
     }
 
+    /// The free runs of at least `blocks`, the longest first. Allocation takes these last.
+    pub(super) fn long_runs(&self, blocks: usize) -> impl Iterator<Item = Range<usize>> {
+        let runs = self.by_length.iter().rev().take_while(move |(length, _)| *length >= blocks);
+        runs.map(|&(length, first)| first..first + length)
+    }
+
     /// Removes and returns the free blocks within a range.
     pub(super) fn remove_within(&mut self, range: Range<usize>) -> Vec<Range<usize>> {
         let mut removed = Vec::new();

@@ -1,6 +1,6 @@
 //! The memory of a shard for direct I/O, which other shards may read. `arena` allocates it, `prefault` populates its
-//! pages ahead of use, `loan` lends it to other shards, `page_replacement` replaces pages that were spliced.
-//! `trim` concerns the heap: it returns free pages to the kernel.
+//! pages ahead of use, `loan` lends it to other shards, `page_replacement` replaces pages that were spliced,
+//! and `residency` returns pages after a burst. `trim` concerns the heap: it returns free pages to the kernel.
 
 mod arena;
 mod arena_map;
@@ -8,6 +8,7 @@ mod free_list;
 mod loan;
 mod page_replacement;
 mod prefault;
+mod residency;
 mod splice_marks;
 mod trim;
 

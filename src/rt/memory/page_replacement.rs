@@ -6,14 +6,11 @@
 //! a region are therefore replaced only if too much memory waits for the rest of its regions. The region then loses its
 //! mark. A marked region is always spliced, so it would otherwise be replaced in parts for ever.
 
-use super::arena::REGION_BYTES;
+use super::arena::REGION_BLOCKS;
 use super::free_list::FreeList;
 use super::splice_marks::SpliceMarks;
-use ringlog_base::limits::BLOCK_BYTES;
 use std::collections::BTreeMap;
 use std::ops::Range;
-
-const REGION_BLOCKS: usize = REGION_BYTES / BLOCK_BYTES;
 
 /// The free blocks of one spliced region, withheld from allocation.
 #[derive(Default)]
@@ -149,7 +146,9 @@ fn blocks_of(region: usize) -> Range<usize> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::arena::REGION_BYTES;
     use super::*;
+    use ringlog_base::limits::BLOCK_BYTES;
     use ringlog_base::random::Random;
 
     const REGIONS: usize = 4;
