@@ -57,6 +57,7 @@ pub struct ResponseRoom {
 pub(crate) struct Entries {
     writer: Writer,
     count: usize,
+    withheld_bytes: usize,
     version: i16,
     is_full: bool,
     error: ErrorCode,
@@ -72,6 +73,20 @@ impl Entries {
     /// Appends more fields to the last entry. Used for an entry that is too large to be built at once.
     pub(crate) fn extend_last(&mut self, part: &dyn Encode) {
         self.encoded = self.encoded.and_then(|()| part.encode(&mut self.writer, self.version));
+    }
+
+    /// Counts a part of a reply that the client doesn't get as if it were sent. Otherwise a request could name a large
+    /// group again and again without ever filling its response, and keep the shard busy for minutes.
+    pub(crate) fn withhold(&mut self, part: &dyn Encode) {
+        let mut writer = Writer::new();
+        // A part that can't be encoded counts as far as it was written.
+        let _ = part.encode(&mut writer, self.version);
+        self.withhold_bytes(writer.len());
+    }
+
+    /// Like `withhold`, for a part that would have this size.
+    pub(crate) fn withhold_bytes(&mut self, bytes: usize) {
+        self.withheld_bytes += bytes;
     }
 
     /// Whether the response has reached `ResponseRoom::bytes_max`.
@@ -93,6 +108,8 @@ type Envelope = Box<dyn FnOnce(&Context<'_>, ErrorCode) -> Box<dyn Encode>>;
 struct Listing {
     entries: Writer,
     count: usize,
+    /// The sum of what `Entries::withhold` has counted.
+    withheld_bytes: usize,
     /// The index of the next item, and the number of items.
     next: usize,
     items: usize,
@@ -114,6 +131,7 @@ impl Listing {
         Listing {
             entries: Writer::new(),
             count: 0,
+            withheld_bytes: 0,
             next: 0,
             items: items.len(),
             item_bytes: size_of_val(items),
@@ -133,7 +151,7 @@ impl Listing {
     }
 
     fn is_full(&self, context: &Context<'_>) -> bool {
-        self.entries.len() >= context.room.bytes_max
+        self.entries.len() + self.withheld_bytes >= context.room.bytes_max
     }
 
     /// Adds the entries of the next item, if there is memory for them.
@@ -142,6 +160,7 @@ impl Listing {
         let mut new = Entries {
             writer: Writer::with_copy_limit(if context.room.may_be_large { usize::MAX } else { small }),
             count: 0,
+            withheld_bytes: 0,
             version: context.header.version,
             is_full: self.is_full(context),
             error: ErrorCode::None,
@@ -152,7 +171,8 @@ impl Listing {
         if !self.needs_memory {
             self.next += 1;
             self.count += new.count;
-            self.step_bytes += ITEM_BYTES + new.writer.len();
+            self.withheld_bytes += new.withheld_bytes;
+            self.step_bytes += ITEM_BYTES + new.writer.len() + new.withheld_bytes;
             self.outcome = new.encoded.map(|()| new.error);
             self.entries.append(new.writer);
         }

@@ -85,7 +85,7 @@ fn ask_coordinators(context: &Context<'_>, mut groups: Vec<AskedGroup>, stable: 
     if let Some(group) = groups.pop_if(|_| version < LIST_FROM) {
         let (id, op) = (group.asked.group_id.clone(), group.op(stable));
         return call_coordinator(context, &id, op, move |context, reply| {
-            context.respond(&single_response(version, group.answer(context, reply)))
+            context.respond(&single_response(version, group.answer(context, reply, |_| ())))
         });
     }
     steps::gather(
@@ -94,7 +94,7 @@ fn ask_coordinators(context: &Context<'_>, mut groups: Vec<AskedGroup>, stable: 
         WhenFull::LeaveOut,
         move |context, group| call(context, &group.asked.group_id, group.op(stable)),
         |context, group, reply, entries| {
-            let mut answer = group.answer(context, reply);
+            let mut answer = group.answer(context, reply, |topic| entries.withhold(&topic));
             if answer.error_code != 0 {
                 answer.topics.clear();
             }
@@ -117,8 +117,13 @@ impl AskedGroup {
     }
 
     /// Builds the group's response entry. A coordinator error is also set on each partition, because version 1 has no
-    /// group-level error field.
-    fn answer(&self, context: &Context<'_>, reply: GroupReply) -> OffsetFetchResponseGroup {
+    /// group-level error field. `withhold` gets the topics of the reply that the client may not see.
+    fn answer(
+        &self,
+        context: &Context<'_>,
+        reply: GroupReply,
+        withhold: impl FnMut(OffsetFetchResponseTopics),
+    ) -> OffsetFetchResponseGroup {
         let AskedGroup { asked, hidden } = self;
         let GroupReply::Fetch(mut group) = reply else {
             let error = reply_error(&reply);
@@ -127,7 +132,7 @@ impl AskedGroup {
             return OffsetFetchResponseGroup { group_id, topics, error_code: error.code() };
         };
         if asked.topics.is_none() {
-            group.topics.retain(|topic| context.may_see_topic(&topic.name));
+            group.topics.extract_if(.., |topic| !context.may_see_topic(&topic.name)).for_each(withhold);
         }
         if context.header.version >= IDS_FROM {
             identify_topics(context, asked, &mut group);

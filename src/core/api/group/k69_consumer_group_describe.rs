@@ -32,6 +32,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
             let group_id = group.clone();
             let mut described = match reply {
                 GroupReply::ConsumerDescribed(described) if shows_hidden_topics(context, &described) => {
+                    entries.withhold(&described);
                     DescribedGroup {
                         error_code: ErrorCode::TopicAuthorizationFailed.code(),
                         error_message: Some(Str::from_static(HIDDEN)),

@@ -4,7 +4,7 @@
 
 use super::{Api, Context, Failure, Plan, call};
 use crate::access::OPERATIONS_UNASKED;
-use crate::steps::{self, WhenFull};
+use crate::steps::{self, Entries, WhenFull};
 use ringlog_base::ErrorCode;
 use ringlog_group::call::GroupReply;
 use ringlog_security::acl::AclOperation;
@@ -30,11 +30,13 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         },
         move |context, group, reply, entries| {
             let mut described =
-                visible(context, reply).unwrap_or_else(|Failure(error_code, error_message)| DescribedGroup {
-                    error_code,
-                    error_message,
-                    group_id: group.clone(),
-                    ..Default::default()
+                visible(context, reply, entries).unwrap_or_else(|Failure(error_code, error_message)| {
+                    DescribedGroup {
+                        error_code,
+                        error_message,
+                        group_id: group.clone(),
+                        ..Default::default()
+                    }
                 });
             let is_requested = with_operations && described.error_code == 0;
             described.authorized_operations =
@@ -46,10 +48,15 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
 }
 
 /// The description of a group, unless a member has partitions of a topic that the client may not see.
-fn visible(context: &Context<'_>, reply: GroupReply) -> Result<DescribedGroup, Failure> {
+fn visible(
+    context: &Context<'_>,
+    reply: GroupReply,
+    entries: &mut Entries,
+) -> Result<DescribedGroup, Failure> {
     let GroupReply::Share(ShareGroupReply::Described(group)) = reply else { return Err(reply.into()) };
     let mut topics = group.members.iter().flat_map(|member| &member.assignment.topic_partitions);
     if topics.any(|topic| !context.may_see_topic(&topic.topic_name)) {
+        entries.withhold(&group);
         let why = "The group has described topic(s) that the client is not authorized to describe.";
         return Err((ErrorCode::TopicAuthorizationFailed, why).into());
     }

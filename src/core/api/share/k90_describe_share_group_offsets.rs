@@ -41,6 +41,9 @@ const ELEMENT_BYTES: &ElementBytes =
 /// The most records of each kind that one step of a request lists, in all partitions together.
 const LISTED_MAX: usize = 10_000;
 
+/// The approximate size of a partition in the response.
+const PARTITION_BYTES: usize = 28;
+
 /// The start offset, the lag and the details of each partition.
 type Positions = BTreeMap<TopicPartition, (Offset, i64, Box<ShareDetails>)>;
 
@@ -113,23 +116,26 @@ impl NamedTopic {
 }
 
 impl Query for PositionQuery {
-    type Reply = Result<Positions, (i16, Option<Str>)>;
+    /// The wanted positions, and the number of all partitions of the group.
+    type Reply = Result<(Positions, usize), (i16, Option<Str>)>;
     const LEFT_OUT: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
 
     fn plan(calls: Vec<Call<Self>>, then: PlanContinuation<Vec<Self::Reply>>) -> Plan {
         let split = |Call { partition, op: PositionQuery(group, op) }| (group, Call { partition, op });
         let (groups, calls): (Vec<Wanted>, _) = calls.into_iter().map(split).unzip();
         let ask_leaders = move |context: &Context<'_>, replies: Vec<GroupReply>| {
-            let select =
-                |(wanted, reply): (&Wanted, _)| states(reply).map(|all| wanted.select(context, &all));
+            let select = |(wanted, reply): (&Wanted, _)| {
+                states(reply).map(|all| (wanted.select(context, &all), all.len()))
+            };
             let listed: Vec<_> = groups.iter().zip(replies).map(select).collect();
             let of_groups =
-                groups.iter().zip(&listed).filter_map(|(wanted, it)| Some((wanted, it.as_ref().ok()?)));
+                groups.iter().zip(&listed).filter_map(|(wanted, it)| Some((wanted, &it.as_ref().ok()?.0)));
             let states = of_groups
                 .flat_map(|(wanted, states)| states.iter().map(|state| (wanted.group.clone(), *state)));
             let most = groups.first().map_or(0, |wanted| wanted.listed);
             ask_for_positions(context, states.collect(), most, move |context, mut positions| {
-                let mut of_group = |states: Vec<_>| positions.by_ref().take(states.len()).collect();
+                let mut of_group =
+                    |(states, all): (Vec<_>, usize)| (positions.by_ref().take(states.len()).collect(), all);
                 then(context, listed.into_iter().map(|states| states.map(&mut of_group)).collect())
             })
         };
@@ -245,6 +251,10 @@ fn describe_groups(context: &Context<'_>, groups: Vec<AskedGroup>, listed: Optio
         },
         move |context, asked, reply, entries| {
             let mut group = DescribedGroup { group_id: asked.id.clone(), ..Default::default() };
+            let reply = reply.map(|(positions, all)| {
+                entries.withhold_bytes((all - positions.len()) * PARTITION_BYTES);
+                positions
+            });
             match (reply, &asked.topics) {
                 (Err(error), _) => (group.error_code, group.error_message) = error,
                 (Ok(positions), None) => group.topics = all_topics(context, &positions),

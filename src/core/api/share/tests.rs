@@ -195,6 +195,17 @@ fn leaders_are_asked_only_for_the_offsets_in_the_response() {
 }
 
 #[test]
+fn offsets_that_a_request_does_not_name_fill_the_response_too() {
+    let fixture = &mut fixture();
+    alter(fixture, &[0, 1]);
+    fixture.response_bytes_max = 50;
+    let group = DescribeShareGroupOffsetsRequestGroup { group_id: "g".into(), topics: Some(Vec::new()) };
+    let request = DescribeShareGroupOffsetsRequest { groups: vec![group; 2], ..Default::default() };
+    let response: DescribeShareGroupOffsetsResponse = fixture.ask(90, 1, &request).message();
+    assert_eq!(response.groups.iter().map(|group| group.error_code).collect::<Vec<_>>(), [0, 14]);
+}
+
+#[test]
 fn every_partition_comes_first_however_many_acknowledgements_lie_between_two_fetches() {
     for (count, step) in [(2, 1), (2, 2), (3, 3), (4, 2), (8, 4)] {
         let firsts =

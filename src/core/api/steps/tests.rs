@@ -2,6 +2,7 @@ use crate::testing::Fixture;
 use crate::{API_TABLE, Response};
 use ringlog_base::ErrorCode;
 use ringlog_base::limits::SMALL_RESPONSE_BYTES_MAX;
+use ringlog_security::acl::{AclOperation, ResourceType};
 use ringlog_wire::generated::describe_configs_request::DescribeConfigsResource;
 use ringlog_wire::generated::describe_delegation_token_response::DescribedDelegationToken;
 use ringlog_wire::generated::offset_commit_request::{
@@ -96,6 +97,18 @@ fn entries_beyond_the_limit_get_a_retriable_error() {
     let response: DescribeConfigsResponse = fixture.ask(32, 4, &request).message();
     let errors: Vec<i16> = response.results.iter().map(|result| result.error_code).collect();
     assert_eq!(errors, [0, ErrorCode::RequestTimedOut.code()]);
+}
+
+#[test]
+fn offsets_that_the_client_may_not_see_fill_the_response_too() {
+    let mut fixture = committed(1);
+    fixture.response_bytes_max = METADATA_BYTES;
+    fixture.allow_only(const { &[(AclOperation::Describe, ResourceType::Group, "g")] });
+    let group = OffsetFetchRequestGroup { group_id: "g".into(), topics: None, ..Default::default() };
+    let request = OffsetFetchRequest { groups: vec![group; 2], ..Default::default() };
+    let response: OffsetFetchResponse = fixture.ask(9, 8, &request).message();
+    let groups: Vec<_> = response.groups.iter().map(|group| (group.error_code, group.topics.len())).collect();
+    assert_eq!(groups, [(0, 0), (ErrorCode::CoordinatorLoadInProgress.code(), 0)]);
 }
 
 #[test]

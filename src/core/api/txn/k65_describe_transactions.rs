@@ -31,7 +31,8 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         },
         |context, id, reply, entries| match reply {
             TxnReply::Described(mut state) => {
-                state.topics.retain(|topic| context.may_see_topic(&topic.topic));
+                let hidden = state.topics.extract_if(.., |topic| !context.may_see_topic(&topic.topic));
+                hidden.for_each(|topic| entries.withhold(&topic));
                 entries.push(&state);
             }
             other => entries.push(&refused(id.clone(), reply_error(&other))),
