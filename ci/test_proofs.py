@@ -52,7 +52,8 @@ class Proofs(unittest.TestCase):
     def test_a_proof_holds_until_its_code_changes(self):
         self.assert_objection("has never run")
         self.assertEqual(self.prove(), 0)
-        self.assertIn("| 3 faults noticed by a test | passed |", (self.root / "docs/proofs.md").read_text())
+        self.assertIn("| 3 pairs of a fault and a test that notices it | passed |",
+                      (self.root / "docs/proofs.md").read_text())
         self.write("docs/other.md", "")
         self.assert_objection(None)
         self.write("src/lib.rs", "changed")
