@@ -75,8 +75,8 @@ impl Entries {
         self.encoded = self.encoded.and_then(|()| part.encode(&mut self.writer, self.version));
     }
 
-    /// Counts a part of a reply that the client doesn't get as if it were sent. Otherwise a request could name a large
-    /// group again and again without ever filling its response, and keep the shard busy for minutes.
+    /// Leaves a part of a reply out of the response, but counts its size towards the limit. Otherwise a request that
+    /// names a large group many times would never reach the limit, and could keep the shard busy for a minute.
     pub(crate) fn withhold(&mut self, part: &dyn Encode) {
         let mut writer = Writer::new();
         // A part that can't be encoded counts as far as it was written.

@@ -69,7 +69,7 @@ impl FreeList {
         self.insert(first, blocks);
     }
 
-    /// The free runs of at least `blocks`, the longest first. Allocation takes these last.
+    /// Returns the free runs with at least this many blocks. The longest come first, because best fit uses them last.
     pub(super) fn long_runs(&self, blocks: usize) -> impl Iterator<Item = Range<usize>> {
         let runs = self.by_length.iter().rev().take_while(move |(length, _)| *length >= blocks);
         runs.map(|&(length, first)| first..first + length)

@@ -1,7 +1,7 @@
 //! Decides which regions of an arena return to the kernel.
 //!
-//! An arena has a reserve for bursts, such as many reads from the disk at once. No pool of `memory.bytes` counts the
-//! reserve, so its pages must not stay resident after the burst.
+//! An arena has a reserve for bursts, such as many reads from the disk at once. The reserve isn't part of
+//! `memory.bytes`, so the arena gives it back when the burst is over.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -13,7 +13,7 @@ const PERIOD: Duration = Duration::from_millis(200);
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Region {
     Absent,
-    /// Resident, and last allocated from in the period with this number.
+    /// The region has pages. The number is the period of its last allocation.
     Resident(u32),
 }
 

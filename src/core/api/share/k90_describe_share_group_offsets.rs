@@ -41,7 +41,7 @@ const ELEMENT_BYTES: &ElementBytes =
 /// The most records of each kind that one step of a request lists, in all partitions together.
 const LISTED_MAX: usize = 10_000;
 
-/// The approximate size of a partition in the response.
+/// The approximate size of one partition's entry in the response.
 const PARTITION_BYTES: usize = 28;
 
 /// The start offset, the lag and the details of each partition.

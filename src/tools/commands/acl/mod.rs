@@ -79,7 +79,7 @@ async fn all(session: &mut Session) -> Result<Vec<Acl>, ClientError> {
     Ok(acls)
 }
 
-/// Adds or removes ACLs. Returns those that the cluster has accepted, and a report with the problems of the others.
+/// Adds or removes ACLs. Returns the accepted ACLs, and a report that lists the refusals.
 async fn change(
     session: &mut Session,
     acls: &[Acl],
