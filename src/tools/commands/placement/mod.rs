@@ -87,9 +87,13 @@ pub(crate) async fn drain(session: &mut Session, command: &Drain) -> Result<Repo
     // Repeat, because topics that are created during the drain may get replicas on the drained brokers.
     loop {
         let places = Places::gather(session).await?;
-        let changes = places.placements().drain(&leaving).map_err(|at| places.too_few_brokers(at))?;
+        let mut changes = places.placements().drain(&leaving).map_err(|at| places.too_few_brokers(at))?;
+        report.problems = places.remove_offline(&mut changes).into_iter().collect();
         let changes = places.changes(changes);
         if changes.is_empty() {
+            if !report.problems.is_empty() {
+                return Ok(report);
+            }
             if command.flags.dry_run || !places.is_leaving(&leaving) {
                 return Ok(report.fact("drained brokers", &command.ids[..]));
             }
@@ -106,8 +110,10 @@ pub(crate) async fn drain(session: &mut Session, command: &Drain) -> Result<Repo
 
 pub(crate) async fn balance(session: &mut Session, flags: &MoveFlags) -> Result<Report, ClientError> {
     let places = Places::gather(session).await?;
-    let changes = places.changes(places.placements().balance(usize::MAX));
-    let mut report = Report::default();
+    let mut changes = places.placements().balance(usize::MAX);
+    let problems = places.remove_offline(&mut changes).into_iter().collect();
+    let changes = places.changes(changes);
+    let mut report = Report { problems, ..Report::default() };
     let left_out = places.left_out();
     if !left_out.is_empty() {
         report = report.fact("left out, in maintenance", &left_out[..]);
@@ -130,8 +136,10 @@ pub(crate) async fn set_factor(
     session.topic(topic).await?;
     let places = Places::gather(session).await?;
     let changes = places.placements().set_factor(places.of_topic(topic), factor.into());
-    let changes = changes.map_err(|at| places.too_few_brokers(at))?;
-    places.check_led(&changes)?;
+    let mut changes = changes.map_err(|at| places.too_few_brokers(at))?;
+    if let Some(why) = places.remove_offline(&mut changes) {
+        return Err(ClientError::Missing { what: "nothing was changed", why });
+    }
     places.check_in_sync(&changes)?;
     if validate_only {
         return Ok(());

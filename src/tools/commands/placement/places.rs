@@ -90,13 +90,15 @@ impl Places {
         Err(ClientError::Missing { what: "nothing was changed", why })
     }
 
-    /// Refuses to change a partition that has no leader, because a new replica would have nothing to copy from.
-    pub(super) fn check_led(&self, changes: &[ringlog_balance::Change]) -> Result<(), ClientError> {
-        let Some((index, _)) = changes.iter().find(|(index, _)| self.offline.contains(index)) else {
-            return Ok(());
-        };
-        let why = format!("{} has no leader; try again when it has one", place_text(&self.names[*index]));
-        Err(ClientError::Missing { what: "nothing was changed", why })
+    /// Removes the changes of partitions without a leader, because their new replicas would have nothing to copy from.
+    /// Returns a sentence that names these partitions, if there are any.
+    pub(super) fn remove_offline(&self, changes: &mut Vec<ringlog_balance::Change>) -> Option<String> {
+        let removed: Vec<_> = changes.extract_if(.., |(index, _)| self.offline.contains(index)).collect();
+        let first = place_text(&self.names[removed.first()?.0]);
+        Some(match removed.len() - 1 {
+            0 => format!("{first} has no leader; try again when it has one"),
+            more => format!("{first} and {more} more have no leader; try again when they have one"),
+        })
     }
 
     pub(super) fn placements(&self) -> Placements {
