@@ -70,6 +70,7 @@ impl GroupCoordinator {
             now_ms: now.mono_ms,
             log_end: self.appended,
             topic: &|name| self.topics.get(name).copied(),
+            topic_name: &|id| self.topics.name(id).cloned(),
             leader: &*self.settings.leaders.0,
             has_room: &|bytes| self.ledger.has_room(id, bytes),
             record_bytes_max: self.settings.record_bytes_max,

@@ -26,6 +26,8 @@ pub struct GroupContext<'a> {
     pub log_end: Offset,
     /// The ID of a topic, and the number of its partitions.
     pub topic: &'a dyn Fn(&str) -> Option<(TopicId, i32)>,
+    /// The name of a topic, unless the topic is deleted.
+    pub topic_name: &'a dyn Fn(TopicId) -> Option<Str>,
     pub leader: &'a dyn Fn(TopicPartition) -> NodeId,
     /// Whether the group may grow by so many bytes.
     pub has_room: &'a dyn Fn(usize) -> bool,
@@ -168,7 +170,7 @@ impl ShareGroup {
     pub fn step(&mut self, action: &GroupAction, context: &mut GroupContext<'_>) -> ShareGroupReply {
         match action {
             GroupAction::Heartbeat(heartbeat) => self.heartbeat(heartbeat, context),
-            GroupAction::Describe => ShareGroupReply::Described(self.describe()),
+            GroupAction::Describe => ShareGroupReply::Described(self.describe(context)),
             GroupAction::ListOffsets => ShareGroupReply::States(self.summaries().collect()),
             GroupAction::AlterOffsets(_) | GroupAction::DeleteOffsets(_) if !self.is_empty() => {
                 refused(ErrorCode::NonEmptyGroup, "The group is not empty.")
@@ -306,10 +308,9 @@ impl ShareGroup {
         out
     }
 
-    fn describe(&self) -> describe::DescribedGroup {
-        let names: BTreeMap<TopicId, &Str> = self.topics.iter().map(|(name, (id, _))| (*id, name)).collect();
+    fn describe(&self, context: &GroupContext<'_>) -> describe::DescribedGroup {
         let topic = |(id, partitions): (&TopicId, &Vec<i32>)| {
-            let topic_name = (*names.get(id)?).clone();
+            let topic_name = (context.topic_name)(*id)?;
             Some(describe::TopicPartitions { topic_id: *id, topic_name, partitions: partitions.clone() })
         };
         let member = |(id, member): (&Str, &Member)| describe::Member {

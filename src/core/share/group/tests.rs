@@ -54,6 +54,7 @@ impl Fixture {
                 (name == "t" || self.has_state_topic && name == STATE_TOPIC)
                     .then_some((TOPIC, self.partitions))
             },
+            topic_name: &|id| (id == TOPIC).then(|| "t".into()),
             leader: &|_| NodeId(1),
             has_room: &|_| true,
             record_bytes_max: 1 << 20,
