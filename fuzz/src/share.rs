@@ -28,6 +28,7 @@ fn step(group: &mut ShareGroup, action: &GroupAction) -> (ShareGroupReply, Vec<S
         now_ms: 0,
         log_end: EPOCH.0,
         topic: &|name| (name != STATE_TOPIC).then_some((PARTITION.topic, 1)),
+        topic_name: &|_| Some("t".into()),
         leader: &|_| ringlog_base::NodeId(1),
         has_room: &|_| true,
         record_bytes_max: usize::MAX,
