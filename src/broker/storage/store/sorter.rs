@@ -41,6 +41,8 @@ const FAST_GROUP: GroupSize = GroupSize { logs: 32, bytes: 16 << 20, writes: 8 }
 pub(super) struct Sorting {
     /// The round that the planner would begin now.
     proposed: RefCell<Option<Round>>,
+    /// A round has ended since the planner's last proposal, so the next round isn't known yet.
+    awaits_proposal: Cell<bool>,
     /// The pace of the round in progress.
     running: Cell<Option<Pace>>,
     /// The disk is about to be full, and much of it can be freed. Only then may sorting use the reserve.
@@ -56,6 +58,7 @@ pub(super) struct Sorting {
 impl Sorting {
     pub(super) fn propose(&self, round: Option<Round>) {
         self.proposed.replace(round.filter(|_| !self.has_ended.get()));
+        self.awaits_proposal.set(false);
     }
 
     /// Ends the round in progress after its current group, and lets no other begin.
@@ -64,13 +67,21 @@ impl Sorting {
         self.proposed.take();
     }
 
+    /// Forgets the proposal too, because the planner has made it without the round's last changes.
+    fn end_round(&self) {
+        self.running.take();
+        self.proposed.take();
+        self.awaits_proposal.set(true);
+        self.has_used_space.set(true);
+    }
+
     pub(super) fn is_running(&self) -> bool {
         self.running.get().is_some()
     }
 
-    /// Whether no round is in progress, and none is proposed.
+    /// Whether no round is in progress, and the planner has found nothing to sort since the last round.
     pub(super) fn is_idle(&self) -> bool {
-        !self.is_running() && self.proposed.borrow().is_none()
+        !self.is_running() && !self.awaits_proposal.get() && self.proposed.borrow().is_none()
     }
 
     /// A round goes on as long as the planner would begin a round at the same pace.
@@ -99,9 +110,7 @@ impl<W: World> Sorter<W> {
             drop(claim);
             if round.is_some() {
                 sorting.is_stuck.set(!has_sorted && closed != ClosedWork::Done && sorting.goes_on());
-                sorting.running.take();
-                sorting.proposed.take();
-                sorting.has_used_space.set(true);
+                sorting.end_round();
                 engine.signals.plan_due.notify();
             }
             match closed {
@@ -283,5 +292,22 @@ impl<W: World> Engine<W> {
         if matches!(error, StorageError::Io(IoError::NoSpace(_))) && self.sorting.is_short.get() {
             self.reserve.shorten().await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A stop sorts until `is_idle`, and a round may end while the planner's pass waits for the disk.
+    #[test]
+    fn sorting_isnt_idle_after_a_round_until_the_planner_has_looked_again() {
+        let sorting = Sorting::default();
+        sorting.running.set(Some(Pace::Urgent));
+        sorting.propose(None);
+        sorting.end_round();
+        assert!(!sorting.is_idle());
+        sorting.propose(None);
+        assert!(sorting.is_idle());
     }
 }
