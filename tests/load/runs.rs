@@ -392,7 +392,8 @@ fn members_of_groups_come_and_go() {
     // Each of the six members joins once. When one leaves and comes back, the other two members of its group rejoin.
     let outcome = broker.outcome_with_enough(&run, |phase| phase.rejoined > 6);
     let phase = outcome.judged_phases().next().expect("one phase");
-    assert_eq!(phase.latencies["e2e"].count, phase.rejoined, "each join is timed");
+    // Each join is timed, including the joins that members had begun when the time was over.
+    assert!((phase.rejoined..=phase.rejoined + 6).contains(&phase.latencies["e2e"].count), "{phase:?}");
     assert_eq!((phase.failures, outcome.exit), (0, Exit::Good), "{:?}", phase.errors);
 }
 
