@@ -41,7 +41,7 @@ const FAST_GROUP: GroupSize = GroupSize { logs: 32, bytes: 16 << 20, writes: 8 }
 pub(super) struct Sorting {
     /// The round that the planner would begin now.
     proposed: RefCell<Option<Round>>,
-    /// A round has ended since the planner's last proposal, so the next round isn't known yet.
+    /// A round has ended, and the planner hasn't yet decided whether another round follows.
     awaits_proposal: Cell<bool>,
     /// The pace of the round in progress.
     running: Cell<Option<Pace>>,
@@ -67,7 +67,7 @@ impl Sorting {
         self.proposed.take();
     }
 
-    /// Forgets the proposal too, because the planner has made it without the round's last changes.
+    /// Ends the round and drops the proposal, which doesn't take the round's last changes into account.
     fn end_round(&self) {
         self.running.take();
         self.proposed.take();
@@ -299,7 +299,8 @@ impl<W: World> Engine<W> {
 mod tests {
     use super::*;
 
-    /// A stop sorts until `is_idle`, and a round may end while the planner's pass waits for the disk.
+    /// A stopping broker sorts until `is_idle`. If a round ends while the planner waits for the disk, the missing
+    /// proposal must not count as the end of the work.
     #[test]
     fn sorting_isnt_idle_after_a_round_until_the_planner_has_looked_again() {
         let sorting = Sorting::default();
