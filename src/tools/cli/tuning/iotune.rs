@@ -100,18 +100,25 @@ mod tests {
 
     #[test]
     fn a_disk_is_measured_and_nothing_else_is_left() {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target/iotune-test");
+        let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target");
+        let dir = target.join(format!("iotune-test-{}", std::process::id()));
         let _ = std::fs::remove_dir_all(&dir);
         let mut layers = ConfigLayers::default();
         layers.set("data.dir", dir.to_str().unwrap(), ValueSource::Flag("--data-dir".into()));
         let conf = BrokerConf::check(layers.clone(), 1 << 30).unwrap();
-        let effort = Effort { file_bytes: FILE_BYTES_MIN, time: Duration::from_millis(10) };
-        assert!(measure_dir(&conf, effort).unwrap_err().contains("doesn't exist"));
+        let measure_for = |millis| {
+            measure_dir(&conf, Effort { file_bytes: FILE_BYTES_MIN, time: Duration::from_millis(millis) })
+        };
+        assert!(measure_for(10).unwrap_err().contains("doesn't exist"));
         std::fs::create_dir_all(&dir).unwrap();
         let lock = DirLock::acquire(&dir).unwrap();
-        assert!(measure_dir(&conf, effort).unwrap_err().contains("another broker uses it; stop it"));
+        assert!(measure_for(10).unwrap_err().contains("another broker uses it; stop it"));
         drop(lock);
-        let speed = measure_dir(&conf, effort).unwrap();
+        // A time of 0 stands for a pause that uses up all of the time. A busy machine may need more time for rates that
+        // are accepted.
+        let mut results = [0, 10, 100, 1000, 10_000].into_iter().map(measure_for);
+        let speed = results.find(|it| !it.as_ref().is_err_and(|why| why.ends_with("is the disk busy?")));
+        let speed = speed.expect("the disk isn't always busy").unwrap();
         assert_eq!((speed.writes.len(), speed.reads.len()), (3, 5));
         let mut names: Vec<_> =
             std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();

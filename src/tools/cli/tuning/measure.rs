@@ -58,6 +58,7 @@ struct Until {
 }
 
 /// Keeps `at_once` operations in flight until a limit is reached. `operation` receives its index, counted from 0.
+/// At least one operation runs, even if the thread was paused for the whole time.
 async fn keep_busy<W: World>(
     world: &W,
     at_once: u32,
@@ -65,8 +66,9 @@ async fn keep_busy<W: World>(
     operation: impl AsyncFn(u64) -> Result<(), IoError>,
 ) -> Result<Done, IoError> {
     let (begun, next) = (world.mono(), Cell::new(0));
+    let is_over = || next.get() >= until.operations || world.mono() - begun >= until.time;
     let work = async || {
-        while next.get() < until.operations && world.mono() - begun < until.time {
+        while next.get() == 0 || !is_over() {
             operation(next.replace(next.get() + 1)).await?;
         }
         Ok::<(), IoError>(())
@@ -102,7 +104,7 @@ async fn create<W: World>(world: &W, effort: Effort) -> Result<TestFile<'_, W>, 
     files.remove(Path::new(FILE_NAME)).await?;
     let chunk = random_bytes(files, CHUNK_BYTES_MAX);
     let size = CHUNK_BYTES_MAX as u64;
-    let until = Until { time: effort.time * 4, operations: (effort.file_bytes / size).max(1) };
+    let until = Until { time: effort.time * 4, operations: effort.file_bytes / size };
     let written = keep_busy(world, 4, until, async |nth| file.write(nth * size, &chunk).await).await?;
     file.sync().await?;
     Ok(TestFile { world, file, chunks: written.operations, time: effort.time })
@@ -125,7 +127,7 @@ impl<W: World> TestFile<'_, W> {
         let mut times = Vec::new();
         let begun = self.world.mono();
         let mut now = begun;
-        while now - begun < self.time {
+        while times.is_empty() || now - begun < self.time {
             let position = times.len() as u64 % blocks * BLOCK_BYTES as u64;
             self.file.write_durable(position, &block).await?;
             let ended = self.world.mono();
