@@ -36,7 +36,7 @@ pub use conductor::{PhaseRun, Sink};
 pub use setup::TargetTopics;
 pub use share::{SharePlan, ShareRun};
 
-use crate::job::Load;
+use crate::job::{Load, Warmup};
 use crate::measure::ThreadInterval;
 use crate::verify::RecordLedger;
 use conductor::Conductor;
@@ -77,18 +77,12 @@ impl From<ClientError> for EngineError {
     }
 }
 
-/// A message from a thread to the conductor.
-pub(super) enum Report {
-    /// The measurements of a finished interval.
-    Interval(ThreadInterval),
-}
-
 /// The parameters of a phase, for all its threads.
 struct PhasePlan {
     load: Load,
     target: TargetTopics,
     phase: Arc<PhaseState>,
-    reports: Sender<Report>,
+    reports: Sender<ThreadInterval>,
     run: u32,
     track_acks: bool,
     track_receipts: bool,
@@ -154,7 +148,8 @@ impl Engine {
         if load.consumes() && !self.target.partitions.is_empty() {
             self.refresh_end_offsets(load)?;
         }
-        let phase = Arc::new(PhaseState::new(u32::from(load.threads), self.target.partitions.len()));
+        let (threads, partitions) = (u32::from(load.threads), self.target.partitions.len());
+        let phase = Arc::new(PhaseState::new(threads, partitions, planned_measurement(load)));
         let (reports, received) = channel();
         let conductor = Conductor::new(load, Arc::clone(&phase), sink);
         let conductor = conductor.spawn(received);
@@ -228,6 +223,14 @@ impl Engine {
             async move { Ok(setup::delete_topics(&world, &load, &target).await?) }
         })
     }
+}
+
+/// The measured time in nanoseconds from the start, if the warm-up has a fixed length. The warm-up is rounded up to
+/// whole intervals.
+fn planned_measurement(load: &Load) -> Option<std::ops::Range<u64>> {
+    let Warmup::Fixed(warmup) = load.warmup else { return None };
+    let from = producer::nanos(warmup).next_multiple_of(producer::nanos(load.interval));
+    Some(from..from.saturating_add(producer::nanos(load.duration)))
 }
 
 fn is_stopped(load: &Load) -> bool {

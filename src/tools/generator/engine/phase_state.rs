@@ -1,6 +1,7 @@
 //! State shared by the threads of a phase and its conductor: the phase's times and which clients haven't finished. All
 //! times are in nanoseconds on the process's clock.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 
 /// Stands for a time that isn't known yet.
@@ -12,6 +13,8 @@ const START_PAUSE_NS: u64 = 5_000_000;
 pub(super) struct PhaseState {
     /// Number of threads that aren't ready to begin.
     unready_threads: AtomicU32,
+    /// The measured time, counted from the start. `None` if the conductor decides when the warm-up ends.
+    planned: Option<Range<u64>>,
     start: AtomicU64,
     measured_from: AtomicU64,
     end: AtomicU64,
@@ -27,9 +30,10 @@ pub(super) struct PhaseState {
 }
 
 impl PhaseState {
-    pub(super) fn new(threads: u32, partitions: usize) -> Self {
+    pub(super) fn new(threads: u32, partitions: usize, planned: Option<Range<u64>>) -> Self {
         PhaseState {
             unready_threads: AtomicU32::new(threads),
+            planned,
             start: AtomicU64::new(NEVER),
             measured_from: AtomicU64::new(NEVER),
             end: AtomicU64::new(NEVER),
@@ -44,7 +48,11 @@ impl PhaseState {
     /// Called when a thread is ready or has failed to start. The last thread sets the start time of the phase.
     pub(super) fn thread_ready(&self, now: u64) {
         if self.unready_threads.fetch_sub(1, Ordering::AcqRel) == 1 {
-            self.start.store(now + START_PAUSE_NS, Ordering::Release);
+            let start = now + START_PAUSE_NS;
+            if let Some(planned) = &self.planned {
+                self.start_measurement(start + planned.start, start.saturating_add(planned.end));
+            }
+            self.start.store(start, Ordering::Release);
         }
     }
 
@@ -135,7 +143,7 @@ mod tests {
 
     #[test]
     fn the_last_thread_starts_and_the_last_producer_ends() {
-        let phase = PhaseState::new(2, 1);
+        let phase = PhaseState::new(2, 1, None);
         phase.thread_ready(100);
         assert_eq!(phase.start(), NEVER);
         phase.thread_ready(200);
@@ -150,5 +158,13 @@ mod tests {
         phase.set_acked_end(0, 7);
         phase.set_acked_end(0, 5);
         assert_eq!(phase.acked_end(0), 7);
+    }
+
+    /// A short phase may be over before the conductor's thread has run at all.
+    #[test]
+    fn a_planned_measurement_is_known_as_soon_as_the_start_is() {
+        let phase = PhaseState::new(1, 1, Some(30..80));
+        phase.thread_ready(100);
+        assert_eq!((phase.measured_from(), phase.end()), (phase.start() + 30, phase.start() + 80));
     }
 }

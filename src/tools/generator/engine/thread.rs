@@ -1,6 +1,7 @@
 //! One thread of a phase. It creates its clients, starts them at the same time as the other threads' clients, and ends
 //! when all requests are answered.
 
+use super::PhasePlan;
 use super::batch_pool::BatchPool;
 use super::churn;
 use super::consumer::{LoadConsumer, PartitionPosition};
@@ -10,7 +11,6 @@ use super::phase_state::NEVER;
 use super::producer::{LoadProducer, WaitFor, nanos};
 use super::setup::connect_options;
 use super::transactions;
-use super::{PhasePlan, Report};
 use crate::job::{Load, StartAt, StopAt};
 use crate::measure::ThreadInterval;
 use crate::verify::RecordLedger;
@@ -328,9 +328,11 @@ impl CurrentInterval {
         let mut measures = ctx.measures.take();
         let cpu = ctx.world.cpu();
         measures.cpu_ns = nanos(cpu.saturating_sub(self.cpu));
+        // Another thread sets the end of the phase, and this thread may already have reported a later time.
+        let end = end.max(self.begin);
         let interval = ThreadInterval { number: self.number, span: (self.begin, end), measures };
         // Can't fail: the conductor outlives the threads.
-        let _ = plan.reports.send(Report::Interval(interval));
+        let _ = plan.reports.send(interval);
         (self.number, self.begin, self.cpu) = (self.number + 1, end, cpu);
     }
 }
