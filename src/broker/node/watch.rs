@@ -189,7 +189,8 @@ impl Watch {
         for (rise, (kind, _)) in samples.refusals.iter_mut().zip(PoolKind::ALL) {
             rise.observe(now, process.pools.of(kind).refusals());
         }
-        if let Some(ms) = samples.clock.observe(now, self.world.wall_ms()) {
+        let (before, wall_ms, after) = (self.world.mono(), self.world.wall_ms(), self.world.mono());
+        if let Some(ms) = samples.clock.observe(before..after, wall_ms) {
             let (seconds, whence) = (ms.unsigned_abs() / 1000, if ms < 0 { "back" } else { "ahead" });
             tracing::warn!("the clock of this machine has jumped {whence} by {seconds} s");
         }
