@@ -28,7 +28,8 @@ pub(super) struct Scratch(pub(super) PathBuf);
 
 impl Scratch {
     pub(super) fn new(name: &str) -> Self {
-        let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../target/rt-tests").join(name);
+        let tests = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../target/rt-tests");
+        let path = tests.join(format!("{name}-{}", std::process::id()));
         let _ = fs::remove_dir_all(&path);
         fs::create_dir_all(&path).unwrap();
         Scratch(path)

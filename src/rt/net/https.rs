@@ -94,7 +94,7 @@ mod tests {
     use rcgen::{CertificateParams, KeyPair};
     use rustls::{ServerConnection, StreamOwned};
     use std::io::{Read, Write};
-    use std::net::TcpListener;
+    use std::net::{TcpListener, TcpStream};
 
     const LIMITS: FetchLimits = FetchLimits { bytes_max: 10, time_max: crate::testing::WAIT_MAX };
 
@@ -127,8 +127,9 @@ mod tests {
         };
         let config = TlsConfig::new(&sources).unwrap().server_config();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("https://localhost:{}/keys", listener.local_addr().unwrap().port());
-        let server = std::thread::spawn(move || {
+        let address = listener.local_addr().unwrap();
+        let url = format!("https://localhost:{}/keys", address.port());
+        let serve = || {
             let (socket, _) = listener.accept().unwrap();
             let mut stream = StreamOwned::new(ServerConnection::new(config).unwrap(), socket);
             let mut request = [0; 1024];
@@ -141,10 +142,14 @@ mod tests {
             let _ = stream.write_all(response.as_bytes());
             stream.conn.send_close_notify();
             let _ = stream.flush();
-        });
-        let found = get_https(&url, Some(trusted), limits);
-        server.join().unwrap();
-        found
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(serve);
+            let found = get_https(&url, Some(trusted), limits);
+            // The client's time may have run out before it connected, and then the server still waits.
+            drop(TcpStream::connect(address).unwrap());
+            found
+        })
     }
 
     #[test]

@@ -118,11 +118,13 @@ fn a_server_without_tls_is_noticed() {
     assert!(is_refused(result, "the peer has ended the handshake"));
     // The kernel accepts the connection, and nobody answers.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let result = exchange_within(
-        silent.local_addr().unwrap(),
-        "localhost",
-        trusting(&authority),
-        Duration::from_millis(200),
-    );
-    assert_eq!(result, Err(NetError::TimedOut));
+    let (address, config) = (silent.local_addr().unwrap(), trusting(&authority));
+    with_growing_limit(Duration::from_millis(200), |limit| {
+        match exchange_within(address, "localhost", config.clone(), limit) {
+            // The time has run out before the handshake began.
+            Err(NetError::Unreachable(why)) => return Err(std::io::Error::other(why.to_string())),
+            result => assert_eq!(result, Err(NetError::TimedOut)),
+        }
+        Ok(())
+    });
 }
