@@ -1,7 +1,7 @@
 //! Dynamic settings take effect without a restart.
 
 use crate::broker::client::{TestClient, error_code};
-use crate::broker::{Launch, TestDir, wait_for};
+use crate::broker::{Launch, TIMEOUT_MS, TestDir, wait_for};
 use ringlog_base::ErrorCode;
 use ringlog_wire::generated::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use ringlog_wire::generated::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
@@ -69,7 +69,7 @@ fn transaction_coordinators_follow_the_size_limit_of_their_topic() {
     create_internal_topic(client, 1);
     let init = InitProducerIdRequest {
         transactional_id: Some("t".into()),
-        transaction_timeout_ms: 60_000,
+        transaction_timeout_ms: TIMEOUT_MS,
         ..Default::default()
     };
     let producer: InitProducerIdResponse = wait_for("a producer ID", || {

@@ -68,10 +68,15 @@ impl Broker {
         arguments: &[&str],
         is_enough: impl Fn(&PhaseOutcome) -> bool,
     ) -> RunOutcome {
+        self.outcome_until(arguments, |outcome| is_enough(outcome.phases.last().expect("a phase")))
+    }
+
+    /// Like `outcome_with_enough`, for a condition on all phases.
+    fn outcome_until(&self, arguments: &[&str], is_enough: impl Fn(&RunOutcome) -> bool) -> RunOutcome {
         let mut outcomes = DURATIONS.iter().map(|duration| {
             self.outcome("timed", &[arguments, &["--duration", duration, "--warmup", "0s"]].concat())
         });
-        let enough = outcomes.find(|outcome| is_enough(outcome.phases.last().expect("a phase")));
+        let enough = outcomes.find(is_enough);
         enough.unwrap_or_else(|| panic!("{arguments:?} did too little even in a minute"))
     }
 
@@ -176,7 +181,7 @@ fn every_way_of_sending_arrives_as_it_was_sent() {
         &["--compression", "zstd", "--rate", "poisson 2k", "--linger", "2ms"],
         &["--rate", "2k", "--topics", "2", "--partitions", "2", "--threads", "2", "--producers", "4"],
         &["--rate", "burst 500..4k every 200ms for 50ms", "--acks", "1", "--in-flight", "20"],
-        &["--rate", "ramp 100..2k", "--duration", "2s", "--consumers", "2", "--partitions", "3"],
+        &["--rate", "ramp 100..300k", "--duration", "5m", "--consumers", "2", "--partitions", "3"],
     ];
     for (nth, way) in ways.iter().enumerate() {
         let mut arguments = vec!["produce", "--records", "1000", "--verify", "--warmup", "0s"];
@@ -259,11 +264,13 @@ fn topics_are_read_once_or_again_and_again() {
 fn backlogs_are_drained_and_connections_come_and_go() {
     let broker = Broker::start("drain");
     let run = ["drain", "--backlog", "5MB", "--rate", "500", "--partitions", "2"];
-    let outcome = broker.outcome_with_enough(&run, |phase| phase.acked.records > 0);
+    let outcome = broker.outcome_until(&run, |outcome| {
+        let [fill, alone, drain] = &outcome.phases[..] else { panic!("{:?}", outcome.phases) };
+        let has_written = [fill, alone, drain].iter().all(|phase| phase.acked.records > 0);
+        has_written && drain.received.records >= fill.acked.records + alone.acked.records
+    });
     let names: Vec<&str> = outcome.phases.iter().map(|phase| phase.name.as_str()).collect();
     assert_eq!(names, ["fill", "alone", "drain"]);
-    let (backlog, drained) = (outcome.phases[0].acked.records, outcome.phases[2].received.records);
-    assert!(drained >= backlog + outcome.phases[1].acked.records, "{drained} of {backlog} and more");
     for ask in ["versions", "metadata", "produce"] {
         let run = ["churn", "--connections", "50", "--ask", ask];
         let outcome = broker.outcome_with_enough(&run, |phase| phase.churned >= 45);

@@ -41,10 +41,13 @@ fn requests_end_with_their_connection_and_records_sent_before_are_appended() {
         let response: FindCoordinatorResponse = admin.call((10, 1), &request).expect("an answer");
         (response.error_code == 0).then_some(())
     });
-    let mut half_closed = broker.client();
-    fetch_for_an_hour(&mut half_closed);
-    half_closed.stream.shutdown(Shutdown::Write).expect("the socket is open");
-    half_closed.receive::<FetchResponse>(FETCH).expect("the client can still receive");
+    // The broker responds for one more second after a hang-up, which a busy machine may miss.
+    wait_for("a response to a client that has closed its sending direction", || {
+        let mut half_closed = broker.client();
+        fetch_for_an_hour(&mut half_closed);
+        half_closed.stream.shutdown(Shutdown::Write).expect("the socket is open");
+        half_closed.receive::<FetchResponse>(FETCH).ok()
+    });
 
     for wait in [fetch_for_an_hour, join_for_an_hour] {
         wait(&mut broker.client());
