@@ -22,9 +22,12 @@ pub(super) struct ProcessClock {
 impl ProcessClock {
     /// A clock that starts now.
     pub(super) fn start() -> Self {
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let start_epoch_ns = u64::try_from(since_epoch.as_nanos()).unwrap_or(u64::MAX);
-        ProcessClock { start: Instant::now(), start_epoch_ns }
+        // A pause between the two clocks would shift every latency that is measured between two processes.
+        let readings = [(); 3].map(|()| (Instant::now(), SystemTime::now(), Instant::now()));
+        let fastest = readings.into_iter().min_by_key(|(before, _, after)| *after - *before);
+        let (start, wall, _) = fastest.unwrap_or(readings[0]);
+        let since_epoch = wall.duration_since(UNIX_EPOCH).unwrap_or_default();
+        ProcessClock { start, start_epoch_ns: u64::try_from(since_epoch.as_nanos()).unwrap_or(u64::MAX) }
     }
 
     /// Wall-clock time at which `mono` was zero, in nanoseconds since 1970-01-01 UTC.

@@ -87,7 +87,7 @@ pub fn get_https(url: &str, trust_store: Option<&Store>, limits: FetchLimits) ->
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "the test runs the server")]
+#[expect(clippy::disallowed_types, reason = "the test runs the server")]
 mod tests {
     use super::super::tls::conf::{TlsConfig, TlsSources};
     use super::*;
