@@ -114,11 +114,13 @@ mod tests {
         let lock = DirLock::acquire(&dir).unwrap();
         assert!(measure_for(10).unwrap_err().contains("another broker uses it; stop it"));
         drop(lock);
-        // A time of 0 stands for a pause that uses up all of the time. A busy machine may need more time for rates that
-        // are accepted.
-        let mut results = [0, 10, 100, 1000, 10_000].into_iter().map(measure_for);
-        let speed = results.find(|it| !it.as_ref().is_err_and(|why| why.ends_with("is the disk busy?")));
-        let speed = speed.expect("the disk isn't always busy").unwrap();
+        let unless_busy = |millis| {
+            Some(measure_for(millis)).filter(|it| !it.as_ref().is_err_and(|why| why.ends_with("disk busy?")))
+        };
+        // A time of 0 stands for a pause that uses up all of the time.
+        unless_busy(0).transpose().unwrap();
+        let speed = [10, 100, 1000, 10_000].into_iter().find_map(unless_busy).expect("it isn't always busy");
+        let speed = speed.unwrap();
         assert_eq!((speed.writes.len(), speed.reads.len()), (3, 5));
         let mut names: Vec<_> =
             std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
