@@ -458,9 +458,14 @@ fn a_bundle_has_what_a_maintainer_needs_and_no_secret() {
 
     let file = cluster.scratch.0.join("bundle.json");
     let command = format!("doctor --admin {} --bundle {}", cluster.broker.admin_address(), file.display());
-    cluster.run(&command, "");
-    let text = std::fs::read_to_string(&file).expect("the bundle exists");
-    assert!(!text.contains(SECRET), "{text}");
+    // On a busy machine, doctor may give up on the broker's pages.
+    let text = wait_for("a bundle with the broker's pages", || {
+        let _ = std::fs::remove_file(&file);
+        cluster.run(&command, "");
+        let text = std::fs::read_to_string(&file).expect("the bundle exists");
+        assert!(!text.contains(SECRET), "{text}");
+        text.contains("ringlog_findings").then_some(text)
+    });
     let bundle: Value = serde_json::from_str(&text).expect("valid JSON");
     // A broker has one finding about its past, and the stalls of a busy machine outweigh a single crash.
     let findings = bundle["findings"].to_string();

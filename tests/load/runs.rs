@@ -226,7 +226,7 @@ fn a_broker_that_is_killed_meanwhile_has_kept_its_word() {
         command.args(["--rate", "2k", "--size", "200", "--producers", "3", "--partitions", "3", "--verify"]);
         command.args(["--records", &count, "--out", &out, "--quiet"]);
         let mut running = command.spawn().expect("the load generator starts");
-        let read = ["consume", &topic, "-n", "200", "--bootstrap", &broker.address];
+        let read = ["consume", &topic, "--from", "earliest", "-n", "200", "--bootstrap", &broker.address];
         while !ringlog().args(read).output().expect("the command starts").status.success() {
             assert!(running.try_wait().expect("its state").is_none_or(|status| status.success()));
         }
@@ -267,7 +267,9 @@ fn backlogs_are_drained_and_connections_come_and_go() {
     let outcome = broker.outcome_until(&run, |outcome| {
         let [fill, alone, drain] = &outcome.phases[..] else { panic!("{:?}", outcome.phases) };
         let has_written = [fill, alone, drain].iter().all(|phase| phase.acked.records > 0);
-        has_written && drain.received.records >= fill.acked.records + alone.acked.records
+        // The consumer also reads the records of its own phase, except for the last ones.
+        let live = drain.acked.records.saturating_sub(250);
+        has_written && drain.received.records >= fill.acked.records + alone.acked.records + live
     });
     let names: Vec<&str> = outcome.phases.iter().map(|phase| phase.name.as_str()).collect();
     assert_eq!(names, ["fill", "alone", "drain"]);
