@@ -17,6 +17,8 @@ final class Connection implements AutoCloseable {
     private int sent;
     /** When the broker wants the client to authenticate again. */
     private long expiresAt = Long.MAX_VALUE;
+    /** The session lasts at least until this time. */
+    private long validUntil = Long.MAX_VALUE;
 
     /** Connects from one of this machine's loopback addresses. */
     Connection(String from, int port) throws IOException {
@@ -71,13 +73,19 @@ final class Connection implements AutoCloseable {
     }
 
     private SaslAuthenticateResponse authenticate(byte[] message) throws IOException {
+        long sentAt = System.currentTimeMillis();
         var response = (SaslAuthenticateResponse) ask(ApiKeys.SASL_AUTHENTICATE, (short) 2,
             new SaslAuthenticateRequestData().setAuthBytes(message));
         if (response == null) throw new IOException("the broker closed the connection during authentication");
         long lifetime = response.sessionLifetimeMs();
         // Ringlog reads its clock once for all requests of a turn, which takes long on a busy machine.
         if (lifetime > 0) expiresAt = System.currentTimeMillis() + lifetime + 200;
+        if (lifetime > 0) validUntil = sentAt + lifetime;
         return response;
+    }
+
+    boolean mayHaveExpired() {
+        return System.currentTimeMillis() >= validUntil;
     }
 
     void waitForExpiry() throws InterruptedException {

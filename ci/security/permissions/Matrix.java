@@ -10,6 +10,7 @@ import org.apache.kafka.common.protocol.ApiKeys;
 public final class Matrix {
     private static final int THREADS = 16;
     private static final int SHOWN_MAX = 10;
+    private static final int REPEATS_MAX = 3;
 
     private record Difference(Cell cell, Answer expected, Answer found) {
         void print(String broker) {
@@ -116,6 +117,13 @@ public final class Matrix {
         for (Cell cell : cells) {
             if (connection == null) connection = connect(broker, cell);
             Answer found = broker.answer(cell, connection), expected = cell.expected();
+            // Hundreds of threads log in at once, so a thread may wait for a processor until its new session is over.
+            for (int repeated = 0; repeated < REPEATS_MAX && isTooLate(cell, found, connection); repeated++) {
+                System.out.println(broker.name + ": the new session had ended before " + cell.request() + "; again");
+                connection.close();
+                connection = connect(broker, cell);
+                found = broker.answer(cell, connection);
+            }
             if (!found.equals(expected)) differences.add(new Difference(cell, expected, found));
             if (found.equals(Answer.closed())) {
                 connection.close();
@@ -124,6 +132,11 @@ public final class Matrix {
         }
         if (connection != null) connection.close();
         return differences;
+    }
+
+    private static boolean isTooLate(Cell cell, Answer found, Connection connection) {
+        boolean isWronglyClosed = found.equals(Answer.closed()) && !found.equals(cell.expected());
+        return cell.login() == Cell.Login.RENEWED && isWronglyClosed && connection.mayHaveExpired();
     }
 
     private static Connection connect(Broker broker, Cell cell) throws Exception {
