@@ -22,7 +22,8 @@ pub(super) struct ProcessClock {
 impl ProcessClock {
     /// A clock that starts now.
     pub(super) fn start() -> Self {
-        // A pause between the two clocks would shift every latency that is measured between two processes.
+        // The fastest of three readings is used. If the thread is paused between reading the two clocks, their offset
+        // is wrong, and so are latencies that are measured across processes.
         let readings = [(); 3].map(|()| (Instant::now(), SystemTime::now(), Instant::now()));
         let fastest = readings.into_iter().min_by_key(|(before, _, after)| *after - *before);
         let (start, wall, _) = fastest.unwrap_or(readings[0]);

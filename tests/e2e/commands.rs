@@ -191,7 +191,7 @@ fn a_context_names_the_cluster_for_the_protocol_and_for_pages() {
     run("context use here", &[]);
     assert_eq!(run("topic list", &[]), "no topics\n");
     assert!(run("topic list", &[("RINGLOG_CONTEXT", "other")]).contains("no context other, only here"));
-    // A command gives a broker two seconds to say who it is, which a busy machine may miss.
+    // These commands check the broker's identity with a timeout of two seconds, which may expire on a busy machine.
     wait_for("the metrics", || run("metrics", &[]).contains("ringlog_build_info").then_some(()));
     let why = format!("group why g -b {address} --admin {admin}");
     wait_for("the page of a group", || run(&why, &[]).contains("about a group g").then_some(()));
@@ -467,7 +467,7 @@ fn a_bundle_has_what_a_maintainer_needs_and_no_secret() {
         text.contains("ringlog_findings").then_some(text)
     });
     let bundle: Value = serde_json::from_str(&text).expect("valid JSON");
-    // A broker has one finding about its past, and the stalls of a busy machine outweigh a single crash.
+    // Doctor reports only a broker's most severe past event. On a busy machine, stalls outrank a single crash.
     let findings = bundle["findings"].to_string();
     assert!(findings.contains("after a crash") || findings.contains(r#""kind":"stalls""#), "{findings}");
     for (part, words) in [

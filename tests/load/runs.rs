@@ -71,7 +71,7 @@ impl Broker {
         self.outcome_until(arguments, |outcome| is_enough(outcome.phases.last().expect("a phase")))
     }
 
-    /// Like `outcome_with_enough`, for a condition on all phases.
+    /// Repeats a run with twice the duration until `is_enough` accepts its outcome.
     fn outcome_until(&self, arguments: &[&str], is_enough: impl Fn(&RunOutcome) -> bool) -> RunOutcome {
         let mut outcomes = DURATIONS.iter().map(|duration| {
             self.outcome("timed", &[arguments, &["--duration", duration, "--warmup", "0s"]].concat())
@@ -267,7 +267,7 @@ fn backlogs_are_drained_and_connections_come_and_go() {
     let outcome = broker.outcome_until(&run, |outcome| {
         let [fill, alone, drain] = &outcome.phases[..] else { panic!("{:?}", outcome.phases) };
         let has_written = [fill, alone, drain].iter().all(|phase| phase.acked.records > 0);
-        // The consumer also reads the records of its own phase, except for the last ones.
+        // The consumer also reads the records that are produced meanwhile. Up to 250 may still be in flight at the end.
         let live = drain.acked.records.saturating_sub(250);
         has_written && drain.received.records >= fill.acked.records + alone.acked.records + live
     });
@@ -401,7 +401,7 @@ fn members_of_groups_come_and_go() {
     // Each of the six members joins once. When one leaves and comes back, the other two members of its group rejoin.
     let outcome = broker.outcome_with_enough(&run, |phase| phase.rejoined > 6);
     let phase = outcome.judged_phases().next().expect("one phase");
-    // Each join is timed, including the joins that members had begun when the time was over.
+    // A join that ends after the measured time has a latency but isn't counted. Each member may have one late join.
     assert!((phase.rejoined..=phase.rejoined + 6).contains(&phase.latencies["e2e"].count), "{phase:?}");
     assert_eq!((phase.failures, outcome.exit), (0, Exit::Good), "{:?}", phase.errors);
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 /// Smaller jumps are ignored, because NTP causes them routinely after a machine has booted.
 const JUMP_MIN_MS: u64 = 1000;
 
-/// A reading that has taken longer is ignored. The thread was paused between the two clocks, which looks like a jump.
+/// The longest time that reading both clocks may take. A slower reading is ignored, because a pause of the thread would
+/// look like a jump.
 const READING_TIME_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
@@ -20,7 +21,7 @@ pub(super) struct ClockWatch {
 
 impl ClockWatch {
     /// Compares the current readings of both clocks. Returns by how many milliseconds the wall clock has jumped since
-    /// the last call. `reading` has the monotonic clock from before and after the wall clock was read.
+    /// the last call. `reading` spans the monotonic times just before and just after `wall_ms` was read.
     pub(super) fn observe(&mut self, reading: Range<Duration>, wall_ms: i64) -> Option<i64> {
         let mono = reading.end;
         if mono.saturating_sub(reading.start) > READING_TIME_MAX {

@@ -41,7 +41,7 @@ fn requests_end_with_their_connection_and_records_sent_before_are_appended() {
         let response: FindCoordinatorResponse = admin.call((10, 1), &request).expect("an answer");
         (response.error_code == 0).then_some(())
     });
-    // The broker responds for one more second after a hang-up, which a busy machine may miss.
+    // The broker closes the connection a second after a hang-up. On a busy machine, the response may take longer.
     wait_for("a response to a client that has closed its sending direction", || {
         let mut half_closed = broker.client();
         fetch_for_an_hour(&mut half_closed);

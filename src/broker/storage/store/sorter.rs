@@ -299,8 +299,8 @@ impl<W: World> Engine<W> {
 mod tests {
     use super::*;
 
-    /// A stopping broker sorts until `is_idle`. If a round ends while the planner waits for the disk, the missing
-    /// proposal must not count as the end of the work.
+    /// A stopping broker sorts until `is_idle` is true. A round may end while the planner waits for the disk, and the
+    /// broker must then wait for the planner's next decision.
     #[test]
     fn sorting_isnt_idle_after_a_round_until_the_planner_has_looked_again() {
         let sorting = Sorting::default();

@@ -121,7 +121,7 @@ fn a_server_without_tls_is_noticed() {
     let (address, config) = (silent.local_addr().unwrap(), trusting(&authority));
     with_growing_limit(Duration::from_millis(200), |limit| {
         match exchange_within(address, "localhost", config.clone(), limit) {
-            // The time has run out before the handshake began.
+            // The TCP connect timed out, so the handshake wasn't tested.
             Err(NetError::Unreachable(why)) => return Err(std::io::Error::other(why.to_string())),
             result => assert_eq!(result, Err(NetError::TimedOut)),
         }

@@ -117,7 +117,7 @@ mod tests {
         let unless_busy = |millis| {
             Some(measure_for(millis)).filter(|it| !it.as_ref().is_err_and(|why| why.ends_with("disk busy?")))
         };
-        // A time of 0 stands for a pause that uses up all of the time.
+        // A time limit of 0 simulates a thread that is paused until the limit has passed.
         unless_busy(0).transpose().unwrap();
         let speed = [10, 100, 1000, 10_000].into_iter().find_map(unless_busy).expect("it isn't always busy");
         let speed = speed.unwrap();

@@ -58,7 +58,7 @@ struct Until {
 }
 
 /// Keeps `at_once` operations in flight until a limit is reached. `operation` receives its index, counted from 0.
-/// At least one operation runs, even if the thread was paused for the whole time.
+/// The first operation always runs, even if the time limit has already passed.
 async fn keep_busy<W: World>(
     world: &W,
     at_once: u32,

@@ -328,7 +328,8 @@ impl CurrentInterval {
         let mut measures = ctx.measures.take();
         let cpu = ctx.world.cpu();
         measures.cpu_ns = nanos(cpu.saturating_sub(self.cpu));
-        // Another thread sets the end of the phase, and this thread may already have reported a later time.
+        // An interval must not end before it begins. Another thread may set the phase's end to a time that this thread
+        // has already reported.
         let end = end.max(self.begin);
         let interval = ThreadInterval { number: self.number, span: (self.begin, end), measures };
         // Can't fail: the conductor outlives the threads.
