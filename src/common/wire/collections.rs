@@ -2,10 +2,11 @@
 
 use super::{DecodeError, Reader};
 use bytes::Bytes;
+use ringlog_base::limits::DECODED_BYTES_MAX;
 
-/// The most array elements for which memory is reserved in advance. The count in the message can't be trusted, so the
-/// array then grows as elements are decoded.
-const RESERVED_ELEMENTS: usize = 64;
+/// The count of an array can't be trusted. The whole array is allocated in advance only if it takes at most this much
+/// memory for each byte that is left to decode. Any other array grows as its elements are decoded.
+const RESERVED_PER_BYTE: usize = 16;
 
 /// Decodes a nullable array.
 pub fn nullable_array<T: 'static>(
@@ -14,11 +15,13 @@ pub fn nullable_array<T: 'static>(
     mut element: impl FnMut(&mut Reader) -> Result<T, DecodeError>,
 ) -> Result<Option<Vec<T>>, DecodeError> {
     let Some(count) = reader.array_len(flexible)? else { return Ok(None) };
-    let mut list = Vec::with_capacity(count.min(RESERVED_ELEMENTS));
+    // The elements are counted first, so a long array is either refused at once or, as a rule, allocated once.
+    reader.count(count.saturating_mul(reader.element_bytes::<T>()))?;
+    let reserved = reader.remaining().saturating_mul(RESERVED_PER_BYTE).min(DECODED_BYTES_MAX);
+    let is_plausible = count.saturating_mul(size_of::<T>()) <= reserved;
+    let mut list = Vec::with_capacity(if is_plausible { count } else { 0 });
     let enclosing_text = reader.enclosing_text;
-    let element_bytes = reader.element_bytes::<T>();
     for _ in 0..count {
-        reader.count(element_bytes)?;
         list.push(element(reader)?);
         reader.enclosing_text = enclosing_text;
     }

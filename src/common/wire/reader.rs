@@ -440,6 +440,14 @@ mod tests {
     }
 
     #[test]
+    fn an_array_beyond_the_limit_is_refused_before_its_first_element() {
+        let mut request = Reader::for_client(Bytes::from_static(&[4, 1, 2, 3]));
+        request.limit_memory(2 * REQUEST_ELEMENT_BYTES);
+        assert_eq!(array(&mut request, true, Reader::bool), Err(DecodeError::Elements));
+        assert_eq!(request.remaining(), 3);
+    }
+
+    #[test]
     fn null_is_minus_one_or_compact_zero() {
         assert_eq!(reader(&[0xff, 0xff]).nullable_string(false), Ok(None));
         assert_eq!(reader(&[0]).nullable_string(true), Ok(None));

@@ -152,7 +152,7 @@ fn session_request(context: &Context<'_>, request: FetchRequest) -> SessionReque
     let key = |name: &Str, id: TopicId, partition: PartitionIndex| {
         (if by_id { TopicIdOrName::Id(id) } else { TopicIdOrName::Name(name.clone()) }, partition)
     };
-    let mut partitions = Vec::new();
+    let mut partitions = Vec::with_capacity(request.topics.iter().map(|topic| topic.partitions.len()).sum());
     for topic in &request.topics {
         for partition in &topic.partitions {
             let fetch = PartitionFetch {
