@@ -7,6 +7,10 @@ use std::fmt;
 /// `Writer::append` copies pieces of a frame that are shorter than this into buffers of this size.
 const CHUNK_BYTES: usize = 64 * 1024;
 
+/// A large response is encoded into buffers of this size. One buffer that grows would be copied again and again, each
+/// time into pages that the kernel has to provide.
+const BUFFER_BYTES: usize = 8 * CHUNK_BYTES;
+
 /// A field that isn't in the requested version is set to something other than its default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EncodeError {
@@ -39,9 +43,11 @@ pub struct Writer {
     errors: Vec<(i16, u32)>,
     /// Maximum size of `current`, beyond which strings and byte strings aren't copied.
     copy_limit: Option<usize>,
+    /// The size of the buffers that `replace_full_buffer` has completed. They count towards `copy_limit`.
+    replaced_bytes: usize,
     /// Whether data was dropped because of `copy_limit`.
     is_cut: bool,
-    /// Where the length of the last array is in `current`, and whether it has the compact form.
+    /// If the last array is empty: where its length is in `current`, and whether it has the compact form.
     last_array: Option<(usize, bool)>,
 }
 
@@ -148,9 +154,25 @@ impl Writer {
 
     /// Copies bytes without a length.
     pub fn raw(&mut self, bytes: &[u8]) {
-        self.is_cut |= self.copy_limit.is_some_and(|limit| self.current.len() + bytes.len() > limit);
+        self.is_cut |= self.would_exceed_limit(bytes.len());
         if !self.is_cut {
             self.current.put_slice(bytes);
+        }
+    }
+
+    fn would_exceed_limit(&self, more: usize) -> bool {
+        self.copy_limit.is_some_and(|limit| self.replaced_bytes + self.current.len() + more > limit)
+    }
+
+    /// Begins a new buffer if a response has nearly filled `current`. An empty last array stays in `current`, where
+    /// `fill_last_array` needs it.
+    #[inline]
+    fn replace_full_buffer(&mut self) {
+        let is_full = self.current.len() > BUFFER_BYTES - CHUNK_BYTES;
+        if is_full && self.copy_limit.is_some() && self.last_array.is_none() {
+            self.replaced_bytes += self.current.len();
+            self.seal_current();
+            self.current = BytesMut::with_capacity(BUFFER_BYTES);
         }
     }
 
@@ -169,6 +191,7 @@ impl Writer {
     /// Encodes a `NULLABLE_STRING`, or its compact form, and truncates an overlong string. Strings from clients are
     /// checked on arrival, so only an error message that quotes a client's string can be too long.
     pub fn nullable_string(&mut self, value: Option<&str>, flexible: bool) {
+        self.replace_full_buffer();
         let value = value.map(|text| &text[..text.floor_char_boundary(STRING_BYTES_MAX)]);
         if flexible {
             self.length(value.map(str::len), true);
@@ -191,24 +214,26 @@ impl Writer {
 
     /// Encodes the length of an array. `None` for null.
     pub fn array_len(&mut self, count: Option<usize>, flexible: bool) {
-        self.last_array = Some((self.current.len(), flexible));
+        self.last_array = None;
+        self.replace_full_buffer();
+        self.last_array = (count == Some(0)).then_some((self.current.len(), flexible));
         self.length(count, flexible);
     }
 
     /// Inserts `count` encoded elements into the array that was written last, which must have been written as empty.
     ///
     /// # Panics
-    /// The last array isn't empty, or the frame has shared slices.
+    /// The last array isn't empty, or a shared slice follows it.
     pub fn fill_last_array(&mut self, count: usize, elements: Writer) {
-        let (at, flexible) = self.last_array.expect("the message has an array");
-        let empty: &[u8] = if flexible { &[1] } else { &[0; 4] };
-        let rest = self.current[at..].strip_prefix(empty).filter(|_| self.complete == 0);
-        let rest = rest.expect("the array is empty").to_vec();
+        let (at, flexible) = self.last_array.take().expect("the last array is empty");
+        let rest = self.current[at + if flexible { 1 } else { size_of::<i32>() }..].to_vec();
+        let rest_at = self.len() - rest.len();
         self.current.truncate(at);
         self.length(Some(count), flexible);
         self.append(elements);
-        let moved_by = self.len() - (at + empty.len());
-        self.throttle_time_at = self.throttle_time_at.map(|old| if old > at { old + moved_by } else { old });
+        let moved_by = self.len() - rest_at;
+        self.throttle_time_at =
+            self.throttle_time_at.map(|old| if old >= rest_at { old + moved_by } else { old });
         self.raw(&rest);
     }
 
@@ -279,6 +304,7 @@ impl Writer {
             return;
         }
         let piece = self.current.split();
+        self.last_array = None;
         self.complete += piece.len();
         if self.first.is_none() && self.pieces.is_empty() {
             self.first = Some(piece);
@@ -290,8 +316,7 @@ impl Writer {
     /// Whether the frame is within the copy limit, and small enough for its length field. Otherwise it must not be sent.
     #[must_use]
     pub fn fits(&self) -> bool {
-        let is_within_limit = self.copy_limit.is_none_or(|limit| self.current.len() <= limit);
-        !self.is_cut && is_within_limit && i32::try_from(self.len()).is_ok()
+        !self.is_cut && !self.would_exceed_limit(0) && i32::try_from(self.len()).is_ok()
     }
 
     /// The frame's pieces in order, for a vectored write.
@@ -342,6 +367,31 @@ mod tests {
             writer.string(&text, flexible);
             let read = Reader::new(writer.into_pieces().concat().into()).string(flexible).unwrap();
             assert_eq!(read.as_str(), "€".repeat(32_767 / 3));
+        }
+    }
+
+    #[test]
+    fn a_large_response_is_encoded_into_several_buffers() {
+        let name = "n".repeat(30_000);
+        // The number of names decides whether a buffer is full before the last array, or after it.
+        for names in 10..50 {
+            let encode = |mut writer: Writer| {
+                writer.array_len(Some(names), true);
+                (0..names).for_each(|_| writer.string(&name, true));
+                writer.array_len(Some(0), true);
+                (0..2).for_each(|_| writer.string(&name, true));
+                writer.throttle_time(7);
+                let mut elements = Writer::new();
+                elements.i64(1);
+                writer.fill_last_array(1, elements);
+                writer
+            };
+            let (whole, parts) = (encode(Writer::new()), encode(Writer::with_copy_limit(usize::MAX)));
+            assert!(!encode(Writer::with_copy_limit(names * name.len())).fits());
+            assert_eq!(parts.throttle_time_at(), Some(whole.len() - size_of::<i32>()));
+            let pieces = parts.into_pieces();
+            assert!(pieces.iter().all(|piece| piece.len() <= BUFFER_BYTES));
+            assert!(pieces.concat() == whole.into_pieces().concat());
         }
     }
 
