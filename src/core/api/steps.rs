@@ -380,8 +380,8 @@ impl<O: Query> Gathering<O> {
     }
 }
 
-/// Decodes a request, and continues with `then`. A large request pauses in between, because checking its texts and
-/// repeating them in the response may each take ten milliseconds.
+/// Decodes a request, and continues with `then`. A large request pauses in between, because decoding it and encoding
+/// the response may each take ten milliseconds.
 ///
 /// # Errors
 /// The errors of the decoder.
