@@ -18,37 +18,45 @@ use ringlog_wire::generated::alter_user_scram_credentials_request::{
 use ringlog_wire::generated::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
 use ringlog_wire::generated::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
+use std::rc::Rc;
 
 pub(crate) const API: Api =
     Api { key: 51, name: "AlterUserScramCredentials", min: 0, served_min: 0, max: 0, plan };
 
 type Checked = Result<CredentialChange, CommandError>;
 
+/// The changes of a request, by user.
+type Changes = BTreeMap<Str, Checked>;
+
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let request = AlterUserScramCredentialsRequest::decode(body, context.header.version)?;
     let AlterUserScramCredentialsRequest { deletions, upsertions } = request;
-    let check = |_: &Context<'_>, upsertion: ScramCredentialUpsertion| {
-        let change = check_upsertion(&upsertion);
-        (upsertion.name, change)
+    let changes = Rc::new(RefCell::new(Changes::new()));
+    let (deleted, upserted) = (changes.clone(), changes.clone());
+    let delete = move |_: &Context<'_>, deletion: ScramCredentialDeletion| {
+        let change = check_user(&deletion.name, deletion.mechanism).map(CredentialChange::Remove);
+        add_change(&mut deleted.borrow_mut(), deletion.name, change);
     };
-    Ok(steps::map(
-        context,
-        upsertions,
-        |_| 0,
-        check,
-        |context, upsertions| {
-            // Sorting 40,000 users takes long enough to be a step of its own.
-            let changes = changes(deletions, upsertions);
-            steps::between_passes(context, changes.len(), |context| alter(context, changes))
-        },
-    ))
+    let upsert = move |_: &Context<'_>, upsertion: ScramCredentialUpsertion| {
+        let change = check_upsertion(&upsertion);
+        add_change(&mut upserted.borrow_mut(), upsertion.name, change);
+    };
+    let finish = move |context: &Context<'_>, _| {
+        let changes = changes.take();
+        steps::between_passes(context, changes.len(), |context| alter(context, changes))
+    };
+    let then = |context: &Context<'_>, _| steps::map(context, upsertions, |_| 0, upsert, finish);
+    Ok(steps::map(context, deletions, |_| 0, delete, then))
 }
 
-fn alter(context: &Context<'_>, changes: BTreeMap<Str, Checked>) -> Plan {
+fn alter(context: &Context<'_>, changes: Changes) -> Plan {
     let access = super::authorize_cluster(context, AclOperation::Alter);
-    let (mut names, mut commands, mut refused) = (Vec::new(), Vec::new(), Vec::new());
+    let valid = changes.values().filter(|change| access.is_ok() && change.is_ok()).count();
+    let (mut names, mut commands) = (Vec::with_capacity(valid), Vec::with_capacity(valid));
+    let mut refused = Vec::with_capacity(changes.len() - valid);
     for (name, change) in changes {
         match access.clone().and(change) {
             Ok(change) => {
@@ -71,33 +79,15 @@ fn alter(context: &Context<'_>, changes: BTreeMap<Str, Checked>) -> Plan {
     )
 }
 
-/// The changes of a request, by user.
-fn changes(
-    deletions: Vec<ScramCredentialDeletion>,
-    upsertions: Vec<(Str, Checked)>,
-) -> BTreeMap<Str, Checked> {
-    let deletions = deletions.into_iter().map(|deletion| {
-        let change = check_deletion(&deletion);
-        (deletion.name, change)
-    });
-    let mut changes = BTreeMap::new();
-    for (name, change) in deletions.chain(upsertions) {
-        let twice = "A user credential cannot be altered twice in the same request";
-        // If a user has several errors, only the first is reported.
-        changes
-            .entry(name)
-            .and_modify(|before: &mut Checked| {
-                if before.is_ok() {
-                    *before = refusal(ErrorCode::DuplicateResource, twice);
-                }
-            })
-            .or_insert(change);
-    }
-    changes
-}
-
-fn check_deletion(deletion: &ScramCredentialDeletion) -> Checked {
-    check_user(&deletion.name, deletion.mechanism).map(CredentialChange::Remove)
+/// If a user has several errors, only the first is reported.
+fn add_change(changes: &mut Changes, user: Str, change: Checked) {
+    let twice = |before: &mut Checked| {
+        if before.is_ok() {
+            let why = "A user credential cannot be altered twice in the same request";
+            *before = refusal(ErrorCode::DuplicateResource, why);
+        }
+    };
+    changes.entry(user).and_modify(twice).or_insert(change);
 }
 
 fn check_upsertion(upsertion: &ScramCredentialUpsertion) -> Checked {
