@@ -7,7 +7,7 @@ use ringlog_base::{
     ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicPartition, TransactionGuard,
 };
 use ringlog_share::{BatchSpan, LogBounds, LogEpochs};
-use ringlog_storage::Batches;
+use ringlog_storage::{Batches, LogConf};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -94,8 +94,8 @@ pub(super) trait ShareLog {
     /// The epochs and the end of a log. `None` unless this broker leads it in this epoch.
     fn epochs(&self, key: TopicPartition, epoch: LeaderEpoch) -> Option<LogEpochs>;
 
-    /// The size of a log.
-    fn bytes(&self, key: TopicPartition) -> u64;
+    /// The size of a log, and its settings. `None` unless this broker leads it.
+    fn size_and_conf(&self, key: TopicPartition) -> Option<(u64, LogConf)>;
 
     /// Reads up to `bytes` of the batches with some offsets, but at least one batch, unless that batch exceeds
     /// `first_batch_bytes_max`.

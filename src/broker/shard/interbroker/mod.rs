@@ -17,6 +17,7 @@ use crate::message::{BrokerCalls, PeerLane, ToInterBroker};
 use crate::node::NodeContext;
 use crate::operation::{CallSets, CallingPart, Operation};
 use crate::outbox::Outbox;
+use ringlog_base::notify::Line;
 use ringlog_base::{Call, NodeId, Origin, ReplyTo, TopicPartition};
 use ringlog_cluster::NO_LEADER;
 use ringlog_io::World;
@@ -64,13 +65,15 @@ struct PendingCalls {
 pub(crate) struct InterBroker<B: BrokerRuntime> {
     node: Rc<NodeContext<B>>,
     pending: RefCell<PendingCalls>,
+    /// The tasks that wait to begin many calls about share groups.
+    share_callers: Rc<Line>,
 }
 
 impl<B: BrokerRuntime> InterBroker<B> {
     pub(crate) fn new(node: Rc<NodeContext<B>>) -> Rc<Self> {
         let part = CallingPart::InterBroker;
         let pending = PendingCalls { partitions: CallSets::new(part), txns: CallSets::new(part) };
-        Rc::new(InterBroker { node, pending: RefCell::new(pending) })
+        Rc::new(InterBroker { node, pending: RefCell::new(pending), share_callers: Rc::default() })
     }
 
     pub(crate) fn handle(self: &Rc<Self>, message: ToInterBroker, out: &mut Outbox) {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use ringlog_base::{Call, ErrorCode, NodeId, Origin, TopicPartition, join_all};
 use ringlog_cluster::{NO_LEADER, owner_shard};
 use ringlog_group::call::{GroupOp, GroupReply};
+use ringlog_io::World;
 use ringlog_peer::{PeerReply, PeerRequest};
 use ringlog_replica::call::{PartitionOp, PartitionReply, ProduceOp};
 use ringlog_share::call::{GroupAction, ShareGroupOp, ShareGroupReply, ShareReply, ShareRequest};
@@ -17,6 +18,9 @@ use std::rc::Rc;
 
 /// Maximum number of calls that are in progress for one broker.
 const CALLS_AT_ONCE_MAX: usize = 128;
+
+/// Up to this many local calls begin at once, whatever other callers do.
+const CALLS_WITHOUT_PAUSE_MAX: usize = 16;
 
 /// How long dead letters wait for the in-sync replicas.
 const APPEND_TIMEOUT_MS: i32 = 4000;
@@ -58,7 +62,7 @@ impl<B: BrokerRuntime> InterBroker<B> {
             let some: Vec<_> = calls.by_ref().take(CALLS_AT_ONCE_MAX).collect();
             let count = some.len();
             match leader {
-                None => replies.extend(join_all(some.into_iter().map(|call| self.execute_share(call))).await),
+                None => replies.extend(self.execute_shares(some).await),
                 Some(leader) => {
                     match self.node.call(leader, PeerLane::Shares, PeerRequest::Share(some)).await {
                         Ok(PeerReply::Share(answered)) if answered.len() == count => replies.extend(answered),
@@ -68,6 +72,17 @@ impl<B: BrokerRuntime> InterBroker<B> {
             }
         }
         replies
+    }
+
+    /// Many requests may ask for thousands of positions each. Their calls run in tasks, whose time `Turns` doesn't see, so
+    /// only one of the callers begins its calls in each event-loop iteration.
+    async fn execute_shares(&self, calls: Vec<Call<ShareRequest>>) -> Vec<ShareReply> {
+        if calls.len() > CALLS_WITHOUT_PAUSE_MAX {
+            let place = self.share_callers.join();
+            place.until_first().await;
+            self.node.world().yield_now().await;
+        }
+        join_all(calls.into_iter().map(|call| self.execute_share(call))).await
     }
 
     async fn execute_share(&self, Call { partition, op }: Call<ShareRequest>) -> ShareReply {

@@ -7,7 +7,7 @@ use crate::log_access::{ShareLog, ShareRead};
 use futures_lite::future::BoxedLocal;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use ringlog_share::{BatchSpan, LogBounds, LogEpochs};
-use ringlog_storage::{Batches, LogState, ReadOutcome};
+use ringlog_storage::{Batches, LogConf, LogState, ReadOutcome};
 use ringlog_wire::batch::{BatchMeta, Codec};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -46,8 +46,10 @@ impl<B: BrokerRuntime> ShareLog for ShareLogs<B> {
         Some(LogEpochs { starts: epochs.entries().to_vec(), end })
     }
 
-    fn bytes(&self, key: TopicPartition) -> u64 {
-        self.watch(key).map_or(0, |_| self.replicas.reader(key).size_bytes())
+    fn size_and_conf(&self, key: TopicPartition) -> Option<(u64, LogConf)> {
+        self.watch(key)?;
+        let log = self.replicas.reader(key);
+        Some((log.size_bytes(), log.conf().clone()))
     }
 
     fn read(

@@ -3,7 +3,6 @@
 use super::hosted::{Hosted, NO_COORDINATOR};
 use crate::BrokerRuntime;
 use ringlog_base::Offset;
-use ringlog_conf::TopicConf;
 use ringlog_io::World;
 use ringlog_metrics::shares::{LetterProblem, ShareCounts, ShareProgress, ShareStatus};
 use ringlog_share::Refusal;
@@ -131,12 +130,9 @@ impl<B: BrokerRuntime> Hosted<B> {
 
     /// The bytes are an estimate, which takes all records to be of one size.
     fn retention(&self, start: Offset) -> Option<Retention> {
-        let view = self.node.view().read();
-        let conf =
-            TopicConf::check(&view.topic_by_id(self.key.topic)?.configs, &self.node.settings(&view)).ok()?;
-        let (_, log) = self.log.watch(self.key).filter(|_| conf.cleanup_delete)?;
+        let ((_, log), (bytes, conf)) = (self.log.watch(self.key)?, self.log.size_and_conf(self.key)?);
         let unfinished = (log.high_watermark - start) as f64 / (log.high_watermark - log.start).max(1) as f64;
-        let used = |limit: u64| 100.0 * unfinished * self.log.bytes(self.key) as f64 / limit.max(1) as f64;
+        let used = |limit: u64| 100.0 * unfinished * bytes as f64 / limit.max(1) as f64;
         let bytes_percent = conf.retention_bytes.map_or(0, |limit| used(limit) as u64);
         Some(Retention { limit_ms: conf.retention_ms, bytes_percent })
     }

@@ -75,6 +75,11 @@ impl<F: Files> LogReader<'_, F> {
         self.0.size_bytes()
     }
 
+    #[must_use]
+    pub fn conf(&self) -> &LogConf {
+        &self.0.conf
+    }
+
     /// The log start offset that would survive a restart.
     #[must_use]
     pub fn durable_start(&self) -> Offset {
