@@ -1,15 +1,15 @@
 //! The largest requests of ordinary clients and tools get a response (`docs/adr/0036-request-budgets.md`).
 
-use crate::broker::client::{LIST_OFFSETS, TestClient};
+use crate::broker::client::{FETCH, LIST_OFFSETS, TestClient, fetch_request, one_record_batch};
 use crate::broker::{Launch, TestDir};
 use ringlog_base::limits::{DECODED_BYTES_MAX, REQUEST_ELEMENT_BYTES};
-use ringlog_wire::Str;
 use ringlog_wire::generated::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use ringlog_wire::generated::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
 use ringlog_wire::generated::share_acknowledge_request::{
     AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch,
 };
 use ringlog_wire::generated::*;
+use ringlog_wire::{Records, Str};
 
 const GROUPS: usize = 50_000;
 
@@ -47,6 +47,23 @@ fn a_lag_monitor_can_name_all_partitions_for_a_group() {
             OffsetFetchRequestGroup { group_id: "g".into(), topics: Some(vec![topic]), ..Default::default() };
         let fetch = OffsetFetchRequest { groups: vec![group], ..Default::default() };
         connect().call::<OffsetFetchResponse>((9, 8), &fetch).expect("an answer");
+    });
+}
+
+#[test]
+fn a_fetch_of_thousands_of_partitions_is_woken_and_keeps_to_its_limit() {
+    with_client("large-fetch", |connect| {
+        let (mut producer, mut consumer, batch) = (connect(), connect(), one_record_batch(b"value"));
+        producer.create_topic("t", 1, &[]);
+        // A partition that is named again is read again, which saves creating thousands.
+        let bytes_max = i32::try_from(2000 * batch.len()).expect("a small number");
+        let mut request = fetch_request("t", 0, 0, bytes_max, i32::MAX);
+        request.topics[0].partitions = vec![request.topics[0].partitions[0].clone(); 3000];
+        consumer.send(FETCH, &request).expect("the request is sent");
+        producer.produce("t", 0, batch.clone()).expect("an answer");
+        let response: FetchResponse = consumer.receive(FETCH).expect("an answer");
+        let sizes = response.responses[0].partitions.iter().flat_map(|it| &it.records).map(Records::len);
+        assert_eq!(sizes.collect::<Vec<_>>(), [vec![batch.len(); 2000], vec![0; 1000]].concat());
     });
 }
 

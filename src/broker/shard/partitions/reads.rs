@@ -10,8 +10,9 @@ use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use crate::rounds::detach_short;
 use ringlog_base::memory::PoolKind;
+use ringlog_base::notify::Line;
 use ringlog_base::{ErrorCode, Offset, TopicPartition, join_all};
-use ringlog_io::World;
+use ringlog_io::{TimeSlice, World};
 use ringlog_replica::call::{ReadOp, ReadReply};
 use ringlog_replica::{Awaited, ReplicaEvent, WaitingFetch};
 use ringlog_storage::{LogStore, ReadOutcome, ReadPlan, StorageError};
@@ -21,6 +22,13 @@ use std::rc::Rc;
 /// A consumer's fetch reads at most this many partitions from the disk, and gets the others with its next fetches. The
 /// plans of the reads take memory that no pool counts.
 const COLD_READS_MAX: usize = 256;
+
+/// A consumer's fetch of more partitions is planned in time slices. Gathering the small batches of one partition from the
+/// journal can take 10 µs.
+const READS_IN_ONE_STEP_MAX: usize = 1024;
+
+/// The number of reads after which the end of a time slice is checked.
+const READS_BETWEEN_CHECKS: usize = 64;
 
 /// A planned read: the reply without its records, and where to read the records.
 struct Read {
@@ -67,16 +75,48 @@ pub(super) struct ReadRound {
     pub(super) budget: ReadBudget,
 }
 
+/// The reads of a round that are planned so far, and what they have left of its budget.
+struct RoundPlan<'a, W: World> {
+    planner: LogPlanner<'a, W>,
+    reads: Vec<Read>,
+    watches: Vec<Watch>,
+    /// No read has records yet, so the next batch may exceed the limits.
+    is_first: bool,
+    room: usize,
+    /// The number of reads from the disk.
+    cold: usize,
+}
+
+impl<'a, W: World> RoundPlan<'a, W> {
+    fn new(store: &'a LogStore<W>, budget: &ReadBudget, all: &'a [(u32, TopicPartition, ReadOp)]) -> Self {
+        RoundPlan {
+            planner: LogPlanner { store, unannounced: all },
+            reads: Vec::with_capacity(all.len()),
+            watches: Vec::new(),
+            is_first: !budget.without_records,
+            room: if budget.without_records { 0 } else { budget.max_bytes },
+            cold: 0,
+        }
+    }
+}
+
 pub(super) struct Reads<B: BrokerRuntime> {
     node: Rc<NodeContext<B>>,
     replicas: Rc<Replicas<B>>,
     disk_reads: DiskReads,
+    /// The rounds that are planned in time slices. They take turns, so that together they take one slice at a time.
+    large_rounds: Rc<Line>,
 }
 
 impl<B: BrokerRuntime> Reads<B> {
     pub(super) fn new(replicas: &Rc<Replicas<B>>) -> Rc<Self> {
         let disk_reads = DiskReads::new(replicas.node().pool(PoolKind::Work).clone());
-        Rc::new(Reads { node: replicas.node().clone(), replicas: replicas.clone(), disk_reads })
+        Rc::new(Reads {
+            node: replicas.node().clone(),
+            replicas: replicas.clone(),
+            disk_reads,
+            large_rounds: Rc::default(),
+        })
     }
 
     /// Performs the reads of a fetch, in order. They share one budget.
@@ -86,9 +126,35 @@ impl<B: BrokerRuntime> Reads<B> {
         reads: Vec<(u32, TopicPartition, ReadOp)>,
         out: &mut Outbox,
     ) {
+        if reads.len() > READS_IN_ONE_STEP_MAX && round.fetch.awaited == Awaited::Committed {
+            return self.node.world().spawn(self.clone().read_in_slices(round, reads));
+        }
+        let mut plan = RoundPlan::new(self.replicas.store(), &round.budget, &reads);
         // The fetch of a follower reports its progress, which may complete requests of producers.
-        let (mut reads, watches) =
-            self.replicas.change(out, |table, pending| self.plan_reads(&round, &reads, table, pending));
+        self.replicas
+            .change(out, |table, pending| self.plan_reads(&round, &reads, &mut plan, table, pending));
+        self.perform_round(round, plan, out);
+    }
+
+    async fn read_in_slices(self: Rc<Self>, round: ReadRound, reads: Vec<(u32, TopicPartition, ReadOp)>) {
+        let (world, place) = (self.node.world(), self.large_rounds.join());
+        place.until_first().await;
+        world.yield_now().await;
+        let slice = TimeSlice::begin(world);
+        let mut plan = RoundPlan::new(self.replicas.store(), &round.budget, &reads);
+        for some in reads.chunks(READS_BETWEEN_CHECKS) {
+            self.node.with_outbox(|out| {
+                self.replicas
+                    .change(out, |table, pending| self.plan_reads(&round, some, &mut plan, table, pending));
+            });
+            slice.yield_if_over(world).await;
+        }
+        self.node.with_outbox(|out| self.perform_round(round, plan, out));
+    }
+
+    /// Sends the replies at once if all records are cached, and otherwise after the reads from the disk.
+    fn perform_round(self: &Rc<Self>, round: ReadRound, plan: RoundPlan<'_, B::World>, out: &mut Outbox) {
+        let RoundPlan { mut reads, watches, .. } = plan;
         if reads.iter().any(Read::is_cold) {
             // Only a consumer may wait long, in the queue for the disk.
             if round.fetch.awaited == Awaited::Committed {
@@ -109,32 +175,28 @@ impl<B: BrokerRuntime> Reads<B> {
         }
     }
 
-    /// Plans the reads: the replies, where to read the records, and where the reads end.
+    /// Adds reads to the plan: the replies, where to read the records, and where the reads end.
     fn plan_reads(
         &self,
         round: &ReadRound,
         reads: &[(u32, TopicPartition, ReadOp)],
+        RoundPlan { planner, reads: planned, watches, is_first, room, cold }: &mut RoundPlan<'_, B::World>,
         table: &mut Table,
         pending: &mut PendingEffects,
-    ) -> (Vec<Read>, Vec<Watch>) {
+    ) {
         let now_ms = self.node.world().wall_ms();
-        let mut first = !round.budget.without_records;
-        let mut room = if first { round.budget.max_bytes } else { 0 };
-        let (mut watches, mut cold) = (Vec::new(), 0);
-        let mut planned = Vec::with_capacity(reads.len());
-        let mut planner = LogPlanner { store: self.replicas.store(), unannounced: reads };
         for &(index, key, mut op) in reads {
-            op.first_whole = first;
-            op.max_bytes = op.max_bytes.min(room);
+            op.first_whole = *is_first;
+            op.max_bytes = op.max_bytes.min(*room);
             let Planned { mut reply, plan, bytes, end } = match table.find(&self.node, key, Needs::Replica) {
-                Ok(partition) => plan_read(&mut planner, partition, &op, now_ms, pending),
+                Ok(partition) => plan_read(planner, partition, &op, now_ms, pending),
                 Err(error) => Planned::failed(error),
             };
-            first &= bytes == 0;
-            room = room.saturating_sub(bytes);
-            cold += usize::from(op.follower.is_none() && plan.as_ref().is_some_and(ReadPlan::is_cold));
-            if cold == COLD_READS_MAX && room > 0 {
-                (room, reply.is_size_limited) = (0, true);
+            *is_first &= bytes == 0;
+            *room = room.saturating_sub(bytes);
+            *cold += usize::from(op.follower.is_none() && plan.as_ref().is_some_and(ReadPlan::is_cold));
+            if *cold == COLD_READS_MAX && *room > 0 {
+                (*room, reply.is_size_limited) = (0, true);
             }
             if reply.error.is_ok() {
                 watches.push((key, end.max(op.offset)));
@@ -146,7 +208,6 @@ impl<B: BrokerRuntime> Reads<B> {
             };
             planned.push(Read { index, key, reply, plan, max_bytes: op.max_bytes, first_batch_bytes_max });
         }
-        (planned, watches)
     }
 
     /// Performs a consumer's reads when those of other consumers leave enough memory. A fetch of many partitions takes
