@@ -17,6 +17,12 @@ use ringlog_wire::Str;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// A change of more records waits for `LARGE_CHANGE_PAUSE`. The quorum has just applied the change to its own copy in one
+/// long step, and the clients that have waited for it shouldn't wait for a second one.
+const RECORDS_WITHOUT_PAUSE_MAX: usize = 4096;
+const LARGE_CHANGE_PAUSE: Duration = Duration::from_millis(10);
 
 /// A queued change.
 pub(super) enum MetadataChange {
@@ -43,6 +49,9 @@ impl<B: BrokerRuntime> Metadata<B> {
         loop {
             self.changes_due.notified().await;
             while let Some(change) = self.next_change() {
+                if matches!(&change, MetadataChange::Apply(_, all) if all.len() > RECORDS_WITHOUT_PAUSE_MAX) {
+                    self.node.world().sleep(LARGE_CHANGE_PAUSE).await;
+                }
                 self.apply_change(change).await;
             }
         }
