@@ -95,7 +95,8 @@ impl BatchBuilder {
     /// Encodes the batch, at offset 0.
     #[must_use]
     pub fn build(&self) -> Bytes {
-        let payload = compress(self.codec, &self.records);
+        let compressed = (self.codec != Codec::None).then(|| compress(self.codec, &self.records));
+        let payload = compressed.as_ref().unwrap_or(&self.records);
         let mut batch = Vec::with_capacity(BATCH_HEADER_BYTES + payload.len());
         batch.extend_from_slice(&[0; 8]);
         let length = BATCH_HEADER_BYTES - super::header::LENGTH_END + payload.len();
@@ -110,7 +111,7 @@ impl BatchBuilder {
         batch.extend_from_slice(&epoch.to_be_bytes());
         batch.extend_from_slice(&sequence.to_be_bytes());
         batch.extend_from_slice(&self.count.to_be_bytes());
-        batch.extend_from_slice(&payload);
+        batch.extend_from_slice(payload);
         let crc = crc32c::crc32c(&batch[CRC_DATA_START..]);
         batch[CRC_DATA_START - 4..CRC_DATA_START].copy_from_slice(&crc.to_be_bytes());
         batch.into()

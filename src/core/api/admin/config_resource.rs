@@ -2,13 +2,13 @@
 //! and IncrementalAlterConfigs. The messages are Apache Kafka's (`ConfigAdminManager`, `ConfigHelper`).
 
 use super::{Context, Plan, denied, error_and_message};
-use ringlog_base::{ErrorCode, NodeId};
+use ringlog_base::{ErrorCode, NodeId, Seen};
 use ringlog_cluster::{Command, CommandError, CommandOutcome, ConfigTarget, check_topic_name};
 use ringlog_conf::TopicConf;
 use ringlog_conf::dynamic::{check_level, find_static_keys, normalize_dynamic_value};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::Str;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// Kafka's codes of the resource types.
 pub(super) const TOPIC: i8 = 2;
@@ -86,8 +86,8 @@ pub(super) fn resolve_target(
 pub(super) fn check_names<'a>(
     configs: impl Iterator<Item = (&'a Str, bool)> + Clone,
 ) -> Result<(), CommandError> {
-    let mut seen = BTreeSet::new();
-    if configs.clone().any(|(name, _)| !seen.insert(name)) {
+    let mut seen = Seen::with_capacity(configs.clone().count());
+    if configs.clone().any(|(name, _)| !seen.is_first(name)) {
         return Err(invalid("Error due to duplicate config keys"));
     }
     let missing: Vec<&str> = configs.filter(|(_, missing)| *missing).map(|(name, _)| name.as_str()).collect();
