@@ -14,6 +14,6 @@ mod world;
 pub use files::{File, Files, FlushScope, IoError, SealedBuf, WriteBuf};
 pub use mesh::Mesh;
 pub use net::{Encryption, FrameReader, FrameWriter, NetError, PeerWatch, Stream};
-pub use time_slice::{TIME_SLICE, TimeSlice};
+pub use time_slice::{TIME_SLICE, TimeSlice, take_turn};
 pub use work_memory::resize_work_memory;
 pub use world::World;

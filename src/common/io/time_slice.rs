@@ -1,11 +1,22 @@
 //! Limits the time for which a task keeps its shard from running other tasks.
 
 use super::World;
+use ringlog_base::notify::{Line, Place};
 use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// The time that one kind of work may take in one event-loop iteration of a shard.
 pub const TIME_SLICE: Duration = Duration::from_millis(2);
+
+/// Waits for the tasks that are ahead in `line`, and then for the next event-loop iteration. Without the line, every task
+/// with long work would add its time to the same iteration. The turn ends when the place is dropped.
+pub async fn take_turn(line: &Rc<Line>, world: &impl World) -> Place {
+    let place = line.join();
+    place.until_first().await;
+    world.yield_now().await;
+    place
+}
 
 /// The time that is left for a loop before it must yield. Work takes no time in the simulator, so a slice never ends
 /// there.

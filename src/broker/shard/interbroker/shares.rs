@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ringlog_base::{Call, ErrorCode, NodeId, Origin, TopicPartition, join_all};
 use ringlog_cluster::{NO_LEADER, owner_shard};
 use ringlog_group::call::{GroupOp, GroupReply};
-use ringlog_io::World;
+use ringlog_io::take_turn;
 use ringlog_peer::{PeerReply, PeerRequest};
 use ringlog_replica::call::{PartitionOp, PartitionReply, ProduceOp};
 use ringlog_share::call::{GroupAction, ShareGroupOp, ShareGroupReply, ShareReply, ShareRequest};
@@ -19,7 +19,7 @@ use std::rc::Rc;
 /// Maximum number of calls that are in progress for one broker.
 const CALLS_AT_ONCE_MAX: usize = 128;
 
-/// Up to this many local calls begin at once, whatever other callers do.
+/// A caller with more local calls than this waits for its turn.
 const CALLS_WITHOUT_PAUSE_MAX: usize = 16;
 
 /// How long dead letters wait for the in-sync replicas.
@@ -74,13 +74,11 @@ impl<B: BrokerRuntime> InterBroker<B> {
         replies
     }
 
-    /// Many requests may ask for thousands of positions each. Their calls run in tasks, whose time `Turns` doesn't see, so
-    /// only one of the callers begins its calls in each event-loop iteration.
+    /// Executes calls for partitions that this broker leads. Callers with many calls take turns to begin them: the calls
+    /// run in tasks, and `Turns` limits only the time of connections.
     async fn execute_shares(&self, calls: Vec<Call<ShareRequest>>) -> Vec<ShareReply> {
         if calls.len() > CALLS_WITHOUT_PAUSE_MAX {
-            let place = self.share_callers.join();
-            place.until_first().await;
-            self.node.world().yield_now().await;
+            drop(take_turn(&self.share_callers, self.node.world()).await);
         }
         join_all(calls.into_iter().map(|call| self.execute_share(call))).await
     }

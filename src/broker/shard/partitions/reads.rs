@@ -12,7 +12,7 @@ use crate::rounds::detach_short;
 use ringlog_base::memory::PoolKind;
 use ringlog_base::notify::Line;
 use ringlog_base::{ErrorCode, Offset, TopicPartition, join_all};
-use ringlog_io::{TimeSlice, World};
+use ringlog_io::{TimeSlice, World, take_turn};
 use ringlog_replica::call::{ReadOp, ReadReply};
 use ringlog_replica::{Awaited, ReplicaEvent, WaitingFetch};
 use ringlog_storage::{LogStore, ReadOutcome, ReadPlan, StorageError};
@@ -137,9 +137,8 @@ impl<B: BrokerRuntime> Reads<B> {
     }
 
     async fn read_in_slices(self: Rc<Self>, round: ReadRound, reads: Vec<(u32, TopicPartition, ReadOp)>) {
-        let (world, place) = (self.node.world(), self.large_rounds.join());
-        place.until_first().await;
-        world.yield_now().await;
+        let world = self.node.world();
+        let _turn = take_turn(&self.large_rounds, world).await;
         let slice = TimeSlice::begin(world);
         let mut plan = RoundPlan::new(self.replicas.store(), &round.budget, &reads);
         for some in reads.chunks(READS_BETWEEN_CHECKS) {
