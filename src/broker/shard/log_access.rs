@@ -85,6 +85,13 @@ pub(super) struct ShareRead {
     pub(super) unread_batch_bytes: usize,
 }
 
+/// How much a log holds, and how much it may hold.
+pub(super) struct LogUsage {
+    pub(super) bounds: LogBounds,
+    pub(super) bytes: u64,
+    pub(super) conf: LogConf,
+}
+
 /// Access to the partitions that share groups consume.
 pub(super) trait ShareLog {
     /// The leader epoch and the offsets of a partition. `None` unless this broker leads it and serves its clients. From
@@ -94,8 +101,8 @@ pub(super) trait ShareLog {
     /// The epochs and the end of a log. `None` unless this broker leads it in this epoch.
     fn epochs(&self, key: TopicPartition, epoch: LeaderEpoch) -> Option<LogEpochs>;
 
-    /// The size of a log, and its settings. `None` unless this broker leads it.
-    fn size_and_conf(&self, key: TopicPartition) -> Option<(u64, LogConf)>;
+    /// `None` in the same cases as for `watch`.
+    fn usage(&self, key: TopicPartition) -> Option<LogUsage>;
 
     /// Reads up to `bytes` of the batches with some offsets, but at least one batch, unless that batch exceeds
     /// `first_batch_bytes_max`.

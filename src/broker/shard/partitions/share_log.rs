@@ -3,11 +3,11 @@
 use super::reads::Reads;
 use super::replicas::Replicas;
 use crate::BrokerRuntime;
-use crate::log_access::{ShareLog, ShareRead};
+use crate::log_access::{LogUsage, ShareLog, ShareRead};
 use futures_lite::future::BoxedLocal;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use ringlog_share::{BatchSpan, LogBounds, LogEpochs};
-use ringlog_storage::{Batches, LogConf, LogState, ReadOutcome};
+use ringlog_storage::{Batches, LogState, ReadOutcome};
 use ringlog_wire::batch::{BatchMeta, Codec};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -46,10 +46,10 @@ impl<B: BrokerRuntime> ShareLog for ShareLogs<B> {
         Some(LogEpochs { starts: epochs.entries().to_vec(), end })
     }
 
-    fn size_and_conf(&self, key: TopicPartition) -> Option<(u64, LogConf)> {
-        self.watch(key)?;
+    fn usage(&self, key: TopicPartition) -> Option<LogUsage> {
+        let (_, bounds) = self.watch(key)?;
         let log = self.replicas.reader(key);
-        Some((log.size_bytes(), log.conf().clone()))
+        Some(LogUsage { bounds, bytes: log.size_bytes(), conf: log.conf().clone() })
     }
 
     fn read(

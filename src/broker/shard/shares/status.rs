@@ -2,6 +2,7 @@
 
 use super::hosted::{Hosted, NO_COORDINATOR};
 use crate::BrokerRuntime;
+use crate::log_access::LogUsage;
 use ringlog_base::Offset;
 use ringlog_io::World;
 use ringlog_metrics::shares::{LetterProblem, ShareCounts, ShareProgress, ShareStatus};
@@ -130,7 +131,7 @@ impl<B: BrokerRuntime> Hosted<B> {
 
     /// The bytes are an estimate, which takes all records to be of one size.
     fn retention(&self, start: Offset) -> Option<Retention> {
-        let ((_, log), (bytes, conf)) = (self.log.watch(self.key)?, self.log.size_and_conf(self.key)?);
+        let LogUsage { bounds: log, bytes, conf } = self.log.usage(self.key)?;
         let unfinished = (log.high_watermark - start) as f64 / (log.high_watermark - log.start).max(1) as f64;
         let used = |limit: u64| 100.0 * unfinished * bytes as f64 / limit.max(1) as f64;
         let bytes_percent = conf.retention_bytes.map_or(0, |limit| used(limit) as u64);
