@@ -160,12 +160,12 @@ impl SeenPartitions {
         }
         let seen = self.topics.entry((topic.topic_id, topic.name.clone())).or_default();
         // Building a set from sorted numbers takes a fraction of the time of inserting them one by one.
-        let mut sorted: Vec<(i32, u32)> = topic.partition_indexes.iter().copied().zip(0..).collect();
-        sorted.sort_unstable_by_key(|(index, position)| i64::from(*index) << 32 | i64::from(*position));
+        let mut sorted: Vec<(i32, usize)> = topic.partition_indexes.iter().copied().zip(0..).collect();
+        sorted.sort_unstable();
         sorted.dedup_by_key(|(index, _)| *index);
         sorted.retain(|(index, _)| !seen.contains(index));
         let mut is_new = vec![false; topic.partition_indexes.len()];
-        sorted.iter().for_each(|(_, position)| is_new[*position as usize] = true);
+        sorted.iter().for_each(|(_, position)| is_new[*position] = true);
         let new = sorted.into_iter().map(|(index, _)| index);
         if new.len() > seen.len() {
             seen.append(&mut new.collect())
