@@ -60,6 +60,9 @@ fn a_fetch_of_thousands_of_partitions_is_woken_and_keeps_to_its_limit() {
         let mut request = fetch_request("t", 0, 0, bytes_max, i32::MAX);
         request.topics[0].partitions = vec![request.topics[0].partitions[0].clone(); 3000];
         consumer.send(FETCH, &request).expect("the request is sent");
+        // Large fetches are planned in the order of their arrival, so the first one waits when a later one is answered.
+        let later = FetchRequest { max_wait_ms: 0, ..request };
+        producer.call::<FetchResponse>(FETCH, &later).expect("an answer");
         producer.produce("t", 0, batch.clone()).expect("an answer");
         let response: FetchResponse = consumer.receive(FETCH).expect("an answer");
         let sizes = response.responses[0].partitions.iter().flat_map(|it| &it.records).map(Records::len);
