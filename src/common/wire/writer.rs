@@ -47,8 +47,9 @@ pub struct Writer {
     replaced_bytes: usize,
     /// Whether data was dropped because of `copy_limit`.
     is_cut: bool,
-    /// If the last array is empty: where its length is in `current`, and whether it has the compact form.
-    last_array: Option<(usize, bool)>,
+    /// The array that `fill_last_array` may fill: where its length is in `current`, and whether the length has the compact
+    /// form. `None` if the last array has elements.
+    empty_array: Option<(usize, bool)>,
 }
 
 impl Writer {
@@ -169,7 +170,7 @@ impl Writer {
     #[inline]
     fn replace_full_buffer(&mut self) {
         let is_full = self.current.len() > BUFFER_BYTES - CHUNK_BYTES;
-        if is_full && self.copy_limit.is_some() && self.last_array.is_none() {
+        if is_full && self.copy_limit.is_some() && self.empty_array.is_none() {
             self.replaced_bytes += self.current.len();
             self.seal_current();
             self.current = BytesMut::with_capacity(BUFFER_BYTES);
@@ -214,9 +215,9 @@ impl Writer {
 
     /// Encodes the length of an array. `None` for null.
     pub fn array_len(&mut self, count: Option<usize>, flexible: bool) {
-        self.last_array = None;
+        self.empty_array = None;
         self.replace_full_buffer();
-        self.last_array = (count == Some(0)).then_some((self.current.len(), flexible));
+        self.empty_array = (count == Some(0)).then_some((self.current.len(), flexible));
         self.length(count, flexible);
     }
 
@@ -225,7 +226,7 @@ impl Writer {
     /// # Panics
     /// The last array isn't empty, or a shared slice follows it.
     pub fn fill_last_array(&mut self, count: usize, elements: Writer) {
-        let (at, flexible) = self.last_array.take().expect("the last array is empty");
+        let (at, flexible) = self.empty_array.take().expect("only an empty array is filled");
         let rest = self.current[at + if flexible { 1 } else { size_of::<i32>() }..].to_vec();
         let rest_at = self.len() - rest.len();
         self.current.truncate(at);
@@ -304,7 +305,7 @@ impl Writer {
             return;
         }
         let piece = self.current.split();
-        self.last_array = None;
+        self.empty_array = None;
         self.complete += piece.len();
         if self.first.is_none() && self.pieces.is_empty() {
             self.first = Some(piece);

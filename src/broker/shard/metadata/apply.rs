@@ -19,8 +19,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A change of more records waits for `LARGE_CHANGE_PAUSE`. The quorum has just applied the change to its own copy in one
-/// long step, and the clients that have waited for it shouldn't wait for a second one.
+/// A shard waits for `LARGE_CHANGE_PAUSE` before it applies a change with more records than this. The quorum has just
+/// applied the same change in one long step on the first shard, and the pause lets that shard serve its clients between
+/// the two steps.
 const RECORDS_WITHOUT_PAUSE_MAX: usize = 4096;
 const LARGE_CHANGE_PAUSE: Duration = Duration::from_millis(10);
 
