@@ -65,8 +65,13 @@ impl Read {
     }
 }
 
-/// A partition, and the offset at which a read ended. The fetch is woken when there are records beyond it.
-type Watch = (TopicPartition, Offset);
+/// A read that has succeeded. The fetch is woken when there are records beyond it, or when the read would fail.
+struct Watch {
+    key: TopicPartition,
+    op: ReadOp,
+    /// The offset at which the read ended.
+    beyond: Offset,
+}
 
 /// The reads on this shard for one attempt (round) of a fetch.
 pub(super) struct ReadRound {
@@ -198,7 +203,7 @@ impl<B: BrokerRuntime> Reads<B> {
                 (*room, reply.is_size_limited) = (0, true);
             }
             if reply.error.is_ok() {
-                watches.push((key, end.max(op.offset)));
+                watches.push(Watch { key, op, beyond: end.max(op.offset) });
             }
             let first_batch_bytes_max = match (op.follower, round.budget.large_batch) {
                 (Some(_), _) => usize::MAX,
@@ -316,13 +321,22 @@ impl<B: BrokerRuntime> Reads<B> {
         };
         out.send(fetch.shard, fetch_event(fetch, FetchEvent::Read { round, replies }));
         if wakes {
+            let mut would_fail = false;
             self.replicas.change(out, |table, pending| {
-                for &(key, beyond) in watches {
-                    let Some(partition) = table.get_mut(key) else { continue };
+                for Watch { key, op, beyond } in watches {
+                    // A partition may have been deleted or moved while the disk or a later slice was read.
+                    would_fail |= fetch.awaited == Awaited::Committed
+                        && !table
+                            .find(&self.node, *key, Needs::Replica)
+                            .is_ok_and(|partition| partition.replica().read_bounds(op).is_ok());
+                    let Some(partition) = table.get_mut(*key) else { continue };
                     partition.step(ReplicaEvent::FetchAnswered { fetch }, pending);
-                    partition.step(ReplicaEvent::FetchWaiting { fetch, beyond }, pending);
+                    partition.step(ReplicaEvent::FetchWaiting { fetch, beyond: *beyond }, pending);
                 }
             });
+            if would_fail {
+                out.send(fetch.shard, fetch_event(fetch, FetchEvent::MoreRecords));
+            }
         }
     }
 
