@@ -19,6 +19,7 @@ mod committed;
 pub mod compacted_topic;
 pub mod disk;
 pub mod exec;
+mod fetches;
 pub mod groups;
 pub mod history;
 mod link;
