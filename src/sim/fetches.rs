@@ -1,4 +1,4 @@
-//! Fetches during which their partitions change.
+//! A partition changes while a fetch is in progress.
 
 use super::admin::{create_with, delete_topic};
 use super::broker::ProcessEnd;
@@ -12,7 +12,7 @@ use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::{FetchResponse, ProduceResponse};
 use std::time::Duration;
 
-/// The fetch would wait longer than the client does.
+/// The fetch's deadline is beyond the client's timeout, so the test fails unless the deletion wakes the fetch.
 #[test]
 fn a_fetch_learns_of_a_topic_that_is_deleted_while_another_is_read_from_the_disk() {
     let exec = Exec::new(0);

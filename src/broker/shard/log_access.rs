@@ -85,7 +85,7 @@ pub(super) struct ShareRead {
     pub(super) unread_batch_bytes: usize,
 }
 
-/// How much a log holds, and how much it may hold.
+/// A log's offsets and size, and its settings, which include the retention limits.
 pub(super) struct LogUsage {
     pub(super) bounds: LogBounds,
     pub(super) bytes: u64,
@@ -101,7 +101,7 @@ pub(super) trait ShareLog {
     /// The epochs and the end of a log. `None` unless this broker leads it in this epoch.
     fn epochs(&self, key: TopicPartition, epoch: LeaderEpoch) -> Option<LogEpochs>;
 
-    /// `None` in the same cases as for `watch`.
+    /// The offsets, size and settings of a log. `None` unless this broker leads it and serves its clients.
     fn usage(&self, key: TopicPartition) -> Option<LogUsage>;
 
     /// Reads up to `bytes` of the batches with some offsets, but at least one batch, unless that batch exceeds

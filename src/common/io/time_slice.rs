@@ -9,8 +9,8 @@ use std::time::Duration;
 /// The time that one kind of work may take in one event-loop iteration of a shard.
 pub const TIME_SLICE: Duration = Duration::from_millis(2);
 
-/// Waits for the tasks that are ahead in `line`, and then for the next event-loop iteration. Without the line, every task
-/// with long work would add its time to the same iteration. The turn ends when the place is dropped.
+/// Waits until this task is first in `line`, and then yields once. So at most one task of the line starts its work in
+/// each event-loop iteration. Dropping the returned place lets the next task proceed.
 pub async fn take_turn(line: &Rc<Line>, world: &impl World) -> Place {
     let place = line.join();
     place.until_first().await;

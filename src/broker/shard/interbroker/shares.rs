@@ -74,8 +74,8 @@ impl<B: BrokerRuntime> InterBroker<B> {
         replies
     }
 
-    /// Executes calls for partitions that this broker leads. Callers with many calls take turns to begin them: the calls
-    /// run in tasks, and `Turns` limits only the time of connections.
+    /// Executes calls for partitions that this broker leads. Only one large group of calls starts in each event-loop
+    /// iteration. `Turns` can't enforce this limit, because it doesn't measure background tasks.
     async fn execute_shares(&self, calls: Vec<Call<ShareRequest>>) -> Vec<ShareReply> {
         if calls.len() > CALLS_WITHOUT_PAUSE_MAX {
             drop(take_turn(&self.share_callers, self.node.world()).await);

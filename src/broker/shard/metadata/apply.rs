@@ -19,9 +19,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A shard waits for `LARGE_CHANGE_PAUSE` before it applies a change with more records than this. The quorum has just
-/// applied the same change in one long step on the first shard, and the pause lets that shard serve its clients between
-/// the two steps.
+/// A shard pauses before it applies a change with more records than this. The first shard applies each change twice:
+/// to the quorum's copy of the metadata, and then to its own. The pause lets it serve clients in between.
 const RECORDS_WITHOUT_PAUSE_MAX: usize = 4096;
 const LARGE_CHANGE_PAUSE: Duration = Duration::from_millis(10);
 

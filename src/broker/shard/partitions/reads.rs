@@ -324,7 +324,7 @@ impl<B: BrokerRuntime> Reads<B> {
             let mut would_fail = false;
             self.replicas.change(out, |table, pending| {
                 for Watch { key, op, beyond } in watches {
-                    // A partition may have been deleted or moved while the disk or a later slice was read.
+                    // The partition may have been deleted or moved since this read was planned.
                     would_fail |= fetch.awaited == Awaited::Committed
                         && !table
                             .find(&self.node, *key, Needs::Replica)
