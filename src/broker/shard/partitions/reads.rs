@@ -15,7 +15,7 @@ use ringlog_base::{ErrorCode, Offset, TopicPartition, join_all};
 use ringlog_io::{TimeSlice, World, take_turn};
 use ringlog_replica::call::{ReadOp, ReadReply};
 use ringlog_replica::{Awaited, ReplicaEvent, WaitingFetch};
-use ringlog_storage::{LogStore, ReadOutcome, ReadPlan, StorageError};
+use ringlog_storage::{LogState, LogStore, ReadOutcome, ReadPlan, StorageError};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -321,15 +321,16 @@ impl<B: BrokerRuntime> Reads<B> {
         };
         out.send(fetch.shard, fetch_event(fetch, FetchEvent::Read { round, replies }));
         if wakes {
-            let mut would_fail = false;
+            let (is_consumer, mut would_fail) = (fetch.awaited == Awaited::Committed, false);
             self.replicas.change(out, |table, pending| {
                 for Watch { key, op, beyond } in watches {
+                    let partition = table.get_mut(*key);
                     // The partition may have been deleted or moved since this read was planned.
-                    would_fail |= fetch.awaited == Awaited::Committed
-                        && !table
-                            .find(&self.node, *key, Needs::Replica)
-                            .is_ok_and(|partition| partition.replica().read_bounds(op).is_ok());
-                    let Some(partition) = table.get_mut(*key) else { continue };
+                    would_fail |= is_consumer
+                        && partition.as_ref().is_none_or(|it| {
+                            it.state() == LogState::Offline || it.replica().read_bounds(op).is_err()
+                        });
+                    let Some(partition) = partition else { continue };
                     partition.step(ReplicaEvent::FetchAnswered { fetch }, pending);
                     partition.step(ReplicaEvent::FetchWaiting { fetch, beyond: *beyond }, pending);
                 }
