@@ -9,11 +9,11 @@ use serde_json::{Value, json};
 
 /// Lists all groups, by asking each broker for the groups that it coordinates.
 pub(crate) fn list(cluster: &Cluster<'_>) -> Result<Value, Problem> {
-    let (mut groups, mut silent) = (Vec::new(), Vec::new());
+    let (mut groups, mut problems) = (Vec::new(), Vec::new());
     for (broker, listed) in cluster.run_each(cluster.brokers()?, groups::list)? {
-        if let Err(Problem::Unavailable(_)) = listed {
-            silent.push(broker);
-        }
+        let listed = listed.map_err(|problem| {
+            problems.push(format!("The groups of broker {broker} are missing. {}", problem.into_text()));
+        });
         groups.extend(listed.iter().flatten().map(|group| {
             json!({
                 "name": &*group.group_id, "state": &*group.group_state, "type": &*group.group_type,
@@ -21,7 +21,7 @@ pub(crate) fn list(cluster: &Cluster<'_>) -> Result<Value, Problem> {
             })
         }));
     }
-    Ok(json!({ "groups": groups, "silent_brokers": silent }))
+    Ok(json!({ "groups": groups, "problems": problems }))
 }
 
 /// One group with its members.

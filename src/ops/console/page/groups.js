@@ -53,8 +53,8 @@ export function groupsPage({ isShown, report }) {
     const [listed, lag] = await Promise.all([get("groups"), get("lag")]);
     groups = listed.groups.map((group) => ({ ...group, lag: lag.groups[group.name] }));
     update();
-    if (listed.silent_brokers.length > 0) {
-      throw new Error(`Groups are missing: broker ${listed.silent_brokers.join(", ")} doesn't answer.`);
+    if (listed.problems.length > 0) {
+      throw new Error(listed.problems.join(" "));
     }
   }, isShown, report, 5000);
   return h("div", {}, h("h1", {}, "Groups"), h("div", { class: "tools" }, search, shown), list.element);
