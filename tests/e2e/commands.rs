@@ -11,7 +11,8 @@ use ringlog_wire::generated::{
     ProduceResponse,
 };
 use serde_json::{Value, json};
-use std::io::{BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Command, Output, Stdio};
 
 struct Cluster {
@@ -214,6 +215,47 @@ fn a_consumer_ends_when_nobody_reads_its_output() {
     drop(output);
     let status = wait_for("the end of the command", || child.try_wait().expect("its status"));
     assert!(status.success(), "{status}");
+}
+
+/// Forwards a connection to the broker. The first three responses to ListGroups and ListTransactions get the error of
+/// a coordinator that is loading its log.
+fn forward_as_loading(mut client: TcpStream, broker: SocketAddr) -> io::Result<()> {
+    fn frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+        let mut length = [0; 4];
+        stream.read_exact(&mut length)?;
+        let mut frame = length.to_vec();
+        stream.take(u32::from_be_bytes(length).into()).read_to_end(&mut frame)?;
+        Ok(frame)
+    }
+    let (mut broker, mut refusals) = (TcpStream::connect(broker)?, 0);
+    loop {
+        let request = frame(&mut client)?;
+        broker.write_all(&request)?;
+        let mut response = frame(&mut broker)?;
+        if matches!(request[4..6], [0, 16 | 66]) && refusals < 3 {
+            // The code follows the length, the correlation ID, the tagged fields and the throttle time.
+            response[13..15].copy_from_slice(&ErrorCode::CoordinatorLoadInProgress.code().to_be_bytes());
+            refusals += 1;
+        }
+        client.write_all(&response)?;
+    }
+}
+
+#[test]
+fn lists_wait_for_coordinators_that_are_loading() {
+    let scratch = TestDir::new("commands-loading");
+    // The broker advertises the proxy, which has the broker's port on another address.
+    let launch = Launch::new(&scratch).shards(1).arg("--advertise").arg("127.0.0.99:0");
+    let cluster = Cluster { broker: launch.set("admin.listen", "127.0.0.1:0").start(), scratch };
+    let broker = cluster.broker.address;
+    let proxy = TcpListener::bind(("127.0.0.99", broker.port())).expect("the port is free");
+    std::thread::spawn(move || {
+        for client in proxy.incoming().flatten() {
+            std::thread::spawn(move || forward_as_loading(client, broker));
+        }
+    });
+    assert_eq!(cluster.json("group list")["groups"], json!([]));
+    assert_eq!(cluster.json("txn list")["transactions"], json!([]));
 }
 
 #[test]

@@ -95,7 +95,7 @@ impl Session {
         ShareMember::new(&self.world, &self.options, &self.bootstrap, group, topics)
     }
 
-    /// Sets the time limit of each request.
+    /// Sets the time limit of each request, and of its retries.
     pub(crate) fn limit_calls(&mut self, timeout: Duration) {
         self.options.timeout = timeout;
     }
@@ -254,7 +254,7 @@ impl Session {
 
     /// Sends a request, and sends it again while its controller or coordinator is loading or moving.
     async fn send(&mut self, request: &Request, read: &mut dyn FnMut(&Reply)) -> Result<(), ClientError> {
-        let (until, mut controller) = (self.retry_until(), None);
+        let (until, mut controller) = (self.world.mono() + RETRY_MAX.min(self.options.timeout), None);
         loop {
             let reply = match (&request.to, controller) {
                 (Recipient::Coordinator(kind, name), _) => {
@@ -270,12 +270,13 @@ impl Session {
                 }
             };
             read(&reply);
-            let is_moving = match request.to {
+            let is_transient = match request.to {
                 Recipient::Controller => reply.code() == ErrorCode::NotController.code(),
                 Recipient::Coordinator(..) => is_coordinator_moving(reply.code()),
-                Recipient::AnyBroker | Recipient::Broker(_) => false,
+                // A broker lists its groups and transactions only after all its coordinators have loaded their logs.
+                Recipient::AnyBroker | Recipient::Broker(_) => is_coordinator_loading(reply.code()),
             };
-            if !is_moving || !self.is_before(until) {
+            if !is_transient || !self.is_before(until) {
                 return Ok(());
             }
             self.pause().await;
@@ -340,6 +341,11 @@ pub(crate) fn is_passing(error: &ClientError) -> bool {
         ClientError::Lost { .. } | ClientError::Unreachable { .. } => true,
         _ => false,
     }
+}
+
+/// Whether the error code means that a coordinator is still loading its log.
+pub(crate) fn is_coordinator_loading(code: i16) -> bool {
+    code == ErrorCode::CoordinatorLoadInProgress.code()
 }
 
 /// Whether the error code means that a coordinator is loading or moving.

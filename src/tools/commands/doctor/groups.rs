@@ -8,7 +8,7 @@ use super::rights::Rights;
 use crate::consume::batches::{self, AbortedTransactions};
 use crate::group::readers;
 use crate::offsets::{EARLIEST, Isolation, LATEST, Place};
-use crate::session::Session;
+use crate::session::{Session, is_coordinator_loading};
 use ringlog_admin::groups::{committed_offsets, list};
 use ringlog_admin::partitions;
 use ringlog_client::ClientError;
@@ -178,8 +178,8 @@ async fn is_all_aborted(
     None
 }
 
-/// Looks at all groups or, with `only`, at some groups at a later time. A coordinator that lets a request time out is
-/// removed, because each further request would time out too.
+/// Looks at all groups or, with `only`, at some groups at a later time. A coordinator is removed if a request has
+/// used up its time limit, because each further request would take as long.
 async fn look(
     session: &mut Session,
     facts: &mut Facts,
@@ -189,7 +189,9 @@ async fn look(
 ) {
     for id in coordinators.clone() {
         if let Err(error) = look_at_coordinator(session, id, groups, only).await {
-            if matches!(error, ClientError::Lost { why: NetError::TimedOut, .. }) {
+            let is_loading =
+                matches!(error, ClientError::Refused { code, .. } if is_coordinator_loading(code));
+            if is_loading || matches!(error, ClientError::Lost { why: NetError::TimedOut, .. }) {
                 coordinators.retain(|other| *other != id);
             }
             note(facts, &error);
