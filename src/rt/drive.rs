@@ -17,7 +17,7 @@ use super::ring::Readiness;
 use super::spin::SpinPolicy;
 use super::thread_waker::ThreadWaker;
 use super::world::RtWorld;
-use ringlog_io::World as _;
+use ringlog_io::{TIME_SLICE, World as _};
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -155,6 +155,11 @@ impl Driver {
         }
         if is_busy || self.spin_policy.should_spin(now, thread_cpu_time) {
             self.world.ring().submit();
+            // A submission posts only a few completions. If iterations are long, a request or a flush would wait for
+            // many iterations behind the completions of other connections.
+            if now - self.turn_start >= TIME_SLICE {
+                self.world.ring().post_backlog();
+            }
             // Small sends complete during submission, so their completions are already available.
             let has_completions = self.world.ring().reap() > 0;
             let yields = if is_busy { self.world.ring().is_flushing() } else { !has_completions };
@@ -236,11 +241,30 @@ impl Driver {
 
 #[cfg(test)]
 mod tests {
-    use super::{LongestTurn, TurnDelay, classify_turn};
-    use std::time::Duration;
+    use super::*;
+    use crate::testing::on_one_shard;
+    use std::io::Write;
+    use std::os::unix::net::UnixStream;
 
     fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
+    }
+
+    #[test]
+    fn a_long_turn_is_followed_by_hundreds_of_completions() {
+        let completed = on_one_shard("backlog", |world| async move {
+            let (socket, mut peer) = UnixStream::pair().unwrap();
+            let socket = Rc::new(OwnedFd::from(socket));
+            let polls: Vec<Rc<Readiness>> = (0..200).map(|_| Rc::default()).collect();
+            polls.iter().for_each(|poll| poll.start_poll(world.ring(), &socket, libc::POLLIN as u32));
+            world.ring().submit();
+            peer.write_all(b"x").unwrap();
+            let began = world.mono();
+            while world.mono() - began < TIME_SLICE {}
+            yield_now().await;
+            polls.iter().filter(|poll| poll.take_ready()).count()
+        });
+        assert_eq!(completed, 200);
     }
 
     #[test]

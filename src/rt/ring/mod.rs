@@ -284,6 +284,13 @@ impl Ring {
         }
     }
 
+    /// Lets the kernel post the finished completions that `submit` has left behind, up to about 500.
+    pub(super) fn post_backlog(&self) {
+        if let Backend::Uring(uring) = &self.backend {
+            uring.post_backlog();
+        }
+    }
+
     /// Submits the queued sends now, if there are any.
     pub(super) fn submit_sends(&self) {
         if self.has_sends.take() {

@@ -13,6 +13,10 @@ use std::time::Duration;
 /// is for machines with many cores and the usual limit of 8 MiB.
 const QUEUE_SIZES: [(u32, u32); 2] = [(512, 4096), (64, 256)];
 
+/// Since Linux 6.13, one system call posts only 20 deferred completions (`IO_LOCAL_TW_DEFAULT_MAX`). This many calls
+/// post about as many completions as the epoll backend takes at once.
+const BACKLOG_CALLS_MAX: usize = 25;
+
 pub(super) struct Uring {
     uring: RefCell<IoUring>,
     /// The buffers for multishot receives. `None` before Linux 6.1.
@@ -64,6 +68,11 @@ impl Uring {
             // If the call was interrupted or the kernel is busy, the next event-loop iteration tries again.
             let _ = uring.submit();
         }
+    }
+
+    pub(super) fn post_backlog(&self) {
+        let has_backlog = || self.uring.borrow_mut().submission().taskrun();
+        (0..BACKLOG_CALLS_MAX).take_while(|_| has_backlog()).for_each(|_| self.submit());
     }
 
     pub(super) fn wait(&self, timeout: Duration, is_flushing: bool) {
