@@ -286,7 +286,8 @@ def share_auto_offset_reset(b):
 
 @case
 def share_describe_offsets(b):
-    queue = Queue(b, "positions", 5, partitions=2)
+    # Apache Kafka's coordinator learns of topics late, but in order. So the unread topic is created first.
+    unread, queue = b.topic("unread"), Queue(b, "positions", 5, partitions=2)
     worker = queue.worker()
     yield "before a fetch", queue.offsets()
     worker.fetch()
@@ -299,7 +300,7 @@ def share_describe_offsets(b):
         yield f"v{version} all", queue.offsets(version=version)
         for label, topic in {
             "named": (queue.topic, [0, 1]), "no partitions": (queue.topic, []),
-            "unknown topic": (b.name("missing"), [0]), "unread topic": (b.topic(f"unread{version}"), [0]),
+            "unknown topic": (b.name("missing"), [0]), "unread topic": (unread, [0]),
         }.items():  # fmt: skip
             yield f"v{version} {label}", queue.offsets(topic, version=version)
     for label, group in (("unknown group", b.name("missing")), ("no name", "")):
@@ -337,7 +338,7 @@ def share_alter_offsets(b):
 
 @case
 def share_delete_offsets(b):
-    queue = Queue(b, "forget", 3)
+    unread, queue = b.topic("forget-unread"), Queue(b, "forget", 3)
     worker = queue.worker()
     worker.fetch()
     worker.acknowledge((0, 2, ACCEPT))
@@ -345,7 +346,7 @@ def share_delete_offsets(b):
     worker.disconnect()
     queue.share_beat(-1)
     yield "unknown topic", queue.delete(b.name("missing"))
-    yield "unread topic", queue.delete(b.topic("forget-unread"))
+    yield "unread topic", queue.delete(unread)
     yield "no topics", queue.delete()
     yield "unknown group", queue.delete(queue.topic, GroupId=b.name("missing"))
     yield "no name", queue.delete(queue.topic, GroupId="")
