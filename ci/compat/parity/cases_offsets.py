@@ -2,12 +2,13 @@
 from calls import case
 from client import batch, record
 
+# Records of this age need a topic without retention. Apache Kafka would delete them 30 s after its start.
 T0 = 1_600_000_000_000
 
 
 @case
 def list_offsets_special(b):
-    t, empty = b.topic("ls"), b.topic("lse")
+    t, empty = b.topic("ls", retention_ms="-1"), b.topic("lse")
     b.produce(t, batch([record(n, timestamp=n) for n in range(5)], time=T0, max_time=T0 + 4))
     for version in range(1, 12):
         for timestamp in (-1, -2, -3, -4, -5, -6, -7, -100):
@@ -33,7 +34,7 @@ def list_offsets_special(b):
 
 @case
 def list_offsets_by_time(b):
-    t = b.topic("lt")
+    t = b.topic("lt", retention_ms="-1")
 
     def produce(*times, **fields):
         start = times[0]

@@ -116,7 +116,7 @@ def produce_sizes(b):
 
 @case
 def produce_timestamps(b):
-    t = b.topic("pt")
+    t = b.topic("pt", retention_ms="-1")
     hour = 3600_000
     tries = {
         "-1": batch(time=-1),
