@@ -253,6 +253,8 @@ mod tests {
     #[test]
     fn a_long_turn_is_followed_by_hundreds_of_completions() {
         let completed = on_one_shard("backlog", |world| async move {
+            // The main task may start before the driver, which measures the turns.
+            yield_now().await;
             let (socket, mut peer) = UnixStream::pair().unwrap();
             let socket = Rc::new(OwnedFd::from(socket));
             let polls: Vec<Rc<Readiness>> = (0..200).map(|_| Rc::default()).collect();
