@@ -1,4 +1,5 @@
 //! Runs the commands of `ringlog` for daily work against a real broker, and checks what users see.
+#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "a proxy has sockets and threads")]
 
 use crate::broker::client::TestClient;
 use crate::broker::{BrokerProcess, Launch, TIMEOUT_MS, TestDir, wait_for};
