@@ -155,8 +155,8 @@ impl Driver {
         }
         if is_busy || self.spin_policy.should_spin(now, thread_cpu_time) {
             self.world.ring().submit();
-            // A submission posts only a few completions. If iterations are long, a request or a flush would wait for
-            // many iterations behind the completions of other connections.
+            // One system call delivers only a few completions. When iterations are slow, a backlog would take too long
+            // to drain at that rate, and would delay other clients' requests and flushes.
             if now - self.turn_start >= TIME_SLICE {
                 self.world.ring().post_backlog();
             }

@@ -101,7 +101,7 @@ pub(super) trait ShareLog {
     /// The epochs and the end of a log. `None` unless this broker leads it in this epoch.
     fn epochs(&self, key: TopicPartition, epoch: LeaderEpoch) -> Option<LogEpochs>;
 
-    /// The offsets, size and settings of a log. `None` unless this broker leads it and serves its clients.
+    /// The offsets, size and settings of a log. `None` unless this broker is the partition's active leader.
     fn usage(&self, key: TopicPartition) -> Option<LogUsage>;
 
     /// Reads up to `bytes` of the batches with some offsets, but at least one batch, unless that batch exceeds

@@ -95,7 +95,7 @@ impl Session {
         ShareMember::new(&self.world, &self.options, &self.bootstrap, group, topics)
     }
 
-    /// Sets the time limit of each request, and of its retries.
+    /// Sets the timeout of each request. `run` also stops retrying a request after this time.
     pub(crate) fn limit_calls(&mut self, timeout: Duration) {
         self.options.timeout = timeout;
     }
@@ -273,7 +273,7 @@ impl Session {
             let is_transient = match request.to {
                 Recipient::Controller => reply.code() == ErrorCode::NotController.code(),
                 Recipient::Coordinator(..) => is_coordinator_moving(reply.code()),
-                // A broker lists its groups and transactions only after all its coordinators have loaded their logs.
+                // ListGroups and ListTransactions fail while any coordinator on the broker is loading its log.
                 Recipient::AnyBroker | Recipient::Broker(_) => is_coordinator_loading(reply.code()),
             };
             if !is_transient || !self.is_before(until) {

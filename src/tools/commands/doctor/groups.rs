@@ -178,8 +178,8 @@ async fn is_all_aborted(
     None
 }
 
-/// Looks at all groups or, with `only`, at some groups at a later time. A coordinator is removed if a request has
-/// used up its time limit, because each further request would take as long.
+/// Records the state and offsets of all groups. `only` names a subset of the groups, and the time of this sample.
+/// A broker that times out or keeps loading is dropped from `coordinators`, so that it delays only one sample.
 async fn look(
     session: &mut Session,
     facts: &mut Facts,
