@@ -3,7 +3,8 @@
 #![expect(clippy::disallowed_types, reason = "the test looks for a free port and waits until it answers")]
 
 use ringlog_load::report::{Exit, PhaseOutcome, RunOutcome};
-use std::net::{TcpListener, TcpStream};
+use std::io::Read as _;
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
@@ -36,7 +37,7 @@ impl Broker {
         }
         let process = start(protocol, &address, &dir);
         let mut broker = Broker { process, protocol, address, dir };
-        while TcpStream::connect(&broker.address).is_err() {
+        while !is_serving(&broker.address) {
             assert!(broker.process.try_wait().expect("its state").is_none(), "the broker has ended");
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -98,6 +99,13 @@ impl Drop for Broker {
         let _ = self.process.wait();
         let _ = std::fs::remove_dir_all(&self.dir);
     }
+}
+
+/// Whether the broker notices a client that hangs up. The kernel accepts connections earlier, while the broker is still
+/// starting and has no admin socket.
+fn is_serving(address: &str) -> bool {
+    let hang_up = |mut socket: TcpStream| socket.shutdown(Shutdown::Write).and(socket.read(&mut [0]));
+    TcpStream::connect(address).and_then(hang_up).is_ok()
 }
 
 /// The broker's program.
