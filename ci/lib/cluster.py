@@ -6,6 +6,7 @@ Python scripts use the classes Broker and Cluster. Shell scripts use lib.sh, whi
     cluster.py broker FOLDER PORT [KEY=VALUE...]     becomes a single broker
     cluster.py cluster FOLDER PORT [KEY=VALUE...]    runs three brokers until SIGTERM
     cluster.py ports                                 prints the first port of a block, and holds the block
+    cluster.py serves PORT                           succeeds if a broker has finished starting there
 
 RINGLOG names the program to test. With BROKER=kafka, a single broker is Apache Kafka's, which validates the script.
 """
@@ -59,6 +60,14 @@ def wait_for(what, holds, seconds=60, pause=0.05):
         if time.monotonic() > until:
             raise AssertionError(f"{what}: not true after {seconds} s")
         time.sleep(pause)
+
+
+def serves(port):
+    """Whether the broker notices a client that hangs up. The kernel accepts connections earlier, while the broker is
+    still starting and has no admin pages."""
+    with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), timeout=5) as probe:
+        probe.shutdown(socket.SHUT_WR)
+        return probe.recv(100) is not None
 
 
 class Node:
@@ -154,13 +163,12 @@ class Broker(Node):
         super().__init__(1, "127.0.0.1", port, Path(folder or self.scratch), settings, is_kafka=is_kafka)
 
     def start(self):
-        """Returns when the broker accepts connections."""
-        def listens():
+        """Returns when the broker serves connections."""
+        def has_started():
             assert self.is_alive(), f"the broker ended while starting:\n{self.last_words()}"
-            with socket.socket() as probe:
-                return probe.connect_ex((self.host, self.port)) == 0
+            return serves(self.port)
         super().start()
-        wait_for("the broker listens", listens, 120)
+        wait_for("the broker has started", has_started, 120)
 
     def __enter__(self):
         try:
@@ -351,6 +359,8 @@ def serve(what, folder, port, *pairs):
 if __name__ == "__main__":
     if sys.argv[1:] == ["ports"]:
         hold_ports()
+    elif len(sys.argv) == 3 and sys.argv[1] == "serves":
+        sys.exit(not serves(int(sys.argv[2])))
     elif len(sys.argv) >= 4 and sys.argv[1] in ("broker", "cluster"):
         serve(*sys.argv[1:])
     else:

@@ -33,10 +33,6 @@ clean_up() {
 }
 trap clean_up EXIT
 
-listens() {
-    (exec 3<> "/dev/tcp/127.0.0.1/$1") 2> /dev/null
-}
-
 # launch broker|cluster NAME PORT [KEY=VALUE...]: starts it in $WORK/NAME, with its log in $WORK/NAME.log. Its process
 # is $!, and is killed when the script exits.
 launch() {
@@ -44,14 +40,15 @@ launch() {
     HELPERS+=("$!")
 }
 
-# await PORT PID: waits until the process accepts connections.
+# await PORT PID: waits until the process serves connections.
 await() {
-    for _ in $(seq 1200); do
-        listens "$1" && return
+    local until=$((SECONDS + 120))
+    while ((SECONDS < until)); do
+        "$ROOT/ci/lib/cluster.py" serves "$1" && return
         kill -0 "$2" 2> /dev/null || fail "the broker ended while starting"
         sleep 0.1
     done
-    fail "the broker doesn't listen after two minutes"
+    fail "the broker hasn't started after two minutes"
 }
 
 # broker_start PORT [KEY=VALUE...]: starts the script's main broker, with its data in $DATA, and waits for it.
