@@ -62,7 +62,7 @@ impl Uring {
         let mut uring = self.uring.borrow_mut();
         let (pending, deferred) = {
             let queue = uring.submission();
-            (!queue.is_empty(), queue.taskrun())
+            (!queue.is_empty(), queue.taskrun() || queue.cq_overflow())
         };
         if pending || deferred {
             // If the call was interrupted or the kernel is busy, the next event-loop iteration tries again.
