@@ -95,7 +95,7 @@ impl Session {
         ShareMember::new(&self.world, &self.options, &self.bootstrap, group, topics)
     }
 
-    /// Sets the timeout of each request. `run` also stops retrying a request after this time.
+    /// Sets the timeout of each request. Retries also end after this time.
     pub(crate) fn limit_calls(&mut self, timeout: Duration) {
         self.options.timeout = timeout;
     }
@@ -254,7 +254,7 @@ impl Session {
 
     /// Sends a request, and sends it again while its controller or coordinator is loading or moving.
     async fn send(&mut self, request: &Request, read: &mut dyn FnMut(&Reply)) -> Result<(), ClientError> {
-        let (until, mut controller) = (self.world.mono() + RETRY_MAX.min(self.options.timeout), None);
+        let (until, mut controller) = (self.retry_until(), None);
         loop {
             let reply = match (&request.to, controller) {
                 (Recipient::Coordinator(kind, name), _) => {
@@ -294,7 +294,7 @@ impl Session {
         kind: CoordinatorType,
         name: &str,
     ) -> Result<BrokerConnection, ClientError> {
-        let until = self.world.mono() + RETRY_MAX;
+        let until = self.retry_until();
         let (key, noticed_at) = (Str::from(name), self.world.mono() + CRASH_NOTICE);
         loop {
             let found = match find_coordinator(self.connect_to_contact().await?, &key, kind).await {
@@ -330,7 +330,7 @@ impl Session {
 
     /// The deadline for retries that begin now.
     pub(crate) fn retry_until(&self) -> Duration {
-        self.world.mono() + RETRY_MAX
+        self.world.mono() + RETRY_MAX.min(self.options.timeout)
     }
 }
 
