@@ -219,7 +219,7 @@ fn a_consumer_ends_when_nobody_reads_its_output() {
 }
 
 /// Forwards a connection to the broker. The first three responses to ListGroups and ListTransactions get the error of
-/// a coordinator that is loading its log.
+/// a coordinator that is loading its log. OffsetFetch ends the connection.
 fn forward_as_loading(mut client: TcpStream, broker: SocketAddr) -> io::Result<()> {
     fn frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
         let mut length = [0; 4];
@@ -231,6 +231,9 @@ fn forward_as_loading(mut client: TcpStream, broker: SocketAddr) -> io::Result<(
     let (mut broker, mut refusals) = (TcpStream::connect(broker)?, 0);
     loop {
         let request = frame(&mut client)?;
+        if request[4..6] == [0, 9] {
+            return Ok(());
+        }
         broker.write_all(&request)?;
         let mut response = frame(&mut broker)?;
         if matches!(request[4..6], [0, 16 | 66]) && refusals < 3 {
@@ -257,6 +260,12 @@ fn lists_wait_for_coordinators_that_are_loading() {
     });
     assert_eq!(cluster.json("group list")["groups"], json!([]));
     assert_eq!(cluster.json("txn list")["transactions"], json!([]));
+    cluster.broker.client().create_topic("data", 20, &[]);
+    crate::compaction::find(&mut cluster.broker.client());
+    crate::compaction::commit(&mut cluster.broker.client(), 0);
+    let ran = cluster.run("group list", "");
+    let is_listed = String::from_utf8_lossy(&ran.stdout).contains("Empty");
+    assert!(is_listed && !ran.status.success(), "a group is listed even if its offsets are unknown: {ran:?}");
 }
 
 #[test]

@@ -158,7 +158,7 @@ fn a_topic_that_becomes_compacted_keeps_each_keys_last_record() {
     broker.stop();
 }
 
-fn find(client: &mut TestClient) {
+pub(crate) fn find(client: &mut TestClient) {
     wait_for("the coordinator", || {
         let request = FindCoordinatorRequest { key: "g".into(), key_type: 0, ..Default::default() };
         let answer: FindCoordinatorResponse = client.call(FIND_COORDINATOR, &request).expect("an answer");
@@ -166,7 +166,7 @@ fn find(client: &mut TestClient) {
     });
 }
 
-fn commit(client: &mut TestClient, offset: i64) {
+pub(crate) fn commit(client: &mut TestClient, offset: i64) {
     let partition = |index| OffsetCommitRequestPartition {
         partition_index: index,
         committed_offset: offset + i64::from(index),

@@ -19,7 +19,7 @@ mod share;
 use super::advice::{explain, explain_refusal};
 use super::offsets::Place;
 use super::report::{Report, Table};
-use super::session::{BrokerFlags, Session};
+use super::session::{BrokerFlags, Session, is_coordinator_loading};
 use clap::Subcommand;
 use delete::{DeleteGroups, DeleteOffsets};
 pub(crate) use members::readers;
@@ -172,19 +172,31 @@ pub(crate) async fn run(session: &mut Session, command: &GroupCommand) -> Result
 async fn list(session: &mut Session) -> Result<Report, ClientError> {
     let (mut groups, mut problems) = (Vec::new(), Vec::new());
     for (id, listed) in session.run_each(groups::list).await? {
+        let mut is_answering = true;
         // The requests reuse the connection to the coordinator, because a cluster may have thousands of groups.
         for group in listed.map_err(|error| problems.push(explain(&error))).unwrap_or_default() {
-            if group.group_type.eq_ignore_ascii_case(GroupType::Share.name()) {
-                let found =
-                    session.run(shares::positions(&group.group_id, 0).at(id)).await.unwrap_or_default();
-                let started = found.iter().filter(|(_, it)| it.start_offset >= 0);
-                let lags: Vec<_> = started.map(|(_, it)| shares::known(it.lag)).collect();
-                groups.push((group, id, BTreeMap::new(), lags));
+            let (mut offsets, mut lags) = (BTreeMap::new(), Vec::new());
+            let read = if !is_answering {
+                Ok(())
+            } else if group.group_type.eq_ignore_ascii_case(GroupType::Share.name()) {
+                session.run(shares::positions(&group.group_id, 0).at(id)).await.map(|found| {
+                    let started = found.iter().filter(|(_, it)| it.start_offset >= 0);
+                    lags.extend(started.map(|(_, it)| shares::known(it.lag)));
+                })
             } else {
-                let offsets =
-                    session.run(groups::committed_offsets(&group.group_id, None).at(id).catching()).await?;
-                groups.push((group, id, offsets.unwrap_or_default(), Vec::new()));
+                session
+                    .run(groups::committed_offsets(&group.group_id, None).at(id))
+                    .await
+                    .map(|it| offsets = it)
+            };
+            // Each further group would wait just as long for a broker that is gone or still loading.
+            if let Err(error) = read
+                && !matches!(error, ClientError::Refused { code, .. } if !is_coordinator_loading(code))
+            {
+                is_answering = false;
+                problems.push(explain(&error));
             }
+            groups.push((group, id, offsets, lags));
         }
     }
     let places: BTreeSet<&Place> = groups.iter().flat_map(|(_, _, offsets, _)| offsets.keys()).collect();
