@@ -66,7 +66,8 @@ impl TestClient {
     pub(crate) fn try_connect(address: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect_timeout(&address, WAIT_MAX)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(WAIT_MAX))?;
+        // The largest requests take an unoptimized broker 20 s of processor time, and it may get 2 % of a core.
+        stream.set_read_timeout(Some(WAIT_MAX * 4))?;
         stream.set_write_timeout(Some(WAIT_MAX))?;
         Ok(TestClient { stream, correlation: 0 })
     }
