@@ -7,6 +7,7 @@
     reason = "a test starts a broker and looks for a free port"
 )]
 
+#[expect(dead_code, reason = "this test uses only a part of the module")]
 #[path = "e2e/broker/mod.rs"]
 mod broker;
 

@@ -33,7 +33,6 @@ class Result:
         told = report["verification"] or {}
         self.status, self.text = status, text
         self.acked = phase["acked"]["records"]
-        self.given_up = phase["given_up"]
         self.lost, self.duplicates = told.get("lost"), told.get("duplicates")
         self.reordered, self.corrupt = told.get("reordered"), told.get("corrupt")
         self.failed = told.get("failed")

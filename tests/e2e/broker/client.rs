@@ -13,9 +13,8 @@ use ringlog_wire::generated::metadata_request::MetadataRequestTopic;
 use ringlog_wire::generated::produce_request::{PartitionProduceData, TopicProduceData};
 use ringlog_wire::generated::{
     CreateTopicsRequest, CreateTopicsResponse, DeleteRecordsRequest, DeleteRecordsResponse,
-    DeleteTopicsRequest, DeleteTopicsResponse, FetchRequest, FetchResponse, InitProducerIdRequest,
-    InitProducerIdResponse, ListOffsetsRequest, ListOffsetsResponse, MetadataRequest, MetadataResponse,
-    ProduceRequest, ProduceResponse, SCHEMAS,
+    DeleteTopicsRequest, DeleteTopicsResponse, FetchRequest, FetchResponse, ListOffsetsRequest,
+    ListOffsetsResponse, MetadataRequest, MetadataResponse, ProduceRequest, ProduceResponse, SCHEMAS,
 };
 use ringlog_wire::{Decode, Encode, Reader, Records, Str, Writer};
 use std::io::{self, Read, Write};
@@ -29,7 +28,6 @@ pub(crate) const METADATA: (i16, i16) = (3, 9);
 pub(crate) const CREATE_TOPICS: (i16, i16) = (19, 5);
 pub(crate) const DELETE_TOPICS: (i16, i16) = (20, 4);
 pub(crate) const DELETE_RECORDS: (i16, i16) = (21, 2);
-pub(crate) const INIT_PRODUCER_ID: (i16, i16) = (22, 4);
 
 #[derive(Debug)]
 pub(crate) struct TestClient {
@@ -197,7 +195,6 @@ impl TestClient {
         Ok(FetchResult {
             error: error_code(data.error_code),
             high_watermark: data.high_watermark,
-            log_start: data.log_start_offset,
             records: data.records.map(|records| records.0.concat()).unwrap_or_default(),
         })
     }
@@ -226,13 +223,6 @@ impl TestClient {
         let topics = Some(names.iter().map(topic).collect());
         self.call(METADATA, &MetadataRequest { topics, ..Default::default() })
     }
-
-    pub(crate) fn producer_id(&mut self) -> io::Result<i64> {
-        let request = InitProducerIdRequest { transaction_timeout_ms: 1000, ..Default::default() };
-        let response: InitProducerIdResponse = self.call(INIT_PRODUCER_ID, &request)?;
-        assert_eq!(response.error_code, 0, "a producer id");
-        Ok(response.producer_id)
-    }
 }
 
 /// The result of fetching from one partition.
@@ -240,7 +230,6 @@ impl TestClient {
 pub(crate) struct FetchResult {
     pub(crate) error: ErrorCode,
     pub(crate) high_watermark: i64,
-    pub(crate) log_start: i64,
     pub(crate) records: Vec<u8>,
 }
 

@@ -1,5 +1,4 @@
 //! Starts the real broker binary for a test, on the loopback interface and with a data directory of its own.
-#![allow(dead_code, reason = "each test uses only a part of this module")]
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -138,24 +137,6 @@ impl Launch {
         BrokerProcess { child, address, launch: self.clone() }
     }
 
-    /// Runs a broker that is expected to fail at startup. Returns its exit status and output.
-    pub(crate) fn expect_start_failure(&self) -> (ExitStatus, String) {
-        let before = fs::metadata(&self.log).map_or(0, |meta| meta.len());
-        let mut child = self.spawn();
-        let begun = Instant::now();
-        loop {
-            if let Some(status) = child.try_wait().expect("its status can be read") {
-                return (status, read_from(&self.log, before));
-            }
-            if begun.elapsed() > WAIT_MAX || listen_address(&read_from(&self.log, before)).is_some() {
-                let _ = child.kill();
-                let _ = child.wait();
-                panic!("the broker runs although it shouldn't:\n{}", self.output());
-            }
-            std::thread::sleep(Duration::from_millis(5));
-        }
-    }
-
     /// All output so far.
     pub(crate) fn output(&self) -> String {
         read_from(&self.log, 0)
@@ -236,15 +217,6 @@ impl BrokerProcess {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).expect("the broker runs");
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a VmRSS line");
         line.split_whitespace().next().and_then(|kib| kib.parse::<usize>().ok()).expect("a number") * 1024
-    }
-
-    /// CPU time of all threads.
-    pub(crate) fn cpu(&self) -> Duration {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid())).expect("the broker runs");
-        let (_, rest) = stat.rsplit_once(')').expect("the name is in parentheses");
-        let fields: Vec<u64> = rest.split_whitespace().map(|field| field.parse().unwrap_or(0)).collect();
-        // utime and stime, in ticks of 10 ms on all current Linux systems.
-        Duration::from_millis((fields[11] + fields[12]) * 10)
     }
 
     /// Bytes that the process has read from storage devices (proc_pid_io(5)).
