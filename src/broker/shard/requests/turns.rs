@@ -25,6 +25,9 @@ const FIRST_ESTIMATE: Duration = Duration::from_micros(400);
 /// A step of at least this length is followed by a rest of half its length, but at most of this length.
 const LONG_MIN: Duration = Duration::from_millis(8);
 
+/// Reading the CPU time is a system call, so all steps that begin within this time share one reading.
+const CPU_READING_AGE_MAX: Duration = Duration::from_micros(100);
+
 /// A frame without records that has this size may have enough elements for a long step.
 const LONG_FRAME_BYTES_MIN: usize = 64 * 1024;
 
@@ -88,6 +91,8 @@ pub(super) struct Turns {
     used: [Cell<Duration>; 2],
     /// The end of the rest after the last long step.
     rest_end: Cell<Duration>,
+    /// The last reading of the shard's CPU time, and when that reading expires.
+    cpu_reading: Cell<(Duration, Duration)>,
 }
 
 impl Turns {
@@ -119,10 +124,29 @@ impl Turns {
         estimate: &CostEstimate,
         work: impl FnOnce() -> T,
     ) -> T {
-        let began = world.mono();
-        let result = work();
-        self.count(estimate, world.turn_start(), began..world.mono());
+        let (result, span) = self.time_on_cpu(|| world.mono(), || world.cpu_time(), work);
+        self.count(estimate, world.turn_start(), span);
         result
+    }
+
+    /// Does work, and returns its span without the time for which the kernel has paused the shard. Otherwise one pause
+    /// would make a cheap client look expensive, and its next requests would wait behind all other connections.
+    fn time_on_cpu<T>(
+        &self,
+        mono: impl Fn() -> Duration,
+        cpu: impl Fn() -> Duration,
+        work: impl FnOnce() -> T,
+    ) -> (T, Range<Duration>) {
+        let began = mono();
+        if began >= self.cpu_reading.get().1 {
+            self.cpu_reading.set((cpu(), began + CPU_READING_AGE_MAX));
+        }
+        let (cpu_before, result, end) = (self.cpu_reading.get().0, work(), mono());
+        let mut cost = end - began;
+        if cost > CHEAP_MAX {
+            cost = cost.min(cpu().saturating_sub(cpu_before));
+        }
+        (result, end - cost..end)
     }
 
     /// Wakes waiting requests once in each event-loop iteration, until the shard ends.
@@ -212,6 +236,20 @@ mod tests {
         turns.count(&first, us(100), us(100)..us(100) + TIME_SLICE);
         let starts = |estimate| block_on(poll_once(turns.wait(estimate, || us(100)))).is_some();
         assert_eq!([&second, &known].map(starts), [false, true]);
+    }
+
+    #[test]
+    fn a_step_costs_its_cpu_time_and_not_a_pause_of_the_shard() {
+        let (turns, now, cpu) = (Turns::default(), Cell::new(Duration::ZERO), Cell::new(Duration::ZERO));
+        let costs = [(9000, 0), (20, 100_000), (20, 0), (3000, 5000)].map(|(busy, paused)| {
+            let work = || {
+                cpu.update(|cpu| cpu + Duration::from_micros(busy));
+                now.update(|now| now + Duration::from_micros(busy + paused));
+            };
+            let ((), span) = turns.time_on_cpu(|| now.get(), || cpu.get(), work);
+            (span.end - span.start).as_micros()
+        });
+        assert_eq!(costs, [9000, 20, 20, 3020], "the last step shares a reading with the step before");
     }
 
     #[test]
