@@ -150,7 +150,7 @@ impl SharePartition {
     /// The caller must store the first write before it serves members.
     ///
     /// # Errors
-    /// A chunk is malformed.
+    /// A chunk is malformed, or the state ends at a negative offset.
     pub fn load(
         now: Now,
         settings: ShareSettings,
@@ -158,7 +158,7 @@ impl SharePartition {
         reset_to: Offset,
         epochs: LogEpochs,
     ) -> Result<(Self, Range<Offset>), DecodeError> {
-        if !state.chunks.is_sorted_by(|one, next| one.0 < next.0) {
+        if state.end < NOT_STARTED || !state.chunks.is_sorted_by(|one, next| one.0 < next.0) {
             return Err(DecodeError::Value);
         }
         let notes = state.chunks.last().filter(|(number, _)| *number == NOTES);

@@ -174,6 +174,12 @@ fn one_held_record_stops_no_others() {
 }
 
 #[test]
+fn a_stored_state_that_ends_at_a_negative_offset_is_refused() {
+    let state = LoadedState { end: Offset::MIN, ..LoadedState::default() };
+    assert!(SharePartition::load(Now::default(), settings(|_| {}), &state, 0, LogEpochs::default()).is_err());
+}
+
+#[test]
 fn a_batch_that_does_not_fit_ends_the_whole_fetch() {
     let mut it = Fixture::new(ShareSettings::default(), 50);
     it.bytes_max = 250;
