@@ -63,8 +63,8 @@ def wait_for(what, holds, seconds=60, pause=0.05):
 
 
 def serves(port):
-    """Whether the broker notices a client that hangs up. The kernel accepts connections earlier, while the broker is
-    still starting and has no admin pages."""
+    """Whether the broker has finished starting. A successful connect proves too little, because the port is bound
+    before the admin pages are served. So the probe half-closes its connection, and waits for the broker to react."""
     with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), timeout=5) as probe:
         probe.shutdown(socket.SHUT_WR)
         return probe.recv(100) is not None

@@ -253,7 +253,7 @@ mod tests {
     #[test]
     fn a_long_turn_is_followed_by_hundreds_of_completions() {
         let completed = on_one_shard("backlog", |world| async move {
-            // The main task may start before the driver, which measures the turns.
+            // The driver can time this turn only if it has started, so let it run first.
             yield_now().await;
             let (socket, mut peer) = UnixStream::pair().unwrap();
             let socket = Rc::new(OwnedFd::from(socket));

@@ -218,8 +218,8 @@ fn a_consumer_ends_when_nobody_reads_its_output() {
     assert!(status.success(), "{status}");
 }
 
-/// Forwards a connection to the broker. The first three responses to ListGroups and ListTransactions get the error of
-/// a coordinator that is loading its log. OffsetFetch ends the connection.
+/// Proxies a connection to the broker. The proxy puts COORDINATOR_LOAD_IN_PROGRESS into the first three responses to
+/// ListGroups and ListTransactions, and closes the connection when the client sends OffsetFetch.
 fn forward_as_loading(mut client: TcpStream, broker: SocketAddr) -> io::Result<()> {
     fn frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
         let mut length = [0; 4];

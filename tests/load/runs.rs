@@ -101,8 +101,8 @@ impl Drop for Broker {
     }
 }
 
-/// Whether the broker notices a client that hangs up. The kernel accepts connections earlier, while the broker is still
-/// starting and has no admin socket.
+/// Whether the broker has finished starting. A successful connect proves too little, because the port is bound before
+/// the admin socket exists. So the probe half-closes its connection, and waits for the broker to close the other half.
 fn is_serving(address: &str) -> bool {
     let hang_up = |mut socket: TcpStream| socket.shutdown(Shutdown::Write).and(socket.read(&mut [0]));
     TcpStream::connect(address).and_then(hang_up).is_ok()

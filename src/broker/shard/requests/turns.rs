@@ -129,8 +129,8 @@ impl Turns {
         result
     }
 
-    /// Does work, and returns its span without the time for which the kernel has paused the shard. Otherwise one pause
-    /// would make a cheap client look expensive, and its next requests would wait behind all other connections.
+    /// Runs `work` and times it, excluding any time for which the shard was preempted. Otherwise one preemption would
+    /// make a cheap client look expensive, and its next requests would wait behind all other connections.
     fn time_on_cpu<T>(
         &self,
         mono: impl Fn() -> Duration,

@@ -178,8 +178,8 @@ async fn is_all_aborted(
     None
 }
 
-/// Records the state and offsets of all groups. `only` names a subset of the groups, and the time of this sample.
-/// A broker that times out or keeps loading is dropped from `coordinators`, so that it delays only one sample.
+/// Samples the state and offsets of all groups. With `only`, samples just the named groups, stamped with the given time.
+/// A broker that times out or is still loading is removed from `coordinators`, so later samples don't wait for it.
 async fn look(
     session: &mut Session,
     facts: &mut Facts,

@@ -189,7 +189,7 @@ async fn list(session: &mut Session) -> Result<Report, ClientError> {
                     .await
                     .map(|it| offsets = it)
             };
-            // Each further group would wait just as long for a broker that is gone or still loading.
+            // A broker that is gone or still loading would time out for each of its groups, so skip the rest.
             if let Err(error) = read
                 && !matches!(error, ClientError::Refused { code, .. } if !is_coordinator_loading(code))
             {
