@@ -153,7 +153,8 @@ impl CommitRate {
     /// The recent rate, in records per second.
     #[must_use]
     pub fn rate(self, now_ms: u64, offset: Offset) -> f64 {
-        self.from.map_or(0.0, |from| per_second(offset - from.offset, now_ms.saturating_sub(from.ms)))
+        let Some(from) = self.from else { return 0.0 };
+        per_second(offset.saturating_sub(from.offset), now_ms.saturating_sub(from.ms))
     }
 }
 
@@ -202,6 +203,11 @@ mod tests {
         let rate = CommitRate::default().with_commit(1000, 5).with_commit(31_000, 9).with_commit(36_000, 9);
         assert_eq!((rate.standing_ms(40_000), rate.interval_ms()), (Some(9000), 30_000));
         assert_eq!(CommitRate::default().standing_ms(40_000), None);
+    }
+
+    #[test]
+    fn a_rate_is_known_for_any_offsets_that_a_client_commits() {
+        assert!(CommitRate::default().with_commit(0, Offset::MIN).rate(1000, 5) > 0.0);
     }
 
     #[test]

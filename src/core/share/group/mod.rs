@@ -163,7 +163,7 @@ impl ShareGroup {
         if self.header.empty_since_ms != before {
             Records { group: &self.id, out }.group(Some(self.header));
         }
-        self.header.empty_since_ms.map(|since_ms| wall_ms - since_ms)
+        self.header.empty_since_ms.map(|since_ms| wall_ms.saturating_sub(since_ms))
     }
 
     /// Handles a call.

@@ -138,7 +138,7 @@ pub(super) async fn gather(session: &mut Session, rights: &Rights, facts: &mut F
                 settled_ms: now_ms - group.rebalancing_ms,
                 standing_ms: now_ms - offset.changed_ms,
                 interval_ms: offset.interval_ms,
-                read_rate: per_second(offset.last - offset.first),
+                read_rate: per_second(offset.last.saturating_sub(offset.first)),
             };
             let write_rate = per_second(end - first_ends[place]);
             facts.readings.push(Reading {
