@@ -39,6 +39,9 @@ pub const LARGE_RING_MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
 /// File descriptors that a shard uses itself, not counting connections and files.
 const DESCRIPTORS_PER_SHARD: u64 = 16;
 
+/// The descriptors for which room is made at the start. The table takes 8 bytes of the kernel's memory for each.
+const DESCRIPTOR_TABLE_LENGTH: u64 = 65_536;
+
 /// Advice on how to raise the limit on locked memory for a service, a container and a shell.
 macro_rules! raise_memlock {
     () => {
@@ -156,6 +159,7 @@ pub(super) fn prepare(conf: &RtConf) -> Result<PreparedConf, StartError> {
     if limit < needed {
         return Err(StartError::Descriptors { limit, needed });
     }
+    grow_descriptor_table(limit);
     let no_files = conf.data_dir.as_os_str().is_empty();
     let data_dir = if no_files { PathBuf::new() } else { probe_data_dir(&conf.data_dir)? };
     let flush_scope = conf.flush_scope.unwrap_or_else(|| flush_scope(&data_dir));
@@ -227,6 +231,21 @@ pub fn descriptors_needed(shards: u16) -> u64 {
 /// The number of file descriptors that this process may have.
 pub(super) fn descriptors_max() -> u64 {
     raise_limit(libc::RLIMIT_NOFILE)
+}
+
+/// Makes room for descriptors before the shards start. The kernel doubles the table when it is full. In a process with
+/// several threads it then waits for an RCU grace period, so a call such as accept or open takes 10 to 30 ms.
+fn grow_descriptor_table(limit: u64) {
+    let last = libc::c_int::try_from(limit.min(DESCRIPTOR_TABLE_LENGTH) - 1).unwrap_or(0);
+    let Ok((pipe, _)) = io::pipe() else { return };
+    // SAFETY: F_DUPFD_CLOEXEC takes a free descriptor, so nothing else owns the copy that is closed. If the call fails,
+    // the table grows later.
+    unsafe {
+        let copy = libc::fcntl(pipe.as_raw_fd(), libc::F_DUPFD_CLOEXEC, last);
+        if copy >= 0 {
+            libc::close(copy);
+        }
+    }
 }
 
 /// The bytes that this process may lock.
@@ -335,6 +354,14 @@ fn flush_scope(path: &Path) -> FlushScope {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_table_of_descriptors_has_its_size_before_the_shards_start() {
+        prepare(&RtConf::without_files(1)).unwrap();
+        let status = fs::read_to_string("/proc/self/status").unwrap();
+        let size = status.lines().find_map(|line| line.strip_prefix("FDSize:")).unwrap();
+        assert!(size.trim().parse::<u64>().unwrap() >= descriptors_max().min(DESCRIPTOR_TABLE_LENGTH));
+    }
 
     #[test]
     fn brokers_that_share_a_machine_do_not_crowd_its_first_processors() {
