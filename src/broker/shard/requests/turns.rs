@@ -112,7 +112,9 @@ impl Turns {
             self.queued.notify();
             self.queue.wait(due, has_time).await;
         }
-        if !self.queue.is_empty() {
+        // An expensive request overtakes cheap requests whose slice is used up. If that moved the clock, they would all
+        // become overdue, and go before the cheapest request that arrives later.
+        if self.queue.first_rank().is_some_and(|first| estimate.is_cheap() || first >= due) {
             self.clock.set(self.clock.get() + estimate.nanos() / (self.queue.len() as u64 + 1) + 1);
         }
     }
@@ -271,6 +273,30 @@ mod tests {
         turns.count(&first, us(100), us(100)..us(100) + TIME_SLICE);
         let starts = |estimate| block_on(poll_once(turns.wait(estimate, || us(100)))).is_some();
         assert_eq!([&second, &known].map(starts), [false, true]);
+    }
+
+    #[test]
+    fn requests_that_wait_for_their_slice_do_not_all_go_before_a_cheaper_one() {
+        let (turns, turn, us) = (Turns::default(), Cell::new(Duration::ZERO), Duration::from_micros);
+        let [cheapest, first, second, expensive] =
+            [20, 100, 190, 900].map(|cost| CostEstimate(Cell::new(Some(us(cost)))));
+        turns.used(&first, turn.get()).set(TIME_SLICE);
+        let enqueue = |estimate| {
+            let mut wait = Box::pin(turns.wait(estimate, || turn.get()));
+            assert!(block_on(poll_once(&mut wait)).is_none());
+            wait
+        };
+        let held = [&first, &second].map(enqueue);
+        let overtaking = enqueue(&expensive);
+        turns.queue.call_first(3);
+        assert!(block_on(poll_once(overtaking)).is_some(), "the other slice has time left");
+
+        let ([mut first, mut second], cheapest) = (held, enqueue(&cheapest));
+        assert!([&mut first, &mut second].iter_mut().all(|wait| block_on(poll_once(wait)).is_none()));
+        turn.set(us(5000));
+        turns.queue.call_first(2);
+        let starts = [first, cheapest, second].map(|wait| block_on(poll_once(wait)).is_some());
+        assert_eq!(starts, [true, true, false]);
     }
 
     #[test]
