@@ -81,6 +81,13 @@ impl Broker {
         enough.unwrap_or_else(|| panic!("{arguments:?} did too little even in a minute"))
     }
 
+    fn wait_for_records(&self, topic: &str, count: &str, generator: &mut Child) {
+        let read = ["consume", topic, "--from", "earliest", "-n", count, "--bootstrap", &self.address];
+        while !ringlog().args(read).output().expect("the command starts").status.success() {
+            assert!(generator.try_wait().expect("its state").is_none_or(|status| status.success()));
+        }
+    }
+
     fn path(&self, name: &str) -> String {
         self.dir.join(name).to_string_lossy().into_owned()
     }
@@ -223,6 +230,24 @@ fn end_to_end_latency_is_measured_and_gates_have_their_exit_codes() {
 }
 
 #[test]
+fn a_generator_that_stalls_until_after_the_end_still_measures_every_record() {
+    let broker = Broker::start("stalled");
+    // After the stall, chance decides whether the producer or the end of the phase runs first.
+    for topic in ["a", "b", "c", "d"] {
+        let (mut command, out) = (Command::new(env!("CARGO_BIN_EXE_ringlog-load")), broker.path(topic));
+        command.args(["produce", "--bootstrap", &broker.address, "--allow-saturated", "--topic", topic]);
+        command.args(["--rate", "100", "--duration", "600ms", "--warmup", "0s", "--out", &out, "--quiet"]);
+        let mut running = command.spawn().expect("the load generator starts");
+        broker.wait_for_records(topic, "1", &mut running);
+        let stall = format!("kill -STOP {0}; sleep 0.6; kill -CONT {0}", running.id());
+        Command::new("sh").args(["-c", &stall]).status().expect("a shell");
+        running.wait().expect("it ends");
+        let outcome = RunOutcome::read(&format!("{out}.json")).expect("its result");
+        assert_eq!(outcome.phases[0].latencies["ack"].count, 60);
+    }
+}
+
+#[test]
 fn a_broker_that_is_killed_meanwhile_has_kept_its_word() {
     let mut broker = Broker::start("killed");
     let out = broker.path("killed");
@@ -234,10 +259,7 @@ fn a_broker_that_is_killed_meanwhile_has_kept_its_word() {
         command.args(["--rate", "2k", "--size", "200", "--producers", "3", "--partitions", "3", "--verify"]);
         command.args(["--records", &count, "--out", &out, "--quiet"]);
         let mut running = command.spawn().expect("the load generator starts");
-        let read = ["consume", &topic, "--from", "earliest", "-n", "200", "--bootstrap", &broker.address];
-        while !ringlog().args(read).output().expect("the command starts").status.success() {
-            assert!(running.try_wait().expect("its state").is_none_or(|status| status.success()));
-        }
+        broker.wait_for_records(&topic, "200", &mut running);
         broker.kill_and_restart();
         running.wait().expect("it ends");
         let outcome = RunOutcome::read(&format!("{out}.json")).expect("its result");

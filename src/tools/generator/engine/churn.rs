@@ -19,8 +19,7 @@ const CONNECTIONS_MAX: u32 = 10_000;
 
 /// Starts this thread's share of the churn.
 pub(super) fn start(ctx: &Rc<ThreadContext>, thread: u32) {
-    let pumped = Rc::clone(ctx);
-    ctx.world.spawn(async move { open_connections(&pumped, thread).await });
+    ctx.spawn_pending(async move |ctx| open_connections(ctx, thread).await);
     let threads = u32::from(ctx.load.threads);
     for group in (thread..ctx.load.groups).step_by(threads as usize) {
         groups::start(ctx, group);

@@ -35,7 +35,7 @@ pub(super) struct ThreadContext {
     pub(super) topic_indexes: BTreeMap<Vec<u8>, u32>,
     /// The number of connections being opened. In a churn phase, the number of open connections.
     pub(super) connecting: Cell<u32>,
-    /// The number of unfinished batches, short-lived (churn) connections and transactional producers.
+    /// The number of unfinished batches, short-lived (churn) connections, and tasks that may begin more of them.
     pub(super) pending: Cell<u64>,
     /// Set when the clients must stop.
     pub(super) closing: Cell<bool>,
@@ -56,6 +56,16 @@ impl ThreadContext {
     /// Converts a time of this process to nanoseconds since 1970-01-01 UTC.
     pub(super) fn epoch_ns(&self, time: u64) -> u64 {
         self.world.start_epoch_ns() + time
+    }
+
+    /// Runs a task that the end of the phase waits for. After a stall, the task may still have to send what was due.
+    pub(super) fn spawn_pending(self: &Rc<Self>, task: impl AsyncFnOnce(&Rc<Self>) + 'static) {
+        let ctx = Rc::clone(self);
+        self.pending.update(|pending| pending + 1);
+        self.world.spawn(async move {
+            task(&ctx).await;
+            ctx.pending.update(|pending| pending - 1);
+        });
     }
 
     /// Whether the phase has begun.

@@ -58,7 +58,7 @@ pub(super) async fn run(
     ctx.start.set(plan.phase.start());
     for producer in producers.iter().filter(|_| ctx.load.rate.is_open()) {
         let producer = Rc::clone(producer);
-        world.spawn(async move { produce_until_end(&producer).await });
+        ctx.spawn_pending(async move |_| produce_until_end(&producer).await);
     }
     if ctx.load.churn {
         churn::start(&ctx, thread);

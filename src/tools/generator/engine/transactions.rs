@@ -43,17 +43,13 @@ const PRODUCE_TIMEOUT_MS: i32 = 30_000;
 /// Starts this thread's share of the producers.
 pub(super) fn start(ctx: &Rc<ThreadContext>, thread: u32) {
     for nth in (thread..ctx.load.producers).step_by(usize::from(ctx.load.threads)) {
-        let ctx = Rc::clone(ctx);
-        let world = ctx.world.clone();
-        ctx.pending.set(ctx.pending.get() + 1);
-        world.spawn(async move {
-            while !is_over(&ctx) {
-                if let Err(error) = run_producer(&ctx, nth).await {
-                    count_error(&ctx, &error);
+        ctx.spawn_pending(async move |ctx| {
+            while !is_over(ctx) {
+                if let Err(error) = run_producer(ctx, nth).await {
+                    count_error(ctx, &error);
                     ctx.world.sleep(RESTART_PAUSE).await;
                 }
             }
-            ctx.pending.set(ctx.pending.get() - 1);
         });
     }
 }
