@@ -1,6 +1,6 @@
 //! The flight recorder: keeps the slowest requests of the last minutes, with the time that each spent in each stage.
 
-use super::stages::{RequestTiming, STAGES, Stage};
+use super::stages::{RequestTiming, STAGES};
 use std::fmt::Write;
 use std::time::Duration;
 
@@ -94,18 +94,12 @@ impl SlowRequest {
         }
         line
     }
-
-    /// The stage that took longest, not counting those that the broker isn't responsible for.
-    #[must_use]
-    pub fn longest_stage(&self) -> Stage {
-        let own = STAGES.into_iter().filter(|stage| !matches!(stage, Stage::Read | Stage::Wait));
-        own.max_by_key(|stage| self.timing.spent(*stage)).unwrap_or(Stage::Send)
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::stages::Stage;
 
     fn slow(ended_ms: i64, us: u64) -> SlowRequest {
         let mut timing = RequestTiming::begin(Duration::from_secs(1), false);
@@ -144,6 +138,5 @@ mod tests {
             one.format_line("Produce"),
             "     1234 us  Produce v9  60 B to 127.0.0.1:9 (x)  flush=1234"
         );
-        assert_eq!(one.longest_stage(), Stage::Flush);
     }
 }
