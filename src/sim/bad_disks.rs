@@ -2,7 +2,7 @@
 
 use super::admin::{create_with, delete_topic};
 use super::broker::ProcessEnd;
-use super::client::{DELETE_RECORDS, INIT_PRODUCER_ID, PRODUCE};
+use super::client::{DELETE_RECORDS, INIT_PRODUCER_ID, PRODUCE, init_request};
 use super::disk::DiskFault;
 use super::exec::Exec;
 use super::producer::request;
@@ -14,8 +14,7 @@ use ringlog_io::Files;
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use ringlog_wire::generated::{
-    DeleteRecordsRequest, DeleteRecordsResponse, InitProducerIdRequest, InitProducerIdResponse,
-    ProduceResponse,
+    DeleteRecordsRequest, DeleteRecordsResponse, InitProducerIdResponse, ProduceResponse,
 };
 use std::path::Path;
 use std::rc::Rc;
@@ -106,12 +105,7 @@ fn a_stop_is_not_clean_after_a_failed_write() {
 #[test]
 fn a_broker_whose_disk_has_failed_lets_producers_ask_again_for_an_id() {
     after_record(100, async |run| {
-        let request = InitProducerIdRequest {
-            transactional_id: None,
-            producer_id: -1,
-            producer_epoch: -1,
-            ..Default::default()
-        };
+        let request = init_request(None, 0);
         let ask = async || {
             let answer: Option<InitProducerIdResponse> =
                 run.client().await.call(INIT_PRODUCER_ID, &request).await;

@@ -4,8 +4,8 @@ use super::exec::Exec;
 use super::net::ClientEnd;
 use bytes::Bytes;
 use futures_lite::future::or;
-use ringlog_wire::generated::SCHEMAS;
-use ringlog_wire::{Decode, Encode, Reader, Writer};
+use ringlog_wire::generated::{InitProducerIdRequest, SCHEMAS};
+use ringlog_wire::{Decode, Encode, Reader, Str, Writer};
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -72,6 +72,11 @@ impl Call {
     fn is_flexible(self) -> bool {
         SCHEMAS.iter().any(|schema| schema.key == self.0 && self.1 >= schema.flexible_from)
     }
+}
+
+/// The request of a producer that has no ID yet.
+pub(crate) fn init_request(transactional_id: Option<Str>, timeout_ms: i32) -> InitProducerIdRequest {
+    InitProducerIdRequest { transactional_id, transaction_timeout_ms: timeout_ms, ..Default::default() }
 }
 
 /// How long a client of a cluster waits for a response before it tries another node.

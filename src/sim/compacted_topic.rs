@@ -8,7 +8,7 @@
 
 use super::admin;
 use super::broker::ProcessEnd;
-use super::client::{Client, END_TXN_V2, INIT_PRODUCER_ID, PRODUCE};
+use super::client::{Client, END_TXN_V2, INIT_PRODUCER_ID, PRODUCE, init_request};
 use super::committed::committed_records;
 use super::progress::Work;
 use super::txns;
@@ -16,7 +16,6 @@ use super::workload::SimRun;
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, Offset};
 use ringlog_wire::batch::{BatchBuilder, Codec, Record, TRANSACTIONAL};
-use ringlog_wire::generated::init_producer_id_request::InitProducerIdRequest;
 use ringlog_wire::generated::init_producer_id_response::InitProducerIdResponse;
 use ringlog_wire::generated::produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use ringlog_wire::generated::produce_response::ProduceResponse;
@@ -234,13 +233,7 @@ impl Writer {
             {
                 continue;
             }
-            let request = InitProducerIdRequest {
-                transactional_id: self.transactional_id.clone(),
-                transaction_timeout_ms: TIMEOUT_MS,
-                producer_id: -1,
-                producer_epoch: -1,
-                ..InitProducerIdRequest::default()
-            };
+            let request = init_request(self.transactional_id.clone(), TIMEOUT_MS);
             let answer: Option<InitProducerIdResponse> = client.call(INIT_PRODUCER_ID, &request).await;
             let answer = answer.filter(|answer| answer.error_code == 0);
             self.identity = answer.map(|answer| (answer.producer_id, answer.producer_epoch));

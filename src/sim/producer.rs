@@ -2,7 +2,7 @@
 //! until they are acknowledged. Other producers send each batch once, and don't learn its outcome if the connection
 //! ends.
 
-use super::client::{Client, INIT_PRODUCER_ID, PRODUCE};
+use super::client::{Client, INIT_PRODUCER_ID, PRODUCE, init_request};
 use super::history::{PartitionHistory, value};
 use super::progress::Work;
 use super::workload::{SimPartition, SimRun, topic_name};
@@ -10,7 +10,6 @@ use bytes::Bytes;
 use ringlog_base::Offset;
 use ringlog_wire::Records;
 use ringlog_wire::batch::{BatchBuilder, Codec};
-use ringlog_wire::generated::init_producer_id_request::InitProducerIdRequest;
 use ringlog_wire::generated::init_producer_id_response::InitProducerIdResponse;
 use ringlog_wire::generated::produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use ringlog_wire::generated::produce_response::{PartitionProduceResponse, ProduceResponse};
@@ -71,13 +70,7 @@ impl Producer {
         if self.identity.is_some() {
             return true;
         }
-        let request = InitProducerIdRequest {
-            transactional_id: None,
-            transaction_timeout_ms: 60_000,
-            producer_id: -1,
-            producer_epoch: -1,
-            ..InitProducerIdRequest::default()
-        };
+        let request = init_request(None, 60_000);
         let answer: Option<InitProducerIdResponse> = client.call(INIT_PRODUCER_ID, &request).await;
         let Some(answer) = answer else { return false };
         // A broker whose disk has failed can't reserve producer IDs, and tells clients to try again.

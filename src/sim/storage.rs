@@ -50,8 +50,7 @@ fn appends_to_a_full_disk_stall_and_become_durable_when_there_is_room() {
         machine.exec.sleep(PATIENCE).await;
         assert_eq!(machine.take_trouble(), ["resumed"]);
         assert!(machine.is_durable(key(0)) && !store.lacks_room());
-        machine.crash(true);
-        machine.start_without_sorting().await;
+        machine.cut_power_and_recover().await;
     });
 }
 
@@ -74,8 +73,7 @@ fn one_failed_write_or_flush_takes_all_logs_offline() {
             assert_eq!(machine.take_trouble().first(), Some(&"failed"));
             assert_eq!([0, 1].map(|index| machine.look(key(index), |log| log.durable)), [0, 0]);
             assert_eq!(keys().map(|key| machine.look(key, |log| log.status.state())), [LogState::Offline; 3]);
-            machine.crash(true);
-            machine.start_without_sorting().await;
+            machine.cut_power_and_recover().await;
         });
     }
 }
@@ -114,8 +112,7 @@ fn a_closed_log_waits_for_its_own_writes_and_its_successor_starts_empty() {
                 machine.create(key(0)).await;
             };
             or(replace, relieve).await;
-            machine.crash(true);
-            machine.start_without_sorting().await;
+            machine.cut_power_and_recover().await;
         });
     }
 }

@@ -7,7 +7,7 @@
 
 use super::client::{
     ADD_OFFSETS_TO_TXN, ADD_PARTITIONS_TO_TXN, Call, Client, END_TXN, END_TXN_V2, FIND_COORDINATOR,
-    INIT_PRODUCER_ID, PRODUCE, PRODUCE_TXN_V1, TXN_OFFSET_COMMIT, TXN_OFFSET_COMMIT_V2,
+    INIT_PRODUCER_ID, PRODUCE, PRODUCE_TXN_V1, TXN_OFFSET_COMMIT, TXN_OFFSET_COMMIT_V2, init_request,
 };
 use super::progress::Work;
 use super::txn_history::{OFFSETS_GROUP, TOPIC, value};
@@ -22,8 +22,8 @@ use ringlog_wire::generated::txn_offset_commit_request::{
 };
 use ringlog_wire::generated::{
     AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
-    EndTxnRequest, EndTxnResponse, FindCoordinatorRequest, FindCoordinatorResponse, InitProducerIdRequest,
-    InitProducerIdResponse, ProduceRequest, ProduceResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
+    EndTxnRequest, EndTxnResponse, FindCoordinatorRequest, FindCoordinatorResponse, InitProducerIdResponse,
+    ProduceRequest, ProduceResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
 use ringlog_wire::{Records, Str};
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,13 +119,7 @@ async fn start_producer(run: &Rc<SimRun>, number: u64, is_txn_v2: bool) -> Optio
     let incarnation = run.txn_history.borrow_mut().next_incarnation();
     let attempt = run.txn_history.borrow_mut().start_attempt(number);
     let timeout_ms = 10 + run.exec.below(400);
-    let request = InitProducerIdRequest {
-        transactional_id: Some(id(number)),
-        transaction_timeout_ms: i32::try_from(timeout_ms).expect("small"),
-        producer_id: -1,
-        producer_epoch: -1,
-        ..Default::default()
-    };
+    let request = init_request(Some(id(number)), i32::try_from(timeout_ms).expect("small"));
     let answer: InitProducerIdResponse = client.call(INIT_PRODUCER_ID, &request).await?;
     check_error(INIT_PRODUCER_ID, answer.error_code)?;
     let identity = identity(answer.producer_id, answer.producer_epoch);

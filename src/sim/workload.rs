@@ -367,17 +367,7 @@ impl SimRun {
         place: SimPartition,
         position: Offset,
     ) -> Option<PartitionData> {
-        self.fetch_from(client, &topic_name(place.0), place.1, position).await
-    }
-
-    pub(super) async fn fetch_from(
-        &self,
-        client: &Client,
-        topic: &str,
-        partition: i32,
-        position: Offset,
-    ) -> Option<PartitionData> {
-        let request = fetch_request(&self.exec, topic, partition, position);
+        let request = fetch_request(&self.exec, &topic_name(place.0), place.1, position);
         let answer: FetchResponse = client.call(FETCH, &request).await?;
         answer.responses.into_iter().next()?.partitions.into_iter().next()
     }
@@ -398,13 +388,7 @@ impl SimRun {
 
     /// Looks up the log start offset for a reader whose position is out of range.
     async fn earliest(&self, client: &Client, place: SimPartition, position: Offset) -> Option<Offset> {
-        let partition =
-            ListOffsetsPartition { partition_index: place.1, current_leader_epoch: -1, timestamp: -2 };
-        let request = ListOffsetsRequest {
-            replica_id: -1,
-            topics: vec![ListOffsetsTopic { name: topic_name(place.0).into(), partitions: vec![partition] }],
-            ..ListOffsetsRequest::default()
-        };
+        let request = offset_request(place, -1, -2);
         let answer: ListOffsetsResponse = client.call(LIST_OFFSETS, &request).await?;
         let found = &answer.topics[0].partitions[0];
         if found.error_code != 0 {
@@ -444,6 +428,12 @@ impl SimRun {
         }
         self.histories.borrow()[&place].check_log(start, position);
     }
+}
+
+pub(super) fn offset_request(place: SimPartition, epoch: i32, timestamp: i64) -> ListOffsetsRequest {
+    let partition = ListOffsetsPartition { partition_index: place.1, current_leader_epoch: epoch, timestamp };
+    let topics = vec![ListOffsetsTopic { name: topic_name(place.0).into(), partitions: vec![partition] }];
+    ListOffsetsRequest { replica_id: -1, topics, ..Default::default() }
 }
 
 /// A fetch of one partition with random limits. It may wait for a moment.

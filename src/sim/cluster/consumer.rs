@@ -3,12 +3,9 @@
 use super::Cluster;
 use super::router::Router;
 use crate::client::{Client, FETCH, LIST_OFFSETS};
-use crate::workload::{SimPartition, fetch_request, topic_name};
+use crate::workload::{SimPartition, fetch_request, offset_request, topic_name};
 use ringlog_base::Offset;
 use ringlog_wire::generated::fetch_response::{FetchResponse, PartitionData};
-use ringlog_wire::generated::list_offsets_request::{
-    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
-};
 use ringlog_wire::generated::list_offsets_response::ListOffsetsResponse;
 use std::rc::Rc;
 
@@ -89,13 +86,7 @@ async fn check_end_offset(
     end: &mut Offset,
 ) -> Option<PartitionData> {
     let least = *end;
-    let partition =
-        ListOffsetsPartition { partition_index: place.1, current_leader_epoch: epoch, timestamp: -1 };
-    let request = ListOffsetsRequest {
-        replica_id: -1,
-        topics: vec![ListOffsetsTopic { name: topic_name(place.0).into(), partitions: vec![partition] }],
-        ..ListOffsetsRequest::default()
-    };
+    let request = offset_request(place, epoch, -1);
     let answer: ListOffsetsResponse = client.call(LIST_OFFSETS, &request).await?;
     let found = &answer.topics[0].partitions[0];
     if is_retriable(found.error_code) {

@@ -3,10 +3,9 @@
 use super::router::{Router, describe};
 use super::{Cluster, ClusterLayout, FaultPlan, health, run_scenario};
 use crate::client::{Client, LIST_OFFSETS, OFFSET_FOR_LEADER_EPOCH};
-use crate::workload::topic_name;
+use crate::workload::{offset_request, topic_name};
 use ringlog_base::ErrorCode;
 use ringlog_seeds::Seeds;
-use ringlog_wire::generated::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use ringlog_wire::generated::offset_for_leader_epoch_request::{
     OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
@@ -22,10 +21,7 @@ const LAYOUT: ClusterLayout =
 async fn errors(client: &Client, current_leader_epoch: i32) -> Vec<i16> {
     let mut errors = Vec::new();
     for replica_id in [-2, -1] {
-        let partitions =
-            vec![ListOffsetsPartition { partition_index: 0, current_leader_epoch, timestamp: -1 }];
-        let topics = vec![ListOffsetsTopic { name: topic_name(0).into(), partitions }];
-        let request = ListOffsetsRequest { replica_id, topics, ..Default::default() };
+        let request = ListOffsetsRequest { replica_id, ..offset_request((0, 0), current_leader_epoch, -1) };
         let answer: ListOffsetsResponse = client.call(LIST_OFFSETS, &request).await.expect("it answers");
         errors.push(answer.topics[0].partitions[0].error_code);
     }

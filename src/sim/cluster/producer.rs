@@ -5,14 +5,13 @@
 use super::Cluster;
 use super::router::Router;
 use crate::broker::SimNode;
-use crate::client::{Client, INIT_PRODUCER_ID, PRODUCE};
+use crate::client::{Client, INIT_PRODUCER_ID, PRODUCE, init_request};
 use crate::history::value;
 use crate::producer::request;
 use crate::workload::SimPartition;
 use bytes::Bytes;
 use ringlog_base::Offset;
 use ringlog_wire::batch::{BatchBuilder, Codec};
-use ringlog_wire::generated::init_producer_id_request::InitProducerIdRequest;
 use ringlog_wire::generated::init_producer_id_response::InitProducerIdResponse;
 use ringlog_wire::generated::produce_response::{PartitionProduceResponse, ProduceResponse};
 use std::collections::VecDeque;
@@ -123,13 +122,7 @@ impl Producer {
         if !self.idempotent || self.identity.is_some() {
             return true;
         }
-        let request = InitProducerIdRequest {
-            transactional_id: None,
-            transaction_timeout_ms: 60_000,
-            producer_id: -1,
-            producer_epoch: -1,
-            ..InitProducerIdRequest::default()
-        };
+        let request = init_request(None, 60_000);
         let answer: Option<InitProducerIdResponse> = client.call(INIT_PRODUCER_ID, &request).await;
         let Some(answer) = answer else { return false };
         self.identity = (answer.error_code == 0).then_some((answer.producer_id, answer.producer_epoch));

@@ -3,13 +3,12 @@
 
 use super::caller::{Caller, Target};
 use super::{Stage, TOPIC};
-use crate::client::{END_TXN_V2, INIT_PRODUCER_ID, PRODUCE};
+use crate::client::{END_TXN_V2, INIT_PRODUCER_ID, PRODUCE, init_request};
 use crate::producer::request;
 use crate::world::wall_ms;
 use ringlog_wire::batch::{BatchBuilder, Codec, TRANSACTIONAL};
 use ringlog_wire::generated::{
-    EndTxnRequest, EndTxnResponse, InitProducerIdRequest, InitProducerIdResponse, ProduceRequest,
-    ProduceResponse,
+    EndTxnRequest, EndTxnResponse, InitProducerIdResponse, ProduceRequest, ProduceResponse,
 };
 use std::collections::BTreeMap;
 
@@ -69,13 +68,7 @@ impl Writer {
     }
 
     async fn begin_epoch(&mut self) -> Option<Identity> {
-        let request = InitProducerIdRequest {
-            transactional_id: Some(TRANSACTIONAL_ID.into()),
-            transaction_timeout_ms: 60_000,
-            producer_id: -1,
-            producer_epoch: -1,
-            ..Default::default()
-        };
+        let request = init_request(Some(TRANSACTIONAL_ID.into()), 60_000);
         let to = Target::TxnCoordinator(TRANSACTIONAL_ID);
         let answer: InitProducerIdResponse = self.caller.call(to, INIT_PRODUCER_ID, &request).await?;
         (answer.error_code == 0).then_some((answer.producer_id, answer.producer_epoch))

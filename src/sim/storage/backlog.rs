@@ -61,8 +61,7 @@ fn cut_power_at_some_steps(seed: u64, prepare: impl AsyncFn(&Machine), test: imp
                 false
             };
             let is_complete = or(complete, hang).await;
-            machine.crash(true);
-            machine.start_without_sorting().await;
+            machine.cut_power_and_recover().await;
             is_complete
         });
         if is_complete {
@@ -131,8 +130,7 @@ fn a_batch_that_lacks_its_last_entry_is_no_damage_once_it_is_sorted() {
             machine.crash(true);
             machine.start().await;
             machine.sort().await;
-            machine.crash(true);
-            machine.start_without_sorting().await;
+            machine.cut_power_and_recover().await;
         });
     }
 }
@@ -214,8 +212,7 @@ fn records_of_different_lifetimes_get_different_files_and_are_written_once() {
         assert_eq!(machine.metrics().journal_sorted_bytes_total.get(), sorted_at_first);
         let bytes = machine.size_of(".data").await;
         assert!(bytes < 200 * 20_000 * 3 / 2, "{bytes} bytes");
-        machine.crash(true);
-        machine.start_without_sorting().await;
+        machine.cut_power_and_recover().await;
     });
 }
 
@@ -235,8 +232,7 @@ fn retention_frees_a_full_disk_although_each_log_has_one_segment() {
         machine.exec.sleep(2 * PATIENCE).await;
         assert_eq!(machine.take_trouble(), ["stalled", "resumed"]);
         machine.append_durably(key(0), 500_000).await;
-        machine.crash(true);
-        machine.start_without_sorting().await;
+        machine.cut_power_and_recover().await;
     });
 }
 
@@ -258,8 +254,7 @@ fn files_are_used_again_and_their_old_entries_stay_void() {
         append(20).await;
         assert_eq!(machine.disk.created_journal_files(), created);
         assert!(machine.files(".data").len() <= 6);
-        machine.crash(true);
-        machine.start_without_sorting().await;
+        machine.cut_power_and_recover().await;
     });
 }
 
@@ -276,8 +271,7 @@ fn records_that_expire_first_are_never_sorted() {
             machine.exec.sleep(MOMENT).await;
         }
         assert_eq!(machine.metrics().journal_sorted_bytes_total.get(), 0);
-        machine.crash(true);
-        machine.start_without_sorting().await;
+        machine.cut_power_and_recover().await;
     });
 }
 
@@ -299,8 +293,7 @@ fn the_journal_keeps_expired_records_until_the_checkpoint_has_the_new_start() {
         machine.delete_records(key(0), machine.look(key(0), |log| log.boundary(log.end - 1)));
         machine.exec.sleep(PATIENCE).await;
         assert_eq!(machine.files(".data"), files);
-        machine.crash(true);
-        machine.start_without_sorting().await;
+        machine.cut_power_and_recover().await;
     });
 }
 
@@ -358,8 +351,7 @@ fn a_busy_shard_sorts_only_files_of_which_little_is_needed() {
             machine.exec.sleep(2 * PATIENCE).await;
             assert_eq!(machine.files(".seg").len(), usize::from(is_sparse));
             assert_eq!(machine.files(".data").contains(&oldest), !is_sparse);
-            machine.crash(true);
-            machine.start_without_sorting().await;
+            machine.cut_power_and_recover().await;
         });
     }
 }
@@ -384,8 +376,7 @@ fn a_full_disk_gets_back_the_space_of_records_that_were_only_in_the_journal() {
         machine.exec.sleep(PATIENCE).await;
         assert!(!machine.store(key(1)).lacks_room());
         machine.append_durably(key(1), 100).await;
-        machine.crash(true);
-        machine.start_without_sorting().await;
+        machine.cut_power_and_recover().await;
     });
 }
 
@@ -446,7 +437,6 @@ fn a_log_that_is_opened_again_keeps_its_batches_and_not_those_that_were_dropped(
         machine.open(key(0), LogOpening::Recover, false).await.unwrap();
         machine.append_durably(key(0), 2_000).await;
         machine.assert_undamaged();
-        machine.crash(true);
-        machine.start_without_sorting().await;
+        machine.cut_power_and_recover().await;
     });
 }

@@ -204,8 +204,7 @@ async fn run(machine: &Machine) -> Coverage {
         machine.append(key, exec.below(9_000));
         exec.sleep(exec.micros(1, 3_000)).await;
     }
-    machine.crash(true);
-    machine.start_without_sorting().await;
+    machine.cut_power_and_recover().await;
     coverage
 }
 
@@ -239,8 +238,7 @@ fn the_power_may_fail_at_each_step_of_the_first_sorting() {
                     true
                 };
                 let is_cut = or(hangs, sorts).await;
-                machine.crash(true);
-                machine.start_without_sorting().await;
+                machine.cut_power_and_recover().await;
                 is_cut
             })
         };

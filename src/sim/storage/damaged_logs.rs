@@ -119,8 +119,7 @@ fn a_batch_after_the_end_of_a_log_does_not_return_when_the_log_reaches_it() {
         machine.start_without_sorting().await;
         machine.append_batch(key(0), 0, batch());
         machine.wait_until_durable(key(0)).await;
-        machine.crash(true);
-        machine.start_without_sorting().await;
+        machine.cut_power_and_recover().await;
     });
 }
 

@@ -344,8 +344,7 @@ fn a_receipt_is_lowered_durably_before_its_checkpoint() {
         machine.append_durably(key(0), 100).await;
         machine.sort().await;
         machine.disk.before("rename *checkpoint.new").assert_lacks("name of ./log/receipts/*");
-        machine.crash(true);
-        machine.start_without_sorting().await;
+        machine.cut_power_and_recover().await;
     });
 }
 

@@ -142,6 +142,11 @@ impl Machine {
         self.exec.sleep(MOMENT).await;
     }
 
+    pub(super) async fn cut_power_and_recover(&self) {
+        self.crash(true);
+        self.start_without_sorting().await;
+    }
+
     pub(super) async fn open_logs(&self) {
         for key in keys() {
             if self.model.logs.borrow().get(&key).is_none_or(|log| log.is_removed) {

@@ -215,12 +215,7 @@ fn whoever_may_write_to_a_topic_gets_a_producer_id() {
     let code = |permissions: &'static [Permission]| {
         let mut fixture = Fixture::new();
         fixture.allow_only(permissions);
-        let request = InitProducerIdRequest {
-            transactional_id: None,
-            producer_id: -1,
-            producer_epoch: -1,
-            ..Default::default()
-        };
+        let request = InitProducerIdRequest { transactional_id: None, ..Default::default() };
         let response: InitProducerIdResponse = fixture.ask(22, 5, &request).message();
         response.error_code
     };

@@ -39,8 +39,6 @@ fn init_request(id: Option<&str>, timeout_ms: i32) -> InitProducerIdRequest {
     InitProducerIdRequest {
         transactional_id: id.map(Into::into),
         transaction_timeout_ms: timeout_ms,
-        producer_id: -1,
-        producer_epoch: -1,
         ..Default::default()
     }
 }

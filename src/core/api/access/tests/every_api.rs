@@ -389,8 +389,6 @@ fn fixture() -> Fixture {
     let init = InitProducerIdRequest {
         transactional_id: Some(text("x")),
         transaction_timeout_ms: 1000,
-        producer_id: -1,
-        producer_epoch: -1,
         ..Default::default()
     };
     let _: InitProducerIdResponse = fixture.ask(22, 5, &init).message();
