@@ -39,7 +39,7 @@ pub const LARGE_RING_MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
 /// File descriptors that a shard uses itself, not counting connections and files.
 const DESCRIPTORS_PER_SHARD: u64 = 16;
 
-/// The descriptors for which room is made at the start. The table takes 8 bytes of the kernel's memory for each.
+/// The initial size of the file descriptor table. Each entry takes 8 bytes of kernel memory.
 const DESCRIPTOR_TABLE_LENGTH: u64 = 65_536;
 
 /// Advice on how to raise the limit on locked memory for a service, a container and a shell.
@@ -233,13 +233,13 @@ pub(super) fn descriptors_max() -> u64 {
     raise_limit(libc::RLIMIT_NOFILE)
 }
 
-/// Makes room for descriptors before the shards start. The kernel doubles the table when it is full. In a process with
-/// several threads it then waits for an RCU grace period, so a call such as accept or open takes 10 to 30 ms.
+/// Grows the file descriptor table before the shards start. Otherwise the kernel doubles it on demand. In a
+/// multithreaded process each doubling waits for an RCU grace period, which blocks `accept` or `open` for 10 to 30 ms.
 fn grow_descriptor_table(limit: u64) {
     let last = libc::c_int::try_from(limit.min(DESCRIPTOR_TABLE_LENGTH) - 1).unwrap_or(0);
     let Ok((pipe, _)) = io::pipe() else { return };
-    // SAFETY: F_DUPFD_CLOEXEC takes a free descriptor, so nothing else owns the copy that is closed. If the call fails,
-    // the table grows later.
+    // A failure is harmless, because the table still grows on demand.
+    // SAFETY: F_DUPFD_CLOEXEC returns a new descriptor that nothing else owns, so closing it is sound.
     unsafe {
         let copy = libc::fcntl(pipe.as_raw_fd(), libc::F_DUPFD_CLOEXEC, last);
         if copy >= 0 {

@@ -232,7 +232,7 @@ fn end_to_end_latency_is_measured_and_gates_have_their_exit_codes() {
 #[test]
 fn a_generator_that_stalls_until_after_the_end_still_measures_every_record() {
     let broker = Broker::start("stalled");
-    // After the stall, chance decides whether the producer or the end of the phase runs first.
+    // After the stall, the producer races with the task that ends the phase, so the test tries four times.
     for topic in ["a", "b", "c", "d"] {
         let (mut command, out) = (Command::new(env!("CARGO_BIN_EXE_ringlog-load")), broker.path(topic));
         command.args(["produce", "--bootstrap", &broker.address, "--allow-saturated", "--topic", topic]);

@@ -112,8 +112,8 @@ impl Turns {
             self.queued.notify();
             self.queue.wait(due, has_time).await;
         }
-        // An expensive request overtakes cheap requests whose slice is used up. If that moved the clock, they would all
-        // become overdue, and go before the cheapest request that arrives later.
+        // An expensive request doesn't advance the clock when it overtakes cheap requests whose slice is used up.
+        // Otherwise the waiting requests would all become overdue, and even a much cheaper one would queue behind them.
         if self.queue.first_rank().is_some_and(|first| estimate.is_cheap() || first >= due) {
             self.clock.set(self.clock.get() + estimate.nanos() / (self.queue.len() as u64 + 1) + 1);
         }

@@ -35,7 +35,7 @@ pub(super) struct ThreadContext {
     pub(super) topic_indexes: BTreeMap<Vec<u8>, u32>,
     /// The number of connections being opened. In a churn phase, the number of open connections.
     pub(super) connecting: Cell<u32>,
-    /// The number of unfinished batches, short-lived (churn) connections, and tasks that may begin more of them.
+    /// The work that must finish before the phase ends: batches, churn connections and the tasks of `spawn_pending`.
     pub(super) pending: Cell<u64>,
     /// Set when the clients must stop.
     pub(super) closing: Cell<bool>,
@@ -58,7 +58,7 @@ impl ThreadContext {
         self.world.start_epoch_ns() + time
     }
 
-    /// Runs a task that the end of the phase waits for. After a stall, the task may still have to send what was due.
+    /// Spawns a task and keeps the phase open until it returns, because a stall may leave it with overdue records.
     pub(super) fn spawn_pending(self: &Rc<Self>, task: impl AsyncFnOnce(&Rc<Self>) + 'static) {
         let ctx = Rc::clone(self);
         self.pending.update(|pending| pending + 1);
