@@ -78,8 +78,7 @@ final class Connection implements AutoCloseable {
             new SaslAuthenticateRequestData().setAuthBytes(message));
         if (response == null) throw new IOException("the broker closed the connection during authentication");
         long lifetime = response.sessionLifetimeMs();
-        // Ringlog reads its clock once for all requests of a turn, which takes long on a busy machine.
-        if (lifetime > 0) expiresAt = System.currentTimeMillis() + lifetime + 200;
+        if (lifetime > 0) expiresAt = System.currentTimeMillis() + lifetime;
         if (lifetime > 0) validUntil = sentAt + lifetime;
         return response;
     }

@@ -141,14 +141,15 @@ impl Identity {
         })
     }
 
-    /// Checks whether the client may send this request now.
+    /// Checks whether the client may send this request now. `World::turn_start` is too early for this check: a shard
+    /// that was preempted also receives requests that were sent long after the start of its event-loop iteration.
     ///
     /// # Errors
     /// The connection has to be closed, for this reason.
-    pub(super) fn admit(&self, header: &RequestHeader, now: Duration) -> Result<(), &'static str> {
+    pub(super) fn admit(&self, header: &RequestHeader, world: &impl World) -> Result<(), &'static str> {
         let Some(session) = &self.session else { return Ok(()) };
         let RequestHeader { api_key, version, .. } = *header;
-        session.borrow_mut().admit(api_key, is_served(api_key, version), now)
+        session.borrow_mut().admit(api_key, is_served(api_key, version), world.mono())
     }
 
     /// Begins an authentication. `version` is that of the request.

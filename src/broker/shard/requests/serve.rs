@@ -342,7 +342,7 @@ impl<B: BrokerRuntime> Requests<B> {
             }
         };
         connection.detach_client_id(&mut header);
-        if let Err(reason) = identity.admit(&header, self.node.world().turn_start()) {
+        if let Err(reason) = identity.admit(&header, self.node.world()) {
             return connection.close_for(&self.node, DisconnectReason::Unauthenticated, reason);
         }
         let ticket = connection.ticket(TracedRequest::new(header, timing));
