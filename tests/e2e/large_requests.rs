@@ -1,7 +1,7 @@
 //! The largest requests of ordinary clients and tools get a response (`docs/adr/0036-request-budgets.md`).
 
 use crate::broker::client::{FETCH, LIST_OFFSETS, TestClient, fetch_request, one_record_batch};
-use crate::broker::{Launch, TestDir};
+use crate::broker::{Launch, TestDir, wait_for};
 use ringlog_base::limits::{DECODED_BYTES_MAX, REQUEST_ELEMENT_BYTES};
 use ringlog_wire::generated::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use ringlog_wire::generated::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
@@ -57,16 +57,23 @@ fn a_fetch_of_thousands_of_partitions_is_woken_and_keeps_to_its_limit() {
         producer.create_topic("t", 1, &[]);
         // A partition that is named again is read again, which saves creating thousands.
         let bytes_max = i32::try_from(2000 * batch.len()).expect("a small number");
-        let mut request = fetch_request("t", 0, 0, bytes_max, i32::MAX);
-        request.topics[0].partitions = vec![request.topics[0].partitions[0].clone(); 3000];
-        consumer.send(FETCH, &request).expect("the request is sent");
-        // Large fetches are planned in the order of their arrival, so the first one waits when a later one is answered.
-        let later = FetchRequest { max_wait_ms: 0, ..request };
-        producer.call::<FetchResponse>(FETCH, &later).expect("an answer");
-        producer.produce("t", 0, batch.clone()).expect("an answer");
-        let response: FetchResponse = consumer.receive(FETCH).expect("an answer");
-        let sizes = response.responses[0].partitions.iter().flat_map(|it| &it.records).map(Records::len);
-        assert_eq!(sizes.collect::<Vec<_>>(), [vec![batch.len(); 2000], vec![0; 1000]].concat());
+        let mut end = 0;
+        wait_for("a fetch that waits before its record arrives", || {
+            let mut request = fetch_request("t", 0, end, bytes_max, i32::MAX);
+            request.topics[0].partitions = vec![request.topics[0].partitions[0].clone(); 3000];
+            consumer.send(FETCH, &request).expect("the request is sent");
+            // Large fetches take turns, so the first one usually waits when a later one is answered.
+            request.max_wait_ms = 0;
+            producer.call::<FetchResponse>(FETCH, &request).expect("an answer");
+            end = producer.produce("t", 0, batch.clone()).expect("an answer").1 + 1;
+            let response: FetchResponse = consumer.receive(FETCH).expect("an answer");
+            let partitions = response.responses[0].partitions.iter();
+            let sizes: Vec<_> = partitions.flat_map(|it| &it.records).map(Records::len).collect();
+            // If the later fetch has overtaken the first, some partitions may have been read before the append.
+            let early = sizes.iter().position(|size| *size > 0).expect("the record");
+            assert_eq!(sizes, [vec![0; early], vec![batch.len(); 2000], vec![0; 1000]].concat()[..3000]);
+            (early == 0).then_some(())
+        });
     });
 }
 
