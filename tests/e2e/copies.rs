@@ -1,12 +1,13 @@
 //! Counts how often bytes are copied, using the metrics of the real binary. In user space each produced byte is copied
 //! once, and bytes fetched from the tail cache aren't copied. Data passed to a zero-copy send must stay unchanged until
 //! it is sent. Data is read from the disk only once.
-#![expect(clippy::disallowed_types, reason = "a test reads metrics over a socket")]
+#![expect(clippy::disallowed_types, reason = "a test reads a response from a socket")]
 
 use crate::broker::client::{FETCH, fetch_request, one_record_batch, request};
-use crate::broker::{BrokerProcess, Launch, TestDir, wait_for};
+use crate::broker::{BrokerProcess, Launch, TestDir, WAIT_MAX, wait_for};
 use bytes::Bytes;
 use ringlog_base::ErrorCode;
+use ringlog_rt::{PageLogin, get_page};
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -25,15 +26,8 @@ fn batch(seed: i32) -> Bytes {
 
 /// All counters, summed over the shards.
 fn counters(broker: &BrokerProcess) -> BTreeMap<String, u64> {
-    let address = wait_for("the page's address", || {
-        let output = broker.launch.output();
-        let (_, rest) = output.split_once("metrics are at http://")?;
-        Some(rest.split_once("/metrics")?.0.to_owned())
-    });
-    let mut page = TcpStream::connect(address).expect("the page is served");
-    page.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").expect("it takes a request");
-    let mut text = String::new();
-    page.read_to_string(&mut text).expect("it answers in text");
+    let text =
+        get_page(&broker.admin_address(), "/metrics", &PageLogin::default(), WAIT_MAX).expect("metrics");
     let mut sums = BTreeMap::new();
     for line in text.lines().filter(|line| line.starts_with("ringlog_") && line.contains("_total{")) {
         let (name, rest) = line.split_once('{').expect("every value has the label of a shard");

@@ -172,9 +172,9 @@ impl BrokerProcess {
 
     /// HOST:PORT of the broker's admin listener.
     pub(crate) fn admin_address(&self) -> String {
-        let output = self.launch.output();
-        let (_, rest) = output.rsplit_once("metrics are at http://").expect("the log names the address");
-        rest.split_once('/').expect("a path follows").0.to_owned()
+        wait_for("the admin address in the log", || {
+            Some(self.launch.output().rsplit_once("metrics are at http://")?.1.split_once('/')?.0.to_owned())
+        })
     }
 
     pub(crate) fn pid(&self) -> u32 {
