@@ -2,7 +2,7 @@
 //! topic again and again, a thousand tagged fields.
 
 use super::{attack, attack_with, frame_with_header, send_frames};
-use crate::broker::client::{TestClient, string};
+use crate::broker::client::TestClient;
 use crate::broker::size_from_env;
 use bytes::Bytes;
 use ringlog_api::API_TABLE;
@@ -37,7 +37,7 @@ fn requests_with_long_names(length: usize) -> Vec<Vec<u8>> {
     for version in 2..=7 {
         let config = CreatableTopicConfig { name: name(), value: Some(name()) };
         let second = CreatableTopicConfig { name: "retention.ms".into(), value: Some(name()) };
-        for (topic, configs) in [(name(), vec![]), (string("t"), vec![config.clone(), second.clone()])] {
+        for (topic, configs) in [(name(), vec![]), ("t".into(), vec![config.clone(), second.clone()])] {
             let topic = CreatableTopic {
                 name: topic,
                 num_partitions: 1,
@@ -52,7 +52,7 @@ fn requests_with_long_names(length: usize) -> Vec<Vec<u8>> {
         }
     }
     for version in 1..=4 {
-        for (kind, resource_name) in [(2, name()), (4, name()), (2, string("echo"))] {
+        for (kind, resource_name) in [(2, name()), (4, name()), (2, "echo".into())] {
             let configuration_keys = Some(vec![name()]);
             let resource = DescribeConfigsResource { resource_type: kind, resource_name, configuration_keys };
             let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
@@ -60,7 +60,7 @@ fn requests_with_long_names(length: usize) -> Vec<Vec<u8>> {
         }
     }
     for version in 0..=2 {
-        for resource_name in [name(), string("echo")] {
+        for resource_name in [name(), "echo".into()] {
             let configs = vec![
                 AlterableConfig { name: name(), value: Some(name()) },
                 AlterableConfig { name: "segment.ms".into(), value: Some(name()) },
@@ -73,7 +73,7 @@ fn requests_with_long_names(length: usize) -> Vec<Vec<u8>> {
         }
     }
     for version in 0..=1 {
-        for resource_name in [name(), string("echo")] {
+        for resource_name in [name(), "echo".into()] {
             let configs =
                 vec![incremental::AlterableConfig { name: name(), config_operation: 0, value: Some(name()) }];
             let resource = incremental::AlterConfigsResource { resource_type: 2, resource_name, configs };

@@ -16,7 +16,7 @@ use ringlog_wire::generated::{
     DeleteTopicsRequest, DeleteTopicsResponse, FetchRequest, FetchResponse, ListOffsetsRequest,
     ListOffsetsResponse, MetadataRequest, MetadataResponse, ProduceRequest, ProduceResponse, SCHEMAS,
 };
-use ringlog_wire::{Decode, Encode, Reader, Records, Str, Writer};
+use ringlog_wire::{Decode, Encode, Reader, Records, Writer};
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
@@ -284,8 +284,4 @@ pub(crate) fn one_record_batch(value: &[u8]) -> Bytes {
 pub(crate) fn now_ms() -> i64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("after 1970");
     i64::try_from(since.as_millis()).expect("before the year 292 million")
-}
-
-pub(crate) fn string(name: &str) -> Str {
-    name.into()
 }
