@@ -123,9 +123,6 @@ pub const TOPIC_NAME_MAX: usize = 249;
 /// Batches that a partition remembers per producer to detect duplicates (Kafka: 5).
 pub const PRODUCER_BATCHES_KEPT: usize = 5;
 
-/// Maximum number of producers per partition whose rejected first batch the broker remembers.
-pub const REJECTED_PRODUCERS_MAX: usize = 10_000;
-
 /// Size of the record batch header, version 2.
 pub const BATCH_HEADER_BYTES: usize = 61;
 

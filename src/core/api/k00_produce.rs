@@ -10,12 +10,13 @@
 //! - A batch whose records exceed the topic's `DecompressLimits` is error 10.
 //! - The checks of one request have a limit on their time and memory. Batches beyond the limit get error 7, which
 //!   clients retry. The connection then ends, so that no later request overtakes these batches.
+//! - A batch that would skip one that was just rejected with a retriable error gets that error too, instead of 45.
 //! - Errors that Kafka returns without a message have one.
 
 mod checks;
 mod topic_codec;
 
-use super::{Api, Authorized, Context, Plan, leads, resolve, steps};
+use super::{Api, Authorized, Context, Plan, has_replica, leads, resolve, steps};
 use checks::{BatchChecks, CheckResult, InvalidRecordSearch};
 use ringlog_base::{ErrorCode, NodeId, PartitionIndex, TopicId, TopicPartition};
 use ringlog_cluster::{Topic, is_internal_topic};
@@ -147,6 +148,16 @@ impl Admission {
                 access.map_err(|error| (error, None)).and_then(|()| admit(context, name, id, index, params));
             let pending = match target {
                 Err(refusal) => PendingProduce::Rejected(refusal),
+                Ok((topic, partition)) if !leads(context, topic, index) => {
+                    let meta = records.and_then(|bytes| BatchMeta::read(&bytes));
+                    match meta.filter(|meta| meta.is_idempotent() && has_replica(context, partition)) {
+                        Some(meta) => {
+                            calls.push(PartitionCall { partition, op: PartitionOp::Misdirected(meta) });
+                            PendingProduce::Call(calls.len() - 1, None)
+                        }
+                        None => PendingProduce::Rejected((ErrorCode::NotLeaderOrFollower, None)),
+                    }
+                }
                 Ok((topic, partition)) => match checks.check(context, topic, records.unwrap_or_default()) {
                     Some(checked) => add_call(context, partition, checked, params, calls),
                     None => PendingProduce::Unchecked(partition),
@@ -242,9 +253,6 @@ fn admit<'a>(
     if is_internal_topic(&topic.name) && context.header.client_id.as_deref() != Some("__admin_client") {
         let why = "only the broker writes to internal topics";
         return Err((ErrorCode::InvalidTopicException, Some(Str::from_static(why))));
-    }
-    if !leads(context, topic, index) {
-        return Err((ErrorCode::NotLeaderOrFollower, None));
     }
     Ok((topic, partition))
 }

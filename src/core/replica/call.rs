@@ -16,6 +16,9 @@ pub type PartitionCall = Call<PartitionOp>;
 #[derive(Clone, Debug)]
 pub enum PartitionOp {
     Produce(ProduceOp),
+    /// Reject a batch of an idempotent producer, because another broker leads. The replica remembers the batch, since
+    /// it may lead when the producer's next one arrives.
+    Misdirected(BatchMeta),
     /// Look up the offset for a timestamp, or for one of the special timestamps of ListOffsets (-1 to -6).
     ListOffset {
         /// The leader epoch that the client expects; -1 if it sent no epoch.

@@ -158,9 +158,10 @@ impl Producer {
                 }
                 break;
             };
+            let answer = &answer.responses[0].partition_responses[0];
+            assert_ne!(answer.error_code, 45, "librdkafka would raise its epoch, and repeat records");
             // When a batch must be sent again, all later batches are sent again too.
-            in_order =
-                in_order && self.take(&answer.responses[0].partition_responses[0]) == SendResult::Appended;
+            in_order = in_order && self.take(answer) == SendResult::Appended;
         }
         if !self.idempotent {
             self.unanswered.clear();

@@ -88,23 +88,43 @@ fn a_follower_stops_cleanly_although_its_leader_keeps_sending() {
     });
 }
 
-/// A log accepts any sequence number from an unknown producer. It would then refuse the first batch for good.
+/// Sends one record of an idempotent producer.
+async fn send(cluster: &Cluster, node: &SimNode, id: i64, sequence: i32) -> ErrorCode {
+    let batch = BatchBuilder::new(Codec::None, 1).producer(id, 0, sequence);
+    let batch = batch.record(1_767_225_600_000, None, Some(b"x")).build();
+    let client = Client::new(&cluster.exec, node.connect().expect("it serves"));
+    let answer: ProduceResponse = client.call(PRODUCE, &request(PLACE, &batch, -1)).await.unwrap();
+    ErrorCode::from_code(answer.responses[0].partition_responses[0].error_code).unwrap()
+}
+
+/// The log knows producer 0. The unknown producers are more than the partition lists.
 #[test]
-fn no_batch_overtakes_a_first_batch_that_lacked_in_sync_replicas() {
-    run(0, 2, async |cluster, leader, follower| {
-        let client = Client::new(&cluster.exec, leader.connect().expect("it serves"));
-        let send = async |sequence| {
-            let batch = BatchBuilder::new(Codec::None, 1).producer(7, 0, sequence);
-            let batch = batch.record(1_767_225_600_000, None, Some(b"x")).build();
-            let answer: ProduceResponse = client.call(PRODUCE, &request(PLACE, &batch, -1)).await.unwrap();
-            ErrorCode::from_code(answer.responses[0].partition_responses[0].error_code).unwrap()
-        };
-        follower.end(ProcessEnd::Stop).await;
-        wait_for_isr(cluster, leader, 1).await;
-        assert_eq!(send(0).await, ErrorCode::NotEnoughReplicas);
-        follower.launch();
-        wait_for_isr(cluster, leader, 2).await;
-        assert_eq!(send(1).await, ErrorCode::NotEnoughReplicas);
-        assert_eq!([send(0).await, send(1).await], [ErrorCode::None; 2]);
-    });
+fn no_batch_overtakes_a_rejected_one() {
+    for (min_isr, error) in [(2, ErrorCode::NotEnoughReplicas), (1, ErrorCode::NotLeaderOrFollower)] {
+        run(0, min_isr, async |cluster, leader, follower| {
+            assert_eq!(send(cluster, leader, 0, 0).await, ErrorCode::None);
+            let node = if min_isr == 2 { leader } else { follower };
+            if min_isr == 2 {
+                follower.end(ProcessEnd::Stop).await;
+                wait_for_isr(cluster, leader, 1).await;
+            }
+            for id in (1..=70).chain([0]) {
+                assert_eq!(send(cluster, node, id, (id == 0).into()).await, error);
+            }
+            if min_isr == 2 {
+                follower.launch()
+            } else {
+                leader.end(ProcessEnd::Stop).await
+            }
+            health::wait_until(cluster, "appends", async || send(cluster, node, 99, 0).await.is_ok()).await;
+            for (id, next, error) in [(0, 1, error), (1, 0, error), (70, 0, ErrorCode::NotEnoughReplicas)] {
+                let send = async |ahead| send(cluster, node, id, next + ahead).await;
+                assert_eq!(
+                    [send(1).await, send(0).await, send(1).await],
+                    [error, ErrorCode::None, ErrorCode::None]
+                );
+                assert_eq!(send(3).await, ErrorCode::OutOfOrderSequenceNumber, "a real gap");
+            }
+        });
+    }
 }

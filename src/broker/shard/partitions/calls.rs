@@ -26,9 +26,9 @@ pub(super) struct PartitionCalls<B: BrokerRuntime> {
 impl Needs {
     fn of(op: &PartitionOp) -> Self {
         match op {
-            // These calls don't require leadership. Produce is included so that a follower records the batches it
-            // rejects (`Partition::rejection`).
-            PartitionOp::Describe | PartitionOp::Producers | PartitionOp::Produce(_) => Needs::Replica,
+            PartitionOp::Describe | PartitionOp::Producers => Needs::Replica,
+            // A follower remembers the batches that it rejects (`Partition::rejection`).
+            PartitionOp::Produce(_) | PartitionOp::Misdirected(_) => Needs::Replica,
             // The replica checks its role itself, after the client's leader epoch.
             PartitionOp::ListOffset { .. } | PartitionOp::EpochEnd { .. } => Needs::Replica,
             PartitionOp::Mark(_) => Needs::Room,
@@ -90,6 +90,10 @@ impl<B: BrokerRuntime> PartitionCalls<B> {
                 let batch = ProducedBatch { to, op, origin: AppendOrigin::Client, now_ms };
                 self.appends.produce(partition, batch, pending)
             }
+            PartitionOp::Misdirected(meta) => {
+                partition.remember_rejected(&meta, ErrorCode::NotLeaderOrFollower, now_ms);
+                Err(ErrorCode::NotLeaderOrFollower)
+            }
             PartitionOp::Mark(op) => self.appends.mark(partition, to, op, now_ms, pending),
             PartitionOp::Guard { producer_id, producer_epoch } => {
                 let guard = partition.replica().log().producers().producer_guard(producer_id, producer_epoch);
@@ -124,6 +128,7 @@ impl<B: BrokerRuntime> PartitionCalls<B> {
 fn failure(op: &PartitionOp) -> fn(ErrorCode) -> PartitionReply {
     match op {
         PartitionOp::Produce(_) | PartitionOp::Mark(_) => produce::rejected,
+        PartitionOp::Misdirected(_) => |_| produce::rejected(ErrorCode::NotLeaderOrFollower),
         PartitionOp::Guard { .. } => |error| PartitionReply::Guarded { error, guard: None },
         PartitionOp::Producers => |error| PartitionReply::Producers { error, producers: Vec::new() },
         PartitionOp::ListOffset { .. } => offsets::failed,

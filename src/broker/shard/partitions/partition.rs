@@ -2,17 +2,15 @@
 
 use super::effects::PendingEffects;
 use super::flushes::UncommittedFlushes;
-use super::producer_memory::ProducerMemory;
 use crate::message::Waited;
 use bytes::Bytes;
-use ringlog_base::limits::REJECTED_PRODUCERS_MAX;
 use ringlog_base::memory::tree_bytes;
 use ringlog_base::{ErrorCode, Now, Offset, ProducerEpoch, ProducerId, TopicPartition};
 use ringlog_cluster::is_internal_topic;
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_group::lag::EndOffsetHistory;
 use ringlog_log::epochs::EpochCache;
-use ringlog_log::producers::ProducerStates;
+use ringlog_log::producers::{AppendDecision, ProducerStates};
 use ringlog_peer::query::PartitionUse;
 use ringlog_replica::{Append, DurableEnd, Replica, ReplicaEffects, ReplicaEvent, Rules};
 use ringlog_storage::{FlushTimes, LogContents, LogState, LogStatus};
@@ -24,12 +22,8 @@ use std::collections::BTreeMap;
 /// producer may have abandoned the rejected batch.
 const REJECTED_MS: i64 = 10_000;
 
-/// The error for a producer whose state doesn't fit into memory. All clients retry it. Apache Kafka uses the same code
-/// when a transaction can't be verified for now.
-pub(super) const NO_MEMORY: ErrorCode = ErrorCode::NotEnoughReplicas;
-
-/// The most producers that a partition remembers as rejected for lack of memory.
-const REJECTED_FOR_MEMORY_MAX: usize = 64;
+/// A longer list of rejected batches takes only producers that the log knows, so that a flood of new IDs can't fill it.
+const REJECTED_PRODUCERS_MAX: usize = 64;
 
 /// One replica of a partition.
 pub(super) struct Partition {
@@ -52,10 +46,9 @@ pub(super) struct Partition {
     is_start_settled: bool,
     /// The error for transaction markers while the group coordinator of this partition can't handle them.
     marker_error: Option<ErrorCode>,
-    /// Producers that the log doesn't know and whose first batch was rejected with a retriable error.
-    rejected: BTreeMap<(ProducerId, ProducerEpoch), Rejected>,
-    /// Until this time `rejected` is incomplete, because more producers were rejected for lack of memory than it can
-    /// hold.
+    /// For each producer, the first batch that was rejected with a retriable error and hasn't come again.
+    rejected: BTreeMap<ProducerId, Rejected>,
+    /// Until this time `rejected` is incomplete, so an unknown producer has to begin with sequence number 0.
     unlisted_until_ms: i64,
 }
 
@@ -70,6 +63,7 @@ struct Traffic {
 /// A batch that was rejected.
 #[derive(Clone, Copy, Debug)]
 struct Rejected {
+    epoch: ProducerEpoch,
     sequence: i32,
     error: ErrorCode,
     at_ms: i64,
@@ -244,64 +238,57 @@ impl Partition {
         PartitionUse { partition, topic, produced_bytes, produced_records, fetched_bytes, size_bytes }
     }
 
-    /// The error for a batch that must be rejected although its sequence number may be right, because there is no space
-    /// or because an earlier batch of its producer was rejected.
+    /// The error for a batch that the state machine must not judge, because there is no space or because the batch
+    /// would skip an earlier one of its producer, which was rejected with a retriable error.
     ///
-    /// The log accepts any first sequence number from a producer that it doesn't know. So if the first batch of such a
-    /// producer is rejected with a retriable error, here or by the state machine, the batches that the producer had
-    /// already sent after it must be rejected too, even if the cause is gone. To accept one of them would silently skip
-    /// the rejected batch.
+    /// A producer has several batches in flight, and the cause of an error may go away between two of them. The later
+    /// batch then gets the same error. The log would accept it from an unknown producer, and so lose the earlier batch.
+    /// A known producer would get OUT_OF_ORDER_SEQUENCE_NUMBER, on which librdkafka raises its epoch and writes its
+    /// unacknowledged batches a second time (librdkafka issue 4953).
     pub(super) fn rejection(&mut self, meta: &BatchMeta, for_all: bool, now_ms: i64) -> Option<ErrorCode> {
         let no_room = (self.state() == LogState::Stalled).then_some(ErrorCode::KafkaStorageError);
-        let error = no_room.or_else(|| self.replica.append_error(for_all));
-        if !meta.is_idempotent() || error.is_none() && self.rejected.is_empty() {
+        if let Some(error) = no_room.or_else(|| self.replica.append_error(for_all)) {
+            self.remember_rejected(meta, error, now_ms);
             return no_room;
         }
-        self.rejected.retain(|_, rejected| now_ms.saturating_sub(rejected.at_ms) < REJECTED_MS);
-        if self.replica.log().producers().contains(meta.producer_id) {
-            return no_room;
+        let may_be_unlisted = now_ms < self.unlisted_until_ms && meta.base_sequence != 0;
+        if !meta.is_idempotent() || self.rejected.is_empty() && !may_be_unlisted {
+            return None;
         }
-        let (producer, sequence) = ((meta.producer_id, meta.producer_epoch), meta.base_sequence);
-        match (self.rejected.get(&producer), error) {
-            (Some(earlier), _) if earlier.sequence != sequence => Some(earlier.error),
-            (_, Some(error)) => {
-                if self.rejected.len() < REJECTED_PRODUCERS_MAX {
-                    self.rejected.insert(producer, Rejected { sequence, error, at_ms: now_ms });
-                }
-                no_room
-            }
-            (_, None) => {
-                self.rejected.remove(&producer);
-                None
-            }
-        }
+        let producers = self.replica.log().producers();
+        let is_unknown = !producers.contains(meta.producer_id);
+        let is_gap = producers.check(meta) == AppendDecision::Reject(ErrorCode::OutOfOrderSequenceNumber);
+        match self.rejected_before(meta, now_ms) {
+            Some(earlier) if is_unknown || is_gap => return Some(earlier.error),
+            None if is_unknown && may_be_unlisted => return Some(ErrorCode::NotEnoughReplicas),
+            _ => self.rejected.remove(&meta.producer_id),
+        };
+        None
     }
 
-    /// Whether there is memory for the producer state of a batch that has passed `rejection`.
-    ///
-    /// As in `rejection`, a producer's later batches must not overtake its rejected first batch. But a flood of new
-    /// producer IDs overflows the list of rejected producers. So after a flood, an unknown producer has to begin with
-    /// sequence number 0.
-    pub(super) fn admits(&mut self, meta: &BatchMeta, memory: &mut ProducerMemory, now_ms: i64) -> bool {
-        let producers = self.replica.log().producers();
-        let is_unknown = || meta.is_idempotent() && !producers.contains(meta.producer_id);
-        let may_overtake = now_ms < self.unlisted_until_ms && meta.base_sequence != 0 && is_unknown();
-        if !may_overtake && memory.admits_batch(&self.topic, producers, meta) {
-            return true;
-        }
-        let producer = (meta.producer_id, meta.producer_epoch);
-        if is_unknown() && !may_overtake && self.rejected.len() < REJECTED_FOR_MEMORY_MAX {
-            self.rejected
-                .insert(producer, Rejected { sequence: meta.base_sequence, error: NO_MEMORY, at_ms: now_ms });
-        } else if is_unknown() && !may_overtake {
+    /// The batch with a lower sequence number that was rejected lately. Sequence numbers wrap at 2^31.
+    fn rejected_before(&self, meta: &BatchMeta, now_ms: i64) -> Option<Rejected> {
+        let earlier = *self.rejected.get(&meta.producer_id)?;
+        let is_lower = (1..1 << 30).contains(&(meta.base_sequence.wrapping_sub(earlier.sequence) & i32::MAX));
+        let is_recent = now_ms.saturating_sub(earlier.at_ms) < REJECTED_MS;
+        (earlier.epoch == meta.producer_epoch && is_lower && is_recent).then_some(earlier)
+    }
+
+    /// Notes that a batch was rejected with a retriable error.
+    pub(super) fn remember_rejected(&mut self, meta: &BatchMeta, error: ErrorCode, now_ms: i64) {
+        let (id, epoch) = (meta.producer_id, meta.producer_epoch);
+        let is_known = self.rejected.contains_key(&id) || self.replica.log().producers().contains(id);
+        if meta.is_idempotent() && (is_known || self.rejected.len() < REJECTED_PRODUCERS_MAX) {
+            let sequence = self.rejected_before(meta, now_ms).map_or(meta.base_sequence, |it| it.sequence);
+            self.rejected.insert(id, Rejected { epoch, sequence, error, at_ms: now_ms });
+        } else if meta.is_idempotent() {
             self.unlisted_until_ms = now_ms + REJECTED_MS;
         }
-        false
     }
 
     /// Approximate memory for what the partition knows about producers.
     pub(super) fn producer_bytes(&self) -> usize {
-        let rejected = tree_bytes(self.rejected.len(), size_of::<((ProducerId, ProducerEpoch), Rejected)>());
+        let rejected = tree_bytes(self.rejected.len(), size_of::<(ProducerId, Rejected)>());
         self.replica.log().producers().bytes() + rejected
     }
 

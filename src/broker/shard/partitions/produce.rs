@@ -1,10 +1,10 @@
 //! Appends of producers' batches, and of the markers that end transactions.
 
 use super::effects::{CallOutcome, PendingEffects};
-use super::partition::{NO_MEMORY, Partition};
+use super::partition::Partition;
 use super::producer_memory::ProducerMemory;
 use super::replicas::{Needs, Replicas};
-use super::verification::{HeldBatches, for_client};
+use super::verification::{HeldBatches, RETRIABLE, for_client};
 use crate::BrokerRuntime;
 use crate::message::ProducerPartition;
 use crate::outbox::Outbox;
@@ -18,6 +18,9 @@ use ringlog_wire::batch::BatchMeta;
 use std::cell::RefCell;
 use std::rc::Rc;
 
+/// The error for a producer whose state doesn't fit into memory. All clients retry it. Apache Kafka uses the same code
+/// when a transaction can't be verified for now.
+const NO_MEMORY: ErrorCode = ErrorCode::NotEnoughReplicas;
 const WHY_NO_MEMORY: &str =
     "the broker has no memory for more producers or transactions in this topic for now";
 
@@ -62,7 +65,9 @@ impl<B: BrokerRuntime> Appends<B> {
         if !partition.replica().is_serving() {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
-        if !partition.admits(&op.meta, &mut self.producer_memory.borrow_mut(), now_ms) {
+        let producers = partition.replica().log().producers();
+        if !self.producer_memory.borrow_mut().admits_batch(partition.topic(), producers, &op.meta) {
+            partition.remember_rejected(&op.meta, NO_MEMORY, now_ms);
             return Ok(Some(PartitionReply::Produced(Produced::rejected(NO_MEMORY, Some(WHY_NO_MEMORY)))));
         }
         let needs_verification = op.transaction.is_some() && origin == AppendOrigin::Client;
@@ -111,13 +116,19 @@ impl<B: BrokerRuntime> Appends<B> {
                     _ => ErrorCode::UnknownServerError,
                 };
                 let released = self.held.borrow_mut().release(at, for_client(error, version));
-                for (to, verdict) in released {
-                    let outcome = match verdict {
-                        Ok((op, origin)) => table.find(node, at.0, Needs::Replica).and_then(|partition| {
-                            self.produce(partition, ProducedBatch { to, op, origin, now_ms }, pending)
-                        }),
-                        Err(refusal) => Ok(Some(PartitionReply::Produced(refusal))),
-                    };
+                for (to, op, verdict) in released {
+                    let outcome =
+                        table.find(node, at.0, Needs::Replica).and_then(|partition| match verdict {
+                            Ok(origin) => {
+                                self.produce(partition, ProducedBatch { to, op, origin, now_ms }, pending)
+                            }
+                            Err(refusal) => {
+                                if RETRIABLE.contains(&refusal.error) {
+                                    partition.remember_rejected(&op.meta, refusal.error, now_ms);
+                                }
+                                Ok(Some(PartitionReply::Produced(refusal)))
+                            }
+                        });
                     pending.settle(to, outcome, rejected);
                 }
             }

@@ -12,6 +12,10 @@ use ringlog_txn::call::{ProducerIdentity, VerifyOp};
 use ringlog_wire::Str;
 use std::collections::{BTreeMap, VecDeque};
 
+/// The errors of `for_client` after which a producer sends its batch again.
+pub(super) const RETRIABLE: [ErrorCode; 2] =
+    [ErrorCode::NotEnoughReplicas, ErrorCode::ConcurrentTransactions];
+
 /// The waiting batches of one producer in one partition.
 struct Held {
     /// The producer's transaction state, which must not change until the coordinator has answered.
@@ -71,12 +75,12 @@ impl HeldBatches {
         &mut self,
         at: ProducerPartition,
         error: ErrorCode,
-    ) -> impl Iterator<Item = (ReplyTo, Result<(ProduceOp, AppendOrigin), Produced>)> + use<> {
-        let judge = move |op: ProduceOp, guard, epoch| {
+    ) -> impl Iterator<Item = (ReplyTo, ProduceOp, Result<AppendOrigin, Produced>)> + use<> {
+        let judge = move |op: &ProduceOp, guard, epoch| {
             // The coordinator's answer holds only for the verified producer epoch. A batch of a later transaction needs
             // its own verification.
             if op.meta.producer_epoch != epoch {
-                return Ok((op, AppendOrigin::Client));
+                return Ok(AppendOrigin::Client);
             }
             if !error.is_ok() {
                 let unadded = error == ErrorCode::InvalidTxnState;
@@ -84,10 +88,13 @@ impl HeldBatches {
                 return Err(Produced::rejected(error, why));
             }
             let implicit = op.transaction.as_deref().is_some_and(BatchTransaction::is_implicit);
-            Ok((op, AppendOrigin::Verified { guard, implicit }))
+            Ok(AppendOrigin::Verified { guard, implicit })
         };
         self.0.remove(&at).into_iter().flat_map(move |Held { guard, epoch, batches }| {
-            batches.into_iter().map(move |(to, op)| (to, judge(op, guard, epoch)))
+            batches.into_iter().map(move |(to, op)| {
+                let verdict = judge(&op, guard, epoch);
+                (to, op, verdict)
+            })
         })
     }
 }
