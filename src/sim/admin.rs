@@ -2,9 +2,9 @@
 
 use super::client::{CREATE_TOPICS, Client, DELETE_RECORDS, DELETE_TOPICS, PRODUCE};
 use super::history::value;
+use super::producer::request_for;
 use super::progress::Work;
 use super::workload::{SimPartition, SimRun, topic_name};
-use ringlog_wire::Records;
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::create_topics_request::{
     CreatableTopic, CreatableTopicConfig, CreateTopicsRequest,
@@ -16,7 +16,7 @@ use ringlog_wire::generated::delete_records_request::{
 use ringlog_wire::generated::delete_records_response::DeleteRecordsResponse;
 use ringlog_wire::generated::delete_topics_request::DeleteTopicsRequest;
 use ringlog_wire::generated::delete_topics_response::DeleteTopicsResponse;
-use ringlog_wire::generated::produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData};
+use ringlog_wire::generated::produce_request::ProduceRequest;
 use ringlog_wire::generated::produce_response::ProduceResponse;
 use std::rc::Rc;
 
@@ -152,14 +152,5 @@ pub(super) async fn delete_topic(run: &SimRun, name: &str) {
 fn batch_for(topic: &str) -> ProduceRequest {
     let batch = BatchBuilder::new(Codec::None, 1_767_225_600_000);
     let batch = batch.record(1_767_225_600_000, None, Some(&value(0, 0, 100))).build();
-    ProduceRequest {
-        transactional_id: None,
-        acks: -1,
-        timeout_ms: 10_000,
-        topic_data: vec![TopicProduceData {
-            name: topic.into(),
-            partition_data: vec![PartitionProduceData { index: 0, records: Some(Records::from(batch)) }],
-            ..TopicProduceData::default()
-        }],
-    }
+    request_for(topic, 0, &batch, None)
 }

@@ -10,17 +10,17 @@ use super::admin;
 use super::broker::ProcessEnd;
 use super::client::{Client, END_TXN_V2, INIT_PRODUCER_ID, PRODUCE, init_request};
 use super::committed::committed_records;
+use super::producer::request_for;
 use super::progress::Work;
 use super::txns;
 use super::workload::SimRun;
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, Offset};
+use ringlog_wire::Str;
 use ringlog_wire::batch::{BatchBuilder, Codec, Record, TRANSACTIONAL};
 use ringlog_wire::generated::init_producer_id_response::InitProducerIdResponse;
-use ringlog_wire::generated::produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use ringlog_wire::generated::produce_response::ProduceResponse;
 use ringlog_wire::generated::{EndTxnRequest, EndTxnResponse};
-use ringlog_wire::{Records, Str};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -178,7 +178,7 @@ impl Writer {
         if self.transactional_id.is_none() {
             list.iter().for_each(|(key, written)| self.topic.note_sent(*key, *written));
         }
-        let request = request(&batch, self.transactional_id.clone());
+        let request = request_for(TOPIC, 0, &batch, self.transactional_id.clone());
         loop {
             let client = self.run.client().await;
             let Some(answer) = client.call::<ProduceResponse>(PRODUCE, &request).await else { continue };
@@ -240,20 +240,6 @@ impl Writer {
             self.run.exec.sleep(self.run.exec.micros(0, 1000)).await;
         }
         self.identity.expect("it has one")
-    }
-}
-
-fn request(batch: &Bytes, transactional_id: Option<Str>) -> ProduceRequest {
-    let data = PartitionProduceData { index: 0, records: Some(Records::from(batch.clone())) };
-    ProduceRequest {
-        transactional_id,
-        acks: -1,
-        timeout_ms: 10_000,
-        topic_data: vec![TopicProduceData {
-            name: TOPIC.into(),
-            partition_data: vec![data],
-            ..TopicProduceData::default()
-        }],
     }
 }
 

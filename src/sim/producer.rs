@@ -8,11 +8,11 @@ use super::progress::Work;
 use super::workload::{SimPartition, SimRun, topic_name};
 use bytes::Bytes;
 use ringlog_base::Offset;
-use ringlog_wire::Records;
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::init_producer_id_response::InitProducerIdResponse;
 use ringlog_wire::generated::produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use ringlog_wire::generated::produce_response::{PartitionProduceResponse, ProduceResponse};
+use ringlog_wire::{Records, Str};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
@@ -160,15 +160,17 @@ impl Producer {
 
 /// A Produce request with one batch.
 pub(super) fn request((topic, partition): SimPartition, batch: &Bytes, acks: i16) -> ProduceRequest {
-    let data = PartitionProduceData { index: partition, records: Some(Records::from(batch.clone())) };
-    ProduceRequest {
-        transactional_id: None,
-        acks,
-        timeout_ms: 10_000,
-        topic_data: vec![TopicProduceData {
-            name: topic_name(topic).into(),
-            partition_data: vec![data],
-            ..TopicProduceData::default()
-        }],
-    }
+    ProduceRequest { acks, ..request_for(&topic_name(topic), partition, batch, None) }
+}
+
+/// A request with acks=all.
+pub(super) fn request_for(
+    topic: &str,
+    index: i32,
+    batch: &Bytes,
+    transactional_id: Option<Str>,
+) -> ProduceRequest {
+    let partition_data = vec![PartitionProduceData { index, records: Some(Records::from(batch.clone())) }];
+    let topic = TopicProduceData { name: topic.into(), partition_data, ..TopicProduceData::default() };
+    ProduceRequest { transactional_id, acks: -1, timeout_ms: 10_000, topic_data: vec![topic] }
 }

@@ -9,14 +9,15 @@ use super::client::{
     ADD_OFFSETS_TO_TXN, ADD_PARTITIONS_TO_TXN, Call, Client, END_TXN, END_TXN_V2, FIND_COORDINATOR,
     INIT_PRODUCER_ID, PRODUCE, PRODUCE_TXN_V1, TXN_OFFSET_COMMIT, TXN_OFFSET_COMMIT_V2, init_request,
 };
+use super::producer::request_for;
 use super::progress::Work;
 use super::txn_history::{OFFSETS_GROUP, TOPIC, value};
 use super::workload::SimRun;
 use ringlog_base::{ErrorCode, ProducerEpoch, ProducerId};
 use ringlog_txn::call::ProducerIdentity;
+use ringlog_wire::Str;
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
-use ringlog_wire::generated::produce_request::{PartitionProduceData, TopicProduceData};
 use ringlog_wire::generated::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
@@ -25,7 +26,6 @@ use ringlog_wire::generated::{
     EndTxnRequest, EndTxnResponse, FindCoordinatorRequest, FindCoordinatorResponse, InitProducerIdResponse,
     ProduceRequest, ProduceResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
-use ringlog_wire::{Records, Str};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -264,17 +264,7 @@ impl Producer {
         }
         *sequence += i32::try_from(count).expect("small");
         self.run.txn_history.borrow_mut().add_batch(transaction, place, count);
-        let records = Some(Records::from(builder.build()));
-        ProduceRequest {
-            transactional_id: Some(id(self.number)),
-            acks: -1,
-            timeout_ms: 10_000,
-            topic_data: vec![TopicProduceData {
-                name: TOPIC.into(),
-                partition_data: vec![PartitionProduceData { index: place, records }],
-                ..Default::default()
-            }],
-        }
+        request_for(TOPIC, place, &builder.build(), Some(id(self.number)))
     }
 
     fn produce_call(&self) -> Call {

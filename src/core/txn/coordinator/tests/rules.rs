@@ -5,6 +5,16 @@ use super::*;
 const V1: Protocol = Protocol::V1;
 const V2: Protocol = Protocol::V2;
 
+/// A coordinator that hasn't written the markers of a commit yet, and the producer before and after that commit.
+fn committing(protocol: Protocol) -> (Bench, ProducerIdentity, ProducerIdentity) {
+    let mut bench = Bench::new();
+    bench.marks = false;
+    let producer = bench.init_new_producer();
+    bench.add(producer, &[0], protocol);
+    let TxnReply::Producer(next) = bench.end_txn(producer, true, protocol) else { panic!("EndTxn fails") };
+    (bench, producer, next)
+}
+
 #[test]
 fn a_new_producer_fences_the_previous_one() {
     let mut bench = Bench::new();
@@ -183,11 +193,7 @@ fn markers_are_retried_until_every_partition_has_one() {
 
 #[test]
 fn a_deleted_partition_does_not_block_a_transaction_forever() {
-    let mut bench = Bench::new();
-    bench.marks = false;
-    let producer = bench.init_new_producer();
-    bench.add(producer, &[0], V1);
-    bench.end_txn(producer, true, V1);
+    let (mut bench, _, _) = committing(V1);
     let mut tries = 0;
     while bench.state() == State::PrepareCommit {
         bench.mark(ErrorCode::UnknownTopicOrPartition);
@@ -199,11 +205,7 @@ fn a_deleted_partition_does_not_block_a_transaction_forever() {
 
 #[test]
 fn a_partition_without_a_leader_keeps_its_marker_pending() {
-    let mut bench = Bench::new();
-    bench.marks = false;
-    let producer = bench.init_new_producer();
-    bench.add(producer, &[0], V1);
-    bench.end_txn(producer, true, V1);
+    let (mut bench, _, _) = committing(V1);
     for _ in 0..2 * MARKER_TRIES {
         bench.mark(ErrorCode::NotLeaderOrFollower);
         bench.pass(100);
@@ -214,11 +216,7 @@ fn a_partition_without_a_leader_keeps_its_marker_pending() {
 
 #[test]
 fn the_result_of_an_earlier_coordinator_completes_nothing() {
-    let mut bench = Bench::new();
-    bench.marks = false;
-    let producer = bench.init_new_producer();
-    bench.add(producer, &[0], V1);
-    bench.end_txn(producer, true, V1);
+    let (mut bench, _, _) = committing(V1);
     let mut order = bench.orders[0].clone();
     order.coordinator_epoch -= 1;
     bench.step(TxnEvent::Specific(MarkerResult { order, outcomes: vec![ErrorCode::None] }));
@@ -229,11 +227,7 @@ const MARKER_TRIES: u32 = ringlog_base::limits::MARKER_RETRIES_OF_UNKNOWN_MAX;
 
 #[test]
 fn a_restarted_coordinator_completes_decided_transactions() {
-    let mut bench = Bench::new();
-    bench.marks = false;
-    let producer = bench.init_new_producer();
-    bench.add(producer, &[0], V2);
-    bench.end_txn(producer, true, V2);
+    let (mut bench, _, _) = committing(V2);
     bench.restart();
     let order = bench.mark(ErrorCode::None);
     assert_eq!((order.committed, order.raised, order.coordinator_epoch), (true, true, 5));
@@ -242,13 +236,7 @@ fn a_restarted_coordinator_completes_decided_transactions() {
 
 #[test]
 fn the_next_transaction_waits_for_the_previous_one() {
-    let mut bench = Bench::new();
-    bench.marks = false;
-    let producer = bench.init_new_producer();
-    bench.add(producer, &[0], V2);
-    let TxnReply::Producer(next) = bench.end_txn(producer, true, V2) else {
-        panic!("EndTxn returns the producer")
-    };
+    let (mut bench, producer, next) = committing(V2);
     assert_eq!(bench.add(next, &[1], V2), TxnReply::Failed(ErrorCode::ConcurrentTransactions));
     let waits = bench.ask(add(next, &[1], V2, true));
     assert!(!bench.replies.contains_key(&waits));
@@ -260,13 +248,7 @@ fn the_next_transaction_waits_for_the_previous_one() {
 
 #[test]
 fn a_stopping_coordinator_fails_waiting_requests() {
-    let mut bench = Bench::new();
-    bench.marks = false;
-    let producer = bench.init_new_producer();
-    bench.add(producer, &[0], V2);
-    let TxnReply::Producer(next) = bench.end_txn(producer, true, V2) else {
-        panic!("EndTxn returns the producer")
-    };
+    let (mut bench, _, next) = committing(V2);
     let waits = bench.ask(add(next, &[1], V2, true));
     bench.step(TxnEvent::Close);
     assert_eq!(bench.replies[&waits], TxnReply::Failed(ErrorCode::NotCoordinator));
@@ -367,13 +349,7 @@ fn a_full_pool_forgets_the_oldest_idle_ids_of_the_same_user_before_it_refuses() 
 /// other error would make the client fail, or give up its transactional ID.
 #[test]
 fn end_txn_is_retried_while_the_previous_transaction_completes() {
-    let mut bench = Bench::new();
-    bench.marks = false;
-    let producer = bench.init_new_producer();
-    bench.add(producer, &[0], V2);
-    let TxnReply::Producer(next) = bench.end_txn(producer, true, V2) else {
-        panic!("EndTxn returns the producer")
-    };
+    let (mut bench, producer, next) = committing(V2);
     let wait = TxnReply::Failed(ErrorCode::ConcurrentTransactions);
     for who in [next, producer] {
         assert_eq!(
@@ -389,11 +365,7 @@ fn end_txn_is_retried_while_the_previous_transaction_completes() {
 
 #[test]
 fn end_txn_of_protocol_v1_is_retried_until_markers_are_written() {
-    let mut bench = Bench::new();
-    bench.marks = false;
-    let producer = bench.init_new_producer();
-    bench.add(producer, &[0], V1);
-    bench.end_txn(producer, true, V1);
+    let (mut bench, producer, _) = committing(V1);
     assert_eq!(bench.end_txn(producer, false, V1), TxnReply::Failed(ErrorCode::ConcurrentTransactions));
 }
 
