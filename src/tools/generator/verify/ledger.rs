@@ -5,6 +5,7 @@
 //! ledgers of several threads can be merged.
 
 use super::ranges::SequenceRanges;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// Maximum number of problems that are kept as text.
@@ -33,8 +34,10 @@ pub struct RecordLedger {
 }
 
 /// The result of verification, as numbers of records.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct VerificationResult {
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Verification {
+    /// Whether no acknowledged record was lost, duplicated, reordered or damaged.
+    pub good: bool,
     /// Records that the broker acknowledged.
     pub acknowledged: u64,
     /// Records that were read back, each counted once.
@@ -53,14 +56,8 @@ pub struct VerificationResult {
     pub foreign: u64,
     /// Descriptions of some of the problems.
     pub examples: Vec<String>,
-}
-
-impl VerificationResult {
-    /// Whether no acknowledged record was lost, duplicated, reordered or damaged.
-    #[must_use]
-    pub fn is_good(&self) -> bool {
-        self.lost == 0 && self.duplicates == 0 && self.reordered == 0 && self.corrupt == 0
-    }
+    /// Why the records couldn't be read back, if so.
+    pub failed: Option<String>,
 }
 
 impl RecordLedger {
@@ -167,12 +164,12 @@ impl RecordLedger {
 
     /// Compares acknowledged and received records.
     #[must_use]
-    pub fn compare(&self) -> VerificationResult {
-        let mut result = VerificationResult {
+    pub fn compare(&self) -> Verification {
+        let mut result = Verification {
             corrupt: self.corrupt,
             foreign: self.foreign,
             examples: self.examples.clone(),
-            ..VerificationResult::default()
+            ..Verification::default()
         };
         for ((partition, producer), records) in &self.records {
             result.acknowledged += records.acknowledged.len();
@@ -196,6 +193,7 @@ impl RecordLedger {
                 }
             }
         }
+        result.good = [result.lost, result.duplicates, result.reordered, result.corrupt] == [0; 4];
         result
     }
 }
@@ -212,7 +210,7 @@ mod tests {
         ledger.receive(0, 1, 0, 8);
         ledger.receive(0, 1, 8, 4);
         let result = ledger.compare();
-        assert!(result.is_good());
+        assert!(result.good);
         assert_eq!((result.acknowledged, result.received, result.unacknowledged), (10, 12, 2));
         assert_eq!(ledger.next_sequences().collect::<Vec<_>>(), [((0, 1), 15)]);
     }

@@ -7,6 +7,6 @@ mod ranges;
 mod stamp;
 
 pub use deliveries::DeliveryLedger;
-pub use ledger::{RecordLedger, VerificationResult};
+pub use ledger::{RecordLedger, Verification};
 pub use ranges::SequenceRanges;
 pub use stamp::{RecordStamp, STAMP_BYTES};

@@ -109,8 +109,7 @@ fn run_phases(engine: &mut Engine, phases: &[Phase], ran: &mut JobRun) -> Result
     }
     if verify {
         let failed = if live { None } else { read_back(engine, phases).err().map(|failure| failure.text) };
-        let result = engine.ledger().compare();
-        ran.outcome.verification = Some(Verification { failed, ..result.into() });
+        ran.outcome.verification = Some(Verification { failed, ..engine.ledger().compare() });
     }
     Ok(())
 }

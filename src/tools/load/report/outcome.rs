@@ -7,7 +7,7 @@ use ringlog_generator::engine::PhaseRun;
 use ringlog_generator::job::Phase;
 use ringlog_generator::measure::{Flow, GeneratorLoad, RunInterval, RunPart, saturation_reason};
 use ringlog_generator::observe::{MachineInfo, ResourceUsage, STAGE_NAMES, StageTime, StageTimes};
-use ringlog_generator::verify::VerificationResult;
+pub use ringlog_generator::verify::Verification;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -187,23 +187,6 @@ pub struct PhaseOutcome {
     pub stages: Vec<StageOutcome>,
     #[serde(rename = "moments")]
     pub intervals: Vec<IntervalOutcome>,
-}
-
-/// The result of verification.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Verification {
-    pub good: bool,
-    pub acknowledged: u64,
-    pub received: u64,
-    pub lost: u64,
-    pub duplicates: u64,
-    pub reordered: u64,
-    pub corrupt: u64,
-    pub unacknowledged: u64,
-    pub foreign: u64,
-    pub examples: Vec<String>,
-    /// Why verification failed to run, if it did.
-    pub failed: Option<String>,
 }
 
 /// All results of a run.
@@ -453,24 +436,6 @@ impl From<&ClusterInfo> for ClusterOutcome {
             versions: about.versions.clone(),
             config: about.config.clone(),
             notes: about.notes.clone(),
-        }
-    }
-}
-
-impl From<VerificationResult> for Verification {
-    fn from(result: VerificationResult) -> Self {
-        Verification {
-            good: result.is_good(),
-            acknowledged: result.acknowledged,
-            received: result.received,
-            lost: result.lost,
-            duplicates: result.duplicates,
-            reordered: result.reordered,
-            corrupt: result.corrupt,
-            unacknowledged: result.unacknowledged,
-            foreign: result.foreign,
-            examples: result.examples,
-            failed: None,
         }
     }
 }
