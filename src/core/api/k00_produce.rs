@@ -10,7 +10,7 @@
 //! - A batch whose records exceed the topic's `DecompressLimits` is error 10.
 //! - The checks of one request have a limit on their time and memory. Batches beyond the limit get error 7, which
 //!   clients retry. The connection then ends, so that no later request overtakes these batches.
-//! - A batch that would skip one that was just rejected with a retriable error gets that error too, instead of 45.
+//! - A batch that would skip one that its partition has just rejected with a retriable error gets that error too.
 //! - Errors that Kafka returns without a message have one.
 
 mod checks;

@@ -431,6 +431,11 @@ impl ProducerStates {
     }
 
     #[must_use]
+    pub fn count(&self) -> usize {
+        self.producers.len()
+    }
+
+    #[must_use]
     pub fn contains(&self, producer: ProducerId) -> bool {
         self.producers.contains_key(&producer)
     }

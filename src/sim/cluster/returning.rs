@@ -8,13 +8,14 @@ use crate::client::{Client, PRODUCE};
 use crate::exec::Exec;
 use crate::history::PartitionHistory;
 use crate::producer::request;
+use crate::txns::find_coordinator;
 use crate::workload::SimPartition;
 use futures_lite::future::or;
 use ringlog_base::ErrorCode;
 use ringlog_conf::{ConfigLayers, ValueSource};
 use ringlog_seeds::Seeds;
-use ringlog_wire::batch::{BatchBuilder, Codec};
-use ringlog_wire::generated::ProduceResponse;
+use ringlog_wire::batch::{BatchBuilder, Codec, TRANSACTIONAL};
+use ringlog_wire::generated::{ProduceRequest, ProduceResponse};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ fn run(seed: u64, min_isr: u64, scenario: impl AsyncFn(&Rc<Cluster>, &Rc<SimNode
     let layout =
         ClusterLayout { brokers: 2, coordinators: 1, factor: 2, min_isr, fault_plan: FaultPlan::Usual };
     let mut settings = ConfigLayers::default();
-    for (key, value) in [("replica.fetch.max.bytes", "256"), ("replica.fetch.response.max.bytes", "1024")] {
+    let small_fetches = [("replica.fetch.max.bytes", "256"), ("replica.fetch.response.max.bytes", "1024")];
+    for (key, value) in small_fetches.into_iter().chain([("transaction.state.log.replication.factor", "1")]) {
         settings.set(key, value, ValueSource::Flag("the run".to_owned()));
     }
     run_with_settings(&Exec::new(seed), layout, &settings, async |cluster| {
@@ -88,12 +90,14 @@ fn a_follower_stops_cleanly_although_its_leader_keeps_sending() {
     });
 }
 
-/// Sends one record of an idempotent producer.
+/// Sends one record of an idempotent producer. The producers from 100 on are transactional.
 async fn send(cluster: &Cluster, node: &SimNode, id: i64, sequence: i32) -> ErrorCode {
-    let batch = BatchBuilder::new(Codec::None, 1).producer(id, 0, sequence);
-    let batch = batch.record(1_767_225_600_000, None, Some(b"x")).build();
+    let transactional_id = (id >= 100).then(|| id.to_string().into());
+    let batch = BatchBuilder::new(Codec::None, 1).attributes(if id >= 100 { TRANSACTIONAL } else { 0 });
+    let batch = batch.producer(id, 0, sequence).record(1_767_225_600_000, None, Some(b"x")).build();
+    let request = ProduceRequest { transactional_id, ..request(PLACE, &batch, -1) };
     let client = Client::new(&cluster.exec, node.connect().expect("it serves"));
-    let answer: ProduceResponse = client.call(PRODUCE, &request(PLACE, &batch, -1)).await.unwrap();
+    let answer: ProduceResponse = client.call(PRODUCE, &request).await.unwrap();
     ErrorCode::from_code(answer.responses[0].partition_responses[0].error_code).unwrap()
 }
 
@@ -123,8 +127,27 @@ fn no_batch_overtakes_a_rejected_one() {
                     [send(1).await, send(0).await, send(1).await],
                     [error, ErrorCode::None, ErrorCode::None]
                 );
-                assert_eq!(send(3).await, ErrorCode::OutOfOrderSequenceNumber, "a real gap");
             }
+            cluster.exec.sleep(Duration::from_secs(10)).await;
+            assert_eq!(send(cluster, node, 0, 9).await, ErrorCode::OutOfOrderSequenceNumber, "a real gap");
         });
     }
+}
+
+/// The coordinator that returns doesn't know the producer, and would answer with another error.
+#[test]
+fn no_batch_overtakes_one_whose_coordinator_was_down() {
+    run(0, 1, async |cluster, leader, follower| {
+        let client = Client::new(&cluster.exec, leader.connect().expect("it serves"));
+        while find_coordinator(&client, 1, &"100".into()).await.is_none() {}
+        follower.end(ProcessEnd::Stop).await;
+        let mut id = 100;
+        while send(cluster, leader, id, 0).await != ErrorCode::NotEnoughReplicas {
+            id += 1;
+        }
+        follower.launch();
+        health::wait_until_healthy(cluster).await;
+        assert_eq!(send(cluster, leader, id, 1).await, ErrorCode::NotEnoughReplicas);
+        assert_eq!(send(cluster, leader, id, 0).await, ErrorCode::InvalidProducerIdMapping);
+    });
 }

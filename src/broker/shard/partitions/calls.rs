@@ -27,7 +27,7 @@ impl Needs {
     fn of(op: &PartitionOp) -> Self {
         match op {
             PartitionOp::Describe | PartitionOp::Producers => Needs::Replica,
-            // A follower remembers the batches that it rejects (`Partition::rejection`).
+            // A follower remembers the batches that it rejects (`Partition::overtaking_error`).
             PartitionOp::Produce(_) | PartitionOp::Misdirected(_) => Needs::Replica,
             // The replica checks its role itself, after the client's leader epoch.
             PartitionOp::ListOffset { .. } | PartitionOp::EpochEnd { .. } => Needs::Replica,

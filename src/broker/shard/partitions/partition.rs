@@ -22,8 +22,8 @@ use std::collections::BTreeMap;
 /// producer may have abandoned the rejected batch.
 const REJECTED_MS: i64 = 10_000;
 
-/// A longer list of rejected batches takes only producers that the log knows, so that a flood of new IDs can't fill it.
-const REJECTED_PRODUCERS_MAX: usize = 64;
+/// The room in `Partition::rejected` for producers that the log doesn't know. A flood of new IDs can't take more.
+const REJECTED_STRANGERS_MAX: usize = 64;
 
 /// One replica of a partition.
 pub(super) struct Partition {
@@ -46,7 +46,7 @@ pub(super) struct Partition {
     is_start_settled: bool,
     /// The error for transaction markers while the group coordinator of this partition can't handle them.
     marker_error: Option<ErrorCode>,
-    /// For each producer, the first batch that was rejected with a retriable error and hasn't come again.
+    /// For each producer, the first batch that was rejected lately with a retriable error.
     rejected: BTreeMap<ProducerId, Rejected>,
     /// Until this time `rejected` is incomplete, so an unknown producer has to begin with sequence number 0.
     unlisted_until_ms: i64,
@@ -238,32 +238,21 @@ impl Partition {
         PartitionUse { partition, topic, produced_bytes, produced_records, fetched_bytes, size_bytes }
     }
 
-    /// The error for a batch that the state machine must not judge, because there is no space or because the batch
-    /// would skip an earlier one of its producer, which was rejected with a retriable error.
+    /// The error for a batch that would skip an earlier one of its producer, which was rejected with a retriable error.
     ///
     /// A producer has several batches in flight, and the cause of an error may go away between two of them. The later
     /// batch then gets the same error. The log would accept it from an unknown producer, and so lose the earlier batch.
     /// A known producer would get OUT_OF_ORDER_SEQUENCE_NUMBER, on which librdkafka raises its epoch and writes its
     /// unacknowledged batches a second time (librdkafka issue 4953).
-    pub(super) fn rejection(&mut self, meta: &BatchMeta, for_all: bool, now_ms: i64) -> Option<ErrorCode> {
-        let no_room = (self.state() == LogState::Stalled).then_some(ErrorCode::KafkaStorageError);
-        if let Some(error) = no_room.or_else(|| self.replica.append_error(for_all)) {
-            self.remember_rejected(meta, error, now_ms);
-            return no_room;
-        }
-        let may_be_unlisted = now_ms < self.unlisted_until_ms && meta.base_sequence != 0;
-        if !meta.is_idempotent() || self.rejected.is_empty() && !may_be_unlisted {
-            return None;
-        }
+    pub(super) fn overtaking_error(&self, meta: &BatchMeta, now_ms: i64) -> Option<ErrorCode> {
+        let may_be_unlisted = now_ms < self.unlisted_until_ms && meta.base_sequence > 0;
+        let earlier_error = self.rejected_before(meta, now_ms).map(|earlier| earlier.error);
         let producers = self.replica.log().producers();
-        let is_unknown = !producers.contains(meta.producer_id);
-        let is_gap = producers.check(meta) == AppendDecision::Reject(ErrorCode::OutOfOrderSequenceNumber);
-        match self.rejected_before(meta, now_ms) {
-            Some(earlier) if is_unknown || is_gap => return Some(earlier.error),
-            None if is_unknown && may_be_unlisted => return Some(ErrorCode::NotEnoughReplicas),
-            _ => self.rejected.remove(&meta.producer_id),
-        };
-        None
+        let is_unknown = || meta.is_idempotent() && !producers.contains(meta.producer_id);
+        let is_gap = || producers.check(meta) == AppendDecision::Reject(ErrorCode::OutOfOrderSequenceNumber);
+        // The error of an unlisted batch isn't known. All clients retry NOT_ENOUGH_REPLICAS.
+        let unlisted_error = (may_be_unlisted && is_unknown()).then_some(ErrorCode::NotEnoughReplicas);
+        earlier_error.filter(|_| is_unknown() || is_gap()).or(unlisted_error)
     }
 
     /// The batch with a lower sequence number that was rejected lately. Sequence numbers wrap at 2^31.
@@ -277,8 +266,9 @@ impl Partition {
     /// Notes that a batch was rejected with a retriable error.
     pub(super) fn remember_rejected(&mut self, meta: &BatchMeta, error: ErrorCode, now_ms: i64) {
         let (id, epoch) = (meta.producer_id, meta.producer_epoch);
-        let is_known = self.rejected.contains_key(&id) || self.replica.log().producers().contains(id);
-        if meta.is_idempotent() && (is_known || self.rejected.len() < REJECTED_PRODUCERS_MAX) {
+        let producers = self.replica.log().producers();
+        let has_room = self.rejected.len() < producers.count() + REJECTED_STRANGERS_MAX;
+        if meta.is_idempotent() && (has_room || producers.contains(id) || self.rejected.contains_key(&id)) {
             let sequence = self.rejected_before(meta, now_ms).map_or(meta.base_sequence, |it| it.sequence);
             self.rejected.insert(id, Rejected { epoch, sequence, error, at_ms: now_ms });
         } else if meta.is_idempotent() {

@@ -13,6 +13,7 @@ use ringlog_base::{ErrorCode, ReplyTo};
 use ringlog_io::World;
 use ringlog_replica::call::{MarkOp, PartitionReply, ProduceOp, Produced};
 use ringlog_replica::{AppendOrigin, ReplicaEvent};
+use ringlog_storage::LogState;
 use ringlog_txn::call::TxnReply;
 use ringlog_wire::batch::BatchMeta;
 use std::cell::RefCell;
@@ -58,8 +59,16 @@ impl<B: BrokerRuntime> Appends<B> {
         ProducedBatch { to, op, origin, now_ms }: ProducedBatch,
         pending: &mut PendingEffects,
     ) -> CallOutcome {
-        let key = partition.key();
-        if let Some(error) = partition.rejection(&op.meta, op.acks == -1, now_ms) {
+        let (key, at) = (partition.key(), (partition.key(), op.meta.producer_id));
+        let no_room = (partition.state() == LogState::Stalled).then_some(ErrorCode::KafkaStorageError);
+        if let Some(error) = no_room.or_else(|| partition.replica().append_error(op.acks == -1)) {
+            partition.remember_rejected(&op.meta, error, now_ms);
+            // The state machine gives its own errors, with their reasons.
+            no_room.map_or(Ok(()), Err)?;
+        } else if let Some(error) = partition.overtaking_error(&op.meta, now_ms)
+            // A batch that queues behind held ones is checked when it is released.
+            && !self.held.borrow().has(at)
+        {
             return Err(error);
         }
         if !partition.replica().is_serving() {
@@ -73,7 +82,7 @@ impl<B: BrokerRuntime> Appends<B> {
         let needs_verification = op.transaction.is_some() && origin == AppendOrigin::Client;
         let op = if needs_verification {
             let guard = partition.replica().log().producers().verification_guard(&op.meta);
-            match self.held.borrow_mut().hold((key, op.meta.producer_id), guard, to, op, pending) {
+            match self.held.borrow_mut().hold(at, guard, to, op, pending) {
                 Some(op) => op,
                 None => return Ok(None),
             }

@@ -41,6 +41,10 @@ pub(super) struct VerificationRequest {
 type Transaction = (TopicPartition, Str, ProducerId, ProducerEpoch, i16);
 
 impl HeldBatches {
+    pub(super) fn has(&self, at: ProducerPartition) -> bool {
+        self.0.contains_key(&at)
+    }
+
     /// Queues a batch that has to wait for the verification of its transaction. Returns any other batch.
     pub(super) fn hold(
         &mut self,
