@@ -104,8 +104,10 @@ class Stream(Workload):
             if lost := [it for it in written if it >= log.start and numbers.get(it) != written[it]]:
                 yield f"{LOST} {len(lost)} records of partition {partition}, at offsets {lost[0]} to {lost[-1]}"
             in_order = [number for number in numbers.values() if number]
-            if in_order != sorted(set(in_order)) or len(numbers) != log.end - log.start:
-                yield f"{WRONG} partition {partition} has gaps, duplicates or records out of order"
+            if steps := [(before, after) for before, after in zip(in_order, in_order[1:]) if before >= after]:
+                yield f"{WRONG} partition {partition} has duplicates or records out of order: {steps[:5]}"
+            if len(numbers) != log.end - log.start:
+                yield f"{WRONG} partition {partition} has {len(numbers)} records from offset {log.start} to {log.end}"
             yield from self.check_start(notes, log.start)
             if (offset := send(survey.producer, self.topic, b"new", partition)) != log.end:
                 yield f"{WRONG} partition {partition} ends at {log.end}, but a new record gets offset {offset}"
