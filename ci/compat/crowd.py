@@ -10,7 +10,9 @@ are stable again is measured. Prints one JSON object. Needs nothing but Python 3
 """
 import argparse
 import asyncio
+import collections
 import contextlib
+import io
 import json
 import os
 import pathlib
@@ -24,6 +26,7 @@ import uuid
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "lib"))
 
 from cluster import Broker  # noqa: E402
+from schema import put_varint, take_varint  # noqa: E402
 
 TOPIC = "crowd"
 HEARTBEAT_V848, FIND_COORDINATOR, JOIN, HEARTBEAT, LEAVE, SYNC, CREATE_TOPICS = 68, 10, 11, 12, 13, 14, 19
@@ -47,50 +50,29 @@ def compact(value):
 
 def uvarint(number):
     out = bytearray()
-    while number >= 0x80:
-        out.append(number & 0x7F | 0x80)
-        number >>= 7
-    out.append(number)
+    put_varint(out, number)
     return bytes(out)
 
 
-class Reader:
-    def __init__(self, frame):
-        self.frame, self.at = frame, 0
-
+class Reader(io.BytesIO):
     def take(self, form):
-        values = struct.unpack_from(">" + form, self.frame, self.at)
-        self.at += struct.calcsize(">" + form)
-        return values[0]
-
-    def bytes(self, count):
-        self.at += count
-        return self.frame[self.at - count:self.at]
+        return struct.unpack(">" + form, self.read(struct.calcsize(">" + form)))[0]
 
     def text(self):
         count = self.take("h")
-        return None if count < 0 else self.bytes(count).decode()
+        return None if count < 0 else self.read(count).decode()
 
     def data(self):
-        return self.bytes(self.take("i"))
-
-    def uvarint(self):
-        number = shift = 0
-        while True:
-            byte = self.take("B")
-            number |= (byte & 0x7F) << shift
-            shift += 7
-            if byte < 0x80:
-                return number
+        return self.read(self.take("i"))
 
     def compact(self):
-        count = self.uvarint() - 1
-        return None if count < 0 else self.bytes(count).decode()
+        count = take_varint(self) - 1
+        return None if count < 0 else self.read(count).decode()
 
     def tags(self):
-        for _ in range(self.uvarint()):
-            self.uvarint()
-            self.bytes(self.uvarint())
+        for _ in range(take_varint(self)):
+            take_varint(self)
+            self.read(take_varint(self))
 
 
 class Connection:
@@ -111,11 +93,9 @@ class Connection:
         assert answer.take("i") == self.number, "responses come in order"
         if flexible:
             answer.tags()
+        # Each response that is used here begins with its throttle time.
+        answer.take("i")
         return answer
-
-    def close(self):
-        if self.number:
-            self.writer.close()
 
 
 class Refused(Exception):
@@ -130,13 +110,7 @@ class Watch:
     """Collects the heartbeat latencies and errors of all members."""
 
     def __init__(self):
-        self.took, self.errors = [], {}
-
-    def note(self, seconds):
-        self.took.append(seconds)
-
-    def error(self, code):
-        self.errors[code] = self.errors.get(code, 0) + 1
+        self.took, self.errors = [], collections.Counter()
 
     def quantile(self, share):
         took = sorted(self.took)
@@ -153,16 +127,13 @@ class Member:
         pause = await self.join()
         while not self.gone:
             # A member whose assignment is changing sends its next heartbeat soon, as real clients do.
-            await asyncio.sleep(pause * random.uniform(0.9, 1.0) if self.settled else min(pause, self.soon()))
+            await asyncio.sleep(pause * random.uniform(0.9, 1.0) if self.settled else min(pause, 0.5))
             if not self.gone:
                 began = time.monotonic()
                 await self.beat()
-                self.watch.note(time.monotonic() - began)
+                self.watch.took.append(time.monotonic() - began)
         await self.leave()
-        self.connection.close()
-
-    def soon(self):
-        return 0.5
+        self.connection.writer.close()
 
 
 class ConsumerMember(Member):
@@ -176,8 +147,6 @@ class ConsumerMember(Member):
         topics = b"\0" if names is None else b"\x02" + compact(TOPIC)
         if owned is None:
             own = b"\0"
-        elif not owned:
-            own = b"\x01"
         else:
             own = uvarint(len(owned) + 1)
             for topic, partitions in owned.items():
@@ -186,19 +155,18 @@ class ConsumerMember(Member):
         body = compact(self.group) + compact(self.id) + struct.pack(">i", epoch) + b"\0\0"
         body += struct.pack(">i", REBALANCE_MS if names else -1) + topics + b"\0\0" + own + b"\0"
         answer = await self.connection.call(HEARTBEAT_V848, 1, body, flexible=True)
-        answer.take("i")
         error, why = answer.take("h"), answer.compact()
         if error:
-            self.watch.error(error)
+            self.watch.errors[error] += 1
             raise Refused(error, why)
         answer.compact()
         self.epoch, self.pause = answer.take("i"), answer.take("i") / 1000
         if answer.take("b") < 0:
             return
         share = {}
-        for _ in range(answer.uvarint() - 1):
-            topic = answer.bytes(16)
-            share[topic] = [answer.take("i") for _ in range(answer.uvarint() - 1)]
+        for _ in range(take_varint(answer) - 1):
+            topic = answer.read(16)
+            share[topic] = [answer.take("i") for _ in range(take_varint(answer) - 1)]
             answer.tags()
         self.dirty = share != self.share
         self.share = share
@@ -240,14 +208,13 @@ class ClassicMember(Member):
         body = text(self.group) + struct.pack(">ii", SESSION_MS, REBALANCE_MS) + text(self.id) + text(None)
         body += text("consumer") + struct.pack(">i", 1) + text("range") + data(says)
         answer = await self.connection.call(JOIN, 5, body)
-        answer.take("i")
         error, generation, protocol = answer.take("h"), answer.take("i"), answer.text()
         leader, member = answer.text(), answer.text()
         if error:
             if error == MEMBER_ID_REQUIRED:
                 self.id = member
                 return await self.round()
-            self.watch.error(error)
+            self.watch.errors[error] += 1
             return False
         self.id, self.epoch = member, generation
         members = []
@@ -263,10 +230,8 @@ class ClassicMember(Member):
             share += b"".join(struct.pack(">i", partition) for partition in own) + struct.pack(">i", -1)
             body += text(name) + data(share)
         answer = await self.connection.call(SYNC, 3, body)
-        answer.take("i")
-        error = answer.take("h")
-        if error:
-            self.watch.error(error)
+        if error := answer.take("h"):
+            self.watch.errors[error] += 1
             return False
         self.settled = True
         return True
@@ -274,14 +239,11 @@ class ClassicMember(Member):
     async def beat(self):
         body = text(self.group) + struct.pack(">i", self.epoch) + text(self.id) + text(None)
         answer = await self.connection.call(HEARTBEAT, 3, body)
-        answer.take("i")
-        error = answer.take("h")
-        if error:
+        if error := answer.take("h"):
             self.settled = False
             if error != REBALANCE_IN_PROGRESS:
-                self.watch.error(error)
-            while not await self.round():
-                await asyncio.sleep(0.1)
+                self.watch.errors[error] += 1
+            await self.join()
 
     async def leave(self):
         body = text(self.group) + struct.pack(">i", 1) + text(self.id) + text(None)
@@ -293,24 +255,20 @@ async def prepare(address, partitions):
     body = struct.pack(">i", 1) + text(TOPIC) + struct.pack(">ihiiib", partitions, 1, 0, 0, 30_000, 0)
     answer = await connection.call(CREATE_TOPICS, 4, body)
     answer.take("i")
-    answer.take("i")
     answer.text()
     assert answer.take("h") in (0, TOPIC_EXISTS), "the topic exists"
     while True:
         answer = await connection.call(FIND_COORDINATOR, 2, text("crowd-0") + b"\0")
-        answer.take("i")
         if answer.take("h") not in NOT_YET:
             break
         await asyncio.sleep(0.3)
-    connection.close()
+    connection.writer.close()
 
 
 def cost(pid):
     """CPU seconds and resident MiB of a process."""
-    with open(f"/proc/{pid}/stat") as file:
-        words = file.read().rsplit(")", 1)[1].split()
-    with open(f"/proc/{pid}/statm") as file:
-        pages = int(file.read().split()[1])
+    words = pathlib.Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
+    pages = int(pathlib.Path(f"/proc/{pid}/statm").read_text().split()[1])
     ticks = os.sysconf("SC_CLK_TCK")
     return (int(words[11]) + int(words[12])) / ticks, pages * os.sysconf("SC_PAGE_SIZE") / 2**20
 
@@ -355,7 +313,7 @@ async def crowd(asked):
     settled = cost(asked.pid)
     # Let each member send a few heartbeats first, so that the cost of joining isn't included.
     await asyncio.sleep(10)
-    watch.took, watch.errors = [], {}
+    watch.took, watch.errors = [], collections.Counter()
     begun, began = cost(asked.pid), time.monotonic()
     await asyncio.sleep(asked.seconds)
     ended, seconds = cost(asked.pid), time.monotonic() - began
@@ -369,8 +327,7 @@ async def crowd(asked):
     }
     for members in groups:
         members[0].gone = True
-        members[0].settled = False
-        for member in members[1:]:
+        for member in members:
             member.settled = False
     left = await settle(groups, tasks)
     for task in tasks:
