@@ -101,37 +101,45 @@ async fn send(cluster: &Cluster, node: &SimNode, id: i64, sequence: i32) -> Erro
     ErrorCode::from_code(answer.responses[0].partition_responses[0].error_code).unwrap()
 }
 
-/// The log knows producer 0. The unknown producers are more than the partition lists.
-#[test]
-fn no_batch_overtakes_a_rejected_one() {
-    for (min_isr, error) in [(2, ErrorCode::NotEnoughReplicas), (1, ErrorCode::NotLeaderOrFollower)] {
-        run(0, min_isr, async |cluster, leader, follower| {
-            assert_eq!(send(cluster, leader, 0, 0).await, ErrorCode::None);
-            let node = if min_isr == 2 { leader } else { follower };
-            if min_isr == 2 {
-                follower.end(ProcessEnd::Stop).await;
-                wait_for_isr(cluster, leader, 1).await;
-            }
-            for id in (1..=70).chain([0]) {
-                assert_eq!(send(cluster, node, id, (id == 0).into()).await, error);
-            }
-            if min_isr == 2 {
-                follower.launch()
-            } else {
-                leader.end(ProcessEnd::Stop).await
-            }
-            health::wait_until(cluster, "appends", async || send(cluster, node, 99, 0).await.is_ok()).await;
-            for (id, next, error) in [(0, 1, error), (1, 0, error), (70, 0, ErrorCode::NotEnoughReplicas)] {
-                let send = async |ahead| send(cluster, node, id, next + ahead).await;
-                assert_eq!(
-                    [send(1).await, send(0).await, send(1).await],
-                    [error, ErrorCode::None, ErrorCode::None]
-                );
-            }
-            cluster.exec.sleep(Duration::from_secs(10)).await;
-            assert_eq!(send(cluster, node, 0, 9).await, ErrorCode::OutOfOrderSequenceNumber, "a real gap");
-        });
+/// Lets a node reject a batch of producer 0, which its log knows, and of 70 unknown producers. These overflow the
+/// partition's list of 64. Then `repair` removes the cause of the error.
+async fn check_that_no_batch_overtakes(
+    cluster: &Rc<Cluster>,
+    node: &SimNode,
+    error: ErrorCode,
+    repair: impl Future<Output = ()>,
+) {
+    for id in (1..=70).chain([0]) {
+        assert_eq!(send(cluster, node, id, (id == 0).into()).await, error);
     }
+    repair.await;
+    health::wait_until(cluster, "appends", async || send(cluster, node, 99, 0).await.is_ok()).await;
+    for (id, next, error) in [(0, 1, error), (1, 0, error), (70, 0, ErrorCode::NotEnoughReplicas)] {
+        let send = async |ahead| send(cluster, node, id, next + ahead).await;
+        assert_eq!([send(1).await, send(0).await, send(1).await], [error, ErrorCode::None, ErrorCode::None]);
+    }
+    cluster.exec.sleep(Duration::from_secs(10)).await;
+    assert_eq!(send(cluster, node, 0, 9).await, ErrorCode::OutOfOrderSequenceNumber, "a real gap");
+}
+
+#[test]
+fn no_batch_overtakes_one_that_found_too_few_replicas() {
+    run(0, 2, async |cluster, leader, follower| {
+        assert_eq!(send(cluster, leader, 0, 0).await, ErrorCode::None);
+        follower.end(ProcessEnd::Stop).await;
+        wait_for_isr(cluster, leader, 1).await;
+        let restart = async { follower.launch() };
+        check_that_no_batch_overtakes(cluster, leader, ErrorCode::NotEnoughReplicas, restart).await;
+    });
+}
+
+#[test]
+fn no_batch_overtakes_one_that_came_before_its_broker_was_the_leader() {
+    run(0, 1, async |cluster, leader, follower| {
+        assert_eq!(send(cluster, leader, 0, 0).await, ErrorCode::None);
+        let hand_over = leader.end(ProcessEnd::Stop);
+        check_that_no_batch_overtakes(cluster, follower, ErrorCode::NotLeaderOrFollower, hand_over).await;
+    });
 }
 
 /// The coordinator that returns doesn't know the producer, and would answer with another error.
@@ -144,6 +152,7 @@ fn no_batch_overtakes_one_whose_coordinator_was_down() {
         let mut id = 100;
         while send(cluster, leader, id, 0).await != ErrorCode::NotEnoughReplicas {
             id += 1;
+            assert!(id < 200, "some transactional ID has its coordinator on the stopped broker");
         }
         follower.launch();
         health::wait_until_healthy(cluster).await;

@@ -241,9 +241,9 @@ impl Partition {
     /// The error for a batch that would skip an earlier one of its producer, which was rejected with a retriable error.
     ///
     /// A producer has several batches in flight, and the cause of an error may go away between two of them. The later
-    /// batch then gets the same error. The log would accept it from an unknown producer, and so lose the earlier batch.
-    /// A known producer would get OUT_OF_ORDER_SEQUENCE_NUMBER, on which librdkafka raises its epoch and writes its
-    /// unacknowledged batches a second time (librdkafka issue 4953).
+    /// batch then gets the same error. Without this check, the log would accept the later batch from an unknown
+    /// producer, and so lose the earlier one. A known producer would get OUT_OF_ORDER_SEQUENCE_NUMBER, on which
+    /// librdkafka raises its epoch and writes its unacknowledged batches a second time (librdkafka issue 4953).
     pub(super) fn overtaking_error(&self, meta: &BatchMeta, now_ms: i64) -> Option<ErrorCode> {
         let may_be_unlisted = now_ms < self.unlisted_until_ms && meta.base_sequence > 0;
         let earlier_error = self.rejected_before(meta, now_ms).map(|earlier| earlier.error);
@@ -265,13 +265,16 @@ impl Partition {
 
     /// Notes that a batch was rejected with a retriable error.
     pub(super) fn remember_rejected(&mut self, meta: &BatchMeta, error: ErrorCode, now_ms: i64) {
+        if !meta.is_idempotent() {
+            return;
+        }
         let (id, epoch) = (meta.producer_id, meta.producer_epoch);
         let producers = self.replica.log().producers();
         let has_room = self.rejected.len() < producers.count() + REJECTED_STRANGERS_MAX;
-        if meta.is_idempotent() && (has_room || producers.contains(id) || self.rejected.contains_key(&id)) {
+        if has_room || producers.contains(id) || self.rejected.contains_key(&id) {
             let sequence = self.rejected_before(meta, now_ms).map_or(meta.base_sequence, |it| it.sequence);
             self.rejected.insert(id, Rejected { epoch, sequence, error, at_ms: now_ms });
-        } else if meta.is_idempotent() {
+        } else {
             self.unlisted_until_ms = now_ms + REJECTED_MS;
         }
     }

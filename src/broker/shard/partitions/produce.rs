@@ -60,11 +60,13 @@ impl<B: BrokerRuntime> Appends<B> {
         pending: &mut PendingEffects,
     ) -> CallOutcome {
         let (key, at) = (partition.key(), (partition.key(), op.meta.producer_id));
-        let no_room = (partition.state() == LogState::Stalled).then_some(ErrorCode::KafkaStorageError);
-        if let Some(error) = no_room.or_else(|| partition.replica().append_error(op.acks == -1)) {
+        if partition.state() == LogState::Stalled {
+            partition.remember_rejected(&op.meta, ErrorCode::KafkaStorageError, now_ms);
+            return Err(ErrorCode::KafkaStorageError);
+        }
+        if let Some(error) = partition.replica().append_error(op.acks == -1) {
+            // The batch goes on to the state machine, whose rejection also has the reason.
             partition.remember_rejected(&op.meta, error, now_ms);
-            // The state machine gives its own errors, with their reasons.
-            no_room.map_or(Ok(()), Err)?;
         } else if let Some(error) = partition.overtaking_error(&op.meta, now_ms)
             // A batch that queues behind held ones is checked when it is released.
             && !self.held.borrow().has(at)
