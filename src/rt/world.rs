@@ -322,6 +322,7 @@ impl Drop for TaskGuard {
 impl ringlog_io::World for RtWorld {
     type Files = DirectFiles;
     type Stream = SocketStream;
+    type Tls = TlsClientConfig;
 
     fn mono(&self) -> Duration {
         self.inner.clock.mono()
@@ -373,6 +374,19 @@ impl ringlog_io::World for RtWorld {
         timeout: Duration,
     ) -> impl Future<Output = Result<SocketStream, ringlog_io::NetError>> {
         self.connect_to_node(address, encryption, timeout)
+    }
+
+    fn client_tls(&self, tls: &ringlog_base::ClientTls) -> Result<TlsClientConfig, String> {
+        TlsClientConfig::from_pem(tls)
+    }
+
+    fn connect_to_broker(
+        &self,
+        address: &str,
+        tls: Option<&TlsClientConfig>,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<SocketStream, ringlog_io::NetError>> {
+        self.connect_as_client(address, tls, timeout)
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {

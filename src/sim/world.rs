@@ -37,6 +37,7 @@ pub struct World {
 impl ringlog_io::World for World {
     type Files = Disk;
     type Stream = BrokerEnd;
+    type Tls = ();
 
     fn mono(&self) -> Duration {
         self.exec.now()
@@ -76,6 +77,19 @@ impl ringlog_io::World for World {
     }
 
     async fn connect(&self, address: &str, _: Encryption, patience: Duration) -> Result<BrokerEnd, NetError> {
+        self.network.connect(self.host, address, patience).await
+    }
+
+    fn client_tls(&self, _: &ringlog_base::ClientTls) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn connect_to_broker(
+        &self,
+        address: &str,
+        _: Option<&()>,
+        patience: Duration,
+    ) -> Result<BrokerEnd, NetError> {
         self.network.connect(self.host, address, patience).await
     }
 

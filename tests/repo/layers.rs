@@ -16,7 +16,8 @@ const GROUPS: &[(&str, &[&str])] = &[
 ];
 
 /// The code that must behave the same in the simulator, so it reaches the machine only through `ringlog-io`.
-const SIMULATED: [&str; 4] = ["src/common/", "src/core/", "src/broker/storage/", "src/broker/shard/"];
+const SIMULATED: [&str; 5] =
+    ["src/common/", "src/core/", "src/broker/connection/", "src/broker/storage/", "src/broker/shard/"];
 
 /// The components of a shard. They communicate only by messages.
 const PARTS: &[&str] =

@@ -2,6 +2,7 @@
 //! imports no other.
 
 mod call;
+mod client_tls;
 mod connection_limits;
 mod coordinator;
 pub mod digest;
@@ -26,6 +27,7 @@ mod transaction_guard;
 mod turn_queue;
 
 pub use call::{Call, Origin, ReplyTo};
+pub use client_tls::ClientTls;
 pub use connection_limits::{AcceptLimits, ConnectionLimits};
 pub use coordinator::{CoordinatorEffects, CoordinatorEvent};
 pub use error_code::ErrorCode;

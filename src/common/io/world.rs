@@ -1,6 +1,7 @@
 //! The interface through which a shard uses its machine.
 
 use super::{Encryption, Files, NetError, Stream};
+use ringlog_base::ClientTls;
 use ringlog_base::job::RunningJob;
 use std::future::Future;
 use std::time::Duration;
@@ -12,6 +13,8 @@ pub trait World: Clone + 'static {
     type Files: Files;
     /// Connections, both accepted and opened ones.
     type Stream: Stream;
+    /// A checked configuration for TLS with the brokers of any cluster.
+    type Tls: Clone;
 
     /// Monotonic time since an arbitrary start, for timeouts and latencies.
     fn mono(&self) -> Duration;
@@ -52,6 +55,23 @@ pub trait World: Clone + 'static {
         &self,
         address: &str,
         encryption: Encryption,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<Self::Stream, NetError>>;
+
+    /// Checks the certificates and the key of a client.
+    ///
+    /// # Errors
+    /// A message for the operator.
+    fn client_tls(&self, tls: &ClientTls) -> Result<Self::Tls, String>;
+
+    /// Connects to a broker of any cluster at HOST:PORT, as a client. `timeout` applies as in `connect`.
+    ///
+    /// # Errors
+    /// `Unreachable`. With TLS also `Tls`, if one side doesn't accept the other.
+    fn connect_to_broker(
+        &self,
+        address: &str,
+        tls: Option<&Self::Tls>,
         timeout: Duration,
     ) -> impl Future<Output = Result<Self::Stream, NetError>>;
 

@@ -1,10 +1,11 @@
-//! Outgoing connections: from nodes to their peers, and from the load generator to brokers.
+//! Outgoing connections: from nodes to their peers, and from clients to brokers.
 
 use super::stream::SocketStream;
 use super::tls::client_conf::TlsClientConfig;
 use super::tls::session::TlsSession;
 use super::{NetShard, pacing};
 use crate::world::RtWorld;
+use ringlog_conf::address::host_of;
 use ringlog_io::{Encryption, NetError, World as _};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::io;
@@ -43,6 +44,33 @@ impl RtWorld {
         let stream = stream.map_err(|error| NetError::Unreachable(error.to_string()))?;
         stream.shake_hands(deadline).await?;
         Ok(stream)
+    }
+
+    /// Connects to a broker at HOST:PORT, trying all addresses of the host. `timeout` applies to each address.
+    pub(crate) async fn connect_as_client(
+        &self,
+        name: &str,
+        tls: Option<&TlsClientConfig>,
+        timeout: Duration,
+    ) -> Result<SocketStream, NetError> {
+        let mut first_error = None;
+        for address in self.addresses_of(name, timeout).await.map_err(NetError::Unreachable)? {
+            let connected = match tls {
+                Some(tls) => self.connect_with_tls(address, host_of(name), tls, timeout).await,
+                None => self
+                    .connect_to(address, timeout)
+                    .await
+                    .map_err(|it| NetError::Unreachable(it.to_string())),
+            };
+            match connected {
+                Err(error @ NetError::Unreachable(_)) => first_error = first_error.or(Some(error)),
+                reached => {
+                    self.names().prefer(name, address);
+                    return reached;
+                }
+            }
+        }
+        Err(first_error.expect("a name that was found has an address"))
     }
 
     /// Connects to another node at HOST:PORT, trying all addresses of the host. `timeout` applies to each address.

@@ -1,8 +1,9 @@
 //! Creates and deletes topics, requests offsets and producer IDs, and collects information about a cluster.
 
-use super::cluster::{PartitionKey, Topology, connect_to_any};
-use super::connection::{BrokerConnection, ConnectOptions};
-use super::error::ClientError;
+use super::ClientError;
+use super::cluster::{PartitionKey, Topology};
+use super::connect_to_any;
+use super::{BrokerConnection, ConnectOptions};
 use ringlog_admin::partitions::{self, EARLIEST, Isolation, LATEST};
 use ringlog_admin::settings::{self, DEFAULT_SOURCE, Resource};
 use ringlog_admin::{CoordinatorType, Place, cluster, topics, transactions};

@@ -1,6 +1,6 @@
 //! The records that a member of a share group has acquired, and their acknowledgements.
 
-use super::error::ClientError;
+use super::ClientError;
 use bytes::Bytes;
 use ringlog_base::TopicPartition;
 use ringlog_wire::batch::{RecordView, iter_batches, visit_records};

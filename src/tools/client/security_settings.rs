@@ -1,11 +1,14 @@
 //! How clients protect their connections and authenticate, with the settings of Apache Kafka's clients.
 
+use super::ConnectOptions;
 use super::jaas::LoginModule;
+use ringlog_base::ClientTls;
 use ringlog_conf::{SchemaRegistrySettings, StoreSettings, parse_properties};
 use ringlog_rt::{PageLogin, Store, TlsClientConfig, TlsClientSources, read_private_file};
 use ringlog_security::sasl::ClientLogin;
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
 const PROTOCOL: &str = "security.protocol";
 const MECHANISM: &str = "sasl.mechanism";
@@ -61,6 +64,21 @@ pub struct ClientSecurity {
 }
 
 impl ClientSecurity {
+    #[must_use]
+    pub fn connect_options(&self, client_id: &str, timeout: Duration) -> ConnectOptions {
+        ConnectOptions::new(client_id, timeout, self.tls.clone(), self.login.clone())
+    }
+
+    /// Reads a properties file into a form that refers to no file, and so can be sent to a broker.
+    ///
+    /// # Errors
+    /// As for `read`.
+    pub fn read_portable(path: &str) -> Result<(Option<ClientTls>, Option<ClientLogin>), String> {
+        let parsed =
+            SecuritySettings::parse(&read_properties(path)?).map_err(|why| format!("{path}: {why}"))?;
+        Ok((parsed.tls.map(|files| files.read(|sources| sources.to_pem())).transpose()?, parsed.login))
+    }
+
     /// The credentials for a broker's HTTP pages, derived from these settings.
     #[must_use]
     pub fn page_login(&self) -> PageLogin {
@@ -106,7 +124,7 @@ impl ClientSecurity {
         if let Some(key) = settings.keys().find(is_unused).filter(|_| !properties.contains_key(PROTOCOL)) {
             return Err(format!("{key}: has no effect without {PROTOCOL}"));
         }
-        let tls = parsed.tls.map(|files| files.read()).transpose()?;
+        let tls = parsed.tls.map(|files| files.read(TlsClientConfig::new)).transpose()?;
         Ok(ClientSecurity { tls, login: parsed.login })
     }
 }
@@ -173,8 +191,8 @@ struct TlsFiles {
 }
 
 impl TlsFiles {
-    fn read(&self) -> Result<TlsClientConfig, String> {
-        TlsClientConfig::new(&TlsClientSources {
+    fn read<T>(&self, build: fn(&TlsClientSources<'_>) -> Result<T, String>) -> Result<T, String> {
+        build(&TlsClientSources {
             trust_store: &Store::read_trust_store(&self.trust_store)?,
             key_store: self.key_store.as_ref().map(Store::read_key_store).transpose()?.as_ref(),
             verifies_host: self.verifies_host,

@@ -3,10 +3,11 @@
 //! Acknowledgements travel with the next fetch, as those of Kafka's Java client do.
 
 use super::admin::connect_to_coordinator;
-use super::cluster::{connect_to_any, request_metadata};
-use super::connection::{BrokerConnection, ConnectOptions};
+use super::cluster::request_metadata;
+use super::connect_to_any;
 use super::delivery::{Acknowledged, Delivery};
-use super::error::{ClientError, is_retriable};
+use super::{BrokerConnection, ConnectOptions};
+use super::{ClientError, is_retriable};
 use ringlog_admin::{CoordinatorType, api};
 use ringlog_base::{ErrorCode, PartitionIndex, TopicId, TopicPartition};
 use ringlog_io::World as _;

@@ -64,7 +64,7 @@ pub(crate) struct Session {
 impl Session {
     pub(crate) fn new(world: RtWorld, target: &Target) -> Self {
         let Target { bootstrap, admin, security } = target.clone();
-        let mut options = ConnectOptions::new("ringlog-cli", Duration::from_secs(60), &security);
+        let mut options = security.connect_options("ringlog-cli", Duration::from_secs(60));
         options.greeting_max = GREETING_MAX;
         Session {
             world,

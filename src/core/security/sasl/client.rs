@@ -79,6 +79,12 @@ impl ClientLogin {
         self.scram.map_or(PLAIN, ScramMechanism::name)
     }
 
+    /// The password, for a broker that has to log in on the user's behalf.
+    #[must_use]
+    pub fn password(&self) -> &str {
+        &self.password
+    }
+
     #[must_use]
     pub fn user(&self) -> &str {
         &self.user

@@ -4,6 +4,7 @@ use super::conf::provider;
 use super::stores::Store;
 use super::trust::TrustStore;
 use super::verifier::{CertificateRule, PeerCertificate, Verifier};
+use ringlog_base::ClientTls;
 use rustls::Error;
 use rustls::client::{ClientConfig, verify_server_name};
 use rustls::server::ParsedCertificate;
@@ -19,6 +20,21 @@ pub struct TlsClientSources<'a> {
     pub key_store: Option<&'a Store>,
     /// Whether a server's certificate has to name the host.
     pub verifies_host: bool,
+}
+
+impl TlsClientSources<'_> {
+    /// Decrypts the stores, and converts them to PEM. Of the key store, only the key that is used and its chain remain.
+    ///
+    /// # Errors
+    /// As for `TlsClientConfig::new`.
+    pub fn to_pem(&self) -> Result<ClientTls, String> {
+        let identity = self.key_store.map(Store::identity_as_pem).transpose()?.unwrap_or_default();
+        Ok(ClientTls {
+            trusted: self.trust_store.trusted_as_pem()?,
+            identity,
+            verifies_host: self.verifies_host,
+        })
+    }
 }
 
 /// A validated TLS client configuration. Clones share the configuration and its cache of resumable sessions.
@@ -43,6 +59,18 @@ impl TlsClientConfig {
             Some(store) => builder.with_client_cert_resolver(store.resolver()?),
         };
         Ok(TlsClientConfig::from_client_config(config))
+    }
+
+    pub(crate) fn from_pem(
+        ClientTls { trusted, identity, verifies_host }: &ClientTls,
+    ) -> Result<Self, String> {
+        let store = |name, pem: &String| Store::from_bytes(name, pem.clone().into_bytes());
+        let key_store = (!identity.is_empty()).then(|| store("the key store", identity));
+        Self::new(&TlsClientSources {
+            trust_store: &store("the trust store", trusted),
+            key_store: key_store.as_ref(),
+            verifies_host: *verifies_host,
+        })
     }
 
     pub(crate) fn from_client_config(config: ClientConfig) -> Self {

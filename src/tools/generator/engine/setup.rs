@@ -38,7 +38,7 @@ pub struct TargetTopics {
 /// The connection settings of a load.
 #[must_use]
 pub(super) fn connect_options(load: &Load) -> ConnectOptions {
-    ConnectOptions::new(&load.client_id, load.request_timeout, &load.security)
+    load.security.connect_options(&load.client_id, load.request_timeout)
 }
 
 /// Creates the topics of a run, waits for their leaders and requests their first and last offsets.

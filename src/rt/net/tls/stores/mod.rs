@@ -175,8 +175,36 @@ impl Store {
         if trusted.is_empty() { Err(self.problem(NO_CERTIFICATE)) } else { Ok(trusted) }
     }
 
+    pub(super) fn trusted_as_pem(&self) -> Result<String, String> {
+        Ok(self.trusted()?.iter().map(|certificate| pem::write("CERTIFICATE", certificate)).collect())
+    }
+
+    /// The result of `certified_key` as PEM, with the private key not encrypted.
+    pub(super) fn identity_as_pem(&self) -> Result<String, String> {
+        let (own, (keys, _)) = (self.certified_key()?, self.keys_and_certificates()?);
+        let fits =
+            |key: &PrivateKeyDer<'_>| chain::certified_key(vec![key.clone_key()], &own.cert[..1]).is_ok();
+        let key = keys.into_iter().find(fits).expect("`certified_key` has chosen one of the keys");
+        let label = match key {
+            PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+            PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+            _ => "PRIVATE KEY",
+        };
+        let chain = own.cert.iter().map(|certificate| pem::write("CERTIFICATE", certificate));
+        Ok(chain.chain([pem::write(label, key.secret_der())]).collect())
+    }
+
     /// The private key of this key store, with its certificate first and the issuers after it.
     pub(super) fn certified_key(&self) -> Result<CertifiedKey, String> {
+        let (keys, certificates) = self.keys_and_certificates()?;
+        let key_source = self.settings.key.as_ref().unwrap_or(&self.settings.source).name();
+        chain::certified_key(keys, &certificates).map_err(|why| format!("{key_source}: {why}"))
+    }
+
+    /// The decrypted keys of this key store, and all its certificates. Neither list is empty.
+    fn keys_and_certificates(
+        &self,
+    ) -> Result<(Vec<PrivateKeyDer<'static>>, Vec<CertificateDer<'static>>), String> {
         let Entries { mut keys, mut chains, trusted } = self.entries()?;
         chains.extend(trusted);
         if chains.is_empty() {
@@ -200,8 +228,7 @@ impl Store {
         }
         let password = Password::new(text_of(key_password.as_ref().or(password.as_ref())), self.rounds_max);
         let keys: Result<Vec<_>, _> = keys.into_iter().map(|key| key.decrypt(&password)).collect();
-        chain::certified_key(keys.map_err(key_problem)?, &chains)
-            .map_err(|why| format!("{key_source}: {why}"))
+        Ok((keys.map_err(key_problem)?, chains))
     }
 
     /// Like `certified_key`, in the form that a configuration of rustls takes.

@@ -27,6 +27,12 @@ pub(super) fn is_pem(bytes: &[u8]) -> bool {
     contains(bytes, BEGIN)
 }
 
+/// Encodes one section (RFC 7468).
+pub(super) fn write(label: &str, der: &[u8]) -> String {
+    let lines: String = der.chunks(48).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
+    format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
+}
+
 pub(super) fn has_private_key(bytes: &[u8]) -> bool {
     contains(bytes, "PRIVATE KEY-----")
 }

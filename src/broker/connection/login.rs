@@ -4,7 +4,7 @@
 use super::connection::BrokerConnection;
 use super::error::ClientError;
 use ringlog_admin::api;
-use ringlog_rt::random_secret;
+use ringlog_io::World;
 use ringlog_security::sasl::{ClientExchange, ClientLogin};
 use ringlog_wire::Str;
 use ringlog_wire::generated::{
@@ -17,7 +17,7 @@ use std::cell::RefCell;
 /// # Errors
 /// The broker rejects the client, or the client doesn't trust the broker.
 pub(super) async fn authenticate(
-    connection: &mut BrokerConnection,
+    connection: &mut BrokerConnection<impl World>,
     login: &RefCell<ClientLogin>,
 ) -> Result<(), ClientError> {
     let mechanism = login.borrow().mechanism();
@@ -30,7 +30,7 @@ pub(super) async fn authenticate(
         };
         return Err(connection.refused(api::SASL_HANDSHAKE, mechanism, answer.error_code, Some(&why)));
     }
-    let mut next = Some(ClientExchange::begin(&login.borrow(), random_secret()));
+    let mut next = Some(ClientExchange::begin(&login.borrow(), connection.world().secret()));
     while let Some((exchange, auth_bytes)) = next {
         let request = SaslAuthenticateRequest { auth_bytes };
         let answer: SaslAuthenticateResponse = connection.call(api::SASL_AUTHENTICATE, &request).await?;

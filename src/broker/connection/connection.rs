@@ -2,18 +2,14 @@
 
 use super::error::ClientError;
 use super::login::authenticate;
-use super::security_settings::ClientSecurity;
 use super::versions::BrokerVersions;
 use ringlog_admin::{Operation, Reply, Request, SupportedApi, api};
 use ringlog_base::limits::FRAME_BYTES_MAX;
-use ringlog_conf::address::host_of;
-use ringlog_io::{FrameReader, FrameWriter, NetError, Stream, World as _};
-use ringlog_rt::{RtWorld, SocketReader, SocketStream, SocketWriter, TlsClientConfig};
+use ringlog_io::{FrameReader, FrameWriter, NetError, Stream, World};
 use ringlog_security::sasl::ClientLogin;
 use ringlog_wire::generated::{ApiVersionsRequest, ApiVersionsResponse};
 use ringlog_wire::{Decode, Encode, Str};
 use std::cell::RefCell;
-use std::net::{SocketAddr, ToSocketAddrs};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -21,23 +17,22 @@ use std::time::Duration;
 const UNSUPPORTED_VERSION: i16 = 35;
 
 /// Settings for new connections.
-#[derive(Clone, Debug)]
-pub struct ConnectOptions {
+#[derive(Clone)]
+pub struct ConnectOptions<W: World> {
     pub client_id: Str,
     /// Time limit for connecting, and for each response.
     pub timeout: Duration,
     /// A lower time limit for connecting and for the first response, which a broker that runs gives at once.
     pub greeting_max: Duration,
     /// `None` for connections that aren't encrypted.
-    tls: Option<TlsClientConfig>,
+    tls: Option<W::Tls>,
     /// `None` for clients that don't authenticate by SASL. Connections share the keys derived from the password.
     login: Option<Rc<RefCell<ClientLogin>>>,
 }
 
-impl ConnectOptions {
+impl<W: World> ConnectOptions<W> {
     #[must_use]
-    pub fn new(client_id: &str, timeout: Duration, security: &ClientSecurity) -> Self {
-        let ClientSecurity { tls, login } = security.clone();
+    pub fn new(client_id: &str, timeout: Duration, tls: Option<W::Tls>, login: Option<ClientLogin>) -> Self {
         ConnectOptions {
             client_id: client_id.into(),
             timeout,
@@ -49,12 +44,13 @@ impl ConnectOptions {
 }
 
 /// A connection to one broker.
-pub struct BrokerConnection {
-    reader: SocketReader,
-    writer: SocketWriter,
+pub struct BrokerConnection<W: World> {
+    world: W,
+    reader: <W::Stream as Stream>::Reader,
+    writer: <W::Stream as Stream>::Writer,
     versions: Rc<BrokerVersions>,
     broker: String,
-    options: ConnectOptions,
+    options: ConnectOptions<W>,
     correlation_id: i32,
     /// Whether a response is missing, so that the next response may belong to an earlier request.
     is_lost: bool,
@@ -62,22 +58,18 @@ pub struct BrokerConnection {
 }
 
 /// The parts of a connection, for code that sends and receives by itself.
-pub struct ConnectionParts {
-    pub reader: SocketReader,
-    pub writer: SocketWriter,
+pub struct ConnectionParts<W: World> {
+    pub reader: <W::Stream as Stream>::Reader,
+    pub writer: <W::Stream as Stream>::Writer,
     pub versions: Rc<BrokerVersions>,
 }
 
-impl BrokerConnection {
+impl<W: World> BrokerConnection<W> {
     /// Connects to HOST:PORT, requests the broker's API versions, and authenticates.
     ///
     /// # Errors
     /// The address can't be reached, there is no Kafka broker, or one side doesn't accept the other.
-    pub async fn open(
-        world: &RtWorld,
-        broker: &str,
-        options: &ConnectOptions,
-    ) -> Result<BrokerConnection, ClientError> {
+    pub async fn open(world: &W, broker: &str, options: &ConnectOptions<W>) -> Result<Self, ClientError> {
         Self::open_within(world, broker, options, options.timeout.min(options.greeting_max)).await
     }
 
@@ -87,17 +79,21 @@ impl BrokerConnection {
     /// # Errors
     /// As for `open`.
     pub async fn open_within(
-        world: &RtWorld,
+        world: &W,
         broker: &str,
-        options: &ConnectOptions,
+        options: &ConnectOptions<W>,
         timeout: Duration,
-    ) -> Result<BrokerConnection, ClientError> {
+    ) -> Result<Self, ClientError> {
         let (begun, impatient) = (world.mono(), ConnectOptions { timeout, ..options.clone() });
-        let stream = connect(world, broker, &impatient).await;
-        let stream = stream.map_err(|why| ClientError::Unreachable { broker: broker.to_owned(), why })?;
+        let stream =
+            world.connect_to_broker(broker, options.tls.as_ref(), timeout).await.map_err(|error| {
+                let why = if let NetError::Unreachable(why) = error { why } else { error.to_string() };
+                ClientError::Unreachable { broker: broker.to_owned(), why }
+            })?;
         let (reader, writer) = stream.split();
         let versions = Rc::default();
         let mut connection = BrokerConnection {
+            world: world.clone(),
             reader,
             writer,
             versions,
@@ -150,6 +146,10 @@ impl BrokerConnection {
         &self.broker
     }
 
+    pub(super) fn world(&self) -> &W {
+        &self.world
+    }
+
     /// How long it took to connect and to get the first response.
     #[must_use]
     pub fn greeting_time(&self) -> Duration {
@@ -192,6 +192,27 @@ impl BrokerConnection {
         let version = self.versions.pick(request.api, &self.broker)?;
         let frame = self.exchange(request.api, version, &*request.body).await?;
         Ok(Reply::new(request.api, version, frame, self.broker.clone()))
+    }
+
+    /// Sends a few small requests without waiting for each response, so that they take one round trip together.
+    ///
+    /// # Errors
+    /// As for `ask`.
+    pub async fn ask_all(&mut self, requests: &[&Request]) -> Result<Vec<Reply>, ClientError> {
+        let mut replies = Vec::with_capacity(requests.len());
+        for request in requests {
+            self.send_request(request.api, &*request.body).await?;
+        }
+        for request in requests {
+            let version = self.versions.pick(request.api, &self.broker)?;
+            replies.push(Reply::new(
+                request.api,
+                version,
+                self.receive(request.api).await?,
+                self.broker.clone(),
+            ));
+        }
+        Ok(replies)
     }
 
     /// Sends a request without waiting for the response, which `receive_response` returns.
@@ -294,25 +315,7 @@ impl BrokerConnection {
 
     /// Splits the connection into its parts, so that the caller can send and receive by itself.
     #[must_use]
-    pub fn into_parts(self) -> ConnectionParts {
+    pub fn into_parts(self) -> ConnectionParts<W> {
         ConnectionParts { reader: self.reader, writer: self.writer, versions: self.versions }
     }
-}
-
-async fn connect(world: &RtWorld, broker: &str, options: &ConnectOptions) -> Result<SocketStream, String> {
-    let (address, timeout) = (resolve(broker)?, options.timeout);
-    match &options.tls {
-        None => world.connect_to(address, timeout).await.map_err(|error| error.to_string()),
-        Some(tls) => {
-            let connected = world.connect_with_tls(address, host_of(broker), tls, timeout).await;
-            connected.map_err(|error| error.to_string())
-        }
-    }
-}
-
-/// Resolves HOST:PORT, and returns the first address.
-fn resolve(broker: &str) -> Result<SocketAddr, String> {
-    let hint = "write HOST:PORT";
-    let mut found = broker.to_socket_addrs().map_err(|error| format!("{error} ({hint})"))?;
-    found.next().ok_or_else(|| "the name has no address".to_owned())
 }
