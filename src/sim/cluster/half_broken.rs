@@ -152,9 +152,15 @@ fn a_broker_that_keeps_stalling_delays_nobody_for_long() {
 
 #[test]
 fn the_last_broker_keeps_serving_if_the_others_are_down() {
-    run(0, PARTITIONS, async |cluster, node| {
+    run(0, PARTITIONS, async |cluster, _| {
+        // A broker that starts after the topics were created leads nothing.
+        let node = &cluster.nodes[leaders(cluster, 1).await[0].0 as usize - 1];
         let before = leaders(cluster, node.id()).await;
-        cluster.nodes[..2].iter().for_each(|other| other.end_now(ProcessEnd::Kill));
+        cluster
+            .nodes
+            .iter()
+            .filter(|it| it.id() != node.id())
+            .for_each(|other| other.end_now(ProcessEnd::Kill));
         cluster.exec.sleep(10 * SECOND).await;
         assert_eq!(leaders(cluster, node.id()).await, before);
         assert!(node.replicas().iter().any(|replica| replica.leads.is_some()));
