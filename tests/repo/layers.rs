@@ -20,8 +20,17 @@ const SIMULATED: [&str; 5] =
     ["src/common/", "src/core/", "src/broker/connection/", "src/broker/storage/", "src/broker/shard/"];
 
 /// The components of a shard. They communicate only by messages.
-const PARTS: &[&str] =
-    &["requests", "partitions", "coordinators", "shares", "interbroker", "replication", "metadata", "peers"];
+const PARTS: &[&str] = &[
+    "requests",
+    "partitions",
+    "coordinators",
+    "shares",
+    "interbroker",
+    "replication",
+    "mirrors",
+    "metadata",
+    "peers",
+];
 
 struct Package {
     folder: &'static str,

@@ -393,6 +393,18 @@ def _(state):
     yield "no change", 1, {"FeatureUpdates": Many(most(13), {"Feature": "group.version", "MaxVersionLevel": 1})}
 
 
+@expensive("AlterMirror")
+def _(state):
+    yield "many topics", 0, {"Name": "none", "Action": 4, "Topics": Many(most(len(WIDE)), WIDE)}
+    rules = {"Topics": "(a{100}){1000}", "CopiesAcls": -1, "BytesPerSecond": -1, "ReplicationFactor": -1}
+    yield "a large pattern", 0, {"Name": "none", "Action": 1, "Source": {"Bootstrap": ["127.0.0.1:1"]}, "Rules": rules}
+
+
+@expensive("DescribeMirrors")
+def _(state):
+    yield "all", 0, {"Name": None, "IncludePartitions": True}
+
+
 @expensive("DescribeCluster")
 def _(state):
     yield "operations", 2, {"IncludeClusterAuthorizedOperations": True, "IncludeFencedBrokers": True}

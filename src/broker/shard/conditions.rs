@@ -101,6 +101,7 @@ impl<B: BrokerRuntime> Shard<B> {
         found.extend(parts.peers.observations());
         found.extend(reports::conditions(parts.partitions.replicas()));
         found.extend(parts.coordinators.conditions());
+        found.extend(parts.mirrors.conditions());
         // A pause can last for minutes, but says nothing any more when the quotas are gone.
         let has_quotas = !node.view().read().quotas().is_empty();
         let incidents =

@@ -1,6 +1,6 @@
 //! One shard: a thread of the broker, with its own partitions and its own client connections.
 //!
-//! A shard has eight parts. Each owns its state. They communicate only by the messages in `message`, so it makes no
+//! A shard has nine parts. Each owns its state. They communicate only by the messages in `message`, so it makes no
 //! difference whether the receiver is on the same shard or on another one.
 //!
 //! | part | duty |
@@ -11,6 +11,7 @@
 //! | `shares` | share groups: which member holds which record of the partitions on this shard |
 //! | `interbroker` | this broker's own calls to partitions and coordinators, on whichever broker they are |
 //! | `replication` | fetches records from other brokers, serves their followers, proposes in-sync replicas |
+//! | `mirrors` | copies partitions, topics and offsets from other clusters, and promotes the copies |
 //! | `metadata` | this shard's copy of the cluster metadata; on shard 0 also this node's part in the metadata quorum |
 //! | `peers` | connections to the other nodes of the cluster |
 //!
@@ -29,6 +30,7 @@ mod memory;
 mod mesh;
 mod message;
 mod metadata;
+mod mirrors;
 mod node;
 mod node_metrics;
 mod operation;
@@ -36,6 +38,7 @@ mod operators;
 mod outbox;
 mod partitions;
 mod peers;
+mod rate_budget;
 mod replication;
 mod requests;
 mod rounds;
@@ -54,6 +57,7 @@ use backlog::Backlog;
 use coordinators::Coordinators;
 use interbroker::InterBroker;
 use metadata::Metadata;
+use mirrors::Mirrors;
 use node::{NodeContext, Route};
 use outbox::Outbox;
 use partitions::Partitions;
@@ -96,6 +100,7 @@ struct Parts<B: BrokerRuntime> {
     shares: Rc<Shares<B>>,
     interbroker: Rc<InterBroker<B>>,
     replication: Rc<Replication<B>>,
+    mirrors: Rc<Mirrors<B>>,
     metadata: Rc<Metadata<B>>,
     peers: Rc<Peers<B>>,
     backlog: Backlog,
@@ -152,6 +157,7 @@ impl<B: BrokerRuntime> Parts<B> {
             ShardMessage::Shares(message) => self.shares.handle(message, out),
             ShardMessage::InterBroker(message) => self.interbroker.handle(message, out),
             ShardMessage::Replication(message) => self.replication.handle(message, out),
+            ShardMessage::Mirrors(message) => self.mirrors.handle(message, out),
             ShardMessage::Metadata(message) => self.metadata.handle(message, out),
             ShardMessage::Peers(message) => self.peers.handle(message, out),
             ShardMessage::Answer { task, answer } => self.node.deliver_answer(task, answer),

@@ -5,6 +5,7 @@ use super::coordinators::Coordinators;
 use super::interbroker::InterBroker;
 use super::message::ShardMessage;
 use super::metadata::Metadata;
+use super::mirrors::Mirrors;
 use super::node::{NodeContext, Route, ShardStage};
 use super::partitions::{Partitions, ReplicaFacts, reports};
 use super::peers::Peers;
@@ -74,6 +75,7 @@ impl<B: BrokerRuntime> Shard<B> {
         let shares = Shares::new(node.clone(), partitions.share_log());
         let interbroker = InterBroker::new(node.clone());
         let replication = Replication::new(node.clone());
+        let mirrors = Mirrors::new(node.clone(), partitions.mirror_log(), partitions.store().append_room());
         let metadata = Metadata::new(node.clone(), writer);
         let members = metadata.clone();
         let peers = Peers::new(node.clone(), Rc::new(move |id| members.address_of(id)));
@@ -85,6 +87,7 @@ impl<B: BrokerRuntime> Shard<B> {
             shares,
             interbroker,
             replication,
+            mirrors,
             metadata,
             peers,
             backlog: Backlog::default(),
@@ -105,6 +108,7 @@ impl<B: BrokerRuntime> Shard<B> {
         self.0.partitions.start();
         self.0.coordinators.start();
         self.0.replication.start();
+        self.0.mirrors.start();
         self.0.peers.start();
         self.0.requests.start();
         world.spawn(self.clone().backlog_task());

@@ -1,11 +1,13 @@
-//! The interfaces through which coordinators read and write the partitions that hold their logs, and share partitions read
-//! the partitions that they deliver. `partitions` implements both.
+//! The interfaces through which coordinators read and write the partitions that hold their logs, share partitions read
+//! the partitions that they deliver, and mirrors write their copies. `partitions` implements all three.
 
 use bytes::Bytes;
 use futures_lite::future::BoxedLocal;
 use ringlog_base::{
     ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicPartition, TransactionGuard,
 };
+use ringlog_log::producers::ProducerInfo;
+use ringlog_mirror::{Batch, LocalLog};
 use ringlog_share::{BatchSpan, LogBounds, LogEpochs};
 use ringlog_storage::{Batches, LogConf};
 use std::ops::Range;
@@ -114,4 +116,28 @@ pub(super) trait ShareLog {
         first_batch_bytes_max: usize,
         read_committed: bool,
     ) -> BoxedLocal<Result<ShareRead, ErrorCode>>;
+}
+
+/// Access to the mirrored partitions that this broker leads.
+pub(super) trait MirrorLog {
+    /// The state of a log. `None` unless this broker leads the partition and serves its clients.
+    fn led(&self, key: TopicPartition) -> Option<LocalLog>;
+
+    /// Like `led`, but also `None` while the log can't take the source's batches.
+    fn copying(&self, key: TopicPartition) -> Option<LocalLog>;
+
+    /// The largest timestamp in a log that this broker leads.
+    fn newest_ms(&self, key: TopicPartition) -> i64;
+
+    /// The producers that have a transaction open, at most `most`.
+    fn open_transactions(&self, key: TopicPartition, most: usize) -> Vec<ProducerInfo>;
+
+    /// Appends batches unchanged. They must continue the log that `copying` returns.
+    fn append(&self, key: TopicPartition, batches: &[Batch]);
+
+    /// Begins to replace the log that `copying` returns by an empty log at a later offset.
+    fn restart(&self, key: TopicPartition, at: Offset);
+
+    /// Moves the start of the log that `copying` returns towards an offset, as far as its records are committed.
+    fn move_start(&self, key: TopicPartition, towards: Offset);
 }

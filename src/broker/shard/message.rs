@@ -12,6 +12,7 @@ use ringlog_base::{
 };
 use ringlog_cluster::{Command, CommandOutcome, HistoryId, MetadataRecord, StuckFetch, Withdrawal};
 use ringlog_group::call::{GroupOp, GroupReply};
+use ringlog_mirror::call::{GroupOffsets, MirrorCall, MirrorReply};
 use ringlog_peer::query::{EncodedAnswer, Query};
 use ringlog_peer::{
     NodeProfile, OperatorRequest, PeerReply, PeerRequest, RangeRead, ReplicaData, ReplicaFetch, TxnRequest,
@@ -25,6 +26,9 @@ use ringlog_share::{Acquired, MemberKey};
 use ringlog_storage::Replayed;
 use ringlog_txn::call::{TxnOp, TxnReply, VerifyOp};
 use ringlog_wire::Str;
+use ringlog_wire::generated::{
+    AlterMirrorRequest, AlterMirrorResponse, DescribeMirrorsRequest, DescribeMirrorsResponse,
+};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +41,7 @@ pub enum ShardMessage {
     Shares(ToShares),
     InterBroker(ToInterBroker),
     Replication(ToReplication),
+    Mirrors(ToMirrors),
     Metadata(ToMetadata),
     Peers(ToPeers),
     /// The answer that a task of the receiver waits for (`NodeContext::ask`).
@@ -287,6 +292,50 @@ pub enum ToReplication {
     },
 }
 
+/// Messages for `mirrors`.
+#[derive(Debug)]
+pub enum ToMirrors {
+    /// Perform an administrator's request. The answer is its response.
+    Alter {
+        from: Origin,
+        request: Box<AlterMirrorRequest>,
+    },
+    Describe {
+        from: Origin,
+        request: DescribeMirrorsRequest,
+    },
+    /// Answer a call to this broker, with `MirrorReply`.
+    Serve {
+        from: Origin,
+        call: MirrorCall,
+    },
+    /// This shard's part of `MirrorCall::Report`.
+    Report {
+        from: Origin,
+        mirror: Str,
+    },
+    /// One coordinator's part of `MirrorCall::Keep`, to its shard.
+    Keep {
+        from: Origin,
+        coordinator: TopicPartition,
+        mirror: Str,
+    },
+    /// One group of `MirrorCall::Commit`, to the shard that has its coordinator.
+    Commit {
+        from: Origin,
+        coordinator: TopicPartition,
+        is_final: bool,
+        offsets: GroupOffsets,
+    },
+    /// The sending shard has fetched this many bytes for a mirror that has a throttle.
+    RateUsed {
+        mirror: Str,
+        bytes: usize,
+    },
+    /// All replicas have applied this shard's metadata.
+    MetadataApplied,
+}
+
 /// Messages for `metadata`.
 #[derive(Debug)]
 pub enum ToMetadata {
@@ -364,7 +413,8 @@ macro_rules! into_message {
 
 into_message!(
     Requests: ToRequests, Partitions: ToPartitions, Coordinators: ToCoordinators, Shares: ToShares,
-    InterBroker: ToInterBroker, Replication: ToReplication, Metadata: ToMetadata, Peers: ToPeers
+    InterBroker: ToInterBroker, Replication: ToReplication, Mirrors: ToMirrors,
+    Metadata: ToMetadata, Peers: ToPeers
 );
 
 macro_rules! answers {
@@ -407,5 +457,8 @@ answers!(
     Partition(Box<PartitionReply>),
     ShareReplies(Vec<ShareReply>),
     Stored(Box<ShareReply>),
-    ShareAttempted(Box<ShareAttempted>)
+    ShareAttempted(Box<ShareAttempted>),
+    Mirror(Box<MirrorReply>),
+    MirrorAltered(Box<AlterMirrorResponse>),
+    MirrorsDescribed(Box<DescribeMirrorsResponse>)
 );

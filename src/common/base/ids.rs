@@ -82,6 +82,15 @@ impl TopicId {
     /// The all-zero ID, which means "none" on the wire.
     pub const ZERO: TopicId = TopicId([0; 16]);
 
+    /// Makes a UUID (RFC 9562, version 4) from random bits. It isn't one of Kafka's reserved IDs.
+    #[must_use]
+    pub fn from_random(high: u64, low: u64) -> Self {
+        let mut bytes = ((u128::from(high) << 64) | u128::from(low)).to_be_bytes();
+        bytes[6] = (bytes[6] & 0x0f) | 0x40;
+        bytes[8] = (bytes[8] & 0x3f) | 0x80;
+        TopicId(bytes)
+    }
+
     #[must_use]
     pub fn is_zero(&self) -> bool {
         *self == Self::ZERO

@@ -8,6 +8,7 @@ mod coordinator;
 pub mod digest;
 pub mod error_code;
 pub mod escape;
+mod human_duration;
 pub mod ids;
 mod java_hash;
 pub mod job;
@@ -31,6 +32,7 @@ pub use client_tls::ClientTls;
 pub use connection_limits::{AcceptLimits, ConnectionLimits};
 pub use coordinator::{CoordinatorEffects, CoordinatorEvent};
 pub use error_code::ErrorCode;
+pub use human_duration::HumanDuration;
 pub use ids::{
     BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionEpoch, PartitionIndex, ProducerEpoch, ProducerId,
     ShardId, TopicId, TopicPartition,

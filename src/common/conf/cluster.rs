@@ -158,6 +158,12 @@ impl ClusterConf {
         self.peer_listen.is_some()
     }
 
+    /// Replication factor of an internal topic: as configured, or 1 on a node without peers.
+    #[must_use]
+    pub fn internal_replication_factor(&self, configured: i16) -> i16 {
+        if self.has_peers() { configured } else { 1 }
+    }
+
     /// Whether the node is one of the initial voters.
     #[must_use]
     pub fn is_voter(&self, id: NodeId) -> bool {

@@ -221,6 +221,19 @@ pub enum Condition {
         group: String,
         for_ms: u64,
     },
+    /// A mirror can't copy something, which `subject` names. With `is_stop`, that lasts until an operator acts.
+    MirrorFault {
+        mirror: String,
+        subject: String,
+        why: String,
+        is_stop: bool,
+    },
+    /// How far the mirrored partitions that this shard leads, and that fetch without errors, are behind their source.
+    MirrorLag {
+        mirror: String,
+        records: u64,
+        lag_ms: u64,
+    },
     /// The node's wall clock in ms since 1970, and its last jump, which is negative if the clock went back. `jump_ms`
     /// is 0 if the clock hasn't jumped.
     Clock {

@@ -34,6 +34,11 @@ table! {
     Counter fetched_bytes_total = "Record bytes sent to consumers.";
     Counter replicated_bytes_total = "Record bytes sent to followers.";
     Counter copied_bytes_total = "Record bytes that followers here fetched from leaders.";
+    Counter mirrored_bytes_total = "Record bytes that leaders here copied from the sources of mirrors.";
+    Gauge mirror_lag_records = "Offsets that the mirrored partitions led here lack, by the sources' last answers.";
+    Millis mirror_lag_seconds = "The longest time that a mirrored partition led here is behind its source.";
+    Gauge mirror_partitions_stopped = "Mirrored partitions led here whose source has changed its history.";
+    Gauge mirror_partitions_failing = "Other mirrored partitions led here that can't fetch from their source now.";
     Counter isr_proposals_total = "Changes of in-sync replicas proposed by leaders on this shard.";
     Counter isr_shrinks_total = "In-sync replicas lost by partitions led by this shard.";
     Counter isr_expands_total = "In-sync replicas gained by partitions led by this shard.";

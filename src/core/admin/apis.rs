@@ -27,6 +27,8 @@ pub mod api {
     pub const PRODUCE: SupportedApi = supported(0, "Produce", 3, 12);
     /// Fetch, in the versions that identify topics by name.
     pub const FETCH: SupportedApi = supported(1, "Fetch", 4, 12);
+    /// Fetch, in the versions that check the epoch of the last record (KIP-595). From 13 on, topics have IDs.
+    pub const FETCH_WITH_EPOCH: SupportedApi = supported(1, "Fetch", 12, 15);
     pub const LIST_OFFSETS: SupportedApi = supported(2, "ListOffsets", 1, 9);
     pub const METADATA: SupportedApi = supported(3, "Metadata", 4, 12);
     /// OffsetCommit, in the versions that identify topics by name.
@@ -88,6 +90,8 @@ pub mod api {
     pub const DESCRIBE_SHARE_GROUP_OFFSETS: SupportedApi = supported(90, "DescribeShareGroupOffsets", 0, 1);
     pub const ALTER_SHARE_GROUP_OFFSETS: SupportedApi = supported(91, "AlterShareGroupOffsets", 0, 0);
     pub const DELETE_SHARE_GROUP_OFFSETS: SupportedApi = supported(92, "DeleteShareGroupOffsets", 0, 0);
+    pub const ALTER_MIRROR: SupportedApi = supported(21_000, "AlterMirror", 0, 0);
+    pub const DESCRIBE_MIRRORS: SupportedApi = supported(21_001, "DescribeMirrors", 0, 0);
 }
 
 impl SupportedApi {

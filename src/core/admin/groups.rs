@@ -10,6 +10,7 @@ use ringlog_wire::generated::offset_delete_request::{
     OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
 use ringlog_wire::generated::offset_fetch_request::OffsetFetchRequestTopic;
+use ringlog_wire::generated::offset_fetch_response::OffsetFetchResponseTopic;
 use ringlog_wire::generated::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerProtocolAssignment,
     DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse,
@@ -210,6 +211,20 @@ pub fn committed_offsets(group: &str, places: Option<&[Place]>) -> Operation<BTr
             }
             Ok(offsets)
         },
+    )
+}
+
+/// All committed offsets of a group, with their epochs and metadata. With `require_stable`, a partition has an error
+/// while a transaction is about to commit an offset in it (KIP-447).
+pub fn offset_records(group: &str, require_stable: bool) -> Operation<Vec<OffsetFetchResponseTopic>> {
+    let request =
+        OffsetFetchRequest { group_id: group.into(), topics: None, require_stable, ..Default::default() };
+    let subject = format!("group {group}");
+    Operation::new(
+        api::OFFSET_FETCH,
+        Recipient::group(group),
+        request,
+        move |it: OffsetFetchResponse, reply| reply.check(&subject, it.error_code, None).map(|()| it.topics),
     )
 }
 

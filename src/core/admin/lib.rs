@@ -12,6 +12,7 @@
 //! | `topics`, `settings` | topics; the settings of topics, groups and brokers |
 //! | `partitions`, `moves` | offsets, records and leaders of partitions; reassignments of their replicas |
 //! | `groups`, `shares` | groups and their committed offsets; the start offsets of share groups |
+//! | `mirrors` | copies of other clusters |
 //! | `transactions` | transactions, and the producers that have one open |
 //! | `acls`, `quotas`, `users` | what clients may do, how much they may use, and their credentials |
 
@@ -19,6 +20,7 @@ pub mod acls;
 mod apis;
 pub mod cluster;
 pub mod groups;
+pub mod mirrors;
 pub mod moves;
 mod operation;
 pub mod partitions;

@@ -85,6 +85,15 @@ impl Reply {
         self.first_code.get().unwrap_or(0)
     }
 
+    /// Decodes the response. Unlike an `Operation`, a reply can be sent to another thread for that.
+    ///
+    /// # Errors
+    /// The response is malformed.
+    pub fn decode<A: Decode>(&self) -> Result<A, Failure> {
+        let malformed = |_| Failure::Malformed { broker: self.broker.clone(), api: self.api.name };
+        self.api.decode(self.version, self.frame.clone()).map_err(malformed)
+    }
+
     /// Turns an error code into a refusal, unless the code is 0.
     pub(crate) fn check(&self, subject: &str, code: i16, message: Option<&Str>) -> Outcome<()> {
         self.first_code.set(self.first_code.get().or(Some(code)));
@@ -119,10 +128,7 @@ impl<T: 'static> Operation<T> {
         body: impl Encode + 'static,
         interpret: impl Fn(A, &Reply) -> Outcome<T> + 'static,
     ) -> Self {
-        let read = move |reply: &Reply| match api.decode(reply.version, reply.frame.clone()) {
-            Ok(response) => interpret(response, reply).map_err(Failure::Refused),
-            Err(_) => Err(Failure::Malformed { broker: reply.broker.clone(), api: api.name }),
-        };
+        let read = move |reply: &Reply| interpret(reply.decode()?, reply).map_err(Failure::Refused);
         Operation { request: Request { api, to, body: Box::new(body) }, read: Box::new(read) }
     }
 

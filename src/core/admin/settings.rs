@@ -100,14 +100,15 @@ pub fn describe(
 /// The name of a topic, and settings of it.
 pub type TopicSettings = (String, Vec<Setting>);
 
-/// Some settings of each topic, as the broker that is responsible for `view` sees them.
+/// Some settings of each topic or, without `keys`, all, as the broker that is responsible for `view` sees them.
 pub fn describe_topics(
     view: &Resource,
     topics: &[String],
     keys: &[&str],
     include_synonyms: bool,
 ) -> Operation<Vec<Outcome<TopicSettings>>> {
-    let resources = topics.iter().map(|topic| Resource::Topic(topic.clone()).asked(Some(keys))).collect();
+    let keys = Some(keys).filter(|keys| !keys.is_empty());
+    let resources = topics.iter().map(|topic| Resource::Topic(topic.clone()).asked(keys)).collect();
     let request = DescribeConfigsRequest { resources, include_synonyms, include_documentation: false };
     Operation::new(api::DESCRIBE_CONFIGS, view.recipient(), request, |it: DescribeConfigsResponse, reply| {
         let outcomes = it.results.into_iter().map(|it| {

@@ -296,11 +296,6 @@ impl Context<'_> {
         Some((broker, broker.endpoint(&self.header.client.listener)?))
     }
 
-    /// Replication factor of an internal topic: as configured, or 1 on a node without peers.
-    pub fn internal_replication_factor(&self, configured: i16) -> i16 {
-        if self.conf.cluster.has_peers() { configured } else { 1 }
-    }
-
     /// Sends a response in the request's version.
     pub fn respond(&self, message: &impl Encode) -> Plan {
         self.respond_in_version(message, self.header.version)
@@ -359,11 +354,7 @@ impl Context<'_> {
 
     /// A random UUID (RFC 9562, version 4) that isn't one of Kafka's reserved ids.
     pub fn new_topic_id(&self) -> ringlog_base::TopicId {
-        let bits = (u128::from((self.random)()) << 64) | u128::from((self.random)());
-        let mut bytes = bits.to_be_bytes();
-        bytes[6] = (bytes[6] & 0x0f) | 0x40;
-        bytes[8] = (bytes[8] & 0x3f) | 0x80;
-        ringlog_base::TopicId(bytes)
+        ringlog_base::TopicId::from_random((self.random)(), (self.random)())
     }
 }
 

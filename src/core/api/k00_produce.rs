@@ -11,6 +11,7 @@
 //! - The checks of one request have a limit on their time and memory. Batches beyond the limit get error 7, which
 //!   clients retry. The connection then ends, so that no later request overtakes these batches.
 //! - A batch that would skip one that its partition has just rejected with a retriable error gets that error too.
+//! - A mirrored topic is read-only: error 44, or error 19 while it is being promoted.
 //! - Errors that Kafka returns without a message have one.
 
 mod checks;
@@ -19,7 +20,7 @@ mod topic_codec;
 use super::{Api, Authorized, Context, Plan, has_replica, leads, resolve, steps};
 use checks::{BatchChecks, CheckResult, InvalidRecordSearch};
 use ringlog_base::{ErrorCode, NodeId, PartitionIndex, TopicId, TopicPartition};
-use ringlog_cluster::{Topic, is_internal_topic};
+use ringlog_cluster::{MirroredTopic, Phase, Topic, is_internal_topic};
 use ringlog_replica::call::{
     BatchTransaction, InvalidRecords, PartitionCall, PartitionOp, PartitionReply, ProduceOp, Produced,
 };
@@ -253,6 +254,14 @@ fn admit<'a>(
     if is_internal_topic(&topic.name) && context.header.client_id.as_deref() != Some("__admin_client") {
         let why = "only the broker writes to internal topics";
         return Err((ErrorCode::InvalidTopicException, Some(Str::from_static(why))));
+    }
+    // In the later phases the partition answers, with an error that producers retry until the topic is promoted.
+    let is_far_from_promotion = |it: &&MirroredTopic| matches!(it.phase, Phase::Copying | Phase::Paused);
+    if let Some(MirroredTopic { mirror, .. }) =
+        context.cluster.mirrored(topic.id).filter(is_far_from_promotion)
+    {
+        let why = format!("the topic is a read-only copy until the mirror {mirror} promotes it");
+        return Err((ErrorCode::PolicyViolation, Some(why.into())));
     }
     Ok((topic, partition))
 }

@@ -32,6 +32,7 @@ pub use context::{
     Client, Context, NodeInfo, ProducerIdBlock, RefusedOperations, RequestHeader, advertised_endpoints,
 };
 pub use fetch_session::FetchSessions;
+pub use group::k10_find_coordinator::create_group_topic;
 pub use k36_sasl_authenticate::plan_bare_message;
 pub use plan::{FetchContinuation, FetchPlan, Plan, PlanContinuation, Response};
 pub use registry::{API_TABLE, Api, Urgency, api_name, is_served, plan, urgency};

@@ -12,6 +12,9 @@ use ringlog_security::sasl::{Handshake, SaslOutcome};
 use ringlog_share::call::{ShareOp, ShareOpReply};
 use ringlog_txn::call::{TxnCall, TxnReply, VerifyOp};
 use ringlog_wire::Str;
+use ringlog_wire::generated::{
+    AlterMirrorRequest, AlterMirrorResponse, DescribeMirrorsRequest, DescribeMirrorsResponse,
+};
 
 /// A callback that continues a request with the results of its last step.
 pub type PlanContinuation<T> = Box<dyn FnOnce(&Context<'_>, T) -> Plan>;
@@ -77,6 +80,10 @@ pub enum Plan {
     /// Propose commands to the active controller. The request continues when they are committed and applied on every
     /// shard.
     Cluster(Vec<Command>, PlanContinuation<Vec<CommandOutcome>>),
+    /// Perform an action on a mirror, which may need its source and other brokers.
+    AlterMirror(Box<AlterMirrorRequest>, PlanContinuation<Box<AlterMirrorResponse>>),
+    /// Ask all brokers for the progress of mirrors.
+    DescribeMirrors(DescribeMirrorsRequest, PlanContinuation<Box<DescribeMirrorsResponse>>),
     /// Run a CPU-intensive job on helper threads. The connection's later requests wait until this request has resumed.
     Compute(Box<dyn Job>, PlanContinuation<RunningJob>),
     /// Read from partitions, and wait for more data if there is too little.

@@ -94,6 +94,8 @@ pub const API_TABLE: &[Api] = &[
     super::share::k90_describe_share_group_offsets::API,
     super::share::k91_alter_share_group_offsets::API,
     super::share::k92_delete_share_group_offsets::API,
+    super::admin::k21000_alter_mirror::API,
+    super::admin::k21001_describe_mirrors::API,
 ];
 
 /// How readily the large requests of an API are decoded while a shard's memory for decoded requests is used up.

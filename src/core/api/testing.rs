@@ -346,6 +346,8 @@ impl Fixture {
                     let job = ringlog_base::job::RunningJob::new(job).run_here();
                     self.with_context(&header, |context| then(context, job))
                 }
+                Plan::AlterMirror(_, then) => self.with_context(&header, |it| then(it, Box::default())),
+                Plan::DescribeMirrors(_, then) => self.with_context(&header, |it| then(it, Box::default())),
                 Plan::Shares(..) | Plan::ShareFetch(..) => self.perform_share(&header, plan),
                 Plan::Fetch(plan) => {
                     // The shard's tests cover reading records.

@@ -2,6 +2,7 @@
 
 use super::configs::{ConfigEdit, ConfigTarget};
 use super::entry::{Endpoint, Topic};
+use super::mirror::MirrorCommand;
 use super::version::{HistoryId, MetadataVersion};
 use crate::demotion::Demotion;
 use ringlog_base::limits::VOTER_CATCH_UP_MS;
@@ -271,6 +272,7 @@ pub enum Command {
     },
     /// Change the quotas of clients. The broker that received the client's request has validated the change.
     AlterQuotas(QuotaChange),
+    Mirror(MirrorCommand),
     /// Allocate a block of producer IDs.
     AllocateProducerIds {
         /// Number of IDs.
@@ -332,7 +334,8 @@ impl Command {
 
     /// Whether the command is exempt from `limits::RECORDS_PER_PROPOSAL_MAX`. Commands caused by a broker's state
     /// change must never fail because of their size, while a client's request may. The commands that remove
-    /// delegation tokens are exempt too, because one of them may have to remove all tokens.
+    /// delegation tokens are exempt too, because one of them may have to remove all tokens. So are those of mirrors,
+    /// whose size the source decides.
     #[must_use]
     pub fn is_unbounded(&self) -> bool {
         matches!(
@@ -350,6 +353,7 @@ impl Command {
                 | Command::AlterUser { .. }
                 | Command::CreateToken { .. }
                 | Command::RemoveExpiredTokens { .. }
+                | Command::Mirror(_)
         )
     }
 }

@@ -76,6 +76,12 @@ impl PartitionEntry {
         self.isr.len() > 1 && self.isr.contains(&node)
     }
 
+    /// Whether the source of this mirrored partition has used up half of `EPOCH_LEAD`.
+    #[must_use]
+    pub fn needs_higher_epoch(&self, source: LeaderEpoch) -> bool {
+        source.0 > self.leader_epoch.0 - crate::EPOCH_LEAD / 2
+    }
+
     /// The preferred leader.
     #[must_use]
     pub fn preferred(&self) -> NodeId {

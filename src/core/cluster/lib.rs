@@ -10,6 +10,7 @@ mod decide;
 mod demotion;
 mod entry;
 mod maintenance;
+mod mirror;
 mod names;
 mod placement;
 mod readiness;
@@ -26,9 +27,13 @@ pub use command::{
     QuorumInfo, QuorumReplicaInfo, Reassignment, Registration, Succession,
 };
 pub use configs::{ConfigEdit, ConfigTarget, apply_edit};
-pub use decide::decide;
+pub use decide::{check_new_mirrored_topic, decide};
 pub use demotion::{DEMOTED_KEY, Demotion, Withdrawal};
 pub use entry::{BrokerEntry, Endpoint, NO_LEADER, PartitionEntry, Topic, VoterEntry};
+pub use mirror::{
+    EPOCH_LEAD, Mirror, MirrorCommand, MirrorRules, MirrorSource, MirroredPartition, MirroredTopic, Phase,
+    SourceLogin, SourceTopic, is_followed_setting,
+};
 pub use names::{check_topic_name, is_internal_topic};
 pub use placement::{assignment_error, owner_shard};
 pub use record::MetadataRecord;

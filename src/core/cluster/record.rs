@@ -10,6 +10,8 @@ use super::codec::{
     read_quota_change, read_text, read_version, read_voter,
 };
 use super::entry::{BrokerEntry, PartitionEntry, VoterEntry};
+use super::mirror::codec::{put_mirror, put_mirrored, read_mirror, read_mirrored};
+use super::mirror::{Mirror, MirroredTopic};
 use super::version::{HistoryId, MetadataVersion};
 use ringlog_base::{LeaderEpoch, NodeId, PartitionIndex, TopicId, TopicPartition};
 use ringlog_security::acl::AclBinding;
@@ -80,6 +82,14 @@ pub enum MetadataRecord {
     Acl { acl: AclBinding },
     /// An ACL was deleted.
     RemoveAcl { acl: AclBinding },
+    /// A mirror was created or changed.
+    Mirror(Box<Mirror>),
+    /// A mirror was deleted. Its promoted topics are ordinary topics from now on.
+    RemoveMirror { name: Str },
+    /// Replaces what a mirror knows of a topic.
+    MirroredTopic { topic: TopicId, entry: MirroredTopic },
+    /// Replaces `ClusterState::deleted_topics`.
+    DeletedTopics(Vec<(TopicId, u64)>),
 }
 
 impl MetadataRecord {
@@ -91,6 +101,7 @@ impl MetadataRecord {
             MetadataRecord::Partition { topic, .. }
             | MetadataRecord::PartitionChange { topic, .. }
             | MetadataRecord::TopicConfigs { topic, .. }
+            | MetadataRecord::MirroredTopic { topic, .. }
             | MetadataRecord::RemoveTopic { topic } => Some(*topic),
             MetadataRecord::Version(_)
             | MetadataRecord::History(_)
@@ -108,6 +119,9 @@ impl MetadataRecord {
             | MetadataRecord::Voters { .. }
             | MetadataRecord::Acl { .. }
             | MetadataRecord::RemoveAcl { .. }
+            | MetadataRecord::Mirror(_)
+            | MetadataRecord::RemoveMirror { .. }
+            | MetadataRecord::DeletedTopics(_)
             | MetadataRecord::ProducerIds { .. } => None,
         }
     }
@@ -236,6 +250,25 @@ impl MetadataRecord {
                 put_node(w, id);
                 put_map(w, configs);
             }
+            MetadataRecord::Mirror(mirror) => {
+                w.i8(60);
+                put_mirror(w, mirror);
+            }
+            MetadataRecord::RemoveMirror { name } => {
+                w.i8(61);
+                w.string(name, true);
+            }
+            MetadataRecord::MirroredTopic { topic, entry } => {
+                begin(w, 62, topic);
+                put_mirrored(w, entry);
+            }
+            MetadataRecord::DeletedTopics(topics) => {
+                w.i8(63);
+                put_list(w, topics, |w, (id, applied)| {
+                    w.uuid(&id.0);
+                    w.i64(applied.cast_signed());
+                });
+            }
             MetadataRecord::Acl { acl } => {
                 w.i8(18);
                 put_acl(w, acl);
@@ -290,6 +323,12 @@ impl MetadataRecord {
             22 => MetadataRecord::ClientQuotas(read_quota_change(r)?),
             23 => MetadataRecord::Token(read_delegation_token(r)?),
             24 => MetadataRecord::RemoveToken { id: read_text(r)? },
+            60 => MetadataRecord::Mirror(read_mirror(r)?),
+            61 => MetadataRecord::RemoveMirror { name: read_text(r)? },
+            62 => MetadataRecord::MirroredTopic { topic: TopicId(r.uuid()?), entry: read_mirrored(r)? },
+            63 => MetadataRecord::DeletedTopics(read_list(r, |r| {
+                Ok((TopicId(r.uuid()?), r.i64()?.cast_unsigned()))
+            })?),
             _ => return Err(DecodeError::Value),
         })
     }

@@ -230,6 +230,12 @@ impl Sessions {
         }
     }
 
+    /// The number of metadata records that all brokers are known to have applied, including the fenced brokers.
+    #[must_use]
+    pub fn applied_by_all(&self) -> Option<u64> {
+        self.sessions.values().map(|session| session.applied).min()
+    }
+
     /// Why a broker is fenced, according to its session.
     #[must_use]
     pub fn fence_reason(&self, now: Duration, id: NodeId) -> Option<FenceReason> {

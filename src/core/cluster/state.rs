@@ -1,6 +1,7 @@
 //! The cluster's metadata, built from committed records.
 
 use super::entry::{BrokerEntry, PartitionEntry, Topic, VoterEntry};
+use super::mirror::{Mirror, MirroredTopic};
 use super::names::collision_key;
 use super::record::MetadataRecord;
 use super::topics::Topics;
@@ -16,6 +17,10 @@ use ringlog_security::quota::ClientQuotas;
 use ringlog_security::sasl::Users;
 use ringlog_wire::{DecodeError, Reader, Str, Writer};
 use std::collections::BTreeMap;
+
+/// Each cluster counts its producer IDs from a random place in this range. The IDs stay below 2^53, so JSON parsers that
+/// use floating point read them exactly.
+pub(super) const OWN_PRODUCER_IDS: std::ops::Range<i64> = 1 << 40..1 << 52;
 
 /// A shard's copy of the cluster's metadata, as of some committed record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,6 +41,9 @@ pub struct ClusterState {
     users: Users,
     delegation_tokens: DelegationTokens,
     quotas: ClientQuotas,
+    mirrors: BTreeMap<Str, Mirror>,
+    mirrored: BTreeMap<TopicId, MirroredTopic>,
+    deleted_topics: BTreeMap<TopicId, u64>,
     pub(super) next_producer_id: i64,
     pub(super) voters: Vec<VoterEntry>,
     pub(super) applied: u64,
@@ -161,6 +169,54 @@ impl ClusterState {
         valid().count() < self.entries_max() && of_requester * DELEGATION_TOKEN_SHARES < self.entries_max()
     }
 
+    /// All mirrors, sorted by name.
+    pub fn mirrors(&self) -> impl ExactSizeIterator<Item = &Mirror> {
+        self.mirrors.values()
+    }
+
+    #[must_use]
+    pub fn mirror(&self, name: &str) -> Option<&Mirror> {
+        self.mirrors.get(name)
+    }
+
+    /// What a mirror knows of a topic that it copies or has copied.
+    #[must_use]
+    pub fn mirrored(&self, topic: TopicId) -> Option<&MirroredTopic> {
+        self.mirrored.get(&topic)
+    }
+
+    /// Like `mirrored`, for a topic that isn't promoted yet.
+    #[must_use]
+    pub fn read_only(&self, topic: TopicId) -> Option<&MirroredTopic> {
+        self.mirrored(topic).filter(|mirrored| !mirrored.phase.is_promoted())
+    }
+
+    /// The topics of a mirror, sorted by ID.
+    pub fn topics_of_mirror<'a>(
+        &'a self,
+        name: &'a str,
+    ) -> impl Iterator<Item = (&'a Topic, &'a MirroredTopic)> {
+        let own = self.mirrored.iter().filter(move |(_, mirrored)| mirrored.mirror.as_str() == name);
+        own.filter_map(|(id, mirrored)| Some((self.topic_by_id(*id)?, mirrored)))
+    }
+
+    /// The deleted topics whose logs some broker may still have, each with the value of `applied` after its deletion.
+    /// Only a mirror can create a topic with the same ID again.
+    pub fn deleted_topics(&self) -> impl ExactSizeIterator<Item = (TopicId, u64)> {
+        self.deleted_topics.iter().map(|(id, applied)| (*id, *applied))
+    }
+
+    pub(super) fn was_deleted(&self, topic: TopicId) -> bool {
+        self.deleted_topics.contains_key(&topic)
+    }
+
+    /// The lowest producer ID that this cluster gives out now. Apache Kafka counts from 0, and a partition that took
+    /// two producers for one would drop records as duplicates.
+    #[must_use]
+    pub fn producer_id_min(&self) -> i64 {
+        if self.version >= MetadataVersion::MIRRORS { OWN_PRODUCER_IDS.start } else { 0 }
+    }
+
     /// The members of the metadata quorum. Empty as long as the quorum has its configured voters.
     #[must_use]
     pub fn voters(&self) -> &[VoterEntry] {
@@ -243,6 +299,13 @@ impl ClusterState {
                 if let Some(key) = collision_key(&name) {
                     self.collisions.remove(&key);
                 }
+                let ended = self.mirrored.remove(topic).filter(|it| !it.phase.follows_source());
+                if let Some(mirror) = ended.and_then(|it| self.mirrors.get_mut(&it.mirror)) {
+                    mirror.retired.push(*topic);
+                }
+                if self.version >= MetadataVersion::MIRRORS {
+                    self.deleted_topics.insert(*topic, self.applied);
+                }
             }
             MetadataRecord::ProducerIds { next } => {
                 assert!(*next >= self.next_producer_id, "a producer ID is never allocated twice");
@@ -265,6 +328,17 @@ impl ClusterState {
             MetadataRecord::RemoveToken { id } => {
                 self.delegation_tokens.remove(id).expect("a record names an existing token");
             }
+            MetadataRecord::Mirror(mirror) => {
+                self.mirrors.insert(mirror.name.clone(), (**mirror).clone());
+            }
+            MetadataRecord::RemoveMirror { name } => {
+                self.mirrors.remove(name).expect("a record names an existing mirror");
+                self.mirrored.retain(|_, topic| topic.mirror != *name);
+            }
+            MetadataRecord::MirroredTopic { topic, entry } => {
+                self.mirrored.insert(*topic, entry.clone());
+            }
+            MetadataRecord::DeletedTopics(topics) => self.deleted_topics = topics.iter().copied().collect(),
             MetadataRecord::Voters { voters } => self.voters.clone_from(voters),
             MetadataRecord::Acl { acl } => assert!(self.acls.insert(acl), "an ACL is created once"),
             MetadataRecord::RemoveAcl { acl } => {
@@ -318,6 +392,13 @@ impl ClusterState {
             records.push(MetadataRecord::Voters { voters: self.voters.clone() });
         }
         records.extend(self.acls.select(&AclFilter::default()).map(|acl| MetadataRecord::Acl { acl }));
+        records.extend(self.mirrors().map(|mirror| MetadataRecord::Mirror(Box::new(mirror.clone()))));
+        for (&topic, entry) in &self.mirrored {
+            records.push(MetadataRecord::MirroredTopic { topic, entry: entry.clone() });
+        }
+        if !self.deleted_topics.is_empty() {
+            records.push(MetadataRecord::DeletedTopics(self.deleted_topics().collect()));
+        }
         records.push(MetadataRecord::ProducerIds { next: self.next_producer_id });
         records
     }

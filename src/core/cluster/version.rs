@@ -16,8 +16,11 @@ impl MetadataVersion {
     /// The version of 0.2.0.
     pub const OLDEST: MetadataVersion = MetadataVersion(33);
 
+    /// The version of 0.3.0. It has mirrors, and producer IDs that no other cluster has.
+    pub const MIRRORS: MetadataVersion = MetadataVersion(34);
+
     /// The version with which new clusters begin.
-    pub const NEWEST: MetadataVersion = MetadataVersion(33);
+    pub const NEWEST: MetadataVersion = MetadataVersion::MIRRORS;
 
     #[must_use]
     pub const fn level(self) -> i16 {
@@ -107,6 +110,6 @@ mod tests {
         assert_eq!(VersionRange::UNNAMED.agreed(), None);
         assert_eq!(agreed(32, 33), Some(MetadataVersion::OLDEST));
         assert_eq!(agreed(33, 40), Some(MetadataVersion::NEWEST));
-        assert_eq!((agreed(34, 40), agreed(7, 31)), (None, None));
+        assert_eq!((agreed(35, 40), agreed(7, 31)), (None, None));
     }
 }

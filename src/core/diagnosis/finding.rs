@@ -63,6 +63,8 @@ kinds! {
     ReplicationThrottled "replication_throttled",
     NoLeader "no_leader",
     FollowerBehind "follower_behind",
+    MirrorFault "mirror_fault",
+    MirrorBehind "mirror_behind",
     Maintenance "maintenance",
     Versions "versions",
     CompactionStopped "compaction_stopped",

@@ -14,6 +14,7 @@
 //! | `disk_use` | what fills the disk of a broker |
 //! | `partitions` | adds the state of the partitions to the findings that explain it |
 //! | `clients`, `producers`, `transactions`, `groups`, `shares`, `load` | problems of clients |
+//! | `mirrors` | mirrors that have stopped, fail or are behind |
 //! | `design` | problems of the cluster's layout |
 //! | `readiness` | which conditions keep a node from being ready |
 //! | `stopping` | whether a node may stop now |
@@ -32,6 +33,7 @@ mod finding;
 mod groups;
 mod history;
 mod load;
+mod mirrors;
 mod nodes;
 mod partitions;
 mod peers;
@@ -75,6 +77,7 @@ pub fn judge(facts: &Facts) -> Vec<Finding> {
     found.extend(clocks::judge(&clocks::Clocks::of(facts), None));
     found.extend(groups::judge(facts));
     found.extend(load::judge(facts));
+    found.extend(mirrors::judge(facts));
     design::add(facts, &mut found);
     clients::add_failing_requests(facts, &mut found);
     evidence::add(facts, &mut found);

@@ -67,6 +67,14 @@ pub enum GroupOp {
         /// The user that the memory of the offsets is billed to.
         user: Holder,
     },
+    /// Offsets that a mirror has read at its source, with topics by name and ID. The reply is `Commit`. A topic that the
+    /// group consumes in this cluster gets NON_EMPTY_GROUP. The offset -1 deletes an offset.
+    CommitMirrored {
+        request: OffsetCommitRequest,
+        user: Holder,
+    },
+    /// Keeps the offsets that a mirror has stored in these topics from expiring. The reply is `Mirrored`.
+    KeepMirrored(std::collections::BTreeSet<ringlog_base::TopicId>),
     /// One group of an OffsetFetch, in the form of version 8.
     Fetch {
         request: OffsetFetchRequestGroup,
@@ -126,6 +134,8 @@ pub enum GroupReply {
     ConsumerHeartbeat(ConsumerGroupHeartbeatResponse),
     ConsumerDescribed(ringlog_wire::generated::consumer_group_describe_response::DescribedGroup),
     OffsetsDeleted(OffsetDeleteResponse),
+    /// The groups and partitions that have an offset from a mirror.
+    Mirrored(Vec<(Str, ringlog_base::TopicPartition)>),
     /// Also the response to `Delete`, if that has deleted a share group.
     Share(ShareGroupReply),
 }
@@ -140,7 +150,9 @@ impl GroupOp {
             GroupOp::ConsumerHeartbeat { request, client, .. } => {
                 Some((&request.group_id, Holder::named(&client.principal)))
             }
-            GroupOp::Commit { request, user, .. } => Some((&request.group_id, *user)),
+            GroupOp::Commit { request, user, .. } | GroupOp::CommitMirrored { request, user } => {
+                Some((&request.group_id, *user))
+            }
             GroupOp::CommitInTransaction { request, user, .. } => Some((&request.group_id, *user)),
             GroupOp::Share(ShareGroupOp { group, user, .. }) => Some((group, (*user)?)),
             _ => None,

@@ -24,6 +24,8 @@ pub(super) struct OffsetAndMetadata {
     /// When the offset expires, if the client set a retention time.
     pub(super) expire_ms: Option<i64>,
     pub(super) topic_id: TopicId,
+    /// Whether a mirror has copied the offset from another cluster.
+    pub(super) is_mirrored: bool,
     pub(super) commit_rate: CommitRate,
     /// The commit's sequence number, which orders commits as they appear in the log.
     pub(super) number: u64,
@@ -38,6 +40,7 @@ impl From<&OffsetCommitValue> for OffsetAndMetadata {
             commit_ms: value.commit_timestamp,
             expire_ms: (value.expire_timestamp != -1).then_some(value.expire_timestamp),
             topic_id: value.topic_id,
+            is_mirrored: value.mirrored,
             commit_rate: CommitRate::default(),
             number: 0,
         }
@@ -53,6 +56,7 @@ impl From<&OffsetAndMetadata> for OffsetCommitValue {
             commit_timestamp: committed.commit_ms,
             expire_timestamp: committed.expire_ms.unwrap_or(-1),
             topic_id: committed.topic_id,
+            mirrored: committed.is_mirrored,
         }
     }
 }

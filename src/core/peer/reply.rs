@@ -11,6 +11,7 @@ use bytes::Bytes;
 use ringlog_base::{ErrorCode, NodeId};
 use ringlog_cluster::{CommandOutcome, HeartbeatReply};
 use ringlog_metrics::condition::DemotionReason;
+use ringlog_mirror::call::MirrorReply;
 use ringlog_security::peers::{Nonce, Proof};
 use ringlog_share::call::ShareReply;
 use ringlog_wire::collections::array;
@@ -79,6 +80,7 @@ pub enum PeerReply {
     /// One reply for each call.
     Share(Vec<ShareReply>),
     Recall,
+    Mirror(MirrorReply),
     /// The answers of the shards.
     OperatorQuery(Vec<EncodedAnswer>),
     /// The response frame; empty if the request has no response.
@@ -100,6 +102,7 @@ impl PeerReply {
             PeerReply::Txn(_) => PeerRequestKind::Txn,
             PeerReply::Share(_) => PeerRequestKind::Share,
             PeerReply::Recall => PeerRequestKind::Recall,
+            PeerReply::Mirror(_) => PeerRequestKind::Mirror,
             PeerReply::OperatorQuery(_) => PeerRequestKind::OperatorQuery,
             PeerReply::Relay(_) => PeerRequestKind::Relay,
         }
@@ -139,6 +142,7 @@ impl PeerReply {
             PeerReply::Range(reply) => reply.encode(w),
             PeerReply::Share(replies) => share::encode_replies(replies, w),
             PeerReply::Recall => {}
+            PeerReply::Mirror(reply) => reply.encode(w),
             PeerReply::Txn(errors) => encode_errors(errors, w),
             PeerReply::OperatorQuery(answers) => return put_answers(w, answers),
             PeerReply::Relay(frame) => w.records(Some(std::slice::from_ref(frame)), true),
@@ -189,6 +193,7 @@ impl PeerReply {
             PeerRequestKind::Range => PeerReply::Range(RangeReply::decode(r)?),
             PeerRequestKind::Share => PeerReply::Share(array(r, true, share::decode_reply)?),
             PeerRequestKind::Recall => PeerReply::Recall,
+            PeerRequestKind::Mirror => PeerReply::Mirror(MirrorReply::decode(r)?),
             PeerRequestKind::Txn => PeerReply::Txn(decode_errors(r)?),
             PeerRequestKind::OperatorQuery => return read_answers(r).map(PeerReply::OperatorQuery),
             PeerRequestKind::Relay => PeerReply::Relay(r.bytes(true)?),

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use ringlog_base::Call;
 use ringlog_base::{BrokerEpoch, NodeId};
 use ringlog_cluster::{Command, Heartbeat, StuckFetch, Symptoms};
+use ringlog_mirror::call::MirrorCall;
 use ringlog_security::Principal;
 use ringlog_security::peers::{NONCE_BYTES, Nonce, Proof};
 use ringlog_share::MemberKey;
@@ -138,6 +139,8 @@ pub enum PeerRequest {
     /// These members of these share groups should not wait for records at the receiver. Sent only if
     /// `__share_group_state` exists.
     Recall(Vec<(Str, MemberKey)>),
+    /// Sent only if a mirror exists.
+    Mirror(MirrorCall),
     /// An operator's query about the state of the receiver.
     OperatorQuery(Query),
     /// A Kafka protocol request that the receiver answers as if a client had sent it.
@@ -172,6 +175,7 @@ pub enum PeerRequestKind {
     Range = 20_010,
     Share = 20_013,
     Recall = 20_014,
+    Mirror = 20_015,
 }
 
 impl PeerRequestKind {
@@ -187,6 +191,7 @@ impl PeerRequestKind {
         PeerRequestKind::Txn,
         PeerRequestKind::Share,
         PeerRequestKind::Recall,
+        PeerRequestKind::Mirror,
         PeerRequestKind::OperatorQuery,
         PeerRequestKind::Relay,
     ];
@@ -212,6 +217,7 @@ impl PeerRequest {
             PeerRequest::Txn(_) => PeerRequestKind::Txn,
             PeerRequest::Share(_) => PeerRequestKind::Share,
             PeerRequest::Recall(_) => PeerRequestKind::Recall,
+            PeerRequest::Mirror(_) => PeerRequestKind::Mirror,
             PeerRequest::OperatorQuery(_) => PeerRequestKind::OperatorQuery,
             PeerRequest::Relay(_) => PeerRequestKind::Relay,
         }
@@ -230,7 +236,7 @@ impl PeerRequest {
             PeerRequest::Propose { commands } => commands.iter().map(Command::wait_ms).max().unwrap_or(0),
             PeerRequest::Hello(_) | PeerRequest::Raft { .. } => 0,
             PeerRequest::Heartbeat(_) | PeerRequest::Txn(_) => 0,
-            PeerRequest::OperatorQuery(_) | PeerRequest::Relay(_) => 0,
+            PeerRequest::OperatorQuery(_) | PeerRequest::Relay(_) | PeerRequest::Mirror(_) => 0,
         }
     }
 
@@ -263,6 +269,7 @@ impl PeerRequest {
             }
             PeerRequest::Fetch(fetch) => return fetch.encode(w),
             PeerRequest::Range(read) => read.encode(w),
+            PeerRequest::Mirror(call) => call.encode(w),
             PeerRequest::Share(calls) => share::encode_calls(calls, w),
             PeerRequest::Recall(members) => share::encode_recall(members, w),
             PeerRequest::Txn(all) => {
@@ -309,6 +316,7 @@ impl PeerRequest {
             }
             PeerRequestKind::Fetch => return ReplicaFetch::decode(r).map(PeerRequest::Fetch),
             PeerRequestKind::Range => PeerRequest::Range(RangeRead::decode(r)?),
+            PeerRequestKind::Mirror => PeerRequest::Mirror(MirrorCall::decode(r)?),
             PeerRequestKind::Share => PeerRequest::Share(array(r, true, share::decode_call)?),
             PeerRequestKind::Recall => PeerRequest::Recall(array(r, true, share::decode_recalled)?),
             PeerRequestKind::Txn => PeerRequest::Txn(array(r, true, TxnRequest::decode)?),

@@ -65,6 +65,19 @@ pub struct Assignment {
     pub is_withdrawn: bool,
     /// Whether this broker's previous process has stopped cleanly, according to the data directory.
     pub was_stopped_cleanly: bool,
+    pub writer: Writer,
+}
+
+/// Who appends to a partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Writer {
+    #[default]
+    Clients,
+    /// The leader copies the batches of another cluster. They keep that cluster's leader epochs, so the leader's own
+    /// epoch doesn't appear in the log. A change to another writer comes with a new leader epoch.
+    Mirror,
+    /// The copy has ended. The leader appends only the markers that abort its open transactions.
+    Markers,
 }
 
 /// An event for `Replica::step`. Times are wall-clock milliseconds. An `upto` offset is exclusive.
@@ -134,7 +147,7 @@ pub enum ReplicaEvent {
         /// The new partition epoch, or the reason for the rejection.
         result: Result<PartitionEpoch, ringlog_base::ErrorCode>,
     },
-    /// This follower received a batch from the leader.
+    /// This follower received a batch from the leader, or this leader from the source of its mirror.
     Copied {
         meta: BatchMeta,
         /// Set if the batch is a transaction marker.

@@ -23,7 +23,7 @@ mod waiting;
 pub use comparison::FollowerLog;
 pub use event::{
     AssignedReplica, Assignment, Awaited, DurableEnd, FetchPosition, Finding, IsrProposal, ReplicaEffects,
-    ReplicaEvent, Successor, WaitingFetch,
+    ReplicaEvent, Successor, WaitingFetch, Writer,
 };
 pub use isr::{FollowerFacts, SlowCopies};
 pub use log::ReplicaLog;

@@ -1,7 +1,7 @@
 //! What a replica knows of its own log, whether it leads or follows. The log's bytes belong to the storage engine.
 
 use crate::call::{Produced, ReadReply};
-use crate::event::DurableEnd;
+use crate::event::{DurableEnd, Writer};
 use crate::rules::{AppendRejection, Durability, Rules};
 use crate::transactions::AppendOrigin;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset};
@@ -37,6 +37,7 @@ pub struct ReplicaLog {
     epochs: EpochCache,
     /// Whether this log started empty and hasn't caught up with a leader's log yet.
     is_first_copy: bool,
+    writer: Writer,
 }
 
 impl ReplicaLog {
@@ -58,6 +59,7 @@ impl ReplicaLog {
             producers,
             epochs,
             is_first_copy: log_start == log_end,
+            writer: Writer::Clients,
         }
     }
 
@@ -70,6 +72,18 @@ impl ReplicaLog {
     #[must_use]
     pub fn epoch(&self) -> LeaderEpoch {
         self.epoch
+    }
+
+    #[must_use]
+    pub fn writer(&self) -> Writer {
+        self.writer
+    }
+
+    /// The leader epoch that belongs to a position at the end of the log. Clients commit it with their offset, and some
+    /// ignore later positions that have a lower epoch.
+    #[must_use]
+    pub fn latest_epoch(&self) -> LeaderEpoch {
+        if self.writer == Writer::Mirror { LeaderEpoch(-1) } else { self.epoch }
     }
 
     #[must_use]
@@ -122,7 +136,8 @@ impl ReplicaLog {
     }
 
     /// Leader epoch of the last record; -1 if the log is empty.
-    pub(crate) fn last_epoch(&self) -> LeaderEpoch {
+    #[must_use]
+    pub fn last_epoch(&self) -> LeaderEpoch {
         self.epoch_before(self.end).unwrap_or(LeaderEpoch(-1))
     }
 
@@ -130,7 +145,9 @@ impl ReplicaLog {
     /// (`docs/kafka-behaviour.md`, row 98).
     #[must_use]
     pub fn epoch_end(&self, epoch: LeaderEpoch) -> (LeaderEpoch, Offset) {
-        self.epochs.end_for(epoch, self.epoch, self.end)
+        // The empty log of a mirror has no epoch at all, not even its leader's.
+        let is_bare = self.writer == Writer::Mirror && self.epochs.entries().is_empty();
+        self.epochs.end_for(epoch, if is_bare { epoch.min(self.epoch) } else { self.epoch }, self.end)
     }
 
     /// Returns where a reader's log diverges from this one, if it does. KIP-595 requires this check for each fetch.
@@ -170,10 +187,12 @@ impl ReplicaLog {
 
     /// Whether a batch from the leader shows that compaction has removed records that this follower never received.
     /// They may include tombstones or transaction markers for records that the follower has.
+    ///
+    /// The leader compacts only below its high watermark. A gap above it came with a batch from a mirror's source.
     #[must_use]
-    pub fn is_behind_compaction(&self, meta: &BatchMeta) -> bool {
-        let lacks_records = meta.base_offset > self.end || meta.count <= meta.last_offset_delta;
-        self.rules.compacted && lacks_records && !self.is_first_copy
+    pub fn is_behind_compaction(&self, meta: &BatchMeta, leaders_high_watermark: Offset) -> bool {
+        let is_behind = self.end < leaders_high_watermark && !self.is_first_copy;
+        self.rules.compacted && is_behind && meta.lacks_records_from(self.end)
     }
 
     /// Whether the log is empty and begins inside this batch.
@@ -186,11 +205,17 @@ impl ReplicaLog {
         self.rules = rules;
     }
 
+    pub(crate) fn set_writer(&mut self, writer: Writer) {
+        self.writer = writer;
+    }
+
     /// Enters an epoch in which this replica leads. The epoch begins at the end of the log.
     pub(crate) fn lead(&mut self, epoch: LeaderEpoch) {
         assert!(epoch >= self.epoch, "leader epochs don't move back");
         (self.epoch, self.is_first_copy) = (epoch, false);
-        self.epochs.assign(epoch, self.end);
+        if self.writer != Writer::Mirror {
+            self.epochs.assign(epoch, self.end);
+        }
     }
 
     /// Enters an epoch in which this replica follows. An epoch that it has led without writing a record is dropped.

@@ -4,7 +4,7 @@
 //! or follows. `query` has the questions that the shard asks.
 
 use crate::comparison::Comparison;
-use crate::event::{Assignment, Awaited, ReplicaEffects, ReplicaEvent, WaitingFetch};
+use crate::event::{Assignment, Awaited, ReplicaEffects, ReplicaEvent, WaitingFetch, Writer};
 use crate::following::Following;
 use crate::isr::Isr;
 use crate::log::{Accepted, ReplicaLog};
@@ -68,7 +68,7 @@ impl Replica {
                 self.answer_append(result, AckRequest { reply_to, acks, deadline_ms }, out);
             }
             ReplicaEvent::Mark { reply_to, meta, marker, raised, now_ms } => {
-                let allowed = self.check_append_allowed(true);
+                let allowed = self.check_leader(true).and_then(|()| self.check_writer(Writer::Markers));
                 let result = allowed.and_then(|()| self.log.append_marker(&meta, marker, raised, now_ms));
                 // The marker has no deadline: the transaction coordinator can't proceed without it, and sends it again
                 // after a restart.
@@ -92,7 +92,17 @@ impl Replica {
                 self.reject_producers(ErrorCode::KafkaStorageError, why, out, |_| true);
             }
             ReplicaEvent::Truncated { to } => self.end_truncation(|log| log.truncate(to)),
-            ReplicaEvent::Restarted { at } => self.end_truncation(|log| log.restart(at)),
+            ReplicaEvent::Restarted { at } => {
+                self.end_truncation(|log| log.restart(at));
+                // The leader of a mirrored partition may have readers, which have to learn the new offsets.
+                out.high_watermark_advanced = true;
+                self.fetches.wake_all(Awaited::Committed, out);
+                self.fetches.wake_all(Awaited::Appended, out);
+            }
+            ReplicaEvent::Copied { ref meta, marker, now_ms } if self.is_copying_source() => {
+                out.append = self.log.append_copy(meta, marker, now_ms);
+                self.publish_unflushed(out);
+            }
             ReplicaEvent::Tick { now_ms } => self.tick(now_ms, out),
             ReplicaEvent::FollowerLog { .. }
             | ReplicaEvent::ReplicaFetch { .. }
@@ -204,6 +214,7 @@ impl Replica {
         if !assignment.registered {
             assignment.leader = None;
         }
+        self.log.set_writer(assignment.writer);
         self.standing.update(self.me, &assignment);
         if assignment.leader == Some(self.me) {
             return self.lead(&assignment, now_ms, out);
@@ -246,8 +257,24 @@ impl Replica {
         self.commit_and_acknowledge(out);
     }
 
-    /// Checks whether the replica accepts appends. `for_all` stands for acks=all, which needs enough in-sync replicas.
+    /// Checks whether the replica accepts producers' batches. `for_all` stands for acks=all, which needs enough in-sync
+    /// replicas.
     pub(crate) fn check_append_allowed(&self, for_all: bool) -> Result<(), AppendRejection> {
+        self.check_leader(for_all).and_then(|()| self.check_writer(Writer::Clients))
+    }
+
+    /// Checks that the partition takes the batches of clients, or at least those of `enough`. All clients retry the error.
+    fn check_writer(&self, enough: Writer) -> Result<(), AppendRejection> {
+        if [Writer::Clients, enough].contains(&self.log.writer()) {
+            return Ok(());
+        }
+        Err(AppendRejection::of(
+            ErrorCode::NotEnoughReplicas,
+            "the topic is a mirror that isn't promoted yet",
+        ))
+    }
+
+    fn check_leader(&self, for_all: bool) -> Result<(), AppendRejection> {
         let not_leader = |why| Err(AppendRejection::of(ErrorCode::NotLeaderOrFollower, why));
         match &self.role {
             Role::Follower(_) => not_leader("another broker leads the partition"),

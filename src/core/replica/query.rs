@@ -2,7 +2,7 @@
 //! 78 to 99.
 
 use crate::call::{ReadOp, ReadReply};
-use crate::event::{FetchPosition, ReplicaEvent};
+use crate::event::{FetchPosition, ReplicaEvent, Writer};
 use crate::isr::{FollowerFacts, Isr};
 use crate::machine::{Replica, Role};
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset};
@@ -94,6 +94,21 @@ impl Replica {
     #[must_use]
     pub fn is_serving(&self) -> bool {
         matches!(self.role(), Role::Leader { comparison, is_withdrawn: false, .. } if comparison.allows_serving())
+    }
+
+    /// Whether this replica is the leader of a mirrored partition, and takes the source's batches.
+    #[must_use]
+    pub fn is_copying_source(&self) -> bool {
+        self.is_serving() && self.log().writer() == Writer::Mirror
+    }
+
+    /// The offset up to which all in-sync replicas are known to have this leader's log. Unlike the high watermark, it
+    /// relies only on what they have reported in this leader epoch, and is -1 until all have.
+    #[must_use]
+    pub fn replicated_end(&self) -> Offset {
+        let limit =
+            self.isr().filter(|_| self.is_serving()).map_or(-1, |isr| isr.replication_limit(self.log()));
+        limit.min(self.log().high_watermark())
     }
 
     /// Returns the error with which appends are rejected at the moment, if they are. `for_all` stands for acks=all.

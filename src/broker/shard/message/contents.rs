@@ -215,6 +215,8 @@ pub enum PeerLane {
     Operators,
     /// States and dead letters of share groups.
     Shares,
+    /// Reports and offsets of mirrors.
+    Mirrors,
 }
 
 /// Why a call to another node has no reply. The node may still have processed the request.

@@ -5,7 +5,9 @@
 //! `docs/kafka-behaviour.md`).
 
 use super::{Metadata, logging};
-use crate::message::{ChangeScope, ToCoordinators, ToMetadata, ToPartitions, ToRequests, ToShares};
+use crate::message::{
+    ChangeScope, ToCoordinators, ToMetadata, ToMirrors, ToPartitions, ToRequests, ToShares,
+};
 use crate::outbox::Outbox;
 use crate::{BrokerRuntime, FIRST_SHARD};
 use bytes::Bytes;
@@ -85,6 +87,7 @@ impl<B: BrokerRuntime> Metadata<B> {
         let mut out = self.node.outbox();
         out.send_local(ToPartitions::MetadataApplied);
         out.send_local(ToCoordinators::MetadataApplied);
+        out.send_local(ToMirrors::MetadataApplied);
         out.send(FIRST_SHARD, ToMetadata::Applied { shard, index, records });
         self.node.route(out);
     }

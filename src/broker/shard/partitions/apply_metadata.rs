@@ -196,6 +196,9 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
             tracing::error!(topic = %topic.name, ?problems, "invalid topic settings; using this broker's defaults");
             TopicConf::defaults(&in_force)
         });
+        // A mirrored log starts where its source does. It keeps its records if the source is gone.
+        let conf =
+            TopicConf { cleanup_delete: conf.cleanup_delete && view.read_only(topic.id).is_none(), ..conf };
         (rules(&conf, &in_force), log_conf(&conf))
     }
 

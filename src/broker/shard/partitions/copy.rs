@@ -15,6 +15,7 @@ use ringlog_replica::{FetchPosition, ReplicaEvent};
 use ringlog_storage::Appender;
 use ringlog_storage::LogState;
 use ringlog_wire::batch::{BatchMeta, EndMarker};
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -176,7 +177,8 @@ fn take_records<B: BrokerRuntime>(
     let (copied, restart_at) = replicas.change(out, |table, pending| {
         let partition = table.get_mut(key).expect("the replica has a fetch position");
         let (log, now_ms) = (replicas.appender(key), node.world().wall_ms());
-        let (copied, restart_at) = append_batches(partition, log, &joined(records), log_start, now_ms);
+        let (copied, restart_at) =
+            append_batches(partition, log, &joined(records), log_start..high_watermark, now_ms);
         if restart_at.is_none() {
             partition.step(ReplicaEvent::LeaderProgress { high_watermark, log_start }, pending);
             replicas.store().set_log_start(key, partition.replica().log().log_start());
@@ -203,7 +205,7 @@ fn append_batches(
     partition: &mut Partition,
     mut log: Appender<'_, impl Files>,
     records: &Bytes,
-    leaders_log_start: Offset,
+    leaders_committed: Range<Offset>,
     now_ms: i64,
 ) -> (Result<usize, ErrorCode>, Option<Offset>) {
     let (mut at, mut damaged, mut restart_at) = (0, false, None);
@@ -218,9 +220,10 @@ fn append_batches(
             partition.step_alone(ReplicaEvent::Restarted { at: meta.base_offset });
             log.start_at(meta.base_offset, now_ms);
         }
-        if partition.replica().log().is_behind_compaction(&meta) {
+        if partition.replica().log().is_behind_compaction(&meta, leaders_committed.end) {
             let newest_ms = log.largest_timestamp();
-            let event = ReplicaEvent::CompactedAhead { newest_ms, log_start: leaders_log_start, now_ms };
+            let event =
+                ReplicaEvent::CompactedAhead { newest_ms, log_start: leaders_committed.start, now_ms };
             restart_at = partition.step_alone(event).restart_at.or(restart_at);
         }
         let marker = if meta.is_control() { EndMarker::read(batch) } else { None };

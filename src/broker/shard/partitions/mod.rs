@@ -19,7 +19,7 @@
 //! | `damage`, `repair`, `set_aside` | damaged logs, and logs without a replica |
 //! | `incomplete` | logs that have lost their end or are missing |
 //! | `created` | remembers which logs were created, so that a crash isn't taken for a loss |
-//! | `coordinator_log`, `share_log` | access for coordinators and for share partitions |
+//! | `coordinator_log`, `share_log`, `mirror_log` | access for coordinators, share partitions and mirrors |
 
 mod apply_metadata;
 mod calls;
@@ -31,6 +31,7 @@ mod disk_reads;
 mod effects;
 mod flushes;
 mod incomplete;
+mod mirror_log;
 mod offsets;
 mod partition;
 mod produce;
@@ -51,7 +52,7 @@ pub use damage::LogDamage;
 pub use reports::ReplicaFacts;
 
 use super::BrokerRuntime;
-use super::log_access::{CoordinatorLog, ShareLog};
+use super::log_access::{CoordinatorLog, MirrorLog, ShareLog};
 use super::message::ToPartitions;
 use super::node::NodeContext;
 use super::outbox::Outbox;
@@ -120,6 +121,10 @@ impl<B: BrokerRuntime> Partitions<B> {
 
     pub(super) fn share_log(&self) -> Rc<dyn ShareLog> {
         Rc::new(share_log::ShareLogs { replicas: self.replicas.clone(), reads: self.reads.clone() })
+    }
+
+    pub(super) fn mirror_log(&self) -> Rc<dyn MirrorLog> {
+        Rc::new(mirror_log::MirrorLogs { replicas: self.replicas.clone() })
     }
 
     pub(super) fn handle(&self, message: ToPartitions, out: &mut Outbox) {

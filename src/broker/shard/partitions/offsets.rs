@@ -8,7 +8,7 @@ use ringlog_base::limits::LOOKUPS_AT_ONCE_MAX;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ReplyTo, TopicPartition};
 use ringlog_io::{TimeSlice, World};
 use ringlog_replica::call::PartitionReply;
-use ringlog_replica::{AnsweredBy, ReplicaEvent};
+use ringlog_replica::{AnsweredBy, ReplicaEvent, Writer};
 use ringlog_storage::StorageError;
 use ringlog_storage::{TimestampAndOffset, TimestampPlan};
 use std::cell::{Cell, RefCell};
@@ -88,12 +88,13 @@ impl<B: BrokerRuntime> Lookups<B> {
         } else {
             replica.log().high_watermark()
         };
-        let epoch_at = |offset| replica.log().epochs().epoch_at(offset).unwrap_or(replica.log().epoch());
+        let epoch_at =
+            |offset| replica.log().epochs().epoch_at(offset).unwrap_or(replica.log().latest_epoch());
         let plan = match query.timestamp {
             LATEST if query.any_replica => {
-                return Ok(Some(found(-1, replica.log().log_end(), replica.log().epoch())));
+                return Ok(Some(found(-1, replica.log().log_end(), replica.log().latest_epoch())));
             }
-            LATEST => return Ok(Some(found(-1, upto, replica.log().epoch()))),
+            LATEST => return Ok(Some(found(-1, upto, replica.log().latest_epoch()))),
             EARLIEST | EARLIEST_LOCAL => {
                 return Ok(Some(found(-1, replica.log().log_start(), epoch_at(replica.log().log_start()))));
             }
@@ -170,7 +171,9 @@ pub(super) fn delete_records<B: BrokerRuntime>(
 ) -> CallOutcome {
     let (key, high_watermark) = (partition.key(), partition.replica().log().high_watermark());
     let target = if before == -1 { high_watermark } else { before };
-    if partition.replica().log().rules().compact_only {
+    // The start of a mirrored log follows its source.
+    if partition.replica().log().rules().compact_only || partition.replica().log().writer() != Writer::Clients
+    {
         return Err(ErrorCode::PolicyViolation);
     }
     if target < 0 || target > high_watermark {
@@ -193,7 +196,7 @@ pub(super) fn delete_records<B: BrokerRuntime>(
 
 /// Moves the log start offset up to `target`. Returns false if records below `target` aren't flushed yet: a crash
 /// could then leave a log that ends before its start.
-fn move_log_start<B: BrokerRuntime>(
+pub(super) fn move_log_start<B: BrokerRuntime>(
     replicas: &Replicas<B>,
     partition: &mut Partition,
     target: Offset,

@@ -167,6 +167,17 @@ impl<B: BrokerRuntime> Appends<B> {
             return Err(error);
         }
         let MarkOp { producer_id, producer_epoch, marker, raised } = op;
+        let log = partition.replica().log();
+        if partition.replica().is_copying_source() {
+            // A transaction of this cluster may have added the partition, but has no record in it, and must be able to
+            // end. A transaction of the source ends only with the source's marker.
+            let is_open = log.producers().has_any_open_transaction(producer_id);
+            return if is_open {
+                Err(ErrorCode::PolicyViolation)
+            } else {
+                Ok(Some(rejected(ErrorCode::None)))
+            };
+        }
         let batch = marker.build(producer_id, producer_epoch, now_ms);
         let meta = BatchMeta::read(&batch).expect("the broker builds valid batches");
         let event = ReplicaEvent::Mark { reply_to: to, meta, marker, raised, now_ms };

@@ -28,6 +28,8 @@ pub struct ReplicaFacts {
     pub partition: TopicPartition,
     /// The epoch under which the replica leads and serves clients, if it does.
     pub leads: Option<LeaderEpoch>,
+    /// The log start offset.
+    pub start: Offset,
     /// The log end offset.
     pub end: Offset,
     /// Everything below this offset is durable.
@@ -58,7 +60,9 @@ pub(crate) fn conditions<B: BrokerRuntime>(replicas: &Replicas<B>) -> Vec<Condit
         let since =
             partition.end_offset_history().waiting_since(offset, now_ms, replica.log().high_watermark());
         let is_stuck = since.is_some_and(|since| now_ms.saturating_sub(since.ms) > STABLE_OFFSET_STUCK_MS);
-        if is_stuck && replica.is_serving() && found.len() < LISTED_MAX {
+        // Only the source can end a transaction of a mirrored partition.
+        let is_own = replica.log().writer() == ringlog_replica::Writer::Clients;
+        if is_stuck && is_own && replica.is_serving() && found.len() < LISTED_MAX {
             let topic = partition.topic().to_string();
             found.push(Condition::StableOffsetStuck { topic, partition: key.partition.0, offset });
         }
@@ -118,6 +122,7 @@ pub(crate) fn facts<B: BrokerRuntime>(replicas: &Replicas<B>) -> Vec<ReplicaFact
         ReplicaFacts {
             partition: *key,
             leads: replica.is_serving().then(|| replica.log().epoch()),
+            start: replica.log().log_start(),
             end: replica.log().log_end(),
             durable: replica.log().durable(),
             high_watermark: replica.log().high_watermark(),

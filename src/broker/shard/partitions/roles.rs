@@ -9,7 +9,7 @@ use crate::outbox::Outbox;
 use ringlog_base::{BrokerEpoch, NodeId, TopicPartition};
 use ringlog_cluster::{NO_LEADER, PartitionEntry, Topic};
 use ringlog_io::{TimeSlice, World};
-use ringlog_replica::{AssignedReplica, Assignment, ReplicaEvent};
+use ringlog_replica::{AssignedReplica, Assignment, ReplicaEvent, Writer};
 use std::rc::Rc;
 
 /// Converts a partition's metadata to the input of the replica's state machine. The metadata always includes
@@ -33,6 +33,11 @@ fn assignment<B: BrokerRuntime>(node: &NodeContext<B>, topic: &Topic, entry: &Pa
         barred: entry.replicas.iter().copied().filter(|id| state.is_barred(topic, entry, *id)).collect(),
         is_withdrawn: node.view().withdrawal().successor(entry).is_some(),
         was_stopped_cleanly: node.clean_epoch().is_some(),
+        writer: match state.read_only(topic.id) {
+            None => Writer::Clients,
+            Some(mirrored) if mirrored.phase.follows_source() => Writer::Mirror,
+            Some(_) => Writer::Markers,
+        },
     }
 }
 
@@ -43,7 +48,8 @@ pub(super) async fn review_leaders<B: BrokerRuntime>(replicas: Rc<Replicas<B>>) 
     for key in replicas.keys() {
         slice.yield_if_over(node.world()).await;
         let was_serving = is_serving(key);
-        if replicas.leads(key).is_some() {
+        // The leader of a mirrored partition may be restarting its log, and must keep its role until that is done.
+        if replicas.leads(key).is_some() && !replicas.reader(key).is_truncating() {
             assign(&replicas, key);
         }
         if was_serving && !is_serving(key) {

@@ -55,19 +55,18 @@ pub(super) fn recopy<B: BrokerRuntime>(replicas: &Replicas<B>, key: TopicPartiti
     replicas.store().truncate(key, Truncation::Restart(at));
 }
 
-/// Tells a follower what was removed from its log, and lets it fetch again.
+/// Tells a replica what was removed from its log, and lets a follower fetch again.
 pub(super) fn end_truncation<B: BrokerRuntime>(
     replicas: &Replicas<B>,
     key: TopicPartition,
     done: Option<Truncation>,
 ) {
-    let position = replicas.get_mut(key).and_then(|mut partition| {
-        let event = done.map(|done| match done {
-            Truncation::To(to) => ReplicaEvent::Truncated { to },
-            Truncation::Restart(at) => ReplicaEvent::Restarted { at },
-        });
-        if let Some(event) = event {
-            partition.step_alone(event);
+    let position = replicas.change_in_task(|table, pending| {
+        let partition = table.get_mut(key)?;
+        match done {
+            Some(Truncation::To(to)) => partition.step(ReplicaEvent::Truncated { to }, pending),
+            Some(Truncation::Restart(at)) => partition.step(ReplicaEvent::Restarted { at }, pending),
+            None => {}
         }
         partition.replica().fetch_position()
     });

@@ -2,7 +2,9 @@
 
 use super::Peers;
 use super::introduction::Called;
-use crate::message::{ToInterBroker, ToMetadata, ToPartitions, ToReplication, ToRequests, ToShares};
+use crate::message::{
+    ToInterBroker, ToMetadata, ToMirrors, ToPartitions, ToReplication, ToRequests, ToShares,
+};
 use crate::operation::by_owner;
 use crate::{BrokerRuntime, FIRST_SHARD};
 use bytes::Bytes;
@@ -297,6 +299,9 @@ impl<B: BrokerRuntime> Peers<B> {
                 node.route(out);
                 PeerReply::Recall
             }
+            PeerRequest::Mirror(call) => PeerReply::Mirror(
+                *node.ask::<Box<_>, _>(node.shard_id(), |from| ToMirrors::Serve { from, call }).await,
+            ),
             PeerRequest::OperatorQuery(query) => PeerReply::OperatorQuery(self.describe_broker(&query).await),
             PeerRequest::Relay(request) => PeerReply::Relay(
                 node.ask(node.shard_id(), |from| ToRequests::AnswerOperator {

@@ -14,6 +14,7 @@ use super::Replication;
 use crate::BrokerRuntime;
 use crate::message::{RateKind, RateUse, ToReplication};
 use crate::node::NodeContext;
+use crate::rate_budget::RateBudget;
 use ringlog_base::{NodeId, TopicId, TopicPartition};
 use ringlog_conf::{
     AUTO_BALANCE_KEY, AUTO_BALANCE_RATE_KEY, EffectiveConf, FOLLOWER_THROTTLE_KEY, LEADER_THROTTLE_KEY,
@@ -29,32 +30,6 @@ use std::time::Duration;
 /// A throttled session may request at least this many bytes, however low the rate is.
 const FETCH_BYTES_MIN: usize = 16 * 1024;
 
-/// A token bucket of the bytes that may be replicated now. It holds at most one second's bytes, and can become
-/// negative, because the size of a response isn't known in advance.
-#[derive(Clone, Copy, Debug, Default)]
-struct RateBudget {
-    bytes: f64,
-    at: Duration,
-}
-
-impl RateBudget {
-    /// Returns how long replication must pause to stay within `rate`, in bytes per second.
-    fn wait(&mut self, rate: u64, now: Duration) -> Duration {
-        #[expect(clippy::cast_precision_loss, reason = "a few bytes don't matter to a rate")]
-        let rate = rate.max(1) as f64;
-        let since = now.saturating_sub(self.at).as_secs_f64();
-        self.bytes = (self.bytes + since * rate).min(rate);
-        self.at = now;
-        Duration::try_from_secs_f64(-self.bytes / rate).unwrap_or(Duration::ZERO)
-    }
-
-    fn spend(&mut self, bytes: usize) {
-        #[expect(clippy::cast_precision_loss, reason = "responses are far below 2^52 bytes")]
-        let bytes = bytes as f64;
-        self.bytes -= bytes;
-    }
-}
-
 /// The budgets of all rates, by `RateKind`.
 #[derive(Default)]
 pub(super) struct RateBudgets(RefCell<[RateBudget; 3]>);
@@ -65,10 +40,7 @@ impl RateBudgets {
     }
 
     pub(super) fn spend(&self, RateUse { kind, rate, bytes }: RateUse, now: Duration) {
-        // Refill the token bucket before charging it. A later refill would also credit the preceding idle time, which
-        // could offset these bytes beyond the bucket's capacity.
-        self.wait(kind, rate, now);
-        self.0.borrow_mut()[kind as usize].spend(bytes);
+        self.0.borrow_mut()[kind as usize].spend(bytes, rate, now);
     }
 }
 
@@ -229,24 +201,7 @@ fn balance_rate(settings: &EffectiveConf<'_>) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Listed, RateBudget};
-    use std::time::Duration;
-
-    #[test]
-    fn a_budget_is_overdrawn_once_and_waits_until_it_is_even() {
-        let mut budget = RateBudget::default();
-        let at = Duration::from_millis;
-        assert_eq!(budget.wait(1000, at(0)), at(0));
-        budget.spend(3000);
-        assert_eq!(budget.wait(1000, at(1000)), at(2000));
-        assert_eq!(budget.wait(1000, at(3000)), at(0));
-        // The budget never exceeds the bytes of one second.
-        assert_eq!(budget.wait(1000, at(60_000)), at(0));
-        budget.spend(1500);
-        assert_eq!(budget.wait(1000, at(60_000)), at(500));
-        budget.spend(0);
-        assert_eq!(budget.wait(0, at(60_000)), at(500_000), "no rate is one byte a second");
-    }
+    use super::Listed;
 
     #[test]
     fn a_setting_names_all_replicas_or_some() {

@@ -32,7 +32,7 @@ mod turns;
 mod usage;
 
 use super::BrokerRuntime;
-use super::message::ToRequests;
+use super::message::{TaskAnswer, ToMirrors, ToRequests};
 use super::node::NodeContext;
 use super::outbox::Outbox;
 use connection::{Connection, Ticket};
@@ -42,6 +42,7 @@ use observations::{ProducerHabits, note_connection, note_errors};
 use pauses::{Awaited, command_in_steps, wait_for_batch_memory};
 use quotas::Quotas;
 use ringlog_api::{Plan, PlanContinuation};
+use ringlog_base::Origin;
 use ringlog_base::limits::SMALL_REQUEST_BYTES_MAX;
 use ringlog_base::memory::PoolKind;
 use ringlog_cluster::{Command, CommandOutcome};
@@ -264,6 +265,12 @@ impl<B: BrokerRuntime> Requests<B> {
             Plan::Txns(calls, then) => drop(self.ask(ticket, calls, then, out)),
             Plan::Verify(calls, then) => self.verify(ticket, calls, then, out),
             Plan::Cluster(commands, then) => self.command(ticket, commands, then),
+            Plan::AlterMirror(request, then) => {
+                self.ask_mirrors(ticket, |from| ToMirrors::Alter { from, request }, then)
+            }
+            Plan::DescribeMirrors(request, then) => {
+                self.ask_mirrors(ticket, |from| ToMirrors::Describe { from, request }, then);
+            }
             Plan::Compute(job, then) => self.begin_job(ticket, job, then),
             Plan::Fetch(plan) => {
                 // Release the request's memory, so that a waiting fetch doesn't hold up large requests. Fetches do
@@ -301,6 +308,20 @@ impl<B: BrokerRuntime> Requests<B> {
         self.tasks.spawn(self.node.world(), async move {
             let outcomes = command_in_steps(&this.node, commands).await;
             this.resume_in_turn(ticket, then, outcomes).await;
+        });
+    }
+
+    /// The connection reads no further request meanwhile, because these requests keep other brokers or a source busy.
+    fn ask_mirrors<T: TryFrom<TaskAnswer, Error = TaskAnswer> + 'static>(
+        self: &Rc<Self>,
+        ticket: Ticket,
+        message: impl FnOnce(Origin) -> ToMirrors + 'static,
+        then: PlanContinuation<T>,
+    ) {
+        let this = self.clone();
+        self.tasks.spawn_job(self.node.world(), ticket.connection.clone(), async move {
+            let response = this.node.ask(this.node.shard_id(), message).await;
+            this.resume_in_turn(ticket, then, response).await;
         });
     }
 

@@ -157,6 +157,12 @@ impl BatchMeta {
         })
     }
 
+    /// Whether records are missing in this batch, or between an offset and this batch. Compaction removes records so.
+    #[must_use]
+    pub fn lacks_records_from(&self, offset: Offset) -> bool {
+        self.base_offset > offset || self.count <= self.last_offset_delta
+    }
+
     /// Offset of the last record. Saturates at the largest possible offset instead of overflowing.
     #[must_use]
     pub fn last_offset(&self) -> Offset {

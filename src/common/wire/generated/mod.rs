@@ -21,6 +21,8 @@ pub mod alter_client_quotas_request;
 pub mod alter_client_quotas_response;
 pub mod alter_configs_request;
 pub mod alter_configs_response;
+pub mod alter_mirror_request;
+pub mod alter_mirror_response;
 pub mod alter_partition_reassignments_request;
 pub mod alter_partition_reassignments_response;
 pub mod alter_share_group_offsets_request;
@@ -79,6 +81,8 @@ pub mod describe_groups_request;
 pub mod describe_groups_response;
 pub mod describe_log_dirs_request;
 pub mod describe_log_dirs_response;
+pub mod describe_mirrors_request;
+pub mod describe_mirrors_response;
 pub mod describe_producers_request;
 pub mod describe_producers_response;
 pub mod describe_quorum_request;
@@ -180,6 +184,8 @@ pub use alter_client_quotas_request::AlterClientQuotasRequest;
 pub use alter_client_quotas_response::AlterClientQuotasResponse;
 pub use alter_configs_request::AlterConfigsRequest;
 pub use alter_configs_response::AlterConfigsResponse;
+pub use alter_mirror_request::AlterMirrorRequest;
+pub use alter_mirror_response::AlterMirrorResponse;
 pub use alter_partition_reassignments_request::AlterPartitionReassignmentsRequest;
 pub use alter_partition_reassignments_response::AlterPartitionReassignmentsResponse;
 pub use alter_share_group_offsets_request::AlterShareGroupOffsetsRequest;
@@ -238,6 +244,8 @@ pub use describe_groups_request::DescribeGroupsRequest;
 pub use describe_groups_response::DescribeGroupsResponse;
 pub use describe_log_dirs_request::DescribeLogDirsRequest;
 pub use describe_log_dirs_response::DescribeLogDirsResponse;
+pub use describe_mirrors_request::DescribeMirrorsRequest;
+pub use describe_mirrors_response::DescribeMirrorsResponse;
 pub use describe_producers_request::DescribeProducersRequest;
 pub use describe_producers_response::DescribeProducersResponse;
 pub use describe_quorum_request::DescribeQuorumRequest;
@@ -407,6 +415,8 @@ pub const SCHEMAS: &[Schema] = &[
     Schema { key: 90, name: "DescribeShareGroupOffsets", min: 0, max: 1, flexible_from: 0 },
     Schema { key: 91, name: "AlterShareGroupOffsets", min: 0, max: 0, flexible_from: 0 },
     Schema { key: 92, name: "DeleteShareGroupOffsets", min: 0, max: 0, flexible_from: 0 },
+    Schema { key: 21000, name: "AlterMirror", min: 0, max: 0, flexible_from: 0 },
+    Schema { key: 21001, name: "DescribeMirrors", min: 0, max: 0, flexible_from: 0 },
 ];
 
 /// Something to do with a message type that is chosen by its key.
@@ -485,6 +495,8 @@ pub fn with_request<R: Run>(key: i16, run: R) -> Option<R::Out> {
         90 => run.run::<describe_share_group_offsets_request::DescribeShareGroupOffsetsRequest>(),
         91 => run.run::<alter_share_group_offsets_request::AlterShareGroupOffsetsRequest>(),
         92 => run.run::<delete_share_group_offsets_request::DeleteShareGroupOffsetsRequest>(),
+        21000 => run.run::<alter_mirror_request::AlterMirrorRequest>(),
+        21001 => run.run::<describe_mirrors_request::DescribeMirrorsRequest>(),
         _ => return None,
     })
 }
@@ -559,6 +571,8 @@ pub fn with_response<R: Run>(key: i16, run: R) -> Option<R::Out> {
         90 => run.run::<describe_share_group_offsets_response::DescribeShareGroupOffsetsResponse>(),
         91 => run.run::<alter_share_group_offsets_response::AlterShareGroupOffsetsResponse>(),
         92 => run.run::<delete_share_group_offsets_response::DeleteShareGroupOffsetsResponse>(),
+        21000 => run.run::<alter_mirror_response::AlterMirrorResponse>(),
+        21001 => run.run::<describe_mirrors_response::DescribeMirrorsResponse>(),
         _ => return None,
     })
 }

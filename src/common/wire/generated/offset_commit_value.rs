@@ -10,6 +10,7 @@ pub struct OffsetCommitValue {
     pub commit_timestamp: i64,
     pub expire_timestamp: i64,
     pub topic_id: TopicId,
+    pub mirrored: bool,
 }
 
 impl Default for OffsetCommitValue {
@@ -21,6 +22,7 @@ impl Default for OffsetCommitValue {
             commit_timestamp: 0,
             expire_timestamp: -1,
             topic_id: TopicId::ZERO,
+            mirrored: false,
         }
     }
 }
@@ -46,6 +48,7 @@ impl Decode for OffsetCommitValue {
             r.tagged_fields(|tag, r| {
                 match tag {
                     0 => out.topic_id = TopicId(r.uuid()?),
+                    10000 => out.mirrored = r.bool()?,
                     _ => return Ok(false),
                 }
                 Ok(true)
@@ -68,11 +71,23 @@ impl Encode for OffsetCommitValue {
         if version == 1 {
             w.i64(self.expire_timestamp);
         }
+        if version < 4 && self.mirrored {
+            return Err(EncodeError { field: "OffsetCommitValue.Mirrored", version });
+        }
         if flexible {
-            w.uvarint(u32::from(version >= 4 && self.topic_id != TopicId::ZERO));
+            w.uvarint(
+                u32::from(version >= 4 && self.topic_id != TopicId::ZERO)
+                    + u32::from(version >= 4 && self.mirrored),
+            );
             if version >= 4 && self.topic_id != TopicId::ZERO {
                 w.tagged_field(0, |w| {
                     w.uuid(&self.topic_id.0);
+                    Ok(())
+                })?;
+            }
+            if version >= 4 && self.mirrored {
+                w.tagged_field(10000, |w| {
+                    w.bool(self.mirrored);
                     Ok(())
                 })?;
             }

@@ -4,6 +4,8 @@ pub(super) mod acls;
 mod config_resource;
 pub(super) mod k19_create_topics;
 pub(super) mod k20_delete_topics;
+pub(super) mod k21000_alter_mirror;
+pub(super) mod k21001_describe_mirrors;
 pub(super) mod k32_describe_configs;
 pub(super) mod k33_alter_configs;
 pub(super) mod k35_describe_log_dirs;

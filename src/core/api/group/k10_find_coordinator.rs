@@ -64,7 +64,17 @@ fn authorize(context: &Context<'_>, kind: i8, key: &str) -> Result<(), ErrorCode
 
 /// The command that creates `__consumer_offsets` with Apache Kafka's settings, or `__share_group_state` with the same.
 pub(crate) fn create_topic(context: &Context<'_>, name: &'static str) -> Command {
-    let conf = &context.conf.groups;
+    create_group_topic(context.conf, name, context.new_topic_id())
+}
+
+/// Like `create_topic`, outside of a request.
+#[must_use]
+pub fn create_group_topic(
+    broker: &ringlog_conf::BrokerConf,
+    name: &'static str,
+    id: ringlog_base::TopicId,
+) -> Command {
+    let conf = &broker.groups;
     let configs = BTreeMap::from([
         ("cleanup.policy".to_owned(), "compact".to_owned()),
         ("compression.type".to_owned(), "producer".to_owned()),
@@ -72,9 +82,9 @@ pub(crate) fn create_topic(context: &Context<'_>, name: &'static str) -> Command
     ]);
     let topic = NewTopic {
         name: name.into(),
-        id: context.new_topic_id(),
+        id,
         partitions: conf.topic_partitions,
-        replication_factor: context.internal_replication_factor(conf.topic_replication_factor),
+        replication_factor: broker.cluster.internal_replication_factor(conf.topic_replication_factor),
         assignment: BTreeMap::new(),
         configs,
     };

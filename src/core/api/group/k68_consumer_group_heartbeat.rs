@@ -62,9 +62,17 @@ fn check_regex(context: &Context<'_>, request: ConsumerGroupHeartbeatRequest) ->
 fn call(context: &Context<'_>, request: ConsumerGroupHeartbeatRequest) -> Plan {
     let (version, client) = (context.header.version, client_identity(context));
     let group = request.group_id.clone();
+    // A member that comes from a mirror's source finds at most its group's offsets here. Clients take GROUP_ID_NOT_FOUND
+    // as fatal, and join again after UNKNOWN_MEMBER_ID.
+    let may_be_moving = request.member_epoch > 0 && context.cluster.mirrors().len() > 0;
     let uuid = ringlog_base::TopicId(context.new_topic_id().0).to_string().into();
     let op = GroupOp::ConsumerHeartbeat { request, version, client, uuid };
-    call_coordinator(context, &group, op, |context, reply| match reply {
+    call_coordinator(context, &group, op, move |context, reply| match reply {
+        GroupReply::ConsumerHeartbeat(it)
+            if may_be_moving && it.error_code == ErrorCode::GroupIdNotFound.code() =>
+        {
+            refuse(context, ErrorCode::UnknownMemberId)
+        }
         GroupReply::ConsumerHeartbeat(response) => context.respond(&response),
         other => refuse(context, reply_error(&other)),
     })

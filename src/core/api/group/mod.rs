@@ -100,6 +100,8 @@ fn needed_operation(op: &GroupOp) -> Option<AclOperation> {
         GroupOp::Delete { .. } | GroupOp::DeleteOffsets(_) => Some(AclOperation::Delete),
         GroupOp::Commit { .. }
         | GroupOp::CommitInTransaction { .. }
+        | GroupOp::CommitMirrored { .. }
+        | GroupOp::KeepMirrored(_)
         | GroupOp::ConsumerHeartbeat { .. }
         | GroupOp::Share(_)
         | GroupOp::List { .. } => None,

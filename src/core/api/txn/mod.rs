@@ -115,7 +115,8 @@ fn with_new_producer_id(
     context: &Context<'_>,
     then: impl FnOnce(&Context<'_>, Option<ProducerId>) -> Plan + 'static,
 ) -> Plan {
-    let id = context.producer_ids.borrow_mut().take();
+    // The block may be from before `metadata.version` was raised.
+    let id = context.producer_ids.borrow_mut().take().filter(|id| *id >= context.cluster.producer_id_min());
     if let Some(id) = id {
         return then(context, Some(ProducerId(id)));
     }
@@ -138,7 +139,7 @@ fn with_new_producer_id(
 /// The command that creates `__transaction_state` with Apache Kafka's settings.
 pub(super) fn create_topic(context: &Context<'_>) -> Command {
     let conf = &context.conf.transactions;
-    let replication_factor = context.internal_replication_factor(conf.topic_replication_factor);
+    let replication_factor = context.conf.cluster.internal_replication_factor(conf.topic_replication_factor);
     let configs = BTreeMap::from([
         ("cleanup.policy".to_owned(), "compact".to_owned()),
         ("min.insync.replicas".to_owned(), conf.topic_min_isr.min(replication_factor).to_string()),

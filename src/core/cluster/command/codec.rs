@@ -151,6 +151,10 @@ impl Command {
                 w.i8(24);
                 w.i64(*now_ms);
             }
+            Command::Mirror(command) => {
+                w.i8(80);
+                command.encode(w);
+            }
             Command::DescribeQuorum => w.i8(14),
             Command::AddVoter { id, peer, directory, waits } => {
                 w.i8(15);
@@ -277,6 +281,7 @@ impl Command {
             23 => Command::SetTokenExpiry { id: read_text(r)?, expires_ms: read_option(r, Reader::i64)? },
             24 => Command::RemoveExpiredTokens { now_ms: r.i64()? },
             25 => Command::HandOverLeaders,
+            80 => Command::Mirror(crate::MirrorCommand::decode(r)?),
             _ => return Err(DecodeError::Value),
         })
     }

@@ -5,6 +5,7 @@ mod brokers;
 mod demotion;
 mod election;
 mod isr;
+mod mirrors;
 mod quotas;
 mod reassign;
 mod succession;
@@ -14,13 +15,15 @@ mod users;
 mod versions;
 
 pub(super) use election::imbalanced;
+pub use mirrors::check_new_mirrored_topic;
 
 use super::change::{Election, MIN_ISR, StateOverrides};
 use super::command::{Command, CommandError, CommandOutcome};
 use super::configs::{self, ConfigTarget, apply_edit};
 use super::entry::BrokerFlags;
 use super::record::MetadataRecord;
-use super::state::ClusterState;
+use super::state::{ClusterState, OWN_PRODUCER_IDS};
+use ringlog_base::memory::name_hash;
 use ringlog_base::shared_names::METADATA_ENTRIES_KEY;
 use ringlog_base::{ErrorCode, PartitionIndex};
 use std::collections::BTreeMap;
@@ -80,7 +83,9 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
         Command::CreateTopic { topic, validate_only } => topics::create(state, topic, validate_only),
         Command::DeleteTopic { topic } => topics::delete(state, topic),
         Command::AddPartitions { name, count, assignment, validate_only } => {
-            topics::add_partitions(state, &name, count, assignment, validate_only)
+            let check = |topic: &crate::Topic| mirrors::check_not_mirrored(state, topic.id, "its partitions");
+            let checked = state.topic(&name).map_or(Ok(()), check);
+            checked.and_then(|()| topics::add_partitions(state, &name, count, assignment, validate_only))
         }
         Command::SetConfigs { target, configs } => configure(state, target, |now| {
             let demotion = now.remove_entry(crate::DEMOTED_KEY);
@@ -97,19 +102,27 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
         Command::SetTokenExpiry { id, expires_ms } => tokens::set_expiry(state, id, expires_ms),
         Command::RemoveExpiredTokens { now_ms } => Ok(tokens::remove_expired(state, now_ms)),
         Command::AlterQuotas(change) => quotas::alter(state, change),
-        Command::AllocateProducerIds { count } => {
-            let first = state.next_producer_id;
-            Ok((
-                vec![MetadataRecord::ProducerIds { next: first + count }],
-                CommandOutcome::ProducerIds { first, count },
-            ))
-        }
+        Command::Mirror(command) => mirrors::decide(state, command),
+        Command::AllocateProducerIds { count } => Ok(allocate_producer_ids(state, count)),
         Command::AddVoter { .. } | Command::RemoveVoter { .. } => {
             refuse(ErrorCode::InvalidRequest, "a change of the voters must be the only command of a request")
         }
         Command::DescribeQuorum => refuse(ErrorCode::UnknownServerError, "the metadata has no quorum state"),
     };
     decided.unwrap_or_else(|refusal| (Vec::new(), CommandOutcome::Refused(refusal)))
+}
+
+fn allocate_producer_ids(state: &ClusterState, count: i64) -> (Vec<MetadataRecord>, CommandOutcome) {
+    let mut first = state.next_producer_id;
+    if first < state.producer_id_min() {
+        let history = u128::from_be_bytes(state.history().unwrap_or_default().0);
+        // A cluster that has begun without a history ID has only its cluster ID to tell it from others.
+        let random = history ^ u128::from(name_hash(state.cluster_id())) << 20;
+        let room = OWN_PRODUCER_IDS.end - OWN_PRODUCER_IDS.start;
+        first = OWN_PRODUCER_IDS.start
+            + i64::try_from(random % u128::from(room.unsigned_abs())).expect("below `room`");
+    }
+    (vec![MetadataRecord::ProducerIds { next: first + count }], CommandOutcome::ProducerIds { first, count })
 }
 
 fn configure(
@@ -124,6 +137,12 @@ fn configure(
     change(&mut configs);
     if configs == *now {
         return Ok((Vec::new(), CommandOutcome::Done));
+    }
+    let differs = |name: &String| crate::is_followed_setting(name) && now.get(name) != configs.get(name);
+    if let ConfigTarget::Topic(topic) = target
+        && now.keys().chain(configs.keys()).any(differs)
+    {
+        mirrors::check_not_mirrored(state, topic, "its settings")?;
     }
     let new = matches!(target, ConfigTarget::Group(_)) && now.is_empty();
     if new && state.group_configs().len() >= state.entries_max() {

@@ -6,6 +6,7 @@ use crate::{Endpoint, NewTopic, Registration};
 use ringlog_base::{BrokerEpoch, LeaderEpoch, NodeId, TopicId};
 
 mod cases;
+mod mirrors;
 
 /// A cluster of one standalone node.
 fn cluster() -> ClusterState {

@@ -120,3 +120,25 @@ fn habits_of_clients_are_reported_when_they_last() {
     let expired = habit(IncidentKind::ExpiredOnArrival, 1, 0);
     only(&expired, Kind::ExpiredRecords, Level::Warning, &["topic t", "1970-01-21", "not seconds"]);
 }
+
+#[test]
+fn the_shards_of_a_mirror_share_one_finding() {
+    let lag = |records, lag_ms| Condition::MirrorLag { mirror: "m".into(), records, lag_ms };
+    assert_eq!(judge(&with(healthy(), 1, lag(9000, 59_000))), []);
+    let behind = with(with(healthy(), 1, lag(5, 1000)), 2, lag(7, 90_000));
+    only(&behind, Kind::MirrorBehind, Level::Warning, &["12 records and 1m 30s behind"]);
+    for (is_stop, level) in [(true, Level::Error), (false, Level::Warning)] {
+        let fault = |subject: &str| Condition::MirrorFault {
+            mirror: "m".into(),
+            subject: subject.into(),
+            why: "why".into(),
+            is_stop,
+        };
+        only(
+            &with(with(healthy(), 1, fault("t-0")), 2, fault("t-1")),
+            Kind::MirrorFault,
+            level,
+            &["t-0 and t-1: why."],
+        );
+    }
+}

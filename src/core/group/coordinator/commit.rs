@@ -28,6 +28,7 @@ pub(super) struct OffsetToCommit<'a> {
     pub(super) topic_id: TopicId,
     /// When the offset expires, if the request sets a retention time.
     pub(super) expire_ms: Option<i64>,
+    pub(super) is_mirrored: bool,
 }
 
 impl OffsetToCommit<'_> {
@@ -124,9 +125,20 @@ impl GroupCoordinator {
             metadata: partition.committed_metadata.as_ref(),
             topic_id: self.topic_id(&topic.name, topic.topic_id),
             expire_ms: (kept != -1).then(|| now.wall_ms.saturating_add(kept)),
+            is_mirrored: false,
         };
-        let growth = self.offsets.growth(&key, requested.metadata_bytes());
-        let committed = self.record_offset(&key, &requested, growth, now)?;
+        self.store_offset(&key, &requested, now)
+    }
+
+    /// Validates an offset, writes its record, and lets it take effect.
+    pub(super) fn store_offset(
+        &mut self,
+        key: &OffsetKey,
+        requested: &OffsetToCommit<'_>,
+        now: Now,
+    ) -> Result<(), ErrorCode> {
+        let growth = self.offsets.growth(key, requested.metadata_bytes());
+        let committed = self.record_offset(key, requested, growth, now)?;
         self.offsets.put(&key.group, &key.topic, key.partition, committed);
         if growth > 0 {
             self.settle(&key.group);
@@ -177,6 +189,7 @@ impl GroupCoordinator {
             commit_ms: now.wall_ms,
             expire_ms: requested.expire_ms,
             topic_id: requested.topic_id,
+            is_mirrored: requested.is_mirrored,
             commit_rate: self.commit_rate(key, requested.offset, now),
             number: 0,
         };

@@ -9,6 +9,7 @@ mod groups;
 mod member;
 mod memory;
 mod migrate;
+mod mirrored;
 mod operator_queries;
 mod retention;
 mod share;
@@ -286,6 +287,8 @@ impl GroupCoordinator {
             GroupOp::Heartbeat(request) => self.heartbeat(reply_to, &request, now),
             GroupOp::Leave(request) => self.leave(reply_to, &request, now),
             GroupOp::Commit { request, version, .. } => self.commit(reply_to, &request, version, now),
+            GroupOp::CommitMirrored { request, .. } => self.commit_mirrored(reply_to, &request, now),
+            GroupOp::KeepMirrored(topics) => self.keep_mirrored(reply_to, &topics, now),
             GroupOp::CommitInTransaction { request, version, .. } => {
                 self.commit_in_transaction(reply_to, &request, version, now);
             }

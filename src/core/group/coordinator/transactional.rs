@@ -109,6 +109,7 @@ impl GroupCoordinator {
             metadata: partition.committed_metadata.as_ref(),
             topic_id: self.topic_id(&topic.name, topic.topic_id),
             expire_ms: None,
+            is_mirrored: false,
         };
         // Running applications must be able to commit when the memory pool is full. So one pending offset per committed
         // offset skips the memory check, unless a long group ID would make the pending offset much larger.

@@ -270,6 +270,8 @@ enums! {
         51 FetchesStuck { leader },
         52 NotReached,
         53 FollowerSlow { broker, took_ms, span_ms },
+        54 MirrorFault { mirror, subject, why, is_stop },
+        55 MirrorLag { mirror, records, lag_ms },
     }
     DemotionReason {
         0 Disk,

@@ -47,6 +47,7 @@ fn leader(rules: Rules) -> Replica {
         barred: Vec::new(),
         is_withdrawn: false,
         was_stopped_cleanly: false,
+        writer: crate::Writer::Clients,
         registered: true,
     });
     replica.step(ReplicaEvent::Assigned { assignment, now_ms: NOW }, &mut ReplicaEffects::default());

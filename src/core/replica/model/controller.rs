@@ -27,6 +27,7 @@ impl Controller {
             barred: Vec::new(),
             is_withdrawn: false,
             was_stopped_cleanly: false,
+            writer: crate::Writer::Clients,
             registered: true,
         };
         Controller { min_isr, elr: Vec::new(), history: vec![first], elected: None }

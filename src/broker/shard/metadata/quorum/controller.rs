@@ -12,7 +12,7 @@ use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
 use ringlog_base::{ErrorCode, NodeId, Origin};
 use ringlog_cluster::{
     BalanceStep, Balancer, Command, CommandError, CommandOutcome, Heartbeat, HeartbeatReply, MetadataRecord,
-    QuorumInfo, Reassignment, SessionRules, Sessions, decide,
+    MirrorCommand, QuorumInfo, Reassignment, SessionRules, Sessions, decide,
 };
 use ringlog_conf::AUTO_BALANCE_KEY;
 use ringlog_io::World;
@@ -24,6 +24,10 @@ use std::time::Duration;
 
 /// The active controller counts as stalled if it wakes this much later than it should.
 const STALL_MIN: Duration = Duration::from_millis(10);
+
+/// How often the active controller looks for deleted topics to forget, and for how many it waits without a mirror.
+const FORGET_TOPICS_INTERVAL: Duration = Duration::from_secs(1);
+const FORGET_TOPICS_MIN: usize = 1000;
 
 /// An entry that is proposed but not yet committed, and the answers that wait for it. Only one entry is pending at a
 /// time.
@@ -284,6 +288,27 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             };
             if is_due {
                 self.queue_proposal(Proposer::Controller, vec![Command::RemoveExpiredTokens { now_ms }]);
+            }
+        }
+    }
+
+    /// Lets the metadata forget the deleted topics whose logs all brokers have removed. Only a mirror waits for that.
+    pub(super) async fn forget_topics_task(self: Rc<Self>) {
+        loop {
+            self.node.world().sleep(FORGET_TOPICS_INTERVAL).await;
+            let applied = {
+                let state = self.state.borrow();
+                let (cluster, sessions) = (&state.cluster, state.controller.sessions.as_ref());
+                let applied =
+                    sessions.and_then(Sessions::applied_by_all).unwrap_or_else(|| self.records_applied());
+                let is_worth_it =
+                    cluster.mirrors().len() > 0 || cluster.deleted_topics().len() >= FORGET_TOPICS_MIN;
+                (state.role.acting && is_worth_it && cluster.deleted_topics().any(|(_, at)| at <= applied))
+                    .then_some(applied)
+            };
+            if let Some(applied) = applied {
+                let command = Command::Mirror(MirrorCommand::ForgetDeletedTopics { applied });
+                self.queue_proposal(Proposer::Controller, vec![command]);
             }
         }
     }

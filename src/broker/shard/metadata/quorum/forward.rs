@@ -150,6 +150,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             | PeerRequest::Range(_)
             | PeerRequest::Txn(_)
             | PeerRequest::Share(_)
+            | PeerRequest::Mirror(_)
             | PeerRequest::Recall(_)
             | PeerRequest::OperatorQuery(_)
             | PeerRequest::Relay(_) => PeerReply::Raft,

@@ -162,6 +162,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         world.spawn(self.clone().controller_task());
         world.spawn(self.clone().sessions_task());
         world.spawn(self.clone().expire_tokens_task());
+        world.spawn(self.clone().forget_topics_task());
         world.spawn(self.clone().learn_task());
         world.spawn(self.node.reserve().clone().refill_task());
         if let Some(log) = log {

@@ -367,6 +367,10 @@ const ADMIN: &[Row] = &[
     (81, CLUSTER, |client| {
         client.ask::<RemoveRaftVoterResponse>(&RemoveRaftVoterRequest::default()).error_code
     }),
+    (21_000, CLUSTER, |client| client.ask::<AlterMirrorResponse>(&AlterMirrorRequest::default()).error_code),
+    (21_001, CLUSTER, |client| {
+        client.ask::<DescribeMirrorsResponse>(&DescribeMirrorsRequest::default()).error_code
+    }),
 ];
 
 /// A broker with the topic `t`, the group `g` and the transactional ID `x`.

@@ -180,3 +180,30 @@ fn lists_and_descriptions_tell_the_state() {
     assert!(group.members.iter().all(|member| member.member_assignment[..] == b"share"[..]));
     assert!(group.members.iter().all(|member| member.client_host.as_str() == "/127.0.0.1"));
 }
+
+#[test]
+fn mirrored_offsets_never_replace_those_of_a_group_that_has_moved() {
+    fn mirror(bench: &mut Bench, offset: i64) -> (ErrorCode, i64) {
+        let question =
+            bench.ask(GroupOp::CommitMirrored { request: commit("", -1, offset), user: Holder::default() });
+        let Some(GroupReply::Commit(response)) = bench.reply(question) else {
+            panic!("a commit has no answer")
+        };
+        (code(response.topics[0].partitions[0].error_code), bench.committed(GROUP))
+    }
+    let mut bench = Bench::new();
+    assert_eq!(mirror(&mut bench, 5), (ErrorCode::None, 5));
+    bench.restart();
+    assert_eq!(mirror(&mut bench, 3), (ErrorCode::None, 3), "the source's group may seek back");
+    let topics =
+        std::collections::BTreeSet::from([bench.coordinator.topic_id(&"t".into(), Default::default())]);
+    for _ in 0..3 {
+        bench.pass(bench.coordinator.settings.offsets_retention_ms.unsigned_abs() / 2);
+        let question = bench.ask(GroupOp::KeepMirrored(topics.clone()));
+        assert!(matches!(bench.reply(question), Some(GroupReply::Mirrored(kept)) if kept.len() == 1));
+    }
+    assert_eq!(mirror(&mut bench, -1), (ErrorCode::None, -1), "the source has deleted the offset");
+    assert_eq!(bench.commit_as(9, commit("", -1, 4)), ErrorCode::None);
+    bench.restart();
+    assert_eq!([9, -1].map(|offset| mirror(&mut bench, offset)), [(ErrorCode::NonEmptyGroup, 4); 2]);
+}

@@ -23,6 +23,7 @@ fn elected(elr: &[NodeId]) -> Assignment {
         barred: Vec::new(),
         is_withdrawn: false,
         was_stopped_cleanly: false,
+        writer: crate::Writer::Clients,
         registered: true,
     }
 }
@@ -219,17 +220,19 @@ fn an_unclean_election_lets_followers_truncate_and_begin_where_the_leader_does()
 fn a_follower_that_may_have_missed_tombstones_copies_the_log_once_more() {
     let mut follower = started(A, &[1, 1], 2, &elected(&[]));
     let batch = |offset| BatchMeta::read(&at(&[NOW]).build_at(offset, LeaderEpoch(1))).unwrap();
-    assert!(!follower.log().is_behind_compaction(&batch(5)), "the topic isn't compacted");
+    assert!(!follower.log().is_behind_compaction(&batch(5), 9), "the topic isn't compacted");
     follower.set_rules(Rules { compacted: true, ..RULES });
     assert!(
-        !follower.log().is_behind_compaction(&batch(2)) && follower.log().is_behind_compaction(&batch(5))
+        !follower.log().is_behind_compaction(&batch(2), 9)
+            && follower.log().is_behind_compaction(&batch(5), 9)
     );
-    assert!(follower.log().is_behind_compaction(&BatchMeta { count: 0, ..batch(2) }));
+    assert!(follower.log().is_behind_compaction(&BatchMeta { count: 0, ..batch(2) }, 9));
+    assert!(!follower.log().is_behind_compaction(&batch(5), 2), "the gap has come from a mirror's source");
     let away = |ms| ReplicaEvent::CompactedAhead { newest_ms: NOW - ms, log_start: 0, now_ms: NOW };
     assert_eq!(step(&mut follower, away(RULES.delete_retention_ms - 1)).restart_at, None);
     assert_eq!(step(&mut follower, away(RULES.delete_retention_ms)).restart_at, Some(0));
     step(&mut follower, ReplicaEvent::Restarted { at: 0 });
     step(&mut follower, ReplicaEvent::Copied { meta: batch(1), marker: None, now_ms: NOW });
     step(&mut follower, ReplicaEvent::LeaderProgress { high_watermark: 9, log_start: 0 });
-    assert!(!follower.log().is_behind_compaction(&batch(5)), "the copy would never end");
+    assert!(!follower.log().is_behind_compaction(&batch(5), 9), "the copy would never end");
 }

@@ -28,6 +28,7 @@ fn assigned(partition_epoch: i32, isr: &[NodeId]) -> Assignment {
         barred: Vec::new(),
         is_withdrawn: false,
         was_stopped_cleanly: false,
+        writer: crate::Writer::Clients,
         registered: true,
     }
 }

@@ -21,6 +21,7 @@ fn assigned(leader_epoch: i32, leader: NodeId) -> ReplicaEvent {
         barred: Vec::new(),
         is_withdrawn: false,
         was_stopped_cleanly: false,
+        writer: crate::Writer::Clients,
         registered: true,
     });
     ReplicaEvent::Assigned { assignment, now_ms: NOW }

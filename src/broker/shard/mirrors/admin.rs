@@ -1,0 +1,252 @@
+//! Performs the requests of administrators, on the shard that has received them.
+
+use super::groups::{self, Round};
+use super::source::Source;
+use super::{calls, plan, promoter, survey};
+use crate::BrokerRuntime;
+use crate::node::NodeContext;
+use ringlog_admin::mirrors::Action;
+use ringlog_base::{ErrorCode, TopicId};
+use ringlog_cluster::{Command, CommandError, CommandOutcome, Mirror, MirrorCommand, Phase, decide};
+use ringlog_io::World;
+use ringlog_mirror::offsets::{CopiedEnds, Stored};
+use ringlog_mirror::promotion::{self, Stillness};
+use ringlog_mirror::{Finding, Findings, Problem, request, status, topics};
+use ringlog_wire::generated::alter_mirror_response::ActionFinding;
+use ringlog_wire::generated::{
+    AlterMirrorRequest, AlterMirrorResponse, DescribeMirrorsRequest, DescribeMirrorsResponse,
+};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The longest time for which a dry run watches the source.
+const QUIET_MS_MAX: i32 = 30_000;
+
+/// A request in progress.
+struct Job<'a, B: BrokerRuntime> {
+    node: &'a Rc<NodeContext<B>>,
+    request: &'a AlterMirrorRequest,
+    findings: Findings,
+    response: AlterMirrorResponse,
+}
+
+pub(super) async fn alter<B: BrokerRuntime>(
+    node: &Rc<NodeContext<B>>,
+    request: &AlterMirrorRequest,
+) -> AlterMirrorResponse {
+    let mut job =
+        Job { node, request, findings: Findings::default(), response: AlterMirrorResponse::default() };
+    if let Err(CommandError { error, message }) = job.run().await {
+        return AlterMirrorResponse {
+            error_code: error.code(),
+            error_message: Some(message.into()),
+            ..Default::default()
+        };
+    }
+    let finding = |Finding { is_error, subject, text }| ActionFinding {
+        is_error,
+        subject: subject.into(),
+        text: text.into(),
+    };
+    AlterMirrorResponse {
+        findings: job.findings.into_list().into_iter().map(finding).collect(),
+        ..job.response
+    }
+}
+
+fn invalid(why: impl Into<String>) -> CommandError {
+    CommandError::new(ErrorCode::InvalidRequest, why)
+}
+
+impl<B: BrokerRuntime> Job<'_, B> {
+    async fn run(&mut self) -> Result<(), CommandError> {
+        let action =
+            Action::from_code(self.request.action).ok_or_else(|| invalid("The action is unknown."))?;
+        let commands = match action {
+            Action::Create | Action::Update => vec![self.define(action).await?],
+            Action::Delete => {
+                let (name, cluster) = (self.request.name.detached(), self.node.view().read());
+                let copies =
+                    cluster.topics_of_mirror(&name).filter(|(_, mirrored)| !mirrored.phase.is_promoted());
+                self.response.topics = copies.map(|(topic, _)| topic.name.clone()).collect();
+                vec![MirrorCommand::Delete {
+                    name: name.clone(),
+                    deletes_topics: self.request.deletes_topics,
+                }]
+            }
+            Action::Pause | Action::Resume | Action::Promote | Action::Failover => {
+                self.change_phase(action).await?
+            }
+        };
+        let commands: Vec<Command> = commands.into_iter().map(Command::Mirror).collect();
+        let outcomes = match self.request.validate_only || self.findings.has_error() {
+            true => commands.into_iter().map(|command| decide(&self.node.view().read(), command).1).collect(),
+            false => self.node.command(commands).await,
+        };
+        outcomes
+            .into_iter()
+            .try_for_each(|it| if let CommandOutcome::Refused(error) = it { Err(error) } else { Ok(()) })
+    }
+
+    /// Checks a new or changed mirror against its source. A change that keeps the source needs no answer of it, so that a
+    /// throttle can be changed at any time.
+    async fn define(&mut self, action: Action) -> Result<MirrorCommand, CommandError> {
+        let mut mirror = request::definition(&self.node.view().read(), action, self.request)?;
+        let selection = survey::selection(self.node.world(), &mirror).await.map_err(invalid)?;
+        let (has_source, mut source) =
+            (!self.request.source.bootstrap.is_empty(), Source::new(self.node, &mirror));
+        let checked = if action == Action::Create || self.request.validate_only {
+            let planned = plan::make(&mut source, (&mirror, &selection), &mut self.findings).await;
+            planned.map(|plan| (self.response.topics, self.response.groups) = (plan.topics, plan.groups))
+        } else if has_source {
+            source.connection(None).await.map(drop)
+        } else {
+            Ok(())
+        };
+        checked.unwrap_or_else(|problem| self.findings.error("source", problem.text));
+        mirror.source_cluster = source.cluster_id().to_owned();
+        Ok(match action {
+            Action::Create => MirrorCommand::Create(Box::new(mirror)),
+            _ => {
+                let Mirror { name, source, rules, .. } = mirror;
+                MirrorCommand::Update {
+                    name,
+                    source: has_source.then(|| Box::new(source)),
+                    rules: Box::new(rules),
+                }
+            }
+        })
+    }
+
+    async fn change_phase(&mut self, action: Action) -> Result<Vec<MirrorCommand>, CommandError> {
+        let AlterMirrorRequest { name, timeout_ms, quiet_ms, .. } = self.request;
+        let (mirror, listed) = {
+            let cluster = self.node.view().read();
+            let listed = request::topics(&cluster, action, self.request)?;
+            self.response.topics =
+                listed.iter().filter_map(|(id, _)| Some(cluster.topic_by_id(*id)?.name.clone())).collect();
+            (request::find(&cluster, name)?.clone(), listed)
+        };
+        let ids: Vec<TopicId> = listed.iter().map(|(id, _)| *id).collect();
+        let mut topics: Vec<_> = listed.into_iter().map(|(id, from)| (id, from, Vec::new())).collect();
+        let mut commands = Vec::new();
+        let phase = match action {
+            Action::Promote if !(0..=QUIET_MS_MAX).contains(quiet_ms) || timeout_ms <= quiet_ms => {
+                return Err(invalid(format!(
+                    "The quiet time is at most {QUIET_MS_MAX} ms, and less than the timeout."
+                )));
+            }
+            Action::Promote => {
+                if self.request.topics.is_empty() {
+                    let checked = self.find_missing_copies(&mirror).await;
+                    checked.unwrap_or_else(|problem| self.findings.error("source", problem.text));
+                }
+                if self.request.validate_only {
+                    let rehearsed = self.rehearse(&mirror, &ids).await;
+                    rehearsed.unwrap_or_else(|problem| self.findings.error("source", problem.text));
+                }
+                Phase::Promoting {
+                    until_ms: self.node.world().wall_ms() + i64::from(*timeout_ms),
+                    quiet_ms: *quiet_ms,
+                }
+            }
+            Action::Failover => {
+                let ((reports, found), cluster) =
+                    (calls::gather(self.node, name).await, self.node.view().read());
+                // The supervisor knows of topics and offsets that were never copied.
+                self.findings.extend(
+                    found.into_iter().filter(|it| it.is_error).map(|it| Finding { is_error: false, ..it }),
+                );
+                promotion::find_losses(&cluster, &ids, &reports, &mut self.findings);
+                for (id, _, ends) in &mut topics {
+                    let partitions = promotion::partitions(&cluster, std::slice::from_ref(id));
+                    ends.extend(
+                        partitions.map(|(_, key, _)| reports.get(&key).map_or(0, |report| report.log_end)),
+                    );
+                }
+                Phase::Closing { is_failover: true }
+            }
+            Action::Resume => {
+                commands.extend(ids.iter().map(|&topic| MirrorCommand::Retry { topic }));
+                Phase::Copying
+            }
+            _ => Phase::Paused,
+        };
+        topics.retain(|(_, from, _)| *from != phase);
+        commands.push(MirrorCommand::SetPhase { topics, phase });
+        Ok(commands)
+    }
+
+    /// Finds the selected topics that a promotion of the whole mirror would leave behind.
+    async fn find_missing_copies(&mut self, mirror: &Mirror) -> Result<(), Problem> {
+        let selection = survey::selection(self.node.world(), mirror).await.map_err(Problem::passing)?;
+        let mut source = Source::new(self.node, mirror);
+        let (_, followed) =
+            survey::followed(&mut source, (mirror, &selection), None, &mut self.findings).await?;
+        for (name, _) in followed.iter().filter(|(name, _)| self.response.topics.binary_search(name).is_err())
+        {
+            self.findings.error(
+                topics::subject(name),
+                "it has no copy yet; `ringlog mirror status` names a lasting reason",
+            );
+        }
+        Ok(())
+    }
+
+    /// Finds what would keep topics from being promoted now.
+    async fn rehearse(&mut self, mirror: &Mirror, topics: &[TopicId]) -> Result<(), Problem> {
+        let (world, mut source, mut stillness) =
+            (self.node.world(), Source::new(self.node, mirror), Stillness::default());
+        let quiet = Duration::from_millis(self.request.quiet_ms.unsigned_abs().into());
+        let view = source.view_of(topics).await?;
+        stillness.observe(&source.ends_of(&view, topics).await, world.mono());
+        world.sleep(quiet).await;
+        let seen = promoter::observe(
+            &mut source,
+            (&mirror.name, topics),
+            (&mut stillness, quiet),
+            &mut self.findings,
+        )
+        .await?;
+        if !mirror.rules.groups.is_empty() {
+            let selection = survey::selection(world, mirror).await.map_err(Problem::passing)?;
+            let listed =
+                groups::list(&mut source, (&seen.view, &selection), Stored::new(), &mut self.findings).await;
+            // Only the coordinators know which groups have moved, and a dry run doesn't ask them.
+            let (_, found) = calls::gather(self.node, &mirror.name).await;
+            self.findings
+                .extend(found.into_iter().filter(|it| !it.is_error && it.subject.starts_with("group ")));
+            let ends = CopiedEnds::new(&self.node.view().read(), topics, &seen.view, &seen.reports);
+            self.response.groups = Vec::from_iter(
+                groups::copy(&mut source, listed, (&ends, Round::DryRun), &mut self.findings).await,
+            );
+        }
+        Ok(())
+    }
+}
+
+pub(super) async fn describe<B: BrokerRuntime>(
+    node: &NodeContext<B>,
+    request: &DescribeMirrorsRequest,
+) -> DescribeMirrorsResponse {
+    let names = match &request.name {
+        Some(name) => request::find(&node.view().read(), name).map(|mirror| vec![mirror.name.clone()]),
+        None => Ok(node.view().read().mirrors().map(|mirror| mirror.name.clone()).collect()),
+    };
+    let mut response = DescribeMirrorsResponse::default();
+    match names {
+        Err(CommandError { error, message }) => {
+            (response.error_code, response.error_message) = (error.code(), Some(message.into()))
+        }
+        Ok(names) => {
+            for name in names {
+                let ((reports, findings), cluster) = (calls::gather(node, &name).await, node.view().read());
+                let describe = |mirror| {
+                    status::describe(&cluster, mirror, (&reports, findings), request.include_partitions)
+                };
+                response.mirrors.extend(cluster.mirror(&name).map(describe));
+            }
+        }
+    }
+    response
+}

@@ -1,0 +1,232 @@
+//! Gathers the reports of a mirror's partitions from all brokers, and stores offsets at their groups' coordinators.
+
+use crate::BrokerRuntime;
+use crate::message::{PeerLane, ToMirrors};
+use crate::node::NodeContext;
+use ringlog_base::memory::Holder;
+use ringlog_base::{Call, ErrorCode, NodeId, PartitionIndex, TopicId, TopicPartition, join_all};
+use ringlog_cluster::owner_shard;
+use ringlog_group::OFFSETS_TOPIC;
+use ringlog_group::call::{GroupOp, GroupReply};
+use ringlog_mirror::Finding;
+use ringlog_mirror::call::{GroupOffsets, MirrorCall, MirrorReply, Reports};
+use ringlog_mirror::offsets::{Stored, is_accepted};
+use ringlog_peer::{PeerReply, PeerRequest};
+use ringlog_wire::Str;
+use ringlog_wire::generated::OffsetCommitRequest;
+use ringlog_wire::generated::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long a coordinator may take to make offsets durable.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The most offsets that a coordinator stores in one step.
+const OFFSETS_PER_CALL_MAX: usize = 2048;
+
+/// The user that the memory of mirrored offsets is billed to.
+const USER: &str = "mirror";
+
+/// A group and a topic whose offsets weren't all stored.
+pub(super) type Refused = (Str, TopicId, ErrorCode);
+
+/// Calls a broker, which may be this one. `None` if it doesn't answer.
+async fn call<B: BrokerRuntime>(
+    node: &NodeContext<B>,
+    broker: NodeId,
+    call: MirrorCall,
+) -> Option<MirrorReply> {
+    if broker == node.id() {
+        return Some(serve(node, call).await);
+    }
+    match node.call(broker, PeerLane::Mirrors, PeerRequest::Mirror(call)).await {
+        Ok(PeerReply::Mirror(reply)) => Some(reply),
+        _ => None,
+    }
+}
+
+/// Calls all brokers that are in service, and merges the replies that come.
+async fn call_all<B: BrokerRuntime>(node: &NodeContext<B>, request: MirrorCall) -> MirrorReply {
+    let brokers: Vec<NodeId> =
+        node.view().read().brokers().filter(|(_, it)| !it.fenced).map(|(id, _)| id).collect();
+    let ask = |broker| call(node, broker, request.clone());
+    let mut all = MirrorReply::default();
+    join_all(brokers.into_iter().map(ask)).await.into_iter().flatten().for_each(|reply| all.merge(reply));
+    all
+}
+
+/// Keeps the offsets that a mirror has stored from expiring, and lists them. The flag says whether all coordinators have
+/// answered.
+pub(super) async fn keep<B: BrokerRuntime>(node: &NodeContext<B>, mirror: &Str) -> (Stored, bool) {
+    let (all, mut stored) =
+        (call_all(node, MirrorCall::Keep { mirror: mirror.clone() }).await, Stored::new());
+    all.stored.into_iter().for_each(|(group, key)| stored.entry(group).or_default().push(key));
+    let expected = node.view().read().topic(OFFSETS_TOPIC).map_or(0, |topic| topic.partitions.len());
+    (stored, BTreeSet::from_iter(all.coordinators).len() == expected)
+}
+
+/// The reports of a mirror's present leaders, and the findings of its supervisor.
+pub(super) async fn gather<B: BrokerRuntime>(node: &NodeContext<B>, mirror: &Str) -> (Reports, Vec<Finding>) {
+    let mut all = call_all(node, MirrorCall::Report { mirror: mirror.clone() }).await;
+    let cluster = node.view().read();
+    all.partitions.retain(|it| {
+        cluster.partition(it.partition).is_some_and(|entry| entry.leader_epoch == it.leader_epoch)
+    });
+    (all.partitions.into_iter().map(|report| (report.partition, report)).collect(), all.findings)
+}
+
+/// Stores offsets at their groups' coordinators, on whichever brokers these are.
+pub(super) async fn commit<B: BrokerRuntime>(
+    node: &NodeContext<B>,
+    is_final: bool,
+    all: Vec<GroupOffsets>,
+) -> Vec<Refused> {
+    let (mut by_broker, mut refused) = (BTreeMap::<NodeId, Vec<GroupOffsets>>::new(), Vec::new());
+    for GroupOffsets { group, offsets } in all {
+        let leader = node
+            .view()
+            .group_partition(&group)
+            .and_then(|key| Some(node.view().read().partition(key)?.leader));
+        for offsets in offsets.chunks(OFFSETS_PER_CALL_MAX) {
+            let part = GroupOffsets { group: group.clone(), offsets: offsets.to_vec() };
+            match leader.filter(|leader| leader.0 >= 0) {
+                Some(leader) => by_broker.entry(leader).or_default().push(part),
+                None => refused.extend(refuse_all(&part, ErrorCode::CoordinatorNotAvailable)),
+            }
+        }
+    }
+    let calls = by_broker.into_iter().map(async |(broker, groups)| {
+        let lost: Vec<_> =
+            groups.iter().flat_map(|it| refuse_all(it, ErrorCode::CoordinatorNotAvailable)).collect();
+        call(node, broker, MirrorCall::Commit { is_final, groups }).await.map_or(lost, |reply| reply.refused)
+    });
+    refused.extend(join_all(calls).await.into_iter().flatten());
+    refused
+}
+
+fn refuse_all(offsets: &GroupOffsets, error: ErrorCode) -> Vec<Refused> {
+    let topics = offsets.offsets.chunk_by(|one, other| one.partition.topic == other.partition.topic);
+    topics.map(|topic| (offsets.group.detached(), topic[0].partition.topic, error)).collect()
+}
+
+/// Answers a call to this broker with the help of its shards.
+pub(super) async fn serve<B: BrokerRuntime>(node: &NodeContext<B>, call: MirrorCall) -> MirrorReply {
+    let (mut all, mut pending) = (MirrorReply::default(), Vec::new());
+    match call {
+        MirrorCall::Report { mirror } => {
+            let ask =
+                |shard| node.ask_now(shard, |from| ToMirrors::Report { from, mirror: mirror.clone() }.into());
+            pending.extend(node.every_shard().map(ask));
+        }
+        MirrorCall::Keep { mirror } => {
+            let led = node.view().read().topic(OFFSETS_TOPIC).map_or_else(Vec::new, |topic| {
+                let led = (0..).zip(&topic.partitions).filter(|(_, entry)| entry.leader == node.id());
+                led.map(|(index, _)| TopicPartition { topic: topic.id, partition: PartitionIndex(index) })
+                    .collect()
+            });
+            for coordinator in led {
+                let ask = |from| ToMirrors::Keep { from, coordinator, mirror: mirror.clone() }.into();
+                pending.push(node.ask_now(owner_shard(coordinator, node.shards()), ask));
+            }
+        }
+        MirrorCall::Commit { is_final, groups } => {
+            for offsets in groups {
+                match node.view().group_partition(&offsets.group) {
+                    None => all.refused.extend(refuse_all(&offsets, ErrorCode::NotCoordinator)),
+                    Some(coordinator) => {
+                        pending.push(node.ask_now(owner_shard(coordinator, node.shards()), |from| {
+                            ToMirrors::Commit { from, coordinator, is_final, offsets }.into()
+                        }))
+                    }
+                }
+            }
+        }
+    }
+    for answer in pending {
+        all.merge(*answer.receive::<Box<MirrorReply>>().await);
+    }
+    all
+}
+
+/// Calls a coordinator on this shard.
+async fn call_coordinator<B: BrokerRuntime>(
+    node: &NodeContext<B>,
+    partition: TopicPartition,
+    op: GroupOp,
+) -> GroupReply {
+    let mut reply = GroupReply::Failed(ErrorCode::RequestTimedOut);
+    node.within(COMMIT_TIMEOUT, async { reply = node.call_here(Call { partition, op }).await }).await;
+    reply
+}
+
+pub(super) async fn keep_here<B: BrokerRuntime>(
+    node: &NodeContext<B>,
+    coordinator: TopicPartition,
+    mirror: &str,
+) -> MirrorReply {
+    let topics = {
+        let cluster = node.view().read();
+        cluster
+            .topics_of_mirror(mirror)
+            .filter(|(_, it)| !it.phase.is_promoted())
+            .map(|(topic, _)| topic.id)
+            .collect()
+    };
+    match call_coordinator(node, coordinator, GroupOp::KeepMirrored(topics)).await {
+        GroupReply::Mirrored(stored) => {
+            MirrorReply { stored, coordinators: vec![coordinator], ..MirrorReply::default() }
+        }
+        _ => MirrorReply::default(),
+    }
+}
+
+/// Stores the offsets of a group whose coordinator is on this shard. The phases of the topics are checked in the same
+/// step, so no offset is stored after its topic has moved on.
+pub(super) async fn commit_here<B: BrokerRuntime>(
+    node: &NodeContext<B>,
+    coordinator: TopicPartition,
+    is_final: bool,
+    offsets: GroupOffsets,
+) -> MirrorReply {
+    let (group, mut refused, mut topics) = (offsets.group.detached(), Vec::new(), Vec::new());
+    for offsets in offsets.offsets.chunk_by(|one, other| one.partition.topic == other.partition.topic) {
+        let (cluster, topic_id) = (node.view().read(), offsets[0].partition.topic);
+        let is_open =
+            cluster.mirrored(topic_id).is_some_and(|mirrored| is_accepted(mirrored.phase, is_final));
+        let Some(topic) = cluster.topic_by_id(topic_id).filter(|_| is_open) else {
+            refused.push((group.clone(), topic_id, ErrorCode::FencedLeaderEpoch));
+            continue;
+        };
+        let partitions = offsets.iter().map(|it| OffsetCommitRequestPartition {
+            partition_index: it.partition.partition.0,
+            committed_offset: it.offset,
+            committed_leader_epoch: it.leader_epoch.0,
+            committed_metadata: Some(it.metadata.clone()),
+        });
+        topics.push(OffsetCommitRequestTopic {
+            name: topic.name.clone(),
+            topic_id,
+            partitions: partitions.collect(),
+        });
+    }
+    if !topics.is_empty() {
+        let request =
+            OffsetCommitRequest { group_id: group.clone(), topics, ..OffsetCommitRequest::default() };
+        let op = GroupOp::CommitMirrored { request, user: Holder::named(USER) };
+        match call_coordinator(node, coordinator, op).await {
+            GroupReply::Commit(response) => refused.extend(response.topics.iter().filter_map(|topic| {
+                let code = topic.partitions.iter().map(|it| it.error_code).find(|code| *code != 0)?;
+                Some((
+                    group.clone(),
+                    topic.topic_id,
+                    ErrorCode::from_code(code).unwrap_or(ErrorCode::UnknownServerError),
+                ))
+            })),
+            GroupReply::Failed(error) => refused = refuse_all(&offsets, error),
+            _ => unreachable!("a commit has the reply of a commit"),
+        }
+    }
+    MirrorReply { refused, ..MirrorReply::default() }
+}

@@ -1,0 +1,495 @@
+//! The partitions of one mirror that this shard leads. The copier finds their leaders at the source, and has one task
+//! fetch from each of these brokers (`link`).
+
+use super::link::Link;
+use super::source::Source;
+use crate::BrokerRuntime;
+use crate::conditions::LISTED_MAX;
+use crate::log_access::MirrorLog;
+use crate::node::NodeContext;
+use crate::rate_budget::RateBudget;
+use ringlog_base::notify::Notify;
+use ringlog_base::{Call, LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicPartition};
+use ringlog_cluster::{ClusterState, Command, Mirror, MirrorCommand, MirrorSource, Phase, owner_shard};
+use ringlog_io::World;
+use ringlog_metrics::condition::{Condition, PartitionNames};
+use ringlog_mirror::call::{PartitionReport, TRANSACTIONS_MAX};
+use ringlog_mirror::{
+    CopyRules, LocalLog, PartitionCopy, Position, Problem, SourcePartition, SourceView, Step, Wanted,
+};
+use ringlog_replica::call::{MarkOp, PartitionOp};
+use ringlog_storage::AppendRoom;
+use ringlog_wire::Str;
+use ringlog_wire::batch::EndMarker;
+use ringlog_wire::generated::fetch_response::PartitionData;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The pause of a partition after its first error, and after many.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// A problem is logged when it has lasted for this many attempts, which is about six seconds.
+const FAILURES_LOGGED: u32 = 8;
+
+/// The most connections of one shard to one broker of the source. Apache Kafka's send buffer has 100 KiB by default,
+/// which limits a connection to about 3 MB/s at 40 ms.
+const LANES_MAX: u8 = 8;
+
+/// One of the connections to a broker of the source. All partitions begin in the lane with index 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Lane {
+    pub(super) broker: i32,
+    pub(super) index: u8,
+}
+
+/// One partition that this shard leads.
+struct Entry {
+    name: Str,
+    leader_epoch: LeaderEpoch,
+    copy: PartitionCopy,
+    rules: CopyRules,
+    /// Whether the partition's phase lets it fetch, and it isn't stopped.
+    is_active: bool,
+    /// The reason in the metadata, if the partition is stopped.
+    stop: Option<Problem>,
+    /// Whether a task aborts its open transactions.
+    is_aborting: bool,
+    /// The partition at the source. `None` until it is looked up, which happens from `paused_until` on.
+    source: Option<SourcePartition>,
+    lane: u8,
+    paused_until: Duration,
+    /// The number of errors since the last good answer, and the last of them.
+    failures: u32,
+    problem: Option<Problem>,
+}
+
+/// The partitions that a link may fetch now.
+#[derive(Default)]
+pub(super) struct Work {
+    pub(super) wanted: BTreeMap<TopicPartition, Wanted>,
+    /// Whether other partitions of the link wait for their followers or their disk.
+    pub(super) has_waiting: bool,
+}
+
+pub(super) struct Copier<B: BrokerRuntime> {
+    node: Rc<NodeContext<B>>,
+    logs: Rc<dyn MirrorLog>,
+    name: Str,
+    /// The source's settings and cluster ID, with which the tasks were started.
+    source: (MirrorSource, String),
+    partitions: RefCell<BTreeMap<TopicPartition, Entry>>,
+    /// The lanes that have a link.
+    links: RefCell<BTreeSet<Lane>>,
+    budget: RefCell<RateBudget>,
+    /// Notified when a partition needs a lookup, or the copier has ended.
+    lookup_due: Notify,
+    is_ended: Cell<bool>,
+}
+
+impl<B: BrokerRuntime> Copier<B> {
+    pub(super) fn start(
+        node: &Rc<NodeContext<B>>,
+        mirror: &Mirror,
+        logs: Rc<dyn MirrorLog>,
+        room: AppendRoom,
+    ) -> Rc<Self> {
+        let (partitions, links, budget, lookup_due, is_ended) = Default::default();
+        let (name, source) = (mirror.name.clone(), (mirror.source.clone(), mirror.source_cluster.clone()));
+        let copier = Rc::new(Copier {
+            node: node.clone(),
+            logs,
+            name,
+            source,
+            partitions,
+            links,
+            budget,
+            lookup_due,
+            is_ended,
+        });
+        node.world().spawn(copier.clone().lookup_task(Source::new(node, mirror), room));
+        copier
+    }
+
+    pub(super) fn works_for(&self, mirror: &Mirror) -> bool {
+        self.source.0 == mirror.source && self.source.1 == mirror.source_cluster
+    }
+
+    /// Ends the tasks. They append nothing more.
+    pub(super) fn end(&self) {
+        self.is_ended.set(true);
+        self.partitions.take();
+        self.lookup_due.notify();
+    }
+
+    pub(super) fn name(&self) -> &Str {
+        &self.name
+    }
+
+    /// Takes over the partitions that this shard leads now, and drops the others.
+    pub(super) fn reconcile(self: &Rc<Self>, cluster: &ClusterState) {
+        let mut known = self.partitions.take();
+        let mut partitions = self.partitions.borrow_mut();
+        for (topic, mirrored) in
+            cluster.topics_of_mirror(&self.name).filter(|(_, it)| !it.phase.is_promoted())
+        {
+            for ((index, partition), entry) in (0..).zip(&mirrored.partitions).zip(&topic.partitions) {
+                let key = TopicPartition { topic: topic.id, partition: PartitionIndex(index) };
+                let is_here = entry.leader == self.node.id()
+                    && owner_shard(key, self.node.shards()) == self.node.shard_id();
+                if !is_here || self.logs.led(key).is_none_or(|log| log.leader_epoch != entry.leader_epoch) {
+                    continue;
+                }
+                let known = known.remove(&key).filter(|it| it.leader_epoch == entry.leader_epoch);
+                let mut entry = known
+                    .unwrap_or_else(|| Entry::new(&topic.name, entry.leader_epoch, self.logs.newest_ms(key)));
+                let (skips_deleted, tombstones_after_ms) =
+                    (mirrored.skips_deleted, mirrored.tombstones_after_ms);
+                entry.rules =
+                    CopyRules { backlog_end: partition.backlog_end, skips_deleted, tombstones_after_ms };
+                entry.stop = partition.stop.clone().map(Problem::stop);
+                entry.set_active(mirrored.phase.is_fetching() && partition.stop.is_none());
+                if entry.is_active && entry.source.is_none() {
+                    self.lookup_due.notify();
+                }
+                let is_closing = matches!(mirrored.phase, Phase::Closing { .. });
+                if is_closing && !entry.is_aborting && !self.logs.open_transactions(key, 1).is_empty() {
+                    entry.is_aborting = true;
+                    self.node.world().spawn(self.clone().abort_transactions(key));
+                }
+                partitions.insert(key, entry);
+            }
+        }
+    }
+
+    /// Aborts the source's open transactions, which no coordinator here knows. Consumers with `read_committed` would
+    /// wait for them for ever.
+    async fn abort_transactions(self: Rc<Self>, key: TopicPartition) {
+        // Once the topic is promoted, open transactions belong to this cluster's producers.
+        let is_closing = self.node.view().read().read_only(key.topic).is_some();
+        let open = self.logs.open_transactions(key, if is_closing { usize::MAX } else { 0 });
+        let aborts = open.into_iter().map(|producer| {
+            let marker = EndMarker { committed: false, coordinator_epoch: producer.coordinator_epoch.max(0) };
+            let op =
+                MarkOp { producer_id: producer.id, producer_epoch: producer.epoch, marker, raised: false };
+            self.node.call_here(Call { partition: key, op: PartitionOp::Mark(op) })
+        });
+        // `reconcile` tries again if a marker has failed.
+        ringlog_base::join_all(aborts).await;
+        self.with(key, |entry| entry.is_aborting = false);
+    }
+
+    fn with<T>(&self, key: TopicPartition, change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
+        self.partitions.borrow_mut().get_mut(&key).map(change)
+    }
+
+    /// Finds the source's leaders of the partitions that lack one, and starts their links.
+    async fn lookup_task(self: Rc<Self>, mut source: Source<B>, room: AppendRoom) {
+        let world = self.node.world();
+        while !self.is_ended.get() {
+            let lacking =
+                |entry: &Entry| (entry.is_active && entry.source.is_none()).then_some(entry.paused_until);
+            let (now, due) = (world.mono(), self.partitions.borrow().values().filter_map(lacking).min());
+            match due {
+                None => self.lookup_due.notified().await,
+                Some(due) if due > now => drop(self.node.within(due - now, self.lookup_due.notified()).await),
+                Some(_) => {
+                    let is_due = |entry: &Entry| lacking(entry).is_some_and(|due| due <= now);
+                    let keys: Vec<_> = self
+                        .partitions
+                        .borrow()
+                        .iter()
+                        .filter(|(_, it)| is_due(it))
+                        .map(|(key, _)| *key)
+                        .collect();
+                    let mut topics: Vec<_> = keys.iter().map(|key| key.topic).collect();
+                    topics.dedup();
+                    let view = source.view_of(&topics).await;
+                    for broker in keys.into_iter().filter_map(|key| self.route(key, view.as_ref())) {
+                        let lane = Lane { broker, index: 0 };
+                        if self.links.borrow_mut().insert(lane) {
+                            Link::start(self.clone(), source.fork(), lane, room.clone());
+                        }
+                    }
+                    // The next lookup goes to another broker, which may know better.
+                    source.disconnect(None);
+                    world.sleep(PAUSE_MIN).await;
+                }
+            }
+        }
+    }
+
+    /// Gives a partition its leader at the source, and returns that broker.
+    fn route(&self, key: TopicPartition, view: Result<&SourceView, &Problem>) -> Option<i32> {
+        let (name, last_epoch) =
+            (self.with(key, |entry| entry.name.clone())?, self.logs.led(key)?.last_epoch);
+        // A leader that was replaced may not know it yet, and lacks its successor's records.
+        let checked = |source: SourcePartition| match source.epoch < last_epoch {
+            false => Ok(source),
+            true => Err(Problem::passing(format!(
+                "the source is in leader epoch {}, but has sent records of epoch {}; it may have been restored from a backup",
+                source.epoch.0, last_epoch.0
+            ))),
+        };
+        match view.map_err(Clone::clone).and_then(|view| view.leader(&name, key)).and_then(checked) {
+            Ok(source) => {
+                self.with(key, |entry| (entry.source, entry.lane) = (Some(source), 0)).map(|()| source.leader)
+            }
+            Err(problem) => {
+                self.fail(key, problem);
+                None
+            }
+        }
+    }
+
+    /// Pauses a partition, after which its leader at the source is looked up again.
+    pub(super) fn fail(&self, key: TopicPartition, problem: Problem) {
+        let now = self.node.world().mono();
+        let failures = self.with(key, |entry| {
+            entry.paused_until = now + PAUSE_MAX.min(PAUSE_MIN * (1 << entry.failures.min(8)));
+            (entry.source, entry.problem) = (None, Some(problem.clone()));
+            entry.failures = entry.failures.saturating_add(1);
+            entry.failures
+        });
+        if failures == Some(FAILURES_LOGGED)
+            && let Some(suppressed) = self.node.may_log("mirror fetch")
+        {
+            let (mirror, partition, why) = (self.name.as_str(), self.node.name_of(key), problem.text);
+            tracing::warn!(mirror, %partition, why, suppressed, "a mirrored partition can't fetch from its source");
+        }
+        self.lookup_due.notify();
+    }
+
+    /// Pauses all partitions of a link that has failed.
+    pub(super) fn fail_link(&self, lane: Lane, problem: &Problem) {
+        let keys: Vec<_> =
+            self.partitions.borrow().iter().filter(|(_, it)| it.is_in(lane)).map(|(key, _)| *key).collect();
+        keys.into_iter().for_each(|key| self.fail(key, problem.clone()));
+    }
+
+    /// Moves every second of these partitions to a new lane, and returns that lane, which needs a link.
+    pub(super) fn split(&self, lane: Lane, busy: &[TopicPartition]) -> Option<Lane> {
+        let mut free = (1..LANES_MAX).map(|index| Lane { index, ..lane }).filter(|_| busy.len() > 1);
+        let new = free.find(|free| self.links.borrow_mut().insert(*free))?;
+        for key in busy.iter().step_by(2) {
+            self.with(*key, |entry| entry.lane = if entry.is_in(lane) { new.index } else { entry.lane });
+        }
+        Some(new)
+    }
+
+    /// Lets the partitions of a lane return to the first lane of their leaders.
+    pub(super) fn dissolve(&self, lane: Lane) {
+        self.partitions.borrow_mut().values_mut().filter(|it| it.is_in(lane)).for_each(|it| it.source = None);
+        self.lookup_due.notify();
+    }
+
+    /// What a link has to fetch. `None` ends the link, because no partition needs it.
+    pub(super) fn work(&self, lane: Lane) -> Option<Work> {
+        let (mut work, mut starts) = (Work::default(), Vec::new());
+        for (key, entry) in self.partitions.borrow().iter().filter(|(_, entry)| entry.is_in(lane)) {
+            let log = self.logs.copying(*key).filter(|log| log.leader_epoch == entry.leader_epoch);
+            let Some((log, source)) = log.filter(|log| entry.copy.may_fetch(log)).zip(entry.source) else {
+                work.has_waiting = true;
+                continue;
+            };
+            starts.extend(Some((*key, entry.copy.source_start())).filter(|(_, start)| *start > log.start));
+            let (position, is_behind) = (entry.copy.position(&log), entry.copy.is_behind(&log));
+            work.wanted.insert(
+                *key,
+                Wanted { name: entry.name.clone(), position, leader_epoch: source.epoch, is_behind },
+            );
+        }
+        starts.into_iter().for_each(|(key, start)| self.logs.move_start(key, start));
+        if work.wanted.is_empty() && !work.has_waiting {
+            self.links.borrow_mut().remove(&lane);
+            return None;
+        }
+        Some(work)
+    }
+
+    /// Lets the state of a partition judge an answer, unless the partition has moved on since it asked.
+    fn judge(
+        &self,
+        key: TopicPartition,
+        asked: Position,
+        judge: impl FnOnce(&mut Entry, &LocalLog) -> Step,
+    ) -> Option<Step> {
+        let log = self.logs.copying(key)?;
+        let step = self.with(key, |entry| {
+            let is_current = entry.is_active
+                && entry.leader_epoch == log.leader_epoch
+                && entry.copy.position(&log) == asked;
+            is_current.then(|| judge(entry, &log))
+        })??;
+        match step {
+            Step::Restart(at) => self.restart(key, &log, at),
+            Step::Retry(problem) => self.fail(key, problem),
+            Step::Stop(reason) => self.stop(key, log.leader_epoch, reason),
+            Step::Append(_) | Step::LookUpRange => return Some(step),
+        }
+        None
+    }
+
+    /// Takes the source's answer for a partition. Returns `Append` or `LookUpRange` if the link has to do that.
+    pub(super) fn take(
+        &self,
+        key: TopicPartition,
+        asked: Position,
+        data: &PartitionData,
+        at_ms: i64,
+    ) -> Option<Step> {
+        self.judge(key, asked, |entry, log| {
+            let step = entry.copy.take(data, log, entry.rules, at_ms);
+            if matches!(step, Step::Append(_)) {
+                (entry.failures, entry.problem) = (0, None);
+            }
+            step
+        })
+    }
+
+    /// Takes the source's first offset and its high watermark.
+    pub(super) fn take_range(&self, key: TopicPartition, asked: Position, (start, end): (Offset, Offset)) {
+        self.judge(key, asked, |entry, log| entry.copy.take_range(start, end, log));
+    }
+
+    /// Notes that the source had nothing new for a partition at a time.
+    pub(super) fn confirm(&self, key: TopicPartition, at_ms: i64) {
+        if let Some(log) = self.logs.led(key) {
+            self.with(key, |entry| entry.copy.confirm(&log, at_ms));
+        }
+    }
+
+    pub(super) fn logs(&self) -> &dyn MirrorLog {
+        &*self.logs
+    }
+
+    fn restart(&self, key: TopicPartition, log: &LocalLog, at: Offset) {
+        if log.end > 0
+            && let Some(suppressed) = self.node.may_log("mirror skips")
+        {
+            let (mirror, partition) = (self.name.as_str(), self.node.name_of(key));
+            let what =
+                "the source has deleted records before they were copied; the copy begins again after them";
+            tracing::warn!(mirror, %partition, from = log.end, upto = at, suppressed, "{what}");
+        }
+        self.logs.restart(key, at);
+    }
+
+    /// Has the metadata stop a partition. If that fails, the partition fetches again and finds the same reason.
+    fn stop(&self, partition: TopicPartition, leader_epoch: LeaderEpoch, reason: String) {
+        if let Some(suppressed) = self.node.may_log("mirror stops") {
+            let (mirror, partition) = (self.name.as_str(), self.node.name_of(partition));
+            tracing::error!(mirror, %partition, reason, suppressed, "a mirrored partition stops");
+        }
+        self.with(partition, |entry| entry.failures = FAILURES_LOGGED);
+        self.fail(partition, Problem::stop(reason.clone()));
+        let (node, command) = (self.node.clone(), MirrorCommand::Stop { partition, leader_epoch, reason });
+        self.node.world().spawn(async move { drop(node.command(vec![Command::Mirror(command)]).await) });
+    }
+
+    /// The throttle in bytes per second, if the mirror has one.
+    pub(super) fn rate(&self) -> Option<u64> {
+        self.node
+            .view()
+            .read()
+            .mirror(&self.name)
+            .map(|it| it.rules.bytes_per_second)
+            .filter(|rate| *rate > 0)
+    }
+
+    /// How long fetches must pause for the throttle.
+    pub(super) fn pause(&self) -> Duration {
+        self.rate()
+            .map_or(Duration::ZERO, |rate| self.budget.borrow_mut().wait(rate, self.node.world().mono()))
+    }
+
+    /// Counts bytes that any shard of this broker has fetched.
+    pub(super) fn spend(&self, bytes: usize) {
+        if let Some(rate) = self.rate() {
+            self.budget.borrow_mut().spend(bytes, rate, self.node.world().mono());
+        }
+    }
+
+    pub(super) fn links(&self) -> usize {
+        self.links.borrow().len()
+    }
+
+    /// The partitions that have stopped or keep failing, by reason, and the lag of those that fetch.
+    pub(super) fn conditions(&self) -> Vec<Condition> {
+        let (mut faults, mut records, mut lag_ms) = (BTreeMap::<_, PartitionNames>::new(), 0, 0);
+        for report in self.reports() {
+            let entry = &self.partitions.borrow()[&report.partition];
+            if let Some(Problem { is_stop, text }) = report.problem.clone()
+                && (entry.stop.is_some() || entry.failures >= FAILURES_LOGGED)
+            {
+                faults.entry((!is_stop, text)).or_default().add(&entry.name, report.partition.partition.0);
+            } else if entry.is_active {
+                records += report.lag().map_or(0, i64::unsigned_abs);
+                lag_ms = lag_ms.max(report.lag_ms.try_into().unwrap_or(0));
+            }
+        }
+        let fault = |((is_passing, why), names): ((bool, String), PartitionNames)| Condition::MirrorFault {
+            mirror: self.name.to_string(),
+            subject: names.to_string(),
+            why,
+            is_stop: !is_passing,
+        };
+        let lag = Condition::MirrorLag { mirror: self.name.to_string(), records, lag_ms };
+        faults.into_iter().take(LISTED_MAX).map(fault).chain((lag_ms > 0).then_some(lag)).collect()
+    }
+
+    pub(super) fn reports(&self) -> Vec<PartitionReport> {
+        let now_ms = self.node.world().wall_ms();
+        let report = |(&partition, entry): (&TopicPartition, &Entry)| {
+            let (log, copy) =
+                (self.logs.led(partition).filter(|log| log.leader_epoch == entry.leader_epoch)?, &entry.copy);
+            let open = self.logs.open_transactions(partition, TRANSACTIONS_MAX);
+            Some(PartitionReport {
+                partition,
+                leader_epoch: log.leader_epoch,
+                log_end: log.end,
+                replicated_end: log.replicated_end,
+                source_end: copy.source_end().filter(|_| entry.is_active).unwrap_or(-1),
+                lag_ms: copy.lag_ms(&log, now_ms).unwrap_or(-1),
+                tombstones_after_ms: copy.tombstones_after_ms(&log, entry.rules, now_ms),
+                last_producer: copy.last_producer().unwrap_or(ProducerId::NONE),
+                open_transactions: open.iter().map(|producer| producer.id).collect(),
+                problem: entry.stop.clone().or_else(|| entry.problem.clone()),
+            })
+        };
+        self.partitions.borrow().iter().filter_map(report).collect()
+    }
+}
+
+impl Entry {
+    fn new(name: &Str, leader_epoch: LeaderEpoch, newest_ms: i64) -> Self {
+        Entry {
+            name: name.clone(),
+            leader_epoch,
+            copy: PartitionCopy::new(newest_ms),
+            rules: CopyRules::default(),
+            is_active: false,
+            stop: None,
+            is_aborting: false,
+            source: None,
+            lane: 0,
+            paused_until: Duration::ZERO,
+            failures: 0,
+            problem: None,
+        }
+    }
+
+    fn set_active(&mut self, is_active: bool) {
+        if std::mem::replace(&mut self.is_active, is_active) && !is_active {
+            (self.source, self.paused_until, self.failures, self.problem) = (None, Duration::ZERO, 0, None);
+        }
+    }
+
+    fn is_in(&self, lane: Lane) -> bool {
+        self.is_active
+            && self.lane == lane.index
+            && self.source.is_some_and(|source| source.leader == lane.broker)
+    }
+}

@@ -1,0 +1,153 @@
+//! Copies the committed offsets of the source's groups.
+
+use super::calls;
+use super::source::{Source, problem_of};
+use crate::BrokerRuntime;
+use crate::node::NodeContext;
+use ringlog_admin::{CoordinatorType, cluster, groups};
+use ringlog_base::{TopicId, TopicPartition};
+use ringlog_group::OFFSETS_TOPIC;
+use ringlog_io::World;
+use ringlog_mirror::call::GroupOffsets;
+use ringlog_mirror::offsets::{CopiedEnds, Stored, explain_refusal, subject};
+use ringlog_mirror::{Findings, Problem, Selection, SourceView};
+use ringlog_wire::Str;
+use ringlog_wire::generated::list_groups_response::ListedGroup;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The number of groups whose offsets are requested together.
+const GROUPS_AT_ONCE: usize = 64;
+
+/// The state of a group without members.
+const EMPTY: &str = "Empty";
+
+/// A group of the source.
+pub(super) struct SourceGroup {
+    pub(super) name: Str,
+    coordinator: i32,
+    has_members: bool,
+    /// The partitions in which it has a copied offset.
+    stored: Vec<TopicPartition>,
+}
+
+/// How careful a round is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Round {
+    Regular,
+    /// Reads the offsets as the last round would, and stores nothing.
+    DryRun,
+    /// Shows that the last round can succeed, before the copy ends.
+    Rehearsal,
+    Last,
+}
+
+/// Lists the selected groups of all brokers. A group that was deleted, or whose coordinator is moving, is on no broker's
+/// list. So the missing groups that have `stored` offsets are looked up.
+pub(super) async fn list<B: BrokerRuntime>(
+    source: &mut Source<B>,
+    (view, selection): (&SourceView, &Selection),
+    mut stored: Stored,
+    findings: &mut Findings,
+) -> Vec<SourceGroup> {
+    let mut found = BTreeMap::new();
+    for &coordinator in view.brokers.keys() {
+        let listed = source.run(Some(coordinator), &groups::list(coordinator)).await;
+        let mut listed = listed.map_err(|problem| findings.error("groups", problem.text)).unwrap_or_default();
+        let selection = selection.clone();
+        let select = move || {
+            listed.retain(|group| selection.has_group(&group.group_id));
+            listed
+        };
+        for ListedGroup { group_id, group_state, group_type, .. } in
+            source.node().world().compute(select).await
+        {
+            if group_type.eq_ignore_ascii_case(groups::GroupType::Share.name()) {
+                findings.note(subject(&group_id), "it is a share group, whose position isn't copied");
+            } else {
+                let (name, has_members) =
+                    (group_id.detached(), !group_state.is_empty() && group_state.as_str() != EMPTY);
+                let stored = stored.remove(&name).unwrap_or_default();
+                found.entry(name.clone()).or_insert(SourceGroup { name, coordinator, has_members, stored });
+            }
+        }
+    }
+    let selection = selection.clone();
+    let select = move || Vec::from_iter(stored.into_iter().filter(|(name, _)| selection.has_group(name)));
+    for (name, stored) in source.node().world().compute(select).await {
+        match source.run(None, &cluster::find_coordinator(CoordinatorType::Group, &name)).await {
+            Ok((coordinator, _)) => drop(
+                found.insert(name.clone(), SourceGroup { name, coordinator, has_members: false, stored }),
+            ),
+            Err(problem) => {
+                findings.error("groups", problem.text);
+                break;
+            }
+        }
+    }
+    found.into_values().collect()
+}
+
+/// Copies the offsets of groups in some topics. Returns the groups that have an offset in these topics.
+pub(super) async fn copy<B: BrokerRuntime>(
+    source: &mut Source<B>,
+    mut all: Vec<SourceGroup>,
+    (ends, round): (&CopiedEnds, Round),
+    findings: &mut Findings,
+) -> BTreeSet<Str> {
+    let (node, mut copied) = (source.node().clone(), BTreeSet::new());
+    all.sort_by_key(|group| group.coordinator);
+    for at_broker in all.chunk_by(|one, other| one.coordinator == other.coordinator) {
+        for some in at_broker.chunks(GROUPS_AT_ONCE) {
+            let read = read(source, some, (ends, round), findings).await;
+            let Ok(offsets) = read.map_err(|problem| findings.error("groups", problem.text)) else { break };
+            copied.extend(offsets.iter().map(|it| it.group.clone()));
+            if round != Round::DryRun && !offsets.is_empty() {
+                create_offsets_topic(&node).await;
+                for (group, topic, error) in calls::commit(&node, round == Round::Last, offsets).await {
+                    let topic =
+                        node.view().read().topic_by_id(topic).map(|it| it.name.clone()).unwrap_or_default();
+                    explain_refusal(&group, &topic, error, findings);
+                }
+            }
+        }
+    }
+    copied
+}
+
+/// Reads the offsets of groups that have the same coordinator. Groups without an offset to store are left out.
+async fn read<B: BrokerRuntime>(
+    source: &mut Source<B>,
+    some: &[SourceGroup],
+    (ends, round): (&CopiedEnds, Round),
+    findings: &mut Findings,
+) -> Result<Vec<GroupOffsets>, Problem> {
+    // An application with exactly-once nearly always has offsets pending while it runs.
+    let operations: Vec<_> =
+        some.iter().map(|it| groups::offset_records(&it.name, round != Round::Regular)).collect();
+    let requests: Vec<_> = operations.iter().map(|operation| &operation.request).collect();
+    let (replies, mut all) = (source.ask_all(Some(some[0].coordinator), &requests).await?, Vec::new());
+    for ((group, operation), reply) in some.iter().zip(&operations).zip(replies) {
+        let topics = operation
+            .read(&reply)
+            .map_err(|error| findings.error(subject(&group.name), problem_of(error).text));
+        let Ok(topics) = topics else { continue };
+        let offsets = ends.clamp((&group.name, &group.stored), &topics, findings);
+        if !offsets.offsets.is_empty() {
+            if group.has_members && round != Round::Regular {
+                let text = "it has members at the source; records that they commit from now on are delivered again here";
+                findings.note(subject(&group.name), text);
+            }
+            all.push(offsets);
+        }
+        source.node().world().yield_now().await;
+    }
+    Ok(all)
+}
+
+/// Creates `__consumer_offsets` unless a client has done so. A failure shows in the commits.
+async fn create_offsets_topic<B: BrokerRuntime>(node: &NodeContext<B>) {
+    if node.view().read().topic(OFFSETS_TOPIC).is_none() {
+        let id = TopicId::from_random(node.world().random(), node.world().random());
+        node.command(vec![ringlog_api::create_group_topic(node.conf(), OFFSETS_TOPIC, id)]).await;
+    }
+}

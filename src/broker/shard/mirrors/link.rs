@@ -1,0 +1,289 @@
+//! The task that fetches the partitions of one shard from one broker of the source, as a consumer does.
+
+use super::copier::{Copier, Lane, Work};
+use super::source::{Source, problem_of};
+use crate::BrokerRuntime;
+use crate::message::ToMirrors;
+use ringlog_admin::partitions::{self, EARLIEST, Isolation, LATEST};
+use ringlog_admin::{Place, api};
+use ringlog_base::memory::{Holder, Lease, MEMORY_CHECK_PAUSE, PoolKind, Share};
+use ringlog_base::{Offset, PartitionIndex, TopicId, TopicPartition};
+use ringlog_io::{TimeSlice, World};
+use ringlog_mirror::{Batch, FetchSession, FetchSize, Problem, Step, Wanted};
+use ringlog_storage::AppendRoom;
+use ringlog_wire::generated::FetchResponse;
+use ringlog_wire::generated::fetch_response::PartitionData;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// How long the source may hold a fetch that finds nothing. The wait is shorter while partitions wait to join the fetch.
+const WAIT: Duration = Duration::from_millis(500);
+const SHORT_WAIT: Duration = Duration::from_millis(50);
+
+/// The least time between two fetches of a copy that is current. Fewer and larger fetches cost both clusters less.
+const LINGER: Duration = Duration::from_millis(10);
+
+/// The pause while all partitions wait for their followers. It grows, because they may wait for long.
+const IDLE_MIN: Duration = Duration::from_micros(500);
+
+/// The longest pause for a throttle, after which the link looks at its partitions again.
+const THROTTLE_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// A throttled fetch asks for a quarter of a second's bytes, but at least for this many.
+const THROTTLED_BYTES_MIN: usize = 16 * 1024;
+
+/// The most bytes that are appended in one step, because appending copies them.
+const APPEND_BYTES_MAX: usize = 1 << 20;
+
+/// A link shares its partitions with a new link if a response of `SPLIT_BYTES` or more takes longer than `SPLIT_TIME`. The
+/// new link ends when it has fetched less than `BUSY_BYTES` in `BUSY_TIME`.
+const SPLIT_BYTES: usize = 256 << 10;
+const SPLIT_TIME: Duration = Duration::from_millis(150);
+const BUSY_BYTES: usize = 4 << 20;
+const BUSY_TIME: Duration = Duration::from_secs(30);
+
+/// The first version of Fetch that names topics by ID.
+const IDS_FROM: i16 = 13;
+
+type Answers = Vec<(TopicPartition, PartitionData)>;
+
+pub(super) struct Link<B: BrokerRuntime> {
+    copier: Rc<Copier<B>>,
+    source: Source<B>,
+    lane: Lane,
+    append_room: AppendRoom,
+    session: FetchSession,
+    size: FetchSize,
+    /// The bytes that were fetched since a time.
+    traffic: (usize, Duration),
+}
+
+impl<B: BrokerRuntime> Link<B> {
+    pub(super) fn start(copier: Rc<Copier<B>>, source: Source<B>, lane: Lane, append_room: AppendRoom) {
+        let (world, (session, size)) = (source.node().world().clone(), Default::default());
+        world.spawn(
+            Link { copier, source, lane, append_room, session, size, traffic: (0, world.mono()) }.run(),
+        );
+    }
+
+    /// Fetches until no partition is in its lane. A failure takes all partitions away.
+    async fn run(mut self) {
+        let (world, mut idle) = (self.source.node().world().clone(), IDLE_MIN);
+        while let Some(work) = self.copier.work(self.lane) {
+            // Partitions that wait for their followers have a backlog, and shouldn't wait behind an idle fetch as well.
+            let is_idle = work.wanted.is_empty()
+                || work.has_waiting && idle < LINGER && work.wanted.values().all(|it| !it.is_behind);
+            let pause =
+                self.copier.pause().min(THROTTLE_PAUSE_MAX).max(if is_idle { idle } else { Duration::ZERO });
+            let Some((bytes, _memory)) = pause.is_zero().then(|| self.reserve()).flatten() else {
+                world.sleep(if pause.is_zero() { MEMORY_CHECK_PAUSE } else { pause }).await;
+                idle = SHORT_WAIT.min(idle * 2);
+                continue;
+            };
+            idle = IDLE_MIN;
+            let began = world.mono();
+            match self.fetch(&work, bytes).await {
+                Ok(pause) => world.sleep((began + pause).saturating_sub(world.mono())).await,
+                Err(problem) => {
+                    self.source.disconnect(Some(self.lane.broker));
+                    self.session.reset();
+                    self.copier.fail_link(self.lane, &problem);
+                }
+            }
+        }
+    }
+
+    /// Reserves the memory for a response, and returns its size. Fetched records count as requests, like those of a
+    /// producer, and leave room for the clients.
+    fn reserve(&mut self) -> Option<(usize, Lease)> {
+        let node = self.source.node();
+        let share =
+            node.conf().memory.request_bytes / 2 / usize::from(node.shards()) / self.copier.links().max(1);
+        let throttled = self.copier.rate().map(|rate| usize::try_from(rate / 4).unwrap_or(usize::MAX));
+        let most = share.min(throttled.unwrap_or(usize::MAX)).max(THROTTLED_BYTES_MIN);
+        loop {
+            let bytes = self.size.bytes().min(most);
+            match node.pool(PoolKind::Requests).try_lease(
+                Holder::named(self.copier.name()),
+                bytes,
+                Share::TwoThirds,
+            ) {
+                Some(lease) => return Some((bytes, lease)),
+                None if self.size.shrink() => {}
+                None => return None,
+            }
+        }
+    }
+
+    /// Fetches once, and appends the records. Returns the time from this fetch to the next.
+    async fn fetch(&mut self, work: &Work, bytes: usize) -> Result<Duration, Problem> {
+        let (node, wait) = (self.source.node().clone(), if work.has_waiting { SHORT_WAIT } else { WAIT });
+        let connection = self.source.connection(Some(self.lane.broker)).await?;
+        let version =
+            connection.versions().pick(api::FETCH_WITH_EPOCH, connection.broker()).map_err(problem_of)?;
+        let (request, began) = (self.session.request(&work.wanted, bytes, wait), node.now());
+        let response: FetchResponse =
+            connection.call(api::FETCH_WITH_EPOCH, &request).await.map_err(problem_of)?;
+        let took = Duration::from_millis(node.now().mono_ms - began.mono_ms);
+        // The source has read its offsets before it began to send, which is at the latest when the wait was over.
+        let at_ms = began.wall_ms + i64::try_from(took.min(wait).as_millis()).unwrap_or(0);
+        let quota_pause = Duration::from_millis(response.throttle_time_ms.try_into().unwrap_or(0));
+        self.session.take_response(response.error_code, response.session_id)?;
+        let mut answers = answers(response, &work.wanted);
+        let size =
+            |data: &PartitionData| data.records.iter().flat_map(|it| &it.0).map(|it| it.len()).sum::<usize>();
+        let received: usize = answers.iter().map(|(_, data)| size(data)).sum();
+        if self.copier.rate().is_some() && received > 0 {
+            let used = || ToMirrors::RateUsed { mirror: self.copier.name().clone(), bytes: received };
+            node.with_outbox(|out| node.every_shard().for_each(|shard| out.send(shard, used())));
+        }
+        if version < IDS_FROM {
+            self.check_topic_ids(&mut answers, &work.wanted).await?;
+        }
+        // A source that enforces a quota leaves out partitions that have records.
+        if quota_pause.is_zero() {
+            let is_answered =
+                |key: &TopicPartition| answers.binary_search_by_key(key, |(key, _)| *key).is_ok();
+            work.wanted
+                .keys()
+                .filter(|key| !is_answered(key))
+                .for_each(|key| self.copier.confirm(*key, at_ms));
+        }
+        let is_slow = took > SPLIT_TIME && received >= SPLIT_BYTES && quota_pause.is_zero();
+        let is_busy = |key: &TopicPartition| {
+            let answer = answers.binary_search_by_key(key, |(key, _)| *key);
+            work.wanted[key].is_behind || answer.is_ok_and(|at| size(&answers[at].1) > 0)
+        };
+        let busy = Vec::from_iter(work.wanted.keys().copied().filter(|key| is_slow && is_busy(key)));
+        let has_more = self.take_answers(answers, &work.wanted, at_ms).await? || received >= bytes / 2;
+        self.balance(received, &busy);
+        self.size.observe(received, has_more, took);
+        Ok(if quota_pause.is_zero() {
+            if has_more { Duration::ZERO } else { LINGER }
+        } else {
+            took + quota_pause.min(THROTTLE_PAUSE_MAX)
+        })
+    }
+
+    /// Gives some of the `busy` partitions to a new link, or ends an additional link that has little to do.
+    fn balance(&mut self, received: usize, busy: &[TopicPartition]) {
+        let (now, (bytes, since)) = (self.source.node().world().mono(), self.traffic);
+        self.traffic = if bytes + received >= BUSY_BYTES { (0, now) } else { (bytes + received, since) };
+        if let Some(lane) = self.copier.split(self.lane, busy) {
+            Link::start(self.copier.clone(), self.source.fork(), lane, self.append_room.clone());
+        } else if self.lane.index > 0 && now > self.traffic.1 + BUSY_TIME {
+            self.copier.dissolve(self.lane);
+        }
+    }
+
+    /// Old brokers find topics by name, so each topic that has answered must still have its ID afterwards.
+    async fn check_topic_ids(
+        &mut self,
+        answers: &mut Answers,
+        wanted: &BTreeMap<TopicPartition, Wanted>,
+    ) -> Result<(), Problem> {
+        let mut names: Vec<String> = answers.iter().map(|(key, _)| wanted[key].name.to_string()).collect();
+        names.dedup();
+        if !names.is_empty() {
+            let view = self.source.view(Some(self.lane.broker), Some(&names)).await?;
+            answers.retain(|(key, _)| {
+                view.topic(&wanted[key].name, key.topic).map_err(|it| self.copier.fail(*key, it)).is_ok()
+            });
+        }
+        Ok(())
+    }
+
+    /// Returns whether the source has more records than it has sent.
+    async fn take_answers(
+        &mut self,
+        answers: Answers,
+        wanted: &BTreeMap<TopicPartition, Wanted>,
+        at_ms: i64,
+    ) -> Result<bool, Problem> {
+        let world = self.source.node().world().clone();
+        let (slice, mut has_more, mut out_of_range) = (TimeSlice::begin(&world), false, BTreeMap::new());
+        for (key, data) in answers {
+            slice.yield_if_over(&world).await;
+            match self.copier.take(key, wanted[&key].position, &data, at_ms) {
+                Some(Step::Append(batches)) if !batches.is_empty() => {
+                    has_more |=
+                        batches.last().is_some_and(|last| last.meta.last_offset() + 1 < data.high_watermark);
+                    self.session.note_served(key);
+                    self.append(key, &batches, &slice).await;
+                }
+                Some(Step::LookUpRange) => {
+                    out_of_range.insert((wanted[&key].name.to_string(), key.partition.0), key);
+                }
+                Some(_) => {}
+                None => self.session.note_unused(key),
+            }
+        }
+        if !out_of_range.is_empty() {
+            let (starts, ends) =
+                (self.offsets(&out_of_range, EARLIEST).await?, self.offsets(&out_of_range, LATEST).await?);
+            for (place, key) in out_of_range {
+                match starts.get(&place).zip(ends.get(&place)) {
+                    Some((start, end)) => self.copier.take_range(key, wanted[&key].position, (*start, *end)),
+                    None => self
+                        .copier
+                        .fail(key, Problem::passing("the source doesn't name the partition's offsets")),
+                }
+            }
+        }
+        Ok(has_more)
+    }
+
+    /// Appends batches in steps, as long as the log stays as the last step has left it.
+    async fn append(&self, key: TopicPartition, mut batches: &[Batch], slice: &TimeSlice) {
+        let (logs, world) = (self.copier.logs(), self.source.node().world());
+        let place = || logs.copying(key).map(|log| (log.leader_epoch, log.end));
+        while !batches.is_empty() {
+            let before = place();
+            self.append_room.wait().await;
+            slice.yield_if_over(world).await;
+            if before.is_none() || place() != before {
+                return;
+            }
+            let mut bytes = 0;
+            let fits = |batch: &&Batch| {
+                bytes += batch.meta.bytes;
+                bytes <= APPEND_BYTES_MAX
+            };
+            let count = batches.iter().take_while(fits).count().max(1);
+            logs.append(key, &batches[..count]);
+            batches = &batches[count..];
+        }
+    }
+
+    async fn offsets(
+        &mut self,
+        wanted: &BTreeMap<Place, TopicPartition>,
+        timestamp: i64,
+    ) -> Result<BTreeMap<Place, Offset>, Problem> {
+        let places: Vec<Place> = wanted.keys().cloned().collect();
+        let operation = partitions::offsets(self.lane.broker, &places, timestamp, Isolation::ReadUncommitted);
+        let found = self.source.run(Some(self.lane.broker), &operation).await?;
+        Ok(found.into_iter().filter_map(|(place, offset)| Some((place, offset.ok()??))).collect())
+    }
+}
+
+/// The answers for the wanted partitions, sorted, and one at most for each.
+fn answers(response: FetchResponse, wanted: &BTreeMap<TopicPartition, Wanted>) -> Answers {
+    let ids = std::cell::LazyCell::new(|| {
+        BTreeMap::<&str, TopicId>::from_iter(wanted.iter().map(|(key, it)| (it.name.as_str(), key.topic)))
+    });
+    let mut answers = BTreeMap::new();
+    for topic in response.responses {
+        let id = if topic.topic_id.is_zero() {
+            ids.get(topic.topic.as_str()).copied().unwrap_or_default()
+        } else {
+            topic.topic_id
+        };
+        let keyed = topic.partitions.into_iter().map(|data| {
+            (TopicPartition { topic: id, partition: PartitionIndex(data.partition_index) }, data)
+        });
+        answers.extend(keyed.filter(|(key, _)| wanted.contains_key(key)));
+    }
+    answers.into_iter().collect()
+}

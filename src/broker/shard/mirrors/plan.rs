@@ -1,0 +1,76 @@
+//! The check before a mirror is created or changed: what it would copy, what it can't carry over, and which permissions
+//! its user lacks at the source.
+
+use super::source::Source;
+use super::{groups, survey};
+use crate::BrokerRuntime;
+use ringlog_admin::{api, cluster};
+use ringlog_cluster::Mirror;
+use ringlog_mirror::offsets::Stored;
+use ringlog_mirror::topics::subject;
+use ringlog_mirror::{Findings, Problem, Selection};
+use ringlog_security::acl::AclOperation;
+use ringlog_wire::Str;
+
+/// The topics and groups that a mirror would copy now.
+#[derive(Default)]
+pub(super) struct Plan {
+    pub(super) topics: Vec<Str>,
+    pub(super) groups: Vec<Str>,
+}
+
+/// Whether a set of authorized operations has one (KIP-430).
+fn allows(operations: i32, operation: AclOperation) -> bool {
+    operations & 1 << operation.code() != 0
+}
+
+pub(super) async fn make<B: BrokerRuntime>(
+    source: &mut Source<B>,
+    (mirror, selection): (&Mirror, &Selection),
+    findings: &mut Findings,
+) -> Result<Plan, Problem> {
+    if !source.connection(None).await?.versions().has(api::FETCH_WITH_EPOCH) {
+        return Err(Problem::passing("it is older than Apache Kafka 2.8"));
+    }
+    let (view, followed) = survey::followed(source, (mirror, selection), None, findings).await?;
+    if followed.is_empty() {
+        findings.note("source", "no topic matches, among those on which the mirror's user has Describe");
+    }
+    let operations = source.run(None, &ringlog_admin::topics::authorized_operations()).await?;
+    for (name, _) in followed
+        .iter()
+        .filter(|(name, _)| operations.get(name.as_str()).is_some_and(|it| !allows(*it, AclOperation::Read)))
+    {
+        findings.error(subject(name), "the mirror's user lacks Read on it");
+    }
+    let node = source.node().clone();
+    for topic in survey::changed_topics(source, mirror, (&view, &followed), findings).await? {
+        let state = node.view().read();
+        if state.topic_by_id(topic.id).is_none()
+            && let Err(error) = ringlog_cluster::check_new_mirrored_topic(&state, &topic)
+        {
+            findings.error(subject(&topic.name), error.message);
+        }
+    }
+    let mut plan = Plan { topics: followed.into_iter().map(|(name, _)| name).collect(), groups: Vec::new() };
+    let may_describe = allows(
+        source.run(None, &cluster::describe(false)).await?.cluster_authorized_operations,
+        AclOperation::Describe,
+    );
+    if !mirror.rules.groups.is_empty() {
+        if !may_describe {
+            findings.note("groups", "the mirror's user lacks Describe on the cluster, and sees only the groups on which it has Describe");
+        }
+        let listed = groups::list(source, (&view, selection), Stored::new(), findings).await;
+        plan.groups = listed.iter().map(|group| group.name.clone()).collect();
+        // Without topics, this only shows whether the offsets can be read.
+        groups::copy(source, listed, (&Default::default(), groups::Round::DryRun), findings).await;
+    }
+    if mirror.rules.copies_acls {
+        survey::acls(source, mirror, findings).await;
+    } else if source.run(None, &ringlog_admin::acls::list(None)).await.is_ok_and(|acls| !acls.is_empty()) {
+        findings.note("ACLs", "the source has ACLs, which are copied only with --acls");
+    }
+    findings.note("source", "users, quotas, delegation tokens and transactional IDs are never copied");
+    Ok(plan)
+}

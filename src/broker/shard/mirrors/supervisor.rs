@@ -1,0 +1,289 @@
+//! The supervisor of a mirror follows the source's topics, settings, ACLs and groups. It runs on the active broker with
+//! the lowest ID. Two brokers may take themselves for that one for a moment, so each of its changes checks what it
+//! relies on.
+
+use super::groups::{self, Round};
+use super::promoter::Promoter;
+use super::source::Source;
+use super::{calls, survey};
+use crate::BrokerRuntime;
+use crate::conditions::LISTED_MAX;
+use crate::node::NodeContext;
+use ringlog_base::TopicId;
+use ringlog_base::notify::Notify;
+use ringlog_cluster::{Command, CommandOutcome, Mirror, MirrorCommand, Phase, SourceTopic};
+use ringlog_io::World;
+use ringlog_metrics::condition::Condition;
+use ringlog_mirror::call::Reports;
+use ringlog_mirror::offsets::CopiedEnds;
+use ringlog_mirror::{Finding, Findings, Problem, Selection, SourceView, promotion, topics};
+use ringlog_wire::Str;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The pause after a round is this many times the round's duration, within the limits below. So a large source isn't
+/// kept busy.
+const PAUSE_FACTOR: u32 = 5;
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// `MirroredTopic::tombstones_after_ms` is raised when it is behind by this part (1/8) of `delete.retention.ms`, but not
+/// more often than each ten seconds.
+const TOMBSTONE_SHARE: i64 = 8;
+const TOMBSTONE_STEP_MS_MIN: i64 = 10_000;
+
+/// The topics that one proposal creates or changes have about this many partitions at most.
+const PARTITIONS_AT_ONCE: usize = 2000;
+
+pub(super) struct Supervisor<B: BrokerRuntime> {
+    node: Rc<NodeContext<B>>,
+    /// The mirror as it was when the tasks were started.
+    mirror: Mirror,
+    /// What the last round has found, and what keeps topics from being promoted.
+    round_findings: RefCell<Vec<Finding>>,
+    promotion_findings: RefCell<Vec<Finding>>,
+    /// The first errors that both of the last two rounds have found.
+    lasting_errors: RefCell<Vec<Finding>>,
+    /// Notified when the metadata may have changed.
+    changed: Notify,
+    is_ended: Cell<bool>,
+}
+
+impl<B: BrokerRuntime> Supervisor<B> {
+    pub(super) fn start(node: &Rc<NodeContext<B>>, mirror: &Mirror) -> Rc<Self> {
+        let (round_findings, promotion_findings, lasting_errors, changed, is_ended) = Default::default();
+        let (node, mirror) = (node.clone(), mirror.clone());
+        let supervisor = Rc::new(Supervisor {
+            node,
+            mirror,
+            round_findings,
+            promotion_findings,
+            lasting_errors,
+            changed,
+            is_ended,
+        });
+        supervisor.node.world().spawn(supervisor.clone().supervise_task());
+        supervisor
+    }
+
+    pub(super) fn works_for(&self, mirror: &Mirror) -> bool {
+        let own = &self.mirror;
+        (&own.source_cluster, &own.source, &own.rules)
+            == (&mirror.source_cluster, &mirror.source, &mirror.rules)
+    }
+
+    pub(super) fn wake(&self) {
+        self.changed.notify();
+    }
+
+    pub(super) fn end(&self) {
+        self.is_ended.set(true);
+        self.wake();
+    }
+
+    pub(super) fn is_ended(&self) -> bool {
+        self.is_ended.get()
+    }
+
+    /// Waits until a condition on the metadata holds, or the supervisor has ended.
+    pub(super) async fn until(&self, mut condition: impl FnMut() -> bool) {
+        self.changed.until(|| self.is_ended() || condition()).await;
+    }
+
+    pub(super) fn mirror(&self) -> &Mirror {
+        &self.mirror
+    }
+
+    pub(super) fn findings(&self) -> Vec<Finding> {
+        [&self.promotion_findings, &self.round_findings].iter().flat_map(|it| it.borrow().clone()).collect()
+    }
+
+    pub(super) fn conditions(&self) -> Vec<Condition> {
+        let fault = |Finding { subject, text, .. }: Finding| Condition::MirrorFault {
+            mirror: self.mirror.name.to_string(),
+            subject,
+            why: text,
+            is_stop: false,
+        };
+        self.lasting_errors.borrow().iter().cloned().map(fault).collect()
+    }
+
+    pub(super) fn set_promotion_findings(&self, findings: Findings) {
+        self.promotion_findings.replace(findings.into_list());
+    }
+
+    /// The mirror's topics whose phase meets a condition.
+    pub(super) fn topics(&self, is_wanted: impl Fn(Phase) -> bool) -> Vec<TopicId> {
+        let cluster = self.node.view().read();
+        cluster
+            .topics_of_mirror(&self.mirror.name)
+            .filter(|(_, it)| is_wanted(it.phase))
+            .map(|(it, _)| it.id)
+            .collect()
+    }
+
+    async fn supervise_task(self: Rc<Self>) {
+        let (world, mut source) = (self.node.world(), Source::new(&self.node, &self.mirror));
+        let selection = match survey::selection(world, &self.mirror).await {
+            Ok(selection) => selection,
+            Err(text) => {
+                return drop(self.round_findings.replace(vec![Finding {
+                    is_error: true,
+                    subject: "mirror".into(),
+                    text,
+                }]));
+            }
+        };
+        world.spawn(Promoter::new(self.clone(), source.fork(), selection.clone()).run());
+        while !self.is_ended() {
+            let (began, mut findings) = (world.mono(), Findings::default());
+            let result = self.round(&mut source, &selection, &mut findings).await;
+            let is_complete = result.map_err(|problem| findings.error("source", problem.text)).is_ok()
+                && !findings.has_error();
+            self.report(findings.into_list());
+            // A round that has waited for a broker that is down says nothing about the size of the source.
+            let took = if is_complete { world.mono().saturating_sub(began) } else { Duration::ZERO };
+            self.node.within((took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX), self.until(|| false)).await;
+        }
+    }
+
+    /// Keeps the findings for `ringlog mirror status`, and logs an error that has lasted for two rounds.
+    fn report(&self, findings: Vec<Finding>) {
+        let mut lasting = self.round_findings.replace(findings);
+        lasting.retain(|it| it.is_error && self.round_findings.borrow().contains(it));
+        lasting.truncate(LISTED_MAX);
+        self.lasting_errors.replace(lasting);
+        if let Some(Finding { subject, text, .. }) = self.lasting_errors.borrow().first()
+            && let Some(suppressed) = self.node.may_log("mirror round")
+        {
+            let mirror = self.mirror.name.as_str();
+            tracing::warn!(
+                mirror,
+                subject,
+                why = text,
+                suppressed,
+                "a mirror can't follow its source in everything"
+            );
+        }
+    }
+
+    async fn round(
+        &self,
+        source: &mut Source<B>,
+        selection: &Selection,
+        findings: &mut Findings,
+    ) -> Result<(), Problem> {
+        let (stored, _) = calls::keep(&self.node, &self.mirror.name).await;
+        let view = self.follow_topics(source, selection, None, findings).await?;
+        let (reports, _) = calls::gather(&self.node, &self.mirror.name).await;
+        let fetching = self.topics(Phase::is_fetching);
+        self.note_tombstones(&fetching, &reports).await;
+        let ends = CopiedEnds::new(&self.node.view().read(), &fetching, &view, &reports);
+        if !ends.is_empty() && !self.mirror.rules.groups.is_empty() {
+            let listed = groups::list(source, (&view, selection), stored, findings).await;
+            groups::copy(source, listed, (&ends, Round::Regular), findings).await;
+        }
+        // Once all topics have moved, this cluster's administrators decide who may use them.
+        if !fetching.is_empty() {
+            self.follow_acls(source, findings).await;
+        }
+        let promoted = self.topics(|phase| !phase.follows_source());
+        let ends = source.ends_of(&view, &promoted).await;
+        promotion::find_late_records(&self.node.view().read(), &promoted, &ends, findings);
+        Ok(())
+    }
+
+    /// Lets this cluster follow these topics of the source or, with `None`, all.
+    pub(super) async fn follow_topics(
+        &self,
+        source: &mut Source<B>,
+        selection: &Selection,
+        names: Option<&[String]>,
+        findings: &mut Findings,
+    ) -> Result<SourceView, Problem> {
+        let (view, followed) = survey::followed(source, (&self.mirror, selection), names, findings).await?;
+        let mut changed = survey::changed_topics(source, &self.mirror, (&view, &followed), findings)
+            .await?
+            .into_iter()
+            .peekable();
+        while changed.peek().is_some() {
+            let mut count = 0;
+            let mut fits = |topic: &SourceTopic| {
+                count += topic.partitions.len();
+                count - topic.partitions.len() < PARTITIONS_AT_ONCE
+            };
+            let some = std::iter::from_fn(|| changed.next_if(&mut fits)).collect();
+            let (names, commands): (Vec<Str>, _) =
+                survey::commands(source, &self.mirror, some, findings).await?.into_iter().unzip();
+            for (name, refusal) in names.iter().zip(self.command(commands).await) {
+                refusal.into_iter().for_each(|why| findings.error(topics::subject(name), why));
+            }
+        }
+        Ok(view)
+    }
+
+    pub(super) async fn follow_acls(&self, source: &mut Source<B>, findings: &mut Findings) {
+        if self.mirror.rules.copies_acls
+            && let Some(command) = survey::acls(source, &self.mirror, findings).await
+        {
+            self.command(vec![command])
+                .await
+                .into_iter()
+                .flatten()
+                .for_each(|why| findings.error("ACLs", why));
+        }
+    }
+
+    /// Copies offsets for a promotion, which has to know all offsets that are stored here.
+    pub(super) async fn copy_groups(
+        &self,
+        source: &mut Source<B>,
+        (view, selection): (&SourceView, &Selection),
+        (ends, round): (&CopiedEnds, Round),
+        findings: &mut Findings,
+    ) {
+        if self.mirror.rules.groups.is_empty() {
+            return;
+        }
+        let (stored, is_complete) = calls::keep(&self.node, &self.mirror.name).await;
+        if !is_complete {
+            return findings.error("groups", "not all their coordinators here answer");
+        }
+        let listed = groups::list(source, (view, selection), stored, findings).await;
+        groups::copy(source, listed, (ends, round), findings).await;
+    }
+
+    /// Stores how current the copies of compacted topics are, so that a new leader doesn't take them for outdated.
+    async fn note_tombstones(&self, topics: &[TopicId], reports: &Reports) {
+        let commands = {
+            let cluster = self.node.view().read();
+            let settings = self.node.settings(&cluster);
+            let command = |&id: &TopicId| {
+                let (topic, mirrored) = cluster.topic_by_id(id).zip(cluster.mirrored(id))?;
+                topic.configs.get("cleanup.policy").filter(|policy| policy.contains("compact"))?;
+                let kept_ms =
+                    ringlog_conf::TopicConf::check(&topic.configs, &settings).ok()?.delete_retention_ms;
+                let times = promotion::partitions(&cluster, std::slice::from_ref(&id));
+                let after_ms =
+                    times.map(|(_, key, _)| Some(reports.get(&key)?.tombstones_after_ms)).min()??;
+                let is_due = after_ms.saturating_sub(mirrored.tombstones_after_ms)
+                    >= TOMBSTONE_STEP_MS_MIN.max(kept_ms / TOMBSTONE_SHARE);
+                is_due.then_some(MirrorCommand::NoteTombstones { topic: id, after_ms })
+            };
+            topics.iter().filter_map(command).collect()
+        };
+        self.command(commands).await;
+    }
+
+    /// Has commands executed, unless the supervisor has ended. Returns the reason for each that was refused.
+    pub(super) async fn command(&self, commands: Vec<MirrorCommand>) -> Vec<Option<String>> {
+        if commands.is_empty() || self.is_ended() {
+            return vec![Some("another broker supervises the mirror now".to_owned()); commands.len()];
+        }
+        let outcomes = self.node.command(commands.into_iter().map(Command::Mirror).collect()).await;
+        let refusal =
+            |outcome| if let CommandOutcome::Refused(error) = outcome { Some(error.message) } else { None };
+        outcomes.into_iter().map(refusal).collect()
+    }
+}

@@ -1,0 +1,62 @@
+//! Changes and describes mirrors. Only Ringlog has these APIs (`docs/mirrors.md`).
+
+use super::{Operation, Recipient, api};
+use ringlog_wire::generated::describe_mirrors_response::DescribedMirror;
+use ringlog_wire::generated::{
+    AlterMirrorRequest, AlterMirrorResponse, DescribeMirrorsRequest, DescribeMirrorsResponse,
+};
+
+/// The values of the field `Action`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    Create = 1,
+    Update = 2,
+    Delete = 3,
+    Pause = 4,
+    Resume = 5,
+    Promote = 6,
+    Failover = 7,
+}
+
+impl Action {
+    #[must_use]
+    pub fn from_code(code: i8) -> Option<Self> {
+        use Action::{Create, Delete, Failover, Pause, Promote, Resume, Update};
+        [Create, Update, Delete, Pause, Resume, Promote, Failover]
+            .into_iter()
+            .find(|action| *action as i8 == code)
+    }
+
+    /// A request for this action on a mirror, with no other field set.
+    #[must_use]
+    pub fn request(self, name: &str) -> AlterMirrorRequest {
+        AlterMirrorRequest { name: name.into(), action: self as i8, ..AlterMirrorRequest::default() }
+    }
+}
+
+/// Performs or checks an action. If the response has a finding that is an error, nothing was changed.
+pub fn alter(request: AlterMirrorRequest) -> Operation<AlterMirrorResponse> {
+    let subject = format!("mirror {}", request.name);
+    Operation::new(
+        api::ALTER_MIRROR,
+        Recipient::Controller,
+        request,
+        move |it: AlterMirrorResponse, reply| {
+            reply.check(&subject, it.error_code, it.error_message.as_ref()).map(|()| it)
+        },
+    )
+}
+
+/// Describes a mirror or, with `None`, all.
+pub fn describe(name: Option<&str>, include_partitions: bool) -> Operation<Vec<DescribedMirror>> {
+    let subject = name.map_or_else(|| "the mirrors".to_owned(), |name| format!("mirror {name}"));
+    let request = DescribeMirrorsRequest { name: name.map(Into::into), include_partitions };
+    Operation::new(
+        api::DESCRIBE_MIRRORS,
+        Recipient::AnyBroker,
+        request,
+        move |it: DescribeMirrorsResponse, reply| {
+            reply.check(&subject, it.error_code, it.error_message.as_ref()).map(|()| it.mirrors)
+        },
+    )
+}

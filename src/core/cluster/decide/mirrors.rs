@@ -1,0 +1,286 @@
+//! Decides on mirrors and their topics.
+
+use super::{Decided, refuse, topics};
+use crate::mirror::{
+    EPOCH_LEAD, Mirror, MirrorCommand, MirroredPartition, MirroredTopic, Phase, SourceTopic,
+    is_followed_setting,
+};
+use crate::{
+    ClusterState, CommandError, CommandOutcome, MetadataRecord, MetadataVersion, NewTopic, PartitionEntry,
+    Topic,
+};
+use ringlog_base::{ErrorCode, LeaderEpoch, Offset, PartitionEpoch, PartitionIndex, TopicId};
+use ringlog_security::acl::{AclBinding, AclFilter, PatternType, ResourceType};
+use ringlog_wire::Str;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Each mirror has tasks and connections on every shard.
+const MIRRORS_MAX: usize = 64;
+
+type Records = Result<Vec<MetadataRecord>, CommandError>;
+
+pub(super) fn decide(state: &ClusterState, command: MirrorCommand) -> Decided {
+    let records = match command {
+        MirrorCommand::Create(mirror) => create(state, mirror)?,
+        MirrorCommand::Update { name, source, rules } => {
+            let now = find(state, &name)?;
+            let source = source.map_or_else(|| now.source.clone(), |source| *source);
+            vec![MetadataRecord::Mirror(Box::new(Mirror { source, rules: *rules, ..now.clone() }))]
+        }
+        MirrorCommand::Delete { name, deletes_topics } => delete(state, name, deletes_topics)?,
+        MirrorCommand::Follow { mirror, topic, now_ms } => {
+            let is_retired = find(state, &mirror)?.retired.contains(&topic.id);
+            match state.topic_by_id(topic.id) {
+                None if is_retired => Vec::new(),
+                Some(local) => follow(state, &mirror, local, *topic)?,
+                None => create_topic(state, mirror, *topic, now_ms)?,
+            }
+        }
+        MirrorCommand::FollowAcls { mirror, acls } => follow_acls(state, find(state, &mirror)?, acls),
+        MirrorCommand::SetPhase { topics, phase } => {
+            let all: Result<Vec<_>, _> =
+                topics.iter().map(|(id, from, ends)| set_phase(state, *id, (*from, phase), ends)).collect();
+            all?.concat()
+        }
+        MirrorCommand::Stop { partition, leader_epoch, reason } => {
+            if state.partition(partition).is_none_or(|entry| entry.leader_epoch != leader_epoch) {
+                return refuse(ErrorCode::FencedLeaderEpoch, "the partition has another leader");
+            }
+            change(state, partition.topic, |topic| {
+                topic.partitions[partition.partition.0.unsigned_abs() as usize].stop = Some(reason);
+            })
+        }
+        MirrorCommand::Retry { topic } => {
+            change(state, topic, |topic| topic.partitions.iter_mut().for_each(|it| it.stop = None))
+        }
+        MirrorCommand::NoteTombstones { topic, after_ms } => {
+            change(state, topic, |topic| topic.tombstones_after_ms = topic.tombstones_after_ms.max(after_ms))
+        }
+        MirrorCommand::ForgetDeletedTopics { applied } => {
+            let kept: Vec<_> = state.deleted_topics().filter(|(_, at)| *at > applied).collect();
+            let is_fewer = kept.len() < state.deleted_topics().len();
+            Vec::from_iter(is_fewer.then_some(MetadataRecord::DeletedTopics(kept)))
+        }
+    };
+    Ok((records, CommandOutcome::Done))
+}
+
+/// Refuses a client's change of a topic that only its mirror may make.
+pub(super) fn check_not_mirrored(
+    state: &ClusterState,
+    topic: TopicId,
+    what: &str,
+) -> Result<(), CommandError> {
+    let Some(MirroredTopic { mirror, .. }) = state.read_only(topic) else { return Ok(()) };
+    let why =
+        format!("The mirror {mirror} copies this topic, and {what} follow the source until it is promoted.");
+    refuse(ErrorCode::PolicyViolation, why)
+}
+
+fn find<'a>(state: &'a ClusterState, name: &str) -> Result<&'a Mirror, CommandError> {
+    let missing = || CommandError::new(ErrorCode::InvalidRequest, format!("There is no mirror {name}."));
+    state.mirror(name).ok_or_else(missing)
+}
+
+fn create(state: &ClusterState, mirror: Box<Mirror>) -> Records {
+    if state.metadata_version() < MetadataVersion::MIRRORS {
+        let why = format!("Mirrors need metadata.version {}.", MetadataVersion::MIRRORS);
+        return refuse(ErrorCode::UnsupportedVersion, why);
+    }
+    if state.mirror(&mirror.name).is_some() {
+        return refuse(ErrorCode::InvalidRequest, format!("There is a mirror {} already.", mirror.name));
+    }
+    if state.mirrors().len() >= MIRRORS_MAX {
+        return refuse(ErrorCode::PolicyViolation, format!("A cluster may have {MIRRORS_MAX} mirrors."));
+    }
+    Ok(vec![MetadataRecord::Mirror(mirror)])
+}
+
+fn delete(state: &ClusterState, name: Str, deletes_topics: bool) -> Records {
+    find(state, &name)?;
+    let mut records = Vec::new();
+    for (topic, mirrored) in state.topics_of_mirror(&name) {
+        if !mirrored.phase.is_promoted() && !deletes_topics {
+            let why =
+                format!("The topic {} isn't promoted. Promote it, or delete it with the mirror.", topic.name);
+            return refuse(ErrorCode::InvalidRequest, why);
+        }
+        records.extend(
+            (!mirrored.phase.is_promoted()).then_some(MetadataRecord::RemoveTopic { topic: topic.id }),
+        );
+    }
+    records.push(MetadataRecord::RemoveMirror { name });
+    Ok(records)
+}
+
+/// The record that changes a topic which follows its source, if the change has an effect.
+fn change(
+    state: &ClusterState,
+    topic: TopicId,
+    change: impl FnOnce(&mut MirroredTopic),
+) -> Vec<MetadataRecord> {
+    let Some(before) = state.mirrored(topic).filter(|it| it.phase.follows_source()) else {
+        return Vec::new();
+    };
+    let mut entry = before.clone();
+    change(&mut entry);
+    Vec::from_iter((entry != *before).then_some(MetadataRecord::MirroredTopic { topic, entry }))
+}
+
+/// The leader epoch for a partition whose source is in this epoch.
+fn epoch_above(source: LeaderEpoch) -> Result<LeaderEpoch, CommandError> {
+    if source.0 > i32::MAX - 10 * EPOCH_LEAD {
+        let why = format!("The source's leader epoch {} leaves no room for higher ones.", source.0);
+        return refuse(ErrorCode::InvalidRequest, why);
+    }
+    Ok(LeaderEpoch(source.0.max(0) + EPOCH_LEAD))
+}
+
+/// Gives the new partitions in `records` their leader epochs, and returns their entries for the mirror.
+fn adopt(
+    records: &mut [MetadataRecord],
+    source: &[(LeaderEpoch, Offset)],
+) -> Result<Vec<MirroredPartition>, CommandError> {
+    let entries = records.iter_mut().filter_map(|record| match record {
+        MetadataRecord::Partition { entry, .. } => Some(entry),
+        _ => None,
+    });
+    let adopt = |(entry, &(epoch, backlog_end)): (&mut PartitionEntry, _)| {
+        entry.leader_epoch = epoch_above(epoch)?;
+        Ok(MirroredPartition { backlog_end, ..MirroredPartition::default() })
+    };
+    entries.zip(source).map(adopt).collect()
+}
+
+/// Checks whether a topic of a source could be created here, apart from waiting for brokers.
+///
+/// # Errors
+/// Why the topic would be refused.
+pub fn check_new_mirrored_topic(state: &ClusterState, source: &SourceTopic) -> Result<(), CommandError> {
+    topics::create(state, new_topic(source), true).map(drop)
+}
+
+fn new_topic(source: &SourceTopic) -> NewTopic {
+    let SourceTopic { name, id, replication_factor, configs, .. } = source.clone();
+    let partitions = i32::try_from(source.partitions.len()).unwrap_or(i32::MAX);
+    NewTopic { name, id, partitions, replication_factor, assignment: BTreeMap::new(), configs }
+}
+
+fn create_topic(state: &ClusterState, mirror: Str, source: SourceTopic, now_ms: i64) -> Records {
+    let SourceTopic { id, skips_deleted, .. } = source;
+    // A broker that hasn't applied the deletion would take its old log for a replica of the new topic.
+    if state.was_deleted(id) {
+        let why = "A topic with this ID was deleted here, and not all brokers have removed its records yet. Start the \
+                   brokers that are down, or unregister them.";
+        return refuse(ErrorCode::BrokerNotAvailable, why);
+    }
+    let (mut records, _) = topics::create(state, new_topic(&source), false)?;
+    let partitions = adopt(&mut records, &source.partitions)?;
+    let entry = MirroredTopic {
+        mirror,
+        phase: Phase::Copying,
+        skips_deleted,
+        tombstones_after_ms: now_ms,
+        partitions,
+    };
+    records.push(MetadataRecord::MirroredTopic { topic: id, entry });
+    Ok(records)
+}
+
+fn follow(state: &ClusterState, mirror: &Str, local: &Topic, source: SourceTopic) -> Records {
+    if !state.mirrored(local.id).is_some_and(|it| it.mirror == *mirror && it.phase.follows_source()) {
+        return refuse(
+            ErrorCode::TopicAlreadyExists,
+            format!("The mirror doesn't copy topic {}.", local.name),
+        );
+    }
+    let (mut records, mut added) = (Vec::new(), Vec::new());
+    if let Some(new) = source.partitions.get(local.partitions.len()..).filter(|new| !new.is_empty()) {
+        let count = i32::try_from(source.partitions.len()).unwrap_or(i32::MAX);
+        (records, _) = topics::add_partitions(state, &local.name, count, None, false)?;
+        added = adopt(&mut records, new)?;
+    }
+    for ((index, entry), (epoch, _)) in (0..).zip(&local.partitions).zip(&source.partitions) {
+        if entry.needs_higher_epoch(*epoch) {
+            records.push(raise_epoch(local.id, index, entry, epoch_above(*epoch)?));
+        }
+    }
+    let own = local.configs.clone().into_iter().filter(|(name, _)| !is_followed_setting(name));
+    let configs =
+        source.configs.into_iter().filter(|(name, _)| is_followed_setting(name)).chain(own).collect();
+    if configs != local.configs {
+        records.push(MetadataRecord::TopicConfigs { topic: local.id, configs });
+    }
+    records.extend(change(state, local.id, |topic| {
+        topic.skips_deleted = source.skips_deleted;
+        topic.partitions.extend(added);
+    }));
+    Ok(records)
+}
+
+fn raise_epoch(
+    topic: TopicId,
+    index: i32,
+    entry: &PartitionEntry,
+    leader_epoch: LeaderEpoch,
+) -> MetadataRecord {
+    let partition_epoch = PartitionEpoch(entry.partition_epoch.0 + 1);
+    let entry = PartitionEntry { leader_epoch, partition_epoch, ..entry.clone() };
+    MetadataRecord::PartitionChange { topic, partition: PartitionIndex(index), entry }
+}
+
+fn set_phase(state: &ClusterState, id: TopicId, (from, phase): (Phase, Phase), ends: &[Offset]) -> Records {
+    let Some((topic, mirrored)) = state.topic_by_id(id).zip(state.mirrored(id)) else {
+        return refuse(ErrorCode::UnknownTopicId, "A topic was deleted meanwhile.");
+    };
+    let is_allowed = match (from, phase) {
+        (Phase::Closing { is_failover: false }, Phase::Closing { is_failover: true }) => true,
+        (Phase::Closing { is_failover }, _) => phase == Phase::Promoted { is_failover },
+        (_, Phase::Closing { .. }) => from.follows_source() && ends.len() == topic.partitions.len(),
+        _ => from.follows_source() && phase.follows_source(),
+    };
+    if mirrored.phase != from || !is_allowed {
+        let why =
+            format!("The topic {} has changed meanwhile, and is {}.", topic.name, mirrored.phase.name());
+        return refuse(ErrorCode::InvalidRequest, why);
+    }
+    let (mut entry, mut records) = (MirroredTopic { phase, ..mirrored.clone() }, Vec::new());
+    if from.follows_source() && !phase.follows_source() {
+        entry.partitions.iter_mut().zip(ends).for_each(|(partition, end)| partition.final_end = *end);
+        // The new epoch is the first in which the leader writes batches of its own. It also fences a former leader that
+        // still copies.
+        let raise = |(index, it): (i32, &PartitionEntry)| {
+            raise_epoch(id, index, it, LeaderEpoch(it.leader_epoch.0 + 1))
+        };
+        records.extend((0..).zip(&topic.partitions).map(raise));
+    }
+    records.push(MetadataRecord::MirroredTopic { topic: id, entry });
+    Ok(records)
+}
+
+fn follow_acls(state: &ClusterState, mirror: &Mirror, source: Vec<AclBinding>) -> Vec<MetadataRecord> {
+    // Administrators fence the source by changing its ACLs, which must not lock out the clients that have moved here.
+    let moved = state.topics_of_mirror(&mirror.name).filter(|(_, it)| !it.phase.follows_source());
+    let moved: BTreeSet<&str> = moved.map(|(topic, _)| topic.name.as_str()).collect();
+    let is_settled = |acl: &AclBinding| match (moved.range(&*acl.name..).next(), acl.pattern) {
+        _ if acl.resource != ResourceType::Topic || &*acl.name == "*" => !moved.is_empty(),
+        (Some(name), PatternType::Prefixed) => name.starts_with(&*acl.name),
+        (name, _) => name == Some(&&*acl.name),
+    };
+    let source: BTreeSet<AclBinding> = source.into_iter().filter(|acl| !is_settled(acl)).collect();
+    let existing: BTreeSet<AclBinding> = state.acls().select(&AclFilter::default()).collect();
+    let (mut acls, gone): (Vec<_>, Vec<_>) = mirror
+        .acls
+        .iter()
+        .filter(|acl| existing.contains(acl))
+        .cloned()
+        .partition(|acl| source.contains(acl) || is_settled(acl));
+    let new: Vec<AclBinding> = source.difference(&existing).cloned().collect();
+    acls.extend(new.iter().cloned());
+    let mut records: Vec<_> = new.into_iter().map(|acl| MetadataRecord::Acl { acl }).collect();
+    records.extend(gone.into_iter().map(|acl| MetadataRecord::RemoveAcl { acl }));
+    if acls != mirror.acls {
+        records.push(MetadataRecord::Mirror(Box::new(Mirror { acls, ..mirror.clone() })));
+    }
+    records
+}

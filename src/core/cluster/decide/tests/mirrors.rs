@@ -1,0 +1,159 @@
+//! Tests of the decisions about mirrors.
+
+use super::*;
+use crate::{
+    EPOCH_LEAD, MetadataVersion, Mirror, MirrorCommand, MirrorRules, MirrorSource, Phase, SourceLogin,
+    SourceTopic,
+};
+use ringlog_base::ClientTls;
+use ringlog_conf::Secret;
+use ringlog_security::acl::{
+    AclBinding, AclFilter, AclHost, AclOperation, PatternType, Permission, ResourceType,
+};
+use ringlog_wire::{Reader, Writer};
+use std::collections::BTreeSet;
+
+const ID: TopicId = TopicId([9; 16]);
+
+/// Runs a command as in a cluster, where it and its records are encoded.
+fn mirror(state: &mut ClusterState, command: MirrorCommand) -> ErrorCode {
+    let encoded = |encode: &dyn Fn(&mut Writer)| {
+        let mut writer = Writer::new();
+        encode(&mut writer);
+        Reader::new(writer.into_pieces().concat().into())
+    };
+    let command = Command::Mirror(command);
+    assert_eq!(Command::decode(&mut encoded(&|writer| command.encode(writer))).as_ref(), Ok(&command));
+    assert!(!format!("{command:?}").contains("secret"), "{command:?}");
+    let (records, outcome) = decide(state, command);
+    for record in &records {
+        assert_eq!(
+            MetadataRecord::decode(&mut encoded(&|writer| record.encode(writer))).as_ref(),
+            Ok(record)
+        );
+        state.apply(record);
+    }
+    error_of(outcome)
+}
+
+fn create() -> MirrorCommand {
+    let tls =
+        Some(ClientTls { trusted: "authority".into(), identity: "secret key".into(), verifies_host: true });
+    let login = Some(SourceLogin {
+        mechanism: "PLAIN".into(),
+        user: "u".into(),
+        password: Secret::new("secret").unwrap(),
+    });
+    let source = MirrorSource { bootstrap: vec!["k:9092".into()], tls, login };
+    let rules = MirrorRules { topics: ".*".into(), bytes_per_second: 7, ..MirrorRules::default() };
+    MirrorCommand::Create(Box::new(Mirror {
+        name: "m".into(),
+        source_cluster: "s".into(),
+        source,
+        rules,
+        acls: Vec::new(),
+        retired: Vec::new(),
+    }))
+}
+
+fn follow(epochs: &[i32]) -> MirrorCommand {
+    let partitions = epochs.iter().map(|epoch| (LeaderEpoch(*epoch), 0)).collect();
+    let configs = BTreeMap::new();
+    let topic = SourceTopic {
+        name: "t".into(),
+        id: ID,
+        replication_factor: 1,
+        configs,
+        skips_deleted: false,
+        partitions,
+    };
+    MirrorCommand::Follow { mirror: "m".into(), topic: Box::new(topic), now_ms: 1 }
+}
+
+/// A cluster that mirrors a topic with one partition, which is in leader epoch 7 at the source.
+fn copying() -> ClusterState {
+    let mut state = cluster();
+    state.apply(&MetadataRecord::Version(MetadataVersion::MIRRORS));
+    assert_eq!([create(), follow(&[7])].map(|command| mirror(&mut state, command)), [ErrorCode::None; 2]);
+    state
+}
+
+fn epochs(state: &ClusterState) -> Vec<i32> {
+    state.topic_by_id(ID).unwrap().partitions.iter().map(|it| it.leader_epoch.0 - EPOCH_LEAD).collect()
+}
+
+#[test]
+fn leader_epochs_stay_far_above_those_of_the_source() {
+    let mut state = copying();
+    mirror(&mut state, follow(&[90, 3]));
+    assert_eq!(epochs(&state), [7, 3]);
+    mirror(&mut state, follow(&[60_000, 3]));
+    assert_eq!(epochs(&state), [60_000, 3]);
+    assert_eq!(mirror(&mut state, follow(&[i32::MAX - 1, 3])), ErrorCode::InvalidRequest);
+}
+
+#[test]
+fn a_topic_never_follows_its_source_again_once_the_copy_has_ended() {
+    let (mut state, closing) = (copying(), Phase::Closing { is_failover: false });
+    let add = || Command::AddPartitions { name: "t".into(), count: 2, assignment: None, validate_only: true };
+    let mut set = |from, phase| {
+        mirror(&mut state, MirrorCommand::SetPhase { topics: vec![(ID, from, vec![5])], phase })
+    };
+    assert_eq!(set(Phase::Paused, closing), ErrorCode::InvalidRequest, "the topic isn't paused");
+    assert_eq!(set(Phase::Copying, Phase::Promoted { is_failover: false }), ErrorCode::InvalidRequest);
+    assert_eq!(set(Phase::Copying, closing), ErrorCode::None);
+    assert_eq!(set(closing, Phase::Copying), ErrorCode::InvalidRequest);
+    assert_eq!(error_of(run(&mut state, add())), ErrorCode::PolicyViolation);
+    assert_eq!(
+        (mirror(&mut state, follow(&[7, 7])), epochs(&state)),
+        (ErrorCode::TopicAlreadyExists, vec![8])
+    );
+    let phase = Phase::Promoted { is_failover: false };
+    mirror(&mut state, MirrorCommand::SetPhase { topics: vec![(ID, closing, Vec::new())], phase });
+    assert_eq!(error_of(run(&mut state, add())), ErrorCode::None);
+    run(&mut state, Command::DeleteTopic { topic: ID });
+    mirror(&mut state, MirrorCommand::ForgetDeletedTopics { applied: u32::MAX.into() });
+    assert_eq!((mirror(&mut state, follow(&[7])), state.topic("t")), (ErrorCode::None, None));
+}
+
+#[test]
+fn the_acls_of_a_promoted_topic_no_longer_follow_the_source() {
+    let acl = |(name, pattern): &(&str, _)| AclBinding {
+        resource: ResourceType::Topic,
+        pattern: *pattern,
+        name: (*name).into(),
+        principal: "User:a".into(),
+        host: AclHost::parse("*".into()).unwrap(),
+        operation: AclOperation::Write,
+        permission: Permission::Allow,
+    };
+    let follow = |state: &mut ClusterState, source: &[_]| {
+        mirror(
+            state,
+            MirrorCommand::FollowAcls { mirror: "m".into(), acls: source.iter().map(acl).collect() },
+        );
+        BTreeSet::from_iter(state.acls().select(&AclFilter::default()).map(|it| it.name.to_string()))
+    };
+    let (mut state, literal) = (copying(), PatternType::Literal);
+    assert_eq!(follow(&mut state, &[("t", literal), ("u", literal)]), ["t", "u"].map(String::from).into());
+    let (topics, phase) = (vec![(ID, Phase::Copying, vec![0])], Phase::Closing { is_failover: false });
+    mirror(&mut state, MirrorCommand::SetPhase { topics, phase });
+    let source = [("*", literal), ("t", PatternType::Prefixed), ("v", PatternType::Prefixed)];
+    assert_eq!(follow(&mut state, &source), ["t", "v"].map(String::from).into());
+    assert_eq!(state.mirror("m").unwrap().acls.len(), 2);
+}
+
+#[test]
+fn an_id_is_used_again_only_when_all_brokers_have_applied_its_deletion() {
+    let mut state = copying();
+    let delete = |deletes_topics| MirrorCommand::Delete { name: "m".into(), deletes_topics };
+    assert_eq!(
+        [delete(false), delete(true)].map(|it| mirror(&mut state, it)),
+        [ErrorCode::InvalidRequest, ErrorCode::None]
+    );
+    mirror(&mut state, create());
+    for (applied, error) in [(0, ErrorCode::BrokerNotAvailable), (u64::from(u32::MAX), ErrorCode::None)] {
+        mirror(&mut state, MirrorCommand::ForgetDeletedTopics { applied });
+        assert_eq!(mirror(&mut state, follow(&[7])), error);
+    }
+}

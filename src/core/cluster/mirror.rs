@@ -1,0 +1,220 @@
+//! Mirrors in the metadata: where they copy from, and how far each of their topics is on its way to this cluster
+//! (`docs/adr/0053-mirrors.md`).
+
+use ringlog_base::{ClientTls, LeaderEpoch, Offset, TopicId, TopicPartition};
+use ringlog_conf::Secret;
+use ringlog_security::acl::AclBinding;
+use ringlog_wire::Str;
+use std::collections::BTreeMap;
+
+pub(super) mod codec;
+
+/// A mirrored partition's leader epoch is put this far above the source's. Clients that come from the source ignore
+/// metadata with a lower epoch than they hold, and the source goes on electing leaders while it can't be observed.
+pub const EPOCH_LEAD: i32 = 100_000;
+
+/// Whether a mirrored topic takes this setting from the source. The other settings concern replication and storage in
+/// one cluster.
+#[must_use]
+pub fn is_followed_setting(name: &str) -> bool {
+    const OWN: [&str; 9] = [
+        "min.insync.replicas",
+        "unclean.leader.election.enable",
+        "leader.replication.",
+        "follower.replication.",
+        "remote.",
+        "local.retention.",
+        "flush.",
+        "file.delete.delay.ms",
+        "preallocate",
+    ];
+    !OWN.iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// How brokers reach the source. The address is replaced only together with the credentials, so that nobody can have
+/// another administrator's password sent to a server of their own.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MirrorSource {
+    /// HOST:PORT of some brokers.
+    pub bootstrap: Vec<String>,
+    pub tls: Option<ClientTls>,
+    pub login: Option<SourceLogin>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SourceLogin {
+    /// The SASL mechanism.
+    pub mechanism: String,
+    pub user: String,
+    pub password: Secret,
+}
+
+/// What a mirror copies, and how. A pattern is a regular expression for a whole name; an empty one matches no name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MirrorRules {
+    pub topics: String,
+    pub exclude_topics: String,
+    pub groups: String,
+    pub exclude_groups: String,
+    /// The topics whose copy goes on if the source has deleted records before they were copied.
+    pub skip_deleted: String,
+    pub copies_acls: bool,
+    /// The most that each broker fetches; 0 sets no limit.
+    pub bytes_per_second: u64,
+    /// For new topics; 0 takes the source's, as far as this cluster has brokers.
+    pub replication_factor: i16,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mirror {
+    pub name: Str,
+    /// The source's cluster ID. The mirror copies nothing from a cluster with another ID.
+    pub source_cluster: String,
+    pub source: MirrorSource,
+    pub rules: MirrorRules,
+    /// The ACLs that the mirror has created. It removes them when the source does, and no others.
+    pub acls: Vec<AclBinding>,
+    /// The topics that were deleted here after their copy had ended. They aren't copied again.
+    pub retired: Vec<TopicId>,
+}
+
+/// The stages of a mirrored topic. It is writable only in the last one, and never returns from the last two.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    Copying,
+    Paused,
+    /// The copy goes on until it is complete and the source has been unchanged for `quiet_ms`. Producers are told to
+    /// retry. The topic returns to `Copying` at `until_ms`, by the wall clock.
+    Promoting {
+        until_ms: i64,
+        quiet_ms: i32,
+    },
+    /// The copy has ended. Leaders abort the open transactions and, unless this is a failover, the last offsets of
+    /// groups are taken.
+    Closing {
+        is_failover: bool,
+    },
+    Promoted {
+        is_failover: bool,
+    },
+}
+
+impl Phase {
+    /// Whether all batches of the log come from the source, and further ones may follow.
+    #[must_use]
+    pub fn follows_source(self) -> bool {
+        matches!(self, Phase::Copying | Phase::Paused | Phase::Promoting { .. })
+    }
+
+    /// Whether leaders fetch from the source.
+    #[must_use]
+    pub fn is_fetching(self) -> bool {
+        matches!(self, Phase::Copying | Phase::Promoting { .. })
+    }
+
+    #[must_use]
+    pub fn is_promoted(self) -> bool {
+        matches!(self, Phase::Promoted { .. })
+    }
+
+    /// The word for operators.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Phase::Copying => "copying",
+            Phase::Paused => "paused",
+            Phase::Promoting { .. } => "promoting",
+            Phase::Closing { .. } => "closing",
+            Phase::Promoted { is_failover: false } => "promoted",
+            Phase::Promoted { is_failover: true } => "failed-over",
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MirroredTopic {
+    pub mirror: Str,
+    pub phase: Phase,
+    /// Whether the topic matches `MirrorRules::skip_deleted`.
+    pub skips_deleted: bool,
+    /// Each tombstone or marker that the copy lacks, and that concerns a copied record, was written after this time of
+    /// the wall clock. It is kept current only for compacted topics.
+    pub tombstones_after_ms: i64,
+    /// One entry for each partition.
+    pub partitions: Vec<MirroredPartition>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MirroredPartition {
+    /// The source's end offset when the mirror found the partition. If the source deletes older records before they are
+    /// copied, the copy is as if the mirror had begun later.
+    pub backlog_end: Offset,
+    /// The offset up to which the copy was known to be complete when it ended. 0 before `Phase::Closing`.
+    pub final_end: Offset,
+    /// Why the copy has stopped for good, in words.
+    pub stop: Option<String>,
+}
+
+/// A topic as the source has it now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SourceTopic {
+    pub name: Str,
+    pub id: TopicId,
+    pub replication_factor: i16,
+    /// The settings for a new topic. An existing topic takes only those for which `is_followed_setting` holds.
+    pub configs: BTreeMap<String, String>,
+    pub skips_deleted: bool,
+    /// The leader epoch and the end offset of each partition. The offset matters only for a new partition.
+    pub partitions: Vec<(LeaderEpoch, Offset)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MirrorCommand {
+    Create(Box<Mirror>),
+    Update {
+        name: Str,
+        source: Option<Box<MirrorSource>>,
+        rules: Box<MirrorRules>,
+    },
+    /// Topics that aren't promoted are deleted with `deletes_topics`, and prevent the deletion without it.
+    Delete {
+        name: Str,
+        deletes_topics: bool,
+    },
+    /// Create a topic, or let its partitions, settings and leader epochs follow the source's.
+    Follow {
+        mirror: Str,
+        topic: Box<SourceTopic>,
+        now_ms: i64,
+    },
+    /// Let the ACLs that a mirror has created follow the source's.
+    FollowAcls {
+        mirror: Str,
+        acls: Vec<AclBinding>,
+    },
+    /// Move all these topics to a phase, or none. Each must still be in the phase that it is listed with. For
+    /// `Phase::Closing`, it also has the `final_end` of each partition.
+    SetPhase {
+        topics: Vec<(TopicId, Phase, Vec<Offset>)>,
+        phase: Phase,
+    },
+    /// Stop a partition, if the leader epoch is still the sender's.
+    Stop {
+        partition: TopicPartition,
+        leader_epoch: LeaderEpoch,
+        reason: String,
+    },
+    /// Let the stopped partitions of a topic try again.
+    Retry {
+        topic: TopicId,
+    },
+    /// Raise `MirroredTopic::tombstones_after_ms`.
+    NoteTombstones {
+        topic: TopicId,
+        after_ms: i64,
+    },
+    /// Let deleted topics' IDs be used again. All brokers have applied this many records.
+    ForgetDeletedTopics {
+        applied: u64,
+    },
+}

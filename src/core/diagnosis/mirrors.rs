@@ -1,0 +1,52 @@
+//! Mirrors that have stopped, keep failing or are behind.
+
+use crate::facts::Facts;
+use crate::finding::{Finding, Kind, names, time};
+use ringlog_base::plural;
+use ringlog_metrics::condition::Condition;
+use std::collections::BTreeMap;
+
+/// A copy that is this far behind is reported.
+const BEHIND_MS: u64 = 60_000;
+
+pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
+    let (mut faults, mut lags) = (BTreeMap::<_, Vec<&str>>::new(), BTreeMap::<&str, (u64, u64)>::new());
+    for (_, condition) in facts.conditions() {
+        match condition {
+            Condition::MirrorFault { mirror, subject, why, is_stop } => {
+                faults.entry((mirror, why, *is_stop)).or_default().push(subject);
+            }
+            Condition::MirrorLag { mirror, records, lag_ms } => {
+                let (sum, most_ms) = lags.entry(mirror).or_default();
+                (*sum, *most_ms) = (sum.saturating_add(*records), *lag_ms.max(most_ms));
+            }
+            _ => {}
+        }
+    }
+    let mut found = Vec::new();
+    for ((mirror, why, is_stop), subjects) in faults {
+        let (subjects, status) =
+            (names(subjects), format!("`ringlog mirror status {mirror}` lists all problems."));
+        found.push(match is_stop {
+            true => Kind::MirrorFault.error(
+                format!("The mirror {mirror} has stopped for {subjects}: {why}."),
+                "The copy keeps its records, gets no new ones, and can't be promoted.",
+                status,
+            ),
+            false => Kind::MirrorFault.warning(
+                format!("The mirror {mirror} has a problem with {subjects}: {why}."),
+                "The copy lacks something that the source has. The mirror keeps trying.",
+                status,
+            ),
+        });
+    }
+    for (mirror, (records, lag_ms)) in lags.into_iter().filter(|(_, (_, lag_ms))| *lag_ms >= BEHIND_MS) {
+        found.push(Kind::MirrorBehind.warning(
+            format!("The mirror {mirror} is {} and {} behind its source.", plural(records, "record"), time(lag_ms)),
+            "A failover would lose these records, and a promotion has to wait for them.",
+            "That is normal while a new mirror copies its backlog. Otherwise look at its throttle, at the source's \
+             quotas, and at the link.",
+        ));
+    }
+    found
+}

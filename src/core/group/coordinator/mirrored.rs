@@ -1,0 +1,137 @@
+//! Stores the offsets that a mirror has read at its source. They never replace the offsets of a group that has moved to
+//! this cluster.
+
+use super::GroupCoordinator;
+use super::commit::OffsetToCommit;
+use super::groups::Group;
+use crate::call::{GroupReply, ReplyTo};
+use crate::offsets::OffsetKey;
+use crate::record;
+use crate::settings::Now;
+use ringlog_base::{ErrorCode, PartitionIndex, TopicId, TopicPartition};
+use ringlog_wire::Str;
+use ringlog_wire::generated::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use ringlog_wire::generated::offset_commit_response::{
+    OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+};
+use ringlog_wire::generated::{OffsetCommitRequest, OffsetCommitResponse};
+use std::collections::BTreeSet;
+
+/// An unchanged offset is written again when this part (1/8) of its retention time has passed. It must not expire before
+/// its topic is promoted, even if the source is gone.
+const REFRESH_SHARE: i64 = 8;
+
+impl GroupCoordinator {
+    pub(super) fn commit_mirrored(&mut self, reply_to: ReplyTo, request: &OffsetCommitRequest, now: Now) {
+        let (group, mut topics) = (&request.group_id, Vec::with_capacity(request.topics.len()));
+        let exists = self.ensure_group(group, -1, ErrorCode::GroupIdNotFound, now);
+        for topic in &request.topics {
+            let allowed = exists.and_then(|()| self.check_not_moved(group, &topic.name));
+            let partition = |it: &OffsetCommitRequestPartition| {
+                let error = allowed
+                    .and_then(|()| self.store_mirrored(group, topic, it, now))
+                    .err()
+                    .unwrap_or_default();
+                OffsetCommitResponsePartition {
+                    partition_index: it.partition_index,
+                    error_code: error.code(),
+                }
+            };
+            let partitions = topic.partitions.iter().map(partition).collect();
+            topics.push(OffsetCommitResponseTopic {
+                name: topic.name.clone(),
+                topic_id: topic.topic_id,
+                partitions,
+            });
+        }
+        self.answer(reply_to, GroupReply::Commit(OffsetCommitResponse { topics, ..Default::default() }));
+    }
+
+    pub(super) fn keep_mirrored(&mut self, reply_to: ReplyTo, topics: &BTreeSet<TopicId>, now: Now) {
+        let (mut found, mut old) = (Vec::new(), Vec::new());
+        let old_ms = now.wall_ms.saturating_sub(self.settings.offsets_retention_ms / REFRESH_SHARE);
+        for group in self.offsets.groups() {
+            for (topic, offsets) in self.offsets.topics(group) {
+                for (&index, it) in
+                    offsets.iter().filter(|(_, it)| it.is_mirrored && topics.contains(&it.topic_id))
+                {
+                    found.push((
+                        group.clone(),
+                        TopicPartition { topic: it.topic_id, partition: PartitionIndex(index) },
+                    ));
+                    // A later record would win over the offset that a transaction is about to commit.
+                    if it.commit_ms <= old_ms && !self.offsets.pending.has(group, topic, index) {
+                        old.push((
+                            OffsetKey { group: group.clone(), topic: topic.clone(), partition: index },
+                            it.clone(),
+                        ));
+                    }
+                }
+            }
+        }
+        for (key, it) in old {
+            let (offset, leader_epoch, metadata, topic_id) =
+                (it.offset, it.leader_epoch, Some(&it.metadata), it.topic_id);
+            let again = OffsetToCommit {
+                offset,
+                leader_epoch,
+                metadata,
+                topic_id,
+                expire_ms: None,
+                is_mirrored: true,
+            };
+            // The next call tries again after an error.
+            let _ = self.store_offset(&key, &again, now);
+        }
+        self.answer(reply_to, GroupReply::Mirrored(found));
+    }
+
+    /// A group has moved with a topic when a member subscribes to it here, or a client has committed an offset of it.
+    /// The committed offset still shows the move while the group restarts and has no members.
+    fn check_not_moved(&self, id: &Str, topic: &Str) -> Result<(), ErrorCode> {
+        let is_subscribed = match self.groups.get(id) {
+            Some(Group::Share(_)) => return Err(ErrorCode::GroupIdNotFound),
+            group => group.is_some_and(|group| !group.is_unused() && group.is_subscribed(topic)),
+        };
+        let mut committed = self.offsets.of_topic(id, topic).into_iter().flat_map(|offsets| offsets.values());
+        let has_committed = committed.any(|it| !it.is_mirrored)
+            || self.offsets.pending.of_group(id).any(|key| key.topic == *topic);
+        if is_subscribed || has_committed { Err(ErrorCode::NonEmptyGroup) } else { Ok(()) }
+    }
+
+    fn store_mirrored(
+        &mut self,
+        group: &Str,
+        topic: &OffsetCommitRequestTopic,
+        partition: &OffsetCommitRequestPartition,
+        now: Now,
+    ) -> Result<(), ErrorCode> {
+        let key = OffsetKey {
+            group: group.clone(),
+            topic: topic.name.clone(),
+            partition: partition.partition_index,
+        };
+        if partition.committed_offset < 0 {
+            let is_removed = self.offsets.remove(group, &key.topic, key.partition);
+            self.output
+                .records
+                .extend(is_removed.then(|| record::offset_tombstone(group, &key.topic, key.partition)));
+            return Ok(());
+        }
+        let requested = OffsetToCommit {
+            offset: partition.committed_offset,
+            leader_epoch: partition.committed_leader_epoch,
+            metadata: partition.committed_metadata.as_ref(),
+            topic_id: topic.topic_id,
+            expire_ms: None,
+            is_mirrored: true,
+        };
+        let is_current = self.offsets.get(group, &key.topic, key.partition).is_some_and(|known| {
+            (known.offset, known.leader_epoch) == (requested.offset, requested.leader_epoch)
+                && known.metadata == *requested.metadata.unwrap_or(&Str::EMPTY)
+        });
+        if is_current { Ok(()) } else { self.store_offset(&key, &requested, now) }
+    }
+}

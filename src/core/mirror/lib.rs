@@ -1,0 +1,32 @@
+//! The decisions of mirroring: copying another cluster's topics with their offsets, and taking them over
+//! (`docs/adr/0053-mirrors.md`). This package does no I/O. The metadata of mirrors is in `ringlog-cluster`.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `source` | the source's brokers, topics and leaders |
+//! | `copy` | one partition: what its leader fetches, and whether the answer continues its log |
+//! | `session` | the fetch requests to one broker of the source |
+//! | `selection`, `topics`, `acls` | which topics, groups and ACLs are copied, and with which settings |
+//! | `offsets` | which offsets of groups may be stored here |
+//! | `promotion` | what stands in the way of a promotion, and what a failover may lose |
+//! | `call` | what brokers ask each other about a mirror |
+//! | `request`, `status`, `finding` | what administrators ask for, and what they are told |
+
+pub mod acls;
+pub mod call;
+mod copy;
+mod finding;
+pub mod offsets;
+pub mod promotion;
+pub mod request;
+mod selection;
+mod session;
+mod source;
+pub mod status;
+pub mod topics;
+
+pub use copy::{Batch, CopyRules, LocalLog, PartitionCopy, Position, Step};
+pub use finding::{Finding, Findings, Problem};
+pub use selection::Selection;
+pub use session::{FetchSession, FetchSize, Wanted};
+pub use source::{SourcePartition, SourceView, TopicView};

@@ -1,0 +1,124 @@
+//! Which offsets of the source's groups may be stored here.
+
+use crate::call::{GroupOffset, GroupOffsets, Reports};
+use crate::{Findings, SourceView};
+use ringlog_base::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
+use ringlog_cluster::{ClusterState, Phase};
+use ringlog_wire::Str;
+use ringlog_wire::generated::offset_fetch_response::OffsetFetchResponseTopic;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// For each group, the partitions in which it has a copied offset.
+pub type Stored = BTreeMap<Str, Vec<TopicPartition>>;
+
+/// The topics whose offsets are copied, by name. Each has the end of the copy in its partitions, or `None` where no
+/// offset may be stored.
+#[derive(Debug, Default)]
+pub struct CopiedEnds(BTreeMap<Str, (TopicId, Vec<Option<Offset>>)>);
+
+impl CopiedEnds {
+    /// Leaves out the partitions whose source has another history, because its offsets mean other records.
+    #[must_use]
+    pub fn new(cluster: &ClusterState, topics: &[TopicId], source: &SourceView, reports: &Reports) -> Self {
+        let ends = |id: &TopicId| {
+            let (topic, mirrored) = cluster.topic_by_id(*id).zip(cluster.mirrored(*id))?;
+            source.topic(&topic.name, *id).ok()?;
+            let ends = (0..).zip(&mirrored.partitions).map(|(index, partition)| {
+                let report = reports.get(&TopicPartition { topic: *id, partition: PartitionIndex(index) })?;
+                let is_stopped =
+                    partition.stop.is_some() || report.problem.as_ref().is_some_and(|it| it.is_stop);
+                Some(report.replicated_end).filter(|end| *end >= 0 && !is_stopped)
+            });
+            Some((topic.name.clone(), (*id, ends.collect())))
+        };
+        CopiedEnds(topics.iter().filter_map(ends).collect())
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether these topics may get offsets in all their partitions.
+    #[must_use]
+    pub fn cover(&self, topics: &[TopicId]) -> bool {
+        self.0.len() == topics.len() && self.0.values().all(|(_, ends)| ends.iter().all(Option::is_some))
+    }
+
+    /// The offsets to store for a group. None lies beyond the copy, where a consumer would reset its position.
+    /// `stored` has the partitions in which the group has a copied offset. The source may have deleted some of them.
+    pub fn clamp(
+        &self,
+        (group, stored): (&Str, &[TopicPartition]),
+        source: &[OffsetFetchResponseTopic],
+        findings: &mut Findings,
+    ) -> GroupOffsets {
+        let (mut offsets, mut deleted) = (Vec::new(), BTreeSet::from_iter(stored.iter().copied()));
+        for topic in source {
+            let Some((id, ends)) = self.0.get(&topic.name) else { continue };
+            for it in &topic.partitions {
+                let end = usize::try_from(it.partition_index).ok().and_then(|index| *ends.get(index)?);
+                let partition = TopicPartition { topic: *id, partition: PartitionIndex(it.partition_index) };
+                if it.error_code != 0 || it.committed_offset >= 0 {
+                    deleted.remove(&partition);
+                }
+                if it.error_code == ErrorCode::UnstableOffsetCommit.code() {
+                    findings
+                        .error(subject(group), "a transaction at the source is about to commit its offsets");
+                } else if it.error_code != 0 {
+                    findings.error(subject(group), crate::Problem::of_code(it.error_code).text);
+                } else if let Some(end) = end.filter(|_| it.committed_offset >= 0) {
+                    // The epoch belongs to the record before the offset. With a wrong one, clients seek back.
+                    let leader_epoch =
+                        LeaderEpoch(if it.committed_offset > end { -1 } else { it.committed_leader_epoch });
+                    let metadata = it.metadata.clone().unwrap_or_default();
+                    offsets.push(GroupOffset {
+                        partition,
+                        offset: it.committed_offset.min(end),
+                        leader_epoch,
+                        metadata,
+                    });
+                }
+            }
+        }
+        let follows = |key: &TopicPartition| {
+            let ends = self.0.values().find(|(id, _)| *id == key.topic);
+            ends.and_then(|(_, ends)| *ends.get(usize::try_from(key.partition.0).ok()?)?).is_some()
+        };
+        let deletion = |partition| GroupOffset {
+            partition,
+            offset: -1,
+            leader_epoch: LeaderEpoch(-1),
+            metadata: Str::EMPTY,
+        };
+        offsets.extend(deleted.into_iter().filter(follows).map(deletion));
+        offsets.sort_by_key(|it| it.partition);
+        GroupOffsets { group: group.clone(), offsets }
+    }
+}
+
+/// The subject of a finding about a group.
+#[must_use]
+pub fn subject(group: &str) -> String {
+    format!("group {group}")
+}
+
+/// Whether a topic in this phase takes offsets (`MirrorCall::Commit`).
+#[must_use]
+pub fn is_accepted(phase: Phase, is_final: bool) -> bool {
+    if is_final { phase == Phase::Closing { is_failover: false } } else { phase.follows_source() }
+}
+
+/// Describes why a coordinator here hasn't stored a group's offsets in a topic.
+pub fn explain_refusal(group: &str, topic: &str, error: ErrorCode, findings: &mut Findings) {
+    match error {
+        ErrorCode::NonEmptyGroup => findings.note(
+            subject(group),
+            format!("it consumes {topic} in this cluster, so the source's offsets are no longer copied"),
+        ),
+        ErrorCode::GroupIdNotFound => findings.error(subject(group), "a share group has this name here"),
+        error => {
+            findings.error(subject(group), format!("its offsets can't be stored here now: {}", error.name()))
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Which topics and groups a mirror copies. Compiling and matching the patterns can be slow, so a shard leaves both to a
+//! helper thread.
+
+use crate::TopicView;
+use regex::bytes::{Regex, RegexBuilder};
+use ringlog_cluster::{MirrorRules, is_internal_topic};
+
+/// The size limit of a compiled pattern, in bytes.
+const PATTERN_BYTES_MAX: usize = 1 << 20;
+
+/// Apache Kafka keeps the state of tiered storage in this topic, and doesn't mark it as internal.
+const TIER_TOPIC: &str = "__remote_log_metadata";
+
+#[derive(Clone, Debug)]
+pub struct Selection {
+    topics: Pattern,
+    exclude_topics: Pattern,
+    groups: Pattern,
+    exclude_groups: Pattern,
+    skip_deleted: Pattern,
+}
+
+/// `None` matches no name, not even an empty one.
+#[derive(Clone, Debug)]
+struct Pattern(Option<Regex>);
+
+impl Pattern {
+    fn new(text: &str) -> Result<Self, String> {
+        let build = |text: &str| RegexBuilder::new(text).unicode(false).size_limit(PATTERN_BYTES_MAX).build();
+        // The text has to be valid by itself, or its parentheses could close the group around it.
+        let whole = || build(text).and_then(|_| build(&format!("^(?s:{text})$")));
+        let compiled = (!text.is_empty()).then(whole).transpose();
+        compiled.map(Pattern).map_err(|_| format!("{text} isn't a regular expression, or is too large."))
+    }
+
+    fn matches(&self, name: &str) -> bool {
+        self.0.as_ref().is_some_and(|regex| regex.is_match(name.as_bytes()))
+    }
+}
+
+impl Selection {
+    /// Compiles the patterns.
+    ///
+    /// # Errors
+    /// A message for the administrator.
+    pub fn new(rules: &MirrorRules) -> Result<Self, String> {
+        Ok(Selection {
+            topics: Pattern::new(&rules.topics)?,
+            exclude_topics: Pattern::new(&rules.exclude_topics)?,
+            groups: Pattern::new(&rules.groups)?,
+            exclude_groups: Pattern::new(&rules.exclude_groups)?,
+            skip_deleted: Pattern::new(&rules.skip_deleted)?,
+        })
+    }
+
+    /// The state of coordinators is never copied: it names the source's brokers, members and transactions.
+    #[must_use]
+    pub fn has_topic(&self, name: &str, topic: &TopicView) -> bool {
+        let is_internal = topic.is_internal || is_internal_topic(name) || name == TIER_TOPIC;
+        !is_internal && self.topics.matches(name) && !self.exclude_topics.matches(name)
+    }
+
+    #[must_use]
+    pub fn has_group(&self, name: &str) -> bool {
+        self.groups.matches(name) && !self.exclude_groups.matches(name)
+    }
+
+    #[must_use]
+    pub fn skips_deleted(&self, topic: &str) -> bool {
+        self.skip_deleted.matches(topic)
+    }
+}

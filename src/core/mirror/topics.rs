@@ -1,0 +1,206 @@
+//! Compares the source's topics with those here, and derives the settings of their copies.
+
+use crate::{Findings, TopicView};
+use ringlog_admin::settings::{Resource, Setting, value_of};
+use ringlog_base::{Offset, plural};
+use ringlog_cluster::{ClusterState, Mirror, SourceTopic, is_followed_setting};
+use ringlog_conf::topic::{check_value, normalize};
+use ringlog_wire::Str;
+use std::collections::BTreeMap;
+
+const MIN_ISR: &str = "min.insync.replicas";
+
+/// These settings decide which records are kept. They are set even if they equal this cluster's defaults, which may
+/// change.
+const ALWAYS_SET: [&str; 3] = ["cleanup.policy", "retention.ms", "retention.bytes"];
+
+/// Apache Kafka before 3.6 has one limit for timestamps instead of two.
+const OLD_TIMESTAMP_LIMIT: &str = "message.timestamp.difference.max.ms";
+const TIMESTAMP_LIMITS: [&str; 2] = ["message.timestamp.before.max.ms", "message.timestamp.after.max.ms"];
+
+/// A copy of a compacted topic stops if it is further behind than `delete.retention.ms`. A lower value gets a note.
+const TOMBSTONE_MS_MIN: i64 = 3_600_000;
+
+/// The values that a topic's settings have in this cluster unless the topic overrides them.
+pub type Defaults = BTreeMap<&'static str, String>;
+
+/// Whether a mirror follows a topic of the source. `is_selected` says whether its patterns name the topic; a topic that
+/// it copies already is followed whatever they say.
+pub fn is_followed(
+    cluster: &ClusterState,
+    mirror: &Mirror,
+    (name, topic): (&str, &TopicView),
+    is_selected: bool,
+    findings: &mut Findings,
+) -> bool {
+    let mirrored = cluster.topic(name).and_then(|local| Some((local, cluster.mirrored(local.id)?)));
+    if let Some((local, mirrored)) = mirrored.filter(|(_, it)| it.mirror == mirror.name) {
+        return local.id == topic.id && topic.error == 0 && mirrored.phase.is_fetching();
+    }
+    let local = cluster.topic(name).or(cluster.topic_by_id(topic.id));
+    let is_retired = cluster.mirror(&mirror.name).is_some_and(|it| it.retired.contains(&topic.id));
+    let (is_error, obstacle) = match local {
+        _ if !is_selected || is_retired => return false,
+        _ if topic.error != 0 => {
+            findings.error(subject(name), crate::Problem::of_code(topic.error).text);
+            return false;
+        }
+        _ if topic.id.is_zero() => {
+            (true, "it has no ID; the source needs inter.broker.protocol.version 2.8 or later")
+        }
+        Some(local) if local.id == topic.id => {
+            (false, "an earlier or another mirror has brought it here, so it is left alone")
+        }
+        Some(_) => {
+            (true, "this cluster has another topic of that name; delete that one, or exclude the name")
+        }
+        None => return true,
+    };
+    if is_error {
+        findings.error(subject(name), obstacle)
+    } else {
+        findings.note(subject(name), obstacle)
+    }
+    false
+}
+
+/// The subject of a finding about a topic.
+#[must_use]
+pub fn subject(name: &str) -> String {
+    format!("topic {name}")
+}
+
+/// The number of replicas for a new topic.
+pub fn replication_factor(cluster: &ClusterState, mirror: &Mirror, topic: &TopicView) -> i16 {
+    let own = i16::try_from(topic.replication_factor.min(cluster.brokers().count())).unwrap_or(i16::MAX);
+    if mirror.rules.replication_factor > 0 { mirror.rules.replication_factor } else { own.max(1) }
+}
+
+/// The overrides with which a topic behaves here as it does at the source. The source's effective values count, because
+/// a topic that relies on its brokers' long retention would lose records under a shorter default.
+pub fn settings(
+    name: &str,
+    source: &[Setting],
+    (defaults, replication_factor): (&Defaults, i16),
+    findings: &mut Findings,
+) -> BTreeMap<String, String> {
+    let explicit = Resource::Topic(String::new()).source();
+    let values = source
+        .iter()
+        .filter_map(|it| Some((it.name.as_str(), it.value.as_deref()?, it.config_source == explicit)));
+    let old_limit =
+        value_of(source, OLD_TIMESTAMP_LIMIT).filter(|_| value_of(source, TIMESTAMP_LIMITS[0]).is_none());
+    let limits = old_limit.into_iter().flat_map(|value| TIMESTAMP_LIMITS.map(|key| (key, value, false)));
+    let mut configs = BTreeMap::new();
+    for (key, value, is_explicit) in values.chain(limits).filter(|(key, ..)| *key != OLD_TIMESTAMP_LIMIT) {
+        let differs = defaults.get(key).is_some_and(|default| *default != normalize(key, value));
+        if !is_explicit && !differs && !ALWAYS_SET.contains(&key) {
+            continue;
+        }
+        let why = match check_value(key, value) {
+            _ if !defaults.contains_key(key) => "Ringlog doesn't have this setting".to_owned(),
+            _ if key == "remote.storage.enable" && differs => {
+                "all records will be on the brokers' disks".to_owned()
+            }
+            _ if key != MIN_ISR && !is_followed_setting(key) => match is_explicit && differs {
+                true => "it concerns only the source's replicas".to_owned(),
+                false => continue,
+            },
+            Err(why) => why,
+            Ok(()) => {
+                let capped =
+                    || value.parse().ok().map(|count: i16| count.min(replication_factor).to_string());
+                let capped = (key == MIN_ISR).then(capped).flatten();
+                configs.insert(key.to_owned(), capped.unwrap_or_else(|| normalize(key, value)));
+                continue;
+            }
+        };
+        findings.note(subject(name), format!("{key}={value} isn't copied: {why}"));
+    }
+    let tombstone_ms = value_of(source, "delete.retention.ms").and_then(|text| text.parse::<i64>().ok());
+    let is_compacted = value_of(source, "cleanup.policy").is_some_and(|policy| policy.contains("compact"));
+    if let Some(ms) = tombstone_ms.filter(|ms| is_compacted && *ms < TOMBSTONE_MS_MIN) {
+        let text = format!(
+            "delete.retention.ms={ms} is short: the copy stops if it is ever further behind than that, unless the topic matches --skip-deleted"
+        );
+        findings.note(subject(name), text);
+    }
+    configs
+}
+
+/// Notes that a new topic gets fewer replicas than it has at the source.
+pub fn check_replicas(name: &str, topic: &TopicView, replication_factor: i16, findings: &mut Findings) {
+    if usize::from(replication_factor.unsigned_abs()) < topic.replication_factor {
+        let text = format!(
+            "it gets {} instead of {}",
+            plural(replication_factor, "replica"),
+            topic.replication_factor
+        );
+        findings.note(subject(name), text);
+    }
+}
+
+/// Describes a topic for `MirrorCommand::Follow`. Its partitions get the end offset 0 for now.
+#[must_use]
+pub fn describe(
+    (name, topic): (&Str, &TopicView),
+    replication_factor: i16,
+    configs: BTreeMap<String, String>,
+    skips_deleted: bool,
+) -> SourceTopic {
+    let partitions = topic.partitions.iter().map(|it| (it.epoch, Offset::default())).collect();
+    SourceTopic { name: name.clone(), id: topic.id, replication_factor, configs, skips_deleted, partitions }
+}
+
+/// Whether `MirrorCommand::Follow` would change something.
+#[must_use]
+pub fn differs(cluster: &ClusterState, source: &SourceTopic) -> bool {
+    let Some((local, mirrored)) = cluster.topic_by_id(source.id).zip(cluster.mirrored(source.id)) else {
+        return true;
+    };
+    let is_followed = |(name, _): &(&String, &String)| is_followed_setting(name);
+    source.partitions.len() > local.partitions.len()
+        || source.skips_deleted != mirrored.skips_deleted
+        || source.configs.iter().filter(is_followed).ne(local.configs.iter().filter(is_followed))
+        || local
+            .partitions
+            .iter()
+            .zip(&source.partitions)
+            .any(|(entry, (epoch, _))| entry.needs_higher_epoch(*epoch))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn effective_settings_are_copied_and_the_others_are_named() {
+        let explicit = Resource::Topic(String::new()).source();
+        let setting = |(name, value, config_source): (&str, &str, i8)| Setting {
+            name: name.into(),
+            value: Some(value.into()),
+            config_source,
+            ..Setting::default()
+        };
+        let source = [
+            ("retention.ms", "5", 5),
+            ("max.message.bytes", "2000000", 4),
+            ("segment.ms", "5", 5),
+            (MIN_ISR, "3", explicit),
+            (OLD_TIMESTAMP_LIMIT, "9", explicit),
+            ("flush.messages", "1", explicit),
+            ("vendor.feature", "on", explicit),
+        ];
+        let known = ["retention.ms", "max.message.bytes", "segment.ms", MIN_ISR, "flush.messages"];
+        let defaults = known.into_iter().chain(TIMESTAMP_LIMITS).map(|name| (name, "5".to_owned())).collect();
+        let mut findings = Findings::default();
+        let copied = settings("t", &source.map(setting), (&defaults, 2), &mut findings);
+        assert_eq!(
+            Vec::from_iter(copied.iter().map(|(name, value)| format!("{name}={value}"))).join(" "),
+            "max.message.bytes=2000000 message.timestamp.after.max.ms=9 message.timestamp.before.max.ms=9 \
+             min.insync.replicas=2 retention.ms=5"
+        );
+        let named = findings.into_list().into_iter().map(|it| it.text.split(' ').next().unwrap().to_owned());
+        assert_eq!(Vec::from_iter(named), ["flush.messages=1", "vendor.feature=on"]);
+    }
+}
