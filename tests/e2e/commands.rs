@@ -16,13 +16,13 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Command, Output, Stdio};
 
-struct Cluster {
-    broker: BrokerProcess,
+pub(crate) struct Cluster {
+    pub(crate) broker: BrokerProcess,
     scratch: TestDir,
 }
 
 impl Cluster {
-    fn start(name: &str) -> Self {
+    pub(crate) fn start(name: &str) -> Self {
         let scratch = TestDir::new(name);
         let launch = Launch::new(&scratch).shards(2).set("group.initial.rebalance.delay.ms", 0);
         // Use a free admin port, because tests run several brokers at the same time.
@@ -30,7 +30,7 @@ impl Cluster {
     }
 
     /// Runs a command with this standard input.
-    fn run(&self, arguments: &str, input: &str) -> Output {
+    pub(crate) fn run(&self, arguments: &str, input: &str) -> Output {
         let mut command = Command::new(crate::broker::binary());
         command.args(arguments.split(' ')).arg("--bootstrap").arg(self.broker.address.to_string());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -40,19 +40,19 @@ impl Cluster {
     }
 
     /// Runs a command that must succeed, and returns its output.
-    fn expect(&self, arguments: &str, input: &str) -> String {
+    pub(crate) fn expect(&self, arguments: &str, input: &str) -> String {
         let ran = self.run(arguments, input);
         assert!(ran.status.success(), "{arguments}: {}", String::from_utf8_lossy(&ran.stderr));
         String::from_utf8(ran.stdout).expect("text")
     }
 
     /// Runs a command, and parses its JSON output.
-    fn json(&self, arguments: &str) -> Value {
+    pub(crate) fn json(&self, arguments: &str) -> Value {
         serde_json::from_str(&self.expect(&format!("{arguments} --json"), "")).expect("valid JSON")
     }
 
     /// Runs a command that must fail, and returns its error output.
-    fn refused(&self, arguments: &str) -> String {
+    pub(crate) fn refused(&self, arguments: &str) -> String {
         let ran = self.run(arguments, "");
         assert_eq!(ran.status.code(), Some(1), "{arguments}: {}", String::from_utf8_lossy(&ran.stdout));
         String::from_utf8(ran.stderr).expect("text")

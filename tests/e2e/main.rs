@@ -9,5 +9,6 @@ mod compaction;
 mod console;
 mod copies;
 mod large_requests;
+mod mirrors;
 mod profiles;
 mod settings;

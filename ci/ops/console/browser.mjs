@@ -408,6 +408,7 @@ const PAGES = {
   cluster: "#/", topics: "#/topics", messages: "#/topic/orders", partitions: "#/topic/orders/partitions",
   settings: "#/topic/orders/settings", groups: "#/groups", group: "#/group/live", requests: "#/requests",
   broker: "#/broker/1", replicas: "#/broker/1/replicas", transactions: "#/transactions", moves: "#/moves",
+  mirrors: "#/mirrors",
   access: "#/access", quotas: "#/quotas", findings: "#/findings",
 };
 

@@ -15,6 +15,7 @@
 //! | `batches`, `formats`, `schemas` | decoding batches; the internal topics; keys and values with a schema |
 //! | `produce` | writes a record |
 //! | `acls`, `quotas`, `transactions`, `moves` | each lists these, and changes them |
+//! | `mirrors` | the lag and the problems of mirrors |
 //! | `space` | when disks will be full |
 //! | `groups` | consumer groups |
 //! | `changes` | creates, changes and deletes topics, and sets the offsets of groups |
@@ -29,6 +30,7 @@ mod changes;
 mod formats;
 mod groups;
 mod messages;
+mod mirrors;
 mod moves;
 mod overview;
 mod page;
@@ -106,6 +108,7 @@ impl Console {
             "quotas" => quotas::list(&cluster),
             "transactions" => transactions::list(&cluster),
             "moves" => moves::list(&cluster),
+            "mirrors" => mirrors::list(&cluster),
             _ => return None,
         }))
     }

@@ -10,6 +10,7 @@ use ringlog_commands::consume::Consume;
 use ringlog_commands::context::ContextCommand;
 use ringlog_commands::group::GroupCommand as AnyGroupCommand;
 use ringlog_commands::log::LogCommand;
+use ringlog_commands::mirror::MirrorCommand;
 use ringlog_commands::pages::PageFlags;
 use ringlog_commands::produce::Produce;
 use ringlog_commands::quota::QuotaCommand;
@@ -118,6 +119,13 @@ pub enum Command {
     Quota {
         #[command(subcommand)]
         command: QuotaCommand,
+    },
+    /// Copy the topics and groups of another cluster with their offsets, and take them over.
+    ///
+    /// The source is Apache Kafka 2.8 or later, or Ringlog. Nothing is installed on it or written to it.
+    Mirror {
+        #[command(subcommand)]
+        command: Box<MirrorCommand>,
     },
     /// Show and change the settings of topics and brokers, and check configuration files.
     Config {

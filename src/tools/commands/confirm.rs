@@ -33,6 +33,10 @@ impl ConfirmFlags {
         ConfirmFlags { is_without_loss: true, ..self.clone() }
     }
 
+    pub(crate) fn is_dry_run(&self) -> bool {
+        self.dry_run
+    }
+
     fn asks(&self) -> bool {
         !self.yes && std::io::stdin().is_terminal()
     }

@@ -16,6 +16,7 @@
 //! | `maintenance` | lets other brokers lead while somebody works on one |
 //! | `stopping` | whether a node may stop now |
 //! | `version` | shows and raises `metadata.version` |
+//! | `mirror` | copies the topics and groups of another cluster, and takes them over |
 //! | `log` | shows and verifies the files of a stopped broker |
 //! | `target`, `context` | which cluster a command is for |
 //! | `pages` | finds the pages for operators of that cluster |
@@ -40,6 +41,7 @@ mod elect;
 pub mod group;
 pub mod log;
 mod maintenance;
+pub mod mirror;
 mod offsets;
 pub mod pages;
 mod placement;
@@ -91,6 +93,7 @@ pub enum Task {
     Txn(txn::TxnCommand),
     Acl(Box<acl::AclCommand>),
     Quota(quota::QuotaCommand),
+    Mirror(Box<mirror::MirrorCommand>),
     ListUsers(BrokerFlags),
     /// Set or remove the credentials of a user.
     AlterUser {
@@ -116,6 +119,7 @@ impl Task {
             Task::Txn(command) => command.brokers(),
             Task::Acl(command) => command.brokers(),
             Task::Quota(command) => command.brokers(),
+            Task::Mirror(command) => command.brokers(),
             Task::ListUsers(brokers) => brokers,
         }
     }
@@ -206,6 +210,7 @@ async fn perform(session: &mut Session, task: &Task) -> Result<Report, ClientErr
         Task::ListUsers(_) => user::list(session).await,
         Task::Acl(command) => acl::run(session, command).await,
         Task::Quota(command) => quota::run(session, command).await,
+        Task::Mirror(command) => mirror::run(session, command).await,
         Task::Txn(command) => txn::run(session, command).await,
     }
 }

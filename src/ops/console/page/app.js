@@ -5,6 +5,7 @@ import { clusterPage } from "./cluster.js";
 import { h, setText } from "./dom.js";
 import { findingsPage, onFindings, watchFindings } from "./findings.js";
 import { groupPage, groupsPage } from "./groups.js";
+import { mirrorsPage } from "./mirrors.js";
 import { movesPage } from "./moves.js";
 import { quotasPage } from "./quotas.js";
 import { requestsPage } from "./requests.js";
@@ -18,8 +19,8 @@ const PAGES = new Map([
   ["topics", ["Topics", topicsPage]], ["topic", ["Topic", topicPage, "topics"]],
   ["groups", ["Groups", groupsPage]], ["group", ["Group", groupPage, "groups"]],
   ["transactions", ["Transactions", transactionsPage]], ["moves", ["Moves", movesPage]],
-  ["access", ["Access", accessPage]], ["quotas", ["Quotas", quotasPage]], ["requests", ["Requests", requestsPage]],
-  ["findings", ["Findings", findingsPage]],
+  ["mirrors", ["Mirrors", mirrorsPage]], ["access", ["Access", accessPage]], ["quotas", ["Quotas", quotasPage]],
+  ["requests", ["Requests", requestsPage]], ["findings", ["Findings", findingsPage]],
 ]);
 const MENU = [...PAGES].filter(([, page]) => page.length === 2);
 

@@ -27,6 +27,7 @@ files! {
     "groups.js" JAVASCRIPT,
     "icon.svg" SVG,
     "messages.js" JAVASCRIPT,
+    "mirrors.js" JAVASCRIPT,
     "moves.js" JAVASCRIPT,
     "quotas.js" JAVASCRIPT,
     "requests.js" JAVASCRIPT,

@@ -24,7 +24,7 @@ impl AbortedTransactions {
     }
 
     /// Whether the batch belongs to an aborted transaction. Batches must come in order.
-    fn has(&mut self, meta: &BatchMeta, batch: &[u8]) -> bool {
+    pub(crate) fn has(&mut self, meta: &BatchMeta, batch: &[u8]) -> bool {
         while let Some(&(first, producer)) = self.ahead.first()
             && first <= meta.last_offset()
         {
@@ -41,6 +41,18 @@ impl AbortedTransactions {
     }
 }
 
+pub(crate) fn unreadable(meta: &BatchMeta, why: impl std::fmt::Display) -> String {
+    format!("the batch at offset {} can't be read: {why}", meta.base_offset)
+}
+
+/// Checks the format and the checksum of a batch.
+pub(crate) fn check(meta: &BatchMeta, batch: &[u8]) -> Result<(), String> {
+    if meta.magic != FORMAT {
+        return Err(unreadable(meta, "its format is older than Apache Kafka 0.11"));
+    }
+    if meta.crc_fits(batch) { Ok(()) } else { Err(unreadable(meta, "its checksum is wrong")) }
+}
+
 /// Calls `each` with the records from offset `from` on, until it returns false. Returns the offset after the last
 /// record that was read.
 ///
@@ -55,13 +67,7 @@ pub(crate) fn read(
     let mut next = from;
     for (at, meta) in iter_batches(bytes) {
         let batch = &bytes[at..at + meta.bytes];
-        let damaged = |why: &str| format!("the batch at offset {} can't be read: {why}", meta.base_offset);
-        if meta.magic != FORMAT {
-            return Err(damaged("its format is older than Apache Kafka 0.11"));
-        }
-        if !meta.crc_fits(batch) {
-            return Err(damaged("its checksum is wrong"));
-        }
+        check(&meta, batch)?;
         if aborted.has(&meta, batch) || meta.is_control() || meta.last_offset() < from {
             next = next.max(meta.last_offset().saturating_add(1));
             continue;
@@ -73,7 +79,7 @@ pub(crate) fn read(
                 next = next.max(record.offset.saturating_add(1));
             }
         });
-        visited.map_err(|error| damaged(&error.to_string()))?;
+        visited.map_err(|error| unreadable(&meta, error))?;
         if !goes_on {
             return Ok(next);
         }

@@ -21,16 +21,16 @@ const BYTES_MAX: i32 = 16 * 1024 * 1024;
 const SILENT_FETCHES: u32 = 10;
 
 /// What a fetch has returned for a partition.
-pub(super) type Fetched = (Place, PartitionData);
+pub(crate) type Fetched = (Place, PartitionData);
 
 /// Counts the fetches in a row that returned no records.
 #[derive(Debug, Default)]
-pub(super) struct Silence(u32);
+pub(crate) struct Silence(u32);
 
 impl Silence {
     /// Counts a fetch, and returns whether so many fetches in a row were empty that no records can be left. `fetched`
     /// is empty if the fetch failed.
-    pub(super) fn lasts(&mut self, fetched: &[Fetched]) -> bool {
+    pub(crate) fn lasts(&mut self, fetched: &[Fetched]) -> bool {
         let is_empty = |data: &PartitionData| data.records.as_ref().is_none_or(|records| records.is_empty());
         let is_silent =
             !fetched.is_empty() && fetched.iter().all(|(_, data)| data.error_code == 0 && is_empty(data));
@@ -39,10 +39,10 @@ impl Silence {
     }
 }
 
-pub(super) struct Fetcher {
+pub(crate) struct Fetcher {
     isolation: Isolation,
     /// The next offset of each partition.
-    pub(super) positions: BTreeMap<Place, i64>,
+    pub(crate) positions: BTreeMap<Place, i64>,
     /// The partitions, grouped by leader. Empty if the metadata must be refreshed.
     leaders: BTreeMap<i32, Vec<Place>>,
     /// The deadline for retrying failed requests; `None` if the last request succeeded.
@@ -50,18 +50,18 @@ pub(super) struct Fetcher {
 }
 
 impl Fetcher {
-    pub(super) fn new(isolation: Isolation) -> Self {
+    pub(crate) fn new(isolation: Isolation) -> Self {
         Fetcher { isolation, positions: BTreeMap::new(), leaders: BTreeMap::new(), retry_until: None }
     }
 
     /// Replaces the partitions to read, and their positions.
-    pub(super) fn assign(&mut self, positions: BTreeMap<Place, i64>) {
+    pub(crate) fn assign(&mut self, positions: BTreeMap<Place, i64>) {
         self.positions = positions;
         self.leaders.clear();
     }
 
     /// Fetches once from each leader. The result may contain no records.
-    pub(super) async fn fetch(&mut self, session: &mut Session) -> Result<Vec<Fetched>, ClientError> {
+    pub(crate) async fn fetch(&mut self, session: &mut Session) -> Result<Vec<Fetched>, ClientError> {
         match self.try_fetch(session).await {
             Ok(found) => {
                 self.retry_until = None;
@@ -138,7 +138,7 @@ impl Fetcher {
     }
 
     /// Skips records that retention has removed, and returns the offset at which reading continues.
-    pub(super) async fn skip_removed(
+    pub(crate) async fn skip_removed(
         &mut self,
         session: &mut Session,
         place: &Place,

@@ -10,7 +10,7 @@
 //! | `share` | reads as a member of a share group |
 
 pub(crate) mod batches;
-mod fetcher;
+pub(crate) mod fetcher;
 pub(crate) mod format;
 mod member;
 mod schemas;

@@ -1,0 +1,209 @@
+//! `ringlog mirror promote` and `failover`. The brokers go on by themselves, so these commands only begin and watch.
+
+use super::{Findings, Topics, describe, is_taken_over, texts};
+use crate::confirm::{ConfirmFlags, named};
+use crate::report::Report;
+use crate::session::{Session, is_passing};
+use clap::Args;
+use ringlog_admin::mirrors::{self, Action};
+use ringlog_base::escape::printable;
+use ringlog_client::ClientError;
+use ringlog_io::World as _;
+use ringlog_wire::Str;
+use ringlog_wire::generated::{AlterMirrorRequest, AlterMirrorResponse};
+use std::time::Duration;
+
+/// How long the command watches topics whose copy has ended. They may wait for a broker or for a new leader.
+const CLOSING_MAX: Duration = Duration::from_secs(60);
+
+/// The pause before a refused promotion is requested again.
+const BEGIN_PAUSE: Duration = Duration::from_secs(1);
+
+/// The least time between two lines about what the command waits for.
+const PROGRESS_PAUSE: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug, Args)]
+pub struct Promote {
+    #[command(flatten)]
+    pub(super) topics: Topics,
+    /// Give up if the copy isn't complete after this time. The topics then go on copying.
+    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = parse_ms)]
+    timeout: i32,
+    /// The source must get no record for this long, at most 30s.
+    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_ms)]
+    quiet: i32,
+    #[command(flatten)]
+    confirm: ConfirmFlags,
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Failover {
+    #[command(flatten)]
+    pub(super) topics: Topics,
+    #[command(flatten)]
+    confirm: ConfirmFlags,
+}
+
+fn parse_ms(text: &str) -> Result<i32, String> {
+    let time = humantime::parse_duration(text).ok().and_then(|time| time.as_millis().try_into().ok());
+    time.ok_or_else(|| "must be a duration such as 500ms, 30s or 5m".to_owned())
+}
+
+fn topics_text(names: &[Str]) -> String {
+    named("topic", &Vec::from_iter(names.iter().map(ToString::to_string)))
+}
+
+pub(super) async fn promote(session: &mut Session, flags: &Promote) -> Result<Report, ClientError> {
+    let Topics { name, topic: wanted, .. } = &flags.topics;
+    let request = AlterMirrorRequest {
+        validate_only: flags.confirm.is_dry_run(),
+        timeout_ms: flags.timeout,
+        quiet_ms: flags.quiet,
+        ..flags.topics.request(Action::Promote)
+    };
+    if request.validate_only {
+        let response = session.run(mirrors::alter(request)).await?;
+        let (topics, groups) = (texts(&response.topics), texts(&response.groups));
+        let report = Report::default().fact("would promote", &topics[..]).fact("groups", &groups[..]);
+        return Ok(Findings::from(&response).add_to(report, "the promotion would have to wait"));
+    }
+    let open = open_topics(session, name, wanted).await?;
+    let effects = Vec::from_iter(
+        (!open.is_empty()).then(|| format!("{} will never follow the source again", topics_text(&open))),
+    );
+    flags.confirm.without_loss().review(session, name, &effects).await?;
+    let timeout = Duration::from_millis(flags.timeout.unsigned_abs().into());
+    let until = session.world.mono() + timeout;
+    let response = begin(session, request, until).await?;
+    if response.findings.iter().any(|it| it.is_error) {
+        return Ok(Findings::from(&response).add_to(Report::default(), "nothing was promoted"));
+    }
+    let mut topics = response.topics;
+    // An earlier command may have left topics that are closing.
+    topics.extend(open);
+    topics.sort();
+    topics.dedup();
+    let (is_promoted, mut findings) = watch(session, name, &topics, until).await?;
+    if is_promoted {
+        findings.0.retain(|(is_error, ..)| !is_error);
+        let new = open_topics(session, name, wanted).await.unwrap_or_default().into_iter();
+        findings
+            .0
+            .extend(new.map(|name| (true, format!("topic {name}"), "it has appeared meanwhile".to_owned())));
+        let report = Report::default().fact("promoted", &texts(&topics)[..]);
+        return Ok(findings.add_to(report, "promote again, for the new topics"));
+    }
+    let mut report = findings.add_to(Report::default(), "");
+    report.problems = vec!["the copy couldn't be made exact in time, so nothing was promoted".to_owned()];
+    Ok(report)
+}
+
+/// Repeats the request while it is refused, for example because a new topic has no copy yet.
+async fn begin(
+    session: &mut Session,
+    mut request: AlterMirrorRequest,
+    until: Duration,
+) -> Result<AlterMirrorResponse, ClientError> {
+    loop {
+        let response = session.run(mirrors::alter(request.clone())).await?;
+        if response.findings.iter().all(|it| !it.is_error) {
+            return Ok(response);
+        }
+        session.world.sleep(BEGIN_PAUSE).await;
+        request.timeout_ms = until.saturating_sub(session.world.mono()).as_millis().try_into().unwrap_or(0);
+        if request.timeout_ms <= request.quiet_ms {
+            return Ok(response);
+        }
+    }
+}
+
+pub(super) async fn failover(session: &mut Session, flags: &Failover) -> Result<Report, ClientError> {
+    let Topics { name, topic: wanted, .. } = &flags.topics;
+    let request =
+        |validate_only| AlterMirrorRequest { validate_only, ..flags.topics.request(Action::Failover) };
+    let preview = session.run(mirrors::alter(request(true))).await?;
+    if flags.confirm.is_dry_run() {
+        let report = Report::default().fact("would fail over", &texts(&preview.topics)[..]);
+        return Ok(Findings::from(&preview).add_to(report, "the failover would be refused"));
+    }
+    let topics = open_topics(session, name, wanted).await?;
+    let mut effects = Vec::from_iter(
+        (!topics.is_empty()).then(|| format!("{} will never follow the source again", topics_text(&topics))),
+    );
+    effects.extend(preview.findings.iter().map(|it| format!("{}: {}", it.subject, it.text)));
+    flags.confirm.without_loss().review(session, name, &effects).await?;
+    let response = session.run(mirrors::alter(request(false))).await?;
+    let report =
+        Findings::from(&response).add_to(Report::default().fact("failed over", &texts(&topics)[..]), "");
+    let until = session.world.mono() + CLOSING_MAX;
+    match watch(session, name, &topics, until).await? {
+        (true, _) => Ok(report),
+        (false, _) => {
+            Err(ClientError::Missing { what: "failover", why: "a topic still follows the source".to_owned() })
+        }
+    }
+}
+
+/// The wanted topics of a mirror that don't take writes yet.
+async fn open_topics(
+    session: &mut Session,
+    mirror: &str,
+    wanted: &[String],
+) -> Result<Vec<Str>, ClientError> {
+    let open =
+        describe(session, mirror, false).await?.topics.into_iter().filter(|topic| !is_taken_over(topic));
+    Ok(open
+        .map(|topic| topic.name)
+        .filter(|name| wanted.is_empty() || wanted.iter().any(|it| it == name.as_str()))
+        .collect())
+}
+
+/// Waits until sorted topics take writes, or follow the source again after `until`. Returns which of the two has
+/// happened, and the last findings from before.
+async fn watch(
+    session: &mut Session,
+    mirror: &str,
+    topics: &[Str],
+    until: Duration,
+) -> Result<(bool, Findings), ClientError> {
+    let (mut findings, mut told_at) = (Findings::default(), session.world.mono());
+    let mut last_error = None;
+    while session.may_retry(until + CLOSING_MAX) {
+        // A broker that has just been reached may not know yet that the promotion has begun.
+        let is_late = !session.is_before(until);
+        match describe(session, mirror, false).await {
+            Err(error) if is_passing(&error) => {
+                last_error = Some(error);
+                session.disconnect();
+                drop(session.metadata(Some(&[])).await);
+            }
+            Err(error) => return Err(error),
+            Ok(described) => {
+                let own = || described.topics.iter().filter(|it| topics.binary_search(&it.name).is_ok());
+                let follows = own().any(|it| matches!(it.phase.as_str(), "copying" | "paused"));
+                if own().all(is_taken_over) || follows && is_late {
+                    return Ok((!follows, findings));
+                } else if !follows && !described.findings.is_empty() {
+                    findings = Findings::from(&described);
+                    findings.0.retain(|(_, subject, _)| {
+                        let topic = subject.strip_prefix("topic ").and_then(|rest| rest.split(',').next());
+                        topic.is_none_or(|name| topics.binary_search(&name.into()).is_ok())
+                    });
+                }
+                last_error = None;
+            }
+        }
+        if let Some(error) = findings.errors().next().filter(|_| !session.is_before(told_at + PROGRESS_PAUSE))
+        {
+            eprintln!("ringlog: waiting, because {}", printable(&error));
+            told_at = session.world.mono();
+        }
+        session.pause().await;
+    }
+    let reason = last_error.map(|error| error.to_string()).or_else(|| findings.errors().next());
+    let why = format!(
+        "not all topics take writes yet{}. The brokers go on by themselves; see `ringlog mirror status {mirror}`",
+        reason.map(|text| format!(" ({text})")).unwrap_or_default()
+    );
+    Err(ClientError::Missing { what: "unfinished", why })
+}

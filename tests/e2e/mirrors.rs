@@ -1,0 +1,69 @@
+//! Runs `ringlog mirror` with two real brokers. `ci/compat/mirror` has the tests with Apache Kafka.
+
+use crate::broker::wait_for;
+use crate::commands::Cluster;
+use serde_json::{Value, json};
+
+/// A source with two records in the topic `t`, of which the group `g` has read one, and a cluster that has copied them.
+fn pair(name: &str) -> (Cluster, Cluster) {
+    let (source, copy) = (Cluster::start(&format!("{name}-source")), Cluster::start(name));
+    for topic in ["t", "other"] {
+        source.expect(&format!("topic create {topic} --partitions 1 --set retention.ms=30d"), "");
+    }
+    source.expect("produce t", "one\ntwo\n");
+    source.expect("consume t --group g --from earliest -n 1", "");
+    let definition = format!("m --source {} --exclude-topics other", source.broker.address);
+    let plan = copy.json(&format!("mirror plan {definition}"));
+    assert_eq!(
+        plan["copies"],
+        json!([{"would_copy": "topic", "name": "t"}, {"would_copy": "group", "name": "g"}])
+    );
+    assert_eq!(copy.json("mirror status")["mirrors"], json!([]));
+    copy.expect(&format!("mirror create {definition}"), "");
+    wait_for("the copy", || (status(&copy)["partitions"][0]["copied_end"] == 2).then_some(()));
+    (source, copy)
+}
+
+fn status(copy: &Cluster) -> Value {
+    serde_json::from_slice(&copy.run("mirror status m --partitions --json", "").stdout).expect("valid JSON")
+}
+
+#[test]
+fn a_promoted_topic_takes_writes_and_late_records_of_the_source_are_reported() {
+    let (source, copy) = pair("mirror-promote");
+    let refusal = String::from_utf8(copy.run("produce t", "early\n").stderr).expect("text");
+    assert!(refusal.contains("read-only copy until the mirror m promotes it"), "{refusal}");
+    assert!(copy.refused("config alter --topic t --set retention.ms=1h").contains("follow the source"));
+    assert!(copy.refused("mirror delete m").contains("isn't promoted"));
+    assert_eq!(copy.json("mirror verify m")["topics"][0]["equal_records"], 2);
+    source.expect("consume t --group gone --from earliest -n 1", "");
+    let has_offset = || String::from_utf8_lossy(&copy.run("group lag gone", "").stdout).contains("\nt ");
+    wait_for("the offset is copied", || has_offset().then_some(()));
+    source.expect("group delete gone", "");
+    source.expect("topic create new --partitions 1", "");
+    assert_eq!(copy.json("mirror promote m --quiet 10ms --timeout 4m")["promoted"], json!(["new", "t"]));
+    assert!(!has_offset(), "the source has deleted the group");
+    copy.expect("produce t", "three\n");
+    assert_eq!(copy.expect("consume t --group g --stop-at-end", ""), "two\nthree\n");
+    source.expect("produce t", "late\n");
+    assert!(copy.refused("mirror verify m").contains("only the source has the offsets 2 to 2"));
+    let is_reported = || status(&copy)["findings"].to_string().contains("came after the copy had ended");
+    wait_for("the late record is reported", || is_reported().then_some(()));
+    copy.expect("mirror delete m", "");
+    assert!(copy.expect("topic describe t", "").contains("30d"));
+}
+
+#[test]
+fn without_its_source_a_mirror_can_only_fail_over() {
+    let (source, copy) = pair("mirror-failover");
+    let own = copy.run(&format!("mirror alter m --source {}", copy.broker.address), "");
+    assert!(String::from_utf8_lossy(&own.stdout).contains("leads to this cluster"));
+    drop(source);
+    copy.expect("mirror alter m --throttle 1MB", "");
+    assert!(copy.refused("mirror promote m --quiet 10ms --timeout 1s").contains("nothing was promoted"));
+    assert!(copy.expect("mirror failover m --dry-run", "").contains("may be missing"));
+    assert_eq!(status(&copy)["topics"][0]["state"], "copying");
+    copy.expect("mirror failover m", "");
+    copy.expect("produce t", "three\n");
+    assert_eq!(copy.expect("consume t --from earliest --stop-at-end", ""), "one\ntwo\nthree\n");
+}
