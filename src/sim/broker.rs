@@ -194,6 +194,7 @@ impl SimNode {
             let shard = &taking[usize::try_from(inner.below(count)).expect("a shard's number")];
             inner.spawn(group, shard.clone().serve_peer(end));
         });
+        self.listen_for_clients();
         exec.spawn(group, async move {
             for shard in shards.iter().rev() {
                 if let Err(why) = shard.start().await {
@@ -206,6 +207,20 @@ impl SimNode {
             }
             node.serve(shards);
         });
+    }
+
+    /// Lets other hosts connect to the process as clients, at its advertised address.
+    fn listen_for_clients(self: &Rc<Self>) {
+        if let Some(endpoint) = advertised_endpoints(&self.conf.net.listeners).first() {
+            let node = self.clone();
+            self.network.listen(&format!("{}:{}", endpoint.host, endpoint.port), self.host(), move |end| {
+                let shards = node.running.borrow();
+                match shards.get(usize::try_from(node.exec.below(node.shards.get().into())).expect("small")) {
+                    Some(shard) => node.exec.spawn(node.process.get(), shard.clone().serve(end, 0)),
+                    None => end.close(),
+                }
+            });
+        }
     }
 
     /// Creates the shards of a new process.
@@ -248,7 +263,7 @@ impl SimNode {
                 log: Rc::new(RefCell::new(LogLevels::default())),
             },
             data_dir: PathBuf::from(ROOT),
-            cluster_id: "simulated".to_owned(),
+            cluster_id: self.conf.cluster_id.clone().unwrap_or_else(|| "simulated".to_owned()),
             peer_secrets: None,
             token_verifiers: BTreeMap::new(),
             clean_epoch,

@@ -475,6 +475,12 @@ impl ClientEnd {
     }
 }
 
+impl BrokerEnd {
+    pub fn close(&self) {
+        self.0.close();
+    }
+}
+
 impl Stream for BrokerEnd {
     type Reader = Incoming;
     type Writer = Outgoing;

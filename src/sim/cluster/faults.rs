@@ -40,7 +40,7 @@ pub(super) fn random_node(cluster: &Cluster) -> Rc<SimNode> {
 }
 
 /// Ends a node's process, and restarts it some time later.
-fn crash_and_restart(cluster: &Rc<Cluster>, node: &Rc<SimNode>, how: ProcessEnd) {
+pub(super) fn crash_and_restart(cluster: &Rc<Cluster>, node: &Rc<SimNode>, how: ProcessEnd) {
     let (cluster, node) = (cluster.clone(), node.clone());
     if !node.reserve_for_fault() {
         return;

@@ -62,7 +62,8 @@ impl Observations {
                 "{key}: node {node} leads in {epoch:?} and has {}, but {committed} is committed",
                 facts.end
             );
-            if facts.high_watermark > committed {
+            // A mirror's log may begin anew at a later offset, which commits no record.
+            if facts.high_watermark > committed.max(facts.start) {
                 self.committed.insert(key, (facts.high_watermark, (*epoch).max(since)));
             }
         }

@@ -20,6 +20,7 @@ mod invariants;
 pub(crate) mod links;
 #[cfg(test)]
 mod log_lines;
+mod mirrors;
 #[cfg(test)]
 mod missing_logs;
 #[cfg(test)]
@@ -188,6 +189,10 @@ impl Cluster {
             SimNode::new(&network, exec, conf, shards)
         };
         let nodes = (1..=layout.brokers + layout.coordinators).map(node).collect();
+        Cluster::of_nodes(exec, network, layout, nodes)
+    }
+
+    fn of_nodes(exec: &Exec, network: Network, layout: ClusterLayout, nodes: Vec<Rc<SimNode>>) -> Rc<Self> {
         Rc::new(Cluster {
             exec: exec.clone(),
             network,

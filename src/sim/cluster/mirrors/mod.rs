@@ -1,0 +1,173 @@
+//! A cluster that mirrors another, while both suffer faults and lose their connections to each other.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `caller`, `workload` | the clients of both clusters |
+//! | `moves` | runs that end with a promotion or a failover |
+//! | `histories` | sources that change their history |
+
+mod caller;
+mod histories;
+mod moves;
+mod workload;
+
+use super::{CLIENTS, Cluster, ClusterLayout, faults, invariants, run_with_settings, settings};
+use crate::broker::SimNode;
+use crate::exec::Exec;
+use crate::net::Host;
+use caller::{Caller, Log, To};
+use ringlog_admin::mirrors::{self, Action};
+use ringlog_admin::{Place, topics};
+use ringlog_base::ErrorCode;
+use ringlog_conf::{BrokerConf, ConfigLayers, ValueSource};
+use ringlog_wire::generated::AlterMirrorRequest;
+use ringlog_wire::generated::describe_mirrors_response::DescribedMirror;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+const MIRROR: &str = "old";
+const EVENTS: &str = "events";
+
+/// The hosts of the source follow this one. Its nodes have the same IDs as those of the copy.
+const SOURCE_HOSTS: i32 = 200;
+
+struct Pair {
+    source: Rc<Cluster>,
+    copy: Rc<Cluster>,
+    /// The partitions of the source.
+    places: RefCell<Vec<Place>>,
+    /// What consumers have read from the copy while it grew.
+    seen: RefCell<BTreeMap<Place, Log>>,
+}
+
+fn set(layers: &mut ConfigLayers, key: &str, value: impl ToString) {
+    layers.set(key, &value.to_string(), ValueSource::Flag("the run".to_owned()));
+}
+
+fn settings_of(exec: &Exec, layout: ClusterLayout) -> ConfigLayers {
+    let mut layers = settings(exec);
+    set(&mut layers, "min.insync.replicas", layout.min_isr);
+    set(&mut layers, "transaction.state.log.min.isr", layout.min_isr);
+    set(&mut layers, "log.cleaner.backoff.ms", 500);
+    for topic in ["offsets.topic", "transaction.state.log"] {
+        set(&mut layers, &format!("{topic}.num.partitions"), 1);
+        set(&mut layers, &format!("{topic}.replication.factor"), layout.factor);
+        set(&mut layers, &format!("{topic}.segment.bytes"), 1 << 20);
+    }
+    layers
+}
+
+fn source_node(copy: &Cluster, layout: ClusterLayout, mut layers: ConfigLayers, id: i32) -> Rc<SimNode> {
+    layout.configure(id, &mut layers);
+    let voters: Vec<String> = layout.voters().map(|id| format!("{id}@source-{id}:9093")).collect();
+    set(&mut layers, "cluster.id", "SourceAAAAAAAAAAAAAAAA");
+    set(&mut layers, "listen", format!("source-{id}:9092"));
+    set(&mut layers, "peer.listen", format!("source-{id}:9093"));
+    set(&mut layers, "coordinator.voters", voters.join(","));
+    let conf = BrokerConf::check(layers, 512 << 20).expect("the settings are valid");
+    SimNode::on_host(&copy.network, &copy.exec, conf, 1, Host(SOURCE_HOSTS + id))
+}
+
+/// Runs a scenario with two clusters that have just been started.
+fn run_pair<T>(
+    exec: &Exec,
+    [source, copy]: [ClusterLayout; 2],
+    scenario: impl AsyncFnOnce(Rc<Pair>) -> T,
+) -> T {
+    run_with_settings(exec, copy, &settings_of(exec, copy), async |copy| {
+        let layers = settings_of(exec, source);
+        let ids = 1..=source.brokers + source.coordinators;
+        let nodes = ids.map(|id| source_node(&copy, source, layers.clone(), id)).collect();
+        let source = Cluster::of_nodes(exec, copy.network.clone(), source, nodes);
+        source.nodes.iter().chain(&copy.nodes).for_each(SimNode::launch);
+        exec.spawn(CLIENTS, invariants::check_until_end(copy.clone()));
+        scenario(Rc::new(Pair { source, copy, places: RefCell::default(), seen: RefCell::default() })).await
+    })
+}
+
+impl Pair {
+    fn any_place(&self) -> Place {
+        let places = self.places.borrow();
+        places[usize::try_from(self.copy.exec.below(places.len() as u64)).expect("an index")].clone()
+    }
+
+    /// Creates a topic at the source. Its copy gets the minimum of in-sync replicas that the invariants expect.
+    async fn create_topic(&self, name: &str, partitions: i32, settings: &[(&str, &str)]) {
+        let layout = self.source.layout;
+        let (segment_ms, min_isr) =
+            ((4 << self.source.exec.below(12)).to_string(), self.copy.layout.min_isr.to_string());
+        let own =
+            [("segment.bytes", "1048576"), ("segment.ms", &segment_ms), ("min.insync.replicas", &min_isr)];
+        let settings: Vec<_> = own.iter().chain(settings).map(|(key, value)| (*key, Some(*value))).collect();
+        let operation =
+            topics::create(topics::new_topic(name, partitions, layout.factor, &settings), false, 5000)
+                .catching();
+        let create = async |caller: &mut Caller| match caller.attempt(&To::Any, &operation).await? {
+            Err(refusal) if refusal.code != ErrorCode::TopicAlreadyExists.code() => None,
+            _ => Some(()),
+        };
+        Caller::new(&self.source).until("the topic is created", create).await;
+        self.places.borrow_mut().extend((0..partitions).map(|index| (name.to_owned(), index)));
+    }
+
+    async fn create_mirror(&self) {
+        let mut request = Action::Create.request(MIRROR);
+        request.source.bootstrap =
+            (1..=self.source.layout.brokers).map(|id| format!("source-{id}:9092").into()).collect();
+        request.rules.replication_factor = self.copy.layout.factor;
+        let create = async |caller: &mut Caller| {
+            caller.attempt(&To::Any, &mirrors::alter(request.clone())).await;
+            caller.attempt(&To::Any, &mirrors::describe(Some(MIRROR), false)).await
+        };
+        Caller::new(&self.copy).until("the mirror is created", create).await;
+    }
+
+    async fn alter(&self, request: AlterMirrorRequest) {
+        Caller::new(&self.copy).run(&To::Any, &mirrors::alter(request)).await;
+    }
+
+    /// Waits until the description of the mirror meets a condition.
+    async fn until(&self, what: &str, holds: impl Fn(&DescribedMirror) -> bool) -> DescribedMirror {
+        let describe = async |caller: &mut Caller| {
+            let mirror = caller.attempt(&To::Any, &mirrors::describe(Some(MIRROR), true)).await?.pop()?;
+            tracing::debug!(?mirror.findings, ?mirror.topics, "waiting until {what}");
+            Some(mirror).filter(&holds)
+        };
+        Caller::new(&self.copy).until(what, describe).await
+    }
+
+    /// Waits until a partition has the same first and last offset in both clusters.
+    async fn wait_until_copied(&self, place: &Place) {
+        let mut source = Caller::new(&self.source);
+        let compare = async |caller: &mut Caller| {
+            (source.range(place).await == caller.range(place).await).then_some(())
+        };
+        Caller::new(&self.copy).until(&format!("{place:?} is copied"), compare).await;
+    }
+
+    /// The network's lines from the source's nodes to those of the copy, and back.
+    fn lines(&self) -> Vec<(Host, Host)> {
+        let from = |one: &Rc<SimNode>| {
+            Vec::from_iter(self.copy.nodes.iter().map(|other| (one.host(), other.host())))
+        };
+        self.source
+            .nodes
+            .iter()
+            .flat_map(from)
+            .flat_map(|(one, other)| [(one, other), (other, one)])
+            .collect()
+    }
+
+    async fn inject_fault(&self) {
+        let exec = &self.copy.exec;
+        match exec.below(5) {
+            0 | 1 => faults::inject(&self.source).await,
+            2 | 3 => faults::inject(&self.copy).await,
+            _ if exec.chance(30) => {
+                self.lines().iter().for_each(|(one, other)| self.copy.network.break_connections(*one, *other))
+            }
+            _ => faults::cut(&self.copy, self.lines().into_iter().filter(|_| exec.chance(60)).collect()),
+        }
+    }
+}
