@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `source` | the source's brokers, topics and leaders |
 //! | `copy` | one partition: what its leader fetches, and whether the answer continues its log |
-//! | `session` | the fetch requests to one broker of the source |
+//! | `session`, `lanes` | the fetch requests to one broker of the source, and the connections that they use |
 //! | `selection`, `topics`, `acls` | which topics, groups and ACLs are copied, and with which settings |
 //! | `offsets` | which offsets of groups may be stored here |
 //! | `promotion` | what stands in the way of a promotion, and what a failover may lose |
@@ -16,6 +16,7 @@ pub mod acls;
 pub mod call;
 mod copy;
 mod finding;
+mod lanes;
 pub mod offsets;
 pub mod promotion;
 pub mod request;
@@ -27,6 +28,7 @@ pub mod topics;
 
 pub use copy::{Batch, CopyRules, LocalLog, PartitionCopy, Position, Step};
 pub use finding::{Finding, Findings, Problem};
+pub use lanes::LaneLoads;
 pub use selection::Selection;
 pub use session::{FetchSession, FetchSize, Wanted};
 pub use source::{SourcePartition, SourceView, TopicView};

@@ -15,7 +15,8 @@ use ringlog_io::World;
 use ringlog_metrics::condition::{Condition, PartitionNames};
 use ringlog_mirror::call::{PartitionReport, TRANSACTIONS_MAX};
 use ringlog_mirror::{
-    CopyRules, LocalLog, PartitionCopy, Position, Problem, SourcePartition, SourceView, Step, Wanted,
+    CopyRules, LaneLoads, LocalLog, PartitionCopy, Position, Problem, SourcePartition, SourceView, Step,
+    Wanted,
 };
 use ringlog_replica::call::{MarkOp, PartitionOp};
 use ringlog_storage::AppendRoom;
@@ -34,15 +35,11 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A problem is logged when it has lasted for this many attempts, which is about six seconds.
 const FAILURES_LOGGED: u32 = 8;
 
-/// The most connections of one shard to one broker of the source. Apache Kafka's send buffer has 100 KiB by default,
-/// which limits a connection to about 3 MB/s at 40 ms.
-const LANES_MAX: u8 = 8;
-
 /// One of the connections to a broker of the source. All partitions begin in the lane with index 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Lane {
     pub(super) broker: i32,
-    pub(super) index: u8,
+    pub(super) index: usize,
 }
 
 /// One partition that this shard leads.
@@ -59,7 +56,9 @@ struct Entry {
     is_aborting: bool,
     /// The partition at the source. `None` until it is looked up, which happens from `paused_until` on.
     source: Option<SourcePartition>,
-    lane: u8,
+    lane: usize,
+    /// Whether it had records in its last fetch, and that fetch was slow.
+    is_busy: bool,
     paused_until: Duration,
     /// The number of errors since the last good answer, and the last of them.
     failures: u32,
@@ -269,14 +268,26 @@ impl<B: BrokerRuntime> Copier<B> {
         keys.into_iter().for_each(|key| self.fail(key, problem.clone()));
     }
 
-    /// Moves every second of these partitions to a new lane, and returns that lane, which needs a link.
-    pub(super) fn split(&self, lane: Lane, busy: &[TopicPartition]) -> Option<Lane> {
-        let mut free = (1..LANES_MAX).map(|index| Lane { index, ..lane }).filter(|_| busy.len() > 1);
-        let new = free.find(|free| self.links.borrow_mut().insert(*free))?;
-        for key in busy.iter().step_by(2) {
-            self.with(*key, |entry| entry.lane = if entry.is_in(lane) { new.index } else { entry.lane });
+    /// Notes which partitions of a lane are `busy`, sorted, and moves some of them to other lanes. Returns the lanes that
+    /// need a link.
+    pub(super) fn spread(&self, lane: Lane, busy: &[TopicPartition]) -> Vec<Lane> {
+        let (mut partitions, mut loads) = (self.partitions.borrow_mut(), LaneLoads::new(self.node.shards()));
+        for (key, entry) in partitions.iter_mut().filter(|(_, it)| it.is_in(Lane { index: it.lane, ..lane }))
+        {
+            entry.is_busy =
+                if entry.lane == lane.index { busy.binary_search(key).is_ok() } else { entry.is_busy };
+            loads.add(entry.lane, entry.is_busy);
         }
-        Some(new)
+        let mut new = Vec::new();
+        for key in busy {
+            if let Some(entry) = partitions.get_mut(key).filter(|it| it.is_in(lane))
+                && let Some(index) = loads.relieve(lane.index)
+            {
+                entry.lane = index;
+                new.extend(Some(Lane { index, ..lane }).filter(|to| self.links.borrow_mut().insert(*to)));
+            }
+        }
+        new
     }
 
     /// Lets the partitions of a lane return to the first lane of their leaders.
@@ -475,6 +486,7 @@ impl Entry {
             is_aborting: false,
             source: None,
             lane: 0,
+            is_busy: false,
             paused_until: Duration::ZERO,
             failures: 0,
             problem: None,

@@ -36,8 +36,8 @@ const THROTTLED_BYTES_MIN: usize = 16 * 1024;
 /// The most bytes that are appended in one step, because appending copies them.
 const APPEND_BYTES_MAX: usize = 1 << 20;
 
-/// A link shares its partitions with a new link if a response of `SPLIT_BYTES` or more takes longer than `SPLIT_TIME`. The
-/// new link ends when it has fetched less than `BUSY_BYTES` in `BUSY_TIME`.
+/// A link shares its partitions with other links if a response of `SPLIT_BYTES` or more takes longer than `SPLIT_TIME`. An
+/// additional link ends when it has fetched less than `BUSY_BYTES` in `BUSY_TIME`.
 const SPLIT_BYTES: usize = 256 << 10;
 const SPLIT_TIME: Duration = Duration::from_millis(150);
 const BUSY_BYTES: usize = 4 << 20;
@@ -166,13 +166,14 @@ impl<B: BrokerRuntime> Link<B> {
         })
     }
 
-    /// Gives some of the `busy` partitions to a new link, or ends an additional link that has little to do.
+    /// Gives some of the `busy` partitions to other links, or ends an additional link that has little to do.
     fn balance(&mut self, received: usize, busy: &[TopicPartition]) {
         let (now, (bytes, since)) = (self.source.node().world().mono(), self.traffic);
         self.traffic = if bytes + received >= BUSY_BYTES { (0, now) } else { (bytes + received, since) };
-        if let Some(lane) = self.copier.split(self.lane, busy) {
+        for lane in self.copier.spread(self.lane, busy) {
             Link::start(self.copier.clone(), self.source.fork(), lane, self.append_room.clone());
-        } else if self.lane.index > 0 && now > self.traffic.1 + BUSY_TIME {
+        }
+        if self.lane.index > 0 && now > self.traffic.1 + BUSY_TIME {
             self.copier.dissolve(self.lane);
         }
     }
