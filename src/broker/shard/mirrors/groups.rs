@@ -134,7 +134,7 @@ async fn read<B: BrokerRuntime>(
         let offsets = ends.clamp((&group.name, &group.stored), &topics, findings);
         if !offsets.offsets.is_empty() {
             if group.has_members && round != Round::Regular {
-                let text = "it has members at the source; records that they commit from now on are delivered again here";
+                let text = "it has members at the source during the promotion; records that they commit later are delivered again here";
                 findings.note(subject(&group.name), text);
             }
             all.push(offsets);

@@ -83,7 +83,7 @@ impl<B: BrokerRuntime> Promoter<B> {
         let is_due = |phase| matches!(phase, Phase::Promoting { .. } | Phase::Closing { is_failover: false });
         loop {
             if supervisor.topics(is_due).is_empty() {
-                supervisor.set_promotion_findings(Findings::default());
+                supervisor.forget_obstacles();
                 supervisor.until(|| !supervisor.topics(is_due).is_empty()).await;
             }
             if supervisor.is_ended() {

@@ -113,6 +113,11 @@ impl<B: BrokerRuntime> Supervisor<B> {
         self.promotion_findings.replace(findings.into_list());
     }
 
+    /// Keeps only the notes of the last promotion. It may have ended before anybody has asked for them.
+    pub(super) fn forget_obstacles(&self) {
+        self.promotion_findings.borrow_mut().retain(|finding| !finding.is_error);
+    }
+
     /// The mirror's topics whose phase meets a condition.
     pub(super) fn topics(&self, is_wanted: impl Fn(Phase) -> bool) -> Vec<TopicId> {
         let cluster = self.node.view().read();

@@ -159,7 +159,7 @@ async fn open_topics(
 }
 
 /// Waits until sorted topics take writes, or follow the source again after `until`. Returns which of the two has
-/// happened, and the last findings from before.
+/// happened, and the last findings.
 async fn watch(
     session: &mut Session,
     mirror: &str,
@@ -181,14 +181,15 @@ async fn watch(
             Ok(described) => {
                 let own = || described.topics.iter().filter(|it| topics.binary_search(&it.name).is_ok());
                 let follows = own().any(|it| matches!(it.phase.as_str(), "copying" | "paused"));
-                if own().all(is_taken_over) || follows && is_late {
-                    return Ok((!follows, findings));
-                } else if !follows && !described.findings.is_empty() {
+                if !follows && !described.findings.is_empty() {
                     findings = Findings::from(&described);
                     findings.0.retain(|(_, subject, _)| {
                         let topic = subject.strip_prefix("topic ").and_then(|rest| rest.split(',').next());
                         topic.is_none_or(|name| topics.binary_search(&name.into()).is_ok())
                     });
+                }
+                if own().all(is_taken_over) || follows && is_late {
+                    return Ok((!follows, findings));
                 }
                 last_error = None;
             }
