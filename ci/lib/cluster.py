@@ -62,10 +62,10 @@ def wait_for(what, holds, seconds=60, pause=0.05):
         time.sleep(pause)
 
 
-def serves(port):
+def serves(port, host="127.0.0.1"):
     """Whether the broker has finished starting. A successful connect proves too little, because the port is bound
     before the admin pages are served. So the probe half-closes its connection, and waits for the broker to react."""
-    with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), timeout=5) as probe:
+    with contextlib.suppress(OSError), socket.create_connection((host, port), timeout=5) as probe:
         probe.shutdown(socket.SHUT_WR)
         return probe.recv(100) is not None
 
@@ -166,7 +166,7 @@ class Broker(Node):
         """Returns when the broker serves connections."""
         def has_started():
             assert self.is_alive(), f"the broker ended while starting:\n{self.last_words()}"
-            return serves(self.port)
+            return serves(self.port, self.host)
         super().start()
         wait_for("the broker has started", has_started, 120)
 

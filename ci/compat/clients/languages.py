@@ -51,6 +51,10 @@ def secured_go():
     return [*_go(), "franz-go-secured"]
 
 
+def numbers_go():
+    return [*_go(), "franz-go-numbers"]
+
+
 def secured_node():
     return ["node", str(HERE / "node" / "secured.js"), _node()]
 

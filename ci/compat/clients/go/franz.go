@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 )
@@ -50,4 +52,24 @@ func franz(ctx context.Context, address, topic, group string, brokerShares bool)
 		client.AllowRebalance()
 	}
 	client.CloseAllowingRebalance()
+}
+
+// franzNumbers writes numbers with idempotence until SIGTERM, and prints `acked NUMBER` or `failed NUMBER` for each.
+func franzNumbers(ctx context.Context, address, topic, first string) {
+	number, err := strconv.Atoi(first)
+	must(err)
+	client, err := kgo.NewClient(kgo.SeedBrokers(address), kgo.DefaultProduceTopic(topic))
+	must(err)
+	for ; ctx.Err() == nil; number++ {
+		value := strconv.Itoa(number)
+		client.Produce(context.Background(), kgo.KeyStringRecord(value, value), func(_ *kgo.Record, err error) {
+			if err != nil {
+				fmt.Println("failed", err, value)
+			} else {
+				fmt.Println("acked", value)
+			}
+		})
+		time.Sleep(10 * time.Millisecond)
+	}
+	must(client.Flush(context.Background()))
 }

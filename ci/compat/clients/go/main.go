@@ -1,6 +1,6 @@
 // Group members that use Go's clients: members franz-go|franz-go-848|sarama ADDRESS TOPIC GROUP
 // ci/compat/clients/member.py describes their output and how to stop them. `members franz-go-secured` is no member, but
-// uses a secured broker.
+// uses a secured broker, and `members franz-go-numbers ADDRESS TOPIC FIRST` is a producer.
 package main
 
 import (
@@ -52,6 +52,8 @@ func main() {
 		franz(ctx, address, topic, group, false)
 	case "franz-go-848":
 		franz(ctx, address, topic, group, true)
+	case "franz-go-numbers":
+		franzNumbers(ctx, address, topic, os.Args[4])
 	case "sarama":
 		saramaMember(ctx, address, topic, group)
 	default:

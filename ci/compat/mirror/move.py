@@ -1,0 +1,88 @@
+"""Runs the commands of docs/from-kafka.md, with group members in several clients and a Kafka Streams application.
+
+They stop at Apache Kafka with records left to read, and start at Ringlog. No record may be repeated or missed, and the
+application, which has exactly-once and a state store, must book each transfer once.
+"""
+
+import argparse
+import contextlib
+import re
+import shlex
+import subprocess
+
+from cluster import RINGLOG, ROOT, Broker, Cluster, wait_for
+from common import QUIET, Client, create_topics, member_command, read_topic, wait_until_copied
+from confluent_kafka import Producer
+
+import languages
+
+CLIENTS = "java,java-848,confluent-kafka,confluent-kafka-848,franz-go,franz-go-848"
+STEP, TRANSFERS = 3000, 40_000
+
+
+def follow(section, source, copy):
+    """Runs the commands of a section of the page."""
+    text = re.search(rf"^## {section}\..*?(?=^## |\Z)", (ROOT / "docs/from-kafka.md").read_text(), re.M | re.S)[0]
+    lines = [line.strip() for block in re.findall(r"```sh\n(.*?)```", text, re.S) for line in block.strip().splitlines()]
+    assert lines, f"section {section} has no commands"
+    for line in lines:
+        print("$", line, flush=True)
+        words = shlex.split(line.replace("kafka:9092", source).replace("ringlog:9092", copy), comments=True)
+        if words[1:3] == ["mirror", "status"]:
+            wait_until_copied(copy, 5)
+        subprocess.run([RINGLOG, *words[1:]], check=True, stdin=subprocess.DEVNULL)
+
+
+def write(bootstrap, step):
+    producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, **QUIET})
+    for number in range(step * STEP, (step + 1) * STEP):
+        producer.produce("orders", str(number), partition=number % 3)
+    assert producer.flush(60) == 0
+
+
+def consume(stack, folder, clients, bootstrap, steps):
+    """Lets a member of each group read until it has the numbers of some steps, and stops it."""
+    members = {it: Client(stack, [*member_command(it), bootstrap, "orders", it], folder / it) for it in clients}
+    for name, member in members.items():
+        with contextlib.suppress(AssertionError):
+            wait_for("it has read all", lambda: len(member.numbers("read")) >= steps * STEP, 120, 0.2)
+        member.stop()
+        read = sorted(member.numbers("read"))
+        assert read == list(range(steps * STEP)), f"{name} has read {len(read)} of {steps * STEP}: {member.last_words()}"
+
+
+def balances(what, bootstrap, folder):
+    return [*languages.java("Balances", "streams"), what, bootstrap, str(TRANSFERS), str(folder / "state")]
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--clients", default=CLIENTS)
+    clients = parser.parse_args().clients.split(",")
+    with Broker(is_kafka=True) as kafka, Cluster() as copy, contextlib.ExitStack() as stack:
+        source, folder = kafka.address, copy.start().folder
+        create_topics(source, {"orders": (3, {}), "transfers": (4, {}), "balances": (4, {})})
+        write(source, 0)
+        consume(stack, folder, clients, source, 1)
+        write(source, 1)
+        application = Client(stack, balances("app", source, folder), folder / "application")
+        feed = Client(stack, balances("feed", source, folder), folder / "feed")
+        wait_for("the application books", lambda: read_topic(source, "balances", "read_committed"), 120, 0.5)
+        follow(3, source, copy.bootstrap)
+        application.stop()
+        latest = {it[0]: it[1] for _, it in sorted(read_topic(source, "balances", "read_committed").items())}
+        booked = sum(int(value.split(b":")[1]) for value in latest.values())
+        assert feed.process.wait(120) == 0 and 0 < booked < 2 * TRANSFERS, f"the move must be in the middle: {booked}"
+        follow(4, source, copy.bootstrap)
+        follow(5, source, copy.bootstrap)
+        kafka.kill()
+        write(copy.bootstrap, 2)
+        consume(stack, folder, clients, copy.node(1).address, 3)
+        print(*(f"== {name}: no record repeated or missed" for name in clients), sep="\n", flush=True)
+        application = Client(stack, balances("app", copy.bootstrap, folder), folder / "application")
+        judged = subprocess.run(balances("judge", copy.bootstrap, folder), capture_output=True, text=True)
+        assert judged.returncode == 0, f"{judged.stdout} {judged.stderr[-300:]} {application.last_words()}"
+        print(f"== Kafka Streams, with its state, after {booked} bookings at the source: {judged.stdout.strip()}")
+
+
+main()
