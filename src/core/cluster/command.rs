@@ -334,8 +334,8 @@ impl Command {
 
     /// Whether the command is exempt from `limits::RECORDS_PER_PROPOSAL_MAX`. Commands caused by a broker's state
     /// change must never fail because of their size, while a client's request may. The commands that remove
-    /// delegation tokens are exempt too, because one of them may have to remove all tokens. So are those of mirrors,
-    /// whose size the source decides.
+    /// delegation tokens are exempt too, because one of them may have to remove all tokens. Mirror commands are exempt
+    /// because their size depends on the source cluster.
     #[must_use]
     pub fn is_unbounded(&self) -> bool {
         matches!(

@@ -45,7 +45,7 @@ impl CopiedEnds {
         self.0.len() == topics.len() && self.0.values().all(|(_, ends)| ends.iter().all(Option::is_some))
     }
 
-    /// The offsets to store for a group. None lies beyond the copy, where a consumer would reset its position.
+    /// The offsets to store for a group. Each is clamped to the end of the copy, so that no consumer resets its position.
     /// `stored` has the partitions in which the group has a copied offset. The source may have deleted some of them.
     pub fn clamp(
         &self,

@@ -182,8 +182,8 @@ pub(super) async fn keep_here<B: BrokerRuntime>(
     }
 }
 
-/// Stores the offsets of a group whose coordinator is on this shard. The phases of the topics are checked in the same
-/// step, so no offset is stored after its topic has moved on.
+/// Stores the offsets of a group whose coordinator is on this shard. Each topic's phase is checked in the same step,
+/// so a delayed request can't overwrite the final offsets of a promotion.
 pub(super) async fn commit_here<B: BrokerRuntime>(
     node: &NodeContext<B>,
     coordinator: TopicPartition,

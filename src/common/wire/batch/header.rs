@@ -157,7 +157,7 @@ impl BatchMeta {
         })
     }
 
-    /// Whether records are missing in this batch, or between an offset and this batch. Compaction removes records so.
+    /// Whether there is a gap inside this batch, or between `offset` and this batch. Compaction leaves both kinds.
     #[must_use]
     pub fn lacks_records_from(&self, offset: Offset) -> bool {
         self.base_offset > offset || self.count <= self.last_offset_delta

@@ -127,7 +127,7 @@ fn change(
     Vec::from_iter((entry != *before).then_some(MetadataRecord::MirroredTopic { topic, entry }))
 }
 
-/// The leader epoch for a partition whose source is in this epoch.
+/// Returns the leader epoch for a copy, which is `EPOCH_LEAD` above the source's.
 fn epoch_above(source: LeaderEpoch) -> Result<LeaderEpoch, CommandError> {
     if source.0 > i32::MAX - 10 * EPOCH_LEAD {
         let why = format!("The source's leader epoch {} leaves no room for higher ones.", source.0);
@@ -247,8 +247,8 @@ fn set_phase(state: &ClusterState, id: TopicId, (from, phase): (Phase, Phase), e
     let (mut entry, mut records) = (MirroredTopic { phase, ..mirrored.clone() }, Vec::new());
     if from.follows_source() && !phase.follows_source() {
         entry.partitions.iter_mut().zip(ends).for_each(|(partition, end)| partition.final_end = *end);
-        // The new epoch is the first in which the leader writes batches of its own. It also fences a former leader that
-        // still copies.
+        // The leader writes batches of its own only from the new leader epoch on. That epoch also fences any former
+        // leader that is still copying.
         let raise = |(index, it): (i32, &PartitionEntry)| {
             raise_epoch(id, index, it, LeaderEpoch(it.leader_epoch.0 + 1))
         };
