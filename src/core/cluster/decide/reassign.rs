@@ -44,7 +44,29 @@ fn reassign_one(
         None => cancel(topic, entry, request)?,
         Some(target) => begin(state, entry, target, factor_may_change)?,
     };
+    check_reverted_replicas(entry, &wish, state.min_insync_replicas(topic))?;
     Ok(state.partition_change(topic, partition, wish, &StateOverrides::none(Election::Keep)))
+}
+
+/// An added replica counts for `min.insync.replicas` once it is in sync. Deleting the replica could therefore leave
+/// acknowledged records with fewer copies than their producers were promised. Apache Kafka only keeps the last copy.
+fn check_reverted_replicas(
+    entry: &PartitionEntry,
+    wish: &PartitionEntry,
+    min_isr: usize,
+) -> Result<(), CommandError> {
+    let (kept, deleted): (Vec<NodeId>, Vec<NodeId>) =
+        entry.isr.iter().chain(&entry.elr).partition(|node| wish.replicas.contains(node));
+    match deleted.first() {
+        Some(node) if kept.len() < min_isr.min(entry.before_reassignment().len()) => {
+            let why = format!(
+                "Unable to revert the reassignment in progress: without broker {node}, fewer than min.insync.replicas \
+                 replicas would have all records. Wait for the others, or reassign to replicas that include broker {node}."
+            );
+            refuse(ErrorCode::InvalidReplicaAssignment, why)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Restores the replicas from before the reassignment.

@@ -467,6 +467,20 @@ fn a_reassignment_can_be_cancelled_or_replaced() {
 }
 
 #[test]
+fn a_reverted_reassignment_leaves_enough_replicas_with_all_records() {
+    let mut it = Cluster::new(5, &[1, 2], 2);
+    it.reassign(Some(&[3, 4]), false).unwrap();
+    it.alter(&[1, 2, 3]).unwrap();
+    it.alter(&[1, 3]).unwrap();
+    for target in [None, Some(&[4, 5][..])] {
+        assert_eq!(it.reassign(target, false).unwrap_err().error, ErrorCode::InvalidReplicaAssignment);
+    }
+    assert_eq!(it.reassign(Some(&[3, 5]), false), Ok(()));
+    it.alter(&[1, 2, 3]).unwrap();
+    assert_eq!(it.reassign(None, false), Ok(()));
+}
+
+#[test]
 fn targets_of_reassignments_are_checked() {
     let mut it = Cluster::new(3, &[1, 2], 1);
     for (target, code) in [
