@@ -96,9 +96,8 @@ pub async fn prepare(
             Ending { store, state: &old, key, head: *head, object, written_ms }.write()
         });
         for (&(partition, _), ending) in some.iter().zip(join_all(endings).await) {
-            let topic = old.topic_by_id(partition.topic).map_or("", |topic| &topic.name);
             let (head, groups) =
-                ending.map_err(|error| format!("{topic}-{}: {error}", partition.partition))?;
+                ending.map_err(|error| format!("{}: {error}", old.partition_name(partition)))?;
             let head = Box::new(TierHead { epoch_end: head.end(), restorable_end: head.end(), ..head });
             prepared.state.apply(&MetadataRecord::TierHead { partition, head });
             prepared.lowered_groups.extend(groups);

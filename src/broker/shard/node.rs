@@ -308,8 +308,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
 
     /// The name of a partition for log messages, such as `orders-3`. Operators don't know topic IDs.
     pub(super) fn name_of(&self, key: TopicPartition) -> String {
-        let topic = self.view().read().topic_by_id(key.topic).map(|topic| topic.name.clone());
-        topic.map_or_else(|| key.to_string(), |topic| format!("{topic}-{}", key.partition))
+        self.view().read().partition_name(key)
     }
 
     /// Whether a log line of this kind may be written now. If so, returns the number of lines that were suppressed

@@ -26,6 +26,7 @@ mod source;
 mod timers;
 mod transaction_guard;
 mod turn_queue;
+mod work_queue;
 
 pub use call::{Call, Origin, ReplyTo};
 pub use client_tls::ClientTls;
@@ -47,3 +48,4 @@ pub use source::Source;
 pub use timers::Timers;
 pub use transaction_guard::TransactionGuard;
 pub use turn_queue::TurnQueue;
+pub use work_queue::WorkQueue;

@@ -40,5 +40,7 @@ pub use placement::{assignment_error, owner_shard};
 pub use record::MetadataRecord;
 pub use sessions::{FenceReason, Heartbeat, HeartbeatReply, SessionRules, Sessions, StuckFetch, Symptoms};
 pub use state::ClusterState;
-pub use tier::{Claim, Location, ObjectId, Summary, Tier, TierChange, TierCommand, TierHead, TierStatus};
+pub use tier::{
+    Claim, Location, ObjectId, Summary, Tier, TierChange, TierCommand, TierHead, TierStatus, sets_compaction,
+};
 pub use version::{HistoryId, MetadataVersion, VersionRange};

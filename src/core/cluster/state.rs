@@ -78,6 +78,19 @@ impl ClusterState {
         self.brokers.iter().map(|(id, broker)| (*id, broker))
     }
 
+    /// The active broker with the lowest ID. It does the work that only one broker of the cluster should do.
+    #[must_use]
+    pub fn first_active_broker(&self) -> Option<NodeId> {
+        self.brokers().find(|(_, broker)| broker.is_active()).map(|(id, _)| id)
+    }
+
+    /// `TOPIC-INDEX`, with the topic's ID if the topic is unknown.
+    #[must_use]
+    pub fn partition_name(&self, key: TopicPartition) -> String {
+        self.topic_by_id(key.topic)
+            .map_or_else(|| key.to_string(), |topic| format!("{}-{}", topic.name, key.partition))
+    }
+
     #[must_use]
     pub fn broker(&self, id: NodeId) -> Option<&BrokerEntry> {
         self.brokers.get(&id)

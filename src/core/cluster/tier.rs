@@ -13,6 +13,12 @@ pub(crate) fn is_set(configs: &BTreeMap<String, String>, key: &str) -> bool {
     configs.get(key).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
+/// Whether a topic's own settings ask for compaction. The brokers' default doesn't compact a tiered topic.
+#[must_use]
+pub fn sets_compaction(configs: &BTreeMap<String, String>) -> bool {
+    configs.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
+}
+
 /// Names an object. No name is used for two contents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ObjectId {

@@ -58,6 +58,5 @@ impl<B: BrokerRuntime> Backup<B> {
 
 /// Two brokers may believe this for a while. Each change of the tier's status names the status that it replaces.
 fn acts_for_cluster<B: BrokerRuntime>(node: &NodeContext<B>) -> bool {
-    let first_active = node.view().read().brokers().find(|(_, broker)| broker.is_active()).map(|(id, _)| id);
-    node.is_first() && !node.is_draining() && first_active == Some(node.id())
+    node.is_first() && !node.is_draining() && node.view().read().first_active_broker() == Some(node.id())
 }

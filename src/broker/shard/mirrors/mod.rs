@@ -122,8 +122,7 @@ impl<B: BrokerRuntime> Mirrors<B> {
 
     fn reconcile(&self) {
         let (cluster, node) = (self.node.view().read(), &self.node);
-        let first_active = cluster.brokers().find(|(_, broker)| broker.is_active()).map(|(id, _)| id);
-        let supervises = node.is_first() && first_active == Some(node.id());
+        let supervises = node.is_first() && cluster.first_active_broker() == Some(node.id());
         let (mut copiers, mut supervisors) = (self.copiers.borrow_mut(), self.supervisors.borrow_mut());
         let current = |name: &Str| cluster.mirror(name).filter(|_| !node.is_draining());
         let obsolete =

@@ -102,10 +102,8 @@ impl<B: BrokerRuntime> Partitions<B> {
     /// Starts the background tasks.
     pub(super) fn start(self: &Rc<Self>) {
         let owner = Rc::downgrade(self);
-        self.store().start(
-            owner,
-            Rc::new(repair::OtherReplicas(self.node.clone(), Rc::downgrade(&self.tiering.reads()))),
-        );
+        let (node, remote) = (self.node.clone(), Rc::downgrade(&self.tiering.reads()));
+        self.store().start(owner, Rc::new(repair::OtherCopies { node, remote }));
         self.node.world().spawn(self.clone().tick_task());
         self.node.world().spawn(self.shortage.clone().leave_task());
     }

@@ -6,14 +6,12 @@ use super::replicas::Replicas;
 use super::tier::{self, RemoteLookups};
 use crate::BrokerRuntime;
 use ringlog_base::limits::LOOKUPS_AT_ONCE_MAX;
-use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ReplyTo, TopicPartition};
+use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ReplyTo, TopicPartition, WorkQueue};
 use ringlog_io::{TimeSlice, World};
 use ringlog_replica::call::PartitionReply;
 use ringlog_replica::{AnsweredBy, ReplicaEvent, Writer};
 use ringlog_storage::StorageError;
 use ringlog_storage::{TimestampAndOffset, TimestampPlan};
-use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -36,11 +34,10 @@ struct Lookup {
     plan: TimestampPlan,
 }
 
-/// The queued ListOffsets timestamp searches, and the number of tasks that perform them.
+/// The queued ListOffsets timestamp searches.
 pub(super) struct Lookups<B: BrokerRuntime> {
     replicas: Rc<Replicas<B>>,
-    queue: RefCell<VecDeque<Lookup>>,
-    running: Cell<usize>,
+    queue: WorkQueue<Lookup>,
     remote: Rc<RemoteLookups<B>>,
 }
 
@@ -66,12 +63,7 @@ fn deleted(error: ErrorCode, low_watermark: Offset) -> PartitionReply {
 
 impl<B: BrokerRuntime> Lookups<B> {
     pub(super) fn new(replicas: &Rc<Replicas<B>>, remote: Rc<RemoteLookups<B>>) -> Rc<Self> {
-        Rc::new(Lookups {
-            replicas: replicas.clone(),
-            queue: RefCell::default(),
-            running: Cell::new(0),
-            remote,
-        })
+        Rc::new(Lookups { replicas: replicas.clone(), queue: WorkQueue::new(LOOKUPS_AT_ONCE_MAX), remote })
     }
 
     /// Answers a ListOffsets query, if necessary after a search in the log.
@@ -186,11 +178,7 @@ impl<B: BrokerRuntime> Lookups<B> {
     /// Queues a search. Only a few searches run at a time, because clients' batches determine how much memory and time
     /// a search takes.
     fn look_up(self: &Rc<Self>, lookup: Lookup) -> CallOutcome {
-        self.queue.borrow_mut().push_back(lookup);
-        if self.running.get() < LOOKUPS_AT_ONCE_MAX {
-            self.running.update(|running| running + 1);
-            self.replicas.node().world().spawn(self.clone().lookup_task());
-        }
+        self.queue.push(lookup, || self.replicas.node().world().spawn(self.clone().lookup_task()));
         Ok(None)
     }
 
@@ -221,10 +209,7 @@ impl<B: BrokerRuntime> Lookups<B> {
         let slice = TimeSlice::begin(node.world());
         loop {
             slice.yield_if_over(node.world()).await;
-            let next = self.queue.borrow_mut().pop_front();
-            let Some(Lookup { key, to, plan }) = next else {
-                return self.running.update(|running| running - 1);
-            };
+            let Some(Lookup { key, to, plan }) = self.queue.pop() else { return };
             let reply = self.looked_up(key, plan.run(node.world(), node.work_memory()).await);
             self.replicas.change_in_task(|_, pending| pending.reply(to, reply));
         }

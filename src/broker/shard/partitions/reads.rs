@@ -4,7 +4,7 @@ use super::disk_reads::{DiskReads, UNRESERVED_BATCH_BYTES_MAX, unreserved_bytes}
 use super::effects::{PendingEffects, fetch_event};
 use super::partition::Partition;
 use super::replicas::{Needs, Replicas, Table};
-use super::tier::{RemoteRead, RemoteReads};
+use super::tier::{Missing, RemoteRead, RemoteReads};
 use crate::BrokerRuntime;
 use crate::message::{FetchEvent, ReadBudget, Wake};
 use crate::node::NodeContext;
@@ -378,17 +378,18 @@ impl Planned {
         Planned::nothing(ReadReply::failed(error), -1)
     }
 
-    fn remote(read: RemoteRead, mut reply: ReadReply) -> Self {
+    fn remote(read: Result<RemoteRead, Missing>, mut reply: ReadReply) -> Self {
         match read {
             // Clients answer OFFSET_OUT_OF_RANGE by skipping records, but retry after this error.
-            RemoteRead::Failed(_) => return Planned::failed(ErrorCode::KafkaStorageError),
-            RemoteRead::Batches { bytes, aborted, .. } if !bytes.is_empty() => {
+            Err(Missing::Failed(_)) => return Planned::failed(ErrorCode::KafkaStorageError),
+            Ok(RemoteRead::Batches { bytes, aborted, .. }) if !bytes.is_empty() => {
                 reply.aborted = reply
                     .aborted
                     .map(|_| aborted.iter().map(|it| (it.producer.0, it.first_offset)).collect());
                 (reply.records, reply.is_size_limited) = (vec![bytes], true);
             }
-            other => reply.is_downloading = matches!(other, RemoteRead::Pending),
+            Ok(_) => {}
+            Err(Missing::Pending) => reply.is_downloading = true,
         }
         Planned { bytes: reply.bytes(), end: reply.high_watermark, reply, plan: None }
     }
@@ -448,7 +449,7 @@ fn plan_read(
     let local_start = partition.replica().log().log_start();
     if bounds.from < local_start && (op.max_bytes > 0 || whole) {
         match remote.read(key, bounds.from..local_start, op.max_bytes, whole) {
-            RemoteRead::Skipped(next) => bounds.from = next,
+            Ok(RemoteRead::Skipped(next)) => bounds.from = next,
             read => return Planned::remote(read, partition.replica().log().read_reply(op.read_committed)),
         }
     }

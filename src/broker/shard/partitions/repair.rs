@@ -3,15 +3,15 @@
 //!
 //! Records count as lost only when every other replica has answered that it lacks them.
 
-use super::tier::{RemoteRead, RemoteReads};
-
 use super::replicas::Replicas;
 use super::set_aside::{DAMAGED_EXTENSION, is_replica};
+use super::tier::{RemoteRead, RemoteReads};
 use crate::BrokerRuntime;
 use crate::message::PeerLane;
 use crate::node::NodeContext;
 use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_base::{LeaderEpoch, NodeId, Offset, Origin, TopicPartition};
+use ringlog_cluster::sets_compaction;
 use ringlog_io::IoError;
 use ringlog_log::damage::is_placeholder;
 use ringlog_peer::{PeerReply, PeerRequest, RangeRead, RangeReply};
@@ -90,15 +90,15 @@ async fn salvage<B: BrokerRuntime>(
 }
 
 /// The replicas on other brokers, and the object store, as the source of repairs.
-pub(super) struct OtherReplicas<B: BrokerRuntime>(
-    pub(super) Rc<NodeContext<B>>,
-    pub(super) Weak<RemoteReads<B>>,
-);
+pub(super) struct OtherCopies<B: BrokerRuntime> {
+    pub(super) node: Rc<NodeContext<B>>,
+    pub(super) remote: Weak<RemoteReads<B>>,
+}
 
-impl<B: BrokerRuntime> OtherReplicas<B> {
+impl<B: BrokerRuntime> OtherCopies<B> {
     /// The other replicas, each with whether it has all acknowledged records. Complete replicas come first.
     fn others(&self, key: TopicPartition) -> Vec<(NodeId, bool)> {
-        let (view, me) = (self.0.view().read(), self.0.id());
+        let (view, me) = (self.node.view().read(), self.node.id());
         let Some(entry) = view.partition(key) else { return Vec::new() };
         // Unregistered brokers are skipped, because an operator unregisters only a broker that won't come back.
         let others = entry.replicas.iter().filter(|id| **id != me && view.broker(**id).is_some());
@@ -108,50 +108,40 @@ impl<B: BrokerRuntime> OtherReplicas<B> {
         others
     }
 
-    /// A tiered topic is compacted only by its own setting.
-    fn is_compacted(&self, key: TopicPartition) -> bool {
-        self.0
-            .view()
-            .read()
-            .topic_by_id(key.topic)
-            .and_then(|it| it.configs.get("cleanup.policy"))
-            .is_some_and(|it| it.contains("compact"))
-    }
-
     /// Answers for the object store as a replica would.
     async fn read_store(&self, key: TopicPartition, offset: Offset) -> RangeReply {
-        let head = self.0.view().read().tier().head(key);
-        let Some((head, reads)) = head.zip(self.1.upgrade()) else { return RangeReply::Unavailable };
+        let head = self.node.view().read().tier().head(key);
+        let Some((head, reads)) = head.zip(self.remote.upgrade()) else { return RangeReply::Unavailable };
         match reads.wait_and_read(key, offset.max(head.start)..head.end(), READ_BYTES_MAX, true).await {
-            RemoteRead::Batches { bytes, .. } => match BatchMeta::read(&bytes) {
+            Ok(RemoteRead::Batches { bytes, .. }) => match BatchMeta::read(&bytes) {
                 Some(first) if offset < head.start.min(first.base_offset) => {
                     RangeReply::Deleted(first.base_offset)
                 }
                 _ => RangeReply::Batches(bytes),
             },
-            RemoteRead::Skipped(end) => RangeReply::Deleted(end),
+            Ok(RemoteRead::Skipped(end)) => RangeReply::Deleted(end),
             // The object may come back, so no record is given up for this error.
-            RemoteRead::Failed(_) | RemoteRead::Pending => RangeReply::Unavailable,
+            Err(_) => RangeReply::Unavailable,
         }
     }
 
-    /// Reads from a replica or, with `None`, from the object store.
-    async fn read(&self, from: Option<NodeId>, partition: TopicPartition, offset: Offset) -> RangeReply {
-        let Some(from) = from else { return self.read_store(partition, offset).await };
-        match self.0.call(from, PeerLane::Repair, PeerRequest::Range(RangeRead { partition, offset })).await {
+    async fn read_replica(&self, from: NodeId, partition: TopicPartition, offset: Offset) -> RangeReply {
+        match self
+            .node
+            .call(from, PeerLane::Repair, PeerRequest::Range(RangeRead { partition, offset }))
+            .await
+        {
             Ok(PeerReply::Range(reply)) => reply,
             _ => RangeReply::Unavailable,
         }
     }
 
-    /// Asks one replica for the wanted batches. If the replica doesn't have them, its reply is the error.
+    /// Asks one copy for the wanted batches. If the copy doesn't have them, its reply is the error.
     async fn ask(
-        &self,
-        from: Option<NodeId>,
-        key: TopicPartition,
         wanted: &Wanted<'_>,
+        read: impl AsyncFn(Offset) -> RangeReply,
     ) -> Result<Supplied, RangeReply> {
-        let bytes = match self.read(from, key, wanted.offsets.start).await {
+        let bytes = match read(wanted.offsets.start).await {
             RangeReply::Batches(bytes) => bytes,
             reply => return Err(reply),
         };
@@ -169,7 +159,7 @@ impl<B: BrokerRuntime> OtherReplicas<B> {
         // fetched if the first batch has the same epoch, because an epoch has a single leader.
         let is_needed = |(_, epoch): &(Offset, LeaderEpoch)| batches[0].0.leader_epoch != *epoch;
         if let Some((offset, epoch)) = wanted.anchor.filter(is_needed) {
-            match self.read(from, key, offset).await {
+            match read(offset).await {
                 RangeReply::Batches(bytes)
                     if BatchMeta::read(&bytes).is_some_and(|it| it.leader_epoch == epoch) => {}
                 RangeReply::Deleted(_) => {}
@@ -182,26 +172,27 @@ impl<B: BrokerRuntime> OtherReplicas<B> {
     }
 }
 
-impl<B: BrokerRuntime> RepairSource for OtherReplicas<B> {
+impl<B: BrokerRuntime> RepairSource for OtherCopies<B> {
     fn fetch<'a>(&'a self, log: TopicPartition, wanted: &'a Wanted<'a>) -> Fetching<'a> {
         Box::pin(async move {
             let mut replies = Vec::new();
-            let is_uploaded =
-                self.0.view().read().tier().head(log).is_some_and(|it| wanted.offsets.start < it.end());
-            let replicas = self.others(log).into_iter().map(|(id, is_complete)| (Some(id), is_complete));
-            for (replica, is_complete) in replicas.chain(is_uploaded.then_some((None, true))) {
-                if replica.is_none() && !self.is_compacted(log) {
-                    // The others' local retention has deleted no record of the partition.
-                    replies.retain(|(reply, _)| !matches!(reply, RangeReply::Deleted(_)));
-                } else if replica.is_none()
-                    && replies.iter().any(|(reply, _)| matches!(reply, RangeReply::Deleted(_)))
-                {
-                    // The store may still have what compaction has removed.
-                    break;
-                }
-                match self.ask(replica, log, wanted).await {
+            for (replica, is_complete) in self.others(log) {
+                match Self::ask(wanted, async |offset| self.read_replica(replica, log, offset).await).await {
                     Ok(supplied) => return Ok(supplied),
                     Err(reply) => replies.push((reply, is_complete)),
+                }
+            }
+            let (view, is_deleted) =
+                (self.node.view(), |it: &(RangeReply, bool)| matches!(it.0, RangeReply::Deleted(_)));
+            let is_uploaded = view.read().tier().head(log).is_some_and(|it| wanted.offsets.start < it.end());
+            let is_compacted =
+                view.read().topic_by_id(log.topic).is_some_and(|it| sets_compaction(&it.configs));
+            // The store may still have what compaction has removed. But local retention deletes no record of the partition.
+            if is_uploaded && !(is_compacted && replies.iter().any(is_deleted)) {
+                replies.retain(|it| !is_deleted(it));
+                match Self::ask(wanted, async |offset| self.read_store(log, offset).await).await {
+                    Ok(supplied) => return Ok(supplied),
+                    Err(reply) => replies.push((reply, true)),
                 }
             }
             decide_without_batches(&replies)
@@ -209,7 +200,7 @@ impl<B: BrokerRuntime> RepairSource for OtherReplicas<B> {
     }
 
     fn has_whole_log(&self, log: TopicPartition) -> bool {
-        !self.0.is_last_replica(log)
+        !self.node.is_last_replica(log)
     }
 }
 

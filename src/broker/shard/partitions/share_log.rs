@@ -41,13 +41,13 @@ impl<B: BrokerRuntime> ShareLogs<B> {
         offsets: Range<Offset>,
         bytes: usize,
     ) -> Result<(ReadOutcome, AbortMarkers), ErrorCode> {
-        match self.remote.wait_and_read(key, offsets, bytes, true).await {
+        let read = self.remote.wait_and_read(key, offsets, bytes, true).await;
+        match read.map_err(|_| ErrorCode::KafkaStorageError)? {
             RemoteRead::Batches { bytes, aborted, .. } => Ok((
                 ReadOutcome::Read(vec![bytes]),
                 aborted.iter().map(|it| ((it.producer, it.first_offset), it.marker_offset)).collect(),
             )),
             RemoteRead::Skipped(_) => Ok((ReadOutcome::Read(Vec::new()), AbortMarkers::new())),
-            RemoteRead::Pending | RemoteRead::Failed(_) => Err(ErrorCode::KafkaStorageError),
         }
     }
 
@@ -121,8 +121,8 @@ impl<B: BrokerRuntime> ShareLog for ShareLogs<B> {
     fn download(self: Rc<Self>, key: TopicPartition, from: Offset) -> Option<BoxedLocal<()>> {
         let end = self.remote_offsets(key).ok().filter(|it| it.contains(&from))?.end;
         match self.remote.read(key, from..end, 0, false) {
-            RemoteRead::Batches { .. } | RemoteRead::Skipped(_) => None,
-            RemoteRead::Pending | RemoteRead::Failed(_) => {
+            Ok(_) => None,
+            Err(_) => {
                 Some(Box::pin(async move { drop(self.remote.wait_and_read(key, from..end, 0, false).await) }))
             }
         }

@@ -1,7 +1,7 @@
 //! Decides which uploads count, and how tiering is switched on and off.
 
 use super::{Decided, refuse, topics};
-use crate::tier::{ENABLE_KEY, is_set};
+use crate::tier::{ENABLE_KEY, is_set, sets_compaction};
 use crate::{
     Claim, ClusterState, CommandError, CommandOutcome, ConfigTarget, EPOCH_LEAD, MetadataRecord,
     MetadataVersion, NewTopic, TierChange, TierCommand, TierHead, TierStatus, Topic, is_internal_topic,
@@ -152,7 +152,6 @@ pub(super) fn check_settings(
     new: &Configs,
 ) -> Result<(), CommandError> {
     let ConfigTarget::Topic(id) = *target else { return Ok(()) };
-    let compacts = |configs: &Configs| configs.get("cleanup.policy").is_some_and(|it| it.contains("compact"));
     let why = match (is_set(now, ENABLE_KEY), is_set(new, ENABLE_KEY)) {
         (false, _) => {
             return check_enabling(state, state.topic_by_id(id).map_or("", |topic| &topic.name), new);
@@ -161,7 +160,7 @@ pub(super) fn check_settings(
             "It is invalid to disable remote storage without deleting remote data. To keep the remote records and stop \
              uploading, set remote.log.copy.disable=true. To delete them, also set remote.log.delete.on.disable=true."
         }
-        (true, true) if compacts(new) && !compacts(now) => {
+        (true, true) if sets_compaction(new) && !sets_compaction(now) => {
             "A tiered topic can't become compacted, because compaction needs all records on the disk."
         }
         (true, _) => return Ok(()),

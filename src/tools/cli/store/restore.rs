@@ -61,8 +61,7 @@ async fn run(flags: &Restore, conf: &BrokerConf, store: &dyn ObjectStore) -> Res
     );
     let (mut losses, mut given_up) = (vec![loss], Vec::new());
     for (key, error) in damaged_partitions(store, &snapshot.state).await? {
-        let name =
-            format!("{}-{}", snapshot.state.topic_by_id(key.topic).map_or("", |it| &it.name), key.partition);
+        let name = snapshot.state.partition_name(key);
         if !flags.skip_damaged {
             return Err(format!(
                 "{name} can't be restored: {error}. Put the object back, or add --skip-damaged"

@@ -11,9 +11,8 @@ use crate::node::NodeContext;
 use crate::partitions::partition::Partition;
 use crate::partitions::replicas::Replicas;
 use crate::partitions::roles::assign;
-
 use ringlog_backup::read_blob;
-use ringlog_base::{Offset, TopicPartition};
+use ringlog_base::{Offset, TopicPartition, WorkQueue};
 use ringlog_cluster::{Location, TierHead};
 use ringlog_io::{ObjectError, World};
 use ringlog_log::damage::placeholder;
@@ -23,8 +22,6 @@ use ringlog_replica::ReplicaEvent;
 use ringlog_storage::LogState;
 use ringlog_tier::{Manifest, OpenTransaction, decode_prior_state};
 use ringlog_wire::batch::{BatchMeta, EndMarker, iter_batches, patch_offsets};
-use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -107,20 +104,14 @@ pub(in crate::partitions) fn follows_tier_instead<B: BrokerRuntime>(
 pub(super) struct Bootstraps<B: BrokerRuntime> {
     downloads: Rc<Downloads<B>>,
     reads: Rc<RemoteReads<B>>,
-    /// The replicas that need the store, and those that only prefer it.
-    queues: [Queue; 2],
-}
-
-#[derive(Default)]
-struct Queue {
-    /// Each replica with the time when it was queued.
-    waiting: RefCell<VecDeque<(TopicPartition, Stage, Duration)>>,
-    running: Cell<usize>,
+    /// The replicas that need the store, and those that only prefer it. Each has the time when it was queued.
+    queues: [WorkQueue<(TopicPartition, Stage, Duration)>; 2],
 }
 
 impl<B: BrokerRuntime> Bootstraps<B> {
     pub(super) fn new(downloads: &Rc<Downloads<B>>, reads: &Rc<RemoteReads<B>>) -> Rc<Self> {
-        Rc::new(Bootstraps { downloads: downloads.clone(), reads: reads.clone(), queues: Default::default() })
+        let queues = [BOOTSTRAPS_AT_ONCE; 2].map(WorkQueue::new);
+        Rc::new(Bootstraps { downloads: downloads.clone(), reads: reads.clone(), queues })
     }
 
     pub(super) fn queue_if_wanted(self: &Rc<Self>, partition: &mut Partition) {
@@ -132,12 +123,8 @@ impl<B: BrokerRuntime> Bootstraps<B> {
         partition.tier_mut().bootstrap.stage = stage;
         let leads = node.view().read().partition(partition.key()).is_some_and(|it| it.leader == node.id());
         let is_optional = !leads && !partition.tier().bootstrap.is_out_of_range;
-        let queue = &self.queues[usize::from(is_optional)];
-        queue.waiting.borrow_mut().push_back((partition.key(), stage, node.world().mono()));
-        if queue.running.get() < BOOTSTRAPS_AT_ONCE {
-            queue.running.update(|running| running + 1);
-            node.world().spawn(self.clone().bootstrap_task(is_optional));
-        }
+        let start = || node.world().spawn(self.clone().bootstrap_task(is_optional));
+        self.queues[usize::from(is_optional)].push((partition.key(), stage, node.world().mono()), start);
     }
 
     async fn bootstrap_task(self: Rc<Self>, is_optional: bool) {
@@ -145,8 +132,7 @@ impl<B: BrokerRuntime> Bootstraps<B> {
             (self.downloads.replicas(), self.downloads.node(), &self.queues[usize::from(is_optional)]);
         loop {
             node.world().yield_now().await;
-            let next = queue.waiting.borrow_mut().pop_front();
-            let Some((key, stage, since)) = next else { return queue.running.update(|running| running - 1) };
+            let Some((key, stage, since)) = queue.pop() else { return };
             let deadline = is_optional.then_some(since + PATIENCE);
             if let Err(why) = (Attempt { all: &self, replicas, key, stage }).run(deadline).await {
                 node.note_store_work(StoreWork::Download, Some(format!("{}: {why}", node.name_of(key))));
@@ -251,13 +237,13 @@ impl<B: BrokerRuntime> Attempt<'_, B> {
         while from < head.end() {
             let (batches, next) =
                 match self.all.reads.wait_and_read(self.key, from..head.end(), STEP_BYTES, true).await {
-                    RemoteRead::Batches { bytes, next, .. } => (bytes, next),
+                    Ok(RemoteRead::Batches { bytes, next, .. }) => (bytes, next),
                     // Only a batch can bring a log to its end.
-                    RemoteRead::Skipped(end) => (placeholder(end - 1..end, head.last_epoch).into(), end),
-                    RemoteRead::Failed(error) if failures == FAILURES_MAX || self.head().is_none() => {
+                    Ok(RemoteRead::Skipped(end)) => (placeholder(end - 1..end, head.last_epoch).into(), end),
+                    Err(error) if failures == FAILURES_MAX || self.head().is_none() => {
                         return Err(error.into());
                     }
-                    RemoteRead::Failed(_) | RemoteRead::Pending => {
+                    Err(_) => {
                         failures += 1;
                         continue;
                     }

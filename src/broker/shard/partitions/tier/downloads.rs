@@ -22,7 +22,7 @@ use std::time::Duration;
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
 /// How long a task waits for a blob, including the wait for memory.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// A block that nobody has finished is freed after this time. A finished block counts as half as old from the start.
+/// A block is freed after this time, or half this time after a reader has finished it.
 const BLOCK_KEPT_MS: u64 = 60_000;
 
 /// Why a reader can't have a blob now.

@@ -4,13 +4,11 @@
 use super::downloads::{Downloads, Missing};
 use crate::BrokerRuntime;
 use bytes::Bytes;
-use ringlog_base::{Offset, TopicPartition};
+use ringlog_base::{Offset, TopicPartition, WorkQueue};
 use ringlog_io::{ObjectError, ObjectErrorKind, World, resize_work_memory};
 use ringlog_storage::{TimestampAndOffset, search_batch};
 use ringlog_tier::{Entry, Index};
 use ringlog_wire::batch::window_bytes;
-use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -24,37 +22,26 @@ type Then = Box<dyn FnOnce(Result<Option<TimestampAndOffset>, ObjectError>)>;
 pub(crate) struct RemoteLookups<B: BrokerRuntime> {
     downloads: Rc<Downloads<B>>,
     /// Each search with its timestamp and its deadline.
-    queue: RefCell<VecDeque<(TopicPartition, i64, Duration, Then)>>,
-    running: Cell<usize>,
+    queue: WorkQueue<(TopicPartition, i64, Duration, Then)>,
 }
 
 impl<B: BrokerRuntime> RemoteLookups<B> {
     pub(super) fn new(downloads: &Rc<Downloads<B>>) -> Rc<Self> {
-        Rc::new(RemoteLookups {
-            downloads: downloads.clone(),
-            queue: RefCell::default(),
-            running: Cell::new(0),
-        })
+        Rc::new(RemoteLookups { downloads: downloads.clone(), queue: WorkQueue::new(LOOKUPS_AT_ONCE) })
     }
 
     /// Searches the records before the local log. A task calls `then`.
     pub(crate) fn look_up(self: &Rc<Self>, key: TopicPartition, timestamp: i64, then: Then) {
         let world = self.downloads.node().world();
-        self.queue.borrow_mut().push_back((key, timestamp, world.mono() + TIMEOUT, then));
-        if self.running.get() < LOOKUPS_AT_ONCE {
-            self.running.update(|running| running + 1);
-            world.spawn(self.clone().lookup_task());
-        }
+        let search = (key, timestamp, world.mono() + TIMEOUT, then);
+        self.queue.push(search, || world.spawn(self.clone().lookup_task()));
     }
 
     async fn lookup_task(self: Rc<Self>) {
         let node = self.downloads.node();
         loop {
             node.world().yield_now().await;
-            let next = self.queue.borrow_mut().pop_front();
-            let Some((key, timestamp, deadline, then)) = next else {
-                return self.running.update(|running| running - 1);
-            };
+            let Some((key, timestamp, deadline, then)) = self.queue.pop() else { return };
             let mut outcome = Err(ObjectErrorKind::Unavailable.because("the search took too long"));
             if let Some(left) = deadline.checked_sub(node.world().mono()) {
                 node.within(left, async { outcome = self.search(key, timestamp).await }).await;

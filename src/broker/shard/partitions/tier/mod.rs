@@ -17,6 +17,7 @@ mod upload;
 mod uploads;
 
 pub(super) use bootstrap::{follows_tier_instead, must_bootstrap};
+pub(super) use downloads::Missing;
 pub(super) use lookups::RemoteLookups;
 pub(super) use reads::{RemoteRead, RemoteReads};
 pub(super) use state::{TierConf, TierState, delete_records, follow_head};
@@ -36,7 +37,7 @@ use uploads::Uploads;
 
 /// How often the replicas are compared with their heads, unless a round ends before.
 const TICK: Duration = Duration::from_millis(200);
-/// The shortest pause between two comparisons, for each replica. It keeps them below a hundredth of the shard's time.
+/// The shortest pause between two comparisons, for each replica. So their share of the shard's time has a bound.
 const PAUSE_PER_REPLICA: Duration = Duration::from_micros(50);
 
 pub(super) struct Tiering<B: BrokerRuntime> {

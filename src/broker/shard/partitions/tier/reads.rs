@@ -21,15 +21,9 @@ const READERS_MAX: usize = 4096;
 
 pub(crate) enum RemoteRead {
     /// Batches of one block, with the aborted transactions that the same block lists. `next` is the offset after them.
-    Batches {
-        bytes: Bytes,
-        next: Offset,
-        aborted: Vec<Aborted>,
-    },
+    Batches { bytes: Bytes, next: Offset, aborted: Vec<Aborted> },
     /// Compaction has left no batch below this offset, from which the local log goes on.
     Skipped(Offset),
-    Pending,
-    Failed(ObjectError),
 }
 
 pub(crate) struct RemoteReads<B: BrokerRuntime> {
@@ -43,33 +37,15 @@ impl<B: BrokerRuntime> RemoteReads<B> {
         Rc::new(RemoteReads { downloads: downloads.clone(), readers: RefCell::default() })
     }
 
-    /// Reads from the batch that has the first offset. `offsets` should end at the start of the local log, or before it. With
-    /// `first_whole` the first batch may exceed `max_bytes`.
-    pub(crate) fn read(
-        &self,
-        key: TopicPartition,
-        offsets: Range<Offset>,
-        max_bytes: usize,
-        first_whole: bool,
-    ) -> RemoteRead {
-        self.attempt(key, offsets, max_bytes, first_whole).unwrap_or_else(|missing| match missing {
-            Missing::Pending => RemoteRead::Pending,
-            Missing::Failed(error) => RemoteRead::Failed(error),
-        })
-    }
-
-    /// Like `read`, but never `Pending`.
+    /// Like `read`, but waits for the downloads.
     pub(crate) async fn wait_and_read(
         &self,
         key: TopicPartition,
         offsets: Range<Offset>,
         max_bytes: usize,
         first_whole: bool,
-    ) -> RemoteRead {
-        self.downloads
-            .wait(&|| self.attempt(key, offsets.clone(), max_bytes, first_whole))
-            .await
-            .unwrap_or_else(RemoteRead::Failed)
+    ) -> Result<RemoteRead, ObjectError> {
+        self.downloads.wait(&|| self.read(key, offsets.clone(), max_bytes, first_whole)).await
     }
 
     pub(super) fn tick(&self) {
@@ -77,7 +53,9 @@ impl<B: BrokerRuntime> RemoteReads<B> {
         self.readers.borrow_mut().retain(|_, (since, _)| now < *since + SLOW_READER);
     }
 
-    fn attempt(
+    /// Reads from the batch that has the first offset. The offsets should end at the start of the local log, or before it.
+    /// With `first_whole` the first batch may exceed `max_bytes`.
+    pub(crate) fn read(
         &self,
         key: TopicPartition,
         Range { start: mut from, end }: Range<Offset>,
@@ -86,7 +64,7 @@ impl<B: BrokerRuntime> RemoteReads<B> {
     ) -> Result<RemoteRead, Missing> {
         let head = self.downloads.node().view().read().tier().head(key);
         while from < end {
-            // The replica, or this shard's metadata, will soon know better.
+            // The replica and this shard's metadata can disagree about the tier for a moment. The reader tries again.
             let at = head
                 .filter(|it| (it.start..it.end()).contains(&from))
                 .and_then(|it| it.manifest)
