@@ -1,9 +1,9 @@
 //! Reads everything that a restore would need, and compares it with the index.
 
 use crate::Place;
-use crate::blobs::{Blocks, damaged, read_blob};
+use crate::blobs::{Blocks, REQUESTS_AT_ONCE, damaged, read_blob};
 use ringlog_base::{TopicPartition, join_all};
-use ringlog_cluster::{ClusterState, ObjectId, Summary, TierHead};
+use ringlog_cluster::{ClusterState, Location, ObjectId, Summary, TierHead};
 use ringlog_io::{ObjectError, ObjectErrorKind, ObjectStore};
 use ringlog_tier::{Block, Entry, Manifest, decode_prior_state, names};
 use std::collections::BTreeSet;
@@ -26,6 +26,8 @@ pub struct Verified {
 struct Checked {
     record_bytes: u64,
     objects: BTreeSet<ObjectId>,
+    /// The blocks that were read without an error.
+    sound: BTreeSet<Location>,
     /// Each error with the part of the partition that it concerns.
     errors: Vec<(String, ObjectError)>,
 }
@@ -40,22 +42,23 @@ pub async fn verify(store: &dyn ObjectStore) -> Result<Verified, String> {
         Verified { problems: damage.into_iter().map(Into::into).collect(), ..Verified::default() };
     let (keys, mut live): (Vec<_>, _) =
         (snapshot.state.tier().heads().map(|(key, _)| key).collect(), BTreeSet::new());
-    for key in keys {
-        let mut checked = check(store, &snapshot.state, key, &|_| true).await?;
-        if checked.errors.iter().any(|(_, error)| error.kind == ObjectErrorKind::NotFound) {
-            // A running cluster may have deleted the object rightly. What was read before needn't be read again.
-            snapshot = Place::read(store).await?.newest_snapshot(store).await?.0;
-            let sound = checked.objects;
-            let has_damage = checked.errors.iter().any(|(_, error)| error.kind == ObjectErrorKind::Damaged);
-            checked = check(store, &snapshot.state, key, &|id| has_damage || !sound.contains(&id)).await?;
+    for some in keys.chunks(REQUESTS_AT_ONCE) {
+        let all = join_all(some.iter().map(|key| check(store, &snapshot.state, *key, BTreeSet::new()))).await;
+        for (&key, checked) in some.iter().zip(all) {
+            let mut checked = checked?;
+            if checked.errors.iter().any(|(_, error)| error.kind == ObjectErrorKind::NotFound) {
+                // A running cluster may have deleted the object rightly. The sound blocks needn't be read again.
+                snapshot = Place::read(store).await?.newest_snapshot(store).await?.0;
+                checked = check(store, &snapshot.state, key, checked.sound).await?;
+            }
+            let name = snapshot.state.partition_name(key);
+            verified
+                .problems
+                .extend(checked.errors.iter().map(|(part, error)| format!("{name}, {part}: {error}")));
+            verified.partitions += 1;
+            verified.record_bytes += checked.record_bytes;
+            live.extend(checked.objects);
         }
-        let topic = snapshot.state.topic_by_id(key.topic).map_or("", |topic| &topic.name);
-        verified.problems.extend(
-            checked.errors.iter().map(|(part, error)| format!("{topic}-{}, {part}: {error}", key.partition)),
-        );
-        verified.partitions += 1;
-        verified.record_bytes += checked.record_bytes;
-        live.extend(checked.objects);
     }
     let mut listing = store.list(names::DATA);
     while let page @ [_, ..] = &listing.next().await?[..] {
@@ -73,11 +76,11 @@ async fn check(
     store: &dyn ObjectStore,
     state: &ClusterState,
     key: TopicPartition,
-    reads: &dyn Fn(ObjectId) -> bool,
+    sound: BTreeSet<Location>,
 ) -> Result<Checked, ObjectError> {
-    let mut checked = Checked::default();
+    let mut checked = Checked { sound, ..Checked::default() };
     if let Some(head) = state.tier().head(key)
-        && let Err(error) = checked.walk(store, key, head, reads).await
+        && let Err(error) = checked.walk(store, key, head).await
     {
         checked.note("the index".to_owned(), error)?;
     }
@@ -98,7 +101,6 @@ impl Checked {
         store: &dyn ObjectStore,
         key: TopicPartition,
         head: TierHead,
-        reads: &dyn Fn(ObjectId) -> bool,
     ) -> Result<(), ObjectError> {
         let Some(at) = head.manifest else { return Ok(()) };
         let manifest = read_blob(store, at, Manifest::decode).await?;
@@ -108,7 +110,7 @@ impl Checked {
         loop {
             let entries = blocks.next(&mut |page| _ = self.objects.insert(page.location.object)).await?;
             let outcomes = join_all(entries.iter().map(async |it| {
-                if reads(it.location.object) { check_block(store, key, it).await } else { Ok(()) }
+                if self.sound.contains(&it.location) { Ok(()) } else { check_block(store, key, it).await }
             }));
             for (entry, outcome) in entries.iter().zip(outcomes.await) {
                 if entry.start > std::mem::replace(&mut next, entry.summary.end) {
@@ -117,6 +119,7 @@ impl Checked {
                 match outcome {
                     Ok(()) => {
                         self.objects.insert(entry.location.object);
+                        self.sound.insert(entry.location);
                         self.record_bytes += entry.summary.bytes;
                     }
                     // Nothing reads the records that were deleted.
