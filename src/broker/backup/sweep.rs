@@ -35,6 +35,12 @@ impl Sweep {
         }
     }
 
+    /// The epoch of the snapshot.
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.status.epoch
+    }
+
     /// Returns the number of reads and listings that it has taken.
     ///
     /// # Errors

@@ -4,7 +4,7 @@
 //! 2. It begins an epoch, which notes the end of every head.
 //! 3. It writes the snapshot, and checks again. A restore that claims the place later finds this snapshot.
 //! 4. It declares the epoch saved. Replicas may now delete the records below the noted ends.
-//! 5. After a pause for readers, a sweep deletes the objects to which the snapshot doesn't lead.
+//! 5. After a pause for readers and the next snapshot, a sweep deletes the objects to which the snapshot doesn't lead.
 
 use super::{acts_for_cluster, restore};
 use crate::BrokerRuntime;
@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_secs(5);
 const BYTES_PER_SECOND: u64 = 100_000;
 /// An upload must be committed within two intervals and this time.
 const UPLOAD_GRACE: Duration = Duration::from_secs(10);
-/// The older snapshots that stay, in case the newest is damaged.
+/// At most this many older snapshots stay, in case the newest is damaged.
 const SPARE_SNAPSHOTS: usize = 2;
 /// Sweeps make this many reads in an interval, on average. So a large store is swept less often.
 const SWEEP_READS_PER_INTERVAL: u32 = 600;
@@ -161,7 +161,12 @@ impl<B: BrokerRuntime> Snapshots<B> {
 
 async fn sweep_later<B: BrokerRuntime>(node: Rc<NodeContext<B>>, sweep: Sweep, is_sweeping: Rc<Cell<bool>>) {
     let (world, interval) = (node.world(), node.conf().remote.upload_interval);
+    // A sweep deletes all snapshots before its own. So its own must not be the newest, or no spare would be left.
+    let saved_epoch = || node.view().read().tier().status().saved_epoch;
     world.sleep(interval / 2).await;
+    while saved_epoch() <= sweep.epoch() {
+        world.sleep(TICK).await;
+    }
     // Another broker's sweep may have deleted the manifests of this snapshot.
     let outcome = sweep.run(node.objects(), world.random()).await;
     node.note_store_work(

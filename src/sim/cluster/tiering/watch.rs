@@ -1,7 +1,7 @@
 //! What must hold at every moment. Most violations would heal with the next upload, before a client could notice them.
 
 use super::Site;
-use ringlog_backup::{read_blob, verify};
+use ringlog_backup::{Place, read_blob, verify};
 use ringlog_cluster::TierHead;
 use ringlog_shard::ReplicaFacts;
 use ringlog_tier::{Entry, Manifest};
@@ -13,9 +13,12 @@ pub(super) const PAUSE: Duration = Duration::from_millis(20);
 
 /// Checks that a restore would find every object that it needs.
 pub(super) async fn store(site: Rc<Site>) {
-    let mut has_snapshot = false;
+    let (mut has_snapshot, mut had_spare) = (false, false);
     loop {
         site.exec.sleep(site.exec.micros(0, 4_000_000)).await;
+        let has_spare = Place::read(&site.bucket.direct()).await.is_ok_and(|it| it.snapshots.len() > 1);
+        assert!(has_spare || !had_spare, "one damaged snapshot would prevent a restore");
+        had_spare = has_spare;
         match verify(&site.bucket.direct()).await {
             Ok(verified) => {
                 assert!(verified.problems.is_empty(), "{:#?}", verified.problems);
