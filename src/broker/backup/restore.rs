@@ -13,7 +13,7 @@ use ringlog_cluster::{
     ObjectId, TierCommand, TierHead, is_internal_topic,
 };
 use ringlog_group::{GroupRecord, OFFSETS_TOPIC, lower_commit};
-use ringlog_io::{ObjectError, ObjectErrorKind, ObjectStore};
+use ringlog_io::{ObjectError, ObjectStore};
 use ringlog_tier::{Block, Entry, Manifest, Snapshot, checksum, names};
 use ringlog_wire::Str;
 use ringlog_wire::batch::{BatchBuilder, Codec, patch_offsets, records};
@@ -50,9 +50,7 @@ pub async fn damaged_partitions(
             some.iter().zip(join_all(some.iter().map(|(key, head)| check(*key, **head))).await)
         {
             match outcome {
-                Err(error) if matches!(error.kind, ObjectErrorKind::NotFound | ObjectErrorKind::Damaged) => {
-                    found.push((*key, error))
-                }
+                Err(error) if error.is_loss() => found.push((*key, error)),
                 outcome => outcome?,
             }
         }

@@ -89,7 +89,7 @@ async fn check(
 
 impl Checked {
     fn note(&mut self, part: String, error: ObjectError) -> Result<(), ObjectError> {
-        if matches!(error.kind, ObjectErrorKind::Denied | ObjectErrorKind::Unavailable) {
+        if !error.is_loss() {
             return Err(error);
         }
         self.errors.push((part, error));

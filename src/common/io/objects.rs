@@ -55,6 +55,14 @@ impl ObjectErrorKind {
     }
 }
 
+impl ObjectError {
+    /// Whether the store has answered, but without the bytes that were written. Other errors say nothing about the object.
+    #[must_use]
+    pub fn is_loss(&self) -> bool {
+        matches!(self.kind, ObjectErrorKind::NotFound | ObjectErrorKind::Damaged)
+    }
+}
+
 impl fmt::Display for ObjectError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let what = match self.kind {

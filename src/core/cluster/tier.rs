@@ -65,7 +65,7 @@ impl Summary {
     }
 }
 
-/// What a partition has in the store. Neither its start nor its end ever moves back.
+/// What a partition has in the store. Its start never moves back, and its end only if a compacted log has lost its index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TierHead {
     /// The partition's log start offset.

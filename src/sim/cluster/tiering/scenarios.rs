@@ -13,8 +13,10 @@ use futures_lite::future::zip;
 use ringlog_admin::partitions::{self, Isolation};
 use ringlog_admin::settings::Resource;
 use ringlog_admin::topics;
+use ringlog_io::ObjectStore;
 use ringlog_metrics::condition::Condition;
 use ringlog_seeds::Seeds;
+use ringlog_tier::names;
 use ringlog_wire::generated::share_fetch_request::{FetchPartition, FetchTopic};
 use ringlog_wire::generated::{
     ShareFetchRequest, ShareFetchResponse, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse,
@@ -231,6 +233,24 @@ fn a_compacted_log_is_rewritten_in_several_rounds() {
                 site.until_saved(PLACE).await;
             }
             check_both_replicas(&*restore::replace(site, PAIR, 1, 0).await).await;
+        });
+    });
+}
+
+#[test]
+fn a_compacted_log_is_uploaded_again_if_the_store_loses_its_index() {
+    Seeds::new(1, 10).run(|seed| {
+        run(seed, PAIR, COMPACTED, async |site, _| {
+            // The watchers would object to the loss.
+            site.exec.kill(site.tasks);
+            let manifest = || site.leader(PLACE).and_then(|(_, it)| it.head?.manifest);
+            let lost = manifest().expect("the log is uploaded");
+            site.bucket.delete(vec![names::object(lost.object)]).await.expect("the store has no faults");
+            site.bucket.set_fault_percent(5);
+            site.until("the log has a new index", || manifest().is_some_and(|it| it != lost)).await;
+            site.until_saved(PLACE).await;
+            site.until_swept().await;
+            restore::replace(site, PAIR, 1, 0).await;
         });
     });
 }

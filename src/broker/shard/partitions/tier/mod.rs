@@ -6,7 +6,9 @@
 //! | `uploads`, `round`, `upload` | which partitions go up when; their objects and their commit; the blobs of one partition |
 //! | `downloads`, `reads`, `lookups` | the cache of blobs; reads by offset; searches by time |
 //! | `bootstrap` | replicas that begin at the end of the tier |
+//! | `audit` | compacted logs whose index the store has lost |
 
+mod audit;
 mod bootstrap;
 mod downloads;
 mod lookups;
@@ -83,6 +85,7 @@ impl<B: BrokerRuntime> Tiering<B> {
         let node = self.replicas.node();
         if node.view().read().tier().is_used() && !self.has_started.replace(true) {
             node.world().spawn(self.clone().tick_task());
+            node.world().spawn(audit::audit_task(self.replicas.clone()));
         }
     }
 
