@@ -36,6 +36,7 @@ const CONF: LogConf = LogConf {
     retention_ms: None,
     retention_bytes: None,
     compaction: None,
+    is_tiered: false,
 };
 
 /// The per-log state for the bench: no producers and no leader epochs.

@@ -41,6 +41,7 @@ pub(super) const CONF: LogConf = LogConf {
     retention_ms: None,
     retention_bytes: None,
     compaction: None,
+    is_tiered: false,
 };
 
 /// The last log is of another topic, so that it may get another lane.

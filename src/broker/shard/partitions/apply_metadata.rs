@@ -216,6 +216,7 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
         if let Some(tiering) = tiering.filter(|_| !conf.cleanup_compact) {
             (log.retention_ms, log.retention_bytes) =
                 (tiering.local_retention_ms, tiering.local_retention_bytes);
+            log.is_tiered = true;
         }
         (rules(&conf, &in_force), log, tier)
     }
@@ -357,5 +358,6 @@ fn log_conf(topic: &TopicConf) -> LogConf {
             max_lag_ms: topic.max_compaction_lag_ms,
             delete_retention_ms: topic.delete_retention_ms,
         }),
+        is_tiered: false,
     }
 }

@@ -81,6 +81,8 @@ pub struct LogConf {
     pub retention_bytes: Option<u64>,
     /// `Some` if the log is compacted.
     pub compaction: Option<CompactionPolicy>,
+    /// Whether the log hands its records over to an object store. The retention above is then the local one.
+    pub is_tiered: bool,
 }
 
 /// The log of one partition, on the shard that owns it.

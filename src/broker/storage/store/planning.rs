@@ -153,6 +153,7 @@ impl<W: World> Planning<W> {
             may_sort: engine.life.is_recovered.get() && (!knows_inherited || self.inherited.is_measured()),
             is_sorting: engine.sorting.is_running(),
             is_last: engine.life.is_stopping.get(),
+            tiered_bytes: engine.table.borrow().tiered_bytes(),
         };
         let plan = self.space.plan(engine.journal.limits(), &situation, &files, &uses);
         let live_bytes: u64 =

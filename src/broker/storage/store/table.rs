@@ -140,6 +140,15 @@ impl<F: Files> Table<F> {
         }
         spans
     }
+
+    /// The bytes that tiered logs have in the journal.
+    pub(super) fn tiered_bytes(&self) -> u64 {
+        let mut bytes = 0;
+        for stored in self.logs.values().filter(|it| it.log.conf.is_tiered) {
+            stored.log.for_each_span(|span, _| bytes += span.bytes());
+        }
+        bytes
+    }
 }
 
 #[cfg(test)]

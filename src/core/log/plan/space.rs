@@ -70,6 +70,8 @@ pub struct Situation {
     pub is_sorting: bool,
     /// The broker stops, and takes no more appends.
     pub is_last: bool,
+    /// The live bytes of the logs that an object store gets. Those aren't worth a second write just because the disk is idle.
+    pub tiered_bytes: u64,
 }
 
 /// How much of the disk a round may take.
@@ -296,7 +298,7 @@ impl SpacePlanner {
         all: &[Used<'_>],
         live_bytes: u64,
     ) -> Option<Round> {
-        let is_light = now.now >= self.light_from;
+        let is_light = now.now >= self.light_from && now.tiered_bytes <= live_bytes / 2;
         let is_small = live_bytes <= SMALL_JOURNAL_FILES * limits.file_bytes;
         let pays = |it: &Used<'_>| {
             let if_light = is_small || it.has_pieces_below(SMALL_PIECE_BYTES) || it.live_percent() < 50;

@@ -226,6 +226,8 @@ fn a_busy_disk_sorts_only_for_space_and_for_deadlines() {
         [None, Some((0, Pace::Spare))],
         "a broker that has just started waits for its clients"
     );
+    let tiered = Situation { now: Duration::from_secs(4), tiered_bytes: uses[0].bytes + 1, ..idle };
+    assert_eq!(round(planner.plan(&limits(), &tiered, &files, &uses)), None);
     let [short, full] = [100, 10].map(|mib| plan(busy(mib * MIB), &sparse));
     assert_eq!([short.holds_appends, full.holds_appends], [false, true]);
     assert_eq!(round(short), Some((2, Pace::Urgent)));

@@ -302,6 +302,7 @@ impl Shard {
             may_sort: true,
             is_sorting: self.running.is_some(),
             is_last: false,
+            tiered_bytes: 0,
         };
         let plan = self.planners.space.plan(&self.limits, &situation, &files, &uses);
         let (estimate, truth) = (plan.space.live_bytes, self.disk.live_bytes);
