@@ -25,7 +25,7 @@ const ROUTINE: [&str; 5] =
     ["ringlog_cli", "ringlog_node::start", "ringlog_pages", "ringlog_rt::run", "ringlog_rt::drive"];
 
 /// Modules whose problems have typed conditions, which also tell when the problem is over. Their lines are only evidence.
-const TYPED: [&str; 22] = [
+const TYPED: [&str; 23] = [
     "ringlog_api::admin",
     "ringlog_node::watch",
     "ringlog_rt::net::listen",
@@ -35,6 +35,7 @@ const TYPED: [&str; 22] = [
     "ringlog_shard::metadata::health",
     "ringlog_shard::metadata::logging",
     "ringlog_shard::metadata::registration",
+    "ringlog_shard::objects",
     "ringlog_shard::partitions::damage",
     "ringlog_shard::partitions::roles",
     "ringlog_shard::partitions::set_aside",
