@@ -11,6 +11,7 @@ pub mod mutate;
 pub mod security;
 pub mod seeds;
 pub mod share;
+pub mod tier;
 pub mod wire;
 
 #[derive(Clone, Copy)]
@@ -52,5 +53,6 @@ pub const TARGETS: &[FuzzTarget] = &[
     target("quorum_message", disk::quorum_message, 256, 64 << 10),
     target("record", disk::record, 256, 64 << 10),
     target("share_state", share::share_state, 1024, 512 << 10),
+    target("tier", tier::blob, 256, 64 << 10),
     target("config", disk::config, 256, 256 << 10),
 ];

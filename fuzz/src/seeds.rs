@@ -8,7 +8,7 @@ use ringlog_base::{
 };
 use ringlog_cluster::{
     BrokerEntry, Command, CommandError, CommandOutcome, CredentialChange, Endpoint, HistoryId,
-    MetadataRecord, PartitionEntry, VersionRange,
+    MetadataRecord, PartitionEntry, TierHead, TierStatus, VersionRange,
 };
 use ringlog_conf::{PROFILES, sample};
 use ringlog_log::checkpoint::Checkpoint;
@@ -87,6 +87,7 @@ pub fn seeds(target: &str, golden: &Path) -> Vec<Vec<u8>> {
         }
         "journal_files" => super::journal::seeds(),
         "share_state" => vec![super::share::seed()],
+        "tier" => super::tier::seeds(&batch(Codec::None, 0)),
         "quorum_message" => election_messages(),
         "record" => metadata_records()
             .iter()
@@ -432,6 +433,11 @@ fn metadata_records() -> Vec<MetadataRecord> {
         MetadataRecord::TopicConfigs { topic, configs: configs.clone() },
         MetadataRecord::BrokerConfigs { configs },
         MetadataRecord::RemoveTopic { topic },
+        MetadataRecord::TierStatus(TierStatus::default()),
+        MetadataRecord::TierHead {
+            partition: TopicPartition { topic, partition },
+            head: TierHead::empty(5).into(),
+        },
         MetadataRecord::ClientQuotas(quota_change()),
         MetadataRecord::Token(delegation_token()),
         MetadataRecord::RemoveToken { id: "token".into() },

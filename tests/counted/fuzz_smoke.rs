@@ -139,6 +139,11 @@ fn segment_header_survives() {
 }
 
 #[test]
+fn tier_survives() {
+    run_target("tier");
+}
+
+#[test]
 fn share_state_survives() {
     run_target("share_state");
 }

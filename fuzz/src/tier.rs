@@ -1,0 +1,61 @@
+//! What a broker reads from an object store.
+
+use bytes::Bytes;
+use ringlog_base::{LeaderEpoch, PartitionIndex, ProducerId, TopicId, TopicPartition};
+use ringlog_cluster::{ClusterState, Location, Summary, TierHead};
+use ringlog_log::state::PriorState;
+use ringlog_tier::{
+    Aborted, Block, Entry, Index, Manifest, Snapshot, checksum, decode_prior_state, encode_prior_state,
+};
+use ringlog_wire::batch::BatchMeta;
+use std::time::Duration;
+
+/// A blob or a snapshot. The magic number selects the decoder.
+pub fn blob(data: &[u8]) {
+    let bytes = Bytes::copy_from_slice(data);
+    if let Ok(block) = Block::decode(bytes.clone()) {
+        let (batches, _) = block.read(block.offsets.clone(), 100, true);
+        assert!(batches.len() as u64 <= block.summary().bytes);
+        Manifest::default().note_transactions(&block);
+    }
+    if let Ok(mut manifest) = Manifest::decode(bytes.clone()) {
+        if manifest.index.summary().is_some() {
+            let head = manifest.head(Location::default(), TierHead::empty(i64::MIN));
+            assert!(head.start < head.end());
+        }
+        assert_eq!(Manifest::decode(manifest.encode(data)), Ok(manifest));
+    }
+    if let Ok(page) = Index::decode_page(bytes.clone()) {
+        assert!(page.entries().iter().all(|it| page.from(it.start)[0] == *it));
+    }
+    _ = decode_prior_state(bytes);
+    _ = Snapshot::decode(&[data, &checksum(data).to_be_bytes()].concat().into());
+}
+
+/// `batch` has the offsets 0 to 2.
+pub(super) fn seeds(batch: &Bytes) -> Vec<Vec<u8>> {
+    let key = TopicPartition { topic: TopicId([3; 16]), partition: PartitionIndex(0) };
+    let aborted = Aborted { producer: ProducerId(1), first_offset: 0, marker_offset: 9 };
+    let block = Block::encode(key, 0..3, &[aborted], std::slice::from_ref(batch));
+    let PriorState { mut producers, mut epochs } = PriorState::default();
+    producers.apply(&BatchMeta::read(batch).expect("the batch is valid"), 0, 0);
+    epochs.assign(LeaderEpoch(1), 0);
+    let state = encode_prior_state(&producers, &epochs, 3);
+    let manifest = |blocks| {
+        let (mut manifest, location) = (Manifest::default(), Location::default());
+        for start in 0..blocks {
+            manifest.index.insert(Entry {
+                start,
+                summary: Summary::empty(start + 1),
+                height: 0,
+                merges: 0,
+                location,
+            });
+        }
+        manifest
+    };
+    let (_, page) = manifest(200).index.due_pages().remove(0);
+    let snapshot = Snapshot::encode(&ClusterState::default(), &[], 1, Duration::from_secs(60));
+    let without_checksum = snapshot.slice(..snapshot.len() - 4);
+    [block, manifest(2).encode(&state), page, state, without_checksum].map(Vec::from).into()
+}
