@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
@@ -52,6 +52,9 @@ impl Place {
                 // Garage fails a bulk deletion if an object is missing.
                 let builder =
                     AmazonS3Builder::from_env().with_allow_http(true).with_disable_bulk_delete(true);
+                // TLS protects the bytes already, and SHA-256 for their signature can take more time than all other work.
+                let skips_hash = uses_tls(&builder) && std::env::var_os("AWS_UNSIGNED_PAYLOAD").is_none();
+                let builder = if skips_hash { builder.with_unsigned_payload(true) } else { builder };
                 Box::new(builder.with_bucket_name(bucket).with_retry(retry).build()?)
             }
             "gs" => Box::new(
@@ -131,6 +134,11 @@ impl Place {
         }
         Ok((page, names))
     }
+}
+
+fn uses_tls(builder: &AmazonS3Builder) -> bool {
+    let keys = [AmazonS3ConfigKey::Endpoint, AmazonS3ConfigKey::S3Endpoint];
+    keys.iter().filter_map(|key| builder.get_config_value(key)).all(|url| url.starts_with("https://"))
 }
 
 /// `object_store` refuses a path with `..`, which `data.dir` may have.
