@@ -110,13 +110,23 @@ pub fn give_way_to_shards() {
     schedule_in_short_slices(libc::SCHED_BATCH, LOW_PRIORITY);
 }
 
+/// Like `give_way_to_shards`, but the threads keep their priority, so that a busy shard doesn't starve them.
+pub fn take_turns_with_shards() {
+    shorten_slices(libc::SCHED_BATCH);
+}
+
 /// Lets the calling thread interrupt a busy shard on the same processor as soon as the thread wakes up. Since Linux
 /// 6.12, the thread with the shorter time slice may do so. The thread keeps its priority.
 pub(super) fn take_short_slices() {
+    shorten_slices(libc::SCHED_OTHER);
+}
+
+/// Leaves a thread alone for which the operator has chosen a policy.
+fn shorten_slices(new_policy: i32) {
     // SAFETY: plain calls that read the scheduling of the calling thread.
     let (policy, nice) = unsafe { (libc::sched_getscheduler(0), libc::getpriority(libc::PRIO_PROCESS, 0)) };
     if policy == libc::SCHED_OTHER {
-        schedule_in_short_slices(policy, nice);
+        schedule_in_short_slices(new_policy, nice);
     }
 }
 

@@ -60,7 +60,7 @@ mod timers;
 mod world;
 
 pub use children::ChildProcesses;
-pub use clock::{clock_is_synchronized, give_way_to_shards, random_secret};
+pub use clock::{clock_is_synchronized, give_way_to_shards, random_secret, take_turns_with_shards};
 pub use conf::{FILE_MEMORY_BYTES, RECEIVE_BYTES_MAX, RtConf, SEND_BYTES_MAX};
 pub use confinement::confine_process;
 pub use dir_lock::DirLock;

@@ -31,7 +31,10 @@ pub async fn read_blob<T>(
 }
 
 /// Reads an object from the start of one blob to the end of another.
-pub(crate) async fn read_span(
+///
+/// # Errors
+/// The store fails.
+pub async fn read_span(
     store: &dyn ObjectStore,
     first: Location,
     last: Location,
@@ -44,7 +47,11 @@ pub(crate) async fn read_span(
         .await
 }
 
-pub(crate) fn check_blob<T>(
+/// Decodes the bytes that were read for a location.
+///
+/// # Errors
+/// Other bytes were written there.
+pub fn check_blob<T>(
     at: Location,
     bytes: Bytes,
     decode: fn(Bytes) -> Result<T, DecodeError>,

@@ -15,7 +15,7 @@ pub mod restore;
 mod sweep;
 mod verify;
 
-pub use blobs::{Blocks, read_blob};
+pub use blobs::{Blocks, check_blob, read_blob, read_span};
 pub use place::{Place, read_snapshot};
 pub use sweep::Sweep;
 pub use verify::{Verified, verify};

@@ -39,8 +39,11 @@ impl StoreClient {
         builder.enable_all().max_blocking_threads(BLOCKING_THREADS_MAX).thread_name("ringlog-store");
         let runtime = builder.build().map_err(failed)?;
         let client = StoreClient { place, runtime: runtime.handle().clone() };
-        ringlog_rt::spawn_helper("ringlog-store", move || runtime.block_on(std::future::pending()))
-            .map_err(failed)?;
+        let run = move || {
+            ringlog_rt::take_turns_with_shards();
+            runtime.block_on(std::future::pending())
+        };
+        ringlog_rt::spawn_helper("ringlog-store", run).map_err(failed)?;
         Ok(client)
     }
 

@@ -4,12 +4,12 @@
 use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use crate::partitions::replicas::Replicas;
-use ringlog_backup::read_blob;
+use ringlog_backup::{check_blob, read_span};
 use ringlog_base::TopicPartition;
 use ringlog_base::memory::PoolKind;
-use ringlog_base::notify::Notify;
+use ringlog_base::notify::{Line, Notify};
 use ringlog_cluster::Location;
-use ringlog_io::{ObjectError, ObjectErrorKind, World};
+use ringlog_io::{ObjectError, ObjectErrorKind, World, take_turn};
 use ringlog_metrics::condition::StoreWork;
 use ringlog_replica::ReplicaEvent;
 use ringlog_tier::schedule::Budget;
@@ -49,6 +49,7 @@ pub(super) struct Downloads<B: BrokerRuntime> {
     /// What the pool has been told.
     counted_bytes: Cell<usize>,
     changed: Notify,
+    checks: Rc<Line>,
 }
 
 impl<B: BrokerRuntime> Downloads<B> {
@@ -62,6 +63,7 @@ impl<B: BrokerRuntime> Downloads<B> {
             blocks,
             counted_bytes: Cell::new(0),
             changed: Notify::default(),
+            checks: Rc::default(),
         })
     }
 
@@ -190,7 +192,11 @@ impl<B: BrokerRuntime> Downloads<B> {
             Kind::Page => |bytes| Index::decode_page(bytes).map(|it| Blob::Page(it.into())),
             Kind::Block => |bytes| Block::decode(bytes).map(|it| Blob::Block(it.into())),
         };
-        let outcome = read_blob(node.objects(), at, decode).await;
+        let read = read_span(node.objects(), at, at).await;
+        // Downloads tend to end together, and checking them all at once would hold up the producers.
+        let turn = take_turn(&self.checks, node.world()).await;
+        let outcome = read.and_then(|bytes| check_blob(at, bytes, decode));
+        drop(turn);
         node.note_store_work(
             StoreWork::Download,
             outcome.as_ref().err().map(|error| format!("{}: {error}", node.name_of(key))),
