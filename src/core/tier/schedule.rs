@@ -8,6 +8,8 @@ use std::collections::VecDeque;
 
 /// A partition with less waits for the end of the interval, even if its batches leave the cache.
 const BUSY_BYTES_MIN: u64 = 32 << 10;
+/// A backlog is uploaded in blocks of at least this size.
+const STEP_BYTES_MIN: u64 = 64 << 10;
 /// The number of high watermarks that `Progress` keeps.
 const MARKS_MAX: usize = 4;
 
@@ -66,6 +68,8 @@ pub struct Candidate {
     pub partition: TopicPartition,
     /// What could be uploaded now.
     pub bytes: u64,
+    /// Whether these bytes are part of the `Backlog`.
+    pub is_scattered: bool,
     pub segment_bytes: u64,
     /// `Progress::is_due`.
     pub is_due: bool,
@@ -82,20 +86,53 @@ pub fn busy(candidates: &[Candidate], cached_bytes: u64) -> impl Fn(&Candidate) 
     move |it| it.bytes >= least.min(it.segment_bytes).min(OBJECT_BYTES as u64)
 }
 
-/// Takes the partitions for a round out of `candidates`. Also returns whether they fill it.
+/// The batches that have left the cache, and lie interleaved in the journal. Reading them for one partition at a time takes an
+/// operation for each batch, which is slower on many volumes than the producers are. So the partitions advance together.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Backlog {
+    partitions: u64,
+    bytes: u64,
+}
+
+impl Backlog {
+    /// Returns whether the partition has enough bytes to count.
+    pub fn add(&mut self, bytes: u64) -> bool {
+        let counts = bytes > STEP_BYTES_MIN;
+        if counts {
+            *self = Backlog { partitions: self.partitions + 1, bytes: self.bytes + bytes };
+        }
+        counts
+    }
+
+    /// A partition's share of the rounds that run at the same time. `None` if there is no need or no room to share them.
+    fn step_bytes(self, it: &Candidate, round_bytes: usize) -> Option<usize> {
+        let room = ((ROUNDS_MAX - 1) * round_bytes) as u64;
+        let shares = it.is_scattered && (self.partitions * STEP_BYTES_MIN..self.bytes).contains(&room);
+        let share = shares.then(|| u128::from(it.bytes) * u128::from(room) / u128::from(self.bytes))?;
+        usize::try_from(share.max(STEP_BYTES_MIN.into())).ok()
+    }
+}
+
+/// Takes the partitions for a round out of `candidates`, each with about the most that it may upload. Also returns whether
+/// they fill the round.
 pub fn take_round(
     candidates: &mut Vec<Candidate>,
     round_bytes: usize,
+    backlog: Backlog,
     is_wanted: &dyn Fn(&Candidate) -> bool,
-) -> (Vec<TopicPartition>, bool) {
+) -> (Vec<(TopicPartition, usize)>, bool) {
     candidates.sort_unstable_by_key(|it| (it.last_round, it.partition));
+    let limit = |it: &Candidate| backlog.step_bytes(it, round_bytes).unwrap_or(usize::MAX);
     let mut room = round_bytes as u64;
     let mut fits = |it: &Candidate| {
         let had_room = room > 0;
-        room = room.saturating_sub(it.bytes);
+        room = room.saturating_sub(it.bytes.min(limit(it) as u64));
         had_room
     };
-    let taken = candidates.extract_if(.., |it| is_wanted(it) && fits(it)).map(|it| it.partition).collect();
+    let taken = candidates
+        .extract_if(.., |it| is_wanted(it) && fits(it))
+        .map(|it| (it.partition, limit(&it)))
+        .collect();
     (taken, room == 0)
 }
 
@@ -156,14 +193,20 @@ mod tests {
             bytes: if index < 10 { 1 << 20 } else { 100 },
             segment_bytes: 1 << 30,
             is_due: false,
+            is_scattered: true,
             last_round: (20 - index).unsigned_abs().into(),
         };
         let mut all: Vec<_> = (0..20).map(candidate).collect();
         assert!(!all.iter().any(busy(&all, 11 << 20)));
         let is_busy = busy(&all, 9 << 20);
-        assert_eq!(
-            take_round(&mut all, 2 << 20, &is_busy),
-            (vec![candidate(9).partition, candidate(8).partition], true)
-        );
+        let round = |indexes: &[i32], limit| {
+            (indexes.iter().map(|it| (candidate(*it).partition, limit)).collect(), true)
+        };
+        let mut backlog = Backlog::default();
+        assert_eq!(take_round(&mut all, 2 << 20, backlog, &is_busy), round(&[9, 8], usize::MAX));
+        // The other eight have left the cache meanwhile.
+        all.retain(|it| backlog.add(it.bytes));
+        assert_eq!(take_round(&mut all, 2 << 20, backlog, &is_busy), round(&[7, 6, 5, 4], 512 << 10));
+        assert_eq!(take_round(&mut all, 100 << 10, backlog, &is_busy), round(&[3], usize::MAX));
     }
 }

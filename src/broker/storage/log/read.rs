@@ -491,13 +491,17 @@ impl<F: Files> PartitionLog<F> {
     /// Counts the log among those that share the reads of the journal's files, if a read from an offset would need them.
     /// Returns the log's share in bytes.
     pub(crate) fn expect_read(&self, from: Offset) -> Option<usize> {
+        self.is_scattered(from).then(|| self.journal.share_of_reader(self.key))
+    }
+
+    pub(crate) fn is_scattered(&self, from: Offset) -> bool {
         let segment = self.segment_for(from);
         let (layout, is_cached) = (segment.layout(), self.journal.cached());
         let piece = layout.find(|it| it.offset <= from).and_then(|it| it.extent);
         let is_on_disk = from < segment.durable.next && !piece.is_some_and(|it| is_cached(it.address));
         // Large batches gain nothing from their neighbours' reads, and might not fit into a share.
         let shares = !layout.spans().is_empty() && !segment.cached_ranges.borrow().has_large_batches;
-        (is_on_disk && shares).then(|| self.journal.share_of_reader(self.key))
+        is_on_disk && shares
     }
 
     /// The segment from which to read an offset. If compaction has removed the offset at the end of a segment, this is

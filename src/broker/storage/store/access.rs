@@ -58,6 +58,12 @@ impl<F: Files> LogReader<'_, F> {
         self.0.expect_read(from);
     }
 
+    /// Whether a read from an offset would need small pieces of the journal's files, which lie between those of other logs.
+    #[must_use]
+    pub fn is_scattered(&self, from: Offset) -> bool {
+        self.0.is_scattered(from)
+    }
+
     /// Plans a search for the first record in `from..upto` with at least this timestamp.
     #[must_use]
     pub fn plan_timestamp(&self, timestamp: i64, from: Offset, upto: Offset) -> TimestampPlan {

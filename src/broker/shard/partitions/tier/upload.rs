@@ -61,6 +61,8 @@ pub(super) struct Upload<B: BrokerRuntime> {
     head: TierHead,
     stage: Stage,
     upto: Offset,
+    /// The new blocks have about this size at most.
+    bytes_max: usize,
     lifetime: Lifetime,
     wants_rewrite: bool,
 }
@@ -72,6 +74,7 @@ impl<B: BrokerRuntime> Upload<B> {
         key: TopicPartition,
         epoch: LeaderEpoch,
         progress: Progress,
+        bytes_max: usize,
     ) -> Option<Self> {
         let (replicas, base) = (downloads.replicas(), downloads.node().view().read().tier().head(key));
         let table = replicas.all();
@@ -105,6 +108,7 @@ impl<B: BrokerRuntime> Upload<B> {
             head,
             stage,
             upto,
+            bytes_max,
             lifetime,
             wants_rewrite,
         })
@@ -185,10 +189,11 @@ impl<B: BrokerRuntime> Upload<B> {
         }
         let (block_bytes, mut merge, state_bytes) = self.with_leader(|it| self.sizes(it, &manifest.index))?;
         let mut blobs: Vec<_> = manifest.index.due_pages().into_iter().map(|page| (page, false)).collect();
-        let mut end = self.head.end();
-        while end < self.upto && *room > 0 {
+        let (mut end, mut left) = (self.head.end(), self.bytes_max);
+        while end < self.upto && *room > 0 && left > self.bytes_max / 4 {
             let (start, merges) = merge.take().map_or((end, 0), |it| (it.start, it.merges));
-            let (block, bytes) = self.read_block(start..self.upto, end, block_bytes, slice).await?;
+            let (block, bytes) = self.read_block(start..self.upto, end, block_bytes.min(left), slice).await?;
+            left = left.saturating_sub(bytes.len());
             manifest.note_transactions(&block);
             (end, *room) = (block.offsets.end, room.saturating_sub(bytes.len()));
             blobs.push(((Entry { merges, ..self.entry_of(&block) }, bytes), false));
@@ -230,7 +235,9 @@ impl<B: BrokerRuntime> Upload<B> {
         let merge =
             index.due_merge(log.log_start()..self.upto, block_bytes.min(MERGED_BYTES_MAX) as u64, span_ms);
         // A compacted log may have lost a tombstone whose value is in an older block.
-        (block_bytes, merge.filter(|_| !log.rules().compacted), log.producers().count() * 160)
+        // A backlog would be read twice.
+        let may_merge = !log.rules().compacted && self.bytes_max == usize::MAX;
+        (block_bytes, merge.filter(|_| may_merge), log.producers().count() * 160)
     }
 
     /// Records without timestamps expire by the time of their upload.

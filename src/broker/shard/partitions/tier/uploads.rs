@@ -12,7 +12,7 @@ use ringlog_io::{ObjectErrorKind, ObjectStore, TimeSlice, World};
 use ringlog_metrics::condition::{Condition, StoreWork};
 use ringlog_storage::LogState;
 use ringlog_tier::names;
-use ringlog_tier::schedule::{Candidate, Progress, ROUNDS_MAX, busy, bytes_between, take_round};
+use ringlog_tier::schedule::{Backlog, Candidate, Progress, ROUNDS_MAX, busy, bytes_between, take_round};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -43,6 +43,7 @@ pub(super) struct Survey {
     now_ms: i64,
     ends_interval: bool,
     candidates: Vec<Candidate>,
+    scattered: Backlog,
     local_bytes: u64,
     remote_bytes: u64,
     backlog_bytes: u64,
@@ -142,15 +143,22 @@ impl<B: BrokerRuntime> Uploads<B> {
                 Some(log.last_stable_offset()).filter(|it| *it <= from),
             )));
         }
-        if led.free_at <= node.world().turn_start() {
-            let bytes = if partition.tier().is_rewriting {
-                local.size_bytes()
-            } else {
-                bytes_between(from, upto, local.segments_after(from))
-            };
-            let (is_due, last_round, segment_bytes) =
-                (led.progress.is_due(), led.last_round, local.conf().segment_bytes);
-            survey.candidates.push(Candidate { partition: key, bytes, segment_bytes, is_due, last_round });
+        let bytes = bytes_between(from, upto, local.segments_after(from));
+        // A partition whose uploads fail takes no share from the others.
+        let is_free = led.free_at <= node.world().turn_start();
+        let is_scattered = (is_free || led.free_at == Duration::MAX)
+            && (log.log_start()..upto).contains(&from)
+            && local.is_scattered(from)
+            && survey.scattered.add(bytes);
+        if is_free {
+            survey.candidates.push(Candidate {
+                partition: key,
+                bytes: if partition.tier().is_rewriting { local.size_bytes() } else { bytes },
+                is_scattered,
+                segment_bytes: local.conf().segment_bytes,
+                is_due: led.progress.is_due(),
+                last_round: led.last_round,
+            });
         }
     }
 
@@ -165,9 +173,10 @@ impl<B: BrokerRuntime> Uploads<B> {
             if !survey.candidates.iter().any(is_wanted) {
                 return false;
             }
-            let (keys, is_full) = take_round(&mut survey.candidates, round_bytes, &is_wanted);
-            keys.iter().for_each(|key| self.change(*key, &|led| led.free_at = Duration::MAX));
-            node.world().spawn(self.clone().run_round(keys, is_quiet, is_quiet && !is_full));
+            let (taken, is_full) =
+                take_round(&mut survey.candidates, round_bytes, survey.scattered, &is_wanted);
+            taken.iter().for_each(|(key, _)| self.change(*key, &|led| led.free_at = Duration::MAX));
+            node.world().spawn(self.clone().run_round(taken, is_quiet, is_quiet && !is_full));
             true
         };
         self.has_quiet_round.set(self.has_quiet_round.get() || begin(true));
@@ -218,22 +227,28 @@ impl<B: BrokerRuntime> Uploads<B> {
         true
     }
 
-    async fn run_round(self: Rc<Self>, keys: Vec<TopicPartition>, is_quiet: bool, shares_objects: bool) {
+    async fn run_round(
+        self: Rc<Self>,
+        taken: Vec<(TopicPartition, usize)>,
+        is_quiet: bool,
+        shares_objects: bool,
+    ) {
         let (node, may_write) = (self.downloads.node(), self.may_write().await);
         let (slice, mut uploads) = (TimeSlice::begin(node.world()), Vec::new());
-        for key in &keys {
+        for (key, bytes_max) in &taken {
             let led = self.led.borrow().get(key).map(|it| (it.epoch, it.progress.clone()));
-            uploads.extend(
-                led.and_then(|(epoch, progress)| Upload::begin(&self.downloads, *key, epoch, progress)),
-            );
+            uploads.extend(led.and_then(|(epoch, progress)| {
+                Upload::begin(&self.downloads, *key, epoch, progress, *bytes_max)
+            }));
             slice.yield_if_over(node.world()).await;
         }
         let ended = Round { downloads: &self.downloads, shares_objects }.run(uploads, may_write).await;
         let retry_at = node.world().mono() + RETRY_PAUSE.min(node.conf().remote.upload_interval);
         let number = self.surveyed.get().0;
         let postponed_until = if ended.committed.is_empty() { retry_at } else { Duration::ZERO };
-        keys.iter()
-            .for_each(|key| self.change(*key, &|led| (led.free_at, led.last_round) = (retry_at, number)));
+        taken.iter().for_each(|(key, _)| {
+            self.change(*key, &|led| (led.free_at, led.last_round) = (retry_at, number))
+        });
         ended
             .postponed
             .iter()
