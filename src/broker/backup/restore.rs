@@ -123,6 +123,9 @@ struct Ending<'a> {
 impl Ending<'_> {
     /// The manifest, the state that follows it, and the commits to add.
     async fn read(&self, at: Location) -> Result<(Manifest, Bytes, Vec<(Str, GroupRecord)>), ObjectError> {
+        if self.head.has_gap() {
+            return Err(damaged(at, "the store had lost this log, and its new copy isn't complete"));
+        }
         let manifest = read_blob(self.store, at, Manifest::decode).await?;
         let prior_state = read_blob(self.store, manifest.state_location(at), Ok).await?;
         let has_commits = self.state.topic(OFFSETS_TOPIC).is_some_and(|topic| topic.id == self.key.topic);

@@ -65,7 +65,7 @@ impl Summary {
     }
 }
 
-/// What a partition has in the store. Its start never moves back, and its end only if a compacted log has lost its index.
+/// What a partition has in the store. Neither its start nor its end ever moves back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TierHead {
     /// The partition's log start offset.
@@ -105,6 +105,12 @@ impl TierHead {
     #[must_use]
     pub fn end(&self) -> Offset {
         self.all.end
+    }
+
+    /// Whether the store has lost its copy of a compacted log, and the new copy isn't complete yet.
+    #[must_use]
+    pub fn has_gap(&self) -> bool {
+        self.manifest.is_some() && self.oldest.blocks == 0
     }
 
     /// The head after the records below an offset were deleted.

@@ -5,12 +5,13 @@ use crate::codec::{Decoded, checksum, encode, read_list, reader};
 use crate::{Block, Entry, Index};
 use bytes::Bytes;
 use ringlog_base::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
-use ringlog_cluster::{Location, TierHead};
+use ringlog_cluster::{Location, Summary, TierHead};
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::producers::ProducerStates;
 use ringlog_log::state::PriorState;
 use ringlog_wire::batch::EndMarker;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 const MAGIC: &[u8; 8] = b"RINGMAN1";
 const STATE_MAGIC: &[u8; 8] = b"RINGSTA1";
@@ -55,6 +56,15 @@ pub struct Manifest {
 }
 
 impl Manifest {
+    /// Stands in for the manifest of a lost copy, until a rewrite is complete. Its only entry has no blocks, and leads to the
+    /// old manifest, so every read of it fails.
+    #[must_use]
+    pub fn of_gap(offsets: Range<Offset>, location: Location) -> Self {
+        let (mut manifest, summary) = (Manifest::default(), Summary::empty(offsets.end));
+        manifest.index.insert(Entry { start: offsets.start, summary, height: 0, merges: 0, location });
+        manifest
+    }
+
     /// Notes the transactions that a block at the end of the index begins and ends.
     pub fn note_transactions(&mut self, block: &Block) {
         let batches = block.batches_from(block.offsets.start).filter(|(meta, _)| meta.is_transactional());

@@ -59,7 +59,7 @@ pub fn bytes_between(
 /// Whether the store's copy of a compacted log should be replaced. Each block counts as some bytes, for its request.
 #[must_use]
 pub fn needs_rewrite(head: &TierHead, local_bytes: u64) -> bool {
-    head.all.bytes + head.all.blocks * 4096 > 2 * local_bytes + (256 << 10)
+    head.has_gap() || head.all.bytes + head.all.blocks * 4096 > 2 * local_bytes + (256 << 10)
 }
 
 /// A partition that a round could take.

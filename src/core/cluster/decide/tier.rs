@@ -58,8 +58,7 @@ fn leads(state: &ClusterState, key: TopicPartition, epoch: LeaderEpoch) -> bool 
 fn commit(state: &ClusterState, change: &TierChange) -> Option<MetadataRecord> {
     let now = state.tier().head(change.partition).unwrap_or(TierHead::empty(change.head.start));
     let is_current = leads(state, change.partition, change.leader_epoch) && now.manifest == change.base;
-    let [epoch_end, restorable_end] = [now.epoch_end, now.restorable_end].map(|it| it.min(change.head.end()));
-    let head = TierHead { epoch_end, restorable_end, ..change.head };
+    let head = TierHead { epoch_end: now.epoch_end, restorable_end: now.restorable_end, ..change.head };
     // DeleteRecords may have moved the start meanwhile.
     is_current.then(|| record(change.partition, head.starting_at(now.start)))
 }

@@ -239,15 +239,31 @@ fn a_compacted_log_is_rewritten_in_several_rounds() {
 
 #[test]
 fn a_compacted_log_is_uploaded_again_if_the_store_loses_its_index() {
-    Seeds::new(1, 10).run(|seed| {
-        run(seed, PAIR, COMPACTED, async |site, _| {
+    Seeds::new(2, 20).run(|seed| {
+        run(seed, PAIR, COMPACTED, async |site, mut writer| {
+            // The new copy takes several rounds.
+            writer.producer.padding = 30_000;
+            writer.write_some(&[PLACE], 30).await;
+            writer.producer.padding = 0;
+            site.until_saved(PLACE).await;
+            site.until_swept().await;
             // The watchers would object to the loss.
             site.exec.kill(site.tasks);
-            let manifest = || site.leader(PLACE).and_then(|(_, it)| it.head?.manifest);
-            let lost = manifest().expect("the log is uploaded");
+            let head = || site.leader(PLACE).and_then(|(_, it)| it.head);
+            let lost = head().and_then(|it| it.manifest).expect("the log is uploaded");
             site.bucket.delete(vec![names::object(lost.object)]).await.expect("the store has no faults");
+            let deadline = site.exec.now() + health::RECOVERY_TIME_MAX;
+            while !head().is_some_and(|it| it.has_gap()) {
+                assert!(site.exec.now() < deadline, "no new copy begins");
+                site.exec.sleep(Duration::from_millis(5)).await;
+            }
             site.bucket.set_fault_percent(5);
-            site.until("the log has a new index", || manifest().is_some_and(|it| it != lost)).await;
+            if seed % 2 == 1 {
+                let node = leader(site);
+                node.end_now(ProcessEnd::Kill);
+                node.launch();
+            }
+            writer.write(PLACE).await;
             site.until_saved(PLACE).await;
             site.until_swept().await;
             restore::replace(site, PAIR, 1, 0).await;

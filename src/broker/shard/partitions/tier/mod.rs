@@ -6,7 +6,7 @@
 //! | `uploads`, `round`, `upload` | which partitions go up when; their objects and their commit; the blobs of one partition |
 //! | `downloads`, `reads`, `lookups` | the cache of blobs; reads by offset; searches by time |
 //! | `bootstrap` | replicas that begin at the end of the tier |
-//! | `audit` | compacted logs whose index the store has lost |
+//! | `audit` | compacted logs whose copy the store has lost |
 
 mod audit;
 mod bootstrap;

@@ -31,6 +31,8 @@ pub(crate) struct TierState {
     head: Option<Box<TierHead>>,
     /// The leader uploads its compacted log anew.
     pub(super) is_rewriting: bool,
+    /// The leader epoch in which an audit has found the store's copy of the compacted log damaged, until an upload replaces it.
+    pub(super) copy_lost_in: Option<LeaderEpoch>,
     /// How often compaction has made the replica forget aborted transactions.
     pub(crate) compactions: u32,
     pub(crate) bootstrap: Bootstrap,

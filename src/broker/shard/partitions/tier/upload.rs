@@ -65,6 +65,8 @@ pub(super) struct Upload<B: BrokerRuntime> {
     bytes_max: usize,
     lifetime: Lifetime,
     wants_rewrite: bool,
+    /// The old manifest isn't used, because an audit has found damage.
+    is_copy_lost: bool,
 }
 
 impl<B: BrokerRuntime> Upload<B> {
@@ -91,9 +93,13 @@ impl<B: BrokerRuntime> Upload<B> {
             retention(downloads, partition, counted.end()).start(&counted, partition.high_watermark()),
         );
         let is_whole = is_compacted && log.log_start() <= head.start && head.manifest.is_some();
+        let is_copy_lost = is_whole && partition.tier().copy_lost_in == Some(epoch);
         let wants_rewrite = is_whole
-            && (partition.tier().is_rewriting || needs_rewrite(&head, replicas.reader(key).size_bytes()));
-        let upto = uploadable_end(partition);
+            && (is_copy_lost
+                || partition.tier().is_rewriting
+                || needs_rewrite(&head, replicas.reader(key).size_bytes()));
+        // A gap is filled before new records go up, so that the manifest learns of the transactions in their order.
+        let upto = if is_copy_lost || is_whole && head.has_gap() { 0 } else { uploadable_end(partition) };
         let needs_store = head.end() < upto
             || wants_rewrite
             || remote_retention(downloads, partition, head.end()).is_due(&head);
@@ -111,6 +117,7 @@ impl<B: BrokerRuntime> Upload<B> {
             bytes_max,
             lifetime,
             wants_rewrite,
+            is_copy_lost,
         })
     }
 
@@ -146,6 +153,9 @@ impl<B: BrokerRuntime> Upload<B> {
         self.stage = match self.head.manifest {
             _ if !has_room => Stage::Stopped(Stop::NoRoom),
             None => Stage::Building(Manifest::default(), Vec::new()),
+            Some(at) if self.is_copy_lost => {
+                Stage::Building(Manifest::of_gap(self.head.start..self.head.end(), at), Vec::new())
+            }
             Some(at) => match self.downloads.wait(&|| self.downloads.manifest(self.key, at)).await {
                 Ok(manifest) => Stage::Building(Manifest::clone(&manifest), Vec::new()),
                 Err(error) => Stage::Stopped(Stop::Failed(error.into())),
@@ -212,8 +222,15 @@ impl<B: BrokerRuntime> Upload<B> {
         if self.wants_rewrite {
             blobs.extend(rewrite.index.due_pages().into_iter().map(|page| (page, true)));
             let mut from = rewrite.index.summary().map_or(self.head.start, |it| it.end);
+            let fills_gap = self.is_copy_lost || self.head.has_gap();
+            if fills_gap && from == self.head.start {
+                manifest.open.clear();
+            }
             while from < end && *room > 0 {
                 let (block, bytes) = self.read_block(from..end, from, block_bytes, slice).await?;
+                if fills_gap {
+                    manifest.note_transactions(&block);
+                }
                 (from, *room) = (block.offsets.end, room.saturating_sub(bytes.len()));
                 blobs.push(((self.entry_of(&block), bytes), true));
             }
@@ -393,6 +410,11 @@ impl<B: BrokerRuntime> Upload<B> {
                     .filter(|it| it.manifest == self.head.manifest && it.end() >= self.head.end())
                     .ok_or(Stop::Outdated)?;
                 self.set_rewriting(self.wants_rewrite);
+                if let Some(mut partition) =
+                    self.downloads.replicas().get_mut(self.key).filter(|_| self.is_copy_lost)
+                {
+                    partition.tier_mut().copy_lost_in = None;
+                }
                 Ok(head.end())
             }
             Stage::Stopped(stop) => Err(stop),

@@ -111,18 +111,28 @@ impl<B: BrokerRuntime> Uploads<B> {
         if !partition.may_be_tiered() || !node.view().read().is_tiered(key.topic) {
             return;
         }
-        let (log, local) = (partition.replica().log(), self.downloads.replicas().reader(key));
+        let local = self.downloads.replicas().reader(key);
         survey.local_bytes += local.size_bytes();
         if !partition.replica().is_serving() || partition.state() == LogState::Offline {
             return;
         }
         let mut all = self.led.borrow_mut();
         let led = all.entry(key).or_default();
-        if led.survey == 0 || led.epoch != log.epoch() {
-            *led = Led { epoch: log.epoch(), since_ms: survey.now_ms, ..Led::default() };
+        let (epoch, is_compacted) =
+            (partition.replica().log().epoch(), partition.replica().log().rules().compacted);
+        let head = partition
+            .tier()
+            .head()
+            .copied()
+            .unwrap_or(TierHead::empty(partition.replica().log().log_start()));
+        if led.survey == 0 || led.epoch != epoch {
+            *led = Led { epoch, since_ms: survey.now_ms, ..Led::default() };
+            // The first copy of another leader may have a value whose tombstone this replica has already removed.
+            partition.tier_mut().is_rewriting |=
+                is_compacted && head.manifest.is_some() && head.complete_ms == 0;
         }
         led.survey = survey.number;
-        let head = partition.tier().head().copied().unwrap_or(TierHead::empty(log.log_start()));
+        let log = partition.replica().log();
         let (from, upto) = (head.end(), uploadable_end(partition));
         if survey.ends_interval {
             // A new leader doesn't know yet how much of its log is committed.
