@@ -130,7 +130,8 @@ def damage(broker, store):
     topic = Topic(broker.address, "damaged").write(500).cold().write(500).cold()
     value = topic.records[0, 250][1]
     sound = {name: it for name in set(store.names("data")) - before if value in (it := store.get(name) or b"")}
-    for spoil in (lambda name: store.put(name, sound[name].replace(value, b"!" + value[1:])), store.delete):
+    for spoil in (lambda name: store.put(name, sound[name].replace(value, b"!" + value[1:])),
+                  lambda name: store.put(name, b""), store.delete):
         broker.stop()
         store_command(store, "verify")
         for name in sound:

@@ -91,8 +91,15 @@ impl Place {
         range: Option<Range<u64>>,
     ) -> Result<Bytes, ObjectError> {
         let wanted = range.as_ref().map_or(0, |range| usize::try_from(range.end - range.start).unwrap_or(0));
+        let (path, end) = (self.path(&name), range.as_ref().map_or(0, |range| range.end));
         let options = GetOptions { range: range.map(Into::into), ..GetOptions::default() };
-        let result = self.store.get_opts(&self.path(&name), options).await.map_err(classify)?;
+        let result = match self.store.get_opts(&path, options).await {
+            // `object_store` has no error of its own for a range beyond the object's end.
+            Err(Error::Generic { .. }) if self.store.head(&path).await.is_ok_and(|it| it.size < end) => {
+                return Err(ObjectErrorKind::Damaged.because(format!("{name} has fewer than {end} bytes")));
+            }
+            outcome => outcome.map_err(classify)?,
+        };
         let GetResultPayload::Stream(mut chunks) = result.payload else {
             return result.bytes().await.map_err(classify);
         };
