@@ -135,6 +135,26 @@ fn retention_moves_the_start_durably_and_a_clean_stop_keeps_the_rest() {
 }
 
 #[test]
+fn only_a_tiered_log_deletes_records_from_the_future() {
+    Machine::run(1, async |machine| {
+        machine.start().await;
+        let (store, time_ms) = (machine.store(key(0)), machine.wall_ms() + 86_400_000);
+        machine.append_batch(
+            key(0),
+            0,
+            BatchBuilder::new(Codec::None, time_ms).record(time_ms, None, Some(b"x")),
+        );
+        machine.exec.sleep(PATIENCE).await;
+        for (is_tiered, ms, start) in [(false, 1_000, 0), (true, 60_000, 0), (true, 1_000, 1)] {
+            store.configure(key(0), LogConf { retention_ms: Some(ms), is_tiered, ..CONF });
+            store.request_retention();
+            machine.exec.sleep(MOMENT).await;
+            assert_eq!(machine.look(key(0), |log| log.start), start);
+        }
+    });
+}
+
+#[test]
 fn old_records_that_are_copied_at_once_expire_by_their_own_times() {
     Machine::run(1, async |machine| {
         machine.start().await;

@@ -32,22 +32,29 @@ impl<F: Files> PartitionLog<F> {
     }
 
     /// The time from which a segment's age counts. If its records have no timestamps, that is its last append, as in Apache
-    /// Kafka (`LogSegment.largestTimestamp`). The beginning of the next segment stands for that time.
+    /// Kafka (`LogSegment.largestTimestamp`).
     fn newest_ms(&self, index: usize) -> i64 {
         let segment = &self.segments[index];
         match segment.largest_timestamp() {
             i64::MIN => segment.created_ms,
-            largest if largest < 0 => self
-                .segments
-                .get(index + 1)
-                .map_or(self.appended_ms, |next| next.opened_ms)
-                .max(segment.created_ms),
+            largest if largest < 0 => self.last_append_ms(index).max(segment.created_ms),
             largest => largest,
         }
     }
 
+    /// The beginning of the next segment stands for a segment's last append.
+    fn last_append_ms(&self, index: usize) -> i64 {
+        self.segments.get(index + 1).map_or(self.appended_ms, |next| next.opened_ms)
+    }
+
     pub(crate) fn count_deletable(&self, now_ms: i64, high_watermark: Offset) -> usize {
-        let segments: Vec<_> = self.segments_after(Offset::MIN).map(|(_, segment)| segment).collect();
+        let mut segments: Vec<_> = self.segments_after(Offset::MIN).map(|(_, segment)| segment).collect();
+        // One timestamp in the future must not keep all later records on the disk too (KAFKA-20609).
+        for (index, it) in
+            segments.iter_mut().enumerate().filter(|(_, it)| self.conf.is_tiered && it.newest_ms > now_ms)
+        {
+            it.newest_ms = self.last_append_ms(index);
+        }
         let limits = RetentionLimits {
             retention_ms: self.conf.retention_ms,
             retention_bytes: self.conf.retention_bytes,
