@@ -5,7 +5,7 @@ use ringlog_base::{LeaderEpoch, PartitionIndex, ProducerId, TopicId, TopicPartit
 use ringlog_cluster::{ClusterState, Location, Summary, TierHead};
 use ringlog_log::state::PriorState;
 use ringlog_tier::{
-    Aborted, Block, Entry, Index, Manifest, Snapshot, checksum, decode_prior_state, encode_prior_state,
+    Aborted, Block, Entry, Index, Manifest, Snapshot, decode_prior_state, encode_prior_state,
 };
 use ringlog_wire::batch::BatchMeta;
 use std::time::Duration;
@@ -28,8 +28,9 @@ pub fn blob(data: &[u8]) {
     if let Ok(page) = Index::decode_page(bytes.clone()) {
         assert!(page.entries().iter().all(|it| page.from(it.start)[0] == *it));
     }
-    _ = decode_prior_state(bytes);
-    _ = Snapshot::decode(&[data, &checksum(data).to_be_bytes()].concat().into());
+    _ = decode_prior_state(bytes.clone());
+    // The checksum stays wrong, because `ClusterState` trusts committed records. The target `record` has their decoder.
+    _ = Snapshot::decode(&bytes);
 }
 
 /// `batch` has the offsets 0 to 2.
@@ -56,6 +57,6 @@ pub(super) fn seeds(batch: &Bytes) -> Vec<Vec<u8>> {
     };
     let (_, page) = manifest(200).index.due_pages().remove(0);
     let snapshot = Snapshot::encode(&ClusterState::default(), &[], 1, Duration::from_secs(60));
-    let without_checksum = snapshot.slice(..snapshot.len() - 4);
-    [block, manifest(2).encode(&state), page, state, without_checksum].map(Vec::from).into()
+
+    [block, manifest(2).encode(&state), page, state, snapshot].map(Vec::from).into()
 }

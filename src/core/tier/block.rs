@@ -115,7 +115,7 @@ impl Block {
             {
                 break;
             }
-            (range, next) = (start..at + meta.bytes, meta.last_offset() + 1);
+            (range, next) = (start..at + meta.bytes, meta.last_offset().saturating_add(1));
         }
         // A small response that waits for its client must not keep the whole block in memory.
         let is_small = range.len() < self.batches.len() / 8;
@@ -135,7 +135,9 @@ impl Block {
     #[must_use]
     pub fn is_aborted(&self, meta: &BatchMeta) -> bool {
         meta.is_transactional()
-            && self.aborted(meta.base_offset..meta.base_offset + 1).any(|it| it.producer == meta.producer_id)
+            && self
+                .aborted(meta.base_offset..meta.base_offset.saturating_add(1))
+                .any(|it| it.producer == meta.producer_id)
     }
 
     /// Whether a response still has a slice of the block.
