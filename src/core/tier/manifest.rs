@@ -11,7 +11,6 @@ use ringlog_log::producers::ProducerStates;
 use ringlog_log::state::PriorState;
 use ringlog_wire::batch::EndMarker;
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 const MAGIC: &[u8; 8] = b"RINGMAN1";
 const STATE_MAGIC: &[u8; 8] = b"RINGSTA1";
@@ -59,9 +58,9 @@ impl Manifest {
     /// Stands in for the manifest of a lost copy, until a rewrite is complete. Its only entry has no blocks, and leads to the
     /// old manifest, so every read of it fails.
     #[must_use]
-    pub fn of_gap(offsets: Range<Offset>, location: Location) -> Self {
-        let (mut manifest, summary) = (Manifest::default(), Summary::empty(offsets.end));
-        manifest.index.insert(Entry { start: offsets.start, summary, height: 0, merges: 0, location });
+    pub fn of_gap(head: &TierHead, location: Location) -> Self {
+        let (mut manifest, summary) = (Manifest::default(), Summary { bytes: 0, blocks: 0, ..head.all });
+        manifest.index.insert(Entry { start: head.start, summary, height: 0, merges: 0, location });
         manifest
     }
 

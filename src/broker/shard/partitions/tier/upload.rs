@@ -153,9 +153,7 @@ impl<B: BrokerRuntime> Upload<B> {
         self.stage = match self.head.manifest {
             _ if !has_room => Stage::Stopped(Stop::NoRoom),
             None => Stage::Building(Manifest::default(), Vec::new()),
-            Some(at) if self.is_copy_lost => {
-                Stage::Building(Manifest::of_gap(self.head.start..self.head.end(), at), Vec::new())
-            }
+            Some(at) if self.is_copy_lost => Stage::Building(Manifest::of_gap(&self.head, at), Vec::new()),
             Some(at) => match self.downloads.wait(&|| self.downloads.manifest(self.key, at)).await {
                 Ok(manifest) => Stage::Building(Manifest::clone(&manifest), Vec::new()),
                 Err(error) => Stage::Stopped(Stop::Failed(error.into())),
