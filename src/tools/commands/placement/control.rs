@@ -147,10 +147,16 @@ async fn cancel(session: &mut Session, selectors: &[Selector], dry_run: bool) ->
         let place = (change.topic.clone(), change.partition);
         selectors.is_empty() || selectors.iter().any(|selector| selector.matches(&place))
     };
-    let (changes, others): (Vec<Change>, Vec<Change>) =
+    let mut problems = Vec::new();
+    let (mut changes, mut others): (Vec<Change>, Vec<Change>) =
         in_progress(session).await?.into_iter().partition(is_selected);
     if !dry_run && !changes.is_empty() {
-        moves::cancel(session, &changes).await?;
+        for refusal in moves::cancel(session, &changes).await? {
+            others.extend(
+                changes.extract_if(.., |it| refusal.subject == format!("{}-{}", it.topic, it.partition)),
+            );
+            problems.push(ClientError::from(refusal).to_string());
+        }
         let mut topics = throttle::topics_of(&changes);
         topics.retain(|topic| others.iter().all(|other| other.topic != *topic));
         throttle::remove(session, Some(&topics)).await?;
@@ -159,7 +165,8 @@ async fn cancel(session: &mut Session, selectors: &[Selector], dry_run: bool) ->
     changes
         .iter()
         .for_each(|it| table.row([it.topic.as_str().into(), it.partition.into(), it.from[..].into()]));
-    Ok(Report::default().fact(if dry_run { "would cancel" } else { "cancelled" }, changes.len()).table(table))
+    let report = Report { problems, ..Report::default() };
+    Ok(report.fact(if dry_run { "would cancel" } else { "cancelled" }, changes.len()).table(table))
 }
 
 pub(crate) async fn move_partition(session: &mut Session, flags: &Move) -> Result<Report, ClientError> {

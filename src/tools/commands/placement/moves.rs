@@ -4,6 +4,7 @@ use super::places::Change;
 use super::throttle;
 use crate::session::Session;
 use ringlog_admin::Place;
+use ringlog_admin::Refusal;
 use ringlog_admin::moves::{self, Factor, Moving};
 use ringlog_base::ErrorCode;
 use ringlog_client::ClientError;
@@ -85,14 +86,15 @@ pub(super) async fn begin(
     changes: &[Change],
     factor: Factor,
 ) -> Result<(), ClientError> {
-    reassign(session, changes, Some(factor)).await
+    reassign(session, changes, Some(factor)).await?.into_iter().next().map_or(Ok(()), |it| Err(it.into()))
 }
 
-pub(super) async fn cancel(session: &mut Session, changes: &[Change]) -> Result<(), ClientError> {
+pub(super) async fn cancel(session: &mut Session, changes: &[Change]) -> Result<Vec<Refusal>, ClientError> {
+    let mut refusals = Vec::new();
     for changes in changes.chunks(CANCELS_MAX) {
-        reassign(session, changes, None).await?;
+        refusals.extend(reassign(session, changes, None).await?);
     }
-    Ok(())
+    Ok(refusals)
 }
 
 /// Begins moves or, without a `factor`, cancels them.
@@ -100,14 +102,13 @@ async fn reassign(
     session: &mut Session,
     changes: &[Change],
     factor: Option<Factor>,
-) -> Result<(), ClientError> {
+) -> Result<Vec<Refusal>, ClientError> {
     let changes = changes.iter().map(|it| ((it.topic.clone(), it.partition), factor.map(|_| it.to.clone())));
     let operation =
         moves::reassign(&changes.collect::<Vec<_>>(), factor.unwrap_or(Factor::Changes), TIMEOUT_MS);
     // A move may end just before it is cancelled.
     let has_ended = ErrorCode::NoReassignmentInProgress.code();
-    let refusal = session.run(operation).await?.into_iter().find(|refusal| refusal.code != has_ended);
-    refusal.map_or(Ok(()), |refusal| Err(refusal.into()))
+    Ok(session.run(operation).await?.into_iter().filter(|refusal| refusal.code != has_ended).collect())
 }
 
 /// Lists the partition reassignments in progress.
