@@ -108,7 +108,10 @@ pub(super) fn check(
         return checked.map_err(|why| CommandError::new(ErrorCode::InvalidConfig, why));
     }
     if let ConfigTarget::Topic(_) = target {
-        return check_topic(context, configs);
+        check_topic(context, configs)?;
+        // The active controller checks this again, but never sees a request that only validates.
+        let now = context.cluster.configs_of(target).unwrap_or(configs);
+        return ringlog_cluster::check_tiering_change(context.cluster, target, now, configs);
     }
     let mut fixed = find_static_keys(configs.keys().map(String::as_str));
     fixed.extend(configs.keys().map(String::as_str).filter(|name| context.effective_conf().is_pinned(name)));

@@ -17,6 +17,7 @@ mod versions;
 
 pub(super) use election::imbalanced;
 pub use mirrors::{check_new_mirrored_topic, find_mirror};
+pub use tier::check_tiering_change;
 
 use super::change::{Election, MIN_ISR, StateOverrides};
 use super::command::{Command, CommandError, CommandOutcome};
@@ -148,7 +149,7 @@ fn configure(
     {
         mirrors::check_not_mirrored(state, topic, "its settings")?;
     }
-    tier::check_settings(state, &target, now, &configs)?;
+    check_tiering_change(state, &target, now, &configs)?;
     let new = matches!(target, ConfigTarget::Group(_)) && now.is_empty();
     if new && state.group_configs().len() >= state.entries_max() {
         return refuse_entry(state, "groups with settings");

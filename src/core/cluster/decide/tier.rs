@@ -145,7 +145,11 @@ pub(super) fn check_new_topic(state: &ClusterState, topic: &NewTopic) -> Result<
     check_enabling(state, &topic.name, &topic.configs)
 }
 
-pub(super) fn check_settings(
+/// Checks a change of settings.
+///
+/// # Errors
+/// The topic can't be tiered, or the change would lose the records in the store.
+pub fn check_tiering_change(
     state: &ClusterState,
     target: &ConfigTarget,
     now: &Configs,
