@@ -95,6 +95,13 @@ pub(crate) fn read(
         }
         search.read_some(cluster, pool)?;
     }
+    // A problem would end an export, which asks again by itself.
+    let is_stalled = !search.is_done() && search.scanned_bytes == 0 && search.throttle_ms == 0;
+    if is_stalled && search.unread() == before && !search.wanted.is_export {
+        search.problem.get_or_insert_with(|| {
+            "No records have arrived yet. The object store or the disk is slow, or doesn't answer.".to_owned()
+        });
+    }
     if let Some(mut decoder) = search.decoder.take() {
         decoder.set_deadline(Instant::now() + DECODING_TIME_MAX);
         schemas::decode_pending(decoder, &mut search.messages);

@@ -13,8 +13,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const LOOKUPS_AT_ONCE: usize = 16;
-/// A search fails after this time, which is less than the 30 s for which clients wait.
-const TIMEOUT: Duration = Duration::from_secs(20);
+/// A search fails after this time, before clients and the console give up on the broker. Its downloads go on.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Takes the record, or `None` if only the local log can have it.
 type Then = Box<dyn FnOnce(Result<Option<TimestampAndOffset>, ObjectError>)>;
