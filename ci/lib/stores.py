@@ -14,6 +14,7 @@ import os
 import re
 import secrets
 import shutil
+import ssl
 import subprocess
 import sys
 import tempfile
@@ -23,9 +24,11 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 from cluster import ROOT, reserve_ports, wait_for
+from credentials import Authority
 
 PACKAGES = {"minio": "minio-server", "garage": "garage", "rclone": "rclone"}
 BUCKET, PLACE, REGION = "ringlog", "place", "us-east-1"
+KAFKA_VERSION = "4.4.0"
 
 
 def program(name):
@@ -39,6 +42,20 @@ def program(name):
     subprocess.run(["micromamba", "create", "--quiet", "--yes", "--prefix", prefix, "--channel", "conda-forge",
                     PACKAGES[name]], check=True, stdout=subprocess.DEVNULL)
     return str(prefix / "bin" / name)
+
+
+def kafka_settings(folder):
+    """Lets Apache Kafka use a folder as its store, with the plug-in of its own tests."""
+    jar = ROOT / f"target/tools/tiered/kafka-storage-{KAFKA_VERSION}-test-fixtures.jar"
+    if not jar.exists():
+        subprocess.run(["mvn", "-q", "-B", "dependency:copy", f"-DoutputDirectory={jar.parent}",
+                        f"-Dartifact=org.apache.kafka:kafka-storage:{KAFKA_VERSION}:jar:test-fixtures"], check=True)
+    manager, topic = "remote.log.storage.manager.class", "rlmm.config.remote.log.metadata.topic"
+    return {"remote.log.storage.system.enable": "true", f"{manager}.path": jar, "rsm.config.dir": folder,
+            f"{manager}.name": "org.apache.kafka.server.log.remote.storage.LocalTieredStorage",
+            "remote.log.metadata.manager.listener.name": "PLAINTEXT", f"{topic}.replication.factor": 1,
+            f"{topic}.min.isr": 1, f"{topic}.num.partitions": 1, "remote.log.manager.task.interval.ms": 500,
+            "log.initial.task.delay.ms": 1000}
 
 
 class Folder:
@@ -80,7 +97,7 @@ def _remove(folder, failure):
 class Server:
     """An S3 server with one bucket. It can be killed and started again."""
 
-    url = f"s3://{BUCKET}/{PLACE}"
+    url, scheme = f"s3://{BUCKET}/{PLACE}", "http"
 
     def __init__(self):
         self.binary, self.port, self.process = program(self.name), reserve_ports(), None
@@ -91,10 +108,10 @@ class Server:
         # The user's own settings must not lead a test to a real cloud.
         for name in [name for name in os.environ if name.startswith("AWS_")]:
             del os.environ[name]
-        rclone = {"TYPE": "s3", "PROVIDER": "Other", "ENV_AUTH": "true", "ENDPOINT": f"http://{self.address}"}
+        rclone = {"TYPE": "s3", "PROVIDER": "Other", "ENV_AUTH": "true", "ENDPOINT": f"{self.scheme}://{self.address}"}
         os.environ.update({f"RCLONE_CONFIG_STORE_{name}": value for name, value in rclone.items()},
                           AWS_ACCESS_KEY_ID=self.key, AWS_SECRET_ACCESS_KEY=self.secret, AWS_REGION=REGION,
-                          AWS_ENDPOINT_URL=f"http://{self.address}", NO_PROXY="127.0.0.1")
+                          AWS_ENDPOINT_URL=f"{self.scheme}://{self.address}", NO_PROXY="127.0.0.1")
         try:
             self.start()
             self.create_bucket()
@@ -125,6 +142,9 @@ class Server:
             self.process.kill()
             self.process.wait()
 
+    def connect(self):
+        return http.client.HTTPConnection(self.address, timeout=60)
+
     def request(self, method, path, query=None, body=b""):
         """Returns the status and the body. The request has a signature of AWS's version 4."""
         now, digest = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), hashlib.sha256(body).hexdigest()
@@ -138,7 +158,7 @@ class Server:
             signature = hmac.digest(signature, part.encode(), "sha256")
         headers["authorization"] = (f"AWS4-HMAC-SHA256 Credential={self.key}/{scope}, SignedHeaders={signed}, "
                                     f"Signature={signature.hex()}")
-        connection = http.client.HTTPConnection(self.address, timeout=60)
+        connection = self.connect()
         try:
             connection.request(method, f"{path}?{query}".rstrip("?"), body, headers)
             response = connection.getresponse()
@@ -190,6 +210,22 @@ class Minio(Server):
         return {name: int(float(count)) for name, count in found}
 
 
+class MinioWithTls(Minio):
+    scheme = "https"
+
+    def command(self):
+        if not (folder := self.folder / "certificates").exists():
+            folder.mkdir()
+            authority = Authority(folder)
+            _, begin, rest = authority.issue("private").read_text().partition("-----BEGIN CERTIFICATE")
+            (folder / "public.crt").write_text(begin + rest)
+            os.environ["SSL_CERT_FILE"] = str(authority.certificate)
+        return [*super().command(), "--certs-dir", folder]
+
+    def connect(self):
+        return http.client.HTTPSConnection(self.address, timeout=60, context=ssl.create_default_context())
+
+
 class Garage(Server):
     name = "garage"
 
@@ -221,7 +257,7 @@ class Garage(Server):
         garage("bucket", "allow", "--read", "--write", BUCKET, "--key", self.key)
 
 
-STORES = {"minio": Minio, "garage": Garage, "folder": Folder}
+STORES = {"minio": Minio, "minio-tls": MinioWithTls, "garage": Garage, "folder": Folder}
 
 if __name__ == "__main__":
     if sys.argv[1:2] != ["--install"]:

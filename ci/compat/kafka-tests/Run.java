@@ -18,7 +18,10 @@ public class Run implements TestExecutionListener {
     static final String WITHOUT = ".*BadIP.*";
 
     static volatile boolean hasFailed;
-    static final String TIERED = "tiered storage", FILES = "Kafka's segment files", ASSIGNOR = "an assignor in Java";
+    /** These tests expect a segment for each record, and that all but the last are uploaded. ../parity has cases instead. */
+    static final String TIERED = "internal.segment.bytes=100, and an active segment that stays out of the object store";
+
+    static final String FILES = "Kafka's segment files", ASSIGNOR = "an assignor in Java";
     /** Tests that need something of Kafka's process without asking a stand-in for it. They don't run. */
     static final Map<String, String> NEEDS = Map.of(
             "testCorruptLz4ProduceRequest", "a metric in the test's own JVM",

@@ -23,6 +23,7 @@ NAMED = "a partition that a share request names is always in the response"
 NEGATIVE = "a negative start offset other than -1 counts as 0"
 BROKERS = "only Apache Kafka's brokers use the coordinators of share state"
 SHUTDOWN = "a request to shut down doesn't reach the members that join later"
+BACKUP = "a compacted topic can be tiered, for its backup"
 
 # Place (stars match anything, brackets only themselves), reason.
 KNOWN = [
@@ -103,6 +104,12 @@ KNOWN_VALUES = [
     ("share_alter_offsets/at -5/Lag", "6", "11", NEGATIVE),
     ("share_state_apis/*ShareGroupState*", "False", "True", BROKERS),
     ("share_state_apis/FindCoordinator v6/", "42", "0", BROKERS),
+    ("tiering_settings/create, cleanup.policy=compact*", "0", "40", BACKUP),
+    ("tiering_settings/enable, cleanup.policy=compact*", "0", "40", BACKUP),
+    ("tiering_settings/*, remote.copy.lag.*=9/", "40", "0", "uploads can't be put off, because they are the backup"),
+    ("tiering_describe/remote.log.storage.system.enable/", "None", "true", NAMES),
+    ("tiering_offsets/remote/time -3/*", "5|0|1600000000042", "-1", "the largest timestamp may be in the store"),
+    ("tiering_offsets/emptied/time -5/*", "-1", "2|0", "a store without records has no last offset"),
 ]
 
 
