@@ -377,6 +377,16 @@ async function testStreamsGroups() {
   }
 }
 
+async function testStore() {
+  if (!process.env.TIERED_TOPIC) return;
+  const [{ leader }] = (await api(`topic?name=${process.env.TIERED_TOPIC}`)).partitions;
+  await visit(`#/broker/${leader}`);
+  await heading(`Broker ${leader}`);
+  await shows(/Tiered topics: [1-9][^·]*B on this disk · [1-9][^·]*B in the object store/);
+  await shows(/(everything uploaded|uploads up to .* behind) · [1-9][\d,]* requests · 0 errors/);
+  await picture("store");
+}
+
 async function testGroups() {
   await menu("Groups");
   await link("billing").click();
@@ -448,7 +458,7 @@ async function testSizes() {
 for (const test of [
   testOverview, testBroker, testTopics, testMessages, testTopic, testSearch, testFormats, testProducing, testAccess,
   testQuotas, testHeldBack, testHistory, testFindings, testSizes, testQueue, testStreamsGroups, testGroups,
-  testRemovals, testDeletion,
+  testStore, testRemovals, testDeletion,
   testKeyboard,
 ]) {
   console.log(`   ${test.name}`);
