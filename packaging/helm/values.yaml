@@ -32,6 +32,8 @@ remoteStorage:
   secret: ""
   # Name of a ServiceAccount to which the cloud gives an identity, instead of keys.
   serviceAccount: ""
+# Flags of `ringlog restore`, for `helm template --set` alone: see "Restore a cluster" in docs/kubernetes.md.
+restore: []
 
 # The pod's request and limit of memory follow from these values, by the formula of docs/memory.md. The defaults give
 # 3 GiB.

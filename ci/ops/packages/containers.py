@@ -49,6 +49,8 @@ class Network:
         self.hosts.chmod(0o644)
         shell(f"mount --bind {self.hosts} /etc/hosts && mount -t tmpfs tmpfs /run && ip link set lo up && "
               f"ip link add bridge0 type bridge && ip address add {HOST_IP}/24 dev bridge0 && ip link set bridge0 up")
+        # Otherwise a new container may change the bridge's address, which cuts the others off from this machine for a while.
+        shell("ip link set bridge0 address 02:00:00:00:00:01")
 
     def new_address(self):
         self.count += 1
@@ -94,7 +96,7 @@ class Sandbox:
               f"ip link set {self.space} master bridge0 up && {inside} address add {self.address}/24 dev eth0 && "
               f"{inside} link set eth0 up && {inside} link set lo up")
         libraries = [path for path in ("/lib", "/lib64") if os.path.exists(path)]
-        for path in [*libraries, "/proc", "/sys", "/dev", "/etc/hosts"]:
+        for path in [*libraries, "/proc", "/sys", "/dev", "/etc/hosts", "/etc/ssl/certs/ca-certificates.crt"]:
             self.mount(path, path)
         self.mount(RINGLOG, IMAGE.entrypoint[0])
 
@@ -104,7 +106,7 @@ class Sandbox:
     def mount(self, source, path):
         place = self.place(path)
         place.parent.mkdir(parents=True, exist_ok=True)
-        place.mkdir() if os.path.isdir(source) else place.touch()
+        place.mkdir(exist_ok=True) if os.path.isdir(source) else place.touch()
         subprocess.run(["mount", "--rbind", source, place], check=True)
 
     def volume(self, path, owner, group, mode, files=None, file_mode=None):

@@ -95,6 +95,16 @@ resources:
 {{- end }}
 {{- end }}
 
+{{/* The claim for a broker's volume. */}}
+{{- define "ringlog.claim" -}}
+accessModes: [ReadWriteOnce]
+{{- with .Values.storage.className }}
+storageClassName: {{ quote . }}
+{{- end }}
+resources:
+  requests: {storage: {{ .Values.storage.size }}}
+{{- end }}
+
 {{/* The configuration of all brokers. From three brokers on it doesn't depend on their number, so adding one restarts none. */}}
 {{- define "ringlog.config" -}}
 {{- $name := include "ringlog.name" . }}

@@ -22,13 +22,7 @@ spec:
   volumeClaimTemplates:
     - metadata:
         name: data
-      spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .Values.storage.className }}
-        storageClassName: {{ quote . }}
-        {{- end }}
-        resources:
-          requests: {storage: {{ .Values.storage.size }}}
+      spec: {{- include "ringlog.claim" . | nindent 8 }}
 {{- if .Values.disruptionBudget }}
 ---
 apiVersion: policy/v1
