@@ -210,8 +210,8 @@ fn a_compacted_log_is_rewritten_in_several_rounds() {
     let settings = [COMPACTED, &[("delete.retention.ms", "1000")]].concat();
     Seeds::new(1, 20).run(|seed| {
         run(seed, PAIR, &settings, async |site, mut writer| {
-            // The last values of the keys fill more than two rounds.
-            writer.producer.padding = 30_000;
+            // The last values of the keys fill about two rounds.
+            writer.producer.padding = 100_000;
             let bytes = || site.leader(PLACE).and_then(|(_, it)| it.head).map(|it| it.all.bytes as usize);
             let deadline = site.exec.now() + health::RECOVERY_TIME_MAX;
             while site.work().rewrites == 0 {
@@ -242,7 +242,7 @@ fn a_compacted_log_is_uploaded_again_if_the_store_loses_its_index() {
     Seeds::new(2, 20).run(|seed| {
         run(seed, PAIR, COMPACTED, async |site, mut writer| {
             // The new copy takes several rounds.
-            writer.producer.padding = 30_000;
+            writer.producer.padding = 100_000;
             writer.write_some(&[PLACE], 30).await;
             writer.producer.padding = 0;
             site.until_saved(PLACE).await;
@@ -286,7 +286,8 @@ fn many_blocks_are_merged_or_get_pages_and_go_with_their_topic() {
     Seeds::new(1, 6).run(|seed| {
         run(seed, SINGLE, COLD, async |site, mut writer| {
             site.create_topic(MERGED.0, 1, &[]).await;
-            for round in 0..160 {
+            // The upload after the 160th block writes the first page, and the watcher needs a moment to see it.
+            for round in 0..162 {
                 writer.write(PLACE).await;
                 if round < 40 {
                     writer.write(MERGED).await;
