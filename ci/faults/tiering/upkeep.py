@@ -1,0 +1,58 @@
+"""What a broker does unasked: it writes tiered records once, replaces lost offsets of groups, and explains a silent store."""
+
+import json
+import signal
+import time
+import urllib.request
+
+from cluster import Broker, reserve_ports, wait_for
+from common import TIERED, arguments, metric, quick, store_command, wait_for_sweep
+from confluent_kafka import TopicPartition
+from stores import STORES
+from topics import Topic, consumer
+
+
+def written_once(broker, _):
+    topic = Topic(broker.address, "once", TIERED).write(300, 20_000).uploaded()
+    time.sleep(10)
+    assert metric(broker, "journal_sorted_bytes_total") == 0
+    topic.command("alter", "--set", "remote.storage.enable=false", "--set", "remote.log.delete.on.disable=true", "--yes")
+    wait_for("the idle broker sorts records that aren't tiered", lambda: metric(broker, "journal_sorted_bytes_total") > 0)
+
+
+def lost_offsets(broker, store):
+    def objects():
+        return {name for name in store.names("data") if b"unlucky" in (store.get(name) or b"")}
+    Topic(broker.address, "read").write(10).cold()
+    with consumer(broker.address, {"group.id": "unlucky"}) as reader:
+        reader.commit(offsets=[TopicPartition("read", 0, 5)], asynchronous=False)
+    wait_for("the offset is uploaded", objects)
+    wait_for_sweep(store)
+    for name in objects():
+        store.delete(name)
+    wait_for("the offset is uploaded again", objects, 120, 1)
+    wait_for("the store is sound", lambda: "__consumer_offsets" not in store_command(store, "verify", fails=None))
+    wait_for_sweep(store)
+
+
+def silent_store(broker, store):
+    def browse():
+        with urllib.request.urlopen(f"http://{broker.settings['admin.listen']}/api/messages?topic=cold&from=oldest") as page:
+            return json.load(page)
+    Topic(broker.address, "cold").write(10).cold()
+    store.process.send_signal(signal.SIGSTOP)
+    assert "object store" in (page := browse())["problem"], page
+    store.process.send_signal(signal.SIGCONT)
+    assert len((page := browse())["messages"]) == 10 and not page["problem"], page
+
+
+def main():
+    with STORES[arguments(__doc__).store]() as store:
+        with Broker({**quick(store), "admin.listen": f"127.0.0.1:{reserve_ports()}"}) as broker:
+            for case in [written_once, lost_offsets] + [silent_store] * hasattr(store, "process"):
+                case(broker, store)
+                print("==", case.__name__.replace("_", " "))
+
+
+if __name__ == "__main__":
+    main()
