@@ -50,7 +50,7 @@ pub async fn read_span(
 /// Decodes the bytes that were read for a location.
 ///
 /// # Errors
-/// Other bytes were written there.
+/// The length or the checksum doesn't match the location, or the bytes can't be decoded.
 pub fn check_blob<T>(
     at: Location,
     bytes: Bytes,

@@ -95,7 +95,7 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// Returns whether the partition has enough bytes to count.
+    /// Adds a partition's pending bytes, unless they fit into one step. Returns whether they were added.
     pub fn add(&mut self, bytes: u64) -> bool {
         let counts = bytes > STEP_BYTES_MIN;
         if counts {
@@ -113,7 +113,7 @@ impl Backlog {
     }
 }
 
-/// Takes the partitions for a round out of `candidates`, each with about the most that it may upload. Also returns whether
+/// Takes the partitions for a round out of `candidates`, each with its approximate byte limit. Also returns whether
 /// they fill the round.
 pub fn take_round(
     candidates: &mut Vec<Candidate>,

@@ -49,7 +49,7 @@ impl<F: Files> PartitionLog<F> {
 
     pub(crate) fn count_deletable(&self, now_ms: i64, high_watermark: Offset) -> usize {
         let mut segments: Vec<_> = self.segments_after(Offset::MIN).map(|(_, segment)| segment).collect();
-        // One timestamp in the future must not keep all later records on the disk too (KAFKA-20609).
+        // A future timestamp would block local retention for its segment and all later segments (KAFKA-20609).
         for (index, it) in
             segments.iter_mut().enumerate().filter(|(_, it)| self.conf.is_tiered && it.newest_ms > now_ms)
         {

@@ -1,5 +1,5 @@
-//! Has a compacted log uploaded anew if the store has lost its copy. The disk has all records of that log, and nobody could
-//! switch the tiering of the groups' offsets off and on. A quiet partition never reads its index, so a task has to look.
+//! Checks the store's copy of each compacted log, and triggers a new upload from the disk if the copy is damaged.
+//! The check runs periodically, because an idle partition never reads its index.
 
 use super::upload::uploadable_end;
 use crate::BrokerRuntime;

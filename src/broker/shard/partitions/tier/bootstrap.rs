@@ -104,7 +104,8 @@ pub(in crate::partitions) fn follows_tier_instead<B: BrokerRuntime>(
 pub(super) struct Bootstraps<B: BrokerRuntime> {
     downloads: Rc<Downloads<B>>,
     reads: Rc<RemoteReads<B>>,
-    /// The replicas that need the store, and those that only prefer it. Each has the time when it was queued.
+    /// Queue 0 is for replicas that can't catch up without the store, and queue 1 for followers that could copy
+    /// from their leader instead. The `Duration` is the time at which the replica was queued.
     queues: [WorkQueue<(TopicPartition, Stage, Duration)>; 2],
 }
 

@@ -53,7 +53,7 @@ impl<B: BrokerRuntime> RemoteReads<B> {
         self.readers.borrow_mut().retain(|_, (since, _)| now < *since + SLOW_READER);
     }
 
-    /// Reads from the batch that has the first offset. The offsets should end at the start of the local log, or before it.
+    /// Reads batches, starting with the batch that contains `from`. `end` should not exceed the local log start offset.
     /// With `first_whole` the first batch may exceed `max_bytes`.
     pub(crate) fn read(
         &self,

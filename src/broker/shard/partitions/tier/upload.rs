@@ -250,7 +250,7 @@ impl<B: BrokerRuntime> Upload<B> {
         let merge =
             index.due_merge(log.log_start()..self.upto, block_bytes.min(MERGED_BYTES_MAX) as u64, span_ms);
         // A compacted log may have lost a tombstone whose value is in an older block.
-        // A backlog would be read twice.
+        // Merging during a catch-up would read the backlog from the disk twice.
         let may_merge = !log.rules().compacted && self.bytes_max == usize::MAX;
         (block_bytes, merge.filter(|_| may_merge), log.producers().count() * 160)
     }
