@@ -102,16 +102,29 @@ pub(super) fn check(
     context: &Context<'_>,
     target: &ConfigTarget,
     configs: &BTreeMap<String, String>,
+    validate_only: bool,
+) -> Result<(), CommandError> {
+    check_values(context, target, configs)?;
+    // The active controller never sees a request that only validates. It checks all other requests on newer metadata.
+    match context.cluster.configs_of(target) {
+        Some(now) if validate_only => {
+            ringlog_cluster::check_config_change(context.cluster, target, now, configs)
+        }
+        _ => Ok(()),
+    }
+}
+
+fn check_values(
+    context: &Context<'_>,
+    target: &ConfigTarget,
+    configs: &BTreeMap<String, String>,
 ) -> Result<(), CommandError> {
     if let ConfigTarget::Group(_) = target {
         let checked = ringlog_conf::group::check(configs, &context.effective_conf());
         return checked.map_err(|why| CommandError::new(ErrorCode::InvalidConfig, why));
     }
     if let ConfigTarget::Topic(_) = target {
-        check_topic(context, configs)?;
-        // The active controller checks this again, but never sees a request that only validates.
-        let now = context.cluster.configs_of(target).unwrap_or(configs);
-        return ringlog_cluster::check_tiering_change(context.cluster, target, now, configs);
+        return check_topic(context, configs);
     }
     let mut fixed = find_static_keys(configs.keys().map(String::as_str));
     fixed.extend(configs.keys().map(String::as_str).filter(|name| context.effective_conf().is_pinned(name)));

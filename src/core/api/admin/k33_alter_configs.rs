@@ -21,14 +21,14 @@ pub(crate) const API: Api = Api { key: 33, name: "AlterConfigs", min: 0, served_
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let request = AlterConfigsRequest::decode(body, context.header.version)?;
+    let validate_only = request.validate_only;
     let text_bytes = |resource: &AlterConfigsResource| {
         resource.configs.iter().filter_map(|config| config.value.as_deref()).map(str::len).sum()
     };
-    let check = |context: &Context<'_>, resource: AlterConfigsResource| {
-        let checked = replaced(context, &resource).map(Some);
+    let check = move |context: &Context<'_>, resource: AlterConfigsResource| {
+        let checked = replaced(context, &resource, validate_only).map(Some);
         ((resource.resource_type, resource.resource_name), checked)
     };
-    let validate_only = request.validate_only;
     Ok(steps::map(context, request.resources, text_bytes, check, move |_, items| {
         commit(items, validate_only, answer)
     }))
@@ -45,7 +45,11 @@ fn answer(context: &Context<'_>, answers: Vec<ConfigResult>) -> Plan {
     context.respond(&AlterConfigsResponse { throttle_time_ms: 0, responses })
 }
 
-fn replaced(context: &Context<'_>, resource: &AlterConfigsResource) -> Result<Command, CommandError> {
+fn replaced(
+    context: &Context<'_>,
+    resource: &AlterConfigsResource,
+    validate_only: bool,
+) -> Result<Command, CommandError> {
     check_names(resource.configs.iter().map(|config| (&config.name, config.value.is_none())))?;
     authorize(context, AclOperation::AlterConfigs, resource.resource_type, &resource.resource_name)?;
     let target = resolve_target(context, resource.resource_type, &resource.resource_name)?;
@@ -54,6 +58,6 @@ fn replaced(context: &Context<'_>, resource: &AlterConfigsResource) -> Result<Co
         let value = config.value.as_deref().unwrap_or_default();
         configs.insert(config.name.to_string(), normalize(&target, &config.name, value));
     }
-    check(context, &target, &configs)?;
+    check(context, &target, &configs, validate_only)?;
     Ok(Command::SetConfigs { target, configs })
 }

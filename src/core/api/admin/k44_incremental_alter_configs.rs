@@ -42,8 +42,8 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let text_bytes = |resource: &AlterConfigsResource| {
         resource.configs.iter().filter_map(|config| config.value.as_deref()).map(str::len).sum()
     };
-    let check = |context: &Context<'_>, resource: AlterConfigsResource| {
-        let checked = changed(context, &resource);
+    let check = move |context: &Context<'_>, resource: AlterConfigsResource| {
+        let checked = changed(context, &resource, validate_only);
         ((resource.resource_type, resource.resource_name), checked)
     };
     Ok(steps::map(context, request.resources, text_bytes, check, move |_, items| {
@@ -68,7 +68,11 @@ fn answer(context: &Context<'_>, loggers: &[AlterConfigsResource], answers: Vec<
     context.respond(&IncrementalAlterConfigsResponse { throttle_time_ms: 0, responses })
 }
 
-fn changed(context: &Context<'_>, resource: &AlterConfigsResource) -> Result<Option<Command>, CommandError> {
+fn changed(
+    context: &Context<'_>,
+    resource: &AlterConfigsResource,
+    validate_only: bool,
+) -> Result<Option<Command>, CommandError> {
     let missing = |config: &AlterableConfig| config.config_operation != DELETE && config.value.is_none();
     check_names(resource.configs.iter().map(|config| (&config.name, missing(config))))?;
     authorize(context, AclOperation::AlterConfigs, resource.resource_type, &resource.resource_name)?;
@@ -86,7 +90,7 @@ fn changed(context: &Context<'_>, resource: &AlterConfigsResource) -> Result<Opt
         apply_edit(&mut after, &config.name, &change);
         edits.push((config.name.to_string(), change));
     }
-    check(context, &target, &after)?;
+    check(context, &target, &after, validate_only)?;
     Ok(Some(Command::EditConfigs { target, edits }))
 }
 
@@ -302,6 +306,16 @@ mod tests {
         assert_eq!(alter(&mut fixture, GROUP, "", &[(session, SET, Some("50000"))]), 42);
         assert_eq!(alter(&mut fixture, GROUP, "g", &[(session, DELETE, None)]), 0);
         assert!(fixture.cluster.group_configs().is_empty());
+    }
+
+    #[test]
+    fn validation_refuses_what_the_controller_would_refuse() {
+        for validate_only in [false, true] {
+            let resources = vec![resource(BROKER, "1", &[("min.insync.replicas", SET, Some("2"))])];
+            let request = IncrementalAlterConfigsRequest { resources, validate_only };
+            let response: IncrementalAlterConfigsResponse = Fixture::new().ask(44, 1, &request).message();
+            assert_eq!(response.responses[0].error_code, ErrorCode::InvalidConfig.code());
+        }
     }
 
     #[test]

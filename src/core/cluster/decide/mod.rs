@@ -17,7 +17,6 @@ mod versions;
 
 pub(super) use election::imbalanced;
 pub use mirrors::{check_new_mirrored_topic, find_mirror};
-pub use tier::check_tiering_change;
 
 use super::change::{Election, MIN_ISR, StateOverrides};
 use super::command::{Command, CommandError, CommandOutcome};
@@ -143,29 +142,45 @@ fn configure(
     if configs == *now {
         return Ok((Vec::new(), CommandOutcome::Done));
     }
-    let differs = |name: &String| crate::is_followed_setting(name) && now.get(name) != configs.get(name);
-    if let ConfigTarget::Topic(topic) = target
-        && now.keys().chain(configs.keys()).any(differs)
-    {
-        mirrors::check_not_mirrored(state, topic, "its settings")?;
-    }
-    check_tiering_change(state, &target, now, &configs)?;
-    let new = matches!(target, ConfigTarget::Group(_)) && now.is_empty();
-    if new && state.group_configs().len() >= state.entries_max() {
-        return refuse_entry(state, "groups with settings");
-    }
-    let needed = now.get(MIN_ISR) != configs.get(MIN_ISR);
-    // Reject a per-broker `min.insync.replicas`. With a lower value than the controller uses, a leader would
-    // acknowledge records that the eligible leader replicas (ELR) do not have.
-    if needed && matches!(target, ConfigTarget::Broker(_)) {
-        let why = "Broker-level min.insync.replicas cannot be altered while ELR is enabled.";
-        return refuse(ErrorCode::InvalidConfig, why);
-    }
-    let number = configs.get(MIN_ISR).cloned();
-    let others = if needed { update_elrs(state, &target, number.as_deref()) } else { Vec::new() };
+    check_config_change(state, &target, now, &configs)?;
+    let min_isr = configs.get(MIN_ISR);
+    let elrs =
+        (min_isr != now.get(MIN_ISR)).then(|| update_elrs(state, &target, min_isr.map(String::as_str)));
     let mut records = vec![configs::record(target, configs)];
-    records.extend(others);
+    records.extend(elrs.unwrap_or_default());
     Ok((records, CommandOutcome::Done))
+}
+
+/// Checks a change of settings against the cluster's state. The values themselves aren't checked.
+///
+/// # Errors
+/// The change conflicts with a mirror, with tiering, with `metadata.max.entries` or with eligible leader replicas (ELR).
+pub fn check_config_change(
+    state: &ClusterState,
+    target: &ConfigTarget,
+    now: &BTreeMap<String, String>,
+    new: &BTreeMap<String, String>,
+) -> Result<(), CommandError> {
+    let differs = |name: &str| now.get(name) != new.get(name);
+    match *target {
+        ConfigTarget::Topic(id) => {
+            if now.keys().chain(new.keys()).any(|name| crate::is_followed_setting(name) && differs(name)) {
+                mirrors::check_not_mirrored(state, id, "its settings")?;
+            }
+            tier::check_change(state, id, now, new)
+        }
+        ConfigTarget::Group(_)
+            if now.is_empty() && !new.is_empty() && state.group_configs().len() >= state.entries_max() =>
+        {
+            refuse_entry(state, "groups with settings")
+        }
+        // With a lower value than the controller uses, a leader would acknowledge records that the ELR doesn't have.
+        ConfigTarget::Broker(_) if differs(MIN_ISR) => {
+            let why = "Broker-level min.insync.replicas cannot be altered while ELR is enabled.";
+            refuse(ErrorCode::InvalidConfig, why)
+        }
+        ConfigTarget::Group(_) | ConfigTarget::Broker(_) | ConfigTarget::Brokers => Ok(()),
+    }
 }
 
 /// Updates the ELR of all partitions that a new `min.insync.replicas` applies to. Where the ISR is now large enough,

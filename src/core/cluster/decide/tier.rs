@@ -3,10 +3,10 @@
 use super::{Decided, refuse, topics};
 use crate::tier::{ENABLE_KEY, is_set, sets_compaction};
 use crate::{
-    Claim, ClusterState, CommandError, CommandOutcome, ConfigTarget, EPOCH_LEAD, MetadataRecord,
-    MetadataVersion, NewTopic, TierChange, TierCommand, TierHead, TierStatus, Topic, is_internal_topic,
+    Claim, ClusterState, CommandError, CommandOutcome, EPOCH_LEAD, MetadataRecord, MetadataVersion, NewTopic,
+    TierChange, TierCommand, TierHead, TierStatus, Topic, is_internal_topic,
 };
-use ringlog_base::{ErrorCode, LeaderEpoch, PartitionIndex, TopicPartition};
+use ringlog_base::{ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
 use std::collections::BTreeMap;
 
 type Configs = BTreeMap<String, String>;
@@ -145,17 +145,13 @@ pub(super) fn check_new_topic(state: &ClusterState, topic: &NewTopic) -> Result<
     check_enabling(state, &topic.name, &topic.configs)
 }
 
-/// Checks a change of settings.
-///
-/// # Errors
-/// The topic can't be tiered, or the change would lose the records in the store.
-pub fn check_tiering_change(
+/// Refuses new settings if the topic can't be tiered, or if the records in the store would be lost.
+pub(super) fn check_change(
     state: &ClusterState,
-    target: &ConfigTarget,
+    id: TopicId,
     now: &Configs,
     new: &Configs,
 ) -> Result<(), CommandError> {
-    let ConfigTarget::Topic(id) = *target else { return Ok(()) };
     let why = match (is_set(now, ENABLE_KEY), is_set(new, ENABLE_KEY)) {
         (false, _) => {
             return check_enabling(state, state.topic_by_id(id).map_or("", |topic| &topic.name), new);
