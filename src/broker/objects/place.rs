@@ -9,7 +9,7 @@ use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{
-    Error, GetOptions, GetResultPayload, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig,
+    Error, GetOptions, GetResultPayload, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig, RetryError,
 };
 use ringlog_io::{ObjectError, ObjectErrorKind};
 use std::ops::Range;
@@ -94,8 +94,9 @@ impl Place {
         let (path, end) = (self.path(&name), range.as_ref().map_or(0, |range| range.end));
         let options = GetOptions { range: range.map(Into::into), ..GetOptions::default() };
         let result = match self.store.get_opts(&path, options).await {
-            // `object_store` has no error of its own for a range beyond the object's end.
-            Err(Error::Generic { .. }) if self.store.head(&path).await.is_ok_and(|it| it.size < end) => {
+            Err(error)
+                if may_be_bad_range(&error) && self.store.head(&path).await.is_ok_and(|it| it.size < end) =>
+            {
                 return Err(ObjectErrorKind::Damaged.because(format!("{name} has fewer than {end} bytes")));
             }
             outcome => outcome.map_err(classify)?,
@@ -182,6 +183,16 @@ fn remove_unfinished(folder: &std::path::Path) {
             // The next listing tries again.
             _ = std::fs::remove_file(entry.path());
         }
+    }
+}
+
+/// `object_store` has no error of its own for a range beyond the object's end. A server answers with status 416
+/// (RFC 9110), and a folder has no status.
+fn may_be_bad_range(error: &Error) -> bool {
+    let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |it| (*it).source());
+    match causes.find_map(|it| it.downcast_ref::<RetryError>()) {
+        Some(request) => request.status().is_some_and(|status| status == 416),
+        None => matches!(error, Error::Generic { .. }),
     }
 }
 
