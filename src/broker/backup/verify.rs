@@ -44,11 +44,13 @@ pub async fn verify(store: &dyn ObjectStore) -> Result<Verified, String> {
         (snapshot.state.tier().heads().map(|(key, _)| key).collect(), BTreeSet::new());
     for some in keys.chunks(REQUESTS_AT_ONCE) {
         let all = join_all(some.iter().map(|key| check(store, &snapshot.state, *key, BTreeSet::new()))).await;
+        // A running cluster may have deleted an object rightly, in which case a newer snapshot doesn't lead to it.
+        if all.iter().flatten().any(Checked::misses_object) {
+            snapshot = Place::read(store).await?.newest_snapshot(store).await?.0;
+        }
         for (&key, checked) in some.iter().zip(all) {
             let mut checked = checked?;
-            if checked.errors.iter().any(|(_, error)| error.kind == ObjectErrorKind::NotFound) {
-                // A running cluster may have deleted the object rightly. The sound blocks needn't be read again.
-                snapshot = Place::read(store).await?.newest_snapshot(store).await?.0;
+            if checked.misses_object() {
                 checked = check(store, &snapshot.state, key, checked.sound).await?;
             }
             let name = snapshot.state.partition_name(key);
@@ -88,6 +90,10 @@ async fn check(
 }
 
 impl Checked {
+    fn misses_object(&self) -> bool {
+        self.errors.iter().any(|(_, error)| error.kind == ObjectErrorKind::NotFound)
+    }
+
     fn note(&mut self, part: String, error: ObjectError) -> Result<(), ObjectError> {
         if !error.is_loss() {
             return Err(error);
