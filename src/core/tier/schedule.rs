@@ -95,13 +95,16 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// Adds a partition's pending bytes, unless they fit into one step. Returns whether they were added.
-    pub fn add(&mut self, bytes: u64) -> bool {
-        let counts = bytes > STEP_BYTES_MIN;
-        if counts {
-            *self = Backlog { partitions: self.partitions + 1, bytes: self.bytes + bytes };
-        }
-        counts
+    /// Whether a partition's pending bytes are too many for one step.
+    #[must_use]
+    pub fn needs_steps(bytes: u64) -> bool {
+        bytes > STEP_BYTES_MIN
+    }
+
+    /// Adds a partition's pending bytes.
+    pub fn add(&mut self, bytes: u64) {
+        self.partitions += 1;
+        self.bytes += bytes;
     }
 
     /// A partition's share of the rounds that run at the same time. `None` if there is no need or no room to share them.
@@ -113,20 +116,20 @@ impl Backlog {
     }
 }
 
-/// Takes the partitions for a round out of `candidates`, each with its approximate byte limit. Also returns whether
-/// they fill the round.
+/// Takes the partitions for a round out of `candidates`, with a limit in bytes for the partitions of the backlog. Also
+/// returns whether they fill the round.
 pub fn take_round(
     candidates: &mut Vec<Candidate>,
     round_bytes: usize,
     backlog: Backlog,
     is_wanted: &dyn Fn(&Candidate) -> bool,
-) -> (Vec<(TopicPartition, usize)>, bool) {
+) -> (Vec<(TopicPartition, Option<usize>)>, bool) {
     candidates.sort_unstable_by_key(|it| (it.last_round, it.partition));
-    let limit = |it: &Candidate| backlog.step_bytes(it, round_bytes).unwrap_or(usize::MAX);
+    let limit = |it: &Candidate| backlog.step_bytes(it, round_bytes);
     let mut room = round_bytes as u64;
     let mut fits = |it: &Candidate| {
         let had_room = room > 0;
-        room = room.saturating_sub(it.bytes.min(limit(it) as u64));
+        room = room.saturating_sub(limit(it).map_or(it.bytes, |limit| it.bytes.min(limit as u64)));
         had_room
     };
     let taken = candidates
@@ -203,10 +206,11 @@ mod tests {
             (indexes.iter().map(|it| (candidate(*it).partition, limit)).collect(), true)
         };
         let mut backlog = Backlog::default();
-        assert_eq!(take_round(&mut all, 2 << 20, backlog, &is_busy), round(&[9, 8], usize::MAX));
+        assert_eq!(take_round(&mut all, 2 << 20, backlog, &is_busy), round(&[9, 8], None));
         // The other eight have left the cache meanwhile.
-        all.retain(|it| backlog.add(it.bytes));
-        assert_eq!(take_round(&mut all, 2 << 20, backlog, &is_busy), round(&[7, 6, 5, 4], 512 << 10));
-        assert_eq!(take_round(&mut all, 100 << 10, backlog, &is_busy), round(&[3], usize::MAX));
+        all.retain(|it| Backlog::needs_steps(it.bytes));
+        all.iter().for_each(|it| backlog.add(it.bytes));
+        assert_eq!(take_round(&mut all, 2 << 20, backlog, &is_busy), round(&[7, 6, 5, 4], Some(512 << 10)));
+        assert_eq!(take_round(&mut all, 100 << 10, backlog, &is_busy), round(&[3], None));
     }
 }

@@ -3,9 +3,8 @@
 use super::places::Change;
 use super::throttle;
 use crate::session::Session;
-use ringlog_admin::Place;
-use ringlog_admin::Refusal;
 use ringlog_admin::moves::{self, Factor, Moving};
+use ringlog_admin::{Place, Refusal};
 use ringlog_base::ErrorCode;
 use ringlog_client::ClientError;
 use ringlog_io::World as _;

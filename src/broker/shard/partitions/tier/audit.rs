@@ -1,7 +1,7 @@
 //! Checks the store's copy of each compacted log, and triggers a new upload from the disk if the copy is damaged.
 //! The check runs periodically, because an idle partition never reads its index.
 
-use super::upload::uploadable_end;
+use super::upload::{can_replace_copy, uploadable_end};
 use crate::BrokerRuntime;
 use crate::partitions::partition::Partition;
 use crate::partitions::replicas::Replicas;
@@ -53,11 +53,8 @@ async fn confirmed_loss<B: BrokerRuntime>(
 async fn find_loss<B: BrokerRuntime>(replicas: &Replicas<B>, key: TopicPartition) -> Option<ObjectError> {
     let node = replicas.node();
     let head = node.view().read().tier().head(key)?;
-    let is_whole = |it: &Partition| {
-        let log = it.replica().log();
-        log.rules().compacted && log.log_start() <= head.start && uploadable_end(it) >= head.end()
-    };
-    let at = head.manifest.filter(|_| replicas.with(key, is_whole) == Some(true))?;
+    let can_repair = |it: &Partition| can_replace_copy(it, &head) && uploadable_end(it) >= head.end();
+    let at = head.manifest.filter(|_| replicas.with(key, can_repair) == Some(true))?;
     // The logs of other topics may be too large to download so often.
     let has_groups = node.view().read().topic_by_id(key.topic).is_some_and(Topic::has_group_state);
     read_copy(node.objects(), at, has_groups && !head.has_gap()).await.err().filter(ObjectError::is_loss)

@@ -30,6 +30,12 @@ pub(super) fn uploadable_end(partition: &Partition) -> Offset {
     if is_disabled { 0 } else { partition.flushed_stable_offset().min(partition.high_watermark()) }
 }
 
+/// Whether the store has a copy of a compacted log, and the local log reaches back to the copy's start.
+pub(super) fn can_replace_copy(partition: &Partition, head: &TierHead) -> bool {
+    let log = partition.replica().log();
+    log.rules().compacted && log.log_start() <= head.start && head.manifest.is_some()
+}
+
 /// Why a partition has left its round.
 pub(super) enum Stop {
     NoRoom,
@@ -61,8 +67,8 @@ pub(super) struct Upload<B: BrokerRuntime> {
     head: TierHead,
     stage: Stage,
     upto: Offset,
-    /// The new blocks have about this size at most.
-    bytes_max: usize,
+    /// The partition's share of the round, if it is part of a backlog.
+    step_bytes: Option<usize>,
     lifetime: Lifetime,
     wants_rewrite: bool,
     /// The old manifest isn't used, because an audit has found damage.
@@ -76,7 +82,7 @@ impl<B: BrokerRuntime> Upload<B> {
         key: TopicPartition,
         epoch: LeaderEpoch,
         progress: Progress,
-        bytes_max: usize,
+        step_bytes: Option<usize>,
     ) -> Option<Self> {
         let (replicas, base) = (downloads.replicas(), downloads.node().view().read().tier().head(key));
         let table = replicas.all();
@@ -92,14 +98,14 @@ impl<B: BrokerRuntime> Upload<B> {
         head = head.starting_at(
             retention(downloads, partition, counted.end()).start(&counted, partition.high_watermark()),
         );
-        let is_whole = is_compacted && log.log_start() <= head.start && head.manifest.is_some();
-        let is_copy_lost = is_whole && partition.tier().copy_lost_in == Some(epoch);
-        let wants_rewrite = is_whole
+        let can_replace = can_replace_copy(partition, &head);
+        let is_copy_lost = can_replace && partition.tier().copy_lost_in == Some(epoch);
+        let wants_rewrite = can_replace
             && (is_copy_lost
                 || partition.tier().is_rewriting
                 || needs_rewrite(&head, replicas.reader(key).size_bytes()));
         // A gap is filled before new records go up, so that the manifest learns of the transactions in their order.
-        let upto = if is_copy_lost || is_whole && head.has_gap() { 0 } else { uploadable_end(partition) };
+        let upto = if is_copy_lost || can_replace && head.has_gap() { 0 } else { uploadable_end(partition) };
         let needs_store = head.end() < upto
             || wants_rewrite
             || remote_retention(downloads, partition, head.end()).is_due(&head);
@@ -114,7 +120,7 @@ impl<B: BrokerRuntime> Upload<B> {
             head,
             stage,
             upto,
-            bytes_max,
+            step_bytes,
             lifetime,
             wants_rewrite,
             is_copy_lost,
@@ -197,8 +203,9 @@ impl<B: BrokerRuntime> Upload<B> {
         }
         let (block_bytes, mut merge, state_bytes) = self.with_leader(|it| self.sizes(it, &manifest.index))?;
         let mut blobs: Vec<_> = manifest.index.due_pages().into_iter().map(|page| (page, false)).collect();
-        let (mut end, mut left) = (self.head.end(), self.bytes_max);
-        while end < self.upto && *room > 0 && left > self.bytes_max / 4 {
+        let bytes_max = self.step_bytes.unwrap_or(usize::MAX);
+        let (mut end, mut left) = (self.head.end(), bytes_max);
+        while end < self.upto && *room > 0 && left > bytes_max / 4 {
             let (start, merges) = merge.take().map_or((end, 0), |it| (it.start, it.merges));
             let (block, bytes) = self.read_block(start..self.upto, end, block_bytes.min(left), slice).await?;
             left = left.saturating_sub(bytes.len());
@@ -251,7 +258,7 @@ impl<B: BrokerRuntime> Upload<B> {
             index.due_merge(log.log_start()..self.upto, block_bytes.min(MERGED_BYTES_MAX) as u64, span_ms);
         // A compacted log may have lost a tombstone whose value is in an older block.
         // Merging during a catch-up would read the backlog from the disk twice.
-        let may_merge = !log.rules().compacted && self.bytes_max == usize::MAX;
+        let may_merge = !log.rules().compacted && self.step_bytes.is_none();
         (block_bytes, merge.filter(|_| may_merge), log.producers().count() * 160)
     }
 

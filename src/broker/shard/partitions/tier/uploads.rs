@@ -159,7 +159,10 @@ impl<B: BrokerRuntime> Uploads<B> {
         let is_scattered = (is_free || led.free_at == Duration::MAX)
             && (log.log_start()..upto).contains(&from)
             && local.is_scattered(from)
-            && survey.scattered.add(bytes);
+            && Backlog::needs_steps(bytes);
+        if is_scattered {
+            survey.scattered.add(bytes);
+        }
         if is_free {
             survey.candidates.push(Candidate {
                 partition: key,
@@ -239,16 +242,16 @@ impl<B: BrokerRuntime> Uploads<B> {
 
     async fn run_round(
         self: Rc<Self>,
-        taken: Vec<(TopicPartition, usize)>,
+        taken: Vec<(TopicPartition, Option<usize>)>,
         is_quiet: bool,
         shares_objects: bool,
     ) {
         let (node, may_write) = (self.downloads.node(), self.may_write().await);
         let (slice, mut uploads) = (TimeSlice::begin(node.world()), Vec::new());
-        for (key, bytes_max) in &taken {
+        for (key, step_bytes) in &taken {
             let led = self.led.borrow().get(key).map(|it| (it.epoch, it.progress.clone()));
             uploads.extend(led.and_then(|(epoch, progress)| {
-                Upload::begin(&self.downloads, *key, epoch, progress, *bytes_max)
+                Upload::begin(&self.downloads, *key, epoch, progress, *step_bytes)
             }));
             slice.yield_if_over(node.world()).await;
         }
