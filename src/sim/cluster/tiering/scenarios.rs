@@ -13,10 +13,12 @@ use futures_lite::future::zip;
 use ringlog_admin::partitions::{self, Isolation};
 use ringlog_admin::settings::Resource;
 use ringlog_admin::topics;
+use ringlog_backup::read_blob;
+use ringlog_cluster::TierHead;
 use ringlog_io::ObjectStore;
 use ringlog_metrics::condition::Condition;
 use ringlog_seeds::Seeds;
-use ringlog_tier::names;
+use ringlog_tier::{Manifest, names};
 use ringlog_wire::generated::share_fetch_request::{FetchPartition, FetchTopic};
 use ringlog_wire::generated::{
     ShareFetchRequest, ShareFetchResponse, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse,
@@ -28,6 +30,8 @@ use std::time::Duration;
 const PAIR: ClusterLayout =
     ClusterLayout { brokers: 2, coordinators: 1, factor: 2, min_isr: 1, fault_plan: FaultPlan::Usual };
 const SINGLE: ClusterLayout = ClusterLayout { brokers: 1, factor: 1, ..PAIR };
+
+const UNTIERED: Settings = &[("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")];
 
 const PLACE: SimPartition = (0, 0);
 
@@ -50,6 +54,18 @@ fn leader(site: &Site) -> &Rc<SimNode> {
     site.leader(PLACE).expect("the partition has a leader").0
 }
 
+/// Waits for a head that the leader may have only for a moment.
+async fn catch_head(site: &Site, what: &str, holds: fn(&TierHead) -> bool) -> TierHead {
+    let deadline = site.exec.now() + health::RECOVERY_TIME_MAX;
+    loop {
+        if let Some(head) = site.leader(PLACE).and_then(|(_, it)| it.head).filter(holds) {
+            return head;
+        }
+        assert!(site.exec.now() < deadline, "it never happens that {what}");
+        site.exec.sleep(Duration::from_millis(5)).await;
+    }
+}
+
 /// Checks the logs at the leader, and then at its follower.
 async fn check_both_replicas(site: &Site) {
     health::wait_until_healthy(&site.cluster).await;
@@ -69,8 +85,7 @@ fn switching_tiering_off_and_on_keeps_the_local_records() {
             site.bucket.set_fault_percent(10);
             writer.write_some(&[PLACE], 8).await;
             site.ledger(PLACE).deleted = local_start;
-            let off = [("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")];
-            site.alter(topic(PLACE), &off).await;
+            site.alter(topic(PLACE), UNTIERED).await;
             // After a short pause, uploads of the old tier are still on their way.
             site.exec.sleep(2 * watch::PAUSE).await;
             if seed % 2 == 1 {
@@ -249,14 +264,9 @@ fn a_compacted_log_is_uploaded_again_if_the_store_loses_its_index() {
             site.until_swept().await;
             // The watchers would object to the loss.
             site.exec.kill(site.tasks);
-            let head = || site.leader(PLACE).and_then(|(_, it)| it.head);
-            let lost = head().and_then(|it| it.manifest).expect("the log is uploaded");
+            let lost = site.leader(PLACE).and_then(|(_, it)| it.head?.manifest).expect("the log is uploaded");
             site.bucket.delete(vec![names::object(lost.object)]).await.expect("the store has no faults");
-            let deadline = site.exec.now() + health::RECOVERY_TIME_MAX;
-            while !head().is_some_and(|it| it.has_gap()) {
-                assert!(site.exec.now() < deadline, "no new copy begins");
-                site.exec.sleep(Duration::from_millis(5)).await;
-            }
+            catch_head(site, "a new copy begins", TierHead::has_gap).await;
             site.bucket.set_fault_percent(5);
             if seed % 2 == 1 {
                 let node = leader(site);
@@ -267,6 +277,37 @@ fn a_compacted_log_is_uploaded_again_if_the_store_loses_its_index() {
             site.until_saved(PLACE).await;
             site.until_swept().await;
             restore::replace(site, PAIR, 1, 0).await;
+        });
+    });
+}
+
+/// Replicas compact independently, so the first leader may upload a value whose tombstone the second has removed.
+#[test]
+fn a_first_copy_by_two_leaders_is_complete_only_after_a_rewrite() {
+    let settings = [COMPACTED, &[("min.compaction.lag.ms", "3600000")]].concat();
+    Seeds::new(1, 10).run(|seed| {
+        run(seed, PAIR, &settings, async |site, mut writer| {
+            site.alter(topic(PLACE), UNTIERED).await;
+            // The first copy takes several rounds.
+            writer.producer.padding = 100_000;
+            writer.write_some(&[PLACE], 20).await;
+            health::wait_until_healthy(&site.cluster).await;
+            let interrupt = async {
+                let head = catch_head(site, "the copy begins", |it| it.manifest.is_some()).await;
+                leader(site).end_now(ProcessEnd::Kill);
+                head
+            };
+            let enable = site.alter(topic(PLACE), &[("remote.storage.enable", "true")]);
+            let (begun, ()) = zip(interrupt, enable).await;
+            assert_eq!(begun.complete_ms, 0);
+            let oldest_block = async |head: TierHead| {
+                let at = head.manifest.expect("the store has records");
+                let manifest = read_blob(&site.bucket.direct(), at, Manifest::decode).await;
+                manifest.expect("the manifest is sound").index.entries()[0].location
+            };
+            let of_first_leader = oldest_block(begun).await;
+            let complete = catch_head(site, "the copy is complete", |it| it.complete_ms > 0).await;
+            assert_ne!(oldest_block(complete).await, of_first_leader);
         });
     });
 }
