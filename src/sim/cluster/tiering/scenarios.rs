@@ -163,6 +163,9 @@ fn an_unclean_leader_continues_the_log_in_the_store() {
             lose_tail(site, writer, async || new.end(ProcessEnd::Stop).await, lose).await;
             old.launch();
             check_both_replicas(site).await;
+            // A transaction that stays open holds up only local records, and the earlier records have left the disk.
+            Writer::start(site, None).await.write(PLACE).await;
+            site.check_logs().await;
         });
     });
 }
