@@ -186,20 +186,26 @@ fn remove_unfinished(folder: &std::path::Path) {
     }
 }
 
-/// `object_store` has no error of its own for a range beyond the object's end. A server answers with status 416
-/// (RFC 9110), and a folder has no status.
+/// The error itself, followed by its sources.
+fn error_chain<'a>(
+    error: &'a (dyn std::error::Error + 'static),
+) -> impl Iterator<Item = &'a (dyn std::error::Error + 'static)> {
+    std::iter::successors(Some(error), |it| (*it).source())
+}
+
+/// Whether a read may have failed because its range lies beyond the object's end. An HTTP store reports this with status
+/// 416 (RFC 9110), but a `file://` store returns only a generic error.
 fn may_be_bad_range(error: &Error) -> bool {
-    let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |it| (*it).source());
-    match causes.find_map(|it| it.downcast_ref::<RetryError>()) {
+    match error_chain(error).find_map(|it| it.downcast_ref::<RetryError>()) {
         Some(request) => request.status().is_some_and(|status| status == 416),
         None => matches!(error, Error::Generic { .. }),
     }
 }
 
-pub(crate) fn describe(error: &dyn std::error::Error) -> String {
+pub(crate) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     // Only the innermost error says why a connection has failed.
-    let cause = std::iter::successors(Some(error), |it| (*it).source()).last();
+    let cause = error_chain(error).last();
     text.extend(
         cause
             .map(ToString::to_string)
