@@ -44,7 +44,7 @@ pub async fn verify(store: &dyn ObjectStore) -> Result<Verified, String> {
         (snapshot.state.tier().heads().map(|(key, _)| key).collect(), BTreeSet::new());
     for some in keys.chunks(REQUESTS_AT_ONCE) {
         let all = join_all(some.iter().map(|key| check(store, &snapshot.state, *key, BTreeSet::new()))).await;
-        // A running cluster may have deleted an object rightly, in which case a newer snapshot doesn't lead to it.
+        // A running cluster deletes obsolete objects, so a missing object counts only if the newest snapshot still needs it.
         if all.iter().flatten().any(Checked::misses_object) {
             snapshot = Place::read(store).await?.newest_snapshot(store).await?.0;
         }

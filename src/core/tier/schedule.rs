@@ -95,7 +95,7 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// Whether a partition's pending bytes are too many for one step.
+    /// Whether a partition has more pending bytes than the smallest upload step.
     #[must_use]
     pub fn needs_steps(bytes: u64) -> bool {
         bytes > STEP_BYTES_MIN
@@ -116,8 +116,8 @@ impl Backlog {
     }
 }
 
-/// Takes the partitions for a round out of `candidates`, with a limit in bytes for the partitions of the backlog. Also
-/// returns whether they fill the round.
+/// Removes the next round's partitions from `candidates` and returns them. Backlog partitions come with a byte limit.
+/// The flag is true if the round is full.
 pub fn take_round(
     candidates: &mut Vec<Candidate>,
     round_bytes: usize,

@@ -105,7 +105,8 @@ pub(super) fn check(
     validate_only: bool,
 ) -> Result<(), CommandError> {
     check_values(context, target, configs)?;
-    // The active controller never sees a request that only validates. It checks all other requests on newer metadata.
+    // A validate-only request never reaches the controller, so the broker applies the controller's rules itself.
+    // Real changes are left to the controller, because this broker's metadata may be stale.
     match context.cluster.configs_of(target) {
         Some(now) if validate_only => {
             ringlog_cluster::check_config_change(context.cluster, target, now, configs)

@@ -174,7 +174,8 @@ pub fn check_config_change(
         {
             refuse_entry(state, "groups with settings")
         }
-        // With a lower value than the controller uses, a leader would acknowledge records that the ELR doesn't have.
+        // A leader with a lower `min.insync.replicas` than the controller's could acknowledge records that the eligible
+        // leader replicas don't have.
         ConfigTarget::Broker(_) if differs(MIN_ISR) => {
             let why = "Broker-level min.insync.replicas cannot be altered while ELR is enabled.";
             refuse(ErrorCode::InvalidConfig, why)

@@ -54,7 +54,7 @@ fn leader(site: &Site) -> &Rc<SimNode> {
     site.leader(PLACE).expect("the partition has a leader").0
 }
 
-/// Waits for a head that the leader may have only for a moment.
+/// Waits until the leader's tier head satisfies `holds`. `Site::until` polls too slowly for short-lived states.
 async fn catch_head(site: &Site, what: &str, holds: fn(&TierHead) -> bool) -> TierHead {
     let deadline = site.exec.now() + health::RECOVERY_TIME_MAX;
     loop {
@@ -163,7 +163,7 @@ fn an_unclean_leader_continues_the_log_in_the_store() {
             lose_tail(site, writer, async || new.end(ProcessEnd::Stop).await, lose).await;
             old.launch();
             check_both_replicas(site).await;
-            // A transaction that stays open holds up only local records, and the earlier records have left the disk.
+            // Only a new record reveals a stuck transaction, because local retention also advances the last stable offset.
             Writer::start(site, None).await.write(PLACE).await;
             site.check_logs().await;
         });

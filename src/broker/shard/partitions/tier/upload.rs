@@ -393,7 +393,7 @@ impl<B: BrokerRuntime> Upload<B> {
 
     /// What is to be committed. Even an upload that has failed may have moved the start.
     pub(super) fn change(&self) -> Option<TierChange> {
-        // A first copy stays incomplete until its rewrite has ended, so that the next leader would rewrite it too.
+        // A new leader restarts the rewrite of a first copy only if `complete_ms` is 0, so it stays 0 until the rewrite ends.
         let is_unfinished = self.head.complete_ms == 0 && self.wants_rewrite;
         let reached_ms = if is_unfinished { 0 } else { self.progress.complete_ms(self.head.end()) };
         let head = TierHead { complete_ms: self.head.complete_ms.max(reached_ms), ..self.head };
