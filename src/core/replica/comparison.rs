@@ -269,6 +269,13 @@ impl Comparison {
             let reply = ReadReply::failed(ErrorCode::OffsetOutOfRange);
             return Err(ReadReply { log_start_offset: own.log_start(), ..reply });
         }
+        // This log has no epochs below its start, so it can't tell whether a follower that ends there has diverged. The
+        // follower may have open transactions from lost records, and is told that the logs share nothing.
+        let epoch = op.last_fetched_epoch;
+        if op.offset == own.history_start() && epoch.0 >= 0 && standing.was_given_up(epoch) && !is_relied_on()
+        {
+            return Err(ReadReply { diverging: Some((epoch, 0)), ..own.read_reply(false) });
+        }
         Ok(())
     }
 }

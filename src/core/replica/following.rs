@@ -66,6 +66,10 @@ impl Following {
 
     /// Truncates a diverged log to the prefix that it shares with the leader's log. If that would remove committed
     /// records, the leader first gets one chance to hand the partition over.
+    ///
+    /// The log is restarted instead if diverged records may be deleted already. A truncation couldn't undo their effect on
+    /// the producers, so a transaction could stay open for ever. A tiered log restarts at the start of its tier, from
+    /// where it gets the producers as a new replica does.
     pub(crate) fn truncate_diverged(
         &mut self,
         epoch: LeaderEpoch,
@@ -76,12 +80,20 @@ impl Following {
     ) {
         let (known, own_end) = log.epoch_end(epoch);
         // Logs that share no epoch share no record.
-        let own_end = if known.0 < 0 { log.log_start() } else { own_end };
-        let to = end_offset.min(own_end).clamp(log.log_start(), log.log_end());
+        let own_end = if known.0 < 0 { log.history_start() } else { own_end };
+        let to = end_offset.min(own_end).clamp(log.history_start(), log.log_end());
         // A leader that has copied a compacted log doesn't know the epochs whose records were all removed.
         let is_compacted_away = log.rules().compacted && end_offset >= log.high_watermark();
-        if to >= log.high_watermark() || is_compacted_away || standing.was_given_up(log.last_epoch()) {
-            (self.truncating, self.dispute, out.truncate_to) = (true, None, Some(to));
+        let is_given_up = standing.was_given_up(log.last_epoch());
+        if to >= log.high_watermark() || is_compacted_away || is_given_up {
+            (self.truncating, self.dispute) = (true, None);
+            // `to` is clamped, so the logs may diverge earlier. A leader has checked the log of an in-sync replica.
+            let may_diverge_earlier = to == log.log_start() && is_given_up && !standing.is_relied_on();
+            if to < log.log_start() || may_diverge_earlier {
+                out.restart_at = Some(log.history_start());
+            } else {
+                out.truncate_to = Some(to);
+            }
         } else if self.dispute.is_none() {
             self.state_shared_end(epoch, end_offset, log);
         } else {

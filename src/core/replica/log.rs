@@ -101,6 +101,12 @@ impl ReplicaLog {
         self.tier.as_ref().map_or(self.start, |tier| tier.start.min(self.end))
     }
 
+    /// The first offset on the disk or in the object store. Leader epochs are kept down to it: local retention doesn't
+    /// wait until the logs are compared, so a follower may diverge below the start of its disk.
+    pub(crate) fn history_start(&self) -> Offset {
+        self.earliest().min(self.start)
+    }
+
     /// Whether the records before an offset are in an object store, or were deleted.
     pub(crate) fn is_tiered_below(&self, offset: Offset) -> bool {
         self.tier.as_ref().is_some_and(|tier| offset <= tier.end)
@@ -145,12 +151,12 @@ impl ReplicaLog {
         }
     }
 
-    /// Leader epoch of the last record below `end`, if the log has one.
+    /// Leader epoch of the last record below `end`, if the disk or the object store has one.
     pub(crate) fn epoch_before(&self, end: Offset) -> Option<LeaderEpoch> {
-        if end > self.start { self.epochs.epoch_at(end - 1) } else { None }
+        if end > self.history_start() { self.epochs.epoch_at(end - 1) } else { None }
     }
 
-    /// Leader epoch of the last record; -1 if the log is empty.
+    /// Leader epoch of the last record, which may be only in the object store; -1 if there is no record.
     #[must_use]
     pub fn last_epoch(&self) -> LeaderEpoch {
         self.epoch_before(self.end).unwrap_or(LeaderEpoch(-1))
@@ -222,7 +228,7 @@ impl ReplicaLog {
 
     pub(crate) fn set_tier(&mut self, tier: Option<Range<Offset>>) {
         self.tier = tier;
-        self.epochs.truncate_start(self.earliest().min(self.start));
+        self.epochs.truncate_start(self.history_start());
     }
 
     pub(crate) fn set_prior_state(&mut self, PriorState { producers, epochs }: PriorState) {
@@ -372,8 +378,7 @@ impl ReplicaLog {
     pub(crate) fn advance_start(&mut self, offset: Offset) {
         assert!(offset <= self.high_watermark, "only records below the high watermark can be deleted");
         self.start = self.start.max(offset);
-        // A follower may diverge below this start, and would keep its records there if their epochs were forgotten.
-        self.epochs.truncate_start(self.earliest().min(self.start));
+        self.epochs.truncate_start(self.history_start());
         self.producers.truncate_start(self.start);
     }
 

@@ -3,6 +3,7 @@
 use super::*;
 use crate::call::{FollowerRead, ReadOp};
 use crate::{Finding, Successor};
+use std::ops::Range;
 
 const L: NodeId = NodeId(1);
 const A: NodeId = NodeId(2);
@@ -211,9 +212,66 @@ fn an_unclean_election_lets_followers_truncate_and_begin_where_the_leader_does()
     let (mut leader, mut follower) = (started(L, &[1], 1, &state), started(A, &[1, 1, 1], 3, &state));
     step(&mut follower, ReplicaEvent::LogStart { offset: 2 });
     (0..3).for_each(|_| assert_eq!(produce(&mut leader, &at(&[NOW])).0.error, ErrorCode::None));
-    assert_eq!(fetch(&mut leader, &mut follower).1.truncate_to, Some(2));
-    step(&mut follower, ReplicaEvent::Truncated { to: 2 });
+    assert_eq!(fetch(&mut leader, &mut follower).1.restart_at, Some(2));
+    step(&mut follower, ReplicaEvent::Restarted { at: 2 });
     assert_eq!(fetch(&mut leader, &mut follower).1.restart_at, Some(0), "offset 1 has a new record");
+}
+
+/// An unclean leader and its follower, whose logs have six and four records and diverge at offset 1. Each has deleted the
+/// records below its start.
+fn diverged(tier: Option<Range<Offset>>, leaders_start: Offset, followers_start: Offset) -> [Replica; 2] {
+    let state = Assignment { unclean_epoch: Some(EPOCH), ..elected(&[]) };
+    let mut both = [started(L, &[1], 1, &state), started(A, &[1; 4], 4, &state)];
+    (0..5).for_each(|_| assert_eq!(produce(&mut both[0], &at(&[NOW])).0.error, ErrorCode::None));
+    for (replica, offset) in both.iter_mut().zip([leaders_start, followers_start]) {
+        step(replica, ReplicaEvent::Tiered { offsets: tier.clone() });
+        step(replica, ReplicaEvent::LogStart { offset });
+    }
+    both
+}
+
+/// Lets a follower fetch until its leader accepts its log. Returns whether the follower has forgotten its producers.
+fn restarts_before_it_follows([mut leader, mut follower]: [Replica; 2]) -> bool {
+    let mut has_restarted = false;
+    for _ in 0..5 {
+        let (_, followed) = fetch(&mut leader, &mut follower);
+        has_restarted |= followed.restart_at.is_some();
+        match (followed.truncate_to, followed.restart_at) {
+            (Some(to), _) => step(&mut follower, ReplicaEvent::Truncated { to }),
+            (_, Some(at)) => step(&mut follower, ReplicaEvent::Restarted { at }),
+            (None, None) => return has_restarted,
+        };
+    }
+    panic!("the leader never accepts the log");
+}
+
+#[test]
+fn a_follower_forgets_its_producers_if_either_side_has_deleted_diverged_records() {
+    assert!(!restarts_before_it_follows(diverged(None, 0, 0)));
+    for (leaders, followers) in [(0, 2), (0, 4), (2, 0), (2, 2), (2, 3), (4, 0), (5, 0)] {
+        assert!(restarts_before_it_follows(diverged(None, leaders, followers)), "{leaders} {followers}");
+    }
+}
+
+#[test]
+fn an_in_sync_follower_keeps_its_producers_although_its_epochs_are_older_than_an_unclean_election() {
+    // The batches of a mirror have the source's epochs.
+    let state = Assignment { unclean_epoch: Some(LeaderEpoch(5)), isr: vec![L, A], ..elected(&[]) };
+    let (leader, mut follower) = (started(L, &[1], 1, &state), started(A, &[1, 1], 1, &state));
+    step(&mut follower, ReplicaEvent::Tiered { offsets: Some(0..1) });
+    step(&mut follower, ReplicaEvent::LogStart { offset: 1 });
+    assert!(!restarts_before_it_follows([leader, follower]));
+}
+
+#[test]
+fn a_tiered_log_is_compared_below_the_start_of_its_disk() {
+    assert!(!restarts_before_it_follows(diverged(Some(0..5), 1, 0)));
+    for (leaders, followers) in [(0, 2), (0, 4), (2, 2), (4, 4)] {
+        assert!(
+            restarts_before_it_follows(diverged(Some(0..5), leaders, followers)),
+            "{leaders} {followers}"
+        );
+    }
 }
 
 #[test]
