@@ -91,8 +91,12 @@ fn create(state: &ClusterState, mirror: Box<Mirror>) -> Records {
         let why = format!("Mirrors need metadata.version {}.", MetadataVersion::MIRRORS);
         return refuse(ErrorCode::UnsupportedVersion, why);
     }
-    if state.mirror(&mirror.name).is_some() {
-        return refuse(ErrorCode::InvalidRequest, format!("There is a mirror {} already.", mirror.name));
+    if let Some(Mirror { name, source_cluster, source, rules, .. }) = state.mirror(&mirror.name) {
+        if (source_cluster, source, rules) == (&mirror.source_cluster, &mirror.source, &mirror.rules) {
+            return Ok(Vec::new());
+        }
+        let why = format!("There is a mirror {name} already, with another source or other rules.");
+        return refuse(ErrorCode::InvalidRequest, why);
     }
     if state.mirrors().len() >= MIRRORS_MAX {
         return refuse(ErrorCode::PolicyViolation, format!("A cluster may have {MIRRORS_MAX} mirrors."));
@@ -237,6 +241,10 @@ fn set_phase(state: &ClusterState, id: TopicId, (from, phase): (Phase, Phase), e
     let Some((topic, mirrored)) = state.topic_by_id(id).zip(state.mirrored(id)) else {
         return refuse(ErrorCode::UnknownTopicId, "A topic was deleted meanwhile.");
     };
+    // The command was sent twice, or another one had the same goal. The ends of the first one stay.
+    if mirrored.phase == phase {
+        return Ok(Vec::new());
+    }
     let is_allowed = match (from, phase) {
         (Phase::Closing { is_failover: false }, Phase::Closing { is_failover: true }) => true,
         (Phase::Closing { is_failover }, _) => phase == Phase::Promoted { is_failover },

@@ -1,4 +1,7 @@
 //! The decisions of the active controller. `decide` is pure: the same state and command give the same records.
+//!
+//! A broker sends a command again if the active controller changes before it answers, so a command may find its own result.
+//! A command that can recognize that result succeeds without records.
 
 mod acls;
 mod brokers;

@@ -62,7 +62,8 @@ fn create_code(state: &mut ClusterState, topic: NewTopic) -> ErrorCode {
 fn topic_creation_follows_kafkas_rules() {
     let mut state = cluster();
     assert_eq!(create_code(&mut state, topic("a.b")), ErrorCode::None);
-    assert_eq!(create_code(&mut state, topic("a.b")), ErrorCode::TopicAlreadyExists);
+    let namesake = NewTopic { id: TopicId([77; 16]), ..topic("a.b") };
+    assert_eq!(create_code(&mut state, namesake), ErrorCode::TopicAlreadyExists);
     assert_eq!(create_code(&mut state, topic("a_b")), ErrorCode::InvalidTopicException);
     assert_eq!(create_code(&mut state, topic("a/b")), ErrorCode::InvalidTopicException);
     let none = NewTopic { partitions: 0, ..topic("p0") };
@@ -71,6 +72,13 @@ fn topic_creation_follows_kafkas_rules() {
     assert_eq!(create_code(&mut state, many), ErrorCode::InvalidReplicationFactor);
     let zero = NewTopic { replication_factor: 0, ..topic("rf0") };
     assert_eq!(create_code(&mut state, zero), ErrorCode::InvalidReplicationFactor);
+}
+
+#[test]
+fn a_repeated_command_finds_the_topic_that_it_has_created() {
+    let (mut state, command) = (cluster(), Command::CreateTopic { topic: topic("t"), validate_only: false });
+    let created = run(&mut state, command.clone());
+    assert_eq!(decide(&state, command), (Vec::new(), created));
 }
 
 #[test]

@@ -14,7 +14,11 @@ pub(super) fn create(state: &ClusterState, new: NewTopic, validate_only: bool) -
     if let Err(why) = check_topic_name(&new.name) {
         return refuse(ErrorCode::InvalidTopicException, why);
     }
-    if state.topic(&new.name).is_some() {
+    if let Some(topic) = state.topic(&new.name) {
+        // The sender has chosen the topic ID, so the same ID means that this command was sent twice.
+        if topic.id == new.id {
+            return Ok((Vec::new(), CommandOutcome::Created(topic.clone())));
+        }
         return refuse(ErrorCode::TopicAlreadyExists, format!("Topic '{}' already exists.", new.name));
     }
     if let Some(other) = collision_key(&new.name).and_then(|key| state.collisions.get(&key)) {

@@ -93,6 +93,20 @@ fn leader_epochs_stay_far_above_those_of_the_source() {
 }
 
 #[test]
+fn a_repeated_command_succeeds_and_changes_nothing() {
+    let mut state = copying();
+    let phase = Phase::Closing { is_failover: true };
+    let close = MirrorCommand::SetPhase { topics: vec![(ID, Phase::Copying, vec![5])], phase };
+    assert_eq!(mirror(&mut state, close.clone()), ErrorCode::None);
+    for command in [create(), close] {
+        assert_eq!(decide(&state, Command::Mirror(command)), (Vec::new(), CommandOutcome::Done));
+    }
+    let MirrorCommand::Create(mut namesake) = create() else { unreachable!() };
+    namesake.rules.topics = "other".into();
+    assert_eq!(mirror(&mut state, MirrorCommand::Create(namesake)), ErrorCode::InvalidRequest);
+}
+
+#[test]
 fn a_topic_never_follows_its_source_again_once_the_copy_has_ended() {
     let (mut state, closing) = (copying(), Phase::Closing { is_failover: false });
     let add = || Command::AddPartitions { name: "t".into(), count: 2, assignment: None, validate_only: true };
