@@ -65,7 +65,7 @@ def list_offsets_append_time(b):
     b.produce(t, batch([record(n, timestamp=n) for n in range(5)], time=T0, gzip=True))
     for timestamp in (0, T0, -3, 2**61):
         yield f"{timestamp}", b.list_offsets(t, timestamp)
-    plain = b.topic("lan")
+    plain = b.topic("lan", retention_ms="-1")
     b.produce(plain, batch(time=-1))
     for timestamp in (0, 1, -3, -1):
         yield f"no timestamp: {timestamp}", b.list_offsets(plain, timestamp)
