@@ -1,12 +1,15 @@
 #!/usr/bin/env python3
-"""Starts object stores on the loopback interface: MinIO, Garage, or a folder.
+"""Starts object stores on the loopback interface: MinIO, Garage, Azurite, or a folder.
 
     with STORES["minio"]() as store, Broker({"remote.storage.url": store.url}) as broker: ...
 
 Inside the block the environment has the store's endpoint and credentials, for Ringlog and for rclone's remote `store:`.
-The programs come from the PATH, or else from conda-forge. `stores.py --install [PROGRAM...]` only installs them.
+The programs come from the PATH, or else from conda-forge; Azurite comes from npm. `stores.py --install [PROGRAM...]`
+only installs them.
 """
 
+import base64
+import email.utils
 import hashlib
 import hmac
 import http.client
@@ -29,10 +32,13 @@ from credentials import Authority
 PACKAGES = {"minio": "minio-server", "garage": "garage", "rclone": "rclone"}
 BUCKET, PLACE, REGION = "ringlog", "place", "us-east-1"
 KAFKA_VERSION = "4.4.0"
+AZURITE_VERSION = "3.35.0"
 
 
 def program(name):
     """Returns the path of a program. Ends the script as skipped if there is no means to install it."""
+    if name == "azurite":
+        return _azurite()
     prefix = ROOT / "target/tools" / name
     if found := shutil.which(name) or shutil.which(name, path=prefix / "bin"):
         return found
@@ -42,6 +48,14 @@ def program(name):
     subprocess.run(["micromamba", "create", "--quiet", "--yes", "--prefix", prefix, "--channel", "conda-forge",
                     PACKAGES[name]], check=True, stdout=subprocess.DEVNULL)
     return str(prefix / "bin" / name)
+
+
+def _azurite():
+    prefix = ROOT / f"target/tools/azurite-{AZURITE_VERSION}"
+    if not (binary := prefix / "node_modules/.bin/azurite-blob").exists():
+        subprocess.run(["npm", "install", "--silent", "--no-audit", "--no-fund", "--ignore-scripts", "--prefix", prefix,
+                        f"azurite@{AZURITE_VERSION}"], check=True)
+    return str(binary)
 
 
 def kafka_settings(folder):
@@ -98,6 +112,7 @@ class Server:
     """An S3 server with one bucket. It can be killed and started again."""
 
     url, scheme = f"s3://{BUCKET}/{PLACE}", "http"
+    secret_variable = "AWS_SECRET_ACCESS_KEY"
 
     def __init__(self):
         self.binary, self.port, self.process = program(self.name), reserve_ports(), None
@@ -106,12 +121,9 @@ class Server:
     def __enter__(self):
         self.folder, self.outer = Path(tempfile.mkdtemp(prefix="ringlog-store.")), dict(os.environ)
         # The user's own settings must not lead a test to a real cloud.
-        for name in [name for name in os.environ if name.startswith("AWS_")]:
+        for name in [name for name in os.environ if name.startswith(("AWS_", "AZURE_"))]:
             del os.environ[name]
-        rclone = {"TYPE": "s3", "PROVIDER": "Other", "ENV_AUTH": "true", "ENDPOINT": f"{self.scheme}://{self.address}"}
-        os.environ.update({f"RCLONE_CONFIG_STORE_{name}": value for name, value in rclone.items()},
-                          AWS_ACCESS_KEY_ID=self.key, AWS_SECRET_ACCESS_KEY=self.secret, AWS_REGION=REGION,
-                          AWS_ENDPOINT_URL=f"{self.scheme}://{self.address}", NO_PROXY="127.0.0.1")
+        self.export()
         try:
             self.start()
             self.create_bucket()
@@ -125,6 +137,12 @@ class Server:
         os.environ.clear()
         os.environ.update(self.outer)
         _remove(self.folder, kind)
+
+    def export(self):
+        rclone = {"TYPE": "s3", "PROVIDER": "Other", "ENV_AUTH": "true", "ENDPOINT": f"{self.scheme}://{self.address}"}
+        os.environ.update({f"RCLONE_CONFIG_STORE_{name}": value for name, value in rclone.items()},
+                          AWS_ACCESS_KEY_ID=self.key, AWS_SECRET_ACCESS_KEY=self.secret, AWS_REGION=REGION,
+                          AWS_ENDPOINT_URL=f"{self.scheme}://{self.address}", NO_PROXY="127.0.0.1")
 
     def start(self):
         def answers():
@@ -158,6 +176,9 @@ class Server:
             signature = hmac.digest(signature, part.encode(), "sha256")
         headers["authorization"] = (f"AWS4-HMAC-SHA256 Credential={self.key}/{scope}, SignedHeaders={signed}, "
                                     f"Signature={signature.hex()}")
+        return self.send(method, path, query, body, headers)
+
+    def send(self, method, path, query, body, headers):
         connection = self.connect()
         try:
             connection.request(method, f"{path}?{query}".rstrip("?"), body, headers)
@@ -257,7 +278,51 @@ class Garage(Server):
         garage("bucket", "allow", "--read", "--write", BUCKET, "--key", self.key)
 
 
-STORES = {"minio": Minio, "minio-tls": MinioWithTls, "garage": Garage, "folder": Folder}
+class Azurite(Server):
+    """Microsoft's emulator of Azure Blob Storage. The bucket is a container, and the key is the name of the account."""
+
+    name, url, secret_variable = "azurite", f"az://{BUCKET}/{PLACE}", "AZURE_STORAGE_ACCOUNT_KEY"
+
+    def __init__(self):
+        super().__init__()
+        self.key = "account"
+
+    def export(self):
+        endpoint = f"http://{self.address}/{self.key}"
+        rclone = {"TYPE": "azureblob", "ACCOUNT": self.key, "KEY": self.secret, "ENDPOINT": endpoint}
+        os.environ.update({f"RCLONE_CONFIG_STORE_{name}": value for name, value in rclone.items()},
+                          AZURE_STORAGE_ACCOUNT_NAME=self.key, AZURE_STORAGE_ACCOUNT_KEY=self.secret,
+                          AZURE_STORAGE_ENDPOINT=endpoint, NO_PROXY="127.0.0.1")
+
+    def command(self):
+        return ["env", f"AZURITE_ACCOUNTS={self.key}:{self.secret}", self.binary, "--silent", "--disableTelemetry",
+                "--skipApiVersionCheck", "--blobHost", "127.0.0.1", "--blobPort", str(self.port), "--location", self.folder]
+
+    def create_bucket(self):
+        self.demand("PUT", f"/{BUCKET}", {"restype": "container"})
+
+    def request(self, method, path, query=None, body=b""):
+        """Returns the status and the body. The request is signed with Azure's scheme SharedKey."""
+        path, query = f"/{self.key}{path}", sorted((query or {}).items())
+        headers = {"x-ms-blob-type": "BlockBlob", "x-ms-date": email.utils.formatdate(usegmt=True), "x-ms-version": "2023-11-03"}
+        # The signature has a line for each of eleven standard headers. Only the third, Content-Length, is sent.
+        text = "\n".join([method, "", "", str(len(body) or ""), *[""] * 8, *map(":".join, headers.items()),
+                          f"/{self.key}{path}", *map(":".join, query)])
+        signature = base64.b64encode(hmac.digest(base64.b64decode(self.secret), text.encode(), "sha256")).decode()
+        headers["authorization"] = f"SharedKey {self.key}:{signature}"
+        return self.send(method, path, urllib.parse.urlencode(query), body, headers)
+
+    def names(self, folder):
+        names, query = [], {"restype": "container", "comp": "list", "prefix": f"{PLACE}/{folder}/"}
+        while True:
+            page = self.demand("GET", f"/{BUCKET}", query)
+            names += re.findall(f"<Name>{PLACE}/(.*?)</Name>", page)
+            if not (marker := re.search("<NextMarker>([^<]+)", page)):
+                return names
+            query["marker"] = marker[1]
+
+
+STORES = {"minio": Minio, "minio-tls": MinioWithTls, "garage": Garage, "azurite": Azurite, "folder": Folder}
 
 if __name__ == "__main__":
     if sys.argv[1:2] != ["--install"]:

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from client import batch
 from cluster import Broker, wait_for
 from common import COLD, TIERED, arguments, flags, metric, quick, ringlog, store_command, wait_until_empty
-from stores import STORES, Server
+from stores import BUCKET, STORES, Server
 from topics import (EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING, LATEST, LATEST_TIERED, MAX_TIME, Topic, assert_same,
                     producer, raw)
 
@@ -20,9 +20,9 @@ def store_check(store):
     assert "no cluster owns" in store_command(store, "check") and not store.names("check")
     assert "no cluster has saved" in store_command(store, "status", fails=True)
     if isinstance(store, Server):
-        said = store_command(store, "check", fails=True, environment={"AWS_SECRET_ACCESS_KEY": "a-wrong-secret"})
-        assert "Check the credentials" in said and "a-wrong-secret" not in said, said
-        said = ringlog("store", "check", *flags({"remote.storage.url": "s3://missing/place"}), fails=True)
+        said = store_command(store, "check", fails=True, environment={store.secret_variable: "aWrongSecret"})
+        assert "Check the credentials" in said and "aWrongSecret" not in said, said
+        said = ringlog("store", "check", *flags({"remote.storage.url": store.url.replace(BUCKET, "missing")}), fails=True)
         assert "bucket exists" in said, said
 
 
