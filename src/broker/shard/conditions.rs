@@ -8,7 +8,7 @@ use ringlog_conf::address::join_host_port;
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::incidents::IncidentKind;
 use ringlog_metrics::layout::{
-    Broker, Layout, LogPosition, Partition, ReadProgress, Topic, TransactionalWriter,
+    Broker, Cleanup, Layout, LogPosition, Partition, ReadProgress, Topic, TransactionalWriter,
 };
 use std::collections::BTreeMap;
 
@@ -154,7 +154,8 @@ impl<B: BrokerRuntime> Shard<B> {
         let node = &self.0.node;
         let view = node.view().read();
         let voters = node.voters().iter().map(|id| id.0).collect();
-        let (cluster, brokers, topics) = (node.cluster_id().to_owned(), brokers(&view), topics(&view, skip));
+        let topics = topics(&view, node.settings(&view).value("log.cleanup.policy"), skip);
+        let (cluster, brokers) = (node.cluster_id().to_owned(), brokers(&view));
         Layout { cluster, node: node.id().0, brokers, voters, topics }
     }
 
@@ -184,12 +185,18 @@ fn brokers(cluster: &ClusterState) -> Vec<Broker> {
     brokers
 }
 
-fn topics(cluster: &ClusterState, skip: usize) -> Vec<Topic> {
+fn topics(cluster: &ClusterState, default_policy: &str, skip: usize) -> Vec<Topic> {
     let (mut topics, mut count) = (Vec::new(), 0);
     for topic in cluster.topics().skip(skip) {
         let partitions = (0..).zip(&topic.partitions).map(|(index, entry)| partition(index, entry)).collect();
         let min_in_sync = cluster.min_insync_replicas(topic);
-        topics.push(Topic { name: topic.name.to_string(), min_in_sync, partitions });
+        let [policy, tiered, copy_disabled] =
+            Cleanup::KEYS.map(|key| topic.configs.get(key).map(String::as_str));
+        let cleanup = match cluster.read_only(topic.id) {
+            Some(_) => Cleanup::Other,
+            None => Cleanup::of([policy.or(Some(default_policy)), tiered, copy_disabled]),
+        };
+        topics.push(Topic { name: topic.name.to_string(), min_in_sync, partitions, cleanup });
         count += topic.partitions.len();
         if count >= LAYOUT_PARTITIONS {
             break;

@@ -28,6 +28,36 @@ pub struct Topic {
     /// `min.insync.replicas`; 0 if unknown.
     pub min_in_sync: usize,
     pub partitions: Vec<Partition>,
+    pub cleanup: Cleanup,
+}
+
+/// How a topic's old records can leave the disks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Cleanup {
+    /// The settings aren't known, or no retention frees the disks without deleting records in the object store.
+    #[default]
+    Other,
+    /// Retention deletes them, and the topic has nothing in the object store.
+    Retention,
+    /// The local retention deletes them, and the object store keeps them.
+    Upload,
+}
+
+impl Cleanup {
+    /// The settings whose values `of` takes.
+    pub const KEYS: [&str; 3] = ["cleanup.policy", "remote.storage.enable", "remote.log.copy.disable"];
+
+    #[must_use]
+    pub fn of([policy, tiered, copy_disabled]: [Option<&str>; 3]) -> Self {
+        let is_set = |value: Option<&str>| value.is_some_and(|it| it.trim().eq_ignore_ascii_case("true"));
+        match policy {
+            Some(policy) if !is_set(tiered) && policy.contains("delete") => Cleanup::Retention,
+            Some(policy) if is_set(tiered) && !is_set(copy_disabled) && !policy.contains("compact") => {
+                Cleanup::Upload
+            }
+            _ => Cleanup::Other,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -86,7 +86,12 @@ mod tests {
         let judged = |replicas: &[i32], in_sync: &[i32], min_in_sync| {
             let partition =
                 Partition { replicas: replicas.into(), in_sync: in_sync.into(), ..Partition::default() };
-            let topics = vec![Topic { name: "t".into(), min_in_sync, partitions: vec![partition] }];
+            let topics = vec![Topic {
+                name: "t".into(),
+                min_in_sync,
+                partitions: vec![partition],
+                ..Topic::default()
+            }];
             counts(&Layout { topics, ..Layout::default() }, &[])
         };
         assert_eq!(judged(&[1, 2, 3], &[1, 2, 3], 2), (0, 0));
@@ -103,7 +108,12 @@ mod tests {
     fn the_only_copy_waits_for_its_move_and_strangers_learn_no_name() {
         let partition =
             Partition { replicas: vec![2, 1], adding: vec![2], in_sync: vec![1], ..Partition::default() };
-        let topics = vec![Topic { name: "payroll".into(), min_in_sync: 1, partitions: vec![partition] }];
+        let topics = vec![Topic {
+            name: "payroll".into(),
+            min_in_sync: 1,
+            partitions: vec![partition],
+            ..Topic::default()
+        }];
         let layout = Layout { topics, ..Layout::default() };
         for shows_names in [false, true] {
             let obstacles = judge_stop(&layout, &BTreeSet::new(), 1, shows_names).obstacles;

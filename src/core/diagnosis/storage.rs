@@ -5,8 +5,9 @@ use crate::evidence::last_logged_error;
 use crate::facts::{Facts, is_internal};
 use crate::finding::{Finding, Kind, Level, names, size, time};
 use ringlog_base::plural;
-use ringlog_metrics::condition::Condition;
+use ringlog_metrics::condition::{Condition, StoreWork};
 use ringlog_metrics::incidents::{Incident, IncidentKind};
+use ringlog_metrics::layout::{Cleanup, Topic};
 
 /// The percentages of free disk space below which there is a warning, and below which the problem is urgent.
 const LOW_PERCENT: u64 = 10;
@@ -222,20 +223,46 @@ fn space_users(facts: &Facts, disk: &DiskUse) -> (String, String) {
             format!(" The disk has {}. The largest topics there: {}.", disk.parts_text(), names(largest))
         }
     };
-    // The advice leaves out retention.bytes and delete-records, which don't free a partition's only segment.
-    // It names no topic whose records would be deleted in vain, because something else fills the disk.
-    let would_help = |bytes: u64| bytes >= disk.total_bytes / 100 * HELPFUL_PERCENT;
-    let advice = match topics.iter().find(|(bytes, topic)| !is_internal(topic) && would_help(*bytes)) {
-        Some((_, topic)) => format!(
-            "Add space, delete other files on that disk, or keep less. `ringlog topic alter {} --set retention.ms=1h` \
-             frees the segments whose newest record is older than an hour. Only whole segments are freed \
-             (segment.bytes, 1 GiB by default), so a partition with one segment keeps all or nothing: stop its \
-             producers, and retention.ms=1s deletes all its records. Retention needs cleanup.policy=delete, and \
-             `--unset` restores the default.",
-            topic.name
-        ),
-        None => "Add space, or delete other files on that disk. No single topic takes enough of it to help."
-            .to_owned(),
+    // The advice names no topic whose records would be deleted in vain, because something else fills the disk.
+    topics.retain(|(bytes, topic)| !is_internal(topic) && *bytes >= disk.total_bytes / 100 * HELPFUL_PERCENT);
+    let cure = topics.iter().find_map(|(bytes, topic)| cure(facts, topic, *bytes));
+    let otherwise = match topics.is_empty() {
+        true => "Add space, or delete other files on that disk. No single topic takes enough of it to help.",
+        false => "Add space, delete other files on that disk, or move partitions to other brokers.",
     };
-    (users, advice)
+    (users, cure.unwrap_or_else(|| otherwise.to_owned()))
+}
+
+/// How to free the bytes that a topic has on a disk. The total retention of a tiered topic is never named: it deletes the
+/// oldest records first, and those are only in the store.
+fn cure(facts: &Facts, topic: &Topic, bytes: u64) -> Option<String> {
+    let (name, size) = (&topic.name, size(bytes));
+    let are_uploads_stuck = facts.conditions().any(|(_, it)| {
+        matches!(
+            it,
+            Condition::StoreFails { work: StoreWork::Upload | StoreWork::Snapshot, .. }
+                | Condition::UploadBehind { .. }
+        )
+    });
+    let warning = "Don't shorten its total retention, which would delete its history in the store.";
+    Some(match topic.cleanup {
+        Cleanup::Other => return None,
+        Cleanup::Upload if are_uploads_stuck => format!(
+            "Add space, or get the uploads going: the finding about the object store says what holds them up. Topic {name} \
+             is tiered, so its records leave the disk only when they are uploaded, and then by local.retention.ms or \
+             local.retention.bytes. {warning}"
+        ),
+        Cleanup::Upload => format!(
+            "Add space, or keep less of the tiered topic {name} on the disks. `ringlog topic alter {name} --set \
+             local.retention.bytes=0` frees up to {size} there, as far as it is uploaded, and loses no record. {warning}"
+        ),
+        // The advice leaves out retention.bytes and delete-records, which don't free a partition's only segment.
+        Cleanup::Retention => format!(
+            "Add space, delete other files on that disk, or keep less. `ringlog topic alter {name} --set retention.ms=1h` \
+             deletes the segments whose newest record is older than an hour, for good and on all brokers: up to {size} on \
+             this disk. With --dry-run it only says how much. Only whole segments are freed (segment.bytes, 1 GiB by \
+             default), so a partition with one segment keeps all or nothing: stop its producers, and retention.ms=1s \
+             deletes all its records. Set the former value again afterwards."
+        ),
+    })
 }

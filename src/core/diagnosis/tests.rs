@@ -7,7 +7,7 @@ use super::*;
 use ringlog_metrics::activity::{ClientActivity, ShardActivity};
 use ringlog_metrics::condition::{Condition, ConnectionLimit, PartitionNames};
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind, Incidents, Pause};
-use ringlog_metrics::layout::{Broker, Layout, LogPosition, Partition, ReadProgress, Topic};
+use ringlog_metrics::layout::{Broker, Cleanup, Layout, LogPosition, Partition, ReadProgress, Topic};
 use ringlog_metrics::shares::{LetterProblem, ShareCounts, ShareProgress, ShareStatus};
 
 const GB: u64 = 1_000_000_000;
@@ -22,8 +22,12 @@ fn cluster(replicas: &[&[i32]]) -> Facts {
         in_sync: ids.to_vec(),
         ..Partition::default()
     };
-    let topic =
-        Topic { name: "t".into(), min_in_sync: 2, partitions: (0..).zip(replicas).map(partition).collect() };
+    let topic = Topic {
+        name: "t".into(),
+        min_in_sync: 2,
+        partitions: (0..).zip(replicas).map(partition).collect(),
+        cleanup: Cleanup::Retention,
+    };
     let (brokers, voters) = ((1..=3).map(broker).collect(), vec![1, 2, 3]);
     let layout = Layout { cluster: "c".into(), node: 1, brokers, voters, topics: vec![topic] };
     Facts { layout, nodes: (1..=3).map(|id| (id, Vec::new())).collect(), ..Facts::default() }

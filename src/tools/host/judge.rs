@@ -189,12 +189,11 @@ fn file_system(facts: &Facts) -> Finding {
 fn space(facts: &Facts) -> Option<Finding> {
     let (total, usable) = facts.space?;
     let is_short = (usable as f64) < total as f64 * FREE_SHARE_MIN;
-    Some(
-        ok("free space", format!("{} of {}", size(usable), size(total))).warn_if(
-            is_short,
-            "A broker without space refuses records. Free some, or set log.retention.bytes.",
-        ),
-    )
+    Some(ok("free space", format!("{} of {}", size(usable), size(total))).warn_if(
+        is_short,
+        "A broker without space refuses records. Free some. `ringlog config alter --all-brokers --set \
+             log.retention.bytes=N --dry-run` says what a limit would delete, also in an object store.",
+    ))
 }
 
 fn disk(facts: &Facts) -> Option<Finding> {

@@ -1,6 +1,7 @@
 //! Healthy shapes that must cause no warning, advice that needs proof, and silence.
 
 use super::*;
+use ringlog_metrics::condition::StoreWork;
 use ringlog_metrics::layout::TransactionalWriter;
 
 fn setting(name: &str, value: &str) -> Condition {
@@ -33,6 +34,28 @@ fn an_abort_is_mentioned_only_if_the_producer_is_gone() {
 fn deleting_records_is_not_advised_if_other_files_fill_the_disk() {
     let advice = |bytes| judge(&with_nearly_full_disk(bytes)).remove(0).advice;
     assert!(advice(30 * GB).contains("alter t --set retention.ms") && !advice(GB / 10).contains("retention"));
+}
+
+#[test]
+fn no_advice_deletes_records_in_the_object_store() {
+    let advice = |settings, fault: Option<Condition>| {
+        let mut facts = with_nearly_full_disk(25 * GB);
+        facts.layout.topics[0].cleanup = Cleanup::of(settings);
+        facts.nodes.entry(1).or_default().extend(fault);
+        judge(&facts).into_iter().find(|it| it.kind == Kind::DiskSpace).unwrap().advice
+    };
+    let (delete, yes) = (Some("delete"), Some("true"));
+    assert!(advice([delete, None, None], None).contains("up to 50 GB"));
+    let tiered = advice([delete, yes, None], None);
+    assert!(tiered.contains("--set local.retention") && !tiered.contains(" retention."), "{tiered}");
+    let fault = Condition::StoreFails { work: StoreWork::Upload, why: String::new() };
+    let stuck = advice([delete, yes, None], Some(fault));
+    assert!(stuck.contains("uploads") && !stuck.contains("topic alter"), "{stuck}");
+    for settings in
+        [[delete, yes, yes], [Some("compact,delete"), yes, None], [Some("compact"), None, None], [None; 3]]
+    {
+        assert!(!advice(settings, None).contains("retention"), "{settings:?}");
+    }
 }
 
 #[test]

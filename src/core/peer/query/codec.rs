@@ -138,7 +138,8 @@ macro_rules! values {
 
 /// Implements the encoding for structs. Fields are encoded in the order listed.
 macro_rules! structs {
-    ($($type:ident { $($field:ident),* })*) => {
+    // A field after the semicolon is used only within a node, and isn't encoded.
+    ($($type:ident { $($field:ident),* $(; $local:ident)? })*) => {
         $(impl Field for $type {
             fn put(&self, w: &mut Writer) {
                 $(self.$field.put(w);)*
@@ -146,7 +147,7 @@ macro_rules! structs {
             }
 
             fn get(r: &mut Reader) -> Result<Self, DecodeError> {
-                let value = $type { $($field: Field::get(r)?),* };
+                let value = $type { $($field: Field::get(r)?,)* $($local: Default::default())? };
                 r.skip_tagged_fields().map(|()| value)
             }
         })*
@@ -348,7 +349,7 @@ structs! {
     TransactionalWriter { id, idle_ms, pause_max_ms, is_connected }
     Layout { cluster, node, brokers, voters, topics }
     Broker { id, addresses, is_active }
-    Topic { name, min_in_sync, partitions }
+    Topic { name, min_in_sync, partitions; cleanup }
     Partition { index, leader, replicas, in_sync, eligible, adding, bytes }
     ReadProgress {
         group, topic, partition, committed, reader, has_members, settled_ms, standing_ms, interval_ms, read_rate

@@ -13,7 +13,7 @@ use ringlog_client::{BrokerConnection, ClientError};
 use ringlog_diagnosis::{Facts, names};
 use ringlog_io::{NetError, World as _};
 use ringlog_metrics::condition::{Condition, PartitionNames, RACK_SETTING};
-use ringlog_metrics::layout::{Broker, Partition, Topic};
+use ringlog_metrics::layout::{Broker, Cleanup, Partition, Topic};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::metadata_response::{MetadataResponse, MetadataResponseTopic};
 use std::collections::{BTreeMap, BTreeSet};
@@ -167,12 +167,12 @@ fn topic(topic: &MetadataResponseTopic) -> Topic {
     });
     Topic {
         name: topic.name.as_deref().unwrap_or_default().to_owned(),
-        min_in_sync: 0,
         partitions: partitions.collect(),
+        ..Topic::default()
     }
 }
 
-/// Requests min.insync.replicas of these topics.
+/// Requests min.insync.replicas and the kind of cleanup of these topics.
 pub(crate) async fn settings(
     session: &mut Session,
     id: i32,
@@ -182,14 +182,16 @@ pub(crate) async fn settings(
     let wanted: BTreeSet<&str> = wanted.iter().filter_map(|topic| topic.name.as_deref()).collect();
     let mut all: Vec<&mut Topic> =
         facts.layout.topics.iter_mut().filter(|it| wanted.contains(it.name.as_str())).collect();
+    let keys = [&Cleanup::KEYS[..], &[MIN_IN_SYNC]].concat();
     for topics in all.chunks_mut(TOPICS_AT_ONCE) {
         let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
-        let operation = settings::describe_topics(&Resource::Broker(Some(id)), &names, &[MIN_IN_SYNC], false);
+        let operation = settings::describe_topics(&Resource::Broker(Some(id)), &names, &keys, false);
         let outcomes = session.run(operation).await?;
-        let values: BTreeMap<_, _> =
-            outcomes.iter().flatten().map(|(name, it)| (name, value_of(it, MIN_IN_SYNC))).collect();
+        let values: BTreeMap<_, _> = outcomes.iter().flatten().map(|(name, it)| (name, it)).collect();
         for topic in topics {
-            topic.min_in_sync = values.get(&topic.name).and_then(|value| (*value)?.parse().ok()).unwrap_or(0);
+            let value = |key| value_of(values.get(&topic.name)?, key);
+            topic.min_in_sync = value(MIN_IN_SYNC).and_then(|value| value.parse().ok()).unwrap_or(0);
+            topic.cleanup = Cleanup::of(Cleanup::KEYS.map(value));
         }
         // A topic may have been deleted since the metadata was read.
         let mut refusals = outcomes.into_iter().filter_map(Result::err);
