@@ -501,3 +501,19 @@ fn a_large_journal_is_not_searched_for_a_log_that_another_replica_has() {
         assert!(reads < 32, "{reads} reads");
     });
 }
+
+#[test]
+fn a_second_stray_log_does_not_replace_the_first() {
+    Machine::run(13, async |machine| {
+        machine.start_without_sorting().await;
+        machine.append_to_all(9).await;
+        for extension in ["stray", "stray-2"] {
+            machine.store(key(0)).close_logs(&[key(0)]).wait().await;
+            let path = machine.store(key(0)).set_aside_numbered(key(0), "stray").await.unwrap();
+            assert_eq!(path.extension().unwrap(), extension);
+            machine.create(key(0)).await;
+        }
+        let first = machine.store(key(0)).salvage(key(0), Some("stray"), 0).await;
+        assert!(matches!(first, Ok(ringlog_storage::Salvaged::Batches(_))), "{first:?}");
+    });
+}

@@ -192,10 +192,8 @@ impl<B: BrokerRuntime> MetadataApplier<B> {
     fn settings(&self, view: &ClusterState, topic: &Topic) -> (Rules, LogConf, Option<TierConf>) {
         let in_force = self.node.settings(view);
         let conf = TopicConf::check(&topic.configs, &in_force).unwrap_or_else(|problems| {
-            // The topic's settings were valid when they were committed, but a default of this broker may have changed
-            // since.
-            tracing::error!(topic = %topic.name, ?problems, "invalid topic settings; using this broker's defaults");
-            TopicConf::defaults(&in_force)
+            tracing::error!(topic = %topic.name, ?problems, "invalid topic settings; keeping all records of the topic");
+            TopicConf::keeping_all(&topic.configs, &in_force)
         });
         // A mirrored log starts where its source does. It keeps its records if the source is gone.
         let conf =

@@ -65,7 +65,7 @@ pub(super) async fn set_strays_aside<B: BrokerRuntime>(
         mine.filter(|key| !is_replica(&view, *key, me)).collect()
     };
     for key in strays {
-        match replicas.store().set_aside(key, "stray").await {
+        match replicas.store().set_aside_numbered(key, "stray").await {
             Ok(kept) => {
                 let kept = kept.display();
                 let what = "a log that belongs to no replica was set aside and may be deleted";

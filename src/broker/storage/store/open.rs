@@ -333,6 +333,26 @@ impl<W: World> LogStore<W> {
         closed::forget(engine, &own);
     }
 
+    /// Like `set_aside`, but keeps the older directories: the extension gets a number if `reason` is taken.
+    ///
+    /// # Errors
+    /// As for `set_aside`, or an older directory can't be examined.
+    pub async fn set_aside_numbered(
+        &self,
+        key: TopicPartition,
+        reason: &str,
+    ) -> Result<PathBuf, StorageError> {
+        let (mut extension, mut number) = (reason.to_owned(), 1_u64);
+        loop {
+            match self.engine.world.files().list(&self.engine.dir_of(key).with_extension(&extension)).await {
+                Err(IoError::NotFound(_)) => return self.set_aside(key, &extension).await,
+                Err(error) => return Err(error.into()),
+                Ok(_) => number += 1,
+            }
+            extension = format!("{reason}-{number}");
+        }
+    }
+
     /// Renames the directory of a log that isn't open: `reason` becomes its extension. Replaces an older directory of
     /// that name. Returns the new path.
     ///

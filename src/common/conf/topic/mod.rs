@@ -148,6 +148,27 @@ impl TopicConf {
         })
     }
 
+    /// The settings for a topic whose overrides `check` refuses, for example because a newer version wrote them. The valid
+    /// overrides apply, but no record is deleted or compacted away, because a refused override may be meant to keep it.
+    #[must_use]
+    pub fn keeping_all(overrides: &BTreeMap<String, String>, broker: &EffectiveConf<'_>) -> Self {
+        let mut valid = overrides.clone();
+        valid.retain(|name, value| check_value(name, value).is_ok());
+        let conf = TopicConf::check(&valid, broker).unwrap_or_else(|_| TopicConf::defaults(broker));
+        TopicConf {
+            retention_ms: None,
+            retention_bytes: None,
+            min_compaction_lag_ms: i64::MAX,
+            max_compaction_lag_ms: i64::MAX,
+            tiering: conf.tiering.map(|it| Tiering {
+                local_retention_ms: None,
+                local_retention_bytes: None,
+                ..it
+            }),
+            ..conf
+        }
+    }
+
     /// The settings of a topic without overrides.
     ///
     /// # Panics
@@ -204,6 +225,23 @@ mod tests {
         assert_eq!(TopicConf::defaults(&plain).max_message_bytes, 1_048_588);
         let kept = TopicConf::check(&overrides(&[("cleanup.policy", "")]), &plain).unwrap();
         assert_eq!((kept.cleanup_compact, kept.cleanup_delete), (false, false));
+    }
+
+    #[test]
+    fn a_topic_with_an_unknown_setting_keeps_its_records_and_its_other_settings() {
+        let (start, none) = (BrokerConf::defaults(), BTreeMap::new());
+        let broker = EffectiveConf { startup: &start, all_brokers: &none, this_broker: &none };
+        let given = overrides(&[
+            ("retention.hold", "true"),
+            ("min.insync.replicas", "3"),
+            ("remote.storage.enable", "true"),
+        ]);
+        let conf = TopicConf::keeping_all(&given, &broker);
+        assert_eq!(
+            (conf.retention_ms, conf.min_compaction_lag_ms, conf.min_insync_replicas),
+            (None, i64::MAX, 3)
+        );
+        assert_eq!(conf.tiering.map(|it| it.local_retention_ms), Some(None));
     }
 
     #[test]
