@@ -28,7 +28,7 @@ pub use command::{
     QuorumInfo, QuorumReplicaInfo, Reassignment, Registration, Succession,
 };
 pub use configs::{ConfigEdit, ConfigTarget, apply_edit};
-pub use decide::{check_config_change, check_new_mirrored_topic, decide, find_mirror};
+pub use decide::{acls_removed_by, check_config_change, check_new_mirrored_topic, decide, find_mirror};
 pub use demotion::{DEMOTED_KEY, Demotion, Withdrawal};
 pub use entry::{BrokerEntry, Endpoint, NO_LEADER, PartitionEntry, Topic, VoterEntry};
 pub use mirror::{

@@ -1,7 +1,9 @@
 //! Which of the source's ACLs a mirror copies.
 
-use crate::Findings;
+use crate::{Findings, SourceView};
 use ringlog_admin::acls::Acl;
+use ringlog_base::plural;
+use ringlog_cluster::ClusterState;
 use ringlog_security::acl::{AclBinding, AclHost, AclOperation, PatternType, Permission, ResourceType};
 
 /// The resources that applications use. Rights on the cluster would make the source's administrators administrators here.
@@ -33,6 +35,30 @@ pub fn convert(source: &[Acl], findings: &mut Findings) -> Option<Vec<AclBinding
         }
     }
     is_safe.then_some(acls)
+}
+
+/// Whether a mirror may remove the `count` ACLs that its source no longer lists. A source that has lost its metadata lists
+/// no ACL either, so it must still have every copied topic. One topic isn't enough, because clients create new topics in an
+/// empty source, and the mirror copies them.
+pub fn may_remove(
+    cluster: &ClusterState,
+    mirror: &str,
+    source: &SourceView,
+    count: usize,
+    findings: &mut Findings,
+) -> bool {
+    let mut copies = cluster.topics_of_mirror(mirror).filter(|(_, it)| it.phase.follows_source());
+    let Some((missing, _)) = copies.find(|(topic, _)| source.topic(&topic.name, topic.id).is_err()) else {
+        return true;
+    };
+    let text = format!(
+        "this cluster keeps {} that the source no longer has, because the source also lacks topic {} and may have lost its \
+         metadata; if it hasn't, use `ringlog acl remove`",
+        plural(count, "ACL"),
+        missing.name
+    );
+    findings.error("ACLs", text);
+    false
 }
 
 fn binding(resource: ResourceType, acl: &Acl) -> Option<AclBinding> {

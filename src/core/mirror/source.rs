@@ -70,8 +70,8 @@ impl SourceView {
             }
             Some(topic) if topic.error != 0 => Err(Problem::of_code(topic.error)),
             Some(topic) if topic.id != id => Err(Problem::stop(format!(
-                "the source has deleted the topic and created it again (ID {} instead of {id}); delete it here to copy \
-                 the new one",
+                "the source has deleted the topic and created it again (ID {} instead of {id}). The old records are now only \
+                 here: fail over to keep them, or delete the topic here to copy the new one",
                 topic.id
             ))),
             Some(topic) => Ok(topic),

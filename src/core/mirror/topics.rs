@@ -51,9 +51,10 @@ pub fn is_followed(
         Some(local) if local.id == topic.id => {
             (false, "an earlier or another mirror has brought it here, so it is left alone")
         }
-        Some(_) => {
-            (true, "this cluster has another topic of that name; delete that one, or exclude the name")
-        }
+        Some(_) => (
+            true,
+            "this cluster has another topic of that name; exclude the name, or see with `ringlog topic delete --dry-run` what that topic holds",
+        ),
         None => return true,
     };
     if is_error {

@@ -143,6 +143,21 @@ pub(super) async fn acls<B: BrokerRuntime>(
     if source.node().conf().authorizer.is_none() {
         findings.note("ACLs", "they have no effect, because this cluster has no authorizer");
     }
-    let acls = ringlog_mirror::acls::convert(&listed, findings)?;
+    let mut acls = ringlog_mirror::acls::convert(&listed, findings)?;
+    let removed = ringlog_cluster::acls_removed_by(&source.node().view().read(), &mirror.name, &acls);
+    if !removed.is_empty() {
+        // The topics are read after the ACLs, because the source may lose its metadata between two requests.
+        let view =
+            source.view(None, None).await.map_err(|problem| findings.error("ACLs", problem.text)).ok()?;
+        if !ringlog_mirror::acls::may_remove(
+            &source.node().view().read(),
+            &mirror.name,
+            &view,
+            removed.len(),
+            findings,
+        ) {
+            acls.extend(removed);
+        }
+    }
     Some(MirrorCommand::FollowAcls { mirror: mirror.name.clone(), acls })
 }

@@ -270,6 +270,14 @@ fn set_phase(state: &ClusterState, id: TopicId, (from, phase): (Phase, Phase), e
     Ok(records)
 }
 
+/// The ACLs that a mirror would remove here if its source had only these.
+#[must_use]
+pub fn acls_removed_by(state: &ClusterState, mirror: &str, source: &[AclBinding]) -> Vec<AclBinding> {
+    let records = state.mirror(mirror).map(|it| follow_acls(state, it, source.to_vec())).unwrap_or_default();
+    let removed = |record| if let MetadataRecord::RemoveAcl { acl } = record { Some(acl) } else { None };
+    records.into_iter().filter_map(removed).collect()
+}
+
 fn follow_acls(state: &ClusterState, mirror: &Mirror, source: Vec<AclBinding>) -> Vec<MetadataRecord> {
     // Administrators fence the source by changing its ACLs, which must not lock out the clients that have moved here.
     let moved = state.topics_of_mirror(&mirror.name).filter(|(_, it)| !it.phase.follows_source());

@@ -6,9 +6,11 @@ use crate::cluster::caller::{Caller, Log, To};
 use crate::cluster::writer::{Producer, delete_records};
 use crate::cluster::{ClusterLayout, FaultPlan};
 use crate::exec::Exec;
+use ringlog_admin::acls::{self, Acl, Pattern};
 use ringlog_admin::mirrors::Action;
 use ringlog_admin::partitions::{self, Isolation};
 use ringlog_admin::{Place, topics};
+use ringlog_security::acl::{AclOperation, PatternType, Permission, ResourceType};
 use ringlog_seeds::Seeds;
 use ringlog_wire::generated::AlterMirrorRequest;
 use std::rc::Rc;
@@ -107,6 +109,53 @@ fn a_topic_that_is_created_again_stops_the_copy() {
             // The advice works.
             Caller::new(&pair.copy).run(&To::Any, &topics::delete(&[EVENTS.to_owned()], 5000)).await;
             pair.wait_until_copied(&place()).await;
+        });
+    });
+}
+
+#[test]
+fn only_a_source_that_has_its_topics_takes_acls_away() {
+    let [revoked, lost, new] = ["User:a", "User:b", "User:c"].map(|user| Acl {
+        principal: user.to_owned(),
+        pattern: Pattern {
+            resource_type: ResourceType::Topic.code(),
+            name: EVENTS.to_owned(),
+            pattern_type: PatternType::Literal.code(),
+        },
+        operation: AclOperation::Read.code(),
+        permission: Permission::Allow.code(),
+        host: "*".to_owned(),
+    });
+    Seeds::new(1, 4).run(|seed| {
+        run(seed, &[], async |pair| {
+            let once_copied = async |holds: &dyn Fn(&Vec<Acl>) -> bool| {
+                let list = async |caller: &mut Caller| {
+                    caller.attempt(&To::Any, &acls::list(None)).await.filter(holds)
+                };
+                Caller::new(&pair.copy).until("the ACLs follow", list).await
+            };
+            let (mut there, mut request) = (Caller::new(&pair.source), Action::Update.request(MIRROR));
+            request.rules.copies_acls = 1;
+            pair.alter(request).await;
+            there.run(&To::Any, &acls::add(&[revoked.clone(), lost.clone()])).await;
+            once_copied(&|all| all.len() == 2).await;
+            there.run(&To::Any, &acls::remove(std::slice::from_ref(&revoked))).await;
+            once_copied(&|all| all.len() == 1).await;
+
+            // The source looks as if it had started empty, and clients had begun to use it.
+            there.run(&To::Any, &topics::delete(&[EVENTS.to_owned()], 5000)).await;
+            pair.create_topic("later", 1, &[]).await;
+            pair.until("the new topic is copied", |it| it.topics.len() == 2).await;
+            there.run(&To::Any, &acls::remove(std::slice::from_ref(&lost))).await;
+            there.run(&To::Any, &acls::add(std::slice::from_ref(&new))).await;
+            assert!(once_copied(&|all| all.contains(&new)).await.contains(&lost));
+            pair.until("the ACL is reported", |it| {
+                it.findings.iter().any(|it| it.text.contains("keeps 1 ACL"))
+            })
+            .await;
+
+            Caller::new(&pair.copy).run(&To::Any, &topics::delete(&[EVENTS.to_owned()], 5000)).await;
+            once_copied(&|all| !all.contains(&lost)).await;
         });
     });
 }

@@ -76,8 +76,15 @@ fn run_pair<T>(
     [source, copy]: [ClusterLayout; 2],
     scenario: impl AsyncFnOnce(Rc<Pair>) -> T,
 ) -> T {
-    run_with_settings(exec, copy, &settings_of(exec, copy), async |copy| {
-        let layers = settings_of(exec, source);
+    let with_acls = |layout| {
+        let mut layers = settings_of(exec, layout);
+        set(&mut layers, "authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
+        set(&mut layers, "super.users", "User:ANONYMOUS");
+        set(&mut layers, "peer.secret.required", false);
+        layers
+    };
+    run_with_settings(exec, copy, &with_acls(copy), async |copy| {
+        let layers = with_acls(source);
         let ids = 1..=source.brokers + source.coordinators;
         let nodes = ids.map(|id| source_node(&copy, source, layers.clone(), id)).collect();
         let source = Cluster::of_nodes(exec, copy.network.clone(), source, nodes);
