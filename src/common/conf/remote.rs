@@ -7,6 +7,7 @@ use std::time::Duration;
 pub struct RemoteSettings {
     /// The cluster's place in an object store, without a slash at the end. `None` if the cluster has no store.
     pub url: Option<String>,
+    pub tiers_new_topics: bool,
     /// The longest time between two uploads of a partition.
     pub upload_interval: Duration,
 }
@@ -21,9 +22,13 @@ impl RemoteSettings {
             "" => Some(format!("file://{}/remote", layers.value("data.dir").0)),
             url => checked_url(url).map_err(|why| problems.push(format!("{}: {why}", Self::URL))).ok(),
         };
+        let tiers_new_topics = layers.value("remote.storage.new.topics").0.eq_ignore_ascii_case("true");
+        if tiers_new_topics && url.is_none() {
+            problems.push(format!("remote.storage.new.topics: a cluster needs {} for it", Self::URL));
+        }
         let interval_ms =
             layers.value("remote.upload.interval.ms").0.parse().expect("checked when it was set");
-        RemoteSettings { url, upload_interval: Duration::from_millis(interval_ms) }
+        RemoteSettings { url, tiers_new_topics, upload_interval: Duration::from_millis(interval_ms) }
     }
 }
 

@@ -12,7 +12,7 @@ const NAMED_MAX: usize = 5;
 
 /// The settings that brokers report because they should agree on them. If they don't, what happens to a record or a
 /// request depends on the broker that gets it.
-pub const COMPARED_SETTINGS: [&str; 17] = [
+pub const COMPARED_SETTINGS: [&str; 18] = [
     "allow.everyone.if.no.acl.found",
     "authorizer.class.name",
     "auto.create.topics.enable",
@@ -28,6 +28,7 @@ pub const COMPARED_SETTINGS: [&str; 17] = [
     "message.max.bytes",
     "num.partitions",
     "offsets.retention.minutes",
+    "remote.storage.new.topics",
     "super.users",
     "transaction.max.timeout.ms",
 ];

@@ -5,7 +5,7 @@
 //! neither name nor ID is error 100.
 
 use super::access::OPERATIONS_UNASKED;
-use super::admin::k19_create_topics::command;
+use super::admin::k19_create_topics::{command, with_defaults};
 use super::{Api, Context, Plan, steps};
 use ringlog_base::limits::{AUTO_CREATED_PER_REQUEST_MAX, RECORDS_PER_PROPOSAL_MAX};
 use ringlog_base::{ErrorCode, NodeId, Seen, TopicId};
@@ -243,7 +243,7 @@ fn auto_create(context: &Context<'_>, name: &Str) -> Command {
             partitions: topics.partitions,
             replication_factor: topics.replication_factor,
             assignment: BTreeMap::new(),
-            configs: BTreeMap::new(),
+            configs: with_defaults(context, name, BTreeMap::new()),
         },
         false,
     )

@@ -5,6 +5,7 @@ use crate::BrokerRuntime;
 use ringlog_admin::settings::{self, Resource};
 use ringlog_base::{PartitionIndex, TopicPartition};
 use ringlog_cluster::{Mirror, MirrorCommand, SourceTopic};
+use ringlog_conf::topic::Tiering;
 use ringlog_io::World;
 use ringlog_mirror::topics::{self, Defaults};
 use ringlog_mirror::{Findings, Problem, Selection, SourceView};
@@ -76,9 +77,10 @@ pub(super) async fn changed_topics<B: BrokerRuntime>(
             };
             let topic = &view.topics[name];
             let factor = topics::replication_factor(&cluster, mirror, topic);
-            let configs = topics::settings(name, &settings, (&defaults, factor), findings);
+            let mut configs = topics::settings(name, &settings, (&defaults, factor), findings);
             if cluster.topic_by_id(topic.id).is_none() {
                 topics::check_replicas(name, topic, factor, findings);
+                Tiering::add_default(&mut configs, &node.settings(&cluster));
             }
             let described = topics::describe((name, topic), factor, configs, *skips_deleted);
             changed.extend(topics::differs(&cluster, &described).then_some(described));

@@ -1,6 +1,10 @@
 //! The settings of a tiered topic (KIP-405, KIP-950).
 
 use super::TopicConf;
+use crate::EffectiveConf;
+use std::collections::BTreeMap;
+
+const ENABLE: &str = "remote.storage.enable";
 
 /// The value of a local retention that stands for the total retention.
 const AS_TOTAL: i64 = -2;
@@ -15,11 +19,26 @@ pub struct Tiering {
 }
 
 impl Tiering {
+    /// Adds what `remote.storage.new.topics` asks for to the settings of a topic that isn't internal. The topic gets
+    /// settings of its own, because a change of an inherited value would delete its records in the store.
+    pub fn add_default(configs: &mut BTreeMap<String, String>, broker: &EffectiveConf<'_>) {
+        if !broker.startup.remote.tiers_new_topics || configs.contains_key(ENABLE) {
+            return;
+        }
+        configs.insert(ENABLE.to_owned(), "true".to_owned());
+        // A tiered topic doesn't inherit compaction.
+        if let Some(policy) =
+            super::list_default("cleanup.policy", broker).filter(|it| it.contains("compact"))
+        {
+            configs.entry("cleanup.policy".to_owned()).or_insert(policy);
+        }
+    }
+
     pub(super) fn read(value: &dyn Fn(&str) -> String) -> Option<Self> {
         let is_set = |name| value(name).trim().eq_ignore_ascii_case("true");
         let int = |name| value(name).parse::<i64>().expect("checked");
         let local = |own, total| if int(own) == AS_TOTAL { int(total) } else { int(own) };
-        is_set("remote.storage.enable").then(|| Tiering {
+        is_set(ENABLE).then(|| Tiering {
             local_retention_ms: Some(local("local.retention.ms", "retention.ms")).filter(|ms| *ms >= 0),
             local_retention_bytes: u64::try_from(local("local.retention.bytes", "retention.bytes")).ok(),
             is_copy_disabled: is_set("remote.log.copy.disable"),

@@ -7,8 +7,10 @@ use super::{Api, Context, Plan};
 use crate::steps;
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
 use ringlog_base::{ErrorCode, NodeId, Seen};
-use ringlog_cluster::{Command, CommandError, CommandOutcome, NewTopic, Topic, check_topic_name};
-use ringlog_conf::topic::{describe, normalize};
+use ringlog_cluster::{
+    Command, CommandError, CommandOutcome, NewTopic, Topic, check_topic_name, is_internal_topic,
+};
+use ringlog_conf::topic::{Tiering, describe, normalize};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::create_topics_request::CreatableTopic;
 use ringlog_wire::generated::create_topics_response::{CreatableTopicConfigs, CreatableTopicResult};
@@ -20,6 +22,18 @@ pub(crate) const API: Api = Api { key: 19, name: "CreateTopics", min: 2, served_
 
 pub(crate) fn command(topic: NewTopic, validate_only: bool) -> Command {
     Command::CreateTopic { topic, validate_only }
+}
+
+/// Adds the settings that this broker gives to each new topic.
+pub(crate) fn with_defaults(
+    context: &Context<'_>,
+    name: &str,
+    mut configs: BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
+    if !is_internal_topic(name) {
+        Tiering::add_default(&mut configs, &context.effective_conf());
+    }
+    configs
 }
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
@@ -150,6 +164,7 @@ fn new_topic(context: &Context<'_>, topic: &CreatableTopic) -> Result<NewTopic, 
         };
         configs.insert(config.name.to_string(), normalize(&config.name, value));
     }
+    let configs = with_defaults(context, &topic.name, configs);
     super::config_resource::check_topic(context, &configs)?;
     let mut assignment = BTreeMap::new();
     for manual in &topic.assignments {

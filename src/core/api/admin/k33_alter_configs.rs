@@ -7,9 +7,10 @@
 use super::config_resource::{
     ConfigResult, authorize, check, check_names, commit, normalize, resolve_target,
 };
+use super::k19_create_topics::with_defaults;
 use super::{Api, Context, Plan};
 use crate::steps;
-use ringlog_cluster::{Command, CommandError};
+use ringlog_cluster::{Command, CommandError, ConfigTarget};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::alter_configs_request::AlterConfigsResource;
 use ringlog_wire::generated::alter_configs_response::AlterConfigsResourceResponse;
@@ -57,6 +58,10 @@ fn replaced(
     for config in &resource.configs {
         let value = config.value.as_deref().unwrap_or_default();
         configs.insert(config.name.to_string(), normalize(&target, &config.name, value));
+    }
+    // A tool that sends a topic's settings again doesn't know the ones that the broker added at the creation.
+    if matches!(target, ConfigTarget::Topic(id) if context.cluster.is_tiered(id)) {
+        configs = with_defaults(context, &resource.resource_name, configs);
     }
     check(context, &target, &configs, validate_only)?;
     Ok(Command::SetConfigs { target, configs })
