@@ -405,6 +405,11 @@ def _(state):
     yield "all", 0, {"Name": None, "IncludePartitions": True}
 
 
+@expensive("DescribeTopicStorage")
+def _(state):
+    yield "all", 0, {"Name": None}
+
+
 @expensive("DescribeCluster")
 def _(state):
     yield "operations", 2, {"IncludeClusterAuthorizedOperations": True, "IncludeFencedBrokers": True}

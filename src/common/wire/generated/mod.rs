@@ -91,6 +91,8 @@ pub mod describe_share_group_offsets_request;
 pub mod describe_share_group_offsets_response;
 pub mod describe_topic_partitions_request;
 pub mod describe_topic_partitions_response;
+pub mod describe_topic_storage_request;
+pub mod describe_topic_storage_response;
 pub mod describe_transactions_request;
 pub mod describe_transactions_response;
 pub mod describe_user_scram_credentials_request;
@@ -265,6 +267,8 @@ pub use describe_share_group_offsets_request::DescribeShareGroupOffsetsRequest;
 pub use describe_share_group_offsets_response::DescribeShareGroupOffsetsResponse;
 pub use describe_topic_partitions_request::DescribeTopicPartitionsRequest;
 pub use describe_topic_partitions_response::DescribeTopicPartitionsResponse;
+pub use describe_topic_storage_request::DescribeTopicStorageRequest;
+pub use describe_topic_storage_response::DescribeTopicStorageResponse;
 pub use describe_transactions_request::DescribeTransactionsRequest;
 pub use describe_transactions_response::DescribeTransactionsResponse;
 pub use describe_user_scram_credentials_request::DescribeUserScramCredentialsRequest;
@@ -441,6 +445,7 @@ pub const SCHEMAS: &[Schema] = &[
     Schema { key: 92, name: "DeleteShareGroupOffsets", min: 0, max: 0, flexible_from: 0 },
     Schema { key: 21000, name: "AlterMirror", min: 0, max: 0, flexible_from: 0 },
     Schema { key: 21001, name: "DescribeMirrors", min: 0, max: 0, flexible_from: 0 },
+    Schema { key: 21002, name: "DescribeTopicStorage", min: 0, max: 0, flexible_from: 0 },
 ];
 
 /// Something to do with a message type that is chosen by its key.
@@ -523,6 +528,7 @@ pub fn with_request<R: Run>(key: i16, run: R) -> Option<R::Out> {
         92 => run.run::<delete_share_group_offsets_request::DeleteShareGroupOffsetsRequest>(),
         21000 => run.run::<alter_mirror_request::AlterMirrorRequest>(),
         21001 => run.run::<describe_mirrors_request::DescribeMirrorsRequest>(),
+        21002 => run.run::<describe_topic_storage_request::DescribeTopicStorageRequest>(),
         _ => return None,
     })
 }
@@ -601,6 +607,7 @@ pub fn with_response<R: Run>(key: i16, run: R) -> Option<R::Out> {
         92 => run.run::<delete_share_group_offsets_response::DeleteShareGroupOffsetsResponse>(),
         21000 => run.run::<alter_mirror_response::AlterMirrorResponse>(),
         21001 => run.run::<describe_mirrors_response::DescribeMirrorsResponse>(),
+        21002 => run.run::<describe_topic_storage_response::DescribeTopicStorageResponse>(),
         _ => return None,
     })
 }
