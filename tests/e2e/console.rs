@@ -205,3 +205,28 @@ fn other_web_sites_change_nothing() {
     let (_, list) = console.send("GET / HTTP/1.1\r\nAccept: */*", "");
     assert!(list.starts_with("pages of this broker"), "{list}");
 }
+
+#[test]
+fn a_tiered_topic_shows_its_bytes_in_the_store_and_what_a_change_would_delete() {
+    let dir = TestDir::new("console-tiered");
+    let broker =
+        Launch::new(&dir).set("admin.listen", "127.0.0.1:0").set("remote.upload.interval.ms", 200).start();
+    let console = Console { address: broker.admin_address(), broker };
+    let settings = json!({ "remote.storage.enable": "true", "local.retention.ms": "1" });
+    console.change("create-topic", &json!({ "name": "t", "partitions": 1, "settings": settings }));
+    console.change("produce", &json!({ "topic": "t", "value": "old" }));
+    let cold =
+        || Some(console.get("topic?name=t")["partitions"][0].take()).filter(|it| it["local_start"] == 1);
+    let bytes = wait_for("the disk is freed", cold)["store_bytes"].as_i64().expect("a size");
+    assert!(bytes > 0);
+    assert_eq!(console.get("topics")["topics"][0]["store_bytes"], bytes);
+    let preview = |name, ms| {
+        console.change(name, &json!({ "topic": "t", "settings": { "retention.ms": ms }, "preview": true })).1
+    };
+    for name in ["topic-settings", "delete-topic"] {
+        let steps = preview(name, "1")["steps"].to_string();
+        assert!(steps.contains(&format!("on the disks and {bytes} B in the object store")), "{steps}");
+    }
+    assert_eq!(["1", "-1"].map(|ms| preview("topic-settings", ms)["destroys"].take()), [true, false]);
+    assert_eq!(console.get("topic?name=t")["partitions"][0]["start"], 0);
+}

@@ -11,5 +11,6 @@ mod copies;
 mod large_requests;
 mod mirrors;
 mod profiles;
+mod retention;
 mod settings;
 mod tiering;

@@ -101,7 +101,7 @@ async function testTopics() {
   await button("Next").click();
   await confirm("Create topic", "Create the topic payments with 3 partitions", "Set retention.ms to 3600000.");
   await page.getByRole("searchbox").fill("pay");
-  await shows("1 of 8 topics");
+  await shows(`1 of ${process.env.COPIED_TOPIC ? 9 : 8} topics`);
   await link("payments").click();
   await heading("payments");
   await shows("There are no messages here.");
@@ -385,6 +385,30 @@ async function testStore() {
   await shows(/Tiered topics: [1-9][^·]*B on this disk · [1-9][^·]*B in the object store/);
   await shows(/(everything uploaded|uploads up to .* behind) · [1-9][\d,]* requests · 0 errors/);
   await picture("store");
+  await visit(`#/topic/${process.env.TIERED_TOPIC}/partitions`);
+  await shows(/on the leaders' disks · [1-9][^·]*B in the object store/);
+  await button("First local offset").waitFor();
+  await picture("tiered-topic");
+  await link("Settings").click();
+  await button("Change retention.ms").click();
+  await dialog().getByLabel("Value").fill("1");
+  await next("retention");
+  await dialog().getByText(/Delete records older than 1ms.* and [1-9]\d* B in the object store/).waitFor();
+  await picture("preview-retention");
+  await dialog().getByRole("button", { name: "Cancel" }).click();
+}
+
+async function testCopy() {
+  if (!process.env.COPIED_TOPIC) return;
+  await menu("Topics");
+  await page.getByRole("searchbox").fill("");
+  await row("Topics", process.env.COPIED_TOPIC).getByText("read-only copy (standby)").waitFor();
+  await button("In the store").waitFor();
+  await picture("topics-with-copy");
+  await visit(`#/topic/${process.env.COPIED_TOPIC}/partitions`);
+  await shows("read-only copy until the mirror standby promotes it");
+  assert.equal(await button("Produce").count() + await button("In the store").count(), 0);
+  await picture("copy");
 }
 
 async function testGroups() {
@@ -458,7 +482,7 @@ async function testSizes() {
 for (const test of [
   testOverview, testBroker, testTopics, testMessages, testTopic, testSearch, testFormats, testProducing, testAccess,
   testQuotas, testHeldBack, testHistory, testFindings, testSizes, testQueue, testStreamsGroups, testGroups,
-  testStore, testRemovals, testDeletion,
+  testStore, testCopy, testRemovals, testDeletion,
   testKeyboard,
 ]) {
   console.log(`   ${test.name}`);

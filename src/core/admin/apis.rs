@@ -93,6 +93,7 @@ pub mod api {
     pub const DELETE_SHARE_GROUP_OFFSETS: SupportedApi = supported(92, "DeleteShareGroupOffsets", 0, 0);
     pub const ALTER_MIRROR: SupportedApi = supported(21_000, "AlterMirror", 0, 0);
     pub const DESCRIBE_MIRRORS: SupportedApi = supported(21_001, "DescribeMirrors", 0, 0);
+    pub const DESCRIBE_TOPIC_STORAGE: SupportedApi = supported(21_002, "DescribeTopicStorage", 0, 0);
 }
 
 impl SupportedApi {

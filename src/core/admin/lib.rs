@@ -10,6 +10,7 @@
 //! | `apis` | the APIs and their versions; the headers of frames |
 //! | `cluster`, `quorum` | brokers, their disks and coordinators; the voters of the metadata quorum |
 //! | `topics`, `settings` | topics; the settings of topics, groups and brokers |
+//! | `contents`, `retention`, `units` | how much a deletion or a change of settings destroys, in words |
 //! | `partitions`, `moves` | offsets, records and leaders of partitions; reassignments of their replicas |
 //! | `groups`, `shares` | groups and their committed offsets; the start offsets of share groups |
 //! | `mirrors` | copies of other clusters |
@@ -19,6 +20,7 @@
 pub mod acls;
 mod apis;
 pub mod cluster;
+pub mod contents;
 pub mod groups;
 pub mod mirrors;
 pub mod moves;
@@ -26,11 +28,13 @@ mod operation;
 pub mod partitions;
 pub mod quorum;
 pub mod quotas;
+pub mod retention;
 pub mod settings;
 pub mod shares;
 pub mod streams;
 pub mod topics;
 pub mod transactions;
+pub mod units;
 pub mod users;
 
 pub use apis::{SupportedApi, api};

@@ -132,6 +132,11 @@ impl<T: 'static> Operation<T> {
         Operation { request: Request { api, to, body: Box::new(body) }, read: Box::new(read) }
     }
 
+    pub(crate) fn map<U>(self, convert: impl Fn(T) -> U + 'static) -> Operation<U> {
+        let read = move |reply: &Reply| (self.read)(reply).map(&convert);
+        Operation { request: self.request, read: Box::new(read) }
+    }
+
     /// Makes a refusal a part of the result, so that the caller can tell it from a broker that doesn't answer.
     pub fn catching(self) -> Operation<Outcome<T>> {
         let read = move |reply: &Reply| match (self.read)(reply) {

@@ -18,6 +18,7 @@ use ringlog_wire::generated::{
 /// The special timestamps of ListOffsets.
 pub const EARLIEST: i64 = -2;
 pub const LATEST: i64 = -1;
+pub const EARLIEST_LOCAL: i64 = -4;
 
 /// The size of a fetch from one partition. A larger first batch is returned whole.
 const READ_BYTES: i32 = 256 << 10;

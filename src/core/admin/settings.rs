@@ -13,6 +13,9 @@ use ringlog_wire::generated::{
 const SET: i8 = 0;
 const DELETE: i8 = 1;
 
+/// The most topics in one DescribeConfigs request, which keeps it below the limits of brokers.
+pub const REQUEST_TOPICS_MAX: usize = 1000;
+
 /// The source of a value that nobody has set (`DEFAULT_CONFIG`).
 pub const DEFAULT_SOURCE: i8 = 5;
 

@@ -3,10 +3,12 @@
 use super::{Operation, Outcome, Recipient, api};
 use ringlog_wire::generated::create_partitions_request::CreatePartitionsTopic;
 use ringlog_wire::generated::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use ringlog_wire::generated::describe_topic_storage_response::{StoredPartition, TopicStorage};
 use ringlog_wire::generated::metadata_request::MetadataRequestTopic;
 use ringlog_wire::generated::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
-    DeleteTopicsRequest, DeleteTopicsResponse, MetadataRequest, MetadataResponse,
+    DeleteTopicsRequest, DeleteTopicsResponse, DescribeTopicStorageRequest, DescribeTopicStorageResponse,
+    MetadataRequest, MetadataResponse,
 };
 use std::collections::BTreeMap;
 
@@ -17,6 +19,39 @@ pub fn metadata(names: Option<&[String]>) -> Operation<MetadataResponse> {
     let topics = names.map(|names| names.iter().map(topic).collect());
     let request = MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() };
     Operation::new(api::METADATA, Recipient::AnyBroker, request, |it, _| Ok(it))
+}
+
+/// The topics that are tiered, or are read-only copies.
+#[derive(Default)]
+pub struct Storage(pub(crate) BTreeMap<String, TopicStorage>);
+
+impl Storage {
+    /// The mirror that copies a topic, until the topic is promoted.
+    #[must_use]
+    pub fn mirror(&self, topic: &str) -> Option<&str> {
+        self.0.get(topic)?.mirror.as_deref()
+    }
+
+    /// The size of a topic in the object store. `None` if the topic isn't tiered.
+    #[must_use]
+    pub fn bytes(&self, topic: &str) -> Option<i64> {
+        self.0.get(topic)?.partitions.iter().map(|it| it.size_bytes).reduce(i64::saturating_add)
+    }
+
+    /// What the object store has of a partition. `None` if the topic isn't tiered.
+    #[must_use]
+    pub fn partition(&self, topic: &str, index: i32) -> Option<&StoredPartition> {
+        self.0.get(topic)?.partitions.get(usize::try_from(index).ok()?)
+    }
+}
+
+/// The storage of one topic or, with `None`, of all. Only Ringlog has this API.
+pub fn storage(name: Option<&str>) -> Operation<Storage> {
+    let (api, request) =
+        (api::DESCRIBE_TOPIC_STORAGE, DescribeTopicStorageRequest { name: name.map(Into::into) });
+    Operation::new(api, Recipient::AnyBroker, request, |it: DescribeTopicStorageResponse, _| {
+        Ok(Storage(it.topics.into_iter().map(|topic| (topic.name.to_string(), topic)).collect()))
+    })
 }
 
 /// The set of operations that the user may perform on each topic (KIP-430).

@@ -2,13 +2,16 @@
 //! nothing is changed.
 
 use super::calls::{Cluster, Problem, TIMEOUT_MS, error_name};
-use super::topic::{Offsets, find, is_set, known_offsets, offsets, settings};
+use super::topic::{Offsets, find, is_set, offsets, settings};
+use ringlog_admin::contents::{Contents, Cut};
 use ringlog_admin::partitions::Isolation::ReadUncommitted;
 use ringlog_admin::partitions::{EARLIEST, LATEST};
-use ringlog_admin::settings::{Resource, alter};
-use ringlog_admin::{CoordinatorType, Place, groups, topics};
+use ringlog_admin::settings::{Resource, alter, describe_topics};
+use ringlog_admin::{CoordinatorType, Place, groups, retention, topics};
 use ringlog_base::plural;
+use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 use serde_json::{Value, json};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The result of a change, or of its preview.
 pub(crate) fn report(is_preview: bool, steps: &[String]) -> Value {
@@ -89,9 +92,50 @@ pub(crate) fn alter_settings(cluster: &Cluster<'_>, body: &Value) -> Result<Valu
             None => format!("{name} of {topic} isn't set and stays at its default, {old_value}."),
         }
     };
-    let steps: Vec<String> = wanted.iter().map(step).collect();
-    cluster.run(alter(&Resource::Topic(topic.to_owned()), &wanted, is_preview))?;
-    Ok(report(is_preview, &steps))
+    let resource = Resource::Topic(topic.to_owned());
+    cluster.run(alter(&resource, &wanted, true))?;
+    let losses = if retention::may_delete(&wanted) { losses(cluster, topic, &wanted)? } else { Vec::new() };
+    if !is_preview {
+        cluster.run(alter(&resource, &wanted, false))?;
+    }
+    let destroys = !losses.is_empty();
+    let mut result = report(is_preview, &Vec::from_iter(wanted.iter().map(step).chain(losses)));
+    result["destroys"] = destroys.into();
+    Ok(result)
+}
+
+/// Says what a change of a topic's settings deletes.
+fn losses(
+    cluster: &Cluster<'_>,
+    name: &str,
+    changes: &[(&str, Option<&str>)],
+) -> Result<Vec<String>, Problem> {
+    let (topic, names) = (find(cluster, name)?, [name.to_owned()]);
+    let describe = |id| describe_topics(&Resource::Broker(Some(id)), &names, &retention::keys(), true);
+    let answers = cluster.run_each(cluster.brokers()?, describe)?.into_iter();
+    let views: Vec<_> = answers.filter_map(|(_, answer)| Some(answer.ok()?.pop()?.ok()?.1)).collect();
+    let rules = retention::stricter_rules(&views, &Resource::Topic(name.to_owned()), changes);
+    if topic.is_internal && !rules.is_empty() {
+        return Err(Problem::Request(format!(
+            "The cluster keeps its own state in {name}. The console doesn't delete its records."
+        )));
+    }
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let now_ms = i64::try_from(now.as_millis()).unwrap_or(i64::MAX);
+    let loss = |rule: retention::Rule| {
+        Ok(format!("Delete {}.", rule.loss(&contents(cluster, &topic, rule.cut(now_ms))?, &names, now_ms)))
+    };
+    rules.into_iter().map(loss).collect()
+}
+
+/// Asks what a topic holds before a cut. Whatever a broker doesn't answer stays unknown.
+fn contents(cluster: &Cluster<'_>, topic: &MetadataResponseTopic, cut: Cut<'_>) -> Result<Contents, Problem> {
+    let mut contents = Contents::new(std::slice::from_ref(topic));
+    let lookups = if let Cut::Time(timestamp) = cut { contents.lookups(timestamp) } else { Vec::new() };
+    for operations in [contents.questions(), lookups] {
+        cluster.run_all(&operations)?.into_iter().flatten().for_each(|answer| contents.learn(answer));
+    }
+    Ok(contents)
 }
 
 /// Deletes a topic. The body is `{"topic"}`.
@@ -104,17 +148,18 @@ pub(crate) fn delete_topic(cluster: &Cluster<'_>, body: &Value) -> Result<Value,
             "The cluster keeps its own state in {name}. The console doesn't delete it."
         )));
     }
-    // A topic can be deleted while some of its leaders don't answer.
-    let ([starts, ends], _) = known_offsets(cluster, &topic, ReadUncommitted, [EARLIEST, LATEST])?;
-    let records: i64 = ends.iter().map(|(partition, end)| end - starts.get(partition).unwrap_or(&0)).sum();
+    let (contents, names) = (contents(cluster, &topic, Cut::End)?, [name.to_owned()]);
+    // The count is an upper bound, because compaction may have removed records.
+    let records: Option<i64> = contents.counts(&names, Cut::End).into_iter().sum();
+    let records = records.map_or_else(|| "an unknown number".to_owned(), |it| format!("{it} at most"));
+    let sizes = contents.sizes_text(&names, Cut::End);
     let partitions = i64::try_from(topic.partitions.len()).unwrap_or(i64::MAX);
     let steps = [
         format!("Delete the topic {name} with {}.", plural(partitions, "partition")),
-        // The count is an upper bound, because compaction may have removed records.
-        format!("Delete its records on all brokers, {records} at most. They can't be restored."),
+        format!("Delete its records on all brokers, {records}: {sizes}. They can't be restored."),
     ];
     if !is_preview {
-        for deleted in cluster.run(topics::delete(&[name.to_owned()], TIMEOUT_MS))? {
+        for deleted in cluster.run(topics::delete(&names, TIMEOUT_MS))? {
             deleted?;
         }
     }

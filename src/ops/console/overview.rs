@@ -109,13 +109,15 @@ pub(crate) fn cluster(
 pub(crate) fn topics(cluster: &Cluster<'_>) -> Result<Value, Problem> {
     let topics = all_topics(cluster)?.topics;
     let adding = Adding::of(cluster, &topics);
+    let storage = cluster.run(topics::storage(None))?;
     let topic = |topic: &MetadataResponseTopic| {
         let health = Health::of(std::slice::from_ref(topic), &adding);
         let replicas = topic.partitions.iter().map(|partition| partition.replica_nodes.len()).max();
+        let name = topic.name.as_deref().unwrap_or_default();
         json!({
-            "name": topic.name.as_deref(), "internal": topic.is_internal, "partitions": health.partitions,
+            "name": name, "internal": topic.is_internal, "partitions": health.partitions,
             "replicas": replicas.unwrap_or(0), "offline": health.offline, "under_replicated": health.under_replicated,
-            "error": error_name(topic.error_code),
+            "error": error_name(topic.error_code), "store_bytes": storage.bytes(name), "mirror": storage.mirror(name),
         })
     };
     Ok(json!({ "topics": topics.iter().map(topic).collect::<Vec<_>>() }))

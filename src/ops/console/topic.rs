@@ -5,7 +5,7 @@ use super::moves::Adding;
 use super::query::Query;
 use ringlog_admin::cluster::{Disks, disks};
 use ringlog_admin::partitions::Isolation::{self, ReadCommitted, ReadUncommitted};
-use ringlog_admin::partitions::{self, EARLIEST, FoundOffsets, LATEST};
+use ringlog_admin::partitions::{self, EARLIEST, EARLIEST_LOCAL, FoundOffsets, LATEST};
 use ringlog_admin::settings::{self, Resource, Setting};
 use ringlog_admin::{Place, topics};
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
@@ -125,7 +125,9 @@ pub(crate) fn held(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Proble
 pub(crate) fn describe(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Problem> {
     let name = query.required("name")?;
     let topic = find(cluster, name)?;
-    let ([starts, ends], _) = known_offsets(cluster, &topic, ReadUncommitted, [EARLIEST, LATEST])?;
+    let ([starts, local_starts, ends], _) =
+        known_offsets(cluster, &topic, ReadUncommitted, [EARLIEST, EARLIEST_LOCAL, LATEST])?;
+    let storage = cluster.run(topics::storage(Some(name)))?;
     let sizes = sizes(cluster, &topic)?;
     let adding = Adding::of(cluster, std::slice::from_ref(&topic));
     let partitions = topic.partitions.iter().map(|partition| {
@@ -134,6 +136,7 @@ pub(crate) fn describe(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Pr
             "partition": index, "leader": Some(partition.leader_id).filter(|leader| *leader >= 0),
             "leader_epoch": partition.leader_epoch, "replicas": partition.replica_nodes, "isr": partition.isr_nodes,
             "start": starts.get(&index), "end": ends.get(&index), "bytes": sizes.get(&index),
+            "local_start": local_starts.get(&index), "store_bytes": storage.partition(name, index).map(|it| it.size_bytes),
             "missing": adding.missing(&topic, partition), "error": error_name(partition.error_code),
         })
     });
@@ -152,7 +155,7 @@ pub(crate) fn describe(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Pr
     partitions.sort_by_key(|partition| partition["partition"].as_i64());
     Ok(json!({
         "name": name, "internal": topic.is_internal, "partitions": partitions, "settings": settings,
-        "settings_error": problem,
+        "settings_error": problem, "mirror": storage.mirror(name),
     }))
 }
 

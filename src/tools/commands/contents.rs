@@ -1,9 +1,10 @@
 //! Selects partitions, and finds out how much they hold.
 
-use super::confirm::counted;
-use super::offsets::{EARLIEST, Isolation, LATEST, Place};
+use super::offsets::Place;
 use super::session::Session;
 use ringlog_admin::cluster::{Disks, disks};
+use ringlog_admin::contents::Contents;
+use ringlog_admin::topics::{Storage, storage};
 pub(crate) use ringlog_admin::{by_topic, place_text};
 use ringlog_client::ClientError;
 use ringlog_wire::generated::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
@@ -98,57 +99,20 @@ impl Session {
         Ok(ReplicaSizes(sizes))
     }
 
-    /// Counts the records before a timestamp of ListOffsets in each partition, by their offsets. Partitions whose
-    /// leaders don't answer at the first attempt are left out, because a broken topic must be easy to delete.
-    pub(crate) async fn count_records(
-        &mut self,
-        topics: &[MetadataResponseTopic],
-        before: i64,
-    ) -> BTreeMap<Place, i64> {
-        let led = partitions_of(topics).into_iter().filter(|(_, partition)| partition.leader_id >= 0);
-        let places: Vec<Place> = led.map(|(place, _)| place).collect();
-        let (mut starts, mut ends, isolation) =
-            (BTreeMap::new(), BTreeMap::new(), Isolation::ReadUncommitted);
-        if self.list_offsets_once(&places, EARLIEST, isolation, &mut starts).await.is_ok() {
-            let _ = self.list_offsets_once(&places, before, isolation, &mut ends).await;
+    /// Asks once what topics hold. Whatever a broker doesn't answer stays unknown.
+    pub(crate) async fn contents(&mut self, topics: &[MetadataResponseTopic]) -> Contents {
+        let mut contents = Contents::new(topics);
+        for question in contents.questions() {
+            self.run(question).await.into_iter().for_each(|answer| contents.learn(answer));
         }
-        // If all records of a partition are older, its leader finds no offset.
-        let older: Vec<Place> = ends.iter().filter(|(_, end)| end.is_none()).map(|it| it.0.clone()).collect();
-        if !older.is_empty() {
-            let _ = self.list_offsets_once(&older, LATEST, isolation, &mut ends).await;
+        contents
+    }
+
+    /// The storage of one topic or of all. It is empty if the brokers lack the API, as Apache Kafka does.
+    pub(crate) async fn storage(&mut self, topic: Option<&str>) -> Result<Storage, ClientError> {
+        match self.run(storage(topic)).await {
+            Err(ClientError::Unsupported { .. }) => Ok(Storage::default()),
+            outcome => outcome,
         }
-        let count = |(place, end): (Place, Option<i64>)| {
-            let records = (end? - (*starts.get(&place)?)?).max(0);
-            Some((place, records))
-        };
-        ends.into_iter().filter_map(count).collect()
-    }
-}
-
-/// Adds up the records that were counted in these topics, such as "12 records in 3 partitions".
-pub(crate) fn records_text(topics: &[MetadataResponseTopic], counts: &BTreeMap<Place, i64>) -> String {
-    let partitions = partitions_of(topics);
-    let known: Vec<i64> = partitions.keys().filter_map(|place| counts.get(place).copied()).collect();
-    let records = counted(known.iter().sum::<i64>(), "record");
-    let all = counted(partitions.len(), "partition");
-    match partitions.len() - known.len() {
-        0 => format!("{records} in {all}"),
-        unknown => format!("at least {records} in {all} ({unknown} can't be counted)"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn partitions_that_can_not_be_counted_are_not_called_empty() {
-        let partition = |partition_index| MetadataResponsePartition { partition_index, ..Default::default() };
-        let partitions = vec![partition(0), partition(1)];
-        let topics = [MetadataResponseTopic { name: Some("t".into()), partitions, ..Default::default() }];
-        let mut counts = BTreeMap::from([(("t".to_owned(), 0), 1), (("other".to_owned(), 1), 9)]);
-        assert_eq!(records_text(&topics, &counts), "at least 1 record in 2 partitions (1 can't be counted)");
-        counts.insert(("t".to_owned(), 1), 4);
-        assert_eq!(records_text(&topics, &counts), "5 records in 2 partitions");
     }
 }

@@ -2,15 +2,13 @@
 
 use super::advice::{explain_refusal, or_problem};
 use super::confirm::{TopicConfirmFlags, counted, named};
-use super::contents::{Selector, by_topic, partitions_of, place_text, records_text, topic_name};
-use super::offsets::{EARLIEST, Isolation, LATEST, Place};
+use super::contents::{Selector, by_topic, partitions_of, place_text, topic_name};
+use super::offsets::{EARLIEST, Isolation, Place};
 use super::position::{POSITION_HELP, Position};
 use super::report::{Report, Table};
-use super::retention::{TIERED, is_tiered};
 use super::session::{BrokerFlags, Session};
-use super::settings::Resource;
-use super::units::size_text;
 use clap::Args;
+use ringlog_admin::contents::Cut;
 use ringlog_admin::{Refusal, partitions, topics};
 use ringlog_client::{ClientError, api};
 use std::collections::BTreeMap;
@@ -61,24 +59,9 @@ pub(crate) async fn delete_topics(
     if topics.is_empty() {
         return Ok(Report { problems, ..Report::default() });
     }
-    let (counts, sizes) = (session.count_records(&topics, LATEST).await, session.replica_sizes().await?);
-    let names: Vec<String> = topics.iter().map(topic_name).collect();
-    // Deleting a topic needs no permission to read its settings.
-    let settings = session
-        .topic_settings(&Resource::Topic(names[0].clone()), &names, &[TIERED])
-        .await
-        .unwrap_or_default();
-    let mut losses = Vec::new();
-    for (topic, name) in topics.chunks(1).zip(&names) {
-        let remote = if settings.get(name).is_some_and(|it| is_tiered(it)) {
-            ", and all that it has in the object store"
-        } else {
-            ""
-        };
-        let size: Option<i64> = partitions_of(topic).keys().map(|place| sizes.of_partition(place)).sum();
-        let size = size.map(|bytes| format!(", {}", size_text(bytes))).unwrap_or_default();
-        losses.push(format!("topic {name}: {}{size}{remote}", records_text(topic, &counts)));
-    }
+    let (contents, names) = (session.contents(&topics).await, Vec::from_iter(topics.iter().map(topic_name)));
+    let losses =
+        Vec::from_iter(names.chunks(1).map(|it| format!("topic {}: {}", it[0], contents.text(it, Cut::End))));
     if let Some(preview) = flags.confirm.review(session, &named("topic", &names), &losses, &topics).await? {
         return Ok(Report { problems, ..preview });
     }
@@ -105,13 +88,15 @@ pub(crate) async fn delete_records(
         return Err(ClientError::Missing { what: "nothing was changed", why });
     }
     let count = |place: &Place| (offsets[place] - starts.get(place).copied().flatten().unwrap_or(0)).max(0);
-    let mut losses = Vec::new();
+    let (contents, mut losses) = (session.contents(&topics).await, Vec::new());
     for (topic, partitions) in by_topic(&places) {
         let counts = partitions.iter().map(|partition| count(&(topic.to_owned(), *partition)));
         let counts: Vec<i64> = counts.filter(|count| *count > 0).collect();
         if !counts.is_empty() {
             let records = counted(counts.iter().sum::<i64>(), "record");
-            losses.push(format!("topic {topic}: {records} in {}", counted(counts.len(), "partition")));
+            let sizes = contents.sizes_text(&[topic.to_owned()], Cut::Offsets(&offsets));
+            losses
+                .push(format!("topic {topic}: {records} in {}, {sizes}", counted(counts.len(), "partition")));
         }
     }
     let subject = named("topic", &topics.iter().map(topic_name).collect::<Vec<_>>());

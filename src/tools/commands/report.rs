@@ -118,6 +118,17 @@ impl Table {
         self.rows.push(cells.into());
     }
 
+    /// Removes the last columns, at most `most`, as far as they have no value. They are for features that aren't in use.
+    pub(crate) fn without_empty_end(mut self, most: usize) -> Self {
+        for _ in 0..most {
+            if self.rows.iter().all(|row| row.last() == Some(&Cell::Missing)) {
+                self.columns = &self.columns[..self.columns.len() - 1];
+                self.rows.iter_mut().for_each(|row| row.truncate(self.columns.len()));
+            }
+        }
+        self
+    }
+
     fn write_text(&self, out: &mut String) {
         let texts: Vec<Vec<String>> =
             self.rows.iter().map(|row| row.iter().map(ToString::to_string).collect()).collect();

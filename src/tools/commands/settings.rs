@@ -4,13 +4,10 @@ use super::report::{Cell, Table};
 use super::session::Session;
 use super::units::setting_text;
 pub(crate) use ringlog_admin::settings::Resource;
-use ringlog_admin::settings::{self, DEFAULT_SOURCE, Setting};
+use ringlog_admin::settings::{self, DEFAULT_SOURCE, REQUEST_TOPICS_MAX, Setting};
 use ringlog_client::ClientError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
-
-/// The most topics in one DescribeConfigs request, which keeps it below the limits of brokers.
-const REQUEST_TOPICS_MAX: usize = 1000;
 
 /// `NAME=VALUE`, as users write settings and headers.
 #[derive(Clone, Debug, PartialEq, Eq)]

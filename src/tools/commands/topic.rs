@@ -11,7 +11,8 @@ use super::session::{BrokerFlags, Session};
 use super::settings::{Assignment, Changes, Resource, settings_table};
 use super::units::parse_setting;
 use clap::{Args, Subcommand};
-use ringlog_admin::topics;
+use ringlog_admin::partitions::EARLIEST_LOCAL;
+use ringlog_admin::topics::{self, Storage};
 use ringlog_base::ErrorCode;
 use ringlog_client::ClientError;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
@@ -115,26 +116,32 @@ pub(crate) async fn run(session: &mut Session, command: &TopicCommand) -> Result
 
 async fn list(session: &mut Session, internal: bool) -> Result<Report, ClientError> {
     let answer = session.metadata(None).await?;
-    Ok(Report::default().table(topics_table(&answer.topics, internal)))
+    let storage = session.storage(None).await?;
+    Ok(Report::default().table(topics_table(&answer.topics, &storage, internal)))
 }
 
-fn topics_table(topics: &[MetadataResponseTopic], internal: bool) -> Table {
-    let mut table = Table::new("topics", &["topic", "partitions", "replicas", "under-replicated", "offline"]);
+fn topics_table(topics: &[MetadataResponseTopic], storage: &Storage, internal: bool) -> Table {
+    let columns =
+        &["topic", "partitions", "replicas", "under-replicated", "offline", "in store", "copied by mirror"];
+    let mut table = Table::new("topics", columns);
     for topic in topics.iter().filter(|topic| internal || !topic.is_internal) {
         let count =
             |is: fn(&ringlog_wire::generated::metadata_response::MetadataResponsePartition) -> bool| {
                 Cell::from(topic.partitions.iter().filter(|partition| is(partition)).count())
             };
+        let name = topic.name.as_deref().unwrap_or_default();
         table.row([
-            topic.name.as_deref().into(),
+            name.into(),
             topic.partitions.len().into(),
             topic.partitions.first().map(|partition| partition.replica_nodes.len()).into(),
             count(|partition| partition.isr_nodes.len() < partition.replica_nodes.len()),
             count(|partition| partition.leader_id < 0),
+            storage.bytes(name).map(Cell::Bytes).into(),
+            storage.mirror(name).into(),
         ]);
     }
     table.rows.sort_by_cached_key(|row| row[0].to_string());
-    table
+    table.without_empty_end(2)
 }
 
 pub(crate) async fn describe(session: &mut Session, name: &str) -> Result<Report, ClientError> {
@@ -142,11 +149,22 @@ pub(crate) async fn describe(session: &mut Session, name: &str) -> Result<Report
     let led = topic.partitions.iter().filter(|partition| partition.leader_id >= 0);
     let places: Vec<Place> = led.map(|partition| (name.to_owned(), partition.partition_index)).collect();
     let (mut problems, mut starts, mut ends) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
-    for (timestamp, found) in [(EARLIEST, &mut starts), (LATEST, &mut ends)] {
+    let (storage, mut local_starts) = (session.storage(Some(name)).await?, BTreeMap::new());
+    let local = storage.bytes(name).map(|_| (EARLIEST_LOCAL, &mut local_starts));
+    for (timestamp, found) in [(EARLIEST, &mut starts), (LATEST, &mut ends)].into_iter().chain(local) {
         let outcome = session.gather_offsets(&places, timestamp, Isolation::ReadUncommitted, found).await;
         problems.extend(outcome.err().map(|error| explain(&error)));
     }
-    let columns = &["partition", "leader", "replicas", "in sync", "start offset", "end offset"];
+    let columns = &[
+        "partition",
+        "leader",
+        "replicas",
+        "in sync",
+        "start offset",
+        "end offset",
+        "first local offset",
+        "in store",
+    ];
     let mut table = Table::new("partitions", columns);
     for partition in &topic.partitions {
         let place = (name.to_owned(), partition.partition_index);
@@ -157,13 +175,23 @@ pub(crate) async fn describe(session: &mut Session, name: &str) -> Result<Report
             partition.isr_nodes[..].into(),
             starts.get(&place).copied().flatten().into(),
             ends.get(&place).copied().flatten().into(),
+            local_starts.get(&place).copied().flatten().into(),
+            storage.partition(name, place.1).map(|it| Cell::Bytes(it.size_bytes)).into(),
         ]);
     }
     table.rows.sort_by_key(|row| match row[0] {
         Cell::Number(partition) => partition,
         _ => 0,
     });
-    let mut report = Report::default().fact("topic", name).table(table);
+    let mut report = Report::default().fact("topic", name);
+    if let Some(bytes) = storage.bytes(name) {
+        report = report.fact("in store", Cell::Bytes(bytes));
+    }
+    if let Some(mirror) = storage.mirror(name) {
+        report = report
+            .fact("copied by mirror", Cell::Formatted(format!("{mirror} (read-only copy)"), mirror.into()));
+    }
+    report = report.table(table.without_empty_end(2));
     // Consumers often lack the permission to describe settings, but should still see the partitions.
     match session.settings(&Resource::Topic(name.to_owned())).await {
         Ok(configs) => report = report.table(settings_table(&configs, false)),

@@ -67,6 +67,7 @@ impl<B: BrokerRuntime> MirrorLog for MirrorLogs<B> {
                 let event = ReplicaEvent::Copied { meta: *meta, marker: EndMarker::read(bytes), now_ms };
                 partition.offer(event, bytes, pending).expect("the caller has checked the batches");
                 self.replicas.appender(key).append_copy(bytes, meta, now_ms);
+                partition.count_produced(meta);
                 node.metrics().mirrored_bytes_total.add(bytes.len() as u64);
             }
             self.replicas.store().commit();

@@ -41,7 +41,7 @@ async function confirm({ name, body, title, verb, keep, danger = false, done, fi
   const dialog = open(title, [
     h("p", {}, "This will happen:"), h("ul", { class: "steps" }, preview.steps.map((step) => h("li", {}, step))),
     problemLine(), h("div", { class: "buttons" }, cancel(keep),
-      h("button", { type: "button", class: danger ? "danger" : "primary", onclick: make }, verb)),
+      h("button", { type: "button", class: danger || preview.destroys ? "danger" : "primary", onclick: make }, verb)),
   ]);
 }
 

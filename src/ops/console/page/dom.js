@@ -92,6 +92,7 @@ export function select(name, options, value) {
 // `text(row)`, and may have `value(row)` to sort by, `href(row)`, `tone(row)`, `bar(row)` from 0 to 1, and `class`.
 // A nearly full bar is a warning unless `isProgress`. With `isSupply`, a nearly empty bar is the warning.
 // A column with `press(row)` has buttons, and `about(row)` names them for screen readers.
+// A column with `concerns(row)` is shown only if it concerns a row.
 export function table({ label, columns, key, sort, descending = false, empty }) {
   let [sortBy, reverse, rows] = [sort, descending, []];
   const known = new Map();
@@ -116,6 +117,7 @@ export function table({ label, columns, key, sort, descending = false, empty }) 
     const sorted = column ? rows.toSorted((a, b) => compare(column.value(a), column.value(b))) : rows;
     if (reverse && column) sorted.reverse();
     heads.forEach((head, nth) => {
+      head.hidden = Boolean(columns[nth].concerns) && !rows.some(columns[nth].concerns);
       if (columns[nth].id === sortBy) head.setAttribute("aria-sort", reverse ? "descending" : "ascending");
       else head.removeAttribute("aria-sort");
     });
@@ -127,6 +129,7 @@ export function table({ label, columns, key, sort, descending = false, empty }) 
       known.set(id, line);
       kept.add(id);
       columns.forEach((one, nth) => updateCell(line.children[nth], one, row));
+      heads.forEach((head, nth) => line.children[nth].toggleAttribute("hidden", head.hidden));
       if (line === position) position = position.nextSibling;
       else body.insertBefore(line, position);
     }

@@ -11,6 +11,23 @@ const VIEWS = [["messages", "Messages"], ["partitions", "Partitions"], ["setting
 
 const isAllInSync = (partition) => partition.replicas.every((id) => partition.isr.includes(id));
 
+const isTiered = (partition) => partition.store_bytes !== null;
+
+// A sum over partitions. It is only a lower bound if a leader doesn't answer.
+function total(values, format) {
+  const sum = format(values.reduce((all, value) => all + (value ?? 0), 0));
+  return values.includes(null) ? `at least ${sum}` : sum;
+}
+
+function summary(partitions) {
+  const records = partitions.map((one) => (one.end === null || one.start === null ? null : one.end - one.start));
+  return [
+    count(partitions.length, "partition"), total(records, (sum) => count(sum, "record")),
+    `${total(partitions.map((one) => one.bytes), bytes)} on the leaders' disks`,
+    partitions.some(isTiered) && `${total(partitions.map((one) => one.store_bytes), bytes)} in the object store`,
+  ].filter(Boolean).join(" · ");
+}
+
 const PARTITIONS = [
   { id: "partition", title: "Partition", value: (row) => row.partition, text: (row) => row.partition, class: "number" },
   {
@@ -27,11 +44,19 @@ const PARTITIONS = [
     class: "number minor",
   },
   {
+    id: "local", title: "First local offset", value: (row) => row.local_start, text: (row) => number(row.local_start),
+    concerns: isTiered, class: "number minor",
+  },
+  {
     id: "stable", title: "Last stable offset", value: (row) => row.stable, class: "number minor",
     text: (row) => number(row.stable ?? row.end), tone: (row) => (row.stable === undefined ? "dim" : "warn"),
   },
   { id: "end", title: "Next offset", value: (row) => row.end, text: (row) => number(row.end), class: "number" },
-  { id: "size", title: "Size", value: (row) => row.bytes, text: (row) => bytes(row.bytes), class: "number" },
+  { id: "size", title: "On disk", value: (row) => row.bytes, text: (row) => bytes(row.bytes), class: "number" },
+  {
+    id: "store", title: "In the store", value: (row) => row.store_bytes, text: (row) => bytes(row.store_bytes),
+    concerns: isTiered, class: "number minor",
+  },
 ];
 
 export function topicPage({ words, isShown, report }) {
@@ -40,6 +65,9 @@ export function topicPage({ words, isShown, report }) {
   const readers = h("p", { class: "facts" });
   const charts = trafficCharts({ topic: name, isShown });
   const held = heldNotice();
+  const mirror = h("a", { href: "#/mirrors" });
+  const copied = h("p", { class: "notice warn", hidden: true },
+    "This topic is a read-only copy until the mirror ", mirror, " promotes it.");
   const written = h("p", { class: "notice good", role: "status", hidden: true });
   const partitions = table({
     label: "Partitions", columns: PARTITIONS, key: (row) => row.partition, sort: "partition",
@@ -47,10 +75,10 @@ export function topicPage({ words, isShown, report }) {
   const load = async () => {
     const [topic] = await Promise.all([get("topic", { name }), held.load([name])]);
     actions.hidden = topic.internal;
-    const records = topic.partitions.reduce((sum, one) => sum + ((one.end ?? 0) - (one.start ?? 0)), 0);
-    const size = topic.partitions.reduce((sum, one) => sum + (one.bytes ?? 0), 0);
-    const counts = `${count(topic.partitions.length, "partition")} · ${count(records, "record")}`;
-    setText(facts, `${counts} · ${bytes(size)} without copies`);
+    producing.hidden = Boolean(topic.mirror);
+    copied.hidden = !topic.mirror;
+    setText(mirror, topic.mirror ?? "");
+    setText(facts, summary(topic.partitions));
     partitions.update(topic.partitions.map((one) => ({ ...one, stable: held.at(name, one.partition) })));
     settings.update(topic.settings);
     messages?.setPartitions(topic.partitions.map((one) => one.partition));
@@ -69,8 +97,8 @@ export function topicPage({ words, isShown, report }) {
     messages?.read();
     return load();
   });
-  const actions = h("div", { class: "actions" },
-    h("button", { type: "button", class: "primary", onclick: write }, "Produce"),
+  const producing = h("button", { type: "button", class: "primary", onclick: write }, "Produce");
+  const actions = h("div", { class: "actions" }, producing,
     h("button", { type: "button", class: "danger", onclick: remove }, "Delete topic"));
 
   repeat(load, isShown, report, 5000);
@@ -88,7 +116,7 @@ export function topicPage({ words, isShown, report }) {
     href: `#/topic/${encodeURIComponent(name)}/${id}`, "aria-current": id === view ? "page" : null,
   }, title);
   return h("div", { class: "topic" }, h("div", { class: "heading" }, h("h1", {}, name), actions),
-    facts, readers, held.element, written, charts.element,
+    facts, readers, copied, held.element, written, charts.element,
     h("nav", { class: "tabs", "aria-label": "Views of this topic" }, VIEWS.map(tab)),
     (views[view] ?? partitions).element);
 }

@@ -19,6 +19,10 @@ const COLUMNS = [
     tone: (row) => (row.error || row.offline > 0 ? "bad" : row.under_replicated > 0 ? "warn" : "dim"), class: "wrap",
   },
   {
+    id: "mirror", title: "Mirror", value: (row) => row.mirror, concerns: (row) => row.mirror, class: "wrap",
+    text: (row) => (row.mirror ? `read-only copy (${row.mirror})` : ""),
+  },
+  {
     id: "partitions", title: "Partitions", value: (row) => row.partitions, text: (row) => number(row.partitions),
     class: "number minor",
   },
@@ -39,6 +43,10 @@ const COLUMNS = [
     class: "number minor",
   },
   { id: "size", title: "On all disks", value: (row) => row.bytes, text: (row) => bytes(row.bytes), class: "number" },
+  {
+    id: "store", title: "In the store", value: (row) => row.store_bytes, text: (row) => bytes(row.store_bytes),
+    concerns: (row) => row.store_bytes !== null, class: "number minor",
+  },
 ];
 
 // What was searched for stays when the user comes back from a topic.

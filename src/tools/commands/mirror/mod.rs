@@ -18,6 +18,7 @@ use crate::confirm::{ConfirmFlags, counted};
 use crate::report::{Report, Table};
 use crate::session::{BrokerFlags, Session};
 use clap::{Args, Subcommand};
+use ringlog_admin::contents::Cut;
 use ringlog_admin::mirrors::{self, Action};
 use ringlog_client::ClientError;
 use ringlog_wire::Str;
@@ -130,7 +131,11 @@ async fn delete(session: &mut Session, flags: &Delete) -> Result<Report, ClientE
         ..Action::Delete.request(&flags.name)
     };
     let copies = session.run(mirrors::alter(request(true))).await?.topics;
-    let losses: Vec<String> = copies.iter().map(|name| format!("the copy of topic {name}")).collect();
+    let names = Vec::from_iter(copies.iter().map(ToString::to_string));
+    let topics = session.metadata(Some(&names)).await?.topics;
+    let contents = session.contents(&topics).await;
+    let loss = |it: &[String]| format!("the copy of topic {}: {}", it[0], contents.text(it, Cut::End));
+    let losses: Vec<String> = names.chunks(1).map(loss).collect();
     if let Some(preview) = flags.confirm.review(session, &format!("mirror {}", flags.name), &losses).await? {
         return Ok(preview);
     }

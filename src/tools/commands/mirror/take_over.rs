@@ -3,6 +3,7 @@
 use super::{Findings, Topics, describe, is_taken_over, texts};
 use crate::confirm::{ConfirmFlags, named};
 use crate::report::Report;
+use crate::retention;
 use crate::session::{Session, is_passing};
 use clap::Args;
 use ringlog_admin::mirrors::{self, Action};
@@ -122,15 +123,22 @@ pub(super) async fn failover(session: &mut Session, flags: &Failover) -> Result<
     let request =
         |validate_only| AlterMirrorRequest { validate_only, ..flags.topics.request(Action::Failover) };
     let preview = session.run(mirrors::alter(request(true))).await?;
+    // A copy keeps its records while the source is gone, so they may be far beyond their retention.
+    let names = Vec::from_iter(preview.topics.iter().map(ToString::to_string));
+    let mut findings = Findings::from(&preview);
+    let overdue = retention::overdue(session, &names).await?.into_iter();
+    findings.0.extend(
+        overdue.map(|loss| (false, "retention".to_owned(), format!("it begins to delete in {loss}"))),
+    );
     if flags.confirm.is_dry_run() {
         let report = Report::default().fact("would fail over", &texts(&preview.topics)[..]);
-        return Ok(Findings::from(&preview).add_to(report, "the failover would be refused"));
+        return Ok(findings.add_to(report, "the failover would be refused"));
     }
     let topics = open_topics(session, name, wanted).await?;
     let mut effects = Vec::from_iter(
         (!topics.is_empty()).then(|| format!("{} will never follow the source again", topics_text(&topics))),
     );
-    effects.extend(preview.findings.iter().map(|it| format!("{}: {}", it.subject, it.text)));
+    effects.extend(findings.0.iter().map(|(_, subject, text)| format!("{subject}: {text}")));
     flags.confirm.without_loss().review(session, name, &effects).await?;
     let response = session.run(mirrors::alter(request(false))).await?;
     let report =
