@@ -157,7 +157,11 @@ async fn consume(run: Rc<SimRun>, reconnects: bool, progress: Rc<Progress>) {
     loop {
         let request = fetch_request(&run.exec, &topic_name(0), 0, 0);
         let response: FetchResponse = client.call(FETCH, &request).await.expect("the connection stays open");
-        let records = response.responses[0].partitions[0].records.iter().flat_map(|records| &records.0);
+        let records = response
+            .responses
+            .iter()
+            .flat_map(|topic| &topic.partitions[0].records)
+            .flat_map(|records| &records.0);
         progress
             .record_bytes
             .set(progress.record_bytes.get() + records.map(|piece| piece.len()).sum::<usize>());

@@ -171,7 +171,7 @@ impl FetchSessions {
         self.sessions.len() >= FETCH_SESSIONS_PER_SHARD_MAX || self.bytes + wanted > self.bytes_max
     }
 
-    fn remove(&mut self, id: i32) -> bool {
+    pub(super) fn remove(&mut self, id: i32) -> bool {
         let session = self.sessions.remove(&id);
         self.bytes -= session.as_ref().map_or(0, |session| session.bytes);
         session.is_some()
@@ -216,6 +216,14 @@ impl FetchSessions {
         partitions.sort_by_key(|(rank, ..)| *rank);
         let partitions = partitions.into_iter().map(|(_, key, fetch)| (key, fetch)).collect();
         Ok(SessionFetch { session_id: request.session_id, is_full_fetch: false, partitions })
+    }
+
+    /// Whether the last response with a partition has told the client that its position is the partition's end.
+    pub(super) fn seems_caught_up(&self, session_id: i32, key: &SessionPartitionKey) -> bool {
+        let entry = self.sessions.get(&session_id).and_then(|session| session.entries.get(key));
+        entry.is_some_and(|it| {
+            it.last_sent.is_some_and(|sent| !sent.failed && sent.high_watermark <= it.fetch.offset)
+        })
     }
 
     /// Records the state of a partition that the response is about to report. Returns whether an incremental response

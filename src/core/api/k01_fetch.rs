@@ -10,6 +10,9 @@
 //! - Batches are whole. Kafka cuts off the last one at the limit.
 //! - While a consumer reads many partitions from the files of the journal, each gets less than its limit, and the
 //!   next fetch goes on with those that got nothing.
+//! - A partition whose records aren't ready is left out, or gets error 6. Kafka lists it without records, which some
+//!   clients take for a gap (`docs/adr/0058-not-yet.md`).
+//! - A gap that no batch follows is answered with a batch without records.
 //! - Negative limits count as 0.
 //! - A fetch waits for `connections.max.idle.ms` at most.
 //! - If a topic of a session is deleted, a client that named it by ID gets error 100.
@@ -20,9 +23,9 @@ use super::fetch_session::{
 };
 use super::{Api, Context, FetchPlan, Plan, resolve, steps};
 use ringlog_base::limits::COPIED_FRAME_BYTES_MAX;
-use ringlog_base::{ErrorCode, LeaderEpoch, NodeId, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{ErrorCode, LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId, TopicPartition};
 use ringlog_cluster::{BrokerEntry, PartitionEntry};
-use ringlog_replica::call::{ReadOp, ReadReply};
+use ringlog_replica::call::{Deferral, ReadOp, ReadReply};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::fetch_response::{
     AbortedTransaction, EpochEndOffset, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint, PartitionData,
@@ -32,6 +35,12 @@ use ringlog_wire::{Decode, DecodeError, Reader, Records, Str};
 use std::collections::BTreeSet;
 
 pub(super) const API: Api = Api { key: 1, name: "Fetch", min: 4, served_min: 4, max: 18, plan };
+
+/// First version with sessions (KIP-227). Clients of earlier versions expect every partition in a response.
+const SESSIONS_FROM: i16 = 7;
+
+/// The error for records that aren't ready. Clients retry after this error without telling their applications.
+const NOT_READY: ErrorCode = ErrorCode::NotLeaderOrFollower;
 
 /// First version whose consumers may read from followers (KIP-392).
 const FOLLOWERS_FROM: i16 = 11;
@@ -47,7 +56,8 @@ pub(super) const PARTITIONS_AT_ONCE_MAX: usize = 16 * 1024;
 /// The result for one partition: an error, or the index of the read that will deliver the result.
 enum PendingFetch {
     Failed(ErrorCode),
-    Read(usize),
+    /// With the offset that the client asks for.
+    Read(usize, Offset),
     /// The consumer should read from this node. The read returns no records, only the partition's offsets.
     Redirect(usize, NodeId),
 }
@@ -62,6 +72,9 @@ enum ReadFrom {
 struct ResponseState {
     session_id: i32,
     is_full_fetch: bool,
+    /// The client would reject a response that lacks a partition.
+    lists_all: bool,
+    read_committed: bool,
     items: Vec<(SessionPartitionKey, PendingFetch)>,
 }
 
@@ -71,6 +84,8 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let read_committed = request.isolation_level == 1;
     let (min_bytes, max_bytes) = (at_least_zero(request.min_bytes), fetch_max(context, request.max_bytes));
     let max_wait_ms = request.max_wait_ms.max(0);
+    // Java's consumer discards an incomplete response to a request for a new session.
+    let lists_all = context.header.version < SESSIONS_FROM || request.session_epoch == 0;
     let rack = request.rack_id.clone();
     let request = session_request(context, request);
     let session = context.sessions.borrow_mut().begin(request, context.now_ms, context.random);
@@ -103,7 +118,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         for (key, fetch, place) in located.flatten() {
             match place {
                 Ok((partition, ReadFrom::ThisBroker)) => {
-                    items.push((key, PendingFetch::Read(reads.len())));
+                    items.push((key, PendingFetch::Read(reads.len(), fetch.offset)));
                     reads.push((partition, read(fetch, read_committed)));
                 }
                 Ok((partition, ReadFrom::OtherBroker(node))) => {
@@ -116,7 +131,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         }
         let respond_at_once = is_redirected || !failed.is_empty();
         items.append(&mut failed);
-        let state = ResponseState { session_id, is_full_fetch, items };
+        let state = ResponseState { session_id, is_full_fetch, lists_all, read_committed, items };
         Plan::Fetch(Box::new(FetchPlan {
             reads,
             // Errors (`docs/kafka-behaviour.md`, row 83) and redirections to another replica are reported at once.
@@ -263,8 +278,29 @@ fn respond_error(context: &Context<'_>, error: ErrorCode) -> Plan {
     context.respond(&FetchResponse { error_code: error.code(), session_id: 0, ..FetchResponse::default() })
 }
 
+/// The response above the quota has no topics, as in Apache Kafka. Clients begin no session with that response.
+fn respond_throttled(context: &Context<'_>, state: &ResponseState) -> Plan {
+    if state.is_full_fetch {
+        context.sessions.borrow_mut().remove(state.session_id);
+    }
+    let session_id = if state.is_full_fetch { 0 } else { state.session_id };
+    context.respond(&FetchResponse { session_id, ..FetchResponse::default() })
+}
+
+/// Whether a reply has neither records nor a reason, although the partition goes on after the client's offset.
+fn looks_like_gap(reply: &ReadReply, offset: Offset, read_committed: bool) -> bool {
+    let end = if read_committed { reply.last_stable_offset } else { reply.high_watermark };
+    reply.records.is_empty() && reply.error.is_ok() && reply.diverging.is_none() && offset < end
+}
+
 fn answer(context: &Context<'_>, state: ResponseState, replies: Vec<ReadReply>) -> Plan {
-    let ResponseState { session_id, is_full_fetch, items } = state;
+    if replies.first().is_some_and(|reply| reply.deferral == Some(Deferral::Quota)) {
+        return respond_throttled(context, &state);
+    }
+    let ResponseState { session_id, is_full_fetch, lists_all, read_committed, items } = state;
+    let has_records = items
+        .iter()
+        .any(|(_, it)| matches!(it, PendingFetch::Read(index, _) if !replies[*index].records.is_empty()));
     let mut replies: Vec<Option<ReadReply>> = replies.into_iter().map(Some).collect();
     let mut sessions = context.sessions.borrow_mut();
     let mut topics: Vec<FetchableTopicResponse> = Vec::new();
@@ -278,7 +314,18 @@ fn answer(context: &Context<'_>, state: ResponseState, replies: Vec<ReadReply>) 
             PendingFetch::Failed(error) => {
                 ReadReply { aborted: Some(Vec::new()), ..ReadReply::failed(error) }
             }
-            PendingFetch::Read(index) => replies[index].take().expect("a read is answered once"),
+            PendingFetch::Read(index, offset) => {
+                let reply = replies[index].take().expect("a read is answered once");
+                // Clients expect empty partitions when the records of others have used up the size limit (KIP-74).
+                let is_crowded_out = has_records && reply.deferral.is_none();
+                if is_crowded_out || !looks_like_gap(&reply, offset, read_committed) {
+                    reply
+                } else if lists_all || sessions.seems_caught_up(session_id, &key) {
+                    ReadReply::failed(NOT_READY)
+                } else {
+                    continue;
+                }
+            }
             PendingFetch::Redirect(index, node) => {
                 let reply = replies[index].take().expect("a read is answered once");
                 redirect = reply.error.is_ok().then_some(node);

@@ -255,6 +255,17 @@ impl Produced {
     }
 }
 
+/// Why a consumer gets no records now, although the size limits would allow some.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Deferral {
+    /// The records are on their way from an object store.
+    Download,
+    /// Too many reads wait for the disk.
+    Disk,
+    /// The client has exceeded its quota.
+    Quota,
+}
+
 /// The result of a read.
 #[derive(Clone, Debug, Default)]
 pub struct ReadReply {
@@ -276,8 +287,7 @@ pub struct ReadReply {
     /// The read was shortened so that many partitions advance together. The reader's next fetch should go on with the
     /// partitions that got nothing.
     pub takes_turns: bool,
-    /// The records are on their way from an object store.
-    pub is_downloading: bool,
+    pub deferral: Option<Deferral>,
     /// Where the reader's log diverges from this one, as (epoch, end offset).
     pub diverging: Option<(LeaderEpoch, Offset)>,
 }

@@ -186,14 +186,6 @@ impl ReplicaLog {
         unstable.map_or(self.high_watermark, |first| self.high_watermark.min(first.max(self.start)))
     }
 
-    /// Aborted transactions with records in `from..upto`, as (producer ID, first offset). The first offset may lie
-    /// below `from` (`docs/kafka-behaviour.md`, row 71).
-    #[must_use]
-    pub fn aborted(&self, from: Offset, upto: Offset) -> Vec<(i64, Offset)> {
-        let aborted = self.producers.transactions().aborted(from, upto);
-        aborted.map(|aborted| (aborted.producer_id.0, aborted.first_offset)).collect()
-    }
-
     /// A reply without records, with this partition's current offsets.
     #[must_use]
     pub fn read_reply(&self, read_committed: bool) -> ReadReply {

@@ -141,13 +141,14 @@ impl<B: BrokerRuntime> Link<B> {
         if version < IDS_FROM {
             self.check_topic_ids(&mut answers, &work.wanted).await?;
         }
-        // A source that enforces a quota leaves out partitions that have records.
+        // A source leaves out partitions that have records: all under a quota, and those that are behind while their
+        // records aren't ready.
         if quota_pause.is_zero() {
             let is_answered =
                 |key: &TopicPartition| answers.binary_search_by_key(key, |(key, _)| *key).is_ok();
             work.wanted
                 .keys()
-                .filter(|key| !is_answered(key))
+                .filter(|key| !is_answered(key) && !work.wanted[*key].is_behind)
                 .for_each(|key| self.copier.confirm(*key, at_ms));
         }
         let is_slow = took > SPLIT_TIME && received >= SPLIT_BYTES && quota_pause.is_zero();

@@ -1,17 +1,17 @@
 //! Reads and writes the logs in which coordinators keep their state.
 
+use super::reader::Reader;
 use super::replicas::Replicas;
 use crate::BrokerRuntime;
 use crate::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
 use crate::message::Waited;
 use bytes::Bytes;
 use futures_lite::future::BoxedLocal;
-use ringlog_base::limits::{BATCH_HEADER_BYTES, READ_BYTES_MAX};
+use ringlog_base::limits::BATCH_HEADER_BYTES;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, ReplyTo, TopicPartition};
 use ringlog_io::World;
 use ringlog_replica::{AppendOrigin, ReplicaEffects, ReplicaEvent};
 use ringlog_storage::LogState;
-use ringlog_storage::ReadPlan;
 use ringlog_wire::batch::{
     BatchBuilder, BatchContents, BatchMeta, ClientRules, Codec, TRANSACTIONAL, ValidBatch,
     validate_client_batch,
@@ -25,6 +25,7 @@ const RECORD_OVERHEAD: usize = 32;
 /// The partitions of a shard, as its coordinators use them.
 pub(super) struct CoordinatorLogs<B: BrokerRuntime> {
     pub(super) replicas: Rc<Replicas<B>>,
+    pub(super) reader: Rc<Reader<B>>,
 }
 
 impl<B: BrokerRuntime> CoordinatorLog for CoordinatorLogs<B> {
@@ -119,39 +120,17 @@ impl<B: BrokerRuntime> CoordinatorLogs<B> {
         if from.is_none() && !self.wait_until_established(key, epoch).await {
             return LogPart::NotLeader;
         }
-        let (plan, upto) = match self.plan_part(key, epoch, from) {
-            Ok(planned) => planned,
-            Err(part) => return part,
-        };
-        let outcome = plan.run().await;
-        if self.replicas.leads(key) != Some(epoch) {
+        let offsets =
+            self.replicas.with(key, |it| it.replica().log().log_start()..it.replica().log().high_watermark());
+        let Some(log) = offsets.filter(|_| self.replicas.leads(key) == Some(epoch)) else {
             return LogPart::NotLeader;
-        }
-        match outcome {
-            // Compaction has removed the last batches below the high watermark.
-            Ok(pieces) if pieces.is_empty() => LogPart::End(upto),
-            Ok(pieces) => LogPart::Batches(pieces.concat().into()),
-            Err(error) => {
-                self.replicas.store().note_damage(key, &error);
-                LogPart::Unreadable(error.to_string())
-            }
-        }
-    }
-
-    /// Plans the next read of a coordinator's log. Also returns the high watermark.
-    fn plan_part(
-        &self,
-        key: TopicPartition,
-        epoch: LeaderEpoch,
-        from: Option<Offset>,
-    ) -> Result<(ReadPlan, Offset), LogPart> {
-        let table = self.replicas.all();
-        let partition = table.get(&key).filter(|_| self.replicas.leads(key) == Some(epoch));
-        let partition = partition.ok_or(LogPart::NotLeader)?;
-        let upto = partition.replica().log().high_watermark();
-        match from.unwrap_or(partition.replica().log().log_start()) {
-            from if from >= upto => Err(LogPart::End(upto)),
-            from => Ok((self.replicas.reader(key).plan_read(from, upto, READ_BYTES_MAX, true), upto)),
+        };
+        let from = from.unwrap_or(0).max(log.start);
+        match self.reader.first_batches(key, from..log.end).await {
+            _ if self.replicas.leads(key) != Some(epoch) => LogPart::NotLeader,
+            Ok(Some(batches)) => LogPart::Batches(batches),
+            Ok(None) => LogPart::End(log.end),
+            Err(error) => LogPart::Unreadable(error.to_string()),
         }
     }
 

@@ -7,6 +7,7 @@
 //! | `replicas`, `partition` | the open replicas, on which all other files build |
 //! | `effects` | the messages that result from steps of the state machines |
 //! | `calls`, `produce`, `reads`, `offsets` | requests to partitions |
+//! | `reader` | finds batches in the cache, on the disk or in the object store, for all who read |
 //! | `disk_reads` | limits the memory of consumers' reads from the disk |
 //! | `verification` | batches that wait until their transaction is verified |
 //! | `producer_memory` | keeps the state of producers within its pool |
@@ -37,6 +38,7 @@ mod offsets;
 mod partition;
 mod produce;
 mod producer_memory;
+mod reader;
 mod reads;
 mod repair;
 mod replicas;
@@ -62,6 +64,7 @@ use apply_metadata::MetadataApplier;
 use calls::PartitionCalls;
 use damage::Damage;
 use produce::Appends;
+use reader::Reader;
 use reads::{ReadRound, Reads};
 use replicas::Replicas;
 use ringlog_io::World;
@@ -81,6 +84,7 @@ pub(super) struct Partitions<B: BrokerRuntime> {
     replicas: Rc<Replicas<B>>,
     calls: PartitionCalls<B>,
     appends: Rc<Appends<B>>,
+    reader: Rc<Reader<B>>,
     reads: Rc<Reads<B>>,
     damage: Rc<Damage<B>>,
     shortage: Rc<Shortage<B>>,
@@ -92,18 +96,30 @@ impl<B: BrokerRuntime> Partitions<B> {
     pub(super) fn new(node: Rc<NodeContext<B>>) -> Rc<Self> {
         let replicas = Replicas::new(node.clone(), storage::new_store(&node));
         let tiering = Tiering::new(&replicas);
-        let (appends, reads) = (Appends::new(&replicas), Reads::new(&replicas, tiering.reads()));
+        let reader = Reader::new(&replicas, tiering.reads());
+        let (appends, reads) = (Appends::new(&replicas), Reads::new(&replicas, reader.clone()));
         let (damage, shortage) = (Damage::new(&replicas), Shortage::new(&replicas));
         let calls = PartitionCalls::new(&replicas, appends.clone(), tiering.lookups());
         let applier = MetadataApplier::new(&replicas, damage.clone(), shortage.clone());
-        Rc::new(Partitions { node, replicas, calls, appends, reads, damage, shortage, applier, tiering })
+        Rc::new(Partitions {
+            node,
+            replicas,
+            calls,
+            appends,
+            reader,
+            reads,
+            damage,
+            shortage,
+            applier,
+            tiering,
+        })
     }
 
     /// Starts the background tasks.
     pub(super) fn start(self: &Rc<Self>) {
         let owner = Rc::downgrade(self);
-        let (node, remote) = (self.node.clone(), Rc::downgrade(&self.tiering.reads()));
-        self.store().start(owner, Rc::new(repair::OtherCopies { node, remote }));
+        let (node, reader) = (self.node.clone(), Rc::downgrade(&self.reader));
+        self.store().start(owner, Rc::new(repair::OtherCopies { node, reader }));
         self.node.world().spawn(self.clone().tick_task());
         self.node.world().spawn(self.shortage.clone().leave_task());
     }
@@ -127,15 +143,14 @@ impl<B: BrokerRuntime> Partitions<B> {
     }
 
     pub(super) fn coordinator_log(&self) -> Rc<dyn CoordinatorLog> {
-        Rc::new(coordinator_log::CoordinatorLogs { replicas: self.replicas.clone() })
+        Rc::new(coordinator_log::CoordinatorLogs {
+            replicas: self.replicas.clone(),
+            reader: self.reader.clone(),
+        })
     }
 
     pub(super) fn share_log(&self) -> Rc<dyn ShareLog> {
-        Rc::new(share_log::ShareLogs {
-            replicas: self.replicas.clone(),
-            reads: self.reads.clone(),
-            remote: self.tiering.reads(),
-        })
+        Rc::new(share_log::ShareLogs { replicas: self.replicas.clone(), reader: self.reader.clone() })
     }
 
     pub(super) fn mirror_log(&self) -> Rc<dyn MirrorLog> {
@@ -170,7 +185,7 @@ impl<B: BrokerRuntime> Partitions<B> {
                 world.spawn(copy::answer_when_flushed(replicas.clone(), from, copied));
             }
             ToPartitions::ReadRange { from, read } => {
-                world.spawn(repair::answer_range_read(replicas.clone(), from, read));
+                world.spawn(repair::answer_range_read(replicas.clone(), self.reader.clone(), from, read));
             }
             ToPartitions::IsrDecided(decisions) => roles::take_isr_decisions(replicas, decisions, out),
         }

@@ -3,13 +3,13 @@
 //!
 //! Records count as lost only when every other replica has answered that it lacks them.
 
+use super::reader::{ReadError, Reader};
 use super::replicas::Replicas;
 use super::set_aside::{DAMAGED_EXTENSION, is_replica};
-use super::tier::{RemoteRead, RemoteReads};
 use crate::BrokerRuntime;
 use crate::message::PeerLane;
 use crate::node::NodeContext;
-use ringlog_base::limits::READ_BYTES_MAX;
+use bytes::Bytes;
 use ringlog_base::{LeaderEpoch, NodeId, Offset, Origin, TopicPartition};
 use ringlog_cluster::sets_compaction;
 use ringlog_io::IoError;
@@ -17,20 +17,23 @@ use ringlog_log::damage::is_placeholder;
 use ringlog_peer::{PeerReply, PeerRequest, RangeRead, RangeReply};
 use ringlog_storage::{Fetching, RepairError, RepairSource, Salvaged, StorageError, Supplied, Wanted};
 use ringlog_wire::batch::BatchMeta;
+use std::ops::Range;
 use std::rc::{Rc, Weak};
 
 /// Answers the read of another replica that repairs its log.
 pub(super) async fn answer_range_read<B: BrokerRuntime>(
     replicas: Rc<Replicas<B>>,
+    reader: Rc<Reader<B>>,
     from: Origin,
     read: RangeRead,
 ) {
-    let reply = read_range(&replicas, read).await;
+    let reply = read_range(&replicas, &reader, read).await;
     replicas.node().with_outbox(|out| out.answer(from, PeerReply::Range(reply)));
 }
 
 async fn read_range<B: BrokerRuntime>(
     replicas: &Replicas<B>,
+    reader: &Reader<B>,
     RangeRead { partition: key, offset }: RangeRead,
 ) -> RangeReply {
     let planned = replicas.with(key, |partition| {
@@ -40,8 +43,7 @@ async fn read_range<B: BrokerRuntime>(
             _ if log.is_truncating() => Err(RangeReply::Unavailable),
             _ if offset >= end => Err(RangeReply::Absent),
             _ if start == end => Err(RangeReply::Deleted(start)),
-            // The log start offset may lie within a batch, and batches are copied whole.
-            _ => Ok((log.plan_read(offset.max(start), end, READ_BYTES_MAX, true), start, end)),
+            _ => Ok(start..end),
         }
     });
     match planned {
@@ -51,15 +53,9 @@ async fn read_range<B: BrokerRuntime>(
             return salvage(replicas, key, Some(DAMAGED_EXTENSION), offset).await;
         }
         Some(Err(reply)) => return reply,
-        Some(Ok((plan, start, end))) => match plan.run().await.map(|pieces| pieces.concat()) {
-            Ok(bytes) => {
-                return match BatchMeta::read(&bytes).map(|first| first.base_offset) {
-                    None => RangeReply::Deleted(end),
-                    Some(first) if offset < start.min(first) => RangeReply::Deleted(first),
-                    Some(_) => RangeReply::Batches(bytes.into()),
-                };
-            }
-            Err(error) if error.is_damage() => replicas.store().note_damage(key, &error),
+        Some(Ok(log)) => match reader.first_batches(key, offset.max(log.start)..log.end).await {
+            Ok(batches) => return range_reply(batches, offset, log),
+            Err(ReadError::Disk(error)) if error.is_damage() => {}
             Err(_) => return RangeReply::Unavailable,
         },
         None if replicas.store().is_unopened(key) => {}
@@ -70,6 +66,16 @@ async fn read_range<B: BrokerRuntime>(
         }
     }
     salvage(replicas, key, None, offset).await
+}
+
+/// The reply of a copy with the offsets `held`, whose first batches from `offset` on were read.
+fn range_reply(batches: Option<Bytes>, offset: Offset, held: Range<Offset>) -> RangeReply {
+    let Some(batches) = batches else { return RangeReply::Deleted(held.end) };
+    match BatchMeta::read(&batches) {
+        // The start offset may lie within a batch, and batches are copied whole.
+        Some(first) if offset < held.start.min(first.base_offset) => RangeReply::Deleted(first.base_offset),
+        _ => RangeReply::Batches(batches),
+    }
 }
 
 async fn salvage<B: BrokerRuntime>(
@@ -92,7 +98,7 @@ async fn salvage<B: BrokerRuntime>(
 /// The replicas on other brokers, and the object store, as the source of repairs.
 pub(super) struct OtherCopies<B: BrokerRuntime> {
     pub(super) node: Rc<NodeContext<B>>,
-    pub(super) remote: Weak<RemoteReads<B>>,
+    pub(super) reader: Weak<Reader<B>>,
 }
 
 impl<B: BrokerRuntime> OtherCopies<B> {
@@ -111,15 +117,9 @@ impl<B: BrokerRuntime> OtherCopies<B> {
     /// Answers for the object store as a replica would.
     async fn read_store(&self, key: TopicPartition, offset: Offset) -> RangeReply {
         let head = self.node.view().read().tier().head(key);
-        let Some((head, reads)) = head.zip(self.remote.upgrade()) else { return RangeReply::Unavailable };
-        match reads.wait_and_read(key, offset.max(head.start)..head.end(), READ_BYTES_MAX, true).await {
-            Ok(RemoteRead::Batches { bytes, .. }) => match BatchMeta::read(&bytes) {
-                Some(first) if offset < head.start.min(first.base_offset) => {
-                    RangeReply::Deleted(first.base_offset)
-                }
-                _ => RangeReply::Batches(bytes),
-            },
-            Ok(RemoteRead::Skipped(end)) => RangeReply::Deleted(end),
+        let Some((head, reader)) = head.zip(self.reader.upgrade()) else { return RangeReply::Unavailable };
+        match reader.first_uploaded_batches(key, offset.max(head.start)..head.end()).await {
+            Ok(batches) => range_reply(batches, offset, head.start..head.end()),
             // The object may come back, so no record is given up for this error.
             Err(_) => RangeReply::Unavailable,
         }

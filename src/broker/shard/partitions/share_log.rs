@@ -1,14 +1,13 @@
 //! Lets share partitions follow and read the logs that this shard leads.
 
-use super::reads::Reads;
+use super::reader::{Found, ReadError, Reader, Wanted};
 use super::replicas::Replicas;
-use super::tier::{RemoteRead, RemoteReads};
 use crate::BrokerRuntime;
 use crate::log_access::{LogUsage, ShareLog, ShareRead};
 use futures_lite::future::BoxedLocal;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use ringlog_share::{BatchSpan, LogBounds, LogEpochs};
-use ringlog_storage::{Batches, LogState, ReadOutcome};
+use ringlog_storage::{Batches, LogState};
 use ringlog_wire::batch::{BatchMeta, Codec};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,63 +19,25 @@ const READ_OFFSETS_MAX: Offset = 1 << 16;
 /// The partitions of a shard, as its share partitions use them.
 pub(super) struct ShareLogs<B: BrokerRuntime> {
     pub(super) replicas: Rc<Replicas<B>>,
-    pub(super) reads: Rc<Reads<B>>,
-    pub(super) remote: Rc<RemoteReads<B>>,
+    pub(super) reader: Rc<Reader<B>>,
 }
 
 /// The offset of each abort marker, by the producer and the first offset of its transaction.
 type AbortMarkers = BTreeMap<(ringlog_base::ProducerId, Offset), Offset>;
 
 impl<B: BrokerRuntime> ShareLogs<B> {
-    /// The offsets that only the object store has.
-    fn remote_offsets(&self, key: TopicPartition) -> Result<Range<Offset>, ErrorCode> {
-        self.replicas
-            .with(key, |it| it.replica().log().earliest()..it.replica().log().log_start())
-            .ok_or(ErrorCode::NotLeaderOrFollower)
-    }
-
-    async fn read_remote(
+    async fn find(
         &self,
         key: TopicPartition,
-        offsets: Range<Offset>,
-        bytes: usize,
-    ) -> Result<(ReadOutcome, AbortMarkers), ErrorCode> {
-        let read = self.remote.wait_and_read(key, offsets, bytes, true).await;
-        match read.map_err(|_| ErrorCode::KafkaStorageError)? {
-            RemoteRead::Batches { bytes, aborted, .. } => Ok((
-                ReadOutcome::Read(vec![bytes]),
-                aborted.iter().map(|it| ((it.producer, it.first_offset), it.marker_offset)).collect(),
-            )),
-            RemoteRead::Skipped(_) => Ok((ReadOutcome::Read(Vec::new()), AbortMarkers::new())),
-        }
-    }
-
-    async fn read_local(
-        &self,
-        key: TopicPartition,
-        offsets: Range<Offset>,
-        bytes: usize,
+        wanted: &Wanted,
         first_batch_bytes_max: usize,
-        read_committed: bool,
-    ) -> Result<(ReadOutcome, AbortMarkers), ErrorCode> {
-        let planned = self.replicas.with(key, |partition| {
-            let (log, plan) = (
-                partition.replica().log(),
-                self.replicas.reader(key).plan_read(offsets.start, offsets.end, bytes, true),
-            );
-            let aborted = log
-                .producers()
-                .transactions()
-                .aborted(offsets.start, plan.next_offset())
-                .take_while(|_| read_committed);
-            (
-                plan,
-                aborted.map(|it| ((it.producer_id, it.first_offset), it.last_offset)).collect(),
-                log.rules().max_message_bytes,
-            )
-        });
-        let (plan, aborted, batch_bytes) = planned.ok_or(ErrorCode::NotLeaderOrFollower)?;
-        Ok((self.reads.perform_for_share(key, plan, batch_bytes, first_batch_bytes_max).await?, aborted))
+    ) -> Result<(Found, AbortMarkers), ReadError> {
+        let plan = self.reader.wait_and_plan(key, wanted).await?;
+        let aborted =
+            plan.aborted.iter().map(|it| ((it.producer, it.first_offset), it.marker_offset)).collect();
+        let from_disk = plan.needs_disk().then_some(key);
+        let read = self.reader.run(key, plan, first_batch_bytes_max);
+        Ok((self.reader.in_turn(from_disk.as_slice(), read).await??, aborted))
     }
 }
 
@@ -119,13 +80,7 @@ impl<B: BrokerRuntime> ShareLog for ShareLogs<B> {
     }
 
     fn download(self: Rc<Self>, key: TopicPartition, from: Offset) -> Option<BoxedLocal<()>> {
-        let end = self.remote_offsets(key).ok().filter(|it| it.contains(&from))?.end;
-        match self.remote.read(key, from..end, 0, false) {
-            Ok(_) => None,
-            Err(_) => {
-                Some(Box::pin(async move { drop(self.remote.wait_and_read(key, from..end, 0, false).await) }))
-            }
-        }
+        Some(Box::pin(self.reader.download(key, from)?))
     }
 
     fn read(
@@ -145,20 +100,18 @@ impl<B: BrokerRuntime> ShareLog for ShareLogs<B> {
                 next: from,
                 unread_batch_bytes,
             };
-            let remote = self.remote_offsets(key)?;
-            if from < remote.start || from >= upto {
+            let earliest = self.replicas.with(key, |it| it.replica().log().earliest());
+            if from < earliest.ok_or(ErrorCode::NotLeaderOrFollower)? || from >= upto {
                 return Ok(nothing(0));
             }
-            let (upto, (outcome, aborted)) = match upto.min(remote.end) {
-                end if from < end => (end, self.read_remote(key, from..end, bytes).await?),
-                _ => (
-                    upto,
-                    self.read_local(key, from..upto, bytes, first_batch_bytes_max, read_committed).await?,
-                ),
-            };
-            let batches = match outcome {
-                ReadOutcome::Read(pieces) => Batches::new(pieces),
-                ReadOutcome::FirstTooLarge(bytes) => return Ok(nothing(bytes)),
+            let wanted = Wanted { offsets: from..upto, max_bytes: bytes, first_whole: true, read_committed };
+            let (found, aborted) =
+                self.find(key, &wanted, first_batch_bytes_max).await.map_err(|error| error.code())?;
+            let batches = match found {
+                Found::Batches(pieces) => Batches::new(pieces),
+                Found::Absent(gap) => return Ok(ShareRead { next: gap.end, ..nothing(0) }),
+                Found::TooLarge(0) => return Err(ReadError::Busy.code()),
+                Found::TooLarge(bytes) => return Ok(nothing(bytes)),
             };
             // A cached batch would stay in memory after the cache has let it go.
             if let Some((first, _)) = batches.headers.first().filter(|it| it.0.bytes > first_batch_bytes_max)
@@ -182,8 +135,7 @@ impl<B: BrokerRuntime> ShareLog for ShareLogs<B> {
                 runs: None,
             };
             let spans: Vec<BatchSpan> = batches.headers.iter().map(span).collect();
-            // A read returns nothing only if compaction has removed all batches below `upto`.
-            let next = spans.last().map_or(upto, |last| last.offsets.end);
+            let next = spans.last().map_or(from, |last| last.offsets.end);
             Ok(ShareRead { batches, spans, next, unread_batch_bytes: 0 })
         })
     }

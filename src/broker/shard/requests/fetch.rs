@@ -14,7 +14,7 @@ use ringlog_base::TopicPartition;
 use ringlog_base::notify::Notify;
 use ringlog_io::World;
 use ringlog_metrics::Stage;
-use ringlog_replica::call::{ReadOp, ReadReply};
+use ringlog_replica::call::{Deferral, ReadOp, ReadReply};
 use ringlog_replica::{Awaited, WaitingFetch};
 use ringlog_storage::batches_within;
 use std::cell::{Cell, RefCell};
@@ -37,9 +37,9 @@ const UNCOUNTED_PARTITIONS_MAX: usize = 16;
 /// Maximum pause of a connection whose fetch found no records and had no memory to wait for more.
 const IDLE_PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// A fetch that would return nothing waits at least this long for the object store, as with Kafka's
-/// `remote.fetch.max.wait.ms`.
-const DOWNLOAD_WAIT: Duration = Duration::from_millis(500);
+/// A fetch that would return nothing waits for the object store as long as its client allows, but at least this long, as
+/// with Kafka's `remote.fetch.max.wait.ms`.
+const DOWNLOAD_WAIT_MIN: Duration = Duration::from_millis(500);
 
 /// The fetch state of a connection, which has at most one fetch in progress.
 #[derive(Debug, Default)]
@@ -142,8 +142,8 @@ struct Fetch {
     room: usize,
     /// The response memory that is reserved for the current read attempt.
     set_aside: usize,
-    /// Whether the last read attempt found some records. A waiting fetch doesn't keep records, so it reads them again
-    /// when the wait ends.
+    /// Whether the last read attempt found or deferred some records. A waiting fetch doesn't keep records, so it reads
+    /// them again when the wait ends.
     partial: bool,
     /// The memory for a first batch that exceeds the limits of the fetch (KIP-74).
     first_batch: Option<BatchMemory>,
@@ -171,14 +171,15 @@ impl Fetch {
             |reply: &ReadReply| !reply.error.is_ok() || reply.diverging.is_some() || reply.is_size_limited;
         let replies = self.rounds.replies();
         let bytes: usize = replies.iter().map(ReadReply::bytes).sum();
-        bytes >= self.min_bytes || bytes >= self.room || replies.iter().any(final_answer)
+        bytes >= self.min_bytes || bytes >= self.room.max(1) || replies.iter().any(final_answer)
     }
 
     /// Returns whether the fetch has a new deadline. It must read again then, so that the download wakes it.
     fn wait_for_download(&mut self) -> bool {
         let replies = self.rounds.replies();
         let waits = |_: &mut _| {
-            replies.iter().any(|it| it.is_downloading) && replies.iter().all(|it| it.records.is_empty())
+            replies.iter().any(|it| it.deferral == Some(Deferral::Download))
+                && replies.iter().all(|it| it.records.is_empty())
         };
         let Some(deadline) = self.download_deadline.take_if(waits) else { return false };
         (self.deadline, self.min_bytes) = (deadline, 1);
@@ -189,7 +190,7 @@ impl Fetch {
     /// time.
     fn begin_waiting(&mut self) {
         let replies = self.rounds.replies_mut();
-        self.partial = replies.iter().any(|reply| !reply.records.is_empty());
+        self.partial = replies.iter().any(|reply| !reply.records.is_empty() || reply.deferral.is_some());
         replies.iter_mut().for_each(|reply| reply.records = Vec::new());
         self.first_batch = None;
     }
@@ -297,8 +298,8 @@ impl<B: BrokerRuntime> Fetches<B> {
             large_batch_in: None,
             lacking_bytes: 0,
             deadline: now + wait,
-            download_deadline: (is_counted && (wait < DOWNLOAD_WAIT || min_bytes == 0))
-                .then(|| now + DOWNLOAD_WAIT),
+            download_deadline: (is_counted && (wait < DOWNLOAD_WAIT_MIN || min_bytes == 0))
+                .then(|| now + wait.max(DOWNLOAD_WAIT_MIN)),
             kept_bytes,
             is_over_quota,
             idle_pause,
@@ -443,7 +444,9 @@ impl<B: BrokerRuntime> Fetches<B> {
         let is_withheld = is_over_quota || self.quotas.is_over_quota(&ticket);
         state.count_withheld(is_withheld);
         if is_withheld {
-            replies.iter_mut().for_each(|reply| reply.records.clear());
+            for reply in replies.iter_mut() {
+                (reply.records, reply.deferral) = (Vec::new(), Some(Deferral::Quota));
+            }
         }
         trim(replies, reads, room);
         state.next_in_turn.set(next_in_turn(replies, reads));

@@ -69,7 +69,8 @@ pub(super) struct Quotas<B: BrokerRuntime> {
 /// The extra time is shorter than the burst that the quota allows, so none of the quota is lost.
 fn consumer_throttle_ms(exceeded_ms: u64, withheld: u32) -> u64 {
     match exceeded_ms {
-        0 => 0,
+        // The quota has become free during the fetch. Clients accept a response without topics only if it is throttled.
+        0 => u64::from(withheld > 0),
         _ => {
             exceeded_ms.min(THROTTLE_FOR_FETCH_MS_MAX)
                 + FETCH_SHARE.as_millis() as u64 / (u64::from(withheld) + 1)

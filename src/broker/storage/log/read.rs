@@ -488,6 +488,12 @@ impl<F: Files> PartitionLog<F> {
         })
     }
 
+    pub(crate) fn gap_end(&self, from: Offset) -> Offset {
+        let segment = self.segment_for(from);
+        let may_have_gaps = segment.may_have_offset_gaps() && segment.damaged_at.is_none();
+        from.max(if may_have_gaps { segment.next } else { segment.base })
+    }
+
     /// Counts the log among those that share the reads of the journal's files, if a read from an offset would need them.
     /// Returns the log's share in bytes.
     pub(crate) fn expect_read(&self, from: Offset) -> Option<usize> {
@@ -505,10 +511,12 @@ impl<F: Files> PartitionLog<F> {
     }
 
     /// The segment from which to read an offset. If compaction has removed the offset at the end of a segment, this is
-    /// the next segment.
+    /// the next segment in which compaction has left a batch.
     fn segment_for(&self, offset: Offset) -> &Segment<F> {
         let at = self.segments.partition_point(|segment| segment.read_end() <= offset);
-        &self.segments[at.min(self.segments.len() - 1)]
+        let is_emptied = |segment: &Segment<F>| segment.compacted == Some(segment.base);
+        let at = (at..self.segments.len()).find(|at| !is_emptied(&self.segments[*at]));
+        &self.segments[at.unwrap_or(self.segments.len() - 1)]
     }
 
     /// Reads batches of one segment, if all of them are in memory. Also returns the offset after them.

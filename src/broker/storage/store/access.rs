@@ -53,6 +53,13 @@ impl<F: Files> LogReader<'_, F> {
         self.0.plan_read(from, upto, max_bytes, first_whole)
     }
 
+    /// If a read from an offset finds no batch, the offset up to which that proves a gap. A read searches only one
+    /// segment, and most segments can't have gaps.
+    #[must_use]
+    pub fn gap_end(&self, from: Offset) -> Offset {
+        self.0.gap_end(from)
+    }
+
     /// Records that a reader wants the batches from an offset on, now or with a later fetch.
     pub fn expect_read(&self, from: Offset) {
         self.0.expect_read(from);

@@ -147,9 +147,13 @@ fn readers_of_committed_records_stop_at_the_first_open_transaction() {
     bench.mark(2, 0, false, false);
     bench.flush();
     assert_eq!(bench.bounds(), (5, 5));
-    assert_eq!(bench.leader.log().aborted(0, 5), [(2, 2)]);
-    assert_eq!(bench.leader.log().aborted(3, 5), [(2, 2)], "it began before the read and ended after");
-    assert_eq!((bench.leader.log().aborted(0, 2), bench.leader.log().aborted(5, 5)), (vec![], vec![]));
+    let aborted = |from, upto| {
+        let listed = bench.leader.log().producers().transactions().aborted(from, upto);
+        Vec::from_iter(listed.map(|it| (it.producer_id.0, it.first_offset)))
+    };
+    assert_eq!(aborted(0, 5), [(2, 2)]);
+    assert_eq!(aborted(3, 5), [(2, 2)], "it began before the read and ended after");
+    assert_eq!((aborted(0, 2), aborted(5, 5)), (vec![], vec![]));
     let op = ReadOp {
         current_leader_epoch: LeaderEpoch(-1),
         offset: 0,
