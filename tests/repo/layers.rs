@@ -149,6 +149,24 @@ fn parts_of_a_shard_know_each_other_only_by_messages() {
     );
 }
 
+#[test]
+fn records_are_read_through_one_reader_and_one_consumer() {
+    let outside = |folder: &'static str, allowed: &[&str], pattern: &str| {
+        let found = tree::sources(folder).flat_map(|file| matches(file, &regex(pattern)));
+        let (inside, outside): (Vec<_>, Vec<_>) =
+            found.partition(|it| allowed.iter().any(|path| it.contains(path)));
+        assert!(!inside.is_empty(), "{pattern} is outdated");
+        outside.into_iter()
+    };
+    assert_none(outside(
+        "src/broker/shard/",
+        &["partitions/reader.rs", "partitions/tier/"],
+        r"\.plan_read\(|RemoteRead",
+    ));
+    assert_none(outside("src/tools/commands/", &["consume/brokers.rs"], r"\bFetchRe(quest|sponse)\b"));
+    assert_none(outside("src/ops/", &["console/reading.rs"], r"\bFetchRe(quest|sponse)\b"));
+}
+
 /// Why code outside `text` could reach the fields of the type `name`. A child module sees its parent's private fields.
 fn exposure(name: &str, text: &str) -> Option<&'static str> {
     let definition = regex(&format!(r"(?ms)^(?:pub\S* )?struct {name}\b([^{{;]*;|.*?^\}})"));

@@ -12,6 +12,7 @@
 //! | `topics`, `settings` | topics; the settings of topics, groups and brokers |
 //! | `contents`, `retention`, `units` | how much a deletion or a change of settings destroys, in words |
 //! | `partitions`, `moves` | offsets, records and leaders of partitions; reassignments of their replicas |
+//! | `consumer` | reads records until they have arrived or are proven absent, over the caller's connections |
 //! | `groups`, `shares` | groups and their committed offsets; the start offsets of share groups |
 //! | `mirrors` | copies of other clusters |
 //! | `transactions` | transactions, and the producers that have one open |
@@ -20,6 +21,7 @@
 pub mod acls;
 mod apis;
 pub mod cluster;
+pub mod consumer;
 pub mod contents;
 pub mod groups;
 pub mod mirrors;

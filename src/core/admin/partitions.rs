@@ -6,8 +6,6 @@ use ringlog_base::ErrorCode;
 use ringlog_wire::Records;
 use ringlog_wire::generated::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use ringlog_wire::generated::elect_leaders_request::TopicPartitions;
-use ringlog_wire::generated::fetch_request::{FetchPartition, FetchTopic};
-use ringlog_wire::generated::fetch_response::PartitionData;
 use ringlog_wire::generated::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use ringlog_wire::generated::produce_request::{PartitionProduceData, TopicProduceData};
 use ringlog_wire::generated::{
@@ -19,9 +17,6 @@ use ringlog_wire::generated::{
 pub const EARLIEST: i64 = -2;
 pub const LATEST: i64 = -1;
 pub const EARLIEST_LOCAL: i64 = -4;
-
-/// The size of a fetch from one partition. A larger first batch is returned whole.
-const READ_BYTES: i32 = 256 << 10;
 
 /// The time that a leader may wait for its followers before it answers a write.
 const WRITE_TIMEOUT_MS: i32 = 10_000;
@@ -65,38 +60,6 @@ pub fn offsets(
 /// Sends a fetch that the caller has planned.
 pub fn fetch(leader: i32, request: FetchRequest) -> Operation<FetchResponse> {
     Operation::new(api::FETCH, Recipient::Broker(leader), request, |it, _| Ok(it))
-}
-
-/// Reads some batches from an offset on, without waiting. An offset that the log doesn't have is no refusal: the result
-/// then has its error code and no batch.
-pub fn read(leader: i32, place: &Place, fetch_offset: i64, isolation: Isolation) -> Operation<PartitionData> {
-    let partition = FetchPartition {
-        partition: place.1,
-        fetch_offset,
-        partition_max_bytes: READ_BYTES,
-        ..Default::default()
-    };
-    let topics = vec![FetchTopic {
-        topic: place.0.as_str().into(),
-        partitions: vec![partition],
-        ..Default::default()
-    }];
-    let request = FetchRequest {
-        max_bytes: READ_BYTES,
-        isolation_level: isolation as i8,
-        topics,
-        ..Default::default()
-    };
-    let subject = place_text(place);
-    Operation::new(api::FETCH, Recipient::Broker(leader), request, move |it: FetchResponse, reply| {
-        reply.check(&subject, it.error_code, None)?;
-        let data =
-            reply.only(&subject, it.responses.into_iter().flat_map(|topic| topic.partitions).collect())?;
-        if data.error_code != ErrorCode::OffsetOutOfRange.code() {
-            reply.check(&subject, data.error_code, None)?;
-        }
-        Ok(data)
-    })
 }
 
 /// Appends a batch with `acks=all`, and returns the offset of its first record.

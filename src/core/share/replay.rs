@@ -18,6 +18,9 @@ const BATCH_BYTES: usize = 4 << 10;
 /// Letters are replayed in rounds of about this size, because a small fetch may decompress to gigabytes.
 const ROUND_BYTES: usize = 1 << 20;
 
+/// The size of a fetch of letters.
+const FETCH_BYTES: i32 = 256 << 10;
+
 /// A topic and a partition.
 pub type Place = (String, i32);
 
@@ -27,12 +30,25 @@ pub fn position_group(group: &str) -> String {
     format!("{group}.replay")
 }
 
+/// What a partition has at an offset.
+pub enum Stored {
+    /// The next batches, at least one.
+    Batches(Bytes),
+    /// The partition is proven to have no records up to this later offset.
+    AbsentUpto(Offset),
+}
+
 /// What a replay needs from a client.
 pub trait ReplayClient {
     type Error;
 
-    /// Some batches from an offset on. Empty if the log no longer has the offset.
-    fn fetch(&mut self, place: &Place, offset: Offset) -> impl Future<Output = Result<Bytes, Self::Error>>;
+    /// Reads up to `bytes` from an offset on, but at least one batch. Records that don't arrive are an error.
+    fn fetch(
+        &mut self,
+        place: &Place,
+        offset: Offset,
+        bytes: i32,
+    ) -> impl Future<Output = Result<Stored, Self::Error>>;
 
     /// Appends a batch with `acks=all`.
     fn produce(&mut self, place: &Place, batch: Bytes) -> impl Future<Output = Result<(), Self::Error>>;
@@ -107,7 +123,7 @@ impl Letter {
 }
 
 /// Calls `each` with the records of some batches that are in a range, cut at `bytes_max`. Returns the offset after the
-/// batches.
+/// batches, or `None` if a batch can't be decoded.
 fn visit(
     batches: &[u8],
     offsets: &Range<Offset>,
@@ -115,7 +131,10 @@ fn visit(
     mut each: impl FnMut(&RecordView<'_>),
 ) -> Option<Offset> {
     let mut next = None;
-    for (at, meta) in iter_batches(batches).take_while(|(_, meta)| meta.base_offset < offsets.end) {
+    for (at, meta) in iter_batches(batches) {
+        if meta.base_offset >= offsets.end {
+            return Some(offsets.end);
+        }
         let visit = |record: RecordView<'_>| {
             if offsets.contains(&record.offset) && !meta.is_control() {
                 each(&record);
@@ -194,8 +213,10 @@ impl Replay {
             client.commit(&position_group, place, offsets.start).await?;
         }
         while !offsets.is_empty() && self.letters() < self.letters_max && self.obstacles.len() == obstacles {
-            let batches = client.fetch(place, offsets.start).await?;
-            let Some((letters, mut next)) = self.read_letters(&batches, place, &offsets) else { break };
+            let (letters, mut next) = match client.fetch(place, offsets.start, FETCH_BYTES).await? {
+                Stored::Batches(batches) => self.read_letters(&batches, place, &offsets),
+                Stored::AbsentUpto(next) => (Vec::new(), next.min(offsets.end)),
+            };
             if !self.is_preview {
                 let outcome = self.produce(client, place, letters, &mut next).await;
                 client.commit(&position_group, place, next).await?;
@@ -212,7 +233,7 @@ impl Replay {
         batches: &[u8],
         place: &Place,
         offsets: &Range<Offset>,
-    ) -> Option<(Vec<Letter>, Offset)> {
+    ) -> (Vec<Letter>, Offset) {
         let (mut letters, mut bytes, mut end) = (Vec::new(), 0, None);
         let mut takes = |view: &RecordView<'_>, replay: &mut Self| {
             if bytes >= ROUND_BYTES || replay.letters() >= replay.letters_max {
@@ -235,10 +256,15 @@ impl Replay {
             }
             true
         };
+        let mut visited = offsets.start;
         let next = visit(batches, offsets, self.record_bytes_max, |view| {
             end = end.or_else(|| (!takes(view, self)).then_some(view.offset));
-        })?;
-        Some((letters, end.unwrap_or(next.min(offsets.end))))
+            visited = view.offset + 1;
+        });
+        if end.or(next).is_none() {
+            self.stop_at(place, visited, "it can't be decoded");
+        }
+        (letters, end.or(next).unwrap_or(visited).min(offsets.end))
     }
 
     fn stop_at(&mut self, (topic, index): &Place, offset: Offset, why: &str) {
@@ -261,16 +287,19 @@ impl Replay {
         let mut letters = letters.into_iter();
         for Letter { position, source, offset, timestamp, mut copy } in letters.by_ref() {
             *next = if open.is_none() { position } else { *next };
-            let mut is_cut = false;
-            if copy.is_none() {
-                let batches = client.fetch(&source, offset).await?;
-                visit(&batches, &(offset..offset.saturating_add(1)), self.record_bytes_max, |view| {
-                    is_cut = view.cut.is_some();
-                    copy = timestamp.is_none_or(|it| it == view.timestamp).then(|| Record::of(view));
-                });
+            let mut obstacle = None;
+            if copy.is_none()
+                && let Stored::Batches(batches) = client.fetch(&source, offset, 1).await?
+            {
+                let visited =
+                    visit(&batches, &(offset..offset.saturating_add(1)), self.record_bytes_max, |view| {
+                        obstacle = view.cut.is_some().then_some("its record is too large");
+                        copy = timestamp.is_none_or(|it| it == view.timestamp).then(|| Record::of(view));
+                    });
+                obstacle = obstacle.or(visited.is_none().then_some("its record can't be decoded"));
             }
-            if is_cut {
-                self.stop_at(place, position, "its record is too large");
+            if let Some(why) = obstacle {
+                self.stop_at(place, position, why);
                 self.found.entry(source.0).and_modify(|count| *count -= 1);
                 end = position;
                 break;
@@ -325,8 +354,9 @@ mod tests {
     impl ReplayClient for Client {
         type Error = ();
 
-        async fn fetch(&mut self, (topic, _): &Place, _: Offset) -> Result<Bytes, ()> {
-            Ok(if topic == "t" { self.source.clone() } else { self.letters.clone() })
+        async fn fetch(&mut self, (topic, _): &Place, _: Offset, _: i32) -> Result<Stored, ()> {
+            let batches = if topic == "t" { self.source.clone() } else { self.letters.clone() };
+            Ok(if batches.is_empty() { Stored::AbsentUpto(Offset::MAX) } else { Stored::Batches(batches) })
         }
 
         async fn produce(&mut self, place: &Place, batch: Bytes) -> Result<(), ()> {
@@ -413,6 +443,18 @@ mod tests {
         client.room = Some(1);
         (0..2).for_each(|_| drop(run(&mut client, |_| ())));
         assert_eq!((client.produced.len(), client.committed), (1, 1), "a second attempt repeats nothing");
+    }
+
+    #[test]
+    fn a_batch_that_cannot_be_decoded_stops_a_replay() {
+        let letters = letters(format(false, false, 1 << 20), &source(), 0..3).0;
+        let mut damaged = source().to_vec();
+        damaged[61..].fill(0xff);
+        for letters in [letters, damaged.clone().into()] {
+            let mut client = Client { source: damaged.clone().into(), letters, ..Client::default() };
+            let replay = run(&mut client, |_| ());
+            assert_eq!((replay.gone.len(), replay.obstacles.len(), client.committed), (0, 1, 0));
+        }
     }
 
     #[test]

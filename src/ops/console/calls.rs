@@ -41,7 +41,7 @@ pub trait Relay: Send + Sync {
 }
 
 /// Why a console request failed. The texts are for the operator.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Problem {
     /// The request is wrong, or a broker has rejected it.
     Request(String),

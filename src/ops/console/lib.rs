@@ -6,7 +6,7 @@
 //! | file | content |
 //! |---|---|
 //! | `page` | the files for the browser |
-//! | `calls` | requests to brokers |
+//! | `calls`, `reading` | requests to brokers; the same for the consumer of records |
 //! | `query` | the parameters of a request |
 //! | `overview` | brokers and topics |
 //! | `broker` | one broker: its replicas and settings |
@@ -38,6 +38,7 @@ mod produce;
 mod query;
 mod queues;
 mod quotas;
+mod reading;
 mod schemas;
 mod space;
 mod topic;

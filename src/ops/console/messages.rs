@@ -2,21 +2,22 @@
 //! A request reads a limited amount, and its answer has a cursor with which the next request continues.
 
 use super::batches::{ANSWER_BYTES_MAX, Message, Wanted, decode, decoding_bytes};
-use super::calls::{Cluster, Problem, check};
+use super::calls::{Cluster, Problem};
 use super::query::Query;
+use super::reading::{FETCH_BYTES, Reading, consumer_conf};
 use super::schemas;
 use super::topic::{by_leader, find, known_offsets};
 use super::unread::{Ranges, Unread, cursor, parse_cursor};
-use ringlog_admin::Place;
+use futures_lite::future::block_on;
+use ringlog_admin::consumer::{Consumer, ConsumerConf, Found};
 use ringlog_admin::partitions::Isolation::ReadCommitted;
-use ringlog_admin::partitions::{self, EARLIEST, LATEST};
+use ringlog_admin::partitions::{EARLIEST, LATEST};
 use ringlog_base::memory::{MEMORY_CHECK_PAUSE, Pool, WorkMemory};
 use ringlog_schemas::{RecordDecoder, SchemaRegistry};
-use ringlog_wire::generated::FetchRequest;
-use ringlog_wire::generated::fetch_request::{FetchPartition, FetchTopic};
-use ringlog_wire::generated::fetch_response::PartitionData;
+use ringlog_wire::generated::fetch_response::AbortedTransaction;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -31,9 +32,8 @@ const SEARCH_CHUNK: i64 = 10_000;
 /// Maximum length of a text to search for. Comparing takes time in proportion to it.
 const TEXT_BYTES_MAX: usize = 256;
 
-/// The size of one fetch, the maximum number of fetches per broker, and the time after which no fetch begins. These
-/// limits end a request before it burdens the shards.
-const FETCH_BYTES: i32 = 1024 * 1024;
+/// The maximum number of fetches per broker, and the time after which no fetch begins. These limits end a request
+/// before it burdens the shards.
 const ROUNDS_MAX: usize = 32;
 const TIME_MAX: Duration = Duration::from_secs(3);
 
@@ -93,7 +93,7 @@ pub(crate) fn read(
         if search.is_done() || begun.elapsed() > TIME_MAX {
             break;
         }
-        search.read_some(cluster, pool)?;
+        search.read_some(cluster, pool);
     }
     // A problem would end an export, which asks again by itself.
     let is_stalled = !search.is_done() && search.scanned_bytes == 0 && search.throttle_ms == 0;
@@ -124,10 +124,9 @@ fn wanted(query: &Query) -> Result<Wanted<'_>, Problem> {
 
 /// Reserves the memory for decoding a partition's batches.
 #[expect(clippy::disallowed_methods, reason = "no shard runs on the threads that use the console")]
-pub(crate) fn wait_for_memory(pool: &Arc<Pool>, data: &PartitionData) -> WorkMemory {
+pub(crate) fn wait_for_memory(pool: &Arc<Pool>, batches: &[u8]) -> WorkMemory {
     let mut memory = WorkMemory::new(pool);
-    let pieces = data.records.iter().flat_map(|records| &records.0);
-    let bytes = pieces.map(|batches| decoding_bytes(batches)).sum();
+    let bytes = decoding_bytes(batches);
     while !memory.try_resize(bytes) {
         std::thread::sleep(MEMORY_CHECK_PAUSE);
     }
@@ -202,77 +201,51 @@ impl Search<'_> {
 
     /// Fetches once from every broker that leads a partition with unread offsets. One broker is asked at a time, because
     /// each response has a first batch of any size.
-    fn read_some(&mut self, cluster: &Cluster<'_>, pool: &Arc<Pool>) -> Result<(), Problem> {
-        for (leader, partitions) in by_leader(&self.topic) {
-            let Some(request) = self.fetch(&partitions).filter(|_| self.scanned_bytes <= SCANNED_BYTES_MAX)
-            else {
-                continue;
-            };
-            let response = match cluster.run(partitions::fetch(leader, request.clone())) {
-                Err(Problem::Unavailable(_)) => {
-                    self.problem = Some(format!("Broker {leader} doesn't answer."));
-                    for asked in &request.topics[0].partitions {
-                        self.ranges.entry(asked.partition).and_modify(|unread| unread.is_paused = true);
+    fn read_some(&mut self, cluster: &Cluster<'_>, pool: &Arc<Pool>) {
+        for (leader, places) in by_leader(&self.topic) {
+            let share = FETCH_BYTES / i32::try_from(places.len().max(1)).unwrap_or(i32::MAX);
+            let positions = BTreeMap::from_iter(places.into_iter().filter_map(|place| {
+                let unread = self.ranges.get(&place.1).filter(|unread| is_due(unread))?;
+                (self.scanned_bytes <= SCANNED_BYTES_MAX).then_some((place, unread.next))
+            }));
+            // The page shows a failure at once, beside the messages of the other partitions.
+            let conf = consumer_conf(ReadCommitted, share.max(SHARE_BYTES_MIN));
+            let mut consumer = Consumer::new(ConsumerConf { failure_max: Duration::ZERO, ..conf });
+            let results = block_on(consumer.poll(&mut Reading::begin(cluster, Some(leader)), &positions));
+            self.throttle_ms =
+                self.throttle_ms.max(consumer.throttle().as_millis().try_into().unwrap_or(i32::MAX));
+            for ((_, partition), found) in results {
+                let Some(unread) = self.ranges.get_mut(&partition) else { continue };
+                match found {
+                    Ok(Found::Batches(..)) if self.scanned_bytes > SCANNED_BYTES_MAX => {}
+                    Ok(Found::Batches(batches, aborted)) => {
+                        let _memory = wait_for_memory(pool, &batches);
+                        self.take(partition, &batches, &aborted);
                     }
-                    continue;
-                }
-                response => response?,
-            };
-            self.throttle_ms = self.throttle_ms.max(response.throttle_time_ms);
-            for partition in response.responses.into_iter().flat_map(|topic| topic.partitions) {
-                if self.scanned_bytes <= SCANNED_BYTES_MAX {
-                    let _memory = wait_for_memory(pool, &partition);
-                    self.take(partition);
+                    Ok(Found::Deleted(start)) => (unread.begin, unread.next) = (start, start),
+                    Ok(Found::End(end)) => (unread.next, unread.end) = (unread.begin.max(end - 1), end),
+                    Err(problem) => {
+                        unread.is_paused = true;
+                        self.problem = Some(match problem {
+                            Problem::Unavailable(_) => format!("Broker {leader} doesn't answer."),
+                            Problem::Request(text) => format!("Partition {partition} can't be read: {text}"),
+                        });
+                    }
                 }
             }
         }
-        Ok(())
     }
 
-    fn fetch(&self, partitions: &[Place]) -> Option<FetchRequest> {
-        let share = FETCH_BYTES / i32::try_from(partitions.len().max(1)).unwrap_or(i32::MAX);
-        let fetch = |(_, partition): &Place| {
-            let next = self.ranges.get(partition).filter(|unread| is_due(unread))?.next;
-            Some(FetchPartition {
-                partition: *partition,
-                current_leader_epoch: -1,
-                fetch_offset: next,
-                partition_max_bytes: share.max(SHARE_BYTES_MIN),
-                ..Default::default()
-            })
-        };
-        let partitions: Vec<_> = partitions.iter().filter_map(fetch).collect();
-        let topic = self.topic.name.clone()?;
-        let topics = vec![FetchTopic { topic, partitions, ..Default::default() }];
-        (!topics[0].partitions.is_empty()).then(|| FetchRequest {
-            replica_id: -1,
-            max_bytes: FETCH_BYTES,
-            isolation_level: ReadCommitted as i8,
-            session_epoch: -1,
-            topics,
-            ..Default::default()
-        })
-    }
-
-    fn take(&mut self, data: PartitionData) {
-        let (partition, chunk) = (data.partition_index, self.chunk());
+    fn take(&mut self, partition: i32, batches: &[u8], aborted: &[AbortedTransaction]) {
+        let chunk = self.chunk();
         let Some(unread) = self.ranges.get_mut(&partition).filter(|unread| is_due(unread)) else { return };
-        if let Err(problem) = check(data.error_code) {
-            self.problem = Some(format!("Partition {partition} can't be read: {}", problem.into_text()));
-            unread.is_paused = true;
-            return;
-        }
-        // A decoded record set has one piece.
-        let records = data.records.and_then(|records| records.0.into_iter().next()).unwrap_or_default();
         // A fetch returns whole batches. What the first one has before `next` needn't be fetched again.
         let from = if self.wanted.is_search() || self.wanted.is_export { unread.begin } else { unread.next };
         let scanned_bytes_max = SCANNED_BYTES_MAX.saturating_sub(self.scanned_bytes);
         let wanted = Wanted { partition, from, to: unread.end, scanned_bytes_max, ..self.wanted };
-        let decoded =
-            decode(&records, &data.aborted_transactions.unwrap_or_default(), self.decoder.as_mut(), &wanted);
+        let decoded = decode(batches, aborted, self.decoder.as_mut(), &wanted);
         self.scanned_bytes += decoded.scanned_bytes;
         self.has_undecoded |= decoded.has_undecoded;
-        // The response has no batch for this partition, because other partitions used up the fetch's size limit.
         let Some(fetched) = decoded.fetched else { return };
         if !wanted.newest {
             unread.next = fetched.end.max(unread.next);
@@ -340,20 +313,18 @@ fn in_order(mut messages: Vec<Message>, newest: bool) -> Vec<Message> {
 mod tests {
     use super::*;
     use ringlog_base::LeaderEpoch;
-    use ringlog_wire::Records;
     use ringlog_wire::batch::{BatchBuilder, Codec};
 
     const END: i64 = 20;
 
     /// A fetch that returns one batch of four records. Timestamps jump back and forth, and every third value is `hit`.
-    fn fetched(partition: i32, from: i64) -> PartitionData {
+    fn fetched(partition: i32, from: i64) -> bytes::Bytes {
         let first = from / 4 * 4;
         let batch = (first..first + 4).fold(BatchBuilder::new(Codec::None, 0), |batch, offset| {
             let value: &[u8] = if offset % 3 == 0 { b"hit" } else { b"miss" };
             batch.record((offset * 7 + i64::from(partition) * 5) % 11, None, Some(value))
         });
-        let records = Some(Records(vec![batch.build_at(first, LeaderEpoch(0))]));
-        PartitionData { partition_index: partition, records, ..Default::default() }
+        batch.build_at(first, LeaderEpoch(0))
     }
 
     /// Follows the cursors through two partitions, with three fetches in each request. Returns the offsets of each.
@@ -377,7 +348,7 @@ mod tests {
             };
             for partition in [0, 1, 0] {
                 if let Some(unread) = search.ranges.get(&partition) {
-                    search.take(fetched(partition, unread.next));
+                    search.take(partition, &fetched(partition, unread.next), &[]);
                 }
             }
             assert!(search.messages.len() <= wanted.limit);

@@ -4,17 +4,19 @@ use super::calls::{Cluster, Problem};
 use super::changes::{self, is_preview, report, text};
 use super::messages::wait_for_memory;
 use super::query::Query;
+use super::reading::{Reading, consumer_conf, leader_of};
 use super::topic::{Offsets, find, offsets};
 use bytes::Bytes;
 use futures_lite::future::block_on;
+use ringlog_admin::consumer::{Consumer, Found};
 use ringlog_admin::groups::{self, GroupType, Member};
 use ringlog_admin::partitions::Isolation::ReadUncommitted;
-use ringlog_admin::partitions::{self, EARLIEST, LATEST};
+use ringlog_admin::partitions::{EARLIEST, LATEST};
 use ringlog_admin::settings::{self, Resource, Setting, value_of};
 use ringlog_admin::shares::{self, LETTERS_TOPIC, PAUSED, known};
 use ringlog_base::memory::{Pool, WorkMemory};
 use ringlog_base::plural;
-use ringlog_share::replay::{Place, Replay, ReplayClient, position_group};
+use ringlog_share::replay::{Place, Replay, ReplayClient, Stored, position_group};
 use ringlog_share::{MemberKey, RecordState};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -127,31 +129,24 @@ struct Client<'a> {
     memory: Option<WorkMemory>,
 }
 
-impl Client<'_> {
-    fn leader(&self, (topic, index): &Place) -> Result<i32, Problem> {
-        let partition = find(self.cluster, topic)?
-            .partitions
-            .into_iter()
-            .find(|it| it.partition_index == *index && it.leader_id >= 0);
-        partition
-            .map(|it| it.leader_id)
-            .ok_or_else(|| Problem::Unavailable(format!("{topic}-{index} has no leader.")))
-    }
-}
-
 impl ReplayClient for Client<'_> {
     type Error = Problem;
 
-    async fn fetch(&mut self, place: &Place, fetch_offset: i64) -> Result<Bytes, Problem> {
-        let data =
-            self.cluster.run(partitions::read(self.leader(place)?, place, fetch_offset, ReadUncommitted))?;
+    async fn fetch(&mut self, place: &Place, offset: i64, bytes: i32) -> Result<Stored, Problem> {
         self.memory = None;
-        self.memory = Some(wait_for_memory(self.pool, &data));
-        Ok(data.records.map(|records| records.0.concat()).unwrap_or_default().into())
+        let mut consumer = Consumer::new(consumer_conf(ReadUncommitted, bytes));
+        Ok(match consumer.read(&mut Reading::begin(self.cluster, None), place, offset).await? {
+            Found::Batches(batches, _) => {
+                self.memory = Some(wait_for_memory(self.pool, &batches));
+                Stored::Batches(batches)
+            }
+            Found::Deleted(start) => Stored::AbsentUpto(start),
+            Found::End(_) => Stored::AbsentUpto(i64::MAX),
+        })
     }
 
     async fn produce(&mut self, place: &Place, batch: Bytes) -> Result<(), Problem> {
-        super::produce::send(self.cluster, self.leader(place)?, place, batch).map(drop)
+        super::produce::send(self.cluster, leader_of(self.cluster, place)?, place, batch).map(drop)
     }
 
     async fn commit(&mut self, group: &str, (topic, index): &Place, offset: i64) -> Result<(), Problem> {

@@ -7,10 +7,11 @@ use crate::world::World;
 use bytes::Bytes;
 use ringlog_admin::partitions::{self, EARLIEST, Isolation, LATEST};
 use ringlog_admin::{CoordinatorType, Operation, Place, cluster, topics};
-use ringlog_base::Offset;
+use ringlog_base::{ErrorCode, Offset};
 use ringlog_connection::{BrokerConnection, ConnectOptions};
 use ringlog_io::FlushScope;
 use ringlog_wire::batch::{EndMarker, iter_batches, visit_records};
+use ringlog_wire::generated::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use ringlog_wire::generated::fetch_response::PartitionData;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 use std::collections::{BTreeMap, BTreeSet};
@@ -192,6 +193,40 @@ impl Caller {
         self.attempt(&To::Leader(place.clone()), &operation).await?.pop()?.1.ok()?
     }
 
+    /// Fetches once. The only error code of a result is OFFSET_OUT_OF_RANGE.
+    pub(super) async fn try_fetch(
+        &mut self,
+        place: &Place,
+        offset: Offset,
+        isolation: Isolation,
+    ) -> Option<PartitionData> {
+        let partition = FetchPartition {
+            partition: place.1,
+            fetch_offset: offset,
+            partition_max_bytes: 256 << 10,
+            ..Default::default()
+        };
+        let topics = vec![FetchTopic {
+            topic: place.0.as_str().into(),
+            partitions: vec![partition],
+            ..Default::default()
+        }];
+        let request = FetchRequest {
+            max_bytes: 256 << 10,
+            isolation_level: isolation as i8,
+            topics,
+            ..Default::default()
+        };
+        let to = To::Leader(place.clone());
+        let data =
+            self.attempt(&to, &partitions::fetch(-1, request)).await?.responses.pop()?.partitions.pop()?;
+        if data.error_code != 0 && data.error_code != ErrorCode::OffsetOutOfRange.code() {
+            self.open.remove(&to);
+            return None;
+        }
+        Some(data)
+    }
+
     /// The log start offset and the high watermark.
     pub(super) async fn range(&mut self, place: &Place) -> (Offset, Offset) {
         let find = async |caller: &mut Self| {
@@ -206,9 +241,8 @@ impl Caller {
         let (start, end) = self.range(place).await;
         let mut log = Log { start, end: start, ..Log::default() };
         while log.end < end {
-            let operation = partitions::read(-1, place, log.end, isolation);
             let fetch = async |caller: &mut Self| {
-                let data = caller.attempt(&To::Leader(place.clone()), &operation).await?;
+                let data = caller.try_fetch(place, log.end, isolation).await?;
                 data.records.as_ref().is_some_and(|records| !records.is_empty()).then_some(data)
             };
             log.extend(&self.until(&format!("{place:?} can be read from {} to {end}", log.end), fetch).await);

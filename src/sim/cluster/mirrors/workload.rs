@@ -1,10 +1,10 @@
 //! The clients that work at the source and at the copy while faults are injected.
 
 use super::Pair;
-use crate::cluster::caller::{Caller, Log, To};
+use crate::cluster::caller::{Caller, Log};
 use crate::cluster::writer::{Producer, commit, committed, delete_records};
 use ringlog_admin::Place;
-use ringlog_admin::partitions::{self, Isolation, LATEST};
+use ringlog_admin::partitions::{Isolation, LATEST};
 use ringlog_base::Offset;
 use std::rc::Rc;
 
@@ -63,8 +63,7 @@ pub(super) async fn read_and_trim(pair: Rc<Pair>, place: Place) {
     let start = there.range(&place).await.0;
     let mut log = Log { start, end: start, ..Log::default() };
     while !pair.copy.ending.get() {
-        let operation = partitions::read(-1, &place, log.end, Isolation::ReadUncommitted);
-        log.extend(&here.attempt(&To::Leader(place.clone()), &operation).await.unwrap_or_default());
+        log.extend(&here.try_fetch(&place, log.end, Isolation::ReadUncommitted).await.unwrap_or_default());
         if place.0 == super::EVENTS && exec.chance(10) {
             log.start += exec.below((log.end - log.start).unsigned_abs() / 4 + 1).cast_signed();
             delete_records(&mut there, &place, log.start).await;

@@ -2,13 +2,13 @@
 
 use super::{Site, named};
 use crate::client::{FETCH, LIST_OFFSETS};
-use crate::cluster::caller::{Caller, Log, To};
+use crate::cluster::caller::{Caller, Log};
 use crate::cluster::router::Router;
 use crate::cluster::writer::{Producer, commit, delete_records};
 use crate::workload::{SimPartition, fetch_request, offset_request, topic_name};
 use crate::world::wall_ms;
 use bytes::Bytes;
-use ringlog_admin::partitions::{self, EARLIEST, Isolation};
+use ringlog_admin::partitions::{EARLIEST, Isolation};
 use ringlog_base::{ErrorCode, Offset};
 use ringlog_wire::generated::{FetchResponse, ListOffsetsResponse};
 use std::rc::Rc;
@@ -142,9 +142,8 @@ pub(super) async fn read_whole(site: &Site, place: SimPartition) -> Log {
     let mut log = Log { start, end: start, ..Log::default() };
     let read = async |caller: &mut Caller| {
         while log.end < end {
-            let (from, to) = (log.end, To::Leader(name.clone()));
-            let data =
-                caller.attempt(&to, &partitions::read(-1, &name, from, Isolation::ReadCommitted)).await?;
+            let from = log.end;
+            let data = caller.try_fetch(&name, from, Isolation::ReadCommitted).await?;
             log.extend(&data);
             tracing::debug!(from, log.end, data.last_stable_offset, data.high_watermark, "a check reads");
             if data.error_code == ErrorCode::OffsetOutOfRange.code() {

@@ -2,6 +2,7 @@
 //! transactions.
 
 use ringlog_wire::batch::{BatchMeta, EndMarker, RecordView, iter_batches, visit_records};
+use ringlog_wire::generated::fetch_response::AbortedTransaction;
 use std::collections::BTreeSet;
 
 /// The magic byte of record format v2, which Apache Kafka has used since version 0.11.
@@ -21,6 +22,10 @@ impl AbortedTransactions {
     pub(crate) fn new(listed: impl Iterator<Item = (i64, i64)>) -> Self {
         let ahead = listed.map(|(producer, first)| (first, producer)).collect();
         AbortedTransactions { ahead, begun: BTreeSet::new() }
+    }
+
+    pub(crate) fn of_response(listed: &[AbortedTransaction]) -> Self {
+        Self::new(listed.iter().map(|it| (it.producer_id, it.first_offset)))
     }
 
     /// Whether the batch belongs to an aborted transaction. Batches must come in order.

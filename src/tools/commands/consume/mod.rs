@@ -2,7 +2,7 @@
 //!
 //! | file | duty |
 //! |---|---|
-//! | `fetcher` | fetches from the leaders |
+//! | `brokers` | the connections and limits of the consumer |
 //! | `batches` | records in batches, without those of aborted transactions |
 //! | `format` | records as text or JSON |
 //! | `schemas` | keys and values with a schema in a registry |
@@ -10,7 +10,7 @@
 //! | `share` | reads as a member of a share group |
 
 pub(crate) mod batches;
-pub(crate) mod fetcher;
+pub(crate) mod brokers;
 pub(crate) mod format;
 mod member;
 mod schemas;
@@ -20,17 +20,16 @@ use super::offsets::{Isolation, Place};
 use super::position::{POSITION_HELP, Position};
 use super::session::{BrokerFlags, Session, is_passing};
 use batches::AbortedTransactions;
+use brokers::consumer_conf;
 use clap::Args;
-use fetcher::{Fetcher, Silence};
 use format::{FormatFlags, RecordFormat};
 use member::Member;
+use ringlog_admin::consumer::{Consumer, ConsumerConf, Found};
 use ringlog_admin::groups::committed_offsets;
-use ringlog_base::ErrorCode;
 use ringlog_client::ClientError;
 use ringlog_io::World as _;
 use ringlog_rt::output_is_closed;
 use ringlog_schemas::SchemaRegistry;
-use ringlog_wire::generated::fetch_response::PartitionData;
 use schemas::Schemas;
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, IsTerminal, Write as _};
@@ -132,18 +131,19 @@ impl Consume {
     }
 }
 
-struct Consumer<'a> {
+struct Printer<'a> {
     flags: &'a Consume,
     format: RecordFormat,
     schemas: Schemas<'a>,
-    fetcher: Fetcher,
+    consumer: Consumer,
+    /// The next offset of each partition that is being read.
+    positions: BTreeMap<Place, i64>,
     /// The offset at which reading stops, by partition.
     ends: BTreeMap<Place, i64>,
     /// The number of records that may still be printed.
     left: u64,
     /// For each partition, the offset after the last printed record, if that offset hasn't been committed yet.
     uncommitted: BTreeMap<Place, i64>,
-    silence: Silence,
 }
 
 /// Prints records until `--count` or the end position ends the command, or it is interrupted.
@@ -170,33 +170,36 @@ pub(crate) async fn run(session: &mut Session, flags: &Consume) -> Result<(), Cl
     if let Some(hint) = flags.hint().filter(|_| std::io::stderr().is_terminal()) {
         eprintln!("ringlog: {hint}");
     }
-    let mut consumer = Consumer {
+    let mut printer = Printer {
         flags,
         format: RecordFormat::new(&flags.format, flags.brokers.json),
         schemas,
-        fetcher: Fetcher::new(flags.isolation()),
+        consumer: Consumer::new(ConsumerConf {
+            follows: flags.end().is_none(),
+            ..consumer_conf(flags.isolation())
+        }),
+        positions: BTreeMap::new(),
         ends: BTreeMap::new(),
         left: flags.count.unwrap_or(u64::MAX),
         uncommitted: BTreeMap::new(),
-        silence: Silence::default(),
     };
     let Some(group) = &flags.group else {
-        consumer.assign(session, &places, &BTreeMap::new()).await?;
-        while consumer.goes_on() && !output_is_closed() && consumer.print_next(session).await? {}
+        printer.assign(session, &places, &BTreeMap::new()).await?;
+        while printer.goes_on() && !output_is_closed() && printer.print_next(session).await? {}
         return Ok(());
     };
     let mut member = Member::new(session, group, names).await?;
-    let ended = consumer.run_as_member(session, &mut member, group).await;
+    let ended = printer.run_as_member(session, &mut member, group).await;
     if ended.is_ok() {
-        member.commit(session, &consumer.uncommitted).await?;
+        member.commit(session, &printer.uncommitted).await?;
     }
     member.leave().await;
     ended
 }
 
-impl Consumer<'_> {
+impl Printer<'_> {
     fn goes_on(&self) -> bool {
-        self.left > 0 && !self.fetcher.positions.is_empty()
+        self.left > 0 && !self.positions.is_empty()
     }
 
     async fn run_as_member(
@@ -217,7 +220,7 @@ impl Consumer<'_> {
                 // assignment.
                 continue;
             }
-            if self.fetcher.positions.is_empty() {
+            if self.positions.is_empty() {
                 if was_assigned && self.flags.end().is_some() {
                     return Ok(());
                 }
@@ -281,34 +284,36 @@ impl Consumer<'_> {
             self.ends = session.resolve(places, end, isolation).await?;
             positions.retain(|place, at| *at < self.ends[place]);
         }
-        self.fetcher.assign(positions);
+        self.positions = positions;
         Ok(())
     }
 
     /// Waits for records and prints them. Returns false if standard output was closed.
     async fn print_next(&mut self, session: &mut Session) -> Result<bool, ClientError> {
-        let fetched = self.fetcher.fetch(session).await?;
-        let is_silent = self.silence.lasts(&fetched);
-        for (place, data) in fetched {
-            if data.error_code == ErrorCode::OffsetOutOfRange.code() {
-                let (start, (topic, partition)) = (self.fetcher.skip_removed(session, &place).await?, &place);
-                eprintln!("ringlog: {topic}-{partition}: records were removed; continuing at offset {start}");
-                continue;
-            }
-            let (out, next) = self.read(&place, &data)?;
-            let end = self.ends.get(&place).copied().unwrap_or(i64::MAX);
-            if !print(&out)? {
-                return Ok(false);
-            }
-            if self.fetcher.positions.get(&place) != Some(&next) {
-                self.uncommitted.insert(place.clone(), next);
-                self.fetcher.positions.insert(place.clone(), next);
-            }
-            // Compaction may have removed all records up to the end. That is only a guess, so it isn't committed.
-            if next >= end || (is_silent && end <= data.high_watermark) {
-                let mut others = std::mem::take(&mut self.fetcher.positions);
-                others.remove(&place);
-                self.fetcher.assign(others);
+        for (place, found) in self.consumer.poll(session, &self.positions).await {
+            let (found, (topic, partition)) = (found?, &place);
+            let is_at_end = matches!(found, Found::End(_));
+            let next = match found {
+                Found::Batches(bytes, aborted) => {
+                    let (out, next) =
+                        self.read(&place, &bytes, AbortedTransactions::of_response(&aborted))?;
+                    if !print(&out)? {
+                        return Ok(false);
+                    }
+                    self.uncommitted.insert(place.clone(), next);
+                    next
+                }
+                Found::Deleted(next) | Found::End(next) => {
+                    eprintln!(
+                        "ringlog: {topic}-{partition}: records were removed; continuing at offset {next}"
+                    );
+                    next
+                }
+            };
+            if self.ends.get(&place).is_some_and(|end| is_at_end || next >= *end) {
+                self.positions.remove(&place);
+            } else {
+                self.positions.insert(place, next);
             }
             if self.left == 0 {
                 break;
@@ -318,15 +323,17 @@ impl Consumer<'_> {
     }
 
     /// Formats the fetched records of a partition as lines. Also returns the offset after the last record.
-    fn read(&mut self, place: &Place, data: &PartitionData) -> Result<(Vec<u8>, i64), ClientError> {
+    fn read(
+        &mut self,
+        place: &Place,
+        bytes: &[u8],
+        mut aborted: AbortedTransactions,
+    ) -> Result<(Vec<u8>, i64), ClientError> {
         let (topic, partition) = (place.0.as_str(), place.1);
-        let from = self.fetcher.positions.get(place).copied().unwrap_or(0);
+        let from = self.positions.get(place).copied().unwrap_or(0);
         let end = self.ends.get(place).copied().unwrap_or(i64::MAX);
-        let bytes = data.records.as_ref().map(|records| records.0.concat()).unwrap_or_default();
-        let listed = data.aborted_transactions.iter().flatten();
-        let mut aborted = AbortedTransactions::new(listed.map(|it| (it.producer_id, it.first_offset)));
         let (mut out, format, left) = (Vec::new(), &self.format, &mut self.left);
-        let next = batches::read(&bytes, from, &mut aborted, &mut |record| {
+        let next = batches::read(bytes, from, &mut aborted, &mut |record| {
             if record.offset < end {
                 format.write_decoded((topic, partition), record, &mut self.schemas, &mut out);
                 *left -= 1;

@@ -6,11 +6,13 @@
 use super::gather::{note, report, up};
 use super::rights::Rights;
 use crate::consume::batches::{self, AbortedTransactions};
+use crate::consume::brokers::consumer_conf;
 use crate::group::{describe_group, readers};
 use crate::offsets::{EARLIEST, Isolation, LATEST, Place};
 use crate::session::{Session, is_coordinator_loading};
+use ringlog_admin::consumer::{Consumer, ConsumerConf, Found};
 use ringlog_admin::groups::{committed_offsets, list};
-use ringlog_admin::partitions;
+use ringlog_admin::{partitions, place_text};
 use ringlog_client::ClientError;
 use ringlog_diagnosis::{ABANDONED_MS, Facts, Reading, SMALL_LAG, STANDING_MS};
 use ringlog_io::{NetError, World as _};
@@ -18,6 +20,7 @@ use ringlog_metrics::condition::Condition;
 use ringlog_metrics::layout::{LogPosition, ReadProgress};
 use ringlog_security::acl::AclOperation;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
@@ -30,6 +33,7 @@ const REBALANCING_MS: u64 = 15_000;
 
 /// The most fetches for looking whether a group has a record to read.
 const PEEKS_MAX: usize = 16;
+const PEEK_BYTES: i32 = 256 << 10;
 
 /// States in which a group has no members.
 const WITHOUT_MEMBERS: [&str; 2] = ["Empty", "Dead"];
@@ -123,7 +127,12 @@ pub(super) async fn gather(session: &mut Session, rights: &Rights, facts: &mut F
             // A fetch below the start of the log would be reported as the error of a client.
             let may_look =
                 from >= start && session.is_before(until) && rights.on_topic(AclOperation::Read, &place.0);
-            if may_look && is_all_aborted(session, facts, place, from, upto).await == Some(true) {
+            if may_look
+                && is_all_aborted(session, place, from..upto, until)
+                    .await
+                    .map_err(|error| note(facts, &error))
+                    == Ok(true)
+            {
                 continue;
             }
             let progress = ReadProgress {
@@ -170,32 +179,38 @@ async fn report_state(
 }
 
 /// Whether only markers and aborted records lie between two offsets. A consumer that commits only what it has processed
-/// stays in front of them. `None` if the records can't be read.
+/// stays in front of them. Only the first batches are searched.
 async fn is_all_aborted(
     session: &mut Session,
-    facts: &Facts,
     place: &Place,
-    mut from: i64,
-    upto: i64,
-) -> Option<bool> {
-    let topic = facts.layout.topics.iter().find(|topic| topic.name == place.0)?;
-    let leader = topic.partitions.iter().find(|partition| partition.index == place.1)?.leader?;
-    for _ in 0..PEEKS_MAX {
-        let data = session.run(partitions::read(leader, place, from, Isolation::ReadCommitted)).await;
-        let data = data.ok().filter(|data| data.error_code == 0)?;
-        let listed = data.aborted_transactions.iter().flatten();
-        let mut aborted = AbortedTransactions::new(listed.map(|it| (it.producer_id, it.first_offset)));
-        let (bytes, mut has_record) = (data.records.as_ref()?.0.concat(), false);
-        let next = batches::read(&bytes, from, &mut aborted, &mut |record| {
-            has_record = record.offset < upto;
-            false
-        });
-        from = next.ok()?;
-        if has_record || from >= upto {
-            return Some(!has_record);
+    mut offsets: Range<i64>,
+    until: Duration,
+) -> Result<bool, ClientError> {
+    let conf = consumer_conf(Isolation::ReadCommitted);
+    let mut consumer =
+        Consumer::new(ConsumerConf { partition_bytes_max: PEEK_BYTES, failure_max: LOOK_PAUSE, ..conf });
+    let unread =
+        |why: &str| ClientError::Missing { what: "records", why: format!("{}: {why}", place_text(place)) };
+    let (mut peeks, mut has_record) = (0, false);
+    while !offsets.is_empty() && !has_record && peeks < PEEKS_MAX {
+        if !session.is_before(until) {
+            return Err(unread("they haven't arrived in time"));
         }
+        let positions = BTreeMap::from([(place.clone(), offsets.start)]);
+        let Some((_, found)) = consumer.poll(session, &positions).await.pop() else { continue };
+        let Found::Batches(bytes, aborted) = found? else { break };
+        let next = batches::read(
+            &bytes,
+            offsets.start,
+            &mut AbortedTransactions::of_response(&aborted),
+            &mut |record| {
+                has_record = record.offset < offsets.end;
+                false
+            },
+        );
+        (offsets.start, peeks) = (next.map_err(|why| unread(&why))?, peeks + 1);
     }
-    None
+    Ok(offsets.is_empty() && !has_record)
 }
 
 /// Samples the state and offsets of all groups. With `only`, samples just the named groups, stamped with the given time.

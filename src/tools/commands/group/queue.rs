@@ -2,6 +2,7 @@
 
 use super::{members, share};
 use crate::confirm::{ConfirmFlags, counted, named};
+use crate::consume::brokers::consumer_conf;
 use crate::contents::{Selector, partitions_of, place_text};
 use crate::offsets::{EARLIEST, Isolation, LATEST, Place, is_leader_moving};
 use crate::report::{Cell, Report, Table};
@@ -10,14 +11,15 @@ use crate::settings::{Assignment, Changes, Resource};
 use crate::units::millis_text;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
+use ringlog_admin::consumer::{Consumer, Found};
 use ringlog_admin::groups::{self, Group, GroupType};
+use ringlog_admin::partitions;
 use ringlog_admin::settings::value_of;
 use ringlog_admin::shares::{LETTERS_TOPIC, PAUSED, Position, known};
-use ringlog_admin::{Operation, partitions};
 use ringlog_base::limits::FRAME_BYTES_MAX;
 use ringlog_client::ClientError;
 use ringlog_io::World;
-use ringlog_share::replay::{Replay, ReplayClient, position_group};
+use ringlog_share::replay::{Replay, ReplayClient, Stored, position_group};
 use ringlog_share::{MemberKey, RecordState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -195,8 +197,10 @@ pub(super) async fn replay(session: &mut Session, flags: &ReplayLetters) -> Resu
             now_ms,
             ..Replay::default()
         };
+        let consumer = Consumer::new(consumer_conf(Isolation::ReadUncommitted));
+        let mut client = Client { session, consumer, leaders: BTreeMap::new() };
         for (place, offsets) in &unread {
-            replay.run(&mut Client { session, leaders: BTreeMap::new() }, place, offsets.clone()).await?;
+            replay.run(&mut client, place, offsets.clone()).await?;
         }
         Ok::<_, ClientError>(replay)
     };
@@ -227,44 +231,38 @@ pub(super) async fn replay(session: &mut Session, flags: &ReplayLetters) -> Resu
 
 struct Client<'a> {
     session: &'a mut Session,
+    consumer: Consumer,
+    /// The leaders of the partitions that get records.
     leaders: BTreeMap<Place, i32>,
 }
 
-impl Client<'_> {
-    /// Performs an operation with the leader of a partition, and again while that moves.
-    async fn run<T>(
-        &mut self,
-        place: &Place,
-        operation: impl Fn(i32) -> Operation<T>,
-    ) -> Result<T, ClientError> {
+impl ReplayClient for Client<'_> {
+    type Error = ClientError;
+
+    async fn fetch(&mut self, place: &Place, offset: i64, bytes: i32) -> Result<Stored, ClientError> {
+        self.consumer.set_partition_bytes_max(bytes);
+        Ok(match self.consumer.read(self.session, place, offset).await? {
+            Found::Batches(batches, _) => Stored::Batches(batches),
+            Found::Deleted(start) => Stored::AbsentUpto(start),
+            Found::End(_) => Stored::AbsentUpto(i64::MAX),
+        })
+    }
+
+    async fn produce(&mut self, place: &Place, batch: Bytes) -> Result<(), ClientError> {
         let until = self.session.retry_until();
         loop {
             if !self.leaders.contains_key(place) {
                 let leader = self.session.leaders(std::slice::from_ref(place)).await?.into_keys().next();
                 self.leaders.extend(leader.map(|leader| (place.clone(), leader)));
             }
-            match self.session.run(operation(self.leaders[place])).await {
+            match self.session.run(partitions::write(self.leaders[place], place, batch.clone())).await {
                 Err(ClientError::Refused { code, .. })
                     if is_leader_moving(code) && self.session.may_retry(until) => {}
-                other => return other,
+                other => return other.map(drop),
             }
             self.leaders.remove(place);
             self.session.pause().await;
         }
-    }
-}
-
-impl ReplayClient for Client<'_> {
-    type Error = ClientError;
-
-    async fn fetch(&mut self, place: &Place, offset: i64) -> Result<Bytes, ClientError> {
-        let data =
-            self.run(place, |id| partitions::read(id, place, offset, Isolation::ReadUncommitted)).await?;
-        Ok(data.records.map(|it| it.0.concat()).unwrap_or_default().into())
-    }
-
-    async fn produce(&mut self, place: &Place, batch: Bytes) -> Result<(), ClientError> {
-        self.run(place, |leader| partitions::write(leader, place, batch.clone())).await.map(drop)
     }
 
     async fn commit(&mut self, group: &str, place: &Place, offset: i64) -> Result<(), ClientError> {

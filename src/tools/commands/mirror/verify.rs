@@ -4,7 +4,7 @@ use super::comparison::{self, Comparison, Entry};
 use super::{Topics, describe, is_taken_over};
 use crate::confirm::counted;
 use crate::consume::batches::AbortedTransactions;
-use crate::consume::fetcher::{Fetcher, Silence};
+use crate::consume::brokers::consumer_conf;
 use crate::offsets::{EARLIEST, Isolation, LATEST, Place};
 use crate::position::{POSITION_HELP, Position};
 use crate::report::{Report, Table};
@@ -12,6 +12,7 @@ use crate::session::Session;
 use crate::settings::Resource;
 use crate::target::{Target, broker_address};
 use clap::Args;
+use ringlog_admin::consumer::{Consumer, Found};
 use ringlog_admin::place_text;
 use ringlog_admin::settings::value_of;
 use ringlog_base::Offset;
@@ -211,20 +212,14 @@ enum Read {
 /// Reads one of the clusters.
 struct Reader<'a> {
     session: &'a mut Session,
-    fetcher: Fetcher,
-    silence: Silence,
+    consumer: Consumer,
     /// The partitions that were read to their ends.
     ended: BTreeSet<Place>,
 }
 
 impl<'a> Reader<'a> {
     fn new(session: &'a mut Session) -> Self {
-        Reader {
-            session,
-            fetcher: Fetcher::new(ISOLATION),
-            silence: Silence::default(),
-            ended: BTreeSet::new(),
-        }
+        Reader { session, consumer: Consumer::new(consumer_conf(ISOLATION)), ended: BTreeSet::new() }
     }
 
     async fn read(
@@ -233,33 +228,17 @@ impl<'a> Reader<'a> {
     ) -> Result<BTreeMap<Place, Read>, ClientError> {
         let mut open = positions.clone();
         open.retain(|place, _| !self.ended.contains(place));
-        if open.keys().eq(self.fetcher.positions.keys()) {
-            self.fetcher.positions = open;
-        } else {
-            self.fetcher.assign(open);
-        }
-        let is_over = self.fetcher.positions.is_empty();
-        let fetched = if is_over { Vec::new() } else { self.fetcher.fetch(self.session).await? };
-        let (is_silent, mut found) = (self.silence.lasts(&fetched), BTreeMap::new());
-        for (place, data) in fetched {
-            let Some(&from) = positions.get(&place) else { continue };
-            if data.error_code != 0 {
-                match self.fetcher.skip_removed(self.session, &place).await? {
-                    start if start > from => drop(found.insert(place, Read::Deleted(start))),
-                    _ => drop(self.ended.insert(place)),
+        let mut found = BTreeMap::new();
+        for (place, result) in self.consumer.poll(self.session, &open).await {
+            match result? {
+                Found::Batches(bytes, aborted) => {
+                    let (entries, next) =
+                        comparison::read(&bytes, open[&place], AbortedTransactions::of_response(&aborted))
+                            .map_err(|why| missing("partition", format!("{}: {why}", place_text(&place))))?;
+                    found.insert(place, Read::Entries(entries, next));
                 }
-                continue;
-            }
-            let aborted =
-                data.aborted_transactions.iter().flatten().map(|it| (it.producer_id, it.first_offset));
-            let bytes =
-                data.records.as_ref().and_then(|records| records.0.first()).cloned().unwrap_or_default();
-            let (entries, next) = comparison::read(&bytes, from, AbortedTransactions::new(aborted))
-                .map_err(|why| missing("partition", format!("{}: {why}", place_text(&place))))?;
-            if next > from {
-                found.insert(place, Read::Entries(entries, next));
-            } else if is_silent || data.last_stable_offset <= from {
-                self.ended.insert(place);
+                Found::Deleted(start) => drop(found.insert(place, Read::Deleted(start))),
+                Found::End(_) => drop(self.ended.insert(place)),
             }
         }
         let ended = self.ended.iter().filter(|place| positions.contains_key(*place));
