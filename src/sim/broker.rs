@@ -220,7 +220,9 @@ impl SimNode {
             self.network.listen(&format!("{}:{}", endpoint.host, endpoint.port), self.host(), move |end| {
                 let shards = node.running.borrow();
                 match shards.get(usize::try_from(node.exec.below(node.shards.get().into())).expect("small")) {
-                    Some(shard) => node.exec.spawn(node.process.get(), shard.clone().serve(end, 0)),
+                    Some(shard) => {
+                        node.exec.spawn(node.process.get(), shard.clone().serve(end.checking_fetches(), 0))
+                    }
                     None => end.close(),
                 }
             });
@@ -292,7 +294,7 @@ impl SimNode {
         let index = (count > 0).then(|| self.exec.below(count))?;
         let shard = &running[usize::try_from(index).expect("a shard's number")];
         let (client, broker): (ClientEnd, BrokerEnd) = self.network.connect_client(self.host());
-        self.exec.spawn(self.process.get(), shard.clone().serve(broker, 0));
+        self.exec.spawn(self.process.get(), shard.clone().serve(broker.checking_fetches(), 0));
         self.connections.borrow_mut().push(client.clone());
         Some(client)
     }

@@ -1,15 +1,20 @@
-//! A partition changes while a fetch is in progress.
+//! A partition changes while a fetch is in progress, or the broker has no room for the fetch.
 
 use super::admin::{create_with, delete_topic};
 use super::broker::ProcessEnd;
-use super::client::{FETCH, PRODUCE};
+use super::client::{FETCH, INCREMENTAL_ALTER_CONFIGS, PRODUCE};
 use super::exec::Exec;
+use super::fetch_check::next_offset;
 use super::producer::request;
 use super::workload::{SimRun, fetch_request, topic_name};
-use ringlog_base::ErrorCode;
-use ringlog_conf::ConfigLayers;
+use ringlog_base::{ErrorCode, join_all};
+use ringlog_conf::{ConfigLayers, ValueSource};
 use ringlog_wire::batch::{BatchBuilder, Codec};
-use ringlog_wire::generated::{FetchResponse, ProduceResponse};
+use ringlog_wire::generated::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+use ringlog_wire::generated::{
+    FetchResponse, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, ProduceResponse,
+};
+use std::cell::Cell;
 use std::time::Duration;
 
 /// The fetch's deadline is beyond the client's timeout, so the test fails unless the deletion wakes the fetch.
@@ -39,5 +44,84 @@ fn a_fetch_learns_of_a_topic_that_is_deleted_while_another_is_read_from_the_disk
         let answer: FetchResponse = client.answer(FETCH).await.unwrap();
         let errors: Vec<_> = answer.responses.iter().map(|topic| topic.partitions[0].error_code).collect();
         assert_eq!(errors, [0, ErrorCode::UnknownTopicOrPartition.code()]);
+    });
+}
+
+/// Lets consumers fetch one batch from a slow disk at the same time, until each has the batch. Returns the number of
+/// responses without the partition.
+fn crowd(consumers: usize, batch_bytes: usize) -> usize {
+    let mut layers = ConfigLayers::default();
+    layers.set("memory.bytes", &(32 << 20).to_string(), ValueSource::Flag("the test".to_owned()));
+    let run = SimRun::new(&Exec::new(0), layers);
+    let batch = BatchBuilder::new(Codec::None, 1)
+        .record(1_767_225_600_000, None, Some(&vec![0; batch_bytes]))
+        .build();
+    let left_out = Cell::new(0);
+    let consume = async |_| {
+        let (client, mut fetch) = (run.client().await, fetch_request(&run.exec, &topic_name(0), 0, 0));
+        (fetch.min_bytes, fetch.max_bytes) = (0, 1);
+        loop {
+            let response: FetchResponse = client.call(FETCH, &fetch).await.unwrap();
+            if let Some(topic) = response.responses.first() {
+                break assert_eq!(next_offset(&topic.partitions[0]), Some(1));
+            }
+            left_out.update(|count| count + 1);
+            run.exec.sleep(Duration::from_secs(1)).await;
+        }
+    };
+    run.node.shards.set(1);
+    run.run_to_end(async {
+        run.node.start().await;
+        create_with(&run, &topic_name(0), 1, &[]).await;
+        run.client().await.call::<ProduceResponse>(PRODUCE, &request((0, 0), &batch, -1)).await.unwrap();
+        run.node.end(ProcessEnd::Stop).await;
+        run.node.start().await;
+        run.node.slow_down_reads(Duration::from_millis(50));
+        join_all((0..consumers).map(&consume)).await;
+    });
+    left_out.get()
+}
+
+#[test]
+fn a_partition_is_left_out_if_too_many_reads_wait_for_the_disk() {
+    assert!(crowd(1100, 1) > 0);
+}
+
+#[test]
+fn a_fetch_waits_for_the_memory_of_its_first_batch() {
+    assert_eq!(crowd(64, 900_000), 0);
+}
+
+/// Compaction doesn't merge segments that exceed a lowered `segment.bytes`, so it can leave a segment without batches.
+#[test]
+fn a_read_passes_a_segment_that_compaction_has_emptied() {
+    let (run, topic) = (SimRun::new(&Exec::new(0), ConfigLayers::default()), topic_name(0));
+    run.run_to_end(async {
+        run.node.start().await;
+        create_with(&run, &topic, 1, &[("segment.ms", "1000".to_owned())]).await;
+        let client = run.client().await;
+        for (nth, (keys, bytes)) in (0..).zip([(b"ab", 1), (b"bb", 600_000), (b"bc", 600_000), (b"de", 1)]) {
+            for key in keys.chunks(1) {
+                let at_ms = 1_767_225_600_000 + 5000 * nth;
+                let batch =
+                    BatchBuilder::new(Codec::None, at_ms).record(at_ms, Some(key), Some(&vec![0; bytes]));
+                client.call::<ProduceResponse>(PRODUCE, &request((0, 0), &batch.build(), -1)).await.unwrap();
+            }
+            run.exec.sleep(Duration::from_secs(5)).await;
+        }
+        let configs = [("cleanup.policy", "compact"), ("segment.bytes", "1048576")].map(|(name, value)| {
+            AlterableConfig { name: name.into(), config_operation: 0, value: Some(value.into()) }
+        });
+        let resources = vec![AlterConfigsResource {
+            resource_type: 2,
+            resource_name: topic.as_str().into(),
+            configs: configs.into(),
+        }];
+        let change = IncrementalAlterConfigsRequest { resources, validate_only: false };
+        client.call::<IncrementalAlterConfigsResponse>(INCREMENTAL_ALTER_CONFIGS, &change).await.unwrap();
+        run.exec.sleep(Duration::from_secs(60)).await;
+        let response: FetchResponse =
+            client.call(FETCH, &fetch_request(&run.exec, &topic, 0, 1)).await.unwrap();
+        assert_eq!(next_offset(&response.responses[0].partitions[0]), Some(5));
     });
 }

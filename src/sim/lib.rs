@@ -6,7 +6,8 @@
 //! process. `client` speaks the Kafka protocol. `groups` and `mixed` simulate group members, whose common requests are
 //! in `member_requests`. `txns` simulates transactional producers, and `compacted_topic` a compacted topic. `workload`
 //! is one run, `progress` counts its work, and `history` and `txn_history` check its results. `shares` has runs of a
-//! share group. `storage` tests the storage engine alone. `objects` is an object store.
+//! share group. `storage` tests the storage engine alone. `objects` is an object store. `fetch_check` judges every
+//! Fetch response.
 #![cfg(test)]
 
 mod admin;
@@ -19,6 +20,7 @@ mod committed;
 pub mod compacted_topic;
 pub mod disk;
 pub mod exec;
+mod fetch_check;
 mod fetches;
 pub mod groups;
 pub mod history;

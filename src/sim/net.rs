@@ -7,6 +7,7 @@
 //! of names can be slow.
 
 use super::exec::{Exec, TaskGroup};
+use super::fetch_check::FetchCheck;
 use super::link::{Link, Segment, SendBuffer};
 use bytes::{Bytes, BytesMut};
 use ringlog_base::notify::Notify;
@@ -309,6 +310,7 @@ impl Network {
             network: self.clone(),
             frozen: Cell::new(false),
             closed: Notify::default(),
+            fetches: RefCell::default(),
         });
         self.state.connections.borrow_mut().push(Rc::downgrade(&connection));
         connection
@@ -365,6 +367,8 @@ struct Connection {
     /// Whether one end has lost power, and so can't close the connection.
     frozen: Cell<bool>,
     closed: Notify,
+    /// `None` between the nodes of a cluster, which have their own protocol.
+    fetches: RefCell<Option<FetchCheck>>,
 }
 
 #[derive(Clone)]
@@ -479,6 +483,13 @@ impl ClientEnd {
 }
 
 impl BrokerEnd {
+    /// Marks a connection that speaks the Kafka protocol.
+    #[must_use]
+    pub fn checking_fetches(self) -> Self {
+        self.0.fetches.replace(Some(FetchCheck::default()));
+        self
+    }
+
     pub fn close(&self) {
         self.0.close();
     }
@@ -522,6 +533,9 @@ impl FrameReader for Incoming {
     async fn next(&mut self, bytes_max: usize, _idle: Duration) -> Result<Bytes, NetError> {
         let frame = self.0.next(self.1, &self.2).await.ok_or(NetError::Closed)?;
         assert!(frame.len() <= bytes_max, "simulated frames are small");
+        if let (Side::Accepted, Some(check)) = (self.1, &mut *self.0.fetches.borrow_mut()) {
+            check.note_request(&frame);
+        }
         Ok(frame)
     }
 
@@ -552,8 +566,11 @@ impl FrameWriter for Outgoing {
             if self.2.len() < 4 + len {
                 break;
             }
-            let frame = self.2.split_to(4 + len).freeze();
-            self.0.send(self.1, frame.slice(4..), &mut self.3).await?;
+            let frame = self.2.split_to(4 + len).freeze().slice(4..);
+            if let (Side::Accepted, Some(check)) = (self.1, &mut *self.0.fetches.borrow_mut()) {
+                check.check_response(&frame);
+            }
+            self.0.send(self.1, frame, &mut self.3).await?;
         }
         Ok(())
     }

@@ -27,6 +27,7 @@ struct State {
     sent: RefCell<BTreeMap<String, u32>>,
     fault_percent: Cell<u64>,
     away_until: Cell<Duration>,
+    read_delay: Cell<Duration>,
     /// The writes and deletions that have yet to take effect.
     pending: Cell<u32>,
     /// How much later the next write of a manifest is answered.
@@ -71,6 +72,10 @@ impl Bucket {
 
     pub(crate) fn set_fault_percent(&self, percent: u64) {
         self.state.fault_percent.set(percent);
+    }
+
+    pub(crate) fn delay_reads(&self, time: Duration) {
+        self.state.read_delay.set(time);
     }
 
     pub(crate) fn go_away(&self, time: Duration) {
@@ -141,7 +146,7 @@ impl Bucket {
         }
         let fate = self.draw_fate();
         let there = fate.effect.unwrap_or_default().min(fate.answer);
-        self.exec.sleep(there).await;
+        self.exec.sleep(there + self.state.read_delay.get()).await;
         let found = look(&self.state.objects.borrow());
         self.exec.sleep(fate.answer.saturating_sub(there)).await;
         if fate.fails { Err(failure()) } else { Ok(found) }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `ledger` | what was written to a partition, and what readers may find there |
 //! | `workload` | the clients |
+//! | `slow_reads` | consumers of a slow store |
 //! | `watch` | what must hold at every moment |
 //! | `restore` | a new cluster from the store alone |
 //! | `runs` | random runs under all faults |
@@ -13,6 +14,7 @@ mod ledger;
 mod restore;
 mod runs;
 mod scenarios;
+mod slow_reads;
 mod watch;
 mod workload;
 
