@@ -3,11 +3,14 @@
 //! Special timestamps are -1 latest, -2 earliest, -3 (v7) largest timestamp, -4 (v8) earliest local, -5 (v9) latest
 //! tiered and -6 (v11) earliest pending upload. In a version that doesn't have it yet, a special timestamp is error 35
 //! for that partition (`docs/kafka-behaviour.md`, row 94).
+//!
+//! A search in the object store ends with error 7 after `timeout_ms` (v10, KIP-1075). Without that field it goes on until the
+//! client hangs up, while Apache Kafka gives up after 30 seconds.
 
 use super::{Api, Authorized, Context, Plan, authorize_topics, resolve_replica_by_name};
 use crate::steps;
 use ringlog_base::{ErrorCode, LeaderEpoch, PartitionIndex};
-use ringlog_replica::call::{PartitionCall, PartitionOp, PartitionReply};
+use ringlog_replica::call::{PartitionCall, PartitionOp, PartitionReply, Patience};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use ringlog_wire::generated::list_offsets_response::{
@@ -16,6 +19,8 @@ use ringlog_wire::generated::list_offsets_response::{
 use ringlog_wire::generated::{ListOffsetsRequest, ListOffsetsResponse};
 use ringlog_wire::{DecodeError, Reader};
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
 
 pub(super) const API: Api = Api { key: 2, name: "ListOffsets", min: 1, served_min: 1, max: 11, plan };
 
@@ -40,12 +45,13 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
 
 fn plan_decoded(context: &Context<'_>, request: ListOffsetsRequest) -> Plan {
     let (replica_id, read_committed) = (request.replica_id, request.isolation_level == 1);
+    let timeout = u64::try_from(request.timeout_ms).ok().filter(|ms| *ms > 0).map(Duration::from_millis);
     authorize_topics(
         context,
         AclOperation::Describe,
         request.topics,
         |topic| &topic.name,
-        move |context, topics| look_up(context, topics, replica_id, read_committed),
+        move |context, topics| look_up(context, topics, replica_id, read_committed, timeout),
     )
 }
 
@@ -54,9 +60,9 @@ fn look_up(
     authorized: &mut dyn ExactSizeIterator<Item = Authorized<ListOffsetsTopic>>,
     replica_id: i32,
     read_committed: bool,
+    timeout: Option<Duration>,
 ) -> Plan {
-    let version = context.header.version;
-    let any_replica = replica_id == DEBUGGING;
+    let (version, request) = (context.header.version, Arc::new(()));
     let (mut calls, mut called) = (Vec::new(), BTreeSet::new());
     let mut topics = Vec::with_capacity(authorized.len());
     for (topic, access) in authorized {
@@ -91,13 +97,12 @@ fn look_up(
                     None
                 }
                 Ok(partition) => {
-                    let current_leader_epoch = LeaderEpoch(asked.current_leader_epoch);
-                    let timestamp = asked.timestamp;
                     let op = PartitionOp::ListOffset {
-                        current_leader_epoch,
-                        timestamp,
+                        current_leader_epoch: LeaderEpoch(asked.current_leader_epoch),
+                        timestamp: asked.timestamp,
                         read_committed,
-                        any_replica,
+                        any_replica: replica_id == DEBUGGING,
+                        patience: Patience { timeout, request: Some(Arc::downgrade(&request)) },
                     };
                     calls.push(PartitionCall { partition, op });
                     Some(calls.len() - 1)
@@ -110,6 +115,7 @@ fn look_up(
     Plan::Partitions(
         calls,
         Box::new(move |context, replies| {
+            drop(request);
             let fill = |(mut answer, call): (ListOffsetsPartitionResponse, Option<usize>)| {
                 if let Some(PartitionReply::Offset { error, timestamp, offset, leader_epoch }) =
                     call.and_then(|call| replies.get(call))

@@ -9,8 +9,26 @@ use ringlog_base::{
 use ringlog_log::producers::ProducerInfo;
 use ringlog_wire::Str;
 use ringlog_wire::batch::{BatchContents, BatchMeta, EndMarker, InvalidRecord, RecordRequirements};
+use std::sync::Weak;
+use std::time::Duration;
 
 pub type PartitionCall = Call<PartitionOp>;
+
+/// How long a caller waits for a search in the object store. By default it waits for the search's end.
+#[derive(Clone, Debug, Default)]
+pub struct Patience {
+    pub timeout: Option<Duration>,
+    /// The request holds the strong reference, and is dropped when its client hangs up.
+    pub request: Option<Weak<()>>,
+}
+
+impl Patience {
+    #[must_use]
+    pub fn is_over(&self, waited: Duration) -> bool {
+        self.timeout.is_some_and(|it| waited >= it)
+            || self.request.as_ref().is_some_and(|it| it.strong_count() == 0)
+    }
+}
 
 /// A request to one partition.
 #[derive(Clone, Debug)]
@@ -29,6 +47,7 @@ pub enum PartitionOp {
         read_committed: bool,
         /// A debugging tool asks. A follower answers it too, and the latest offset is the end of the replica's log.
         any_replica: bool,
+        patience: Patience,
     },
     /// Advance the log start offset. -1 means up to the high watermark.
     DeleteRecords {

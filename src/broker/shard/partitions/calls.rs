@@ -118,8 +118,14 @@ impl<B: BrokerRuntime> PartitionCalls<B> {
                 size_bytes: self.replicas.reader(partition.key()).size_bytes(),
                 log_start_offset: partition.replica().log().earliest(),
             })),
-            PartitionOp::ListOffset { current_leader_epoch, timestamp, read_committed, any_replica } => {
-                let query = Query { current_leader_epoch, timestamp, read_committed, any_replica };
+            PartitionOp::ListOffset {
+                current_leader_epoch,
+                timestamp,
+                read_committed,
+                any_replica,
+                patience,
+            } => {
+                let query = Query { current_leader_epoch, timestamp, read_committed, any_replica, patience };
                 self.lookups.list_offset(partition, to, query)
             }
             PartitionOp::DeleteRecords { before, timeout_ms } => {

@@ -8,7 +8,7 @@ use crate::BrokerRuntime;
 use ringlog_base::limits::LOOKUPS_AT_ONCE_MAX;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ReplyTo, TopicPartition, WorkQueue};
 use ringlog_io::{TimeSlice, World};
-use ringlog_replica::call::PartitionReply;
+use ringlog_replica::call::{PartitionReply, Patience};
 use ringlog_replica::{AnsweredBy, ReplicaEvent, Writer};
 use ringlog_storage::StorageError;
 use ringlog_storage::{TimestampAndOffset, TimestampPlan};
@@ -19,12 +19,12 @@ use std::time::Duration;
 const DELETE_TIMEOUT_MAX: Duration = Duration::from_secs(300);
 
 /// A ListOffsets query for one partition.
-#[derive(Clone, Copy)]
 pub(super) struct Query {
     pub(super) current_leader_epoch: LeaderEpoch,
     pub(super) timestamp: i64,
     pub(super) read_committed: bool,
     pub(super) any_replica: bool,
+    pub(super) patience: Patience,
 }
 
 /// A query that needs a search in the log.
@@ -128,7 +128,7 @@ impl<B: BrokerRuntime> Lookups<B> {
         if remote_timestamp < timestamp {
             return self.search_local(partition, to, timestamp, upto);
         }
-        self.search_remote(key, to, timestamp, upto, query.timestamp == MAX_TIMESTAMP);
+        self.search_remote(key, to, timestamp, upto, query);
         Ok(None)
     }
 
@@ -139,9 +139,9 @@ impl<B: BrokerRuntime> Lookups<B> {
         to: ReplyTo,
         timestamp: i64,
         upto: Offset,
-        is_largest: bool,
+        query: Query,
     ) {
-        let this = self.clone();
+        let (this, is_largest) = (self.clone(), query.timestamp == MAX_TIMESTAMP);
         let then = move |outcome| {
             this.replicas.change_in_task(|table, pending| {
                 let outcome = match (outcome, table.get_mut(key)) {
@@ -154,12 +154,12 @@ impl<B: BrokerRuntime> Lookups<B> {
                     (Ok(None), Some(partition)) => this.search_local(partition, to, timestamp, upto),
                     (Ok(None), None) => Err(ErrorCode::NotLeaderOrFollower),
                     (Ok(record), _) => Ok(Some(this.looked_up(key, Ok(record)))),
-                    (Err(_), _) => Err(ErrorCode::KafkaStorageError),
+                    (Err(error), _) => Err(error),
                 };
                 pending.settle(to, outcome, failed);
             });
         };
-        self.remote.look_up(key, timestamp, Box::new(then));
+        self.remote.look_up(key, timestamp, query.patience, Box::new(then));
     }
 
     fn search_local(

@@ -8,7 +8,7 @@ use futures_lite::future::or;
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, Offset};
 use ringlog_conf::share::OffsetReset;
 use ringlog_io::World;
-use ringlog_replica::call::{PartitionOp, PartitionReply};
+use ringlog_replica::call::{PartitionOp, PartitionReply, Patience};
 use ringlog_share::call::{
     LoadedState, NOT_STARTED, ShareReply, ShareRequest, StateOp, StateWrite, StoreCall, StoreOp,
 };
@@ -132,6 +132,7 @@ impl<B: BrokerRuntime> Hosted<B> {
             timestamp,
             read_committed: false,
             any_replica: false,
+            patience: Patience::default(),
         };
         match self.node.call_here(Call { partition: self.key, op }).await {
             PartitionReply::Offset { error: ErrorCode::None, offset, .. } => Ok(offset),

@@ -1,81 +1,160 @@
 //! Searches the object store for the first record with at least a given timestamp. These searches have their own queue, so
-//! that a slow store doesn't hold up those in local logs.
+//! that a slow store doesn't hold up those in local logs. A search takes as long as its client waits.
 
 use super::downloads::{Downloads, Missing};
 use crate::BrokerRuntime;
 use bytes::Bytes;
-use ringlog_base::{Offset, TopicPartition, WorkQueue};
+use ringlog_base::{ErrorCode, Offset, TopicPartition};
+use ringlog_cluster::Location;
 use ringlog_io::{ObjectError, ObjectErrorKind, World, resize_work_memory};
+use ringlog_replica::call::Patience;
 use ringlog_storage::{TimestampAndOffset, search_batch};
 use ringlog_tier::{Entry, Index};
 use ringlog_wire::batch::window_bytes;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-const LOOKUPS_AT_ONCE: usize = 16;
-/// A search fails after this time, before clients and the console give up on the broker. Its downloads go on.
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// The cache decides how many of their downloads run at the same time.
+const LOOKUPS_AT_ONCE: usize = 64;
+/// How often the searches check whether their clients still wait.
+const REVIEW_PAUSE: Duration = Duration::from_millis(250);
+/// One failed partition fails the whole call of some clients, so a search gets further attempts.
+const RETRIES: usize = 2;
+const RESULTS_MAX: usize = 4096;
 
-/// Takes the record, or `None` if only the local log can have it.
-type Then = Box<dyn FnOnce(Result<Option<TimestampAndOffset>, ObjectError>)>;
+/// `None` if only the local log can have the record.
+type Found = Option<TimestampAndOffset>;
+type Then = Box<dyn FnOnce(Result<Found, ErrorCode>)>;
+
+struct Search {
+    key: TopicPartition,
+    timestamp: i64,
+    since: Duration,
+    patience: Patience,
+    then: Then,
+}
+
+impl Search {
+    fn is_given_up(&self, now: Duration) -> bool {
+        self.patience.is_over(now.saturating_sub(self.since))
+    }
+}
 
 pub(crate) struct RemoteLookups<B: BrokerRuntime> {
     downloads: Rc<Downloads<B>>,
-    /// Each search with its timestamp and its deadline.
-    queue: WorkQueue<(TopicPartition, i64, Duration, Then)>,
+    queue: RefCell<VecDeque<Search>>,
+    tasks: Cell<usize>,
+    next_review: Cell<Duration>,
+    /// The results by block, first offset and timestamp. A client that repeats its request after a timeout would
+    /// otherwise download the same blocks again, and never get further.
+    results: RefCell<BTreeMap<(Location, Offset, i64), Found>>,
 }
 
 impl<B: BrokerRuntime> RemoteLookups<B> {
     pub(super) fn new(downloads: &Rc<Downloads<B>>) -> Rc<Self> {
-        Rc::new(RemoteLookups { downloads: downloads.clone(), queue: WorkQueue::new(LOOKUPS_AT_ONCE) })
+        let (queue, tasks, next_review, results) = Default::default();
+        Rc::new(RemoteLookups { downloads: downloads.clone(), queue, tasks, next_review, results })
     }
 
     /// Searches the records before the local log. A task calls `then`.
-    pub(crate) fn look_up(self: &Rc<Self>, key: TopicPartition, timestamp: i64, then: Then) {
+    pub(crate) fn look_up(
+        self: &Rc<Self>,
+        key: TopicPartition,
+        timestamp: i64,
+        patience: Patience,
+        then: Then,
+    ) {
         let world = self.downloads.node().world();
-        let search = (key, timestamp, world.mono() + TIMEOUT, then);
-        self.queue.push(search, || world.spawn(self.clone().lookup_task()));
+        self.queue.borrow_mut().push_back(Search { key, timestamp, since: world.mono(), patience, then });
+        if self.tasks.get() < LOOKUPS_AT_ONCE {
+            self.tasks.update(|count| count + 1);
+            world.spawn(self.clone().lookup_task());
+        }
     }
 
     async fn lookup_task(self: Rc<Self>) {
         let node = self.downloads.node();
         loop {
             node.world().yield_now().await;
-            let Some((key, timestamp, deadline, then)) = self.queue.pop() else { return };
-            let mut outcome = Err(ObjectErrorKind::Unavailable.because("the search took too long"));
-            if let Some(left) = deadline.checked_sub(node.world().mono()) {
-                node.within(left, async { outcome = self.search(key, timestamp).await }).await;
+            let Some(search) = self.queue.borrow_mut().pop_front() else { break };
+            let (mut work, mut outcome) =
+                (pin!(self.search_with_retries(search.key, search.timestamp)), None);
+            while outcome.is_none() && !search.is_given_up(node.world().mono()) {
+                node.within(REVIEW_PAUSE, async { outcome = Some(work.as_mut().await) }).await;
+                self.review_queue();
             }
-            then(outcome);
+            (search.then)(outcome.unwrap_or(Err(ErrorCode::RequestTimedOut)));
+        }
+        self.tasks.update(|count| count - 1);
+    }
+
+    fn review_queue(&self) {
+        let now = self.downloads.node().world().mono();
+        if now >= self.next_review.get() {
+            self.next_review.set(now + REVIEW_PAUSE);
+            let (given_up, rest) = self.queue.take().into_iter().partition(|it| it.is_given_up(now));
+            self.queue.replace(rest);
+            given_up.into_iter().for_each(|it| (it.then)(Err(ErrorCode::RequestTimedOut)));
         }
     }
 
-    async fn search(
-        &self,
-        key: TopicPartition,
-        timestamp: i64,
-    ) -> Result<Option<TimestampAndOffset>, ObjectError> {
-        let (downloads, node, mut from) = (&self.downloads, self.downloads.node(), 0);
-        while let Some((start, entry)) = downloads.wait(&|| self.next_block(key, timestamp, from)).await? {
-            let block = downloads.wait(&|| downloads.block(key, entry.location)).await?;
-            downloads.release_block(entry.location);
-            for (meta, batch) in block.batches_from(start).filter(|(meta, _)| meta.max_timestamp >= timestamp)
-            {
-                let mut memory = node.work_memory();
-                resize_work_memory(node.world(), &mut memory, batch.len() + window_bytes(batch)).await;
-                // As in the local log, a consumer that starts at an undecodable batch misses nothing.
-                let found = search_batch(node.world(), Bytes::copy_from_slice(batch), timestamp, start).await;
-                if let Some((offset, timestamp)) =
-                    found.unwrap_or(Some((meta.base_offset.max(start), meta.max_timestamp)))
-                {
-                    return Ok(Some(TimestampAndOffset {
-                        offset,
-                        timestamp,
-                        leader_epoch: meta.leader_epoch,
-                    }));
-                }
+    async fn search_with_retries(&self, key: TopicPartition, timestamp: i64) -> Result<Found, ErrorCode> {
+        for _ in 0..=RETRIES {
+            match self.search(key, timestamp).await {
+                Ok(found) => return Ok(found),
+                Err(error) if error.kind == ObjectErrorKind::Unavailable => {}
+                Err(_) => break,
+            }
+        }
+        Err(ErrorCode::KafkaStorageError)
+    }
+
+    async fn search(&self, key: TopicPartition, timestamp: i64) -> Result<Found, ObjectError> {
+        let mut from = 0;
+        while let Some((start, entry)) =
+            self.downloads.wait(&|| self.next_block(key, timestamp, from)).await?
+        {
+            let known = self.results.borrow().get(&(entry.location, start, timestamp)).copied();
+            let found = match known {
+                Some(found) => found,
+                None => self.search_block(key, entry.location, start, timestamp).await?,
+            };
+            let mut results = self.results.borrow_mut();
+            if results.len() >= RESULTS_MAX {
+                results.clear();
+            }
+            results.insert((entry.location, start, timestamp), found);
+            if found.is_some() {
+                return Ok(found);
             }
             from = entry.summary.end;
+        }
+        Ok(None)
+    }
+
+    async fn search_block(
+        &self,
+        key: TopicPartition,
+        at: Location,
+        start: Offset,
+        timestamp: i64,
+    ) -> Result<Found, ObjectError> {
+        let (downloads, node) = (&self.downloads, self.downloads.node());
+        let block = downloads.wait(&|| downloads.block(key, at)).await?;
+        downloads.release_block(at);
+        for (meta, batch) in block.batches_from(start).filter(|(meta, _)| meta.max_timestamp >= timestamp) {
+            let mut memory = node.work_memory();
+            resize_work_memory(node.world(), &mut memory, batch.len() + window_bytes(batch)).await;
+            // As in the local log, a consumer that starts at an undecodable batch misses nothing.
+            let found = search_batch(node.world(), Bytes::copy_from_slice(batch), timestamp, start).await;
+            if let Some((offset, timestamp)) =
+                found.unwrap_or(Some((meta.base_offset.max(start), meta.max_timestamp)))
+            {
+                return Ok(Some(TimestampAndOffset { offset, timestamp, leader_epoch: meta.leader_epoch }));
+            }
         }
         Ok(None)
     }
