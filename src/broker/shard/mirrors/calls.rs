@@ -33,7 +33,7 @@ const USER: &str = "mirror";
 pub(super) type Refused = (Str, TopicId, ErrorCode);
 
 /// Calls a broker, which may be this one. `None` if it doesn't answer.
-async fn call<B: BrokerRuntime>(
+pub(super) async fn call<B: BrokerRuntime>(
     node: &NodeContext<B>,
     broker: NodeId,
     call: MirrorCall,

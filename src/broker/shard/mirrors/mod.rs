@@ -6,6 +6,7 @@
 //! | `source` | connections to a source, and the questions to it |
 //! | `copier`, `link` | the partitions of one mirror that this shard leads, and the fetches from one of its brokers |
 //! | `supervisor` | follows the source's topics, settings, ACLs and groups; one broker does that for the cluster |
+//! | `standby` | another broker supervises while that broker can't reach the source |
 //! | `survey`, `groups` | one round of that work |
 //! | `promoter` | takes topics from `promoting` to `promoted`; it runs beside the supervisor |
 //! | `calls` | gathers reports from all brokers, and stores offsets at their coordinators |
@@ -21,6 +22,7 @@ mod link;
 mod plan;
 mod promoter;
 mod source;
+mod standby;
 mod supervisor;
 mod survey;
 
@@ -30,6 +32,7 @@ use super::message::ToMirrors;
 use super::node::NodeContext;
 use super::outbox::Outbox;
 use copier::Copier;
+use ringlog_base::join_all;
 use ringlog_base::notify::Notify;
 use ringlog_io::World;
 use ringlog_metrics::condition::Condition;
@@ -37,7 +40,7 @@ use ringlog_mirror::call::MirrorReply;
 use ringlog_storage::AppendRoom;
 use ringlog_wire::Str;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 use supervisor::Supervisor;
@@ -52,6 +55,8 @@ pub(super) struct Mirrors<B: BrokerRuntime> {
     append_room: AppendRoom,
     copiers: RefCell<BTreeMap<Str, Rc<Copier<B>>>>,
     supervisors: RefCell<BTreeMap<Str, Rc<Supervisor<B>>>>,
+    /// The mirrors that this broker supervises in the place of the first broker.
+    stands_in: RefCell<BTreeSet<Str>>,
     metadata_changed: Notify,
 }
 
@@ -61,8 +66,8 @@ impl<B: BrokerRuntime> Mirrors<B> {
         logs: Rc<dyn MirrorLog>,
         append_room: AppendRoom,
     ) -> Rc<Self> {
-        let (copiers, supervisors, metadata_changed) = Default::default();
-        Rc::new(Mirrors { node, logs, append_room, copiers, supervisors, metadata_changed })
+        let (copiers, supervisors, stands_in, metadata_changed) = Default::default();
+        Rc::new(Mirrors { node, logs, append_room, copiers, supervisors, stands_in, metadata_changed })
     }
 
     pub(super) fn start(self: &Rc<Self>) {
@@ -95,8 +100,9 @@ impl<B: BrokerRuntime> Mirrors<B> {
             ToMirrors::Report { from, mirror } => {
                 let partitions =
                     self.copiers.borrow().get(&mirror).map(|it| it.reports()).unwrap_or_default();
-                let findings =
+                let mut findings =
                     self.supervisors.borrow().get(&mirror).map(|it| it.findings()).unwrap_or_default();
+                findings.extend(self.stands_in.borrow().contains(&mirror).then(|| standby::note(node.id())));
                 out.answer(from, Box::new(MirrorReply { partitions, findings, ..MirrorReply::default() }));
             }
             ToMirrors::RateUsed { mirror, bytes } => {
@@ -109,8 +115,15 @@ impl<B: BrokerRuntime> Mirrors<B> {
     /// Begins and ends the work that the metadata gives to this shard.
     async fn reconcile_task(self: Rc<Self>) {
         self.node.ready().await;
+        let mut has_standby = false;
         loop {
             self.reconcile();
+            if self.node.is_first()
+                && !self.copiers.borrow().is_empty()
+                && !std::mem::replace(&mut has_standby, true)
+            {
+                self.node.world().spawn(self.clone().standby_task());
+            }
             self.update_metrics();
             if self.copiers.borrow().is_empty() {
                 self.metadata_changed.notified().await;
@@ -120,22 +133,33 @@ impl<B: BrokerRuntime> Mirrors<B> {
         }
     }
 
+    async fn standby_task(self: Rc<Self>) {
+        while !self.node.is_draining() {
+            self.node.world().sleep(standby::PAUSE).await;
+            let mirrors: Vec<_> = self.node.view().read().mirrors().cloned().collect();
+            let needs = join_all(mirrors.iter().map(|it| standby::is_needed(&self.node, it))).await;
+            self.stands_in
+                .replace(mirrors.into_iter().zip(needs).filter(|it| it.1).map(|it| it.0.name).collect());
+        }
+    }
+
     fn reconcile(&self) {
         let (cluster, node) = (self.node.view().read(), &self.node);
-        let supervises = node.is_first() && cluster.first_active_broker() == Some(node.id());
+        let is_first = node.is_first() && cluster.first_active_broker() == Some(node.id());
+        let supervises = |name: &Str| is_first || self.stands_in.borrow().contains(name);
         let (mut copiers, mut supervisors) = (self.copiers.borrow_mut(), self.supervisors.borrow_mut());
         let current = |name: &Str| cluster.mirror(name).filter(|_| !node.is_draining());
         let obsolete =
             copiers.extract_if(.., |name, it| current(name).is_none_or(|mirror| !it.works_for(mirror)));
         obsolete.for_each(|(_, copier)| copier.end());
         let obsolete = supervisors.extract_if(.., |name, it| {
-            !supervises || current(name).is_none_or(|mirror| !it.works_for(mirror))
+            !supervises(name) || current(name).is_none_or(|mirror| !it.works_for(mirror))
         });
         obsolete.for_each(|(_, supervisor)| supervisor.end());
         for mirror in cluster.mirrors().filter(|_| !node.is_draining()) {
             let start = || Copier::start(node, mirror, self.logs.clone(), self.append_room.clone());
             copiers.entry(mirror.name.clone()).or_insert_with(start).reconcile(&cluster);
-            if supervises {
+            if supervises(&mirror.name) {
                 supervisors
                     .entry(mirror.name.clone())
                     .or_insert_with(|| Supervisor::start(node, mirror))

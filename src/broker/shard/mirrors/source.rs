@@ -155,6 +155,10 @@ impl<B: BrokerRuntime> Source<B> {
         Ok(())
     }
 
+    pub(super) fn is_connected(&self) -> bool {
+        self.open.contains_key(&None)
+    }
+
     pub(super) fn disconnect(&mut self, broker: Option<i32>) {
         self.open.remove(&broker);
     }

@@ -1,11 +1,11 @@
 //! The supervisor of a mirror follows the source's topics, settings, ACLs and groups. It runs on the active broker with
-//! the lowest ID. Two brokers may take themselves for that one for a moment, so each of its changes checks what it
+//! the lowest ID, or on a broker that stands in. Two supervisors may work for a moment, so each change checks what it
 //! relies on.
 
 use super::groups::{self, Round};
 use super::promoter::Promoter;
 use super::source::Source;
-use super::{calls, survey};
+use super::{calls, standby, survey};
 use crate::BrokerRuntime;
 use crate::conditions::LISTED_MAX;
 use crate::node::NodeContext;
@@ -141,11 +141,19 @@ impl<B: BrokerRuntime> Supervisor<B> {
             }
         };
         world.spawn(Promoter::new(self.clone(), source.fork(), selection.clone()).run());
+        let mut was_cut_off = false;
         while !self.is_ended() {
             let (began, mut findings) = (world.mono(), Findings::default());
             let result = self.round(&mut source, &selection, &mut findings).await;
+            let is_cut_off = result.is_err() && !source.is_connected();
             let is_complete = result.map_err(|problem| findings.error("source", problem.text)).is_ok()
                 && !findings.has_error();
+            if std::mem::replace(&mut was_cut_off, is_cut_off)
+                && is_cut_off
+                && self.node.view().read().brokers().count() > 1
+            {
+                findings.extend(vec![standby::request(self.node.id())]);
+            }
             self.report(findings.into_list());
             // A round that has waited for a broker that is down says nothing about the size of the source.
             let took = if is_complete { world.mono().saturating_sub(began) } else { Duration::ZERO };

@@ -1,4 +1,5 @@
-//! A backlog behind a slow link, for which the copy opens several connections to the source's broker.
+//! A backlog behind a slow link, for which the copy opens several connections to the source's broker; and a broker
+//! without any link to the source.
 
 use super::{EVENTS, Pair, run_pair};
 use crate::cluster::caller::Caller;
@@ -52,6 +53,27 @@ async fn copy(pair: Rc<Pair>) {
         let read = async |cluster| Caller::new(cluster).read(place, Isolation::ReadUncommitted).await;
         assert!(read(&pair.copy).await == read(&pair.source).await, "{place:?} differs");
     }
+}
+
+#[test]
+fn another_broker_supervises_while_the_first_cannot_reach_the_source() {
+    Seeds::new(1, 6).run(|seed| {
+        run_pair(&Exec::new(seed), [LAYOUT, ClusterLayout { brokers: 3, ..LAYOUT }], async |pair| {
+            pair.create_mirror().await;
+            pair.copy.network.cut(pair.copy.nodes[0].host(), pair.source.nodes[0].host());
+            pair.create_topic(EVENTS, 1, &[]).await;
+            pair.until("one broker stands in, and follows the new topic", |it| {
+                it.topics.len() == 1
+                    && it.findings.iter().filter(|it| it.text.contains("stands in")).count() == 1
+            })
+            .await;
+            pair.copy.network.repair_all();
+            pair.until("no broker stands in", |it| {
+                it.findings.iter().all(|it| it.subject.as_str() != "supervisor")
+            })
+            .await;
+        });
+    });
 }
 
 #[test]
