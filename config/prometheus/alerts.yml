@@ -114,6 +114,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The share group {{ $labels.group }} has dropped records of {{ $labels.topic }} without a dead letter."
+      - alert: RinglogBackupOld
+        expr: max by (cluster) (ringlog_remote_restorable_age_seconds) > 900
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A restore from the object store would bring back a state that is {{ $value | humanizeDuration }} old."
       - alert: RinglogUploadsBehind
         expr: max by (cluster, instance) (ringlog_remote_upload_lag_seconds) > 900
         for: 5m

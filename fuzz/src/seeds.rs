@@ -158,6 +158,7 @@ fn peer_frames() -> Vec<Vec<u8>> {
         PeerRequest::FetchMetadata { broker: NodeId(2), from: 4, wait_ms: 1000 },
         PeerRequest::Fetch(fetch),
         PeerRequest::Share(super::share::calls()),
+        PeerRequest::Backup { hands_over: true },
         PeerRequest::Recall(vec![("g".into(), ringlog_share::MemberKey(1))]),
         PeerRequest::OperatorQuery(Query::Partitions { after: Some(topic) }),
     ];
@@ -169,6 +170,7 @@ fn peer_frames() -> Vec<Vec<u8>> {
         PeerReply::Propose(Ok(ProposeReply { outcomes: outcomes(), index: 4 })),
         PeerReply::FetchMetadata(Ok(followed)),
         PeerReply::Share(super::share::replies()),
+        PeerReply::Backup { is_on_duty: true, held_epoch: 1 << 40 },
         PeerReply::Recall,
         PeerReply::OperatorQuery(vec![Answer::Activity(Box::default()).encode()]),
         PeerReply::Heartbeat(Err(NotController { leader: Some(NodeId(3)) })),

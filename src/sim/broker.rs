@@ -333,7 +333,7 @@ impl SimNode {
     }
 
     /// The sum of a counter over all shards of all processes.
-    fn total(&self, counter: fn(&ShardMetrics) -> u64) -> u64 {
+    pub(super) fn total(&self, counter: fn(&ShardMetrics) -> u64) -> u64 {
         self.metrics.borrow().iter().map(|metrics| counter(metrics)).sum()
     }
 

@@ -1,5 +1,6 @@
 //! A simulated object store. It does all that `ringlog_io::ObjectStore` allows: calls are slow, fail, lose their answers, and
-//! take effect after they have failed or their caller has crashed. Some reads return wrong bytes.
+//! take effect after they have failed or their caller has crashed. Some reads return wrong bytes. The link to the store
+//! can be narrow, and single brokers can lose their access.
 
 use crate::exec::{Exec, TaskGroup};
 use bytes::Bytes;
@@ -20,8 +21,44 @@ const PAGE_NAMES: usize = 100;
 const SLOW_US: u64 = 4_000_000;
 const LATE_US: u64 = 16_000_000;
 
+/// Transfers share a link in pieces of this size.
+const PIECE_BYTES: usize = 16 << 10;
+
+/// One direction of a link.
+#[derive(Default)]
+struct Link {
+    bytes_per_second: Cell<Option<u64>>,
+    free_at: Cell<Duration>,
+    bytes: Cell<u64>,
+}
+
+impl Link {
+    async fn carry(&self, exec: &Exec, bytes: usize) {
+        for piece in (0..bytes).step_by(PIECE_BYTES).map(|at| PIECE_BYTES.min(bytes - at) as u64) {
+            self.bytes.update(|count| count + piece);
+            let micros = self.bytes_per_second.get().map_or(0, |rate| piece * 1_000_000 / rate);
+            if micros > 0 {
+                self.free_at.update(|at| at.max(exec.now()) + Duration::from_micros(micros));
+                exec.sleep(self.free_at.get().saturating_sub(exec.now())).await;
+            }
+        }
+    }
+}
+
+/// What a client may do. Each level includes those before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, PartialOrd)]
+pub(crate) enum Access {
+    Nothing,
+    Read,
+    Write,
+    #[default]
+    Delete,
+}
+
 #[derive(Default)]
 struct State {
+    up: Link,
+    down: Link,
     objects: RefCell<BTreeMap<String, Bytes>>,
     /// The checksum for each name that was ever sent, also if the call has failed or the object is deleted.
     sent: RefCell<BTreeMap<String, u32>>,
@@ -41,6 +78,8 @@ pub(crate) struct Bucket {
     is_direct: bool,
     /// The calls of this client that could change the store.
     changes: Rc<Cell<u64>>,
+    access: Rc<Cell<Access>>,
+    upload_limit: Rc<Link>,
 }
 
 /// What becomes of a call.
@@ -53,7 +92,35 @@ struct Fate {
 
 impl Bucket {
     pub(crate) fn new(exec: &Exec) -> Self {
-        Bucket { exec: exec.clone(), state: Rc::default(), is_direct: false, changes: Rc::default() }
+        let (state, changes, access, upload_limit) = Default::default();
+        Bucket { exec: exec.clone(), state, is_direct: false, changes, access, upload_limit }
+    }
+
+    /// The client of one broker, with its own access and its own limit for uploads.
+    pub(crate) fn for_broker(&self) -> Self {
+        Bucket { access: Rc::default(), upload_limit: Rc::default(), ..self.clone() }
+    }
+
+    pub(crate) fn set_access(&self, access: Access) {
+        self.access.set(access);
+    }
+
+    /// All clients share the bandwidth of each direction.
+    pub(crate) fn set_bandwidth(&self, bytes_per_second: Option<u64>) {
+        [&self.state.up, &self.state.down].iter().for_each(|it| it.bytes_per_second.set(bytes_per_second));
+    }
+
+    /// The bytes that have crossed the link in both directions.
+    pub(crate) fn carried_bytes(&self) -> u64 {
+        self.state.up.bytes.get() + self.state.down.bytes.get()
+    }
+
+    async fn check_access(&self, needed: Access) -> Result<(), ObjectError> {
+        if self.access.get() >= needed {
+            return Ok(());
+        }
+        self.exec.sleep(self.exec.micros(100, 1_000_000)).await;
+        Err(ObjectErrorKind::Denied.because("this broker is cut off"))
     }
 
     /// Another client of the same store, which counts its own changes.
@@ -144,6 +211,7 @@ impl Bucket {
         if self.is_direct {
             return Ok(look(&self.state.objects.borrow()));
         }
+        self.check_access(Access::Read).await?;
         let fate = self.draw_fate();
         let there = fate.effect.unwrap_or_default().min(fate.answer);
         self.exec.sleep(there + self.state.read_delay.get()).await;
@@ -165,6 +233,9 @@ impl ObjectStore for Bucket {
         assert!(before.is_none_or(|it| it == checksum), "{name} is written with two contents");
         let delay = Manifest::decode(bytes.clone()).ok().and_then(|_| self.state.manifest_delay.take());
         Box::pin(async move {
+            self.check_access(Access::Write).await?;
+            self.upload_limit.carry(&self.exec, bytes.len()).await;
+            self.state.up.carry(&self.exec, bytes.len()).await;
             self.change(|this, _| drop(this.state.objects.borrow_mut().insert(name, bytes))).await?;
             if let Some(delay) = delay {
                 self.exec.sleep(delay).await;
@@ -179,6 +250,7 @@ impl ObjectStore for Bucket {
             let object = object.ok_or_else(|| ObjectErrorKind::NotFound.because(name))?;
             let range = range.map_or(0..object.len(), |it| it.start as usize..it.end as usize);
             let mut bytes = object[range].to_vec();
+            self.state.down.carry(&self.exec, if self.is_direct { 0 } else { bytes.len() }).await;
             if self.has_fault() && self.exec.chance(25) {
                 let at = self.exec.below(bytes.len() as u64) as usize;
                 if self.exec.chance(80) { bytes[at] ^= 1 << self.exec.below(8) } else { bytes.truncate(at) }
@@ -188,12 +260,21 @@ impl ObjectStore for Bucket {
     }
 
     fn delete(&self, names: Vec<String>) -> ObjectCall<'_, ()> {
-        Box::pin(self.change(move |this, fails| {
+        let needed = if names.is_empty() { Access::Nothing } else { Access::Delete };
+        let change = self.change(move |this, fails| {
             // A deletion of several objects can fail for some of them.
             for name in names.iter().filter(|_| !fails || this.exec.chance(70)) {
                 this.state.objects.borrow_mut().remove(name);
             }
-        }))
+        });
+        Box::pin(async move {
+            self.check_access(needed).await?;
+            change.await
+        })
+    }
+
+    fn limit_uploads(&self, bytes_per_second: u64) {
+        self.upload_limit.bytes_per_second.set(Some(bytes_per_second));
     }
 
     fn list(&self, folder: &'static str) -> Box<dyn Listing + '_> {

@@ -12,7 +12,7 @@ use ringlog_io::{ObjectError, ObjectStore};
 use ringlog_tier::{LiveObjects, Manifest, names};
 use std::cell::RefCell;
 
-/// The objects in one call, which has to end within the store's time limit.
+/// The objects in one call.
 const DELETED_AT_ONCE: usize = 200;
 /// The manifests in this part of an object are read at once, so that quiet partitions don't cost a request each.
 const SPAN_BYTES: u32 = 256 << 10;

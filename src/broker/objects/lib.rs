@@ -1,19 +1,20 @@
 //! The client of object stores. The crate `object_store` speaks to the clouds and finds their credentials. It runs on a
 //! thread of its own, so that neither TLS nor signatures take a shard's time.
+//!
+//! Callers may make any number of calls at once. The client runs as many as the link carries.
 
+mod http;
+mod link;
 mod place;
 
 use bytes::Bytes;
 use place::{Names, Place};
-use ringlog_io::{Listing, ObjectCall, ObjectError, ObjectErrorKind, ObjectStore};
+use ringlog_io::{Listing, ObjectCall, ObjectError, ObjectStore};
 use ringlog_rt::RtWorld;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::runtime::{Builder, Handle};
 
-/// The time limit of a call, with its retries.
-const CALL_TIMEOUT: Duration = Duration::from_secs(45);
 /// The threads that read and write the files of a `file://` store, and look up host names.
 const BLOCKING_THREADS_MAX: usize = 16;
 
@@ -65,9 +66,6 @@ impl Caller {
         &self,
         call: impl Future<Output = Result<T, ObjectError>> + Send + 'static,
     ) -> ObjectCall<'_, T> {
-        let late =
-            |_| Err(ObjectErrorKind::Unavailable.because(format!("no answer within {CALL_TIMEOUT:?}")));
-        let call = async move { tokio::time::timeout(CALL_TIMEOUT, call).await.unwrap_or_else(late) };
         let runtime = &self.client.runtime;
         match &self.shard {
             Some(shard) => {
@@ -93,6 +91,10 @@ impl ObjectStore for Caller {
 
     fn list(&self, folder: &'static str) -> Box<dyn Listing + '_> {
         Box::new(Pages { caller: self, folder, rest: None })
+    }
+
+    fn limit_uploads(&self, bytes_per_second: u64) {
+        self.client.place.limit_uploads(bytes_per_second);
     }
 }
 

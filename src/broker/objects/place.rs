@@ -1,6 +1,8 @@
 //! The calls to `object_store`. They run on the client's thread.
 #![expect(clippy::disallowed_methods, reason = "no shard runs on the client's threads")]
 
+use crate::http::{Connector, patience};
+use crate::link::{Gate, Pacer};
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
@@ -12,6 +14,7 @@ use object_store::{
     Error, GetOptions, GetResultPayload, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig, RetryError,
 };
 use ringlog_io::{ObjectError, ObjectErrorKind};
+use ringlog_tier::names::CLUSTER;
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Component, PathBuf};
@@ -32,20 +35,32 @@ pub(crate) struct Place {
     prefix: Path,
     /// The folder of a `file://` store.
     folder: Option<PathBuf>,
+    uploads: Gate,
+    downloads: Gate,
+    pacer: Arc<Pacer>,
 }
 
 impl Place {
     pub(crate) fn open(url: &str) -> Result<Self, Box<dyn std::error::Error>> {
         let (scheme, rest) = url.split_once("://").ok_or("it isn't a URL")?;
+        let (uploads, downloads, pacer) = (Gate::new(), Gate::new(), Arc::new(Pacer::new()));
         if scheme == "file" {
             let folder = without_parents(&std::path::absolute(rest)?);
             let store = Box::new(LocalFileSystem::new().with_fsync(true));
-            return Ok(Place { store, prefix: Path::from_absolute_path(&folder)?, folder: Some(folder) });
+            return Ok(Place {
+                store,
+                prefix: Path::from_absolute_path(&folder)?,
+                folder: Some(folder),
+                uploads,
+                downloads,
+                pacer,
+            });
         }
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         // The callers try again themselves, and report the failures meanwhile.
         let retry =
             RetryConfig { max_retries: 2, retry_timeout: Duration::from_secs(10), ..RetryConfig::default() };
+        let http = Connector(pacer.clone());
         // Only an endpoint that the operator has named can be plain HTTP.
         let store: Box<dyn ObjectStore> = match scheme {
             "s3" => {
@@ -55,25 +70,65 @@ impl Place {
                 // TLS protects the bytes already, and SHA-256 for their signature can take more time than all other work.
                 let skips_hash = uses_tls(&builder) && std::env::var_os("AWS_UNSIGNED_PAYLOAD").is_none();
                 let builder = if skips_hash { builder.with_unsigned_payload(true) } else { builder };
-                Box::new(builder.with_bucket_name(bucket).with_retry(retry).build()?)
+                Box::new(
+                    builder.with_bucket_name(bucket).with_retry(retry).with_http_connector(http).build()?,
+                )
             }
             "gs" => Box::new(
-                GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket).with_retry(retry).build()?,
+                GoogleCloudStorageBuilder::from_env()
+                    .with_bucket_name(bucket)
+                    .with_retry(retry)
+                    .with_http_connector(http)
+                    .build()?,
             ),
             "az" => {
                 let builder = MicrosoftAzureBuilder::from_env().with_allow_http(true);
-                Box::new(builder.with_container_name(bucket).with_retry(retry).build()?)
+                Box::new(
+                    builder
+                        .with_container_name(bucket)
+                        .with_retry(retry)
+                        .with_http_connector(http)
+                        .build()?,
+                )
             }
             _ => return Err("its scheme is unknown".into()),
         };
-        Ok(Place { store, prefix: Path::parse(prefix)?, folder: None })
+        Ok(Place { store, prefix: Path::parse(prefix)?, folder: None, uploads, downloads, pacer })
     }
 
     fn path(&self, name: &str) -> Path {
         self.prefix.parts().chain(name.split('/').map(Into::into)).collect()
     }
 
+    pub(crate) fn limit_uploads(&self, bytes_per_second: u64) {
+        self.pacer.set_limit(bytes_per_second);
+    }
+
+    /// Gives a step in a folder a time limit, because a shared file system can hang. HTTP requests have their own limits.
+    async fn watched<T>(&self, bytes: usize, step: impl Future<Output = T>) -> Result<T, ObjectError> {
+        if self.folder.is_none() {
+            return Ok(step.await);
+        }
+        let late =
+            |_| ObjectErrorKind::Unavailable.because(format!("no answer within {:?}", patience(bytes)));
+        tokio::time::timeout(patience(bytes), step).await.map_err(late)
+    }
+
     pub(crate) async fn put(self: Arc<Self>, name: String, pieces: Vec<Bytes>) -> Result<(), ObjectError> {
+        let bytes = pieces.iter().map(Bytes::len).sum();
+        let call = async {
+            // A file is written in one step, so the limit delays that step.
+            let mut unpaced = if self.folder.is_some() { bytes } else { 0 };
+            while unpaced > 0 {
+                unpaced -= self.pacer.admit(unpaced).await;
+            }
+            self.watched(bytes, self.write(&name, pieces)).await?
+        };
+        // The backup and all disks wait for a snapshot, so even a large snapshot passes the line.
+        if name.starts_with(CLUSTER) { call.await } else { self.uploads.pass(bytes, call).await }
+    }
+
+    async fn write(&self, name: &str, pieces: Vec<Bytes>) -> Result<(), ObjectError> {
         if let Some(folder) = self.folder.clone() {
             let created = tokio::task::spawn_blocking(move || create_private(&folder))
                 .await
@@ -82,7 +137,7 @@ impl Place {
                 ObjectErrorKind::Unavailable.because(format!("its folder can't be created: {error}"))
             })?;
         }
-        self.store.put(&self.path(&name), pieces.into_iter().collect()).await.map(drop).map_err(classify)
+        self.store.put(&self.path(name), pieces.into_iter().collect()).await.map(drop).map_err(classify)
     }
 
     pub(crate) async fn get(
@@ -91,6 +146,17 @@ impl Place {
         range: Option<Range<u64>>,
     ) -> Result<Bytes, ObjectError> {
         let wanted = range.as_ref().map_or(0, |range| usize::try_from(range.end - range.start).unwrap_or(0));
+        self.downloads
+            .pass(wanted, async { self.watched(wanted, self.read(name, range, wanted)).await? })
+            .await
+    }
+
+    async fn read(
+        &self,
+        name: String,
+        range: Option<Range<u64>>,
+        wanted: usize,
+    ) -> Result<Bytes, ObjectError> {
         let (path, end) = (self.path(&name), range.as_ref().map_or(0, |range| range.end));
         let options = GetOptions { range: range.map(Into::into), ..GetOptions::default() };
         let result = match self.store.get_opts(&path, options).await {
@@ -117,10 +183,18 @@ impl Place {
 
     pub(crate) async fn delete(self: Arc<Self>, names: Vec<String>) -> Result<(), ObjectError> {
         let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
-        let outcomes: Vec<_> = self.store.delete_stream(stream::iter(paths).boxed()).collect().await;
-        let failure =
-            outcomes.into_iter().filter_map(Result::err).find(|it| !matches!(it, Error::NotFound { .. }));
-        failure.map_or(Ok(()), |error| Err(classify(error)))
+        let (mut outcomes, mut result) = (self.store.delete_stream(stream::iter(paths).boxed()), Ok(()));
+        while let Some(outcome) = self.watched(0, outcomes.next()).await? {
+            match outcome.map_err(classify) {
+                // If the store hangs, each further deletion would take as long.
+                Err(error) if error.kind == ObjectErrorKind::Unavailable && self.folder.is_none() => {
+                    return Err(error);
+                }
+                Err(error) if error.kind != ObjectErrorKind::NotFound => result = result.and(Err(error)),
+                _ => {}
+            }
+        }
+        result
     }
 
     /// Returns the next page of a listing, and its rest.
@@ -135,7 +209,7 @@ impl Place {
         let mut names = rest.unwrap_or_else(|| self.store.list(Some(&self.path(folder))).fuse().boxed());
         let mut page = Vec::new();
         while page.len() < PAGE_NAMES
-            && let Some(object) = names.try_next().await.map_err(classify)?
+            && let Some(object) = self.watched(0, names.try_next()).await?.map_err(classify)?
         {
             let name = object.location.as_ref().strip_prefix(self.prefix.as_ref());
             page.extend(name.map(|name| (name.trim_start_matches('/').to_owned(), object.size)));

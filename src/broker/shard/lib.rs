@@ -163,7 +163,7 @@ impl<B: BrokerRuntime> Parts<B> {
             ShardMessage::InterBroker(message) => self.interbroker.handle(message, out),
             ShardMessage::Replication(message) => self.replication.handle(message, out),
             ShardMessage::Mirrors(message) => self.mirrors.handle(message, out),
-            ShardMessage::Backup(message) => self.backup.handle(message),
+            ShardMessage::Backup(message) => self.backup.handle(message, out),
             ShardMessage::Metadata(message) => self.metadata.handle(message, out),
             ShardMessage::Peers(message) => self.peers.handle(message, out),
             ShardMessage::Answer { task, answer } => self.node.deliver_answer(task, answer),

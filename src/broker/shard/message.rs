@@ -343,6 +343,10 @@ pub enum ToMirrors {
 /// Messages for `backup`.
 #[derive(Debug)]
 pub enum ToBackup {
+    /// To the first shard: answer a call to this broker, with `PeerReply::Backup`.
+    Serve { from: Origin, hands_over: bool },
+    /// Answer with the lowest epoch that this shard's uploads hold.
+    HeldEpoch { from: Origin },
     /// To the first shard: store blobs in one object with those of other shards. The answer is the object, and the position of
     /// the first blob.
     Pack { from: Origin, lifetime: Lifetime, blobs: Vec<Bytes> },
@@ -477,6 +481,7 @@ answers!(
     Stored(Box<ShareReply>),
     ShareAttempted(Box<ShareAttempted>),
     Mirror(Box<MirrorReply>),
+    HeldEpoch(u64),
     Packed(Result<(ObjectId, usize), ObjectError>),
     MirrorAltered(Box<AlterMirrorResponse>),
     MirrorsDescribed(Box<DescribeMirrorsResponse>)

@@ -11,22 +11,50 @@ use ringlog_tier::names;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// A failure is reported for this long beyond the upload interval, unless the same work succeeds before. That is longer
-/// than the next attempt can hang.
+/// than the next small request can hang.
 const FAILURE_MEMORY: Duration = Duration::from_secs(50);
 
 pub(super) struct Objects {
     store: Option<Box<dyn ObjectStore>>,
     metrics: Arc<ShardMetrics>,
     failures: RefCell<BTreeMap<StoreWork, (Duration, String)>>,
+    /// How often each work has failed in a row since this broker's duty for the cluster has begun; `None` without the duty.
+    duty: RefCell<Option<BTreeMap<StoreWork, u32>>>,
+    held_epochs: RefCell<Vec<Weak<u64>>>,
 }
 
 impl Objects {
     pub(super) fn new(store: Option<Box<dyn ObjectStore>>, metrics: Arc<ShardMetrics>) -> Self {
-        Objects { store, metrics, failures: RefCell::default() }
+        Objects {
+            store,
+            metrics,
+            failures: RefCell::default(),
+            duty: RefCell::default(),
+            held_epochs: RefCell::default(),
+        }
+    }
+
+    /// Whether this shard saves the metadata and sweeps for the cluster.
+    pub(super) fn is_on_duty(&self) -> bool {
+        self.duty.borrow().is_some()
+    }
+
+    pub(super) fn set_on_duty(&self, is_on_duty: bool) {
+        self.duty.replace_with(|duty| is_on_duty.then(|| duty.take().unwrap_or_default()));
+    }
+
+    pub(super) fn failures_on_duty(&self, work: StoreWork) -> u32 {
+        self.duty.borrow().as_ref().and_then(|it| it.get(&work).copied()).unwrap_or(0)
+    }
+
+    /// The lowest epoch of `hold_epoch`, or `u64::MAX`.
+    pub(super) fn held_epoch(&self) -> u64 {
+        self.held_epochs.borrow().iter().find_map(Weak::upgrade).map_or(u64::MAX, |it| *it)
     }
 
     fn usage(&self) -> Condition {
@@ -78,6 +106,10 @@ impl ObjectStore for Objects {
             has_begun: false,
         })
     }
+
+    fn limit_uploads(&self, bytes_per_second: u64) {
+        self.store.iter().for_each(|it| it.limit_uploads(bytes_per_second));
+    }
 }
 
 struct CountedListing<'a> {
@@ -106,6 +138,15 @@ impl<B: BrokerRuntime> NodeContext<B> {
         self.objects().put(names::object(id), blobs).await.map(|()| id)
     }
 
+    /// Objects that are written from now on can be committed until the result is dropped, however long the upload takes.
+    pub(super) fn hold_epoch(&self) -> Rc<u64> {
+        let (epoch, mut held) =
+            (Rc::new(self.view().read().tier().status().epoch), self.objects().held_epochs.borrow_mut());
+        held.retain(|it| it.strong_count() > 0);
+        held.push(Rc::downgrade(&epoch));
+        epoch
+    }
+
     /// # Errors
     /// The command was refused, or its outcome is unknown.
     pub(super) async fn tier_command(&self, command: TierCommand) -> Result<(), CommandError> {
@@ -117,6 +158,9 @@ impl<B: BrokerRuntime> NodeContext<B> {
 
     /// Notes how an attempt has ended.
     pub(super) fn note_store_work(&self, work: StoreWork, failure: Option<String>) {
+        if let Some(count) = self.objects().duty.borrow_mut().as_mut().map(|it| it.entry(work).or_default()) {
+            *count = if failure.is_some() { count.saturating_add(1) } else { 0 };
+        }
         let mut failures = self.objects().failures.borrow_mut();
         let Some(why) = failure else { return drop(failures.remove(&work)) };
         if let Some(suppressed) = self.may_log("object store") {

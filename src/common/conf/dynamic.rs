@@ -7,6 +7,7 @@ use super::broker::BrokerConf;
 use super::connections;
 use super::keys::{ConfigKey, ConfigType, key};
 use super::layers::ValueSource;
+use super::remote::RemoteSettings;
 use super::topic::TOPIC_KEYS;
 use ringlog_base::shared_names::{MAINTENANCE_KEY, METADATA_ENTRIES_KEY};
 use std::collections::BTreeMap;
@@ -34,6 +35,7 @@ pub const DYNAMIC_KEYS: &[&str] = &[
     "message.max.bytes",
     "min.insync.replicas",
     "producer.id.expiration.ms",
+    RemoteSettings::UPLOAD_RATE,
 ];
 
 /// The setting that lets the active controller move replicas to brokers that have too few replicas.

@@ -14,6 +14,7 @@ pub struct RemoteSettings {
 
 impl RemoteSettings {
     pub const URL: &str = "remote.storage.url";
+    pub const UPLOAD_RATE: &str = "remote.log.manager.copy.max.bytes.per.second";
 
     pub(super) fn of(layers: &ConfigLayers, has_peers: bool, problems: &mut Vec<String>) -> Self {
         let url = match layers.value(Self::URL).0 {

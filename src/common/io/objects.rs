@@ -5,7 +5,8 @@ use std::fmt;
 use std::ops::Range;
 use std::pin::Pin;
 
-/// A call to a store. Every call ends within a time limit. A call that has failed may still take effect, also later.
+/// A call to a store. It takes as long as its bytes keep moving, and fails if they stall.
+/// A call that has failed may still take effect, also later.
 pub type ObjectCall<'a, T> = Pin<Box<dyn Future<Output = Result<T, ObjectError>> + 'a>>;
 
 /// One place in an object store. Names are relative to the place, and have the form `FOLDER/NAME`.
@@ -23,6 +24,9 @@ pub trait ObjectStore {
 
     /// Begins to list a folder.
     fn list(&self, folder: &'static str) -> Box<dyn Listing + '_>;
+
+    /// Limits the uploads of the whole process, including those in progress.
+    fn limit_uploads(&self, bytes_per_second: u64);
 }
 
 /// The objects of a folder, in any order.

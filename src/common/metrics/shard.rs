@@ -43,6 +43,7 @@ table! {
     Gauge remote_local_bytes = "Record bytes that the replicas of tiered partitions have on this disk.";
     Gauge remote_upload_backlog_bytes = "Estimated bytes of the tiered partitions led here that aren't uploaded yet.";
     Millis remote_upload_lag_seconds = "Upper bound for the age of the oldest record led here that isn't uploaded yet.";
+    Millis remote_restorable_age_seconds = "Age of the newest state of all tiered topics that a restore would find.";
     Counter remote_uploaded_bytes_total = "Bytes written to the object store.";
     Counter remote_downloaded_bytes_total = "Bytes read from the object store.";
     Counter remote_puts_total = "Requests that write an object.";

@@ -78,7 +78,7 @@ impl ClusterState {
         self.brokers.iter().map(|(id, broker)| (*id, broker))
     }
 
-    /// The active broker with the lowest ID. It does the work that only one broker of the cluster should do.
+    /// The active broker with the lowest ID. It is the first choice for work that only one broker of the cluster should do.
     #[must_use]
     pub fn first_active_broker(&self) -> Option<NodeId> {
         self.brokers().find(|(_, broker)| broker.is_active()).map(|(id, _)| id)

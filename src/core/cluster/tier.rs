@@ -275,6 +275,12 @@ impl Tier {
 }
 
 impl Topic {
+    /// Whether an operator has stopped the topic's uploads.
+    #[must_use]
+    pub fn is_copy_disabled(&self) -> bool {
+        is_set(&self.configs, "remote.log.copy.disable")
+    }
+
     /// Whether the topic holds group offsets, which are uploaded along with the tiered topics.
     /// Transaction state is left out, because it wouldn't match the restored partitions.
     #[must_use]

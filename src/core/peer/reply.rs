@@ -81,6 +81,12 @@ pub enum PeerReply {
     Share(Vec<ShareReply>),
     Recall,
     Mirror(MirrorReply),
+    Backup {
+        /// Whether the broker saves the metadata for the cluster.
+        is_on_duty: bool,
+        /// The lowest epoch that the objects of its running uploads can have; `u64::MAX` without uploads.
+        held_epoch: u64,
+    },
     /// The answers of the shards.
     OperatorQuery(Vec<EncodedAnswer>),
     /// The response frame; empty if the request has no response.
@@ -102,6 +108,7 @@ impl PeerReply {
             PeerReply::Txn(_) => PeerRequestKind::Txn,
             PeerReply::Share(_) => PeerRequestKind::Share,
             PeerReply::Recall => PeerRequestKind::Recall,
+            PeerReply::Backup { .. } => PeerRequestKind::Backup,
             PeerReply::Mirror(_) => PeerRequestKind::Mirror,
             PeerReply::OperatorQuery(_) => PeerRequestKind::OperatorQuery,
             PeerReply::Relay(_) => PeerRequestKind::Relay,
@@ -142,6 +149,10 @@ impl PeerReply {
             PeerReply::Range(reply) => reply.encode(w),
             PeerReply::Share(replies) => share::encode_replies(replies, w),
             PeerReply::Recall => {}
+            PeerReply::Backup { is_on_duty, held_epoch } => {
+                w.bool(*is_on_duty);
+                w.i64(held_epoch.cast_signed());
+            }
             PeerReply::Mirror(reply) => reply.encode(w),
             PeerReply::Txn(errors) => encode_errors(errors, w),
             PeerReply::OperatorQuery(answers) => return put_answers(w, answers),
@@ -193,6 +204,9 @@ impl PeerReply {
             PeerRequestKind::Range => PeerReply::Range(RangeReply::decode(r)?),
             PeerRequestKind::Share => PeerReply::Share(array(r, true, share::decode_reply)?),
             PeerRequestKind::Recall => PeerReply::Recall,
+            PeerRequestKind::Backup => {
+                PeerReply::Backup { is_on_duty: r.bool()?, held_epoch: r.i64()?.cast_unsigned() }
+            }
             PeerRequestKind::Mirror => PeerReply::Mirror(MirrorReply::decode(r)?),
             PeerRequestKind::Txn => PeerReply::Txn(decode_errors(r)?),
             PeerRequestKind::OperatorQuery => return read_answers(r).map(PeerReply::OperatorQuery),

@@ -141,6 +141,11 @@ pub enum PeerRequest {
     Recall(Vec<(Str, MemberKey)>),
     /// Sent only if a mirror exists.
     Mirror(MirrorCall),
+    /// Asks for the receiver's work with the object store. Sent only if a topic was tiered. 0.3.0 closes the connection.
+    Backup {
+        /// The sender has failed to save the metadata or to sweep, and the receiver should take over.
+        hands_over: bool,
+    },
     /// An operator's query about the state of the receiver.
     OperatorQuery(Query),
     /// A Kafka protocol request that the receiver answers as if a client had sent it.
@@ -176,6 +181,7 @@ pub enum PeerRequestKind {
     Share = 20_013,
     Recall = 20_014,
     Mirror = 20_015,
+    Backup = 20_016,
 }
 
 impl PeerRequestKind {
@@ -194,6 +200,7 @@ impl PeerRequestKind {
         PeerRequestKind::Mirror,
         PeerRequestKind::OperatorQuery,
         PeerRequestKind::Relay,
+        PeerRequestKind::Backup,
     ];
 
     #[must_use]
@@ -217,6 +224,7 @@ impl PeerRequest {
             PeerRequest::Txn(_) => PeerRequestKind::Txn,
             PeerRequest::Share(_) => PeerRequestKind::Share,
             PeerRequest::Recall(_) => PeerRequestKind::Recall,
+            PeerRequest::Backup { .. } => PeerRequestKind::Backup,
             PeerRequest::Mirror(_) => PeerRequestKind::Mirror,
             PeerRequest::OperatorQuery(_) => PeerRequestKind::OperatorQuery,
             PeerRequest::Relay(_) => PeerRequestKind::Relay,
@@ -235,7 +243,7 @@ impl PeerRequest {
             PeerRequest::Share(_) | PeerRequest::Recall(_) => share::WAIT_MS,
             PeerRequest::Propose { commands } => commands.iter().map(Command::wait_ms).max().unwrap_or(0),
             PeerRequest::Hello(_) | PeerRequest::Raft { .. } => 0,
-            PeerRequest::Heartbeat(_) | PeerRequest::Txn(_) => 0,
+            PeerRequest::Heartbeat(_) | PeerRequest::Txn(_) | PeerRequest::Backup { .. } => 0,
             PeerRequest::OperatorQuery(_) | PeerRequest::Relay(_) | PeerRequest::Mirror(_) => 0,
         }
     }
@@ -269,6 +277,7 @@ impl PeerRequest {
             }
             PeerRequest::Fetch(fetch) => return fetch.encode(w),
             PeerRequest::Range(read) => read.encode(w),
+            PeerRequest::Backup { hands_over } => w.bool(*hands_over),
             PeerRequest::Mirror(call) => call.encode(w),
             PeerRequest::Share(calls) => share::encode_calls(calls, w),
             PeerRequest::Recall(members) => share::encode_recall(members, w),
@@ -316,6 +325,7 @@ impl PeerRequest {
             }
             PeerRequestKind::Fetch => return ReplicaFetch::decode(r).map(PeerRequest::Fetch),
             PeerRequestKind::Range => PeerRequest::Range(RangeRead::decode(r)?),
+            PeerRequestKind::Backup => PeerRequest::Backup { hands_over: r.bool()? },
             PeerRequestKind::Mirror => PeerRequest::Mirror(MirrorCall::decode(r)?),
             PeerRequestKind::Share => PeerRequest::Share(array(r, true, share::decode_call)?),
             PeerRequestKind::Recall => PeerRequest::Recall(array(r, true, share::decode_recalled)?),

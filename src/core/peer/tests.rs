@@ -111,6 +111,7 @@ fn requests() -> Vec<PeerRequest> {
         PeerRequest::Range(RangeRead { partition: partition(1), offset: 70 }),
         PeerRequest::Txn(txn_requests()),
         PeerRequest::Share(crate::share::examples().0),
+        PeerRequest::Backup { hands_over: true },
         PeerRequest::Recall(vec![("g".into(), ringlog_share::MemberKey(u64::MAX))]),
         PeerRequest::OperatorQuery(query::Query::Rebalances { group: "g".into() }),
         PeerRequest::Relay(OperatorRequest {
@@ -138,6 +139,7 @@ fn replies() -> Vec<PeerReply> {
     let outcomes = vec![CommandOutcome::Done, CommandOutcome::ProducerIds { first: 0, count: 1000 }];
     vec![
         PeerReply::Share(crate::share::examples().1),
+        PeerReply::Backup { is_on_duty: true, held_epoch: 1 << 40 },
         PeerReply::Recall,
         PeerReply::Txn(vec![vec![ErrorCode::None, ErrorCode::InvalidTxnState], vec![]]),
         PeerReply::OperatorQuery(vec![query::Answer::Nothing.encode()]),

@@ -3,7 +3,11 @@
 //! A download belongs to no request. So a consumer whose fetch ends first finds the blob with its next fetch. Blobs that
 //! readers wait for get memory before any blob that is read ahead. Topics take turns, so that a reader of many partitions
 //! doesn't hold up all others.
+//!
+//! A block that a reader still needs would have to be downloaded again. So it stays while the reader asks for it, and the
+//! readers of other blocks wait.
 
+use crate::link::{SMALL_BYTES, Transfer, Window};
 use crate::{Block, Index, Manifest};
 use ringlog_base::TopicId;
 use ringlog_cluster::Location;
@@ -14,9 +18,15 @@ use std::rc::Rc;
 const DOWNLOADS_MAX: usize = 64;
 /// The blobs that wait for memory. Readers of further blobs have to ask again.
 const QUEUED_MAX: usize = 4096;
-/// How long a block with unread data is safe from eviction, even while other blobs wait for memory.
+/// How long a block with unread data is safe from eviction after its reader has asked for it.
 const PROTECTED_MS: u64 = 3000;
-/// After this time, the readers of a queued blob have to ask for it again. After twice the time they count as gone.
+/// The protection ends this long after the download, so that a slow reader doesn't keep the memory from all others.
+const PROTECTED_MS_MAX: u64 = 30_000;
+/// A blob waits this long before it evicts unread data. A consumer that returns after a pause asks for all its blocks meanwhile.
+const EVICTION_DELAY_MS: u64 = 100;
+/// Unread data counts as abandoned this long after its protection has ended.
+const ABANDONED_MS: u64 = 15_000;
+/// After this time, the readers that wait for a blob have to ask for it again. After twice the time they count as gone.
 const REMINDER_MS: u64 = 1000;
 /// The memory of a slot, beside its blob.
 const SLOT_BYTES: usize = 400;
@@ -36,9 +46,16 @@ pub enum Lookup<T, E> {
 }
 
 enum State<T, E> {
-    Queued { task: T, asked_ms: u64 },
-    Downloading { is_awaited: bool },
-    Done { outcome: Result<Blob, E>, evictable_ms: u64 },
+    Queued { task: T, since_ms: u64, asked_ms: u64 },
+    Downloading,
+    Done { outcome: Result<Blob, E>, since_ms: u64, evictable_ms: u64, is_released: bool },
+}
+
+struct Download<T> {
+    /// `None` for a small blob.
+    transfer: Option<Transfer>,
+    /// The reader that waits, and when it has last asked or was reminded.
+    reader: Option<(T, u64)>,
 }
 
 /// `T` is what the caller needs to perform a download, and `E` its error.
@@ -51,7 +68,8 @@ pub struct Cache<T, E> {
     turn: u64,
     /// The slots that are done, by the time from which they may be evicted.
     done: BTreeSet<(u64, Location)>,
-    downloads: usize,
+    downloads: BTreeMap<Location, Download<T>>,
+    window: Window,
     bytes: usize,
     bytes_max: usize,
 }
@@ -60,7 +78,7 @@ fn cost(at: Location) -> usize {
     at.len as usize + SLOT_BYTES
 }
 
-impl<T, E> Cache<T, E> {
+impl<T: Copy, E> Cache<T, E> {
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
         Cache {
@@ -69,7 +87,8 @@ impl<T, E> Cache<T, E> {
             turns: BTreeMap::new(),
             turn: 0,
             done: BTreeSet::new(),
-            downloads: 0,
+            downloads: BTreeMap::new(),
+            window: Window::new(DOWNLOADS_MAX),
             bytes: 0,
             bytes_max,
         }
@@ -80,23 +99,25 @@ impl<T, E> Cache<T, E> {
         self.bytes
     }
 
-    /// Whether readers wait for memory, or for a free download.
     #[must_use]
-    pub fn has_queue(&self) -> bool {
-        !self.queue.is_empty()
+    pub fn is_downloading(&self) -> bool {
+        !self.downloads.is_empty()
     }
 
     /// Returns a blob, or queues its download. Call `next_download` afterwards.
     pub fn demand(&mut self, at: Location, topic: TopicId, task: T, now_ms: u64) -> Lookup<Blob, E> {
+        self.protect(at, now_ms);
         match self.slots.get_mut(&at) {
             Some(State::Done { outcome: Ok(blob), .. }) => return Lookup::Ready(blob.clone()),
             Some(State::Done { .. }) => return self.evict(at).map_or(Lookup::Pending, Lookup::Failed),
-            Some(State::Downloading { is_awaited }) => *is_awaited = true,
+            Some(State::Downloading) => {
+                _ = self.downloads.entry(at).and_modify(|it| it.reader = Some((task, now_ms)))
+            }
             None if self.queue.len() < QUEUED_MAX => {
                 let turn = self.turns.entry(topic).or_default();
                 *turn = self.turn.max(*turn) + 1;
                 self.queue.insert((*turn, at));
-                self.slots.insert(at, State::Queued { task, asked_ms: now_ms });
+                self.slots.insert(at, State::Queued { task, since_ms: now_ms, asked_ms: now_ms });
             }
             Some(State::Queued { asked_ms, .. }) => *asked_ms = now_ms,
             None => {}
@@ -107,22 +128,41 @@ impl<T, E> Cache<T, E> {
     /// The next download that a reader waits for, if it can begin now.
     pub fn next_download(&mut self, now_ms: u64) -> Option<(Location, T)> {
         let (turn, at) = *self.queue.first()?;
-        if self.downloads >= DOWNLOADS_MAX || !self.reserve(at, now_ms) {
+        let State::Queued { task, since_ms, asked_ms } = self.slots[&at] else {
+            unreachable!("the queue has the queued slots")
+        };
+        if !self.begin(at, Some((task, asked_ms)), now_ms >= since_ms + EVICTION_DELAY_MS, now_ms) {
             return None;
         }
         self.queue.pop_first();
         self.turn = turn;
-        self.downloads += 1;
-        match self.slots.insert(at, State::Downloading { is_awaited: true }) {
-            Some(State::Queued { task, .. }) => Some((at, task)),
-            _ => unreachable!("the queue has the queued slots"),
+        Some((at, task))
+    }
+
+    fn begin(&mut self, at: Location, reader: Option<(T, u64)>, evicts_unread: bool, now_ms: u64) -> bool {
+        let is_large = at.len as usize > SMALL_BYTES;
+        let begins = self.downloads.len() < DOWNLOADS_MAX
+            && (!is_large || self.window.has_room())
+            && self.reserve(at, evicts_unread, now_ms);
+        if begins {
+            self.downloads
+                .insert(at, Download { transfer: is_large.then(|| self.window.begin(now_ms)), reader });
+            self.slots.insert(at, State::Downloading);
         }
+        begins
     }
 
     /// Drops the queued blobs whose readers have gone, and calls `remind` for those whose readers have to ask again.
     pub fn review_queue(&mut self, now_ms: u64, remind: &mut dyn FnMut(&T)) {
+        // A reader that waits for one block keeps the blocks after it only by asking.
+        for (task, asked_ms) in self.downloads.values_mut().filter_map(|it| it.reader.as_mut()) {
+            if now_ms >= *asked_ms + REMINDER_MS {
+                *asked_ms = now_ms;
+                remind(task);
+            }
+        }
         self.queue.retain(|(_, at)| {
-            let Some(State::Queued { task, asked_ms }) = self.slots.get(at) else {
+            let Some(State::Queued { task, asked_ms, .. }) = self.slots.get(at) else {
                 unreachable!("the queue has the queued slots")
             };
             if now_ms >= asked_ms + REMINDER_MS {
@@ -133,37 +173,50 @@ impl<T, E> Cache<T, E> {
         self.turns.retain(|_, turn| *turn > self.turn && !self.queue.is_empty());
     }
 
-    /// Returns whether the caller should download a blob for which nobody waits yet.
-    pub fn read_ahead(&mut self, at: Location, now_ms: u64) -> bool {
-        let begins = !self.has_queue()
-            && self.downloads < DOWNLOADS_MAX * 3 / 4
-            && !self.slots.contains_key(&at)
-            && self.reserve(at, now_ms);
-        if begins {
-            self.downloads += 1;
-            self.slots.insert(at, State::Downloading { is_awaited: false });
+    /// Returns whether the caller should download a blob that the reader of `current` needs later.
+    pub fn read_ahead(&mut self, current: Location, at: Location, now_ms: u64) -> bool {
+        // Later blocks must not keep the memory for which their reader waits.
+        if matches!(self.slots.get(&current), Some(State::Downloading | State::Done { .. })) {
+            self.protect(at, now_ms);
         }
-        begins
+        self.queue.is_empty()
+            && self.downloads.len() < DOWNLOADS_MAX * 3 / 4
+            && !self.slots.contains_key(&at)
+            && self.begin(at, None, false, now_ms)
     }
 
     /// Ends a download. Returns whether a reader has asked for the blob.
     pub fn finish(&mut self, at: Location, outcome: Result<Blob, E>, now_ms: u64) -> bool {
-        self.downloads -= 1;
-        let is_awaited = matches!(self.slots.get(&at), Some(State::Downloading { is_awaited: true }));
-        self.keep(at, outcome, now_ms + PROTECTED_MS);
-        is_awaited
+        let Download { transfer, reader } = self.downloads.remove(&at).expect("the download has begun");
+        if let Some(transfer) = transfer {
+            self.window.end(transfer, outcome.is_ok().then_some(at.len as usize), now_ms);
+        }
+        self.keep(at, outcome, now_ms);
+        self.protect(at, now_ms);
+        reader.is_some()
     }
 
     /// Keeps a blob that this shard has written, if there is room.
     pub fn insert(&mut self, at: Location, blob: Blob, now_ms: u64) {
-        if !self.slots.contains_key(&at) && self.reserve(at, now_ms) {
+        if !self.slots.contains_key(&at) && self.reserve(at, true, now_ms) {
             self.keep(at, Ok(blob), now_ms);
         }
     }
 
     /// Lets a blob be evicted from a time on. Blobs with lower times go first.
     pub fn release(&mut self, at: Location, from_ms: u64) {
-        if let Some(State::Done { evictable_ms, .. }) = self.slots.get_mut(&at) {
+        self.set_evictable(at, from_ms, true);
+    }
+
+    fn protect(&mut self, at: Location, now_ms: u64) {
+        if let Some(State::Done { since_ms, .. }) = self.slots.get(&at) {
+            self.set_evictable(at, (since_ms + PROTECTED_MS_MAX).clamp(now_ms, now_ms + PROTECTED_MS), false);
+        }
+    }
+
+    fn set_evictable(&mut self, at: Location, from_ms: u64, releases: bool) {
+        if let Some(State::Done { evictable_ms, is_released, .. }) = self.slots.get_mut(&at) {
+            *is_released = releases;
             self.done.remove(&(std::mem::replace(evictable_ms, from_ms), at));
             self.done.insert((from_ms, at));
         }
@@ -171,18 +224,19 @@ impl<T, E> Cache<T, E> {
 
     /// Frees the blobs that could be evicted since a time.
     pub fn evict_older(&mut self, ms: u64) {
-        while self.evict_oldest(ms) {}
+        while self.evict_oldest(true, ms) {}
     }
 
-    fn keep(&mut self, at: Location, outcome: Result<Blob, E>, evictable_ms: u64) {
-        self.slots.insert(at, State::Done { outcome, evictable_ms });
-        self.done.insert((evictable_ms, at));
+    fn keep(&mut self, at: Location, outcome: Result<Blob, E>, now_ms: u64) {
+        self.slots
+            .insert(at, State::Done { outcome, since_ms: now_ms, evictable_ms: now_ms, is_released: true });
+        self.done.insert((now_ms, at));
     }
 
     /// A blob larger than the cache is admitted once the cache is empty, because every batch must be readable.
-    fn reserve(&mut self, at: Location, now_ms: u64) -> bool {
+    fn reserve(&mut self, at: Location, evicts_unread: bool, now_ms: u64) -> bool {
         while self.bytes > 0 && self.bytes + cost(at) > self.bytes_max {
-            if !self.evict_oldest(now_ms) {
+            if !self.evict_oldest(evicts_unread, now_ms) {
                 return false;
             }
         }
@@ -191,16 +245,25 @@ impl<T, E> Cache<T, E> {
     }
 
     /// A block that a response still has would take its memory with it, uncounted.
-    fn evict_oldest(&mut self, now_ms: u64) -> bool {
+    fn evict_oldest(&mut self, evicts_unread: bool, now_ms: u64) -> bool {
         let is_in_use = |at| matches!(&self.slots[at], State::Done { outcome: Ok(Blob::Block(it)), .. } if it.is_shared() || Rc::strong_count(it) > 1);
-        let oldest =
-            self.done.iter().take_while(|(ms, _)| *ms <= now_ms).find(|(_, at)| !is_in_use(at)).copied();
+        let may_go = |ms, at| {
+            evicts_unread
+                || ms + ABANDONED_MS <= now_ms
+                || matches!(self.slots[at], State::Done { is_released: true, .. })
+        };
+        let oldest = self
+            .done
+            .iter()
+            .take_while(|(ms, _)| *ms <= now_ms)
+            .find(|(ms, at)| may_go(*ms, at) && !is_in_use(at))
+            .copied();
         oldest.map(|(_, at)| self.evict(at)).is_some()
     }
 
     /// Returns the error of the slot's download.
     fn evict(&mut self, at: Location) -> Option<E> {
-        let Some(State::Done { outcome, evictable_ms }) = self.slots.remove(&at) else {
+        let Some(State::Done { outcome, evictable_ms, .. }) = self.slots.remove(&at) else {
             unreachable!("only a slot that is done is evicted")
         };
         self.done.remove(&(evictable_ms, at));
@@ -232,8 +295,24 @@ mod tests {
             .for_each(|it| assert!(matches!(cache.demand(at(it), TopicId::ZERO, (), 0), Lookup::Pending)));
         assert_eq!([(); 3].map(|()| download(&mut cache, 0)), [Some(3), Some(1), None]);
         cache.release(at(1), 10);
-        assert!(!cache.read_ahead(at(9), 10));
+        assert!(!cache.read_ahead(at(3), at(9), 10));
         assert_eq!([10, 10, PROTECTED_MS].map(|ms| download(&mut cache, ms)), [Some(2), None, Some(0)]);
+    }
+
+    #[test]
+    fn a_reader_keeps_its_blocks_while_it_asks_for_them_but_not_for_ever() {
+        let mut cache = Cache::new(25_000);
+        (0..2).for_each(|it| drop(cache.demand(at(it), TopicId::ZERO, (), 0)));
+        assert_eq!([(); 2].map(|()| download(&mut cache, 0)), [Some(0), Some(1)]);
+        // The consumer returns after a pause, and asks for another partition first.
+        let evicted_ms = (10_000..60_000).step_by(500).find(|&ms| {
+            cache.demand(at(2), TopicId::ZERO, (), ms);
+            let has_evicted = download(&mut cache, ms).is_some();
+            cache.demand(at(0), TopicId::ZERO, (), ms);
+            cache.read_ahead(at(0), at(1), ms);
+            has_evicted
+        });
+        assert_eq!(evicted_ms, Some(PROTECTED_MS_MAX));
     }
 
     #[test]
@@ -256,15 +335,15 @@ mod tests {
         let Lookup::Ready(Blob::Block(block)) = cache.demand(at(0), TopicId::ZERO, (), 0) else { panic!() };
         let (_small, large) = (block.read(0..100, 1, true), block.read(0..100, 5000, true));
         drop(block);
-        assert!(!cache.read_ahead(at(1), 60_000));
+        assert!(!cache.read_ahead(at(0), at(1), 60_000));
         drop(large);
-        assert!(cache.read_ahead(at(1), 60_000));
+        assert!(cache.read_ahead(at(0), at(1), 60_000));
     }
 
     #[test]
     fn a_failure_is_reported_once_and_then_tried_again() {
         let mut cache = Cache::new(25_000);
-        assert!(cache.read_ahead(at(0), 0) && !cache.finish(at(0), Err(()), 0));
+        assert!(cache.read_ahead(at(9), at(0), 0) && !cache.finish(at(0), Err(()), 0));
         assert!(matches!(
             [(); 2].map(|()| cache.demand(at(0), TopicId::ZERO, (), 0)),
             [Lookup::Failed(()), Lookup::Pending]

@@ -11,6 +11,8 @@
 //! | `schedule`, `packing` | when a partition is uploaded, and which blobs share an object |
 //! | `retention` | which records expire |
 //! | `cache` | which blobs are downloaded and kept in memory |
+//! | `link` | how many transfers run at the same time, and how much a round uploads |
+//! | `restorable` | how recent a restore would be |
 //! | `garbage` | which objects can be deleted |
 
 mod block;
@@ -18,9 +20,11 @@ mod cache;
 mod codec;
 mod garbage;
 mod index;
+pub mod link;
 mod manifest;
 pub mod names;
 pub mod packing;
+mod restorable;
 mod retention;
 pub mod schedule;
 mod snapshot;
@@ -31,5 +35,6 @@ pub use codec::checksum;
 pub use garbage::LiveObjects;
 pub use index::{Entry, Index};
 pub use manifest::{Manifest, OpenTransaction, Rewrite, decode_prior_state, encode_prior_state};
+pub use restorable::Restorable;
 pub use retention::Retention;
 pub use snapshot::Snapshot;

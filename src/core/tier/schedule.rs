@@ -25,7 +25,8 @@ pub struct Budget {
     pub block_bytes: usize,
 }
 
-/// The rounds of a shard that run at the same time. One of them is kept for the end of the interval.
+/// The rounds of a shard that hold blocks at the same time. One of them is kept for the end of the interval, unless
+/// `RoundSize::lacks_memory`.
 pub const ROUNDS_MAX: usize = 3;
 
 impl Budget {

@@ -4,9 +4,11 @@
 //! | file | duty |
 //! |---|---|
 //! | `snapshots` | claims the place, saves the metadata there, and has dead objects deleted; one broker does that for the cluster |
+//! | `duty` | which broker that is |
 //! | `restore` | gives a new cluster the topics and users of a snapshot, on the same broker |
 //! | `packer` | puts the small uploads of all shards into common objects |
 
+mod duty;
 mod packer;
 mod restore;
 mod snapshots;
@@ -14,49 +16,79 @@ mod snapshots;
 use crate::BrokerRuntime;
 use crate::message::ToBackup;
 use crate::node::NodeContext;
+use crate::outbox::Outbox;
 use packer::Packer;
-use ringlog_io::World;
+use ringlog_conf::RemoteSettings;
+use ringlog_io::{ObjectStore, World};
 use ringlog_metrics::condition::Condition;
+use ringlog_tier::Restorable;
 use snapshots::Snapshots;
 use std::cell::Cell;
 use std::rc::Rc;
+use std::time::Duration;
+
+const METRIC_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Backup<B: BrokerRuntime> {
     node: Rc<NodeContext<B>>,
     packer: Rc<Packer<B>>,
-    has_started: Cell<bool>,
+    /// `None` until the cluster uses the store.
+    restorable: Cell<Option<Restorable>>,
 }
 
 impl<B: BrokerRuntime> Backup<B> {
     pub(super) fn new(node: &Rc<NodeContext<B>>) -> Rc<Self> {
-        Rc::new(Backup {
-            node: node.clone(),
-            packer: Packer::new(node.clone()),
-            has_started: Cell::new(false),
-        })
+        Rc::new(Backup { node: node.clone(), packer: Packer::new(node.clone()), restorable: Cell::new(None) })
     }
 
-    pub(super) fn handle(&self, message: ToBackup) {
+    pub(super) fn handle(self: &Rc<Self>, message: ToBackup, out: &mut Outbox) {
         match message {
             ToBackup::Pack { from, lifetime, blobs } => self.packer.add(from, lifetime, blobs),
-            ToBackup::MetadataApplied => {
-                if self.node.is_first()
-                    && self.node.view().read().tier().is_used()
-                    && !self.has_started.replace(true)
-                {
-                    self.node.world().spawn(Snapshots::new(self.node.clone()).snapshot_task());
-                }
+            ToBackup::HeldEpoch { from } => out.answer(from, self.node.objects().held_epoch()),
+            ToBackup::Serve { from, hands_over } => {
+                let node = self.node.clone();
+                self.node.world().spawn(async move {
+                    let reply = duty::serve(&node, hands_over).await;
+                    node.with_outbox(|out| out.answer(from, reply));
+                });
             }
+            ToBackup::MetadataApplied if self.node.is_first() => self.follow_metadata(),
+            ToBackup::MetadataApplied => {}
+        }
+    }
+
+    fn follow_metadata(self: &Rc<Self>) {
+        let (node, view) = (&self.node, self.node.view().read());
+        if !view.tier().is_used() {
+            return;
+        }
+        let rate = node.settings(&view).value(RemoteSettings::UPLOAD_RATE).parse();
+        node.objects().limit_uploads(rate.expect("checked when it was set"));
+        let now_ms = node.world().wall_ms();
+        let mut restorable = self.restorable.get().unwrap_or_else(|| Restorable::new(&view, now_ms));
+        restorable.observe(&view, now_ms);
+        node.metrics().remote_restorable_age_seconds.set(restorable.age_ms(now_ms));
+        if self.restorable.replace(Some(restorable)).is_none() {
+            node.world().spawn(Snapshots::new(node.clone()).snapshot_task());
+            node.world().spawn(self.clone().age_task());
+        }
+    }
+
+    /// The age has to grow also while the metadata doesn't change.
+    async fn age_task(self: Rc<Self>) {
+        while !self.node.is_draining() {
+            self.node.world().sleep(METRIC_PAUSE).await;
+            self.follow_metadata();
         }
     }
 
     pub(super) fn condition(&self) -> Option<Condition> {
         let brokers = self.node.view().read().tier().status().restore_brokers;
-        (brokers > 0 && acts_for_cluster(&self.node)).then_some(Condition::Restoring { brokers })
+        (brokers > 0 && duty::is_first_choice(&self.node)).then_some(Condition::Restoring { brokers })
     }
 }
 
 /// Two brokers may believe this for a while. Each change of the tier's status names the status that it replaces.
 fn acts_for_cluster<B: BrokerRuntime>(node: &NodeContext<B>) -> bool {
-    node.is_first() && !node.is_draining() && node.view().read().first_active_broker() == Some(node.id())
+    node.objects().is_on_duty()
 }

@@ -6,6 +6,7 @@
 //! 4. It declares the epoch saved. Replicas may now delete the records below the noted ends.
 //! 5. After a pause for readers and the next snapshot, a sweep deletes the objects to which the snapshot doesn't lead.
 
+use super::duty::Duty;
 use super::{acts_for_cluster, restore};
 use crate::BrokerRuntime;
 use crate::node::NodeContext;
@@ -24,7 +25,7 @@ const TICK: Duration = Duration::from_millis(250);
 const PAUSE: Duration = Duration::from_secs(5);
 /// Large metadata is saved less often, down to once in an interval.
 const BYTES_PER_SECOND: u64 = 100_000;
-/// An upload must be committed within two intervals and this time.
+/// An epoch expires after two intervals and this time, unless a broker says that an upload still holds it.
 const UPLOAD_GRACE: Duration = Duration::from_secs(10);
 /// At most this many older snapshots stay, in case the newest is damaged.
 const SPARE_SNAPSHOTS: usize = 2;
@@ -61,6 +62,7 @@ impl<B: BrokerRuntime> Snapshots<B> {
     pub(super) async fn snapshot_task(mut self) {
         let node = self.node.clone();
         node.ready().await;
+        let (mut duty, mut saved_epoch) = (Duty::new(&node), 0);
         loop {
             node.world().sleep(TICK).await;
             let (now, status) = (node.world().mono(), self.status());
@@ -70,16 +72,23 @@ impl<B: BrokerRuntime> Snapshots<B> {
             let has_work = node.conf().remote.url.is_some()
                 || node.view().read().tier().has_topics()
                 || status.restore_brokers > 0;
-            if !acts_for_cluster(&node) || !has_work {
+            // A failure of this broker doesn't matter any more when another broker has succeeded.
+            if std::mem::replace(&mut saved_epoch, status.saved_epoch) != status.saved_epoch || !has_work {
                 [StoreWork::Snapshot, StoreWork::Restore]
                     .into_iter()
                     .for_each(|work| node.note_store_work(work, None));
+            }
+            if !duty.is_concerned() || !has_work {
+                node.objects().set_on_duty(false);
             } else if is_due && now >= self.next_attempt {
                 self.next_attempt = now + PAUSE.min(self.interval);
+                let Some(held_epoch) = duty.take().await else { continue };
+                let status = self.status();
                 match status.restore_brokers {
-                    0 => node.note_store_work(StoreWork::Snapshot, self.save().await.err()),
+                    0 => node.note_store_work(StoreWork::Snapshot, self.save(held_epoch).await.err()),
                     _ => node.note_store_work(StoreWork::Restore, restore::run(&node, status).await.err()),
                 }
+                duty.hand_over_if_failing().await;
             }
         }
     }
@@ -118,7 +127,7 @@ impl<B: BrokerRuntime> Snapshots<B> {
         Err(if is_current { why } else { "the metadata has changed meanwhile" }.to_owned())
     }
 
-    async fn save(&mut self) -> Result<(), String> {
+    async fn save(&mut self, held_epoch: u64) -> Result<(), String> {
         let (node, found) = (self.node.clone(), self.status());
         let claim = found.claim.or_else(|| Some(Claim { generation: 0, random: node.world().random() }));
         let status = TierStatus { claim, ..found };
@@ -129,7 +138,7 @@ impl<B: BrokerRuntime> Snapshots<B> {
         let begun = TierStatus {
             is_owner: true,
             epoch: status.epoch + 1,
-            epoch_min: status.epoch_min.max(self.epoch_min),
+            epoch_min: status.epoch_min.max(self.epoch_min.min(held_epoch)),
             ..status
         };
         // A snapshot must not have a later state than that of the next epoch.

@@ -217,6 +217,8 @@ pub enum PeerLane {
     Shares,
     /// Reports and offsets of mirrors.
     Mirrors,
+    /// `PeerRequest::Backup` alone, because 0.3.0 closes the connection when it gets the request.
+    Backup,
 }
 
 /// Why a call to another node has no reply. The node may still have processed the request.

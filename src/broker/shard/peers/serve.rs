@@ -3,7 +3,7 @@
 use super::Peers;
 use super::introduction::Called;
 use crate::message::{
-    ToInterBroker, ToMetadata, ToMirrors, ToPartitions, ToReplication, ToRequests, ToShares,
+    ToBackup, ToInterBroker, ToMetadata, ToMirrors, ToPartitions, ToReplication, ToRequests, ToShares,
 };
 use crate::operation::by_owner;
 use crate::{BrokerRuntime, FIRST_SHARD};
@@ -298,6 +298,9 @@ impl<B: BrokerRuntime> Peers<B> {
                 }
                 node.route(out);
                 PeerReply::Recall
+            }
+            PeerRequest::Backup { hands_over } => {
+                node.ask(FIRST_SHARD, |from| ToBackup::Serve { from, hands_over }).await
             }
             PeerRequest::Mirror(call) => PeerReply::Mirror(
                 *node.ask::<Box<_>, _>(node.shard_id(), |from| ToMirrors::Serve { from, call }).await,

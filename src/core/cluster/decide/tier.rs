@@ -22,7 +22,7 @@ pub(super) fn decide(state: &ClusterState, command: TierCommand) -> Decided {
         TierCommand::Commit { epoch, .. } if epoch < status.epoch_min => {
             return refuse(
                 ErrorCode::InvalidUpdateVersion,
-                "the upload took too long; a slow store needs a higher remote.upload.interval.ms",
+                "the upload has expired, because the broker that saves the metadata hasn't heard of it",
             );
         }
         TierCommand::Commit { changes, .. } => {

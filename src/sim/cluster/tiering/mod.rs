@@ -7,10 +7,12 @@
 //! | `slow_reads` | consumers of a slow store |
 //! | `watch` | what must hold at every moment |
 //! | `restore` | a new cluster from the store alone |
+//! | `links` | narrow links, and brokers that are cut off from the store |
 //! | `runs` | random runs under all faults |
 //! | `scenarios` | situations that random runs don't reach |
 
 mod ledger;
+mod links;
 mod restore;
 mod runs;
 mod scenarios;
@@ -115,7 +117,7 @@ impl Site {
             conf.remote.url = Some(URL.to_owned());
             let shards = 1 + u16::from(exec.chance(40));
             let node = SimNode::on_host(network, exec, conf, shards, Host(200 * number + id));
-            node.bucket.get_or_init(|| bucket.clone());
+            node.bucket.get_or_init(|| bucket.for_broker());
             node.launch();
             node
         };

@@ -1,9 +1,11 @@
 //! Random runs. Nodes, the network and the store fail while replicas move. Then a disk is replaced, and at last all are lost.
 
+use super::links::set_access;
 use super::workload::{browse, follow_end, produce, trim};
 use super::{COLD, COMPACTED, Plan, Site, Work, restore, run_site};
 use crate::cluster::{ClusterLayout, faults, health, invariants, reassignments};
 use crate::exec::Exec;
+use crate::objects::Access;
 use crate::workload::SimPartition;
 use crate::world::wall_ms;
 use futures_lite::future::zip;
@@ -63,11 +65,16 @@ async fn work_under_faults(site: &Rc<Site>) {
     let inject = async {
         for _ in 0..3 + exec.below(8) {
             faults::inject(cluster).await;
+            site.bucket.set_bandwidth(exec.chance(20).then(|| 20_000 << exec.below(4)));
+            let access = [Access::Nothing, Access::Read, Access::Write].get(exec.below(12) as usize).copied();
+            set_access(&faults::random_node(cluster), access.unwrap_or_default());
             if exec.chance(15) {
                 site.bucket.go_away(exec.micros(0, 6_000_000));
             }
         }
         faults::stop(cluster);
+        site.bucket.set_bandwidth(None);
+        cluster.nodes.iter().for_each(|node| set_access(node, Access::default()));
     };
     zip(inject, reassignments::run(cluster.clone())).await;
     site.until("aborted records are read from the store", || site.work().cold_aborts > 0).await;

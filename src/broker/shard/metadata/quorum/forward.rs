@@ -151,6 +151,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
             | PeerRequest::Txn(_)
             | PeerRequest::Share(_)
             | PeerRequest::Mirror(_)
+            | PeerRequest::Backup { .. }
             | PeerRequest::Recall(_)
             | PeerRequest::OperatorQuery(_)
             | PeerRequest::Relay(_) => PeerReply::Raft,

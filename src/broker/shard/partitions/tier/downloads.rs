@@ -20,8 +20,8 @@ use std::time::Duration;
 
 /// A failure is reported after this pause. Clients fetch again at once, and each fetch would be a request to the store.
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
-/// How long a task waits for a blob, including the wait for memory.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+/// A task gives up waiting for a blob if the downloads make no progress for this long.
+const STALL: Duration = Duration::from_secs(60);
 /// A block is freed after this time, or half this time after a reader has finished it.
 const BLOCK_KEPT_MS: u64 = 60_000;
 
@@ -48,6 +48,10 @@ pub(super) struct Downloads<B: BrokerRuntime> {
     blocks: BlobCache,
     /// What the pool has been told.
     counted_bytes: Cell<usize>,
+    /// How many downloads have succeeded, and how many have failed.
+    ended: Cell<(u64, u64)>,
+    /// Whether the last blob that was asked for is queued or being downloaded.
+    is_last_pending: Cell<bool>,
     changed: Notify,
     checks: Rc<Line>,
 }
@@ -62,6 +66,8 @@ impl<B: BrokerRuntime> Downloads<B> {
             index,
             blocks,
             counted_bytes: Cell::new(0),
+            ended: Cell::default(),
+            is_last_pending: Cell::new(false),
             changed: Notify::default(),
             checks: Rc::default(),
         })
@@ -103,26 +109,32 @@ impl<B: BrokerRuntime> Downloads<B> {
         }
     }
 
-    /// Repeats an attempt whenever a download has ended, until it isn't pending.
+    /// Repeats an attempt whenever a download has ended, until it isn't pending or the downloads stall.
     pub(super) async fn wait<T>(&self, attempt: &dyn Fn() -> Result<T, Missing>) -> Result<T, ObjectError> {
-        let mut outcome = attempt();
-        if matches!(outcome, Err(Missing::Pending)) {
+        let (mut outcome, mut has_progress) = (attempt(), true);
+        while has_progress && matches!(outcome, Err(Missing::Pending)) {
+            // An attempt can also wait for metadata that never comes. Other readers' downloads are no progress then.
+            let ((succeeded, failed), mut awaits_blob) = (self.ended.get(), false);
             let is_over = || {
+                self.is_last_pending.set(false);
                 outcome = attempt();
+                awaits_blob = self.is_last_pending.get();
                 !matches!(outcome, Err(Missing::Pending))
             };
-            self.node().within(WAIT_MAX, self.changed.until(is_over)).await;
+            self.node().within(STALL, self.changed.until(is_over)).await;
+            // The store's client ends a download whose bytes stop.
+            let is_running = self.index.borrow().is_downloading() || self.blocks.borrow().is_downloading();
+            has_progress =
+                awaits_blob && (self.ended.get().0 > succeeded || is_running && self.ended.get().1 == failed);
         }
         outcome.map_err(|missing| match missing {
             Missing::Failed(error) => error,
-            Missing::Pending => {
-                ObjectErrorKind::Unavailable.because("other downloads have left no room in time")
-            }
+            Missing::Pending => ObjectErrorKind::Unavailable.because("the downloads make no progress"),
         })
     }
 
-    pub(super) fn read_ahead(self: &Rc<Self>, key: TopicPartition, at: Location) {
-        if self.blocks.borrow_mut().read_ahead(at, self.now_ms()) {
+    pub(super) fn read_ahead(self: &Rc<Self>, key: TopicPartition, current: Location, at: Location) {
+        if self.blocks.borrow_mut().read_ahead(current, at, self.now_ms()) {
             self.node().world().spawn(self.clone().download(key, Kind::Block, at));
         }
     }
@@ -170,6 +182,7 @@ impl<B: BrokerRuntime> Downloads<B> {
             self.index.borrow_mut().release(at, self.now_ms());
         }
         self.begin_downloads();
+        self.is_last_pending.set(matches!(found, Lookup::Pending));
         match found {
             Lookup::Ready(blob) => Ok(blob),
             Lookup::Pending => Err(Missing::Pending),
@@ -197,6 +210,7 @@ impl<B: BrokerRuntime> Downloads<B> {
         let turn = take_turn(&self.checks, node.world()).await;
         let outcome = read.and_then(|bytes| check_blob(at, bytes, decode));
         drop(turn);
+        self.ended.update(|(good, bad)| if outcome.is_ok() { (good + 1, bad) } else { (good, bad + 1) });
         node.note_store_work(
             StoreWork::Download,
             outcome.as_ref().err().map(|error| format!("{}: {error}", node.name_of(key))),

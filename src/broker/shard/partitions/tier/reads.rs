@@ -130,7 +130,7 @@ impl<B: BrokerRuntime> RemoteReads<B> {
         for entry in later.iter().take(readers.get(&place).map_or(0, |(_, blocks)| *blocks)) {
             bytes += entry.location.len as usize;
             if bytes <= share {
-                self.downloads.read_ahead(key, entry.location);
+                self.downloads.read_ahead(key, current.location, entry.location);
             }
         }
     }

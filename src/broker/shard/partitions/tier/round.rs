@@ -1,24 +1,31 @@
 //! One round of uploads: the blocks of some partitions go up, then their manifests, and then one command commits their heads.
-//! Nothing counts before that. The objects of a round that fails are garbage.
+//! Nothing counts before that. The objects of a round that fails are garbage, so a round repeats only its failed writes.
 
 use super::downloads::Downloads;
 use super::upload::{Stop, Upload};
 use crate::message::ToBackup;
 use crate::{BrokerRuntime, FIRST_SHARD};
 use bytes::Bytes;
-use ringlog_base::memory::PoolKind;
 use ringlog_base::{ErrorCode, Offset, TopicId, TopicPartition, join_all};
 use ringlog_cluster::{Location, ObjectId, TierChange, TierCommand};
-use ringlog_io::{ObjectError, TimeSlice};
+use ringlog_io::{ObjectError, TimeSlice, World};
 use ringlog_metrics::condition::StoreWork;
 use ringlog_tier::checksum;
+use ringlog_tier::link::RoundSize;
 use ringlog_tier::packing::{Lifetime, pack};
+use std::cell::Cell;
 use std::rc::Rc;
+use std::time::Duration;
 
 /// The manifests that are downloaded at the same time.
 const MANIFESTS_AT_ONCE: usize = 32;
 /// The heads in one command, which every shard of the cluster applies in one step.
 const CHANGES_PER_COMMAND: usize = 2000;
+/// The seconds before each further attempt to write an object. A store that is away for longer fails the round, because
+/// the retention of the round's partitions waits meanwhile.
+const RETRY_PAUSES: [u64; 4] = [0, 1, 2, 4];
+/// A round without any finished object makes no further attempt after this time, because its epoch holds up the sweep.
+const FRUITLESS_MAX: Duration = Duration::from_secs(30);
 
 /// A blob, and bytes that have to follow it.
 pub(super) struct NewBlob {
@@ -46,16 +53,25 @@ pub(super) struct Round<'a, B: BrokerRuntime> {
     pub(super) downloads: &'a Rc<Downloads<B>>,
     /// Whether the objects wait for the blobs of other shards.
     pub(super) shares_objects: bool,
+    /// The memory for the round's blobs.
+    pub(super) bytes: usize,
+    /// The size of later rounds, which this one corrects.
+    pub(super) size: &'a Cell<RoundSize>,
+    /// Called when the round needs little memory any more, so that the next round can use the link.
+    pub(super) free_memory: &'a dyn Fn(),
 }
 
 impl<B: BrokerRuntime> Round<'_, B> {
     pub(super) async fn run(&self, mut uploads: Vec<Upload<B>>, may_write: bool) -> Ended {
-        let (node, bytes, mut epoch) = (self.downloads.node(), self.downloads.budget().round_bytes, u64::MAX);
+        let (node, mut epoch) = (self.downloads.node(), u64::MAX);
+        let _hold = node.hold_epoch();
         let mut writing: Vec<_> = uploads.iter_mut().filter(|it| it.needs_store() && may_write).collect();
         let has_written = !writing.is_empty();
-        node.pool(PoolKind::Remote).resize(0, bytes);
         let mut failure = self.write(&mut writing, &mut epoch).await.err().map(String::from);
-        node.pool(PoolKind::Remote).resize(bytes, 0);
+        if failure.is_some() {
+            self.size.set(RoundSize::new(self.downloads.budget().round_bytes));
+        }
+        (self.free_memory)();
         let mut ended = Ended::default();
         for some in uploads.chunks(CHANGES_PER_COMMAND) {
             let changes: Vec<TierChange> = some.iter().filter_map(Upload::change).collect();
@@ -87,8 +103,7 @@ impl<B: BrokerRuntime> Round<'_, B> {
     /// Lowers `epoch` to that of the oldest new object.
     async fn write(&self, uploads: &mut [&mut Upload<B>], epoch: &mut u64) -> Result<(), ObjectError> {
         let world = self.downloads.node().world();
-        let (slice, mut room, mut blobs) =
-            (TimeSlice::begin(world), self.downloads.budget().round_bytes, Vec::new());
+        let (slice, mut room, mut blobs) = (TimeSlice::begin(world), self.bytes, Vec::new());
         for some in uploads.chunks_mut(MANIFESTS_AT_ONCE) {
             let loaded = join_all(some.iter_mut().map(|it| it.load_manifest(room > 0))).await;
             // If the store is away, each further attempt would take as long.
@@ -98,10 +113,15 @@ impl<B: BrokerRuntime> Round<'_, B> {
                 slice.yield_if_over(world).await;
             }
         }
+        let began_ms = self.downloads.node().now().mono_ms;
         let (mut locations, mut manifests) = (self.put(blobs, epoch).await?.into_iter(), Vec::new());
+        self.size.update(|it| it.after(self.bytes - room, self.downloads.node().now().mono_ms - began_ms));
         for upload in uploads.iter_mut() {
             manifests.extend(upload.next_manifest(&mut locations).await);
             slice.yield_if_over(world).await;
+        }
+        if manifests.iter().map(NewBlob::len).sum::<usize>() < self.bytes / 16 {
+            (self.free_memory)();
         }
         let mut locations = self.put(manifests, epoch).await?.into_iter();
         uploads.iter_mut().for_each(|it| it.note_manifest_written(&mut locations));
@@ -124,9 +144,11 @@ impl<B: BrokerRuntime> Round<'_, B> {
         let objects = pack(&blobs.iter().map(|it| (it.topic, it.lifetime, it.len())).collect::<Vec<_>>());
         let pieces =
             |members: &[usize]| members.iter().flat_map(|index| blobs[*index].pieces.clone()).collect();
-        let written =
-            join_all(objects.iter().map(|(lifetime, members)| self.put_object(*lifetime, pieces(members))))
-                .await;
+        let has_objects = Cell::new(*epoch < u64::MAX);
+        let written = join_all(objects.iter().map(|(lifetime, members)| {
+            self.with_retries(&has_objects, || self.put_object(*lifetime, pieces(members)))
+        }))
+        .await;
         for ((_, members), written) in objects.iter().zip(written) {
             let (object, mut position) = written?;
             *epoch = object.epoch.min(*epoch);
@@ -136,6 +158,28 @@ impl<B: BrokerRuntime> Round<'_, B> {
             }
         }
         Ok(locations)
+    }
+
+    /// Repeats a write whose failure would waste the round's other objects.
+    async fn with_retries<T, F: Future<Output = Result<T, ObjectError>>>(
+        &self,
+        has_objects: &Cell<bool>,
+        write: impl Fn() -> F,
+    ) -> Result<T, ObjectError> {
+        let node = self.downloads.node();
+        let (began, mut outcome) = (node.world().mono(), write().await);
+        for seconds in RETRY_PAUSES {
+            let may_retry = has_objects.get() || node.world().mono() < began + FRUITLESS_MAX;
+            let Some(error) = outcome.as_ref().err().filter(|_| may_retry) else { break };
+            node.note_store_work(StoreWork::Upload, Some(error.to_string()));
+            node.world().sleep(Duration::from_secs(seconds)).await;
+            if node.is_draining() || !node.view().read().tier().status().is_owner {
+                break;
+            }
+            outcome = write().await;
+        }
+        has_objects.update(|it| it || outcome.is_ok());
+        outcome
     }
 
     async fn put_object(

@@ -5,13 +5,16 @@ use super::round::Round;
 use super::upload::{Upload, uploadable_end};
 use crate::BrokerRuntime;
 use crate::partitions::partition::Partition;
+use ringlog_base::memory::PoolKind;
 use ringlog_base::notify::Notify;
 use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_cluster::{Claim, TierHead};
 use ringlog_io::{ObjectErrorKind, ObjectStore, TimeSlice, World};
 use ringlog_metrics::condition::{Condition, StoreWork};
 use ringlog_storage::LogState;
+use ringlog_tier::link::RoundSize;
 use ringlog_tier::names;
+use ringlog_tier::packing::OBJECT_BYTES;
 use ringlog_tier::schedule::{Backlog, Candidate, Progress, ROUNDS_MAX, busy, bytes_between, take_round};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -20,8 +23,12 @@ use std::time::Duration;
 
 /// The pause after a partition's upload has failed, unless the upload interval is shorter.
 const RETRY_PAUSE: Duration = Duration::from_secs(3);
+/// The pause while the cluster claims its place for the first tiered topic.
+const CLAIM_PAUSE: Duration = Duration::from_millis(300);
 /// An upload is reported as behind after three intervals and this time.
 const BEHIND_MS: i64 = 10_000;
+/// A new leader, or that of a newly tiered topic, doesn't wait for the end of the interval with a backlog of this size.
+const INHERITED_BYTES_MIN: u64 = 1 << 20;
 
 /// A partition in one leader epoch.
 #[derive(Default)]
@@ -56,6 +63,10 @@ pub(super) struct Uploads<B: BrokerRuntime> {
     led: RefCell<BTreeMap<TopicPartition, Led>>,
     /// The number of the last survey, and its time.
     surveyed: Cell<(u64, i64)>,
+    size: Cell<RoundSize>,
+    /// The rounds that hold blocks: the busy rounds, and the quiet round.
+    loaded_rounds: [Cell<usize>; 2],
+    /// Includes the rounds that only have to write their manifests and commit.
     busy_rounds: Cell<usize>,
     has_quiet_round: Cell<bool>,
     round_ended: Notify,
@@ -72,6 +83,8 @@ impl<B: BrokerRuntime> Uploads<B> {
             downloads: downloads.clone(),
             led,
             surveyed,
+            size: Cell::new(RoundSize::new(downloads.budget().round_bytes)),
+            loaded_rounds: Default::default(),
             busy_rounds,
             has_quiet_round,
             round_ended,
@@ -131,10 +144,11 @@ impl<B: BrokerRuntime> Uploads<B> {
             partition.tier_mut().is_rewriting |=
                 is_compacted && head.manifest.is_some() && head.complete_ms == 0;
         }
-        led.survey = survey.number;
+        let is_new = std::mem::replace(&mut led.survey, survey.number) == 0;
         let log = partition.replica().log();
         let (from, upto) = (head.end(), uploadable_end(partition));
-        if survey.ends_interval {
+        let bytes = bytes_between(from, upto, local.segments_after(from));
+        if survey.ends_interval || is_new && bytes >= INHERITED_BYTES_MIN {
             // A new leader doesn't know yet how much of its log is committed.
             let committed = if partition.replica().has_committed_epoch_start() {
                 log.high_watermark()
@@ -153,7 +167,6 @@ impl<B: BrokerRuntime> Uploads<B> {
                 Some(log.last_stable_offset()).filter(|it| *it <= from),
             )));
         }
-        let bytes = bytes_between(from, upto, local.segments_after(from));
         // A partition whose uploads fail takes no share from the others.
         let is_free = led.free_at <= node.world().turn_start();
         let is_scattered = (is_free || led.free_at == Duration::MAX)
@@ -176,24 +189,44 @@ impl<B: BrokerRuntime> Uploads<B> {
     }
 
     pub(super) fn begin_rounds(self: &Rc<Self>, mut survey: Survey) {
-        let (node, round_bytes) = (self.downloads.node(), self.downloads.budget().round_bytes);
+        let (node, round_bytes) = (self.downloads.node(), self.size.get().bytes());
         self.led.borrow_mut().retain(|_, led| led.survey == survey.number);
         self.report(&survey);
         let cached_bytes = node.conf().memory.tail_cache_bytes / usize::from(node.shards()) / 4;
         let is_busy = busy(&survey.candidates, cached_bytes as u64);
+        // A later round would wait in vain for the blobs of other shards.
+        let is_on_time = survey.ends_interval || survey.now_ms % self.interval_ms() < self.interval_ms() / 4;
         let mut begin = |is_quiet: bool| {
-            let is_wanted = |it: &Candidate| if is_quiet { it.is_due && !is_busy(it) } else { is_busy(it) };
-            if !survey.candidates.iter().any(is_wanted) {
+            // The quiet round alone would leave the link idle while it commits.
+            let needs_help = survey.candidates.iter().filter(|it| it.is_due).map(|it| it.bytes).sum::<u64>()
+                >= round_bytes.min(OBJECT_BYTES) as u64;
+            let is_wanted = |it: &Candidate| {
+                if is_quiet { it.is_due && !is_busy(it) } else { is_busy(it) || it.is_due && needs_help }
+            };
+            if self.loaded_rounds.iter().map(Cell::get).sum::<usize>() >= ROUNDS_MAX
+                || !survey.candidates.iter().any(is_wanted)
+            {
                 return false;
             }
             let (taken, is_full) =
                 take_round(&mut survey.candidates, round_bytes, survey.scattered, &is_wanted);
             taken.iter().for_each(|(key, _)| self.change(*key, &|led| led.free_at = Duration::MAX));
-            node.world().spawn(self.clone().run_round(taken, is_quiet, is_quiet && !is_full));
+            self.loaded_rounds[usize::from(is_quiet)].update(|rounds| rounds + 1);
+            node.pool(PoolKind::Remote).resize(0, round_bytes);
+            node.world().spawn(self.clone().run_round(
+                taken,
+                round_bytes,
+                is_quiet,
+                is_quiet && !is_full && !needs_help && is_on_time,
+            ));
             true
         };
         self.has_quiet_round.set(self.has_quiet_round.get() || begin(true));
-        while self.busy_rounds.get() < ROUNDS_MAX - 1 && begin(false) {
+        let loaded_max = ROUNDS_MAX - usize::from(!self.size.get().lacks_memory());
+        while self.loaded_rounds[0].get() < loaded_max
+            && self.busy_rounds.get() < 2 * ROUNDS_MAX
+            && begin(false)
+        {
             self.busy_rounds.update(|rounds| rounds + 1);
         }
     }
@@ -243,9 +276,11 @@ impl<B: BrokerRuntime> Uploads<B> {
     async fn run_round(
         self: Rc<Self>,
         taken: Vec<(TopicPartition, Option<usize>)>,
+        bytes: usize,
         is_quiet: bool,
         shares_objects: bool,
     ) {
+        let is_unclaimed = self.downloads.node().view().read().tier().status().epoch == 0;
         let (node, may_write) = (self.downloads.node(), self.may_write().await);
         let (slice, mut uploads) = (TimeSlice::begin(node.world()), Vec::new());
         for (key, step_bytes) in &taken {
@@ -255,8 +290,19 @@ impl<B: BrokerRuntime> Uploads<B> {
             }));
             slice.yield_if_over(node.world()).await;
         }
-        let ended = Round { downloads: &self.downloads, shares_objects }.run(uploads, may_write).await;
-        let retry_at = node.world().mono() + RETRY_PAUSE.min(node.conf().remote.upload_interval);
+        let is_loaded = Cell::new(true);
+        let free_memory = &|| {
+            if is_loaded.take() {
+                node.pool(PoolKind::Remote).resize(bytes, 0);
+                self.loaded_rounds[usize::from(is_quiet)].update(|rounds| rounds - 1);
+                self.round_ended.notify();
+            }
+        };
+        let round =
+            Round { downloads: &self.downloads, shares_objects, bytes, size: &self.size, free_memory };
+        let ended = round.run(uploads, may_write).await;
+        let pause = if is_unclaimed { CLAIM_PAUSE } else { RETRY_PAUSE };
+        let retry_at = node.world().mono() + pause.min(node.conf().remote.upload_interval);
         let number = self.surveyed.get().0;
         let postponed_until = if ended.committed.is_empty() { retry_at } else { Duration::ZERO };
         taken.iter().for_each(|(key, _)| {
