@@ -5,6 +5,7 @@ use super::downloads::{Downloads, Missing};
 use crate::BrokerRuntime;
 use bytes::Bytes;
 use ringlog_base::{Offset, TopicPartition};
+use ringlog_cluster::Location;
 use ringlog_io::{ObjectError, World};
 use ringlog_tier::{Aborted, Entry, Index};
 use std::cell::RefCell;
@@ -30,11 +31,18 @@ pub(crate) struct RemoteReads<B: BrokerRuntime> {
     downloads: Rc<Downloads<B>>,
     /// The readers, each by the end of its block, with the time when it came to that block and how far it reads ahead.
     readers: RefCell<BTreeMap<(TopicPartition, Offset), (Duration, usize)>>,
+    /// The blocks that were read to their ends, by the next offset. A fetch may discard what it has read, for its minimum
+    /// size, its limit or a quota. So only a read of the next offset shows that a block has arrived.
+    finished: RefCell<BTreeMap<(TopicPartition, Offset), (Duration, Location)>>,
 }
 
 impl<B: BrokerRuntime> RemoteReads<B> {
     pub(super) fn new(downloads: &Rc<Downloads<B>>) -> Rc<Self> {
-        Rc::new(RemoteReads { downloads: downloads.clone(), readers: RefCell::default() })
+        Rc::new(RemoteReads {
+            downloads: downloads.clone(),
+            readers: RefCell::default(),
+            finished: RefCell::default(),
+        })
     }
 
     /// Like `read`, but waits for the downloads.
@@ -51,6 +59,7 @@ impl<B: BrokerRuntime> RemoteReads<B> {
     pub(super) fn tick(&self) {
         let now = self.downloads.node().world().mono();
         self.readers.borrow_mut().retain(|_, (since, _)| now < *since + SLOW_READER);
+        self.finished.borrow_mut().retain(|_, (since, _)| now < *since + SLOW_READER);
     }
 
     /// Reads batches, starting with the batch that contains `from`. `end` should not exceed the local log start offset.
@@ -63,6 +72,9 @@ impl<B: BrokerRuntime> RemoteReads<B> {
         first_whole: bool,
     ) -> Result<RemoteRead, Missing> {
         let head = self.downloads.node().view().read().tier().head(key);
+        if let Some((_, at)) = self.finished.borrow_mut().remove(&(key, from)) {
+            self.downloads.release_block(at);
+        }
         while from < end {
             // The replica and this shard's metadata can disagree about the tier for a moment. The reader tries again.
             let at = head
@@ -82,7 +94,14 @@ impl<B: BrokerRuntime> RemoteReads<B> {
                 |from| block.batches_from(from).next().is_some_and(|(meta, _)| meta.base_offset < end);
             let (bytes, next) = block.read(from..end, max_bytes, first_whole);
             if !has_batch(next) {
-                self.downloads.release_block(entry.location);
+                // The reader of the last block doesn't come back.
+                if has_batch(from) && entry.summary.end < end && self.finished.borrow().len() < READERS_MAX {
+                    self.finished
+                        .borrow_mut()
+                        .insert((key, next), (self.downloads.node().world().mono(), entry.location));
+                } else {
+                    self.downloads.release_block(entry.location);
+                }
             }
             if has_batch(from) {
                 return Ok(RemoteRead::Batches {
