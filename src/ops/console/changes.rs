@@ -11,7 +11,6 @@ use ringlog_admin::{CoordinatorType, Place, groups, retention, topics};
 use ringlog_base::plural;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 use serde_json::{Value, json};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The result of a change, or of its preview.
 pub(crate) fn report(is_preview: bool, steps: &[String]) -> Value {
@@ -120,8 +119,7 @@ fn losses(
             "The cluster keeps its own state in {name}. The console doesn't delete its records."
         )));
     }
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let now_ms = i64::try_from(now.as_millis()).unwrap_or(i64::MAX);
+    let now_ms = crate::wall_ms();
     let loss = |rule: retention::Rule| {
         Ok(format!("Delete {}.", rule.loss(&contents(cluster, &topic, rule.cut(now_ms))?, &names, now_ms)))
     };

@@ -145,6 +145,12 @@ impl Console {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "no shard runs on the threads that use the console")]
+fn wall_ms() -> i64 {
+    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(now.as_millis()).unwrap_or(0)
+}
+
 fn answer(outcome: Result<Value, Problem>) -> Page {
     let problem = |text| Page::json(format!("{}\n", json!({ "error": text })));
     match outcome {

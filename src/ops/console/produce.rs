@@ -9,7 +9,6 @@ use ringlog_base::{partition_of, plural};
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 use serde_json::Value;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Reads a field that is a text or null.
 fn bytes<'a>(body: &'a Value, field: &str) -> Result<Option<&'a [u8]>, Problem> {
@@ -31,7 +30,6 @@ fn choose_partition(topic: &MetadataResponseTopic, key: Option<&[u8]>, now_ms: i
 
 /// Writes `{"topic", "partition", "key", "value", "headers": [{"name", "value"}]}` with `acks=all`. The answer names
 /// the partition, so that the real change can use the previewed one.
-#[expect(clippy::disallowed_methods, reason = "no shard runs on the threads that use the console")]
 pub(crate) fn produce(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Problem> {
     let is_preview = is_preview(body)?;
     let (name, key, value) = (text(body, "topic")?, bytes(body, "key")?, bytes(body, "value")?);
@@ -43,8 +41,7 @@ pub(crate) fn produce(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Prob
     if topic.is_internal {
         return Err(Problem::Request(format!("Only the brokers write to {name}.")));
     }
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let now_ms = i64::try_from(now.as_millis()).unwrap_or(0);
+    let now_ms = crate::wall_ms();
     let index = number(body, "partition")?.unwrap_or_else(|| choose_partition(&topic, key, now_ms));
     let partition = topic.partitions.iter().find(|partition| partition.partition_index == index);
     let partition = partition.ok_or_else(|| Problem::Request(format!("{name} has no partition {index}.")))?;

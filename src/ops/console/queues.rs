@@ -80,7 +80,6 @@ pub(crate) fn set_paused(cluster: &Cluster<'_>, body: &Value) -> Result<Value, P
 }
 
 /// Replays the next dead letters of a share group. The body is `{"group"}`.
-#[expect(clippy::disallowed_methods, reason = "no shard runs on the threads that use the console")]
 pub(crate) fn replay(cluster: &Cluster<'_>, body: &Value, pool: &Arc<Pool>) -> Result<Value, Problem> {
     let (is_preview, group) = (is_preview(body)?, text(body, "group")?);
     let name = value_of(&settings_of(cluster, group)?, LETTERS_TOPIC).unwrap_or_default().to_owned();
@@ -90,8 +89,7 @@ pub(crate) fn replay(cluster: &Cluster<'_>, body: &Value, pool: &Arc<Pool>) -> R
     let [starts, ends] = offsets(cluster, &find(cluster, &name)?, ReadUncommitted, [EARLIEST, LATEST])?;
     let replayed = changes::committed(cluster, &position_group(group), &name, &ends)?;
     let topics = cluster.run(shares::positions(group, 0))?.into_iter().map(|((topic, _), _)| topic).collect();
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    let now_ms = i64::try_from(now.as_millis()).unwrap_or(0);
+    let now_ms = crate::wall_ms();
     let mut replay = Replay {
         group: group.to_owned(),
         topics,

@@ -6,7 +6,6 @@ use ringlog_admin::place_text;
 use ringlog_admin::transactions::{self, ONGOING, places};
 use ringlog_base::plural;
 use serde_json::{Value, json};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The states of a transaction that holds back consumers. Only the first one can be aborted.
 const OPEN: [&str; 3] = [ONGOING, "PrepareCommit", "PrepareAbort"];
@@ -17,7 +16,6 @@ const DESCRIBED_MAX: usize = 500;
 /// If a broker has more open transactions than it describes, those that are older than this are listed.
 const OLD_MS: i64 = 5000;
 
-#[expect(clippy::disallowed_methods, reason = "no shard runs on the threads that use the console")]
 pub(crate) fn list(cluster: &Cluster<'_>) -> Result<Value, Problem> {
     let (mut coordinators, mut describing, mut count, mut problem) = (Vec::new(), Vec::new(), 0, None);
     for (broker, listed) in
@@ -36,8 +34,7 @@ pub(crate) fn list(cluster: &Cluster<'_>) -> Result<Value, Problem> {
         }
     }
     let described = cluster.run_all(&describing)?;
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let now_ms = i64::try_from(now.as_millis()).unwrap_or(0);
+    let now_ms = crate::wall_ms();
     let mut transactions = Vec::new();
     for (broker, states) in coordinators.iter().zip(&described) {
         let states = states.iter().flatten();
