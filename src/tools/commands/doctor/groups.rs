@@ -127,12 +127,9 @@ pub(super) async fn gather(session: &mut Session, rights: &Rights, facts: &mut F
             // A fetch below the start of the log would be reported as the error of a client.
             let may_look =
                 from >= start && session.is_before(until) && rights.on_topic(AclOperation::Read, &place.0);
-            if may_look
-                && is_all_aborted(session, place, from..upto, until)
-                    .await
-                    .map_err(|error| note(facts, &error))
-                    == Ok(true)
-            {
+            let aborted =
+                if may_look { is_all_aborted(session, place, from..upto, until).await } else { Ok(false) };
+            if aborted.map_err(|error| note(facts, &error)) == Ok(true) {
                 continue;
             }
             let progress = ReadProgress {
