@@ -230,9 +230,12 @@ fn a_compacted_log_is_rewritten_in_several_rounds() {
         run(seed, PAIR, &settings, async |site, mut writer| {
             // The last values of the keys fill about two rounds.
             writer.producer.padding = 100_000;
+            // Each compaction causes a rewrite, but only a log with many replaced values shrinks much.
+            writer.write_some(&[PLACE], 10).await;
             let bytes = || site.leader(PLACE).and_then(|(_, it)| it.head).map(|it| it.all.bytes as usize);
             let deadline = site.exec.now() + health::RECOVERY_TIME_MAX;
-            while site.work().rewrites == 0 {
+            let earlier = site.work().rewrites;
+            while site.work().rewrites == earlier {
                 assert!(site.exec.now() < deadline, "no rewrite begins");
                 writer.write_some(&[PLACE], 1).await;
             }
