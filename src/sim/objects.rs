@@ -5,12 +5,14 @@
 use crate::exec::{Exec, TaskGroup};
 use bytes::Bytes;
 use ringlog_io::{Listing, ObjectCall, ObjectError, ObjectErrorKind, ObjectStore};
-use ringlog_tier::Manifest;
-use std::cell::{Cell, RefCell};
+use ringlog_tier::{Manifest, names};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 use std::rc::Rc;
 use std::time::Duration;
+
+pub(crate) type Objects = BTreeMap<String, Bytes>;
 
 /// The store's tasks belong to no process, so they outlive their callers.
 const STORE: TaskGroup = TaskGroup(0);
@@ -60,8 +62,8 @@ struct State {
     up: Link,
     down: Link,
     objects: RefCell<BTreeMap<String, Bytes>>,
-    /// The checksum for each name that was ever sent, also if the call has failed or the object is deleted.
-    sent: RefCell<BTreeMap<String, u32>>,
+    /// The first content of each name that was ever sent, also if the call has failed or the object is deleted.
+    sent: RefCell<Objects>,
     fault_percent: Cell<u64>,
     away_until: Cell<Duration>,
     read_delay: Cell<Duration>,
@@ -125,12 +127,34 @@ impl Bucket {
 
     /// Another client of the same store, which counts its own changes.
     pub(crate) fn client(&self) -> Self {
-        Bucket { changes: Rc::default(), ..self.clone() }
+        Bucket { changes: Rc::default(), is_direct: false, ..self.clone() }
     }
 
     /// A client for checks. Its reads take no time and never fail.
     pub(crate) fn direct(&self) -> Self {
         Bucket { is_direct: true, ..self.client() }
+    }
+
+    /// Another store, which has these objects.
+    pub(crate) fn another(&self, objects: Objects) -> Self {
+        let other = Bucket::new(&self.exec);
+        *other.objects() = objects;
+        other
+    }
+
+    pub(crate) fn objects(&self) -> RefMut<'_, Objects> {
+        self.state.objects.borrow_mut()
+    }
+
+    /// The size of all data objects that were ever sent.
+    pub(crate) fn sent_data_bytes(&self) -> usize {
+        self.state
+            .sent
+            .borrow()
+            .iter()
+            .filter(|(name, _)| name.starts_with(names::DATA))
+            .map(|it| it.1.len())
+            .sum()
     }
 
     pub(crate) fn changes(&self) -> u64 {
@@ -228,9 +252,10 @@ fn failure() -> ObjectError {
 impl ObjectStore for Bucket {
     fn put(&self, name: String, pieces: Vec<Bytes>) -> ObjectCall<'_, ()> {
         let bytes = Bytes::from(pieces.concat());
-        let checksum = crc32c::crc32c(&bytes);
-        let before = self.state.sent.borrow_mut().insert(name.clone(), checksum);
-        assert!(before.is_none_or(|it| it == checksum), "{name} is written with two contents");
+        let first = self.state.sent.borrow_mut().entry(name.clone()).or_insert(bytes.clone()).clone();
+        let is_erasure =
+            || first.len() == bytes.len() && first.iter().zip(&bytes).all(|(was, is)| was == is || *is == 0);
+        assert!(first == bytes || is_erasure(), "{name} is written with two contents");
         let delay = Manifest::decode(bytes.clone()).ok().and_then(|_| self.state.manifest_delay.take());
         Box::pin(async move {
             self.check_access(Access::Write).await?;

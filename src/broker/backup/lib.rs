@@ -5,17 +5,24 @@
 //! |---|---|
 //! | `blobs` | reads blobs, and walks through an index |
 //! | `place` | which cluster owns a place, and its snapshots |
-//! | `sweep` | deletes the objects that nothing leads to |
+//! | `scan`, `rebuild` | what the objects hold; a new index from that |
+//! | `sweep`, `erase`, `aside` | deletes the objects that nothing leads to; erases deleted records in the others; what both must keep |
 //! | `verify` | reads everything, and compares it with the index |
 //! | `restore` | prepares a snapshot for a new cluster, and turns it into commands |
 
+mod aside;
 mod blobs;
+mod erase;
 mod place;
+pub mod rebuild;
 pub mod restore;
+mod scan;
 mod sweep;
 mod verify;
 
-pub use blobs::{Blocks, check_blob, read_blob, read_span};
-pub use place::{Place, read_snapshot};
-pub use sweep::Sweep;
+pub use blobs::{Blocks, check_blob, read_blob, read_prior_state, read_sound, read_span};
+pub use erase::Erasure;
+pub use place::{Place, Saved, read_snapshot};
+pub use scan::{Labels, scan};
+pub use sweep::{Effort, Sweep};
 pub use verify::{Verified, verify};

@@ -1,10 +1,12 @@
 //! Reads everything that a restore would need, and compares it with the index.
 
-use crate::Place;
-use crate::blobs::{Blocks, REQUESTS_AT_ONCE, damaged, read_blob};
+use crate::aside::SetAside;
+use crate::blobs::{Blocks, REQUESTS_AT_ONCE, damaged, read_sound};
+use crate::scan::data_objects;
+use crate::{Place, Saved};
 use ringlog_base::{TopicPartition, join_all};
 use ringlog_cluster::{ClusterState, Location, ObjectId, Summary, TierHead};
-use ringlog_io::{ObjectError, ObjectErrorKind, ObjectStore};
+use ringlog_io::{ObjectError, ObjectStore};
 use ringlog_tier::{Block, Entry, Manifest, decode_prior_state, names};
 use std::collections::BTreeSet;
 
@@ -15,10 +17,16 @@ pub struct Verified {
     pub record_bytes: u64,
     /// What is missing or damaged, in words for the operator.
     pub problems: Vec<String>,
+    /// The partitions that have a problem.
+    pub damaged: BTreeSet<TopicPartition>,
+    /// The offsets that a restore has given up, in words for the operator.
+    pub given_up: Vec<String>,
     pub objects: u64,
     pub object_bytes: u64,
     /// The objects to which the snapshot doesn't lead. They are newer than the snapshot, or a sweep will delete them.
     pub unreferenced: u64,
+    /// Further objects to which the snapshot doesn't lead, and which a restore has set aside.
+    pub set_aside: u64,
 }
 
 /// The findings about one partition.
@@ -28,6 +36,7 @@ struct Checked {
     objects: BTreeSet<ObjectId>,
     /// The blocks that were read without an error.
     sound: BTreeSet<Location>,
+    given_up: Vec<String>,
     /// Each error with the part of the partition that it concerns.
     errors: Vec<(String, ObjectError)>,
 }
@@ -37,26 +46,34 @@ struct Checked {
 /// # Errors
 /// The store fails, or has no snapshot. The text is for the operator.
 pub async fn verify(store: &dyn ObjectStore) -> Result<Verified, String> {
-    let (mut snapshot, damage) = Place::read(store).await?.newest_snapshot(store).await?;
-    let mut verified =
-        Verified { problems: damage.into_iter().map(Into::into).collect(), ..Verified::default() };
+    let place = Place::read(store).await?;
+    let Saved { mut snapshot, damage, .. } = place.newest(store).await?;
+    let ((takeovers, other_damage), mut aside) =
+        (place.takeovers(store, u16::MAX).await?, SetAside::default());
+    takeovers.into_iter().for_each(|it| aside.add_takeover(it));
+    let mut verified = Verified {
+        problems: damage.into_iter().chain(other_damage).map(Into::into).collect(),
+        ..Verified::default()
+    };
     let (keys, mut live): (Vec<_>, _) =
         (snapshot.state.tier().heads().map(|(key, _)| key).collect(), BTreeSet::new());
     for some in keys.chunks(REQUESTS_AT_ONCE) {
         let all = join_all(some.iter().map(|key| check(store, &snapshot.state, *key, BTreeSet::new()))).await;
-        // A running cluster deletes obsolete objects, so a missing object counts only if the newest snapshot still needs it.
-        if all.iter().flatten().any(Checked::misses_object) {
-            snapshot = Place::read(store).await?.newest_snapshot(store).await?.0;
+        // A running cluster deletes and erases obsolete blobs, so a loss counts only if the newest snapshot has it too.
+        if all.iter().flatten().any(|it| !it.errors.is_empty()) {
+            snapshot = Place::read(store).await?.newest(store).await?.snapshot;
         }
         for (&key, checked) in some.iter().zip(all) {
             let mut checked = checked?;
-            if checked.misses_object() {
+            if !checked.errors.is_empty() {
                 checked = check(store, &snapshot.state, key, checked.sound).await?;
             }
             let name = snapshot.state.partition_name(key);
             verified
                 .problems
                 .extend(checked.errors.iter().map(|(part, error)| format!("{name}, {part}: {error}")));
+            verified.damaged.extend(checked.errors.first().map(|_| key));
+            verified.given_up.extend(checked.given_up.iter().map(|part| format!("{name}, {part}")));
             verified.partitions += 1;
             verified.record_bytes += checked.record_bytes;
             live.extend(checked.objects);
@@ -64,11 +81,12 @@ pub async fn verify(store: &dyn ObjectStore) -> Result<Verified, String> {
     }
     let mut listing = store.list(names::DATA);
     while let page @ [_, ..] = &listing.next().await?[..] {
-        for (id, bytes) in page.iter().filter_map(|(name, bytes)| Some((names::parse_object(name)?, bytes))) {
-            verified.objects += 1;
-            verified.object_bytes += bytes;
-            verified.unreferenced += u64::from(!live.contains(&id));
-        }
+        let mut objects: Vec<_> = data_objects(page).collect();
+        verified.objects += objects.len() as u64;
+        verified.object_bytes += objects.iter().map(|(_, bytes)| bytes).sum::<u64>();
+        objects.retain(|(id, _)| !live.contains(id));
+        verified.set_aside += aside.take_from(store, &mut objects).await?.len() as u64;
+        verified.unreferenced += objects.len() as u64;
     }
     Ok(verified)
 }
@@ -90,10 +108,6 @@ async fn check(
 }
 
 impl Checked {
-    fn misses_object(&self) -> bool {
-        self.errors.iter().any(|(_, error)| error.kind == ObjectErrorKind::NotFound)
-    }
-
     fn note(&mut self, part: String, error: ObjectError) -> Result<(), ObjectError> {
         if !error.is_loss() {
             return Err(error);
@@ -109,9 +123,11 @@ impl Checked {
         head: TierHead,
     ) -> Result<(), ObjectError> {
         let Some(at) = head.manifest else { return Ok(()) };
-        let manifest = read_blob(store, at, Manifest::decode).await?;
-        read_blob(store, manifest.state_location(at), decode_prior_state).await?;
-        self.objects.insert(at.object);
+        let manifest = read_sound(store, at, Manifest::decode).await?;
+        for state in manifest.states(at) {
+            read_sound(store, state, decode_prior_state).await?;
+            self.objects.insert(state.object);
+        }
         let (mut blocks, mut next) = (Blocks::new(store, manifest.index.entries()), head.start);
         loop {
             let entries = blocks.next(&mut |page| _ = self.objects.insert(page.location.object)).await?;
@@ -122,15 +138,17 @@ impl Checked {
                 if entry.start > std::mem::replace(&mut next, entry.summary.end) {
                     return Err(damaged(at, format!("it lacks the offsets before {}", entry.start)));
                 }
+                let part = || format!("offsets {} to {}", entry.start, next - 1);
                 match outcome {
                     Ok(()) => {
                         self.objects.insert(entry.location.object);
                         self.sound.insert(entry.location);
+                        self.given_up.extend(entry.is_given_up().then(part));
                         self.record_bytes += entry.summary.bytes;
                     }
                     // Nothing reads the records that were deleted.
                     Err(_) if next <= head.start => {}
-                    Err(error) => self.note(format!("offsets {} to {}", entry.start, next - 1), error)?,
+                    Err(error) => self.note(part(), error)?,
                 }
             }
             if entries.is_empty() {
@@ -145,7 +163,7 @@ impl Checked {
 }
 
 async fn check_block(store: &dyn ObjectStore, key: TopicPartition, entry: &Entry) -> Result<(), ObjectError> {
-    let block = read_blob(store, entry.location, Block::decode).await?;
+    let block = read_sound(store, entry.location, Block::decode).await?;
     // The entry of a block without timestamps has the time of its upload.
     let max_timestamp =
         Some(block.summary().max_timestamp).filter(|it| *it >= 0).unwrap_or(entry.summary.max_timestamp);

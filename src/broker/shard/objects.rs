@@ -7,6 +7,7 @@ use ringlog_cluster::{Command, CommandError, CommandOutcome, ObjectId, TierComma
 use ringlog_io::{Listing, ObjectCall, ObjectError, ObjectErrorKind, ObjectStore, World};
 use ringlog_metrics::ShardMetrics;
 use ringlog_metrics::condition::{Condition, StoreWork};
+use ringlog_tier::contents::with_table;
 use ringlog_tier::names;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -135,7 +136,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
     /// Writes an object under a new name.
     pub(super) async fn put_object(&self, blobs: Vec<Bytes>) -> Result<ObjectId, ObjectError> {
         let id = ObjectId { epoch: self.view().read().tier().status().epoch, random: self.world().random() };
-        self.objects().put(names::object(id), blobs).await.map(|()| id)
+        self.objects().put(names::object(id), with_table(id, blobs)).await.map(|()| id)
     }
 
     /// Objects that are written from now on can be committed until the result is dropped, however long the upload takes.

@@ -10,6 +10,7 @@ pub struct RemoteSettings {
     pub tiers_new_topics: bool,
     /// The longest time between two uploads of a partition.
     pub upload_interval: Duration,
+    erase_time: Duration,
 }
 
 impl RemoteSettings {
@@ -29,7 +30,20 @@ impl RemoteSettings {
         }
         let interval_ms =
             layers.value("remote.upload.interval.ms").0.parse().expect("checked when it was set");
-        RemoteSettings { url, tiers_new_topics, upload_interval: Duration::from_millis(interval_ms) }
+        let erase_ms = layers.value("remote.erase.ms").0.parse().expect("checked when it was set");
+        RemoteSettings {
+            url,
+            tiers_new_topics,
+            upload_interval: Duration::from_millis(interval_ms),
+            erase_time: Duration::from_millis(erase_ms),
+        }
+    }
+
+    /// The longest wait before each step of an erasure: a compacted log's new copy, a sweep, and the pass over shared objects.
+    /// The last quarter of `remote.erase.ms` is left for the work itself.
+    #[must_use]
+    pub fn erase_step(&self) -> Duration {
+        self.erase_time / 4
     }
 }
 

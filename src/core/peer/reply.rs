@@ -86,6 +86,8 @@ pub enum PeerReply {
         is_on_duty: bool,
         /// The lowest epoch that the objects of its running uploads can have; `u64::MAX` without uploads.
         held_epoch: u64,
+        /// The broker's clock.
+        wall_ms: i64,
     },
     /// The answers of the shards.
     OperatorQuery(Vec<EncodedAnswer>),
@@ -149,9 +151,10 @@ impl PeerReply {
             PeerReply::Range(reply) => reply.encode(w),
             PeerReply::Share(replies) => share::encode_replies(replies, w),
             PeerReply::Recall => {}
-            PeerReply::Backup { is_on_duty, held_epoch } => {
+            PeerReply::Backup { is_on_duty, held_epoch, wall_ms } => {
                 w.bool(*is_on_duty);
                 w.i64(held_epoch.cast_signed());
+                w.i64(*wall_ms);
             }
             PeerReply::Mirror(reply) => reply.encode(w),
             PeerReply::Txn(errors) => encode_errors(errors, w),
@@ -204,9 +207,11 @@ impl PeerReply {
             PeerRequestKind::Range => PeerReply::Range(RangeReply::decode(r)?),
             PeerRequestKind::Share => PeerReply::Share(array(r, true, share::decode_reply)?),
             PeerRequestKind::Recall => PeerReply::Recall,
-            PeerRequestKind::Backup => {
-                PeerReply::Backup { is_on_duty: r.bool()?, held_epoch: r.i64()?.cast_unsigned() }
-            }
+            PeerRequestKind::Backup => PeerReply::Backup {
+                is_on_duty: r.bool()?,
+                held_epoch: r.i64()?.cast_unsigned(),
+                wall_ms: r.i64()?,
+            },
             PeerRequestKind::Mirror => PeerReply::Mirror(MirrorReply::decode(r)?),
             PeerRequestKind::Txn => PeerReply::Txn(decode_errors(r)?),
             PeerRequestKind::OperatorQuery => return read_answers(r).map(PeerReply::OperatorQuery),

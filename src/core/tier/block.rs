@@ -59,10 +59,34 @@ impl Block {
         bytes.into()
     }
 
+    /// A block of valid batches, and its encoding.
+    #[must_use]
+    pub fn new(
+        partition: TopicPartition,
+        offsets: Range<Offset>,
+        aborted: &[Aborted],
+        batches: &[Bytes],
+    ) -> (Self, Bytes) {
+        let bytes = Block::encode(partition, offsets, aborted, batches);
+        (Block::decode(bytes.clone()).expect("the batches are valid"), bytes)
+    }
+
+    /// A new block with only the batches of some offsets, and its encoding.
+    #[must_use]
+    pub fn cut(&self, offsets: Range<Offset>) -> (Self, Bytes) {
+        let aborted: Vec<_> = self.aborted(offsets.clone()).copied().collect();
+        Block::new(self.partition, offsets.clone(), &aborted, &[self.read(offsets, usize::MAX, true).0])
+    }
+
     /// # Errors
     /// The bytes aren't a block of this version.
     pub fn decode(bytes: Bytes) -> Decoded<Self> {
-        let r = &mut reader(MAGIC, bytes)?;
+        Block::decode_first(bytes).map(|(block, _)| block)
+    }
+
+    /// The block with which some bytes begin, and its length.
+    pub(crate) fn decode_first(bytes: Bytes) -> Decoded<(Self, usize)> {
+        let (total, r) = (bytes.len(), &mut reader(MAGIC, bytes)?);
         let (partition, offsets) = (r.topic_partition()?, r.i64()?..r.i64()?);
         let aborted = read_list(r, |r| {
             Ok(Aborted { producer: ProducerId(r.i64()?), first_offset: r.i64()?, marker_offset: r.i64()? })
@@ -79,7 +103,10 @@ impl Block {
         if end != len {
             return Err(DecodeError::Length);
         }
-        Ok(Block { partition, offsets, aborted, batches, max_timestamp, seek_points })
+        Ok((
+            Block { partition, offsets, aborted, batches, max_timestamp, seek_points },
+            total - r.remaining(),
+        ))
     }
 
     #[must_use]

@@ -26,3 +26,14 @@ pub(crate) fn reader(magic: &[u8; 8], bytes: Bytes) -> Decoded<Reader> {
 pub(crate) fn read_list<T>(r: &mut Reader, read: fn(&mut Reader) -> Decoded<T>) -> Decoded<Vec<T>> {
     (0..r.array_len(true)?.ok_or(DecodeError::Length)?).map(|_| read(r)).collect()
 }
+
+/// Appends the CRC-32C, for an object to which no `Location` leads.
+pub(crate) fn seal(mut bytes: Vec<u8>) -> Bytes {
+    bytes.extend(checksum(&bytes).to_be_bytes());
+    bytes.into()
+}
+
+pub(crate) fn unseal(bytes: &Bytes) -> Decoded<Bytes> {
+    let sealed = bytes.split_last_chunk().filter(|(body, crc)| checksum(body).to_be_bytes() == **crc);
+    sealed.map(|(body, _)| bytes.slice_ref(body)).ok_or(DecodeError::Value)
+}

@@ -2,6 +2,9 @@
 //!
 //! The manifest has the root. New blocks are added at its end, and old entries move from there into pages. Retention
 //! replaces the first page by its entries. So the root stays small, and no page is written twice.
+//!
+//! Even a small root can be a hundred times as large as a quiet partition's upload. Its middle, which rarely changes, then moves
+//! into a page of its own, the *bundle*.
 
 use crate::codec::{Decoded, encode, read_list, reader};
 use bytes::Bytes;
@@ -15,6 +18,13 @@ const MAGIC: &[u8; 8] = b"RINGPAG1";
 const PAGE_ENTRIES: usize = 64;
 /// This many small blocks are uploaded again as one.
 const MERGED_BLOCKS: usize = 16;
+/// The height of a bundle, whose entries have any heights.
+const BUNDLE_HEIGHT: i8 = 64;
+/// The entries that stay before the bundle, for retention, and the further entries for which a new bundle is written.
+const BEFORE_BUNDLE: usize = 12;
+const BUNDLE_STEP: usize = 8;
+/// A partition whose last block has this size needs no bundle.
+const BUSY_BLOCK_BYTES: u64 = 64 << 10;
 
 /// A block, or a page of the index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,12 +33,60 @@ pub struct Entry {
     pub summary: Summary,
     /// 0 for a block. A page is one higher than its entries.
     pub height: i8,
-    /// How often the batches of a block have been merged.
+    /// How often the batches of a block have been merged, or `GIVEN_UP`.
     pub merges: i8,
     pub location: Location,
 }
 
 impl Entry {
+    /// Marks the block that a restore has written in the place of lost records.
+    pub const GIVEN_UP: i8 = -1;
+
+    /// Stands for offsets whose blocks are unknown. It leads to the lost manifest, so every read of it fails.
+    #[must_use]
+    pub fn missing(offsets: Range<Offset>, max_timestamp: i64, manifest: Location) -> Self {
+        let summary = Summary { max_timestamp, ..Summary::empty(offsets.end) };
+        Entry { start: offsets.start, summary, height: 0, merges: 0, location: manifest }
+    }
+
+    #[must_use]
+    pub fn is_missing(&self) -> bool {
+        self.summary.blocks == 0
+    }
+
+    #[must_use]
+    pub fn is_given_up(&self) -> bool {
+        self.merges == Entry::GIVEN_UP
+    }
+
+    #[must_use]
+    pub fn is_bundle(&self) -> bool {
+        self.height == BUNDLE_HEIGHT
+    }
+
+    #[must_use]
+    pub fn offsets(&self) -> Range<Offset> {
+        self.start..self.summary.end
+    }
+
+    pub(crate) fn encode(&self, w: &mut Writer) {
+        w.i64(self.start);
+        self.summary.encode(w);
+        w.i8(self.height);
+        w.i8(self.merges);
+        self.location.encode(w);
+    }
+
+    pub(crate) fn decode(r: &mut Reader) -> Decoded<Self> {
+        Ok(Entry {
+            start: r.i64()?,
+            summary: Summary::decode(r)?,
+            height: r.i8()?,
+            merges: r.i8()?,
+            location: Location::decode(r)?,
+        })
+    }
+
     #[must_use]
     pub fn is_page(&self) -> bool {
         self.height > 0
@@ -41,6 +99,15 @@ pub struct Index(Vec<Entry>);
 
 fn summary_of(entries: &[Entry]) -> Option<Summary> {
     entries.iter().map(|it| it.summary).reduce(Summary::followed_by)
+}
+
+/// A page, and its entry without the location.
+fn page_of(entries: &[Entry], height: i8) -> (Entry, Bytes) {
+    let summary = summary_of(entries).expect("a page has entries");
+    (
+        Entry { summary, height, merges: 0, ..entries[0] },
+        encode(MAGIC, |w| w.list(entries, |w, it| it.encode(w))).into(),
+    )
 }
 
 impl Index {
@@ -89,10 +156,38 @@ impl Index {
         for run in self.0.get(PAGE_ENTRIES / 2..).unwrap_or_default().chunk_by(|a, b| a.height == b.height) {
             let kept = if run[0].is_page() { 0 } else { PAGE_ENTRIES };
             for entries in run[..run.len().saturating_sub(kept)].chunks_exact(PAGE_ENTRIES) {
-                let summary = summary_of(entries).expect("a page has entries");
-                let entry = Entry { summary, height: entries[0].height + 1, merges: 0, ..entries[0] };
-                pages.push((entry, encode(MAGIC, |w| w.list(entries, put_entry)).into()));
+                pages.push(page_of(entries, entries[0].height + 1));
             }
+        }
+        pages
+    }
+
+    /// The entries for a bundle. Recent blocks from `mergeable_from` on stay in the root.
+    fn middle(&self, mergeable_from: Offset) -> &[Entry] {
+        let may_merge = |it: &&Entry| !it.is_page() && it.start >= mergeable_from;
+        let recent = self.0.iter().rev().take(3 * MERGED_BLOCKS).take_while(may_merge).count();
+        self.0.get(BEFORE_BUNDLE..self.0.len() - recent).unwrap_or_default()
+    }
+
+    /// Whether the root should get a new bundle. The caller first opens the old one.
+    #[must_use]
+    pub fn needs_bundle(&self, mergeable_from: Offset) -> bool {
+        self.middle(mergeable_from).len() > BUNDLE_STEP
+            && self.0.last().is_some_and(|it| it.summary.bytes < BUSY_BLOCK_BYTES)
+    }
+
+    /// Replaces the bundle by its entries.
+    pub fn open_bundle(&mut self, bundle: &Index) {
+        let at = self.0.iter().position(Entry::is_bundle).expect("the caller has read the bundle");
+        self.0.splice(at..=at, bundle.0.iter().copied());
+    }
+
+    /// The due pages or, if there are none, a due bundle.
+    #[must_use]
+    pub fn due_pages_or_bundle(&self, mergeable_from: Offset) -> Vec<(Entry, Bytes)> {
+        let mut pages = self.due_pages();
+        if pages.is_empty() && self.needs_bundle(mergeable_from) && !self.0.iter().any(Entry::is_bundle) {
+            pages.push(page_of(self.middle(mergeable_from), BUNDLE_HEIGHT));
         }
         pages
     }
@@ -119,33 +214,23 @@ impl Index {
         Index::decode(&mut reader(MAGIC, bytes)?)
     }
 
+    /// The length of the page with which some bytes begin.
+    pub(crate) fn page_bytes(bytes: Bytes) -> Decoded<usize> {
+        let (total, r) = (bytes.len(), &mut reader(MAGIC, bytes)?);
+        Index::decode(r).map(|_| total - r.remaining())
+    }
+
     pub(crate) fn encode(&self, w: &mut Writer) {
-        w.list(&self.0, put_entry);
+        w.list(&self.0, |w, it| it.encode(w));
     }
 
     pub(crate) fn decode(r: &mut Reader) -> Decoded<Self> {
-        let mut entries = read_list(r, |r| {
-            Ok(Entry {
-                start: r.i64()?,
-                summary: Summary::decode(r)?,
-                height: r.i8()?,
-                merges: r.i8()?,
-                location: Location::decode(r)?,
-            })
-        })?;
+        let mut entries = read_list(r, Entry::decode)?;
         entries.shrink_to_fit();
         let is_continuous = entries.is_sorted_by(|a, b| a.summary.end == b.start)
             && entries.iter().all(|it| it.start < it.summary.end);
         if is_continuous { Ok(Index(entries)) } else { Err(ringlog_wire::DecodeError::Value) }
     }
-}
-
-fn put_entry(w: &mut Writer, entry: &Entry) {
-    w.i64(entry.start);
-    entry.summary.encode(w);
-    w.i8(entry.height);
-    w.i8(entry.merges);
-    entry.location.encode(w);
 }
 
 #[cfg(test)]
@@ -189,6 +274,33 @@ pub(crate) mod tests {
                 assert_eq!(found, entry(offset));
             }
         }
+    }
+
+    #[test]
+    fn a_quiet_partition_that_can_not_merge_writes_little_of_its_index_in_each_upload() {
+        let (mut root, mut pages, mut bytes) = (Index::default(), Vec::<Index>::new(), 0);
+        for minute in 0..20_000 {
+            if let Some(bundle) = root.0.iter().find(|it| it.is_bundle() && root.needs_bundle(minute)) {
+                root.open_bundle(&pages[bundle.location.position as usize]);
+            }
+            for (mut page, encoded) in root.due_pages_or_bundle(minute) {
+                (page.location.position, bytes) =
+                    (u32::try_from(pages.len()).unwrap(), bytes + encoded.len());
+                pages.push(Index::decode_page(encoded).unwrap());
+                root.insert(page);
+            }
+            root.insert(entry(minute));
+            while let Some(first) = root.0.first().filter(|it| it.is_page() || it.start <= minute - 10_080) {
+                root.replace_first(if first.is_page() {
+                    &pages[first.location.position as usize].0
+                } else {
+                    &[]
+                });
+            }
+            bytes += page_of(&root.0, 1).1.len();
+        }
+        assert_eq!(root.summary().unwrap().blocks, 10_080);
+        assert!(bytes / 20_000 < 3300, "{} bytes for each upload", bytes / 20_000);
     }
 
     #[test]

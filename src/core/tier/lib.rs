@@ -8,6 +8,9 @@
 //! |---|---|
 //! | `names`, `snapshot` | the names of objects; the snapshot of the metadata |
 //! | `block`, `index`, `manifest` | the blobs of a partition |
+//! | `contents` | what an object says about its blocks, and how one of them is erased |
+//! | `cover`, `replay` | the blocks of a rebuilt index; their producers and transactions |
+//! | `takeover` | what a restore has set aside |
 //! | `schedule`, `packing` | when a partition is uploaded, and which blobs share an object |
 //! | `retention` | which records expire |
 //! | `cache` | which blobs are downloaded and kept in memory |
@@ -18,23 +21,30 @@
 mod block;
 mod cache;
 mod codec;
+pub mod contents;
+pub mod cover;
 mod garbage;
 mod index;
 pub mod link;
 mod manifest;
 pub mod names;
 pub mod packing;
+pub mod replay;
 mod restorable;
 mod retention;
 pub mod schedule;
 mod snapshot;
+mod takeover;
 
 pub use block::{Aborted, Block};
 pub use cache::{Blob, Cache, Lookup};
 pub use codec::checksum;
 pub use garbage::LiveObjects;
 pub use index::{Entry, Index};
-pub use manifest::{Manifest, OpenTransaction, Rewrite, decode_prior_state, encode_prior_state};
+pub use manifest::{
+    EarlierState, LogCopy, Manifest, OpenTransaction, Rewrite, decode_prior_state, encode_prior_state,
+};
 pub use restorable::Restorable;
 pub use retention::Retention;
 pub use snapshot::Snapshot;
+pub use takeover::{Takeover, generation_of};

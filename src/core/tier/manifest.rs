@@ -1,11 +1,14 @@
 //! The manifest of a partition: the root of its index. Each upload writes a new one. The state of producers and leader
 //! epochs follows it in the same object, and only a new replica reads that.
+//!
+//! The state of many producers would outweigh a quiet partition's records. The manifest then refers to an earlier state, and
+//! a new replica replays the blocks since. Version 0.3.0 ignores the fields after the state's checksum.
 
 use crate::codec::{Decoded, checksum, encode, read_list, reader};
 use crate::{Block, Entry, Index};
 use bytes::Bytes;
 use ringlog_base::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
-use ringlog_cluster::{Location, Summary, TierHead};
+use ringlog_cluster::{Location, TierHead};
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::producers::ProducerStates;
 use ringlog_log::state::PriorState;
@@ -16,6 +19,11 @@ const MAGIC: &[u8; 8] = b"RINGMAN1";
 const STATE_MAGIC: &[u8; 8] = b"RINGSTA1";
 /// The state has this many producers, those that wrote last. An unknown producer may go on at any sequence number.
 const PRODUCERS_MAX: usize = 4096;
+/// A partition with at most this many producers writes them all in each upload.
+const FEW_PRODUCERS: usize = 4;
+/// A new replica replays at most this many uploads, and this many times the bytes of the state.
+const REPLAYED_UPLOADS_MAX: u32 = 128;
+const REPLAYED_BYTES_FACTOR: u64 = 16;
 
 /// A transaction whose marker isn't uploaded yet. A restore writes that marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,11 +45,33 @@ impl OpenTransaction {
     }
 }
 
+/// One copy of a log in the store. Only a compacted log gets further copies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogCopy {
+    /// Random; 0 if 0.3.0 has written the manifest.
+    pub id: u64,
+    pub begun_ms: i64,
+    /// The leader's log was compacted below this offset when the copy began.
+    pub compacted_below: Offset,
+}
+
+/// The last complete state of the producers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EarlierState {
+    pub location: Location,
+    /// The end of the index at that time.
+    pub end: Offset,
+    /// The uploads since, and the bytes of their batches.
+    uploads: u32,
+    bytes: u64,
+}
+
 /// A new copy of a compacted log. It replaces the whole index in one step, because a mixture of two copies could have a
 /// value without the tombstone that deletes it. Replicas compact at different times, so only one leader works on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rewrite {
     pub leader_epoch: LeaderEpoch,
+    pub copy: LogCopy,
     pub index: Index,
 }
 
@@ -52,15 +82,19 @@ pub struct Manifest {
     pub open: Vec<OpenTransaction>,
     state_len: u32,
     state_crc: u32,
+    pub copy: LogCopy,
+    /// `None` if the manifest's own state has all producers.
+    pub earlier_state: Option<EarlierState>,
+    /// The values of `Snapshot::DEFAULTS` in the leader's configuration, which no other broker knows.
+    pub defaults: Vec<String>,
 }
 
 impl Manifest {
-    /// Stands in for the manifest of a lost copy, until a rewrite is complete. Its only entry has no blocks, and leads to the
-    /// old manifest, so every read of it fails.
+    /// Stands in for the manifest of a lost copy, until a rewrite is complete.
     #[must_use]
     pub fn of_gap(head: &TierHead, location: Location) -> Self {
-        let (mut manifest, summary) = (Manifest::default(), Summary { bytes: 0, blocks: 0, ..head.all });
-        manifest.index.insert(Entry { start: head.start, summary, height: 0, merges: 0, location });
+        let mut manifest = Manifest::default();
+        manifest.index.insert(Entry::missing(head.start..head.end(), head.all.max_timestamp, location));
         manifest
     }
 
@@ -83,7 +117,7 @@ impl Manifest {
     pub fn end_rewrite_if_complete(&mut self) {
         let end = |index: &Index| index.summary().map(|it| it.end);
         if let Some(rewrite) = self.rewrite.take_if(|it| end(&it.index) == end(&self.index)) {
-            self.index = rewrite.index;
+            (self.index, self.copy) = (rewrite.index, rewrite.copy);
         }
     }
 
@@ -116,6 +150,44 @@ impl Manifest {
         }
     }
 
+    /// The locations of the manifest's own state, and of the earlier one.
+    pub fn states(&self, own: Location) -> impl Iterator<Item = Location> + use<> {
+        [self.state_location(own)].into_iter().chain(self.earlier_state.map(|it| it.location))
+    }
+
+    /// The state that follows this manifest. `before` is the head that had it before this upload of `new_bytes`, or `None`
+    /// if the blocks since then can't be replayed.
+    pub fn next_state(
+        &mut self,
+        before: Option<&TierHead>,
+        new_bytes: u64,
+        producers: &ProducerStates,
+        epochs: &EpochCache,
+    ) -> Bytes {
+        let (start, end) =
+            (self.index.entries()[0].start, self.index.summary().expect("the index has a block").end);
+        let last = before.and_then(|head| {
+            let own = EarlierState {
+                location: self.state_location(head.manifest?),
+                end: head.end(),
+                uploads: 0,
+                bytes: 0,
+            };
+            Some(self.earlier_state.unwrap_or(own))
+        });
+        let earlier =
+            last.map(|it| EarlierState { uploads: it.uploads + 1, bytes: it.bytes + new_bytes, ..it });
+        self.earlier_state = earlier.filter(|it| {
+            let is_near = it.uploads < REPLAYED_UPLOADS_MAX
+                && it.bytes < REPLAYED_BYTES_FACTOR * u64::from(it.location.len);
+            producers.count() > FEW_PRODUCERS && is_near && start <= it.end
+        });
+        match self.earlier_state {
+            Some(_) => encode_prior_state(&ProducerStates::default(), epochs, end),
+            None => encode_prior_state(producers, epochs, end),
+        }
+    }
+
     /// Encodes the manifest for a place just before `state`.
     pub fn encode(&mut self, state: &[u8]) -> Bytes {
         (self.state_len, self.state_crc) =
@@ -133,6 +205,18 @@ impl Manifest {
             });
             w.u32(self.state_len);
             w.u32(self.state_crc);
+            for copy in [self.copy].into_iter().chain(self.rewrite.as_ref().map(|it| it.copy)) {
+                [copy.id.cast_signed(), copy.begun_ms, copy.compacted_below]
+                    .into_iter()
+                    .for_each(|it| w.i64(it));
+            }
+            w.list(self.earlier_state.as_slice(), |w, it| {
+                it.location.encode(w);
+                w.i64(it.end);
+                w.u32(it.uploads);
+                w.i64(it.bytes.cast_signed());
+            });
+            w.list(&self.defaults, |w, it| w.string(it, true));
         });
         bytes.into()
     }
@@ -141,10 +225,14 @@ impl Manifest {
     /// The bytes aren't a manifest of this version.
     pub fn decode(bytes: Bytes) -> Decoded<Self> {
         let r = &mut reader(MAGIC, bytes)?;
-        Ok(Manifest {
+        let mut manifest = Manifest {
             index: Index::decode(r)?,
             rewrite: read_list(r, |r| {
-                Ok(Rewrite { leader_epoch: LeaderEpoch(r.i32()?), index: Index::decode(r)? })
+                Ok(Rewrite {
+                    leader_epoch: LeaderEpoch(r.i32()?),
+                    copy: LogCopy::default(),
+                    index: Index::decode(r)?,
+                })
             })?
             .pop(),
             open: read_list(r, |r| {
@@ -156,7 +244,31 @@ impl Manifest {
             })?,
             state_len: r.u32()?,
             state_crc: r.u32()?,
-        })
+            ..Manifest::default()
+        };
+        if r.remaining() > 0 {
+            for copy in
+                [&mut manifest.copy].into_iter().chain(manifest.rewrite.as_mut().map(|it| &mut it.copy))
+            {
+                *copy =
+                    LogCopy { id: r.i64()?.cast_unsigned(), begun_ms: r.i64()?, compacted_below: r.i64()? };
+            }
+            manifest.earlier_state = read_list(r, |r| {
+                Ok(EarlierState {
+                    location: Location::decode(r)?,
+                    end: r.i64()?,
+                    uploads: r.u32()?,
+                    bytes: r.i64()?.cast_unsigned(),
+                })
+            })?
+            .pop();
+            manifest.defaults = read_list(r, |r| Ok(r.string(true)?.to_string()))?;
+        }
+        Ok(manifest)
+    }
+
+    pub(crate) fn begins(bytes: &[u8]) -> bool {
+        bytes.starts_with(MAGIC)
     }
 }
 
@@ -186,14 +298,14 @@ pub fn decode_prior_state(bytes: Bytes) -> Decoded<PriorState> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::Aborted;
     use crate::block::tests::KEY;
     use ringlog_log::producers::AppendDecision;
     use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec, TRANSACTIONAL};
 
-    fn batch(producer: i64, sequence: i32, offset: Offset) -> Bytes {
+    pub(crate) fn batch(producer: i64, sequence: i32, offset: Offset) -> Bytes {
         let batch =
             BatchBuilder::new(Codec::None, 0).producer(producer, 0, sequence).attributes(TRANSACTIONAL);
         batch.record(0, None, None).build_at(offset, LeaderEpoch(3))

@@ -23,6 +23,38 @@ pub fn snapshot(epoch: u64) -> String {
     format!("{CLUSTER}/snapshot-{epoch:016x}")
 }
 
+/// A snapshot that stays for many intervals. The others vanish while a tool copies the store.
+#[must_use]
+pub fn kept(epoch: u64) -> String {
+    format!("{CLUSTER}/kept-{epoch:016x}")
+}
+
+#[must_use]
+pub fn parse_kept(name: &str) -> Option<u64> {
+    nth_last_number(name, 0).filter(|epoch| kept(*epoch) == name)
+}
+
+#[must_use]
+pub fn takeover(generation: u16) -> String {
+    format!("{CLUSTER}/takeover-{generation:04x}")
+}
+
+/// Marks that the records that were deleted before a time are erased.
+#[must_use]
+pub fn erasure(ms: i64) -> String {
+    format!("{CLUSTER}/erased-{ms:016x}")
+}
+
+#[must_use]
+pub fn parse_takeover(name: &str) -> Option<u16> {
+    nth_last_number(name, 0)?.try_into().ok().filter(|it| takeover(*it) == name)
+}
+
+#[must_use]
+pub fn parse_erasure(name: &str) -> Option<i64> {
+    nth_last_number(name, 0)?.try_into().ok().filter(|it| erasure(*it) == name)
+}
+
 fn nth_last_number(name: &str, nth: usize) -> Option<u64> {
     u64::from_str_radix(name.rsplit(['/', '-']).nth(nth)?, 16).ok()
 }

@@ -17,6 +17,7 @@ pub enum Lifetime {
     Days,
     Weeks,
     Longer,
+    Forever,
     /// Compaction or `retention.bytes` decide.
     Unknown,
     OfTopic(TopicId),
@@ -29,7 +30,8 @@ impl Lifetime {
             Some(..4) => Lifetime::Days,
             Some(..32) => Lifetime::Weeks,
             _ if has_other_limit => Lifetime::Unknown,
-            _ => Lifetime::Longer,
+            Some(_) => Lifetime::Longer,
+            None => Lifetime::Forever,
         }
     }
 }

@@ -54,6 +54,19 @@ impl Retention {
         start
     }
 
+    /// The bytes that go of a log with these blocks.
+    #[must_use]
+    pub fn expired_bytes(&self, blocks: &[Summary]) -> u64 {
+        let (total, mut gone) = (blocks.iter().map(|it| it.bytes).sum::<u64>(), 0);
+        for block in blocks {
+            if !self.expires(*block, total - gone) {
+                break;
+            }
+            gone += block.bytes;
+        }
+        gone
+    }
+
     /// Whether `trim` would remove a block.
     #[must_use]
     pub fn is_due(&self, head: &TierHead) -> bool {

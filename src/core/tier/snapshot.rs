@@ -1,9 +1,8 @@
 //! The cluster's metadata in the store. A restore begins with the newest snapshot.
 
-use crate::codec::{Decoded, checksum, encode, read_list, reader};
+use crate::codec::{Decoded, encode, read_list, reader, seal, unseal};
 use bytes::Bytes;
 use ringlog_cluster::ClusterState;
-use ringlog_wire::DecodeError;
 use std::time::Duration;
 
 const MAGIC: &[u8; 8] = b"RINGSNP1";
@@ -22,7 +21,6 @@ impl Snapshot {
     /// The broker's settings that decide which records are deleted. A new cluster with other values could delete its backup.
     pub const DEFAULTS: [&str; 3] = ["log.cleanup.policy", "log.retention.bytes", "log.retention.ms"];
 
-    /// No `Location` leads to a snapshot, so it ends with its own CRC-32C.
     #[must_use]
     pub fn encode(
         state: &ClusterState,
@@ -30,24 +28,18 @@ impl Snapshot {
         written_ms: i64,
         interval: Duration,
     ) -> Bytes {
-        let mut bytes = encode(MAGIC, |w| {
+        seal(encode(MAGIC, |w| {
             w.i64(written_ms);
             w.u32(u32::try_from(interval.as_millis()).unwrap_or(u32::MAX));
             w.list(defaults, |w, (name, value)| [name, value].into_iter().for_each(|it| w.string(it, true)));
             w.raw(&state.encode_for_backup());
-        });
-        bytes.extend(checksum(&bytes).to_be_bytes());
-        bytes.into()
+        }))
     }
 
     /// # Errors
     /// The bytes are damaged, or a newer version has written them.
     pub fn decode(bytes: &Bytes) -> Decoded<Self> {
-        let (body, _) = bytes
-            .split_last_chunk()
-            .filter(|(body, crc)| checksum(body).to_be_bytes() == **crc)
-            .ok_or(DecodeError::Value)?;
-        let mut r = reader(MAGIC, bytes.slice_ref(body))?;
+        let mut r = reader(MAGIC, unseal(bytes)?)?;
         Ok(Snapshot {
             written_ms: r.i64()?,
             interval: Duration::from_millis(r.u32()?.into()),

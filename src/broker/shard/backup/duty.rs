@@ -8,6 +8,7 @@ use crate::BrokerRuntime;
 use crate::message::{PeerLane, ToBackup};
 use crate::node::NodeContext;
 use ringlog_base::{NodeId, join_all};
+use ringlog_io::World;
 use ringlog_metrics::condition::StoreWork;
 use ringlog_peer::{PeerReply, PeerRequest};
 use std::rc::Rc;
@@ -44,7 +45,7 @@ impl<B: BrokerRuntime> Duty<B> {
         let ask = |id: &NodeId| node.call(*id, PeerLane::Backup, PeerRequest::Backup { hands_over: false });
         let (mut lowest, mut yields) = (held_epoch(node).await, false);
         for (id, reply) in others.iter().zip(join_all(others.iter().map(ask)).await) {
-            if let Ok(PeerReply::Backup { is_on_duty, held_epoch }) = reply {
+            if let Ok(PeerReply::Backup { is_on_duty, held_epoch, .. }) = reply {
                 lowest = lowest.min(held_epoch);
                 yields |= is_on_duty && (*id < node.id() || !node.objects().is_on_duty());
             }
@@ -97,5 +98,9 @@ async fn held_epoch<B: BrokerRuntime>(node: &NodeContext<B>) -> u64 {
 /// Answers another broker's `PeerRequest::Backup`.
 pub(super) async fn serve<B: BrokerRuntime>(node: &NodeContext<B>, hands_over: bool) -> PeerReply {
     node.objects().set_on_duty((hands_over || node.objects().is_on_duty()) && is_active(node));
-    PeerReply::Backup { held_epoch: held_epoch(node).await, is_on_duty: node.objects().is_on_duty() }
+    PeerReply::Backup {
+        held_epoch: held_epoch(node).await,
+        is_on_duty: node.objects().is_on_duty(),
+        wall_ms: node.world().wall_ms(),
+    }
 }

@@ -6,12 +6,16 @@
 //! | `snapshots` | claims the place, saves the metadata there, and has dead objects deleted; one broker does that for the cluster |
 //! | `duty` | which broker that is |
 //! | `restore` | gives a new cluster the topics and users of a snapshot, on the same broker |
+//! | `kept` | the snapshots that stay for long |
+//! | `sweeps` | when dead objects are deleted |
 //! | `packer` | puts the small uploads of all shards into common objects |
 
 mod duty;
+mod kept;
 mod packer;
 mod restore;
 mod snapshots;
+mod sweeps;
 
 use crate::BrokerRuntime;
 use crate::message::ToBackup;

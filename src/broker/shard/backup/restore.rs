@@ -5,6 +5,7 @@ use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use ringlog_backup::{read_snapshot, restore};
 use ringlog_cluster::{Command, CommandOutcome, TierCommand, TierStatus};
+use ringlog_conf::ConfigLayers;
 
 /// A proposal ends with the command that brings it to this many partitions, users or ACLs.
 const ENTRIES_PER_PROPOSAL: usize = 500;
@@ -18,8 +19,12 @@ pub(super) async fn run<B: BrokerRuntime>(node: &NodeContext<B>, status: TierSta
         return Ok(());
     }
     let snapshot = read_snapshot(node.objects(), status.epoch).await?;
-    let mut commands =
-        restore::commands(&snapshot, &|name| node.conf().layers.value(name).0.to_owned()).into_iter();
+    // The files of other brokers are unknown, and may lack a setting that this broker's file has.
+    let is_configured = |name: &str, value: &str| {
+        node.conf().layers.value(name).0 == value
+            && (!node.conf().cluster.has_peers() || ConfigLayers::default().value(name).0 == value)
+    };
+    let mut commands = restore::commands(&snapshot, &is_configured).into_iter();
     while commands.len() > 0 && node.view().read().tier().status() == status {
         let (mut some, mut entries) = (Vec::new(), 0);
         while entries < ENTRIES_PER_PROPOSAL

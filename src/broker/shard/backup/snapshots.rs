@@ -7,7 +7,9 @@
 //! 5. After a pause for readers and the next snapshot, a sweep deletes the objects to which the snapshot doesn't lead.
 
 use super::duty::Duty;
-use super::{acts_for_cluster, restore};
+use super::kept::Kept;
+use super::restore;
+use super::sweeps::Sweeps;
 use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use ringlog_backup::{Place, Sweep};
@@ -15,7 +17,6 @@ use ringlog_cluster::{Claim, TierCommand, TierStatus};
 use ringlog_io::{ObjectStore, World};
 use ringlog_metrics::condition::StoreWork;
 use ringlog_tier::{Snapshot, names};
-use std::cell::Cell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
@@ -29,9 +30,6 @@ const BYTES_PER_SECOND: u64 = 100_000;
 const UPLOAD_GRACE: Duration = Duration::from_secs(10);
 /// At most this many older snapshots stay, in case the newest is damaged.
 const SPARE_SNAPSHOTS: usize = 2;
-/// Sweeps make this many reads in an interval, on average. So a large store is swept less often.
-const SWEEP_READS_PER_INTERVAL: u32 = 600;
-const SWEEP_PAUSE_MAX: Duration = Duration::from_hours(24);
 
 pub(super) struct Snapshots<B: BrokerRuntime> {
     node: Rc<NodeContext<B>>,
@@ -42,12 +40,13 @@ pub(super) struct Snapshots<B: BrokerRuntime> {
     /// The time of the last snapshot, and `ClusterState::applied` if nothing has changed since.
     saved: (Duration, u64),
     next_attempt: Duration,
-    is_sweeping: Rc<Cell<bool>>,
+    kept: Kept,
+    sweeps: Rc<Sweeps>,
 }
 
 impl<B: BrokerRuntime> Snapshots<B> {
     pub(super) fn new(node: Rc<NodeContext<B>>) -> Self {
-        let (epochs, epoch_min, saved, next_attempt, is_sweeping) = Default::default();
+        let (epochs, epoch_min, saved, next_attempt, kept, sweeps) = Default::default();
         Snapshots {
             interval: node.conf().remote.upload_interval,
             node,
@@ -55,7 +54,8 @@ impl<B: BrokerRuntime> Snapshots<B> {
             epoch_min,
             saved,
             next_attempt,
-            is_sweeping,
+            kept,
+            sweeps,
         }
     }
 
@@ -117,14 +117,22 @@ impl<B: BrokerRuntime> Snapshots<B> {
     async fn check_place(&self, status: TierStatus) -> Result<Place, String> {
         let mut place = Place::read(self.node.objects()).await?;
         let has_objects = || self.node.view().read().tier().heads().any(|(_, head)| head.manifest.is_some());
-        if let Some(claim) = status.claim.filter(|_| place.is_free() && !has_objects()) {
+        if let Some(claim) = place.returned_claim(&status) {
+            let returned =
+                TierStatus { claim: Some(claim), is_owner: false, epoch: claim.first_epoch(), ..status };
+            self.set_status(status, returned).await;
+            return Err("a restore was undone, and this cluster is taking the place back".to_owned());
+        }
+        let may_claim =
+            place.is_free() && !has_objects() || place.lacks_only_claim(self.node.objects(), &status).await;
+        if let Some(claim) = status.claim.filter(|_| may_claim) {
             place = Place::claim(self.node.objects(), claim).await?;
         }
         let Some(why) = place.objection(&status) else { return Ok(place) };
         // A broker with old metadata takes its own cluster's snapshots for those of another.
         let is_current =
             !status.is_owner || self.set_status(status, TierStatus { is_owner: false, ..status }).await;
-        Err(if is_current { why } else { "the metadata has changed meanwhile" }.to_owned())
+        Err(if is_current { why } else { "the metadata has changed meanwhile".to_owned() })
     }
 
     async fn save(&mut self, held_epoch: u64) -> Result<(), String> {
@@ -150,38 +158,26 @@ impl<B: BrokerRuntime> Snapshots<B> {
         let defaults =
             Snapshot::DEFAULTS.map(|name| (name.to_owned(), node.conf().layers.value(name).0.to_owned()));
         let snapshot = Snapshot::encode(&view.read(), &defaults, node.world().wall_ms(), self.interval);
+        let due = self.kept.due(&view.read(), now, self.interval);
         let pause = Duration::from_secs(snapshot.len() as u64 / BYTES_PER_SECOND);
         self.next_attempt = self.next_attempt.max(now + pause.min(self.interval));
-        node.objects().put(names::snapshot(begun.epoch), vec![snapshot]).await?;
+        node.objects().put(names::snapshot(begun.epoch), vec![snapshot.clone()]).await?;
         let place = self.check_place(begun).await?;
         if !self.set_status(begun, TierStatus { saved_epoch: begun.epoch, ..begun }).await {
             return Ok(());
         }
         self.saved = (now, applied + 1);
-        if !self.is_sweeping.replace(true) {
-            node.world().spawn(sweep_later(node.clone(), sweep, self.is_sweeping.clone()));
-        }
-        let old = place.snapshots.range(..begun.epoch).rev().skip(SPARE_SNAPSHOTS);
+        self.sweeps.offer(&node, sweep);
+        let old = place
+            .snapshots
+            .range(claim.map_or(0, Claim::first_epoch)..begun.epoch)
+            .rev()
+            .skip(SPARE_SNAPSHOTS);
         // The sweep deletes what is left, and reports a failure.
         _ = node.objects().delete(old.map(|epoch| names::snapshot(*epoch)).collect()).await;
+        if let Some(due) = due {
+            self.kept.keep(node.objects(), &place, begun.epoch, snapshot, due).await?;
+        }
         Ok(())
     }
-}
-
-async fn sweep_later<B: BrokerRuntime>(node: Rc<NodeContext<B>>, sweep: Sweep, is_sweeping: Rc<Cell<bool>>) {
-    let (world, interval) = (node.world(), node.conf().remote.upload_interval);
-    // A sweep deletes all snapshots before its own. So its own must not be the newest, or no spare would be left.
-    let saved_epoch = || node.view().read().tier().status().saved_epoch;
-    world.sleep(interval / 2).await;
-    while saved_epoch() <= sweep.epoch() {
-        world.sleep(TICK).await;
-    }
-    // Another broker's sweep may have deleted the manifests of this snapshot.
-    let outcome = sweep.run(node.objects(), world.random()).await;
-    node.note_store_work(
-        StoreWork::Sweep,
-        outcome.as_ref().err().filter(|_| acts_for_cluster(&node)).map(ToString::to_string),
-    );
-    world.sleep((interval / SWEEP_READS_PER_INTERVAL * outcome.unwrap_or(0)).min(SWEEP_PAUSE_MAX)).await;
-    is_sweeping.set(false);
 }

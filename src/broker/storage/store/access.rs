@@ -100,6 +100,12 @@ impl<F: Files> LogReader<'_, F> {
         self.0.count_deletable(now_ms, end) > 0
     }
 
+    /// Compaction has cleaned the log below this offset.
+    #[must_use]
+    pub fn first_dirty(&self) -> Offset {
+        self.0.first_dirty()
+    }
+
     /// Size of all batches.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {

@@ -4,7 +4,8 @@ use super::Settings;
 use crate::cluster::caller::{Log, Record};
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_wire::batch::visit_records;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Content {
@@ -43,6 +44,8 @@ pub(super) struct Ledger {
     seen: BTreeMap<Offset, Record>,
     /// The highest offset that DeleteRecords was given.
     pub(super) deleted: Offset,
+    /// The offsets that a restore has named as lost.
+    lost: BTreeSet<Offset>,
     /// The rising offsets that the group has committed, each with the time of the response.
     pub(super) commits: Vec<(i64, Offset)>,
 }
@@ -59,6 +62,7 @@ impl Ledger {
             written: BTreeMap::new(),
             seen: BTreeMap::new(),
             deleted: 0,
+            lost: BTreeSet::new(),
             commits: Vec::new(),
         }
     }
@@ -101,9 +105,16 @@ impl Ledger {
         self
     }
 
+    /// Notes the offsets that a restore has named as lost. Markers may take some of them.
+    pub(super) fn lose(&mut self, offsets: Range<Offset>) {
+        self.seen.retain(|at, _| !offsets.contains(at));
+        self.lost.extend(offsets);
+    }
+
     /// Checks some records that were read with `read_committed`.
     pub(super) fn check_part(&mut self, log: &Log) {
-        let is_dense = log.records.keys().copied().eq(log.start..log.end);
+        let is_kept = |at: &Offset| !self.lost.contains(at);
+        let is_dense = log.records.keys().copied().filter(is_kept).eq((log.start..log.end).filter(is_kept));
         assert!(is_dense || self.is_compacted, "{}: a gap from {} to {}", self.key, log.start, log.end);
         for (offset, record) in &log.records {
             let first = self.seen.entry(*offset).or_insert_with(|| record.clone());
@@ -118,11 +129,16 @@ impl Ledger {
         assert!(start >= self.deleted && self.may_start_at(start), "{key} starts at {start}");
         assert!(end >= self.end_before(i64::MAX), "{key} has lost the records from {end} on");
         for (offset, record) in &self.seen {
-            assert_eq!(Content::of(record).as_ref(), self.written.get(offset), "{key} at offset {offset}");
+            let written = self.written.get(offset).filter(|_| !self.lost.contains(offset));
+            assert_eq!(Content::of(record).as_ref(), written, "{key} at offset {offset}");
         }
+        // A key whose last record is lost may have any older value.
+        let mut last = BTreeMap::new();
+        last.extend(self.written.iter().filter(|(_, it)| !it.is_aborted).map(|(at, it)| (&it.key, at)));
+        let counts = |it: &Content| !it.is_aborted && !self.lost.contains(last[&it.key]);
         let table = |is_read: &dyn Fn(&Offset) -> bool| {
             let mut latest = BTreeMap::new();
-            let records = self.written.range(start..).filter(|(at, it)| !it.is_aborted && is_read(at));
+            let records = self.written.range(start..).filter(|(at, it)| counts(it) && is_read(at));
             latest.extend(records.map(|(at, it)| (&it.key, it.value.as_ref().map(|_| *at))));
             latest.into_values().flatten().collect::<Vec<_>>()
         };

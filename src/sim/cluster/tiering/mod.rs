@@ -10,13 +10,17 @@
 //! | `links` | narrow links, and brokers that are cut off from the store |
 //! | `runs` | random runs under all faults |
 //! | `scenarios` | situations that random runs don't reach |
+//! | `losses` | stores that lack objects, and takeovers that are undone |
+//! | `upkeep` | the erasure of deleted records, and the cost of quiet partitions |
 
 mod ledger;
 mod links;
+mod losses;
 mod restore;
 mod runs;
 mod scenarios;
 mod slow_reads;
+mod upkeep;
 mod watch;
 mod workload;
 
@@ -221,7 +225,7 @@ impl Site {
 
     async fn snapshot(&self) -> Option<Snapshot> {
         let store = self.bucket.direct();
-        Some(ringlog_backup::Place::read(&store).await.ok()?.newest_snapshot(&store).await.ok()?.0)
+        Some(ringlog_backup::Place::read(&store).await.ok()?.newest(&store).await.ok()?.snapshot)
     }
 
     /// Reads all partitions from their earliest offsets. Nobody may be writing.

@@ -1,12 +1,96 @@
 //! Makes a new cluster from the store alone, and compares it with what the old one had acknowledged.
 
+use super::ledger::Ledger;
 use super::workload::{GROUP, Writer};
 use super::{Site, named};
+use crate::cluster::caller::Log;
 use crate::cluster::writer::committed;
 use crate::cluster::{ClusterLayout, faults, health};
-use ringlog_backup::restore::prepare;
-use ringlog_cluster::{Command, CommandOutcome, TierCommand};
+use crate::objects::Bucket;
+use crate::workload::SimPartition;
+use ringlog_backup::rebuild::Remains;
+use ringlog_backup::restore::{self, Options, Plan};
+use ringlog_backup::{read_blob, read_snapshot};
+use ringlog_cluster::{Claim, Command, CommandOutcome, TierCommand};
+use ringlog_tier::Block;
+use ringlog_wire::Records;
+use ringlog_wire::generated::fetch_response::{AbortedTransaction, PartitionData};
 use std::rc::Rc;
+
+/// A place that is prepared for a new cluster.
+pub(super) struct Restored {
+    bucket: Bucket,
+    claim: Claim,
+    pub(super) plan: Plan,
+}
+
+impl Restored {
+    /// What a partition must have. Checks the time that the restore states.
+    fn ledger(&self, old: &Site, place: SimPartition) -> Ledger {
+        let ledger = old.ledger(place).clone();
+        let planned = &self.plan.partitions[&ledger.key];
+        let (offsets, head) = (
+            planned.offsets(),
+            self.plan.saved.snapshot.state.tier().head(ledger.key).expect("it is planned"),
+        );
+        let first_gap = planned.lost.first().map_or(offsets.end, |(lost, _)| lost.start);
+        assert!(
+            ledger.end_before(planned.gapless_ms) <= first_gap,
+            "{place:?} lacks records from before its stated time"
+        );
+        assert!(
+            ledger.end_before(head.complete_ms) <= offsets.end,
+            "{place:?} is older than stated: {head:?}"
+        );
+        let mut ledger = ledger.cut_at(offsets.end);
+        planned.lost.iter().for_each(|(offsets, _)| ledger.lose(offsets.clone()));
+        // DeleteRecords may have come after the restored state.
+        ledger.deleted = ledger.deleted.min(offsets.start);
+        ledger
+    }
+
+    fn stated_ms(&self) -> i64 {
+        self.plan.partitions.values().map(|it| it.gapless_ms).min().expect("a partition")
+    }
+}
+
+pub(super) async fn prepare(old: &Site, bucket: Bucket, options: Options) -> Restored {
+    let attempt = async |_: &mut _| {
+        let plan = Plan::make(&bucket, options.clone()).await.ok()?;
+        restore::prepare(&bucket, &|| old.exec.below(u64::MAX), plan).await.ok()
+    };
+    let (claim, plan) = old.caller().until("a restore is prepared", attempt).await;
+    Restored { bucket, claim, plan }
+}
+
+/// Compares the prepared logs with the ledgers, which is much quicker than starting a cluster.
+pub(super) async fn check_store(old: &Site, restored: &Restored) {
+    const SOUND: &str = "a restored index is sound";
+    let store = restored.bucket.direct();
+    let state = read_snapshot(&store, restored.claim.first_epoch()).await.expect(SOUND).state;
+    for place in old.places() {
+        let Some(head) = state.tier().head(old.ledger(place).key) else { continue };
+        let (index, mut log) = (
+            Remains::read(&store, &head).await.expect(SOUND),
+            Log { start: head.start, end: head.start, ..Log::default() },
+        );
+        assert!(index.loss.is_none() && !index.has_gap(&head), "{SOUND}");
+        for entry in index.blocks {
+            let block = read_blob(&store, entry.location, Block::decode).await.expect(SOUND);
+            assert_eq!(block.offsets, entry.offsets());
+            let aborted = block
+                .aborted(entry.offsets())
+                .map(|it| AbortedTransaction { producer_id: it.producer.0, first_offset: it.first_offset });
+            let records = Some(Records(vec![block.read(entry.offsets(), usize::MAX, true).0]));
+            log.extend(&PartitionData {
+                records,
+                aborted_transactions: Some(aborted.collect()),
+                ..Default::default()
+            });
+        }
+        restored.ledger(old, place).check_whole(&Log { end: head.end(), ..log });
+    }
+}
 
 /// Ends a cluster, and returns its successor, which suffers some faults while it is restored. The state must be at least as
 /// recent as `since_ms`.
@@ -14,22 +98,34 @@ pub(super) async fn replace(old: &Site, layout: ClusterLayout, since_ms: i64, fa
     old.cut_power();
     // A late snapshot would leave it open which state is restored.
     old.until("no call is late", || old.bucket.is_settled()).await;
-    let saved = old.snapshot().await.expect("the store has a snapshot").state;
-    let attempt = async |_: &mut _| prepare(&old.bucket, &|| old.exec.below(u64::MAX), &[]).await.ok();
-    let prepared = old.caller().until("a restore is prepared", attempt).await;
-    let stated_ms = prepared.state.tier().heads().map(|(_, it)| it.complete_ms).min().expect("a head");
-    assert!(stated_ms >= since_ms, "the state is {} ms too old", since_ms - stated_ms);
-    let new = old.launch_another(layout);
-    for place in old.places() {
-        let ledger = old.ledger(place).clone();
-        let head = saved.tier().head(ledger.key).expect("each partition has a head");
+    let restored = prepare(old, old.bucket.client(), Options::default()).await;
+    assert!(restored.stated_ms() >= since_ms, "the state is {} ms too old", since_ms - restored.stated_ms());
+    assert!(restored.plan.partitions.values().all(|it| it.lost.is_empty() && it.index_loss.is_none()));
+    for ledger in old.ledgers.borrow().values() {
         assert!(
-            ledger.end_before(head.complete_ms) <= head.end(),
-            "{place:?} is older than stated: {head:?}"
+            restored.plan.partitions[&ledger.key].offsets().start >= ledger.deleted,
+            "deleted records are back"
         );
-        new.add_ledger(place, ledger.cut_at(head.end()));
     }
-    let command = TierCommand::BeginRestore { claim: prepared.claim, brokers: layout.brokers as u16 };
+    launch(old, &restored, layout, fault_count).await
+}
+
+/// Starts the cluster of a prepared place, and checks it.
+pub(super) async fn launch(
+    old: &Site,
+    restored: &Restored,
+    layout: ClusterLayout,
+    fault_count: u64,
+) -> Rc<Site> {
+    let new = Site::launch(
+        &old.exec,
+        &old.cluster.network,
+        restored.bucket.client(),
+        super::Plan { layout, ..old.plan },
+        1,
+    );
+    old.places().into_iter().for_each(|place| new.add_ledger(place, restored.ledger(old, place)));
+    let command = TierCommand::BeginRestore { claim: restored.claim, brokers: layout.brokers as u16 };
     let begin = async |_: &mut _| {
         let outcome = new.cluster.nodes[0].first_shard()?.command(Command::Tier(command.clone())).await;
         matches!(outcome, CommandOutcome::Done).then_some(())
@@ -41,7 +137,7 @@ pub(super) async fn replace(old: &Site, layout: ClusterLayout, since_ms: i64, fa
     faults::stop(&new.cluster);
     health::wait_until_healthy(&new.cluster).await;
     new.check_logs().await;
-    check_group(&new, stated_ms).await;
+    check_group(&new, restored.stated_ms()).await;
     check_new_records(&new).await;
     new
 }

@@ -25,10 +25,7 @@ fn run(seed: u64) -> Work {
     run_site(&exec, plan, async |site| {
         let fault_percent = 2 + exec.below(8);
         site.bucket.set_fault_percent(fault_percent);
-        site.create_topic(KEPT.0, 2, COLD).await;
-        site.create_topic(TABLE.0, 1, COMPACTED).await;
-        site.create_topic(SIZED.0, 1, &[("retention.bytes", "6000"), ("local.retention.bytes", "3000")])
-            .await;
+        create_topics(&site).await;
         exec.spawn(site.tasks, invariants::check_until_end(site.cluster.clone()));
         work_under_faults(&site).await;
         let quiet_ms = wall_ms(&exec);
@@ -45,6 +42,12 @@ fn run(seed: u64) -> Work {
     })
 }
 
+pub(super) async fn create_topics(site: &Site) {
+    site.create_topic(KEPT.0, 2, COLD).await;
+    site.create_topic(TABLE.0, 1, COMPACTED).await;
+    site.create_topic(SIZED.0, 1, &[("retention.bytes", "6000"), ("local.retention.bytes", "3000")]).await;
+}
+
 /// Two producers have transactions, because only then can the last stable offset lie within one.
 async fn write(site: Rc<Site>) {
     let [one, other] =
@@ -53,7 +56,7 @@ async fn write(site: Rc<Site>) {
     zip(zip(one, other), zip(plain, follow_end(site, KEPT))).await;
 }
 
-async fn work_under_faults(site: &Rc<Site>) {
+pub(super) async fn work_under_faults(site: &Rc<Site>) {
     let (cluster, exec) = (&site.cluster, &site.exec);
     cluster.spawn(write(site.clone()));
     cluster.spawn(trim(site.clone(), TRIMMED));

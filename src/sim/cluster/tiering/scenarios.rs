@@ -27,16 +27,21 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-const PAIR: ClusterLayout =
+pub(super) const PAIR: ClusterLayout =
     ClusterLayout { brokers: 2, coordinators: 1, factor: 2, min_isr: 1, fault_plan: FaultPlan::Usual };
-const SINGLE: ClusterLayout = ClusterLayout { brokers: 1, factor: 1, ..PAIR };
+pub(super) const SINGLE: ClusterLayout = ClusterLayout { brokers: 1, factor: 1, ..PAIR };
 
 const UNTIERED: Settings = &[("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")];
 
-const PLACE: SimPartition = (0, 0);
+pub(super) const PLACE: SimPartition = (0, 0);
 
 /// Runs a scenario with one partition, whose first records are in the store.
-fn run(seed: u64, layout: ClusterLayout, settings: Settings, scenario: impl AsyncFnOnce(&Rc<Site>, Writer)) {
+pub(super) fn run(
+    seed: u64,
+    layout: ClusterLayout,
+    settings: Settings,
+    scenario: impl AsyncFnOnce(&Rc<Site>, Writer),
+) {
     run_site(&Exec::new(seed), Plan { layout, interval_ms: 200, is_tight: true }, async |site| {
         site.create_topic(PLACE.0, 1, settings).await;
         let mut writer = Writer::start(&site, None).await;
@@ -50,7 +55,7 @@ fn topic(place: SimPartition) -> Resource {
     Resource::Topic(topic_name(place.0))
 }
 
-fn leader(site: &Site) -> &Rc<SimNode> {
+pub(super) fn leader(site: &Site) -> &Rc<SimNode> {
     site.leader(PLACE).expect("the partition has a leader").0
 }
 
@@ -182,7 +187,7 @@ fn the_only_replica_continues_the_log_in_the_store_on_a_new_disk() {
 }
 
 /// Checks that a cluster gives a reason, and from then on leaves the store alone and keeps its records on its disks.
-async fn check_locked_out(site: &Rc<Site>, reason: &str) {
+pub(super) async fn check_locked_out(site: &Rc<Site>, reason: &str) {
     let has_reason = |it: &Condition| matches!(it, Condition::StoreFails { why, .. } if why.contains(reason));
     let shard = || site.cluster.nodes[0].first_shard();
     site.until(reason, || shard().is_some_and(|it| it.conditions().iter().any(has_reason))).await;

@@ -1,8 +1,9 @@
-//! `ringlog store` and `ringlog restore` (`docs/tiered-storage.md`). They speak to the object store, and to no broker.
+//! `ringlog store` and `ringlog restore` (`docs/restore.md`). They speak to the object store, and to no broker.
 #![expect(clippy::disallowed_methods, reason = "these commands run no shard")]
 
 mod check;
 mod contents;
+mod report;
 mod restore;
 
 pub(super) use restore::{Restore, restore};
@@ -12,11 +13,14 @@ use crate::{memory, sources};
 use bytesize::ByteSize;
 use clap::Subcommand;
 use futures_lite::future::block_on;
+use ringlog_backup::{Place, Sweep};
 use ringlog_base::plural;
+use ringlog_commands::ConfirmFlags;
 use ringlog_conf::BrokerConf;
 use ringlog_io::ObjectStore;
 use ringlog_objects::StoreClient;
 use ringlog_rt::print_line;
+use ringlog_tier::names;
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum StoreCommand {
@@ -26,17 +30,28 @@ pub enum StoreCommand {
     Status(ConfigFlags),
     /// Download every object that a restore would need, and check it.
     Verify(ConfigFlags),
+    /// Let the cluster delete the objects that restores have set aside. It first says how many there are.
+    Release {
+        #[command(flatten)]
+        confirm: ConfirmFlags,
+        #[command(flatten)]
+        flags: ConfigFlags,
+    },
 }
 
 pub(super) fn run(command: &StoreCommand) -> Result<(), Vec<String>> {
-    let (StoreCommand::Check(flags) | StoreCommand::Status(flags) | StoreCommand::Verify(flags)) = command;
+    let (StoreCommand::Check(flags)
+    | StoreCommand::Status(flags)
+    | StoreCommand::Verify(flags)
+    | StoreCommand::Release { flags, .. }) = command;
     let (_, store) = open(flags)?;
     match command {
         StoreCommand::Check(_) => block_on(check::run(&store)).map_err(|problem| vec![problem]),
-        StoreCommand::Status(_) => {
-            block_on(contents::show(&store)).map(drop).map_err(|problem| vec![problem])
-        }
+        StoreCommand::Status(_) => block_on(contents::show(&store)).map_err(|problem| vec![problem]),
         StoreCommand::Verify(_) => verify(&store),
+        StoreCommand::Release { confirm, .. } => {
+            block_on(release(&store, confirm)).map_err(|problem| vec![problem])
+        }
     }
 }
 
@@ -65,5 +80,40 @@ fn verify(store: &dyn ObjectStore) -> Result<(), Vec<String>> {
         ByteSize(found.object_bytes),
         found.unreferenced
     ));
+    found.given_up.iter().for_each(|it| print_line(&format!("A restore has given up {it}.")));
+    if found.set_aside > 0 {
+        print_line(&format!(
+            "Restores have set aside {}, until `ringlog store release`.",
+            plural(found.set_aside, "object")
+        ));
+    }
     if found.problems.is_empty() { Ok(()) } else { Err(found.problems) }
+}
+
+async fn release(store: &dyn ObjectStore, confirm: &ConfirmFlags) -> Result<(), String> {
+    let place = Place::read(store).await?;
+    if place.takeovers.is_empty() {
+        print_line("No restore has set anything aside.");
+        return Ok(());
+    }
+    let state = place.newest(store).await?.snapshot.state;
+    if state.tier().status().claim != place.claims.last().copied() {
+        return Err("the cluster that owns the place has to start and to save its state first".to_owned());
+    }
+    let objects = match Sweep::of(state.tier()).set_aside(store, &place).await {
+        Ok((count, bytes)) => {
+            format!("{} with {} that restores have set aside", plural(count, "object"), ByteSize(bytes))
+        }
+        Err(error) if error.is_loss() => {
+            format!("all objects that restores have set aside, which can't be counted because {error}")
+        }
+        Err(error) => return Err(error.into()),
+    };
+    let losses =
+        [objects, "the means to undo the last restore, and to bring back what it has given up".to_owned()];
+    if confirm.review_without_cluster("the object store", &losses)? {
+        store.delete(place.takeovers.iter().map(|it| names::takeover(*it)).collect()).await?;
+        print_line("The cluster's next sweep deletes the objects.");
+    }
+    Ok(())
 }

@@ -11,7 +11,7 @@ use crate::node::NodeContext;
 use crate::partitions::partition::Partition;
 use crate::partitions::replicas::Replicas;
 use crate::partitions::roles::assign;
-use ringlog_backup::read_blob;
+use ringlog_backup::read_prior_state;
 use ringlog_base::{Offset, TopicPartition, WorkQueue};
 use ringlog_cluster::{Location, TierHead};
 use ringlog_io::{ObjectError, World};
@@ -20,7 +20,7 @@ use ringlog_log::state::PriorState;
 use ringlog_metrics::condition::StoreWork;
 use ringlog_replica::ReplicaEvent;
 use ringlog_storage::LogState;
-use ringlog_tier::{Manifest, OpenTransaction, decode_prior_state};
+use ringlog_tier::{Manifest, OpenTransaction};
 use ringlog_wire::batch::{BatchMeta, EndMarker, iter_batches, patch_offsets};
 use std::rc::Rc;
 use std::time::Duration;
@@ -137,6 +137,7 @@ impl<B: BrokerRuntime> Bootstraps<B> {
             let deadline = is_optional.then_some(since + PATIENCE);
             if let Err(why) = (Attempt { all: &self, replicas, key, stage }).run(deadline).await {
                 node.note_store_work(StoreWork::Download, Some(format!("{}: {why}", node.name_of(key))));
+                replicas.get_mut(key).into_iter().for_each(|mut it| it.tier_mut().is_index_suspect = true);
                 node.world().sleep(RETRY_PAUSE).await;
             }
             let Some(mut partition) = replicas.get_mut(key).filter(|it| it.tier().bootstrap.stage == stage)
@@ -210,7 +211,7 @@ impl<B: BrokerRuntime> Attempt<'_, B> {
         let (downloads, node) = (&self.all.downloads, self.replicas.node());
         let read = async {
             let manifest = downloads.wait(&|| downloads.manifest(self.key, at)).await?;
-            let prior = read_blob(node.objects(), manifest.state_location(at), decode_prior_state).await?;
+            let prior = read_prior_state(node.objects(), &manifest, at, node.world().wall_ms()).await?;
             Ok(Some((manifest, prior)))
         };
         let (Some(deadline), mut outcome) = (deadline, Ok(None)) else { return read.await };

@@ -217,6 +217,9 @@ impl<B: BrokerRuntime> Downloads<B> {
         );
         if let Err(error) = &outcome {
             node.metrics().remote_errors_total.add(u64::from(error.kind == ObjectErrorKind::Damaged));
+            if let Some(mut partition) = self.replicas.get_mut(key) {
+                partition.tier_mut().is_index_suspect |= kind != Kind::Block && error.is_loss();
+            }
             node.world().sleep(FAILURE_PAUSE).await;
         }
         if self.cache(kind).borrow_mut().finish(at, outcome, self.now_ms()) {

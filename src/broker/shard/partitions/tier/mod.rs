@@ -6,17 +6,21 @@
 //! | `uploads`, `round`, `upload` | which partitions go up when; their objects and their commit; the blobs of one partition |
 //! | `downloads`, `reads`, `lookups` | the cache of blobs; reads by offset; searches by time |
 //! | `bootstrap` | replicas that begin at the end of the tier |
-//! | `audit` | compacted logs whose copy the store has lost |
+//! | `audit` | indexes and compacted logs that the store has lost |
+//! | `witnesses` | the clocks and versions of the other brokers |
+//! | `erasure` | indexes that lead to deleted records |
 
 mod audit;
 mod bootstrap;
 mod downloads;
+mod erasure;
 mod lookups;
 mod reads;
 mod round;
 mod state;
 mod upload;
 mod uploads;
+mod witnesses;
 
 pub(super) use bootstrap::{follows_tier_instead, must_bootstrap};
 pub(super) use downloads::Missing;
@@ -86,6 +90,8 @@ impl<B: BrokerRuntime> Tiering<B> {
         if node.view().read().tier().is_used() && !self.has_started.replace(true) {
             node.world().spawn(self.clone().tick_task());
             node.world().spawn(audit::audit_task(self.replicas.clone()));
+            node.world().spawn(self.uploads.clone().witness_task());
+            node.world().spawn(erasure::erasure_task(self.downloads.clone()));
         }
     }
 

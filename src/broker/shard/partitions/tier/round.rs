@@ -10,7 +10,7 @@ use ringlog_base::{ErrorCode, Offset, TopicId, TopicPartition, join_all};
 use ringlog_cluster::{Location, ObjectId, TierChange, TierCommand};
 use ringlog_io::{ObjectError, TimeSlice, World};
 use ringlog_metrics::condition::StoreWork;
-use ringlog_tier::checksum;
+use ringlog_tier::contents::measure;
 use ringlog_tier::link::RoundSize;
 use ringlog_tier::packing::{Lifetime, pack};
 use std::cell::Cell;
@@ -134,11 +134,7 @@ impl<B: BrokerRuntime> Round<'_, B> {
         let small = |number: usize| u32::try_from(number).expect("an object is below 4 GiB");
         let (slice, mut locations) = (TimeSlice::begin(node.world()), Vec::new());
         for blob in &blobs {
-            locations.push(Location {
-                len: small(blob.pieces[0].len()),
-                crc: checksum(&blob.pieces[0]),
-                ..Location::default()
-            });
+            locations.push(measure(&blob.pieces));
             slice.yield_if_over(node.world()).await;
         }
         let objects = pack(&blobs.iter().map(|it| (it.topic, it.lifetime, it.len())).collect::<Vec<_>>());

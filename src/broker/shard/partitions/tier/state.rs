@@ -33,6 +33,14 @@ pub(crate) struct TierState {
     pub(super) is_rewriting: bool,
     /// The leader epoch in which an audit has found the store's copy of the compacted log damaged, until an upload replaces it.
     pub(super) copy_lost_in: Option<LeaderEpoch>,
+    /// The store's copy of the compacted log has to be replaced, although its index is sound.
+    pub(super) is_copy_stale: bool,
+    /// The next upload replaces the first block, whose front is deleted.
+    pub(super) cuts_first_block: bool,
+    /// A read of the index has failed since its last audit.
+    pub(super) is_index_suspect: bool,
+    /// No upload begins while the index is being rebuilt.
+    pub(super) is_being_repaired: bool,
     /// How often compaction has made the replica forget aborted transactions.
     pub(crate) compactions: u32,
     pub(crate) bootstrap: Bootstrap,

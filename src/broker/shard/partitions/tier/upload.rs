@@ -5,6 +5,7 @@
 
 use super::downloads::Downloads;
 use super::round::NewBlob;
+use super::witnesses::Witnesses;
 use crate::BrokerRuntime;
 use crate::partitions::partition::Partition;
 use bytes::Bytes;
@@ -12,9 +13,10 @@ use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_cluster::{Location, TierChange, TierHead};
 use ringlog_io::{TimeSlice, World};
 use ringlog_storage::{Batches, LogContents};
+use ringlog_tier::contents::Label;
 use ringlog_tier::packing::Lifetime;
 use ringlog_tier::schedule::{Progress, needs_rewrite};
-use ringlog_tier::{Aborted, Block, Entry, Index, Manifest, Retention, Rewrite, encode_prior_state};
+use ringlog_tier::{Aborted, Block, Entry, Index, LogCopy, Manifest, Retention, Rewrite, Snapshot};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -45,6 +47,9 @@ pub(super) enum Stop {
     Failed(String),
 }
 
+/// A new blob with its label, if it is a block, and its entry without the location.
+type NewEntry = (Entry, Vec<Bytes>);
+
 enum Stage {
     /// The store is needed, and nothing is done yet.
     Planned,
@@ -73,21 +78,27 @@ pub(super) struct Upload<B: BrokerRuntime> {
     wants_rewrite: bool,
     /// The old manifest isn't used, because an audit has found damage.
     is_copy_lost: bool,
+    cuts_first_block: bool,
+    allows_earlier_state: bool,
+    /// The time by which records expire.
+    now_ms: i64,
 }
 
 impl<B: BrokerRuntime> Upload<B> {
     /// `None` unless the replica still leads in this epoch.
     pub(super) fn begin(
         downloads: &Rc<Downloads<B>>,
+        witnesses: &Witnesses,
         key: TopicPartition,
         epoch: LeaderEpoch,
         progress: Progress,
         step_bytes: Option<usize>,
     ) -> Option<Self> {
         let (replicas, base) = (downloads.replicas(), downloads.node().view().read().tier().head(key));
-        let table = replicas.all();
-        let partition =
-            table.get(&key).filter(|it| it.may_be_tiered() && replicas.leads(key) == Some(epoch))?;
+        let (table, now_ms) = (replicas.all(), witnesses.confirmed_ms(downloads.node().now()));
+        let partition = table.get(&key).filter(|it| {
+            it.may_be_tiered() && !it.tier().is_being_repaired && replicas.leads(key) == Some(epoch)
+        })?;
         let (log, conf) = (partition.replica().log(), partition.tier().conf.unwrap_or_default());
         let (is_compacted, mut head) = (log.rules().compacted, base.unwrap_or(TierHead::empty(0)));
         if head.manifest.is_none() {
@@ -96,19 +107,23 @@ impl<B: BrokerRuntime> Upload<B> {
         // The store has records of a compacted log that don't count any more.
         let counted = if is_compacted { TierHead::empty(head.start) } else { head };
         head = head.starting_at(
-            retention(downloads, partition, counted.end()).start(&counted, partition.high_watermark()),
+            retention(downloads, partition, counted.end(), now_ms)
+                .start(&counted, partition.high_watermark()),
         );
         let can_replace = can_replace_copy(partition, &head);
         let is_copy_lost = can_replace && partition.tier().copy_lost_in == Some(epoch);
         let wants_rewrite = can_replace
             && (is_copy_lost
                 || partition.tier().is_rewriting
+                || partition.tier().is_copy_stale
                 || needs_rewrite(&head, replicas.reader(key).size_bytes()));
         // A gap is filled before new records go up, so that the manifest learns of the transactions in their order.
         let upto = if is_copy_lost || can_replace && head.has_gap() { 0 } else { uploadable_end(partition) };
+        let cuts_first_block = partition.tier().cuts_first_block;
         let needs_store = head.end() < upto
+            || cuts_first_block && head.manifest.is_some()
             || wants_rewrite
-            || remote_retention(downloads, partition, head.end()).is_due(&head);
+            || remote_retention(downloads, partition, head.end(), now_ms).is_due(&head);
         let stage = if needs_store { Stage::Planned } else { Stage::Ready };
         let lifetime = Lifetime::of(conf.retention_ms, is_compacted || conf.retention_bytes.is_some());
         Some(Upload {
@@ -124,6 +139,9 @@ impl<B: BrokerRuntime> Upload<B> {
             lifetime,
             wants_rewrite,
             is_copy_lost,
+            cuts_first_block,
+            allows_earlier_state: witnesses.allow_earlier_state(),
+            now_ms,
         })
     }
 
@@ -161,11 +179,31 @@ impl<B: BrokerRuntime> Upload<B> {
             None => Stage::Building(Manifest::default(), Vec::new()),
             Some(at) if self.is_copy_lost => Stage::Building(Manifest::of_gap(&self.head, at), Vec::new()),
             Some(at) => match self.downloads.wait(&|| self.downloads.manifest(self.key, at)).await {
-                Ok(manifest) => Stage::Building(Manifest::clone(&manifest), Vec::new()),
+                Ok(manifest) => Stage::Building(self.with_open_bundle(&manifest).await, Vec::new()),
                 Err(error) => Stage::Stopped(Stop::Failed(error.into())),
             },
         };
         matches!(self.stage, Stage::Building(..))
+    }
+
+    /// Opens the bundle if a new one is due. The upload goes on even if the bundle can't be read.
+    async fn with_open_bundle(&self, manifest: &Manifest) -> Manifest {
+        let (mut manifest, from) = (manifest.clone(), self.mergeable_from());
+        if let Some(bundle) =
+            manifest.index.entries().iter().find(|it| it.is_bundle() && manifest.index.needs_bundle(from))
+            && let Ok(bundle) = self.downloads.wait(&|| self.downloads.page(self.key, bundle.location)).await
+        {
+            manifest.index.open_bundle(&bundle);
+        }
+        manifest
+    }
+
+    /// A compacted log merges no blocks, because it may have lost a tombstone whose value is in an older block.
+    fn mergeable_from(&self) -> Offset {
+        let start = |it: &Partition| {
+            Some(it.replica().log()).filter(|log| !log.rules().compacted).map(|log| log.log_start())
+        };
+        self.with_leader(start).ok().flatten().unwrap_or(Offset::MAX)
     }
 
     /// Returns the new blocks and pages, and takes their memory from `room`.
@@ -184,10 +222,10 @@ impl<B: BrokerRuntime> Upload<B> {
         );
         blobs
             .into_iter()
-            .map(|((_, bytes), _)| NewBlob {
+            .map(|((entry, pieces), _)| NewBlob {
                 topic: self.key.topic,
-                lifetime: self.lifetime,
-                pieces: vec![bytes],
+                lifetime: if entry.is_bundle() { Lifetime::Manifest } else { self.lifetime },
+                pieces,
             })
             .collect()
     }
@@ -197,12 +235,19 @@ impl<B: BrokerRuntime> Upload<B> {
         manifest: &mut Manifest,
         room: &mut usize,
         slice: &TimeSlice,
-    ) -> Result<Vec<((Entry, Bytes), bool)>, Stop> {
+    ) -> Result<Vec<(NewEntry, bool)>, Stop> {
         if *room == 0 {
             return Err(Stop::NoRoom);
         }
         let (block_bytes, mut merge, state_bytes) = self.with_leader(|it| self.sizes(it, &manifest.index))?;
-        let mut blobs: Vec<_> = manifest.index.due_pages().into_iter().map(|page| (page, false)).collect();
+        let new_copy = self.new_copy();
+        if self.head.manifest.is_none() {
+            manifest.copy = new_copy;
+        }
+        let mut blobs = Vec::from_iter(self.cut_first_block(manifest).await.map(|it| (it, false)));
+        let pages = manifest.index.due_pages_or_bundle(self.mergeable_from());
+        blobs.extend(pages.into_iter().map(|(entry, bytes)| ((entry, vec![bytes]), false)));
+        *room = room.saturating_sub(blobs.iter().map(|((_, pieces), _)| pieces[0].len()).sum());
         let bytes_max = self.step_bytes.unwrap_or(usize::MAX);
         let (mut end, mut left) = (self.head.end(), bytes_max);
         while end < self.upto && *room > 0 && left > bytes_max / 4 {
@@ -211,7 +256,7 @@ impl<B: BrokerRuntime> Upload<B> {
             left = left.saturating_sub(bytes.len());
             manifest.note_transactions(&block);
             (end, *room) = (block.offsets.end, room.saturating_sub(bytes.len()));
-            blobs.push(((Entry { merges, ..self.entry_of(&block) }, bytes), false));
+            blobs.push((self.labelled(&block, bytes, merges, manifest.copy), false));
         }
         let was_rewriting = self.set_rewriting(self.wants_rewrite);
         let goes_on = |it: &Rewrite| {
@@ -219,13 +264,15 @@ impl<B: BrokerRuntime> Upload<B> {
                 && it.leader_epoch == self.epoch
                 && it.index.summary().is_some_and(|it| it.end > self.head.start)
         };
-        let rewrite = manifest
-            .rewrite
-            .take()
-            .filter(goes_on)
-            .unwrap_or(Rewrite { leader_epoch: self.epoch, index: Index::default() });
+        let rewrite = manifest.rewrite.take().filter(goes_on).unwrap_or(Rewrite {
+            leader_epoch: self.epoch,
+            copy: new_copy,
+            index: Index::default(),
+        });
         if self.wants_rewrite {
-            blobs.extend(rewrite.index.due_pages().into_iter().map(|page| (page, true)));
+            blobs.extend(
+                rewrite.index.due_pages().into_iter().map(|(entry, bytes)| ((entry, vec![bytes]), true)),
+            );
             let mut from = rewrite.index.summary().map_or(self.head.start, |it| it.end);
             let fills_gap = self.is_copy_lost || self.head.has_gap();
             if fills_gap && from == self.head.start {
@@ -237,7 +284,7 @@ impl<B: BrokerRuntime> Upload<B> {
                     manifest.note_transactions(&block);
                 }
                 (from, *room) = (block.offsets.end, room.saturating_sub(bytes.len()));
-                blobs.push(((self.entry_of(&block), bytes), true));
+                blobs.push((self.labelled(&block, bytes, 0, rewrite.copy), true));
             }
             manifest.rewrite = Some(rewrite);
         }
@@ -254,21 +301,45 @@ impl<B: BrokerRuntime> Upload<B> {
             .conf
             .and_then(|it| it.retention_ms)
             .map_or(i64::MAX, |ms| ms / MERGED_PARTS_OF_RETENTION);
-        let merge =
-            index.due_merge(log.log_start()..self.upto, block_bytes.min(MERGED_BYTES_MAX) as u64, span_ms);
-        // A compacted log may have lost a tombstone whose value is in an older block.
+        let merge = index.due_merge(
+            self.mergeable_from().max(self.head.start)..self.upto,
+            block_bytes.min(MERGED_BYTES_MAX) as u64,
+            span_ms,
+        );
         // Merging during a catch-up would read the backlog from the disk twice.
-        let may_merge = !log.rules().compacted && self.step_bytes.is_none();
+        let may_merge = self.step_bytes.is_none();
         (block_bytes, merge.filter(|_| may_merge), log.producers().count() * 160)
     }
 
-    /// Records without timestamps expire by the time of their upload.
-    fn entry_of(&self, block: &Block) -> Entry {
-        let mut summary = block.summary();
-        if (i64::MIN + 1..0).contains(&summary.max_timestamp) {
-            summary.max_timestamp = self.downloads.node().world().wall_ms();
-        }
-        Entry { start: block.offsets.start, summary, height: 0, merges: 0, location: Location::default() }
+    fn new_copy(&self) -> LogCopy {
+        let (world, log) = (self.downloads.node().world(), self.downloads.replicas().reader(self.key));
+        LogCopy { id: world.random(), begun_ms: world.wall_ms(), compacted_below: log.first_dirty() }
+    }
+
+    /// Replaces the first block by its records from the log start offset on. A block that can't be read stays.
+    async fn cut_first_block(&self, manifest: &mut Manifest) -> Option<NewEntry> {
+        let (first, start) = (*manifest.index.entries().first()?, self.head.start);
+        (self.cuts_first_block && first.start < start && start < first.summary.end).then_some(())?;
+        let whole = self.downloads.wait(&|| self.downloads.block(self.key, first.location)).await.ok()?;
+        self.downloads.release_block(first.location);
+        let (block, bytes) = whole.cut(start..first.summary.end);
+        let new = self.labelled(&block, bytes, first.merges, manifest.copy);
+        manifest.index.replace_first(&[new.0]);
+        Some(new)
+    }
+
+    fn labelled(&self, block: &Block, bytes: Bytes, merges: i8, copy: LogCopy) -> NewEntry {
+        let (own, end) =
+            (Label::of(block, &bytes, self.downloads.node().world().wall_ms()), block.offsets.end);
+        let label = Label {
+            entry: Entry { merges, ..own.entry },
+            leader_epoch: self.epoch,
+            tier: Some(self.head.start..self.head.end()),
+            complete_ms: if end < self.head.end() { 0 } else { self.complete_ms(end) },
+            copy: copy.id,
+            ..own
+        };
+        (label.entry, vec![bytes, label.encode()])
     }
 
     /// Pauses or resumes compaction. Returns whether it was paused.
@@ -348,21 +419,29 @@ impl<B: BrokerRuntime> Upload<B> {
         locations: &mut dyn Iterator<Item = Location>,
     ) -> Option<NewBlob> {
         let (mut manifest, entries) = self.take_building()?;
+        let old_bytes = manifest.index.summary().map_or(0, |it| it.bytes);
         for ((entry, is_rewrite), location) in entries.into_iter().zip(locations) {
             let rewrite = manifest.rewrite.as_mut().filter(|_| is_rewrite);
             rewrite.map_or(&mut manifest.index, |it| &mut it.index).insert(Entry { location, ..entry });
         }
         manifest.end_rewrite_if_complete();
         let end = manifest.index.summary().map_or(self.head.end(), |it| it.end);
+        let new_bytes = manifest.index.summary().map_or(0, |it| it.bytes).saturating_sub(old_bytes);
+        let trimmed = self.trim(&mut manifest.index, end).await;
+        let layers = &self.downloads.node().conf().layers;
+        manifest.defaults = Snapshot::DEFAULTS.map(|name| layers.value(name).0.to_owned()).into();
         let prior = |it: &Partition| {
-            (encode_prior_state(it.producers(), it.epochs(), end), it.epochs().epoch_at(end - 1))
+            manifest.index.entries().first()?;
+            let before = Some(&self.head).filter(|_| self.allows_earlier_state && !self.wants_rewrite);
+            Some((
+                manifest.next_state(before, new_bytes, it.producers(), it.epochs()),
+                it.epochs().epoch_at(end - 1),
+            ))
         };
-        match self.trim(&mut manifest.index, end).await.and_then(|()| self.with_leader(prior)) {
+        match trimmed.and_then(|()| self.with_leader(prior)) {
             Err(stop) => self.stage = Stage::Stopped(stop),
-            Ok(_) if manifest.index.entries().is_empty() => {
-                (self.head, self.stage) = (self.head.starting_at(end), Stage::Ready)
-            }
-            Ok((state, last_epoch)) => {
+            Ok(None) => (self.head, self.stage) = (self.head.starting_at(end), Stage::Ready),
+            Ok(Some((state, last_epoch))) => {
                 let pieces = vec![manifest.encode(&state), state];
                 self.stage =
                     Stage::Encoded(manifest, last_epoch.max(Some(self.head.last_epoch)).unwrap_or_default());
@@ -373,7 +452,7 @@ impl<B: BrokerRuntime> Upload<B> {
     }
 
     async fn trim(&self, index: &mut Index, end: Offset) -> Result<(), Stop> {
-        let retention = self.with_leader(|it| remote_retention(&self.downloads, it, end))?;
+        let retention = self.with_leader(|it| remote_retention(&self.downloads, it, end, self.now_ms))?;
         while let Some(entry) = retention.trim(index, self.head.start) {
             let page = self.downloads.wait(&|| self.downloads.page(self.key, entry.location)).await;
             index.replace_first(page.map_err(|error| Stop::Failed(error.into()))?.entries());
@@ -391,12 +470,16 @@ impl<B: BrokerRuntime> Upload<B> {
         self.stage = Stage::Ready;
     }
 
-    /// What is to be committed. Even an upload that has failed may have moved the start.
-    pub(super) fn change(&self) -> Option<TierChange> {
+    /// `TierHead::complete_ms` for a tier with this end.
+    fn complete_ms(&self, end: Offset) -> i64 {
         // A new leader restarts the rewrite of a first copy only if `complete_ms` is 0, so it stays 0 until the rewrite ends.
         let is_unfinished = self.head.complete_ms == 0 && self.wants_rewrite;
-        let reached_ms = if is_unfinished { 0 } else { self.progress.complete_ms(self.head.end()) };
-        let head = TierHead { complete_ms: self.head.complete_ms.max(reached_ms), ..self.head };
+        self.head.complete_ms.max(if is_unfinished { 0 } else { self.progress.complete_ms(end) })
+    }
+
+    /// What is to be committed. Even an upload that has failed may have moved the start.
+    pub(super) fn change(&self) -> Option<TierChange> {
+        let head = TierHead { complete_ms: self.complete_ms(self.head.end()), ..self.head };
         let change = TierChange {
             partition: self.key,
             leader_epoch: self.epoch,
@@ -414,11 +497,12 @@ impl<B: BrokerRuntime> Upload<B> {
                 let head = now
                     .filter(|it| it.manifest == self.head.manifest && it.end() >= self.head.end())
                     .ok_or(Stop::Outdated)?;
-                self.set_rewriting(self.wants_rewrite);
-                if let Some(mut partition) =
-                    self.downloads.replicas().get_mut(self.key).filter(|_| self.is_copy_lost)
-                {
-                    partition.tier_mut().copy_lost_in = None;
+                let has_rewritten = self.set_rewriting(self.wants_rewrite);
+                if let Some(mut partition) = self.downloads.replicas().get_mut(self.key) {
+                    let state = partition.tier_mut();
+                    state.copy_lost_in.take_if(|_| self.is_copy_lost);
+                    state.is_copy_stale &= !has_rewritten;
+                    state.cuts_first_block &= !self.cuts_first_block;
                 }
                 Ok(head.end())
             }
@@ -432,12 +516,13 @@ fn retention<B: BrokerRuntime>(
     downloads: &Downloads<B>,
     partition: &Partition,
     tier_end: Offset,
+    now_ms: i64,
 ) -> Retention {
     let (conf, local) =
         (partition.tier().conf.unwrap_or_default(), downloads.replicas().reader(partition.key()));
     Retention::new(
         (conf.retention_ms, conf.retention_bytes),
-        downloads.node().world().wall_ms(),
+        now_ms,
         tier_end,
         local.segments_after(tier_end),
     )
@@ -448,9 +533,10 @@ fn remote_retention<B: BrokerRuntime>(
     downloads: &Downloads<B>,
     partition: &Partition,
     tier_end: Offset,
+    now_ms: i64,
 ) -> Retention {
     match partition.replica().log().rules().compacted {
         true => Retention::new((None, None), 0, tier_end, std::iter::empty()),
-        false => retention(downloads, partition, tier_end),
+        false => retention(downloads, partition, tier_end, now_ms),
     }
 }

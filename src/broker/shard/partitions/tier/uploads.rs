@@ -3,6 +3,7 @@
 use super::downloads::Downloads;
 use super::round::Round;
 use super::upload::{Upload, uploadable_end};
+use super::witnesses::Witnesses;
 use crate::BrokerRuntime;
 use crate::partitions::partition::Partition;
 use ringlog_base::memory::PoolKind;
@@ -60,6 +61,7 @@ pub(super) struct Survey {
 
 pub(super) struct Uploads<B: BrokerRuntime> {
     downloads: Rc<Downloads<B>>,
+    witnesses: Witnesses,
     led: RefCell<BTreeMap<TopicPartition, Led>>,
     /// The number of the last survey, and its time.
     surveyed: Cell<(u64, i64)>,
@@ -81,6 +83,7 @@ impl<B: BrokerRuntime> Uploads<B> {
             Default::default();
         Rc::new(Uploads {
             downloads: downloads.clone(),
+            witnesses: Witnesses::default(),
             led,
             surveyed,
             size: Cell::new(RoundSize::new(downloads.budget().round_bytes)),
@@ -95,6 +98,10 @@ impl<B: BrokerRuntime> Uploads<B> {
 
     pub(super) async fn round_ended(&self) {
         self.round_ended.notified().await;
+    }
+
+    pub(super) async fn witness_task(self: Rc<Self>) {
+        self.witnesses.ask_task(self.downloads.node()).await;
     }
 
     pub(super) fn condition(&self) -> Option<Condition> {
@@ -286,7 +293,7 @@ impl<B: BrokerRuntime> Uploads<B> {
         for (key, step_bytes) in &taken {
             let led = self.led.borrow().get(key).map(|it| (it.epoch, it.progress.clone()));
             uploads.extend(led.and_then(|(epoch, progress)| {
-                Upload::begin(&self.downloads, *key, epoch, progress, *step_bytes)
+                Upload::begin(&self.downloads, &self.witnesses, *key, epoch, progress, *step_bytes)
             }));
             slice.yield_if_over(node.world()).await;
         }

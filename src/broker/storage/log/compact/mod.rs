@@ -85,6 +85,10 @@ impl<F: Files> PartitionLog<F> {
     pub(crate) fn set_first_dirty(&mut self, offset: Offset) {
         self.first_dirty = self.first_dirty.max(offset);
     }
+
+    pub(crate) fn first_dirty(&self) -> Offset {
+        self.first_dirty
+    }
 }
 
 fn sealed_segment<F: Files>(segment: &Segment<F>) -> SealedSegment {

@@ -1,0 +1,359 @@
+//! Makes a partition's index anew from what is left of it, and from the labels of its blocks. A restore and a leader both
+//! do that. A restore also adds the blocks that are newer than its snapshot.
+
+use crate::blobs::{Blocks, REQUESTS_AT_ONCE, read_prior_state, read_sound, retrying, unless_lost};
+use bytes::Bytes;
+use ringlog_base::{LeaderEpoch, Offset, TopicPartition, join_all};
+use ringlog_cluster::{Location, ObjectId, TierHead};
+use ringlog_io::{ObjectError, ObjectStore};
+use ringlog_log::state::PriorState;
+use ringlog_tier::contents::{Label, measure, with_table};
+use ringlog_tier::cover::{Cover, Evidence, Part, Reach};
+use ringlog_tier::replay::{Gap, Replay, at_offsets};
+use ringlog_tier::{Block, Entry, Index, LogCopy, Manifest, decode_prior_state, encode_prior_state, names};
+use std::ops::Range;
+
+/// This many blocks are read around each gap and before the end, for their producers and transactions. Consumers need
+/// no marker, because each block lists its aborted transactions.
+const REPLAYED_BLOCKS: usize = 8;
+const PAGES_PER_OBJECT: usize = 1000;
+
+/// What can be read of a partition's index.
+#[derive(Default)]
+pub struct Remains {
+    pub manifest: Option<Manifest>,
+    /// The blocks with records that aren't deleted.
+    pub blocks: Vec<Entry>,
+    /// The first part of the index that is missing or damaged.
+    pub loss: Option<ObjectError>,
+    epochs: Vec<(LeaderEpoch, Offset)>,
+}
+
+impl Remains {
+    /// # Errors
+    /// The store fails.
+    pub async fn read(store: &dyn ObjectStore, head: &TierHead) -> Result<Self, ObjectError> {
+        let mut it = Remains::default();
+        let Some(at) = head.manifest else { return Ok(it) };
+        it.epochs.push((head.last_epoch, head.end() - 1));
+        let Some(manifest) = it.note(read_sound(store, at, Manifest::decode).await)? else { return Ok(it) };
+        for state in manifest.states(at) {
+            let state = it.note(read_sound(store, state, decode_prior_state).await)?;
+            it.epochs.extend(state.iter().flat_map(|it| it.epochs.entries()));
+        }
+        let rewritten = manifest.rewrite.as_ref().map_or(&[][..], |it| it.index.entries());
+        for (roots, counts) in [(manifest.index.entries(), true), (rewritten, false)] {
+            let mut blocks = Blocks::new(store, roots);
+            while !blocks.is_done() {
+                let entries = it.note(blocks.next(&mut |_| ()).await)?.unwrap_or_default();
+                it.blocks.extend(entries.iter().filter(|it| counts && it.summary.end > head.start));
+            }
+        }
+        Ok(Remains { manifest: Some(manifest), ..it })
+    }
+
+    /// Checks a first block whose front is deleted. A cluster that has had the place meanwhile may have replaced it.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn with_checked_front(
+        mut self,
+        store: &dyn ObjectStore,
+        head: &TierHead,
+    ) -> Result<Self, ObjectError> {
+        if let Some(first) =
+            self.blocks.first().copied().filter(|it| it.start < head.start && !it.is_missing())
+            && self.note(read_sound(store, first.location, Ok).await)?.is_none()
+        {
+            self.blocks.remove(0);
+        }
+        Ok(self)
+    }
+
+    fn note<T>(&mut self, outcome: Result<T, ObjectError>) -> Result<Option<T>, ObjectError> {
+        self.loss = self.loss.take().or_else(|| outcome.as_ref().err().cloned());
+        unless_lost(outcome)
+    }
+
+    /// Whether the blocks of some offsets are unknown.
+    #[must_use]
+    pub fn has_gap(&self, head: &TierHead) -> bool {
+        let known = self.blocks.iter().filter(|it| !it.is_missing());
+        known.map(|it| it.summary.end - it.start.max(head.start)).sum::<Offset>() < head.end() - head.start
+    }
+}
+
+/// How to rebuild a partition.
+pub struct Rebuild<'a> {
+    pub store: &'a dyn ObjectStore,
+    pub key: TopicPartition,
+    pub head: TierHead,
+    pub labels: &'a [Label],
+    /// Whether a block counts, as far as that is known without reading it.
+    pub is_usable: &'a dyn Fn(&Entry) -> bool,
+    pub is_compacted: bool,
+    /// Every block from this offset on is read, which finds changed bytes.
+    pub reads_from: Offset,
+    pub reach: Reach,
+    pub now_ms: i64,
+}
+
+/// An index that isn't written yet.
+pub struct Rebuilt {
+    key: TopicPartition,
+    pub head: TierHead,
+    pub cover: Cover,
+    /// Has the first `kept` parts of the cover.
+    pub manifest: Manifest,
+    kept: usize,
+    /// `None` if the old manifest is sound and has all parts.
+    pub state: Option<PriorState>,
+    gaps: Vec<Gap>,
+}
+
+impl Rebuild<'_> {
+    /// Only reads the store.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn run(&self, remains: &Remains) -> Result<Rebuilt, ObjectError> {
+        let (head, old, mut damaged) = (self.head, remains.manifest.clone().unwrap_or_default(), Vec::new());
+        // The blocks of 0.3.0 don't name their copy of a compacted log, so they replace no block of a sound index.
+        let may_be_foreign = |it: &Label| {
+            self.is_compacted && it.copy == 0 && remains.loss.is_none() && it.entry.start < head.end()
+        };
+        loop {
+            let counts =
+                |it: &Entry| !it.is_missing() && (self.is_usable)(it) && !damaged.contains(&it.location);
+            let indexed: Vec<_> = remains.blocks.iter().copied().filter(counts).collect();
+            let labels: Vec<_> =
+                self.labels.iter().filter(|it| counts(&it.entry) && !may_be_foreign(it)).cloned().collect();
+            let cover = Evidence {
+                offsets: head.start..head.end(),
+                indexed: &indexed,
+                copy: remains.manifest.as_ref().map(|it| it.copy.id),
+                labels: &labels,
+                epochs: &remains.epochs,
+                is_compacted: self.is_compacted,
+                reach: self.reach,
+            }
+            .cover();
+            let same = cover
+                .parts
+                .iter()
+                .zip(&remains.blocks)
+                .take_while(|(part, entry)| part.block == Some(**entry));
+            let kept = Some(same.count())
+                .filter(|it| *it == remains.blocks.len() && remains.loss.is_none())
+                .unwrap_or(0);
+            let is_unchanged =
+                kept == cover.parts.len() && old.open.is_empty() && self.reads_from >= head.end();
+            let mut rebuilt = Rebuilt {
+                key: self.key,
+                head,
+                cover,
+                manifest: old.clone(),
+                kept,
+                state: None,
+                gaps: Vec::new(),
+            };
+            let known = damaged.len();
+            if !is_unchanged {
+                let replay = self.replay(remains, &rebuilt.cover.parts, &mut damaged).await?;
+                let (state, open, gaps) = replay.finish(rebuilt.end());
+                (rebuilt.state, rebuilt.manifest.open, rebuilt.gaps) = (Some(state), open, gaps);
+            }
+            if damaged.len() == known {
+                return Ok(rebuilt);
+            }
+        }
+    }
+
+    /// Adds the blocks that turn out to be lost to `damaged`.
+    async fn replay(
+        &self,
+        remains: &Remains,
+        parts: &[Part],
+        damaged: &mut Vec<Location>,
+    ) -> Result<Replay, ObjectError> {
+        let (mut replay, mut saved, end) = (Replay::default(), None, self.head.end());
+        // The manifest of a lost copy hasn't seen all transactions.
+        if let Some((manifest, at)) = remains.manifest.as_ref().zip(self.head.manifest)
+            && parts.iter().any(|it| it.offsets.end == end)
+            && !self.head.has_gap()
+        {
+            let state = unless_lost(read_prior_state(self.store, manifest, at, self.now_ms).await)?;
+            saved = state.map(|it| (it, &manifest.open));
+        }
+        let unsaved_from = if saved.is_some() { end } else { Offset::MIN };
+        let read = async |index: usize| {
+            let near =
+                &parts[index.saturating_sub(REPLAYED_BLOCKS)..parts.len().min(index + 1 + REPLAYED_BLOCKS)];
+            let is_last =
+                index + REPLAYED_BLOCKS >= parts.len() && parts[index].offsets.start >= unsaved_from;
+            let is_wanted = parts[index].offsets.end > self.reads_from
+                || is_last
+                || parts[index].needs_copy
+                || near.iter().any(|it| it.block.is_none());
+            Some(
+                read_sound(self.store, parts[index].block.filter(|_| is_wanted)?.location, Block::decode)
+                    .await,
+            )
+        };
+        for first in (0..parts.len()).step_by(REQUESTS_AT_ONCE) {
+            let blocks = join_all((first..parts.len()).take(REQUESTS_AT_ONCE).map(&read)).await;
+            for (part, block) in parts[first..].iter().zip(blocks) {
+                match (part.block, block.map(unless_lost).transpose()?) {
+                    (None, _) => replay.lose(part.offsets.clone()),
+                    (Some(_), None) => replay.skip(),
+                    (Some(_), Some(Some(block))) => replay.read(&block, part.offsets.clone(), self.now_ms),
+                    (Some(entry), Some(None)) => damaged.push(entry.location),
+                }
+                if let Some((state, open)) = saved.take_if(|_| part.offsets.end == end) {
+                    replay.resume(state, open, end);
+                }
+            }
+        }
+        Ok(replay)
+    }
+}
+
+/// Writes objects under new names.
+pub struct ObjectWriter<'a> {
+    pub store: &'a dyn ObjectStore,
+    pub epoch: u64,
+    pub random: &'a dyn Fn() -> u64,
+    pub now_ms: i64,
+    /// A rehearsal does everything but send the objects.
+    pub is_rehearsal: bool,
+}
+
+impl ObjectWriter<'_> {
+    /// Returns the location of the first piece.
+    async fn put(&self, pieces: Vec<Bytes>) -> Result<Location, ObjectError> {
+        let object = ObjectId { epoch: self.epoch, random: (self.random)() };
+        let (location, pieces) = (Location { object, ..measure(&pieces) }, with_table(object, pieces));
+        if !self.is_rehearsal {
+            retrying(async || self.store.put(names::object(object), pieces.clone()).await).await?;
+        }
+        Ok(location)
+    }
+
+    async fn put_block(
+        &self,
+        (block, bytes): (Block, Bytes),
+        copy: u64,
+        change: impl FnOnce(&mut Label),
+    ) -> Result<Entry, ObjectError> {
+        let mut label = Label { copy, ..Label::of(&block, &bytes, self.now_ms) };
+        change(&mut label);
+        Ok(Entry { location: self.put(vec![bytes, label.encode()]).await?, ..label.entry })
+    }
+
+    async fn put_pages(&self, index: &mut Index) -> Result<(), ObjectError> {
+        while let pages @ [_, ..] = &index.due_pages()[..] {
+            for some in pages.chunks(PAGES_PER_OBJECT) {
+                let (object, mut position) =
+                    (self.put(some.iter().map(|it| it.1.clone()).collect()).await?.object, 0);
+                for (entry, bytes) in some {
+                    let location = Location { object, position, ..measure(std::slice::from_ref(bytes)) };
+                    index.insert(Entry { location, ..*entry });
+                    position += location.len;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// What becomes of a rebuilt log.
+#[derive(Clone, Copy)]
+pub enum Purpose<'a> {
+    /// Readers stop at a gap, because its blocks may come back.
+    Repair,
+    /// Readers skip the gaps. Open transactions get their markers, which these batches of one record each follow.
+    Restore(&'a [Bytes]),
+}
+
+impl Rebuilt {
+    #[must_use]
+    pub fn end(&self) -> Offset {
+        self.cover.end().unwrap_or(self.head.end())
+    }
+
+    /// Returns the new head.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn write(
+        &self,
+        writer: &ObjectWriter<'_>,
+        purpose: Purpose<'_>,
+    ) -> Result<TierHead, ObjectError> {
+        let (mut manifest, copy, mut added) = (self.manifest.clone(), self.cover.copy, Vec::new());
+        if let Purpose::Restore(batches) = purpose {
+            added.extend(
+                manifest.open.drain(..).map(|it| it.marker(writer.now_ms)).chain(batches.iter().cloned()),
+            );
+        }
+        let has_changed = self.kept < self.cover.parts.len() || !added.is_empty();
+        let Some(state) = self.state.as_ref().filter(|_| has_changed) else { return Ok(self.head) };
+        (manifest.rewrite, manifest.earlier_state) = (None, None);
+        manifest.copy = LogCopy { id: copy, ..manifest.copy };
+        if self.kept == 0 {
+            manifest.index = Index::default();
+        }
+        let mut gaps = self.gaps.iter();
+        for Part { offsets, block, needs_copy } in self.cover.parts[self.kept..].iter().cloned() {
+            manifest.index.insert(match block {
+                Some(entry) if needs_copy => {
+                    let whole = read_sound(writer.store, entry.location, Block::decode).await?;
+                    writer.put_block(whole.cut(offsets), copy, |it| it.entry.merges = entry.merges).await?
+                }
+                Some(entry) => entry,
+                None => {
+                    self.fill(writer, offsets, gaps.next().expect("the replay had each gap"), purpose).await?
+                }
+            });
+        }
+        let last_epoch = state.epochs.entries().iter().fold(self.head.last_epoch, |last, it| last.max(it.0));
+        let (start, end) = (self.end(), self.end().saturating_add_unsigned(added.len() as u64));
+        if start < end {
+            let block =
+                Block::new(self.key, start..end, &[], &at_offsets(added.into_iter(), start, last_epoch));
+            manifest
+                .index
+                .insert(writer.put_block(block, copy, |it| it.tier = Some(self.head.start..start)).await?);
+        }
+        writer.put_pages(&mut manifest.index).await?;
+        let state = encode_prior_state(&state.producers, &state.epochs, end);
+        let at = writer.put(vec![manifest.encode(&state), state]).await?;
+        Ok(TierHead { last_epoch, ..manifest.head(at, self.head) })
+    }
+
+    async fn fill(
+        &self,
+        writer: &ObjectWriter<'_>,
+        offsets: Range<Offset>,
+        gap: &Gap,
+        purpose: Purpose<'_>,
+    ) -> Result<Entry, ObjectError> {
+        // A gap expires with the records after it.
+        let next =
+            self.cover.parts.iter().filter(|it| it.offsets.start >= offsets.end).find_map(|it| it.block);
+        let max_timestamp = next.map_or(self.head.all, |it| it.summary).max_timestamp;
+        match purpose {
+            Purpose::Repair => {
+                Ok(Entry::missing(offsets, max_timestamp, self.head.manifest.unwrap_or_default()))
+            }
+            Purpose::Restore(_) => {
+                let block = Block::new(self.key, offsets, &[], &gap.batches());
+                writer
+                    .put_block(block, self.cover.copy, |it| {
+                        (it.entry.merges, it.entry.summary.max_timestamp) = (Entry::GIVEN_UP, max_timestamp)
+                    })
+                    .await
+            }
+        }
+    }
+}

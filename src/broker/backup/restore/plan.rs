@@ -1,0 +1,272 @@
+//! What a restore would bring back, and what it wouldn't. A plan only reads the store.
+
+use super::groups::lowered_commits;
+use super::retention::{Expiring, keep_retention};
+use crate::Place;
+use crate::blobs::{REQUESTS_AT_ONCE, SMALL_REQUESTS_AT_ONCE};
+use crate::place::Saved;
+use crate::rebuild::{Rebuild, Rebuilt, Remains};
+use crate::scan::{Labels, list_objects, read_contents, scan};
+use bytes::Bytes;
+use ringlog_base::{Offset, TopicPartition, join_all};
+use ringlog_cluster::{ClusterState, MetadataRecord, ObjectId, TierHead, sets_compaction};
+use ringlog_group::OFFSETS_TOPIC;
+use ringlog_io::{ObjectError, ObjectStore};
+use ringlog_tier::contents::Label;
+use ringlog_tier::cover::Reach;
+use ringlog_tier::{Entry, generation_of};
+use ringlog_wire::Str;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// Whether blocks that are newer than the snapshot count even after a gap.
+    pub skips_gaps: bool,
+    /// Whether topics whose records would expire at once lose their retention limits instead.
+    pub keeps_expired: bool,
+    /// The partitions in which `verify` has found damage. All their blocks are read, and those of the others that are
+    /// newer than the snapshot. `None` without a verification.
+    pub suspects: Option<BTreeSet<TopicPartition>>,
+    pub now_ms: i64,
+}
+
+/// One partition of a plan.
+pub struct Planned {
+    pub(super) rebuilt: Rebuilt,
+    /// The commits that lower groups' offsets.
+    pub(super) commits: Vec<Bytes>,
+    /// Why the index has to be rebuilt.
+    pub index_loss: Option<ObjectError>,
+    /// The offsets that the store lacks, each with the object that should have the first of them, if that is known.
+    pub lost: Vec<(Range<Offset>, Option<ObjectId>)>,
+    /// The offsets that an earlier restore has given up, and that the store still lacks.
+    pub given_up: Vec<Range<Offset>>,
+    /// The end of the blocks that lie beyond a gap after the restored end.
+    pub left_out_end: Option<Offset>,
+    /// Every record that was committed before this time is restored. 0 if no such time is known.
+    pub gapless_ms: i64,
+    pub is_compacted: bool,
+}
+
+impl Planned {
+    /// The restored offsets, without the batches that a restore adds.
+    #[must_use]
+    pub fn offsets(&self) -> Range<Offset> {
+        self.rebuilt.head.start..self.rebuilt.end()
+    }
+
+    pub(super) fn blocks(&self) -> impl Iterator<Item = Entry> {
+        self.rebuilt.cover.parts.iter().filter_map(|it| it.block)
+    }
+}
+
+pub struct Plan {
+    /// The state has the settings, sizes and times of the restored cluster, but no new manifests yet.
+    pub saved: Saved,
+    pub partitions: BTreeMap<TopicPartition, Planned>,
+    /// The groups that had read beyond what is restored.
+    pub lowered_groups: BTreeSet<Str>,
+    /// The topics that get a setting of their own, with its name and value, because the brokers' settings are gone.
+    pub pinned: Vec<(Str, &'static str, i64)>,
+    pub expiring: Vec<Expiring>,
+    /// The bytes of the blocks whose topics or whose cluster the snapshot doesn't know yet.
+    pub unknown_bytes: u64,
+    /// The recent objects of which some blocks aren't restored. Most are repeated uploads.
+    pub set_aside: usize,
+    pub(super) options: Options,
+    /// `Takeover::used`.
+    pub(super) used: BTreeSet<ObjectId>,
+    /// The highest generation that has left a trace in the store.
+    pub(super) generation: u16,
+}
+
+impl Plan {
+    /// # Errors
+    /// The store fails, or has no snapshot. The text is for the operator.
+    pub async fn make(store: &dyn ObjectStore, options: Options) -> Result<Self, String> {
+        let place = Place::read(store).await?;
+        let mut saved = place.newest(store).await?;
+        let (state, generation) = (&saved.snapshot.state, generation_of(saved.epoch));
+        let (objects, (takeovers, _)) =
+            (list_objects(store).await?, place.takeovers(store, generation).await?);
+        let (mut labels, mut used, mut unknown_bytes) = (Labels::new(), BTreeSet::new(), 0);
+        // Only objects of these epochs can have been committed after the snapshot.
+        let first_recent = ObjectId { epoch: state.tier().status().epoch_min, random: 0 };
+        let mut recent: Vec<_> = objects.range(first_recent..).map(|(id, bytes)| (*id, *bytes)).collect();
+        recent.retain(|(id, _)| !takeovers.iter().any(|it| it.abandons(id.epoch)));
+        for some in recent.chunks(SMALL_REQUESTS_AT_ONCE) {
+            for (&(id, _), contents) in some.iter().zip(read_contents(store, some, options.now_ms).await?) {
+                used.extend((!contents.is_partial).then_some(id));
+                for label in contents.labels {
+                    let is_known =
+                        state.partition(label.partition).is_some() && state.is_tiered(label.partition.topic);
+                    if is_known && generation_of(id.epoch) <= generation {
+                        labels.entry(label.partition).or_default().push(label);
+                    } else if id.epoch >= state.tier().status().epoch {
+                        unknown_bytes += label.entry.summary.bytes;
+                        used.remove(&id);
+                    }
+                }
+            }
+        }
+        state.tier().heads().for_each(|(key, _)| _ = labels.entry(key).or_default());
+        let survey = Survey { store, state, objects: &objects, options: &options };
+        let mut partitions = survey.examine_all(&labels).await?;
+        // Only a gap is worth a request for every object of the store.
+        let has_gap = |key: &TopicPartition| {
+            partitions[key].rebuilt.cover.gaps().any(|it| it.start < partitions[key].rebuilt.head.end())
+        };
+        let mut all: Labels =
+            labels.iter().filter(|(key, _)| has_gap(key)).map(|(key, it)| (*key, it.clone())).collect();
+        if !all.is_empty() {
+            scan(store, &takeovers, first_recent.epoch, &mut all, options.now_ms).await?;
+            partitions.extend(survey.examine_all(&all).await?);
+        }
+        for (key, labels) in &labels {
+            let parts = partitions[key].rebuilt.cover.parts.iter().filter(|it| !it.needs_copy);
+            let restored: BTreeSet<_> = parts.filter_map(|it| Some(it.block?.location)).collect();
+            let is_left_out = |it: &Entry| {
+                it.summary.end > partitions[key].rebuilt.head.end() && !restored.contains(&it.location)
+            };
+            labels
+                .iter()
+                .filter(|it| is_left_out(&it.entry))
+                .for_each(|it| _ = used.remove(&it.entry.location.object));
+        }
+        let lowered_groups = lower_groups(store, &saved, &mut partitions).await?;
+        for (&partition, planned) in &partitions {
+            let mut head = Box::new(planned.rebuilt.head);
+            head.all.bytes = planned.blocks().map(|it| it.summary.bytes).sum();
+            saved.snapshot.state.apply(&MetadataRecord::TierHead { partition, head });
+        }
+        let (pinned, expiring) = keep_retention(&mut saved.snapshot, &partitions, &options);
+        let generation =
+            objects.last_key_value().map_or(0, |(id, _)| generation_of(id.epoch)).max(generation);
+        Ok(Plan {
+            saved,
+            partitions,
+            lowered_groups,
+            pinned,
+            expiring,
+            unknown_bytes,
+            set_aside: recent.len() - used.len(),
+            options,
+            used,
+            generation,
+        })
+    }
+
+    /// The offsets that this restore would give up.
+    #[must_use]
+    pub fn lost(&self) -> Vec<(TopicPartition, Range<Offset>)> {
+        self.partitions
+            .iter()
+            .flat_map(|(key, it)| it.lost.iter().map(|(offsets, _)| (*key, offsets.clone())))
+            .collect()
+    }
+}
+
+async fn lower_groups(
+    store: &dyn ObjectStore,
+    saved: &Saved,
+    partitions: &mut BTreeMap<TopicPartition, Planned>,
+) -> Result<BTreeSet<Str>, ObjectError> {
+    let (snapshot, mut groups) = (&saved.snapshot, BTreeSet::new());
+    let ends = partitions.iter().map(|(key, it)| (*key, it.offsets().end)).collect();
+    let topic = snapshot.state.topic(OFFSETS_TOPIC).map(|it| it.id);
+    for (_, planned) in partitions.iter_mut().filter(|(key, _)| Some(key.topic) == topic) {
+        for (group, commit) in lowered_commits(store, snapshot, &planned.rebuilt.cover.parts, &ends).await? {
+            groups.insert(group);
+            planned.commits.push(commit);
+        }
+    }
+    Ok(groups)
+}
+
+struct Survey<'a> {
+    store: &'a dyn ObjectStore,
+    state: &'a ClusterState,
+    objects: &'a BTreeMap<ObjectId, u64>,
+    options: &'a Options,
+}
+
+impl Survey<'_> {
+    async fn examine_all(&self, labels: &Labels) -> Result<BTreeMap<TopicPartition, Planned>, String> {
+        let mut all = BTreeMap::new();
+        for some in Vec::from_iter(labels).chunks(REQUESTS_AT_ONCE) {
+            for (&(&key, _), planned) in
+                some.iter().zip(join_all(some.iter().map(|(key, labels)| self.examine(**key, labels))).await)
+            {
+                all.insert(
+                    key,
+                    planned.map_err(|error| format!("{}: {error}", self.state.partition_name(key)))?,
+                );
+            }
+        }
+        Ok(all)
+    }
+
+    async fn examine(&self, key: TopicPartition, labels: &[Label]) -> Result<Planned, ObjectError> {
+        let (saved, epoch) = (self.state.tier().head(key), self.state.tier().status().epoch);
+        // Records that were deleted after the snapshot are no loss, and must not return.
+        let later = labels.iter().filter(|it| saved.is_none() || it.entry.location.object.epoch >= epoch);
+        let start = later.filter_map(|it| Some(it.tier.as_ref()?.start)).max().unwrap_or(0);
+        let head = saved.unwrap_or(TierHead::empty(start)).starting_at(start);
+        let is_compacted = self
+            .state
+            .topic_by_id(key.topic)
+            .is_some_and(|it| it.has_group_state() || sets_compaction(&it.configs));
+        // An object that was given up may have come back.
+        let is_usable = |it: &Entry| {
+            let end = u64::from(it.location.position) + u64::from(it.location.len);
+            !it.is_given_up() && self.objects.get(&it.location.object) >= Some(&end)
+        };
+        let remains = Remains::read(self.store, &head).await?;
+        let rebuild = Rebuild {
+            store: self.store,
+            key,
+            head,
+            labels,
+            is_usable: &is_usable,
+            is_compacted,
+            reads_from: match &self.options.suspects {
+                // A compacted log stays offline until its leader has downloaded every block.
+                _ if is_compacted => Offset::MIN,
+                Some(suspects) if suspects.contains(&key) => Offset::MIN,
+                Some(_) => head.end(),
+                None => Offset::MAX,
+            },
+            reach: if self.options.skips_gaps { Reach::LastBlock } else { Reach::FirstGap },
+            now_ms: self.options.now_ms,
+        };
+        let mut rebuilt = rebuild.run(&remains).await?;
+        let was_given_up = |gap: &Range<Offset>| {
+            let mut entries = remains.blocks.iter().chain(labels.iter().map(|it| &it.entry));
+            entries.any(|it| it.is_given_up() && it.start <= gap.start && gap.end <= it.summary.end)
+        };
+        let (given_up, lost): (Vec<_>, Vec<_>) = rebuilt.cover.gaps().partition(was_given_up);
+        let object_of =
+            |offset| remains.blocks.iter().find(|it| it.offsets().contains(&offset) && !it.is_missing());
+        let saved_ms =
+            if rebuilt.cover.gaps().any(|it| it.start < head.end()) { 0 } else { head.complete_ms };
+        rebuilt.head.complete_ms = head.complete_ms.max(rebuilt.cover.complete_ms);
+        Ok(Planned {
+            commits: Vec::new(),
+            lost: lost
+                .into_iter()
+                .map(|it| (it.clone(), object_of(it.start).map(|it| it.location.object)))
+                .collect(),
+            index_loss: remains.loss,
+            given_up,
+            left_out_end: labels
+                .iter()
+                .filter(|it| it.entry.start > rebuilt.end())
+                .map(|it| it.entry.summary.end)
+                .max(),
+            gapless_ms: rebuilt.cover.gapless_ms.max(saved_ms),
+            is_compacted,
+            rebuilt,
+        })
+    }
+}

@@ -1,0 +1,95 @@
+//! What a store keeps and costs over time.
+
+use super::losses::{SWEEPS, blocks_in, write_blocks};
+use super::scenarios::{PLACE, SINGLE, leader, run};
+use super::workload::{Writer, delete_before, read_whole};
+use super::{COLD, COMPACTED, Site, named, restore};
+use crate::cluster::caller::To;
+use crate::workload::{SimPartition, topic_name};
+use ringlog_admin::settings::Resource;
+use ringlog_admin::topics;
+use ringlog_base::{Offset, TopicPartition};
+use ringlog_seeds::Seeds;
+use ringlog_wire::batch::visit_records;
+use std::collections::BTreeSet;
+
+/// The offsets of a partition's records in any object.
+fn stored(site: &Site, key: TopicPartition) -> BTreeSet<Offset> {
+    let mut offsets = BTreeSet::new();
+    for (_, block) in blocks_in(&site.bucket.objects()).iter().filter(|it| it.1.partition == key) {
+        for (_, batch) in block.batches_from(0) {
+            visit_records(batch, |it| _ = offsets.insert(it.offset)).expect("a batch can be read");
+        }
+    }
+    offsets
+}
+
+#[test]
+fn deleted_records_leave_the_objects_that_they_share_with_live_ones() {
+    const OTHERS: [SimPartition; 4] = [(1, 0), (2, 0), (3, 0), (4, 0)];
+    let [deleted, expired, trimmed, table] = OTHERS;
+    Seeds::new(1, 10).run(|seed| {
+        run(seed, SINGLE, COLD, async |site, mut writer| {
+            let compacted = [COMPACTED, &[("max.compaction.lag.ms", "1000")]].concat();
+            for place in OTHERS {
+                site.create_topic(place.0, 1, if place == table { &compacted } else { &[] }).await;
+            }
+            // Blocks are merged, so some records are in two objects.
+            let mut offsets = Vec::new();
+            for _ in 0..20 {
+                for place in [deleted, expired, table] {
+                    writer.write(place).await;
+                }
+                offsets.push(writer.write(trimmed).await.1);
+                write_blocks(site, &mut writer, 1).await;
+            }
+            site.until_swept().await;
+            let gone = [deleted, expired]
+                .map(|it| site.ledgers.borrow_mut().remove(&it).expect("it was created").key);
+            assert!(gone.iter().all(|key| stored(site, *key).len() >= 40));
+            site.exec.kill(site.tasks);
+            site.caller().run(&To::Any, &topics::delete(&[topic_name(deleted.0)], 5000)).await;
+            site.alter(Resource::Topic(topic_name(expired.0)), &[("retention.ms", "1")]).await;
+            delete_before(site, trimmed, offsets[7]).await;
+            site.exec.sleep(SWEEPS).await;
+            assert_eq!(gone.map(|key| stored(site, key).len()), [0, 0]);
+            for place in [trimmed, table] {
+                let readable = read_whole(site, place).await.records;
+                assert!(readable.len() < site.ledger(place).end_before(i64::MAX) as usize);
+                assert_eq!(stored(site, site.ledger(place).key), readable.into_keys().collect(), "{place:?}");
+            }
+            site.until_swept().await;
+            restore::replace(site, SINGLE, 1, 0).await;
+        });
+    });
+}
+
+#[test]
+fn a_quiet_partition_rarely_uploads_its_many_producers_and_a_new_replica_knows_them_all() {
+    const UPLOADS: usize = 140;
+    Seeds::new(1, 4).run(|seed| {
+        run(seed, SINGLE, COLD, async |site, _| {
+            let mut writers = Vec::new();
+            for _ in 0..300 {
+                let mut writer = Writer::start(site, None).await;
+                let last = writer.write(PLACE).await;
+                writer.caller = site.caller();
+                writers.push((writer, last));
+            }
+            site.until_cold(PLACE).await;
+            let before = site.bucket.sent_data_bytes() - site.ledger(PLACE).sent_bytes;
+            for (writer, last) in &mut writers[..UPLOADS] {
+                *last = writer.write(PLACE).await;
+                site.until_past("a block is uploaded", PLACE, |it| Some(it.head?.end())).await;
+            }
+            let bytes = (site.bucket.sent_data_bytes() - site.ledger(PLACE).sent_bytes - before) / UPLOADS;
+            assert!(bytes < 4000, "an upload costs {bytes} bytes beside its records");
+            site.until_swept().await;
+            site.restart_without_logs(leader(site));
+            let mut caller = site.caller();
+            for (writer, (batch, offset)) in &writers {
+                assert_eq!(writer.producer.deliver(&mut caller, &named(PLACE), batch).await, *offset);
+            }
+        });
+    });
+}
