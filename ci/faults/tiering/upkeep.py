@@ -1,15 +1,19 @@
-"""What a broker does unasked: it writes tiered records once, replaces lost offsets of groups, and explains a silent store."""
+"""What a broker does unasked: it writes tiered records once, replaces lost offsets of groups, and explains a silent store.
+A leader whose clock is a year ahead lets nothing expire in the store."""
 
 import json
 import signal
+import tempfile
 import time
 import urllib.request
+from pathlib import Path
 
-from cluster import Broker, reserve_ports, wait_for
-from common import TIERED, arguments, metric, quick, store_command, wait_for_sweep
+from clocks import Clocks
+from cluster import Broker, Cluster, Machine, reserve_ports, wait_for
+from common import COLD, TIERED, arguments, metric, quick, store_command, wait_for_sweep
 from confluent_kafka import TopicPartition
 from stores import STORES
-from topics import Topic, consumer
+from topics import EARLIEST, Topic, consumer
 
 
 def written_once(broker, _):
@@ -46,12 +50,28 @@ def silent_store(broker, store):
     assert len((page := browse())["messages"]) == 10 and not page["problem"], page
 
 
+def fast_clock(store):
+    year = 365 * 86400
+    with tempfile.TemporaryDirectory() as folder:
+        clocks, settings = Clocks(Path(folder), (1, 2, 3)), {**quick(store), "remote.storage.url": f"{store.url}-clock"}
+        with Cluster(3, settings=settings, machine=Machine(clocks=clocks)) as cluster:
+            topic = Topic(cluster.start().bootstrap, "month", {**COLD, "retention.ms": 30 * 86_400_000}, 3).write(30).cold()
+            clocks.set(1, year)
+            time.sleep(10)
+            topic.check()
+            for number in (2, 3):
+                clocks.set(number, year)
+            wait_for("the records expire by all clocks", lambda: all(topic.offset(EARLIEST, it) == 10 for it in topic.partitions))
+    print("== fast clock")
+
+
 def main():
     with STORES[arguments(__doc__).store]() as store:
         with Broker({**quick(store), "admin.listen": f"127.0.0.1:{reserve_ports()}"}) as broker:
             for case in [written_once, lost_offsets] + [silent_store] * hasattr(store, "process"):
                 case(broker, store)
                 print("==", case.__name__.replace("_", " "))
+        fast_clock(store)
 
 
 if __name__ == "__main__":
