@@ -136,8 +136,12 @@ fn produce_responses_name_the_leader() {
 }
 
 fn fetch(fixture: &mut Fixture, version: i16, rack: &str) -> FetchResponse {
-    let partition =
-        |partition: i32| FetchPartition { partition, partition_max_bytes: 99, ..Default::default() };
+    let partition = |partition: i32| FetchPartition {
+        partition,
+        fetch_offset: 9,
+        partition_max_bytes: 99,
+        ..Default::default()
+    };
     let topic = FetchTopic {
         topic: if version < 13 { "t".into() } else { Str::EMPTY },
         topic_id: if version < 13 { TopicId::ZERO } else { TopicId([1; 16]) },

@@ -114,8 +114,11 @@ fn a_fetch_session_notices_that_a_permission_is_gone() {
     let codes = |response: &FetchResponse| -> Vec<i16> {
         response.responses.iter().flat_map(|topic| &topic.partitions).map(|one| one.error_code).collect()
     };
-    let topics =
-        vec![FetchTopic { topic_id, partitions: vec![FetchPartition::default()], ..Default::default() }];
+    let topics = vec![FetchTopic {
+        topic_id,
+        partitions: vec![FetchPartition { fetch_offset: 9, ..Default::default() }],
+        ..Default::default()
+    }];
     let first = fetch(&mut fixture, 0, 0, topics);
     assert_eq!(codes(&first), [0]);
     assert_eq!(codes(&fetch(&mut fixture, first.session_id, 1, vec![])), [] as [i16; 0], "nothing is new");

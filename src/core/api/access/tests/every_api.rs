@@ -50,7 +50,7 @@ const DATA: &[Row] = &[
         client.ask::<ProduceResponse>(&request).responses[0].partition_responses[0].error_code
     }),
     (1, TOPIC, |client| {
-        let partitions = vec![fetch_request::FetchPartition::default()];
+        let partitions = vec![fetch_request::FetchPartition { fetch_offset: 9, ..Default::default() }];
         let topic = fetch_request::FetchTopic { topic_id: ID, partitions, ..Default::default() };
         let request = FetchRequest { session_epoch: -1, topics: vec![topic], ..Default::default() };
         client.ask::<FetchResponse>(&request).responses[0].partitions[0].error_code
