@@ -14,7 +14,7 @@ use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use ringlog_backup::{Place, Sweep};
 use ringlog_cluster::{Claim, TierCommand, TierStatus};
-use ringlog_io::{ObjectStore, World};
+use ringlog_io::{ObjectErrorKind, ObjectStore, World};
 use ringlog_metrics::condition::StoreWork;
 use ringlog_tier::{Snapshot, names};
 use std::collections::VecDeque;
@@ -173,8 +173,12 @@ impl<B: BrokerRuntime> Snapshots<B> {
             .range(claim.map_or(0, Claim::first_epoch)..begun.epoch)
             .rev()
             .skip(SPARE_SNAPSHOTS);
-        // The sweep deletes what is left, and reports a failure.
-        _ = node.objects().delete(old.map(|epoch| names::snapshot(*epoch)).collect()).await;
+        // The sweep deletes what is left, and reports a failure. But a broker without the permission shouldn't wait for that.
+        if let Err(error) = node.objects().delete(old.map(|epoch| names::snapshot(*epoch)).collect()).await
+            && error.kind == ObjectErrorKind::Denied
+        {
+            node.note_store_work(StoreWork::Sweep, Some(error.into()));
+        }
         if let Some(due) = due {
             self.kept.keep(node.objects(), &place, begun.epoch, snapshot, due).await?;
         }
