@@ -23,6 +23,8 @@ const LOOKUPS_AT_ONCE: usize = 64;
 const REVIEW_PAUSE: Duration = Duration::from_millis(250);
 /// One failed partition fails the whole call of some clients, so a search gets further attempts.
 const RETRIES: usize = 2;
+/// An attempt that has failed after a longer time isn't repeated, because it holds up its connection's other responses.
+const RETRIED_TIME_MAX: Duration = Duration::from_secs(25);
 const RESULTS_MAX: usize = 4096;
 
 /// `None` if only the local log can have the record.
@@ -102,10 +104,14 @@ impl<B: BrokerRuntime> RemoteLookups<B> {
     }
 
     async fn search_with_retries(&self, key: TopicPartition, timestamp: i64) -> Result<Found, ErrorCode> {
+        let world = self.downloads.node().world();
         for _ in 0..=RETRIES {
+            let began = world.mono();
             match self.search(key, timestamp).await {
                 Ok(found) => return Ok(found),
-                Err(error) if error.kind == ObjectErrorKind::Unavailable => {}
+                Err(error)
+                    if error.kind == ObjectErrorKind::Unavailable
+                        && world.mono() < began + RETRIED_TIME_MAX => {}
                 Err(_) => break,
             }
         }

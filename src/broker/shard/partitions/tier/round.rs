@@ -24,7 +24,8 @@ const CHANGES_PER_COMMAND: usize = 2000;
 /// The seconds before each further attempt to write an object. A store that is away for longer fails the round, because
 /// the retention of the round's partitions waits meanwhile.
 const RETRY_PAUSES: [u64; 4] = [0, 1, 2, 4];
-/// A round without any finished object makes no further attempt after this time, because its epoch holds up the sweep.
+/// A round makes no further attempt after this time, because its epoch holds up the sweep. With a finished object, the
+/// time counts from the first failure.
 const FRUITLESS_MAX: Duration = Duration::from_secs(30);
 
 /// A blob, and bytes that have to follow it.
@@ -164,8 +165,10 @@ impl<B: BrokerRuntime> Round<'_, B> {
     ) -> Result<T, ObjectError> {
         let node = self.downloads.node();
         let (began, mut outcome) = (node.world().mono(), write().await);
+        let failed_at = node.world().mono();
         for seconds in RETRY_PAUSES {
-            let may_retry = has_objects.get() || node.world().mono() < began + FRUITLESS_MAX;
+            let may_retry =
+                node.world().mono() < if has_objects.get() { failed_at } else { began } + FRUITLESS_MAX;
             let Some(error) = outcome.as_ref().err().filter(|_| may_retry) else { break };
             node.note_store_work(StoreWork::Upload, Some(error.to_string()));
             node.world().sleep(Duration::from_secs(seconds)).await;
