@@ -61,6 +61,12 @@ fn client(options: &ClientOptions) -> Result<Client, Box<dyn std::error::Error +
     if let Some(time) = value(ClientConfigKey::ConnectTimeout) {
         builder = builder.connect_timeout(humantime::parse_duration(&time)?);
     }
+    if let Some(time) = value(ClientConfigKey::PoolIdleTimeout) {
+        builder = builder.pool_idle_timeout(humantime::parse_duration(&time)?);
+    }
+    if let Some(count) = value(ClientConfigKey::PoolMaxIdlePerHost) {
+        builder = builder.pool_max_idle_per_host(count.parse()?);
+    }
     if let Some(url) = value(ClientConfigKey::ProxyUrl) {
         let excluded = value(ClientConfigKey::ProxyExcludes).and_then(|it| NoProxy::from_string(&it));
         let authority =
@@ -172,7 +178,7 @@ impl Body for Download {
 fn stalled() -> HttpError {
     HttpError::new_boxed(
         HttpErrorKind::Timeout,
-        format!("no answer, and no byte has moved for {STALL:?}").into(),
+        format!("no answer, and no byte has moved for at least {STALL:?}").into(),
     )
 }
 
