@@ -4,14 +4,17 @@ use super::losses::{SWEEPS, blocks_in, write_blocks};
 use super::scenarios::{PLACE, SINGLE, leader, run};
 use super::workload::{Writer, delete_before, read_whole};
 use super::{COLD, COMPACTED, Site, named, restore};
+use crate::broker::ProcessEnd;
 use crate::cluster::caller::To;
 use crate::workload::{SimPartition, topic_name};
 use ringlog_admin::settings::Resource;
 use ringlog_admin::topics;
+use ringlog_backup::Place;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_seeds::Seeds;
 use ringlog_wire::batch::visit_records;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// The offsets of a partition's records in any object.
 fn stored(site: &Site, key: TopicPartition) -> BTreeSet<Offset> {
@@ -90,6 +93,27 @@ fn a_quiet_partition_rarely_uploads_its_many_producers_and_a_new_replica_knows_t
             for (writer, (batch, offset)) in &writers {
                 assert_eq!(writer.producer.deliver(&mut caller, &named(PLACE), batch).await, *offset);
             }
+        });
+    });
+}
+
+#[test]
+fn a_sweep_leaves_a_spare_snapshot_if_no_further_one_can_be_saved() {
+    Seeds::new(1, 4).run(|seed| {
+        run(seed, SINGLE, COLD, async |site, _| {
+            let place = async || Place::read(&site.bucket.direct()).await.expect("the client has no faults");
+            let [broker, coordinator] = [0, 1].map(|nth| &site.cluster.nodes[nth]);
+            broker.end(ProcessEnd::Stop).await;
+            site.until("no call is late", || site.bucket.is_settled()).await;
+            let before = place().await.kept;
+            broker.launch();
+            // The first snapshot after a start is kept, and the first sweep judges by it.
+            while place().await.kept == before {
+                site.exec.sleep(Duration::from_millis(5)).await;
+            }
+            coordinator.end_now(ProcessEnd::Kill);
+            site.exec.sleep(SWEEPS).await;
+            assert!(place().await.snapshots.len() > 1);
         });
     });
 }
