@@ -58,8 +58,10 @@ def fast_clock(store):
             topic = Topic(cluster.start().bootstrap, "month", {**COLD, "retention.ms": 30 * 86_400_000}, 3).write(30).cold()
             clocks.set(1, year)
             time.sleep(10)
+            # A server refuses signatures from the future.
+            clocks.set(1, 0)
             topic.check()
-            for number in (2, 3):
+            for number in (1, 2, 3):
                 clocks.set(number, year)
             wait_for("the records expire by all clocks", lambda: all(topic.offset(EARLIEST, it) == 10 for it in topic.partitions))
     print("== fast clock")
