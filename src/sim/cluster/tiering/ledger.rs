@@ -98,8 +98,12 @@ impl Ledger {
     }
 
     /// The ledger of a restored partition, which ends at an offset.
-    pub(super) fn cut_at(mut self, end: Offset) -> Self {
+    pub(super) fn cut_at(mut self, end: Offset, is_empty: bool) -> Self {
         self.batches.split_off(&end);
+        // DeleteRecords can move the end of an empty tier into a batch that isn't uploaded.
+        if let Some(last) = self.batches.values_mut().next_back().filter(|_| is_empty) {
+            last.end = last.end.min(end);
+        }
         self.written.split_off(&end);
         self.seen.split_off(&end);
         self

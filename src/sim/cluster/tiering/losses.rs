@@ -42,13 +42,16 @@ fn skipping_gaps() -> Options {
 }
 
 /// Checks that a restore from some objects has every offset of their `blocks`, and names all others.
-async fn check_restore(site: &Site, objects: Objects, blocks: &[(&str, Block)]) -> Restored {
+async fn check_restore(site: &Site, objects: Objects, blocks: &[(&str, Block)], verifies: bool) -> Restored {
     let remaining: Vec<_> =
         blocks.iter().filter(|(name, _)| objects.contains_key(*name)).map(|it| &it.1).collect();
     let offsets_of = |key: TopicPartition| {
         remaining.iter().filter(move |it| it.partition == key).flat_map(|it| it.offsets.clone())
     };
-    let restored = prepare(site, site.bucket.another(objects).direct(), skipping_gaps()).await;
+    let bucket = site.bucket.another(objects).direct();
+    let suspects =
+        if verifies { Some(verify(&bucket).await.expect("the copy has a snapshot").damaged) } else { None };
+    let restored = prepare(site, bucket, Options { suspects, ..skipping_gaps() }).await;
     for (key, planned) in restored.plan.partitions.iter().filter(|(_, it)| !it.is_compacted) {
         let is_restored = |at: &Offset| !planned.lost.iter().any(|(offsets, _)| offsets.contains(at));
         let stored: BTreeSet<_> = offsets_of(*key).filter(|at| *at >= planned.offsets().start).collect();
@@ -111,7 +114,10 @@ fn a_restore_has_every_remaining_block_of_a_copy_and_of_a_store_without_any_one_
                 let copies = copy_while_working(&site).await;
                 site.cut_power();
                 for (objects, reached_ms) in copies {
-                    let restored = check_restore(&site, objects.clone(), &blocks_in(&objects)).await;
+                    // A slow copy can have blocks that were erased after its snapshot, which only reading them shows.
+                    let restored =
+                        check_restore(&site, objects.clone(), &blocks_in(&objects), reached_ms.is_none())
+                            .await;
                     for (key, offsets) in restored.plan.lost() {
                         let older =
                             site.ledgers.borrow().values().find(|it| it.key == key).map(|it| {
@@ -128,7 +134,7 @@ fn a_restore_has_every_remaining_block_of_a_copy_and_of_a_store_without_any_one_
                 for name in all.keys() {
                     let mut objects = all.clone();
                     objects.remove(name);
-                    let restored = check_restore(&site, objects, &blocks).await;
+                    let restored = check_restore(&site, objects, &blocks, false).await;
                     for (key, offsets) in restored.plan.lost() {
                         let had = |at| {
                             blocks.iter().any(|(own, it)| {

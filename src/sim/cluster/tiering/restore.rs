@@ -12,7 +12,7 @@ use ringlog_backup::rebuild::Remains;
 use ringlog_backup::restore::{self, Options, Plan};
 use ringlog_backup::{read_blob, read_snapshot};
 use ringlog_cluster::{Claim, Command, CommandOutcome, TierCommand};
-use ringlog_tier::Block;
+use ringlog_tier::{Block, Manifest};
 use ringlog_wire::Records;
 use ringlog_wire::generated::fetch_response::{AbortedTransaction, PartitionData};
 use std::rc::Rc;
@@ -42,7 +42,7 @@ impl Restored {
             ledger.end_before(head.complete_ms) <= offsets.end,
             "{place:?} is older than stated: {head:?}"
         );
-        let mut ledger = ledger.cut_at(offsets.end);
+        let mut ledger = ledger.cut_at(offsets.end, offsets.is_empty());
         planned.lost.iter().for_each(|(offsets, _)| ledger.lose(offsets.clone()));
         // DeleteRecords may have come after the restored state.
         ledger.deleted = ledger.deleted.min(offsets.start);
@@ -75,9 +75,11 @@ pub(super) async fn check_store(old: &Site, restored: &Restored) {
             Log { start: head.start, end: head.start, ..Log::default() },
         );
         assert!(index.loss.is_none() && !index.has_gap(&head), "{SOUND}");
+        let mut seen = Manifest::default();
         for entry in index.blocks {
             let block = read_blob(&store, entry.location, Block::decode).await.expect(SOUND);
             assert_eq!(block.offsets, entry.offsets());
+            seen.note_transactions(&block);
             let aborted = block
                 .aborted(entry.offsets())
                 .map(|it| AbortedTransaction { producer_id: it.producer.0, first_offset: it.first_offset });
@@ -88,6 +90,10 @@ pub(super) async fn check_store(old: &Site, restored: &Restored) {
                 ..Default::default()
             });
         }
+        // The rebuild of a lost index reads all blocks only of a compacted log.
+        let planned = &restored.plan.partitions[&old.ledger(place).key];
+        let is_exact = planned.is_compacted || planned.index_loss.is_none() && planned.lost.is_empty();
+        assert!(seen.open.is_empty() || !is_exact, "{place:?} has open transactions: {:?}", seen.open);
         restored.ledger(old, place).check_whole(&Log { end: head.end(), ..log });
     }
 }
