@@ -1,5 +1,6 @@
 //! The objects that no index leads to, and that a sweep must keep all the same.
 
+use crate::Place;
 use crate::scan::read_contents;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_cluster::ObjectId;
@@ -18,7 +19,19 @@ pub(crate) struct SetAside {
 }
 
 impl SetAside {
-    pub(crate) fn add_takeover(&mut self, takeover: Takeover) {
+    /// Adds the takeovers that have led to a generation. Returns the error of a record that is damaged.
+    pub(crate) async fn add_takeovers(
+        &mut self,
+        store: &dyn ObjectStore,
+        place: &Place,
+        generation: u16,
+    ) -> Result<Option<ObjectError>, ObjectError> {
+        let (takeovers, damage) = place.takeovers(store, generation).await?;
+        takeovers.into_iter().for_each(|it| self.add_takeover(it));
+        Ok(damage)
+    }
+
+    fn add_takeover(&mut self, takeover: Takeover) {
         takeover
             .lost
             .iter()

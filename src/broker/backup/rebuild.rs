@@ -75,7 +75,7 @@ impl Remains {
         unless_lost(outcome)
     }
 
-    /// Whether the blocks of some offsets are unknown.
+    /// Whether the readable entries leave some of the head's offsets without a block.
     #[must_use]
     pub fn has_gap(&self, head: &TierHead) -> bool {
         let known = self.blocks.iter().filter(|it| !it.is_missing());

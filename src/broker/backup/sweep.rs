@@ -94,13 +94,11 @@ impl Sweep {
     ) -> Result<u32, ObjectError> {
         let (mut marks, place) = (self.mark(store, salt).await?, Place::read(store).await?);
         let generation = generation_of(self.status.epoch);
-        // The next owner may have rebuilt an index from objects that are garbage here.
+        // A later owner may have rebuilt an index from objects to which this snapshot doesn't lead.
         if place.claims.last().is_none_or(|it| it.generation != generation) {
             return Ok(marks.reads);
         }
-        let (takeovers, damage) = place.takeovers(store, generation).await?;
-        damage.map_or(Ok(()), Err)?;
-        takeovers.into_iter().for_each(|it| marks.aside.add_takeover(it));
+        marks.aside.add_takeovers(store, &place, generation).await?.map_or(Ok(()), Err)?;
 
         let old =
             place.snapshots.range(..self.status.epoch).filter(|epoch| !marks.aside.has_snapshot(**epoch));
@@ -153,9 +151,7 @@ impl Sweep {
     ) -> Result<(u64, u64), ObjectError> {
         self.status.epoch_min = u64::MAX;
         let (live, mut aside) = (self.mark(store, 0).await?.live, SetAside::default());
-        let (takeovers, damage) = place.takeovers(store, u16::MAX).await?;
-        damage.map_or(Ok(()), Err)?;
-        takeovers.into_iter().for_each(|it| aside.add_takeover(it));
+        aside.add_takeovers(store, place, u16::MAX).await?.map_or(Ok(()), Err)?;
         let mut garbage = crate::scan::list_objects(store)
             .await?
             .into_iter()

@@ -48,9 +48,8 @@ struct Checked {
 pub async fn verify(store: &dyn ObjectStore) -> Result<Verified, String> {
     let place = Place::read(store).await?;
     let Saved { mut snapshot, damage, .. } = place.newest(store).await?;
-    let ((takeovers, other_damage), mut aside) =
-        (place.takeovers(store, u16::MAX).await?, SetAside::default());
-    takeovers.into_iter().for_each(|it| aside.add_takeover(it));
+    let mut aside = SetAside::default();
+    let other_damage = aside.add_takeovers(store, &place, u16::MAX).await?;
     let mut verified = Verified {
         problems: damage.into_iter().chain(other_damage).map(Into::into).collect(),
         ..Verified::default()

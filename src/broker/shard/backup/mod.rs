@@ -91,8 +91,3 @@ impl<B: BrokerRuntime> Backup<B> {
         (brokers > 0 && duty::is_first_choice(&self.node)).then_some(Condition::Restoring { brokers })
     }
 }
-
-/// Two brokers may believe this for a while. Each change of the tier's status names the status that it replaces.
-fn acts_for_cluster<B: BrokerRuntime>(node: &NodeContext<B>) -> bool {
-    node.objects().is_on_duty()
-}

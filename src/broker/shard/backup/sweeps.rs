@@ -1,6 +1,5 @@
 //! When the store is swept.
 
-use super::acts_for_cluster;
 use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use ringlog_backup::{Effort, Erasure, Sweep};
@@ -50,7 +49,7 @@ impl Sweeps {
         let outcome = sweep.run(node.objects(), world.random(), &mut erasure, effort).await;
         node.note_store_work(
             StoreWork::Sweep,
-            outcome.as_ref().err().filter(|_| acts_for_cluster(&node)).map(ToString::to_string),
+            outcome.as_ref().err().filter(|_| node.objects().is_on_duty()).map(ToString::to_string),
         );
         self.erasure.set(erasure);
         self.reads.set(outcome.unwrap_or(0));
