@@ -239,10 +239,11 @@ impl Comparison {
         since_ms.is_some()
     }
 
-    /// Checks the sender of a follower's fetch, and whether the comparison allows the fetch to proceed.
+    /// Checks that a fetch comes from a follower, and that the leader may serve it while the logs are being compared.
     ///
     /// # Errors
-    /// The reply to send instead. `OffsetNotAvailable` with a point of divergence asks the follower for `shared_end`.
+    /// The reply that refuses the fetch. If it has `OffsetNotAvailable` and a point of divergence, the follower must report
+    /// the offset up to which both logs agree (`shared_end`).
     pub(crate) fn check_fetch(
         &self,
         op: &ReadOp,

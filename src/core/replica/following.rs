@@ -87,7 +87,8 @@ impl Following {
         let is_given_up = standing.was_given_up(log.last_epoch());
         if to >= log.high_watermark() || is_compacted_away || is_given_up {
             (self.truncating, self.dispute) = (true, None);
-            // `to` is clamped, so the logs may diverge earlier. A leader has checked the log of an in-sync replica.
+            // The logs may diverge below the log start, where no truncation reaches. An in-sync replica is exempt, because a
+            // leader has checked its log.
             let may_diverge_earlier = to == log.log_start() && is_given_up && !standing.is_relied_on();
             if to < log.log_start() || may_diverge_earlier {
                 out.restart_at = Some(log.history_start());

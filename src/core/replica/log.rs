@@ -151,7 +151,7 @@ impl ReplicaLog {
         }
     }
 
-    /// Leader epoch of the last record below `end`, if the disk or the object store has one.
+    /// Leader epoch of the last record below `end`. `None` if neither the disk nor the object store has a record there.
     pub(crate) fn epoch_before(&self, end: Offset) -> Option<LeaderEpoch> {
         if end > self.history_start() { self.epochs.epoch_at(end - 1) } else { None }
     }

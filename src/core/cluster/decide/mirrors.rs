@@ -241,7 +241,7 @@ fn set_phase(state: &ClusterState, id: TopicId, (from, phase): (Phase, Phase), e
     let Some((topic, mirrored)) = state.topic_by_id(id).zip(state.mirrored(id)) else {
         return refuse(ErrorCode::UnknownTopicId, "A topic was deleted meanwhile.");
     };
-    // The command was sent twice, or another one had the same goal. The ends of the first one stay.
+    // The command was sent twice, or another command has reached this phase. The recorded end offsets must not change.
     if mirrored.phase == phase {
         return Ok(Vec::new());
     }

@@ -217,8 +217,8 @@ fn an_unclean_election_lets_followers_truncate_and_begin_where_the_leader_does()
     assert_eq!(fetch(&mut leader, &mut follower).1.restart_at, Some(0), "offset 1 has a new record");
 }
 
-/// An unclean leader and its follower, whose logs have six and four records and diverge at offset 1. Each has deleted the
-/// records below its start.
+/// Returns an unclean leader with six records and its follower with four. Their logs diverge at offset 1, and start at the
+/// given offsets.
 fn diverged(tier: Option<Range<Offset>>, leaders_start: Offset, followers_start: Offset) -> [Replica; 2] {
     let state = Assignment { unclean_epoch: Some(EPOCH), ..elected(&[]) };
     let mut both = [started(L, &[1], 1, &state), started(A, &[1; 4], 4, &state)];
