@@ -170,7 +170,7 @@ fn peer_frames() -> Vec<Vec<u8>> {
         PeerReply::Propose(Ok(ProposeReply { outcomes: outcomes(), index: 4 })),
         PeerReply::FetchMetadata(Ok(followed)),
         PeerReply::Share(super::share::replies()),
-        PeerReply::Backup { is_on_duty: true, held_epoch: 1 << 40, wall_ms: 7 },
+        PeerReply::Backup { is_on_duty: true, held_epoch: 1 << 40, wall_ms: 7, defaults: vec!["-1".into()] },
         PeerReply::Recall,
         PeerReply::OperatorQuery(vec![Answer::Activity(Box::default()).encode()]),
         PeerReply::Heartbeat(Err(NotController { leader: Some(NodeId(3)) })),

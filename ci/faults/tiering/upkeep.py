@@ -1,5 +1,5 @@
 """What a broker does unasked: it writes tiered records once, replaces lost offsets of groups, and explains a silent store.
-A leader whose clock is a year ahead lets nothing expire in the store."""
+A leader whose clock is a year ahead, or whose file has a short retention, lets nothing expire in the store."""
 
 import json
 import signal
@@ -67,6 +67,23 @@ def fast_clock(store):
     print("== fast clock")
 
 
+def short_retention(store):
+    def restart(broker):
+        broker.stop()
+        broker.settings["log.retention.ms"] = 1000
+        broker.start()
+    with Cluster(3, settings={**quick(store), "remote.storage.url": f"{store.url}-short"}) as cluster:
+        topic = Topic(cluster.start().bootstrap, "week", COLD, 3).write(30).cold()
+        restart(cluster[1])
+        wait_for("the broker leads again", lambda: any(topic.leader(it) == 1 for it in topic.partitions), 120)
+        time.sleep(5)
+        topic.check()
+        restart(cluster[2])
+        restart(cluster[3])
+        wait_for("the records expire by all files", lambda: all(topic.offset(EARLIEST, it) == 10 for it in topic.partitions))
+    print("== short retention in one file")
+
+
 def main():
     with STORES[arguments(__doc__).store]() as store:
         with Broker({**quick(store), "admin.listen": f"127.0.0.1:{reserve_ports()}"}) as broker:
@@ -74,6 +91,7 @@ def main():
                 case(broker, store)
                 print("==", case.__name__.replace("_", " "))
         fast_clock(store)
+        short_retention(store)
 
 
 if __name__ == "__main__":

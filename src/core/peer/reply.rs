@@ -88,6 +88,8 @@ pub enum PeerReply {
         held_epoch: u64,
         /// The broker's clock.
         wall_ms: i64,
+        /// The values of `Snapshot::DEFAULTS` in its configuration.
+        defaults: Vec<String>,
     },
     /// The answers of the shards.
     OperatorQuery(Vec<EncodedAnswer>),
@@ -151,10 +153,11 @@ impl PeerReply {
             PeerReply::Range(reply) => reply.encode(w),
             PeerReply::Share(replies) => share::encode_replies(replies, w),
             PeerReply::Recall => {}
-            PeerReply::Backup { is_on_duty, held_epoch, wall_ms } => {
+            PeerReply::Backup { is_on_duty, held_epoch, wall_ms, defaults } => {
                 w.bool(*is_on_duty);
                 w.i64(held_epoch.cast_signed());
                 w.i64(*wall_ms);
+                w.list(defaults, |w, it| w.string(it, true));
             }
             PeerReply::Mirror(reply) => reply.encode(w),
             PeerReply::Txn(errors) => encode_errors(errors, w),
@@ -211,6 +214,7 @@ impl PeerReply {
                 is_on_duty: r.bool()?,
                 held_epoch: r.i64()?.cast_unsigned(),
                 wall_ms: r.i64()?,
+                defaults: array(r, true, |r| Ok(r.string(true)?.to_string()))?,
             },
             PeerRequestKind::Mirror => PeerReply::Mirror(MirrorReply::decode(r)?),
             PeerRequestKind::Txn => PeerReply::Txn(decode_errors(r)?),

@@ -139,7 +139,7 @@ fn replies() -> Vec<PeerReply> {
     let outcomes = vec![CommandOutcome::Done, CommandOutcome::ProducerIds { first: 0, count: 1000 }];
     vec![
         PeerReply::Share(crate::share::examples().1),
-        PeerReply::Backup { is_on_duty: true, held_epoch: 1 << 40, wall_ms: 7 },
+        PeerReply::Backup { is_on_duty: true, held_epoch: 1 << 40, wall_ms: 7, defaults: vec!["-1".into()] },
         PeerReply::Recall,
         PeerReply::Txn(vec![vec![ErrorCode::None, ErrorCode::InvalidTxnState], vec![]]),
         PeerReply::OperatorQuery(vec![query::Answer::Nothing.encode()]),

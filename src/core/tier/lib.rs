@@ -45,6 +45,6 @@ pub use manifest::{
     EarlierState, LogCopy, Manifest, OpenTransaction, Rewrite, decode_prior_state, encode_prior_state,
 };
 pub use restorable::Restorable;
-pub use retention::Retention;
+pub use retention::{Retention, retention_limits};
 pub use snapshot::Snapshot;
 pub use takeover::{Takeover, generation_of};

@@ -1,9 +1,28 @@
 //! The total retention of a tiered partition. Only its leader decides, and the result counts when the metadata has it.
 
-use crate::{Entry, Index};
-use ringlog_base::Offset;
-use ringlog_cluster::{Summary, TierHead};
+use crate::{Entry, Index, Snapshot};
+use ringlog_base::{NodeId, Offset};
+use ringlog_cluster::{ClusterState, Summary, TierHead, Topic};
 use ringlog_log::retention::RetentionCandidate;
+
+/// The `retention.ms` and `retention.bytes` that a broker applies to a topic, with `u64::MAX` for no limit. `file` has the
+/// values of `Snapshot::DEFAULTS` in the broker's configuration. An unknown value sets no limit.
+#[must_use]
+pub fn retention_limits(
+    state: &ClusterState,
+    topic: &Topic,
+    broker: Option<NodeId>,
+    file: &[String],
+) -> [u64; 2] {
+    let [policy, bytes, ms] = std::array::from_fn(|nth| {
+        let default = Snapshot::DEFAULTS[nth];
+        let dynamic =
+            broker.and_then(|id| state.node_configs(id).get(default)).or(state.broker_configs().get(default));
+        let own = topic.configs.get(default.trim_start_matches("log."));
+        own.or(dynamic).or(file.get(nth)).map_or("", |it| it.trim())
+    });
+    [ms, bytes].map(|it| it.parse().ok().filter(|_| policy.contains("delete")).unwrap_or(u64::MAX))
+}
 
 #[derive(Clone, Debug)]
 pub struct Retention {

@@ -1,9 +1,9 @@
 //! Keeps each topic's effective retention, although the settings of single brokers don't come back.
 
 use super::plan::{Options, Planned};
-use ringlog_base::{NodeId, PartitionIndex, TopicPartition};
-use ringlog_cluster::{MetadataRecord, Topic, is_internal_topic};
-use ringlog_tier::{Retention, Snapshot};
+use ringlog_base::{PartitionIndex, TopicPartition};
+use ringlog_cluster::{MetadataRecord, is_internal_topic};
+use ringlog_tier::{Retention, Snapshot, retention_limits};
 use ringlog_wire::Str;
 use std::collections::BTreeMap;
 
@@ -19,22 +19,6 @@ pub struct Expiring {
     pub limits: [i64; 2],
 }
 
-/// The `LIMITS` that a broker applies to a topic, with `u64::MAX` for no limit. `file` has `Manifest::defaults`, if they are known.
-fn limits_at(snapshot: &Snapshot, topic: &Topic, broker: Option<NodeId>, file: &[String]) -> [u64; 2] {
-    let value = |name: &str| {
-        let (state, default) = (&snapshot.state, format!("log.{name}"));
-        let dynamic = broker
-            .and_then(|id| state.node_configs(id).get(&default))
-            .or(state.broker_configs().get(&default));
-        let of_leader = Snapshot::DEFAULTS.iter().zip(file).find(|it| *it.0 == default).map(|it| it.1);
-        let of_writer = snapshot.defaults.iter().find(|it| it.0 == default).map(|it| &it.1);
-        topic.configs.get(name).or(dynamic).or(of_leader).or(of_writer).map_or("", |it| it.trim())
-    };
-    LIMITS.map(|name| {
-        value(name).parse().ok().filter(|_| value("cleanup.policy").contains("delete")).unwrap_or(u64::MAX)
-    })
-}
-
 /// Gives topics the limits of their most generous replica. Returns `Plan::pinned` and `Plan::expiring`.
 pub(super) fn keep_retention(
     snapshot: &mut Snapshot,
@@ -42,16 +26,19 @@ pub(super) fn keep_retention(
     options: &Options,
 ) -> (Vec<(Str, &'static str, i64)>, Vec<Expiring>) {
     let (mut pinned, mut expiring, mut records) = (Vec::new(), Vec::new(), Vec::new());
+    let writers_file = Vec::from_iter(snapshot.defaults.iter().map(|(_, value)| value.clone()));
     for topic in snapshot.state.topics().filter(|it| !is_internal_topic(&it.name)) {
         let key = |index| TopicPartition { topic: topic.id, partition: PartitionIndex(index) };
-        let (inherited, mut limits) = (limits_at(snapshot, topic, None, &[]), [0; 2]);
+        let limits_at = |broker, file: &[String]| retention_limits(&snapshot.state, topic, broker, file);
+        let (inherited, mut limits) = (limits_at(None, &writers_file), [0; 2]);
         for (index, entry) in (0..).zip(&topic.partitions) {
-            let file = partitions.get(&key(index)).map_or(&[][..], |it| &it.rebuilt.manifest.defaults);
+            let file = partitions.get(&key(index)).map(|it| &it.rebuilt.manifest.defaults);
+            let file = file.filter(|it| !it.is_empty()).unwrap_or(&writers_file);
             // The manifest of an idle partition may be older than the leader's file.
             for [ms, bytes] in entry
                 .replicas
                 .iter()
-                .flat_map(|id| [file, &[]].map(|file| limits_at(snapshot, topic, Some(*id), file)))
+                .flat_map(|id| [file, &writers_file].map(|file| limits_at(Some(*id), file)))
             {
                 limits = [limits[0].max(ms), limits[1].max(bytes)];
             }

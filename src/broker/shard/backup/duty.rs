@@ -11,6 +11,7 @@ use ringlog_base::{NodeId, join_all};
 use ringlog_io::World;
 use ringlog_metrics::condition::StoreWork;
 use ringlog_peer::{PeerReply, PeerRequest};
+use ringlog_tier::Snapshot;
 use std::rc::Rc;
 
 /// A broker gives up the duty after this many failures of the same work in a row.
@@ -102,5 +103,6 @@ pub(super) async fn serve<B: BrokerRuntime>(node: &NodeContext<B>, hands_over: b
         held_epoch: held_epoch(node).await,
         is_on_duty: node.objects().is_on_duty(),
         wall_ms: node.world().wall_ms(),
+        defaults: Snapshot::DEFAULTS.map(|name| node.conf().layers.value(name).0.to_owned()).into(),
     }
 }

@@ -1,7 +1,7 @@
 //! What a store keeps and costs over time.
 
 use super::losses::{SWEEPS, blocks_in, write_blocks};
-use super::scenarios::{PLACE, SINGLE, leader, run};
+use super::scenarios::{PAIR, PLACE, SINGLE, leader, run};
 use super::workload::{Writer, delete_before, read_whole};
 use super::{COLD, COMPACTED, Site, named, restore};
 use crate::broker::ProcessEnd;
@@ -114,6 +114,23 @@ fn a_sweep_leaves_a_spare_snapshot_if_no_further_one_can_be_saved() {
             coordinator.end_now(ProcessEnd::Kill);
             site.exec.sleep(SWEEPS).await;
             assert!(place().await.snapshots.len() > 1);
+        });
+    });
+}
+
+#[test]
+fn records_expire_in_the_store_only_by_the_retention_of_all_replicas() {
+    Seeds::new(2, 8).run(|seed| {
+        run(seed, PAIR, COLD, async |site, mut writer| {
+            let short = [(["log.retention.ms", "log.retention.bytes"][seed as usize % 2], "1")];
+            let start = || site.leader(PLACE).and_then(|(_, it)| it.head).map(|it| it.start);
+            site.alter(Resource::Broker(Some(leader(site).id())), &short).await;
+            write_blocks(site, &mut writer, 4).await;
+            site.until_cold(PLACE).await;
+            assert_eq!(start(), Some(0));
+            site.exec.kill(site.tasks);
+            site.alter(Resource::Broker(None), &short).await;
+            site.until("the records expire", || start() > Some(0)).await;
         });
     });
 }

@@ -62,6 +62,13 @@ enum Stage {
     Stopped(Stop),
 }
 
+/// The total retention and the time, as far as other brokers confirm them.
+#[derive(Clone, Copy, Default)]
+struct Expiry {
+    limits: (Option<i64>, Option<u64>),
+    now_ms: i64,
+}
+
 pub(super) struct Upload<B: BrokerRuntime> {
     downloads: Rc<Downloads<B>>,
     key: TopicPartition,
@@ -80,8 +87,7 @@ pub(super) struct Upload<B: BrokerRuntime> {
     is_copy_lost: bool,
     cuts_first_block: bool,
     allows_earlier_state: bool,
-    /// The time by which records expire.
-    now_ms: i64,
+    expiry: Expiry,
 }
 
 impl<B: BrokerRuntime> Upload<B> {
@@ -95,11 +101,13 @@ impl<B: BrokerRuntime> Upload<B> {
         step_bytes: Option<usize>,
     ) -> Option<Self> {
         let (replicas, base) = (downloads.replicas(), downloads.node().view().read().tier().head(key));
-        let (table, now_ms) = (replicas.all(), witnesses.confirmed_ms(downloads.node().now()));
+        let table = replicas.all();
         let partition = table.get(&key).filter(|it| {
             it.may_be_tiered() && !it.tier().is_being_repaired && replicas.leads(key) == Some(epoch)
         })?;
         let (log, conf) = (partition.replica().log(), partition.tier().conf.unwrap_or_default());
+        let limits = witnesses.confirmed_limits(&downloads.node().view().read(), key, conf);
+        let expiry = Expiry { limits, now_ms: witnesses.confirmed_ms(downloads.node().now()) };
         let (is_compacted, mut head) = (log.rules().compacted, base.unwrap_or(TierHead::empty(0)));
         if head.manifest.is_none() {
             head = head.starting_at(log.log_start());
@@ -107,7 +115,7 @@ impl<B: BrokerRuntime> Upload<B> {
         // The store has records of a compacted log that don't count any more.
         let counted = if is_compacted { TierHead::empty(head.start) } else { head };
         head = head.starting_at(
-            retention(downloads, partition, counted.end(), now_ms)
+            retention(downloads, partition, counted.end(), expiry)
                 .start(&counted, partition.high_watermark()),
         );
         let can_replace = can_replace_copy(partition, &head);
@@ -123,7 +131,7 @@ impl<B: BrokerRuntime> Upload<B> {
         let needs_store = head.end() < upto
             || cuts_first_block && head.manifest.is_some()
             || wants_rewrite
-            || remote_retention(downloads, partition, head.end(), now_ms).is_due(&head);
+            || remote_retention(downloads, partition, head.end(), expiry).is_due(&head);
         let stage = if needs_store { Stage::Planned } else { Stage::Ready };
         let lifetime = Lifetime::of(conf.retention_ms, is_compacted || conf.retention_bytes.is_some());
         Some(Upload {
@@ -141,7 +149,7 @@ impl<B: BrokerRuntime> Upload<B> {
             is_copy_lost,
             cuts_first_block,
             allows_earlier_state: witnesses.allow_earlier_state(),
-            now_ms,
+            expiry,
         })
     }
 
@@ -452,7 +460,7 @@ impl<B: BrokerRuntime> Upload<B> {
     }
 
     async fn trim(&self, index: &mut Index, end: Offset) -> Result<(), Stop> {
-        let retention = self.with_leader(|it| remote_retention(&self.downloads, it, end, self.now_ms))?;
+        let retention = self.with_leader(|it| remote_retention(&self.downloads, it, end, self.expiry))?;
         while let Some(entry) = retention.trim(index, self.head.start) {
             let page = self.downloads.wait(&|| self.downloads.page(self.key, entry.location)).await;
             index.replace_first(page.map_err(|error| Stop::Failed(error.into()))?.entries());
@@ -516,16 +524,10 @@ fn retention<B: BrokerRuntime>(
     downloads: &Downloads<B>,
     partition: &Partition,
     tier_end: Offset,
-    now_ms: i64,
+    expiry: Expiry,
 ) -> Retention {
-    let (conf, local) =
-        (partition.tier().conf.unwrap_or_default(), downloads.replicas().reader(partition.key()));
-    Retention::new(
-        (conf.retention_ms, conf.retention_bytes),
-        now_ms,
-        tier_end,
-        local.segments_after(tier_end),
-    )
+    let local = downloads.replicas().reader(partition.key());
+    Retention::new(expiry.limits, expiry.now_ms, tier_end, local.segments_after(tier_end))
 }
 
 /// The blocks of a compacted log go only when the start has passed them.
@@ -533,10 +535,8 @@ fn remote_retention<B: BrokerRuntime>(
     downloads: &Downloads<B>,
     partition: &Partition,
     tier_end: Offset,
-    now_ms: i64,
+    expiry: Expiry,
 ) -> Retention {
-    match partition.replica().log().rules().compacted {
-        true => Retention::new((None, None), 0, tier_end, std::iter::empty()),
-        false => retention(downloads, partition, tier_end, now_ms),
-    }
+    let is_compacted = partition.replica().log().rules().compacted;
+    retention(downloads, partition, tier_end, if is_compacted { Expiry::default() } else { expiry })
 }
