@@ -1,6 +1,6 @@
 //! Finds out what the store's objects hold, without any index.
 
-use crate::blobs::{SMALL_REQUESTS_AT_ONCE, retrying};
+use crate::blobs::{SMALL_REQUESTS_AT_ONCE, retrying, unless_lost};
 use ringlog_base::{TopicPartition, join_all};
 use ringlog_cluster::ObjectId;
 use ringlog_io::{ObjectError, ObjectStore};
@@ -47,6 +47,23 @@ async fn read_table(
         tail = read(len as u64).await?;
     }
     Ok(Contents::from_table(id, &tail))
+}
+
+/// The positions of the blocks that aren't erased, in ascending order, for each object with a sound table.
+pub(crate) async fn block_positions(
+    store: &dyn ObjectStore,
+    objects: &[(ObjectId, u64)],
+) -> Result<BTreeMap<ObjectId, Vec<u32>>, ObjectError> {
+    let mut all = BTreeMap::new();
+    for some in objects.chunks(SMALL_REQUESTS_AT_ONCE) {
+        let tables = join_all(some.iter().map(|(id, bytes)| read_table(store, *id, *bytes))).await;
+        for (&(id, _), table) in some.iter().zip(tables) {
+            if let Some(table) = unless_lost(table)?.flatten() {
+                all.insert(id, table.labels.iter().map(|it| it.entry.location.position).collect());
+            }
+        }
+    }
+    Ok(all)
 }
 
 /// The contents of each object. An object that has vanished since its listing has no blocks.

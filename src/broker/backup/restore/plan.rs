@@ -6,7 +6,7 @@ use crate::Place;
 use crate::blobs::{REQUESTS_AT_ONCE, SMALL_REQUESTS_AT_ONCE};
 use crate::place::Saved;
 use crate::rebuild::{Rebuild, Rebuilt, Remains};
-use crate::scan::{Labels, list_objects, read_contents, scan};
+use crate::scan::{Labels, block_positions, list_objects, read_contents, scan};
 use bytes::Bytes;
 use ringlog_base::{Offset, TopicPartition, join_all};
 use ringlog_cluster::{ClusterState, MetadataRecord, ObjectId, TierHead, sets_compaction};
@@ -18,6 +18,10 @@ use ringlog_tier::{Entry, generation_of};
 use ringlog_wire::Str;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+
+/// A slow copy of a store can have blocks that were erased after its snapshot. Without a verification, a plan looks for
+/// them in this many objects, which takes about a minute. It takes the oldest objects, because their records go first.
+const TABLES_MAX: usize = 50_000;
 
 #[derive(Clone, Debug, Default)]
 pub struct Options {
@@ -111,7 +115,10 @@ impl Plan {
             }
         }
         state.tier().heads().for_each(|(key, _)| _ = labels.entry(key).or_default());
-        let survey = Survey { store, state, objects: &objects, options: &options };
+        let oldest = objects.iter().take(if options.suspects.is_none() { TABLES_MAX } else { 0 });
+        let positions =
+            block_positions(store, &Vec::from_iter(oldest.map(|(id, bytes)| (*id, *bytes)))).await?;
+        let survey = Survey { store, state, objects: &objects, positions, options: &options };
         let mut partitions = survey.examine_all(&labels).await?;
         // Only a gap is worth a request for every object of the store.
         let has_gap = |key: &TopicPartition| {
@@ -188,6 +195,7 @@ struct Survey<'a> {
     store: &'a dyn ObjectStore,
     state: &'a ClusterState,
     objects: &'a BTreeMap<ObjectId, u64>,
+    positions: BTreeMap<ObjectId, Vec<u32>>,
     options: &'a Options,
 }
 
@@ -220,7 +228,11 @@ impl Survey<'_> {
         // An object that was given up may have come back.
         let is_usable = |it: &Entry| {
             let end = u64::from(it.location.position) + u64::from(it.location.len);
-            !it.is_given_up() && self.objects.get(&it.location.object) >= Some(&end)
+            let is_erased = self
+                .positions
+                .get(&it.location.object)
+                .is_some_and(|all| all.binary_search(&it.location.position).is_err());
+            !it.is_given_up() && !is_erased && self.objects.get(&it.location.object) >= Some(&end)
         };
         let remains = Remains::read(self.store, &head).await?;
         let rebuild = Rebuild {

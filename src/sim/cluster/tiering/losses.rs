@@ -114,10 +114,8 @@ fn a_restore_has_every_remaining_block_of_a_copy_and_of_a_store_without_any_one_
                 let copies = copy_while_working(&site).await;
                 site.cut_power();
                 for (objects, reached_ms) in copies {
-                    // A slow copy can have blocks that were erased after its snapshot, which only reading them shows.
-                    let restored =
-                        check_restore(&site, objects.clone(), &blocks_in(&objects), reached_ms.is_none())
-                            .await;
+                    check_restore(&site, objects.clone(), &blocks_in(&objects), true).await;
+                    let restored = check_restore(&site, objects.clone(), &blocks_in(&objects), false).await;
                     for (key, offsets) in restored.plan.lost() {
                         let older =
                             site.ledgers.borrow().values().find(|it| it.key == key).map(|it| {
