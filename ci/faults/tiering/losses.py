@@ -155,6 +155,26 @@ def undo(store, broker, producers):
     print("== a takeover is undone, and what it has left is released")
 
 
+def undo_two_restores(store, broker, producers):
+    """The second restore follows an undo before the first cluster has saved anything, and the third follows the second."""
+    broker.stop()
+    first = Broker(quick(store, 1000))
+    restore(first, "--take-over")
+    restore(first, "--undo")
+    for _ in range(2):
+        check_restore(store, store.url, producers.topics)
+    broker.start()
+    advice = wait_for("the broker names its generation", lambda: re.findall(r"--undo --to (\d+)", ringlog(
+        "doctor", "-b", broker.address, fails=None)), 60, 1)
+    assert "owns the place again" in restore(first, "--undo", "--to", advice[0])
+    producers.write()
+    for topic in producers.topics:
+        topic.bootstrap = broker.address
+        topic.uploaded().check()
+    wait_for("the store is sound", lambda: "the store lacks" not in store_command(store, "verify", fails=None), 120, 1)
+    print("== a restore after an undo is complete, and two restores are undone at once")
+
+
 def quiet_partition(store, uploads=140):
     """The count includes the snapshots, and one upload of all producers."""
     with Broker({**quick(store, 200), "remote.storage.url": f"{store.url}-quiet"}) as broker, raw(broker.address) as client:
@@ -184,6 +204,7 @@ def main():
             broker.start()
             live_copies(store, producers)
             undo(store, broker, producers)
+            undo_two_restores(store, broker, producers)
 
 
 if __name__ == "__main__":

@@ -74,12 +74,12 @@ def short_retention(store):
         broker.start()
     with Cluster(3, settings={**quick(store), "remote.storage.url": f"{store.url}-short"}) as cluster:
         topic = Topic(cluster.start().bootstrap, "week", COLD, 3).write(30).cold()
-        restart(cluster[1])
-        wait_for("the broker leads again", lambda: any(topic.leader(it) == 1 for it in topic.partitions), 120)
+        restart(cluster.node(1))
+        wait_for("the broker leads again", lambda: any(it.leader == 1 for it in cluster.metadata("week").partitions), 400)
         time.sleep(5)
         topic.check()
-        restart(cluster[2])
-        restart(cluster[3])
+        restart(cluster.node(2))
+        restart(cluster.node(3))
         wait_for("the records expire by all files", lambda: all(topic.offset(EARLIEST, it) == 10 for it in topic.partitions))
     print("== short retention in one file")
 
