@@ -103,6 +103,10 @@ fn a_copy_is_marked_and_a_failover_says_what_expires_and_begins_the_uploads() {
     assert!(copy.expect("mirror delete m --delete-topics --dry-run", "").contains("kept: 1 record"));
     let said = copy.expect("mirror failover m --dry-run", "");
     assert!(said.contains("in topic short: records older than 1ms, which are now 1 record"), "{said}");
-    copy.expect("mirror failover m", "");
+    assert!(
+        copy.expect("mirror failover m --keep-expired", "").contains("the limits of topic short are removed")
+    );
+    described(&copy, "short", |it| it["in_store"].as_i64() > Some(0));
+    assert_eq!(copy.expect("consume short --from-beginning -n 1", ""), "one\n");
     assert!(described(&copy, "kept", |it| it["in_store"].as_i64() > Some(0))["copied_by_mirror"].is_null());
 }

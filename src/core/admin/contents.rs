@@ -224,7 +224,12 @@ impl Contents {
             0 if self.places(topics).any(|place| self.resolve(place, cut).is_none()) => {
                 format!("up to {text}")
             }
-            0 if matches!(cut, Cut::Leaving(1..)) => format!("about {text}"),
+            // The estimate takes all records for equally large, and can be far too low.
+            0 if matches!(cut, Cut::Leaving(1..)) => format!(
+                "about {} of {}",
+                counts.iter().flatten().sum::<i64>(),
+                self.records_text(topics, Cut::End)
+            ),
             0 => text,
             unknown => format!("at least {text} ({unknown} can't be counted)"),
         }
@@ -322,9 +327,9 @@ mod tests {
             (Cut::Time(7), "30", "0 B", "about 30.0 kB of 90.0 kB"),
             (Cut::Time(8), "up to 100", "up to 20.0 kB", "up to 90.0 kB"),
             (Cut::Time(9), "100", "20.0 kB", "90.0 kB"),
-            (Cut::Leaving(100_000), "about 0", "0 B", "0 B"),
-            (Cut::Leaving(60_000), "about 40", "0 B", "about 40.0 kB of 90.0 kB"),
-            (Cut::Leaving(5000), "about 95", "about 15.0 kB of 20.0 kB", "90.0 kB"),
+            (Cut::Leaving(100_000), "about 0 of 100", "0 B", "0 B"),
+            (Cut::Leaving(60_000), "about 40 of 100", "0 B", "about 40.0 kB of 90.0 kB"),
+            (Cut::Leaving(5000), "about 95 of 100", "about 15.0 kB of 20.0 kB", "90.0 kB"),
         ] {
             let sizes = format!("{disks} per replica on the disks and {store} in the object store");
             assert_eq!(contents.text(&topics, cut), format!("{records} records in 1 partition, {sizes}"));

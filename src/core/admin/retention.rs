@@ -36,13 +36,27 @@ pub fn may_delete(changes: Changes<'_>) -> bool {
 /// A rule by which a topic loses records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
-    OlderThan { millis: u64 },
-    LargerThan { bytes: i64 },
-    Compaction { lag_millis: u64 },
-    Tombstones { millis: u64 },
+    OlderThan {
+        millis: u64,
+    },
+    LargerThan {
+        bytes: i64,
+    },
+    Compaction {
+        lag_millis: u64,
+    },
+    Tombstones {
+        millis: u64,
+    },
     TieringOff,
-    LocalOlderThan { millis: u64 },
-    LocalLargerThan { bytes: i64 },
+    LocalOlderThan {
+        millis: u64,
+    },
+    LocalLargerThan {
+        bytes: i64,
+    },
+    /// The rule depends on settings that can't be read.
+    Unknown,
 }
 
 impl Rule {
@@ -72,6 +86,12 @@ impl Rule {
         std::mem::discriminant(&self) == std::mem::discriminant(&other) && self <= other
     }
 
+    /// Whether the object store keeps the records that the rule deletes.
+    #[must_use]
+    pub fn is_local(self) -> bool {
+        matches!(self, Rule::LocalOlderThan { .. } | Rule::LocalLargerThan { .. })
+    }
+
     /// The end of the records that the rule may delete now.
     #[must_use]
     pub fn cut(self, now_ms: i64) -> Cut<'static> {
@@ -80,7 +100,7 @@ impl Rule {
                 Cut::Time(now_ms.saturating_sub_unsigned(millis).max(0))
             }
             Rule::LargerThan { bytes } | Rule::LocalLargerThan { bytes } => Cut::Leaving(bytes),
-            Rule::Compaction { .. } | Rule::Tombstones { .. } => Cut::End,
+            Rule::Compaction { .. } | Rule::Tombstones { .. } | Rule::Unknown => Cut::End,
             Rule::TieringOff => Cut::LocalStart,
         }
     }
@@ -111,10 +131,11 @@ impl Rule {
                 format!("tombstones older than {}, among {amount}", millis_text(millis))
             }
             Rule::TieringOff => format!(
-                "all records in the object store; the leaders' disks lack {}, and the topic has {}",
-                contents.records_text(topics, cut),
-                contents.store_text(topics, Cut::End)
+                "its {}, including the only copy of {}",
+                contents.store_text(topics, Cut::End),
+                contents.records_text(topics, cut)
             ),
+            Rule::Unknown => format!("its settings can't be read, so possibly all of {amount}"),
             Rule::LocalOlderThan { millis } => local(format!("older than {}", millis_text(millis))),
             Rule::LocalLargerThan { bytes } => {
                 local(format!("beyond {} in each partition", size_text(bytes)))
@@ -125,7 +146,8 @@ impl Rule {
 
 /// A topic's limits by time and by size.
 #[must_use]
-pub fn limits(settings: &[Setting]) -> Vec<Rule> {
+pub fn limits(views: &[Vec<Setting>]) -> Vec<Rule> {
+    let Some(settings) = views.first() else { return vec![Rule::Unknown] };
     let mut rules = Rule::all(&values_after(settings, &Resource::Broker(None), &[]));
     rules.retain(|rule| matches!(rule, Rule::OlderThan { .. } | Rule::LargerThan { .. }));
     rules
@@ -144,15 +166,29 @@ pub fn stricter_rules(views: &[Vec<Setting>], resource: &Resource, changes: Chan
         );
     }
     if views.is_empty() {
-        // The user may not read the topic's settings, so any rule may be new.
-        found = rules(&[], changes);
-        found.retain(|rule| *rule != Rule::TieringOff || changes.iter().any(|(name, _)| *name == TIERED));
+        found.extend(changes.iter().filter_map(|(name, value)| rule_without_settings(name, *value)));
     }
     found.sort();
     found.dedup_by(|later, first| {
         first.covers(*later) || matches!((first, later), (Rule::Compaction { .. }, Rule::Tombstones { .. }))
     });
     found
+}
+
+/// The worst that a change can do to a topic whose settings can't be read.
+fn rule_without_settings(name: &str, value: Option<&str>) -> Option<Rule> {
+    let (key, ..) = KEYS.iter().find(|(topic, broker, _)| name == *topic || name == *broker)?;
+    match (*key, value.map(str::trim)) {
+        ("retention.ms", Some(value)) => value.parse().ok().map(|millis| Rule::OlderThan { millis }),
+        ("retention.bytes", Some(value)) => {
+            value.parse().ok().filter(|it| *it >= 0).map(|bytes| Rule::LargerThan { bytes })
+        }
+        ("local.retention.ms" | "local.retention.bytes", _) => None,
+        (TIERED, value) => {
+            value.is_none_or(|it| !it.eq_ignore_ascii_case("true")).then_some(Rule::TieringOff)
+        }
+        _ => Some(Rule::Unknown),
+    }
 }
 
 /// The values of `KEYS` that a topic has after changes at a resource.
@@ -253,6 +289,16 @@ mod tests {
         );
         assert!(stricter_rules(&[], topic, off).contains(&Rule::TieringOff), "the settings are unknown");
         assert_eq!(stricter_rules(&[], topic, &[("retention.ms", Some("-1"))]), []);
+    }
+
+    #[test]
+    fn no_default_stands_in_for_settings_that_cannot_be_read() {
+        let rules = |change| stricter_rules(&[], &Resource::Topic("t".to_owned()), &[change]);
+        assert_eq!(
+            [rules(("retention.ms", None)), rules((POLICY, Some("delete"))), limits(&[])],
+            [[Rule::Unknown]; 3]
+        );
+        assert_eq!(rules(("retention.bytes", Some("9"))), [Rule::LargerThan { bytes: 9 }]);
     }
 
     #[test]

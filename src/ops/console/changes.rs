@@ -93,22 +93,22 @@ pub(crate) fn alter_settings(cluster: &Cluster<'_>, body: &Value) -> Result<Valu
     };
     let resource = Resource::Topic(topic.to_owned());
     cluster.run(alter(&resource, &wanted, true))?;
-    let losses = if retention::may_delete(&wanted) { losses(cluster, topic, &wanted)? } else { Vec::new() };
+    let (losses, destroys) =
+        if retention::may_delete(&wanted) { losses(cluster, topic, &wanted)? } else { (Vec::new(), false) };
     if !is_preview {
         cluster.run(alter(&resource, &wanted, false))?;
     }
-    let destroys = !losses.is_empty();
     let mut result = report(is_preview, &Vec::from_iter(wanted.iter().map(step).chain(losses)));
     result["destroys"] = destroys.into();
     Ok(result)
 }
 
-/// Says what a change of a topic's settings deletes.
+/// Says what a change of a topic's settings deletes, and whether records are lost.
 fn losses(
     cluster: &Cluster<'_>,
     name: &str,
     changes: &[(&str, Option<&str>)],
-) -> Result<Vec<String>, Problem> {
+) -> Result<(Vec<String>, bool), Problem> {
     let (topic, names) = (find(cluster, name)?, [name.to_owned()]);
     let describe = |id| describe_topics(&Resource::Broker(Some(id)), &names, &retention::keys(), true);
     let answers = cluster.run_each(cluster.brokers()?, describe)?.into_iter();
@@ -123,7 +123,8 @@ fn losses(
     let loss = |rule: retention::Rule| {
         Ok(format!("Delete {}.", rule.loss(&contents(cluster, &topic, rule.cut(now_ms))?, &names, now_ms)))
     };
-    rules.into_iter().map(loss).collect()
+    let destroys = !rules.iter().all(|rule| rule.is_local());
+    Ok((rules.into_iter().map(loss).collect::<Result<_, Problem>>()?, destroys))
 }
 
 /// Asks what a topic holds before a cut. Whatever a broker doesn't answer stays unknown.

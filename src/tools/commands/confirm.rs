@@ -113,6 +113,10 @@ pub(crate) struct TopicConfirmFlags {
 }
 
 impl TopicConfirmFlags {
+    pub(crate) fn without_loss(&self) -> Self {
+        TopicConfirmFlags { confirm: self.confirm.without_loss(), ..self.clone() }
+    }
+
     /// Like `ConfirmFlags::review`, but first refuses if one of the topics that lose records is internal.
     pub(crate) async fn review(
         &self,

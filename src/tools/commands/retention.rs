@@ -5,13 +5,19 @@ use super::contents::topic_name;
 use super::report::Report;
 use super::session::Session;
 use super::settings::{Changes, Resource};
+use ringlog_admin::acls;
 use ringlog_admin::contents::Cut;
 use ringlog_admin::retention::{self, Rule};
 use ringlog_admin::settings::Setting;
+use ringlog_base::ErrorCode;
 use ringlog_client::ClientError;
 use ringlog_io::World as _;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// No further lookup by time begins after this time, because each broker would wait for the same object store.
+const LOOKUPS_MAX: Duration = Duration::from_secs(10);
 
 /// The topics that each rule applies to.
 type Affected = BTreeMap<Rule, Vec<MetadataResponseTopic>>;
@@ -38,18 +44,35 @@ pub(crate) async fn review(
     for (rule, topics) in &affected {
         losses.push(loss(session, *rule, topics).await.text);
     }
+    let may_hide =
+        matches!(resource, Resource::Broker(_)) && !rules(&[]).is_empty() && has_authorizer(session).await;
+    if may_hide {
+        losses.insert(
+            0,
+            "possibly records of topics that this user may not describe, which aren't counted".to_owned(),
+        );
+    }
+    let flags = if may_hide || !affected.keys().all(|rule| rule.is_local()) {
+        flags.clone()
+    } else {
+        flags.without_loss()
+    };
     let topics: Vec<MetadataResponseTopic> = affected.into_values().flatten().collect();
     flags.review(session, &resource.text(), &losses, &topics).await
 }
 
+async fn has_authorizer(session: &mut Session) -> bool {
+    let answer = session.run(acls::list(None)).await;
+    !matches!(answer, Err(ClientError::Refused { code, .. }) if code == ErrorCode::SecurityDisabled.code())
+}
+
 /// Says what retention will delete of mirrored topics when they stop following their source.
-pub(crate) async fn overdue(session: &mut Session, names: &[String]) -> Result<Vec<String>, ClientError> {
+pub(crate) async fn overdue(session: &mut Session, names: &[String]) -> Result<Vec<Loss>, ClientError> {
     let (topics, mut losses) = (session.metadata(Some(names)).await?.topics, Vec::new());
-    let rules = |views: &[Vec<Setting>]| retention::limits(views.first().map_or(&[], Vec::as_slice));
-    for (rule, topics) in affected(session, &Resource::Broker(None), &topics, &rules).await? {
-        let Loss { text, is_empty } = loss(session, rule, &topics).await;
-        losses.extend((!is_empty).then_some(text));
+    for (rule, topics) in affected(session, &Resource::Broker(None), &topics, &retention::limits).await? {
+        losses.push(loss(session, rule, &topics).await);
     }
+    losses.retain(|it| !it.topics.is_empty());
     Ok(losses)
 }
 
@@ -74,29 +97,41 @@ async fn affected(
     }
     let mut affected = Affected::new();
     for (topic, name) in topics.iter().zip(&names) {
-        for rule in rules(views.get(name).map_or(&[], Vec::as_slice)) {
+        let mut rules = rules(views.get(name).map_or(&[], Vec::as_slice));
+        // Internal topics are created with compaction alone, so the brokers' limits don't reach them.
+        if topic.is_internal && !views.contains_key(name) && matches!(resource, Resource::Broker(_)) {
+            rules.retain(|rule| *rule == Rule::Unknown);
+        }
+        for rule in rules {
             affected.entry(rule).or_default().push(topic.clone());
         }
     }
     Ok(affected)
 }
 
-struct Loss {
-    text: String,
-    /// The rule is known to delete no present record.
-    is_empty: bool,
+pub(crate) struct Loss {
+    pub(crate) text: String,
+    /// The topics that may lose present records.
+    pub(crate) topics: Vec<String>,
 }
 
 async fn loss(session: &mut Session, rule: Rule, topics: &[MetadataResponseTopic]) -> Loss {
     let (names, now_ms) = (Vec::from_iter(topics.iter().map(topic_name)), session.world.wall_ms());
     let mut contents = session.contents(topics).await;
     if let Cut::Time(timestamp) = rule.cut(now_ms) {
+        let until = session.world.mono() + LOOKUPS_MAX;
         for lookup in contents.lookups(timestamp) {
+            if !session.is_before(until) {
+                break;
+            }
             session.run(lookup).await.into_iter().for_each(|answer| contents.learn(answer));
         }
     }
+    let loses = |name: &&String| {
+        contents.counts(std::slice::from_ref(name), rule.cut(now_ms)).iter().any(|count| *count != Some(0))
+    };
     Loss {
         text: format!("{}: {}", named("topic", &names), rule.loss(&contents, &names, now_ms)),
-        is_empty: contents.counts(&names, rule.cut(now_ms)).iter().all(|count| *count == Some(0)),
+        topics: names.iter().filter(loses).cloned().collect(),
     }
 }

@@ -216,7 +216,8 @@ fn follow(state: &ClusterState, mirror: &Str, local: &Topic, source: SourceTopic
     let own = local.configs.clone().into_iter().filter(|(name, _)| !is_followed_setting(name));
     let configs =
         source.configs.into_iter().filter(|(name, _)| is_followed_setting(name)).chain(own).collect();
-    if configs != local.configs {
+    // A command from before a pause must not undo the retention that an operator has set since.
+    if configs != local.configs && state.mirrored(local.id).is_some_and(|it| it.phase.is_fetching()) {
         records.push(MetadataRecord::TopicConfigs { topic: local.id, configs });
     }
     records.extend(change(state, local.id, |topic| {

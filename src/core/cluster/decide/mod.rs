@@ -167,7 +167,12 @@ pub fn check_config_change(
     let differs = |name: &str| now.get(name) != new.get(name);
     match *target {
         ConfigTarget::Topic(id) => {
-            if now.keys().chain(new.keys()).any(|name| crate::is_followed_setting(name) && differs(name)) {
+            // Retention begins with a failover, so operators must be able to raise it before.
+            let is_paused = state.mirrored(id).is_some_and(|it| it.phase == crate::Phase::Paused);
+            let follows = |name: &str| {
+                crate::is_followed_setting(name) && !(is_paused && name.starts_with("retention."))
+            };
+            if now.keys().chain(new.keys()).any(|name| follows(name) && differs(name)) {
                 mirrors::check_not_mirrored(state, id, "its settings")?;
             }
             tier::check_change(state, id, now, new)

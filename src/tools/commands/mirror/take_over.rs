@@ -7,11 +7,13 @@ use crate::retention;
 use crate::session::{Session, is_passing};
 use clap::Args;
 use ringlog_admin::mirrors::{self, Action};
+use ringlog_admin::settings::{self, Resource};
 use ringlog_base::escape::printable;
 use ringlog_client::ClientError;
 use ringlog_io::World as _;
 use ringlog_wire::Str;
 use ringlog_wire::generated::{AlterMirrorRequest, AlterMirrorResponse};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long the command watches topics whose copy has ended. They may wait for a broker or for a new leader.
@@ -41,6 +43,9 @@ pub struct Promote {
 pub struct Failover {
     #[command(flatten)]
     pub(super) topics: Topics,
+    /// Remove the retention limits of the topics whose records would expire at once.
+    #[arg(long)]
+    keep_expired: bool,
     #[command(flatten)]
     confirm: ConfirmFlags,
 }
@@ -125,11 +130,19 @@ pub(super) async fn failover(session: &mut Session, flags: &Failover) -> Result<
     let preview = session.run(mirrors::alter(request(true))).await?;
     // A copy keeps its records while the source is gone, so they may be far beyond their retention.
     let names = Vec::from_iter(preview.topics.iter().map(ToString::to_string));
-    let mut findings = Findings::from(&preview);
-    let overdue = retention::overdue(session, &names).await?.into_iter();
-    findings.0.extend(
-        overdue.map(|loss| (false, "retention".to_owned(), format!("it begins to delete in {loss}"))),
-    );
+    let overdue = retention::overdue(session, &names).await?;
+    let note = |loss: &retention::Loss| {
+        let text = match flags.keep_expired {
+            true => format!("the limits of {} are removed", named("topic", &loss.topics)),
+            false => format!("without --keep-expired, it begins to delete in {}", loss.text),
+        };
+        (false, "retention".to_owned(), text)
+    };
+    // The losses come first, because a long list is cut.
+    let with_losses = |response: &AlterMirrorResponse| {
+        Findings(overdue.iter().map(note).chain(Findings::from(response).0).collect())
+    };
+    let findings = with_losses(&preview);
     if flags.confirm.is_dry_run() {
         let report = Report::default().fact("would fail over", &texts(&preview.topics)[..]);
         return Ok(findings.add_to(report, "the failover would be refused"));
@@ -140,9 +153,12 @@ pub(super) async fn failover(session: &mut Session, flags: &Failover) -> Result<
     );
     effects.extend(findings.0.iter().map(|(_, subject, text)| format!("{subject}: {text}")));
     flags.confirm.without_loss().review(session, name, &effects).await?;
+    if flags.keep_expired && !overdue.is_empty() {
+        remove_limits(session, &flags.topics, overdue.iter().flat_map(|it| &it.topics).collect()).await?;
+    }
     let response = session.run(mirrors::alter(request(false))).await?;
     let report =
-        Findings::from(&response).add_to(Report::default().fact("failed over", &texts(&topics)[..]), "");
+        with_losses(&response).add_to(Report::default().fact("failed over", &texts(&topics)[..]), "");
     let until = session.world.mono() + CLOSING_MAX;
     match watch(session, name, &topics, until).await? {
         (true, _) => Ok(report),
@@ -150,6 +166,21 @@ pub(super) async fn failover(session: &mut Session, flags: &Failover) -> Result<
             Err(ClientError::Missing { what: "failover", why: "a topic still follows the source".to_owned() })
         }
     }
+}
+
+/// Pauses the topics first, so that a source which comes back doesn't overwrite their settings.
+async fn remove_limits(
+    session: &mut Session,
+    mirror: &Topics,
+    names: BTreeSet<&String>,
+) -> Result<(), ClientError> {
+    let topics = Topics { topic: names.into_iter().cloned().collect(), ..mirror.clone() };
+    session.run(mirrors::alter(topics.request(Action::Pause))).await?;
+    let unlimited = ["retention.ms", "retention.bytes"].map(|key| (key, Some("-1")));
+    for name in topics.topic {
+        session.run(settings::alter(&Resource::Topic(name), &unlimited, false)).await?;
+    }
+    Ok(())
 }
 
 /// The wanted topics of a mirror that don't take writes yet.
