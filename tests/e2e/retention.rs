@@ -57,6 +57,7 @@ fn each_way_to_delete_tiered_records_says_how_much_the_store_loses() {
 #[test]
 fn new_topics_are_tiered_unless_they_are_internal_or_decline() {
     let cluster = tiering_all("retention-new");
+    cluster.expect("topic create older", "");
     cluster.expect("config alter --all-brokers --set log.cleanup.policy=compact", "");
     cluster.expect("topic create plain --set remote.storage.enable=false", "");
     cluster.expect("topic create __transaction_state", "");
@@ -65,11 +66,19 @@ fn new_topics_are_tiered_unless_they_are_internal_or_decline() {
     let mut client = cluster.broker.client();
     let request = MetadataRequest { topics, allow_auto_topic_creation: true, ..Default::default() };
     client.call::<MetadataResponse>((3, 9), &request).expect("a response");
-    let resources =
-        vec![AlterConfigsResource { resource_type: 2, resource_name: "table".into(), configs: Vec::new() }];
+    let resources = ["table", "older"]
+        .map(|name| AlterConfigsResource {
+            resource_type: 2,
+            resource_name: name.into(),
+            configs: Vec::new(),
+        })
+        .into();
     let replaced = client
         .call::<AlterConfigsResponse>((33, 1), &AlterConfigsRequest { resources, validate_only: false });
-    assert_eq!(replaced.expect("a response").responses[0].error_code, 0);
+    assert_eq!(
+        Vec::from_iter(replaced.expect("a response").responses.iter().map(|it| it.error_code)),
+        [0; 2]
+    );
     for (name, is_tiered) in
         [("auto", true), ("table", true), ("plain", false), ("__transaction_state", false)]
     {

@@ -61,7 +61,10 @@ fn replaced(
     }
     // A tool that sends a topic's settings again doesn't know the ones that the broker added at the creation.
     if matches!(target, ConfigTarget::Topic(id) if context.cluster.is_tiered(id)) {
+        let has_policy = configs.contains_key("cleanup.policy")
+            || context.cluster.configs_of(&target).is_some_and(ringlog_cluster::sets_compaction);
         configs = with_defaults(context, &resource.resource_name, configs);
+        configs.retain(|name, _| has_policy || name != "cleanup.policy");
     }
     check(context, &target, &configs, validate_only)?;
     Ok(Command::SetConfigs { target, configs })
