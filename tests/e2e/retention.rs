@@ -116,6 +116,6 @@ fn a_copy_is_marked_and_a_failover_says_what_expires_and_begins_the_uploads() {
         copy.expect("mirror failover m --keep-expired", "").contains("the limits of topic short are removed")
     );
     described(&copy, "short", |it| it["in_store"].as_i64() > Some(0));
-    assert_eq!(copy.expect("consume short --from-beginning -n 1", ""), "one\n");
+    assert_eq!(copy.expect("consume short --from earliest -n 1", ""), "one\n");
     assert!(described(&copy, "kept", |it| it["in_store"].as_i64() > Some(0))["copied_by_mirror"].is_null());
 }

@@ -105,11 +105,13 @@ pub(crate) struct Table {
     pub(crate) name: &'static str,
     pub(crate) columns: &'static [&'static str],
     pub(crate) rows: Vec<Vec<Cell>>,
+    /// The number of columns in the text. JSON has all columns.
+    shown: usize,
 }
 
 impl Table {
     pub(crate) fn new(name: &'static str, columns: &'static [&'static str]) -> Self {
-        Table { name, columns, rows: Vec::new() }
+        Table { name, columns, rows: Vec::new(), shown: columns.len() }
     }
 
     /// Appends a row, which has a cell for each column.
@@ -118,14 +120,10 @@ impl Table {
         self.rows.push(cells.into());
     }
 
-    /// Removes the last columns, at most `most`, as far as they have no value. They are for features that aren't in use.
+    /// Hides the last columns, at most `most`, as far as they have no value. They are for features that aren't in use.
     pub(crate) fn without_empty_end(mut self, most: usize) -> Self {
-        for _ in 0..most {
-            if self.rows.iter().all(|row| row.last() == Some(&Cell::Missing)) {
-                self.columns = &self.columns[..self.columns.len() - 1];
-                self.rows.iter_mut().for_each(|row| row.truncate(self.columns.len()));
-            }
-        }
+        let is_empty = |column: &usize| self.rows.iter().all(|row| row[*column] == Cell::Missing);
+        self.shown -= (0..self.shown).rev().take(most).take_while(is_empty).count();
         self
     }
 
@@ -142,7 +140,7 @@ impl Table {
             cells.chain([self.columns[column].len()]).max().unwrap_or(0)
         };
         let layout: Vec<(usize, bool)> =
-            (0..self.columns.len()).map(|column| (width(column), is_number(column))).collect();
+            (0..self.shown).map(|column| (width(column), is_number(column))).collect();
         let header = self.columns.iter().map(|name| name.to_uppercase()).collect();
         for row in std::iter::once(header).chain(texts) {
             let mut line = String::new();
