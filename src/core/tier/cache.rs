@@ -5,7 +5,7 @@
 //! doesn't hold up all others.
 //!
 //! A block that a reader still needs would have to be downloaded again. So it stays while the reader asks for it, and the
-//! readers of other blocks wait.
+//! readers of other blocks wait, unless their topic has no block at all.
 
 use crate::link::{SMALL_BYTES, Transfer, Window};
 use crate::{Block, Index, Manifest};
@@ -61,6 +61,8 @@ struct Download<T> {
 /// `T` is what the caller needs to perform a download, and `E` its error.
 pub struct Cache<T, E> {
     slots: BTreeMap<Location, State<T, E>>,
+    /// The topic of each slot that a reader has caused.
+    topics: BTreeMap<Location, TopicId>,
     /// The queued slots by their turns.
     queue: BTreeSet<(u64, Location)>,
     /// The turn of each topic's last queued slot, and of the last download.
@@ -83,6 +85,7 @@ impl<T: Copy, E> Cache<T, E> {
     pub fn new(bytes_max: usize) -> Self {
         Cache {
             slots: BTreeMap::new(),
+            topics: BTreeMap::new(),
             queue: BTreeSet::new(),
             turns: BTreeMap::new(),
             turn: 0,
@@ -117,6 +120,7 @@ impl<T: Copy, E> Cache<T, E> {
                 let turn = self.turns.entry(topic).or_default();
                 *turn = self.turn.max(*turn) + 1;
                 self.queue.insert((*turn, at));
+                self.topics.insert(at, topic);
                 self.slots.insert(at, State::Queued { task, since_ms: now_ms, asked_ms: now_ms });
             }
             Some(State::Queued { asked_ms, .. }) => *asked_ms = now_ms,
@@ -135,7 +139,7 @@ impl<T: Copy, E> Cache<T, E> {
             return None;
         }
         self.queue.pop_first();
-        self.turn = turn;
+        self.turn = self.turn.max(turn);
         Some((at, task))
     }
 
@@ -168,21 +172,53 @@ impl<T: Copy, E> Cache<T, E> {
             if now_ms >= asked_ms + REMINDER_MS {
                 remind(task);
             }
-            now_ms < asked_ms + 2 * REMINDER_MS || self.slots.remove(at).is_none()
+            let is_wanted = now_ms < asked_ms + 2 * REMINDER_MS;
+            if !is_wanted {
+                self.slots.remove(at);
+                self.topics.remove(at);
+            }
+            is_wanted
         });
         self.turns.retain(|_, turn| *turn > self.turn && !self.queue.is_empty());
+        if !self.queue.is_empty() && self.window.has_room() {
+            self.help_starved_topic(now_ms);
+        }
+    }
+
+    /// Gives a topic that waits for its first blob the next turn, and the memory of topics that have several blobs.
+    fn help_starved_topic(&mut self, now_ms: u64) -> Option<()> {
+        let mut held = BTreeMap::<TopicId, u64>::new();
+        for (_, topic) in self.topics.iter().filter(|(at, _)| !matches!(self.slots[at], State::Queued { .. }))
+        {
+            *held.entry(*topic).or_default() += 1;
+        }
+        let has_waited =
+            |at| matches!(self.slots[at], State::Queued { since_ms, .. } if now_ms >= since_ms + REMINDER_MS);
+        let (turn, at) =
+            *self.queue.iter().find(|(_, at)| has_waited(at) && !held.contains_key(&self.topics[at]))?;
+        self.queue.remove(&(turn, at));
+        self.queue.insert((0, at));
+        while self.bytes + cost(at) > self.bytes_max {
+            let has_several = |at| self.topics.get(at).is_some_and(|topic| held[topic] > 1);
+            let (_, spare) = *self.done.iter().find(|(_, at)| has_several(at) && !self.is_in_use(*at))?;
+            *held.get_mut(&self.topics[&spare])? -= 1;
+            self.evict(spare);
+        }
+        Some(())
     }
 
     /// Returns whether the caller should download a blob that the reader of `current` needs later.
     pub fn read_ahead(&mut self, current: Location, at: Location, now_ms: u64) -> bool {
-        // Later blocks must not keep the memory for which their reader waits.
+        // Later blocks are protected only once the current block has its memory, which they could otherwise occupy.
         if matches!(self.slots.get(&current), Some(State::Downloading | State::Done { .. })) {
             self.protect(at, now_ms);
         }
-        self.queue.is_empty()
+        let begins = self.queue.is_empty()
             && self.downloads.len() < DOWNLOADS_MAX * 3 / 4
             && !self.slots.contains_key(&at)
-            && self.begin(at, None, false, now_ms)
+            && self.begin(at, None, false, now_ms);
+        self.topics.extend(self.topics.get(&current).filter(|_| begins).map(|topic| (at, *topic)));
+        begins
     }
 
     /// Ends a download. Returns whether a reader has asked for the blob.
@@ -245,8 +281,11 @@ impl<T: Copy, E> Cache<T, E> {
     }
 
     /// A block that a response still has would take its memory with it, uncounted.
+    fn is_in_use(&self, at: Location) -> bool {
+        matches!(&self.slots[&at], State::Done { outcome: Ok(Blob::Block(it)), .. } if it.is_shared() || Rc::strong_count(it) > 1)
+    }
+
     fn evict_oldest(&mut self, evicts_unread: bool, now_ms: u64) -> bool {
-        let is_in_use = |at| matches!(&self.slots[at], State::Done { outcome: Ok(Blob::Block(it)), .. } if it.is_shared() || Rc::strong_count(it) > 1);
         let may_go = |ms, at| {
             evicts_unread
                 || ms + ABANDONED_MS <= now_ms
@@ -256,7 +295,7 @@ impl<T: Copy, E> Cache<T, E> {
             .done
             .iter()
             .take_while(|(ms, _)| *ms <= now_ms)
-            .find(|(ms, at)| may_go(*ms, at) && !is_in_use(at))
+            .find(|(ms, at)| may_go(*ms, at) && !self.is_in_use(*at))
             .copied();
         oldest.map(|(_, at)| self.evict(at)).is_some()
     }
@@ -267,6 +306,7 @@ impl<T: Copy, E> Cache<T, E> {
             unreachable!("only a slot that is done is evicted")
         };
         self.done.remove(&(evictable_ms, at));
+        self.topics.remove(&at);
         self.bytes -= cost(at);
         outcome.err()
     }
@@ -325,6 +365,21 @@ mod tests {
         cache.demand(at(5), TopicId::ZERO, (), REMINDER_MS);
         cache.review_queue(2 * REMINDER_MS, &mut |()| ());
         assert_eq!((reminded, [(); 2].map(|()| download(&mut cache, 0))), (8, [Some(5), None]));
+    }
+
+    #[test]
+    fn a_topic_without_a_block_takes_the_memory_of_a_topic_with_several() {
+        let mut cache = Cache::new(25_000);
+        (0..2).for_each(|it| drop(cache.demand(at(it), TopicId::ZERO, (), 0)));
+        assert_eq!([(); 2].map(|()| download(&mut cache, 0)), [Some(0), Some(1)]);
+        let downloads = [0, 1, 2].map(|second| {
+            [(2, 0), (3, 1), (4, 2)]
+                .into_iter()
+                .for_each(|(it, topic)| drop(cache.demand(at(it), TopicId([topic; 16]), (), 1000 * second)));
+            cache.review_queue(1000 * second, &mut |()| ());
+            download(&mut cache, 1000 * second)
+        });
+        assert_eq!(downloads, [None, Some(3), None]);
     }
 
     #[test]
