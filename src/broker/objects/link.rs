@@ -5,7 +5,7 @@ use ringlog_tier::link::{SMALL_BYTES, Window};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::{Mutex, watch};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 /// The large transfers in one direction.
 const TRANSFERS_MAX: usize = 256;
@@ -53,7 +53,9 @@ impl Gate {
         let queued_ms = self.now_ms();
         let stall = |state: &State| state.stall.as_ref().filter(|it| it.0 > queued_ms).map(|it| it.1.clone());
         let first = self.line.lock().await;
-        _ = self.state.subscribe().wait_for(|it| it.window.has_room() || stall(it).is_some()).await;
+        let may_go = |it: &State| it.window.has_room(self.now_ms()) || stall(it).is_some();
+        // A window also opens with time.
+        while timeout(Duration::from_millis(250), self.state.subscribe().wait_for(may_go)).await.is_err() {}
         stall(&self.state.borrow()).map_or(Ok(()), Err)?;
         let (began_ms, mut transfer) = (self.now_ms(), None);
         self.state.send_modify(|it| transfer = Some(it.window.begin(began_ms)));

@@ -146,7 +146,7 @@ impl<T: Copy, E> Cache<T, E> {
     fn begin(&mut self, at: Location, reader: Option<(T, u64)>, evicts_unread: bool, now_ms: u64) -> bool {
         let is_large = at.len as usize > SMALL_BYTES;
         let begins = self.downloads.len() < DOWNLOADS_MAX
-            && (!is_large || self.window.has_room())
+            && (!is_large || self.window.has_room(now_ms))
             && self.reserve(at, evicts_unread, now_ms);
         if begins {
             self.downloads
@@ -180,7 +180,7 @@ impl<T: Copy, E> Cache<T, E> {
             is_wanted
         });
         self.turns.retain(|_, turn| *turn > self.turn && !self.queue.is_empty());
-        if !self.queue.is_empty() && self.window.has_room() {
+        if !self.queue.is_empty() && self.window.has_room(now_ms) {
             self.help_starved_topic(now_ms);
         }
     }

@@ -47,9 +47,10 @@ impl Window {
         }
     }
 
+    /// One more transfer may begin if nothing has happened for a while, because the others may hang on dead connections.
     #[must_use]
-    pub fn has_room(&self) -> bool {
-        self.running < self.limit
+    pub fn has_room(&self, now_ms: u64) -> bool {
+        self.running < self.limit + usize::from(now_ms >= self.changed_ms + 2 * QUICK_MS)
     }
 
     pub fn begin(&mut self, now_ms: u64) -> Transfer {
@@ -147,7 +148,7 @@ mod tests {
         let (mut running, mut bytes, mut longest_ms) = (Vec::new(), 0, 0);
         let (from_ms, mut count) = (window.changed_ms, 0);
         for now_ms in (from_ms..from_ms + 600_000).step_by(10) {
-            while window.has_room() {
+            while window.has_room(now_ms) {
                 count += 1;
                 running.push((window.begin(now_ms), BLOCK, now_ms + latency_ms * (5 + count * 7 % 11) / 10));
             }
@@ -194,6 +195,17 @@ mod tests {
             window.limit
         });
         assert_eq!(limits, [64, 32, TRANSFERS_INITIAL]);
+    }
+
+    #[test]
+    fn hanging_transfers_do_not_close_a_window() {
+        let mut window = Window::new(64);
+        (0..TRANSFERS_INITIAL).for_each(|_| _ = window.begin(0));
+        assert_eq!([1000, 5000].map(|ms| window.has_room(ms)), [false, true]);
+        let probe = window.begin(5000);
+        assert!(!window.has_room(20_000));
+        window.end(probe, Some(BLOCK), 5100);
+        assert!(window.has_room(5100));
     }
 
     #[test]
