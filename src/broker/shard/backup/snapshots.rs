@@ -88,6 +88,8 @@ impl<B: BrokerRuntime> Snapshots<B> {
                     0 => node.note_store_work(StoreWork::Snapshot, self.save(held_epoch).await.err()),
                     _ => node.note_store_work(StoreWork::Restore, restore::run(&node, status).await.err()),
                 }
+                // This broker's own snapshot must not erase the failure of the work that follows it.
+                saved_epoch = self.status().saved_epoch;
                 duty.hand_over_if_failing().await;
             }
         }
