@@ -120,7 +120,7 @@ fn interpret(pieces: Vec<Bytes>, searched: Option<Range<Offset>>) -> Found {
     }
 }
 
-/// The first of some offsets, as far as only the object store has them.
+/// The part of `offsets` below the local log, which only the object store has.
 fn only_in_store(partition: &Partition, offsets: &Range<Offset>) -> Option<Range<Offset>> {
     Some(offsets.start..offsets.end.min(partition.replica().log().log_start())).filter(|it| !it.is_empty())
 }

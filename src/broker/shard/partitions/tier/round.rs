@@ -24,8 +24,8 @@ const CHANGES_PER_COMMAND: usize = 2000;
 /// The seconds before each further attempt to write an object. A store that is away for longer fails the round, because
 /// the retention of the round's partitions waits meanwhile.
 const RETRY_PAUSES: [u64; 4] = [0, 1, 2, 4];
-/// A round makes no further attempt after this time, because its epoch holds up the sweep. With a finished object, the
-/// time counts from the first failure.
+/// A round makes no further attempt after this time, because its epoch holds up the sweep. The time counts from the first
+/// attempt, or from the first failure if an object is finished.
 const FRUITLESS_MAX: Duration = Duration::from_secs(30);
 
 /// A blob, and bytes that have to follow it.
