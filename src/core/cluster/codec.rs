@@ -259,28 +259,6 @@ pub(super) fn read_delegation_token(r: &mut Reader) -> Decoded<DelegationToken> 
     })
 }
 
-/// A delegation token for tests.
-#[cfg(test)]
-pub(super) fn delegation_token(id: &str, requester: &str) -> DelegationToken {
-    let credential = |mechanism| {
-        let salt = Bytes::from_static(b"salt");
-        (mechanism, ScramCredential::from_salted_password(mechanism, b"salted", salt, ITERATIONS_MIN))
-    };
-    DelegationToken {
-        id: id.into(),
-        owner: Principal::user("owner"),
-        requester: Principal::user(requester),
-        renewers: vec![Principal::user("a"), Principal::user("b")],
-        issued_ms: 1000,
-        expires_ms: 2000,
-        max_ms: 3000,
-        keys: TokenKeys {
-            digest: Bytes::from_static(b"digest"),
-            credentials: BTreeMap::from(ScramMechanism::ALL.map(credential)),
-        },
-    }
-}
-
 pub(super) fn put_topic(w: &mut Writer, topic: &Topic) {
     w.string(&topic.name, true);
     w.uuid(&topic.id.0);
@@ -344,20 +322,6 @@ pub(super) fn read_acl_filter(r: &mut Reader) -> Decoded<AclFilter> {
         operation: read_option(r, |r| read_code(r, AclOperation::from_code))?,
         permission: read_option(r, |r| read_code(r, Permission::from_code))?,
     })
-}
-
-/// An ACL for tests.
-#[cfg(test)]
-pub(super) fn acl(name: &str) -> AclBinding {
-    AclBinding {
-        resource: ResourceType::Topic,
-        pattern: PatternType::Prefixed,
-        name: name.into(),
-        principal: "User:a".into(),
-        host: AclHost::parse("10.0.0.0/8".into()).expect("it is valid"),
-        operation: AclOperation::Write,
-        permission: Permission::Deny,
-    }
 }
 
 pub(super) fn put_quota_change(w: &mut Writer, change: &QuotaChange) {

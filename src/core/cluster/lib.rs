@@ -16,6 +16,8 @@ mod placement;
 mod readiness;
 mod record;
 mod revocations;
+#[cfg(test)]
+mod samples;
 mod sessions;
 mod state;
 mod tier;

@@ -371,6 +371,7 @@ fn read_unclean_partition(r: &mut Reader) -> Decoded<PartitionEntry> {
 mod tests {
     use super::*;
     use crate::Endpoint;
+    use crate::samples::{check, mirror_and_tier_records};
     use bytes::Bytes;
     use ringlog_base::{BrokerEpoch, PartitionEpoch};
     use ringlog_security::quota::{EntityName, QuotaEntity, QuotaKey, QuotaRate};
@@ -388,9 +389,9 @@ mod tests {
             isr: vec![node(1)],
             elr: vec![node(2)],
             last_known_elr: vec![node(3)],
-            unclean_epoch: Some(LeaderEpoch(1)),
-            adding: vec![node(3)],
-            removing: vec![node(2)],
+            unclean_epoch: Some(LeaderEpoch(2)),
+            adding: vec![node(4)],
+            removing: vec![node(5)],
         };
         let broker = BrokerEntry {
             epoch: BrokerEpoch(17),
@@ -414,15 +415,17 @@ mod tests {
             ],
             ..broker.clone()
         };
-        let partition = PartitionIndex(0);
+        let (partition, clean) = (PartitionIndex(0), PartitionEntry { unclean_epoch: None, ..entry.clone() });
         vec![
-            MetadataRecord::Version(MetadataVersion::NEWEST),
+            MetadataRecord::Version(MetadataVersion::MIRRORS),
             MetadataRecord::History(HistoryId([9; 16])),
             MetadataRecord::Broker { id: node(1), entry: broker },
             MetadataRecord::Broker { id: node(2), entry: other },
             MetadataRecord::BrokerState { id: node(1), fenced: false, shutting_down: true },
             MetadataRecord::RemoveBroker { id: node(1) },
             MetadataRecord::Topic { id: topic, name: "t".into(), configs: configs.clone() },
+            MetadataRecord::Partition { topic, entry: clean.clone() },
+            MetadataRecord::PartitionChange { topic, partition, entry: clean },
             MetadataRecord::Partition { topic, entry: entry.clone() },
             MetadataRecord::PartitionChange { topic, partition, entry },
             MetadataRecord::TopicConfigs { topic, configs: configs.clone() },
@@ -441,7 +444,7 @@ mod tests {
     }
 
     fn security_samples() -> Vec<MetadataRecord> {
-        let acl = crate::codec::acl("t");
+        let acl = crate::samples::acl("t");
         vec![
             MetadataRecord::Acl { acl: acl.clone() },
             MetadataRecord::RemoveAcl { acl },
@@ -462,23 +465,15 @@ mod tests {
                 ),
             },
             MetadataRecord::RemoveUserCredential { name: "u".into(), mechanism: ScramMechanism::Sha256 },
-            MetadataRecord::Token(crate::codec::delegation_token("t", "a")),
+            MetadataRecord::Token(crate::samples::delegation_token("t", "a")),
             MetadataRecord::RemoveToken { id: "t".into() },
         ]
     }
 
     #[test]
     fn records_round_trip_and_every_truncation_is_refused() {
-        for record in samples().into_iter().chain(security_samples()) {
-            let mut writer = Writer::new();
-            record.encode(&mut writer);
-            let bytes: Bytes = writer.into_pieces().concat().into();
-            let mut reader = Reader::new(bytes.clone());
-            assert_eq!(MetadataRecord::decode(&mut reader), Ok(record));
-            assert_eq!(reader.finish(), Ok(()));
-            for end in 0..bytes.len() {
-                assert!(MetadataRecord::decode(&mut Reader::new(bytes.slice(..end))).is_err());
-            }
-        }
+        let records = [samples(), security_samples(), mirror_and_tier_records()].concat();
+        let hex = check(records, MetadataRecord::encode, MetadataRecord::decode);
+        assert!(hex == include_str!("golden/records.hex"), "earlier builds expect other bytes than:\n{hex}");
     }
 }

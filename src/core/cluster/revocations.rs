@@ -51,7 +51,7 @@ impl ClusterState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::delegation_token;
+    use crate::samples::delegation_token;
     use crate::{Command, CredentialChange, decide};
     use bytes::Bytes;
     use ringlog_security::Principal;

@@ -213,5 +213,6 @@ pub(super) fn examples() -> (Vec<Call<ShareRequest>>, Vec<ShareReply>) {
         ShareReply::Loaded(LoadedState { epoch, end: 7, chunks }),
         ShareReply::Position { start: 6, lag: 1, details: Box::default() },
     ];
+    let partition = TopicPartition { partition: PartitionIndex(10), ..partition };
     (ops.map(|op| Call { partition, op }).into(), replies)
 }

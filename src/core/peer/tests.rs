@@ -5,10 +5,12 @@ use ringlog_base::{
     TopicPartition,
 };
 use ringlog_cluster::{Command, CommandOutcome, Heartbeat, HeartbeatReply, HistoryId, VersionRange};
+use ringlog_mirror::call::{GroupOffset, GroupOffsets, MirrorCall, MirrorReply, PartitionReport};
+use ringlog_mirror::{Finding, Problem};
 use ringlog_wire::{DecodeError, Writer};
 
 const PROFILE: NodeProfile = NodeProfile {
-    versions: VersionRange::THIS_BUILD,
+    versions: VersionRange { min: 1, max: 2 },
     history: Some(HistoryId([3; 16])),
     has_share_coordinator: true,
 };
@@ -85,6 +87,28 @@ fn hello(credentials: HelloCredentials) -> Hello {
     }
 }
 
+fn mirror_reply() -> MirrorReply {
+    let report = |problem| PartitionReport {
+        partition: partition(1),
+        leader_epoch: LeaderEpoch(2),
+        log_end: 3,
+        replicated_end: 4,
+        source_end: 5,
+        lag_ms: 6,
+        tombstones_after_ms: 7,
+        last_producer: ProducerId(8),
+        open_transactions: vec![ProducerId(9)],
+        problem,
+    };
+    MirrorReply {
+        partitions: vec![report(None), report(Some(Problem { is_stop: true, text: "why".into() }))],
+        findings: vec![Finding { is_error: true, subject: "s".into(), text: "t".into() }],
+        refused: vec![("g".into(), TopicId([8; 16]), ErrorCode::InvalidRequest)],
+        stored: vec![("h".into(), partition(2))],
+        coordinators: vec![partition(3)],
+    }
+}
+
 fn requests() -> Vec<PeerRequest> {
     let beat = Heartbeat {
         broker: NodeId(2),
@@ -98,7 +122,20 @@ fn requests() -> Vec<PeerRequest> {
             stuck_fetches: vec![ringlog_cluster::StuckFetch { leader: NodeId(3), is_in_sync: true }],
         },
     };
+    let offset = GroupOffset {
+        partition: partition(1),
+        offset: 2,
+        leader_epoch: LeaderEpoch(3),
+        metadata: "m".into(),
+    };
+    let groups = vec![GroupOffsets { group: "g".into(), offsets: vec![offset] }];
     vec![
+        PeerRequest::Mirror(MirrorCall::Report { mirror: "m".into() }),
+        PeerRequest::Mirror(MirrorCall::Keep { mirror: "m".into() }),
+        PeerRequest::Mirror(MirrorCall::Commit { is_final: true, groups }),
+        PeerRequest::OperatorQuery(query::Query::Writers(vec!["id".into()])),
+        PeerRequest::OperatorQuery(query::Query::LastWords { node: 1, why: "why".into() }),
+        PeerRequest::Hello(Hello { started_ms: 9, ..hello(HelloCredentials::None) }),
         PeerRequest::Hello(hello(HelloCredentials::None)),
         PeerRequest::Hello(hello(HelloCredentials::Nonce([1; 32]))),
         PeerRequest::Hello(hello(HelloCredentials::Proof([2; 32]))),
@@ -134,13 +171,14 @@ fn replies() -> Vec<PeerReply> {
     let entries = MetadataEntries {
         snapshot: Some((7, Bytes::from_static(b"state"))),
         entries: vec![(8, Bytes::from_static(b"entry")), (9, Bytes::new())],
-        committed: 9,
+        committed: 10,
     };
     let outcomes = vec![CommandOutcome::Done, CommandOutcome::ProducerIds { first: 0, count: 1000 }];
     vec![
         PeerReply::Share(crate::share::examples().1),
         PeerReply::Backup { is_on_duty: true, held_epoch: 1 << 40, wall_ms: 7, defaults: vec!["-1".into()] },
         PeerReply::Recall,
+        PeerReply::Mirror(mirror_reply()),
         PeerReply::Txn(vec![vec![ErrorCode::None, ErrorCode::InvalidTxnState], vec![]]),
         PeerReply::OperatorQuery(vec![query::Answer::Nothing.encode()]),
         PeerReply::Relay(Bytes::from_static(b"response")),
@@ -159,9 +197,11 @@ fn replies() -> Vec<PeerReply> {
         PeerReply::FetchMetadata(Ok(entries)),
         PeerReply::FetchMetadata(Ok(MetadataEntries::default())),
         PeerReply::FetchMetadata(Err(elsewhere)),
+        PeerReply::Heartbeat(Ok(HeartbeatReply { caught_up: false, demotion: None, ..beat })),
         PeerReply::Heartbeat(Ok(beat)),
         PeerReply::Heartbeat(Err(elsewhere)),
         PeerReply::CallBack(None),
+        PeerReply::CallBack(Some(true)),
         PeerReply::CallBack(Some(false)),
         PeerReply::Fetch(ReplicaFetchReply::default()),
         PeerReply::Fetch(ReplicaFetchReply {
@@ -209,6 +249,18 @@ fn replies_round_trip_and_every_truncation_is_refused() {
         }
         assert!(read_reply(frame, |_| None).is_err(), "there was no such request");
     }
+}
+
+#[test]
+fn requests_and_replies_keep_their_bytes() {
+    let requests = requests().into_iter().map(|request| write_request(&request, 5));
+    let replies = replies().into_iter().map(|reply| write_reply(&reply, reply.kind() as i32));
+    let mut hex = String::new();
+    for frame in requests.chain(replies) {
+        hex.extend(body(&frame).iter().map(|byte| format!("{byte:02x}")));
+        hex.push('\n');
+    }
+    assert!(hex == include_str!("golden/frames.hex"), "earlier builds expect other bytes than:\n{hex}");
 }
 
 #[test]

@@ -1,8 +1,9 @@
 use super::*;
-use crate::codec::{acl, delegation_token};
+use crate::samples::{acl, check, delegation_token, mirror_commands, tier_commands};
 use crate::{Endpoint, PartitionEntry};
 use bytes::Bytes;
 use ringlog_base::limits::STRING_BYTES_MAX;
+use ringlog_metrics::condition::DemotionReason;
 use ringlog_security::acl::{AclOperation, PatternFilter, Permission, ResourceType};
 use ringlog_security::quota::{EntityName, EntityType, QuotaEntity, QuotaKey, QuotaRate};
 use ringlog_security::sasl::ITERATIONS_MIN;
@@ -72,7 +73,15 @@ fn commands() -> Vec<Command> {
         operation: Some(AclOperation::All),
         permission: Some(Permission::Allow),
     };
+    let demote = |demotion| Command::DemoteBroker { broker: NodeId(1), epoch: BrokerEpoch(2), demotion };
+    let endpoints = vec![Endpoint { listener: "INSIDE".into(), host: "a".into(), port: 1 }];
     vec![
+        Command::FoundCluster { history: HistoryId([9; 16]) },
+        Command::RaiseVersion { version: MetadataVersion::MIRRORS, validate_only },
+        demote(None),
+        demote(Some(Demotion { reason: DemotionReason::Disk, can_follow: true })),
+        Command::RemoveFollower { leader: NodeId(1), follower: NodeId(2) },
+        Command::RegisterBroker(Registration { endpoints, ..registration(None) }),
         Command::CreateAcls { acls: vec![acl("a"), acl("b")] },
         Command::DeleteAcls { filters: vec![filter, AclFilter::default()] },
         Command::RegisterBroker(registration(None)),
@@ -159,7 +168,7 @@ fn outcomes() -> Vec<CommandOutcome> {
         term: 3,
         committed: 8,
         voters: vec![voter.clone()],
-        observers: vec![voter],
+        observers: vec![QuorumReplicaInfo { id: NodeId(2), ..voter }],
     };
     vec![
         CommandOutcome::Done,
@@ -175,29 +184,19 @@ fn outcomes() -> Vec<CommandOutcome> {
     ]
 }
 
-fn check<T: PartialEq + std::fmt::Debug>(
-    values: Vec<T>,
-    encode: fn(&T, &mut Writer),
-    decode: fn(&mut Reader) -> Result<T, DecodeError>,
-) {
-    for value in values {
-        let mut writer = Writer::new();
-        encode(&value, &mut writer);
-        let bytes: Bytes = writer.into_pieces().concat().into();
-        let mut reader = Reader::new(bytes.clone());
-        assert_eq!(decode(&mut reader), Ok(value));
-        assert_eq!(reader.finish(), Ok(()));
-        for end in 0..bytes.len() {
-            assert!(decode(&mut Reader::new(bytes.slice(..end))).is_err());
-        }
-    }
-    assert!(decode(&mut Reader::new(Bytes::from_static(&[99]))).is_err(), "an unknown type");
+#[test]
+fn commands_round_trip_and_every_truncation_is_refused() {
+    let mut commands = commands();
+    commands.extend(mirror_commands().into_iter().map(Command::Mirror));
+    commands.extend(tier_commands().into_iter().map(Command::Tier));
+    let hex = check(commands, Command::encode, Command::decode);
+    assert!(hex == include_str!("../golden/commands.hex"), "earlier builds expect other bytes than:\n{hex}");
 }
 
 #[test]
-fn commands_and_outcomes_round_trip_and_every_truncation_is_refused() {
-    check(commands(), Command::encode, Command::decode);
-    check(outcomes(), CommandOutcome::encode, CommandOutcome::decode);
+fn outcomes_round_trip_and_every_truncation_is_refused() {
+    let hex = check(outcomes(), CommandOutcome::encode, CommandOutcome::decode);
+    assert!(hex == include_str!("../golden/outcomes.hex"), "earlier builds expect other bytes than:\n{hex}");
 }
 
 #[test]

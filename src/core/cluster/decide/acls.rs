@@ -52,7 +52,7 @@ pub(super) fn delete(state: &ClusterState, filters: &[AclFilter]) -> Decided {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::acl;
+    use crate::samples::acl;
     use crate::{Command, CommandError, decide};
 
     fn run(state: &mut ClusterState, command: Command) -> (usize, CommandOutcome) {

@@ -55,7 +55,7 @@ pub(super) fn remove_expired(state: &ClusterState, now_ms: i64) -> (Vec<Metadata
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec::delegation_token;
+    use crate::samples::delegation_token;
     use crate::{Command, decide};
     use ringlog_security::Principal;
 
