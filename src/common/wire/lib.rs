@@ -9,6 +9,7 @@ pub mod batch;
 pub mod collections;
 pub mod compress;
 pub mod generated;
+pub mod layout;
 pub mod reader;
 pub mod text;
 pub mod writer;

@@ -1,352 +1,342 @@
-//! Encodes and decodes lists, maps and entries in Kafka's flexible primitives, for records and commands.
+//! The layouts of metadata records, commands and outcomes (`ringlog_wire::layout`). The manifests in the object store use
+//! the layouts of `Location` and `Summary` too.
+//!
+//! Fields are never reordered or removed. A new field needs a new code, and a record's new code needs a new
+//! `MetadataVersion`. The bytes come from a disk or a socket, so the decoders don't trust them.
 
-use super::entry::{BrokerEntry, Endpoint, PartitionEntry, Topic, VoterEntry};
-use super::version::MetadataVersion;
-use bytes::Bytes;
-use ringlog_base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionEpoch, TopicId};
-use ringlog_security::Principal;
-use ringlog_security::acl::{
-    AclBinding, AclFilter, AclHost, AclOperation, PatternFilter, PatternType, Permission, ResourceType,
-};
-use ringlog_security::delegation::{DelegationToken, TokenKeys};
-use ringlog_security::quota::{EntityName, EntityType, QuotaChange, QuotaEntity, QuotaKey, QuotaRate};
-use ringlog_security::sasl::{ITERATIONS_MAX, ITERATIONS_MIN, ScramCredential, ScramMechanism};
-use ringlog_wire::{DecodeError, Reader, Str, Writer};
+mod security;
+
+use crate::*;
+use ringlog_base::{ClientTls, LeaderEpoch, NodeId, TopicPartition};
+use ringlog_conf::Secret;
+use ringlog_metrics::condition::DemotionReason;
+use ringlog_wire::layout::{Absent, Codec, Decoded, Format};
+use ringlog_wire::{DecodeError, Reader, Str, Writer, enums, structs, values};
 use std::collections::BTreeMap;
-use std::num::NonZeroU32;
 
-pub(super) type Decoded<T> = Result<T, DecodeError>;
+struct Metadata;
 
-/// Reads a list. Memory grows with the bytes that are present, never with the claimed length.
-pub(super) fn read_list<T>(r: &mut Reader, read: impl Fn(&mut Reader) -> Decoded<T>) -> Decoded<Vec<T>> {
-    let count = r.array_len(true)?.ok_or(DecodeError::Length)?;
-    let mut list = Vec::new();
-    for _ in 0..count {
-        r.count(size_of::<T>())?;
-        list.push(read(r)?);
-    }
-    Ok(list)
-}
+impl Format for Metadata {
+    type Code = i8;
+    const DETACHES: bool = true;
 
-pub(super) fn put_option<T>(w: &mut Writer, value: Option<&T>, put: impl Fn(&mut Writer, &T)) {
-    w.bool(value.is_some());
-    if let Some(value) = value {
-        put(w, value);
+    /// Memory grows with the bytes that are present, never with the claimed length.
+    fn list<T: 'static>(r: &mut Reader, get: fn(&mut Reader) -> Decoded<T>) -> Decoded<Vec<T>> {
+        let count = r.array_len(true)?.ok_or(DecodeError::Length)?;
+        let mut list = Vec::new();
+        for _ in 0..count {
+            r.count(size_of::<T>())?;
+            list.push(get(r)?);
+        }
+        Ok(list)
     }
 }
 
-pub(super) fn read_option<T>(r: &mut Reader, read: impl Fn(&mut Reader) -> Decoded<T>) -> Decoded<Option<T>> {
-    if r.bool()? { read(r).map(Some) } else { Ok(None) }
+/// Gives types the public methods `encode` and `decode`, so that other packages needn't know the format.
+macro_rules! public_codecs {
+    ($($type:ty),*) => {
+        $(impl $type {
+            pub fn encode(&self, w: &mut Writer) {
+                Metadata::put(w, self);
+            }
+
+            /// Decodes what `encode` wrote.
+            ///
+            /// # Errors
+            /// The bytes are malformed, or have a code that this build doesn't know.
+            pub fn decode(r: &mut Reader) -> Decoded<Self> {
+                Metadata::get(r)
+            }
+        })*
+    };
 }
 
-pub(super) fn put_map(w: &mut Writer, map: &BTreeMap<String, String>) {
+public_codecs!(MetadataRecord, Command, CommandOutcome, Location, Summary);
+
+enums! {
+    Metadata;
+    // The codes 1, 3 and 4 are retired.
+    MetadataRecord {
+        2 Topic { id, name, configs },
+        5 TopicConfigs { topic, configs },
+        6 BrokerConfigs { configs },
+        7 RemoveTopic { topic },
+        8 ProducerIds { next },
+        9 NodeConfigs { id, configs },
+        10 Broker { id, entry: OneListener } if OneListener::fits(&entry.endpoints),
+        11 BrokerState { id, fenced, shutting_down },
+        12 RemoveBroker { id },
+        13 Partition { topic, entry } if entry.unclean_epoch.is_none(),
+        14 PartitionChange { topic, partition, entry } if entry.unclean_epoch.is_none(),
+        15 Voters { voters },
+        16 GroupConfigs { group, configs },
+        17 Broker { id, entry },
+        18 Acl { acl },
+        19 RemoveAcl { acl },
+        20 UserCredential { name, credential },
+        21 RemoveUserCredential { name, mechanism },
+        22 ClientQuotas(change),
+        23 Token(token),
+        24 RemoveToken { id },
+        40 Version(version),
+        41 History(history),
+        50 Partition { topic, entry: Unclean },
+        51 PartitionChange { topic, partition, entry: Unclean },
+        60 Mirror(mirror),
+        61 RemoveMirror { name },
+        62 MirroredTopic { topic, entry },
+        63 DeletedTopics(topics),
+        70 TierStatus(status),
+        71 TierHead { partition, head },
+    }
+    Command {
+        1 RegisterBroker(registration: OneListener) if OneListener::fits(&registration.endpoints),
+        2 SetBrokerState { broker, epoch, fenced, shutting_down },
+        3 UnregisterBroker { id },
+        4 AlterIsr { broker, broker_epoch, changes },
+        5 ElectLeaders { partitions, unclean },
+        6 BalanceLeaders,
+        7 Reassign { moves, factor_may_change },
+        8 CreateTopic { topic, validate_only },
+        9 DeleteTopic { topic },
+        10 AddPartitions { name, count, assignment, validate_only },
+        11 SetConfigs { target, configs },
+        12 EditConfigs { target, edits },
+        13 AllocateProducerIds { count },
+        14 DescribeQuorum,
+        15 AddVoter { id, peer, directory, waits },
+        16 RemoveVoter { id, directory },
+        17 RemoveDamagedReplica { broker, broker_epoch, partition },
+        18 RegisterBroker(registration),
+        19 / 1 CreateAcls { acls },
+        19 / 2 DeleteAcls { filters },
+        20 AlterUser { name, change },
+        21 AlterQuotas(change),
+        22 CreateToken { token, users: Absent } if users.is_empty(),
+        23 SetTokenExpiry { id, expires_ms },
+        24 RemoveExpiredTokens { now_ms },
+        25 HandOverLeaders,
+        40 FoundCluster { history },
+        41 RaiseVersion { version, validate_only },
+        50 FenceBrokers { brokers },
+        51 YieldLeadership { leader, successions },
+        52 DemoteBroker { broker, epoch, demotion: Nullable },
+        53 RemoveFollower { leader, follower },
+        70 LeaveIsr { broker, broker_epoch, partitions },
+        71 CreateToken { token, users },
+        80 Mirror(command),
+        81 Tier(command),
+    }
+    CommandOutcome {
+        1 Done,
+        2 Registered { epoch },
+        3 Isr(results),
+        4 Elected(results),
+        5 Reassigned(results: ErrorLast),
+        6 Created(topic),
+        7 ProducerIds { first, count },
+        9 Refused(error),
+        10 Quorum(info),
+        11 DeletedAcls(acls),
+    }
+    ConfigTarget {
+        1 Topic(id),
+        2 Brokers,
+        3 Broker(id),
+        4 Group(name),
+    }
+    ConfigEdit {
+        1 Set(value),
+        2 Remove,
+        3 Append { words, otherwise },
+        4 Subtract { words, otherwise },
+    }
+    CredentialChange {
+        1 Set(credential),
+        2 Remove(mechanism),
+    }
+    MirrorCommand {
+        1 Create(mirror),
+        2 Update { name, source, rules },
+        3 Delete { name, deletes_topics },
+        4 Follow { mirror, topic, now_ms },
+        5 FollowAcls { mirror, acls },
+        6 SetPhase { topics, phase },
+        7 Stop { partition, leader_epoch, reason: Long },
+        8 Retry { topic },
+        9 NoteTombstones { topic, after_ms },
+        10 ForgetDeletedTopics { applied },
+    }
+    Phase {
+        1 Copying,
+        2 Paused,
+        3 Promoting { until_ms, quiet_ms },
+        4 Closing { is_failover: Absent } if !is_failover,
+        5 Closing { is_failover: Implied },
+        6 Promoted { is_failover: Absent } if !is_failover,
+        7 Promoted { is_failover: Implied },
+    }
+    TierCommand {
+        0 SetStatus { from, to },
+        1 Commit { epoch, changes },
+        2 DeleteRecords { partition, leader_epoch, before },
+        3 BeginRestore { claim, brokers },
+        4 RestoreTopic { topic, heads },
+    }
+}
+
+structs! {
+    Metadata;
+    TopicPartition { topic, partition }
+    Topic { name, id, configs, partitions }
+    PartitionEntry {
+        leader, leader_epoch, partition_epoch, replicas, isr, elr, last_known_elr, adding, removing, unclean_epoch: Absent
+    }
+    Endpoint { listener, host, port }
+    BrokerEntry { epoch, incarnation, endpoints, peer, rack: Nullable, shards, fenced, shutting_down, resumed_epoch }
+    BrokerEntry as OneListener {
+        epoch, incarnation, endpoints: OneListener, peer, rack: Nullable, shards, fenced, shutting_down, resumed_epoch
+    }
+    VoterEntry { id, peer, is_voter }
+
+    Registration { id, incarnation, endpoints, peer, rack: Nullable, shards, last_run }
+    Registration as OneListener { id, incarnation, endpoints: OneListener, peer, rack: Nullable, shards, last_run }
+    Succession { partition, leader_epoch, successor, successor_epoch }
+    IsrChange { partition, leader_epoch, partition_epoch, isr }
+    Reassignment { topic, partition, replicas }
+    NewTopic { name, id, partitions, replication_factor, assignment, configs }
+    CommandError { error, message }
+    ElectionResult { topic, partition, result: ErrorLast }
+    QuorumInfo { leader, term, committed, voters, observers }
+    QuorumReplicaInfo { id, host, port, end, heard_ms, caught_up_ms, directory }
+
+    Mirror { name, source_cluster: Long, source, rules, acls, retired }
+    MirrorSource { bootstrap: Long, tls, login }
+    ClientTls { trusted: Long, identity: Long, verifies_host }
+    SourceLogin { mechanism: Long, user: Long, password: Long }
+    MirrorRules {
+        topics: Long, exclude_topics: Long, groups: Long, exclude_groups: Long, skip_deleted: Long, copies_acls,
+        bytes_per_second, replication_factor
+    }
+    MirroredTopic { mirror, phase, skips_deleted, tombstones_after_ms, partitions }
+    MirroredPartition { backlog_end, final_end, stop: Long }
+    SourceTopic { name, id, replication_factor, configs, skips_deleted, partitions }
+
+    ObjectId { epoch, random }
+    Location { object, position, len, crc }
+    Summary { end, bytes, blocks, max_timestamp }
+    TierHead { start, all, oldest, last_epoch, manifest, complete_ms, epoch_end, restorable_end }
+    Claim { generation, random }
+    TierStatus { claim, is_owner, epoch, saved_epoch, epoch_min, restore_brokers }
+    TierChange { partition, leader_epoch, base, head }
+}
+
+/// A text that may be longer than a Kafka string, such as a list of certificates.
+struct Long;
+/// An option without a flag in front. A null or an empty name stands for `None`.
+struct Nullable;
+/// A flag that takes no byte, because the variant's code says that it is set.
+struct Implied;
+/// A result whose first byte is the value. The first number that is no value announces an error.
+struct ErrorLast;
+/// A partition that has had an unclean election.
+struct Unclean;
+/// A broker whose only listener is `Endpoint::PLAINTEXT`. Earlier builds support only one listener per broker, so the
+/// broker keeps their layout, and a cluster can be upgraded one node at a time.
+struct OneListener;
+
+impl OneListener {
+    fn fits(endpoints: &[Endpoint]) -> bool {
+        matches!(endpoints, [only] if &*only.listener == Endpoint::PLAINTEXT)
+    }
+}
+
+values! {
+    Metadata;
+    MetadataVersion: |w, it| w.i16(it.level()), |r| MetadataVersion::from_level(r.i16()?).ok_or(DecodeError::Version);
+    HistoryId: |w, it| w.uuid(&it.0), |r| r.uuid().map(HistoryId);
+    LastRun: |w, it| w.i64(it.to_number()), |r| r.i64().map(LastRun::from_number);
+    BTreeMap<String, String>: |w, it| put_map(w, it), |r| get_map(r);
+    BTreeMap<i32, Vec<NodeId>>: |w, it| put_map(w, it), |r| get_map(r);
+    bool as Implied: |_, _| (), |_| Ok(true);
+    String as Long:
+        |w, it| w.nullable_bytes(Some(it.as_bytes()), true),
+        |r| String::from_utf8(r.bytes(true)?.to_vec()).map_err(|_| DecodeError::Value);
+    Secret as Long:
+        |w, it| w.nullable_bytes(Some(it.as_str().as_bytes()), true),
+        |r| Long::get(r).and_then(|text: String| Secret::new(&text).ok_or(DecodeError::Value));
+    Vec<String> as Long: |w, it| w.list(it, Long::put), |r| Metadata::list(r, Long::get);
+    Option<String> as Long:
+        |w, it| {
+            w.bool(it.is_some());
+            it.iter().for_each(|text| Long::put(w, text));
+        },
+        |r| r.bool()?.then(|| Long::get(r)).transpose();
+    Option<Str> as Nullable:
+        |w, it| w.nullable_string(it.as_deref(), true),
+        |r| Ok(r.nullable_string(true)?.map(|text| text.detached()));
+    Option<Demotion> as Nullable:
+        |w, it| {
+            w.string(it.map_or("", |it| it.reason.name()), true);
+            w.bool(it.is_some_and(|it| it.can_follow));
+        },
+        |r| {
+            let (reason, can_follow) = (DemotionReason::from_name(&r.string(true)?), r.bool()?);
+            Ok(reason.map(|reason| Demotion { reason, can_follow }))
+        };
+    Vec<Endpoint> as OneListener:
+        |w, it| {
+            w.string(&it[0].host, true);
+            w.u16(it[0].port);
+        },
+        |r| Ok(vec![Endpoint::plaintext(Metadata::get(r)?, r.u16()?)]);
+    PartitionEntry as Unclean:
+        |w, it| {
+            Metadata::put(w, it);
+            it.unclean_epoch.into_iter().for_each(|epoch| w.i32(epoch.0));
+        },
+        |r| {
+            let entry = Metadata::get(r)?;
+            Ok(PartitionEntry { unclean_epoch: Some(LeaderEpoch(r.i32()?)), ..entry })
+        };
+    Vec<Result<(), CommandError>> as ErrorLast:
+        |w, it| w.list(it, |w, result| Metadata::put(w, &result.clone().err())),
+        |r| Metadata::list(r, |r| Ok(if r.bool()? { Err(Metadata::get(r)?) } else { Ok(()) }));
+    Result<bool, CommandError> as ErrorLast:
+        |w, it| match it {
+            Ok(flag) => w.bool(*flag),
+            Err(error) => {
+                w.i8(2);
+                Metadata::put(w, error);
+            }
+        },
+        |r| match r.i8()? {
+            flag @ (0 | 1) => Ok(Ok(flag == 1)),
+            2 => Ok(Err(Metadata::get(r)?)),
+            _ => Err(DecodeError::Value),
+        };
+}
+
+fn put_map<K, V>(w: &mut Writer, map: &BTreeMap<K, V>)
+where
+    Metadata: Codec<K> + Codec<V>,
+{
     w.array_len(Some(map.len()), true);
     for (key, value) in map {
-        w.string(key, true);
-        w.string(value, true);
+        Metadata::put(w, key);
+        Metadata::put(w, value);
     }
 }
 
-pub(super) fn read_map(r: &mut Reader) -> Decoded<BTreeMap<String, String>> {
+fn get_map<K: Ord, V>(r: &mut Reader) -> Decoded<BTreeMap<K, V>>
+where
+    Metadata: Codec<K> + Codec<V>,
+{
     let count = r.array_len(true)?.ok_or(DecodeError::Length)?;
     let mut map = BTreeMap::new();
     for _ in 0..count {
-        r.count(2 * size_of::<String>())?;
-        let key = r.string(true)?.to_string();
-        map.insert(key, r.string(true)?.to_string());
+        r.count(size_of::<(K, V)>())?;
+        map.insert(Metadata::get(r)?, Metadata::get(r)?);
     }
     Ok(map)
-}
-
-pub(super) fn read_text(r: &mut Reader) -> Decoded<Str> {
-    Ok(r.string(true)?.detached())
-}
-
-pub(super) fn read_version(r: &mut Reader) -> Decoded<MetadataVersion> {
-    MetadataVersion::from_level(r.i16()?).ok_or(DecodeError::Version)
-}
-
-pub(super) fn put_node(w: &mut Writer, node: &NodeId) {
-    w.i32(node.0);
-}
-
-pub(super) fn read_node(r: &mut Reader) -> Decoded<NodeId> {
-    r.i32().map(NodeId)
-}
-
-pub(super) fn put_nodes(w: &mut Writer, nodes: &[NodeId]) {
-    w.list(nodes, put_node);
-}
-
-pub(super) fn read_nodes(r: &mut Reader) -> Decoded<Vec<NodeId>> {
-    read_list(r, read_node)
-}
-
-pub(super) fn read_broker_epoch(r: &mut Reader) -> Decoded<BrokerEpoch> {
-    r.i64().map(BrokerEpoch)
-}
-
-pub(super) fn put_error(w: &mut Writer, error: ErrorCode) {
-    w.i16(error.code());
-}
-
-pub(super) fn read_error(r: &mut Reader) -> Decoded<ErrorCode> {
-    ErrorCode::from_code(r.i16()?).ok_or(DecodeError::Value)
-}
-
-pub(super) fn put_partition(w: &mut Writer, entry: &PartitionEntry) {
-    let PartitionEntry { leader, leader_epoch, partition_epoch, replicas, isr, .. } = entry;
-    w.i32(leader.0);
-    w.i32(leader_epoch.0);
-    w.i32(partition_epoch.0);
-    for nodes in [replicas, isr, &entry.elr, &entry.last_known_elr, &entry.adding, &entry.removing] {
-        put_nodes(w, nodes);
-    }
-}
-
-pub(super) fn read_partition(r: &mut Reader) -> Decoded<PartitionEntry> {
-    Ok(PartitionEntry {
-        leader: read_node(r)?,
-        leader_epoch: LeaderEpoch(r.i32()?),
-        partition_epoch: PartitionEpoch(r.i32()?),
-        replicas: read_nodes(r)?,
-        isr: read_nodes(r)?,
-        elr: read_nodes(r)?,
-        last_known_elr: read_nodes(r)?,
-        adding: read_nodes(r)?,
-        removing: read_nodes(r)?,
-        unclean_epoch: None,
-    })
-}
-
-/// How the endpoints of a broker are encoded. Earlier builds support only one listener per broker. A broker with one
-/// listener keeps the old layout, so that a cluster can be upgraded one node at a time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum EndpointLayout {
-    /// Host and port of the listener `Endpoint::PLAINTEXT`.
-    Single,
-    List,
-}
-
-impl EndpointLayout {
-    pub(super) fn of(endpoints: &[Endpoint]) -> Self {
-        match endpoints {
-            [only] if &*only.listener == Endpoint::PLAINTEXT => EndpointLayout::Single,
-            _ => EndpointLayout::List,
-        }
-    }
-}
-
-pub(super) fn put_endpoints(w: &mut Writer, endpoints: &[Endpoint]) {
-    let put = |w: &mut Writer, endpoint: &Endpoint| {
-        w.string(&endpoint.host, true);
-        w.u16(endpoint.port);
-    };
-    match EndpointLayout::of(endpoints) {
-        EndpointLayout::Single => put(w, &endpoints[0]),
-        EndpointLayout::List => w.list(endpoints, |w, endpoint| {
-            w.string(&endpoint.listener, true);
-            put(w, endpoint);
-        }),
-    }
-}
-
-pub(super) fn read_endpoints(r: &mut Reader, layout: EndpointLayout) -> Decoded<Vec<Endpoint>> {
-    match layout {
-        EndpointLayout::Single => Ok(vec![Endpoint::plaintext(read_text(r)?, r.u16()?)]),
-        EndpointLayout::List => {
-            read_list(r, |r| Ok(Endpoint { listener: read_text(r)?, host: read_text(r)?, port: r.u16()? }))
-        }
-    }
-}
-
-pub(super) fn put_broker(w: &mut Writer, entry: &BrokerEntry) {
-    w.i64(entry.epoch.0);
-    w.uuid(&entry.incarnation);
-    put_endpoints(w, &entry.endpoints);
-    w.string(&entry.peer, true);
-    w.nullable_string(entry.rack.as_deref(), true);
-    w.u16(entry.shards);
-    w.bool(entry.fenced);
-    w.bool(entry.shutting_down);
-    put_option(w, entry.resumed_epoch.as_ref(), |w, epoch| w.i64(epoch.0));
-}
-
-pub(super) fn read_broker(r: &mut Reader, layout: EndpointLayout) -> Decoded<BrokerEntry> {
-    Ok(BrokerEntry {
-        epoch: read_broker_epoch(r)?,
-        incarnation: r.uuid()?,
-        endpoints: read_endpoints(r, layout)?,
-        peer: read_text(r)?,
-        rack: r.nullable_string(true)?.map(|rack| rack.detached()),
-        shards: r.u16()?,
-        fenced: r.bool()?,
-        shutting_down: r.bool()?,
-        resumed_epoch: read_option(r, read_broker_epoch)?,
-    })
-}
-
-pub(super) fn put_voter(w: &mut Writer, voter: &VoterEntry) {
-    put_node(w, &voter.id);
-    w.string(&voter.peer, true);
-    w.bool(voter.is_voter);
-}
-
-pub(super) fn read_voter(r: &mut Reader) -> Decoded<VoterEntry> {
-    Ok(VoterEntry { id: read_node(r)?, peer: read_text(r)?, is_voter: r.bool()? })
-}
-
-pub(super) fn put_mechanism(w: &mut Writer, mechanism: ScramMechanism) {
-    w.i8(mechanism.code());
-}
-
-pub(super) fn read_mechanism(r: &mut Reader) -> Decoded<ScramMechanism> {
-    ScramMechanism::from_code(r.i8()?).ok_or(DecodeError::Value)
-}
-
-pub(super) fn put_credential(w: &mut Writer, credential: &ScramCredential) {
-    put_mechanism(w, credential.mechanism);
-    w.i32(credential.iterations.get().cast_signed());
-    for secret in [&credential.salt, &credential.stored_key, &credential.server_key] {
-        w.nullable_bytes(Some(secret), true);
-    }
-}
-
-/// Reads a credential. Too many iterations are rejected, because they would tie up the threads that check passwords.
-pub(super) fn read_credential(r: &mut Reader) -> Decoded<ScramCredential> {
-    let is_accepted = |iterations: &NonZeroU32| (ITERATIONS_MIN..=ITERATIONS_MAX).contains(iterations);
-    let detached = |r: &mut Reader| r.bytes(true).map(|bytes| Bytes::copy_from_slice(&bytes));
-    Ok(ScramCredential {
-        mechanism: read_mechanism(r)?,
-        iterations: NonZeroU32::new(r.i32()?.cast_unsigned())
-            .filter(is_accepted)
-            .ok_or(DecodeError::Value)?,
-        salt: detached(r)?,
-        stored_key: detached(r)?,
-        server_key: detached(r)?,
-    })
-}
-
-pub(super) fn put_delegation_token(w: &mut Writer, token: &DelegationToken) {
-    let put_user = |w: &mut Writer, user: &Principal| w.string(user.name(), true);
-    w.string(&token.id, true);
-    put_user(w, &token.owner);
-    put_user(w, &token.requester);
-    w.list(&token.renewers, put_user);
-    for time in [token.issued_ms, token.expires_ms, token.max_ms] {
-        w.i64(time);
-    }
-    w.nullable_bytes(Some(&token.keys.digest), true);
-    w.array_len(Some(token.keys.credentials.len()), true);
-    token.keys.credentials.values().for_each(|credential| put_credential(w, credential));
-}
-
-pub(super) fn read_delegation_token(r: &mut Reader) -> Decoded<DelegationToken> {
-    let user = |r: &mut Reader| r.string(true).map(|name| Principal::user(&name));
-    let credential = |r: &mut Reader| read_credential(r).map(|credential| (credential.mechanism, credential));
-    Ok(DelegationToken {
-        id: read_text(r)?,
-        owner: user(r)?,
-        requester: user(r)?,
-        renewers: read_list(r, user)?,
-        issued_ms: r.i64()?,
-        expires_ms: r.i64()?,
-        max_ms: r.i64()?,
-        keys: TokenKeys {
-            digest: Bytes::copy_from_slice(&r.bytes(true)?),
-            credentials: BTreeMap::from_iter(read_list(r, credential)?),
-        },
-    })
-}
-
-pub(super) fn put_topic(w: &mut Writer, topic: &Topic) {
-    w.string(&topic.name, true);
-    w.uuid(&topic.id.0);
-    put_map(w, &topic.configs);
-    w.list(&topic.partitions, put_partition);
-}
-
-pub(super) fn read_topic(r: &mut Reader) -> Decoded<Topic> {
-    Ok(Topic {
-        name: read_text(r)?,
-        id: TopicId(r.uuid()?),
-        configs: read_map(r)?,
-        partitions: read_list(r, read_partition)?,
-    })
-}
-
-pub(super) fn put_acl(w: &mut Writer, acl: &AclBinding) {
-    w.i8(acl.resource.code());
-    w.i8(acl.pattern.code());
-    for text in [&acl.name, &acl.principal, acl.host.text()] {
-        w.string(text, true);
-    }
-    w.i8(acl.operation.code());
-    w.i8(acl.permission.code());
-}
-
-pub(super) fn read_acl(r: &mut Reader) -> Decoded<AclBinding> {
-    Ok(AclBinding {
-        resource: read_code(r, ResourceType::from_code)?,
-        pattern: read_code(r, PatternType::from_code)?,
-        name: read_text(r)?,
-        principal: read_text(r)?,
-        host: AclHost::parse(read_text(r)?).map_err(|_| DecodeError::Value)?,
-        operation: read_code(r, AclOperation::from_code)?,
-        permission: read_code(r, Permission::from_code)?,
-    })
-}
-
-fn read_code<T>(r: &mut Reader, from_code: fn(i8) -> Option<T>) -> Decoded<T> {
-    from_code(r.i8()?).ok_or(DecodeError::Value)
-}
-
-pub(super) fn put_acl_filter(w: &mut Writer, filter: &AclFilter) {
-    w.i8(filter.pattern.code());
-    for text in [&filter.name, &filter.principal, &filter.host] {
-        w.nullable_string(text.as_deref(), true);
-    }
-    put_option(w, filter.resource.as_ref(), |w, resource| w.i8(resource.code()));
-    put_option(w, filter.operation.as_ref(), |w, operation| w.i8(operation.code()));
-    put_option(w, filter.permission.as_ref(), |w, permission| w.i8(permission.code()));
-}
-
-pub(super) fn read_acl_filter(r: &mut Reader) -> Decoded<AclFilter> {
-    let text = |r: &mut Reader| r.nullable_string(true);
-    Ok(AclFilter {
-        pattern: read_code(r, PatternFilter::from_code)?,
-        name: text(r)?,
-        principal: text(r)?,
-        host: text(r)?,
-        resource: read_option(r, |r| read_code(r, ResourceType::from_code))?,
-        operation: read_option(r, |r| read_code(r, AclOperation::from_code))?,
-        permission: read_option(r, |r| read_code(r, Permission::from_code))?,
-    })
-}
-
-pub(super) fn put_quota_change(w: &mut Writer, change: &QuotaChange) {
-    w.array_len(Some(change.entity.parts().count()), true);
-    for (kind, name) in change.entity.parts() {
-        w.string(kind.name(), true);
-        w.nullable_string(name.as_protocol().map(Str::as_str), true);
-    }
-    w.list(&change.quotas, |w, (key, rate)| {
-        w.string(key.name(), true);
-        put_option(w, rate.as_ref(), |w, rate| w.f64(rate.get()));
-    });
-}
-
-pub(super) fn read_quota_change(r: &mut Reader) -> Decoded<QuotaChange> {
-    let part = |r: &mut Reader| {
-        let kind = EntityType::from_name(&r.string(true)?).ok_or(DecodeError::Value)?;
-        let name = r.nullable_string(true)?.map(|name| name.detached());
-        Ok((kind, EntityName::from(name)))
-    };
-    let quota = |r: &mut Reader| {
-        let key = QuotaKey::from_name(&r.string(true)?).ok_or(DecodeError::Value)?;
-        Ok((key, read_option(r, |r| QuotaRate::new(r.f64()?).ok_or(DecodeError::Value))?))
-    };
-    let parts = read_list(r, part)?.into_iter();
-    let entity = parts.fold(QuotaEntity::default(), |entity, (kind, name)| entity.with(kind, name));
-    Ok(QuotaChange { entity, quotas: read_list(r, quota)? })
 }

@@ -454,6 +454,5 @@ impl CommandOutcome {
     }
 }
 
-mod codec;
 #[cfg(test)]
 mod tests;

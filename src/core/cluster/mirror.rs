@@ -7,8 +7,6 @@ use ringlog_security::acl::AclBinding;
 use ringlog_wire::Str;
 use std::collections::BTreeMap;
 
-pub(super) mod codec;
-
 /// A mirrored partition's leader epoch is put this far above the source's. Clients that come from the source ignore
 /// metadata with a lower epoch than they hold, and the source goes on electing leaders while it can't be observed.
 pub const EPOCH_LEAD: i32 = 100_000;

@@ -1,25 +1,15 @@
-//! The records of the metadata log: committed changes of the cluster state.
-//!
-//! Encoding: a type byte, then the fields in Kafka's flexible primitives. Fields are never reordered or removed; a new
-//! field needs a new type byte, and a new type byte needs a new `MetadataVersion`. Types 1, 3 and 4 are retired.
+//! The records of the metadata log: committed changes of the cluster state. `codec` has their layouts.
 
-use super::codec::{
-    Decoded, EndpointLayout, put_acl, put_broker, put_credential, put_delegation_token, put_map,
-    put_mechanism, put_node, put_partition, put_quota_change, put_voter, read_acl, read_broker,
-    read_credential, read_delegation_token, read_list, read_map, read_mechanism, read_node, read_partition,
-    read_quota_change, read_text, read_version, read_voter,
-};
 use super::entry::{BrokerEntry, PartitionEntry, VoterEntry};
-use super::mirror::codec::{put_mirror, put_mirrored, read_mirror, read_mirrored};
 use super::mirror::{Mirror, MirroredTopic};
 use super::version::{HistoryId, MetadataVersion};
 use crate::{TierHead, TierStatus};
-use ringlog_base::{LeaderEpoch, NodeId, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{NodeId, PartitionIndex, TopicId, TopicPartition};
 use ringlog_security::acl::AclBinding;
 use ringlog_security::delegation::DelegationToken;
 use ringlog_security::quota::QuotaChange;
 use ringlog_security::sasl::{ScramCredential, ScramMechanism};
-use ringlog_wire::{DecodeError, Reader, Str, Writer};
+use ringlog_wire::Str;
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -160,211 +150,6 @@ impl MetadataRecord {
     pub fn changes_defaults(&self) -> bool {
         matches!(self, MetadataRecord::BrokerConfigs { .. } | MetadataRecord::NodeConfigs { .. })
     }
-
-    #[expect(clippy::too_many_lines, reason = "one match arm for each record")]
-    pub fn encode(&self, w: &mut Writer) {
-        match self {
-            MetadataRecord::Version(version) => {
-                w.i8(40);
-                w.i16(version.level());
-            }
-            MetadataRecord::History(history) => {
-                w.i8(41);
-                w.uuid(&history.0);
-            }
-            MetadataRecord::Broker { id, entry } => {
-                w.i8(match EndpointLayout::of(&entry.endpoints) {
-                    EndpointLayout::Single => 10,
-                    EndpointLayout::List => 17,
-                });
-                put_node(w, id);
-                put_broker(w, entry);
-            }
-            MetadataRecord::BrokerState { id, fenced, shutting_down } => {
-                w.i8(11);
-                put_node(w, id);
-                w.bool(*fenced);
-                w.bool(*shutting_down);
-            }
-            MetadataRecord::RemoveBroker { id } => {
-                w.i8(12);
-                put_node(w, id);
-            }
-            MetadataRecord::Topic { id, name, configs } => {
-                begin(w, 2, id);
-                w.string(name, true);
-                put_map(w, configs);
-            }
-            MetadataRecord::Partition { topic, entry } => {
-                begin(w, if entry.unclean_epoch.is_some() { 50 } else { 13 }, topic);
-                put_partition(w, entry);
-                entry.unclean_epoch.into_iter().for_each(|epoch| w.i32(epoch.0));
-            }
-            MetadataRecord::PartitionChange { topic, partition, entry } => {
-                begin(w, if entry.unclean_epoch.is_some() { 51 } else { 14 }, topic);
-                w.i32(partition.0);
-                put_partition(w, entry);
-                entry.unclean_epoch.into_iter().for_each(|epoch| w.i32(epoch.0));
-            }
-            MetadataRecord::TopicConfigs { topic, configs } => {
-                begin(w, 5, topic);
-                put_map(w, configs);
-            }
-            MetadataRecord::BrokerConfigs { configs } => {
-                w.i8(6);
-                put_map(w, configs);
-            }
-            MetadataRecord::RemoveTopic { topic } => {
-                begin(w, 7, topic);
-            }
-            MetadataRecord::ProducerIds { next } => {
-                w.i8(8);
-                w.i64(*next);
-            }
-            MetadataRecord::Voters { voters } => {
-                w.i8(15);
-                w.list(voters, put_voter);
-            }
-            MetadataRecord::GroupConfigs { group, configs } => {
-                w.i8(16);
-                w.string(group, true);
-                put_map(w, configs);
-            }
-            MetadataRecord::UserCredential { name, credential } => {
-                w.i8(20);
-                w.string(name, true);
-                put_credential(w, credential);
-            }
-            MetadataRecord::RemoveUserCredential { name, mechanism } => {
-                w.i8(21);
-                w.string(name, true);
-                put_mechanism(w, *mechanism);
-            }
-            MetadataRecord::ClientQuotas(change) => {
-                w.i8(22);
-                put_quota_change(w, change);
-            }
-            MetadataRecord::Token(token) => {
-                w.i8(23);
-                put_delegation_token(w, token);
-            }
-            MetadataRecord::RemoveToken { id } => {
-                w.i8(24);
-                w.string(id, true);
-            }
-            MetadataRecord::NodeConfigs { id, configs } => {
-                w.i8(9);
-                put_node(w, id);
-                put_map(w, configs);
-            }
-            MetadataRecord::Mirror(mirror) => {
-                w.i8(60);
-                put_mirror(w, mirror);
-            }
-            MetadataRecord::RemoveMirror { name } => {
-                w.i8(61);
-                w.string(name, true);
-            }
-            MetadataRecord::MirroredTopic { topic, entry } => {
-                begin(w, 62, topic);
-                put_mirrored(w, entry);
-            }
-            MetadataRecord::TierStatus(status) => {
-                w.i8(70);
-                status.encode(w);
-            }
-            MetadataRecord::TierHead { partition, head } => {
-                w.i8(71);
-                w.topic_partition(*partition);
-                head.encode(w);
-            }
-            MetadataRecord::DeletedTopics(topics) => {
-                w.i8(63);
-                w.list(topics, |w, (id, applied)| {
-                    w.uuid(&id.0);
-                    w.i64(applied.cast_signed());
-                });
-            }
-            MetadataRecord::Acl { acl } => {
-                w.i8(18);
-                put_acl(w, acl);
-            }
-            MetadataRecord::RemoveAcl { acl } => {
-                w.i8(19);
-                put_acl(w, acl);
-            }
-        }
-    }
-
-    /// Decodes what `encode` wrote.
-    ///
-    /// # Errors
-    /// The bytes are not a record of a type that this build knows.
-    pub fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
-        Ok(match r.i8()? {
-            40 => MetadataRecord::Version(read_version(r)?),
-            41 => MetadataRecord::History(HistoryId(r.uuid()?)),
-            2 => MetadataRecord::Topic { id: TopicId(r.uuid()?), name: read_text(r)?, configs: read_map(r)? },
-            5 => MetadataRecord::TopicConfigs { topic: TopicId(r.uuid()?), configs: read_map(r)? },
-            6 => MetadataRecord::BrokerConfigs { configs: read_map(r)? },
-            7 => MetadataRecord::RemoveTopic { topic: TopicId(r.uuid()?) },
-            8 => MetadataRecord::ProducerIds { next: r.i64()? },
-            9 => MetadataRecord::NodeConfigs { id: read_node(r)?, configs: read_map(r)? },
-            10 => {
-                MetadataRecord::Broker { id: read_node(r)?, entry: read_broker(r, EndpointLayout::Single)? }
-            }
-            11 => {
-                MetadataRecord::BrokerState { id: read_node(r)?, fenced: r.bool()?, shutting_down: r.bool()? }
-            }
-            12 => MetadataRecord::RemoveBroker { id: read_node(r)? },
-            13 => MetadataRecord::Partition { topic: TopicId(r.uuid()?), entry: read_partition(r)? },
-            14 => MetadataRecord::PartitionChange {
-                topic: TopicId(r.uuid()?),
-                partition: PartitionIndex(r.i32()?),
-                entry: read_partition(r)?,
-            },
-            50 => MetadataRecord::Partition { topic: TopicId(r.uuid()?), entry: read_unclean_partition(r)? },
-            51 => MetadataRecord::PartitionChange {
-                topic: TopicId(r.uuid()?),
-                partition: PartitionIndex(r.i32()?),
-                entry: read_unclean_partition(r)?,
-            },
-            15 => MetadataRecord::Voters { voters: read_list(r, read_voter)? },
-            16 => MetadataRecord::GroupConfigs { group: read_text(r)?, configs: read_map(r)? },
-            17 => MetadataRecord::Broker { id: read_node(r)?, entry: read_broker(r, EndpointLayout::List)? },
-            18 => MetadataRecord::Acl { acl: read_acl(r)? },
-            19 => MetadataRecord::RemoveAcl { acl: read_acl(r)? },
-            20 => MetadataRecord::UserCredential { name: read_text(r)?, credential: read_credential(r)? },
-            21 => MetadataRecord::RemoveUserCredential { name: read_text(r)?, mechanism: read_mechanism(r)? },
-            22 => MetadataRecord::ClientQuotas(read_quota_change(r)?),
-            23 => MetadataRecord::Token(read_delegation_token(r)?),
-            24 => MetadataRecord::RemoveToken { id: read_text(r)? },
-            60 => MetadataRecord::Mirror(read_mirror(r)?),
-            61 => MetadataRecord::RemoveMirror { name: read_text(r)? },
-            62 => MetadataRecord::MirroredTopic { topic: TopicId(r.uuid()?), entry: read_mirrored(r)? },
-            63 => MetadataRecord::DeletedTopics(read_list(r, |r| {
-                Ok((TopicId(r.uuid()?), r.i64()?.cast_unsigned()))
-            })?),
-            70 => MetadataRecord::TierStatus(TierStatus::decode(r)?),
-            71 => MetadataRecord::TierHead {
-                partition: r.topic_partition()?,
-                head: Box::new(TierHead::decode(r)?),
-            },
-            _ => return Err(DecodeError::Value),
-        })
-    }
-}
-
-/// Writes the type byte and the topic ID.
-fn begin(w: &mut Writer, kind: i8, topic: &TopicId) {
-    w.i8(kind);
-    w.uuid(&topic.0);
-}
-
-/// Reads record types 50 and 51. They extend types 13 and 14 for a partition that has had an unclean election.
-fn read_unclean_partition(r: &mut Reader) -> Decoded<PartitionEntry> {
-    let entry = read_partition(r)?;
-    Ok(PartitionEntry { unclean_epoch: Some(LeaderEpoch(r.i32()?)), ..entry })
 }
 
 #[cfg(test)]
@@ -373,7 +158,7 @@ mod tests {
     use crate::Endpoint;
     use crate::samples::{check, mirror_and_tier_records};
     use bytes::Bytes;
-    use ringlog_base::{BrokerEpoch, PartitionEpoch};
+    use ringlog_base::{BrokerEpoch, LeaderEpoch, PartitionEpoch};
     use ringlog_security::quota::{EntityName, QuotaEntity, QuotaKey, QuotaRate};
     use ringlog_security::sasl::ITERATIONS_MIN;
 

@@ -5,8 +5,6 @@ use crate::{ClusterState, MetadataRecord, Topic, is_internal_topic};
 use ringlog_base::{LeaderEpoch, Offset, TopicId, TopicPartition};
 use std::collections::{BTreeMap, BTreeSet};
 
-mod codec;
-
 pub(crate) const ENABLE_KEY: &str = "remote.storage.enable";
 
 pub(crate) fn is_set(configs: &BTreeMap<String, String>, key: &str) -> bool {

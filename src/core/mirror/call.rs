@@ -2,8 +2,7 @@
 
 use crate::{Finding, Problem};
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ProducerId, TopicId, TopicPartition};
-use ringlog_wire::collections::array;
-use ringlog_wire::{DecodeError, Reader, Str, Writer};
+use ringlog_wire::Str;
 use std::collections::BTreeMap;
 
 /// The most open transactions that a report names for one partition.
@@ -90,62 +89,6 @@ impl PartitionReport {
     }
 }
 
-fn read_text(r: &mut Reader) -> Result<String, DecodeError> {
-    Ok(r.string(true)?.to_string())
-}
-
-impl MirrorCall {
-    pub fn encode(&self, w: &mut Writer) {
-        match self {
-            MirrorCall::Report { mirror } => {
-                w.i8(1);
-                w.string(mirror, true);
-            }
-            MirrorCall::Keep { mirror } => {
-                w.i8(3);
-                w.string(mirror, true);
-            }
-            MirrorCall::Commit { is_final, groups } => {
-                w.i8(2);
-                w.bool(*is_final);
-                w.list(groups, |w, GroupOffsets { group, offsets }| {
-                    w.string(group, true);
-                    w.list(offsets, |w, it| {
-                        w.topic_partition(it.partition);
-                        w.i64(it.offset);
-                        w.i32(it.leader_epoch.0);
-                        w.string(&it.metadata, true);
-                    });
-                });
-            }
-        }
-    }
-
-    /// Decodes what `encode` wrote.
-    ///
-    /// # Errors
-    /// The bytes are not a call that this build knows.
-    pub fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
-        let offset = |r: &mut Reader| {
-            let (partition, offset) = (r.topic_partition()?, r.i64()?);
-            Ok(GroupOffset {
-                partition,
-                offset,
-                leader_epoch: LeaderEpoch(r.i32()?),
-                metadata: r.string(true)?,
-            })
-        };
-        let group =
-            |r: &mut Reader| Ok(GroupOffsets { group: r.string(true)?, offsets: array(r, true, offset)? });
-        match r.i8()? {
-            1 => Ok(MirrorCall::Report { mirror: r.string(true)? }),
-            2 => Ok(MirrorCall::Commit { is_final: r.bool()?, groups: array(r, true, group)? }),
-            3 => Ok(MirrorCall::Keep { mirror: r.string(true)? }),
-            _ => Err(DecodeError::Value),
-        }
-    }
-}
-
 impl MirrorReply {
     pub fn merge(&mut self, other: MirrorReply) {
         self.partitions.extend(other.partitions);
@@ -153,75 +96,5 @@ impl MirrorReply {
         self.refused.extend(other.refused);
         self.stored.extend(other.stored);
         self.coordinators.extend(other.coordinators);
-    }
-
-    pub fn encode(&self, w: &mut Writer) {
-        w.list(&self.partitions, |w, it| {
-            w.topic_partition(it.partition);
-            w.i32(it.leader_epoch.0);
-            for number in [it.log_end, it.replicated_end, it.source_end, it.lag_ms, it.tombstones_after_ms] {
-                w.i64(number);
-            }
-            w.i64(it.last_producer.0);
-            w.list(&it.open_transactions, |w, id| w.i64(id.0));
-            w.bool(it.problem.as_ref().is_some_and(|problem| problem.is_stop));
-            w.nullable_string(it.problem.as_ref().map(|problem| problem.text.as_str()), true);
-        });
-        w.list(&self.findings, |w, it| {
-            w.bool(it.is_error);
-            w.string(&it.subject, true);
-            w.string(&it.text, true);
-        });
-        w.list(&self.refused, |w, (group, topic, error)| {
-            w.string(group, true);
-            w.uuid(&topic.0);
-            w.i16(error.code());
-        });
-        w.list(&self.stored, |w, (group, key)| {
-            w.string(group, true);
-            w.topic_partition(*key);
-        });
-        w.list(&self.coordinators, |w, key| w.topic_partition(*key));
-    }
-
-    /// Decodes what `encode` wrote.
-    ///
-    /// # Errors
-    /// The bytes are malformed.
-    pub fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
-        let problem = |r: &mut Reader| {
-            let is_stop = r.bool()?;
-            Ok(r.nullable_string(true)?.map(|text| Problem { is_stop, text: text.to_string() }))
-        };
-        let report = |r: &mut Reader| {
-            Ok(PartitionReport {
-                partition: r.topic_partition()?,
-                leader_epoch: LeaderEpoch(r.i32()?),
-                log_end: r.i64()?,
-                replicated_end: r.i64()?,
-                source_end: r.i64()?,
-                lag_ms: r.i64()?,
-                tombstones_after_ms: r.i64()?,
-                last_producer: ProducerId(r.i64()?),
-                open_transactions: array(r, true, |r| r.i64().map(ProducerId))?,
-                problem: problem(r)?,
-            })
-        };
-        let finding =
-            |r: &mut Reader| Ok(Finding { is_error: r.bool()?, subject: read_text(r)?, text: read_text(r)? });
-        let refusal = |r: &mut Reader| {
-            Ok((
-                r.string(true)?,
-                TopicId(r.uuid()?),
-                ErrorCode::from_code(r.i16()?).ok_or(DecodeError::Value)?,
-            ))
-        };
-        Ok(MirrorReply {
-            partitions: array(r, true, report)?,
-            findings: array(r, true, finding)?,
-            refused: array(r, true, refusal)?,
-            stored: array(r, true, |r: &mut Reader| Ok((r.string(true)?, r.topic_partition()?)))?,
-            coordinators: array(r, true, Reader::topic_partition)?,
-        })
     }
 }

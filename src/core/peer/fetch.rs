@@ -1,6 +1,5 @@
 //! Replica fetches. One request covers many partitions that one shard of a follower replicates from another broker.
 
-use super::reply::read_error;
 use bytes::Bytes;
 use ringlog_base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Offset, ShardId, TopicPartition};
 use ringlog_wire::collections::array;
@@ -307,7 +306,7 @@ pub(super) fn put_tagged(w: &mut Writer, tag: u32, put: impl FnOnce(&mut Writer)
 fn read_data(r: &mut Reader) -> Result<ReplicaData, DecodeError> {
     Ok(ReplicaData {
         partition: r.topic_partition()?,
-        error: read_error(r)?,
+        error: ErrorCode::from_code(r.i16()?).ok_or(DecodeError::Value)?,
         high_watermark: r.i64()?,
         log_start: r.i64()?,
         diverging: if r.bool()? { Some((LeaderEpoch(r.i32()?), r.i64()?)) } else { None },

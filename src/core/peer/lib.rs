@@ -5,9 +5,11 @@
 //! Kafka's. The client listener doesn't support them, and ApiVersions doesn't list them. Two nodes name their versions
 //! in `Hello` (`profile`), so nodes of two builds can work together during a rolling upgrade.
 //!
-//! The codecs are written by hand, because records must be sent without copying. Input is bounded: a count is checked
-//! against the bytes that are present, and the memory for decoded elements has the same limit as in a client's request.
+//! `codec` states the layouts. Replica fetches are encoded by hand, and their records are sent without copying. Input is
+//! bounded: a count is checked against the bytes that are present, and the memory for decoded elements has the same limit
+//! as in a client's request.
 
+mod codec;
 mod fetch;
 mod frame;
 mod profile;

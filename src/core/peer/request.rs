@@ -1,23 +1,20 @@
 //! The requests that a node sends to another.
 
-use super::fetch::{ReplicaFetch, put_tagged};
+use super::fetch::ReplicaFetch;
 use super::profile::{NodeProfile, PROFILE_BYTES};
-use super::query::{Query, put_query, read_query};
+use super::query::Query;
 use super::range::{RANGE_WAIT_MS, RangeRead};
 use super::txn_request::TxnRequest;
 use crate::share;
 use bytes::Bytes;
-use ringlog_base::Call;
-use ringlog_base::{BrokerEpoch, NodeId};
-use ringlog_cluster::{Command, Heartbeat, StuckFetch, Symptoms};
+use ringlog_base::{Call, NodeId};
+use ringlog_cluster::{Command, Heartbeat};
 use ringlog_mirror::call::MirrorCall;
 use ringlog_security::Principal;
 use ringlog_security::peers::{NONCE_BYTES, Nonce, Proof};
 use ringlog_share::MemberKey;
 use ringlog_share::call::ShareRequest;
-use ringlog_wire::collections::array;
 use ringlog_wire::{DecodeError, Reader, Str, Writer};
-use std::time::Duration;
 
 /// The first request on a connection. It identifies both nodes, because the address may now belong to another node or
 /// another cluster.
@@ -210,27 +207,6 @@ impl PeerRequestKind {
 }
 
 impl PeerRequest {
-    #[must_use]
-    pub fn kind(&self) -> PeerRequestKind {
-        match self {
-            PeerRequest::Hello(_) => PeerRequestKind::Hello,
-            PeerRequest::Raft { .. } => PeerRequestKind::Raft,
-            PeerRequest::Propose { .. } => PeerRequestKind::Propose,
-            PeerRequest::FetchMetadata { .. } => PeerRequestKind::FetchMetadata,
-            PeerRequest::Heartbeat(_) => PeerRequestKind::Heartbeat,
-            PeerRequest::CallBack { .. } => PeerRequestKind::CallBack,
-            PeerRequest::Fetch(_) => PeerRequestKind::Fetch,
-            PeerRequest::Range(_) => PeerRequestKind::Range,
-            PeerRequest::Txn(_) => PeerRequestKind::Txn,
-            PeerRequest::Share(_) => PeerRequestKind::Share,
-            PeerRequest::Recall(_) => PeerRequestKind::Recall,
-            PeerRequest::Backup { .. } => PeerRequestKind::Backup,
-            PeerRequest::Mirror(_) => PeerRequestKind::Mirror,
-            PeerRequest::OperatorQuery(_) => PeerRequestKind::OperatorQuery,
-            PeerRequest::Relay(_) => PeerRequestKind::Relay,
-        }
-    }
-
     /// How long the receiver may hold the request before it responds, in milliseconds.
     #[must_use]
     pub fn wait_ms(&self) -> i32 {
@@ -247,149 +223,4 @@ impl PeerRequest {
             PeerRequest::OperatorQuery(_) | PeerRequest::Relay(_) | PeerRequest::Mirror(_) => 0,
         }
     }
-
-    pub(super) fn encode(&self, w: &mut Writer) {
-        match self {
-            PeerRequest::Hello(Hello { cluster_id, from, to, credentials, profile, started_ms }) => {
-                w.string(cluster_id, true);
-                w.i32(from.0);
-                w.i32(to.0);
-                return put_hello_tags(w, credentials, profile, *started_ms);
-            }
-            PeerRequest::Raft { from, messages } => {
-                w.i32(from.0);
-                w.array_len(Some(messages.len()), true);
-                messages.iter().for_each(|message| w.records(Some(std::slice::from_ref(message)), true));
-            }
-            PeerRequest::Propose { commands } => {
-                w.array_len(Some(commands.len()), true);
-                commands.iter().for_each(|command| command.encode(w));
-            }
-            PeerRequest::FetchMetadata { broker, from, wait_ms } => {
-                w.i32(broker.0);
-                w.i64(from.cast_signed());
-                w.i32(*wait_ms);
-            }
-            PeerRequest::Heartbeat(beat) => return encode_heartbeat(beat, w),
-            PeerRequest::CallBack { broker, is_port_closed } => {
-                w.i32(broker.0);
-                w.bool(*is_port_closed);
-            }
-            PeerRequest::Fetch(fetch) => return fetch.encode(w),
-            PeerRequest::Range(read) => read.encode(w),
-            PeerRequest::Backup { hands_over } => w.bool(*hands_over),
-            PeerRequest::Mirror(call) => call.encode(w),
-            PeerRequest::Share(calls) => share::encode_calls(calls, w),
-            PeerRequest::Recall(members) => share::encode_recall(members, w),
-            PeerRequest::Txn(all) => {
-                w.array_len(Some(all.len()), true);
-                all.iter().for_each(|request| request.encode(w));
-            }
-            PeerRequest::OperatorQuery(query) => return put_query(w, query),
-            PeerRequest::Relay(OperatorRequest { principal, host, frame }) => {
-                w.nullable_bytes(Some(principal.as_str().as_bytes()), true);
-                w.string(host, true);
-                w.nullable_bytes(Some(frame), true);
-            }
-        }
-        w.no_tagged_fields();
-    }
-
-    /// Decodes the body of a request of this kind.
-    pub(super) fn decode(kind: PeerRequestKind, r: &mut Reader) -> Result<Self, DecodeError> {
-        let request = match kind {
-            PeerRequestKind::Hello => {
-                let (cluster_id, from, to) = (r.string(true)?.detached(), NodeId(r.i32()?), NodeId(r.i32()?));
-                let (credentials, profile, started_ms) = read_hello_tags(r)?;
-                return Ok(PeerRequest::Hello(Hello {
-                    cluster_id,
-                    from,
-                    to,
-                    credentials,
-                    profile,
-                    started_ms,
-                }));
-            }
-            PeerRequestKind::Raft => {
-                PeerRequest::Raft { from: NodeId(r.i32()?), messages: array(r, true, |r| r.bytes(true))? }
-            }
-            PeerRequestKind::Propose => PeerRequest::Propose { commands: array(r, true, Command::decode)? },
-            PeerRequestKind::FetchMetadata => PeerRequest::FetchMetadata {
-                broker: NodeId(r.i32()?),
-                from: r.i64()?.cast_unsigned(),
-                wait_ms: r.i32()?,
-            },
-            PeerRequestKind::Heartbeat => return decode_heartbeat(r).map(PeerRequest::Heartbeat),
-            PeerRequestKind::CallBack => {
-                PeerRequest::CallBack { broker: NodeId(r.i32()?), is_port_closed: r.bool()? }
-            }
-            PeerRequestKind::Fetch => return ReplicaFetch::decode(r).map(PeerRequest::Fetch),
-            PeerRequestKind::Range => PeerRequest::Range(RangeRead::decode(r)?),
-            PeerRequestKind::Backup => PeerRequest::Backup { hands_over: r.bool()? },
-            PeerRequestKind::Mirror => PeerRequest::Mirror(MirrorCall::decode(r)?),
-            PeerRequestKind::Share => PeerRequest::Share(array(r, true, share::decode_call)?),
-            PeerRequestKind::Recall => PeerRequest::Recall(array(r, true, share::decode_recalled)?),
-            PeerRequestKind::Txn => PeerRequest::Txn(array(r, true, TxnRequest::decode)?),
-            PeerRequestKind::OperatorQuery => return read_query(r).map(PeerRequest::OperatorQuery),
-            PeerRequestKind::Relay => PeerRequest::Relay(OperatorRequest {
-                principal: Principal::from_text(read_long_text(r)?),
-                host: r.string(true)?.detached(),
-                frame: r.bytes(true)?,
-            }),
-        };
-        r.skip_tagged_fields()?;
-        Ok(request)
-    }
-}
-
-/// Reads a text that may be longer than a Kafka string.
-fn read_long_text(r: &mut Reader) -> Result<Str, DecodeError> {
-    let bytes = r.bytes(true)?;
-    std::str::from_utf8(&bytes).map(Str::from).map_err(|_| DecodeError::Value)
-}
-
-/// The tag of a heartbeat's symptoms.
-const SYMPTOMS_TAG: u32 = 0;
-const SEQUENCE_TAG: u32 = 1;
-
-fn encode_heartbeat(beat: &Heartbeat, w: &mut Writer) {
-    let Heartbeat { broker, epoch, applied, wants_fence, wants_shutdown, sequence, symptoms } = beat;
-    w.i32(broker.0);
-    w.i64(epoch.0);
-    w.i64(applied.cast_signed());
-    w.bool(*wants_fence);
-    w.bool(*wants_shutdown);
-    w.uvarint(2);
-    put_tagged(w, SYMPTOMS_TAG, |w| {
-        w.uvarint(u32::try_from(symptoms.disk_wait.as_millis()).unwrap_or(u32::MAX));
-        w.array_len(Some(symptoms.stuck_fetches.len()), true);
-        for StuckFetch { leader, is_in_sync } in &symptoms.stuck_fetches {
-            w.i32(leader.0);
-            w.bool(*is_in_sync);
-        }
-    });
-    put_tagged(w, SEQUENCE_TAG, |w| w.i64(sequence.cast_signed()));
-}
-
-fn decode_heartbeat(r: &mut Reader) -> Result<Heartbeat, DecodeError> {
-    let mut beat = Heartbeat {
-        broker: NodeId(r.i32()?),
-        epoch: BrokerEpoch(r.i64()?),
-        applied: r.i64()?.cast_unsigned(),
-        wants_fence: r.bool()?,
-        wants_shutdown: r.bool()?,
-        sequence: 0,
-        symptoms: Symptoms::default(),
-    };
-    r.tagged_fields(|tag, r| {
-        if tag == SYMPTOMS_TAG {
-            let disk_wait = Duration::from_millis(r.uvarint()?.into());
-            let stuck = |r: &mut Reader| Ok(StuckFetch { leader: NodeId(r.i32()?), is_in_sync: r.bool()? });
-            beat.symptoms = Symptoms { disk_wait, stuck_fetches: array(r, true, stuck)? };
-        } else if tag == SEQUENCE_TAG {
-            beat.sequence = r.i64()?.cast_unsigned();
-        }
-        Ok(matches!(tag, SYMPTOMS_TAG | SEQUENCE_TAG))
-    })?;
-    Ok(beat)
 }

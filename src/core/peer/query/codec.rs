@@ -8,7 +8,7 @@ use super::{
     SlowRequestText,
 };
 use bytes::Bytes;
-use ringlog_base::{PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::TopicPartition;
 use ringlog_group::CommittedOffset;
 use ringlog_group::rebalance_history::{PartitionMove, Rebalance, RebalanceCause, RebalanceReason};
 use ringlog_metrics::activity::{
@@ -23,7 +23,8 @@ use ringlog_metrics::layout::{
 use ringlog_metrics::recent_lines::LoggedLine;
 use ringlog_metrics::shares::{LetterProblem, ShareCounts, ShareProgress, ShareStatus};
 use ringlog_wire::collections::array;
-use ringlog_wire::{DecodeError, Reader, Str, Writer};
+use ringlog_wire::layout::{Absent, Codec, Format};
+use ringlog_wire::{DecodeError, Reader, Writer, enums, structs, values};
 use std::time::Duration;
 
 const VERSION: i16 = 1;
@@ -51,20 +52,26 @@ impl EncodedAnswer {
     }
 }
 
-fn encode(value: &impl Field) -> Vec<u8> {
+fn encode<T>(value: &T) -> Vec<u8>
+where
+    Queries: Codec<T>,
+{
     let mut w = Writer::new();
     w.i16(VERSION);
-    value.put(&mut w);
+    Queries::put(&mut w, value);
     w.no_tagged_fields();
     w.into_pieces().concat()
 }
 
-fn decode<T: Field>(bytes: Bytes) -> Result<T, DecodeError> {
+fn decode<T>(bytes: Bytes) -> Result<T, DecodeError>
+where
+    Queries: Codec<T>,
+{
     let mut r = Reader::for_request(bytes);
     if r.i16()? != VERSION {
         return Err(DecodeError::Version);
     }
-    let value = T::get(&mut r)?;
+    let value = Queries::get(&mut r)?;
     r.skip_tagged_fields()?;
     r.finish().map(|()| value)
 }
@@ -115,73 +122,15 @@ fn read_body(r: &mut Reader) -> Result<Option<Bytes>, DecodeError> {
     Ok(body)
 }
 
-trait Field: Sized {
-    fn put(&self, w: &mut Writer);
-    fn get(r: &mut Reader) -> Result<Self, DecodeError>;
-}
+struct Queries;
 
-/// Implements the encoding for simple types, from one expression that encodes and one that decodes.
-macro_rules! values {
-    ($($type:ty: |$value:ident, $w:ident| $put:expr, |$r:ident| $get:expr;)*) => {
-        $(impl Field for $type {
-            fn put(&self, $w: &mut Writer) {
-                let $value = self;
-                $put;
-            }
-
-            fn get($r: &mut Reader) -> Result<Self, DecodeError> {
-                $get
-            }
-        })*
-    };
-}
-
-/// Implements the encoding for structs. Fields are encoded in the order listed.
-macro_rules! structs {
-    // A field after the semicolon is used only within a node, and isn't encoded.
-    ($($type:ident { $($field:ident),* $(; $local:ident)? })*) => {
-        $(impl Field for $type {
-            fn put(&self, w: &mut Writer) {
-                $(self.$field.put(w);)*
-                w.no_tagged_fields();
-            }
-
-            fn get(r: &mut Reader) -> Result<Self, DecodeError> {
-                let value = $type { $($field: Field::get(r)?,)* $($local: Default::default())? };
-                r.skip_tagged_fields().map(|()| value)
-            }
-        })*
-    };
-}
-
-/// Implements the encoding for enums, given the code of each variant. The code of a removed variant must not be reused.
-macro_rules! enums {
-    ($($type:ident { $($code:literal $variant:ident $(($only:ident))? $({ $($field:ident),* })?,)* })*) => {
-        $(impl Field for $type {
-            fn put(&self, w: &mut Writer) {
-                match self {
-                    $($type::$variant $(($only))? $({ $($field),* })? => {
-                        w.i16($code);
-                        $($only.put(w);)?
-                        $($($field.put(w);)*)?
-                    })*
-                }
-            }
-
-            fn get(r: &mut Reader) -> Result<Self, DecodeError> {
-                match r.i16()? {
-                    $($code => {
-                        $(let $only = Field::get(r)?;)?
-                        Ok($type::$variant $(($only))? $({ $($field: Field::get(r)?),* })?)
-                    })*
-                    _ => Err(DecodeError::Value),
-                }
-            }
-        })*
-    };
+impl Format for Queries {
+    type Code = i16;
+    const HAS_TAGS: bool = true;
 }
 
 enums! {
+    Queries;
     Query {
         0 Unknown,
         4 SlowRequests,
@@ -341,6 +290,7 @@ enums! {
 }
 
 structs! {
+    Queries;
     TopicPartition { topic, partition }
     PartitionNames { count, first }
     Incident { kind, client, host, what, resource, name, count, span_ms, ago_ms, paused_ms, rate }
@@ -349,7 +299,7 @@ structs! {
     TransactionalWriter { id, idle_ms, pause_max_ms, is_connected }
     Layout { cluster, node, brokers, voters, topics }
     Broker { id, addresses, is_active }
-    Topic { name, min_in_sync, partitions; cleanup }
+    Topic { name, min_in_sync, partitions, cleanup: Absent }
     Partition { index, leader, replicas, in_sync, eligible, adding, bytes }
     ReadProgress {
         group, topic, partition, committed, reader, has_members, settled_ms, standing_ms, interval_ms, read_rate
@@ -384,69 +334,21 @@ structs! {
 }
 
 values! {
-    bool: |it, w| w.bool(*it), |r| r.bool();
-    i16: |it, w| w.i16(*it), |r| r.i16();
-    u16: |it, w| w.u16(*it), |r| r.u16();
-    i32: |it, w| w.i32(*it), |r| r.i32();
-    i64: |it, w| w.i64(*it), |r| r.i64();
-    u64: |it, w| w.i64(it.cast_signed()), |r| r.i64().map(i64::cast_unsigned);
-    usize: |it, w| (*it as u64).put(w), |r| u64::get(r)?.try_into().map_err(|_| DecodeError::Value);
+    Queries;
+    usize: |w, it| w.i64(*it as i64), |r| r.i64()?.cast_unsigned().try_into().map_err(|_| DecodeError::Value);
     // Rates end up in JSON, which has only finite numbers.
-    f64: |it, w| w.f64(*it), |r| r.f64().map(|rate| if rate.is_finite() { rate } else { 0.0 });
-    Str: |it, w| w.string(it, true), |r| r.string(true);
-    String: |it, w| w.string(it, true), |r| r.string(true).map(|text| text.as_str().to_owned());
-    Duration: |it, w| u64::try_from(it.as_nanos()).unwrap_or(u64::MAX).put(w), |r| u64::get(r).map(Duration::from_nanos);
-    TopicId: |it, w| w.uuid(&it.0), |r| r.uuid().map(TopicId);
-    PartitionIndex: |it, w| w.i32(it.0), |r| r.i32().map(PartitionIndex);
-    Box<ShardActivity>: |it, w| (**it).put(w), |r| ShardActivity::get(r).map(Box::new);
-}
-
-/// Each condition is encoded on its own, so that a build can skip the conditions that it doesn't know.
-impl Field for NodeConditions {
-    fn put(&self, w: &mut Writer) {
-        w.i32(self.node);
-        w.array_len(Some(self.list.len()), true);
-        self.list.iter().for_each(|condition| w.nullable_bytes(Some(&encode(condition)), true));
-    }
-
-    fn get(r: &mut Reader) -> Result<Self, DecodeError> {
-        let (node, encoded): (i32, Vec<Bytes>) = (r.i32()?, array(r, true, |r| r.bytes(true))?);
-        Ok(NodeConditions {
-            node,
-            list: encoded.into_iter().filter_map(|bytes| decode(bytes).ok()).collect(),
-        })
-    }
-}
-
-impl<T: Field> Field for Option<T> {
-    fn put(&self, w: &mut Writer) {
-        w.bool(self.is_some());
-        self.iter().for_each(|value| value.put(w));
-    }
-
-    fn get(r: &mut Reader) -> Result<Self, DecodeError> {
-        r.bool()?.then(|| T::get(r)).transpose()
-    }
-}
-
-impl<T: Field + 'static> Field for Vec<T> {
-    fn put(&self, w: &mut Writer) {
-        w.array_len(Some(self.len()), true);
-        self.iter().for_each(|value| value.put(w));
-    }
-
-    fn get(r: &mut Reader) -> Result<Self, DecodeError> {
-        array(r, true, T::get)
-    }
-}
-
-impl<A: Field, B: Field> Field for (A, B) {
-    fn put(&self, w: &mut Writer) {
-        self.0.put(w);
-        self.1.put(w);
-    }
-
-    fn get(r: &mut Reader) -> Result<Self, DecodeError> {
-        Ok((A::get(r)?, B::get(r)?))
-    }
+    f64: |w, it| w.f64(*it), |r| r.f64().map(|rate| if rate.is_finite() { rate } else { 0.0 });
+    Duration:
+        |w, it| Queries::put(w, &u64::try_from(it.as_nanos()).unwrap_or(u64::MAX)),
+        |r| Queries::get(r).map(Duration::from_nanos);
+    // Each condition is encoded on its own, so that a build can skip the conditions that it doesn't know.
+    NodeConditions:
+        |w, it| {
+            w.i32(it.node);
+            w.list(&it.list, |w, condition| w.nullable_bytes(Some(&encode(condition)), true));
+        },
+        |r| {
+            let (node, encoded): (i32, Vec<Bytes>) = Queries::get(r)?;
+            Ok(NodeConditions { node, list: encoded.into_iter().filter_map(|bytes| decode(bytes).ok()).collect() })
+        };
 }
