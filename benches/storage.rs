@@ -7,7 +7,7 @@
 #![expect(clippy::print_stdout, reason = "a bench prints its results")]
 
 use ringlog_base::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
-use ringlog_io::World;
+use ringlog_io::Runtime;
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::producers::ProducerStates;
 use ringlog_log::state::Append;
@@ -106,11 +106,11 @@ async fn start(
     owner: &Rc<Owner>,
     keys: &[TopicPartition],
     was_clean: bool,
-) -> LogStore<RtWorld> {
+) -> LogStore {
     let conf = StoreConf { was_clean, ..StoreConf::standalone(dir.join("log")) };
-    let reserve = Reserve::new(world.clone(), dir, conf.journal_bytes);
+    let reserve = Reserve::new(world.shared(), dir, conf.journal_bytes);
     let (metrics, disk) = (Arc::default(), SharedDisk::new(1));
-    let store = LogStore::new(StoreSetup { world: world.clone(), conf, metrics, reserve, disk });
+    let store = LogStore::new(StoreSetup { world: world.shared(), conf, metrics, reserve, disk });
     let weak = Rc::downgrade(owner);
     store.start(weak, owner.clone());
     store.note_replayed(store.replay_journals().await.expect("the journal can be replayed").remove(0));

@@ -17,7 +17,7 @@ use super::ring::Readiness;
 use super::spin::SpinPolicy;
 use super::thread_waker::ThreadWaker;
 use super::world::RtWorld;
-use ringlog_io::{TIME_SLICE, World as _};
+use ringlog_io::{Runtime as _, TIME_SLICE};
 use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;

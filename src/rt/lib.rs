@@ -64,16 +64,14 @@ pub use clock::{clock_is_synchronized, give_way_to_shards, random_secret, take_t
 pub use conf::{FILE_MEMORY_BYTES, RECEIVE_BYTES_MAX, RtConf, SEND_BYTES_MAX};
 pub use confinement::confine_process;
 pub use dir_lock::DirLock;
-pub use files::{
-    DirectBuf, DirectFile, DirectFiles, SealedDirectBuf, check_writable, disk_inodes, disk_space,
-};
+pub use files::{DirectFiles, check_writable, disk_inodes, disk_space};
 pub use http::{PageLogin, get_page, get_page_unix};
 pub use local::{AutoResetEvent, Latch};
 pub use mesh::RtMesh;
 pub use net::{
     ConnectionLimiter, FetchLimits, HttpClient, ListenError, ListenerKind, Listeners, PeerTls,
-    PeerTlsSources, SocketReader, SocketStream, SocketWatch, SocketWriter, Store, TlsClientConfig,
-    TlsClientSources, TlsConfig, TlsSources, get_https, listen_address,
+    PeerTlsSources, SocketReader, SocketStream, SocketWriter, Store, TlsClientConfig, TlsClientSources,
+    TlsConfig, TlsSources, get_https, listen_address,
 };
 pub use output::{output_is_closed, print_line};
 pub use private_file::{check_private, create_folder, read_private_file, write_private_file};

@@ -15,7 +15,7 @@ use super::world::{RtWorld, spawn};
 use glommio::{ExecutorJoinHandle, LocalExecutorBuilder, Placement, PoolPlacement};
 use ringlog_base::ShardId;
 use ringlog_conf::IoBackend;
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

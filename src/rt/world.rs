@@ -1,4 +1,4 @@
-//! The implementation of `ringlog_io::World` for one shard.
+//! The implementation of `ringlog_io::Runtime` for one shard.
 
 use super::blocking::BlockingThread;
 use super::clock::{ProcessClock, random_secret, random_seed, thread_cpu_time};
@@ -6,7 +6,7 @@ use super::executor::{self, BoxedTask};
 use super::files::{DirectFiles, DirectFilesSetup};
 use super::local::{Latch, yield_now};
 use super::memory::Arena;
-use super::net::{NetShard, SocketStream, TlsClientConfig};
+use super::net::{NetShard, TlsClientConfig};
 use super::ring::Ring;
 use super::start::{PreparedConf, StartError};
 use super::stop::Stop;
@@ -17,7 +17,9 @@ use glommio::TaskQueueHandle;
 use ringlog_base::ShardId;
 use ringlog_base::job::{JobLane, RunningJob};
 use ringlog_base::random::Random;
+use ringlog_io::{CheckedTls, Encryption, Files, NetError, Runtime, Stream, Task, World};
 use ringlog_metrics::{RuntimeMetrics, RuntimeSnapshot};
+use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::pin::pin;
@@ -50,6 +52,8 @@ struct Inner {
     long_jobs: BlockingThread,
     trimmer: Option<Arc<super::memory::HeapTrimmer>>,
     files: DirectFiles,
+    /// The same files as a trait object.
+    shared_files: Files,
     net: Rc<NetShard>,
     metrics: Arc<RuntimeMetrics>,
     /// The TLS configuration for connections to other nodes.
@@ -118,6 +122,7 @@ impl RtWorld {
                 short_jobs: BlockingThread::new("short-jobs", Arc::clone(&waker)),
                 long_jobs: BlockingThread::with_low_priority("long-jobs", Arc::clone(&waker)),
                 trimmer: conf.trimmer.clone(),
+                shared_files: Rc::new(files.clone()),
                 files,
                 net: Rc::new(net),
                 metrics,
@@ -134,6 +139,17 @@ impl RtWorld {
                 exchange,
             }),
         })
+    }
+
+    /// This runtime as a trait object.
+    #[must_use]
+    pub fn shared(&self) -> World {
+        Rc::new(self.clone())
+    }
+
+    /// Runs a task on this shard until it ends. If the task panics, the process ends.
+    pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+        self.spawn_boxed(Box::pin(task));
     }
 
     #[must_use]
@@ -328,11 +344,8 @@ impl Drop for TaskGuard {
     }
 }
 
-impl ringlog_io::World for RtWorld {
-    type Files = DirectFiles;
-    type Stream = SocketStream;
-    type Tls = TlsClientConfig;
-
+#[ringlog_io::async_trait(?Send)]
+impl Runtime for RtWorld {
     fn mono(&self) -> Duration {
         self.inner.clock.mono()
     }
@@ -357,7 +370,10 @@ impl ringlog_io::World for RtWorld {
         random_secret()
     }
 
-    async fn compute<R: Send + 'static>(&self, work: impl FnOnce() -> R + Send + 'static) -> R {
+    async fn compute_boxed(
+        &self,
+        work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>,
+    ) -> Box<dyn Any + Send> {
         self.inner.computing.run(work).await
     }
 
@@ -372,41 +388,39 @@ impl ringlog_io::World for RtWorld {
         thread.run(round).await
     }
 
-    fn files(&self) -> &DirectFiles {
-        &self.inner.files
+    fn files(&self) -> &Files {
+        &self.inner.shared_files
     }
 
-    fn connect(
+    async fn connect(
         &self,
         address: &str,
-        encryption: ringlog_io::Encryption,
+        encryption: Encryption,
         timeout: Duration,
-    ) -> impl Future<Output = Result<SocketStream, ringlog_io::NetError>> {
-        self.connect_to_node(address, encryption, timeout)
+    ) -> Result<Box<dyn Stream>, NetError> {
+        Ok(Box::new(self.connect_to_node(address, encryption, timeout).await?))
     }
 
-    fn client_tls(&self, tls: &ringlog_base::ClientTls) -> Result<TlsClientConfig, String> {
-        TlsClientConfig::from_pem(tls)
+    fn client_tls(&self, tls: &ringlog_base::ClientTls) -> Result<CheckedTls, String> {
+        Ok(Rc::new(TlsClientConfig::from_pem(tls)?))
     }
 
-    fn connect_to_broker(
+    async fn connect_to_broker(
         &self,
         address: &str,
-        tls: Option<&TlsClientConfig>,
+        tls: Option<&CheckedTls>,
         timeout: Duration,
-    ) -> impl Future<Output = Result<SocketStream, ringlog_io::NetError>> {
-        self.connect_as_client(address, tls, timeout)
+    ) -> Result<Box<dyn Stream>, NetError> {
+        let tls = tls.map(|it| it.downcast_ref().expect("the configuration is a TlsClientConfig"));
+        Ok(Box::new(self.connect_as_client(address, tls, timeout).await?))
     }
 
-    fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+    fn spawn_boxed(&self, mut task: Task) {
         self.inner.tasks.set(self.inner.tasks.get() + 1);
         let guard = TaskGuard(Rc::clone(&self.inner));
         let world = self.clone();
         // A new task counts as work: the driver must not sleep before its first poll.
         self.inner.polls.set(self.inner.polls.get() + 1);
-        // Boxed, because an async block around the task would take three times its size, and a connection has two
-        // tasks.
-        let mut task = Box::pin(task);
         spawn(std::future::poll_fn(move |context| {
             let _ends_with_the_task = &guard;
             world.inner.polls.set(world.inner.polls.get() + 1);
@@ -414,12 +428,12 @@ impl ringlog_io::World for RtWorld {
         }));
     }
 
-    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static {
-        self.inner.timers.sleep(duration)
+    fn sleep(&self, duration: Duration) -> Task {
+        Box::pin(self.inner.timers.sleep(duration))
     }
 
-    fn yield_now(&self) -> impl Future<Output = ()> + 'static {
-        yield_now()
+    fn yield_now(&self) -> Task {
+        Box::pin(yield_now())
     }
 
     fn disconnect_slow_clients_sooner(&self) {

@@ -10,7 +10,7 @@ use super::workload::{SimRun, topic_name};
 use ringlog_base::ErrorCode;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_conf::{ConfigLayers, ValueSource};
-use ringlog_io::Files;
+use ringlog_io::FileSystem;
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use ringlog_wire::generated::{

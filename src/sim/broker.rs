@@ -4,17 +4,17 @@ use super::disk::{Disk, DiskFault, ROOT};
 use super::exec::{Exec, TaskGroup};
 use super::net::{BrokerEnd, ClientEnd, Host, Network};
 use super::objects::Bucket;
-use super::world::{SimMesh, World};
+use super::world::{SimMesh, SimRuntime};
 use ringlog_api::{NodeInfo, advertised_endpoints};
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_base::memory::Pools;
 use ringlog_base::{BrokerEpoch, TopicPartition};
 use ringlog_conf::BrokerConf;
 use ringlog_conf::loggers::LogLevels;
-use ringlog_io::FlushScope;
+use ringlog_io::{FlushScope, World};
 use ringlog_log::checkpoint::CHECKPOINT_FILE_NAME;
 use ringlog_metrics::{ShardMetrics, ShardTables};
-use ringlog_shard::{BrokerRuntime, ReplicaFacts, Shard, ShardMessage, ShardSetup};
+use ringlog_shard::{ReplicaFacts, Shard, ShardMessage, ShardSetup};
 use ringlog_storage::SharedDisk;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,14 +28,6 @@ const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The size of a journal unless a test sets it. Files of the usual size would take long to fill with zeros.
 const JOURNAL_BYTES: u64 = 256 << 10;
-
-/// A marker type that makes a shard use the simulated `World` and `Mesh`.
-pub struct SimBroker;
-
-impl BrokerRuntime for SimBroker {
-    type World = World;
-    type Mesh = SimMesh<ShardMessage>;
-}
 
 /// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +56,7 @@ pub struct SimNode {
     /// The task group of the process that runs now, or ran last.
     process: Cell<TaskGroup>,
     /// The shards of the process, while they serve.
-    running: RefCell<Vec<Shard<SimBroker>>>,
+    running: RefCell<Vec<Shard>>,
     connections: RefCell<Vec<ClientEnd>>,
     /// The broker epoch of the last process, if it stopped cleanly.
     clean_epoch: Cell<Option<BrokerEpoch>>,
@@ -142,7 +134,7 @@ impl SimNode {
 
     /// The first shard of the process, while it serves.
     #[must_use]
-    pub fn first_shard(&self) -> Option<Shard<SimBroker>> {
+    pub fn first_shard(&self) -> Option<Shard> {
         self.running.borrow().first().cloned()
     }
 
@@ -176,7 +168,7 @@ impl SimNode {
         self.serve(shards);
     }
 
-    fn serve(&self, shards: Vec<Shard<SimBroker>>) {
+    fn serve(&self, shards: Vec<Shard>) {
         self.disk.take_journal_reads();
         *self.running.borrow_mut() = shards;
     }
@@ -196,7 +188,7 @@ impl SimNode {
         let (inner, count) = (exec.clone(), shards.len() as u64);
         self.network.listen(&self.conf.cluster.peer_advertised, self.host(), move |end| {
             let shard = &taking[usize::try_from(inner.below(count)).expect("a shard's number")];
-            inner.spawn(group, shard.clone().serve_peer(end));
+            inner.spawn(group, shard.clone().serve_peer(Box::new(end)));
         });
         self.listen_for_clients();
         exec.spawn(group, async move {
@@ -220,9 +212,9 @@ impl SimNode {
             self.network.listen(&format!("{}:{}", endpoint.host, endpoint.port), self.host(), move |end| {
                 let shards = node.running.borrow();
                 match shards.get(usize::try_from(node.exec.below(node.shards.get().into())).expect("small")) {
-                    Some(shard) => {
-                        node.exec.spawn(node.process.get(), shard.clone().serve(end.checking_fetches(), 0))
-                    }
+                    Some(shard) => node
+                        .exec
+                        .spawn(node.process.get(), shard.clone().serve(Box::new(end.checking_fetches()), 0)),
                     None => end.close(),
                 }
             });
@@ -230,16 +222,18 @@ impl SimNode {
     }
 
     /// Creates the shards of a new process.
-    fn create_shards(&self) -> Vec<Shard<SimBroker>> {
+    fn create_shards(&self) -> Vec<Shard> {
         let group = self.network.next_process();
         self.process.set(group);
         let clean_epoch = self.clean_epoch.take();
-        let world = || World {
-            exec: self.exec.clone(),
-            group,
-            disk: self.disk.clone(),
-            network: self.network.clone(),
-            host: self.host(),
+        let world = || {
+            Rc::new(SimRuntime {
+                exec: self.exec.clone(),
+                group,
+                disk: Rc::new(self.disk.clone()),
+                network: self.network.clone(),
+                host: self.host(),
+            })
         };
         let meshes = SimMesh::of(&self.exec, self.shards.get()).into_iter();
         let shared = (self.conf.memory.new_pools(), SharedDisk::new(self.shards.get()));
@@ -252,12 +246,12 @@ impl SimNode {
         mesh: SimMesh<ShardMessage>,
         clean_epoch: Option<BrokerEpoch>,
         (pools, disk): (Pools, SharedDisk),
-    ) -> Shard<SimBroker> {
+    ) -> Shard {
         let tables = ShardTables::default();
         self.metrics.borrow_mut().push(tables.shard.clone());
         Shard::new(ShardSetup {
             world,
-            mesh,
+            mesh: Rc::new(mesh),
             conf: self.conf.clone(),
             node: NodeInfo {
                 id: self.id(),
@@ -294,7 +288,7 @@ impl SimNode {
         let index = (count > 0).then(|| self.exec.below(count))?;
         let shard = &running[usize::try_from(index).expect("a shard's number")];
         let (client, broker): (ClientEnd, BrokerEnd) = self.network.connect_client(self.host());
-        self.exec.spawn(self.process.get(), shard.clone().serve(broker.checking_fetches(), 0));
+        self.exec.spawn(self.process.get(), shard.clone().serve(Box::new(broker.checking_fetches()), 0));
         self.connections.borrow_mut().push(client.clone());
         Some(client)
     }
@@ -348,7 +342,7 @@ impl SimNode {
 
     /// The shards of the process, while it serves.
     #[cfg(test)]
-    pub(super) fn shards(&self) -> Vec<Shard<SimBroker>> {
+    pub(super) fn shards(&self) -> Vec<Shard> {
         self.running.borrow().clone()
     }
 

@@ -11,7 +11,7 @@ use super::fetch_check::FetchCheck;
 use super::link::{Link, Segment, SendBuffer};
 use bytes::{Bytes, BytesMut};
 use ringlog_base::notify::Notify;
-use ringlog_io::{FrameReader, FrameWriter, NetError, PeerWatch, Stream};
+use ringlog_io::{FrameReader, FrameWriter, Halves, NetError, PeerWatch, Stream};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -496,24 +496,21 @@ impl BrokerEnd {
 }
 
 impl Stream for BrokerEnd {
-    type Reader = Incoming;
-    type Writer = Outgoing;
-    type Watch = BrokerEnd;
-
     fn peer(&self) -> String {
         "client".to_owned()
     }
 
-    fn watch(&self) -> BrokerEnd {
-        BrokerEnd(self.0.clone(), self.1)
+    fn watch(&self) -> Box<dyn PeerWatch> {
+        Box::new(BrokerEnd(self.0.clone(), self.1))
     }
 
-    fn split(self) -> (Incoming, Outgoing) {
+    fn split(self: Box<Self>) -> Halves {
         let incoming = Incoming(self.0.clone(), self.1, Rc::default());
-        (incoming, Outgoing(self.0, self.1, BytesMut::new(), SendBuffer::default()))
+        (Box::new(incoming), Box::new(Outgoing(self.0, self.1, BytesMut::new(), SendBuffer::default())))
     }
 }
 
+#[ringlog_io::async_trait(?Send)]
 impl PeerWatch for BrokerEnd {
     async fn hung_up(&self) -> NetError {
         let BrokerEnd(connection, side) = self;
@@ -529,6 +526,7 @@ impl PeerWatch for BrokerEnd {
     }
 }
 
+#[ringlog_io::async_trait(?Send)]
 impl FrameReader for Incoming {
     async fn next(&mut self, bytes_max: usize, _idle: Duration) -> Result<Bytes, NetError> {
         let frame = self.0.next(self.1, &self.2).await.ok_or(NetError::Closed)?;
@@ -557,6 +555,7 @@ impl FrameReader for Incoming {
     fn bill_to(&mut self, _: ringlog_base::memory::Holder) {}
 }
 
+#[ringlog_io::async_trait(?Send)]
 impl FrameWriter for Outgoing {
     async fn send(&mut self, pieces: &mut Vec<Bytes>) -> Result<(), NetError> {
         pieces.drain(..).for_each(|piece| self.2.extend_from_slice(&piece));
@@ -573,6 +572,11 @@ impl FrameWriter for Outgoing {
             self.0.send(self.1, frame, &mut self.3).await?;
         }
         Ok(())
+    }
+
+    // Only the load generator asks, which isn't simulated.
+    fn has_waited(&self) -> bool {
+        false
     }
 
     fn close(&mut self) {

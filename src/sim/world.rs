@@ -1,13 +1,12 @@
-//! The simulated `ringlog_io::World` and `ringlog_io::Mesh`, driven by a seed.
+//! The simulated `ringlog_io::Runtime` and `ringlog_io::Mesh`, driven by a seed.
 
-use super::disk::Disk;
 use super::exec::{Exec, TaskGroup};
-use super::net::{BrokerEnd, Host, Network, Pipe};
+use super::net::{Host, Network, Pipe};
 use futures_lite::future::yield_now;
 use ringlog_base::ShardId;
 use ringlog_base::job::RunningJob;
-use ringlog_io::{Encryption, Mesh, NetError};
-use std::future::Future;
+use ringlog_io::{CheckedTls, Encryption, Files, Mesh, NetError, Runtime, Stream, Task};
+use std::any::Any;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -24,21 +23,17 @@ pub fn wall_ms(exec: &Exec) -> i64 {
 }
 
 /// The simulated environment of one shard: its executor, disk and network.
-#[derive(Clone)]
-pub struct World {
+pub struct SimRuntime {
     pub exec: Exec,
     /// The process that the shard belongs to.
     pub group: TaskGroup,
-    pub disk: Disk,
+    pub disk: Files,
     pub network: Network,
     pub host: Host,
 }
 
-impl ringlog_io::World for World {
-    type Files = Disk;
-    type Stream = BrokerEnd;
-    type Tls = ();
-
+#[ringlog_io::async_trait(?Send)]
+impl Runtime for SimRuntime {
     fn mono(&self) -> Duration {
         self.exec.now()
     }
@@ -63,7 +58,10 @@ impl ringlog_io::World for World {
         std::array::from_fn(|_| self.exec.below(256) as u8)
     }
 
-    async fn compute<R: Send + 'static>(&self, work: impl FnOnce() -> R + Send + 'static) -> R {
+    async fn compute_boxed(
+        &self,
+        work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>,
+    ) -> Box<dyn Any + Send> {
         work()
     }
 
@@ -72,37 +70,42 @@ impl ringlog_io::World for World {
         job.run_here()
     }
 
-    fn files(&self) -> &Disk {
+    fn files(&self) -> &Files {
         &self.disk
     }
 
-    async fn connect(&self, address: &str, _: Encryption, patience: Duration) -> Result<BrokerEnd, NetError> {
-        self.network.connect(self.host, address, patience).await
+    async fn connect(
+        &self,
+        address: &str,
+        _: Encryption,
+        patience: Duration,
+    ) -> Result<Box<dyn Stream>, NetError> {
+        Ok(Box::new(self.network.connect(self.host, address, patience).await?))
     }
 
-    fn client_tls(&self, _: &ringlog_base::ClientTls) -> Result<(), String> {
-        Ok(())
+    fn client_tls(&self, _: &ringlog_base::ClientTls) -> Result<CheckedTls, String> {
+        Ok(Rc::new(()))
     }
 
     async fn connect_to_broker(
         &self,
         address: &str,
-        _: Option<&()>,
+        _: Option<&CheckedTls>,
         patience: Duration,
-    ) -> Result<BrokerEnd, NetError> {
-        self.network.connect(self.host, address, patience).await
+    ) -> Result<Box<dyn Stream>, NetError> {
+        Ok(Box::new(self.network.connect(self.host, address, patience).await?))
     }
 
-    fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+    fn spawn_boxed(&self, task: Task) {
         self.exec.spawn(self.group, task);
     }
 
-    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static {
-        self.exec.sleep(duration)
+    fn sleep(&self, duration: Duration) -> Task {
+        Box::pin(self.exec.sleep(duration))
     }
 
-    fn yield_now(&self) -> impl Future<Output = ()> + 'static {
-        yield_now()
+    fn yield_now(&self) -> Task {
+        Box::pin(yield_now())
     }
 
     // Does nothing: simulated peers read everything at once, so they never tie up memory.
@@ -116,12 +119,6 @@ pub struct SimMesh<M> {
     queues: Rc<Vec<Pipe<M>>>,
 }
 
-impl<M> Clone for SimMesh<M> {
-    fn clone(&self) -> Self {
-        SimMesh { exec: self.exec.clone(), this: self.this, queues: self.queues.clone() }
-    }
-}
-
 impl<M: Send + 'static> SimMesh<M> {
     /// Creates a mesh and returns the end of each shard.
     #[must_use]
@@ -133,6 +130,7 @@ impl<M: Send + 'static> SimMesh<M> {
     }
 }
 
+#[ringlog_io::async_trait(?Send)]
 impl<M: Send + 'static> Mesh<M> for SimMesh<M> {
     fn shards(&self) -> u16 {
         u16::try_from(self.queues.len()).expect("made from a u16")

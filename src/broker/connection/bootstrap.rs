@@ -16,11 +16,11 @@ const HEAD_START: Duration = Duration::from_millis(250);
 ///
 /// # Errors
 /// No address can be reached. Returns the error of the attempt that failed last, unless a broker has refused the client.
-pub async fn connect_to_any<W: World>(
-    world: &W,
-    options: &ConnectOptions<W>,
+pub async fn connect_to_any(
+    world: &World,
+    options: &ConnectOptions,
     addresses: &[String],
-) -> Result<BrokerConnection<W>, ClientError> {
+) -> Result<BrokerConnection, ClientError> {
     let (mut attempts, mut error) = (Vec::new(), None);
     let mut untried = addresses.iter();
     loop {

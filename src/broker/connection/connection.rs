@@ -5,7 +5,7 @@ use super::login::authenticate;
 use super::versions::BrokerVersions;
 use ringlog_admin::{Operation, Reply, Request, SupportedApi, api};
 use ringlog_base::limits::FRAME_BYTES_MAX;
-use ringlog_io::{FrameReader, FrameWriter, NetError, Stream, World};
+use ringlog_io::{CheckedTls, FrameReader, FrameWriter, NetError, Stream, World};
 use ringlog_security::sasl::ClientLogin;
 use ringlog_wire::generated::{ApiVersionsRequest, ApiVersionsResponse};
 use ringlog_wire::{Decode, Encode, Str};
@@ -18,21 +18,26 @@ const UNSUPPORTED_VERSION: i16 = 35;
 
 /// Settings for new connections.
 #[derive(Clone)]
-pub struct ConnectOptions<W: World> {
+pub struct ConnectOptions {
     pub client_id: Str,
     /// Time limit for connecting, and for each response.
     pub timeout: Duration,
     /// A lower time limit for connecting and for the first response, which a broker that runs gives at once.
     pub greeting_max: Duration,
     /// `None` for connections that aren't encrypted.
-    tls: Option<W::Tls>,
+    tls: Option<CheckedTls>,
     /// `None` for clients that don't authenticate by SASL. Connections share the keys derived from the password.
     login: Option<Rc<RefCell<ClientLogin>>>,
 }
 
-impl<W: World> ConnectOptions<W> {
+impl ConnectOptions {
     #[must_use]
-    pub fn new(client_id: &str, timeout: Duration, tls: Option<W::Tls>, login: Option<ClientLogin>) -> Self {
+    pub fn new(
+        client_id: &str,
+        timeout: Duration,
+        tls: Option<CheckedTls>,
+        login: Option<ClientLogin>,
+    ) -> Self {
         ConnectOptions {
             client_id: client_id.into(),
             timeout,
@@ -44,13 +49,13 @@ impl<W: World> ConnectOptions<W> {
 }
 
 /// A connection to one broker.
-pub struct BrokerConnection<W: World> {
-    world: W,
-    reader: <W::Stream as Stream>::Reader,
-    writer: <W::Stream as Stream>::Writer,
+pub struct BrokerConnection {
+    world: World,
+    reader: Box<dyn FrameReader>,
+    writer: Box<dyn FrameWriter>,
     versions: Rc<BrokerVersions>,
     broker: String,
-    options: ConnectOptions<W>,
+    options: ConnectOptions,
     correlation_id: i32,
     /// Whether a response is missing, so that the next response may belong to an earlier request.
     is_lost: bool,
@@ -58,18 +63,18 @@ pub struct BrokerConnection<W: World> {
 }
 
 /// The parts of a connection, for code that sends and receives by itself.
-pub struct ConnectionParts<W: World> {
-    pub reader: <W::Stream as Stream>::Reader,
-    pub writer: <W::Stream as Stream>::Writer,
+pub struct ConnectionParts {
+    pub reader: Box<dyn FrameReader>,
+    pub writer: Box<dyn FrameWriter>,
     pub versions: Rc<BrokerVersions>,
 }
 
-impl<W: World> BrokerConnection<W> {
+impl BrokerConnection {
     /// Connects to HOST:PORT, requests the broker's API versions, and authenticates.
     ///
     /// # Errors
     /// The address can't be reached, there is no Kafka broker, or one side doesn't accept the other.
-    pub async fn open(world: &W, broker: &str, options: &ConnectOptions<W>) -> Result<Self, ClientError> {
+    pub async fn open(world: &World, broker: &str, options: &ConnectOptions) -> Result<Self, ClientError> {
         Self::open_within(world, broker, options, options.timeout.min(options.greeting_max)).await
     }
 
@@ -79,9 +84,9 @@ impl<W: World> BrokerConnection<W> {
     /// # Errors
     /// As for `open`.
     pub async fn open_within(
-        world: &W,
+        world: &World,
         broker: &str,
-        options: &ConnectOptions<W>,
+        options: &ConnectOptions,
         timeout: Duration,
     ) -> Result<Self, ClientError> {
         let (begun, impatient) = (world.mono(), ConnectOptions { timeout, ..options.clone() });
@@ -146,7 +151,7 @@ impl<W: World> BrokerConnection<W> {
         &self.broker
     }
 
-    pub(super) fn world(&self) -> &W {
+    pub(super) fn world(&self) -> &World {
         &self.world
     }
 
@@ -315,7 +320,7 @@ impl<W: World> BrokerConnection<W> {
 
     /// Splits the connection into its parts, so that the caller can send and receive by itself.
     #[must_use]
-    pub fn into_parts(self) -> ConnectionParts<W> {
+    pub fn into_parts(self) -> ConnectionParts {
         ConnectionParts { reader: self.reader, writer: self.writer, versions: self.versions }
     }
 }

@@ -4,7 +4,6 @@
 use super::connection::BrokerConnection;
 use super::error::ClientError;
 use ringlog_admin::api;
-use ringlog_io::World;
 use ringlog_security::sasl::{ClientExchange, ClientLogin};
 use ringlog_wire::Str;
 use ringlog_wire::generated::{
@@ -17,7 +16,7 @@ use std::cell::RefCell;
 /// # Errors
 /// The broker rejects the client, or the client doesn't trust the broker.
 pub(super) async fn authenticate(
-    connection: &mut BrokerConnection<impl World>,
+    connection: &mut BrokerConnection,
     login: &RefCell<ClientLogin>,
 ) -> Result<(), ClientError> {
     let mechanism = login.borrow().mechanism();

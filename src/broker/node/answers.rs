@@ -1,11 +1,11 @@
 //! A shard's answers to the queries of operators, whether they come from this node or from another broker.
 
-use crate::RtShard;
 use crate::activity::Recorder;
 use crate::watch::Watch;
 use ringlog_peer::query::{Answer, NodeConditions, Query, ReadPosition, SLICE, SlowRequestText};
+use ringlog_shard::Shard;
 
-pub(crate) fn answer(shard: &RtShard, recorder: &Recorder, watch: &Watch, query: &Query) -> Answer {
+pub(crate) fn answer(shard: &Shard, recorder: &Recorder, watch: &Watch, query: &Query) -> Answer {
     match query {
         Query::Unknown => Answer::Unknown,
         Query::Conditions => {

@@ -4,14 +4,13 @@
 //! to 5 ms on a busy shard, and up to 100 ms on an idle one. Each thread waits for its results, which bounds the
 //! queues.
 
-use crate::RtShard;
 use bytes::Bytes;
 use ringlog_base::{NodeId, ShardId};
-use ringlog_io::World as _;
 use ringlog_peer::OperatorRequest;
 use ringlog_peer::query::{Answer, EncodedAnswer, NodeHandle, OperatorProof, OperatorRefusal, Query};
 use ringlog_rt::RtWorld;
 use ringlog_security::Principal;
+use ringlog_shard::Shard;
 use std::net::IpAddr;
 use std::sync::OnceLock;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -53,7 +52,7 @@ impl Handle {
     /// Makes a shard serve its queues from now on, and call `on_tick` before that.
     pub(crate) fn register(
         &self,
-        shard: RtShard,
+        shard: Shard,
         world: &RtWorld,
         answer: impl Fn(&Query) -> Answer + 'static,
         on_tick: impl Fn() + 'static,
@@ -100,7 +99,7 @@ fn begin<T, R>(queue: &Queue<T>, entry: impl FnOnce(Sender<R>) -> T) -> Receiver
 }
 
 /// Sending the result fails if the thread has stopped waiting.
-async fn perform(shard: RtShard, call: Call) {
+async fn perform(shard: Shard, call: Call) {
     match call {
         Call::AskOtherBrokers { query, result } => drop(result.send(shard.ask_other_brokers(&query).await)),
         Call::LogIn { proof, address, result } => {

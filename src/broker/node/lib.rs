@@ -38,19 +38,6 @@ pub use data_dir::{new_cluster_id, refuse_kafka};
 pub use recent_log::RecentLog;
 pub use start::{LogForShard, Node, shard_count};
 
-use ringlog_rt::{RtMesh, RtWorld};
-use ringlog_shard::{BrokerRuntime, Shard, ShardMessage};
-
-/// Selects the runtime of this machine: io_uring or epoll, files and sockets.
-struct RtBroker;
-
-impl BrokerRuntime for RtBroker {
-    type World = RtWorld;
-    type Mesh = RtMesh<ShardMessage>;
-}
-
-type RtShard = Shard<RtBroker>;
-
 fn millis(time: std::time::Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

@@ -3,11 +3,11 @@
 //!
 //! The files contain SCRAM credentials instead of passwords, but these must stay secret too.
 
-use crate::RtShard;
 use ringlog_base::ErrorCode;
 use ringlog_cluster::{Command, CommandOutcome};
-use ringlog_io::{File, Files, IoError, World};
+use ringlog_io::{FileSystem, Files, IoError, Runtime};
 use ringlog_rt::RtWorld;
+use ringlog_shard::Shard;
 use ringlog_wire::{DecodeError, Reader, Writer};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -46,7 +46,7 @@ fn decode(mut reader: Reader, is_allowed: fn(&Command) -> bool) -> Result<Vec<Co
 
 /// Applies the waiting changes of users, and later changes as they arrive. Returns when the waiting changes are in the
 /// metadata, so that the new users can log in as soon as clients are accepted.
-pub(super) async fn begin(shard: &RtShard, world: &RtWorld) {
+pub(super) async fn begin(shard: &Shard, world: &RtWorld) {
     let mut folder = Folder { shard: shard.clone(), world: world.clone(), unreadable: BTreeSet::new() };
     folder.take_over().await;
     world.spawn(async move {
@@ -67,7 +67,7 @@ enum Outcome {
 }
 
 struct Folder {
-    shard: RtShard,
+    shard: Shard,
     world: RtWorld,
     /// Unreadable files that were already logged and aren't retried.
     unreadable: BTreeSet<String>,
@@ -133,7 +133,7 @@ impl Folder {
 }
 
 pub(super) async fn read(
-    files: &impl Files,
+    files: &Files,
     path: &Path,
     is_allowed: fn(&Command) -> bool,
 ) -> Result<Vec<Command>, String> {

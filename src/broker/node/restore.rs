@@ -1,11 +1,12 @@
 //! Begins the restore that `ringlog restore` has prepared. The command leaves a file in the new data directory of one broker.
 
-use crate::{RtShard, new_users};
+use crate::new_users;
 use futures_lite::future::poll_once;
 use ringlog_base::ErrorCode;
 use ringlog_cluster::{Command, CommandOutcome, TierCommand};
-use ringlog_io::{Files, IoError, World};
+use ringlog_io::{FileSystem, IoError, Runtime};
 use ringlog_rt::RtWorld;
+use ringlog_shard::Shard;
 use std::path::Path;
 
 /// The file in the data directory. It has `TierCommand::BeginRestore`, as `new_users::encode` writes it.
@@ -21,7 +22,7 @@ pub fn was_used(data_dir: &Path) -> bool {
 ///
 /// # Errors
 /// The text is for the operator. The broker must not go on as a part of an empty cluster.
-pub(super) async fn begin(shard: &RtShard, world: &RtWorld) -> Result<(), String> {
+pub(super) async fn begin(shard: &Shard, world: &RtWorld) -> Result<(), String> {
     let (files, path) = (world.files(), Path::new(FILE));
     if let Err(IoError::NotFound(_)) = files.open(path).await {
         return Ok(());

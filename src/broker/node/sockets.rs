@@ -1,13 +1,13 @@
 //! Binds a broker's sockets, and keeps their connection limits up to date.
 
 use super::certificates::{self, CertificateEnds, Certificates, PeerCertificates};
-use crate::RtShard;
 use arc_swap::ArcSwap;
 use ringlog_conf::{BrokerConf, Listener};
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_rt::{
     ConnectionLimiter, ListenerKind, Listeners, RtWorld, TlsClientConfig, TlsConfig, listen_address,
 };
+use ringlog_shard::Shard;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const BIND_PAUSE: Duration = Duration::from_millis(100);
 const LIMITS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Passes changed connection limits to the threads that accept connections, until the shard ends.
-pub(super) async fn limits_task(shard: RtShard, world: RtWorld, limiter: ConnectionLimiter) {
+pub(super) async fn limits_task(shard: Shard, world: RtWorld, limiter: ConnectionLimiter) {
     loop {
         limiter.set_limits(shard.connection_limits());
         world.sleep(LIMITS_INTERVAL).await;

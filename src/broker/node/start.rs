@@ -9,7 +9,7 @@ use crate::certificates::{self, CertificateEnds, Certificates};
 use crate::dir_watch::DirWatch;
 use crate::handle::Handle;
 use crate::watch::{ProcessFacts, Watch};
-use crate::{RecentLog, RtShard, new_users, starts};
+use crate::{RecentLog, new_users, starts};
 use futures_lite::future::or;
 use ringlog_api::{NodeInfo, advertised_endpoints};
 use ringlog_base::limits::CONNECTIONS_PER_SHARD_MAX;
@@ -19,7 +19,7 @@ use ringlog_cluster::Endpoint;
 use ringlog_conf::address::join_host_port;
 use ringlog_conf::loggers::LogControl;
 use ringlog_conf::{BrokerConf, FlushScopeChoice, Listener, SecurityProtocol, connection_limits};
-use ringlog_io::{FlushScope, World as _};
+use ringlog_io::{FlushScope, Runtime as _};
 use ringlog_metrics::Registry;
 use ringlog_metrics::history::Event;
 use ringlog_objects::StoreClient;
@@ -343,7 +343,7 @@ async fn run_shard(
     end
 }
 
-fn make_shard(ctx: &ShardContext, id: ShardId, world: &RtWorld, mesh: RtMesh<ShardMessage>) -> RtShard {
+fn make_shard(ctx: &ShardContext, id: ShardId, world: &RtWorld, mesh: RtMesh<ShardMessage>) -> Shard {
     let conf = &ctx.conf;
     let node = NodeInfo {
         id: conf.node_id,
@@ -355,8 +355,8 @@ fn make_shard(ctx: &ShardContext, id: ShardId, world: &RtWorld, mesh: RtMesh<Sha
         log: (ctx.log)(),
     };
     Shard::new(ShardSetup {
-        world: world.clone(),
-        mesh,
+        world: world.shared(),
+        mesh: Rc::new(mesh),
         conf: Rc::new(conf.clone()),
         node,
         data_dir: ctx.data_dir.clone(),
@@ -390,7 +390,7 @@ async fn serve(
     ctx: &Arc<ShardContext>,
     id: ShardId,
     world: &RtWorld,
-    shard: RtShard,
+    shard: Shard,
 ) -> Result<ShardEnd, String> {
     let failure = ShardFailure::default();
     if !ctx.start_barrier.wait(id, ctx.shards, world).await? {
@@ -403,7 +403,7 @@ async fn serve(
     if let Some(peers) = &ctx.peers {
         // Accept peers right away, because the shard needs other nodes to become ready.
         let (shard, spawning) = (shard.clone(), world.clone());
-        let on_stream = move |stream| spawning.spawn(shard.clone().serve_peer(stream));
+        let on_stream = move |stream| spawning.spawn(shard.clone().serve_peer(Box::new(stream)));
         world.spawn(accept(ctx.clone(), peers.clone(), world.clone(), (|| (), on_stream), failure.clone()));
     }
     // Startup may wait for disk space, and must still stop on a signal. The next start repeats the unfinished work.
@@ -473,7 +473,7 @@ const LAST_WORDS_TIME: std::time::Duration = std::time::Duration::from_millis(30
 
 /// Ends the process, because no data can be saved any more, and a broker that rejects every request helps no client. The
 /// exit code informs the process's supervisor. The other brokers and the next process learn the cause for a diagnosis.
-async fn exit_without_log_dir(ctx: &ShardContext, world: &RtWorld, shard: &RtShard) {
+async fn exit_without_log_dir(ctx: &ShardContext, world: &RtWorld, shard: &Shard) {
     let mut errors = ctx.recent_log.lines().into_iter().filter(|line| line.is_error);
     let cause = errors.rfind(|line| line.module.starts_with("ringlog_storage"));
     let why = cause.map_or_else(|| "the log directory failed".to_owned(), |line| line.text);
@@ -485,7 +485,7 @@ async fn exit_without_log_dir(ctx: &ShardContext, world: &RtWorld, shard: &RtSha
 }
 
 /// Lets the shard answer the queries of operators' pages, from this broker and from other brokers.
-fn answer_operators(ctx: &ShardContext, world: &RtWorld, shard: &RtShard, starts: Vec<Event>) {
+fn answer_operators(ctx: &ShardContext, world: &RtWorld, shard: &Shard, starts: Vec<Event>) {
     let tables = ctx.metrics.of(usize::from(world.shard().0));
     let process = shard.is_first().then(|| ProcessFacts {
         pools: ctx.pools.clone(),
@@ -503,7 +503,7 @@ fn answer_operators(ctx: &ShardContext, world: &RtWorld, shard: &RtShard, starts
 }
 
 /// Waits until this process gives up joining the cluster, and then stops all shards.
-async fn stop_if_rejected(ctx: &ShardContext, shard: &RtShard) {
+async fn stop_if_rejected(ctx: &ShardContext, shard: &Shard) {
     // `rejected` completes only on the first shard, and only once.
     let _ = ctx.rejection.set(shard.rejected().await);
     ctx.stop.request();
@@ -514,7 +514,7 @@ fn serve_clients(
     ctx: &Arc<ShardContext>,
     id: ShardId,
     world: &RtWorld,
-    shard: &RtShard,
+    shard: &Shard,
     failure: &ShardFailure,
 ) {
     let announces = id == ShardId(0);
@@ -534,7 +534,7 @@ fn serve_clients(
             }
         };
         let (serving, spawning) = (shard.clone(), world.clone());
-        let on_stream = move |stream| spawning.spawn(serving.clone().serve(stream, number));
+        let on_stream = move |stream| spawning.spawn(serving.clone().serve(Box::new(stream), number));
         let callbacks = (on_open, on_stream);
         world.spawn(accept(ctx.clone(), clients.clone(), world.clone(), callbacks, failure.clone()));
     }

@@ -5,15 +5,16 @@ use crate::certificates::CertificateEnds;
 use crate::chronicle::Chronicle;
 use crate::clock::ClockWatch;
 use crate::dir_watch::DirWatch;
-use crate::{RecentLog, RtShard, millis};
+use crate::{RecentLog, millis};
 use ringlog_base::memory::{PoolKind, Pools};
-use ringlog_io::World;
+use ringlog_io::Runtime;
 use ringlog_metrics::ShardTables;
 use ringlog_metrics::condition::{
     COMPARED_SETTINGS, Condition, ConnectionLimit, RACK_SETTING, SILENCE_SETTING,
 };
 use ringlog_metrics::history::{Event, EventKind};
 use ringlog_rt::RtWorld;
+use ringlog_shard::Shard;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -161,7 +162,7 @@ impl Watch {
     }
 
     /// Must be called at every tick of the shard.
-    pub(crate) fn tick(&self, shard: &RtShard) {
+    pub(crate) fn tick(&self, shard: &Shard) {
         let look = || self.process.as_ref().and_then(|_| shard.standings());
         self.chronicle.borrow_mut().tick(millis(self.world.mono()), shard.identity().1.0, look);
     }
@@ -197,7 +198,7 @@ impl Watch {
     }
 
     /// The conditions of the shard's parts, and those that the watch knows.
-    pub(crate) fn conditions(&self, shard: &RtShard) -> Vec<Condition> {
+    pub(crate) fn conditions(&self, shard: &Shard) -> Vec<Condition> {
         self.sample();
         let (now, samples, mut found) = (self.world.mono(), self.samples.borrow(), shard.conditions());
         let resources = ConnectionLimit::Resources { files_max: self.files_max };

@@ -1,7 +1,7 @@
 //! The facts that a shard reports about itself for a diagnosis (`docs/adr/0045-conditions.md`).
 
 use super::partitions::reports;
-use super::{BrokerRuntime, LogDamage, Shard};
+use super::{LogDamage, Shard};
 use ringlog_base::Offset;
 use ringlog_cluster::{ClusterState, PartitionEntry};
 use ringlog_conf::address::join_host_port;
@@ -33,7 +33,7 @@ pub struct BrokerStanding {
     pub is_stopping: bool,
 }
 
-impl<B: BrokerRuntime> Shard<B> {
+impl Shard {
     /// What keeps this node from serving its partitions. Only the first shard knows all of it.
     #[must_use]
     pub fn service_conditions(&self) -> Vec<Condition> {

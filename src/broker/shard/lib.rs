@@ -69,49 +69,33 @@ use peers::Peers;
 use replication::Replication;
 use requests::Requests;
 use ringlog_base::ShardId;
-use ringlog_io::{Mesh, TimeSlice, World};
+use ringlog_io::{Mesh, TimeSlice};
 use shares::Shares;
 use std::rc::Rc;
 
 /// The shard that takes part in the metadata quorum, and acts for the whole broker.
 const FIRST_SHARD: ShardId = ShardId(0);
 
-/// The environment of a broker: the production runtime or the simulator.
-pub trait BrokerRuntime: 'static {
-    /// Clock, files, network and tasks of one shard.
-    type World: World;
-    /// Carries messages between the shards.
-    type Mesh: Mesh<ShardMessage>;
-}
-
-/// The file system of a runtime.
-pub(crate) type FilesOf<B> = <<B as BrokerRuntime>::World as World>::Files;
-
 /// One shard. Clones are handles to the same shard.
-pub struct Shard<B: BrokerRuntime>(Rc<Parts<B>>);
+#[derive(Clone)]
+pub struct Shard(Rc<Parts>);
 
-impl<B: BrokerRuntime> Clone for Shard<B> {
-    fn clone(&self) -> Self {
-        Shard(self.0.clone())
-    }
-}
-
-struct Parts<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
-    requests: Rc<Requests<B>>,
-    partitions: Rc<Partitions<B>>,
-    coordinators: Rc<Coordinators<B>>,
-    shares: Rc<Shares<B>>,
-    interbroker: Rc<InterBroker<B>>,
-    replication: Rc<Replication<B>>,
-    mirrors: Rc<Mirrors<B>>,
-    backup: Rc<Backup<B>>,
-    metadata: Rc<Metadata<B>>,
-    peers: Rc<Peers<B>>,
+struct Parts {
+    node: Rc<NodeContext>,
+    requests: Rc<Requests>,
+    partitions: Rc<Partitions>,
+    coordinators: Rc<Coordinators>,
+    shares: Rc<Shares>,
+    interbroker: Rc<InterBroker>,
+    replication: Rc<Replication>,
+    mirrors: Rc<Mirrors>,
+    backup: Rc<Backup>,
+    metadata: Rc<Metadata>,
+    peers: Rc<Peers>,
     backlog: Backlog,
 }
 
-impl<B: BrokerRuntime> Route for Parts<B> {
+impl Route for Parts {
     /// Delivers messages, and the messages that their receivers send in turn, until no message is left. Follow-up
     /// messages go first: a group coordinator must learn of an appended marker before the next request reaches it.
     fn route(&self, first: Outbox) {
@@ -137,7 +121,7 @@ impl<B: BrokerRuntime> Route for Parts<B> {
     }
 }
 
-impl<B: BrokerRuntime> Parts<B> {
+impl Parts {
     /// Delivers messages of other shards. After one time slice, the rest of the clients' work goes to the backlog.
     fn deliver_all(&self, inbox: &mut Vec<ShardMessage>) {
         let world = self.node.world();

@@ -13,14 +13,14 @@ use super::replication::Replication;
 use super::requests::Requests;
 use super::shares::Shares;
 use super::view::MetadataWriter;
-use super::{BrokerRuntime, Parts, Shard};
+use super::{Parts, Shard};
 use crate::backup::Backup;
 use arc_swap::ArcSwap;
 use ringlog_api::NodeInfo;
 use ringlog_base::BrokerEpoch;
 use ringlog_base::memory::Pools;
 use ringlog_conf::BrokerConf;
-use ringlog_io::{TimeSlice, World};
+use ringlog_io::{Mesh, Stream, TimeSlice, World};
 use ringlog_metrics::ShardTables;
 use ringlog_metrics::shares::ShareStatus;
 use ringlog_security::peers::PeerSecrets;
@@ -42,9 +42,9 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 const OVERFLOW_PAUSE: Duration = Duration::from_millis(1);
 
 /// The dependencies of a shard.
-pub struct ShardSetup<B: BrokerRuntime> {
-    pub world: B::World,
-    pub mesh: B::Mesh,
+pub struct ShardSetup {
+    pub world: World,
+    pub mesh: Rc<dyn Mesh<ShardMessage>>,
     pub conf: Rc<BrokerConf>,
     /// What this broker reports to clients about itself.
     pub node: NodeInfo,
@@ -66,10 +66,10 @@ pub struct ShardSetup<B: BrokerRuntime> {
     pub tables: ShardTables,
 }
 
-impl<B: BrokerRuntime> Shard<B> {
+impl Shard {
     /// Creates a shard. It does nothing before `start`.
     #[must_use]
-    pub fn new(setup: ShardSetup<B>) -> Self {
+    pub fn new(setup: ShardSetup) -> Self {
         let (view, writer) = MetadataWriter::new();
         let node = NodeContext::new(setup, view);
         let partitions = Partitions::new(node.clone());
@@ -167,12 +167,12 @@ impl<B: BrokerRuntime> Shard<B> {
 
     /// Serves a client's connection until either side ends it. `listener` is the number of the listener that accepted
     /// it, in the order of the configuration.
-    pub async fn serve(self, stream: <B::World as World>::Stream, listener: usize) {
+    pub async fn serve(self, stream: Box<dyn Stream>, listener: usize) {
         self.0.requests.clone().serve(stream, listener).await;
     }
 
     /// Serves another node's connection until either side ends it.
-    pub async fn serve_peer(self, stream: <B::World as World>::Stream) {
+    pub async fn serve_peer(self, stream: Box<dyn Stream>) {
         self.0.peers.clone().serve(stream).await;
     }
 

@@ -4,9 +4,8 @@
 //! evenly among the shards, and each shard enforces its share without shared counters. `MemoryReport` adds up the usage
 //! of these shares for the metrics.
 
-use super::{BrokerRuntime, Shard};
+use super::Shard;
 use ringlog_base::memory::PoolKind;
-use ringlog_io::World;
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -14,21 +13,21 @@ use std::time::Duration;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What one shard has reported about each pool.
-pub struct MemoryReport<B: BrokerRuntime> {
-    shard: Shard<B>,
+pub struct MemoryReport {
+    shard: Shard,
     used_bytes: [Cell<usize>; PoolKind::ALL.len()],
     /// For each pool, the number of refused allocations at the last warning, and the earliest time of the next warning.
     warned: [Cell<(u64, Duration)>; PoolKind::ALL.len()],
 }
 
-impl<B: BrokerRuntime> Shard<B> {
+impl Shard {
     #[must_use]
-    pub fn memory_report(&self) -> MemoryReport<B> {
+    pub fn memory_report(&self) -> MemoryReport {
         MemoryReport { shard: self.clone(), used_bytes: Default::default(), warned: Default::default() }
     }
 }
 
-impl<B: BrokerRuntime> MemoryReport<B> {
+impl MemoryReport {
     /// Updates the memory metrics, and logs a warning for pools that have refused allocations.
     pub fn update(&self) {
         let parts = &self.shard.0;

@@ -6,10 +6,11 @@ use ringlog_base::notify::Notify;
 use ringlog_io::Mesh;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 
 /// This shard's endpoint of the mesh, the queues between shards.
-pub(super) struct BufferedMesh<M> {
-    mesh: M,
+pub(super) struct BufferedMesh {
+    mesh: Rc<dyn Mesh<ShardMessage>>,
     /// Messages that the mesh had no room for, by receiver.
     overflow: RefCell<BTreeMap<ShardId, VecDeque<ShardMessage>>>,
     /// Notified when a message had to be buffered.
@@ -18,8 +19,8 @@ pub(super) struct BufferedMesh<M> {
     room: Notify,
 }
 
-impl<M: Mesh<ShardMessage>> BufferedMesh<M> {
-    pub(super) fn new(mesh: M) -> Self {
+impl BufferedMesh {
+    pub(super) fn new(mesh: Rc<dyn Mesh<ShardMessage>>) -> Self {
         BufferedMesh { mesh, overflow: RefCell::default(), full: Notify::default(), room: Notify::default() }
     }
 
@@ -83,7 +84,6 @@ impl<M: Mesh<ShardMessage>> BufferedMesh<M> {
 mod tests {
     use super::*;
     use std::cell::Cell;
-    use std::rc::Rc;
 
     /// A mesh with limited room. It keeps the numbers of the shards that its messages name.
     #[derive(Default)]
@@ -92,10 +92,8 @@ mod tests {
         taken: RefCell<Vec<u16>>,
     }
 
-    #[derive(Clone, Default)]
-    struct Endpoint(Rc<SmallMesh>);
-
-    impl Mesh<ShardMessage> for Endpoint {
+    #[ringlog_io::async_trait(?Send)]
+    impl Mesh<ShardMessage> for SmallMesh {
         fn shards(&self) -> u16 {
             2
         }
@@ -105,11 +103,11 @@ mod tests {
         }
 
         fn send(&self, _: ShardId, message: ShardMessage) -> Result<(), ShardMessage> {
-            let (ShardMessage::Drained(shard), 1..) = (&message, self.0.room.get()) else {
+            let (ShardMessage::Drained(shard), 1..) = (&message, self.room.get()) else {
                 return Err(message);
             };
-            self.0.room.update(|room| room - 1);
-            self.0.taken.borrow_mut().push(shard.0);
+            self.room.update(|room| room - 1);
+            self.taken.borrow_mut().push(shard.0);
             Ok(())
         }
 
@@ -118,8 +116,8 @@ mod tests {
 
     #[test]
     fn no_message_overtakes_one_that_a_full_queue_has_refused() {
-        let Endpoint(small) = Endpoint::default();
-        let mesh = BufferedMesh::new(Endpoint(small.clone()));
+        let small = Rc::new(SmallMesh::default());
+        let mesh = BufferedMesh::new(small.clone());
         for (number, room) in [(1, 1), (2, 0), (3, 1)] {
             small.room.set(room);
             mesh.send(ShardId(1), ShardMessage::Drained(ShardId(number)));

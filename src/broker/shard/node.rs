@@ -1,13 +1,13 @@
 //! The context that all parts of a shard share: its runtime, the configuration, the metadata, and the way to other
 //! parts, shards and nodes.
 
+use super::FIRST_SHARD;
 use super::lifecycle::ShardSetup;
 use super::mesh::BufferedMesh;
 use super::message::ShardMessage;
 use super::outbox::{Messages, Outbox};
 use super::tasks::PendingAnswers;
 use super::view::MetadataView;
-use super::{BrokerRuntime, FIRST_SHARD};
 use crate::objects::Objects;
 use futures_lite::future::or;
 use ringlog_api::NodeInfo;
@@ -55,12 +55,12 @@ pub(super) enum ShardStage {
 }
 
 /// The context of one shard.
-pub(super) struct NodeContext<B: BrokerRuntime> {
-    setup: ShardSetup<B>,
+pub(super) struct NodeContext {
+    setup: ShardSetup,
     view: Rc<MetadataView>,
-    reserve: Rc<Reserve<B::World>>,
+    reserve: Rc<Reserve>,
     objects: Objects,
-    mesh: BufferedMesh<B::Mesh>,
+    mesh: BufferedMesh,
     router: OnceCell<Weak<dyn Route>>,
     /// Empty buffers for outboxes.
     buffers: RefCell<Vec<Messages>>,
@@ -79,8 +79,8 @@ pub(super) struct NodeContext<B: BrokerRuntime> {
     lifecycle: Notify,
 }
 
-impl<B: BrokerRuntime> NodeContext<B> {
-    pub(super) fn new(mut setup: ShardSetup<B>, view: Rc<MetadataView>) -> Rc<Self> {
+impl NodeContext {
+    pub(super) fn new(mut setup: ShardSetup, view: Rc<MetadataView>) -> Rc<Self> {
         Rc::new(NodeContext {
             mesh: BufferedMesh::new(setup.mesh.clone()),
             objects: Objects::new(setup.objects.take(), setup.tables.shard.clone()),
@@ -135,7 +135,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
         }
     }
 
-    pub(super) fn mesh(&self) -> &BufferedMesh<B::Mesh> {
+    pub(super) fn mesh(&self) -> &BufferedMesh {
         &self.mesh
     }
 
@@ -147,7 +147,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
         &self.pending_answers
     }
 
-    pub(super) fn world(&self) -> &B::World {
+    pub(super) fn world(&self) -> &World {
         &self.setup.world
     }
 
@@ -197,7 +197,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
     }
 
     /// The disk space that is reserved for operations which free space.
-    pub(super) fn reserve(&self) -> &Rc<Reserve<B::World>> {
+    pub(super) fn reserve(&self) -> &Rc<Reserve> {
         &self.reserve
     }
 
@@ -284,7 +284,7 @@ impl<B: BrokerRuntime> NodeContext<B> {
         self.mesh.shards()
     }
 
-    pub(super) fn every_shard(&self) -> impl Iterator<Item = ShardId> + use<B> {
+    pub(super) fn every_shard(&self) -> impl Iterator<Item = ShardId> + use<> {
         (0..self.shards()).map(ShardId)
     }
 

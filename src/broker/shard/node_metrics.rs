@@ -1,11 +1,10 @@
 //! Metrics of the whole node: its disk, and the cluster as the active controller sees it.
 
-use super::BrokerRuntime;
 use super::node::NodeContext;
 use ringlog_cluster::ClusterState;
 use ringlog_metrics::ClusterCounts;
 
-impl<B: BrokerRuntime> NodeContext<B> {
+impl NodeContext {
     /// Updates the node's metrics. Only the first shard does so, because all shards share these metrics.
     pub(super) fn update_node_metrics(&self) {
         if !self.is_first() {

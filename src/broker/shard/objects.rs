@@ -1,10 +1,9 @@
 //! The object store, as all parts of a shard use it: requests are counted, and failures are remembered for a diagnosis.
 
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use bytes::Bytes;
 use ringlog_cluster::{Command, CommandError, CommandOutcome, ObjectId, TierCommand};
-use ringlog_io::{Listing, ObjectCall, ObjectError, ObjectErrorKind, ObjectStore, World};
+use ringlog_io::{Listing, ObjectCall, ObjectError, ObjectErrorKind, ObjectStore};
 use ringlog_metrics::ShardMetrics;
 use ringlog_metrics::condition::{Condition, StoreWork};
 use ringlog_tier::contents::with_table;
@@ -132,7 +131,7 @@ impl Listing for CountedListing<'_> {
     }
 }
 
-impl<B: BrokerRuntime> NodeContext<B> {
+impl NodeContext {
     /// Writes an object under a new name.
     pub(super) async fn put_object(&self, blobs: Vec<Bytes>) -> Result<ObjectId, ObjectError> {
         let id = ObjectId { epoch: self.view().read().tier().status().epoch, random: self.world().random() };

@@ -4,7 +4,6 @@
 //! The calls that a part makes together form a set. The replies come back in any order, and the caller continues when
 //! the last one has arrived.
 
-use crate::BrokerRuntime;
 use crate::message::{Calls, ShardMessage, TaskAnswer, ToCoordinators, ToPartitions, ToShares};
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
@@ -85,7 +84,7 @@ pub(crate) fn marker_error(reply: &PartitionReply) -> ErrorCode {
     }
 }
 
-impl<B: BrokerRuntime> NodeContext<B> {
+impl NodeContext {
     /// Sends each call, with its index, to the shard that owns its partition. Returns whether any call goes to this
     /// shard.
     pub(crate) fn send_calls<O: Operation>(

@@ -1,15 +1,14 @@
 //! The shard's interface for operators: lag and rebalances of consumer groups, slow requests, who uses the
 //! shard, queries to the whole cluster, and commands.
 
+use super::Shard;
 use super::partitions::reports;
-use super::{BrokerRuntime, Shard};
 use bytes::Bytes;
 use ringlog_base::{ConnectionLimits, NodeId, Offset, TopicPartition};
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_conf::connection_limits;
 use ringlog_group::CommittedOffset;
 use ringlog_group::rebalance_history::Rebalance;
-use ringlog_io::World;
 use ringlog_peer::OperatorRequest;
 use ringlog_peer::query::{
     Answer, ApiUse, ClientUse, ConsumerLag, EncodedAnswer, OperatorProof, OperatorRefusal, PartitionUse,
@@ -18,7 +17,7 @@ use ringlog_peer::query::{
 use ringlog_security::Principal;
 use std::time::Duration;
 
-impl<B: BrokerRuntime> Shard<B> {
+impl Shard {
     /// Committed offsets of one group, or of all groups whose coordinators are on this shard, without the first `skip`.
     /// Returns at most `most`.
     #[must_use]

@@ -1,15 +1,15 @@
 //! Requests of tasks to other parts, to other shards and, through `peers`, to other nodes.
 
+use super::FIRST_SHARD;
 use super::message::{PeerError, PeerLane, ShardMessage, TaskAnswer, ToInterBroker, ToMetadata, ToPeers};
 use super::node::NodeContext;
 use super::operation::TASK_SETS_FROM;
-use super::{BrokerRuntime, FIRST_SHARD};
 use ringlog_base::job::{Job, RunningJob};
 use ringlog_base::memory::{PoolKind, WorkMemory};
 use ringlog_base::notify::OneShot;
 use ringlog_base::{Call, NodeId, Origin, ShardId};
 use ringlog_cluster::{Command, CommandOutcome};
-use ringlog_io::{World, resize_work_memory};
+use ringlog_io::resize_work_memory;
 use ringlog_peer::{PeerReply, PeerRequest};
 use ringlog_share::call::{ShareReply, ShareRequest};
 use std::cell::{Cell, RefCell};
@@ -39,7 +39,7 @@ impl PendingAnswer {
     }
 }
 
-impl<B: BrokerRuntime> NodeContext<B> {
+impl NodeContext {
     /// A return address that this broker has never used before.
     pub(super) fn unique_origin(&self) -> Origin {
         let last = &self.pending_answers().last;

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, READ_BYTES_MAX};
-use ringlog_io::{File, Files, FlushScope, IoError, WriteBuf};
+use ringlog_io::{File, Files, FlushScope, IoError, SealedBuf, WriteBuf};
 use std::path::Path;
+use std::rc::Rc;
 
 /// Maximum memory to reserve for a file before it is read. A damaged file may claim any size.
 const RESERVED_BYTES_MAX: usize = 64 << 20;
@@ -12,7 +13,7 @@ const RESERVED_BYTES_MAX: usize = 64 << 20;
 const SYNCS_MAX: usize = 16;
 
 /// Reads a whole file into memory.
-pub async fn read_whole(file: &impl File) -> Result<Bytes, IoError> {
+pub async fn read_whole(file: &File) -> Result<Bytes, IoError> {
     let size = file.size().await?;
     let mut whole = Vec::with_capacity(usize::try_from(size).unwrap_or(0).min(RESERVED_BYTES_MAX));
     while (whole.len() as u64) < size {
@@ -27,7 +28,7 @@ pub async fn read_whole(file: &impl File) -> Result<Bytes, IoError> {
 }
 
 /// Flushes the parent directory, which makes the directory entry of `path` durable.
-pub(crate) async fn sync_parent(files: &impl Files, path: &Path) -> Result<(), IoError> {
+pub(crate) async fn sync_parent(files: &Files, path: &Path) -> Result<(), IoError> {
     match path.parent() {
         Some(parent) => files.sync_dir(parent).await,
         None => Ok(()),
@@ -35,7 +36,7 @@ pub(crate) async fn sync_parent(files: &impl Files, path: &Path) -> Result<(), I
 }
 
 /// Removes a directory with everything in it, if it exists.
-pub(crate) async fn remove_dir_if_exists(files: &impl Files, dir: &Path) -> Result<(), IoError> {
+pub(crate) async fn remove_dir_if_exists(files: &Files, dir: &Path) -> Result<(), IoError> {
     match files.remove_dir(dir).await {
         Err(IoError::NotFound(_)) => Ok(()),
         outcome => outcome,
@@ -43,7 +44,7 @@ pub(crate) async fn remove_dir_if_exists(files: &impl Files, dir: &Path) -> Resu
 }
 
 /// Removes a file, if it exists.
-pub(crate) async fn remove_if_exists(files: &impl Files, path: &Path) -> Result<(), IoError> {
+pub(crate) async fn remove_if_exists(files: &Files, path: &Path) -> Result<(), IoError> {
     match files.remove(path).await {
         Err(IoError::NotFound(_)) => Ok(()),
         outcome => outcome,
@@ -51,7 +52,7 @@ pub(crate) async fn remove_if_exists(files: &impl Files, path: &Path) -> Result<
 }
 
 /// Copies bytes to a buffer of whole blocks, which is filled up with zeros.
-pub(crate) fn sealed<F: Files>(files: &F, bytes: &[u8]) -> <F::Buf as WriteBuf>::Sealed {
+pub(crate) fn sealed(files: &Files, bytes: &[u8]) -> Rc<dyn SealedBuf> {
     let len = bytes.len().next_multiple_of(BLOCK_BYTES);
     let mut buf = files.alloc(len);
     buf.bytes_mut()[..bytes.len()].copy_from_slice(bytes);
@@ -60,19 +61,14 @@ pub(crate) fn sealed<F: Files>(files: &F, bytes: &[u8]) -> <F::Buf as WriteBuf>:
 }
 
 /// Creates a file with this content, and zeros up to the end of its last block. The caller flushes it.
-pub(crate) async fn write_whole<F: Files>(files: &F, path: &Path, bytes: &[u8]) -> Result<F::File, IoError> {
+pub(crate) async fn write_whole(files: &Files, path: &Path, bytes: &[u8]) -> Result<File, IoError> {
     let file = files.create(path).await?;
     write_at(files, &file, 0, bytes).await?;
     Ok(file)
 }
 
 /// Writes bytes at the start of a block, and zeros up to the end of their last block. The caller flushes the file.
-pub(crate) async fn write_at<F: Files>(
-    files: &F,
-    file: &F::File,
-    position: u64,
-    bytes: &[u8],
-) -> Result<(), IoError> {
+pub(crate) async fn write_at(files: &Files, file: &File, position: u64, bytes: &[u8]) -> Result<(), IoError> {
     for (chunk, position) in bytes.chunks(CHUNK_BYTES_MAX).zip((position..).step_by(CHUNK_BYTES_MAX)) {
         file.write(position, &sealed(files, chunk)).await?;
     }
@@ -81,6 +77,6 @@ pub(crate) async fn write_at<F: Files>(
 
 /// Whether one flush of the file system should replace separate flushes of `count` files. That flush also waits for
 /// what other programs have written, so only a broker that starts or stops may use it.
-pub(crate) fn shares_flush(files: &impl Files, count: usize) -> bool {
+pub(crate) fn shares_flush(files: &Files, count: usize) -> bool {
     count > SYNCS_MAX && files.flush_scope() == FlushScope::Device
 }

@@ -1,7 +1,7 @@
 //! Keeps a reserve file, which is shrunk step by step when the disk is full. Operations that free space need a little
 //! space themselves, such as the checkpoint after DeleteRecords.
 
-use ringlog_io::{File, Files, IoError, World};
+use ringlog_io::{IoError, World};
 use ringlog_metrics::LogLimiter;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -26,17 +26,17 @@ const RESERVE_PAUSE: Duration = Duration::from_secs(10);
 pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// One shard's access to the reserve file of its broker.
-pub struct Reserve<W: World> {
-    world: W,
+pub struct Reserve {
+    world: World,
     path: PathBuf,
     /// The size of the whole file.
     size: u64,
     logged: RefCell<BTreeMap<&'static str, LogLimiter>>,
 }
 
-impl<W: World> Reserve<W> {
+impl Reserve {
     #[must_use]
-    pub fn new(world: W, data_dir: &Path, journal_bytes: u64) -> Rc<Self> {
+    pub fn new(world: World, data_dir: &Path, journal_bytes: u64) -> Rc<Self> {
         let size = (journal_bytes / 4).next_multiple_of(STEP_BYTES).clamp(STEP_BYTES, RESERVE_BYTES_MAX);
         Rc::new(Reserve { world, path: data_dir.join(RESERVE), size, logged: RefCell::default() })
     }

@@ -52,18 +52,18 @@ pub(crate) trait ByteSource {
 }
 
 /// A file that is opened when it is first needed.
-pub(crate) struct LazyFile<F: Files> {
+pub(crate) struct LazyFile {
     pub(crate) path: PathBuf,
-    pub(crate) open: RefCell<Option<F::File>>,
+    pub(crate) open: RefCell<Option<File>>,
 }
 
-impl<F: Files> LazyFile<F> {
+impl LazyFile {
     fn new(path: PathBuf) -> Self {
         LazyFile { path, open: RefCell::new(None) }
     }
 
     /// `None` if the file is missing or unreadable.
-    pub(crate) async fn get(&self, files: &F) -> Result<Option<F::File>, IoError> {
+    pub(crate) async fn get(&self, files: &Files) -> Result<Option<File>, IoError> {
         let open = self.open.borrow().clone();
         if open.is_some() {
             return Ok(open);
@@ -73,7 +73,7 @@ impl<F: Files> LazyFile<F> {
     }
 
     /// Opens the file, and creates it if necessary.
-    pub(crate) async fn get_or_create(&self, files: &F) -> Result<F::File, IoError> {
+    pub(crate) async fn get_or_create(&self, files: &Files) -> Result<File, IoError> {
         if let Some(file) = self.get(files).await? {
             return Ok(file);
         }
@@ -83,11 +83,11 @@ impl<F: Files> LazyFile<F> {
 }
 
 /// The files and the layout of a segment. The segment shares them with the reads and jobs in progress.
-pub(crate) struct SegmentFiles<F: Files> {
+pub(crate) struct SegmentFiles {
     /// The first page of the index, which names the segment.
     pub(crate) id: PageId,
-    pub(crate) data: LazyFile<F>,
-    pub(crate) index: LazyFile<F>,
+    pub(crate) data: LazyFile,
+    pub(crate) index: LazyFile,
     pub(crate) layout: Rc<RefCell<Layout>>,
     /// The pages that were read last, the latest at the end.
     pages: RefCell<Vec<(u32, Rc<CachedRange>)>>,
@@ -95,7 +95,7 @@ pub(crate) struct SegmentFiles<F: Files> {
     idle_ticks: Cell<u32>,
 }
 
-impl<F: Files> SegmentFiles<F> {
+impl SegmentFiles {
     pub(crate) fn new(dir: &Path, partition: TopicPartition, name: SegmentName, layout: Layout) -> Rc<Self> {
         Rc::new(SegmentFiles {
             id: PageId { partition, base_offset: name.base_offset, number: 0 },
@@ -139,22 +139,22 @@ pub(crate) struct Filled {
 
 /// A segment of a log: its file, and its spans in the journal.
 #[derive(Clone)]
-pub(crate) struct SegmentSource<F: Files> {
-    pub(crate) journal: Rc<Journal<F>>,
-    pub(crate) files: Rc<SegmentFiles<F>>,
+pub(crate) struct SegmentSource {
+    pub(crate) journal: Rc<Journal>,
+    pub(crate) files: Rc<SegmentFiles>,
     /// The piece in which the last read has ended. A reader that goes on needs the rest of it.
     last_piece: RefCell<Option<(Extent, Bytes)>>,
     /// The file isn't this segment's, so all its bytes count as lost.
     pub(crate) ignores_file: bool,
 }
 
-impl<F: Files> SegmentSource<F> {
-    pub(crate) fn new(journal: &Rc<Journal<F>>, files: Rc<SegmentFiles<F>>) -> Self {
+impl SegmentSource {
+    pub(crate) fn new(journal: &Rc<Journal>, files: Rc<SegmentFiles>) -> Self {
         SegmentSource { journal: journal.clone(), files, last_piece: RefCell::new(None), ignores_file: false }
     }
 
     /// The segment's file; `None` if it is missing.
-    pub(crate) async fn file(&self) -> Result<Option<F::File>, IoError> {
+    pub(crate) async fn file(&self) -> Result<Option<File>, IoError> {
         self.files.idle_ticks.set(0);
         if self.ignores_file { Ok(None) } else { self.files.data.get(&self.journal.files).await }
     }
@@ -365,7 +365,7 @@ impl<F: Files> SegmentSource<F> {
     }
 }
 
-impl<F: Files> ByteSource for SegmentSource<F> {
+impl ByteSource for SegmentSource {
     fn open(&self) -> Reading<'_, ()> {
         let needs_file = self.files.layout.borrow().needs_file();
         Box::pin(async move { if needs_file { self.file().await.map(drop) } else { Ok(()) } })

@@ -5,11 +5,13 @@
 //!   Flushing another file doesn't suffice: a copy-on-write file system moves a shared block when it is written.
 //! - Creating, renaming or removing a file is durable after `sync_dir`.
 
+use async_trait::async_trait;
 use bytes::Bytes;
+use std::any::Any;
 use std::fmt;
-use std::future::Future;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
 /// A failed file operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,14 +71,17 @@ pub enum FlushScope {
     File,
 }
 
-/// The files in one log directory.
-pub trait Files: Clone + 'static {
-    type File: File<Sealed = <Self::Buf as WriteBuf>::Sealed>;
-    type Buf: WriteBuf;
+pub type Files = Rc<dyn FileSystem>;
 
+/// The file is closed when its last handle is dropped.
+pub type File = Rc<dyn OpenFile>;
+
+/// The files in one log directory.
+#[async_trait(?Send)]
+pub trait FileSystem {
     /// Allocates an aligned buffer of `len` bytes, a multiple of `BLOCK_BYTES`. Its content is initialised but
     /// unspecified.
-    fn alloc(&self, len: usize) -> Self::Buf;
+    fn alloc(&self, len: usize) -> Box<dyn WriteBuf>;
 
     /// Whether more buffers than before can be kept without slowing the shard. The first touch of a page is expensive,
     /// so the runtime touches pages in advance while the shard is idle.
@@ -86,49 +91,47 @@ pub trait Files: Clone + 'static {
 
     /// Creates a file for reading and writing, or truncates an existing file. The directory entry is durable after
     /// `sync_dir`.
-    fn create(&self, path: &Path) -> impl Future<Output = Result<Self::File, IoError>>;
+    async fn create(&self, path: &Path) -> Result<File, IoError>;
 
     /// Opens an existing file for reading and writing.
-    fn open(&self, path: &Path) -> impl Future<Output = Result<Self::File, IoError>>;
+    async fn open(&self, path: &Path) -> Result<File, IoError>;
 
     /// Removes the name of a file. Unless the disk is short of space, the blocks of a large file may become free up to
     /// about a minute later. The same holds for `rename` and `remove_dir`.
-    fn remove(&self, path: &Path) -> impl Future<Output = Result<(), IoError>>;
+    async fn remove(&self, path: &Path) -> Result<(), IoError>;
 
     /// Renames a file or directory. A file replaces an existing target; a directory's target must not exist.
-    fn rename(&self, from: &Path, to: &Path) -> impl Future<Output = Result<(), IoError>>;
+    async fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError>;
 
     /// Creates a directory and its missing parents. Succeeds if it exists.
-    fn create_dir(&self, path: &Path) -> impl Future<Output = Result<(), IoError>>;
+    async fn create_dir(&self, path: &Path) -> Result<(), IoError>;
 
     /// Removes a directory with everything in it.
-    fn remove_dir(&self, path: &Path) -> impl Future<Output = Result<(), IoError>>;
+    async fn remove_dir(&self, path: &Path) -> Result<(), IoError>;
 
     /// Names in a directory, sorted.
-    fn list(&self, path: &Path) -> impl Future<Output = Result<Vec<String>, IoError>>;
+    async fn list(&self, path: &Path) -> Result<Vec<String>, IoError>;
 
     /// Flushes a directory, which makes the creation, renaming and removal of its entries durable.
-    fn sync_dir(&self, path: &Path) -> impl Future<Output = Result<(), IoError>>;
+    async fn sync_dir(&self, path: &Path) -> Result<(), IoError>;
 
     /// Total and usable bytes of the file system.
-    fn space(&self) -> impl Future<Output = Result<(u64, u64), IoError>>;
+    async fn space(&self) -> Result<(u64, u64), IoError>;
 }
 
 /// Memory that is being filled for a direct write.
-pub trait WriteBuf: 'static {
-    /// The same memory, read-only.
-    type Sealed: SealedBuf;
-
+pub trait WriteBuf {
     fn bytes(&self) -> &[u8];
 
     fn bytes_mut(&mut self) -> &mut [u8];
 
     /// Makes the buffer read-only. Only its first `len` bytes, a multiple of `BLOCK_BYTES`, will be written.
-    fn seal(self, len: usize) -> Self::Sealed;
+    fn seal(self: Box<Self>, len: usize) -> Rc<dyn SealedBuf>;
 }
 
 /// Read-only memory, which can be written to a file and shared with readers at the same time.
-pub trait SealedBuf: Clone + 'static {
+/// Only the `FileSystem` that has allocated it can write it.
+pub trait SealedBuf: Any {
     /// The number of bytes to write.
     fn len(&self) -> usize;
 
@@ -138,40 +141,38 @@ pub trait SealedBuf: Clone + 'static {
     fn share(&self, range: Range<usize>) -> Bytes;
 }
 
-/// An open file. Cheap to clone; closed when the last clone is dropped.
-pub trait File: Clone + 'static {
-    type Sealed: SealedBuf;
-
+#[async_trait(?Send)]
+pub trait OpenFile {
     /// Writes the whole buffer at `position`, a multiple of `BLOCK_BYTES`.
-    fn write(&self, position: u64, data: &Self::Sealed) -> impl Future<Output = Result<(), IoError>>;
+    async fn write(&self, position: u64, data: &Rc<dyn SealedBuf>) -> Result<(), IoError>;
 
     /// Writes the whole buffer at `position` and makes it durable, including the file's length and extents as far as
     /// they are needed to read it. Earlier writes may still be lost.
-    fn write_durable(&self, position: u64, data: &Self::Sealed) -> impl Future<Output = Result<(), IoError>>;
+    async fn write_durable(&self, position: u64, data: &Rc<dyn SealedBuf>) -> Result<(), IoError>;
 
     /// Writes zeros over a range of whole blocks.
-    fn write_zeros(&self, range: Range<u64>) -> impl Future<Output = Result<(), IoError>>;
+    async fn write_zeros(&self, range: Range<u64>) -> Result<(), IoError>;
 
     /// Allocates blocks for a range that hasn't been written yet, and extends the file if necessary. The range reads as
     /// zeros. Does nothing if the file system doesn't support preallocation.
-    fn allocate(&self, range: Range<u64>) -> impl Future<Output = Result<(), IoError>>;
+    async fn allocate(&self, range: Range<u64>) -> Result<(), IoError>;
 
     /// Frees the blocks of a range, which then reads as zeros. The file keeps its length. Does nothing if the file
     /// system can't punch holes.
-    fn deallocate(&self, range: Range<u64>) -> impl Future<Output = Result<(), IoError>>;
+    async fn deallocate(&self, range: Range<u64>) -> Result<(), IoError>;
 
     /// Reads up to `len` bytes at any position. Returns fewer only at the end of the file.
-    fn read(&self, position: u64, len: usize) -> impl Future<Output = Result<Bytes, IoError>>;
+    async fn read(&self, position: u64, len: usize) -> Result<Bytes, IoError>;
 
     /// Makes this file's completed writes and its length durable (`fdatasync`).
-    fn sync(&self) -> impl Future<Output = Result<(), IoError>>;
+    async fn sync(&self) -> Result<(), IoError>;
 
     /// Flushes the whole file system that contains this file, including directories (`syncfs`). For many new files this
     /// is much faster than a `sync` for each file, but it also waits for other programs' writes.
-    fn sync_file_system(&self) -> impl Future<Output = Result<(), IoError>>;
+    async fn sync_file_system(&self) -> Result<(), IoError>;
 
     /// Truncates or extends the file. Durable after `sync`.
-    fn truncate(&self, len: u64) -> impl Future<Output = Result<(), IoError>>;
+    async fn truncate(&self, len: u64) -> Result<(), IoError>;
 
-    fn size(&self) -> impl Future<Output = Result<u64, IoError>>;
+    async fn size(&self) -> Result<u64, IoError>;
 }

@@ -1,10 +1,11 @@
 //! Messages between the shards of one process.
 
+use async_trait::async_trait;
 use ringlog_base::ShardId;
-use std::future::Future;
 
 /// One shard's end of the mesh. Messages from one shard to another arrive once and in order.
-pub trait Mesh<M: Send + 'static>: Clone + 'static {
+#[async_trait(?Send)]
+pub trait Mesh<M> {
     /// Number of shards.
     fn shards(&self) -> u16;
 
@@ -18,5 +19,5 @@ pub trait Mesh<M: Send + 'static>: Clone + 'static {
     fn send(&self, to: ShardId, message: M) -> Result<(), M>;
 
     /// Waits for messages and moves a bounded number of them to `inbox`. Only one task per shard may call this.
-    fn receive(&self, inbox: &mut Vec<M>) -> impl Future<Output = ()>;
+    async fn receive(&self, inbox: &mut Vec<M>);
 }

@@ -1,10 +1,10 @@
 //! Connections to clients and to other nodes, as sequences of frames.
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use ringlog_base::memory::Holder;
 use std::cell::Cell;
 use std::fmt;
-use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -60,30 +60,29 @@ fn begins_tls(length: i32) -> bool {
     matches!(length.to_be_bytes(), [20..=23, 3, 0..=4, _])
 }
 
-/// A connection before it is split into its halves.
-pub trait Stream: 'static {
-    type Reader: FrameReader;
-    type Writer: FrameWriter;
-    type Watch: PeerWatch;
+pub type Halves = (Box<dyn FrameReader>, Box<dyn FrameWriter>);
 
+/// A connection before it is split into its halves.
+pub trait Stream {
     /// The peer's address, for logs and quotas.
     fn peer(&self) -> String;
 
     /// A handle that observes the peer while the connection isn't read.
-    fn watch(&self) -> Self::Watch;
+    fn watch(&self) -> Box<dyn PeerWatch>;
 
     /// Splits the connection. Two tasks of the same shard may use the halves.
-    fn split(self) -> (Self::Reader, Self::Writer);
+    fn split(self: Box<Self>) -> Halves;
 }
 
 /// The receiving half. Returns whole frames, without their 4-byte length.
-pub trait FrameReader: 'static {
+#[async_trait(?Send)]
+pub trait FrameReader {
     /// Returns the next frame, of at most `bytes_max` bytes. It shares the receive buffer. `idle` limits the wait for
     /// the frame's first byte. How fast the rest must arrive is up to the implementation.
     ///
     /// # Errors
     /// The connection can't be used any more.
-    fn next(&mut self, bytes_max: usize, idle: Duration) -> impl Future<Output = Result<Bytes, NetError>>;
+    async fn next(&mut self, bytes_max: usize, idle: Duration) -> Result<Bytes, NetError>;
 
     /// When the first byte of the last frame was received, as measured by `World::turn_start`.
     fn frame_start(&self) -> Duration;
@@ -106,10 +105,11 @@ pub trait FrameReader: 'static {
 }
 
 /// Observes the peer of a connection without reading from it.
-pub trait PeerWatch: 'static {
+#[async_trait(?Send)]
+pub trait PeerWatch {
     /// Completes when the peer has stopped sending for good, or the connection has ended. Returns the reason. Frames
     /// that the peer sent before may still be read.
-    fn hung_up(&self) -> impl Future<Output = NetError>;
+    async fn hung_up(&self) -> NetError;
 
     /// Whether so many received bytes are unread that the peer may be unable to send more. A hang-up travels behind the
     /// peer's data, so `hung_up` can't see it then.
@@ -117,12 +117,16 @@ pub trait PeerWatch: 'static {
 }
 
 /// The sending half.
-pub trait FrameWriter: 'static {
+#[async_trait(?Send)]
+pub trait FrameWriter {
     /// Sends the pieces in order and empties the list. The data is not copied into one buffer first.
     ///
     /// # Errors
     /// The connection can't be used any more.
-    fn send(&mut self, pieces: &mut Vec<Bytes>) -> impl Future<Output = Result<(), NetError>>;
+    async fn send(&mut self, pieces: &mut Vec<Bytes>) -> Result<(), NetError>;
+
+    /// Whether the last `send` found the socket buffer full. If not, any delay was caused by other tasks of this shard.
+    fn has_waited(&self) -> bool;
 
     /// Closes the connection in both directions. The reader's `next` then returns `Closed`.
     fn close(&mut self);

@@ -11,7 +11,7 @@ pub const TIME_SLICE: Duration = Duration::from_millis(2);
 
 /// Waits until this task is first in `line`, and then yields once. So at most one task of the line starts its work in
 /// each event-loop iteration. Dropping the returned place lets the next task proceed.
-pub async fn take_turn(line: &Rc<Line>, world: &impl World) -> Place {
+pub async fn take_turn(line: &Rc<Line>, world: &World) -> Place {
     let place = line.join();
     place.until_first().await;
     world.yield_now().await;
@@ -26,16 +26,16 @@ pub struct TimeSlice {
 }
 
 impl TimeSlice {
-    pub fn begin(world: &impl World) -> Self {
+    pub fn begin(world: &World) -> Self {
         TimeSlice { end: Cell::new(world.mono() + TIME_SLICE) }
     }
 
-    pub fn is_over(&self, world: &impl World) -> bool {
+    pub fn is_over(&self, world: &World) -> bool {
         world.mono() >= self.end.get()
     }
 
     /// If the slice is over, lets the other tasks run and begins the next slice.
-    pub async fn yield_if_over(&self, world: &impl World) {
+    pub async fn yield_if_over(&self, world: &World) {
         if self.is_over(world) {
             world.yield_now().await;
             self.end.set(world.mono() + TIME_SLICE);

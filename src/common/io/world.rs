@@ -1,21 +1,25 @@
 //! The interface through which a shard uses its machine.
 
 use super::{Encryption, Files, NetError, Stream};
+use async_trait::async_trait;
 use ringlog_base::ClientTls;
 use ringlog_base::job::RunningJob;
-use std::future::Future;
+use std::any::Any;
+use std::pin::Pin;
+use std::rc::Rc;
 use std::time::Duration;
 
-/// A shard's interface to the outside: clock, files, network and helper threads. Clones are cheap and belong to the
-/// same shard.
-pub trait World: Clone + 'static {
-    /// Files in the log directory.
-    type Files: Files;
-    /// Connections, both accepted and opened ones.
-    type Stream: Stream;
-    /// A checked configuration for TLS with the brokers of any cluster.
-    type Tls: Clone;
+/// A handle to the runtime of one shard.
+pub type World = Rc<dyn Runtime>;
 
+pub type Task = Pin<Box<dyn Future<Output = ()>>>;
+
+/// A checked configuration for TLS with the brokers of any cluster. Only the runtime knows its type.
+pub type CheckedTls = Rc<dyn Any>;
+
+/// A shard's interface to the outside: clock, files, network and helper threads.
+#[async_trait(?Send)]
+pub trait Runtime {
     /// Monotonic time since an arbitrary start, for timeouts and latencies.
     fn mono(&self) -> Duration;
 
@@ -35,56 +39,72 @@ pub trait World: Clone + 'static {
     /// 32 cryptographically secure random bytes, for keys and nonces.
     fn secret(&self) -> [u8; 32];
 
-    /// Runs work that takes a millisecond or more without holding up this shard.
-    fn compute<R: Send + 'static>(
+    /// `compute` for a result of any type.
+    async fn compute_boxed(
         &self,
-        work: impl FnOnce() -> R + Send + 'static,
-    ) -> impl Future<Output = R>;
+        work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>,
+    ) -> Box<dyn Any + Send>;
 
     /// Runs one time slice of a job on the helper thread for short or for long jobs. Jobs don't delay `compute`.
-    fn run_round(&self, job: RunningJob) -> impl Future<Output = RunningJob>;
+    async fn run_round(&self, job: RunningJob) -> RunningJob;
 
-    fn files(&self) -> &Self::Files;
+    fn files(&self) -> &Files;
 
     /// Connects to another node at HOST:PORT. `timeout` applies to the DNS lookup, and to each address. A lookup that
     /// times out continues in the background, and a later call uses its answer.
     ///
     /// # Errors
     /// `Unreachable`. With TLS also `Tls`, if the nodes don't accept each other.
-    fn connect(
+    async fn connect(
         &self,
         address: &str,
         encryption: Encryption,
         timeout: Duration,
-    ) -> impl Future<Output = Result<Self::Stream, NetError>>;
+    ) -> Result<Box<dyn Stream>, NetError>;
 
     /// Checks the certificates and the key of a client.
     ///
     /// # Errors
     /// A message for the operator.
-    fn client_tls(&self, tls: &ClientTls) -> Result<Self::Tls, String>;
+    fn client_tls(&self, tls: &ClientTls) -> Result<CheckedTls, String>;
 
     /// Connects to a broker of any cluster at HOST:PORT, as a client. `timeout` applies as in `connect`.
     ///
     /// # Errors
     /// `Unreachable`. With TLS also `Tls`, if one side doesn't accept the other.
-    fn connect_to_broker(
+    async fn connect_to_broker(
         &self,
         address: &str,
-        tls: Option<&Self::Tls>,
+        tls: Option<&CheckedTls>,
         timeout: Duration,
-    ) -> impl Future<Output = Result<Self::Stream, NetError>>;
+    ) -> Result<Box<dyn Stream>, NetError>;
 
-    /// Runs a task on this shard until it ends. If the task panics, the process ends.
-    fn spawn(&self, task: impl Future<Output = ()> + 'static);
+    /// `spawn` for a task of any type.
+    fn spawn_boxed(&self, task: Task);
 
     /// Completes after at least `duration`.
-    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static;
+    fn sleep(&self, duration: Duration) -> Task;
 
     /// Lets other ready tasks of this shard run. Loops that may never run out of work must call this.
-    fn yield_now(&self) -> impl Future<Output = ()> + 'static;
+    fn yield_now(&self) -> Task;
 
     /// Reports that requests wait for memory that unsent responses hold. For a second, clients that receive nothing at
     /// all are then disconnected sooner.
     fn disconnect_slow_clients_sooner(&self);
+}
+
+impl dyn Runtime {
+    /// Runs a task on this shard until it ends. If the task panics, the process ends.
+    pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    /// Runs work that takes a millisecond or more without holding up this shard.
+    pub async fn compute<R: Send + 'static>(&self, work: impl FnOnce() -> R + Send + 'static) -> R {
+        *self
+            .compute_boxed(Box::new(|| Box::new(work())))
+            .await
+            .downcast()
+            .expect("the work returns this type")
+    }
 }

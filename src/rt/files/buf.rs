@@ -4,11 +4,12 @@
 use crate::memory::{Block, LoanTable, SealedBlock};
 use bytes::Bytes;
 use ringlog_io::{SealedBuf, WriteBuf};
+use std::any::Any;
 use std::ops::Range;
 use std::rc::Rc;
 
 /// A buffer of one shard that is being filled for a direct write.
-pub struct DirectBuf {
+pub(super) struct DirectBuf {
     block: Block,
     loans: Rc<LoanTable>,
 }
@@ -20,8 +21,6 @@ impl DirectBuf {
 }
 
 impl WriteBuf for DirectBuf {
-    type Sealed = SealedDirectBuf;
-
     fn bytes(&self) -> &[u8] {
         self.block.bytes()
     }
@@ -30,28 +29,20 @@ impl WriteBuf for DirectBuf {
         self.block.bytes_mut()
     }
 
-    fn seal(mut self, len: usize) -> SealedDirectBuf {
+    fn seal(mut self: Box<Self>, len: usize) -> Rc<dyn SealedBuf> {
         self.block.trim(len);
-        SealedDirectBuf { sealed: Rc::new(SealedBlock::new(self.block, self.loans)) }
+        Rc::new(SealedBlock::new(self.block, self.loans))
     }
 }
 
-/// An immutable buffer of one shard. Its slices may be sent to any shard.
-#[derive(Clone)]
-pub struct SealedDirectBuf {
-    sealed: Rc<SealedBlock>,
+/// The memory of a buffer that `DirectBuf::seal` has returned.
+pub(super) fn block_of(sealed: &dyn SealedBuf) -> &Rc<Block> {
+    (sealed as &dyn Any).downcast_ref::<SealedBlock>().expect("this runtime has allocated the buffer").block()
 }
 
-impl SealedDirectBuf {
-    /// The block to write.
-    pub(super) fn block(&self) -> &Rc<Block> {
-        self.sealed.block()
-    }
-}
-
-impl SealedBuf for SealedDirectBuf {
+impl SealedBuf for SealedBlock {
     fn len(&self) -> usize {
-        self.sealed.block().len()
+        self.block().len()
     }
 
     fn is_empty(&self) -> bool {
@@ -59,6 +50,6 @@ impl SealedBuf for SealedDirectBuf {
     }
 
     fn share(&self, range: Range<usize>) -> Bytes {
-        self.sealed.shared_bytes().slice(range)
+        self.shared_bytes().slice(range)
     }
 }

@@ -1,11 +1,11 @@
 //! An open file with direct I/O.
 
 use super::error::{FileOperation, from_code, from_std};
-use super::{DirectFiles, SealedDirectBuf, names};
+use super::{DirectFiles, buf::block_of, names};
 use crate::memory::Block;
 use bytes::Bytes;
 use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX};
-use ringlog_io::{File, IoError, SealedBuf};
+use ringlog_io::{IoError, OpenFile, SealedBuf};
 use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 /// An open file of one shard. Dropping the last clone closes the file on the blocking thread, because closing a deleted
 /// file may free its disk blocks, which takes long.
 #[derive(Clone)]
-pub struct DirectFile {
+pub(super) struct DirectFile {
     inner: Rc<Inner>,
 }
 
@@ -122,17 +122,16 @@ impl DirectFile {
     }
 }
 
-impl File for DirectFile {
-    type Sealed = SealedDirectBuf;
-
-    async fn write(&self, position: u64, data: &SealedDirectBuf) -> Result<(), IoError> {
+#[ringlog_io::async_trait(?Send)]
+impl OpenFile for DirectFile {
+    async fn write(&self, position: u64, data: &Rc<dyn SealedBuf>) -> Result<(), IoError> {
         assert!(!data.is_empty(), "a write carries at least one block");
-        self.write_block(position, data.block(), false).await
+        self.write_block(position, block_of(&**data), false).await
     }
 
-    async fn write_durable(&self, position: u64, data: &SealedDirectBuf) -> Result<(), IoError> {
+    async fn write_durable(&self, position: u64, data: &Rc<dyn SealedBuf>) -> Result<(), IoError> {
         assert!(!data.is_empty(), "a write carries at least one block");
-        self.write_block(position, data.block(), true).await
+        self.write_block(position, block_of(&**data), true).await
     }
 
     async fn write_zeros(&self, range: Range<u64>) -> Result<(), IoError> {

@@ -12,9 +12,9 @@ mod names;
 #[cfg(test)]
 mod tests;
 
-pub use buf::{DirectBuf, SealedDirectBuf};
+use buf::DirectBuf;
 pub(super) use deletion::Deleter;
-pub use file::DirectFile;
+use file::DirectFile;
 pub use names::{check_writable, inodes as disk_inodes, space as disk_space};
 
 use super::blocking::BlockingThread;
@@ -22,7 +22,7 @@ use super::memory::{Arena, Block, LoanTable};
 use super::ring::Ring;
 use error::{FileOperation, check_path};
 use ringlog_base::limits::CHUNK_BYTES_MAX;
-use ringlog_io::{Files, FlushScope, IoError};
+use ringlog_io::{File, FileSystem, FlushScope, IoError, WriteBuf};
 use std::cell::OnceCell;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -131,23 +131,16 @@ impl DirectFiles {
         result.map_err(|error| error::from_std(&error, operation, &path))
     }
 
-    async fn open_file(
-        &self,
-        path: &Path,
-        operation: FileOperation,
-        create: bool,
-    ) -> Result<DirectFile, IoError> {
+    async fn open_file(&self, path: &Path, operation: FileOperation, create: bool) -> Result<File, IoError> {
         let file = self.run_on_path(operation, path, move |path| names::open(path, create)).await?;
-        Ok(DirectFile::new(self.clone(), file, self.inner.dir.join(path)))
+        Ok(Rc::new(DirectFile::new(self.clone(), file, self.inner.dir.join(path))))
     }
 }
 
-impl Files for DirectFiles {
-    type File = DirectFile;
-    type Buf = DirectBuf;
-
-    fn alloc(&self, len: usize) -> DirectBuf {
-        DirectBuf::new(self.allocate(len), Rc::clone(&self.inner.loans))
+#[ringlog_io::async_trait(?Send)]
+impl FileSystem for DirectFiles {
+    fn alloc(&self, len: usize) -> Box<dyn WriteBuf> {
+        Box::new(DirectBuf::new(self.allocate(len), Rc::clone(&self.inner.loans)))
     }
 
     fn has_spare_memory(&self) -> bool {
@@ -158,11 +151,11 @@ impl Files for DirectFiles {
         self.inner.flush_scope
     }
 
-    async fn create(&self, path: &Path) -> Result<DirectFile, IoError> {
+    async fn create(&self, path: &Path) -> Result<File, IoError> {
         self.open_file(path, FileOperation::Create, true).await
     }
 
-    async fn open(&self, path: &Path) -> Result<DirectFile, IoError> {
+    async fn open(&self, path: &Path) -> Result<File, IoError> {
         self.open_file(path, FileOperation::Open, false).await
     }
 

@@ -5,14 +5,16 @@ use crate::testing::{Scratch, on_one_shard};
 use crate::{RtMesh, RtWorld, run};
 use bytes::Bytes;
 use ringlog_base::limits::READ_BYTES_MAX;
-use ringlog_io::{File, Files, FlushScope, IoError, Mesh as _, SealedBuf, World as _, WriteBuf};
+use ringlog_io::{
+    File, FileSystem, Files, FlushScope, IoError, Mesh as _, Runtime as _, SealedBuf, WriteBuf,
+};
 use std::path::Path;
 
 fn pattern(position: u64) -> u8 {
     (position.wrapping_mul(2_654_435_761) >> 13) as u8
 }
 
-async fn write_pattern(files: &DirectFiles, path: &str, len: usize) -> super::DirectFile {
+async fn write_pattern(files: &Files, path: &str, len: usize) -> File {
     let file = files.create(Path::new(path)).await.unwrap();
     let mut at = 0;
     while at < len {

@@ -168,6 +168,7 @@ impl<M> Inner<M> {
     }
 }
 
+#[ringlog_io::async_trait(?Send)]
 impl<M: Send + 'static> ringlog_io::Mesh<M> for RtMesh<M> {
     fn shards(&self) -> u16 {
         u16::try_from(self.inner.mailboxes.len()).expect("made from a u16")

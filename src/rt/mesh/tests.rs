@@ -4,7 +4,7 @@ use crate::testing::{NEVER, Scratch, WAIT_MAX};
 use crate::{RtConf, RtMesh, RtWorld, run};
 use ringlog_base::ShardId;
 use ringlog_base::limits::MESH_OUTBOX_MAX;
-use ringlog_io::{Mesh as _, World as _};
+use ringlog_io::{Mesh as _, Runtime as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 

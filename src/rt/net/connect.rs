@@ -6,7 +6,7 @@ use super::tls::session::TlsSession;
 use super::{NetShard, pacing};
 use crate::world::RtWorld;
 use ringlog_conf::address::host_of;
-use ringlog_io::{Encryption, NetError, World as _};
+use ringlog_io::{Encryption, NetError, Runtime as _};
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::io;
 use std::net::SocketAddr;

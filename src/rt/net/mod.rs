@@ -43,7 +43,7 @@ pub use listen::{ListenError, ListenerKind, Listeners};
 pub use listen_address::listen_address;
 pub(super) use names::KnownNames;
 pub use reader::SocketReader;
-pub use stream::{SocketStream, SocketWatch};
+pub use stream::SocketStream;
 pub use tls::client_conf::{TlsClientConfig, TlsClientSources};
 pub use tls::conf::{TlsConfig, TlsSources};
 pub use tls::peers::{PeerTls, PeerTlsSources};

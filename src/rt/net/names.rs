@@ -5,7 +5,7 @@
 //! the next attempt. An outdated address does no harm: the `Hello` request checks that the right node answers there.
 
 use crate::world::RtWorld;
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};

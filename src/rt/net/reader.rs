@@ -284,6 +284,7 @@ impl SocketReader {
     }
 }
 
+#[ringlog_io::async_trait(?Send)]
 impl FrameReader for SocketReader {
     async fn next(&mut self, bytes_max: usize, idle: Duration) -> Result<Bytes, NetError> {
         self.let_others_run().await;

@@ -11,7 +11,7 @@ use super::writer::SocketWriter;
 use super::{NetShard, sys};
 use crate::ring::{Arrivals, Readiness};
 use bytes::{BufMut, Bytes, BytesMut};
-use ringlog_io::{NetError, PeerWatch, Stream};
+use ringlog_io::{Halves, NetError, PeerWatch, Stream};
 use socket2::SockRef;
 use std::cell::{Cell, RefCell, RefMut};
 use std::io;
@@ -349,30 +349,36 @@ impl SocketStream {
     }
 }
 
-impl Stream for SocketStream {
-    type Reader = SocketReader;
-    type Writer = SocketWriter;
-    type Watch = SocketWatch;
-
-    fn peer(&self) -> String {
-        self.socket.peer.clone()
-    }
-
-    fn watch(&self) -> SocketWatch {
-        SocketWatch { socket: Rc::clone(&self.socket), hang_up: Rc::default() }
-    }
-
-    fn split(self) -> (SocketReader, SocketWriter) {
+impl SocketStream {
+    /// Like `Stream::split`, but with the concrete types.
+    #[must_use]
+    pub fn split(self) -> (SocketReader, SocketWriter) {
         (SocketReader::new(Rc::clone(&self.socket)), SocketWriter::new(self.socket))
     }
 }
 
+impl Stream for SocketStream {
+    fn peer(&self) -> String {
+        self.socket.peer.clone()
+    }
+
+    fn watch(&self) -> Box<dyn PeerWatch> {
+        Box::new(SocketWatch { socket: Rc::clone(&self.socket), hang_up: Rc::default() })
+    }
+
+    fn split(self: Box<Self>) -> Halves {
+        let (reader, writer) = (*self).split();
+        (Box::new(reader), Box::new(writer))
+    }
+}
+
 /// Observes a connection with a single poll request, which arriving data doesn't complete.
-pub struct SocketWatch {
+struct SocketWatch {
     socket: Rc<Socket>,
     hang_up: Rc<Readiness>,
 }
 
+#[ringlog_io::async_trait(?Send)]
 impl PeerWatch for SocketWatch {
     async fn hung_up(&self) -> NetError {
         self.hang_up.wait(&self.socket.net.ring, &self.socket.socket, libc::POLLRDHUP as u32).await;

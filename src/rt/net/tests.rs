@@ -16,7 +16,7 @@ use crate::{RtConf, RtMesh, RtWorld, Stop, run};
 use bytes::Bytes;
 use ringlog_base::memory::{Holder, Pool};
 use ringlog_base::{AcceptLimits, ConnectionLimits};
-use ringlog_io::{FrameReader, FrameWriter, NetError, Stream, World as _};
+use ringlog_io::{FrameReader, FrameWriter, NetError, Runtime as _, Stream};
 use ringlog_metrics::RuntimeSnapshot;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};

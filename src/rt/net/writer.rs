@@ -59,12 +59,6 @@ impl SocketWriter {
         SocketWriter { socket, has_waited: Cell::new(false) }
     }
 
-    /// Whether the last `send` found the socket buffer full. If not, any delay was caused by other tasks of this shard.
-    #[must_use]
-    pub fn has_waited(&self) -> bool {
-        self.has_waited.get()
-    }
-
     fn track_unsent(&self, bytes: usize) -> Unsent<'_> {
         let net = self.socket.net();
         net.unsent_bytes.set(net.unsent_bytes.get() + bytes);
@@ -201,12 +195,17 @@ fn leading(pieces: &[Bytes], bytes: usize) -> &[Bytes] {
     last.map_or(pieces, |last| &pieces[..=last])
 }
 
+#[ringlog_io::async_trait(?Send)]
 impl FrameWriter for SocketWriter {
     async fn send(&mut self, pieces: &mut Vec<Bytes>) -> Result<(), NetError> {
         self.has_waited.set(false);
         let result = self.send_all(pieces).await;
         pieces.clear();
         result
+    }
+
+    fn has_waited(&self) -> bool {
+        self.has_waited.get()
     }
 
     fn close(&mut self) {

@@ -3,13 +3,13 @@
 use crate::cluster::{CLIENTS, Cluster};
 use crate::disk::Disk;
 use crate::net;
-use crate::world::World;
+use crate::world::SimRuntime;
 use bytes::Bytes;
 use ringlog_admin::partitions::{self, EARLIEST, Isolation, LATEST};
 use ringlog_admin::{CoordinatorType, Operation, Place, cluster, topics};
 use ringlog_base::{ErrorCode, Offset};
 use ringlog_connection::{BrokerConnection, ConnectOptions};
-use ringlog_io::FlushScope;
+use ringlog_io::{FlushScope, World};
 use ringlog_wire::batch::{EndMarker, iter_batches, visit_records};
 use ringlog_wire::generated::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use ringlog_wire::generated::fetch_response::PartitionData;
@@ -92,30 +92,30 @@ impl Log {
 pub(super) struct Caller {
     pub(super) cluster: Rc<Cluster>,
     world: World,
-    open: BTreeMap<To, BrokerConnection<World>>,
+    open: BTreeMap<To, BrokerConnection>,
 }
 
 impl Caller {
     pub(super) fn new(cluster: &Rc<Cluster>) -> Self {
         let (exec, network) = (cluster.exec.clone(), cluster.network.clone());
-        let world = World {
-            disk: Disk::new(exec.clone(), FlushScope::File),
+        let world = Rc::new(SimRuntime {
+            disk: Rc::new(Disk::new(exec.clone(), FlushScope::File)),
             exec,
             group: CLIENTS,
             network,
             host: net::CLIENTS,
-        };
+        });
         Caller { cluster: cluster.clone(), world, open: BTreeMap::new() }
     }
 
-    async fn open(&self, broker: i32) -> Option<BrokerConnection<World>> {
+    async fn open(&self, broker: i32) -> Option<BrokerConnection> {
         let node = self.cluster.nodes.iter().find(|node| node.id() == broker)?;
         let address = node.conf().cluster.peer_advertised.replace("9093", "9092");
         let options = ConnectOptions::new("sim", TIMEOUT, None, None);
         BrokerConnection::open_within(&self.world, &address, &options, Duration::from_secs(1)).await.ok()
     }
 
-    pub(super) async fn connection(&mut self, to: &To) -> Option<&mut BrokerConnection<World>> {
+    pub(super) async fn connection(&mut self, to: &To) -> Option<&mut BrokerConnection> {
         if !self.open.contains_key(to) {
             let any = 1 + self.cluster.exec.below(self.cluster.layout.brokers.unsigned_abs().into());
             let mut any = self.open(any.try_into().expect("small")).await?;

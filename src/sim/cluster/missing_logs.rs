@@ -4,7 +4,7 @@ use super::log_lines::lines_with_layout;
 use super::{Cluster, ClusterLayout, FaultPlan};
 use crate::broker::{ProcessEnd, SimNode};
 use crate::disk::ROOT;
-use ringlog_io::Files;
+use ringlog_io::FileSystem;
 use ringlog_seeds::Seeds;
 use std::path::Path;
 use std::rc::Rc;

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use ringlog_base::TopicPartition;
 use ringlog_base::limits::{BLOCK_BYTES, SECTOR_BYTES};
 use ringlog_base::notify::Notify;
-use ringlog_io::{File, Files, FlushScope, IoError, SealedBuf, WriteBuf};
+use ringlog_io::{File, FileSystem, FlushScope, IoError, OpenFile, SealedBuf, WriteBuf};
 use state::{InFlight, Inode, InodeId, NameChange, State, index};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -232,9 +232,9 @@ impl Disk {
         state.names.files.get(path).copied().ok_or_else(|| IoError::NotFound(path.to_owned()))
     }
 
-    fn open_file(&self, path: &Path) -> Result<DiskFile, IoError> {
+    fn open_file(&self, path: &Path) -> Result<File, IoError> {
         let inode = self.inode(path)?;
-        Ok(DiskFile { disk: self.clone(), inode, path: path.into() })
+        Ok(Rc::new(DiskFile { disk: self.clone(), inode, path: path.into() }))
     }
 
     fn change(&self, change: NameChange) {
@@ -247,11 +247,9 @@ fn has_entries(path: &Path) -> bool {
 }
 
 /// A buffer that is being filled.
-pub struct DiskBuf(Vec<u8>);
+struct DiskBuf(Vec<u8>);
 
 impl WriteBuf for DiskBuf {
-    type Sealed = SealedDiskBuf;
-
     fn bytes(&self) -> &[u8] {
         &self.0
     }
@@ -260,16 +258,15 @@ impl WriteBuf for DiskBuf {
         &mut self.0
     }
 
-    fn seal(mut self, len: usize) -> SealedDiskBuf {
+    fn seal(mut self: Box<Self>, len: usize) -> Rc<dyn SealedBuf> {
         assert!(len > 0 && len.is_multiple_of(BLOCK_BYTES), "a write takes whole blocks");
         self.0.truncate(len);
-        SealedDiskBuf(self.0.into())
+        Rc::new(SealedDiskBuf(self.0.into()))
     }
 }
 
 /// A filled buffer, which can be written and read.
-#[derive(Clone)]
-pub struct SealedDiskBuf(Bytes);
+struct SealedDiskBuf(Bytes);
 
 impl SealedBuf for SealedDiskBuf {
     fn len(&self) -> usize {
@@ -286,8 +283,7 @@ impl SealedBuf for SealedDiskBuf {
 }
 
 /// An open file. Its content stays accessible after the file is unlinked.
-#[derive(Clone)]
-pub struct DiskFile {
+struct DiskFile {
     disk: Disk,
     inode: InodeId,
     path: Rc<Path>,
@@ -335,15 +331,14 @@ impl DiskFile {
     }
 }
 
-impl File for DiskFile {
-    type Sealed = SealedDiskBuf;
-
-    async fn write(&self, position: u64, data: &SealedDiskBuf) -> Result<(), IoError> {
-        self.put(position, data.0.to_vec()).await
+#[ringlog_io::async_trait(?Send)]
+impl OpenFile for DiskFile {
+    async fn write(&self, position: u64, data: &Rc<dyn SealedBuf>) -> Result<(), IoError> {
+        self.put(position, data.share(0..data.len()).to_vec()).await
     }
 
-    async fn write_durable(&self, position: u64, data: &SealedDiskBuf) -> Result<(), IoError> {
-        self.put(position, data.0.to_vec()).await?;
+    async fn write_durable(&self, position: u64, data: &Rc<dyn SealedBuf>) -> Result<(), IoError> {
+        self.put(position, data.share(0..data.len()).to_vec()).await?;
         let first = position / BLOCK_BYTES as u64;
         self.flush(Some(first..first + (data.len() / BLOCK_BYTES) as u64)).await
     }
@@ -414,14 +409,12 @@ impl File for DiskFile {
     }
 }
 
-impl Files for Disk {
-    type File = DiskFile;
-    type Buf = DiskBuf;
-
-    fn alloc(&self, len: usize) -> DiskBuf {
+#[ringlog_io::async_trait(?Send)]
+impl FileSystem for Disk {
+    fn alloc(&self, len: usize) -> Box<dyn WriteBuf> {
         assert!(len > 0 && len.is_multiple_of(BLOCK_BYTES), "a direct write takes whole blocks");
         // Fill the buffer with garbage, which exposes a writer that doesn't overwrite all of it.
-        DiskBuf(vec![0xa5; len])
+        Box::new(DiskBuf(vec![0xa5; len]))
     }
 
     fn has_spare_memory(&self) -> bool {
@@ -432,7 +425,7 @@ impl Files for Disk {
         self.0.scope
     }
 
-    async fn create(&self, path: &Path) -> Result<DiskFile, IoError> {
+    async fn create(&self, path: &Path) -> Result<File, IoError> {
         self.perform("create", path, 0).await?;
         let mut state = self.0.state.borrow_mut();
         if !path.parent().is_some_and(|dir| state.names.dirs.contains(dir)) {
@@ -450,7 +443,7 @@ impl Files for Disk {
         self.open_file(path)
     }
 
-    async fn open(&self, path: &Path) -> Result<DiskFile, IoError> {
+    async fn open(&self, path: &Path) -> Result<File, IoError> {
         self.0.exec.sleep(self.0.exec.micros(1, 20)).await;
         self.open_file(path)
     }

@@ -6,7 +6,7 @@ use crate::disk::DiskFault;
 use futures_lite::future::or;
 use ringlog_base::ids::owner_shard;
 use ringlog_base::limits::BLOCK_BYTES;
-use ringlog_io::{File, Files};
+use ringlog_io::FileSystem;
 use ringlog_log::journal::ENTRY_HEADER_BYTES;
 use ringlog_seeds::Seeds;
 use ringlog_storage::{LogOpening, OpenError, Truncation};

@@ -5,7 +5,7 @@ use crate::disk::DiskFault;
 use futures_lite::future::or;
 use ringlog_base::LeaderEpoch;
 use ringlog_base::limits::{BLOCK_BYTES, SECTOR_BYTES, SEGMENT_HEADER_BYTES};
-use ringlog_io::{File, Files, FlushScope};
+use ringlog_io::{FileSystem, FlushScope};
 use ringlog_log::compact::CompactionPolicy;
 use ringlog_log::segment::SegmentName;
 use ringlog_storage::{LogConf, LogOpening, Truncation};

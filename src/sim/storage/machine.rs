@@ -5,11 +5,11 @@ use crate::disk::Disk;
 use crate::exec::{Exec, TaskGroup};
 use crate::net::{Host, Network};
 use crate::workload::EndTasksOnDrop;
-use crate::world::World;
+use crate::world::SimRuntime;
 use bytes::Bytes;
 use ringlog_base::{LeaderEpoch, Offset, PartitionIndex, ShardId, TopicId, TopicPartition};
 use ringlog_base::{ids::owner_shard, join_all};
-use ringlog_io::{File, Files, FlushScope, WriteBuf};
+use ringlog_io::{FileSystem, FlushScope, WriteBuf};
 use ringlog_log::damage::is_placeholder;
 use ringlog_metrics::ShardMetrics;
 use ringlog_storage::{
@@ -63,7 +63,7 @@ pub(super) struct Machine {
     pub(super) conf: RefCell<StoreConf>,
     /// The metrics of the current process.
     metrics: RefCell<Arc<ShardMetrics>>,
-    stores: RefCell<Vec<Rc<LogStore<World>>>>,
+    stores: RefCell<Vec<Rc<LogStore>>>,
     process: Cell<u32>,
 }
 
@@ -98,7 +98,7 @@ impl Machine {
         seeds.find_map(|seed| Machine::run(seed, &test)).expect("some history notices its damage")
     }
 
-    pub(super) fn store(&self, key: TopicPartition) -> Rc<LogStore<World>> {
+    pub(super) fn store(&self, key: TopicPartition) -> Rc<LogStore> {
         let stores = self.stores.borrow();
         stores[usize::from(owner_shard(key, u16::try_from(stores.len()).unwrap()).0)].clone()
     }
@@ -111,8 +111,13 @@ impl Machine {
     pub(super) async fn start_engines(&self) {
         let (exec, group) = (self.exec.clone(), TaskGroup(self.process.get() + 1));
         self.process.set(group.0);
-        let world =
-            World { network: Network::new(&exec), exec, group, disk: self.disk.clone(), host: Host(0) };
+        let world = Rc::new(SimRuntime {
+            network: Network::new(&exec),
+            exec,
+            group,
+            disk: Rc::new(self.disk.clone()),
+            host: Host(0),
+        });
         let conf = self.conf.borrow().clone();
         self.conf.borrow_mut().was_clean = false;
         self.metrics.take();

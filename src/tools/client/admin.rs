@@ -48,7 +48,9 @@ async fn try_controllers<T>(
     let why = "the cluster lists no brokers".to_owned();
     let mut last = ClientError::Unreachable { broker: "(none)".to_owned(), why };
     for broker in first.into_iter().chain(others) {
-        match async { attempt(&mut BrokerConnection::open(world, broker, options).await?).await }.await {
+        match async { attempt(&mut BrokerConnection::open(&world.shared(), broker, options).await?).await }
+            .await
+        {
             Ok(result) => return Ok(result),
             Err(error) => last = error,
         }
@@ -147,8 +149,9 @@ pub async fn connect_to_coordinator(
     name: &Str,
     coordinator: CoordinatorType,
 ) -> Result<BrokerConnection, ClientError> {
-    let connection = connect_to_any(world, options, brokers).await?;
-    BrokerConnection::open(world, &find_coordinator(connection, name, coordinator).await?, options).await
+    let connection = connect_to_any(&world.shared(), options, brokers).await?;
+    BrokerConnection::open(&world.shared(), &find_coordinator(connection, name, coordinator).await?, options)
+        .await
 }
 
 /// Asks a broker for the HOST:PORT of a coordinator, and closes the connection.

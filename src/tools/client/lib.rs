@@ -33,8 +33,4 @@ pub use ringlog_connection::{BrokerVersions, ClientError, code_name, connect_to_
 pub use security_settings::{ClientSecurity, schema_registry};
 pub use share::ShareMember;
 
-use ringlog_rt::RtWorld;
-
-pub type BrokerConnection = ringlog_connection::BrokerConnection<RtWorld>;
-pub type ConnectOptions = ringlog_connection::ConnectOptions<RtWorld>;
-pub type ConnectionParts = ringlog_connection::ConnectionParts<RtWorld>;
+pub use ringlog_connection::{BrokerConnection, ConnectOptions, ConnectionParts};

@@ -4,10 +4,12 @@ use super::ConnectOptions;
 use super::jaas::LoginModule;
 use ringlog_base::ClientTls;
 use ringlog_conf::{SchemaRegistrySettings, StoreSettings, parse_properties};
+use ringlog_io::CheckedTls;
 use ringlog_rt::{PageLogin, Store, TlsClientConfig, TlsClientSources, read_private_file};
 use ringlog_security::sasl::ClientLogin;
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::rc::Rc;
 use std::time::Duration;
 
 const PROTOCOL: &str = "security.protocol";
@@ -66,7 +68,12 @@ pub struct ClientSecurity {
 impl ClientSecurity {
     #[must_use]
     pub fn connect_options(&self, client_id: &str, timeout: Duration) -> ConnectOptions {
-        ConnectOptions::new(client_id, timeout, self.tls.clone(), self.login.clone())
+        ConnectOptions::new(
+            client_id,
+            timeout,
+            self.tls.clone().map(|it| Rc::new(it) as CheckedTls),
+            self.login.clone(),
+        )
     }
 
     /// Reads a properties file into a form that refers to no file, and so can be sent to a broker.

@@ -10,7 +10,7 @@ use super::{BrokerConnection, ConnectOptions};
 use super::{ClientError, is_retriable};
 use ringlog_admin::{CoordinatorType, api};
 use ringlog_base::{ErrorCode, PartitionIndex, TopicId, TopicPartition};
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_rt::RtWorld;
 use ringlog_wire::Str;
 use ringlog_wire::generated::share_acknowledge_request::{self as closing, ShareAcknowledgeRequest};
@@ -214,7 +214,7 @@ impl ShareMember {
     }
 
     async fn find_leaders(&mut self) -> Result<(), ClientError> {
-        let mut connection = connect_to_any(&self.world, &self.options, &self.bootstrap).await?;
+        let mut connection = connect_to_any(&self.world.shared(), &self.options, &self.bootstrap).await?;
         let topology = request_metadata(&mut connection, &self.topics).await?;
         connection.close();
         let new = topology.brokers.values().filter(|address| !self.bootstrap.contains(address));
@@ -309,7 +309,8 @@ impl ShareMember {
     ) -> Result<(), ClientError> {
         let connection = match &mut session.connection {
             Some(connection) => connection,
-            none => none.insert(BrokerConnection::open(&self.world, &session.address, &self.options).await?),
+            none => none
+                .insert(BrokerConnection::open(&self.world.shared(), &session.address, &self.options).await?),
         };
         if connection.versions().pick(api::SHARE_FETCH, &session.address)? < 2 {
             request.share_acquire_mode = 0;

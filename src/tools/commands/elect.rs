@@ -10,7 +10,7 @@ use super::units::size_text;
 use clap::Args;
 use ringlog_admin::partitions;
 use ringlog_client::ClientError;
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_wire::generated::metadata_response::{
     MetadataResponsePartition as Partition, MetadataResponseTopic,
 };

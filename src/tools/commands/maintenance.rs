@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 use ringlog_admin::settings::value_of;
 use ringlog_base::shared_names::MAINTENANCE_KEY;
 use ringlog_client::ClientError;
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_wire::generated::metadata_response::MetadataResponse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

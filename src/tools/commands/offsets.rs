@@ -7,7 +7,7 @@ use ringlog_admin::partitions;
 pub(crate) use ringlog_admin::partitions::{EARLIEST, Isolation, LATEST};
 use ringlog_base::ErrorCode;
 use ringlog_client::{ClientError, api};
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl Session {

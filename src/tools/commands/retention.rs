@@ -11,7 +11,7 @@ use ringlog_admin::retention::{self, Rule};
 use ringlog_admin::settings::Setting;
 use ringlog_base::ErrorCode;
 use ringlog_client::ClientError;
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 use std::collections::BTreeMap;
 use std::time::Duration;

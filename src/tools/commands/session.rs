@@ -10,7 +10,7 @@ use ringlog_client::{
     find_coordinator,
 };
 use ringlog_conf::address::join_host_port;
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_rt::{PageLogin, RtWorld};
 use ringlog_wire::Str;
 use ringlog_wire::generated::metadata_response::{MetadataResponse, MetadataResponseTopic};
@@ -115,7 +115,7 @@ impl Session {
                 addresses.push(address.to_owned());
             }
         }
-        let connection = connect_to_any(&self.world, &self.options, &addresses).await?;
+        let connection = connect_to_any(&self.world.shared(), &self.options, &addresses).await?;
         self.contact = Some((connection.broker().to_owned(), connection.greeting_time()));
         Ok(connection)
     }
@@ -131,7 +131,8 @@ impl Session {
             (None, None) => GREETING_MAX,
         };
         let timeout = timeout.min(self.options.timeout);
-        let opened = BrokerConnection::open_within(&self.world, address, &self.options, timeout).await;
+        let opened =
+            BrokerConnection::open_within(&self.world.shared(), address, &self.options, timeout).await;
         self.silent.remove(address);
         let now = self.world.mono();
         if let Err(error @ (ClientError::Lost { .. } | ClientError::Unreachable { .. })) = &opened
@@ -204,7 +205,7 @@ impl Session {
             let why = "the cluster lists no broker that runs; see `ringlog doctor`".to_owned();
             return Err(ClientError::Missing { what: "broker", why });
         }
-        let connection = connect_to_any(&self.world, &self.options, &addresses).await?;
+        let connection = connect_to_any(&self.world.shared(), &self.options, &addresses).await?;
         let id = id_of(connection.broker()).unwrap_or(0);
         self.contact = Some((connection.broker().to_owned(), connection.greeting_time()));
         self.open.entry(id).or_insert(connection);

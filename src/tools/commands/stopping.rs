@@ -8,7 +8,7 @@ use ringlog_admin::{cluster, quorum};
 use ringlog_base::plural;
 use ringlog_client::ClientError;
 use ringlog_diagnosis::{Facts, StopVerdict, judge_stop};
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_metrics::layout::Layout;
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,13 +1,13 @@
 //! Answers the `/activity` query for one shard.
 
 use super::rates::{Counts, busiest, per_second};
-use crate::RtShard;
-use ringlog_io::World;
+use ringlog_io::Runtime;
 use ringlog_metrics::activity::{
     ApiActivity, ClientActivity, DiskSpace, ShardActivity, StageActivity, TopicActivity,
 };
 use ringlog_metrics::{STAGES, ShardTables, Stage};
 use ringlog_rt::RtWorld;
+use ringlog_shard::Shard;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -58,7 +58,7 @@ impl Recorder {
     }
 
     /// The shard's rates since the last answer, and its present state.
-    pub(crate) fn activity(&self, shard: &RtShard) -> ShardActivity {
+    pub(crate) fn activity(&self, shard: &Shard) -> ShardActivity {
         let now = self.world.mono();
         let (reading, activity) = &mut *self.last.borrow_mut();
         if now.saturating_sub(reading.at) >= PERIOD_MIN {
@@ -78,7 +78,7 @@ impl Recorder {
         }
     }
 
-    fn read(&self, shard: &RtShard, at: Duration) -> Reading {
+    fn read(&self, shard: &Shard, at: Duration) -> Reading {
         let mut reading = Reading { at, busy: self.world.busy_cpu(), ..Reading::default() };
         for client in shard.clients(None, CLIENTS_MAX) {
             let counts = [

@@ -4,11 +4,9 @@
 //! so no timer takes it from a broker with a slow link. Safety depends on none of this: each change of the tier's status names
 //! the status that it replaces, and the controller refuses the commits of expired epochs.
 
-use crate::BrokerRuntime;
 use crate::message::{PeerLane, ToBackup};
 use crate::node::NodeContext;
 use ringlog_base::{NodeId, join_all};
-use ringlog_io::World;
 use ringlog_metrics::condition::StoreWork;
 use ringlog_peer::{PeerReply, PeerRequest};
 use ringlog_tier::Snapshot;
@@ -17,14 +15,14 @@ use std::rc::Rc;
 /// A broker gives up the duty after this many failures of the same work in a row.
 const FAILURES_MAX: u32 = 2;
 
-pub(super) struct Duty<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
+pub(super) struct Duty {
+    node: Rc<NodeContext>,
     /// The broker that was last asked to take over. The brokers take turns, so that every broker gets to try.
     successor: NodeId,
 }
 
-impl<B: BrokerRuntime> Duty<B> {
-    pub(super) fn new(node: &Rc<NodeContext<B>>) -> Self {
+impl Duty {
+    pub(super) fn new(node: &Rc<NodeContext>) -> Self {
         Duty { node: node.clone(), successor: node.id() }
     }
 
@@ -83,21 +81,21 @@ impl<B: BrokerRuntime> Duty<B> {
     }
 }
 
-pub(super) fn is_first_choice<B: BrokerRuntime>(node: &NodeContext<B>) -> bool {
+pub(super) fn is_first_choice(node: &NodeContext) -> bool {
     node.is_first() && node.view().read().first_active_broker() == Some(node.id())
 }
 
-fn is_active<B: BrokerRuntime>(node: &NodeContext<B>) -> bool {
+fn is_active(node: &NodeContext) -> bool {
     !node.is_draining() && node.view().read().brokers().any(|(id, it)| id == node.id() && it.is_active())
 }
 
-async fn held_epoch<B: BrokerRuntime>(node: &NodeContext<B>) -> u64 {
+async fn held_epoch(node: &NodeContext) -> u64 {
     let ask = |shard| node.ask::<u64, _>(shard, |from| ToBackup::HeldEpoch { from });
     join_all(node.every_shard().map(ask)).await.into_iter().fold(u64::MAX, u64::min)
 }
 
 /// Answers another broker's `PeerRequest::Backup`.
-pub(super) async fn serve<B: BrokerRuntime>(node: &NodeContext<B>, hands_over: bool) -> PeerReply {
+pub(super) async fn serve(node: &NodeContext, hands_over: bool) -> PeerReply {
     node.objects().set_on_duty((hands_over || node.objects().is_on_duty()) && is_active(node));
     PeerReply::Backup {
         held_epoch: held_epoch(node).await,

@@ -17,13 +17,12 @@ mod restore;
 mod snapshots;
 mod sweeps;
 
-use crate::BrokerRuntime;
 use crate::message::ToBackup;
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use packer::Packer;
 use ringlog_conf::RemoteSettings;
-use ringlog_io::{ObjectStore, World};
+use ringlog_io::ObjectStore;
 use ringlog_metrics::condition::Condition;
 use ringlog_tier::Restorable;
 use snapshots::Snapshots;
@@ -33,15 +32,15 @@ use std::time::Duration;
 
 const METRIC_PAUSE: Duration = Duration::from_secs(1);
 
-pub(super) struct Backup<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
-    packer: Rc<Packer<B>>,
+pub(super) struct Backup {
+    node: Rc<NodeContext>,
+    packer: Rc<Packer>,
     /// `None` until the cluster uses the store.
     restorable: Cell<Option<Restorable>>,
 }
 
-impl<B: BrokerRuntime> Backup<B> {
-    pub(super) fn new(node: &Rc<NodeContext<B>>) -> Rc<Self> {
+impl Backup {
+    pub(super) fn new(node: &Rc<NodeContext>) -> Rc<Self> {
         Rc::new(Backup { node: node.clone(), packer: Packer::new(node.clone()), restorable: Cell::new(None) })
     }
 

@@ -1,11 +1,9 @@
 //! Puts the small uploads of all shards into common objects, so that the number of requests doesn't grow with the cores.
 //! The shards end their intervals at the same time. Their rounds count the memory.
 
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use bytes::Bytes;
 use ringlog_base::Origin;
-use ringlog_io::World;
 use ringlog_tier::packing::{Lifetime, OBJECT_BYTES};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -23,13 +21,13 @@ struct OpenObject {
     senders: Vec<(Origin, usize)>,
 }
 
-pub(super) struct Packer<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
+pub(super) struct Packer {
+    node: Rc<NodeContext>,
     open: RefCell<BTreeMap<Lifetime, OpenObject>>,
 }
 
-impl<B: BrokerRuntime> Packer<B> {
-    pub(super) fn new(node: Rc<NodeContext<B>>) -> Rc<Self> {
+impl Packer {
+    pub(super) fn new(node: Rc<NodeContext>) -> Rc<Self> {
         Rc::new(Packer { node, open: RefCell::default() })
     }
 

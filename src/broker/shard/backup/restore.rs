@@ -1,7 +1,6 @@
 //! Gives a new cluster the settings, users and topics of the snapshot that `ringlog restore` has prepared. The replicas then
 //! find their records by the heads.
 
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use ringlog_backup::{read_snapshot, restore};
 use ringlog_cluster::{Command, CommandOutcome, TierCommand, TierStatus};
@@ -14,7 +13,7 @@ const ENTRIES_PER_PROPOSAL: usize = 500;
 ///
 /// # Errors
 /// The text is for the operator.
-pub(super) async fn run<B: BrokerRuntime>(node: &NodeContext<B>, status: TierStatus) -> Result<(), String> {
+pub(super) async fn run(node: &NodeContext, status: TierStatus) -> Result<(), String> {
     if node.view().read().brokers().filter(|(_, it)| it.is_active()).count() < status.restore_brokers.into() {
         return Ok(());
     }

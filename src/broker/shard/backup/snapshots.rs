@@ -10,11 +10,10 @@ use super::duty::Duty;
 use super::kept::Kept;
 use super::restore;
 use super::sweeps::Sweeps;
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use ringlog_backup::{Place, Sweep};
 use ringlog_cluster::{Claim, TierCommand, TierStatus};
-use ringlog_io::{ObjectErrorKind, ObjectStore, World};
+use ringlog_io::{ObjectErrorKind, ObjectStore};
 use ringlog_metrics::condition::StoreWork;
 use ringlog_tier::{Snapshot, names};
 use std::collections::VecDeque;
@@ -31,8 +30,8 @@ const UPLOAD_GRACE: Duration = Duration::from_secs(10);
 /// At most this many older snapshots stay, in case the newest is damaged.
 const SPARE_SNAPSHOTS: usize = 2;
 
-pub(super) struct Snapshots<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
+pub(super) struct Snapshots {
+    node: Rc<NodeContext>,
     interval: Duration,
     /// The epochs that are too recent to become `epoch_min`, each with the time when it was first seen.
     epochs: VecDeque<(Duration, u64)>,
@@ -44,8 +43,8 @@ pub(super) struct Snapshots<B: BrokerRuntime> {
     sweeps: Rc<Sweeps>,
 }
 
-impl<B: BrokerRuntime> Snapshots<B> {
-    pub(super) fn new(node: Rc<NodeContext<B>>) -> Self {
+impl Snapshots {
+    pub(super) fn new(node: Rc<NodeContext>) -> Self {
         let (epochs, epoch_min, saved, next_attempt, kept, sweeps) = Default::default();
         Snapshots {
             interval: node.conf().remote.upload_interval,

@@ -1,9 +1,7 @@
 //! When the store is swept.
 
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use ringlog_backup::{Effort, Erasure, Sweep};
-use ringlog_io::World;
 use ringlog_metrics::condition::StoreWork;
 use std::cell::Cell;
 use std::rc::Rc;
@@ -27,13 +25,13 @@ pub(super) struct Sweeps {
 
 impl Sweeps {
     /// Sweeps by a snapshot that was just saved, unless an earlier sweep hasn't ended.
-    pub(super) fn offer<B: BrokerRuntime>(self: &Rc<Self>, node: &Rc<NodeContext<B>>, sweep: Sweep) {
+    pub(super) fn offer(self: &Rc<Self>, node: &Rc<NodeContext>, sweep: Sweep) {
         if !self.is_running.replace(true) {
             node.world().spawn(self.clone().sweep_later(node.clone(), sweep));
         }
     }
 
-    async fn sweep_later<B: BrokerRuntime>(self: Rc<Self>, node: Rc<NodeContext<B>>, sweep: Sweep) {
+    async fn sweep_later(self: Rc<Self>, node: Rc<NodeContext>, sweep: Sweep) {
         let (world, conf) = (node.world(), &node.conf().remote);
         let for_reads = (conf.upload_interval / READS_PER_INTERVAL * self.reads.get()).min(DELAY_MAX);
         world.sleep(for_reads.min(conf.erase_step() / 2).max(DELAY_INTERVALS * conf.upload_interval)).await;

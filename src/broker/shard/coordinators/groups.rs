@@ -1,7 +1,6 @@
 //! Runs group coordinators: their settings, the topics that groups can consume, and transactions that commit offsets.
 
 use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event, replay_records};
-use crate::BrokerRuntime;
 use crate::log_access::{Author, LogRecord};
 use crate::message::{ShardMessage, ToCoordinators, ToPeers, ToRequests};
 use crate::node::NodeContext;
@@ -20,7 +19,6 @@ use ringlog_group::{
     CommittedOffset, GroupCoordinator, GroupJob, GroupRecord, GroupSettings, Leaders, Lookup,
     MigrationPolicy, OFFSETS_TOPIC, OwnSettings, StreamsSettingsTable, TopicAccess, TopicChange, Topics,
 };
-use ringlog_io::World;
 use ringlog_peer::query::{Answer, EncodedAnswer, Query, ReadPosition, SLICE};
 use ringlog_replica::call::MarkOp;
 use ringlog_security::Principal;
@@ -53,20 +51,15 @@ impl CoordinatorMachine for GroupCoordinator {
         (record.key, record.value)
     }
 
-    fn begin<B: BrokerRuntime>(node: &NodeContext<B>, _: LeaderEpoch, record_bytes_max: usize) -> Self {
+    fn begin(node: &NodeContext, _: LeaderEpoch, record_bytes_max: usize) -> Self {
         GroupCoordinator::new(settings(node, record_bytes_max))
     }
 
-    fn update_settings<B: BrokerRuntime>(&mut self, node: &NodeContext<B>, record_bytes_max: usize) {
+    fn update_settings(&mut self, node: &NodeContext, record_bytes_max: usize) {
         self.set_settings(settings(node, record_bytes_max));
     }
 
-    fn step_within<B: BrokerRuntime>(
-        &mut self,
-        node: &NodeContext<B>,
-        bytes_max: usize,
-        step: impl FnOnce(&mut Self),
-    ) {
+    fn step_within(&mut self, node: &NodeContext, bytes_max: usize, step: impl FnOnce(&mut Self)) {
         self.set_record_bytes_max(bytes_max);
         step(self);
         for group in self.take_expired_groups() {
@@ -87,7 +80,7 @@ impl CoordinatorMachine for GroupCoordinator {
         }
     }
 
-    fn initial_event<B: BrokerRuntime>(node: &NodeContext<B>) -> Option<TopicChange> {
+    fn initial_event(node: &NodeContext) -> Option<TopicChange> {
         Some(TopicChange::Updated(topics(node)))
     }
 
@@ -146,12 +139,12 @@ impl CoordinatorMachine for GroupCoordinator {
         GroupReply::Failed(error)
     }
 
-    fn carry_out<B: BrokerRuntime>(_: &NodeContext<B>, key: TopicPartition, job: GroupJob, out: &mut Outbox) {
+    fn carry_out(_: &NodeContext, key: TopicPartition, job: GroupJob, out: &mut Outbox) {
         out.send_local(ToCoordinators::RunGroupJob(key, Box::new(job)));
     }
 }
 
-fn settings<B: BrokerRuntime>(node: &NodeContext<B>, record_bytes_max: usize) -> GroupSettings {
+fn settings(node: &NodeContext, record_bytes_max: usize) -> GroupSettings {
     let conf = &node.conf().groups;
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let view = node.view().clone();
@@ -196,7 +189,7 @@ impl TopicAccess for Acls {
     }
 }
 
-fn settings_of_groups<B: BrokerRuntime>(node: &NodeContext<B>) -> BTreeMap<Str, OwnSettings> {
+fn settings_of_groups(node: &NodeContext) -> BTreeMap<Str, OwnSettings> {
     let own = |(group, configs): (&Str, &BTreeMap<String, String>)| {
         let GroupOverrides { session_ms, heartbeat_ms, is_paused } = GroupOverrides::read(configs);
         (group.clone(), OwnSettings { session_ms, heartbeat_ms, is_paused })
@@ -204,7 +197,7 @@ fn settings_of_groups<B: BrokerRuntime>(node: &NodeContext<B>) -> BTreeMap<Str, 
     node.view().read().group_configs().iter().map(own).collect()
 }
 
-fn streams_settings<B: BrokerRuntime>(node: &NodeContext<B>) -> StreamsSettingsTable {
+fn streams_settings(node: &NodeContext) -> StreamsSettingsTable {
     let cluster = node.view().read();
     let read = |configs| StreamsSettings::read(configs, &node.settings(&cluster));
     let own =
@@ -216,13 +209,13 @@ fn streams_settings<B: BrokerRuntime>(node: &NodeContext<B>) -> StreamsSettingsT
 }
 
 /// The cluster's topics, with the number of partitions of each.
-fn topics<B: BrokerRuntime>(node: &NodeContext<B>) -> Topics {
+fn topics(node: &NodeContext) -> Topics {
     let count = |topic: &Topic| i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
     let view = node.view().read();
     Arc::new(view.topics().map(|topic| (topic.name.clone(), (topic.id, count(topic)))).collect())
 }
 
-impl<B: BrokerRuntime> CoordinatorHost<B, GroupCoordinator> {
+impl CoordinatorHost<GroupCoordinator> {
     /// Asks the leaders of changelogs for their offsets.
     async fn look_up(&self, lookups: &mut [Lookup]) {
         for slice in lookups.chunks_mut(SLICE) {

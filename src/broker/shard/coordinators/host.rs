@@ -1,7 +1,6 @@
 //! Hosts the coordinators of one kind, which are pure state machines: loads their logs, feeds them requests and timers,
 //! appends their records, and sends their replies.
 
-use crate::BrokerRuntime;
 use crate::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
 use crate::message::{Calls, ShardMessage};
 use crate::node::NodeContext;
@@ -13,7 +12,6 @@ use ringlog_base::notify::Notify;
 use ringlog_base::{
     Call, CoordinatorEffects, CoordinatorEvent, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, TopicPartition,
 };
-use ringlog_io::World;
 use ringlog_storage::RETRY_PAUSE;
 use ringlog_wire::batch::{BatchMeta, records};
 use std::cell::RefCell;
@@ -45,24 +43,19 @@ pub(super) trait CoordinatorMachine: Sized + 'static {
     fn key_and_value(record: Self::Record) -> LogRecord;
 
     /// Creates a coordinator that hasn't read its log yet.
-    fn begin<B: BrokerRuntime>(node: &NodeContext<B>, epoch: LeaderEpoch, record_bytes_max: usize) -> Self;
+    fn begin(node: &NodeContext, epoch: LeaderEpoch, record_bytes_max: usize) -> Self;
 
     /// Updates the settings. They may have changed while the log was read.
-    fn update_settings<B: BrokerRuntime>(&mut self, _node: &NodeContext<B>, _record_bytes_max: usize) {}
+    fn update_settings(&mut self, _node: &NodeContext, _record_bytes_max: usize) {}
 
     /// Runs a step with the size limit that the log has now. A copy would miss changes of the topic's settings and of
     /// the broker's defaults.
-    fn step_within<B: BrokerRuntime>(
-        &mut self,
-        _node: &NodeContext<B>,
-        _record_bytes_max: usize,
-        step: impl FnOnce(&mut Self),
-    ) {
+    fn step_within(&mut self, _node: &NodeContext, _record_bytes_max: usize, step: impl FnOnce(&mut Self)) {
         step(self);
     }
 
     /// An event that the coordinator needs before its first request.
-    fn initial_event<B: BrokerRuntime>(_node: &NodeContext<B>) -> Option<Self::Specific> {
+    fn initial_event(_node: &NodeContext) -> Option<Self::Specific> {
         None
     }
 
@@ -95,12 +88,7 @@ pub(super) trait CoordinatorMachine: Sized + 'static {
     fn failed(error: ErrorCode) -> Self::Reply;
 
     /// Executes an action that a coordinator has requested, such as writing transaction markers.
-    fn carry_out<B: BrokerRuntime>(
-        node: &NodeContext<B>,
-        coordinator: TopicPartition,
-        order: Self::Order,
-        out: &mut Outbox,
-    );
+    fn carry_out(node: &NodeContext, coordinator: TopicPartition, order: Self::Order, out: &mut Outbox);
 }
 
 pub(super) type Event<M> =
@@ -119,8 +107,8 @@ enum Hosted<M> {
 }
 
 /// The coordinators of one kind that are on this shard.
-pub(super) struct CoordinatorHost<B: BrokerRuntime, M: CoordinatorMachine> {
-    pub(super) node: Rc<NodeContext<B>>,
+pub(super) struct CoordinatorHost<M: CoordinatorMachine> {
+    pub(super) node: Rc<NodeContext>,
     log: Rc<dyn CoordinatorLog>,
     state: RefCell<State<M>>,
     timers_due: Notify,
@@ -182,14 +170,14 @@ impl<M: CoordinatorMachine> CoordinatorOutput<M> {
         self.orders.extend(effects.orders.drain(..).map(|order| (key, order)));
     }
 
-    fn send<B: BrokerRuntime>(self, node: &NodeContext<B>, out: &mut Outbox) {
+    fn send(self, node: &NodeContext, out: &mut Outbox) {
         self.replies.into_iter().for_each(|(to, replies)| out.send(to.shard, M::replies(to.part, replies)));
         self.orders.into_iter().for_each(|(key, order)| M::carry_out(node, key, order, out));
     }
 }
 
-impl<B: BrokerRuntime, M: CoordinatorMachine> CoordinatorHost<B, M> {
-    pub(super) fn new(node: Rc<NodeContext<B>>, log: Rc<dyn CoordinatorLog>) -> Rc<Self> {
+impl<M: CoordinatorMachine> CoordinatorHost<M> {
+    pub(super) fn new(node: Rc<NodeContext>, log: Rc<dyn CoordinatorLog>) -> Rc<Self> {
         let effects = Effects::<M>::default();
         let state = State { hosted: BTreeMap::new(), early: Vec::new(), effects, closing: false };
         Rc::new(CoordinatorHost {

@@ -10,7 +10,6 @@ mod host;
 mod shares;
 mod txns;
 
-use super::BrokerRuntime;
 use super::conditions::LISTED_MAX;
 use super::log_access::CoordinatorLog;
 use super::message::ToCoordinators;
@@ -18,7 +17,6 @@ use super::node::NodeContext;
 use super::outbox::Outbox;
 use host::CoordinatorHost;
 use ringlog_group::CommittedOffset;
-use ringlog_io::World;
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::layout::ReadProgress;
 use std::rc::Rc;
@@ -36,15 +34,15 @@ macro_rules! on_each_host {
 }
 
 /// The coordinators whose logs are on this shard.
-pub(super) struct Coordinators<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
-    groups: Rc<CoordinatorHost<B, ringlog_group::GroupCoordinator>>,
-    txns: Rc<CoordinatorHost<B, ringlog_txn::TxnCoordinator>>,
-    shares: Rc<CoordinatorHost<B, ringlog_share::ShareCoordinator>>,
+pub(super) struct Coordinators {
+    node: Rc<NodeContext>,
+    groups: Rc<CoordinatorHost<ringlog_group::GroupCoordinator>>,
+    txns: Rc<CoordinatorHost<ringlog_txn::TxnCoordinator>>,
+    shares: Rc<CoordinatorHost<ringlog_share::ShareCoordinator>>,
 }
 
-impl<B: BrokerRuntime> Coordinators<B> {
-    pub(super) fn new(node: Rc<NodeContext<B>>, log: Rc<dyn CoordinatorLog>) -> Rc<Self> {
+impl Coordinators {
+    pub(super) fn new(node: Rc<NodeContext>, log: Rc<dyn CoordinatorLog>) -> Rc<Self> {
         let (groups, txns) = (
             CoordinatorHost::new(node.clone(), log.clone()),
             CoordinatorHost::new(node.clone(), log.clone()),

@@ -1,7 +1,6 @@
 //! Runs share coordinators, and deletes the states that their groups no longer have.
 
 use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event, replay_records};
-use crate::BrokerRuntime;
 use crate::log_access::LogRecord;
 use crate::message::ShardMessage;
 use crate::node::NodeContext;
@@ -9,7 +8,6 @@ use crate::operation::{CallingPart, answers};
 use crate::outbox::Outbox;
 use ringlog_base::memory::PoolKind;
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, TopicPartition};
-use ringlog_io::World;
 use ringlog_share::call::{ShareReply, ShareRequest, StateOp, StoreCall, StoreOp};
 use ringlog_share::{STATE_TOPIC, ShareCoordinator, StateRecord};
 use ringlog_wire::batch::BatchMeta;
@@ -34,7 +32,7 @@ impl CoordinatorMachine for ShareCoordinator {
         record
     }
 
-    fn begin<B: BrokerRuntime>(node: &NodeContext<B>, _: LeaderEpoch, _: usize) -> Self {
+    fn begin(node: &NodeContext, _: LeaderEpoch, _: usize) -> Self {
         ShareCoordinator::new(node.pool(PoolKind::Queues).clone())
     }
 
@@ -66,12 +64,12 @@ impl CoordinatorMachine for ShareCoordinator {
         ShareReply::Failed(error)
     }
 
-    fn carry_out<B: BrokerRuntime>(_: &NodeContext<B>, _: TopicPartition, order: Infallible, _: &mut Outbox) {
+    fn carry_out(_: &NodeContext, _: TopicPartition, order: Infallible, _: &mut Outbox) {
         match order {}
     }
 }
 
-impl<B: BrokerRuntime> CoordinatorHost<B, ShareCoordinator> {
+impl CoordinatorHost<ShareCoordinator> {
     /// Asks the coordinators of groups whether the states that nobody uses still count, until the broker stops.
     pub(super) async fn cleanup_task(self: Rc<Self>) {
         while !self.node.is_draining() {

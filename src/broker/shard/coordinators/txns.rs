@@ -1,7 +1,6 @@
 //! Runs transaction coordinators, and sends the markers that end their transactions.
 
 use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event, replay_records};
-use crate::BrokerRuntime;
 use crate::log_access::{Author, LogRecord};
 use crate::message::{BrokerCalls, ShardMessage, ToCoordinators, ToInterBroker, ToRequests, TxnMarkers};
 use crate::node::NodeContext;
@@ -29,7 +28,7 @@ impl CoordinatorMachine for TxnCoordinator {
         (record.key, record.value)
     }
 
-    fn begin<B: BrokerRuntime>(node: &NodeContext<B>, epoch: LeaderEpoch, record_bytes_max: usize) -> Self {
+    fn begin(node: &NodeContext, epoch: LeaderEpoch, record_bytes_max: usize) -> Self {
         let conf = &node.conf().transactions;
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let settings = TxnSettings {
@@ -41,16 +40,11 @@ impl CoordinatorMachine for TxnCoordinator {
         TxnCoordinator::new(settings, epoch)
     }
 
-    fn update_settings<B: BrokerRuntime>(&mut self, _: &NodeContext<B>, record_bytes_max: usize) {
+    fn update_settings(&mut self, _: &NodeContext, record_bytes_max: usize) {
         self.set_record_bytes_max(record_bytes_max);
     }
 
-    fn step_within<B: BrokerRuntime>(
-        &mut self,
-        node: &NodeContext<B>,
-        bytes_max: usize,
-        step: impl FnOnce(&mut Self),
-    ) {
+    fn step_within(&mut self, node: &NodeContext, bytes_max: usize, step: impl FnOnce(&mut Self)) {
         self.set_record_bytes_max(bytes_max);
         step(self);
         if let Some(id) = self.take_oversized_id()
@@ -65,7 +59,7 @@ impl CoordinatorMachine for TxnCoordinator {
         }
     }
 
-    fn initial_event<B: BrokerRuntime>(_: &NodeContext<B>) -> Option<MarkerResult> {
+    fn initial_event(_: &NodeContext) -> Option<MarkerResult> {
         None
     }
 
@@ -111,12 +105,7 @@ impl CoordinatorMachine for TxnCoordinator {
     }
 
     /// Sends a transaction's markers to those of its partitions that still exist.
-    fn carry_out<B: BrokerRuntime>(
-        node: &NodeContext<B>,
-        coordinator: TopicPartition,
-        order: MarkerOrder,
-        out: &mut Outbox,
-    ) {
+    fn carry_out(node: &NodeContext, coordinator: TopicPartition, order: MarkerOrder, out: &mut Outbox) {
         let marker = EndMarker { committed: order.committed, coordinator_epoch: order.coordinator_epoch };
         let (producer_id, producer_epoch, raised) = (order.producer_id, order.producer_epoch, order.raised);
         let op = MarkOp { producer_id, producer_epoch, marker, raised };
@@ -131,7 +120,7 @@ impl CoordinatorMachine for TxnCoordinator {
     }
 }
 
-impl<B: BrokerRuntime> CoordinatorHost<B, TxnCoordinator> {
+impl CoordinatorHost<TxnCoordinator> {
     /// Reports to a coordinator which markers were written.
     pub(super) fn end_markers(&self, markers: TxnMarkers, codes: Vec<ErrorCode>, out: &mut Outbox) {
         let TxnMarkers { coordinator, order, exists } = markers;

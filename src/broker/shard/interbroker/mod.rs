@@ -12,7 +12,6 @@ mod serve;
 mod shares;
 mod transactions;
 
-use crate::BrokerRuntime;
 use crate::message::{BrokerCalls, PeerLane, ToInterBroker};
 use crate::node::NodeContext;
 use crate::operation::{CallSets, CallingPart, Operation};
@@ -20,7 +19,6 @@ use crate::outbox::Outbox;
 use ringlog_base::notify::Line;
 use ringlog_base::{Call, NodeId, Origin, ReplyTo, TopicPartition};
 use ringlog_cluster::NO_LEADER;
-use ringlog_io::World;
 use ringlog_peer::{PeerReply, PeerRequest};
 use ringlog_replica::call::PartitionReply;
 use ringlog_txn::call::TxnReply;
@@ -62,15 +60,15 @@ struct PendingCalls {
 }
 
 /// The calls between brokers that begin on this shard, or arrive on it.
-pub(crate) struct InterBroker<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
+pub(crate) struct InterBroker {
+    node: Rc<NodeContext>,
     pending: RefCell<PendingCalls>,
     /// The tasks that wait to begin many calls about share groups.
     share_callers: Rc<Line>,
 }
 
-impl<B: BrokerRuntime> InterBroker<B> {
-    pub(crate) fn new(node: Rc<NodeContext<B>>) -> Rc<Self> {
+impl InterBroker {
+    pub(crate) fn new(node: Rc<NodeContext>) -> Rc<Self> {
         let part = CallingPart::InterBroker;
         let pending = PendingCalls { partitions: CallSets::new(part), txns: CallSets::new(part) };
         Rc::new(InterBroker { node, pending: RefCell::new(pending), share_callers: Rc::default() })

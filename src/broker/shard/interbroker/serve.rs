@@ -2,7 +2,6 @@
 
 use super::transactions::{ReceivedCall, verification_errors};
 use super::{BrokerOp, InterBroker};
-use crate::BrokerRuntime;
 use crate::operation::marker_error;
 use crate::outbox::Outbox;
 use ringlog_base::notify::OneShot;
@@ -10,7 +9,7 @@ use ringlog_base::{Call, ErrorCode, Origin};
 use ringlog_peer::{PeerReply, TxnRequest};
 use std::rc::Rc;
 
-impl<B: BrokerRuntime> InterBroker<B> {
+impl InterBroker {
     /// Answers another broker's requests about transactions.
     pub(super) async fn serve_txn(self: Rc<Self>, from: Origin, requests: Vec<TxnRequest>) {
         let mut out = self.node.outbox();

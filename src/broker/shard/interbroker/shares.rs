@@ -2,7 +2,6 @@
 //! must not delay heartbeats.
 
 use super::InterBroker;
-use crate::BrokerRuntime;
 use crate::message::{PeerLane, ToShares};
 use bytes::Bytes;
 use ringlog_base::{Call, ErrorCode, NodeId, Origin, TopicPartition, join_all};
@@ -27,7 +26,7 @@ const APPEND_TIMEOUT_MS: i32 = 4000;
 
 const UNREACHED: ShareReply = ShareReply::Failed(ErrorCode::NotLeaderOrFollower);
 
-impl<B: BrokerRuntime> InterBroker<B> {
+impl InterBroker {
     /// Makes each call at the leader of its partition, and answers with the replies in order. The calls of another broker
     /// (`is_forwarded`) are never passed on.
     pub(super) async fn call_shares(

@@ -5,15 +5,14 @@
 //! `docs/kafka-behaviour.md`).
 
 use super::{Metadata, logging};
+use crate::FIRST_SHARD;
 use crate::message::{
     ChangeScope, ToBackup, ToCoordinators, ToMetadata, ToMirrors, ToPartitions, ToRequests, ToShares,
 };
 use crate::outbox::Outbox;
-use crate::{BrokerRuntime, FIRST_SHARD};
 use bytes::Bytes;
 use ringlog_base::{NodeId, TopicId, TopicPartition};
 use ringlog_cluster::{ClusterState, MetadataRecord};
-use ringlog_io::World;
 use ringlog_security::sasl::Revocation;
 use ringlog_wire::Str;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +35,7 @@ pub(super) enum MetadataChange {
     Reopen(TopicPartition),
 }
 
-impl<B: BrokerRuntime> Metadata<B> {
+impl Metadata {
     pub(super) fn queue(&self, change: MetadataChange) {
         self.changes.borrow_mut().push_back(change);
         self.changes_due.notify();
@@ -151,7 +150,7 @@ impl<B: BrokerRuntime> Metadata<B> {
     }
 }
 
-impl<B: BrokerRuntime> Metadata<B> {
+impl Metadata {
     /// Logs whether this broker was taken out of service or is back. `standings` says whether it was in service after
     /// each change.
     fn log_standing(&self, standings: impl IntoIterator<Item = bool>) {

@@ -9,14 +9,13 @@
 //! acknowledges loses nothing in a crash. With `durability = replicated` the data is complete only after a clean
 //! shutdown, which another file records (`DataDir` in `ringlog-node`).
 
-use crate::BrokerRuntime;
 use crate::log_format::PartitionList;
 use crate::node::NodeContext;
 use ringlog_base::BrokerEpoch;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_cluster::LastRun;
 use ringlog_conf::DurabilityLevel;
-use ringlog_io::{File, Files, IoError, World, WriteBuf};
+use ringlog_io::{IoError, WriteBuf};
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 
 /// The name of the epoch file in the data directory. Its single block contains two copies of the epoch and its bitwise
@@ -24,7 +23,7 @@ use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 const FILE: &str = "broker.epoch";
 
 /// How the last process has left the data directory. That depends on the `durability` of that process, not of this one.
-pub(super) async fn last<B: BrokerRuntime>(node: &NodeContext<B>) -> Option<LastRun> {
+pub(super) async fn last(node: &NodeContext) -> Option<LastRun> {
     let (stored, clean) = (read(node).await, node.clean_epoch().map(LastRun::Complete));
     // Of equal epochs, the clean shutdown counts.
     stored.into_iter().chain(clean).max_by_key(|run| run.epoch())
@@ -32,7 +31,7 @@ pub(super) async fn last<B: BrokerRuntime>(node: &NodeContext<B>) -> Option<Last
 
 /// Reports the partitions for which no replica is known to have the records that this broker lost in its crash. Call
 /// this when the metadata has the new registration, which has left the broker eligible only in those partitions.
-pub(super) fn report_crash<B: BrokerRuntime>(node: &NodeContext<B>) {
+pub(super) fn report_crash(node: &NodeContext) {
     let (view, me) = (node.view().read(), node.id());
     let mut partitions = PartitionList::default();
     for (topic, partition, entry) in view.partitions() {
@@ -52,10 +51,7 @@ pub(super) fn report_crash<B: BrokerRuntime>(node: &NodeContext<B>) {
 
 /// Stores the epoch under which this broker has registered. This must be complete before its first heartbeat, because
 /// after that records may depend on it.
-pub(super) async fn write<B: BrokerRuntime>(
-    node: &NodeContext<B>,
-    epoch: BrokerEpoch,
-) -> Result<(), IoError> {
+pub(super) async fn write(node: &NodeContext, epoch: BrokerEpoch) -> Result<(), IoError> {
     let run = match node.conf().durability {
         DurabilityLevel::Durable => LastRun::Complete(epoch),
         DurabilityLevel::Replicated => LastRun::Crashed(epoch),
@@ -76,7 +72,7 @@ pub(super) async fn write<B: BrokerRuntime>(
     files.sync_dir(node.data_dir()).await
 }
 
-async fn read<B: BrokerRuntime>(node: &NodeContext<B>) -> Option<LastRun> {
+async fn read(node: &NodeContext) -> Option<LastRun> {
     let file = node.world().files().open(&node.data_dir().join(FILE)).await.ok()?;
     decode(&file.read(0, BLOCK_BYTES).await.ok()?)
 }

@@ -5,11 +5,9 @@
 
 use super::Metadata;
 use super::logging::list;
-use crate::BrokerRuntime;
 use crate::message::{PeerError, PeerLane, ToMetadata};
 use ringlog_base::NodeId;
 use ringlog_cluster::{HeartbeatReply, Withdrawal};
-use ringlog_io::World;
 use ringlog_metrics::condition::DemotionReason;
 use ringlog_peer::{PeerRequest, ReplicaFetch};
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,7 +122,7 @@ impl Contact {
     }
 }
 
-impl<B: BrokerRuntime> Metadata<B> {
+impl Metadata {
     /// Watches the contact with the active controller, and tells the shards which partitions they must not serve.
     pub(super) async fn contact_task(self: Rc<Self>) {
         let (node, contact) = (&self.node, &self.health.contact);

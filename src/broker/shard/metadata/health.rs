@@ -3,11 +3,9 @@
 
 use super::Metadata;
 use super::contact::Contact;
-use crate::BrokerRuntime;
 use ringlog_base::ShardId;
 use ringlog_base::notify::Notify;
 use ringlog_cluster::{StuckFetch, Symptoms};
-use ringlog_io::World;
 use ringlog_metrics::condition::Condition;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,7 +97,7 @@ impl Health {
     }
 }
 
-impl<B: BrokerRuntime> Metadata<B> {
+impl Metadata {
     /// Waits until this broker's log directory has failed and other brokers have had time to take over its partitions.
     /// Completes only on the first shard.
     pub(crate) async fn log_dir_lost(&self) {

@@ -14,7 +14,6 @@ mod quorum;
 mod registration;
 mod shutdown;
 
-use super::BrokerRuntime;
 use super::message::{ToMetadata, ToPartitions};
 use super::node::NodeContext;
 use super::outbox::Outbox;
@@ -27,7 +26,6 @@ use registration::BrokerLifecycle;
 use ringlog_base::NodeId;
 use ringlog_base::notify::Notify;
 use ringlog_cluster::ClusterState;
-use ringlog_io::World;
 use ringlog_metrics::condition::Condition;
 use ringlog_wire::Str;
 use shutdown::Shutdown;
@@ -40,8 +38,8 @@ use std::time::Duration;
 const LOGGING_PAUSE: Duration = Duration::from_secs(1);
 
 /// This shard's copy of the metadata and, on the first shard, this node's part in the quorum.
-pub(super) struct Metadata<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
+pub(super) struct Metadata {
+    node: Rc<NodeContext>,
     view: MetadataWriter,
     /// Changes that aren't applied yet, in order.
     changes: RefCell<VecDeque<MetadataChange>>,
@@ -51,15 +49,15 @@ pub(super) struct Metadata<B: BrokerRuntime> {
     health: Rc<Health>,
     shutdown: Rc<Shutdown>,
     /// This node's part in the quorum; `None` except on the first shard.
-    quorum: Option<Rc<MetadataQuorum<B>>>,
+    quorum: Option<Rc<MetadataQuorum>>,
     /// This broker's registration with the active controller; `None` except on the first shard.
-    lifecycle: Option<Rc<BrokerLifecycle<B>>>,
+    lifecycle: Option<Rc<BrokerLifecycle>>,
     /// Writes the log lines about this broker and its followers. Exists only on the first shard of a node with peers.
     logger: Option<RefCell<BrokerLogger>>,
 }
 
-impl<B: BrokerRuntime> Metadata<B> {
-    pub(super) fn new(node: Rc<NodeContext<B>>, view: MetadataWriter) -> Rc<Self> {
+impl Metadata {
+    pub(super) fn new(node: Rc<NodeContext>, view: MetadataWriter) -> Rc<Self> {
         let (health, shutdown) = (Rc::<Health>::default(), Rc::<Shutdown>::default());
         let quorum = node.is_first().then(|| MetadataQuorum::new(node.clone(), health.clone()));
         let lifecycle = quorum
@@ -189,7 +187,7 @@ impl<B: BrokerRuntime> Metadata<B> {
         }
     }
 
-    fn quorum(&self) -> &Rc<MetadataQuorum<B>> {
+    fn quorum(&self) -> &Rc<MetadataQuorum> {
         self.quorum.as_ref().expect("messages for the quorum go to the first shard")
     }
 
@@ -201,7 +199,7 @@ impl<B: BrokerRuntime> Metadata<B> {
 }
 
 /// Draws a random ID, for example to distinguish this process from others with the same node ID.
-fn random_id<B: BrokerRuntime>(node: &NodeContext<B>) -> [u8; 16] {
+fn random_id(node: &NodeContext) -> [u8; 16] {
     let world = node.world();
     ((u128::from(world.random()) << 64) | u128::from(world.random())).to_be_bytes()
 }

@@ -5,7 +5,6 @@ use super::health::Health;
 use super::quorum::MetadataQuorum;
 use super::shutdown::Shutdown;
 use super::{broker_epoch, random_id};
-use crate::BrokerRuntime;
 use crate::message::ShardMessage;
 use crate::node::NodeContext;
 use futures_lite::future::or;
@@ -16,7 +15,6 @@ use ringlog_cluster::{
     LastRun, Registration,
 };
 use ringlog_conf::ValueSource;
-use ringlog_io::World;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
@@ -32,9 +30,9 @@ const RETRY: Duration = Duration::from_millis(30);
 const MIN_INSYNC: &str = "min.insync.replicas";
 
 /// This broker's registration with the active controller. Only the first shard has one.
-pub(super) struct BrokerLifecycle<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
-    quorum: Rc<MetadataQuorum<B>>,
+pub(super) struct BrokerLifecycle {
+    node: Rc<NodeContext>,
+    quorum: Rc<MetadataQuorum>,
     health: Rc<Health>,
     shutdown: Rc<Shutdown>,
     /// Why the active controller doesn't register this broker.
@@ -47,10 +45,10 @@ pub(super) struct BrokerLifecycle<B: BrokerRuntime> {
     is_ending_demotion: Cell<bool>,
 }
 
-impl<B: BrokerRuntime> BrokerLifecycle<B> {
+impl BrokerLifecycle {
     pub(super) fn new(
-        node: Rc<NodeContext<B>>,
-        quorum: Rc<MetadataQuorum<B>>,
+        node: Rc<NodeContext>,
+        quorum: Rc<MetadataQuorum>,
         health: Rc<Health>,
         shutdown: Rc<Shutdown>,
     ) -> Rc<Self> {

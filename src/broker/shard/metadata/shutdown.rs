@@ -2,7 +2,6 @@
 //! `docs/kafka-behaviour.md`).
 
 use super::Metadata;
-use crate::BrokerRuntime;
 use crate::message::ToMetadata;
 use ringlog_base::notify::Notify;
 use std::cell::Cell;
@@ -48,7 +47,7 @@ impl Shutdown {
     }
 }
 
-impl<B: BrokerRuntime> Metadata<B> {
+impl Metadata {
     /// Lets other brokers take over what this broker leads, and waits for that, at most for `timeout`. Every shard of a
     /// stopping broker calls this function before it closes. Clients are still served meanwhile. A standalone broker
     /// has nothing to hand over.

@@ -3,12 +3,10 @@
 use super::groups::{self, Round};
 use super::source::Source;
 use super::{calls, plan, promoter, survey};
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use ringlog_admin::mirrors::Action;
 use ringlog_base::{ErrorCode, TopicId};
 use ringlog_cluster::{Command, CommandError, CommandOutcome, Mirror, MirrorCommand, Phase, decide};
-use ringlog_io::World;
 use ringlog_mirror::offsets::{CopiedEnds, Stored};
 use ringlog_mirror::promotion::{self, Stillness};
 use ringlog_mirror::{Finding, Findings, Problem, request, status, topics};
@@ -23,17 +21,14 @@ use std::time::Duration;
 const QUIET_MS_MAX: i32 = 30_000;
 
 /// A request in progress.
-struct Job<'a, B: BrokerRuntime> {
-    node: &'a Rc<NodeContext<B>>,
+struct Job<'a> {
+    node: &'a Rc<NodeContext>,
     request: &'a AlterMirrorRequest,
     findings: Findings,
     response: AlterMirrorResponse,
 }
 
-pub(super) async fn alter<B: BrokerRuntime>(
-    node: &Rc<NodeContext<B>>,
-    request: &AlterMirrorRequest,
-) -> AlterMirrorResponse {
+pub(super) async fn alter(node: &Rc<NodeContext>, request: &AlterMirrorRequest) -> AlterMirrorResponse {
     let mut job =
         Job { node, request, findings: Findings::default(), response: AlterMirrorResponse::default() };
     if let Err(CommandError { error, message }) = job.run().await {
@@ -58,7 +53,7 @@ fn invalid(why: impl Into<String>) -> CommandError {
     CommandError::new(ErrorCode::InvalidRequest, why)
 }
 
-impl<B: BrokerRuntime> Job<'_, B> {
+impl Job<'_> {
     async fn run(&mut self) -> Result<(), CommandError> {
         let action =
             Action::from_code(self.request.action).ok_or_else(|| invalid("The action is unknown."))?;
@@ -225,8 +220,8 @@ impl<B: BrokerRuntime> Job<'_, B> {
     }
 }
 
-pub(super) async fn describe<B: BrokerRuntime>(
-    node: &NodeContext<B>,
+pub(super) async fn describe(
+    node: &NodeContext,
     request: &DescribeMirrorsRequest,
 ) -> DescribeMirrorsResponse {
     let names = match &request.name {

@@ -1,6 +1,5 @@
 //! Gathers the reports of a mirror's partitions from all brokers, and stores offsets at their groups' coordinators.
 
-use crate::BrokerRuntime;
 use crate::message::{PeerLane, ToMirrors};
 use crate::node::NodeContext;
 use ringlog_base::memory::Holder;
@@ -33,11 +32,7 @@ const USER: &str = "mirror";
 pub(super) type Refused = (Str, TopicId, ErrorCode);
 
 /// Calls a broker, which may be this one. `None` if it doesn't answer.
-pub(super) async fn call<B: BrokerRuntime>(
-    node: &NodeContext<B>,
-    broker: NodeId,
-    call: MirrorCall,
-) -> Option<MirrorReply> {
+pub(super) async fn call(node: &NodeContext, broker: NodeId, call: MirrorCall) -> Option<MirrorReply> {
     if broker == node.id() {
         return Some(serve(node, call).await);
     }
@@ -48,7 +43,7 @@ pub(super) async fn call<B: BrokerRuntime>(
 }
 
 /// Calls all brokers that are in service, and merges the replies that come.
-async fn call_all<B: BrokerRuntime>(node: &NodeContext<B>, request: MirrorCall) -> MirrorReply {
+async fn call_all(node: &NodeContext, request: MirrorCall) -> MirrorReply {
     let brokers: Vec<NodeId> =
         node.view().read().brokers().filter(|(_, it)| !it.fenced).map(|(id, _)| id).collect();
     let ask = |broker| call(node, broker, request.clone());
@@ -59,7 +54,7 @@ async fn call_all<B: BrokerRuntime>(node: &NodeContext<B>, request: MirrorCall) 
 
 /// Keeps the offsets that a mirror has stored from expiring, and lists them. The flag says whether all coordinators have
 /// answered.
-pub(super) async fn keep<B: BrokerRuntime>(node: &NodeContext<B>, mirror: &Str) -> (Stored, bool) {
+pub(super) async fn keep(node: &NodeContext, mirror: &Str) -> (Stored, bool) {
     let (all, mut stored) =
         (call_all(node, MirrorCall::Keep { mirror: mirror.clone() }).await, Stored::new());
     all.stored.into_iter().for_each(|(group, key)| stored.entry(group).or_default().push(key));
@@ -68,7 +63,7 @@ pub(super) async fn keep<B: BrokerRuntime>(node: &NodeContext<B>, mirror: &Str) 
 }
 
 /// The reports of a mirror's present leaders, and the findings of its supervisor.
-pub(super) async fn gather<B: BrokerRuntime>(node: &NodeContext<B>, mirror: &Str) -> (Reports, Vec<Finding>) {
+pub(super) async fn gather(node: &NodeContext, mirror: &Str) -> (Reports, Vec<Finding>) {
     let mut all = call_all(node, MirrorCall::Report { mirror: mirror.clone() }).await;
     let cluster = node.view().read();
     all.partitions.retain(|it| {
@@ -78,11 +73,7 @@ pub(super) async fn gather<B: BrokerRuntime>(node: &NodeContext<B>, mirror: &Str
 }
 
 /// Stores offsets at their groups' coordinators, on whichever brokers these are.
-pub(super) async fn commit<B: BrokerRuntime>(
-    node: &NodeContext<B>,
-    is_final: bool,
-    all: Vec<GroupOffsets>,
-) -> Vec<Refused> {
+pub(super) async fn commit(node: &NodeContext, is_final: bool, all: Vec<GroupOffsets>) -> Vec<Refused> {
     let (mut by_broker, mut refused) = (BTreeMap::<NodeId, Vec<GroupOffsets>>::new(), Vec::new());
     for GroupOffsets { group, offsets } in all {
         let leader = node
@@ -112,7 +103,7 @@ fn refuse_all(offsets: &GroupOffsets, error: ErrorCode) -> Vec<Refused> {
 }
 
 /// Answers a call to this broker with the help of its shards.
-pub(super) async fn serve<B: BrokerRuntime>(node: &NodeContext<B>, call: MirrorCall) -> MirrorReply {
+pub(super) async fn serve(node: &NodeContext, call: MirrorCall) -> MirrorReply {
     let (mut all, mut pending) = (MirrorReply::default(), Vec::new());
     match call {
         MirrorCall::Report { mirror } => {
@@ -151,21 +142,13 @@ pub(super) async fn serve<B: BrokerRuntime>(node: &NodeContext<B>, call: MirrorC
 }
 
 /// Calls a coordinator on this shard.
-async fn call_coordinator<B: BrokerRuntime>(
-    node: &NodeContext<B>,
-    partition: TopicPartition,
-    op: GroupOp,
-) -> GroupReply {
+async fn call_coordinator(node: &NodeContext, partition: TopicPartition, op: GroupOp) -> GroupReply {
     let mut reply = GroupReply::Failed(ErrorCode::RequestTimedOut);
     node.within(COMMIT_TIMEOUT, async { reply = node.call_here(Call { partition, op }).await }).await;
     reply
 }
 
-pub(super) async fn keep_here<B: BrokerRuntime>(
-    node: &NodeContext<B>,
-    coordinator: TopicPartition,
-    mirror: &str,
-) -> MirrorReply {
+pub(super) async fn keep_here(node: &NodeContext, coordinator: TopicPartition, mirror: &str) -> MirrorReply {
     let topics = {
         let cluster = node.view().read();
         cluster
@@ -184,8 +167,8 @@ pub(super) async fn keep_here<B: BrokerRuntime>(
 
 /// Stores the offsets of a group whose coordinator is on this shard. Each topic's phase is checked in the same step,
 /// so a delayed request can't overwrite the final offsets of a promotion.
-pub(super) async fn commit_here<B: BrokerRuntime>(
-    node: &NodeContext<B>,
+pub(super) async fn commit_here(
+    node: &NodeContext,
     coordinator: TopicPartition,
     is_final: bool,
     offsets: GroupOffsets,

@@ -3,7 +3,6 @@
 
 use super::link::Link;
 use super::source::Source;
-use crate::BrokerRuntime;
 use crate::conditions::LISTED_MAX;
 use crate::log_access::MirrorLog;
 use crate::node::NodeContext;
@@ -11,7 +10,6 @@ use crate::rate_budget::RateBudget;
 use ringlog_base::notify::Notify;
 use ringlog_base::{Call, LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicPartition};
 use ringlog_cluster::{ClusterState, Command, Mirror, MirrorCommand, MirrorSource, Phase, owner_shard};
-use ringlog_io::World;
 use ringlog_metrics::condition::{Condition, PartitionNames};
 use ringlog_mirror::call::{PartitionReport, TRANSACTIONS_MAX};
 use ringlog_mirror::{
@@ -73,8 +71,8 @@ pub(super) struct Work {
     pub(super) has_waiting: bool,
 }
 
-pub(super) struct Copier<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
+pub(super) struct Copier {
+    node: Rc<NodeContext>,
     logs: Rc<dyn MirrorLog>,
     name: Str,
     /// The source's settings and cluster ID, with which the tasks were started.
@@ -88,9 +86,9 @@ pub(super) struct Copier<B: BrokerRuntime> {
     is_ended: Cell<bool>,
 }
 
-impl<B: BrokerRuntime> Copier<B> {
+impl Copier {
     pub(super) fn start(
-        node: &Rc<NodeContext<B>>,
+        node: &Rc<NodeContext>,
         mirror: &Mirror,
         logs: Rc<dyn MirrorLog>,
         room: AppendRoom,
@@ -185,7 +183,7 @@ impl<B: BrokerRuntime> Copier<B> {
     }
 
     /// Finds the source's leaders of the partitions that lack one, and starts their links.
-    async fn lookup_task(self: Rc<Self>, mut source: Source<B>, room: AppendRoom) {
+    async fn lookup_task(self: Rc<Self>, mut source: Source, room: AppendRoom) {
         let world = self.node.world();
         while !self.is_ended.get() {
             let lacking =

@@ -2,12 +2,10 @@
 
 use super::calls;
 use super::source::{Source, problem_of};
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use ringlog_admin::{CoordinatorType, cluster, groups};
 use ringlog_base::{ErrorCode, TopicId, TopicPartition};
 use ringlog_group::OFFSETS_TOPIC;
-use ringlog_io::World;
 use ringlog_mirror::call::GroupOffsets;
 use ringlog_mirror::offsets::{CopiedEnds, Stored, explain_refusal, subject};
 use ringlog_mirror::{Findings, Problem, Selection, SourceView};
@@ -43,8 +41,8 @@ pub(super) enum Round {
 
 /// Lists the selected groups of all brokers. A group that was deleted, or whose coordinator is moving, is on no broker's
 /// list. So the missing groups that have `stored` offsets are looked up.
-pub(super) async fn list<B: BrokerRuntime>(
-    source: &mut Source<B>,
+pub(super) async fn list(
+    source: &mut Source,
     (view, selection): (&SourceView, &Selection),
     mut stored: Stored,
     findings: &mut Findings,
@@ -88,8 +86,8 @@ pub(super) async fn list<B: BrokerRuntime>(
 }
 
 /// Copies the offsets of groups in some topics. Returns the groups that have an offset in these topics.
-pub(super) async fn copy<B: BrokerRuntime>(
-    source: &mut Source<B>,
+pub(super) async fn copy(
+    source: &mut Source,
     mut all: Vec<SourceGroup>,
     (ends, round): (&CopiedEnds, Round),
     findings: &mut Findings,
@@ -119,8 +117,8 @@ pub(super) async fn copy<B: BrokerRuntime>(
 }
 
 /// Reads the offsets of groups that have the same coordinator. Groups without an offset to store are left out.
-async fn read<B: BrokerRuntime>(
-    source: &mut Source<B>,
+async fn read(
+    source: &mut Source,
     some: &[SourceGroup],
     (ends, round): (&CopiedEnds, Round),
     findings: &mut Findings,
@@ -149,7 +147,7 @@ async fn read<B: BrokerRuntime>(
 }
 
 /// Creates `__consumer_offsets` unless a client has done so. A failure shows in the commits.
-async fn create_offsets_topic<B: BrokerRuntime>(node: &NodeContext<B>) {
+async fn create_offsets_topic(node: &NodeContext) {
     if node.view().read().topic(OFFSETS_TOPIC).is_none() {
         let id = TopicId::from_random(node.world().random(), node.world().random());
         node.command(vec![ringlog_api::create_group_topic(node.conf(), OFFSETS_TOPIC, id)]).await;

@@ -2,13 +2,12 @@
 
 use super::copier::{Copier, Lane, Work};
 use super::source::{Source, problem_of};
-use crate::BrokerRuntime;
 use crate::message::ToMirrors;
 use ringlog_admin::partitions::{self, EARLIEST, Isolation, LATEST};
 use ringlog_admin::{Place, api};
 use ringlog_base::memory::{Holder, Lease, MEMORY_CHECK_PAUSE, PoolKind, Share};
 use ringlog_base::{Offset, PartitionIndex, TopicId, TopicPartition};
-use ringlog_io::{TimeSlice, World};
+use ringlog_io::TimeSlice;
 use ringlog_mirror::{Batch, FetchSession, FetchSize, Problem, Step, Wanted};
 use ringlog_storage::AppendRoom;
 use ringlog_wire::generated::FetchResponse;
@@ -48,9 +47,9 @@ const IDS_FROM: i16 = 13;
 
 type Answers = Vec<(TopicPartition, PartitionData)>;
 
-pub(super) struct Link<B: BrokerRuntime> {
-    copier: Rc<Copier<B>>,
-    source: Source<B>,
+pub(super) struct Link {
+    copier: Rc<Copier>,
+    source: Source,
     lane: Lane,
     append_room: AppendRoom,
     session: FetchSession,
@@ -59,8 +58,8 @@ pub(super) struct Link<B: BrokerRuntime> {
     traffic: (usize, Duration),
 }
 
-impl<B: BrokerRuntime> Link<B> {
-    pub(super) fn start(copier: Rc<Copier<B>>, source: Source<B>, lane: Lane, append_room: AppendRoom) {
+impl Link {
+    pub(super) fn start(copier: Rc<Copier>, source: Source, lane: Lane, append_room: AppendRoom) {
         let (world, (session, size)) = (source.node().world().clone(), Default::default());
         world.spawn(
             Link { copier, source, lane, append_room, session, size, traffic: (0, world.mono()) }.run(),

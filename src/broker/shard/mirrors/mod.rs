@@ -26,7 +26,6 @@ mod standby;
 mod supervisor;
 mod survey;
 
-use super::BrokerRuntime;
 use super::log_access::MirrorLog;
 use super::message::ToMirrors;
 use super::node::NodeContext;
@@ -34,7 +33,6 @@ use super::outbox::Outbox;
 use copier::Copier;
 use ringlog_base::join_all;
 use ringlog_base::notify::Notify;
-use ringlog_io::World;
 use ringlog_metrics::condition::Condition;
 use ringlog_mirror::call::MirrorReply;
 use ringlog_storage::AppendRoom;
@@ -49,23 +47,19 @@ use supervisor::Supervisor;
 const TICK: Duration = Duration::from_millis(250);
 
 /// The mirrors, as far as this shard works for them.
-pub(super) struct Mirrors<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
+pub(super) struct Mirrors {
+    node: Rc<NodeContext>,
     logs: Rc<dyn MirrorLog>,
     append_room: AppendRoom,
-    copiers: RefCell<BTreeMap<Str, Rc<Copier<B>>>>,
-    supervisors: RefCell<BTreeMap<Str, Rc<Supervisor<B>>>>,
+    copiers: RefCell<BTreeMap<Str, Rc<Copier>>>,
+    supervisors: RefCell<BTreeMap<Str, Rc<Supervisor>>>,
     /// The mirrors that this broker supervises in the place of the first broker.
     stands_in: RefCell<BTreeSet<Str>>,
     metadata_changed: Notify,
 }
 
-impl<B: BrokerRuntime> Mirrors<B> {
-    pub(super) fn new(
-        node: Rc<NodeContext<B>>,
-        logs: Rc<dyn MirrorLog>,
-        append_room: AppendRoom,
-    ) -> Rc<Self> {
+impl Mirrors {
+    pub(super) fn new(node: Rc<NodeContext>, logs: Rc<dyn MirrorLog>, append_room: AppendRoom) -> Rc<Self> {
         let (copiers, supervisors, stands_in, metadata_changed) = Default::default();
         Rc::new(Mirrors { node, logs, append_room, copiers, supervisors, stands_in, metadata_changed })
     }

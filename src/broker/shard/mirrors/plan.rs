@@ -3,7 +3,6 @@
 
 use super::source::Source;
 use super::{groups, survey};
-use crate::BrokerRuntime;
 use ringlog_admin::{api, cluster};
 use ringlog_cluster::Mirror;
 use ringlog_mirror::offsets::Stored;
@@ -19,8 +18,8 @@ pub(super) struct Plan {
     pub(super) groups: Vec<Str>,
 }
 
-pub(super) async fn make<B: BrokerRuntime>(
-    source: &mut Source<B>,
+pub(super) async fn make(
+    source: &mut Source,
     (mirror, selection): (&Mirror, &Selection),
     findings: &mut Findings,
 ) -> Result<Plan, Problem> {

@@ -5,12 +5,10 @@ use super::calls;
 use super::groups::Round;
 use super::source::Source;
 use super::supervisor::Supervisor;
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use ringlog_admin::transactions;
 use ringlog_base::{ProducerId, TopicId};
 use ringlog_cluster::{MirrorCommand, Phase};
-use ringlog_io::World;
 use ringlog_mirror::call::Reports;
 use ringlog_mirror::offsets::CopiedEnds;
 use ringlog_mirror::promotion::{self, Evidence, ProducerNames, SourceEnds, Stillness};
@@ -34,8 +32,8 @@ pub(super) struct Observation {
 }
 
 /// Looks at the source and at the copy, and adds the obstacles to a promotion. `stillness` has the earlier looks.
-pub(super) async fn observe<B: BrokerRuntime>(
-    source: &mut Source<B>,
+pub(super) async fn observe(
+    source: &mut Source,
     (mirror, topics): (&Str, &[TopicId]),
     (stillness, quiet): (&mut Stillness, Duration),
     findings: &mut Findings,
@@ -63,17 +61,17 @@ pub(super) async fn observe<B: BrokerRuntime>(
     Ok(Observation { is_quiet: quiet.is_zero() || stillness.is_still_since(quiet_from), view, reports, ends })
 }
 
-pub(super) struct Promoter<B: BrokerRuntime> {
-    supervisor: Rc<Supervisor<B>>,
-    source: Source<B>,
+pub(super) struct Promoter {
+    supervisor: Rc<Supervisor>,
+    source: Source,
     selection: Selection,
     /// The observations for each promotion, by its `until_ms` and `quiet_ms`. The topics of one request share these
     /// values, and are promoted together or not at all.
     promotions: BTreeMap<(i64, i32), Stillness>,
 }
 
-impl<B: BrokerRuntime> Promoter<B> {
-    pub(super) fn new(supervisor: Rc<Supervisor<B>>, source: Source<B>, selection: Selection) -> Self {
+impl Promoter {
+    pub(super) fn new(supervisor: Rc<Supervisor>, source: Source, selection: Selection) -> Self {
         Promoter { supervisor, source, selection, promotions: BTreeMap::new() }
     }
 
@@ -186,13 +184,13 @@ impl<B: BrokerRuntime> Promoter<B> {
 }
 
 /// Whether all partitions of these topics are ready for producers.
-fn is_settled<B: BrokerRuntime>(node: &NodeContext<B>, topics: &[TopicId], reports: &Reports) -> bool {
+fn is_settled(node: &NodeContext, topics: &[TopicId], reports: &Reports) -> bool {
     let cluster = node.view().read();
     promotion::partitions(&cluster, topics)
         .all(|(_, key, _)| reports.get(&key).is_some_and(|report| report.is_settled()))
 }
 
-async fn open<B: BrokerRuntime>(supervisor: &Supervisor<B>, topics: Vec<TopicId>, is_failover: bool) {
+async fn open(supervisor: &Supervisor, topics: Vec<TopicId>, is_failover: bool) {
     let (count, mirror) = (topics.len(), supervisor.mirror().name.as_str());
     let topics = topics.into_iter().map(|id| (id, Phase::Closing { is_failover }, Vec::new())).collect();
     let command = MirrorCommand::SetPhase { topics, phase: Phase::Promoted { is_failover } };
@@ -208,7 +206,7 @@ async fn open<B: BrokerRuntime>(supervisor: &Supervisor<B>, topics: Vec<TopicId>
 
 /// Makes each topic that fails over writable as soon as it is ready. The task is separate, so that it never waits for
 /// the source.
-async fn finish_failovers<B: BrokerRuntime>(supervisor: Rc<Supervisor<B>>, node: Rc<NodeContext<B>>) {
+async fn finish_failovers(supervisor: Rc<Supervisor>, node: Rc<NodeContext>) {
     let closing = || supervisor.topics(|phase| phase == Phase::Closing { is_failover: true });
     loop {
         supervisor.until(|| !closing().is_empty()).await;

@@ -1,13 +1,11 @@
 //! Connections to the source of a mirror, and the questions that several tasks ask it. Every request only reads.
 
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use ringlog_admin::partitions::{self, Isolation, LATEST};
 use ringlog_admin::{Operation, Place, Reply, Request, api, topics};
 use ringlog_base::{ErrorCode, TopicId, TopicPartition};
 use ringlog_cluster::Mirror;
 use ringlog_connection::{BrokerConnection, ClientError, ConnectOptions, connect_to_any};
-use ringlog_io::World;
 use ringlog_mirror::promotion::SourceEnds;
 use ringlog_mirror::{Problem, SourceView};
 use ringlog_security::sasl::ClientLogin;
@@ -25,7 +23,7 @@ const GREETING_MAX: Duration = Duration::from_secs(5);
 /// The source's operators see this name in their logs, and can give it a quota.
 const CLIENT_ID: &str = "ringlog-mirror";
 
-pub(super) type Connection<B> = BrokerConnection<<B as BrokerRuntime>::World>;
+pub(super) type Connection = BrokerConnection;
 
 /// Describes an error of the client. The text has no credentials.
 pub(super) fn problem_of(error: impl Into<ClientError>) -> Problem {
@@ -48,20 +46,20 @@ pub(super) fn problem_of(error: impl Into<ClientError>) -> Problem {
 }
 
 /// One task's connections to a source. Each is opened when it is needed.
-pub(super) struct Source<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
-    options: Result<ConnectOptions<B::World>, Problem>,
+pub(super) struct Source {
+    node: Rc<NodeContext>,
+    options: Result<ConnectOptions, Problem>,
     bootstrap: Vec<String>,
     /// Empty until a new mirror has reached its source.
     cluster_id: String,
     /// HOST:PORT by node ID, according to the latest metadata.
     brokers: BTreeMap<i32, String>,
     /// Connections by node ID; `None` stands for any broker.
-    open: BTreeMap<Option<i32>, Connection<B>>,
+    open: BTreeMap<Option<i32>, Connection>,
 }
 
-impl<B: BrokerRuntime> Source<B> {
-    pub(super) fn new(node: &Rc<NodeContext<B>>, mirror: &Mirror) -> Self {
+impl Source {
+    pub(super) fn new(node: &Rc<NodeContext>, mirror: &Mirror) -> Self {
         let options = || {
             let tls = mirror.source.tls.as_ref().map(|tls| node.world().client_tls(tls)).transpose()?;
             let login = mirror.source.login.as_ref().map(|it| {
@@ -96,7 +94,7 @@ impl<B: BrokerRuntime> Source<B> {
         }
     }
 
-    pub(super) fn node(&self) -> &Rc<NodeContext<B>> {
+    pub(super) fn node(&self) -> &Rc<NodeContext> {
         &self.node
     }
 
@@ -105,7 +103,7 @@ impl<B: BrokerRuntime> Source<B> {
     }
 
     /// The connection to a broker or, with `None`, to any. Each new connection checks which cluster it has reached.
-    pub(super) async fn connection(&mut self, broker: Option<i32>) -> Result<&mut Connection<B>, Problem> {
+    pub(super) async fn connection(&mut self, broker: Option<i32>) -> Result<&mut Connection, Problem> {
         if !self.open.contains_key(&broker) {
             let addresses: Vec<String> = match broker {
                 Some(id) => Vec::from_iter(self.brokers.get(&id).cloned()),
@@ -132,7 +130,7 @@ impl<B: BrokerRuntime> Source<B> {
         addresses
     }
 
-    async fn check_identity(&mut self, connection: &mut Connection<B>) -> Result<(), Problem> {
+    async fn check_identity(&mut self, connection: &mut Connection) -> Result<(), Problem> {
         let metadata = connection.run(&topics::metadata(Some(&[]))).await.map_err(problem_of)?;
         let (found, address) = (metadata.cluster_id.as_deref().unwrap_or_default(), connection.broker());
         // A cluster may be given the ID of the Apache Kafka cluster that it replaces.

@@ -2,7 +2,6 @@
 
 use super::calls;
 use super::source::Source;
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use ringlog_base::NodeId;
 use ringlog_cluster::Mirror;
@@ -31,7 +30,7 @@ pub(super) fn note(own: NodeId) -> Finding {
 }
 
 /// Whether the first broker fails to reach the source, this broker succeeds, and no broker between them stands in.
-pub(super) async fn is_needed<B: BrokerRuntime>(node: &Rc<NodeContext<B>>, mirror: &Mirror) -> bool {
+pub(super) async fn is_needed(node: &Rc<NodeContext>, mirror: &Mirror) -> bool {
     let active: Vec<_> = node
         .view()
         .read()

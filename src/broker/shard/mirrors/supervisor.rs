@@ -6,13 +6,11 @@ use super::groups::{self, Round};
 use super::promoter::Promoter;
 use super::source::Source;
 use super::{calls, standby, survey};
-use crate::BrokerRuntime;
 use crate::conditions::LISTED_MAX;
 use crate::node::NodeContext;
 use ringlog_base::TopicId;
 use ringlog_base::notify::Notify;
 use ringlog_cluster::{Command, CommandOutcome, Mirror, MirrorCommand, Phase, SourceTopic};
-use ringlog_io::World;
 use ringlog_metrics::condition::Condition;
 use ringlog_mirror::call::Reports;
 use ringlog_mirror::offsets::CopiedEnds;
@@ -36,8 +34,8 @@ const TOMBSTONE_STEP_MS_MIN: i64 = 10_000;
 /// The topics that one proposal creates or changes have about this many partitions at most.
 const PARTITIONS_AT_ONCE: usize = 2000;
 
-pub(super) struct Supervisor<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
+pub(super) struct Supervisor {
+    node: Rc<NodeContext>,
     /// The mirror as it was when the tasks were started.
     mirror: Mirror,
     /// What the last round has found, and what keeps topics from being promoted.
@@ -50,8 +48,8 @@ pub(super) struct Supervisor<B: BrokerRuntime> {
     is_ended: Cell<bool>,
 }
 
-impl<B: BrokerRuntime> Supervisor<B> {
-    pub(super) fn start(node: &Rc<NodeContext<B>>, mirror: &Mirror) -> Rc<Self> {
+impl Supervisor {
+    pub(super) fn start(node: &Rc<NodeContext>, mirror: &Mirror) -> Rc<Self> {
         let (round_findings, promotion_findings, lasting_errors, changed, is_ended) = Default::default();
         let (node, mirror) = (node.clone(), mirror.clone());
         let supervisor = Rc::new(Supervisor {
@@ -183,7 +181,7 @@ impl<B: BrokerRuntime> Supervisor<B> {
 
     async fn round(
         &self,
-        source: &mut Source<B>,
+        source: &mut Source,
         selection: &Selection,
         findings: &mut Findings,
     ) -> Result<(), Problem> {
@@ -210,7 +208,7 @@ impl<B: BrokerRuntime> Supervisor<B> {
     /// Lets this cluster follow these topics of the source or, with `None`, all.
     pub(super) async fn follow_topics(
         &self,
-        source: &mut Source<B>,
+        source: &mut Source,
         selection: &Selection,
         names: Option<&[String]>,
         findings: &mut Findings,
@@ -236,7 +234,7 @@ impl<B: BrokerRuntime> Supervisor<B> {
         Ok(view)
     }
 
-    pub(super) async fn follow_acls(&self, source: &mut Source<B>, findings: &mut Findings) {
+    pub(super) async fn follow_acls(&self, source: &mut Source, findings: &mut Findings) {
         if self.mirror.rules.copies_acls
             && let Some(command) = survey::acls(source, &self.mirror, findings).await
         {
@@ -251,7 +249,7 @@ impl<B: BrokerRuntime> Supervisor<B> {
     /// Copies offsets for a promotion, which has to know all offsets that are stored here.
     pub(super) async fn copy_groups(
         &self,
-        source: &mut Source<B>,
+        source: &mut Source,
         (view, selection): (&SourceView, &Selection),
         (ends, round): (&CopiedEnds, Round),
         findings: &mut Findings,

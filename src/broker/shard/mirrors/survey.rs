@@ -1,7 +1,6 @@
 //! Reads the source's topics, settings and ACLs, and returns the commands that let this cluster follow them.
 
 use super::source::Source;
-use crate::BrokerRuntime;
 use ringlog_admin::settings::{self, Resource};
 use ringlog_base::{PartitionIndex, TopicPartition};
 use ringlog_cluster::{Mirror, MirrorCommand, SourceTopic};
@@ -16,7 +15,7 @@ use std::collections::BTreeMap;
 const TOPICS_AT_ONCE: usize = 100;
 
 /// Compiles the patterns of a mirror.
-pub(super) async fn selection(world: &impl World, mirror: &Mirror) -> Result<Selection, String> {
+pub(super) async fn selection(world: &World, mirror: &Mirror) -> Result<Selection, String> {
     let rules = mirror.rules.clone();
     world.compute(move || Selection::new(&rules)).await
 }
@@ -25,8 +24,8 @@ pub(super) async fn selection(world: &impl World, mirror: &Mirror) -> Result<Sel
 pub(super) type Followed = Vec<(Str, bool)>;
 
 /// Asks for these topics of the source or, with `None`, for all, and finds those that the mirror follows.
-pub(super) async fn followed<B: BrokerRuntime>(
-    source: &mut Source<B>,
+pub(super) async fn followed(
+    source: &mut Source,
     (mirror, selection): (&Mirror, &Selection),
     names: Option<&[String]>,
     findings: &mut Findings,
@@ -51,8 +50,8 @@ pub(super) async fn followed<B: BrokerRuntime>(
 }
 
 /// Describes the followed topics that are new, or differ from their copies.
-pub(super) async fn changed_topics<B: BrokerRuntime>(
-    source: &mut Source<B>,
+pub(super) async fn changed_topics(
+    source: &mut Source,
     mirror: &Mirror,
     (view, followed): (&SourceView, &Followed),
     findings: &mut Findings,
@@ -90,8 +89,8 @@ pub(super) async fn changed_topics<B: BrokerRuntime>(
 }
 
 /// Makes the commands for changed topics. New partitions get their end offsets first.
-pub(super) async fn commands<B: BrokerRuntime>(
-    source: &mut Source<B>,
+pub(super) async fn commands(
+    source: &mut Source,
     mirror: &Mirror,
     changed: Vec<SourceTopic>,
     findings: &mut Findings,
@@ -135,8 +134,8 @@ pub(super) async fn commands<B: BrokerRuntime>(
 }
 
 /// The command that lets the mirror's ACLs follow the source's, if they can be read.
-pub(super) async fn acls<B: BrokerRuntime>(
-    source: &mut Source<B>,
+pub(super) async fn acls(
+    source: &mut Source,
     mirror: &Mirror,
     findings: &mut Findings,
 ) -> Option<MirrorCommand> {

@@ -10,14 +10,13 @@ use super::roles::assign;
 use super::set_aside::{is_replica, set_damaged_aside, set_diverged_aside, set_strays_aside};
 use super::shortage::Shortage;
 use super::tier::TierConf;
-use crate::BrokerRuntime;
 use crate::message::{ChangeScope, ToCoordinators, ToReplication, ToShares};
 use crate::node::NodeContext;
 use ringlog_base::notify::Notify;
 use ringlog_base::{NodeId, Origin, PartitionIndex, TopicId, TopicPartition};
 use ringlog_cluster::{ClusterState, Topic, owner_shard};
 use ringlog_conf::{EffectiveConf, TopicConf};
-use ringlog_io::{TimeSlice, World};
+use ringlog_io::TimeSlice;
 use ringlog_log::compact::CompactionPolicy;
 use ringlog_replica::{Durability, Replica, ReplicaEvent, Rules};
 use ringlog_storage::{LogConf, LogOpening, OpenError, OpenRequest, OpenedLog};
@@ -29,20 +28,16 @@ use std::rc::Rc;
 const OPENED_AT_ONCE: usize = 64;
 
 /// Applies changes of the metadata, one at a time. Nothing else opens or closes replicas.
-pub(super) struct MetadataApplier<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
-    replicas: Rc<Replicas<B>>,
-    damage: Rc<Damage<B>>,
-    shortage: Rc<Shortage<B>>,
-    created: CreatedLogs<B>,
+pub(super) struct MetadataApplier {
+    node: Rc<NodeContext>,
+    replicas: Rc<Replicas>,
+    damage: Rc<Damage>,
+    shortage: Rc<Shortage>,
+    created: CreatedLogs,
 }
 
-impl<B: BrokerRuntime> MetadataApplier<B> {
-    pub(super) fn new(
-        replicas: &Rc<Replicas<B>>,
-        damage: Rc<Damage<B>>,
-        shortage: Rc<Shortage<B>>,
-    ) -> Rc<Self> {
+impl MetadataApplier {
+    pub(super) fn new(replicas: &Rc<Replicas>, damage: Rc<Damage>, shortage: Rc<Shortage>) -> Rc<Self> {
         let (node, replicas) = (replicas.node().clone(), replicas.clone());
         Rc::new(MetadataApplier { created: CreatedLogs::new(node.clone()), node, replicas, damage, shortage })
     }

@@ -6,20 +6,18 @@ use super::partition::Partition;
 use super::produce::{self, Appends, ProducedBatch};
 use super::replicas::{Needs, Replicas};
 use super::tier::RemoteLookups;
-use crate::BrokerRuntime;
 use crate::message::Calls;
 use crate::outbox::Outbox;
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, ReplyTo};
-use ringlog_io::World;
 use ringlog_replica::call::{PartitionOp, PartitionReply};
 use ringlog_replica::{AnsweredBy, AppendOrigin};
 use std::cell::RefCell;
 use std::rc::Rc;
 
-pub(super) struct PartitionCalls<B: BrokerRuntime> {
-    replicas: Rc<Replicas<B>>,
-    appends: Rc<Appends<B>>,
-    lookups: Rc<Lookups<B>>,
+pub(super) struct PartitionCalls {
+    replicas: Rc<Replicas>,
+    appends: Rc<Appends>,
+    lookups: Rc<Lookups>,
     /// Calls that arrived before their partitions were opened.
     early: RefCell<Vec<Calls<PartitionOp>>>,
 }
@@ -38,12 +36,8 @@ impl Needs {
     }
 }
 
-impl<B: BrokerRuntime> PartitionCalls<B> {
-    pub(super) fn new(
-        replicas: &Rc<Replicas<B>>,
-        appends: Rc<Appends<B>>,
-        remote: Rc<RemoteLookups<B>>,
-    ) -> Self {
+impl PartitionCalls {
+    pub(super) fn new(replicas: &Rc<Replicas>, appends: Rc<Appends>, remote: Rc<RemoteLookups>) -> Self {
         let lookups = Lookups::new(replicas, remote);
         PartitionCalls { replicas: replicas.clone(), appends, lookups, early: RefCell::default() }
     }

@@ -2,14 +2,12 @@
 
 use super::reader::Reader;
 use super::replicas::Replicas;
-use crate::BrokerRuntime;
 use crate::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
 use crate::message::Waited;
 use bytes::Bytes;
 use futures_lite::future::BoxedLocal;
 use ringlog_base::limits::BATCH_HEADER_BYTES;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, ReplyTo, TopicPartition};
-use ringlog_io::World;
 use ringlog_replica::{AppendOrigin, ReplicaEffects, ReplicaEvent};
 use ringlog_storage::LogState;
 use ringlog_wire::batch::{
@@ -23,12 +21,12 @@ use std::rc::Rc;
 const RECORD_OVERHEAD: usize = 32;
 
 /// The partitions of a shard, as its coordinators use them.
-pub(super) struct CoordinatorLogs<B: BrokerRuntime> {
-    pub(super) replicas: Rc<Replicas<B>>,
-    pub(super) reader: Rc<Reader<B>>,
+pub(super) struct CoordinatorLogs {
+    pub(super) replicas: Rc<Replicas>,
+    pub(super) reader: Rc<Reader>,
 }
 
-impl<B: BrokerRuntime> CoordinatorLog for CoordinatorLogs<B> {
+impl CoordinatorLog for CoordinatorLogs {
     fn record_bytes_max(&self, key: TopicPartition) -> usize {
         let table = self.replicas.all();
         let rules = table.get(&key).map(|partition| partition.replica().log().rules());
@@ -101,7 +99,7 @@ impl<B: BrokerRuntime> CoordinatorLog for CoordinatorLogs<B> {
     }
 }
 
-impl<B: BrokerRuntime> CoordinatorLogs<B> {
+impl CoordinatorLogs {
     /// Waits until a new leader knows which records of earlier leaders are committed. Returns false if the replica
     /// doesn't lead under this epoch any more.
     async fn wait_until_established(&self, key: TopicPartition, epoch: LeaderEpoch) -> bool {

@@ -4,13 +4,11 @@ use super::partition::Partition;
 use super::replicas::Replicas;
 use super::tier::follows_tier_instead;
 use super::truncation::{reconcile, recopy};
-use crate::BrokerRuntime;
 use crate::message::{CopyResult, ReplicaPosition, ToReplication};
 use crate::outbox::Outbox;
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, NodeId, Offset, Origin, TopicPartition, join_all};
 use ringlog_conf::DurabilityLevel;
-use ringlog_io::{Files, World};
 use ringlog_peer::ReplicaData;
 use ringlog_replica::{FetchPosition, ReplicaEvent};
 use ringlog_storage::Appender;
@@ -24,8 +22,8 @@ use std::time::Duration;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Applies a leader's response for several partitions.
-pub(super) fn copy<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
+pub(super) fn copy(
+    replicas: &Replicas,
     leader: NodeId,
     data: Vec<(FetchPosition, ReplicaData)>,
     out: &mut Outbox,
@@ -50,17 +48,13 @@ pub(super) fn copy<B: BrokerRuntime>(
 }
 
 /// Whether the leader learns of copied records only when they are flushed.
-fn reports_flushes<B: BrokerRuntime>(replicas: &Replicas<B>) -> bool {
+fn reports_flushes(replicas: &Replicas) -> bool {
     replicas.node().conf().durability == DurabilityLevel::Durable
 }
 
 /// Answers when the replicated records are as durable as this broker promises, because the next fetch tells the
 /// leader that they are.
-pub(super) async fn answer_when_flushed<B: BrokerRuntime>(
-    replicas: Rc<Replicas<B>>,
-    from: Origin,
-    copied: CopyResult,
-) {
+pub(super) async fn answer_when_flushed(replicas: Rc<Replicas>, from: Origin, copied: CopyResult) {
     let flushed = || {
         let table = replicas.all();
         copied.ends.iter().all(|(key, end)| {
@@ -82,10 +76,7 @@ pub(super) async fn answer_when_flushed<B: BrokerRuntime>(
 }
 
 /// The offsets from which replicas fetch next. Replicas that have no leader or can't append are left out.
-pub(super) fn fetch_positions<B: BrokerRuntime>(
-    replicas: &Rc<Replicas<B>>,
-    keys: &[TopicPartition],
-) -> Vec<ReplicaPosition> {
+pub(super) fn fetch_positions(replicas: &Rc<Replicas>, keys: &[TopicPartition]) -> Vec<ReplicaPosition> {
     let mut moved_starts = Vec::new();
     let position = |&key: &TopicPartition| {
         let mut partition = replicas.get_mut(key).filter(|it| it.state() == LogState::Online)?;
@@ -111,10 +102,7 @@ pub(super) fn fetch_positions<B: BrokerRuntime>(
 }
 
 /// Makes log start offsets durable, and then has them reported to the leader.
-async fn report_when_durable<B: BrokerRuntime>(
-    replicas: Rc<Replicas<B>>,
-    starts: Vec<(TopicPartition, Offset)>,
-) {
+async fn report_when_durable(replicas: Rc<Replicas>, starts: Vec<(TopicPartition, Offset)>) {
     let durable = |&(key, start): &_| replicas.store().wait_for_durable_start(key, start, FLUSH_TIMEOUT);
     join_all(starts.iter().map(durable)).await;
     for &(key, start) in &starts {
@@ -129,8 +117,8 @@ async fn report_when_durable<B: BrokerRuntime>(
 ///
 /// # Errors
 /// The partition must be fetched again after a pause.
-fn copy_one<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
+fn copy_one(
+    replicas: &Replicas,
     leader: NodeId,
     fetched: FetchPosition,
     data: ReplicaData,
@@ -167,8 +155,8 @@ fn copy_one<B: BrokerRuntime>(
 }
 
 /// Appends the records of a response, and takes over the leader's offsets. The result is that of `copy_one`.
-fn take_records<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
+fn take_records(
+    replicas: &Replicas,
     leader: NodeId,
     data: ReplicaData,
     out: &mut Outbox,
@@ -204,7 +192,7 @@ fn take_records<B: BrokerRuntime>(
 /// if the first batch is damaged. Also returns the offset from which the log has to be fetched again, if it has to.
 fn append_batches(
     partition: &mut Partition,
-    mut log: Appender<'_, impl Files>,
+    mut log: Appender<'_>,
     records: &Bytes,
     leaders_committed: Range<Offset>,
     now_ms: i64,

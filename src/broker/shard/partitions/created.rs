@@ -6,11 +6,10 @@
 //! Without it, as on a new disk, every log may have had records. The folders for earlier numbers of shards stay and
 //! count too, so the answer doesn't depend on the number of shards of the next start.
 
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use ringlog_base::ids::owner_shard;
 use ringlog_base::{PartitionIndex, ShardId, TopicId, TopicPartition};
-use ringlog_io::{Files, IoError, World};
+use ringlog_io::IoError;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -63,14 +62,14 @@ impl FoundMarks {
 }
 
 /// The marks of this shard. Only the task that applies the metadata uses them, so calls never overlap.
-pub(super) struct CreatedLogs<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
+pub(super) struct CreatedLogs {
+    node: Rc<NodeContext>,
     /// `None` before `begin`, and after a mark couldn't be written.
     marks: RefCell<Option<Marks>>,
 }
 
-impl<B: BrokerRuntime> CreatedLogs<B> {
-    pub(super) fn new(node: Rc<NodeContext<B>>) -> Self {
+impl CreatedLogs {
+    pub(super) fn new(node: Rc<NodeContext>) -> Self {
         CreatedLogs { node, marks: RefCell::default() }
     }
 

@@ -7,12 +7,10 @@
 
 use super::replicas::Replicas;
 use super::set_aside::set_damaged_aside;
-use crate::BrokerRuntime;
 use crate::message::ToMetadata;
 use crate::node::NodeContext;
 use ringlog_base::{BrokerEpoch, ErrorCode, Offset, TopicPartition};
 use ringlog_cluster::{Command, CommandOutcome, PartitionEntry};
-use ringlog_io::World;
 use ringlog_storage::{DamagedLog, LogState, RepairError, StorageError};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -38,17 +36,17 @@ pub struct LogDamage {
     pub lost: Vec<Range<Offset>>,
 }
 
-pub(super) struct Damage<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
-    replicas: Rc<Replicas<B>>,
+pub(super) struct Damage {
+    node: Rc<NodeContext>,
+    replicas: Rc<Replicas>,
     /// Logs that are damaged beyond repair, and have to be fetched again as a whole.
     beyond_repair: RefCell<BTreeSet<TopicPartition>>,
     /// Damaged replicas that are being reported to the active controller.
     reporting: RefCell<BTreeSet<TopicPartition>>,
 }
 
-impl<B: BrokerRuntime> Damage<B> {
-    pub(super) fn new(replicas: &Rc<Replicas<B>>) -> Rc<Self> {
+impl Damage {
+    pub(super) fn new(replicas: &Rc<Replicas>) -> Rc<Self> {
         let (beyond_repair, reporting) = Default::default();
         Rc::new(Damage {
             node: replicas.node().clone(),
@@ -205,7 +203,7 @@ impl<B: BrokerRuntime> Damage<B> {
 }
 
 /// What the metadata says about this node's replicas.
-impl<B: BrokerRuntime> NodeContext<B> {
+impl NodeContext {
     /// Whether no other replica is known to have all acknowledged records.
     pub(super) fn is_last_replica(&self, key: TopicPartition) -> bool {
         let (view, me) = (self.view().read(), self.id());

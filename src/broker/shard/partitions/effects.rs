@@ -2,7 +2,6 @@
 
 use super::incomplete::{name_successors, report_finding};
 use super::verification::VerificationRequest;
-use crate::BrokerRuntime;
 use crate::message::{
     FetchEvent, ShardMessage, ToCoordinators, ToInterBroker, ToReplication, ToRequests, ToShares, Waited,
 };
@@ -83,11 +82,7 @@ impl PendingEffects {
     }
 
     /// Returns the empty buffer `step` for reuse.
-    pub(super) fn send<B: BrokerRuntime>(
-        self,
-        node: &Rc<NodeContext<B>>,
-        out: &mut Outbox,
-    ) -> ReplicaEffects {
+    pub(super) fn send(self, node: &Rc<NodeContext>, out: &mut Outbox) -> ReplicaEffects {
         for (key, finding) in self.findings {
             report_finding(node, key, finding);
         }

@@ -2,23 +2,18 @@
 //! elect a follower with a longer log (`docs/adr/0029-incomplete-logs.md`).
 
 use super::created::FoundMarks;
-use crate::BrokerRuntime;
 use crate::log_format::PartitionList;
 use crate::node::NodeContext;
 use ringlog_base::TopicPartition;
 use ringlog_cluster::{Command, Succession};
 use ringlog_conf::DurabilityLevel;
-use ringlog_io::World;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_replica::{Finding, Successor};
 use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
 /// Asks the active controller to elect successors. The leaders ask again until the metadata shows the outcome.
-pub(super) fn name_successors<B: BrokerRuntime>(
-    node: &Rc<NodeContext<B>>,
-    successors: Vec<(TopicPartition, Successor)>,
-) {
+pub(super) fn name_successors(node: &Rc<NodeContext>, successors: Vec<(TopicPartition, Successor)>) {
     let succession = |(partition, Successor { leader_epoch, id, broker_epoch })| Succession {
         partition,
         leader_epoch,
@@ -31,7 +26,7 @@ pub(super) fn name_successors<B: BrokerRuntime>(
     });
 }
 
-pub(super) fn report_finding<B: BrokerRuntime>(node: &NodeContext<B>, key: TopicPartition, finding: Finding) {
+pub(super) fn report_finding(node: &NodeContext, key: TopicPartition, finding: Finding) {
     // With `durability = replicated`, any crash may cost a replica records that the others have. The disk is sound.
     let is_expected = node.conf().durability == DurabilityLevel::Replicated;
     let (kind, is_certain) = match finding {
@@ -64,8 +59,8 @@ pub(super) fn report_finding<B: BrokerRuntime>(node: &NodeContext<B>, key: Topic
 }
 
 /// Reports the replicas whose directories are missing at start.
-pub(super) fn report_missing_logs<B: BrokerRuntime>(
-    node: &NodeContext<B>,
+pub(super) fn report_missing_logs(
+    node: &NodeContext,
     keys: &VecDeque<TopicPartition>,
     found: &BTreeSet<TopicPartition>,
     marks: &FoundMarks,

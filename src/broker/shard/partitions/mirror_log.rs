@@ -3,10 +3,8 @@
 
 use super::offsets::move_log_start;
 use super::replicas::Replicas;
-use crate::BrokerRuntime;
 use crate::log_access::MirrorLog;
 use ringlog_base::{Offset, TopicPartition};
-use ringlog_io::World;
 use ringlog_log::producers::ProducerInfo;
 use ringlog_mirror::{Batch, LocalLog};
 use ringlog_replica::ReplicaEvent;
@@ -15,11 +13,11 @@ use ringlog_wire::batch::EndMarker;
 use std::rc::Rc;
 
 /// The partitions of a shard, as its mirrors use them.
-pub(super) struct MirrorLogs<B: BrokerRuntime> {
-    pub(super) replicas: Rc<Replicas<B>>,
+pub(super) struct MirrorLogs {
+    pub(super) replicas: Rc<Replicas>,
 }
 
-impl<B: BrokerRuntime> MirrorLog for MirrorLogs<B> {
+impl MirrorLog for MirrorLogs {
     fn led(&self, key: TopicPartition) -> Option<LocalLog> {
         self.replicas.with(key, |partition| {
             let (replica, log) = (partition.replica(), partition.replica().log());

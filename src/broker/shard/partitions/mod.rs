@@ -55,7 +55,6 @@ mod verification;
 pub use damage::LogDamage;
 pub use reports::ReplicaFacts;
 
-use super::BrokerRuntime;
 use super::log_access::{CoordinatorLog, MirrorLog, ShareLog};
 use super::message::ToPartitions;
 use super::node::NodeContext;
@@ -67,7 +66,6 @@ use produce::Appends;
 use reader::Reader;
 use reads::{ReadRound, Reads};
 use replicas::Replicas;
-use ringlog_io::World;
 use ringlog_metrics::condition::Condition;
 use ringlog_storage::LogStore;
 use shortage::Shortage;
@@ -79,21 +77,21 @@ use tier::Tiering;
 const TICK: Duration = Duration::from_secs(1);
 
 /// The replicas of this shard.
-pub(super) struct Partitions<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
-    replicas: Rc<Replicas<B>>,
-    calls: PartitionCalls<B>,
-    appends: Rc<Appends<B>>,
-    reader: Rc<Reader<B>>,
-    reads: Rc<Reads<B>>,
-    damage: Rc<Damage<B>>,
-    shortage: Rc<Shortage<B>>,
-    applier: Rc<MetadataApplier<B>>,
-    tiering: Rc<Tiering<B>>,
+pub(super) struct Partitions {
+    node: Rc<NodeContext>,
+    replicas: Rc<Replicas>,
+    calls: PartitionCalls,
+    appends: Rc<Appends>,
+    reader: Rc<Reader>,
+    reads: Rc<Reads>,
+    damage: Rc<Damage>,
+    shortage: Rc<Shortage>,
+    applier: Rc<MetadataApplier>,
+    tiering: Rc<Tiering>,
 }
 
-impl<B: BrokerRuntime> Partitions<B> {
-    pub(super) fn new(node: Rc<NodeContext<B>>) -> Rc<Self> {
+impl Partitions {
+    pub(super) fn new(node: Rc<NodeContext>) -> Rc<Self> {
         let replicas = Replicas::new(node.clone(), storage::new_store(&node));
         let tiering = Tiering::new(&replicas);
         let reader = Reader::new(&replicas, tiering.reads());
@@ -125,12 +123,12 @@ impl<B: BrokerRuntime> Partitions<B> {
     }
 
     /// The storage engine that holds the logs.
-    pub(super) fn store(&self) -> &LogStore<B::World> {
+    pub(super) fn store(&self) -> &LogStore {
         self.replicas.store()
     }
 
     /// The argument for the functions of `reports`.
-    pub(super) fn replicas(&self) -> &Replicas<B> {
+    pub(super) fn replicas(&self) -> &Replicas {
         &self.replicas
     }
 

@@ -4,10 +4,9 @@ use super::effects::{CallOutcome, PendingEffects};
 use super::partition::Partition;
 use super::replicas::Replicas;
 use super::tier::{self, RemoteLookups};
-use crate::BrokerRuntime;
 use ringlog_base::limits::LOOKUPS_AT_ONCE_MAX;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ReplyTo, TopicPartition, WorkQueue};
-use ringlog_io::{TimeSlice, World};
+use ringlog_io::TimeSlice;
 use ringlog_replica::call::{PartitionReply, Patience};
 use ringlog_replica::{AnsweredBy, ReplicaEvent, Writer};
 use ringlog_storage::StorageError;
@@ -35,10 +34,10 @@ struct Lookup {
 }
 
 /// The queued ListOffsets timestamp searches.
-pub(super) struct Lookups<B: BrokerRuntime> {
-    replicas: Rc<Replicas<B>>,
+pub(super) struct Lookups {
+    replicas: Rc<Replicas>,
     queue: WorkQueue<Lookup>,
-    remote: Rc<RemoteLookups<B>>,
+    remote: Rc<RemoteLookups>,
 }
 
 // The special timestamps of ListOffsets (KIPs 79, 396, 405, 734, 1005 and 1023).
@@ -61,8 +60,8 @@ fn deleted(error: ErrorCode, low_watermark: Offset) -> PartitionReply {
     PartitionReply::Deleted { error, low_watermark }
 }
 
-impl<B: BrokerRuntime> Lookups<B> {
-    pub(super) fn new(replicas: &Rc<Replicas<B>>, remote: Rc<RemoteLookups<B>>) -> Rc<Self> {
+impl Lookups {
+    pub(super) fn new(replicas: &Rc<Replicas>, remote: Rc<RemoteLookups>) -> Rc<Self> {
         Rc::new(Lookups { replicas: replicas.clone(), queue: WorkQueue::new(LOOKUPS_AT_ONCE_MAX), remote })
     }
 
@@ -218,8 +217,8 @@ impl<B: BrokerRuntime> Lookups<B> {
 
 /// Moves the log start offset up. Replies when that is durable and every live replica has done the same, because
 /// the next leader must not show deleted records (KIP-107).
-pub(super) fn delete_records<B: BrokerRuntime>(
-    replicas: &Rc<Replicas<B>>,
+pub(super) fn delete_records(
+    replicas: &Rc<Replicas>,
     partition: &mut Partition,
     to: ReplyTo,
     before: Offset,
@@ -264,8 +263,8 @@ pub(super) fn delete_records<B: BrokerRuntime>(
 
 /// Moves the log start offset up to `target`. Returns false if records below `target` aren't flushed yet: a crash
 /// could then leave a log that ends before its start.
-pub(super) fn move_log_start<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
+pub(super) fn move_log_start(
+    replicas: &Replicas,
     partition: &mut Partition,
     target: Offset,
     pending: &mut PendingEffects,
@@ -279,8 +278,8 @@ pub(super) fn move_log_start<B: BrokerRuntime>(
     may_move
 }
 
-async fn move_log_start_when_flushed<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
+async fn move_log_start_when_flushed(
+    replicas: &Replicas,
     key: TopicPartition,
     target: Offset,
     timeout: Duration,
@@ -296,8 +295,8 @@ async fn move_log_start_when_flushed<B: BrokerRuntime>(
 }
 
 /// Waits until all records below an offset are deleted durably, here and on all live followers.
-async fn wait_until_deleted<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
+async fn wait_until_deleted(
+    replicas: &Replicas,
     key: TopicPartition,
     target: Offset,
     deadline: Duration,

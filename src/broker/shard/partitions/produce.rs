@@ -5,12 +5,10 @@ use super::partition::Partition;
 use super::producer_memory::ProducerMemory;
 use super::replicas::{Needs, Replicas};
 use super::verification::{HeldBatches, RETRIABLE, for_client};
-use crate::BrokerRuntime;
 use crate::message::ProducerPartition;
 use crate::outbox::Outbox;
 use ringlog_base::memory::PoolKind;
 use ringlog_base::{ErrorCode, ReplyTo};
-use ringlog_io::World;
 use ringlog_replica::call::{MarkOp, PartitionReply, ProduceOp, Produced};
 use ringlog_replica::{AppendOrigin, ReplicaEvent};
 use ringlog_storage::LogState;
@@ -38,14 +36,14 @@ pub(super) fn rejected(error: ErrorCode) -> PartitionReply {
     PartitionReply::Produced(Produced::rejected(error, None))
 }
 
-pub(super) struct Appends<B: BrokerRuntime> {
-    replicas: Rc<Replicas<B>>,
+pub(super) struct Appends {
+    replicas: Rc<Replicas>,
     held: RefCell<HeldBatches>,
     producer_memory: RefCell<ProducerMemory>,
 }
 
-impl<B: BrokerRuntime> Appends<B> {
-    pub(super) fn new(replicas: &Rc<Replicas<B>>) -> Rc<Self> {
+impl Appends {
+    pub(super) fn new(replicas: &Rc<Replicas>) -> Rc<Self> {
         let producer_memory = ProducerMemory::new(replicas.node().pool(PoolKind::Producers).clone()).into();
         Rc::new(Appends { replicas: replicas.clone(), held: RefCell::default(), producer_memory })
     }

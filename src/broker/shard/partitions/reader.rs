@@ -6,7 +6,6 @@ use super::disk_reads::{DiskReads, unreserved_bytes};
 use super::partition::Partition;
 use super::replicas::Replicas;
 use super::tier::{Missing, RemoteRead, RemoteReads};
-use crate::BrokerRuntime;
 use bytes::Bytes;
 use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_base::memory::PoolKind;
@@ -125,14 +124,14 @@ fn only_in_store(partition: &Partition, offsets: &Range<Offset>) -> Option<Range
     Some(offsets.start..offsets.end.min(partition.replica().log().log_start())).filter(|it| !it.is_empty())
 }
 
-pub(super) struct Reader<B: BrokerRuntime> {
-    replicas: Rc<Replicas<B>>,
-    remote: Rc<RemoteReads<B>>,
+pub(super) struct Reader {
+    replicas: Rc<Replicas>,
+    remote: Rc<RemoteReads>,
     disk_reads: DiskReads,
 }
 
-impl<B: BrokerRuntime> Reader<B> {
-    pub(super) fn new(replicas: &Rc<Replicas<B>>, remote: Rc<RemoteReads<B>>) -> Rc<Self> {
+impl Reader {
+    pub(super) fn new(replicas: &Rc<Replicas>, remote: Rc<RemoteReads>) -> Rc<Self> {
         let disk_reads = DiskReads::new(replicas.node().pool(PoolKind::Work).clone());
         Rc::new(Reader { replicas: replicas.clone(), remote, disk_reads })
     }
@@ -176,7 +175,7 @@ impl<B: BrokerRuntime> Reader<B> {
         &self,
         key: TopicPartition,
         from: Offset,
-    ) -> Option<impl Future<Output = ()> + use<B>> {
+    ) -> Option<impl Future<Output = ()> + use<>> {
         let stored = self.replicas.with(key, |it| {
             only_in_store(it, &(from..Offset::MAX)).filter(|_| from >= it.replica().log().earliest())
         })??;

@@ -5,14 +5,13 @@ use super::effects::{PendingEffects, fetch_event};
 use super::partition::Partition;
 use super::reader::{Found, Plan, ReadError, Reader, Wanted};
 use super::replicas::{Needs, Replicas, Table};
-use crate::BrokerRuntime;
 use crate::message::{FetchEvent, ReadBudget, Wake};
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use crate::rounds::detach_short;
 use ringlog_base::notify::Line;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, TopicPartition, join_all};
-use ringlog_io::{TimeSlice, World, take_turn};
+use ringlog_io::{TimeSlice, take_turn};
 use ringlog_log::damage::placeholder;
 use ringlog_replica::call::{Deferral, ReadOp, ReadReply};
 use ringlog_replica::{Awaited, ReplicaEvent, WaitingFetch};
@@ -66,8 +65,8 @@ pub(super) struct ReadRound {
 }
 
 /// The reads of a round that are planned so far, and what they have left of its budget.
-struct RoundPlan<'a, B: BrokerRuntime> {
-    planner: LogPlanner<'a, B>,
+struct RoundPlan<'a> {
+    planner: LogPlanner<'a>,
     reads: Vec<Read>,
     watches: Vec<Watch>,
     /// No read has records yet, so the next batch may exceed the limits.
@@ -77,8 +76,8 @@ struct RoundPlan<'a, B: BrokerRuntime> {
     cold: usize,
 }
 
-impl<'a, B: BrokerRuntime> RoundPlan<'a, B> {
-    fn new(reader: &'a Reader<B>, budget: &ReadBudget, all: &'a [(u32, TopicPartition, ReadOp)]) -> Self {
+impl<'a> RoundPlan<'a> {
+    fn new(reader: &'a Reader, budget: &ReadBudget, all: &'a [(u32, TopicPartition, ReadOp)]) -> Self {
         RoundPlan {
             planner: LogPlanner { reader, unannounced: all },
             reads: Vec::with_capacity(all.len()),
@@ -90,16 +89,16 @@ impl<'a, B: BrokerRuntime> RoundPlan<'a, B> {
     }
 }
 
-pub(super) struct Reads<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
-    replicas: Rc<Replicas<B>>,
-    reader: Rc<Reader<B>>,
+pub(super) struct Reads {
+    node: Rc<NodeContext>,
+    replicas: Rc<Replicas>,
+    reader: Rc<Reader>,
     /// The rounds that are planned in time slices. They take turns, so that together they take one slice at a time.
     large_rounds: Rc<Line>,
 }
 
-impl<B: BrokerRuntime> Reads<B> {
-    pub(super) fn new(replicas: &Rc<Replicas<B>>, reader: Rc<Reader<B>>) -> Rc<Self> {
+impl Reads {
+    pub(super) fn new(replicas: &Rc<Replicas>, reader: Rc<Reader>) -> Rc<Self> {
         Rc::new(Reads {
             node: replicas.node().clone(),
             replicas: replicas.clone(),
@@ -141,7 +140,7 @@ impl<B: BrokerRuntime> Reads<B> {
     }
 
     /// Sends the replies at once if all records are cached, and otherwise after the reads from the disk.
-    fn perform_round(self: &Rc<Self>, round: ReadRound, plan: RoundPlan<'_, B>, out: &mut Outbox) {
+    fn perform_round(self: &Rc<Self>, round: ReadRound, plan: RoundPlan<'_>, out: &mut Outbox) {
         let RoundPlan { mut reads, watches, .. } = plan;
         if reads.iter().any(Read::is_cold) {
             // A consumer may wait long for the disk. As slices, short records would keep whole blocks of the log in memory.
@@ -169,7 +168,7 @@ impl<B: BrokerRuntime> Reads<B> {
         &self,
         round: &ReadRound,
         reads: &[(u32, TopicPartition, ReadOp)],
-        RoundPlan { planner, reads: planned, watches, is_first, room, cold }: &mut RoundPlan<'_, B>,
+        RoundPlan { planner, reads: planned, watches, is_first, room, cold }: &mut RoundPlan<'_>,
         table: &mut Table,
         pending: &mut PendingEffects,
     ) {
@@ -333,13 +332,13 @@ impl Planned {
 }
 
 /// Plans the reads of one fetch in their logs.
-struct LogPlanner<'a, B: BrokerRuntime> {
-    reader: &'a Reader<B>,
+struct LogPlanner<'a> {
+    reader: &'a Reader,
     /// All reads of the fetch, until one of them has needed the disk.
     unannounced: &'a [(u32, TopicPartition, ReadOp)],
 }
 
-impl<B: BrokerRuntime> LogPlanner<'_, B> {
+impl LogPlanner<'_> {
     /// The length of a read from the journal depends on how many logs are being read. So the first read from the disk
     /// announces all others, also those for which this fetch will have no room.
     fn plan(
@@ -365,7 +364,7 @@ impl<B: BrokerRuntime> LogPlanner<'_, B> {
 
 /// Plans one read. The position that a follower reports counts only if its log hasn't diverged from the leader's log.
 fn plan_read(
-    planner: &mut LogPlanner<'_, impl BrokerRuntime>,
+    planner: &mut LogPlanner<'_>,
     partition: &mut Partition,
     op: &ReadOp,
     now_ms: i64,

@@ -6,7 +6,6 @@
 use super::reader::{ReadError, Reader};
 use super::replicas::Replicas;
 use super::set_aside::{DAMAGED_EXTENSION, is_replica};
-use crate::BrokerRuntime;
 use crate::message::PeerLane;
 use crate::node::NodeContext;
 use bytes::Bytes;
@@ -21,9 +20,9 @@ use std::ops::Range;
 use std::rc::{Rc, Weak};
 
 /// Answers the read of another replica that repairs its log.
-pub(super) async fn answer_range_read<B: BrokerRuntime>(
-    replicas: Rc<Replicas<B>>,
-    reader: Rc<Reader<B>>,
+pub(super) async fn answer_range_read(
+    replicas: Rc<Replicas>,
+    reader: Rc<Reader>,
     from: Origin,
     read: RangeRead,
 ) {
@@ -31,9 +30,9 @@ pub(super) async fn answer_range_read<B: BrokerRuntime>(
     replicas.node().with_outbox(|out| out.answer(from, PeerReply::Range(reply)));
 }
 
-async fn read_range<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
-    reader: &Reader<B>,
+async fn read_range(
+    replicas: &Replicas,
+    reader: &Reader,
     RangeRead { partition: key, offset }: RangeRead,
 ) -> RangeReply {
     let planned = replicas.with(key, |partition| {
@@ -78,8 +77,8 @@ fn range_reply(batches: Option<Bytes>, offset: Offset, held: Range<Offset>) -> R
     }
 }
 
-async fn salvage<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
+async fn salvage(
+    replicas: &Replicas,
     key: TopicPartition,
     set_aside_for: Option<&str>,
     offset: Offset,
@@ -96,12 +95,12 @@ async fn salvage<B: BrokerRuntime>(
 }
 
 /// The replicas on other brokers, and the object store, as the source of repairs.
-pub(super) struct OtherCopies<B: BrokerRuntime> {
-    pub(super) node: Rc<NodeContext<B>>,
-    pub(super) reader: Weak<Reader<B>>,
+pub(super) struct OtherCopies {
+    pub(super) node: Rc<NodeContext>,
+    pub(super) reader: Weak<Reader>,
 }
 
-impl<B: BrokerRuntime> OtherCopies<B> {
+impl OtherCopies {
     /// The other replicas, each with whether it has all acknowledged records. Complete replicas come first.
     fn others(&self, key: TopicPartition) -> Vec<(NodeId, bool)> {
         let (view, me) = (self.node.view().read(), self.node.id());
@@ -172,7 +171,7 @@ impl<B: BrokerRuntime> OtherCopies<B> {
     }
 }
 
-impl<B: BrokerRuntime> RepairSource for OtherCopies<B> {
+impl RepairSource for OtherCopies {
     fn fetch<'a>(&'a self, log: TopicPartition, wanted: &'a Wanted<'a>) -> Fetching<'a> {
         Box::pin(async move {
             let mut replies = Vec::new();

@@ -5,7 +5,6 @@ use super::effects::PendingEffects;
 use super::partition::Partition;
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
-use crate::{BrokerRuntime, FilesOf};
 use ringlog_base::notify::Notify;
 use ringlog_base::{ErrorCode, LeaderEpoch, TopicPartition};
 use ringlog_io::TimeSlice;
@@ -18,9 +17,9 @@ use std::rc::Rc;
 /// Number of replicas whose timers are processed before the task checks whether its time slice is used up.
 const REPLICAS_PER_STEP: usize = 128;
 
-pub(crate) struct Replicas<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
-    store: LogStore<B::World>,
+pub(crate) struct Replicas {
+    node: Rc<NodeContext>,
+    store: LogStore,
     table: RefCell<Table>,
     /// A buffer for the effects of a state machine, reused for every step.
     step_effects: Cell<ReplicaEffects>,
@@ -61,9 +60,9 @@ impl Table {
     ///
     /// # Errors
     /// The partition can't do what the call needs.
-    pub(super) fn find<B: BrokerRuntime>(
+    pub(super) fn find(
         &mut self,
-        node: &NodeContext<B>,
+        node: &NodeContext,
         key: TopicPartition,
         needs: Needs,
     ) -> Result<&mut Partition, ErrorCode> {
@@ -79,7 +78,7 @@ impl Table {
 }
 
 /// The error code for a call to a partition that isn't open on this shard.
-fn missing_partition_error<B: BrokerRuntime>(node: &NodeContext<B>, key: TopicPartition) -> ErrorCode {
+fn missing_partition_error(node: &NodeContext, key: TopicPartition) -> ErrorCode {
     let view = node.view().read();
     let count = view.topic_by_id(key.topic).map_or(0, |topic| topic.partitions.len());
     let exists = usize::try_from(key.partition.0).is_ok_and(|index| index < count);
@@ -91,27 +90,27 @@ fn missing_partition_error<B: BrokerRuntime>(node: &NodeContext<B>, key: TopicPa
     if exists && opened { ErrorCode::KafkaStorageError } else { ErrorCode::UnknownTopicOrPartition }
 }
 
-impl<B: BrokerRuntime> Replicas<B> {
-    pub(super) fn new(node: Rc<NodeContext<B>>, store: LogStore<B::World>) -> Rc<Self> {
+impl Replicas {
+    pub(super) fn new(node: Rc<NodeContext>, store: LogStore) -> Rc<Self> {
         let (table, step_effects, changed) = Default::default();
         Rc::new(Replicas { node, store, table, step_effects, changed })
     }
 
-    pub(super) fn node(&self) -> &Rc<NodeContext<B>> {
+    pub(super) fn node(&self) -> &Rc<NodeContext> {
         &self.node
     }
 
-    pub(super) fn store(&self) -> &LogStore<B::World> {
+    pub(super) fn store(&self) -> &LogStore {
         &self.store
     }
 
     /// Returns a reader for the log of an open replica.
-    pub(super) fn reader(&self, key: TopicPartition) -> LogReader<'_, FilesOf<B>> {
+    pub(super) fn reader(&self, key: TopicPartition) -> LogReader<'_> {
         self.store.reader(key).expect("every replica has an open log")
     }
 
     /// Returns an appender for the log of an open replica.
-    pub(super) fn appender(&self, key: TopicPartition) -> Appender<'_, FilesOf<B>> {
+    pub(super) fn appender(&self, key: TopicPartition) -> Appender<'_> {
         self.store.appender(key).expect("every replica has an open log")
     }
 

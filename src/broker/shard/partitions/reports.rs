@@ -1,12 +1,10 @@
 //! What operators and the simulator learn about the replicas: lag, usage and state. Nothing here changes a replica.
 
 use super::replicas::Replicas;
-use crate::BrokerRuntime;
 use crate::conditions::LISTED_MAX;
 use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_cluster::PartitionEntry;
 use ringlog_group::lag::WaitingSince;
-use ringlog_io::World;
 use ringlog_metrics::ReplicaCounts;
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::layout::LogPosition;
@@ -41,7 +39,7 @@ pub struct ReplicaFacts {
 }
 
 /// The followers that are slow or out of sync with leaders on this shard, and the last stable offsets that are stuck.
-pub(crate) fn conditions<B: BrokerRuntime>(replicas: &Replicas<B>) -> Vec<Condition> {
+pub(crate) fn conditions(replicas: &Replicas) -> Vec<Condition> {
     let (now_ms, mut lags, mut found) = (replicas.node().now().mono_ms, BTreeMap::new(), Vec::new());
     let (wall_ms, mut slowest) = (replicas.node().world().wall_ms(), BTreeMap::<i32, (i64, i64)>::new());
     for (key, partition) in replicas.all().iter() {
@@ -78,8 +76,8 @@ pub(crate) fn conditions<B: BrokerRuntime>(replicas: &Replicas<B>) -> Vec<Condit
 }
 
 /// A partition's offsets, for a reader at `committed`. `None` unless this shard leads the partition.
-pub(crate) fn log_position<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
+pub(crate) fn log_position(
+    replicas: &Replicas,
     key: TopicPartition,
     committed: Offset,
 ) -> Option<LogPosition> {
@@ -98,8 +96,8 @@ pub(crate) fn log_position<B: BrokerRuntime>(
 }
 
 /// The lag of a committed offset. `None` if the partition isn't on this shard.
-pub(crate) fn consumer_lag<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
+pub(crate) fn consumer_lag(
+    replicas: &Replicas,
     key: TopicPartition,
     committed: Offset,
 ) -> Option<ConsumerLag> {
@@ -115,7 +113,7 @@ pub(crate) fn consumer_lag<B: BrokerRuntime>(
     Some(ConsumerLag { end, waited_ms: now_ms.saturating_sub(ms), is_at_least, rate })
 }
 
-pub(crate) fn facts<B: BrokerRuntime>(replicas: &Replicas<B>) -> Vec<ReplicaFacts> {
+pub(crate) fn facts(replicas: &Replicas) -> Vec<ReplicaFacts> {
     let (table, view) = (replicas.all(), replicas.node().view().read());
     let online = table.iter().filter(|(_, partition)| partition.state() == LogState::Online);
     let facts = online.map(|(key, partition)| {
@@ -134,7 +132,7 @@ pub(crate) fn facts<B: BrokerRuntime>(replicas: &Replicas<B>) -> Vec<ReplicaFact
     facts.collect()
 }
 
-pub(super) fn update_metrics<B: BrokerRuntime>(replicas: &Replicas<B>) {
+pub(super) fn update_metrics(replicas: &Replicas) {
     let mut seen = ReplicaCounts::default();
     for partition in replicas.all().values() {
         let replica = partition.replica();
@@ -153,8 +151,8 @@ pub(super) fn update_metrics<B: BrokerRuntime>(replicas: &Replicas<B>) {
 }
 
 /// The usage of at most `most` partitions, in order, beginning after `after`.
-pub(crate) fn partition_use<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
+pub(crate) fn partition_use(
+    replicas: &Replicas,
     after: Option<TopicPartition>,
     most: usize,
 ) -> Vec<PartitionUse> {

@@ -3,19 +3,18 @@
 
 use super::replicas::Replicas;
 use super::tier::{follow_head, must_bootstrap};
-use crate::BrokerRuntime;
 use crate::message::{IsrDecision, ToCoordinators, ToReplication, ToShares};
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use ringlog_base::{BrokerEpoch, NodeId, TopicPartition};
 use ringlog_cluster::{NO_LEADER, PartitionEntry, Topic};
-use ringlog_io::{TimeSlice, World};
+use ringlog_io::TimeSlice;
 use ringlog_replica::{AssignedReplica, Assignment, ReplicaEvent, Writer};
 use std::rc::Rc;
 
 /// Converts a partition's metadata to the input of the replica's state machine. The metadata always includes
 /// the registration of this process.
-fn assignment<B: BrokerRuntime>(node: &NodeContext<B>, topic: &Topic, entry: &PartitionEntry) -> Assignment {
+fn assignment(node: &NodeContext, topic: &Topic, entry: &PartitionEntry) -> Assignment {
     let state = node.view().read();
     let member = |id: &NodeId| {
         let broker = state.broker(*id);
@@ -43,7 +42,7 @@ fn assignment<B: BrokerRuntime>(node: &NodeContext<B>, topic: &Topic, entry: &Pa
 }
 
 /// Lets the leaders on this shard stop or resume serving, as the broker's `Withdrawal` demands.
-pub(super) async fn review_leaders<B: BrokerRuntime>(replicas: Rc<Replicas<B>>) {
+pub(super) async fn review_leaders(replicas: Rc<Replicas>) {
     let (node, slice) = (replicas.node(), TimeSlice::begin(replicas.node().world()));
     let is_serving = |key| replicas.with(key, |it| it.replica().is_serving()) == Some(true);
     for key in replicas.keys() {
@@ -64,7 +63,7 @@ pub(super) async fn review_leaders<B: BrokerRuntime>(replicas: Rc<Replicas<B>>) 
 }
 
 /// Assigns a replica the role that it has in the metadata.
-pub(super) fn assign<B: BrokerRuntime>(replicas: &Replicas<B>, key: TopicPartition) {
+pub(super) fn assign(replicas: &Replicas, key: TopicPartition) {
     let node = replicas.node();
     let found = {
         let view = node.view().read();
@@ -101,11 +100,7 @@ pub(super) fn assign<B: BrokerRuntime>(replicas: &Replicas<B>, key: TopicPartiti
     replicas.note_change();
 }
 
-pub(super) fn take_isr_decisions<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
-    decisions: Vec<IsrDecision>,
-    out: &mut Outbox,
-) {
+pub(super) fn take_isr_decisions(replicas: &Replicas, decisions: Vec<IsrDecision>, out: &mut Outbox) {
     replicas.change(out, |table, pending| {
         for IsrDecision { partition, base: partition_epoch, result } in decisions {
             table.step(partition, ReplicaEvent::IsrProposalAnswered { partition_epoch, result }, pending);

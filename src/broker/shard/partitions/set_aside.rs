@@ -2,7 +2,6 @@
 //! extension of the directory's name.
 
 use super::replicas::Replicas;
-use crate::BrokerRuntime;
 use ringlog_base::{LeaderEpoch, NodeId, TopicPartition};
 use ringlog_cluster::{ClusterState, owner_shard};
 use std::collections::BTreeSet;
@@ -11,7 +10,7 @@ use std::collections::BTreeSet;
 pub(super) const DAMAGED_EXTENSION: &str = "damaged";
 
 /// Renames the directory of a damaged log. Returns whether that was possible.
-pub(super) async fn set_damaged_aside<B: BrokerRuntime>(replicas: &Replicas<B>, key: TopicPartition) -> bool {
+pub(super) async fn set_damaged_aside(replicas: &Replicas, key: TopicPartition) -> bool {
     match replicas.store().set_aside(key, DAMAGED_EXTENSION).await {
         Ok(kept) => {
             let name = replicas.node().name_of(key);
@@ -28,11 +27,7 @@ pub(super) async fn set_damaged_aside<B: BrokerRuntime>(replicas: &Replicas<B>, 
 
 /// Renames the directory of a log whose committed records the leader's log contradicts. Returns whether that was
 /// possible.
-pub(super) async fn set_diverged_aside<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
-    key: TopicPartition,
-    epoch: LeaderEpoch,
-) -> bool {
+pub(super) async fn set_diverged_aside(replicas: &Replicas, key: TopicPartition, epoch: LeaderEpoch) -> bool {
     let partition = replicas.node().name_of(key);
     // The epoch makes the name unique, so that an earlier renamed log isn't overwritten.
     match replicas.store().set_aside(key, &format!("diverged-{}", epoch.0)).await {
@@ -54,10 +49,7 @@ pub(super) async fn set_diverged_aside<B: BrokerRuntime>(
 ///
 /// Call this only at startup, when the metadata includes the registration of this process and so is newer than all
 /// local logs.
-pub(super) async fn set_strays_aside<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
-    found: BTreeSet<TopicPartition>,
-) {
+pub(super) async fn set_strays_aside(replicas: &Replicas, found: BTreeSet<TopicPartition>) {
     let (shards, this, me) = (replicas.node().shards(), replicas.node().shard_id(), replicas.node().id());
     let strays: Vec<_> = {
         let view = replicas.node().view().read();

@@ -2,7 +2,6 @@
 
 use super::reader::{Found, ReadError, Reader, Wanted};
 use super::replicas::Replicas;
-use crate::BrokerRuntime;
 use crate::log_access::{LogUsage, ShareLog, ShareRead};
 use futures_lite::future::BoxedLocal;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
@@ -17,15 +16,15 @@ use std::rc::Rc;
 const READ_OFFSETS_MAX: Offset = 1 << 16;
 
 /// The partitions of a shard, as its share partitions use them.
-pub(super) struct ShareLogs<B: BrokerRuntime> {
-    pub(super) replicas: Rc<Replicas<B>>,
-    pub(super) reader: Rc<Reader<B>>,
+pub(super) struct ShareLogs {
+    pub(super) replicas: Rc<Replicas>,
+    pub(super) reader: Rc<Reader>,
 }
 
 /// The offset of each abort marker, by the producer and the first offset of its transaction.
 type AbortMarkers = BTreeMap<(ringlog_base::ProducerId, Offset), Offset>;
 
-impl<B: BrokerRuntime> ShareLogs<B> {
+impl ShareLogs {
     async fn find(
         &self,
         key: TopicPartition,
@@ -41,7 +40,7 @@ impl<B: BrokerRuntime> ShareLogs<B> {
     }
 }
 
-impl<B: BrokerRuntime> ShareLog for ShareLogs<B> {
+impl ShareLog for ShareLogs {
     fn watch(&self, key: TopicPartition) -> Option<(LeaderEpoch, LogBounds)> {
         let mut partition = self
             .replicas

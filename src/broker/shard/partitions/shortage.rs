@@ -5,7 +5,6 @@
 //! replica stays (`docs/adr/0030-full-disks.md`).
 
 use super::replicas::Replicas;
-use crate::BrokerRuntime;
 use crate::log_format::PartitionList;
 use crate::message::{ToCoordinators, ToReplication};
 use crate::node::NodeContext;
@@ -13,7 +12,6 @@ use ringlog_base::TopicPartition;
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
 use ringlog_base::notify::Notify;
 use ringlog_cluster::Command;
-use ringlog_io::World;
 use ringlog_replica::ReplicaEvent;
 use ringlog_storage::{RETRY_PAUSE, StorageError};
 use std::collections::BTreeMap;
@@ -24,15 +22,15 @@ use std::time::Duration;
 /// same time. A new leader that can't flush its log would never learn which records are committed.
 const LEADER_DELAY: Duration = Duration::from_millis(200);
 
-pub(super) struct Shortage<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
-    replicas: Rc<Replicas<B>>,
+pub(super) struct Shortage {
+    node: Rc<NodeContext>,
+    replicas: Rc<Replicas>,
     /// A replica has run out of space or file descriptors.
     blocked: Notify,
 }
 
-impl<B: BrokerRuntime> Shortage<B> {
-    pub(super) fn new(replicas: &Rc<Replicas<B>>) -> Rc<Self> {
+impl Shortage {
+    pub(super) fn new(replicas: &Rc<Replicas>) -> Rc<Self> {
         Rc::new(Shortage {
             node: replicas.node().clone(),
             replicas: replicas.clone(),
@@ -110,10 +108,7 @@ impl<B: BrokerRuntime> Shortage<B> {
 }
 
 /// The blocked replicas that are in sync and can leave the ISR, because another replica is in sync too.
-fn leaving<B: BrokerRuntime>(
-    node: &NodeContext<B>,
-    blocked: &BTreeMap<TopicPartition, Duration>,
-) -> Vec<TopicPartition> {
+fn leaving(node: &NodeContext, blocked: &BTreeMap<TopicPartition, Duration>) -> Vec<TopicPartition> {
     let (view, me, now) = (node.view().read(), node.id(), node.world().mono());
     let leaves = |(key, since): &(&TopicPartition, &Duration)| {
         let entry = view.partition(**key).filter(|entry| entry.can_leave_isr(me));

@@ -4,9 +4,9 @@ use super::Partitions;
 use super::replicas::Replicas;
 use super::set_aside::is_replica;
 use super::truncation::end_truncation;
+use crate::FIRST_SHARD;
 use crate::message::{ToCoordinators, ToMetadata, ToPartitions, ToShares};
 use crate::node::NodeContext;
-use crate::{BrokerRuntime, FIRST_SHARD};
 use ringlog_base::memory::PoolKind;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_replica::ReplicaEvent;
@@ -17,7 +17,7 @@ use std::cell::Ref;
 use std::rc::Rc;
 
 /// Creates the engine of a shard.
-pub(super) fn new_store<B: BrokerRuntime>(node: &NodeContext<B>) -> LogStore<B::World> {
+pub(super) fn new_store(node: &NodeContext) -> LogStore {
     let broker = node.conf();
     let conf = StoreConf {
         dir: node.data_dir().join("log"),
@@ -40,7 +40,7 @@ pub(super) fn new_store<B: BrokerRuntime>(node: &NodeContext<B>) -> LogStore<B::
     LogStore::new(StoreSetup { world, conf, metrics, reserve, disk: node.disk().clone() })
 }
 
-impl<B: BrokerRuntime> LogOwner for Partitions<B> {
+impl LogOwner for Partitions {
     fn handle(self: Rc<Self>, event: StoreEvent<'_>) {
         match event {
             // Followers may fetch and flush these batches while this broker writes them.
@@ -101,7 +101,7 @@ impl<B: BrokerRuntime> LogOwner for Partitions<B> {
     }
 }
 
-impl<B: BrokerRuntime> Partitions<B> {
+impl Partitions {
     /// Replays the journals of all shards. Call this only on the first shard, before any log is opened.
     ///
     /// # Errors
@@ -117,8 +117,8 @@ impl<B: BrokerRuntime> Partitions<B> {
 }
 
 /// Feeds an event with an offset to each of some replicas, and delivers the effects.
-fn step_all<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
+fn step_all(
+    replicas: &Replicas,
     offsets: &[(TopicPartition, Offset)],
     event: impl Fn(Offset) -> ReplicaEvent,
 ) {
@@ -128,11 +128,7 @@ fn step_all<B: BrokerRuntime>(
 }
 
 /// Tells replicas what a flush has made durable, and delivers the effects.
-fn step_durable<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
-    ends: &[(TopicPartition, Offset)],
-    times: FlushTimes,
-) {
+fn step_durable(replicas: &Replicas, ends: &[(TopicPartition, Offset)], times: FlushTimes) {
     replicas.change_in_task(|table, pending| {
         for &(key, end) in ends {
             table.get_mut(key).into_iter().for_each(|partition| partition.flushed(end, times, pending));
@@ -141,7 +137,7 @@ fn step_durable<B: BrokerRuntime>(
 }
 
 /// Takes all replicas out of service, because the log directory has failed.
-fn fail_all<B: BrokerRuntime>(replicas: &Replicas<B>) {
+fn fail_all(replicas: &Replicas) {
     let (keys, mut out) = (replicas.keys(), replicas.node().outbox());
     replicas.change(&mut out, |table, pending| table.values_mut().for_each(|it| it.fail(pending)));
     out.send_local(ToShares::Resigned(keys.clone()));

@@ -2,7 +2,6 @@
 //! fetches or appends anything else.
 
 use super::replicas::Replicas;
-use crate::BrokerRuntime;
 use crate::message::{ToMetadata, ToReplication};
 use crate::outbox::Outbox;
 use ringlog_base::{Offset, TopicPartition};
@@ -11,12 +10,7 @@ use ringlog_storage::{LogState, Truncation};
 
 /// Tells a follower's state machine that its log has diverged from the leader's, and performs the truncation that
 /// the state machine decides on.
-pub(super) fn reconcile<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
-    key: TopicPartition,
-    event: ReplicaEvent,
-    out: &mut Outbox,
-) {
+pub(super) fn reconcile(replicas: &Replicas, key: TopicPartition, event: ReplicaEvent, out: &mut Outbox) {
     let effects =
         replicas.get_mut(key).filter(|it| it.state() != LogState::Offline).map(|mut it| it.step_alone(event));
     let Some(effects) = effects else { return };
@@ -46,7 +40,7 @@ pub(super) fn reconcile<B: BrokerRuntime>(
 }
 
 /// Removes the whole log, because the follower may have missed tombstones. The new log starts at offset `at`.
-pub(super) fn recopy<B: BrokerRuntime>(replicas: &Replicas<B>, key: TopicPartition, at: Offset) {
+pub(super) fn recopy(replicas: &Replicas, key: TopicPartition, at: Offset) {
     if let Some(suppressed) = replicas.node().may_log("recopy") {
         let name = replicas.node().name_of(key);
         let what = "this replica is further behind than delete.retention.ms, and copies the log again";
@@ -56,11 +50,7 @@ pub(super) fn recopy<B: BrokerRuntime>(replicas: &Replicas<B>, key: TopicPartiti
 }
 
 /// Tells a replica what was removed from its log, and lets a follower fetch again.
-pub(super) fn end_truncation<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
-    key: TopicPartition,
-    done: Option<Truncation>,
-) {
+pub(super) fn end_truncation(replicas: &Replicas, key: TopicPartition, done: Option<Truncation>) {
     let position = replicas.change_in_task(|table, pending| {
         let partition = table.get_mut(key)?;
         match done {

@@ -3,13 +3,13 @@
 use super::Peers;
 use super::introduction::{Caller, CallerStep};
 use super::link::{Call, CallResult, PeerLink};
+use crate::FIRST_SHARD;
 use crate::message::{PeerError, PeerLane, ToMetadata, ToPeers};
-use crate::{BrokerRuntime, FIRST_SHARD};
 use futures_lite::future::or;
 use ringlog_base::NodeId;
 use ringlog_base::limits::{DECODED_BYTES_MAX, FRAME_BYTES_MAX};
 use ringlog_cluster::{BrokerEntry, StuckFetch};
-use ringlog_io::{Encryption, FrameReader, FrameWriter, NetError, Stream, World};
+use ringlog_io::{Encryption, FrameReader, FrameWriter, Halves, NetError, Stream};
 use ringlog_metrics::incidents::IncidentKind;
 use ringlog_peer::{
     Hello, HelloCredentials, HelloReply, NodeProfile, PeerReply, PeerRequest, PeerRequestKind, ReplicaFetch,
@@ -54,11 +54,6 @@ const FIRST_PAUSE: Duration = Duration::from_millis(20);
 
 /// The maximum reconnect backoff.
 const LAST_PAUSE: Duration = Duration::from_millis(500);
-
-type StreamOf<B> = <<B as BrokerRuntime>::World as World>::Stream;
-
-/// The two halves of a connection.
-type HalvesOf<B> = (<StreamOf<B> as Stream>::Reader, <StreamOf<B> as Stream>::Writer);
 
 /// Why there is no connection to another node.
 enum ConnectError {
@@ -109,7 +104,7 @@ impl Backoff {
     }
 }
 
-impl<B: BrokerRuntime> Peers<B> {
+impl Peers {
     /// Sends a request to another node. The request is queued at once, so requests on the same `PeerLane` keep their
     /// order. The returned future waits for the reply.
     pub(super) fn call(
@@ -117,7 +112,7 @@ impl<B: BrokerRuntime> Peers<B> {
         to: NodeId,
         lane: PeerLane,
         request: &PeerRequest,
-    ) -> impl Future<Output = CallResult> + use<B> {
+    ) -> impl Future<Output = CallResult> + use<> {
         let (peers, link) = (self.clone(), self.link(to, lane));
         let (kind, timeout) = (request.kind(), self.timeout_for(request, lane));
         let now = self.node.world().mono();
@@ -312,7 +307,7 @@ impl<B: BrokerRuntime> Peers<B> {
     }
 
     /// Opens a connection, and verifies the identity of the node at the other end.
-    async fn connect(&self, to: NodeId) -> Result<HalvesOf<B>, (PeerError, String)> {
+    async fn connect(&self, to: NodeId) -> Result<Halves, (PeerError, String)> {
         let unknown = PeerError::UnknownAddress;
         let address = self.address_of(to).ok_or_else(|| (unknown, unknown.to_string()))?;
         let connected = match &self.node.conf().cluster.peer_tls {
@@ -341,7 +336,7 @@ impl<B: BrokerRuntime> Peers<B> {
     }
 
     /// Connects without TLS if the other node doesn't use it yet, or if one of the certificates is wrong.
-    async fn connect_preferring_tls(&self, to: NodeId, address: &str) -> Result<HalvesOf<B>, ConnectError> {
+    async fn connect_preferring_tls(&self, to: NodeId, address: &str) -> Result<Halves, ConnectError> {
         let why = match self.connect_to(to, address, Encryption::Tls).await {
             Err(error) if error.concerns_tls() => error,
             connected => return connected,
@@ -358,14 +353,14 @@ impl<B: BrokerRuntime> Peers<B> {
         to: NodeId,
         address: &str,
         encryption: Encryption,
-    ) -> Result<HalvesOf<B>, ConnectError> {
+    ) -> Result<Halves, ConnectError> {
         let connected = self.node.world().connect(address, encryption, CONNECT_TIMEOUT).await;
         let (mut reader, mut writer) = connected.map_err(ConnectError::Net)?.split();
         let late = async {
             self.node.world().sleep(CONNECT_TIMEOUT).await;
             Err(ConnectError::Net(NetError::TimedOut))
         };
-        or(self.introduce(to, &mut reader, &mut writer), late).await?;
+        or(self.introduce(to, &mut *reader, &mut *writer), late).await?;
         Ok((reader, writer))
     }
 
@@ -373,8 +368,8 @@ impl<B: BrokerRuntime> Peers<B> {
     async fn introduce(
         &self,
         to: NodeId,
-        reader: &mut impl FrameReader,
-        writer: &mut impl FrameWriter,
+        reader: &mut dyn FrameReader,
+        writer: &mut dyn FrameWriter,
     ) -> Result<(), ConnectError> {
         let (cluster_id, from) = (self.node.cluster_id().into(), self.node.id());
         let (profile, started_ms) = (self.node.profile(), self.started_ms);
@@ -397,7 +392,12 @@ impl<B: BrokerRuntime> Peers<B> {
     }
 
     /// Sends requests and receives replies until the connection breaks or is closed.
-    async fn exchange(&self, link: &PeerLink, mut reader: impl FrameReader, mut writer: impl FrameWriter) {
+    async fn exchange(
+        &self,
+        link: &PeerLink,
+        mut reader: Box<dyn FrameReader>,
+        mut writer: Box<dyn FrameWriter>,
+    ) {
         reader.report_progress(link.connected(self.node.world().mono()));
         let receive = async {
             while let Ok(frame) = reader.next(REPLY_BYTES_MAX, IDLE).await {
@@ -421,8 +421,8 @@ impl<B: BrokerRuntime> Peers<B> {
 }
 
 async fn greet(
-    reader: &mut impl FrameReader,
-    writer: &mut impl FrameWriter,
+    reader: &mut dyn FrameReader,
+    writer: &mut dyn FrameWriter,
     hello: Hello,
 ) -> Result<(HelloReply, NodeProfile), NetError> {
     let request = PeerRequest::Hello(hello);

@@ -2,13 +2,11 @@
 //! brokers. The node decides how a shard answers (`set_inquiry_handler`), because answers come from all parts.
 
 use super::Peers;
-use crate::BrokerRuntime;
 use crate::message::{PeerLane, ToPeers, ToRequests};
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_base::limits::INQUIRY_BYTES_MAX;
 use ringlog_base::{NodeId, ShardId, join_all};
-use ringlog_io::World;
 use ringlog_peer::query::{Answer, EncodedAnswer, Query};
 use ringlog_peer::{OperatorRequest, PeerReply, PeerRequest};
 use std::cell::RefCell;
@@ -26,7 +24,7 @@ type InquiryHandler = Rc<dyn Fn(&Query) -> Answer>;
 #[derive(Default)]
 pub(super) struct Inquiries(RefCell<Option<InquiryHandler>>);
 
-impl<B: BrokerRuntime> Peers<B> {
+impl Peers {
     /// Sets the function that answers queries about this shard.
     pub(crate) fn set_inquiry_handler(&self, answer: impl Fn(&Query) -> Answer + 'static) {
         *self.inquiries.0.borrow_mut() = Some(Rc::new(answer));

@@ -24,10 +24,10 @@ mod reachability;
 mod round_trips;
 mod serve;
 
+use super::FIRST_SHARD;
 use super::message::{PeerLane, TaskAnswer, ToMetadata, ToPeers};
 use super::node::NodeContext;
 use super::outbox::Outbox;
-use super::{BrokerRuntime, FIRST_SHARD};
 use callers::Callers;
 use inquiry::Inquiries;
 use introduction::PeerAuthentication;
@@ -36,7 +36,6 @@ use own_port::Ports;
 use reachability::{Reachability, ReachabilityNews};
 use ringlog_base::notify::Notify;
 use ringlog_base::{NodeId, Origin};
-use ringlog_io::World;
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_peer::NodeProfile;
@@ -49,8 +48,8 @@ use std::rc::Rc;
 type AddressOf = Rc<dyn Fn(NodeId) -> Option<String>>;
 
 /// This shard's connections to other nodes.
-pub(super) struct Peers<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
+pub(super) struct Peers {
+    node: Rc<NodeContext>,
     member_address: AddressOf,
     links: RefCell<BTreeMap<(NodeId, PeerLane), Rc<PeerLink>>>,
     inquiries: Inquiries,
@@ -68,8 +67,8 @@ pub(super) struct Peers<B: BrokerRuntime> {
     strangers: RefCell<VecDeque<Rc<Notify>>>,
 }
 
-impl<B: BrokerRuntime> Peers<B> {
-    pub(super) fn new(node: Rc<NodeContext<B>>, address_of: AddressOf) -> Rc<Self> {
+impl Peers {
+    pub(super) fn new(node: Rc<NodeContext>, address_of: AddressOf) -> Rc<Self> {
         Rc::new(Peers {
             started_ms: if node.is_first() { node.world().wall_ms() } else { 0 },
             callers: RefCell::default(),

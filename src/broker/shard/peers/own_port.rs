@@ -9,11 +9,10 @@
 //! address of its predecessor.
 
 use super::Peers;
+use crate::FIRST_SHARD;
 use crate::message::{PeerError, PeerLane, ToMetadata, ToPeers};
 use crate::outbox::Outbox;
-use crate::{BrokerRuntime, FIRST_SHARD};
 use ringlog_base::{NodeId, join_all};
-use ringlog_io::World;
 use ringlog_metrics::condition::Condition;
 use ringlog_peer::{PeerReply, PeerRequest};
 use std::cell::{Cell, RefCell};
@@ -87,7 +86,7 @@ impl OwnPort {
     }
 }
 
-impl<B: BrokerRuntime> Peers<B> {
+impl Peers {
     pub(crate) fn start(self: &Rc<Self>) {
         let cluster = &self.node.conf().cluster;
         if self.node.is_first() && cluster.has_peers() && cluster.roles.broker {

@@ -2,18 +2,18 @@
 
 use super::Peers;
 use super::introduction::Called;
+use crate::FIRST_SHARD;
 use crate::message::{
     ToBackup, ToInterBroker, ToMetadata, ToMirrors, ToPartitions, ToReplication, ToRequests, ToShares,
 };
 use crate::operation::by_owner;
-use crate::{BrokerRuntime, FIRST_SHARD};
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_base::NodeId;
 use ringlog_base::limits::{FRAME_BYTES_MAX, PEER_PIPELINE_MAX};
 use ringlog_base::notify::Notify;
 use ringlog_cluster::owner_shard;
-use ringlog_io::{FrameReader, FrameWriter, NetError, Stream, World};
+use ringlog_io::{FrameReader, FrameWriter, NetError, Stream};
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_peer::{Hello, HelloReply, NodeProfile, PeerReply, PeerRequest, read_request, write_reply};
 use ringlog_share::session_home;
@@ -86,9 +86,9 @@ impl Connection {
     }
 }
 
-impl<B: BrokerRuntime> Peers<B> {
+impl Peers {
     /// Serves another node's connection until either side ends it.
-    pub(crate) async fn serve(self: Rc<Self>, stream: <B::World as World>::Stream) {
+    pub(crate) async fn serve(self: Rc<Self>, stream: Box<dyn Stream>) {
         let address = stream.peer();
         let (mut reader, mut writer) = stream.split();
         let number = self.connections.replace(self.connections.get() + 1);
@@ -107,7 +107,7 @@ impl<B: BrokerRuntime> Peers<B> {
             stranger.notified().await;
             Err("too many others connect and say nothing".to_owned())
         };
-        let welcome = or(self.welcome(&mut reader, &mut writer, &connection), sent_away).await;
+        let welcome = or(self.welcome(&mut *reader, &mut *writer, &connection), sent_away).await;
         self.strangers.borrow_mut().retain(|other| !Rc::ptr_eq(other, &stranger));
         if let Ok(Some(why)) | Err(why) = &welcome {
             self.note_refusal(&connection, why);
@@ -115,11 +115,11 @@ impl<B: BrokerRuntime> Peers<B> {
         match welcome {
             Ok(None) => {
                 let received = async {
-                    if let Err(why) = self.receive_requests(&connection, &mut reader).await {
+                    if let Err(why) = self.receive_requests(&connection, &mut *reader).await {
                         report("peer", &why);
                     }
                 };
-                or(received, send_replies(&connection, &mut writer)).await;
+                or(received, send_replies(&connection, &mut *writer)).await;
                 connection.outgoing.take();
                 connection.note_sent(u64::MAX);
                 self.node
@@ -159,8 +159,8 @@ impl<B: BrokerRuntime> Peers<B> {
     /// Lets the other node introduce itself. Returns the reason if the connection is rejected.
     async fn welcome(
         &self,
-        reader: &mut impl FrameReader,
-        writer: &mut impl FrameWriter,
+        reader: &mut dyn FrameReader,
+        writer: &mut dyn FrameWriter,
         connection: &Connection,
     ) -> Result<Option<String>, String> {
         let mut called = Called::new(self.authentication());
@@ -209,7 +209,7 @@ impl<B: BrokerRuntime> Peers<B> {
     async fn receive_requests(
         self: &Rc<Self>,
         connection: &Rc<Connection>,
-        reader: &mut impl FrameReader,
+        reader: &mut dyn FrameReader,
     ) -> Result<(), String> {
         loop {
             connection.changed.until(|| connection.in_flight.get() < PEER_PIPELINE_MAX).await;
@@ -326,7 +326,7 @@ impl<B: BrokerRuntime> Peers<B> {
     }
 }
 
-async fn send_replies(connection: &Connection, writer: &mut impl FrameWriter) {
+async fn send_replies(connection: &Connection, writer: &mut dyn FrameWriter) {
     let mut pieces = Vec::new();
     loop {
         connection.changed.until(|| !connection.outgoing.borrow().is_empty()).await;

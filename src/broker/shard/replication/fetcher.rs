@@ -5,11 +5,9 @@ use super::follower_session::{NextFetch, Received, SessionKind};
 use super::leaders::Leader;
 use super::throttle::{Throttle, ThrottledSide};
 use super::{REPLICA_FETCH_BYTES_MAX, Replication};
-use crate::BrokerRuntime;
 use crate::message::{CopyResult, PeerError, ReplicaPosition, ToPartitions, ToPeers};
 use futures_lite::future::{or, poll_once};
 use ringlog_base::{BrokerEpoch, ErrorCode, TopicPartition};
-use ringlog_io::World;
 use ringlog_peer::{PeerReply, PeerRequest, ReplicaData, ReplicaFetch, ReplicaRead};
 use ringlog_replica::FetchPosition;
 use std::cell::LazyCell;
@@ -22,7 +20,7 @@ const ERROR_PAUSE: Duration = Duration::from_millis(20);
 /// Replaces `ERROR_PAUSE` if the leader's log is damaged.
 const DAMAGE_PAUSE: Duration = Duration::from_millis(200);
 
-impl<B: BrokerRuntime> Replication<B> {
+impl Replication {
     /// Fetches from one leader until the broker stops.
     pub(super) async fn fetch_task(self: Rc<Self>, leader: Rc<Leader>) {
         let world = self.node.world();
@@ -77,7 +75,7 @@ impl<B: BrokerRuntime> Replication<B> {
         }
     }
 
-    fn own_throttle(&self) -> Option<Throttle<B>> {
+    fn own_throttle(&self) -> Option<Throttle> {
         self.throttle(ThrottledSide::Follower, self.node.id())
     }
 

@@ -2,15 +2,15 @@
 //! together in the next request.
 
 use super::Replication;
+use crate::FIRST_SHARD;
 use crate::message::{FollowerMove, IsrDecision, ToMetadata, ToPartitions};
-use crate::{BrokerRuntime, FIRST_SHARD};
 use ringlog_base::{BrokerEpoch, ErrorCode, TopicPartition};
 use ringlog_cluster::{Command, CommandError, CommandOutcome, IsrChange};
 use ringlog_replica::IsrProposal;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-impl<B: BrokerRuntime> Replication<B> {
+impl Replication {
     pub(super) fn queue_proposals(&self, proposals: Vec<(TopicPartition, IsrProposal)>) {
         self.node.metrics().count_isr_proposals(proposals.len());
         self.proposals.borrow_mut().extend(proposals);

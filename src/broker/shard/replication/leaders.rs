@@ -4,11 +4,9 @@ use super::Replication;
 use super::follower_session::{FollowerSession, SessionKind};
 use super::review::Review;
 use super::window::WindowLimits;
-use crate::BrokerRuntime;
 use crate::log_format::{HumanDuration, PartitionList};
 use ringlog_base::notify::Notify;
 use ringlog_base::{NodeId, TopicPartition};
-use ringlog_io::World;
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -125,7 +123,7 @@ impl Leader {
     }
 }
 
-impl<B: BrokerRuntime> Replication<B> {
+impl Replication {
     /// Sets the leader of a replica here. Records that are on their way stay valid if leader and epoch are the same.
     pub(super) fn set_leader(self: &Rc<Self>, key: TopicPartition, id: Option<NodeId>) {
         for leader in self.leaders.borrow().values().filter(|leader| Some(leader.id) != id) {

@@ -28,7 +28,6 @@ mod tests;
 mod throttle;
 mod window;
 
-use super::BrokerRuntime;
 use super::message::ToReplication;
 use super::node::NodeContext;
 use super::outbox::Outbox;
@@ -36,7 +35,6 @@ use leaders::Leader;
 use reply_room::ReplyRoom;
 use ringlog_base::notify::Notify;
 use ringlog_base::{NodeId, TopicPartition};
-use ringlog_io::World;
 use ringlog_replica::IsrProposal;
 use serve::ServedSessions;
 use std::cell::{Cell, RefCell};
@@ -48,8 +46,8 @@ use throttle::RateBudgets;
 const REPLICA_FETCH_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The replication from and to this shard.
-pub(super) struct Replication<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
+pub(super) struct Replication {
+    node: Rc<NodeContext>,
     /// The brokers from which replicas here have fetched.
     leaders: RefCell<BTreeMap<NodeId, Rc<Leader>>>,
     /// The number of this shard's last fetch.
@@ -65,8 +63,8 @@ pub(super) struct Replication<B: BrokerRuntime> {
     budgets: RateBudgets,
 }
 
-impl<B: BrokerRuntime> Replication<B> {
-    pub(super) fn new(node: Rc<NodeContext<B>>) -> Rc<Self> {
+impl Replication {
+    pub(super) fn new(node: Rc<NodeContext>) -> Rc<Self> {
         Rc::new(Replication {
             node,
             leaders: RefCell::default(),

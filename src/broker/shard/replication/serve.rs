@@ -8,14 +8,12 @@ use super::follower_session::SessionKind;
 use super::leader_session::LeaderSession;
 use super::throttle::{Throttle, ThrottledSide};
 use super::{REPLICA_FETCH_BYTES_MAX, Replication};
-use crate::BrokerRuntime;
 use crate::message::{FetchEvent, ReadBudget, Wake};
 use crate::outbox::Outbox;
 use crate::rounds::{FetchRounds, unwatch};
 use futures_lite::future::or;
 use ringlog_base::notify::Notify;
 use ringlog_base::{NodeId, Origin, TopicPartition};
-use ringlog_io::World;
 use ringlog_peer::{PeerReply, ReplicaFetch, ReplicaFetchReply};
 use ringlog_replica::{Awaited, WaitingFetch};
 use std::cell::{Cell, RefCell};
@@ -80,8 +78,8 @@ struct Fetch {
 }
 
 /// The task of one session.
-struct SessionTask<B: BrokerRuntime> {
-    replication: Rc<Replication<B>>,
+struct SessionTask {
+    replication: Rc<Replication>,
     inbox: Rc<Inbox>,
     watcher: WaitingFetch,
     follower: NodeId,
@@ -93,7 +91,7 @@ struct SessionTask<B: BrokerRuntime> {
     waiting: VecDeque<Fetch>,
 }
 
-impl<B: BrokerRuntime> Replication<B> {
+impl Replication {
     /// Passes a fetch to its session. A fetch that continues no session ends the session before it.
     pub(super) fn take_fetch(
         self: &Rc<Self>,
@@ -180,7 +178,7 @@ impl<B: BrokerRuntime> Replication<B> {
     }
 }
 
-impl<B: BrokerRuntime> SessionTask<B> {
+impl SessionTask {
     async fn run(mut self) {
         let node = self.replication.node.clone();
         loop {
@@ -246,7 +244,7 @@ impl<B: BrokerRuntime> SessionTask<B> {
         });
     }
 
-    fn throttle(&self) -> Option<Throttle<B>> {
+    fn throttle(&self) -> Option<Throttle> {
         self.catches_up.then(|| self.replication.throttle(ThrottledSide::Leader, self.follower))?
     }
 
@@ -256,7 +254,7 @@ impl<B: BrokerRuntime> SessionTask<B> {
 
     /// Reads the partitions that are due, with records if there is a response of `bytes_max` for them. Returns whether
     /// another read may find more.
-    async fn read(&mut self, bytes_max: Option<usize>, throttle: Option<&Throttle<B>>) -> bool {
+    async fn read(&mut self, bytes_max: Option<usize>, throttle: Option<&Throttle>) -> bool {
         let may_send = |key| throttle.is_none_or(|throttle| !throttle.holds_back(key));
         let reads = self.session.next_reads(bytes_max.map(|_| may_send));
         if reads.is_empty() {
@@ -276,7 +274,7 @@ impl<B: BrokerRuntime> SessionTask<B> {
         self.session.take_replies(rounds.reads(), replies, bytes_max)
     }
 
-    fn respond(&mut self, fetch: Fetch, throttle: Option<&Throttle<B>>) {
+    fn respond(&mut self, fetch: Fetch, throttle: Option<&Throttle>) {
         self.waiting.pop_front();
         let Replication { node, reply_room, .. } = &*self.replication;
         let service_time = Some(node.world().mono().saturating_sub(fetch.arrived));
@@ -289,7 +287,7 @@ impl<B: BrokerRuntime> SessionTask<B> {
     }
 
     /// Waits until there may be something to read or to answer.
-    async fn wait(&self, without_room: Option<Fetch>, throttle: Option<&Throttle<B>>) {
+    async fn wait(&self, without_room: Option<Fetch>, throttle: Option<&Throttle>) {
         let (world, inbox) = (self.replication.node.world(), &self.inbox);
         let Some(fetch) = self.waiting.front() else {
             return inbox.changed.until(|| inbox.has_fetches()).await;

@@ -11,7 +11,6 @@
 //! an automatic reassignment. The metadata doesn't say who started a reassignment, so the rate applies to all of them.
 
 use super::Replication;
-use crate::BrokerRuntime;
 use crate::message::{RateKind, RateUse, ToReplication};
 use crate::node::NodeContext;
 use crate::rate_budget::RateBudget;
@@ -19,7 +18,6 @@ use ringlog_base::{NodeId, TopicId, TopicPartition};
 use ringlog_conf::{
     AUTO_BALANCE_KEY, AUTO_BALANCE_RATE_KEY, EffectiveConf, FOLLOWER_THROTTLE_KEY, LEADER_THROTTLE_KEY,
 };
-use ringlog_io::World;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind, Pause};
 use ringlog_peer::ReplicaData;
 use std::cell::RefCell;
@@ -85,8 +83,8 @@ struct RateLimit {
 }
 
 /// The throttle for one fetch. Rates and lists are read only once, because a fetch may have thousands of partitions.
-pub(super) struct Throttle<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
+pub(super) struct Throttle {
+    node: Rc<NodeContext>,
     /// The broker of the follower.
     replica: NodeId,
     limits: Vec<RateLimit>,
@@ -94,7 +92,7 @@ pub(super) struct Throttle<B: BrokerRuntime> {
     lists: RefCell<BTreeMap<TopicId, Listed>>,
 }
 
-impl<B: BrokerRuntime> Throttle<B> {
+impl Throttle {
     /// Whether any rate limit applies to a partition.
     pub(super) fn covers(&self, key: TopicPartition) -> bool {
         self.limits.iter().any(|limit| self.applies(limit.kind, key))
@@ -164,9 +162,9 @@ impl<B: BrokerRuntime> Throttle<B> {
     }
 }
 
-impl<B: BrokerRuntime> Replication<B> {
+impl Replication {
     /// The throttle for a fetch by `replica`. `None` if this broker has no rate limit.
-    pub(super) fn throttle(&self, side: ThrottledSide, replica: NodeId) -> Option<Throttle<B>> {
+    pub(super) fn throttle(&self, side: ThrottledSide, replica: NodeId) -> Option<Throttle> {
         let view = self.node.view().read();
         let settings = self.node.settings(&view);
         let rate = |key| settings.dynamic_value(key)?.parse::<u64>().ok();

@@ -3,7 +3,6 @@
 
 use super::Requests;
 use super::connection::Ticket;
-use crate::BrokerRuntime;
 use crate::outbox::Outbox;
 use bytes::Bytes;
 use ringlog_api::{Client, PlanContinuation, RequestHeader, is_served};
@@ -146,7 +145,7 @@ impl Identity {
     ///
     /// # Errors
     /// The connection has to be closed, for this reason.
-    pub(super) fn admit(&self, header: &RequestHeader, world: &impl World) -> Result<(), &'static str> {
+    pub(super) fn admit(&self, header: &RequestHeader, world: &World) -> Result<(), &'static str> {
         let Some(session) = &self.session else { return Ok(()) };
         let RequestHeader { api_key, version, .. } = *header;
         session.borrow_mut().admit(api_key, is_served(api_key, version), world.mono())
@@ -196,7 +195,7 @@ impl fmt::Debug for Identity {
     }
 }
 
-impl<B: BrokerRuntime> Requests<B> {
+impl Requests {
     /// Processes a client's SASL message, and continues the request when the result is known.
     pub(super) fn authenticate(
         self: &Rc<Self>,

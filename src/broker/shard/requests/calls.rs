@@ -3,7 +3,6 @@
 use super::Requests;
 use super::connection::{Connection, Ticket};
 use super::pauses::Awaited;
-use crate::BrokerRuntime;
 use crate::message::{BrokerCalls, ToInterBroker, ToRequests, Waited};
 use crate::operation::{CallSets, CallingPart, Operation};
 use crate::outbox::Outbox;
@@ -123,7 +122,7 @@ impl PendingCalls {
     }
 }
 
-impl<B: BrokerRuntime> Requests<B> {
+impl Requests {
     /// Sends a request's calls to the shards of this broker, and continues the request when all calls have replies.
     /// Returns whether any call concerns this shard.
     pub(super) fn ask<O: Operation<Reply: CallReply>>(

@@ -16,7 +16,6 @@ use super::share::ShareState;
 use super::trace::TracedRequest;
 use super::turns::CostEstimate;
 use super::usage::{ClientTraffic, Usage};
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use bytes::Bytes;
 use futures_lite::future::or;
@@ -233,23 +232,13 @@ impl Connection {
     }
 
     /// Reports why the broker ends the connection. Only the first reason counts.
-    pub(super) fn report_end<B: BrokerRuntime>(
-        &self,
-        node: &NodeContext<B>,
-        cause: DisconnectReason,
-        reason: &str,
-    ) {
+    pub(super) fn report_end(&self, node: &NodeContext, cause: DisconnectReason, reason: &str) {
         if !self.end_reported.replace(true) {
             note_end(node, self, cause, reason);
         }
     }
 
-    pub(super) fn close_for<B: BrokerRuntime>(
-        &self,
-        node: &NodeContext<B>,
-        cause: DisconnectReason,
-        reason: &str,
-    ) {
+    pub(super) fn close_for(&self, node: &NodeContext, cause: DisconnectReason, reason: &str) {
         self.report_end(node, cause, reason);
         self.close();
     }
@@ -264,7 +253,7 @@ impl Connection {
         self.throttled_until.update(|until| until.max(Some(end)));
     }
 
-    pub(super) async fn wait_while_throttled(&self, world: &impl World) {
+    pub(super) async fn wait_while_throttled(&self, world: &World) {
         while let Some(until) = self.throttled_until.get() {
             let pause = until.saturating_sub(world.mono());
             if pause.is_zero() || self.is_abandoned() {
@@ -423,12 +412,7 @@ impl Ticket {
     }
 
     /// Closes the connection, because the request can't be served.
-    pub(super) fn close_connection<B: BrokerRuntime>(
-        &self,
-        node: &NodeContext<B>,
-        cause: DisconnectReason,
-        reason: &str,
-    ) {
+    pub(super) fn close_connection(&self, node: &NodeContext, cause: DisconnectReason, reason: &str) {
         let RequestHeader { api_key, version, .. } = **self.request;
         self.connection.close_for(node, cause, &format!("{reason} (API {api_key}, version {version})"));
     }

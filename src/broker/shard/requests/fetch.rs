@@ -3,7 +3,6 @@
 use super::connection::{Connection, Ticket};
 use super::quotas::Quotas;
 use super::response_memory::BatchMemory;
-use crate::BrokerRuntime;
 use crate::message::{FetchEvent, ReadBudget, Wake};
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
@@ -12,7 +11,6 @@ use futures_lite::future::or;
 use ringlog_api::{FetchContinuation, FetchPlan};
 use ringlog_base::TopicPartition;
 use ringlog_base::notify::Notify;
-use ringlog_io::World;
 use ringlog_metrics::Stage;
 use ringlog_replica::call::{Deferral, ReadOp, ReadReply};
 use ringlog_replica::{Awaited, WaitingFetch};
@@ -92,9 +90,9 @@ impl FetchState {
 }
 
 /// Fetches of clients on this shard that have no response yet.
-pub(super) struct Fetches<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
-    quotas: Rc<Quotas<B>>,
+pub(super) struct Fetches {
+    node: Rc<NodeContext>,
+    quotas: Rc<Quotas>,
     table: RefCell<Table>,
     /// Notified when a fetch has an earlier deadline than all others.
     earlier_deadline: Notify,
@@ -253,8 +251,8 @@ fn next_in_turn(replies: &[ReadReply], reads: &[(TopicPartition, ReadOp)]) -> Op
     replies.iter().zip(reads).skip(1).find(|(reply, (_, op))| has_waited(reply, op)).map(|(_, (key, _))| *key)
 }
 
-impl<B: BrokerRuntime> Fetches<B> {
-    pub(super) fn new(node: Rc<NodeContext<B>>, quotas: Rc<Quotas<B>>) -> Self {
+impl Fetches {
+    pub(super) fn new(node: Rc<NodeContext>, quotas: Rc<Quotas>) -> Self {
         Fetches { node, quotas, table: RefCell::default(), earlier_deadline: Notify::default() }
     }
 

@@ -2,7 +2,6 @@
 
 use super::Requests;
 use super::connection::{Connection, Ticket};
-use crate::BrokerRuntime;
 use ringlog_api::{Plan, PlanContinuation};
 use ringlog_base::job::{Job, RunningJob};
 use ringlog_io::World;
@@ -22,7 +21,7 @@ const CONVERTED_BYTES_MIN: usize = 16 * 1024 * 1024;
 pub(super) struct Tasks(Rc<()>);
 
 impl Tasks {
-    pub(super) fn spawn(&self, world: &impl World, work: impl Future<Output = ()> + 'static) {
+    pub(super) fn spawn(&self, world: &World, work: impl Future<Output = ()> + 'static) {
         let counted = self.0.clone();
         world.spawn(async move {
             work.await;
@@ -33,7 +32,7 @@ impl Tasks {
     /// Like `spawn`, but the connection reads no further request until the task has ended.
     pub(super) fn spawn_job(
         &self,
-        world: &impl World,
+        world: &World,
         connection: Rc<Connection>,
         work: impl Future<Output = ()> + 'static,
     ) {
@@ -51,7 +50,7 @@ impl Tasks {
     }
 }
 
-impl<B: BrokerRuntime> Requests<B> {
+impl Requests {
     /// Runs a request's job, and then continues the request. The connection reads no further request until this one has
     /// made its calls, so that a producer's batches keep their order.
     pub(super) fn begin_job(

@@ -3,13 +3,11 @@
 
 use super::authentication::Identity;
 use super::password_queue::PasswordQueue;
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_base::limits::USER_BYTES_MAX;
 use ringlog_conf::{Listener, SecurityProtocol};
-use ringlog_io::World;
 use ringlog_peer::query::{OperatorProof, OperatorRefusal};
 use ringlog_security::acl::{AclOperation, Authorizer, CLUSTER_NAME, ResourceType};
 use ringlog_security::delegation::{IssuedTokens, TokenKeys};
@@ -23,8 +21,8 @@ use std::rc::Rc;
 /// would block logins.
 const TOKEN_DERIVATIONS_MAX: usize = 50;
 
-pub(crate) struct Logins<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
+pub(crate) struct Logins {
+    node: Rc<NodeContext>,
     /// The rules that map certificates to principals, for each listener with certificate authentication.
     subject_rules: Vec<Option<Rc<SubjectRules>>>,
     /// `None` before the first login with a password.
@@ -47,8 +45,8 @@ fn shortened(principal: &Principal) -> &str {
     &text[..text.floor_char_boundary(text.len() - principal.name().len() + USER_BYTES_MAX)]
 }
 
-impl<B: BrokerRuntime> Logins<B> {
-    pub(super) fn new(node: Rc<NodeContext<B>>) -> Self {
+impl Logins {
+    pub(super) fn new(node: Rc<NodeContext>) -> Self {
         let subject_rules = node.conf().net.listeners.iter().map(subject_rules).collect();
         let (recent, password_queue, token_derivations) = Default::default();
         Logins { node, subject_rules, recent, password_queue, token_derivations }
@@ -132,7 +130,7 @@ impl<B: BrokerRuntime> Logins<B> {
     }
 
     /// Derives the keys of a new delegation token on another thread. `None` if too many derivations wait.
-    pub(super) fn derive_token_keys(&self, hmac: Bytes) -> Option<impl Future<Output = TokenKeys> + use<B>> {
+    pub(super) fn derive_token_keys(&self, hmac: Bytes) -> Option<impl Future<Output = TokenKeys> + use<>> {
         let waiting = Rc::strong_count(&self.token_derivations) - 1;
         let (counted, node) = (self.token_derivations.clone(), self.node.clone());
         (waiting < TOKEN_DERIVATIONS_MAX).then_some(async move {

@@ -31,7 +31,6 @@ mod trace;
 mod turns;
 mod usage;
 
-use super::BrokerRuntime;
 use super::message::{TaskAnswer, ToMirrors, ToRequests};
 use super::node::NodeContext;
 use super::outbox::Outbox;
@@ -47,7 +46,7 @@ use ringlog_base::limits::SMALL_REQUEST_BYTES_MAX;
 use ringlog_base::memory::PoolKind;
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_group::call::GroupOp;
-use ringlog_io::{TimeSlice, World};
+use ringlog_io::TimeSlice;
 use ringlog_metrics::{DisconnectReason, Stage};
 use ringlog_replica::call::PartitionCall;
 use ringlog_storage::AppendRoom;
@@ -63,18 +62,18 @@ const PRODUCE: i16 = 0;
 const PLANNED_WITHOUT_PAUSE_BYTES_MAX: usize = 512 * 1024;
 
 /// The connections of this shard, and their requests.
-pub(super) struct Requests<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
+pub(super) struct Requests {
+    node: Rc<NodeContext>,
     append_room: AppendRoom,
     memory: Rc<response_memory::Budget>,
-    planner: planner::Planner<B>,
+    planner: planner::Planner,
     calls: calls::PendingCalls,
-    fetches: Fetches<B>,
+    fetches: Fetches,
     tasks: jobs::Tasks,
     turns: turns::Turns,
-    quotas: Rc<Quotas<B>>,
-    holds: quota_holds::QuotaHolds<B>,
-    logins: Logins<B>,
+    quotas: Rc<Quotas>,
+    holds: quota_holds::QuotaHolds,
+    logins: Logins,
     sasl_connections: revocation::SaslConnections,
     share_connections: share::ShareConnections,
     usage: usage::Usage,
@@ -82,8 +81,8 @@ pub(super) struct Requests<B: BrokerRuntime> {
     tracer: trace::Tracer,
 }
 
-impl<B: BrokerRuntime> Requests<B> {
-    pub(super) fn new(node: Rc<NodeContext<B>>, append_room: AppendRoom) -> Rc<Self> {
+impl Requests {
+    pub(super) fn new(node: Rc<NodeContext>, append_room: AppendRoom) -> Rc<Self> {
         let response_bytes = node.conf().memory.response_bytes / usize::from(node.shards());
         let memory = response_memory::Budget::new(response_bytes, node.pool(PoolKind::LargeBatches).clone());
         let quotas = Quotas::new(node.clone());
@@ -147,7 +146,7 @@ impl<B: BrokerRuntime> Requests<B> {
         &self.tracer
     }
 
-    pub(super) fn logins(&self) -> &Logins<B> {
+    pub(super) fn logins(&self) -> &Logins {
         &self.logins
     }
 

@@ -2,7 +2,6 @@
 //! habits of producers. All tables have a fixed size.
 
 use super::connection::{Connection, Ticket};
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use ringlog_api::api_name;
 use ringlog_base::{ErrorCode, ProducerId, TopicId};
@@ -46,12 +45,7 @@ struct Writer {
 
 impl ProducerHabits {
     /// Looks at the batches of a Produce request.
-    pub(super) fn observe<B: BrokerRuntime>(
-        &self,
-        node: &NodeContext<B>,
-        ticket: &Ticket,
-        calls: &[PartitionCall],
-    ) {
+    pub(super) fn observe(&self, node: &NodeContext, ticket: &Ticket, calls: &[PartitionCall]) {
         let now = node.now();
         for (nth, call) in calls.iter().enumerate() {
             let PartitionOp::Produce(op) = &call.op else { continue };
@@ -115,17 +109,14 @@ impl ProducerHabits {
 }
 
 /// After how long a topic deletes records by the timestamps of their producers. `None` if it never does.
-fn retention_ms<B: BrokerRuntime>(node: &NodeContext<B>, topic: TopicId) -> Option<i64> {
+fn retention_ms(node: &NodeContext, topic: TopicId) -> Option<i64> {
     let view = node.view().read();
     let conf = TopicConf::check(&view.topic_by_id(topic)?.configs, &node.settings(&view)).ok()?;
     conf.retention_ms.filter(|_| conf.cleanup_delete && !conf.log_append_time)
 }
 
 /// Remembers the first request of a connection.
-pub(super) fn note_connection<B: BrokerRuntime>(
-    node: &NodeContext<B>,
-    Ticket { request, connection, .. }: &Ticket,
-) {
+pub(super) fn note_connection(node: &NodeContext, Ticket { request, connection, .. }: &Ticket) {
     if !connection.is_console() {
         let client = request.client_id.as_deref().unwrap_or_default();
         node.note(
@@ -136,12 +127,7 @@ pub(super) fn note_connection<B: BrokerRuntime>(
 }
 
 /// Counts the reason for which the broker ends a connection, and logs it unless there are too many.
-pub(super) fn note_end<B: BrokerRuntime>(
-    node: &NodeContext<B>,
-    connection: &Connection,
-    cause: DisconnectReason,
-    reason: &str,
-) {
+pub(super) fn note_end(node: &NodeContext, connection: &Connection, cause: DisconnectReason, reason: &str) {
     node.metrics().count_disconnect(cause);
     if let Some(kind) = incident_of_end(cause) {
         node.note(kind, IncidentKey { host: &connection.host(), what: reason, ..IncidentKey::default() });
@@ -168,7 +154,7 @@ fn incident_of_end(cause: DisconnectReason) -> Option<IncidentKind> {
 }
 
 /// Remembers the errors of a response.
-pub(super) fn note_errors<B: BrokerRuntime>(node: &NodeContext<B>, ticket: &Ticket, errors: &[(i16, u32)]) {
+pub(super) fn note_errors(node: &NodeContext, ticket: &Ticket, errors: &[(i16, u32)]) {
     for error in errors.iter().filter_map(|(code, _)| ErrorCode::from_code(*code)) {
         if let Some(kind) = incident_of(error).filter(|_| !ticket.connection.is_console()) {
             note(node, ticket, kind, error.name(), ticket.request.topic());
@@ -176,8 +162,8 @@ pub(super) fn note_errors<B: BrokerRuntime>(node: &NodeContext<B>, ticket: &Tick
     }
 }
 
-fn note<B: BrokerRuntime>(
-    node: &NodeContext<B>,
+fn note(
+    node: &NodeContext,
     Ticket { request, .. }: &Ticket,
     kind: IncidentKind,
     what: &str,

@@ -5,7 +5,6 @@ use super::Requests;
 use super::connection::{Connection, Ticket};
 use super::request_memory::RequestMemory;
 use super::response_memory::{BatchMemory, ResponseMemory};
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use futures_lite::future::{or, poll_once};
@@ -42,12 +41,12 @@ pub(super) enum Awaited {
 }
 
 /// Continues a paused request.
-type Continuation<B> = Box<dyn FnOnce(&Rc<Requests<B>>, Ticket, &mut Outbox)>;
+type Continuation = Box<dyn FnOnce(&Rc<Requests>, Ticket, &mut Outbox)>;
 
-impl<B: BrokerRuntime> Requests<B> {
+impl Requests {
     /// Continues a request in a task, when it is the connection's turn. The connection's next request waits until then,
     /// so batches keep their order.
-    pub(super) fn pause(self: &Rc<Self>, ticket: Ticket, awaited: Awaited, then: Continuation<B>) {
+    pub(super) fn pause(self: &Rc<Self>, ticket: Ticket, awaited: Awaited, then: Continuation) {
         let (this, connection) = (self.clone(), ticket.connection.clone());
         self.tasks.spawn_job(self.node.world(), connection.clone(), async move {
             this.node.world().yield_now().await;
@@ -86,7 +85,7 @@ impl<B: BrokerRuntime> Requests<B> {
 }
 
 /// Returns the request's place in the line for memory, if it has one.
-async fn wait_for(world: &impl World, awaited: Awaited, ticket: &Ticket) -> Option<Place> {
+async fn wait_for(world: &World, awaited: Awaited, ticket: &Ticket) -> Option<Place> {
     let (memory, request) = (ticket.connection.memory(), &ticket.request);
     match awaited {
         Awaited::Nothing => return None,
@@ -111,14 +110,14 @@ async fn wait_for(world: &impl World, awaited: Awaited, ticket: &Ticket) -> Opti
 }
 
 /// Waits until a user has memory for a response. The caller keeps the place until its request has started.
-pub(super) async fn wait_for_memory(world: &impl World, memory: &ResponseMemory) -> Place {
+pub(super) async fn wait_for_memory(world: &World, memory: &ResponseMemory) -> Place {
     during_shortage(world, memory.wait_for_room()).await
 }
 
 /// Waits behind the user's earlier fetches until the memory for a first batch is reserved. `None` if the client has
 /// gone.
 pub(super) async fn wait_for_batch_memory(
-    world: &impl World,
+    world: &World,
     connection: &Connection,
     bytes: usize,
 ) -> Option<BatchMemory> {
@@ -141,7 +140,7 @@ pub(super) async fn wait_for_batch_memory(
 
 /// Runs a wait for memory. If it takes long, clients that receive nothing at all are disconnected sooner than usual,
 /// because they may hold the memory.
-async fn during_shortage<T>(world: &impl World, wait: impl Future<Output = T>) -> T {
+async fn during_shortage<T>(world: &World, wait: impl Future<Output = T>) -> T {
     let report = async {
         loop {
             world.sleep(PATIENCE).await;
@@ -152,10 +151,7 @@ async fn during_shortage<T>(world: &impl World, wait: impl Future<Output = T>) -
 }
 
 /// Sends commands to the active controller a few at a time, so that the controller can do other work in between.
-pub(super) async fn command_in_steps<B: BrokerRuntime>(
-    node: &NodeContext<B>,
-    commands: Vec<Command>,
-) -> Vec<CommandOutcome> {
+pub(super) async fn command_in_steps(node: &NodeContext, commands: Vec<Command>) -> Vec<CommandOutcome> {
     let count = commands.len();
     let (mut commands, mut outcomes) = (commands.into_iter(), Vec::with_capacity(count));
     loop {

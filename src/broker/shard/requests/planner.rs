@@ -5,13 +5,11 @@ use super::PRODUCE;
 use super::connection::Ticket;
 use super::quotas::Quotas;
 use super::trace::TracedRequest;
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use ringlog_api::{Context, FetchSessions, ProducerIdBlock, RefusedOperations, RequestHeader, api_name};
 use ringlog_base::limits::DECODED_BYTES_MAX;
 use ringlog_base::memory::PoolKind;
 use ringlog_group::OFFSETS_TOPIC;
-use ringlog_io::World;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_wire::Reader;
 use std::cell::{OnceCell, RefCell};
@@ -20,15 +18,15 @@ use std::rc::Rc;
 /// A shorter request can't name enough groups to reach its memory limit.
 const MANY_ELEMENTS_BYTES_MIN: usize = 32 * 1024;
 
-pub(super) struct Planner<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
-    quotas: Rc<Quotas<B>>,
+pub(super) struct Planner {
+    node: Rc<NodeContext>,
+    quotas: Rc<Quotas>,
     sessions: RefCell<FetchSessions>,
     producer_ids: RefCell<ProducerIdBlock>,
 }
 
-impl<B: BrokerRuntime> Planner<B> {
-    pub(super) fn new(node: Rc<NodeContext<B>>, quotas: Rc<Quotas<B>>) -> Self {
+impl Planner {
+    pub(super) fn new(node: Rc<NodeContext>, quotas: Rc<Quotas>) -> Self {
         let sessions =
             FetchSessions::new(node.conf().memory.fetch_session_bytes / usize::from(node.shards()));
         Planner { node, quotas, sessions: sessions.into(), producer_ids: RefCell::default() }
@@ -98,7 +96,7 @@ impl<B: BrokerRuntime> Planner<B> {
     }
 }
 
-fn log_refused<B: BrokerRuntime>(node: &NodeContext<B>, ticket: &Ticket, refused: &RefusedOperations) {
+fn log_refused(node: &NodeContext, ticket: &Ticket, refused: &RefusedOperations) {
     let header: &RequestHeader = &ticket.request;
     let (principal, host) = (header.client.principal.as_str(), header.client.host.as_str());
     let (operation, resource) = (refused.operation.name(), refused.resource.name());

@@ -12,11 +12,9 @@
 use super::PRODUCE;
 use super::connection::Connection;
 use super::quotas::{Quotas, THROTTLE_FOR_TIME_MS_MAX};
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use bytes::Bytes;
 use ringlog_api::{RequestHeader, is_throttled_after_mutations};
-use ringlog_io::World;
 use ringlog_security::quota::{Limit, QuotaKey};
 use ringlog_wire::Reader;
 use std::cell::Cell;
@@ -76,15 +74,15 @@ impl Drop for HeldBytes<'_> {
     }
 }
 
-pub(super) struct QuotaHolds<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
-    quotas: Rc<Quotas<B>>,
+pub(super) struct QuotaHolds {
+    node: Rc<NodeContext>,
+    quotas: Rc<Quotas>,
     /// The memory of the requests that are held.
     held_bytes: Cell<usize>,
 }
 
-impl<B: BrokerRuntime> QuotaHolds<B> {
-    pub(super) fn new(node: Rc<NodeContext<B>>, quotas: Rc<Quotas<B>>) -> Self {
+impl QuotaHolds {
+    pub(super) fn new(node: Rc<NodeContext>, quotas: Rc<Quotas>) -> Self {
         QuotaHolds { node, quotas, held_bytes: Cell::new(0) }
     }
 

@@ -16,11 +16,9 @@
 use super::PRODUCE;
 use super::connection::{Connection, Ticket};
 use super::trace::TracedRequest;
-use crate::BrokerRuntime;
 use crate::message::ToRequests;
 use crate::node::NodeContext;
 use ringlog_api::{RequestHeader, Response};
-use ringlog_io::World;
 use ringlog_metrics::DisconnectReason;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind, Pause};
 use ringlog_security::quota::{Limit, MeterId, Meters, QuotaKey};
@@ -57,8 +55,8 @@ pub(super) const SHARE_FETCH: i16 = 78;
 const METADATA: i16 = 3;
 
 /// What clients have used of their quotas.
-pub(super) struct Quotas<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
+pub(super) struct Quotas {
+    node: Rc<NodeContext>,
     meters: RefCell<Meters>,
     /// The usage that hasn't been reported to the other shards yet.
     unreported: RefCell<BTreeMap<MeterId, (Limit, f64)>>,
@@ -78,8 +76,8 @@ fn consumer_throttle_ms(exceeded_ms: u64, withheld: u32) -> u64 {
     }
 }
 
-impl<B: BrokerRuntime> Quotas<B> {
-    pub(super) fn new(node: Rc<NodeContext<B>>) -> Rc<Self> {
+impl Quotas {
+    pub(super) fn new(node: Rc<NodeContext>) -> Rc<Self> {
         Rc::new(Quotas { node, meters: RefCell::default(), unreported: RefCell::default() })
     }
 

@@ -2,7 +2,6 @@
 //! next request: by then a new user may have the same name, and a waiting fetch would still get records.
 
 use super::connection::Connection;
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use ringlog_metrics::DisconnectReason;
 use ringlog_security::sasl::Revocation;
@@ -34,7 +33,7 @@ impl SaslConnections {
         Listed { list: self, slot }
     }
 
-    pub(super) fn revoke<B: BrokerRuntime>(&self, node: &NodeContext<B>, revocation: &Revocation) {
+    pub(super) fn revoke(&self, node: &NodeContext, revocation: &Revocation) {
         for connection in
             self.slots.borrow().iter().flatten().filter(|it| it.identity().is_revoked(revocation))
         {

@@ -7,7 +7,6 @@ use super::gate::{Conditions, Frame, Step, Wait, next_step};
 use super::pauses::wait_for_memory;
 use super::quota_holds::FirstRequests;
 use super::trace::TracedRequest;
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use bytes::Bytes;
@@ -40,7 +39,7 @@ fn host_of(peer: &str) -> Str {
     host.trim_start_matches('[').trim_end_matches(']').into()
 }
 
-async fn time_out(world: &impl World, after: Duration) -> Result<Bytes, NetError> {
+async fn time_out(world: &World, after: Duration) -> Result<Bytes, NetError> {
     world.sleep(after).await;
     Err(NetError::TimedOut)
 }
@@ -54,10 +53,10 @@ struct Received {
 }
 
 /// The task that receives the requests of a connection. It does what `gate::next_step` decides.
-struct Receiver<'a, B: BrokerRuntime, R> {
-    requests: &'a Rc<Requests<B>>,
+struct Receiver<'a> {
+    requests: &'a Rc<Requests>,
     connection: &'a Rc<Connection>,
-    reader: R,
+    reader: Box<dyn FrameReader>,
     frame: Option<Received>,
     /// Whether the last request that has started wasn't a Produce request.
     runs_alone: bool,
@@ -71,7 +70,7 @@ struct Receiver<'a, B: BrokerRuntime, R> {
 
 /// Closes a connection that can't be read because unwritten records fill the memory, once other brokers have taken over.
 /// The client would otherwise wait for its request timeout before it looks for the new leaders.
-async fn close_if_disk_hangs<B: BrokerRuntime>(node: &NodeContext<B>, connection: &Connection) {
+async fn close_if_disk_hangs(node: &NodeContext, connection: &Connection) {
     const PAUSE: Duration = Duration::from_millis(500);
     loop {
         node.world().sleep(PAUSE).await;
@@ -81,7 +80,7 @@ async fn close_if_disk_hangs<B: BrokerRuntime>(node: &NodeContext<B>, connection
     }
 }
 
-impl<B: BrokerRuntime, R: FrameReader> Receiver<'_, B, R> {
+impl Receiver<'_> {
     /// Returns the error that has ended the connection, if there is one.
     async fn run(mut self) -> Option<NetError> {
         loop {
@@ -207,9 +206,9 @@ impl<B: BrokerRuntime, R: FrameReader> Receiver<'_, B, R> {
     }
 }
 
-impl<B: BrokerRuntime> Requests<B> {
+impl Requests {
     /// Serves one connection until either side ends it.
-    pub(crate) async fn serve(self: Rc<Self>, stream: <B::World as World>::Stream, listener: usize) {
+    pub(crate) async fn serve(self: Rc<Self>, stream: Box<dyn Stream>, listener: usize) {
         let peer = stream.peer();
         let identity = self.logins.new_identity(host_of(&peer), listener);
         let connection = Connection::new(peer, identity, &self.memory);
@@ -267,7 +266,7 @@ impl<B: BrokerRuntime> Requests<B> {
     ///
     /// The connection itself ends when the `Receiver` reaches the end of the stream. So Produce requests that were
     /// sent before the hang-up are still appended, which producers with acks=0 rely on.
-    async fn watch_client(&self, connection: &Connection, watch: impl PeerWatch) -> Option<NetError> {
+    async fn watch_client(&self, connection: &Connection, watch: Box<dyn PeerWatch>) -> Option<NetError> {
         // The client's FIN may be queued behind unread requests. Answering the waiting fetch reveals the hang-up,
         // because a closed socket replies with a reset.
         let end_blocking_fetches = async {
@@ -352,7 +351,7 @@ impl<B: BrokerRuntime> Requests<B> {
     }
 
     /// Sends responses in order until the connection ends.
-    async fn send_responses(self: Rc<Self>, connection: Rc<Connection>, mut writer: impl FrameWriter) {
+    async fn send_responses(self: Rc<Self>, connection: Rc<Connection>, mut writer: Box<dyn FrameWriter>) {
         let mut out = Outgoing::default();
         loop {
             let bytes = connection.begin_send(&mut out).await;

@@ -8,7 +8,6 @@ use super::connection::{Connection, Ticket};
 use super::pauses::{wait_for_batch_memory, wait_for_memory};
 use super::quotas::Quotas;
 use super::response_memory::BatchMemory;
-use crate::BrokerRuntime;
 use crate::message::{ShareAttempt, ShareAttempted, ToShares};
 use crate::node::NodeContext;
 use crate::operation::by_owner;
@@ -16,7 +15,6 @@ use crate::outbox::Outbox;
 use ringlog_api::{PlanContinuation, ShareFetchPlan, ShareFetched};
 use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_base::{Call, Origin, ShardId, TopicPartition};
-use ringlog_io::World;
 use ringlog_metrics::Stage;
 use ringlog_share::Demand;
 use ringlog_share::call::{ShareMember, ShareOp, ShareOpReply};
@@ -44,7 +42,7 @@ impl ShareState {
     }
 
     /// Ends the wait of the connection's fetch, as if its time were over.
-    pub(super) fn stop_waiting<B: BrokerRuntime>(&self, node: &NodeContext<B>) {
+    pub(super) fn stop_waiting(&self, node: &NodeContext) {
         if let Some(number) = self.wake.get() {
             self.is_hurried.set(true);
             node.deliver_answer(number, ().into());
@@ -62,7 +60,7 @@ impl ShareState {
 pub(super) struct ShareConnections(RefCell<BTreeMap<u64, Rc<Connection>>>);
 
 impl ShareConnections {
-    fn name<B: BrokerRuntime>(&self, connection: &Rc<Connection>, node: &NodeContext<B>) -> Origin {
+    fn name(&self, connection: &Rc<Connection>, node: &NodeContext) -> Origin {
         connection.share().name.get().unwrap_or_else(|| {
             let name = node.unique_origin();
             connection.share().name.set(Some(name));
@@ -72,25 +70,20 @@ impl ShareConnections {
     }
 
     /// Ends the wait of a connection's fetch, or of its next.
-    pub(super) fn recall<B: BrokerRuntime>(&self, name: Origin, node: &NodeContext<B>) {
+    pub(super) fn recall(&self, name: Origin, node: &NodeContext) {
         let connection = self.0.borrow().get(&name.set).cloned();
         connection.inspect(|it| it.share().is_hurried.set(true)).inspect(|it| it.share().stop_waiting(node));
     }
 
     /// Ends the sessions that a connection has opened, and so releases their records.
-    pub(super) fn end<B: BrokerRuntime>(
-        &self,
-        connection: &Connection,
-        node: &NodeContext<B>,
-        out: &mut Outbox,
-    ) {
+    pub(super) fn end(&self, connection: &Connection, node: &NodeContext, out: &mut Outbox) {
         let Some(name) = connection.share().name.get() else { return };
         self.0.borrow_mut().remove(&name.set);
         node.every_shard().for_each(|shard| out.send(shard, ToShares::Disconnected(name)));
     }
 }
 
-impl<B: BrokerRuntime> Requests<B> {
+impl Requests {
     /// Makes a request's calls. A call to a session names the connection.
     pub(super) fn call_shares(
         self: &Rc<Self>,
@@ -129,13 +122,13 @@ impl<B: BrokerRuntime> Requests<B> {
 }
 
 /// One ShareFetch, until it has its records.
-struct ShareFetch<'a, B: BrokerRuntime> {
-    node: &'a NodeContext<B>,
-    quotas: &'a Quotas<B>,
+struct ShareFetch<'a> {
+    node: &'a NodeContext,
+    quotas: &'a Quotas,
     ticket: &'a Ticket,
 }
 
-impl<B: BrokerRuntime> ShareFetch<'_, B> {
+impl ShareFetch<'_> {
     async fn fetch(&self, plan: ShareFetchPlan) -> ShareFetched {
         let ShareFetchPlan { member, partitions, mut demand, max_wait_ms } = plan;
         let (node, connection, member, first) =

@@ -3,7 +3,6 @@
 
 use super::request_memory::RequestMemory;
 use super::response_memory::{BatchMemory, ResponseMemory};
-use crate::BrokerRuntime;
 use crate::message::Waited;
 use crate::node::NodeContext;
 use ringlog_api::RequestHeader;
@@ -110,12 +109,12 @@ impl TracedRequest {
     }
 
     /// Records that a stage of the request has ended.
-    pub(super) fn end_stage(&self, world: &impl World, stage: Stage) {
+    pub(super) fn end_stage(&self, world: &World, stage: Stage) {
         self.end(stage, time_for(world, &self.timing.get()));
     }
 
     /// Records what the last of the request's partitions has waited for.
-    pub(super) fn end_wait(&self, world: &impl World, waited: Waited) {
+    pub(super) fn end_wait(&self, world: &World, waited: Waited) {
         if let Some(times) = waited.flush {
             self.end(Stage::Queue, times.begun);
             self.end(Stage::Write, times.written);
@@ -141,11 +140,11 @@ impl Deref for TracedRequest {
     }
 }
 
-fn time_for(world: &impl World, timing: &RequestTiming) -> Duration {
+fn time_for(world: &World, timing: &RequestTiming) -> Duration {
     if timing.is_precise() { world.mono() } else { world.turn_start() }
 }
 
-fn turn_ms(world: &impl World) -> i64 {
+fn turn_ms(world: &World) -> i64 {
     i64::try_from(world.turn_start().as_millis()).unwrap_or(i64::MAX)
 }
 
@@ -158,7 +157,7 @@ pub(crate) struct Tracer {
 
 impl Tracer {
     /// Begins to measure a request whose frame was read between `began` and `complete`.
-    pub(super) fn begin(&self, world: &impl World, began: Duration, complete: Duration) -> RequestTiming {
+    pub(super) fn begin(&self, world: &World, began: Duration, complete: Duration) -> RequestTiming {
         let number = self.count.get() + 1;
         self.count.set(number);
         let mut timing = RequestTiming::begin(began, number.is_multiple_of(PRECISE_EVERY));
@@ -168,13 +167,7 @@ impl Tracer {
     }
 
     /// Records that the response was sent.
-    pub(super) fn end<B: BrokerRuntime>(
-        &self,
-        node: &NodeContext<B>,
-        request: &TracedRequest,
-        bytes: usize,
-        peer: &str,
-    ) {
+    pub(super) fn end(&self, node: &NodeContext, request: &TracedRequest, bytes: usize, peer: &str) {
         request.end_stage(node.world(), Stage::Send);
         let timing = request.timing.get();
         if timing.is_precise()
@@ -193,7 +186,7 @@ impl Tracer {
     }
 
     /// The slowest requests of the last minutes, the slowest first, with a description of each.
-    pub(crate) fn slowest(&self, world: &impl World) -> Vec<(Duration, String)> {
+    pub(crate) fn slowest(&self, world: &World) -> Vec<(Duration, String)> {
         let slowest = self.slowest.borrow();
         let line = |slow: &&SlowRequest| {
             (slow.timing.broker_time(), slow.format_line(ringlog_api::api_name(slow.api_key)))

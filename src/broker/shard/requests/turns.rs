@@ -120,12 +120,7 @@ impl Turns {
     }
 
     /// Does work for a connection, and counts its time.
-    pub(super) fn measure<T>(
-        &self,
-        world: &impl World,
-        estimate: &CostEstimate,
-        work: impl FnOnce() -> T,
-    ) -> T {
+    pub(super) fn measure<T>(&self, world: &World, estimate: &CostEstimate, work: impl FnOnce() -> T) -> T {
         let (result, span) = self.time_on_cpu(|| world.mono(), || world.cpu_time(), work);
         self.count(estimate, world.turn_start(), span);
         result
@@ -152,7 +147,7 @@ impl Turns {
     }
 
     /// Wakes waiting requests once in each event-loop iteration, until the shard ends.
-    pub(super) async fn call_task(&self, world: &impl World) {
+    pub(super) async fn call_task(&self, world: &World) {
         loop {
             self.queued.notified().await;
             while !self.queue.is_empty() {

@@ -2,13 +2,12 @@
 //! decode the batches.
 
 use super::hosted::Hosted;
-use crate::BrokerRuntime;
 use bytes::Bytes;
 use ringlog_base::digest::DigestKey;
 use ringlog_base::memory::WorkMemory;
 use ringlog_base::{Offset, PartitionIndex, TopicPartition};
 use ringlog_conf::TopicConf;
-use ringlog_io::{World, resize_work_memory};
+use ringlog_io::resize_work_memory;
 use ringlog_metrics::shares::LetterProblem;
 use ringlog_share::Refusal;
 use ringlog_share::call::{ShareReply, ShareRequest};
@@ -28,7 +27,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Keys must have the same digests in all scans. Keys that collide only wait for each other, so this needn't be a secret.
 const KEY_DIGEST: DigestKey = DigestKey::new([0x243f_6a88_85a3_08d3, 0x1319_8a2e_0370_7344]);
 
-impl<B: BrokerRuntime> Hosted<B> {
+impl Hosted {
     /// Reads the batches that have records for members, each in one piece. Also returns the offset after the read, and
     /// the memory for decoding the batches.
     async fn read_records(

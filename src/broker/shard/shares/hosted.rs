@@ -3,14 +3,13 @@
 use super::Shares;
 use super::room::Room;
 use super::status::Notes;
-use crate::BrokerRuntime;
 use crate::log_access::{ShareLog, ShareRead};
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use ringlog_base::memory::{Holder, Ledger, PoolKind, WorkMemory};
 use ringlog_base::notify::Notify;
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, Now, Offset, TopicPartition};
-use ringlog_io::{World, resize_work_memory};
+use ringlog_io::resize_work_memory;
 use ringlog_share::call::{ShareReply, ShareRequest, StateEpoch};
 use ringlog_share::{Refusal, STATE_TOPIC, SharePartition, ShareSettings, SplitCache, Supply};
 use ringlog_wire::Str;
@@ -31,10 +30,10 @@ pub(super) const NO_COORDINATOR: Refusal = (
 /// Approximate memory of a share partition without records, including its task.
 const HOSTED_BYTES: usize = 4096;
 
-pub(super) struct Hosted<B: BrokerRuntime> {
-    pub(super) node: Rc<NodeContext<B>>,
+pub(super) struct Hosted {
+    pub(super) node: Rc<NodeContext>,
     pub(super) log: Rc<dyn ShareLog>,
-    pub(super) room: Rc<Room<B>>,
+    pub(super) room: Rc<Room>,
     pub(super) splits: Rc<RefCell<SplitCache>>,
     /// Identifies the share partition in `splits`.
     pub(super) number: u64,
@@ -69,11 +68,11 @@ pub(super) struct Hosted<B: BrokerRuntime> {
     pub(super) notes: Notes,
 }
 
-impl<B: BrokerRuntime> Hosted<B> {
+impl Hosted {
     pub(super) fn new(
-        shares: &Shares<B>,
+        shares: &Shares,
         key: TopicPartition,
-        room: Rc<Room<B>>,
+        room: Rc<Room>,
         leader_epoch: LeaderEpoch,
     ) -> Rc<Self> {
         let (node, group, holder) = (shares.node.clone(), room.group.clone(), Holder::named(&room.group));

@@ -19,7 +19,6 @@ mod split;
 mod status;
 mod store;
 
-use crate::BrokerRuntime;
 use crate::log_access::ShareLog;
 use crate::message::{Calls, ToRequests, ToShares};
 use crate::node::NodeContext;
@@ -28,7 +27,6 @@ use crate::outbox::Outbox;
 use hosted::{Hosted, NOT_LEADER};
 use ringlog_base::memory::{Holder, PoolKind};
 use ringlog_base::{Call, Origin, ReplyTo, TopicPartition};
-use ringlog_io::World;
 use ringlog_metrics::shares::ShareStatus;
 use ringlog_share::call::{ShareOp, ShareOpReply, ShareRequest};
 use ringlog_share::{MemberKey, Refusal, ShareSessions, SplitCache};
@@ -39,22 +37,22 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// The share partitions of one partition, by their groups.
-type ByGroup<B> = BTreeMap<Str, Rc<Hosted<B>>>;
+type ByGroup = BTreeMap<Str, Rc<Hosted>>;
 
 /// The share partitions and share sessions of one shard.
-pub(super) struct Shares<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
+pub(super) struct Shares {
+    node: Rc<NodeContext>,
     log: Rc<dyn ShareLog>,
     sessions: RefCell<ShareSessions>,
-    hosted: RefCell<BTreeMap<TopicPartition, ByGroup<B>>>,
+    hosted: RefCell<BTreeMap<TopicPartition, ByGroup>>,
     /// The number of share partitions that were ever opened.
     opened: Cell<u64>,
-    rooms: Rc<Rooms<B>>,
+    rooms: Rc<Rooms>,
     splits: Rc<RefCell<SplitCache>>,
 }
 
-impl<B: BrokerRuntime> Shares<B> {
-    pub(super) fn new(node: Rc<NodeContext<B>>, log: Rc<dyn ShareLog>) -> Rc<Self> {
+impl Shares {
+    pub(super) fn new(node: Rc<NodeContext>, log: Rc<dyn ShareLog>) -> Rc<Self> {
         let sessions = RefCell::new(ShareSessions::new(node.pool(PoolKind::Groups).clone()));
         let splits = SplitCache::new(
             node.pool(PoolKind::SplitBatches).clone(),
@@ -172,17 +170,17 @@ impl<B: BrokerRuntime> Shares<B> {
         }
     }
 
-    fn find(&self, key: TopicPartition, group: &Str) -> Option<Rc<Hosted<B>>> {
+    fn find(&self, key: TopicPartition, group: &Str) -> Option<Rc<Hosted>> {
         self.hosted.borrow().get(&key)?.get(group).filter(|hosted| hosted.error().is_none()).cloned()
     }
 
-    fn of_partitions(&self, keys: &[TopicPartition]) -> Vec<Rc<Hosted<B>>> {
+    fn of_partitions(&self, keys: &[TopicPartition]) -> Vec<Rc<Hosted>> {
         let hosted = self.hosted.borrow();
         keys.iter().filter_map(|key| hosted.get(key)).flat_map(ByGroup::values).cloned().collect()
     }
 
     /// Returns a share partition, which may still be loading.
-    fn open(self: &Rc<Self>, key: TopicPartition, group: &Str) -> Result<Rc<Hosted<B>>, Refusal> {
+    fn open(self: &Rc<Self>, key: TopicPartition, group: &Str) -> Result<Rc<Hosted>, Refusal> {
         if let Some(hosted) = self.find(key, group) {
             return Ok(hosted);
         }

@@ -1,11 +1,9 @@
 //! The waiting rooms of this shard, one for each group, and the recalls that they send to other brokers.
 
-use crate::BrokerRuntime;
 use crate::message::PeerLane;
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use ringlog_base::NodeId;
-use ringlog_io::World;
 use ringlog_peer::PeerRequest;
 use ringlog_share::{Calls, MemberKey, STATE_TOPIC, WaitingRoom};
 use ringlog_wire::Str;
@@ -21,23 +19,23 @@ const RECALL_PAUSE: Duration = Duration::from_millis(2);
 /// The most members in one recall. Others wait until their fetches time out.
 const RECALLED_MAX: usize = 4096;
 
-pub(super) struct Rooms<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
-    by_group: RefCell<BTreeMap<Str, Weak<Room<B>>>>,
+pub(super) struct Rooms {
+    node: Rc<NodeContext>,
+    by_group: RefCell<BTreeMap<Str, Weak<Room>>>,
     /// The members for the next recall to each broker. A broker is listed while its `recall_task` runs.
     recalled: RefCell<BTreeMap<NodeId, BTreeSet<(Str, MemberKey)>>>,
 }
 
-impl<B: BrokerRuntime> Rooms<B> {
-    pub(super) fn new(node: Rc<NodeContext<B>>) -> Rc<Self> {
+impl Rooms {
+    pub(super) fn new(node: Rc<NodeContext>) -> Rc<Self> {
         Rc::new(Rooms { node, by_group: RefCell::default(), recalled: RefCell::default() })
     }
 
-    pub(super) fn find(&self, group: &Str) -> Option<Rc<Room<B>>> {
+    pub(super) fn find(&self, group: &Str) -> Option<Rc<Room>> {
         self.by_group.borrow().get(group)?.upgrade()
     }
 
-    pub(super) fn open(self: &Rc<Self>, group: &Str) -> Rc<Room<B>> {
+    pub(super) fn open(self: &Rc<Self>, group: &Str) -> Rc<Room> {
         self.find(group).unwrap_or_else(|| {
             let room =
                 Rc::new(Room { group: group.detached(), state: RefCell::default(), rooms: self.clone() });
@@ -79,13 +77,13 @@ impl<B: BrokerRuntime> Rooms<B> {
 }
 
 /// The waiting room of a group. It lasts as long as the group's share partitions on this shard.
-pub(super) struct Room<B: BrokerRuntime> {
+pub(super) struct Room {
     pub(super) group: Str,
     state: RefCell<WaitingRoom>,
-    rooms: Rc<Rooms<B>>,
+    rooms: Rc<Rooms>,
 }
 
-impl<B: BrokerRuntime> Room<B> {
+impl Room {
     pub(super) fn look(&self) -> Ref<'_, WaitingRoom> {
         self.state.borrow()
     }
@@ -106,7 +104,7 @@ impl<B: BrokerRuntime> Room<B> {
     }
 }
 
-impl<B: BrokerRuntime> Drop for Room<B> {
+impl Drop for Room {
     fn drop(&mut self) {
         self.rooms.by_group.borrow_mut().remove(&self.group);
     }

@@ -3,13 +3,12 @@
 use super::Shares;
 use super::hosted::{Hosted, NO_COORDINATOR};
 use super::split::own_offsets;
-use crate::BrokerRuntime;
 use crate::message::{ShareAttempt, ShareAttempted, TaskAnswer};
 use crate::rounds::detach_short;
 use bytes::Bytes;
 use ringlog_api::Fetched;
 use ringlog_base::{Offset, Origin, ReplyTo, TopicPartition};
-use ringlog_io::{TimeSlice, World};
+use ringlog_io::TimeSlice;
 use ringlog_share::acknowledgement::Acknowledgements;
 use ringlog_share::call::{Refresh, ShareMember, ShareOpReply, ShareReply};
 use ringlog_share::{Acquisition, MemberKey, Refusal, SharePartition};
@@ -35,7 +34,7 @@ struct Visit {
     is_incomplete: bool,
 }
 
-impl<B: BrokerRuntime> Shares<B> {
+impl Shares {
     fn answer(&self, to: Origin, answer: impl Into<TaskAnswer>) {
         self.node.with_outbox(|out| out.answer(to, answer));
     }
@@ -46,7 +45,7 @@ impl<B: BrokerRuntime> Shares<B> {
         member: &ShareMember,
         keys: impl Iterator<Item = TopicPartition>,
         is_fetch: bool,
-    ) -> Vec<Result<Rc<Hosted<B>>, Refusal>> {
+    ) -> Vec<Result<Rc<Hosted>, Refusal>> {
         let (world, mut opened, mut loading) = (self.node.world(), Vec::new(), Vec::new());
         let slice = TimeSlice::begin(world);
         for (nth, key) in keys.enumerate() {
@@ -86,7 +85,7 @@ impl<B: BrokerRuntime> Shares<B> {
         let opened = self.open_all(&member, calls.iter().map(|(_, key, ..)| *key), false).await;
         for ((to, _, _, acks), hosted) in calls.into_iter().zip(opened) {
             // Even an acknowledgement that changes nothing waits, because it may repeat one that isn't durable yet.
-            let apply = |hosted: Rc<Hosted<B>>| {
+            let apply = |hosted: Rc<Hosted>| {
                 let version = hosted
                     .step(|it, now| it.acknowledge(now.mono_ms, member.key, &acks).map(|()| it.version()));
                 Ok((version??, hosted))
@@ -160,7 +159,7 @@ impl<B: BrokerRuntime> Shares<B> {
     pub(super) async fn answer_refresh(
         self: Rc<Self>,
         from: Origin,
-        hosted: Option<Result<Rc<Hosted<B>>, Refusal>>,
+        hosted: Option<Result<Rc<Hosted>, Refusal>>,
         refresh: Refresh,
     ) {
         let reply = match hosted {
@@ -175,7 +174,7 @@ impl<B: BrokerRuntime> Shares<B> {
     }
 }
 
-impl<B: BrokerRuntime> Hosted<B> {
+impl Hosted {
     /// Whether a fetch may pass the partition. Most partitions of a large topic have nothing, so this must be cheap.
     fn has_nothing(&self, member: MemberKey, visit: &mut Visit) -> bool {
         let (knows_members, is_holder) =

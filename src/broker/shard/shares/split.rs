@@ -1,7 +1,6 @@
 //! Puts a member's records into its response: whole batches where it has most of their records, and otherwise only its own.
 
 use super::hosted::Hosted;
-use crate::BrokerRuntime;
 use crate::log_access::ShareRead;
 use bytes::Bytes;
 use ringlog_base::Offset;
@@ -33,7 +32,7 @@ fn is_worth_splitting(own: &[Range<Offset>], batch: &BatchSpan) -> bool {
     batch.bytes >= SPLIT_BYTES_MIN && count > 0 && 4 * count < 3 * (batch.offsets.end - batch.offsets.start)
 }
 
-impl<B: BrokerRuntime> Hosted<B> {
+impl Hosted {
     /// The split batch that has an offset.
     pub(super) fn find_split(&self, offset: Offset) -> Option<Rc<SplitEntry>> {
         self.splits.borrow_mut().find(self.node.now().mono_ms, self.number, offset)

@@ -1,10 +1,8 @@
 //! What operators see of a share partition. Nothing here decides about records.
 
 use super::hosted::{Hosted, NO_COORDINATOR};
-use crate::BrokerRuntime;
 use crate::log_access::LogUsage;
 use ringlog_base::Offset;
-use ringlog_io::World;
 use ringlog_metrics::shares::{LetterProblem, ShareCounts, ShareProgress, ShareStatus};
 use ringlog_share::Refusal;
 use ringlog_share::call::{Refresh, ShareReply};
@@ -83,7 +81,7 @@ fn waiting(progress: &ShareProgress, hidden: u64) -> u64 {
     progress.lag.saturating_sub(held_back + blocked + hidden)
 }
 
-impl<B: BrokerRuntime> Hosted<B> {
+impl Hosted {
     /// Takes in what the coordinator knows, and returns the position.
     pub(super) async fn refresh(self: &Rc<Self>, refresh: &Refresh) -> Result<ShareReply, Refusal> {
         self.forget_absent_members();

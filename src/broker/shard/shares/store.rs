@@ -3,11 +3,9 @@
 //! One write is in progress at a time, and has all changes since the last. So a slower coordinator gets larger writes.
 
 use super::hosted::{Hosted, NO_COORDINATOR, NOT_LEADER};
-use crate::BrokerRuntime;
 use futures_lite::future::or;
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, Offset};
 use ringlog_conf::share::OffsetReset;
-use ringlog_io::World;
 use ringlog_replica::call::{PartitionOp, PartitionReply, Patience};
 use ringlog_share::call::{
     LoadedState, NOT_STARTED, ShareReply, ShareRequest, StateOp, StateWrite, StoreCall, StoreOp,
@@ -48,7 +46,7 @@ fn loaded(reply: ShareReply) -> Result<LoadedState, Refusal> {
     if let ShareReply::Loaded(state) = reply { Ok(state) } else { Err(NO_COORDINATOR) }
 }
 
-impl<B: BrokerRuntime> Hosted<B> {
+impl Hosted {
     /// Loads the state, stores its changes and fires its timers, until the share partition ends.
     pub(super) async fn store_task(self: &Rc<Self>) {
         let outcome = async {

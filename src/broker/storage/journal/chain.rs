@@ -4,11 +4,12 @@
 use super::Lane;
 use super::tail::Entry;
 use crate::StorageError;
-use ringlog_io::{File, Files, SealedBuf, WriteBuf};
+use ringlog_io::{File, SealedBuf, WriteBuf};
 use ringlog_log::journal::{Address, ChainId, ENTRY_BYTES_MAX, FileId, index_chunk};
 use ringlog_log::plan::{FileState, JournalFile};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// A file's index is written in chunks for this many bytes of entries, or for half of a smaller file. A restart reads
@@ -19,9 +20,9 @@ const BYTES_PER_CHUNK: u64 = 8 << 20;
 const INDEX_SHARE: usize = 3;
 
 /// A file of a chain, which may still wait for its first entry.
-pub(crate) struct ChainFile<F: Files> {
+pub(crate) struct ChainFile {
     /// `None` once all its entries are written.
-    pub(crate) file: Option<F::File>,
+    pub(crate) file: Option<File>,
     /// The allocated size.
     pub(crate) size: u64,
     /// The position after the last durable entry.
@@ -40,9 +41,9 @@ pub(crate) struct ChainFile<F: Files> {
     pub(crate) index_bytes: u64,
 }
 
-impl<F: Files> ChainFile<F> {
+impl ChainFile {
     /// A file with allocated blocks that were never written.
-    pub(crate) fn new(file: F::File, size: u64, since: Duration) -> Self {
+    pub(crate) fn new(file: File, size: u64, since: Duration) -> Self {
         let file = Some(file);
         ChainFile {
             file,
@@ -88,14 +89,14 @@ struct OpenChunk {
     abandoned: Option<FileId>,
 }
 
-pub(crate) struct Chain<F: Files> {
+pub(crate) struct Chain {
     /// The journal's ID.
     journal: u64,
     pub(crate) id: ChainId,
     /// No file is smaller.
     file_bytes: u64,
     /// The files that exist, by their numbers.
-    pub(crate) files: BTreeMap<u32, ChainFile<F>>,
+    pub(crate) files: BTreeMap<u32, ChainFile>,
     /// The number of the file that gets the next entry, and whether it has an entry.
     pub(crate) number: u32,
     pub(crate) has_entries: bool,
@@ -118,7 +119,7 @@ pub(crate) struct Chain<F: Files> {
     pub(crate) due_chunks: VecDeque<DueChunk>,
 }
 
-impl<F: Files> Chain<F> {
+impl Chain {
     pub(super) fn new(journal: u64, id: ChainId, file_bytes: u64) -> Self {
         Chain {
             journal,
@@ -158,7 +159,7 @@ impl<F: Files> Chain<F> {
     }
 
     /// The files that wait for their first entry.
-    pub(crate) fn ready(&self) -> impl DoubleEndedIterator<Item = (&u32, &ChainFile<F>)> {
+    pub(crate) fn ready(&self) -> impl DoubleEndedIterator<Item = (&u32, &ChainFile)> {
         self.files.range(self.number + u32::from(self.has_entries)..)
     }
 
@@ -193,13 +194,13 @@ impl<F: Files> Chain<F> {
 }
 
 /// The write of one entry.
-pub(crate) struct EntryWrite<F: Files> {
+pub(crate) struct EntryWrite {
     pub(crate) address: Address,
-    file: F::File,
-    sealed: <F::Buf as WriteBuf>::Sealed,
+    file: File,
+    sealed: Rc<dyn SealedBuf>,
 }
 
-impl<F: Files> EntryWrite<F> {
+impl EntryWrite {
     pub(crate) fn bytes(&self) -> usize {
         self.sealed.len()
     }
@@ -213,9 +214,9 @@ impl<F: Files> EntryWrite<F> {
     }
 }
 
-impl<F: Files> Lane<F> {
+impl Lane {
     /// Seals the next entry. `None` if its file isn't ready.
-    pub(crate) fn begin_write(&mut self, now: Duration) -> Option<EntryWrite<F>> {
+    pub(crate) fn begin_write(&mut self, now: Duration) -> Option<EntryWrite> {
         let Lane { tail, chain } = self;
         let address = tail.next()?.0.address;
         let file = chain.files.get_mut(&address.file.number).filter(|file| !file.is_zeroing)?;
@@ -235,7 +236,7 @@ impl<F: Files> Lane<F> {
     }
 
     /// Takes the oldest entry out of the tail, if it has become durable.
-    pub(crate) fn pop_durable(&mut self) -> Option<Entry<F>> {
+    pub(crate) fn pop_durable(&mut self) -> Option<Entry> {
         let entry = self.tail.pop_durable()?;
         let file = self.chain.files.get_mut(&entry.address.file.number).expect("the entry was written to it");
         file.end = entry.end().position;

@@ -2,7 +2,6 @@
 //! keep all that the checkpoint refers to, and all entries that follow it.
 
 use super::Journal;
-use ringlog_io::Files;
 use ringlog_log::journal::{Address, LANES};
 use ringlog_log::layout::Span;
 
@@ -45,19 +44,19 @@ impl Holds {
 
     /// Records that a piece is about to be appended to a lane.
     #[inline]
-    pub(crate) fn note_append<F: Files>(&mut self, journal: &Journal<F>, lane: usize) {
+    pub(crate) fn note_append(&mut self, journal: &Journal, lane: usize) {
         if !std::mem::replace(&mut self.has_lane[lane], true) {
             let (from, since) = (journal.lanes.borrow()[lane].tail.settled, journal.unwritten.pieces.get());
             self.uncovered.push(Uncovered { from, since });
         }
     }
 
-    pub(crate) fn release<F: Files>(&mut self, journal: &Journal<F>, spans: impl IntoIterator<Item = Span>) {
+    pub(crate) fn release(&mut self, journal: &Journal, spans: impl IntoIterator<Item = Span>) {
         self.released.extend(spans.into_iter().inspect(|span| journal.note_released(span)));
     }
 
     /// Begins a checkpoint of the durable part of the log. `is_durable` says whether that is the whole log.
-    pub(crate) fn begin_covering<F: Files>(&mut self, journal: &Journal<F>, is_durable: bool) -> Covering {
+    pub(crate) fn begin_covering(&mut self, journal: &Journal, is_durable: bool) -> Covering {
         let covering = Covering { uncovered: self.uncovered.len(), released: self.released.len() };
         for (lane, had_it) in std::mem::take(&mut self.has_lane).into_iter().enumerate() {
             if had_it && !is_durable && !journal.lanes.borrow()[lane].tail.is_empty() {

@@ -4,7 +4,7 @@
 //! file when its own logs are done with it, and the last shard removes it. The shards share only counters.
 
 use crate::files::{remove_if_exists, write_whole};
-use ringlog_io::{File, Files, IoError};
+use ringlog_io::{Files, IoError};
 use ringlog_log::journal::{FileId, MANIFEST_FILE_NAMES, Manifest};
 use ringlog_log::plan::FileState;
 use std::path::Path;
@@ -128,11 +128,7 @@ impl Inherited {
 }
 
 /// Replaces both copies of the manifest, durably.
-pub(crate) async fn write_manifest(
-    files: &impl Files,
-    dir: &Path,
-    manifest: &Manifest,
-) -> Result<(), IoError> {
+pub(crate) async fn write_manifest(files: &Files, dir: &Path, manifest: &Manifest) -> Result<(), IoError> {
     for name in MANIFEST_FILE_NAMES {
         let (path, fresh) =
             (dir.join(name), dir.join(name).with_added_extension(super::UNFINISHED_EXTENSION));

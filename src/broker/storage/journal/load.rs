@@ -67,8 +67,8 @@ pub(crate) struct ReplayPlan<'a> {
 }
 
 /// A start in progress.
-struct Start<'a, F: Files> {
-    files: &'a F,
+struct Start<'a> {
+    files: &'a Files,
     plan: ReplayPlan<'a>,
     names: Vec<String>,
     /// The files with entries, and the files that were prepared for entries.
@@ -84,8 +84,8 @@ struct Start<'a, F: Files> {
 ///
 /// # Errors
 /// A file operation failed.
-pub(crate) async fn replay<F: Files>(
-    files: &F,
+pub(crate) async fn replay(
+    files: &Files,
     plan: ReplayPlan<'_>,
 ) -> Result<(Vec<Replayed>, u64), StorageError> {
     let names = match files.list(plan.dir).await {
@@ -148,7 +148,7 @@ pub(crate) async fn replay<F: Files>(
 ///
 /// # Errors
 /// A file can't be written. The call can be repeated.
-pub(crate) async fn publish(files: &impl Files, dir: &Path, inherited: &Inherited) -> Result<(), IoError> {
+pub(crate) async fn publish(files: &Files, dir: &Path, inherited: &Inherited) -> Result<(), IoError> {
     files.create_dir(dir).await?;
     files.create_dir(&dir.join(RECEIPTS_DIR_NAME)).await?;
     for shard in 0..inherited.manifest.shards {
@@ -172,7 +172,7 @@ pub(crate) async fn publish(files: &impl Files, dir: &Path, inherited: &Inherite
 /// The heads that exist, each with its deadlines. `None` stands for damage, or for a head that was never written.
 type Heads = BTreeMap<u16, (Option<JournalHead>, Option<Erasures>)>;
 
-impl<F: Files> Start<'_, F> {
+impl Start<'_> {
     fn path(&self, name: JournalName) -> PathBuf {
         self.plan.dir.join(name.to_string())
     }
@@ -361,7 +361,7 @@ impl<F: Files> Start<'_, F> {
         id: FileId,
         head: &ChainHead,
         survey: &mut Survey<'_>,
-    ) -> Result<Option<Walked<F>>, IoError> {
+    ) -> Result<Option<Walked>, IoError> {
         let Some(file) = open_if_present(self.files, &self.path(JournalName::Data(id))).await? else {
             return Ok(None);
         };
@@ -456,8 +456,8 @@ impl<F: Files> Start<'_, F> {
 }
 
 /// A file whose entries were read.
-struct Walked<F: Files> {
-    file: F::File,
+struct Walked {
+    file: File,
     /// The positions of the blocks that couldn't be read, and of the entries that have one.
     unreadable: Vec<u64>,
 }

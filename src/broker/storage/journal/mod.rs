@@ -31,7 +31,7 @@ pub(crate) use tail::{Appended, BatchEnd, PartSlot};
 use crate::log::{TailCache, open_if_present};
 use read::Reads;
 use receipts::Receipts;
-use ringlog_io::{File, Files, IoError};
+use ringlog_io::{Files, IoError};
 use ringlog_log::journal::{Address, ChainId, FileId, Generation, JournalName, LANES};
 use ringlog_log::layout::Span;
 use ringlog_log::plan::Limits;
@@ -57,9 +57,9 @@ pub(crate) struct Unwritten {
 }
 
 /// One lane of a shard's journal.
-pub(crate) struct Lane<F: Files> {
-    pub(crate) tail: Tail<F>,
-    pub(crate) chain: Chain<F>,
+pub(crate) struct Lane {
+    pub(crate) tail: Tail,
+    pub(crate) chain: Chain,
 }
 
 /// What a shard knows about the journal once the start has read it.
@@ -69,26 +69,26 @@ pub(crate) struct Run {
 }
 
 /// A shard's journal. The engine and all logs share it. No method leaves anything borrowed while it waits.
-pub(crate) struct Journal<F: Files> {
-    pub(crate) files: F,
+pub(crate) struct Journal {
+    pub(crate) files: Files,
     pub(crate) cache: TailCache,
     /// The log directory.
     pub(crate) dir: PathBuf,
     run: OnceCell<Run>,
     /// Empty until the run begins.
-    pub(crate) lanes: RefCell<Vec<Lane<F>>>,
+    pub(crate) lanes: RefCell<Vec<Lane>>,
     pub(crate) unwritten: Rc<Unwritten>,
     generation: Cell<Generation>,
     /// The files that have got deleted records or outdated copies since the last `take_released`.
     released: RefCell<Vec<RangeInclusive<FileId>>>,
-    pub(crate) receipts: Receipts<F>,
-    reads: Reads<F>,
+    pub(crate) receipts: Receipts,
+    reads: Reads,
     pub(crate) read_gate: Rc<ReadGate>,
 }
 
-impl<F: Files> Journal<F> {
+impl Journal {
     /// A journal that takes no batches before `begin_run`.
-    pub(crate) fn new(files: &F, cache: TailCache, dir: &Path) -> Rc<Self> {
+    pub(crate) fn new(files: &Files, cache: TailCache, dir: &Path) -> Rc<Self> {
         Rc::new(Journal {
             files: files.clone(),
             cache,

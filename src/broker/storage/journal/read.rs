@@ -14,7 +14,7 @@ use bytes::{Bytes, BytesMut};
 use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_base::notify::Notify;
 use ringlog_base::{TopicPartition, join_all};
-use ringlog_io::{File, Files, IoError};
+use ringlog_io::{File, IoError};
 use ringlog_log::journal::{Address, FileId, JournalName, LANES};
 use ringlog_log::layout::{Extent, Layout};
 use std::cell::{Cell, RefCell};
@@ -55,11 +55,11 @@ enum Chunk {
 type RecentEntry = (Address, Rc<CachedRange>);
 
 /// The state of the reads of one shard.
-pub(super) struct Reads<F: Files> {
+pub(super) struct Reads {
     /// For each lane, the cached entries that this process has written, in order. They need no verification.
     recent: RefCell<[VecDeque<RecentEntry>; LANES]>,
     /// The open files, and whether each was used since the last `tick`.
-    open: RefCell<BTreeMap<FileId, (F::File, bool)>>,
+    open: RefCell<BTreeMap<FileId, (File, bool)>>,
     chunks: RefCell<BTreeMap<Address, Chunk>>,
     /// The keys of `chunks`, oldest first.
     order: RefCell<VecDeque<Address>>,
@@ -70,7 +70,7 @@ pub(super) struct Reads<F: Files> {
     read_logs: RefCell<(BTreeSet<TopicPartition>, usize)>,
 }
 
-impl<F: Files> Default for Reads<F> {
+impl Default for Reads {
     fn default() -> Self {
         let (recent, open, chunks, order, hits, loaded, read_logs) = Default::default();
         Reads { recent, open, chunks, order, hits, loaded, read_logs }
@@ -78,9 +78,9 @@ impl<F: Files> Default for Reads<F> {
 }
 
 /// Chunks that are being read. Other readers wait for them, so a read that is dropped must not leave them so.
-struct Loading<'a, F: Files>(&'a Reads<F>, Vec<Address>);
+struct Loading<'a>(&'a Reads, Vec<Address>);
 
-impl<F: Files> Drop for Loading<'_, F> {
+impl Drop for Loading<'_> {
     fn drop(&mut self) {
         let mut chunks = self.0.chunks.borrow_mut();
         for address in &self.1 {
@@ -122,9 +122,9 @@ fn merge(
     reads
 }
 
-impl<F: Files> Journal<F> {
+impl Journal {
     /// Keeps an entry that has become durable in the cache.
-    pub(crate) fn cache_entry(&self, entry: &Entry<F>) {
+    pub(crate) fn cache_entry(&self, entry: &Entry) {
         let Some((bytes, _)) = entry.sealed() else { return };
         let held_bytes = bytes.len() + entry.pieces() * Layout::ENTRY_BYTES;
         self.cache.allow_growth(self.files.has_spare_memory());
@@ -135,7 +135,7 @@ impl<F: Files> Journal<F> {
     }
 
     /// Returns a test of whether an address may be in an entry that is in memory.
-    pub(crate) fn cached(&self) -> impl Fn(Address) -> bool + use<F> {
+    pub(crate) fn cached(&self) -> impl Fn(Address) -> bool + use<> {
         let mut from = self.durable();
         for (from, recent) in from.iter_mut().zip(self.reads.recent.borrow_mut().iter_mut()) {
             while recent.pop_front_if(|(_, oldest)| oldest.is_evicted()).is_some() {}
@@ -238,7 +238,7 @@ impl<F: Files> Journal<F> {
         Ok(join_all(reads).await.into_iter().map(Option::unwrap_or_default).collect())
     }
 
-    async fn open_for_reads(&self, id: FileId) -> Result<Option<F::File>, IoError> {
+    async fn open_for_reads(&self, id: FileId) -> Result<Option<File>, IoError> {
         if let Some((file, is_used)) = self.reads.open.borrow_mut().get_mut(&id) {
             *is_used = true;
             return Ok(Some(file.clone()));

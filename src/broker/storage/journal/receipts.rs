@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// The receipts of a shard's logs.
-pub(crate) struct Receipts<F: Files> {
-    files: F,
+pub(crate) struct Receipts {
+    files: Files,
     dir: PathBuf,
     pub(crate) known: RefCell<BTreeMap<TopicPartition, Receipt>>,
     needs_flush: Cell<bool>,
@@ -23,8 +23,8 @@ pub(crate) struct Receipts<F: Files> {
     is_failing: Cell<bool>,
 }
 
-impl<F: Files> Receipts<F> {
-    pub(super) fn new(files: &F, log_dir: &Path) -> Self {
+impl Receipts {
+    pub(super) fn new(files: &Files, log_dir: &Path) -> Self {
         let (known, needs_flush, is_failing) = Default::default();
         Receipts {
             files: files.clone(),

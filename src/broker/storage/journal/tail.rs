@@ -49,8 +49,8 @@ pub(crate) struct Appended<'a> {
     pub(crate) after: Option<Address>,
 }
 
-enum Buffer<F: Files> {
-    Open(F::Buf),
+enum Buffer {
+    Open(Box<dyn WriteBuf>),
     /// The entry is being written, since `begun`.
     Sealed {
         bytes: Bytes,
@@ -60,9 +60,9 @@ enum Buffer<F: Files> {
 }
 
 /// An entry that isn't durable, or that follows an entry that isn't.
-pub(crate) struct Entry<F: Files> {
+pub(crate) struct Entry {
     pub(crate) address: Address,
-    buffer: Buffer<F>,
+    buffer: Buffer,
     /// The bytes of the header and the data, and the size that the entry may reach.
     filled: usize,
     size_max: usize,
@@ -74,7 +74,7 @@ pub(crate) struct Entry<F: Files> {
     pub(crate) after: [Option<Address>; LANES],
 }
 
-impl<F: Files> Entry<F> {
+impl Entry {
     /// The size in the file, as it is now.
     pub(crate) fn size(&self) -> usize {
         (self.filled + self.directory.size()).next_multiple_of(BLOCK_BYTES)
@@ -107,7 +107,7 @@ impl<F: Files> Entry<F> {
     }
 
     /// Copies `piece.len` bytes from the start of `rest` to the end of the data.
-    fn push(&mut self, files: &F, piece: Piece, rest: &mut [&[u8]; 2]) -> Extent {
+    fn push(&mut self, files: &Files, piece: Piece, rest: &mut [&[u8]; 2]) -> Extent {
         let from = self.filled;
         self.directory.pieces.push(piece);
         self.filled += piece.len as usize;
@@ -132,11 +132,11 @@ impl<F: Files> Entry<F> {
 }
 
 /// The end of a lane.
-pub(crate) struct Tail<F: Files> {
-    files: F,
+pub(crate) struct Tail {
+    files: Files,
     entry_bytes_max: usize,
     /// The entries after `durable`. The last entry takes batches, unless it is sealed.
-    entries: VecDeque<Entry<F>>,
+    entries: VecDeque<Entry>,
     /// The number of sealed entries. They come first.
     sealed: usize,
     /// The address below which all entries are durable.
@@ -149,8 +149,13 @@ pub(crate) struct Tail<F: Files> {
     unwritten: Rc<Unwritten>,
 }
 
-impl<F: Files> Tail<F> {
-    pub(super) fn new(files: &F, chain: ChainId, entry_bytes_max: usize, unwritten: Rc<Unwritten>) -> Self {
+impl Tail {
+    pub(super) fn new(
+        files: &Files,
+        chain: ChainId,
+        entry_bytes_max: usize,
+        unwritten: Rc<Unwritten>,
+    ) -> Self {
         let (files, entries) = (files.clone(), VecDeque::new());
         let (durable, settled) = (chain.start(), chain.start());
         Tail { files, entry_bytes_max, entries, sealed: 0, durable, settled, last: None, unwritten }
@@ -177,7 +182,7 @@ impl<F: Files> Tail<F> {
     }
 
     /// The next entry to write, and whether it is full.
-    pub(crate) fn next(&self) -> Option<(&Entry<F>, bool)> {
+    pub(crate) fn next(&self) -> Option<(&Entry, bool)> {
         self.entries.get(self.sealed).map(|entry| (entry, self.entries.len() > self.sealed + 1))
     }
 
@@ -187,7 +192,7 @@ impl<F: Files> Tail<F> {
     }
 
     /// Appends a batch. Only a batch that takes most of an entry is divided between entries.
-    pub(crate) fn append(&mut self, chain: &mut Chain<F>, it: Appended<'_>) {
+    pub(crate) fn append(&mut self, chain: &mut Chain, it: Appended<'_>) {
         let (mut rest, len) = (it.batch, it.batch[0].len() + it.batch[1].len());
         self.unwritten.bytes.update(|bytes| bytes + len);
         let (mut left, mut least) =
@@ -234,7 +239,7 @@ impl<F: Files> Tail<F> {
 
     /// Begins an entry that is about to get `bytes` bytes, and has room for at least `least` of them. Its buffer has
     /// twice the size of the previous entry.
-    fn open_entry(&mut self, chain: &mut Chain<F>, bytes: usize, least: usize) {
+    fn open_entry(&mut self, chain: &mut Chain, bytes: usize, least: usize) {
         let (mut directory, mut ends, mut previous_size) = self.last.take().unwrap_or_default();
         let (mut previous, follows) = (std::mem::take(&mut directory.previous), self.end());
         let before = self.entries.back().inspect(|before| previous_size = before.size());
@@ -258,12 +263,7 @@ impl<F: Files> Tail<F> {
     }
 
     /// Completes the next entry, and adds its record to the index of its file.
-    pub(super) fn seal(
-        &mut self,
-        journal: u64,
-        index: &mut Vec<u8>,
-        begun: Duration,
-    ) -> <F::Buf as WriteBuf>::Sealed {
+    pub(super) fn seal(&mut self, journal: u64, index: &mut Vec<u8>, begun: Duration) -> Rc<dyn SealedBuf> {
         let entry = &mut self.entries[self.sealed];
         let empty = Buffer::Sealed { bytes: Bytes::new(), begun, is_written: false };
         let Buffer::Open(mut buf) = std::mem::replace(&mut entry.buffer, empty) else {
@@ -278,7 +278,7 @@ impl<F: Files> Tail<F> {
     }
 
     /// The entry that was sealed last.
-    pub(crate) fn last_sealed(&self) -> &Entry<F> {
+    pub(crate) fn last_sealed(&self) -> &Entry {
         &self.entries[self.sealed - 1]
     }
 
@@ -291,7 +291,7 @@ impl<F: Files> Tail<F> {
     }
 
     /// Takes the first entry if it is written. Its batches are durable then, because a restart finds no gap before them.
-    pub(super) fn pop_durable(&mut self) -> Option<Entry<F>> {
+    pub(super) fn pop_durable(&mut self) -> Option<Entry> {
         let entry =
             self.entries.pop_front_if(|it| matches!(it.buffer, Buffer::Sealed { is_written: true, .. }))?;
         assert_eq!(entry.directory.follows, self.durable, "entries become durable in order");
@@ -306,7 +306,7 @@ impl<F: Files> Tail<F> {
     }
 
     /// Keeps the lists of an entry that has become durable for the next entry.
-    pub(crate) fn recycle(&mut self, entry: Entry<F>) {
+    pub(crate) fn recycle(&mut self, entry: Entry) {
         let size = entry.size();
         self.last = Some((entry.directory, entry.ends, size));
     }

@@ -4,7 +4,7 @@ use super::Journal;
 use crate::log::open_if_present;
 use ringlog_base::TopicPartition;
 use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX};
-use ringlog_io::{File, Files, IoError};
+use ringlog_io::{File, IoError};
 use ringlog_log::journal::{FileId, FoundEntry, JournalName, JournaledLog};
 use ringlog_log::segment::{SegmentHeader, block_floor};
 use std::collections::BTreeMap;
@@ -15,8 +15,8 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 const HOP_BYTES: usize = 64 << 10;
 
 /// A position in a file, and the bytes that were read from there on.
-pub(super) struct Walk<T: File> {
-    file: T,
+pub(super) struct Walk {
+    file: File,
     /// The journal's ID, if it is known.
     journal: Option<u64>,
     id: FileId,
@@ -30,8 +30,8 @@ pub(super) struct Walk<T: File> {
     pub(super) unreadable: Vec<u64>,
 }
 
-impl<T: File> Walk<T> {
-    pub(super) async fn new(file: T, journal: Option<u64>, id: FileId) -> Result<Self, IoError> {
+impl Walk {
+    pub(super) async fn new(file: File, journal: Option<u64>, id: FileId) -> Result<Self, IoError> {
         let size = block_floor(file.size().await?);
         Ok(Walk { file, journal, id, at: 0, size, window: Vec::new(), start: 0, unreadable: Vec::new() })
     }
@@ -118,7 +118,7 @@ fn index(position: u64) -> usize {
     usize::try_from(position).expect("the window is small")
 }
 
-impl<F: Files> Journal<F> {
+impl Journal {
     /// Searches the directories of all entries in some files for pieces of a partition, as far as `is_wanted` takes their
     /// segment and position. That takes a read for each entry, so it is only for a log that has lost its checkpoint or
     /// an index.

@@ -4,7 +4,6 @@ use super::PartitionLog;
 use crate::journal::{Appended, BatchEnd, Lane};
 use ringlog_base::Offset;
 use ringlog_base::limits::BATCH_HEADER_BYTES;
-use ringlog_io::Files;
 use ringlog_log::journal::{Address, FileId};
 use ringlog_log::retention::rolling_time_ms;
 use ringlog_log::state::Append;
@@ -28,7 +27,7 @@ pub(crate) struct LogWriter {
 impl LogWriter {
     /// The lane for the next batch, and the entry of another lane that the batch has to follow. The log keeps its lane
     /// while its last entry is still open, so an entry only ever waits for entries that are being written.
-    fn choose<F: Files>(&self, lanes: &[Lane<F>]) -> (usize, Option<Address>) {
+    fn choose(&self, lanes: &[Lane]) -> (usize, Option<Address>) {
         let Some(last) = self.last_entry.filter(|last| last.chain().lane != self.wanted_lane) else {
             return (self.wanted_lane.into(), None);
         };
@@ -40,7 +39,7 @@ impl LogWriter {
     }
 }
 
-impl<F: Files> PartitionLog<F> {
+impl PartitionLog {
     /// Appends a batch with the offset, epoch and timestamp that the replica's state machine has assigned. Consumers
     /// can read it once the high watermark has passed it. Returns the number of bytes that were copied.
     pub(crate) fn append(&mut self, batch: &[u8], meta: &BatchMeta, how: Append, now_ms: i64) -> usize {

@@ -34,8 +34,8 @@ pub(crate) struct Checkpointed {
 }
 
 /// The pages that a checkpoint adds to the index of a segment.
-struct NewPages<F: Files> {
-    files: Rc<SegmentFiles<F>>,
+struct NewPages {
+    files: Rc<SegmentFiles>,
     first: u32,
     bytes: Vec<u8>,
     /// The number of all pages then, and the position at which they end.
@@ -43,10 +43,10 @@ struct NewPages<F: Files> {
 }
 
 /// Writes a checkpoint.
-pub(crate) struct CheckpointJob<F: Files> {
+pub(crate) struct CheckpointJob {
     dir: PathBuf,
     content: Vec<u8>,
-    pages: Vec<NewPages<F>>,
+    pages: Vec<NewPages>,
     pub(super) outcome: Checkpointed,
     covering: Covering,
     /// Files of segments that are no longer part of the log.
@@ -54,11 +54,11 @@ pub(crate) struct CheckpointJob<F: Files> {
     /// The checkpoint has replaced the old one durably.
     is_durable: bool,
     /// Both are `None` if the log isn't open, or the checkpoint is a step of a truncation.
-    receipt: Option<(Rc<Journal<F>>, TopicPartition, Receipt)>,
+    receipt: Option<(Rc<Journal>, TopicPartition, Receipt)>,
     _claim: Option<Claim>,
 }
 
-impl<F: Files> PartitionLog<F> {
+impl PartitionLog {
     /// The state of the durable part of the log. All index entries that no page has are in the checkpoint itself.
     pub(super) fn checkpoint(
         &self,
@@ -91,7 +91,7 @@ impl<F: Files> PartitionLog<F> {
         producers: &ProducerStates,
         epochs: &EpochCache,
         high_watermark: Offset,
-    ) -> CheckpointJob<F> {
+    ) -> CheckpointJob {
         let (mut checkpoint, mut pages) = (self.checkpoint(producers, epochs, high_watermark), Vec::new());
         for (stored, Segment { files, .. }) in checkpoint.segments.iter_mut().zip(&self.segments) {
             let (layout, first) = (&mut stored.layout, files.layout.borrow().pages());
@@ -133,7 +133,7 @@ impl<F: Files> PartitionLog<F> {
     }
 
     /// Updates the log's state after an attempt. The next checkpoint removes the obsolete files that are left.
-    pub(crate) fn end_checkpoint(&mut self, job: CheckpointJob<F>) {
+    pub(crate) fn end_checkpoint(&mut self, job: CheckpointJob) {
         self.obsolete_files.extend(job.obsolete_files);
         if job.is_durable {
             self.checkpointed = job.outcome;
@@ -163,7 +163,7 @@ impl<F: Files> PartitionLog<F> {
     }
 }
 
-impl<F: Files> CheckpointJob<F> {
+impl CheckpointJob {
     /// Writes a checkpoint that needs no new pages.
     pub(super) fn of(dir: &Path, key: TopicPartition, checkpoint: &Checkpoint) -> Self {
         let Checkpoint { log_start, durable, first_dirty, .. } = *checkpoint;
@@ -184,9 +184,9 @@ impl<F: Files> CheckpointJob<F> {
     ///
     /// # Errors
     /// A file operation failed. The old checkpoint may still be in use.
-    pub(crate) async fn run(&mut self, files: &F) -> Result<(), StorageError> {
+    pub(crate) async fn run(&mut self, files: &Files) -> Result<(), StorageError> {
         let written = self.write(files).await?;
-        join_all(written.iter().map(File::sync)).await.into_iter().collect::<Result<(), _>>()?;
+        join_all(written.iter().map(|it| it.sync())).await.into_iter().collect::<Result<(), _>>()?;
         if self.pages.iter().any(|pages| pages.first == 0) {
             // The checkpoint must not be found without the new index files.
             files.sync_dir(&self.dir).await?;
@@ -197,7 +197,7 @@ impl<F: Files> CheckpointJob<F> {
     }
 
     /// Writes the pages, and the content to a new file. Returns the files that have to be flushed.
-    async fn write(&self, files: &F) -> Result<Vec<F::File>, StorageError> {
+    async fn write(&self, files: &Files) -> Result<Vec<File>, StorageError> {
         if let Some((journal, key, receipt)) = &self.receipt
             && Some(*receipt) < journal.receipts.of(*key)
         {
@@ -222,13 +222,13 @@ impl<F: Files> CheckpointJob<F> {
     }
 
     /// Replaces the old checkpoint by the new file, which must be durable.
-    async fn publish(&self, files: &F) -> Result<(), StorageError> {
+    async fn publish(&self, files: &Files) -> Result<(), StorageError> {
         let (fresh, old) = (self.dir.join(FRESH_FILE_NAME), self.dir.join(CHECKPOINT_FILE_NAME));
         Ok(files.rename(&fresh, &old).await?)
     }
 
     /// Does what must wait until the checkpoint is durable.
-    async fn finish(&mut self, files: &F) -> Result<(), StorageError> {
+    async fn finish(&mut self, files: &Files) -> Result<(), StorageError> {
         self.is_durable = true;
         if !self.outcome.has_marker {
             // The next checkpoint tries again, so an error doesn't matter.
@@ -247,8 +247,8 @@ impl<F: Files> CheckpointJob<F> {
 }
 
 /// Reads the checkpoint. `None` if the log has no checkpoint.
-pub(crate) async fn read_checkpoint<F: Files>(
-    files: &F,
+pub(crate) async fn read_checkpoint(
+    files: &Files,
     dir: &Path,
     key: TopicPartition,
 ) -> Result<Option<Checkpoint>, StorageError> {
@@ -266,9 +266,9 @@ pub(crate) async fn read_checkpoint<F: Files>(
 /// Writes the checkpoints of several partitions, and returns an outcome for each. Many checkpoints share two flushes of
 /// the file system. These also wait for what other programs have written, so only a stopping broker should write many
 /// at a time.
-pub(crate) async fn write_checkpoints<F: Files>(
-    files: &F,
-    jobs: &mut [CheckpointJob<F>],
+pub(crate) async fn write_checkpoints(
+    files: &Files,
+    jobs: &mut [CheckpointJob],
 ) -> Vec<Result<(), StorageError>> {
     if !shares_flush(files, jobs.len()) {
         return join_all(jobs.iter_mut().map(|job| job.run(files))).await;
@@ -293,7 +293,7 @@ pub(crate) async fn write_checkpoints<F: Files>(
 }
 
 /// Flushes the file system that contains the files. Files that couldn't be written are ignored.
-async fn sync_shared<T: File>(files: &[Result<Vec<T>, StorageError>]) -> Result<(), StorageError> {
+async fn sync_shared(files: &[Result<Vec<File>, StorageError>]) -> Result<(), StorageError> {
     match files.iter().flatten().flatten().next() {
         Some(file) => Ok(file.sync_file_system().await?),
         None => Ok(()),

@@ -10,15 +10,15 @@ use ringlog_log::journal::Generation;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-impl<F: Files> PartitionLog<F> {
+impl PartitionLog {
     /// Creates a partition's directory and an empty log. It has no files until it needs them.
     ///
     /// # Errors
     /// The directory can't be created.
     pub(crate) async fn create(
-        journal: &Rc<Journal<F>>,
+        journal: &Rc<Journal>,
         open: OpenLog<'_>,
-    ) -> Result<RecoveredLog<F>, NotRecovered<F>> {
+    ) -> Result<RecoveredLog, NotRecovered> {
         match open.generation {
             Some(generation) => create_whole_dir(&journal.files, open.place, generation, None).await?,
             None if open.has_dir => {}
@@ -32,26 +32,22 @@ impl<F: Files> PartitionLog<F> {
 ///
 /// # Errors
 /// A directory can't be created. Those that exist already do no harm.
-pub(crate) async fn create_log_dirs(
-    files: &impl Files,
-    parent: &Path,
-    dirs: &[PathBuf],
-) -> Result<(), IoError> {
+pub(crate) async fn create_log_dirs(files: &Files, parent: &Path, dirs: &[PathBuf]) -> Result<(), IoError> {
     for dir in dirs {
         files.create_dir(dir).await?;
     }
     if dirs.is_empty() { Ok(()) } else { files.sync_dir(parent).await }
 }
 
-pub(crate) async fn create_durable_dir(files: &impl Files, dir: &Path) -> Result<(), IoError> {
+pub(crate) async fn create_durable_dir(files: &Files, dir: &Path) -> Result<(), IoError> {
     files.create_dir(dir).await?;
     sync_parent(files, dir).await
 }
 
 /// Creates a log's directory with its first files, which a restart never finds without them. The generation in its
 /// checkpoint keeps the batches of an earlier log of the partition out of this log. `marker` names an empty file.
-pub(super) async fn create_whole_dir<F: Files>(
-    files: &F,
+pub(super) async fn create_whole_dir(
+    files: &Files,
     LogPlace { dir, key, .. }: LogPlace<'_>,
     generation: Generation,
     marker: Option<&str>,
@@ -65,7 +61,7 @@ pub(super) async fn create_whole_dir<F: Files>(
         files.create(&unfinished.join(marker)).await?;
     }
     let checkpoint = Checkpoint { generation, ..Checkpoint::default() };
-    CheckpointJob::<F>::of(&unfinished, key, &checkpoint).run(files).await?;
+    CheckpointJob::of(&unfinished, key, &checkpoint).run(files).await?;
     files.rename(&unfinished, dir).await?;
     Ok(sync_parent(files, dir).await?)
 }

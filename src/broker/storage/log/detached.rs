@@ -11,19 +11,18 @@ use crate::journal::{Holds, Journal, LOST_FILE_NAME};
 use crate::status::Claim;
 use ringlog_base::limits::CHUNK_BYTES_MAX;
 use ringlog_base::{Offset, TopicPartition};
-use ringlog_io::Files;
 use ringlog_log::checkpoint::Checkpoint;
 use ringlog_log::layout::Span;
 use std::cell::{Ref, RefCell};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-pub(crate) struct DetachedLog<F: Files> {
-    journal: Rc<Journal<F>>,
+pub(crate) struct DetachedLog {
+    journal: Rc<Journal>,
     dir: PathBuf,
     key: TopicPartition,
     /// Each segment with the position up to which the checkpoint in the directory covers it.
-    segments: Vec<(Segment<F>, u64)>,
+    segments: Vec<(Segment, u64)>,
     /// Everything below this offset was durable.
     durable: Offset,
     has_lost_checkpoint: bool,
@@ -31,11 +30,11 @@ pub(crate) struct DetachedLog<F: Files> {
     holds: RefCell<Holds>,
 }
 
-impl<F: Files> PartitionLog<F> {
+impl PartitionLog {
     /// Closes the log. Its batches that aren't durable yet are dropped.
-    pub(crate) fn detach(self) -> DetachedLog<F> {
-        let is_covered = |segment: &Segment<F>| segment.next <= self.checkpointed.durable;
-        let covered_end = |segment: &Segment<F>| match is_covered(segment) {
+    pub(crate) fn detach(self) -> DetachedLog {
+        let is_covered = |segment: &Segment| segment.next <= self.checkpointed.durable;
+        let covered_end = |segment: &Segment| match is_covered(segment) {
             true => segment.end,
             false => {
                 segment.layout().find(|it| it.offset <= self.checkpointed.durable).map_or(0, |it| it.position)
@@ -54,13 +53,13 @@ impl<F: Files> PartitionLog<F> {
     }
 }
 
-impl<F: Files> DetachedLog<F> {
+impl DetachedLog {
     /// Finds a log by its directory. `None` if that takes a search of the journal, and `may_search` forbids it.
     ///
     /// # Errors
     /// The directory is missing, or a file operation fails for another reason than damage.
     pub(crate) async fn find(
-        journal: &Rc<Journal<F>>,
+        journal: &Rc<Journal>,
         place: LogPlace<'_>,
         may_search: bool,
     ) -> Result<Option<Self>, StorageError> {
@@ -74,7 +73,7 @@ impl<F: Files> DetachedLog<F> {
         found.find_segments(journal, place).await?;
         let holds =
             Holds::new(found.segments.iter().any(|it| !it.pieces.is_empty()) && !found.has_lost_checkpoint);
-        let whole = |FoundSegment { mut segment, .. }: FoundSegment<F>| {
+        let whole = |FoundSegment { mut segment, .. }: FoundSegment| {
             let (covered_end, end) = (segment.end, segment.layout().end());
             (segment.end, segment.durable.end) = (end, end);
             (segment, covered_end)
@@ -93,7 +92,7 @@ impl<F: Files> DetachedLog<F> {
 
     /// The same log after its directory was renamed.
     pub(crate) fn moved_to(&self, dir: &Path) -> Self {
-        let moved = |(segment, covered_end): &(Segment<F>, u64)| {
+        let moved = |(segment, covered_end): &(Segment, u64)| {
             (
                 Segment { files: segment.files.reopened(dir, segment.layout().clone()), ..segment.clone() },
                 *covered_end,
@@ -139,7 +138,7 @@ impl<F: Files> DetachedLog<F> {
     }
 
     /// Sorts a segment from a position on. Returns false if a damaged index has prevented that.
-    async fn sort_from(&self, segment: &Segment<F>, position: u64) -> Result<bool, StorageError> {
+    async fn sort_from(&self, segment: &Segment, position: u64) -> Result<bool, StorageError> {
         let wanted = [(segment, Wanted::From(position))].into_iter();
         let Some(mut job) = SortJob::new(&self.journal, wanted, u64::MAX, None) else { return Ok(true) };
         while job.write_step(CHUNK_BYTES_MAX).await?.is_some() {}
@@ -150,7 +149,7 @@ impl<F: Files> DetachedLog<F> {
     }
 
     /// Begins to sort the oldest bytes, up to about `bytes_max`. `None` if the files have all bytes.
-    pub(crate) fn begin_sort(&self, bytes_max: u64, claim: Claim) -> Option<SortJob<F>> {
+    pub(crate) fn begin_sort(&self, bytes_max: u64, claim: Claim) -> Option<SortJob> {
         SortJob::new(
             &self.journal,
             self.segments.iter().map(|(segment, _)| (segment, Wanted::From(0))),
@@ -162,7 +161,7 @@ impl<F: Files> DetachedLog<F> {
     /// Records that a job is durable. The journal may free the sorted pieces at once, although the checkpoint still
     /// names them: a reader turns to the segment's file for each piece that the journal lacks. Returns whether the job
     /// has changed a span.
-    pub(crate) fn end_sort(&self, job: SortJob<F>) -> bool {
+    pub(crate) fn end_sort(&self, job: SortJob) -> bool {
         let (sorted, _) = job.end();
         sorted.iter().for_each(|span| self.journal.note_released(span));
         !sorted.is_empty()
@@ -194,7 +193,7 @@ impl<F: Files> DetachedLog<F> {
             }
         };
         checkpoint.segments.iter_mut().for_each(|segment| segment.layout.spans.clear());
-        CheckpointJob::<F>::of(&self.dir, self.key, &checkpoint).run(files).await
+        CheckpointJob::of(&self.dir, self.key, &checkpoint).run(files).await
     }
 
     /// Reads valid batches from an offset on.

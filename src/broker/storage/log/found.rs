@@ -10,7 +10,7 @@ use crate::journal::Journal;
 use bytes::Bytes;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_base::{Offset, TopicPartition};
-use ringlog_io::{File, Files, IoError};
+use ringlog_io::{Files, IoError};
 use ringlog_log::checkpoint::{CHECKPOINTED_FILE_NAME, Checkpoint, Receipt};
 use ringlog_log::journal::{JournaledLog, JournaledPiece, JournaledSegment};
 use ringlog_log::layout::Span;
@@ -30,11 +30,7 @@ pub(super) fn parse_durable_note(name: &str) -> Option<Offset> {
 }
 
 /// Persists how far a log was durable. A restart would otherwise mistake damage at its end for a torn write.
-pub(super) async fn write_durable_note(
-    files: &impl Files,
-    dir: &Path,
-    durable: Offset,
-) -> Result<(), IoError> {
+pub(super) async fn write_durable_note(files: &Files, dir: &Path, durable: Offset) -> Result<(), IoError> {
     files.create(&dir.join(format!("{durable}{DURABLE_SUFFIX}"))).await?;
     files.sync_dir(dir).await
 }
@@ -48,9 +44,9 @@ pub(super) struct FoundFile {
 }
 
 /// A segment as it was found.
-pub(super) struct FoundSegment<F: Files> {
+pub(super) struct FoundSegment {
     /// It ends where its checkpoint does. Its layout goes on to the last byte that the journal or the file has.
-    pub(super) segment: Segment<F>,
+    pub(super) segment: Segment,
     /// The pieces that follow the checkpoint.
     pub(super) pieces: Vec<JournaledPiece>,
     /// Whether the checkpoint covers the segment up to the start of the next segment.
@@ -60,7 +56,7 @@ pub(super) struct FoundSegment<F: Files> {
 }
 
 /// A log as it was found.
-pub(super) struct FoundLog<F: Files> {
+pub(super) struct FoundLog {
     /// An empty checkpoint stands in if the log has none.
     pub(super) checkpoint: Checkpoint,
     /// The checkpoint is missing, damaged, or older than its receipt.
@@ -68,7 +64,7 @@ pub(super) struct FoundLog<F: Files> {
     receipt: Option<Receipt>,
     /// The file names in the log's directory, sorted.
     pub(super) names: Vec<String>,
-    pub(super) segments: Vec<FoundSegment<F>>,
+    pub(super) segments: Vec<FoundSegment>,
     /// The files of segments that were replaced, deleted or truncated.
     pub(super) leftovers: Vec<String>,
     /// Everything below this offset was durable. The checkpoint's offset may be lower.
@@ -88,10 +84,10 @@ pub(crate) struct LogPlace<'a> {
     pub(crate) now_ms: i64,
 }
 
-impl<F: Files> FoundLog<F> {
+impl FoundLog {
     /// Reads the checkpoint. The segments follow with `find_segments`.
     pub(super) async fn begin(
-        journal: &Journal<F>,
+        journal: &Journal,
         place: LogPlace<'_>,
         names: Vec<String>,
     ) -> Result<Self, StorageError> {
@@ -124,7 +120,7 @@ impl<F: Files> FoundLog<F> {
 
     pub(super) async fn find_segments(
         &mut self,
-        journal: &Rc<Journal<F>>,
+        journal: &Rc<Journal>,
         place: LogPlace<'_>,
     ) -> Result<(), StorageError> {
         let journaled = match self.has_lost_checkpoint {
@@ -164,7 +160,7 @@ impl<F: Files> FoundLog<F> {
     /// Searches the whole journal for the pieces of a log whose checkpoint is lost.
     async fn search(
         &mut self,
-        journal: &Journal<F>,
+        journal: &Journal,
         place: LogPlace<'_>,
     ) -> Result<Vec<JournaledSegment>, IoError> {
         tracing::warn!(dir = %place.dir.display(), "a log has lost its checkpoint: searching the journal for its batches");
@@ -224,11 +220,11 @@ impl<F: Files> FoundLog<F> {
     /// Opens a segment that compaction or a repair wrote. It was complete and durable before it got its name.
     async fn find_compacted(
         &self,
-        journal: &Rc<Journal<F>>,
+        journal: &Rc<Journal>,
         dir: &Path,
         plain: &SegmentHeader,
         next_offset: Offset,
-    ) -> Result<FoundSegment<F>, IoError> {
+    ) -> Result<FoundSegment, IoError> {
         let stored = self
             .checkpoint
             .segment(plain.base_offset)
@@ -255,10 +251,10 @@ impl<F: Files> FoundLog<F> {
     /// Extends the layout of a segment by its pieces, and by what its file has between them and after them.
     async fn find_end(
         &self,
-        journal: &Rc<Journal<F>>,
-        mut segment: Segment<F>,
+        journal: &Rc<Journal>,
+        mut segment: Segment,
         mut pieces: Vec<JournaledPiece>,
-    ) -> Result<FoundSegment<F>, IoError> {
+    ) -> Result<FoundSegment, IoError> {
         let has_name = self.has(&SegmentName::plain(segment.base).file_name());
         let file = if has_name { examine(journal, &segment).await? } else { None };
         let own = file
@@ -290,11 +286,7 @@ impl<F: Files> FoundLog<F> {
 
     /// Whether a segment lacks a file that it needs, in its directory or in the journal. A file of the journal may be
     /// gone if the segment's own file has taken its place.
-    pub(super) async fn lacks_file(
-        &self,
-        journal: &Rc<Journal<F>>,
-        segment: &Segment<F>,
-    ) -> Result<bool, IoError> {
+    pub(super) async fn lacks_file(&self, journal: &Rc<Journal>, segment: &Segment) -> Result<bool, IoError> {
         let is_listed =
             |path: &Path| path.file_name().and_then(|name| name.to_str()).is_some_and(|name| self.has(name));
         if !segment.needed_paths().all(is_listed) {
@@ -310,9 +302,9 @@ impl<F: Files> FoundLog<F> {
 }
 
 /// Drops the pieces for which a segment's file has other bytes. They were truncated, and their successors were sorted.
-async fn drop_replaced<F: Files>(
-    journal: &Rc<Journal<F>>,
-    segment: &Segment<F>,
+async fn drop_replaced(
+    journal: &Rc<Journal>,
+    segment: &Segment,
     pieces: &mut Vec<JournaledPiece>,
 ) -> Result<(), IoError> {
     let Some(file) = segment.source(journal).file().await? else { return Ok(()) };
@@ -330,10 +322,7 @@ async fn drop_replaced<F: Files>(
     Ok(())
 }
 
-async fn examine<F: Files>(
-    journal: &Rc<Journal<F>>,
-    segment: &Segment<F>,
-) -> Result<Option<FoundFile>, IoError> {
+async fn examine(journal: &Rc<Journal>, segment: &Segment) -> Result<Option<FoundFile>, IoError> {
     match segment.source(journal).file().await? {
         Some(file) => Ok(Some(FoundFile { size: file.size().await?, header: read_header(&file).await? })),
         None => Ok(None),

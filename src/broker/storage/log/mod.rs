@@ -51,7 +51,6 @@ use crate::status::{LogStatus, Work};
 use append::LogWriter;
 use checkpoint::Checkpointed;
 use ringlog_base::{Offset, TopicPartition};
-use ringlog_io::Files;
 use ringlog_log::compact::CompactionPolicy;
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::journal::{Address, Generation};
@@ -86,13 +85,13 @@ pub struct LogConf {
 }
 
 /// The log of one partition, on the shard that owns it.
-pub(crate) struct PartitionLog<F: Files> {
-    journal: Rc<Journal<F>>,
+pub(crate) struct PartitionLog {
+    journal: Rc<Journal>,
     dir: PathBuf,
     key: TopicPartition,
     pub(crate) conf: LogConf,
     /// The segments, oldest first. The last segment is the active segment, so the list is never empty.
-    segments: VecDeque<Segment<F>>,
+    segments: VecDeque<Segment>,
     log_start: Offset,
     /// The leader epoch of each batch. A batch's CRC doesn't cover its epoch, so reads compare the two.
     epochs: Rc<RefCell<EpochCache>>,
@@ -115,7 +114,7 @@ pub(crate) struct PartitionLog<F: Files> {
     obsolete_files: Vec<PathBuf>,
 }
 
-impl<F: Files> PartitionLog<F> {
+impl PartitionLog {
     /// Size of all batches, as DescribeLogDirs reports it.
     #[must_use]
     pub(crate) fn size_bytes(&self) -> u64 {
@@ -166,7 +165,7 @@ impl<F: Files> PartitionLog<F> {
 
     /// Takes segments out of the log and out of the cache. Returns the paths of their files.
     fn remove_segments(&mut self, indexes: Range<usize>) -> Vec<PathBuf> {
-        let remove = |segment: Segment<F>| {
+        let remove = |segment: Segment| {
             segment.cached_ranges.borrow().evict(&self.journal.cache);
             self.holds.release(&self.journal, segment.layout().spans().iter().cloned());
             segment.paths()
@@ -175,12 +174,12 @@ impl<F: Files> PartitionLog<F> {
     }
 
     /// Begins a new active segment.
-    fn push_segment(&mut self, base: Offset, created_ms: i64) -> &mut Segment<F> {
+    fn push_segment(&mut self, base: Offset, created_ms: i64) -> &mut Segment {
         self.segments.push_back(Segment::new(&self.dir, &SegmentHeader::plain(self.key, base, created_ms)));
         self.active()
     }
 
-    fn active(&mut self) -> &mut Segment<F> {
+    fn active(&mut self) -> &mut Segment {
         self.segments.back_mut().expect("a log has an active segment")
     }
 }

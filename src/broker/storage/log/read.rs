@@ -11,7 +11,7 @@ use crate::source::{ByteSource, IsBefore};
 use bytes::Bytes;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, BLOCK_BYTES, READ_BYTES_MAX, READS_AT_ONCE_MAX};
 use ringlog_base::{Offset, join_all};
-use ringlog_io::{Files, IoError};
+use ringlog_io::IoError;
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::journal::PIECE_BYTES_MAX;
 use ringlog_log::layout::{IndexEntry, Layout, OffsetPosition};
@@ -121,7 +121,7 @@ impl BatchCursor {
 
 impl SegmentReader {
     /// Reads the durable part of a segment.
-    pub(super) fn of<F: Files>(segment: &Segment<F>, log: &PartitionLog<F>) -> Self {
+    pub(super) fn of(segment: &Segment, log: &PartitionLog) -> Self {
         SegmentReader {
             source: Rc::new(segment.source(&log.journal)),
             path: segment.path().to_owned(),
@@ -138,7 +138,7 @@ impl SegmentReader {
     }
 
     /// Reads a whole segment, including batches that aren't durable.
-    pub(super) fn of_whole<F: Files>(segment: &Segment<F>, log: &PartitionLog<F>) -> Self {
+    pub(super) fn of_whole(segment: &Segment, log: &PartitionLog) -> Self {
         SegmentReader { end: segment.end, next: segment.next, ..SegmentReader::of(segment, log) }
     }
 
@@ -462,7 +462,7 @@ impl ReadPlan {
     }
 }
 
-impl<F: Files> PartitionLog<F> {
+impl PartitionLog {
     /// Plans a read of whole batches, beginning with the batch that contains `from`.
     #[must_use]
     pub(crate) fn plan_read(
@@ -514,15 +514,15 @@ impl<F: Files> PartitionLog<F> {
 
     /// The segment from which to read an offset. If compaction has removed the offset at the end of a segment, this is
     /// the next segment in which compaction has left a batch.
-    fn segment_for(&self, offset: Offset) -> &Segment<F> {
+    fn segment_for(&self, offset: Offset) -> &Segment {
         let at = self.segments.partition_point(|segment| segment.read_end() <= offset);
-        let is_emptied = |segment: &Segment<F>| segment.compacted == Some(segment.base);
+        let is_emptied = |segment: &Segment| segment.compacted == Some(segment.base);
         let at = (at..self.segments.len()).find(|at| !is_emptied(&self.segments[*at]));
         &self.segments[at.unwrap_or(self.segments.len() - 1)]
     }
 
     /// Reads batches of one segment, if all of them are in memory. Also returns the offset after them.
-    fn read_from_memory(&self, segment: &Segment<F>, range: ReadRange) -> Option<(Vec<Bytes>, Offset)> {
+    fn read_from_memory(&self, segment: &Segment, range: ReadRange) -> Option<(Vec<Bytes>, Offset)> {
         let ReadRange { from, max_bytes, .. } = range;
         let (layout, windows) = (segment.layout(), segment.cached_ranges.borrow());
         // The cache may have evicted earlier batches, but never batches that aren't durable.

@@ -15,7 +15,7 @@ use crate::source::{ByteSource, SegmentSource};
 use bytes::Bytes;
 use ringlog_base::limits::{READ_BYTES_MAX, SEGMENT_HEADER_BYTES};
 use ringlog_base::{LeaderEpoch, Offset};
-use ringlog_io::{File, Files, IoError};
+use ringlog_io::{Files, IoError};
 use ringlog_log::damage::{is_dense, is_placeholder, loss_file_name, placeholder};
 use ringlog_log::layout::IndexEntry;
 use ringlog_log::scan::Scan;
@@ -125,15 +125,15 @@ pub(crate) trait BatchSource {
 
 /// The repair of one segment.
 #[derive(Clone)]
-pub(crate) struct RepairJob<F: Files> {
+pub(crate) struct RepairJob {
     /// If the log has the segment's file open, that stays readable even if it was unlinked.
-    source: SegmentSource<F>,
+    source: SegmentSource,
     segment: DamagedSegment,
 }
 
 /// A repaired segment that is durable under its temporary name.
-pub(crate) struct RepairedSegment<F: Files> {
-    pub segment: CompactedSegment<F>,
+pub(crate) struct RepairedSegment {
+    pub segment: CompactedSegment,
     /// Bytes that came from other replicas.
     pub copied_bytes: u64,
     /// Offsets that no replica has. A file records each range.
@@ -141,11 +141,11 @@ pub(crate) struct RepairedSegment<F: Files> {
 }
 
 /// The state of a repair in progress.
-struct Rewrite<'a, F: Files, S> {
-    job: &'a RepairJob<F>,
+struct Rewrite<'a, S> {
+    job: &'a RepairJob,
     source: &'a S,
     scanner: SegmentScanner,
-    writer: CompactionWriter<F>,
+    writer: CompactionWriter,
     /// Whether every batch so far is at the same position as in the original file.
     is_exact: bool,
     copied_bytes: u64,
@@ -153,8 +153,8 @@ struct Rewrite<'a, F: Files, S> {
     lost: Vec<(Range<Offset>, Bytes)>,
 }
 
-impl<F: Files> RepairJob<F> {
-    pub(super) fn new(source: SegmentSource<F>, segment: DamagedSegment) -> Self {
+impl RepairJob {
+    pub(super) fn new(source: SegmentSource, segment: DamagedSegment) -> Self {
         RepairJob { source, segment }
     }
 
@@ -168,7 +168,7 @@ impl<F: Files> RepairJob<F> {
         StorageError::Corrupt { path: self.path().to_owned(), position: self.segment.position }
     }
 
-    fn files(&self) -> &F {
+    fn files(&self) -> &Files {
         &self.source.journal.files
     }
 
@@ -180,7 +180,7 @@ impl<F: Files> RepairJob<F> {
     ///
     /// # Errors
     /// The repair isn't possible now. The old file is unchanged.
-    pub(crate) async fn run(&self, source: &impl BatchSource) -> Result<RepairedSegment<F>, RepairError> {
+    pub(crate) async fn run(&self, source: &impl BatchSource) -> Result<RepairedSegment, RepairError> {
         let writer = CompactionWriter::new(self.files(), self.dir(), self.segment.header, REPAIRED_FILE_NAME);
         let scanner = self.scanner().await?;
         let rewrite =
@@ -226,7 +226,7 @@ impl<F: Files> RepairJob<F> {
 /// Writes a file that records lost offsets, and returns its name. The file contains the damaged bytes, from which an
 /// operator may still recover something. An empty range stands for an unknown number of records at the end of the log.
 pub(super) async fn record_loss(
-    files: &impl Files,
+    files: &Files,
     dir: &Path,
     offsets: &Range<Offset>,
     damaged: &[u8],
@@ -237,8 +237,8 @@ pub(super) async fn record_loss(
     Ok(name)
 }
 
-impl<F: Files, S: BatchSource> Rewrite<'_, F, S> {
-    async fn run(mut self) -> Result<RepairedSegment<F>, RepairError> {
+impl<S: BatchSource> Rewrite<'_, S> {
+    async fn run(mut self) -> Result<RepairedSegment, RepairError> {
         let segment = &self.job.segment;
         loop {
             self.copy_valid_batches().await?;
@@ -384,7 +384,7 @@ impl<F: Files, S: BatchSource> Rewrite<'_, F, S> {
     }
 }
 
-impl<F: Files> PartitionLog<F> {
+impl PartitionLog {
     /// Records that a read has found damage. Returns whether the damage was unknown before.
     pub(crate) fn note_damage(&mut self, error: &StorageError) -> bool {
         let StorageError::Corrupt { path, position } = error else { return false };
@@ -412,7 +412,7 @@ impl<F: Files> PartitionLog<F> {
 
     /// The repair of the oldest damaged segment. `None` while it is active, or some of its batches aren't durable.
     #[must_use]
-    pub(crate) fn repair_job(&self) -> Option<RepairJob<F>> {
+    pub(crate) fn repair_job(&self) -> Option<RepairJob> {
         let segment = self.closed_segments().find(|segment| segment.damaged_at.is_some())?;
         let reader = SegmentReader::of(segment, self);
         let damaged = DamagedSegment {
@@ -435,7 +435,7 @@ impl<F: Files> PartitionLog<F> {
     pub(crate) fn salvage(
         &self,
         from: Offset,
-    ) -> impl Future<Output = Result<Salvaged, StorageError>> + use<F> {
+    ) -> impl Future<Output = Result<Salvaged, StorageError>> + use<> {
         let (journal, segments) = (self.journal.clone(), self.segments.clone());
         async move { salvage(&journal, segments.iter(), from).await }
     }
@@ -467,9 +467,9 @@ pub enum Salvaged {
 ///
 /// # Errors
 /// A file operation fails for another reason than damage.
-pub(super) async fn salvage<'a, F: Files>(
-    journal: &Rc<Journal<F>>,
-    segments: impl Iterator<Item = &'a Segment<F>>,
+pub(super) async fn salvage<'a>(
+    journal: &Rc<Journal>,
+    segments: impl Iterator<Item = &'a Segment>,
     from: Offset,
 ) -> Result<Salvaged, StorageError> {
     let segments: Vec<_> = segments.filter(|segment| segment.batch_bytes() > 0).collect();

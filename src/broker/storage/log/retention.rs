@@ -3,11 +3,10 @@
 use super::PartitionLog;
 use crate::status::Work;
 use ringlog_base::Offset;
-use ringlog_io::Files;
 use ringlog_log::damage::loss_file_name;
 use ringlog_log::retention::{RetentionCandidate, RetentionLimits, count_deletable};
 
-impl<F: Files> PartitionLog<F> {
+impl PartitionLog {
     /// Whether a whole segment lies below the log start offset.
     pub(crate) fn has_deleted_segment(&self) -> bool {
         self.segments.len() > 1 && self.segments[0].next <= self.log_start

@@ -33,7 +33,7 @@ pub(crate) fn is_unreadable(error: &IoError) -> bool {
 }
 
 /// Opens a file. `None` if it is missing or unreadable.
-pub(crate) async fn open_if_present<F: Files>(files: &F, path: &Path) -> Result<Option<F::File>, IoError> {
+pub(crate) async fn open_if_present(files: &Files, path: &Path) -> Result<Option<File>, IoError> {
     match files.open(path).await {
         Ok(file) => Ok(Some(file)),
         Err(error) if matches!(error, IoError::NotFound(_)) || is_unreadable(&error) => Ok(None),
@@ -42,7 +42,7 @@ pub(crate) async fn open_if_present<F: Files>(files: &F, path: &Path) -> Result<
 }
 
 /// Reads the header of a segment. `None` if it is invalid or unreadable.
-pub(super) async fn read_header(file: &impl File) -> Result<Option<SegmentHeader>, IoError> {
+pub(super) async fn read_header(file: &File) -> Result<Option<SegmentHeader>, IoError> {
     match file.read(0, SEGMENT_HEADER_BYTES).await {
         Ok(block) => Ok(SegmentHeader::decode(&block)),
         Err(error) if is_unreadable(&error) => Ok(None),

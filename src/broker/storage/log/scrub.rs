@@ -23,13 +23,13 @@ use std::rc::Rc;
 const STEP_BYTES: usize = 256 << 10;
 
 /// The check of one segment.
-pub(crate) struct SegmentCheck<F: Files> {
+pub(crate) struct SegmentCheck {
     /// The segment as it was when the check began, with files of its own.
-    source: SegmentSource<F>,
+    source: SegmentSource,
     reader: SegmentReader,
 }
 
-impl<F: Files> SegmentCheck<F> {
+impl SegmentCheck {
     /// The offset after the checked part of the log.
     #[must_use]
     pub(crate) fn next_offset(&self) -> Offset {
@@ -42,7 +42,7 @@ impl<F: Files> SegmentCheck<F> {
     /// The segment is damaged, or can't be opened.
     pub(crate) async fn run(
         &self,
-        world: &impl World,
+        world: &World,
         mut memory: WorkMemory,
         mut pace: impl AsyncFnMut(usize) -> bool,
     ) -> Result<(), StorageError> {
@@ -91,14 +91,14 @@ pub(crate) struct NameCheck {
 }
 
 /// The check of a log's checkpoint.
-pub(crate) struct CheckpointCheck<F: Files> {
-    files: F,
+pub(crate) struct CheckpointCheck {
+    files: Files,
     dir: PathBuf,
     key: TopicPartition,
     durable: Offset,
 }
 
-impl<F: Files> CheckpointCheck<F> {
+impl CheckpointCheck {
     /// Reads the checkpoint.
     ///
     /// # Errors
@@ -112,14 +112,14 @@ impl<F: Files> CheckpointCheck<F> {
     }
 }
 
-impl<F: Files> PartitionLog<F> {
+impl PartitionLog {
     /// The segments that have durable batches and aren't known to be damaged, oldest first.
-    fn checkable_segments(&self) -> impl Iterator<Item = &Segment<F>> {
+    fn checkable_segments(&self) -> impl Iterator<Item = &Segment> {
         self.segments.iter().filter(|segment| segment.has_durable() && segment.damaged_at.is_none())
     }
 
     /// The checks of the segments from an offset on.
-    pub(crate) fn segment_checks(&self, from: Offset) -> impl Iterator<Item = SegmentCheck<F>> {
+    pub(crate) fn segment_checks(&self, from: Offset) -> impl Iterator<Item = SegmentCheck> {
         self.checkable_segments().filter(move |segment| segment.base >= from).map(|segment| SegmentCheck {
             source: SegmentSource::new(
                 &self.journal,
@@ -130,7 +130,7 @@ impl<F: Files> PartitionLog<F> {
     }
 
     pub(crate) fn name_checks(&self) -> Vec<NameCheck> {
-        let check = |segment: &Segment<F>| NameCheck {
+        let check = |segment: &Segment| NameCheck {
             paths: segment.needed_paths().map(PathBuf::from).collect(),
             layout: segment.files.layout.clone(),
         };
@@ -147,18 +147,18 @@ impl<F: Files> PartitionLog<F> {
     }
 
     /// Whether the checked segment is still part of the log, and isn't being truncated or replaced.
-    pub(crate) fn is_unchanged(&self, check: &SegmentCheck<F>) -> bool {
+    pub(crate) fn is_unchanged(&self, check: &SegmentCheck) -> bool {
         self.segment_with(&check.reader.layout).is_some()
     }
 
     /// The segment that has this layout, unless segments are being truncated or replaced.
-    fn segment_with(&self, layout: &Rc<RefCell<Layout>>) -> Option<&Segment<F>> {
+    fn segment_with(&self, layout: &Rc<RefCell<Layout>>) -> Option<&Segment> {
         let found = self.segments.iter().find(|segment| Rc::ptr_eq(&segment.files.layout, layout));
         found.filter(|_| !self.is_truncating() && !self.status.has(Work::Replacement))
     }
 
     #[must_use]
-    pub(crate) fn checkpoint_check(&self) -> CheckpointCheck<F> {
+    pub(crate) fn checkpoint_check(&self) -> CheckpointCheck {
         CheckpointCheck {
             key: self.key,
             files: self.journal.files.clone(),
@@ -169,7 +169,7 @@ impl<F: Files> PartitionLog<F> {
 
     /// Whether the checkpoint hasn't advanced since the check began, and no truncation is in progress.
     #[must_use]
-    pub(crate) fn is_checkpoint_unchanged(&self, check: &CheckpointCheck<F>) -> bool {
+    pub(crate) fn is_checkpoint_unchanged(&self, check: &CheckpointCheck) -> bool {
         !self.is_truncating() && self.checkpointed.durable == check.durable
     }
 

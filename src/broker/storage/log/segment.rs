@@ -14,11 +14,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 /// Writes the header block of a segment's file. The caller flushes it.
-pub(crate) async fn write_header<F: Files>(
-    files: &F,
-    file: &F::File,
-    header: &SegmentHeader,
-) -> Result<(), IoError> {
+pub(crate) async fn write_header(files: &Files, file: &File, header: &SegmentHeader) -> Result<(), IoError> {
     let mut block = files.alloc(SEGMENT_HEADER_BYTES);
     block.bytes_mut().copy_from_slice(&header.encode());
     file.write(0, &block.seal(SEGMENT_HEADER_BYTES)).await
@@ -26,7 +22,7 @@ pub(crate) async fn write_header<F: Files>(
 
 /// One segment of a log.
 #[derive(Clone)]
-pub(super) struct Segment<F: Files> {
+pub(super) struct Segment {
     /// The base offset.
     pub(super) base: Offset,
     /// `Some` if compaction wrote the segment: the offset after its last batch, which may be lower than `next`.
@@ -48,12 +44,12 @@ pub(super) struct Segment<F: Files> {
     pub(super) durable: BatchEnd,
     /// The segment's place in the last journal entry that has bytes of it.
     pub(super) slot: PartSlot,
-    pub(super) files: Rc<SegmentFiles<F>>,
+    pub(super) files: Rc<SegmentFiles>,
     /// The segment's cached bytes. They are shared with reads in progress, which add what they read.
     pub(super) cached_ranges: Rc<RefCell<CachedRanges>>,
 }
 
-impl<F: Files> Segment<F> {
+impl Segment {
     /// An empty segment. It has no files until some of its bytes are sorted, or its index outgrows the checkpoint.
     pub(super) fn new(dir: &Path, header: &SegmentHeader) -> Self {
         let SegmentHeader { base_offset, created_ms, has_offset_gaps, .. } = *header;
@@ -109,7 +105,7 @@ impl<F: Files> Segment<F> {
     }
 
     /// Returns the source from which readers get the segment's bytes.
-    pub(super) fn source(&self, journal: &Rc<Journal<F>>) -> SegmentSource<F> {
+    pub(super) fn source(&self, journal: &Rc<Journal>) -> SegmentSource {
         SegmentSource::new(journal, self.files.clone())
     }
 

@@ -33,9 +33,9 @@ pub(crate) struct SortStep {
 }
 
 /// The stretch of one span that a job copies.
-struct SpanSort<F: Files> {
+struct SpanSort {
     header: SegmentHeader,
-    source: SegmentSource<F>,
+    source: SegmentSource,
     span: Span,
     wanted: Wanted,
     /// The end of the segment's durable bytes.
@@ -46,7 +46,7 @@ struct SpanSort<F: Files> {
     damaged_at: Option<u64>,
 }
 
-impl<F: Files> SpanSort<F> {
+impl SpanSort {
     /// Finds the wanted pieces, as far as they begin within `bytes_max` bytes.
     async fn find_stretch(&self, bytes_max: u64) -> Result<Sorted, IoError> {
         let (span, source) = (&self.span, &self.source);
@@ -142,8 +142,8 @@ impl<F: Files> SpanSort<F> {
 }
 
 /// Copies bytes of one log to its segment files.
-pub(crate) struct SortJob<F: Files> {
-    spans: Vec<SpanSort<F>>,
+pub(crate) struct SortJob {
+    spans: Vec<SpanSort>,
     /// The index of the span that is being copied, and the bytes that later stretches may have.
     current: usize,
     bytes_left: u64,
@@ -152,11 +152,11 @@ pub(crate) struct SortJob<F: Files> {
     _claim: Option<Claim>,
 }
 
-impl<F: Files> SortJob<F> {
+impl SortJob {
     /// A job for the wanted bytes of some segments, up to about `bytes_max`. `None` if they have none.
     pub(super) fn new<'a>(
-        journal: &Rc<Journal<F>>,
-        segments: impl Iterator<Item = (&'a Segment<F>, Wanted)>,
+        journal: &Rc<Journal>,
+        segments: impl Iterator<Item = (&'a Segment, Wanted)>,
         bytes_max: u64,
         claim: Option<Claim>,
     ) -> Option<Self> {
@@ -245,7 +245,7 @@ impl<F: Files> SortJob<F> {
     }
 
     /// The written files.
-    fn files(&self) -> Vec<F::File> {
+    fn files(&self) -> Vec<File> {
         let mut written: Vec<_> =
             self.spans.iter().filter(|it| it.stretch.is_some()).map(|it| &it.source.files).collect();
         written.dedup_by_key(|files| files.id);
@@ -257,8 +257,8 @@ impl<F: Files> SortJob<F> {
     ///
     /// # Errors
     /// A flush failed.
-    pub(crate) async fn flush(&self, files: &F) -> Result<(), StorageError> {
-        join_all(self.files().iter().map(File::sync)).await.into_iter().collect::<Result<(), _>>()?;
+    pub(crate) async fn flush(&self, files: &Files) -> Result<(), StorageError> {
+        join_all(self.files().iter().map(|it| it.sync())).await.into_iter().collect::<Result<(), _>>()?;
         if self.has_new_file {
             files.sync_dir(self.spans[0].source.files.dir()).await?;
         }
@@ -291,10 +291,10 @@ impl<F: Files> SortJob<F> {
     }
 }
 
-impl<F: Files> PartitionLog<F> {
+impl PartitionLog {
     /// Whether a span with durable bytes reaches some addresses.
     pub(crate) fn has_durable_at(&self, addresses: &Range<Address>) -> bool {
-        let has_it = |it: &Segment<F>| {
+        let has_it = |it: &Segment| {
             it.layout()
                 .spans()
                 .iter()
@@ -305,7 +305,7 @@ impl<F: Files> PartitionLog<F> {
 
     /// Begins to sort the durable pieces at some addresses, up to about `bytes_max`. `None` if there are none, or other
     /// work has the files.
-    pub(crate) fn begin_sort(&self, addresses: &Range<Address>, bytes_max: u64) -> Option<SortJob<F>> {
+    pub(crate) fn begin_sort(&self, addresses: &Range<Address>, bytes_max: u64) -> Option<SortJob> {
         if [Work::Exclusive, Work::Sort, Work::Repair].into_iter().any(|work| self.status.has(work)) {
             return None;
         }
@@ -315,7 +315,7 @@ impl<F: Files> PartitionLog<F> {
     }
 
     /// Records that a job is durable. Returns whether it has changed a span, and the damage that it has come across.
-    pub(crate) fn end_sort(&mut self, job: SortJob<F>) -> (bool, Vec<StorageError>) {
+    pub(crate) fn end_sort(&mut self, job: SortJob) -> (bool, Vec<StorageError>) {
         let (sorted, damage) = job.end();
         let has_changed = !sorted.is_empty();
         self.holds.release(&self.journal, sorted);

@@ -6,7 +6,7 @@ use super::{PartitionLog, StorageError};
 use bytes::Bytes;
 use ringlog_base::memory::WorkMemory;
 use ringlog_base::{LeaderEpoch, Offset};
-use ringlog_io::{Files, World, resize_work_memory};
+use ringlog_io::{World, resize_work_memory};
 use ringlog_wire::batch::{RecordError, SearchProgress, TimestampSearch, window_bytes};
 
 /// The search yields to other tasks after this many bytes.
@@ -29,14 +29,13 @@ pub struct TimestampAndOffset {
     pub leader_epoch: LeaderEpoch,
 }
 
-impl<F: Files> PartitionLog<F> {
+impl PartitionLog {
     /// Plans a search for the first record with at least this timestamp and an offset from `from` up to, but not
     /// including, `upto`. The files may still have records below the log start offset, so `from` must not be lower than
     /// that.
     #[must_use]
     pub(crate) fn plan_timestamp(&self, timestamp: i64, from: Offset, upto: Offset) -> TimestampPlan {
-        let may_have =
-            |segment: &&Segment<F>| segment.next > from && segment.largest_timestamp() >= timestamp;
+        let may_have = |segment: &&Segment| segment.next > from && segment.largest_timestamp() >= timestamp;
         let segments =
             self.segments.iter().filter(may_have).map(|segment| SegmentReader::of_whole(segment, self));
         TimestampPlan { segments: segments.collect(), timestamp, from, upto }
@@ -68,7 +67,7 @@ impl TimestampPlan {
     /// The file can't be read, or is damaged.
     pub async fn run(
         self,
-        world: &impl World,
+        world: &World,
         mut memory: WorkMemory,
     ) -> Result<Option<TimestampAndOffset>, StorageError> {
         for reader in self.segments {
@@ -122,7 +121,7 @@ fn joined(mut slices: Vec<Bytes>) -> Bytes {
 /// # Errors
 /// The batch can't be decoded.
 pub async fn search_batch(
-    world: &impl World,
+    world: &World,
     batch: Bytes,
     timestamp: i64,
     from: Offset,

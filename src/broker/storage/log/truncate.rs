@@ -57,15 +57,15 @@ impl TruncationPoint {
 }
 
 /// Finds the point at which to truncate.
-pub(crate) struct TruncationPlan<F: Files> {
+pub(crate) struct TruncationPlan {
     at: TruncationPoint,
     /// The segment to search. `None` if no search is needed, because `at` is already the truncation point.
-    reader: Option<(SegmentReader, SegmentSource<F>)>,
+    reader: Option<(SegmentReader, SegmentSource)>,
 }
 
 /// The file operations of a truncation.
-pub(crate) struct TruncationJob<F: Files> {
-    journal: Rc<Journal<F>>,
+pub(crate) struct TruncationJob {
+    journal: Rc<Journal>,
     dir: PathBuf,
     key: TopicPartition,
     /// The checkpoint of the truncated log.
@@ -73,12 +73,12 @@ pub(crate) struct TruncationJob<F: Files> {
     /// The files to remove.
     removed: Vec<PathBuf>,
     /// The last segment that is left, as it is afterwards, unless it is unchanged.
-    tail: Option<Segment<F>>,
+    tail: Option<Segment>,
     /// The number of whole segments that are left.
     kept: usize,
 }
 
-impl<F: Files> PartitionLog<F> {
+impl PartitionLog {
     /// Blocks all writes except those of the truncation that follows, while the claim lasts. All batches must be durable.
     pub(crate) fn prepare_truncation(&self) -> Claim {
         assert!(self.is_durable(), "no entry with batches of the log is being written");
@@ -87,7 +87,7 @@ impl<F: Files> PartitionLog<F> {
 
     /// Plans the search for the last boundary between batches at or below an offset.
     #[must_use]
-    pub(crate) fn plan_truncation(&self, to: Offset) -> TruncationPlan<F> {
+    pub(crate) fn plan_truncation(&self, to: Offset) -> TruncationPlan {
         let after = self.segments.partition_point(|segment| segment.base <= to);
         let segment = &self.segments[after.saturating_sub(1)];
         let start = TruncationPoint {
@@ -117,7 +117,7 @@ impl<F: Files> PartitionLog<F> {
         producers: ProducerStates,
         epochs: EpochCache,
         high_watermark: Offset,
-    ) -> TruncationJob<F> {
+    ) -> TruncationJob {
         let index = self.segments.partition_point(|segment| segment.base < point.base);
         let own = Some(&self.segments[index]).filter(|_| !point.is_segment_start());
         let kept = index + usize::from(own.is_some_and(|own| own.end == point.position));
@@ -142,7 +142,7 @@ impl<F: Files> PartitionLog<F> {
         &self,
         at: Offset,
         PriorState { producers, epochs }: PriorState,
-    ) -> TruncationJob<F> {
+    ) -> TruncationJob {
         let first_dirty = self.first_dirty.min(at);
         let checkpoint = Checkpoint {
             log_start: at,
@@ -157,12 +157,7 @@ impl<F: Files> PartitionLog<F> {
         self.truncation_job(checkpoint, 0, None)
     }
 
-    fn truncation_job(
-        &self,
-        checkpoint: Checkpoint,
-        kept: usize,
-        tail: Option<Segment<F>>,
-    ) -> TruncationJob<F> {
+    fn truncation_job(&self, checkpoint: Checkpoint, kept: usize, tail: Option<Segment>) -> TruncationJob {
         let (generation, covered) = (self.journal.generation_after(self.generation), self.journal.durable());
         let removed = self.segments.range(kept + usize::from(tail.is_some())..).flat_map(Segment::paths);
         // The deadline for the truncated pieces should be durable before they are void.
@@ -181,7 +176,7 @@ impl<F: Files> PartitionLog<F> {
     }
 
     /// Applies a completed truncation to the state in memory.
-    pub(crate) fn end_truncation(&mut self, job: TruncationJob<F>, now_ms: i64) {
+    pub(crate) fn end_truncation(&mut self, job: TruncationJob, now_ms: i64) {
         let TruncationJob { checkpoint, tail, kept, .. } = job;
         self.remove_segments(kept..self.segments.len());
         self.segments.extend(tail);
@@ -223,7 +218,7 @@ impl<F: Files> PartitionLog<F> {
     }
 }
 
-impl<F: Files> Segment<F> {
+impl Segment {
     /// The segment up to a batch boundary, from which it takes appends again. Reads in progress keep the old layout and
     /// the old cached bytes.
     fn truncated(&self, TruncationPoint { position, offset, page, .. }: TruncationPoint) -> Self {
@@ -242,7 +237,7 @@ impl<F: Files> Segment<F> {
     }
 }
 
-impl<F: Files> TruncationPlan<F> {
+impl TruncationPlan {
     /// Finds the truncation point.
     ///
     /// # Errors
@@ -266,7 +261,7 @@ impl<F: Files> TruncationPlan<F> {
     }
 }
 
-impl<F: Files> TruncationJob<F> {
+impl TruncationJob {
     /// The log end offset afterwards. It can be lower than requested, because batches are kept whole.
     pub(crate) fn end_offset(&self) -> Offset {
         self.checkpoint.durable
@@ -282,13 +277,9 @@ impl<F: Files> TruncationJob<F> {
         let is_present = |path: &&PathBuf| names.iter().any(|name| dir.join(name) == **path);
         let tail = self.tail.as_ref().filter(|tail| is_present(&&tail.files.data.path));
         if tail.is_some() || self.removed.iter().any(|path| is_present(&path)) {
-            CheckpointJob::<F>::of(
-                dir,
-                self.key,
-                &Checkpoint { is_truncating: true, ..self.checkpoint.clone() },
-            )
-            .run(files)
-            .await?;
+            CheckpointJob::of(dir, self.key, &Checkpoint { is_truncating: true, ..self.checkpoint.clone() })
+                .run(files)
+                .await?;
             for path in self.removed.iter().filter(is_present) {
                 remove_if_exists(files, path).await?;
             }
@@ -297,14 +288,14 @@ impl<F: Files> TruncationJob<F> {
                 truncate_file(files, &files.open(tail.path()).await?, tail.end).await?;
             }
         }
-        CheckpointJob::<F>::of(dir, self.key, &self.checkpoint).run(files).await?;
+        CheckpointJob::of(dir, self.key, &self.checkpoint).run(files).await?;
         self.journal.receipts.write(self.key, self.checkpoint.receipt()).await;
         Ok(())
     }
 }
 
 /// Ends a file at a position durably, unless it is shorter, and fills the rest of its last block with zeros.
-pub(super) async fn truncate_file<F: Files>(files: &F, file: &F::File, position: u64) -> Result<(), IoError> {
+pub(super) async fn truncate_file(files: &Files, file: &File, position: u64) -> Result<(), IoError> {
     let block = block_floor(position);
     if file.size().await? > position {
         let kept = file.read(block, usize::try_from(position - block).expect("less than a block")).await?;

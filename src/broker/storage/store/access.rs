@@ -6,7 +6,6 @@ use crate::journal::Unwritten;
 use crate::log::{LogConf, PartitionLog, ReadPlan, TimestampPlan};
 use ringlog_base::notify::Notify;
 use ringlog_base::{Offset, TopicPartition};
-use ringlog_io::{Files, World};
 use ringlog_log::retention::RetentionCandidate;
 use ringlog_log::state::Append;
 use ringlog_wire::batch::BatchMeta;
@@ -15,11 +14,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// Appends to one log. The engine can't be used otherwise until this is dropped.
-pub struct Appender<'a, F: Files> {
-    log: RefMut<'a, PartitionLog<F>>,
+pub struct Appender<'a> {
+    log: RefMut<'a, PartitionLog>,
 }
 
-impl<F: Files> Appender<'_, F> {
+impl Appender<'_> {
     /// Appends a batch with a new offset, epoch and timestamp. Returns the number of bytes that were copied.
     pub fn append(&mut self, batch: &[u8], meta: &BatchMeta, how: Append, now_ms: i64) -> usize {
         self.log.append(batch, meta, how, now_ms)
@@ -43,9 +42,9 @@ impl<F: Files> Appender<'_, F> {
 }
 
 /// Plans reads of one log. A plan owns what it needs, so it can run after this is dropped.
-pub struct LogReader<'a, F: Files>(Ref<'a, PartitionLog<F>>);
+pub struct LogReader<'a>(Ref<'a, PartitionLog>);
 
-impl<F: Files> LogReader<'_, F> {
+impl LogReader<'_> {
     /// Plans a read of whole batches of one segment, from the batch that has offset `from`. With `first_whole` the first
     /// batch may exceed `max_bytes`.
     #[must_use]
@@ -161,10 +160,10 @@ impl AppendRoom {
     }
 }
 
-impl<W: World> LogStore<W> {
+impl LogStore {
     /// Appends to a log; `None` if it isn't open. The batches become durable after `commit`.
     #[must_use]
-    pub fn appender(&self, key: TopicPartition) -> Option<Appender<'_, W::Files>> {
+    pub fn appender(&self, key: TopicPartition) -> Option<Appender<'_>> {
         let log = RefMut::filter_map(self.engine.table.borrow_mut(), |table| {
             Some(&mut table.logs.get_mut(&key)?.log)
         });
@@ -210,7 +209,7 @@ impl<W: World> LogStore<W> {
 
     /// Reads a log; `None` if it isn't open.
     #[must_use]
-    pub fn reader(&self, key: TopicPartition) -> Option<LogReader<'_, W::Files>> {
+    pub fn reader(&self, key: TopicPartition) -> Option<LogReader<'_>> {
         Ref::filter_map(self.engine.table.borrow(), |table| Some(&table.logs.get(&key)?.log))
             .ok()
             .map(LogReader)

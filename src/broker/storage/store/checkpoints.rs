@@ -12,7 +12,7 @@ use crate::StorageError;
 use crate::log::{CheckpointJob, write_checkpoints};
 use crate::status::{LogState, Work};
 use ringlog_base::TopicPartition;
-use ringlog_io::{IoError, World};
+use ringlog_io::IoError;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -25,11 +25,11 @@ const GROUP_MAX: usize = 16;
 const LAST_GROUP_MAX: usize = 128;
 
 /// Writes the checkpoints that are due.
-pub(super) struct Checkpointer<W: World> {
-    pub(super) engine: Rc<Engine<W>>,
+pub(super) struct Checkpointer {
+    pub(super) engine: Rc<Engine>,
 }
 
-impl<W: World> Checkpointer<W> {
+impl Checkpointer {
     /// Writes checkpoints until the shard ends.
     pub(super) async fn checkpoint_task(self) {
         loop {
@@ -61,7 +61,7 @@ impl<W: World> Checkpointer<W> {
     }
 
     /// Begins the next group of checkpoints.
-    fn begin_checkpoints(&self) -> Vec<(TopicPartition, CheckpointJob<W::Files>)> {
+    fn begin_checkpoints(&self) -> Vec<(TopicPartition, CheckpointJob)> {
         let table = &mut *self.engine.table.borrow_mut();
         let max = if self.engine.life.is_stopping.get() { LAST_GROUP_MAX } else { GROUP_MAX };
         let mut begun = Vec::new();
@@ -86,7 +86,7 @@ impl<W: World> Checkpointer<W> {
     fn end_checkpoint(
         &self,
         key: TopicPartition,
-        job: CheckpointJob<W::Files>,
+        job: CheckpointJob,
         outcome: Result<(), StorageError>,
     ) -> Option<StorageError> {
         {
@@ -127,7 +127,7 @@ impl<W: World> Checkpointer<W> {
     }
 }
 
-impl<W: World> Engine<W> {
+impl Engine {
     /// Schedules the renewal of old checkpoints, a few at a time. A checkpoint proves that the data it covers was
     /// flushed, so a recent checkpoint helps a restart distinguish damage from a torn write.
     pub(super) fn request_overdue_checkpoints(&self, now_ms: u64) {

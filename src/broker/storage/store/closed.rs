@@ -6,7 +6,7 @@ use super::table::{ClosedLog, LogDir};
 use crate::StorageError;
 use crate::log::{DetachedLog, LogPlace, SortJob};
 use crate::status::{LogStatus, Work};
-use ringlog_io::{Files, IoError, World};
+use ringlog_io::IoError;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ const CLOSED_PAUSE: Duration = Duration::from_secs(10);
 /// would hold up the freeing of files, for records that another replica has.
 const SEARCHED_FILES_MAX: usize = 32;
 
-pub(super) fn is_quick_to_search<W: World>(engine: &Engine<W>) -> bool {
+pub(super) fn is_quick_to_search(engine: &Engine) -> bool {
     engine.journal.inherited().files.len() <= SEARCHED_FILES_MAX
 }
 
@@ -32,7 +32,7 @@ pub(super) enum ClosedWork {
     Failed,
 }
 
-fn has_work<F: Files>(log: &ClosedLog<F>, now: Duration) -> bool {
+fn has_work(log: &ClosedLog, now: Duration) -> bool {
     let is_free = log.status.is_idle() && log.closed_at.is_none_or(|at| now >= at + CLOSED_PAUSE);
     let has_uncovered = log.detached.as_ref().is_some_and(|it| !it.holds().is_empty());
     is_free
@@ -40,9 +40,9 @@ fn has_work<F: Files>(log: &ClosedLog<F>, now: Duration) -> bool {
 }
 
 /// Takes the next step for one of the logs. `write` writes a job.
-pub(super) async fn step<W: World>(
-    engine: &Engine<W>,
-    write: impl AsyncFn(&mut SortJob<W::Files>) -> Result<(), StorageError>,
+pub(super) async fn step(
+    engine: &Engine,
+    write: impl AsyncFn(&mut SortJob) -> Result<(), StorageError>,
 ) -> ClosedWork {
     let now = engine.world.mono();
     // A damaged log may have lost its checkpoint. Its owner is about to set it aside, and would have to wait for a search.
@@ -80,11 +80,11 @@ pub(super) async fn step<W: World>(
 }
 
 /// Takes the next step for a log on which the caller has a claim. Returns false if nothing was left to do.
-pub(super) async fn advance<W: World>(
-    engine: &Engine<W>,
+pub(super) async fn advance(
+    engine: &Engine,
     dir: &LogDir,
     status: &LogStatus,
-    write: impl AsyncFn(&mut SortJob<W::Files>) -> Result<(), StorageError>,
+    write: impl AsyncFn(&mut SortJob) -> Result<(), StorageError>,
 ) -> Result<bool, StorageError> {
     let attempt = async {
         let was_unknown = engine.table.borrow().closed.get(dir).is_some_and(|it| it.is_unknown);
@@ -128,11 +128,11 @@ pub(super) async fn advance<W: World>(
 
 /// The segments of a log on which the caller has a claim. `None` if its directory is missing, or if its checkpoint is
 /// lost and the journal may not be searched.
-pub(super) async fn examine<W: World>(
-    engine: &Engine<W>,
+pub(super) async fn examine(
+    engine: &Engine,
     dir: &LogDir,
     may_search: bool,
-) -> Result<Option<Rc<DetachedLog<W::Files>>>, StorageError> {
+) -> Result<Option<Rc<DetachedLog>>, StorageError> {
     let known = engine
         .table
         .borrow()
@@ -164,10 +164,10 @@ pub(super) async fn examine<W: World>(
 }
 
 /// Lets the directory of a log say all about it.
-pub(super) async fn sort_uncovered<W: World>(
-    engine: &Engine<W>,
+pub(super) async fn sort_uncovered(
+    engine: &Engine,
     dir: &LogDir,
-    log: &DetachedLog<W::Files>,
+    log: &DetachedLog,
 ) -> Result<(), StorageError> {
     log.sort_uncovered().await?;
     let mut table = engine.table.borrow_mut();
@@ -178,7 +178,7 @@ pub(super) async fn sort_uncovered<W: World>(
 }
 
 /// Gives up the spans of a log whose directory is gone, or is about to go.
-pub(super) fn forget<W: World>(engine: &Engine<W>, dir: &LogDir) {
+pub(super) fn forget(engine: &Engine, dir: &LogDir) {
     let mut table = engine.table.borrow_mut();
     if let Some(log) = table.closed.remove(dir) {
         log.detached.iter().for_each(|it| it.for_each_span(|span| engine.journal.note_released(span)));

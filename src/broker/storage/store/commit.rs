@@ -13,7 +13,6 @@ use crate::log::PartitionLog;
 use crate::status::LogState;
 use futures_lite::future::or;
 use ringlog_base::{Offset, TopicPartition};
-use ringlog_io::{Files, World};
 use ringlog_log::journal::{LANES, Part};
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -29,8 +28,8 @@ const WRITES_MAX: usize = 4;
 const OVERLAP_BYTES: usize = 128 << 10;
 
 /// The task that writes the entries.
-pub(super) struct Committer<W: World> {
-    engine: Rc<Engine<W>>,
+pub(super) struct Committer {
+    engine: Rc<Engine>,
     /// For each lane, when the entry that takes batches was first found waiting.
     waiting_since: [Cell<Option<Duration>>; LANES],
     /// The number of appended pieces at which the planner has to look again.
@@ -40,13 +39,13 @@ pub(super) struct Committer<W: World> {
 }
 
 /// The log that has appended a part, unless it is closed or offline.
-fn log_of<'a, F: Files>(table: &'a mut Table<F>, part: &Part) -> Option<&'a mut PartitionLog<F>> {
+fn log_of<'a>(table: &'a mut Table, part: &Part) -> Option<&'a mut PartitionLog> {
     let stored = table.logs.get_mut(&part.segment.partition).filter(|it| it.state() != LogState::Offline)?;
     (stored.log.generation == part.generation).then_some(&mut stored.log)
 }
 
-impl<W: World> Committer<W> {
-    pub(super) fn new(engine: Rc<Engine<W>>) -> Self {
+impl Committer {
+    pub(super) fn new(engine: Rc<Engine>) -> Self {
         let (waiting_since, plan_at, ends) = Default::default();
         Committer { engine, waiting_since, plan_at, ends }
     }
@@ -70,7 +69,7 @@ impl<W: World> Committer<W> {
             let appended = async {
                 engine.signals.commit_due.notified().await;
                 // Let the other requests of this event-loop iteration append their batches, so that they join the entry.
-                let is_small = |it: &Lane<_>| {
+                let is_small = |it: &Lane| {
                     it.tail.next().is_some_and(|(entry, is_full)| !is_full && entry.size() < OVERLAP_BYTES)
                 };
                 if engine.journal.lanes.borrow().iter().any(is_small) {
@@ -88,7 +87,7 @@ impl<W: World> Committer<W> {
     ///
     /// # Errors
     /// No entry is due. The error has the time until the next entry is, unless all entries wait for events.
-    fn begin_any_write(&self) -> Result<EntryWrite<W::Files>, Option<Duration>> {
+    fn begin_any_write(&self) -> Result<EntryWrite, Option<Duration>> {
         if self.engine.life.has_failed.get() || !self.engine.journal.has_unsealed() {
             return Err(None);
         }
@@ -104,7 +103,7 @@ impl<W: World> Committer<W> {
         Err(pause)
     }
 
-    fn begin_write(&self, lane: usize, now: Duration) -> Result<EntryWrite<W::Files>, Option<Duration>> {
+    fn begin_write(&self, lane: usize, now: Duration) -> Result<EntryWrite, Option<Duration>> {
         let (engine, lanes) = (&self.engine, &self.engine.journal.lanes);
         let (size, is_full, writing, follows_other) = {
             let lanes = lanes.borrow();
@@ -143,7 +142,7 @@ impl<W: World> Committer<W> {
         Ok(write)
     }
 
-    async fn write_entry(&self, write: EntryWrite<W::Files>) {
+    async fn write_entry(&self, write: EntryWrite) {
         let (engine, lane) = (&self.engine, usize::from(write.address.chain().lane));
         let begun = engine.world.mono();
         let mut outcome = write.run().await;

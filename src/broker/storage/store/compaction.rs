@@ -15,7 +15,7 @@ use futures_lite::future::or;
 use ringlog_base::digest::DigestKey;
 use ringlog_base::memory::{MEMORY_CHECK_PAUSE, WorkMemory};
 use ringlog_base::{Offset, TopicPartition};
-use ringlog_io::{IoError, World};
+use ringlog_io::IoError;
 use ringlog_log::compact::{
     BatchAction, BatchDecision, BatchFilter, CompactionPlan, CompactionPolicy, FilteredBatch, OffsetMap,
     OffsetMapBuilder, needs_new_segment,
@@ -49,8 +49,8 @@ impl From<StorageError> for CompactionError {
 }
 
 /// One compaction run of one log.
-struct CompactionRun<W: World> {
-    engine: Rc<Engine<W>>,
+struct CompactionRun {
+    engine: Rc<Engine>,
     key: TopicPartition,
     plan: CompactionPlan,
     policy: CompactionPolicy,
@@ -66,12 +66,12 @@ struct CompactionRun<W: World> {
 }
 
 /// Chooses the logs to compact.
-pub(super) struct Compactor<W: World> {
-    pub(super) engine: Rc<Engine<W>>,
+pub(super) struct Compactor {
+    pub(super) engine: Rc<Engine>,
     pub(super) tasks: Rc<TaskMemory>,
 }
 
-impl<W: World> Compactor<W> {
+impl Compactor {
     /// Compacts logs until the shard ends.
     pub(super) async fn compaction_task(self) {
         let pause = self.engine.conf.cleaner_backoff;
@@ -161,7 +161,7 @@ impl<W: World> Compactor<W> {
     }
 }
 
-impl<W: World> CompactionRun<W> {
+impl CompactionRun {
     async fn compact(&mut self) -> Result<(), CompactionError> {
         self.wait_for_checkpoint().await?;
         let sources = self.engine.with_log(self.key, |log| log.compaction_sources());
@@ -322,7 +322,7 @@ impl<W: World> CompactionRun<W> {
         &mut self,
         source: &CompactionSource,
         filter: &mut BatchFilter,
-        writer: &mut CompactionWriter<W::Files>,
+        writer: &mut CompactionWriter,
     ) -> Result<bool, CompactionError> {
         let mut changed = false;
         let mut reader = source.read().await?;
@@ -384,7 +384,7 @@ impl<W: World> CompactionRun<W> {
     /// aborted below the offset `clean`.
     async fn replace_segments(
         &mut self,
-        finished: CompactedSegment<W::Files>,
+        finished: CompactedSegment,
         clean: Offset,
     ) -> Result<(), CompactionError> {
         // `begin_replacing` returns `None` if retention has removed some of the segments.

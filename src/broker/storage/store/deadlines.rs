@@ -7,7 +7,7 @@ use super::engine::Engine;
 use crate::files::sealed;
 use crate::status::{LogStatus, Work};
 use ringlog_base::limits::BLOCK_BYTES;
-use ringlog_io::{File, Files, IoError, World};
+use ringlog_io::IoError;
 use ringlog_log::journal::{FileId, JournalName};
 use ringlog_log::plan::Erasures;
 use std::cell::{Cell, RefCell};
@@ -41,7 +41,7 @@ impl Deadlines {
     }
 }
 
-impl<W: World> Engine<W> {
+impl Engine {
     /// The deadline for records that are deleted now.
     pub(super) fn erase_by_ms(&self) -> i64 {
         self.world

@@ -2,7 +2,6 @@
 
 use super::engine::Engine;
 use super::owner::StoreEvent;
-use ringlog_io::World;
 use ringlog_log::plan::Traffic;
 use ringlog_log::scheduler::{Background, CommitTotals, DiskLoad, DiskScheduler};
 use std::cell::{Cell, RefCell};
@@ -79,7 +78,7 @@ impl DiskState {
     }
 }
 
-impl<W: World> Engine<W> {
+impl Engine {
     pub(super) fn note_commit(&self, bytes: usize, began: Duration, now: Duration) {
         self.disk.has_committed.set(true);
         self.disk

@@ -26,17 +26,17 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) struct Engine<W: World> {
-    pub(super) world: W,
+pub(super) struct Engine {
+    pub(super) world: World,
     pub(super) conf: StoreConf,
     pub(super) metrics: Arc<ShardMetrics>,
-    pub(super) reserve: Rc<Reserve<W>>,
+    pub(super) reserve: Rc<Reserve>,
     pub(super) owner: OnceCell<Weak<dyn LogOwner>>,
-    pub(super) table: RefCell<Table<W::Files>>,
-    pub(super) journal: Rc<Journal<W::Files>>,
+    pub(super) table: RefCell<Table>,
+    pub(super) journal: Rc<Journal>,
     pub(super) disk: DiskState,
     pub(super) shortage: Shortage,
-    pub(super) repairs: Repairs<W::Files>,
+    pub(super) repairs: Repairs,
     pub(super) deadlines: Deadlines,
     /// What the planner has decided, for the tasks that perform it.
     pub(super) file_orders: FileOrders,
@@ -88,8 +88,8 @@ pub(super) struct Signals {
     pub(super) compaction_due: Notify,
 }
 
-impl<W: World> Engine<W> {
-    pub(super) fn new(StoreSetup { world, conf, metrics, reserve, disk }: StoreSetup<W>) -> Self {
+impl Engine {
+    pub(super) fn new(StoreSetup { world, conf, metrics, reserve, disk }: StoreSetup) -> Self {
         let cache_bytes = conf.tail_cache_bytes / usize::from(conf.shards);
         let cache = TailCache::new(cache_bytes - Limits::index_bytes(cache_bytes));
         let journal = Journal::new(world.files(), cache, &conf.dir);
@@ -140,7 +140,7 @@ impl<W: World> Engine<W> {
     pub(super) fn with_log<T>(
         &self,
         key: TopicPartition,
-        act: impl FnOnce(&mut PartitionLog<W::Files>) -> T,
+        act: impl FnOnce(&mut PartitionLog) -> T,
     ) -> Option<T> {
         let mut table = self.table.borrow_mut();
         let stored = table.logs.get_mut(&key).filter(|stored| stored.state() != LogState::Offline)?;
@@ -154,7 +154,7 @@ impl<W: World> Engine<W> {
     }
 
     /// Records that a restart may find pieces of a partition which no log has any more.
-    pub(super) fn note_pieces_of(&self, table: &mut Table<W::Files>, key: TopicPartition) {
+    pub(super) fn note_pieces_of(&self, table: &mut Table, key: TopicPartition) {
         table.removed.insert(key, self.journal.lanes.borrow().iter().map(|lane| lane.tail.end()).collect());
     }
 

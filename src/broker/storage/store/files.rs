@@ -12,7 +12,7 @@ use crate::journal::{Chain, ChainFile, Lane};
 use crate::log::open_if_present;
 use crate::{RETRY_PAUSE, StorageError};
 use ringlog_base::limits::BLOCK_BYTES;
-use ringlog_io::{File, Files, IoError, World};
+use ringlog_io::IoError;
 use ringlog_log::journal::{Address, FileId, JournalName, LANES};
 use ringlog_log::plan::FILE_AGE_MAX;
 use ringlog_log::scheduler::{Background, DiskLoad};
@@ -37,20 +37,20 @@ pub(super) struct FileOrders {
 }
 
 /// The tasks that work on the files.
-pub(super) struct FileKeeper<W: World> {
-    engine: Rc<Engine<W>>,
+pub(super) struct FileKeeper {
+    engine: Rc<Engine>,
     /// The freed files that may be used again, oldest first. They still have their old names.
-    freed: RefCell<VecDeque<(FileId, ChainFile<W::Files>)>>,
+    freed: RefCell<VecDeque<(FileId, ChainFile)>>,
 }
 
-impl<W: World> FileKeeper<W> {
-    pub(super) fn start(engine: &Rc<Engine<W>>) {
+impl FileKeeper {
+    pub(super) fn start(engine: &Rc<Engine>) {
         let keeper = Rc::new(FileKeeper { engine: engine.clone(), freed: RefCell::default() });
         engine.world.spawn(keeper.clone().file_task());
         engine.world.spawn(keeper.zeroing_task());
     }
 
-    fn with_chain<T>(&self, lane: usize, act: impl FnOnce(&mut Chain<W::Files>) -> T) -> T {
+    fn with_chain<T>(&self, lane: usize, act: impl FnOnce(&mut Chain) -> T) -> T {
         act(&mut self.engine.journal.lanes.borrow_mut()[lane].chain)
     }
 
@@ -118,7 +118,7 @@ impl<W: World> FileKeeper<W> {
     }
 
     /// The number below which a lane should have its files.
-    fn wanted_below(&self, Lane { tail, chain }: &Lane<W::Files>, is_busy: bool) -> u32 {
+    fn wanted_below(&self, Lane { tail, chain }: &Lane, is_busy: bool) -> u32 {
         let (engine, needed) = (&self.engine, chain.number + u32::from(chain.has_entries));
         if !chain.is_open || engine.file_orders.saves_space.get() || engine.life.is_closing.get() {
             return needed;
@@ -141,7 +141,7 @@ impl<W: World> FileKeeper<W> {
             let lanes = engine.journal.lanes.borrow();
             let lacking =
                 lanes.iter().filter(|lane| lane.chain.next_number < self.wanted_below(lane, is_busy));
-            let ahead = |it: &&Lane<_>| {
+            let ahead = |it: &&Lane| {
                 i64::from(it.chain.next_number) - i64::from(it.chain.number) - i64::from(it.chain.has_entries)
             };
             lacking.min_by_key(ahead).map(|lane| lane.chain.id.file(lane.chain.next_number))
@@ -167,7 +167,7 @@ impl<W: World> FileKeeper<W> {
     }
 
     /// Gives a freed file its new name. `None` if there is none, or its space is better used otherwise.
-    async fn reuse(&self, id: FileId) -> Result<Option<ChainFile<W::Files>>, IoError> {
+    async fn reuse(&self, id: FileId) -> Result<Option<ChainFile>, IoError> {
         let (engine, files) = (&self.engine, &self.engine.journal.files);
         let Some((old_id, old)) = self.freed.borrow_mut().pop_front_if(|_| !engine.saves_space()) else {
             return Ok(None);
@@ -197,7 +197,7 @@ impl<W: World> FileKeeper<W> {
         }
     }
 
-    async fn create(&self, id: FileId) -> Result<ChainFile<W::Files>, IoError> {
+    async fn create(&self, id: FileId) -> Result<ChainFile, IoError> {
         let (engine, files, limits) =
             (&self.engine, &self.engine.journal.files, self.engine.journal.limits());
         let (path, (_, usable)) = (self.data_path(id), files.space().await?);
@@ -253,7 +253,7 @@ impl<W: World> FileKeeper<W> {
         else {
             return Ok(false);
         };
-        let grow = |chain: &mut Chain<_>| {
+        let grow = |chain: &mut Chain| {
             let is_read = chunk.end > chain.oldest;
             let file = chain.files.get_mut(&chunk.end.file.number).filter(|_| is_read)?;
             file.index_bytes += chunk.bytes.len() as u64;
@@ -273,7 +273,7 @@ impl<W: World> FileKeeper<W> {
     async fn trim_covered(&self, lane: usize) -> Result<bool, IoError> {
         let (journal, now) = (&self.engine.journal, self.engine.world.mono());
         let has_room = !self.engine.is_disk_nearly_full() && !self.engine.sorting.is_short.get();
-        let find = |chain: &mut Chain<_>| {
+        let find = |chain: &mut Chain| {
             let (id, oldest) = (chain.id, chain.oldest);
             let (&number, file) = chain.files.range_mut(chain.trimmed_below..).next()?;
             let (id, end) = (id.file(number), u64::from(file.end));
@@ -316,9 +316,9 @@ impl<W: World> FileKeeper<W> {
             }
         };
         let is_surplus =
-            |(_, file): &mut (_, ChainFile<_>)| freed_bytes > bytes_max || now >= file.since + FILE_AGE_MAX;
+            |(_, file): &mut (_, ChainFile)| freed_bytes > bytes_max || now >= file.since + FILE_AGE_MAX;
         let freed = self.freed.borrow_mut().pop_front_if(is_surplus).map(|(id, _)| id);
-        let unwanted = |chain: &mut Chain<_>| {
+        let unwanted = |chain: &mut Chain| {
             let kept = usize::from(chain.is_open && !needs_space);
             let (&number, last) = chain.ready().next_back().filter(|_| chain.ready().count() > kept)?;
             (!last.is_zeroing && (kept == 0 || now >= last.since + FILE_AGE_MAX)).then(|| {
@@ -342,7 +342,7 @@ impl<W: World> FileKeeper<W> {
         let Some(Range { start, end }) = self.engine.file_orders.deallocate.borrow_mut().pop() else {
             return Ok(false);
         };
-        let note = |chain: &mut Chain<_>| {
+        let note = |chain: &mut Chain| {
             chain.files.get_mut(&start.file.number).map(|file| file.freed = file.freed.max(end.position))
         };
         if self.with_chain(start.chain().lane.into(), note).is_some() {
@@ -353,7 +353,7 @@ impl<W: World> FileKeeper<W> {
 
     fn update_metric(&self) {
         let freed: u64 = self.freed.borrow().iter().map(|(_, file)| file.size).sum();
-        let unused = |Lane { chain, .. }: &Lane<_>| {
+        let unused = |Lane { chain, .. }: &Lane| {
             chain.files.range(chain.trimmed_below..).map(|(_, it)| it.spare_bytes()).sum::<u64>()
         };
         let bytes = freed + self.engine.journal.lanes.borrow().iter().map(unused).sum::<u64>();
@@ -382,13 +382,13 @@ impl<W: World> FileKeeper<W> {
         let (engine, now) = (&self.engine, self.engine.world.mono());
         let is_busy = engine.disk_load() == DiskLoad::Busy || engine.life.is_stopping.get();
         let step = engine.disk.scheduler.borrow().step_bytes() as u64;
-        let next_range = |chain: &Chain<_>, it: &ChainFile<_>| match it.stale {
+        let next_range = |chain: &Chain, it: &ChainFile| match it.stale {
             1.. if now >= it.since + FILE_AGE_MAX => Some(it.stale.saturating_sub(step)..it.stale),
             _ if is_busy || it.is_written() || chain.entry_bytes > SMALL_ENTRY_BYTES => None,
             _ => (it.size <= engine.journal.limits().file_bytes)
                 .then(|| it.written..it.size.min(it.written + step)),
         };
-        let begin = |chain: &mut Chain<W::Files>| {
+        let begin = |chain: &mut Chain| {
             let (number, range) =
                 chain.ready().find_map(|(number, it)| Some((*number, next_range(chain, it)?)))?;
             let file = chain.files.get_mut(&number)?;

@@ -5,7 +5,7 @@ use crate::files::sealed;
 use crate::journal::{Lane, publish};
 use crate::{RETRY_PAUSE, StorageError};
 use futures_lite::future::or;
-use ringlog_io::{File, Files, IoError, World};
+use ringlog_io::{File, IoError};
 use ringlog_log::journal::{ChainHead, JournalHead, JournalName};
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,19 +15,15 @@ const QUIET: Duration = Duration::from_millis(50);
 const HEAD_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The head that describes the lanes now.
-fn current_head<W: World>(engine: &Engine<W>, is_closed: bool) -> JournalHead {
+fn current_head(engine: &Engine, is_closed: bool) -> JournalHead {
     let (manifest, shards) = (&engine.journal.inherited().manifest, engine.conf.shards);
-    let head_of = |it: &Lane<_>| ChainHead {
-        oldest: it.chain.needed_from,
-        durable: it.tail.durable,
-        shards,
-        reported: 0,
-    };
+    let head_of =
+        |it: &Lane| ChainHead { oldest: it.chain.needed_from, durable: it.tail.durable, shards, reported: 0 };
     let chains = engine.journal.lanes.borrow().iter().map(head_of).collect();
     JournalHead { journal: manifest.journal, run: manifest.run, is_closed, chains }
 }
 
-async fn open_head<W: World>(engine: &Engine<W>) -> Result<<W::Files as Files>::File, IoError> {
+async fn open_head(engine: &Engine) -> Result<File, IoError> {
     let (journal, path) = (&engine.journal, engine.journal.path(JournalName::Head(engine.conf.shard.0)));
     match journal.files.open(&path).await {
         Err(IoError::NotFound(_)) => journal.files.create(&path).await,
@@ -37,11 +33,7 @@ async fn open_head<W: World>(engine: &Engine<W>) -> Result<<W::Files as Files>::
 
 /// Writes a head. A head with a new `oldest` is flushed, because the entries below may be freed then. Otherwise the
 /// previous head remains a valid lower bound.
-async fn write_head<W: World>(
-    engine: &Engine<W>,
-    file: &<W::Files as Files>::File,
-    head: &JournalHead,
-) -> Result<(), IoError> {
+async fn write_head(engine: &Engine, file: &File, head: &JournalHead) -> Result<(), IoError> {
     let (block, lanes) = (sealed(engine.world.files(), &head.encode()), &engine.journal.lanes);
     let moves_oldest =
         lanes.borrow().iter().zip(&head.chains).any(|(lane, head)| lane.chain.oldest != head.oldest);
@@ -60,7 +52,7 @@ async fn write_head<W: World>(
 ///
 /// # Errors
 /// The head can't be written, and the next start treats the stop like a crash.
-pub(super) async fn write_last_head<W: World>(engine: &Engine<W>) -> Result<(), IoError> {
+pub(super) async fn write_last_head(engine: &Engine) -> Result<(), IoError> {
     match engine.life.is_head_written.get() {
         true => write_head(engine, &open_head(engine).await?, &current_head(engine, true)).await,
         false => Ok(()),
@@ -69,7 +61,7 @@ pub(super) async fn write_last_head<W: World>(engine: &Engine<W>) -> Result<(), 
 
 /// Waits until the run may begin, and writes its first head. The first shard publishes the manifest if the start lacked
 /// the space for that.
-async fn begin_run<W: World>(engine: &Engine<W>) -> Result<<W::Files as Files>::File, IoError> {
+async fn begin_run(engine: &Engine) -> Result<File, IoError> {
     let (journal, inherited) = (&engine.journal, engine.journal.inherited());
     if !inherited.is_published() {
         match engine.conf.shard.0 {
@@ -84,7 +76,7 @@ async fn begin_run<W: World>(engine: &Engine<W>) -> Result<<W::Files as Files>::
 }
 
 /// Writes the head until the journal is closed.
-pub(super) async fn head_task<W: World>(engine: Rc<Engine<W>>) {
+pub(super) async fn head_task(engine: Rc<Engine>) {
     let (world, mut file, mut written) = (&engine.world, None, (JournalHead::default(), None));
     loop {
         if file.is_some() {
@@ -114,15 +106,14 @@ pub(super) async fn head_task<W: World>(engine: Rc<Engine<W>>) {
 
 /// The first entry after an idle period is recorded at once, so that a restart detects a stale copy of the journal from
 /// that period. So is progress that lets a file be freed.
-async fn wait_until_due<W: World>(engine: &Engine<W>, written: &JournalHead, written_at: Option<Duration>) {
+async fn wait_until_due(engine: &Engine, written: &JournalHead, written_at: Option<Duration>) {
     let (world, lanes) = (&engine.world, &engine.journal.lanes);
-    let differs = |(lane, head): (&Lane<_>, &ChainHead)| {
+    let differs = |(lane, head): (&Lane, &ChainHead)| {
         (lane.chain.needed_from, lane.tail.durable) != (head.oldest, head.durable)
     };
     engine.signals.flushed.until(|| lanes.borrow().iter().zip(&written.chains).any(differs)).await;
-    let leaves_file = |it: &Lane<_>| {
-        it.chain.needed_from != it.chain.oldest && it.chain.oldest.file.number < it.chain.number
-    };
+    let leaves_file =
+        |it: &Lane| it.chain.needed_from != it.chain.oldest && it.chain.oldest.file.number < it.chain.number;
     let is_urgent = || engine.life.is_stopping.get() || lanes.borrow().iter().any(leaves_file);
     let (latest, mut seen) = (written_at.map_or(Duration::ZERO, |at| at + HEAD_AGE_MAX), None);
     while seen.replace(engine.journal.durable()) != Some(engine.journal.durable())

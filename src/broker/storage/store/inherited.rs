@@ -5,7 +5,7 @@ use super::engine::Engine;
 use crate::files::remove_if_exists;
 use crate::journal::write_manifest;
 use crate::log::open_if_present;
-use ringlog_io::{File, Files, IoError, World};
+use ringlog_io::IoError;
 use ringlog_log::journal::{Address, FileId, JournalName, Manifest};
 use ringlog_log::plan::{FileUse, JournalFile};
 use std::ops::Range;
@@ -33,7 +33,7 @@ pub(super) struct InheritedShare {
 }
 
 impl InheritedShare {
-    pub(super) fn new<W: World>(engine: &Engine<W>) -> Self {
+    pub(super) fn new(engine: &Engine) -> Self {
         let files = &engine.journal.inherited().files;
         for file in files {
             file.erase_by_ms().inspect(|deadline| engine.deadlines.add(file.id, *deadline));
@@ -47,7 +47,7 @@ impl InheritedShare {
     }
 
     /// The files that this shard holds, for the planner.
-    pub(super) fn describe<W: World>(&self, engine: &Engine<W>) -> Vec<JournalFile> {
+    pub(super) fn describe(&self, engine: &Engine) -> Vec<JournalFile> {
         let inherited = engine.journal.inherited();
         let describe = |Held { index, size, freed, .. }: &Held| {
             let (file, end) = (&inherited.files[*index], size.unwrap_or(0));
@@ -66,12 +66,7 @@ impl InheritedShare {
     }
 
     /// Publishes the uses of the files from `describe`, and adds to the files what the other shards have in them.
-    pub(super) fn exchange<W: World>(
-        &mut self,
-        engine: &Engine<W>,
-        files: &mut [JournalFile],
-        uses: &[FileUse],
-    ) {
+    pub(super) fn exchange(&mut self, engine: &Engine, files: &mut [JournalFile], uses: &[FileUse]) {
         for ((held, file), used) in self.held.iter_mut().zip(files).zip(uses) {
             let shared = &engine.journal.inherited().files[held.index];
             shared.publish_live_bytes(std::mem::replace(&mut held.published, used.bytes), used.bytes);
@@ -85,7 +80,7 @@ impl InheritedShare {
     }
 
     /// Whether this shard should store the deadline of a file.
-    pub(super) fn is_concerned<W: World>(&self, engine: &Engine<W>, id: FileId) -> bool {
+    pub(super) fn is_concerned(&self, engine: &Engine, id: FileId) -> bool {
         let (inherited, conf) = (engine.journal.inherited(), &engine.conf);
         // One shard stores the deadlines of a file that only other shards hold, because the shard that has caused a
         // deadline may have let go of the file.
@@ -95,11 +90,7 @@ impl InheritedShare {
     }
 
     /// Lets go of files, and removes those that no other shard holds. `ids` must be in order.
-    pub(super) async fn release<W: World>(
-        &mut self,
-        engine: &Engine<W>,
-        ids: &[FileId],
-    ) -> Result<(), IoError> {
+    pub(super) async fn release(&mut self, engine: &Engine, ids: &[FileId]) -> Result<(), IoError> {
         let (journal, files) = (&engine.journal, &engine.journal.inherited().files);
         let released: Vec<Held> =
             self.held.extract_if(.., |held| ids.binary_search(&files[held.index].id).is_ok()).collect();
@@ -117,9 +108,9 @@ impl InheritedShare {
     }
 
     /// Frees blocks at the start of a file that only this shard holds.
-    pub(super) async fn deallocate<W: World>(
+    pub(super) async fn deallocate(
         &mut self,
-        engine: &Engine<W>,
+        engine: &Engine,
         addresses: Range<Address>,
     ) -> Result<(), IoError> {
         let files = &engine.journal.inherited().files;
@@ -132,7 +123,7 @@ impl InheritedShare {
     }
 
     /// Finds out the sizes of some files. A start doesn't wait for that, because a large journal has many files.
-    pub(super) async fn measure<W: World>(&mut self, engine: &Engine<W>) -> Result<(), IoError> {
+    pub(super) async fn measure(&mut self, engine: &Engine) -> Result<(), IoError> {
         let journal = &engine.journal;
         for held in self.held.iter_mut().filter(|held| held.size.is_none()).take(MEASURED_AT_ONCE) {
             let path = journal.path(JournalName::Data(journal.inherited().files[held.index].id));
@@ -147,7 +138,7 @@ impl InheritedShare {
 
     /// Records that no log of this shard needs a restart to read the chains of earlier runs. The last shard takes them
     /// out of the manifest.
-    pub(super) async fn note_covered<W: World>(&mut self, engine: &Engine<W>) -> Result<(), IoError> {
+    pub(super) async fn note_covered(&mut self, engine: &Engine) -> Result<(), IoError> {
         let (journal, inherited) = (&engine.journal, engine.journal.inherited());
         if !std::mem::replace(&mut self.is_covered, true) {
             journal.receipts.flush().await;

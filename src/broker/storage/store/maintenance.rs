@@ -5,7 +5,7 @@ use super::engine::Engine;
 use super::owner::StoreEvent;
 use futures_lite::future::or;
 use ringlog_base::TopicPartition;
-use ringlog_io::{TimeSlice, World};
+use ringlog_io::TimeSlice;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ use std::time::Duration;
 const TICK: Duration = Duration::from_secs(1);
 
 /// The periodic tasks.
-pub(super) struct Maintenance<W: World> {
-    pub(super) engine: Rc<Engine<W>>,
+pub(super) struct Maintenance {
+    pub(super) engine: Rc<Engine>,
     pub(super) tasks: Rc<TaskMemory>,
 }
 
-impl<W: World> Maintenance<W> {
+impl Maintenance {
     /// Watches the disk space, and makes old checkpoints due, until the shard ends.
     pub(super) async fn tick_task(self) {
         loop {

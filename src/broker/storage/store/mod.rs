@@ -108,19 +108,19 @@ impl StoreConf {
 }
 
 /// The dependencies of an engine.
-pub struct StoreSetup<W: World> {
-    pub world: W,
+pub struct StoreSetup {
+    pub world: World,
     pub conf: StoreConf,
     pub metrics: Arc<ShardMetrics>,
-    pub reserve: Rc<Reserve<W>>,
+    pub reserve: Rc<Reserve>,
     /// The same for all engines that use a disk.
     pub disk: SharedDisk,
 }
 
 /// The logs of one shard. Its life has these steps: `start`, `note_replayed`, `open` for each log that exists,
 /// `end_recovery`, any other operations, `begin_stop` and `close`.
-pub struct LogStore<W: World> {
-    engine: Rc<Engine<W>>,
+pub struct LogStore {
+    engine: Rc<Engine>,
     tasks: Rc<TaskMemory>,
 }
 
@@ -132,10 +132,10 @@ struct TaskMemory {
     index_bytes: Cell<usize>,
 }
 
-impl<W: World> LogStore<W> {
+impl LogStore {
     /// Creates an engine. It does nothing before `start`.
     #[must_use]
-    pub fn new(setup: StoreSetup<W>) -> Self {
+    pub fn new(setup: StoreSetup) -> Self {
         LogStore { engine: Rc::new(Engine::new(setup)), tasks: Rc::default() }
     }
 }

@@ -14,7 +14,7 @@ use crate::log::{
 use crate::status::{Claim, LogState, LogStatus, Work};
 use ringlog_base::limits::CHUNK_BYTES_MAX;
 use ringlog_base::{LeaderEpoch, TopicId, TopicPartition};
-use ringlog_io::{Files, IoError, World};
+use ringlog_io::IoError;
 use ringlog_log::state::RecoveredState;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -84,7 +84,7 @@ impl ClosingLogs {
     }
 }
 
-impl<W: World> Engine<W> {
+impl Engine {
     /// Whether the journal or a receipt may still refer to an earlier log of a partition.
     fn was_here(&self, key: TopicPartition) -> bool {
         self.table.borrow().was_here(key) || self.journal.receipts.of(key).is_some()
@@ -99,7 +99,7 @@ impl<W: World> Engine<W> {
     }
 }
 
-impl<W: World> LogStore<W> {
+impl LogStore {
     /// The logs of all shards that have a directory.
     ///
     /// # Errors
@@ -203,13 +203,10 @@ impl<W: World> LogStore<W> {
         }
     }
 
-    async fn open_files(
-        &self,
-        request: &OpenRequest,
-    ) -> Result<RecoveredLog<W::Files>, NotRecovered<W::Files>> {
+    async fn open_files(&self, request: &OpenRequest) -> Result<RecoveredLog, NotRecovered> {
         let (engine, key) = (&self.engine, request.key);
         let (dir, recover) = (engine.dir_of(key), request.opening == LogOpening::Recover);
-        let was_open = |it: &ClosedLog<_>| it.detached.clone().filter(|_| recover && it.closed_at.is_some());
+        let was_open = |it: &ClosedLog| it.detached.clone().filter(|_| recover && it.closed_at.is_some());
         let detached = engine.table.borrow().closed.get(&own_dir(key)).and_then(was_open);
         if let Some(log) = &detached {
             closed::sort_uncovered(engine, &own_dir(key), log).await?;
@@ -250,7 +247,7 @@ impl<W: World> LogStore<W> {
         Ok(recovered)
     }
 
-    fn take_log(&self, key: TopicPartition, recovered: RecoveredLog<W::Files>) -> OpenedLog {
+    fn take_log(&self, key: TopicPartition, recovered: RecoveredLog) -> OpenedLog {
         let (engine, RecoveredLog { log, state, tolerated }) = (&self.engine, recovered);
         if let Some(error) = tolerated {
             let what = "opened a damaged log: it may lack its newest records, or have deleted ones";
@@ -389,7 +386,7 @@ impl<W: World> LogStore<W> {
             );
         }
         engine.repairs.unopened.borrow_mut().remove(&key);
-        let write = async |job: &mut SortJob<_>| {
+        let write = async |job: &mut SortJob| {
             while job.write_step(CHUNK_BYTES_MAX).await?.is_some() {}
             Ok(())
         };

@@ -6,7 +6,7 @@ use super::inherited::InheritedShare;
 use crate::log::PartitionLog;
 use crate::status::{LogState, Work};
 use ringlog_base::{TopicId, TopicPartition};
-use ringlog_io::{Files, IoError, World};
+use ringlog_io::IoError;
 use ringlog_log::journal::{Address, FileId};
 use ringlog_log::plan::JournalFile;
 use ringlog_log::plan::{
@@ -33,8 +33,8 @@ const INHERITED_AT_ONCE: usize = 16;
 const REMOVED_KEPT: usize = 16 << 10;
 
 /// The task that plans.
-pub(super) struct Planning<W: World> {
-    engine: Rc<Engine<W>>,
+pub(super) struct Planning {
+    engine: Rc<Engine>,
     lanes: LanePlanner,
     checkpoints: CheckpointPlanner,
     space: SpacePlanner,
@@ -43,8 +43,8 @@ pub(super) struct Planning<W: World> {
     interval_start: Duration,
 }
 
-impl<W: World> Planning<W> {
-    pub(super) fn new(engine: Rc<Engine<W>>) -> Self {
+impl Planning {
+    pub(super) fn new(engine: Rc<Engine>) -> Self {
         let ((lanes, checkpoints, space), inherited) = (Default::default(), InheritedShare::new(&engine));
         Planning { interval_start: engine.world.mono(), engine, lanes, checkpoints, space, inherited }
     }
@@ -259,7 +259,7 @@ impl<W: World> Planning<W> {
 }
 
 /// Adds a log to what the planner of lanes knows about its topic, and begins the log's next interval.
-fn add_log<F: Files>(topic: &mut TopicLogs, log: &mut PartitionLog<F>, now_ms: i64) {
+fn add_log(topic: &mut TopicLogs, log: &mut PartitionLog, now_ms: i64) {
     let conf = &log.conf;
     (topic.retention_ms, topic.retention_bytes) = (conf.retention_ms, conf.retention_bytes);
     topic.compacted_segment = conf.compaction.map(|_| (conf.segment_bytes, conf.segment_ms));

@@ -16,7 +16,7 @@ use crate::status::{LogState, LogStatus, Work};
 use futures_lite::future::or;
 use ringlog_base::notify::Notify;
 use ringlog_base::{Offset, TopicPartition};
-use ringlog_io::{Files, IoError, World};
+use ringlog_io::IoError;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -31,30 +31,30 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The damaged logs of a shard.
-pub(super) struct Repairs<F: Files> {
+pub(super) struct Repairs {
     /// For each log, the time of its next repair attempt and the number of failed attempts.
     due: RefCell<BTreeMap<TopicPartition, (Duration, u32)>>,
-    pub(super) unopened: RefCell<BTreeMap<TopicPartition, Unopened<F>>>,
+    pub(super) unopened: RefCell<BTreeMap<TopicPartition, Unopened>>,
     /// The logs that may be damaged or have lost records, so that `damaged_logs` needn't scan all logs.
     watched: RefCell<BTreeSet<TopicPartition>>,
     scheduled: Notify,
 }
 
 /// A damaged log that recovery couldn't open.
-pub(super) struct Unopened<F: Files> {
+pub(super) struct Unopened {
     /// The segment to repair first. `None` if the next attempt to open the log may succeed.
-    pub(super) segment: Option<Box<RepairJob<F>>>,
+    pub(super) segment: Option<Box<RepairJob>>,
     pub(super) status: LogStatus,
 }
 
-impl<F: Files> Default for Repairs<F> {
+impl Default for Repairs {
     fn default() -> Self {
         let (due, unopened, watched, scheduled) = Default::default();
         Repairs { due, unopened, watched, scheduled }
     }
 }
 
-impl<F: Files> Repairs<F> {
+impl Repairs {
     pub(super) fn schedule(&self, key: TopicPartition) {
         self.due.borrow_mut().entry(key).or_default();
         self.watch(key);
@@ -83,7 +83,7 @@ pub struct DamagedLog {
     pub lost: Vec<Range<Offset>>,
 }
 
-impl<W: World> LogStore<W> {
+impl LogStore {
     /// Schedules the repair of the segment in which a read has found damage. Ignores other errors.
     pub fn note_damage(&self, key: TopicPartition, error: &StorageError) {
         self.engine.note_damage(key, error);
@@ -149,7 +149,7 @@ impl<W: World> LogStore<W> {
 }
 
 /// Repairs logs until the engine stops.
-pub(super) async fn repair_task<W: World>(engine: Rc<Engine<W>>, copies: Rc<dyn RepairSource>) {
+pub(super) async fn repair_task(engine: Rc<Engine>, copies: Rc<dyn RepairSource>) {
     let (repairs, world) = (&engine.repairs, &engine.world);
     while !engine.life.is_stopping.get() {
         let next = repairs.due.borrow().iter().map(|(key, (at, failed))| (*at, *key, *failed)).min();
@@ -177,13 +177,13 @@ pub(super) async fn repair_task<W: World>(engine: Rc<Engine<W>>, copies: Rc<dyn 
 }
 
 /// One attempt to repair a log.
-struct Repair<'a, W: World> {
-    engine: &'a Engine<W>,
+struct Repair<'a> {
+    engine: &'a Engine,
     copies: &'a dyn RepairSource,
     key: TopicPartition,
 }
 
-impl<W: World> Repair<'_, W> {
+impl Repair<'_> {
     async fn run(&self) -> Result<(), RepairError> {
         let (engine, key) = (self.engine, self.key);
         let (files, unopened) = (engine.world.files(), &engine.repairs.unopened);
@@ -212,7 +212,7 @@ impl<W: World> Repair<'_, W> {
 
     /// Waits until the next damaged segment is closed and durable, and neither compaction nor sorting works on the log. `None` if no damaged
     /// segment is left.
-    async fn next_job(&self) -> Result<Option<RepairJob<W::Files>>, RepairError> {
+    async fn next_job(&self) -> Result<Option<RepairJob>, RepairError> {
         let (engine, key) = (self.engine, self.key);
         loop {
             {
@@ -242,8 +242,8 @@ impl<W: World> Repair<'_, W> {
 
     async fn replace_segment(
         &self,
-        job: &RepairJob<W::Files>,
-        RepairedSegment { segment, copied_bytes, lost }: RepairedSegment<W::Files>,
+        job: &RepairJob,
+        RepairedSegment { segment, copied_bytes, lost }: RepairedSegment,
     ) -> Result<(), RepairError> {
         let (engine, key) = (self.engine, self.key);
         if self.is_stopped() {
@@ -262,7 +262,7 @@ impl<W: World> Repair<'_, W> {
         Ok(())
     }
 
-    fn report(&self, job: &RepairJob<W::Files>, lost: &[Range<Offset>], copied_bytes: u64) {
+    fn report(&self, job: &RepairJob, lost: &[Range<Offset>], copied_bytes: u64) {
         let (name, file) = (self.engine.name_of(self.key), job.path().display());
         for Range { start: from, end: upto } in lost {
             tracing::error!(partition = %name, from, upto, "records are lost: no other replica has them");
@@ -272,7 +272,7 @@ impl<W: World> Repair<'_, W> {
     }
 }
 
-impl<W: World> BatchSource for Repair<'_, W> {
+impl BatchSource for Repair<'_> {
     async fn fetch(&self, wanted: &Wanted<'_>) -> Result<Supplied, RepairError> {
         let stopped = async {
             while !self.is_stopped() {

@@ -16,12 +16,12 @@ use super::table::{ClosedLog, own_dir};
 use crate::StorageError;
 use crate::journal::{ReplayPlan, Replayed, Run, publish, replay};
 use crate::status::Work;
-use ringlog_io::{IoError, World};
+use ringlog_io::IoError;
 use ringlog_log::plan::Limits;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-impl<W: World> LogStore<W> {
+impl LogStore {
     /// Starts the tasks, which run until the shard ends. Those for the journal's files follow with `note_replayed`.
     pub fn start(&self, owner: Weak<dyn LogOwner>, copies: Rc<dyn RepairSource>) {
         let (engine, world) = (&self.engine, &self.engine.world);

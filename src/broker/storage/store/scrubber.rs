@@ -6,7 +6,7 @@ use crate::StorageError;
 use crate::log::{PartitionLog, SegmentCheck};
 use ringlog_base::memory::WorkMemory;
 use ringlog_base::{Offset, TopicPartition};
-use ringlog_io::{Files, IoError, World};
+use ringlog_io::IoError;
 use ringlog_log::scheduler::Background;
 use std::ops::Bound;
 use std::rc::Rc;
@@ -27,15 +27,15 @@ const FILE_COST_BYTES: usize = 32 << 10;
 const LISTING_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The scrubber of one shard.
-pub(super) struct Scrubber<W: World> {
-    engine: Rc<Engine<W>>,
+pub(super) struct Scrubber {
+    engine: Rc<Engine>,
     /// This shard's share of the scrubber's rate. Never 0.
     bytes_per_second: u64,
 }
 
-impl<W: World> Scrubber<W> {
+impl Scrubber {
     /// Starts the tasks, unless the scrubber is turned off.
-    pub(super) fn start(engine: &Rc<Engine<W>>) {
+    pub(super) fn start(engine: &Rc<Engine>) {
         let bytes_per_second = engine.conf.scrub_bytes_per_second.div_ceil(u64::from(engine.conf.shards));
         if bytes_per_second > 0 {
             let scrubber = || Scrubber { engine: engine.clone(), bytes_per_second };
@@ -44,7 +44,7 @@ impl<W: World> Scrubber<W> {
         }
     }
 
-    fn with_log<T>(&self, key: TopicPartition, look: impl FnOnce(&PartitionLog<W::Files>) -> T) -> Option<T> {
+    fn with_log<T>(&self, key: TopicPartition, look: impl FnOnce(&PartitionLog) -> T) -> Option<T> {
         if self.engine.life.is_stopping.get() { None } else { self.engine.with_log(key, |log| look(log)) }
     }
 
@@ -69,7 +69,7 @@ impl<W: World> Scrubber<W> {
     /// Checks the checkpoint of a log, and the batches that were durable when the check began.
     async fn scrub(&self, key: TopicPartition) {
         let world = &self.engine.world;
-        let begin = |log: &PartitionLog<_>| (log.checkpoint_check(), log.durable);
+        let begin = |log: &PartitionLog| (log.checkpoint_check(), log.durable);
         let Some((checkpoint, end)) = self.with_log(key, begin) else { return };
         let mut began = world.mono();
         if let Err(error) = checkpoint.run().await
@@ -98,7 +98,7 @@ impl<W: World> Scrubber<W> {
         }
     }
 
-    fn is_unchanged(&self, key: TopicPartition, check: &SegmentCheck<W::Files>) -> bool {
+    fn is_unchanged(&self, key: TopicPartition, check: &SegmentCheck) -> bool {
         self.with_log(key, |log| log.is_unchanged(check)) == Some(true)
     }
 

@@ -16,7 +16,7 @@ use crate::journal::Unwritten;
 use crate::status::LogState;
 use crate::{RETRY_PAUSE, StorageError};
 use ringlog_base::{TopicId, TopicPartition};
-use ringlog_io::{Files, IoError, World};
+use ringlog_io::IoError;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -85,7 +85,7 @@ impl Shortage {
     }
 }
 
-impl<W: World> Engine<W> {
+impl Engine {
     /// If the journal lacks room, marks the logs whose appends wait in a lane as stalled.
     pub(super) fn stall_appends(&self, lane: usize) {
         let Some(cause) = self.shortage.journal_error() else { return };
@@ -200,7 +200,7 @@ impl<W: World> Engine<W> {
     }
 }
 
-impl<W: World> LogStore<W> {
+impl LogStore {
     /// Whether the disk is full, or some logs wait for space or file descriptors.
     #[must_use]
     pub fn lacks_room(&self) -> bool {

@@ -9,7 +9,7 @@ use crate::log::SortJob;
 use crate::{RETRY_PAUSE, StorageError, files::shares_flush};
 use ringlog_base::limits::{CHUNK_BYTES_MAX, READ_BYTES_MAX};
 use ringlog_base::{TopicPartition, join_all};
-use ringlog_io::{IoError, World};
+use ringlog_io::IoError;
 use ringlog_log::plan::{Pace, Round};
 use ringlog_log::scheduler::Background;
 use std::cell::{Cell, RefCell};
@@ -91,11 +91,11 @@ impl Sorting {
 }
 
 /// The task that sorts.
-pub(super) struct Sorter<W: World> {
-    pub(super) engine: Rc<Engine<W>>,
+pub(super) struct Sorter {
+    pub(super) engine: Rc<Engine>,
 }
 
-impl<W: World> Sorter<W> {
+impl Sorter {
     /// Sorts until the journal is closed.
     pub(super) async fn sort_task(self) {
         let (engine, sorting) = (&self.engine, &self.engine.sorting);
@@ -194,7 +194,7 @@ impl<W: World> Sorter<W> {
     /// Writes and flushes a group of jobs. Returns the logs whose spans have changed, or `None` if a job has failed.
     async fn run_group(
         &self,
-        jobs: Vec<(TopicPartition, SortJob<W::Files>)>,
+        jobs: Vec<(TopicPartition, SortJob)>,
         pace: Pace,
         size: GroupSize,
     ) -> Option<Vec<TopicPartition>> {
@@ -232,10 +232,7 @@ impl<W: World> Sorter<W> {
         Some(changed)
     }
 
-    async fn flush_group(
-        &self,
-        written: &[(TopicPartition, SortJob<W::Files>)],
-    ) -> Vec<Result<(), StorageError>> {
+    async fn flush_group(&self, written: &[(TopicPartition, SortJob)]) -> Vec<Result<(), StorageError>> {
         let files = self.engine.world.files();
         if self.engine.life.is_stopping.get() && shares_flush(files, written.len()) {
             match written[0].1.flush_file_system().await {
@@ -246,7 +243,7 @@ impl<W: World> Sorter<W> {
         join_all(written.iter().map(|(_, job)| job.flush(files))).await
     }
 
-    async fn write_job(&self, job: &mut SortJob<W::Files>, pace: Pace) -> Result<(), StorageError> {
+    async fn write_job(&self, job: &mut SortJob, pace: Pace) -> Result<(), StorageError> {
         let engine = &self.engine;
         loop {
             let step_bytes = if pace == Pace::Urgent {
@@ -262,7 +259,7 @@ impl<W: World> Sorter<W> {
     }
 
     /// Returns whether the job has changed a span.
-    fn end_job(&self, key: TopicPartition, job: SortJob<W::Files>) -> bool {
+    fn end_job(&self, key: TopicPartition, job: SortJob) -> bool {
         let engine = &self.engine;
         let ended = engine.table.borrow_mut().logs.get_mut(&key).map(|stored| stored.log.end_sort(job));
         let (has_changed, damage) = ended.unwrap_or_default();
@@ -281,7 +278,7 @@ impl<W: World> Sorter<W> {
     }
 }
 
-impl<W: World> Engine<W> {
+impl Engine {
     /// Records that sorting has run out of space or file descriptors, and makes room if sorting frees more.
     pub(super) async fn note_sorting_shortage(&self, key: TopicPartition, error: &StorageError) {
         if let Some(suppressed) = self.may_log("sorting") {

@@ -4,7 +4,6 @@ use crate::journal::Holds;
 use crate::log::{DetachedLog, PartitionLog};
 use crate::status::{LogState, LogStatus};
 use ringlog_base::TopicPartition;
-use ringlog_io::Files;
 use ringlog_log::journal::{Address, JournaledLog};
 use ringlog_log::layout::Span;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,16 +12,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// An open log, and what the background tasks remember about it.
-pub(super) struct StoredLog<F: Files> {
-    pub(super) log: PartitionLog<F>,
+pub(super) struct StoredLog {
+    pub(super) log: PartitionLog,
     /// A compaction run has failed. The log isn't compacted again until the broker restarts.
     pub(super) uncompactable: bool,
     /// When the log was first found to differ from its checkpoint, in milliseconds of the monotonic clock.
     pub(super) uncheckpointed_since_ms: Option<u64>,
 }
 
-impl<F: Files> StoredLog<F> {
-    pub(super) fn new(log: PartitionLog<F>) -> Self {
+impl StoredLog {
+    pub(super) fn new(log: PartitionLog) -> Self {
         StoredLog { log, uncompactable: false, uncheckpointed_since_ms: None }
     }
 
@@ -40,11 +39,11 @@ pub(super) fn own_dir(key: TopicPartition) -> LogDir {
 }
 
 /// A log that isn't open, and may have bytes in the journal.
-pub(super) struct ClosedLog<F: Files> {
+pub(super) struct ClosedLog {
     /// What the start has found of the partition in the journal, until the directory has it.
     pub(super) journaled: Option<Rc<JournaledLog>>,
     /// The segments, as they were last found. `None` if the directory is missing, or wasn't examined yet.
-    pub(super) detached: Option<Rc<DetachedLog<F>>>,
+    pub(super) detached: Option<Rc<DetachedLog>>,
     /// The directory has a log that nobody has deleted or set aside, so it must not be created anew.
     pub(super) has_log: bool,
     /// The directory has to be examined, because `detached` may lack something.
@@ -58,7 +57,7 @@ pub(super) struct ClosedLog<F: Files> {
     pub(super) status: LogStatus,
 }
 
-impl<F: Files> Default for ClosedLog<F> {
+impl Default for ClosedLog {
     fn default() -> Self {
         let (journaled, detached, has_log, is_unknown, closed_at, is_wanted, is_sorted, status) =
             Default::default();
@@ -66,9 +65,9 @@ impl<F: Files> Default for ClosedLog<F> {
     }
 }
 
-pub(super) struct Table<F: Files> {
-    pub(super) logs: BTreeMap<TopicPartition, StoredLog<F>>,
-    pub(super) closed: BTreeMap<LogDir, ClosedLog<F>>,
+pub(super) struct Table {
+    pub(super) logs: BTreeMap<TopicPartition, StoredLog>,
+    pub(super) closed: BTreeMap<LogDir, ClosedLog>,
     /// Logs that are gone while a restart may still find their pieces, each with the ends of the lanes at that time.
     pub(super) removed: BTreeMap<TopicPartition, Vec<Address>>,
     pub(super) checkpoints_due: DueLogs,
@@ -103,17 +102,17 @@ impl DueLogs {
     }
 }
 
-impl<F: Files> Default for Table<F> {
+impl Default for Table {
     fn default() -> Self {
         let (logs, closed, removed, checkpoints_due) = Default::default();
         Table { logs, closed, removed, checkpoints_due }
     }
 }
 
-impl<F: Files> Table<F> {
+impl Table {
     /// Whether a new log of a partition could be mixed up with an earlier log in the journal.
     pub(super) fn was_here(&self, key: TopicPartition) -> bool {
-        let has_pieces = |it: &ClosedLog<F>| it.journaled.is_some() || it.closed_at.is_some();
+        let has_pieces = |it: &ClosedLog| it.journaled.is_some() || it.closed_at.is_some();
         self.removed.contains_key(&key) || self.closed.get(&own_dir(key)).is_some_and(has_pieces)
     }
 

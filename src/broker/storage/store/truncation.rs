@@ -7,7 +7,7 @@ use crate::StorageError;
 use crate::log::TruncationJob;
 use crate::status::{Claim, LogState, Work};
 use ringlog_base::TopicPartition;
-use ringlog_io::{IoError, World};
+use ringlog_io::IoError;
 use ringlog_log::state::PriorState;
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use std::time::Duration;
 /// The longest wait in `flush`.
 const FLUSH_WAIT_MAX: Duration = Duration::from_secs(10);
 
-impl<W: World> LogStore<W> {
+impl LogStore {
     /// Begins to remove a part of an open log. Nothing may be appended to it before `StoreEvent::Truncated`.
     pub fn truncate(&self, key: TopicPartition, truncation: Truncation) {
         self.begin_truncation(key, truncation, PriorState::default());
@@ -59,7 +59,7 @@ impl<W: World> LogStore<W> {
     }
 }
 
-impl<W: World> Engine<W> {
+impl Engine {
     fn is_durable(&self, key: TopicPartition) -> bool {
         self.with_log(key, |log| log.is_durable()).unwrap_or(true)
     }
@@ -72,8 +72,8 @@ impl<W: World> Engine<W> {
 }
 
 /// One truncation of one log.
-struct TruncationRun<W: World> {
-    engine: Rc<Engine<W>>,
+struct TruncationRun {
+    engine: Rc<Engine>,
     key: TopicPartition,
     truncation: Truncation,
     /// The state of a log that is restarted.
@@ -81,10 +81,10 @@ struct TruncationRun<W: World> {
     _claim: Claim,
     /// Held from the first attempt to the last, because an attempt that fails may have changed the files.
     exclusive: Option<Claim>,
-    job: Option<TruncationJob<W::Files>>,
+    job: Option<TruncationJob>,
 }
 
-impl<W: World> TruncationRun<W> {
+impl TruncationRun {
     async fn run(mut self) {
         let (engine, log) = (self.engine.clone(), self.key);
         let done = loop {
@@ -138,7 +138,7 @@ impl<W: World> TruncationRun<W> {
     }
 
     /// Waits for exclusive access to the files, and finds out what to remove. `None` if the log is offline or closed.
-    async fn begin_job(&mut self) -> Result<Option<TruncationJob<W::Files>>, StorageError> {
+    async fn begin_job(&mut self) -> Result<Option<TruncationJob>, StorageError> {
         let (engine, key) = (&self.engine, self.key);
         engine.until_durable(key).await;
         if !engine.is_durable(key) {

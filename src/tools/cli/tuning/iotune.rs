@@ -81,7 +81,8 @@ fn run_measurement(conf: &BrokerConf, effort: Effort) -> Result<DiskSpeed, Strin
     let main = move |_, world: RtWorld, _: RtMesh<()>| {
         let empty = empty.clone();
         async move {
-            let measured = async { measure(&world, effort, empty).await.map_err(|error| error.to_string()) };
+            let measured =
+                async { measure(&world.shared(), effort, empty).await.map_err(|error| error.to_string()) };
             let stopped = async {
                 world.stopping().await;
                 Err("stopped; nothing was stored".to_owned())

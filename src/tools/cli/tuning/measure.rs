@@ -5,9 +5,10 @@ use super::disk_speed::{DiskSpeed, Rate};
 use ringlog_base::join_all;
 use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, READ_BYTES_MAX};
 use ringlog_base::random::Random;
-use ringlog_io::{File, Files, IoError, World, WriteBuf};
+use ringlog_io::{File, FileSystem, Files, IoError, Runtime, SealedBuf, World, WriteBuf};
 use std::cell::Cell;
 use std::path::Path;
+use std::rc::Rc;
 use std::time::Duration;
 
 /// The name of the test file, until it is unlinked.
@@ -59,8 +60,8 @@ struct Until {
 
 /// Keeps `at_once` operations in flight until a limit is reached. `operation` receives its index, counted from 0.
 /// The first operation always runs, even if the time limit has already passed.
-async fn keep_busy<W: World>(
-    world: &W,
+async fn keep_busy(
+    world: &World,
     at_once: u32,
     until: Until,
     operation: impl AsyncFn(u64) -> Result<(), IoError>,
@@ -79,9 +80,9 @@ async fn keep_busy<W: World>(
 }
 
 /// The temporary file on which all measurements run.
-struct TestFile<'a, W: World> {
-    world: &'a W,
-    file: <W::Files as Files>::File,
+struct TestFile<'a> {
+    world: &'a World,
+    file: File,
     /// The number of chunks in the file.
     chunks: u64,
     /// Time for each measurement.
@@ -89,7 +90,7 @@ struct TestFile<'a, W: World> {
 }
 
 /// Returns a buffer of random bytes. Some disks compress data, which would distort the results.
-fn random_bytes<F: Files>(files: &F, len: usize) -> <F::Buf as WriteBuf>::Sealed {
+fn random_bytes(files: &Files, len: usize) -> Rc<dyn SealedBuf> {
     let (mut buffer, mut random) = (files.alloc(len), Random::new(1));
     for word in buffer.bytes_mut().chunks_exact_mut(8) {
         word.copy_from_slice(&random.next_u64().to_le_bytes());
@@ -98,7 +99,7 @@ fn random_bytes<F: Files>(files: &F, len: usize) -> <F::Buf as WriteBuf>::Sealed
 }
 
 /// Creates the test file and unlinks it at once, so that it disappears however this process ends.
-async fn create<W: World>(world: &W, effort: Effort) -> Result<TestFile<'_, W>, IoError> {
+async fn create(world: &World, effort: Effort) -> Result<TestFile<'_>, IoError> {
     let files = world.files();
     let file = files.create(Path::new(FILE_NAME)).await?;
     files.remove(Path::new(FILE_NAME)).await?;
@@ -110,7 +111,7 @@ async fn create<W: World>(world: &W, effort: Effort) -> Result<TestFile<'_, W>, 
     Ok(TestFile { world, file, chunks: written.operations, time: effort.time })
 }
 
-impl<W: World> TestFile<'_, W> {
+impl TestFile<'_> {
     fn until(&self) -> Until {
         Until { time: self.time, operations: u64::MAX }
     }
@@ -167,8 +168,8 @@ impl<W: World> TestFile<'_, W> {
 ///
 /// # Errors
 /// An operation failed.
-pub(super) async fn measure<W: World>(
-    world: &W,
+pub(super) async fn measure(
+    world: &World,
     effort: Effort,
     mut speed: DiskSpeed,
 ) -> Result<DiskSpeed, IoError> {

@@ -6,7 +6,7 @@ use ringlog_admin::Operation;
 use ringlog_admin::consumer::{Brokers, ConsumerConf};
 use ringlog_admin::partitions::FoundOffsets;
 use ringlog_client::{ClientError, api};
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_wire::generated::{FetchRequest, FetchResponse};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -8,7 +8,7 @@ use ringlog_admin::groups;
 use ringlog_base::ErrorCode;
 use ringlog_base::TopicId;
 use ringlog_client::{BrokerConnection, ClientError, CoordinatorType, api};
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_wire::generated::ConsumerGroupHeartbeatResponse;
 use ringlog_wire::generated::consumer_group_heartbeat_request::{
     ConsumerGroupHeartbeatRequest, TopicPartitions,

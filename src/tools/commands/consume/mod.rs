@@ -27,7 +27,7 @@ use member::Member;
 use ringlog_admin::consumer::{Consumer, ConsumerConf, Found};
 use ringlog_admin::groups::committed_offsets;
 use ringlog_client::ClientError;
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_rt::output_is_closed;
 use ringlog_schemas::SchemaRegistry;
 use schemas::Schemas;

@@ -15,7 +15,7 @@ use crate::txn::TxnCommand;
 use crate::{Task, perform};
 use ringlog_client::ClientError;
 use ringlog_diagnosis::{CONDITIONS_PAGE, Facts, Finding};
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_metrics::recent_lines::without_url_secrets;
 use ringlog_rt::get_page;
 use serde_json::{Map, Value, json};

@@ -11,7 +11,7 @@ use ringlog_admin::settings::{self, Resource, value_of};
 use ringlog_base::ErrorCode;
 use ringlog_client::{BrokerConnection, ClientError};
 use ringlog_diagnosis::{Facts, names};
-use ringlog_io::{NetError, World as _};
+use ringlog_io::{NetError, Runtime as _};
 use ringlog_metrics::condition::{Condition, PartitionNames, RACK_SETTING};
 use ringlog_metrics::layout::{Broker, Cleanup, Partition, Topic};
 use ringlog_security::acl::AclOperation;

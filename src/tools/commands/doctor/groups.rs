@@ -15,7 +15,7 @@ use ringlog_admin::groups::{committed_offsets, list};
 use ringlog_admin::{partitions, place_text};
 use ringlog_client::ClientError;
 use ringlog_diagnosis::{ABANDONED_MS, Facts, Reading, SMALL_LAG, STANDING_MS};
-use ringlog_io::{NetError, World as _};
+use ringlog_io::{NetError, Runtime as _};
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::layout::{LogPosition, ReadProgress};
 use ringlog_security::acl::AclOperation;

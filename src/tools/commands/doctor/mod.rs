@@ -28,7 +28,7 @@ use ringlog_diagnosis::{
     DiskUse, FINDINGS_PAGE, Facts, Finding, Kind, Level, NodeWarnings, Report, Silence, WARNINGS_PAGE, judge,
     silence,
 };
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_rt::{PageLogin, get_page};
 use ringlog_wire::generated::metadata_response::MetadataResponse;
 use std::collections::BTreeMap;

@@ -18,7 +18,7 @@ use ringlog_admin::settings::value_of;
 use ringlog_admin::shares::{LETTERS_TOPIC, PAUSED, Position, known};
 use ringlog_base::limits::FRAME_BYTES_MAX;
 use ringlog_client::ClientError;
-use ringlog_io::World;
+use ringlog_io::Runtime;
 use ringlog_share::replay::{Replay, ReplayClient, Stored, position_group};
 use ringlog_share::{MemberKey, RecordState};
 use std::collections::{BTreeMap, BTreeSet};

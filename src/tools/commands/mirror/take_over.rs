@@ -10,7 +10,7 @@ use ringlog_admin::mirrors::{self, Action};
 use ringlog_admin::settings::{self, Resource};
 use ringlog_base::escape::printable;
 use ringlog_client::ClientError;
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_wire::Str;
 use ringlog_wire::generated::{AlterMirrorRequest, AlterMirrorResponse};
 use std::collections::BTreeSet;

@@ -11,7 +11,7 @@ use crate::units::size_text;
 use clap::{Args, Subcommand};
 use ringlog_admin::moves::Factor;
 use ringlog_client::ClientError;
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use std::slice;
 use std::time::Duration;
 

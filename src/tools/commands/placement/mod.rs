@@ -25,7 +25,7 @@ use places::{Places, table_of};
 use ringlog_admin::cluster::unregister;
 use ringlog_admin::moves::Factor;
 use ringlog_client::ClientError;
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

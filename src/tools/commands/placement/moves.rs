@@ -7,7 +7,7 @@ use ringlog_admin::moves::{self, Factor, Moving};
 use ringlog_admin::{Place, Refusal};
 use ringlog_base::ErrorCode;
 use ringlog_client::ClientError;
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

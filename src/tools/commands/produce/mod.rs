@@ -15,7 +15,6 @@ use super::settings::Assignment;
 use clap::{Args, ValueEnum};
 use lines::{LineFormat, Lines, NewRecord};
 use ringlog_client::ClientError;
-use ringlog_io::World as _;
 use ringlog_wire::batch::Codec;
 use writer::{TopicWriter, WriteOptions};
 
@@ -155,7 +154,8 @@ async fn write_lines(session: &mut Session, flags: &Produce, writer: &mut TopicW
     let (mut lines, mut count) = (Lines::new(std::io::stdin()), 0);
     loop {
         // Another thread reads standard input, so that waiting for a typed line doesn't hold up the connections.
-        let reading = session.world.compute(move || {
+        let world = session.world.shared();
+        let reading = world.compute(move || {
             let group = lines.next_group();
             (lines, group)
         });

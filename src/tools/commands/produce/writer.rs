@@ -8,7 +8,7 @@ use crate::session::{Session, is_coordinator_moving};
 use bytes::Bytes;
 use ringlog_base::ErrorCode;
 use ringlog_client::{ClientError, api, init_producer_id, is_retriable, partition_of};
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_wire::Records;
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData};

@@ -9,7 +9,7 @@ use crate::report::{Report, Table};
 use crate::session::Session;
 use ringlog_admin::transactions::{self, ProducerState};
 use ringlog_client::ClientError;
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -12,7 +12,7 @@ pub(crate) use hanging::hanging_transactions;
 use ringlog_admin::transactions::{self, ListedTransaction, ONGOING, TransactionState};
 use ringlog_base::ErrorCode;
 use ringlog_client::ClientError;
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_wire::Str;
 use std::collections::BTreeMap;
 use std::time::Duration;

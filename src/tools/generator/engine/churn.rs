@@ -9,7 +9,7 @@ use crate::verify::RecordStamp;
 use ringlog_client::{
     BrokerConnection, ClientError, ProduceEncoder, api, decode_produce_response, request_metadata,
 };
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_wire::batch::BatchHeaderFields;
 use std::rc::Rc;
 use std::time::Duration;
@@ -59,7 +59,8 @@ async fn run_connection(ctx: &Rc<ThreadContext>, due: u64, nth: u64) {
     let brokers = &ctx.load.bootstrap;
     let broker = &brokers[usize::try_from(nth).unwrap_or(0) % brokers.len()];
     let asked = async {
-        let mut connection = BrokerConnection::open(&ctx.world, broker, &ctx.connect_options).await?;
+        let mut connection =
+            BrokerConnection::open(&ctx.world.shared(), broker, &ctx.connect_options).await?;
         if ctx.load.ask != "versions" {
             request_metadata(&mut connection, &ctx.topics).await?;
         }

@@ -11,7 +11,7 @@ use ringlog_client::{
     BrokerConnection, ClientError, FetchLimits, OffsetSpec, PartitionKey, PartitionToFetch, api,
     fetch_request, list_offsets,
 };
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_wire::batch::{BatchMeta, iter_batches, visit_records};
 use ringlog_wire::generated::FetchResponse;
 use std::cell::{Cell, RefCell};
@@ -106,7 +106,7 @@ impl LoadConsumer {
         while !ctx.closing.get() {
             if let Some(address) = ctx.leaders.address(broker)
                 && let Ok(mut connection) =
-                    BrokerConnection::open(&ctx.world, &address, &ctx.connect_options).await
+                    BrokerConnection::open(&ctx.world.shared(), &address, &ctx.connect_options).await
             {
                 let ended = self.fetch_until_closed(broker, &mut connection).await;
                 connection.close();

@@ -7,7 +7,7 @@ use crate::job::Load;
 use crate::measure::Measures;
 use crate::verify::RecordLedger;
 use ringlog_client::{ConnectOptions, PartitionKey};
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_rt::RtWorld;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -5,7 +5,7 @@ use super::context::ThreadContext;
 use bytes::Bytes;
 use ringlog_base::ErrorCode;
 use ringlog_client::{BrokerConnection, ClientError, CoordinatorType, api, connect_to_coordinator};
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_wire::Str;
 use ringlog_wire::generated::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
 use ringlog_wire::generated::leave_group_request::{LeaveGroupRequest, MemberIdentity};

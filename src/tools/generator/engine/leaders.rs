@@ -2,7 +2,7 @@
 
 use super::context::ThreadContext;
 use ringlog_client::{BrokerConnection, PartitionKey, Topology, connect_to_any, request_metadata};
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_rt::AutoResetEvent;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -70,7 +70,7 @@ impl Leaders {
             if connection.is_none() && !addresses.is_empty() {
                 let count = addresses.len();
                 addresses.rotate_left(first % count);
-                connection = connect_to_any(&ctx.world, &ctx.connect_options, &addresses).await.ok();
+                connection = connect_to_any(&ctx.world.shared(), &ctx.connect_options, &addresses).await.ok();
             }
             let found = match &mut connection {
                 Some(open) => request_metadata(open, &ctx.topics).await.ok(),

@@ -42,7 +42,7 @@ use crate::verify::RecordLedger;
 use conductor::Conductor;
 use phase_state::PhaseState;
 use ringlog_client::{ClientError, OffsetSpec};
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_rt::{RtConf, RtWorld};
 use std::collections::BTreeMap;
 use std::fmt;

@@ -10,8 +10,8 @@ use ringlog_client::{
     BrokerConnection, ClientError, ConnectionParts, ProduceEncoder, ProduceResult, api,
     decode_produce_response, init_producer_id,
 };
-use ringlog_io::{FrameReader, FrameWriter, World as _};
-use ringlog_rt::{AutoResetEvent, SocketReader, SocketWriter};
+use ringlog_io::{FrameReader, FrameWriter, Runtime as _};
+use ringlog_rt::AutoResetEvent;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -128,7 +128,7 @@ impl BrokerSender {
             return Err(ClientError::Unreachable { broker, why: "the cluster doesn't list it".to_owned() });
         };
         ctx.connecting.set(ctx.connecting.get() + 1);
-        let connection = BrokerConnection::open(&ctx.world, &address, &ctx.connect_options).await;
+        let connection = BrokerConnection::open(&ctx.world.shared(), &address, &ctx.connect_options).await;
         ctx.connecting.set(ctx.connecting.get() - 1);
         connection.map(BrokerConnection::into_parts)
     }
@@ -146,7 +146,7 @@ impl BrokerSender {
         self.broken.set(false);
         self.ready_since.set(ctx.now());
         if load.in_flight == 1 && load.acks != Acks::None {
-            self.send_and_wait(producer, &mut encoder, &mut reader, &mut writer).await;
+            self.send_and_wait(producer, &mut encoder, &mut *reader, &mut *writer).await;
             writer.close();
             return;
         }
@@ -159,7 +159,7 @@ impl BrokerSender {
                 sender.wake.set();
             }
         });
-        self.send_requests(producer, &mut encoder, &mut writer).await;
+        self.send_requests(producer, &mut encoder, &mut *writer).await;
         writer.close();
     }
 
@@ -167,7 +167,7 @@ impl BrokerSender {
         &self,
         producer: &Rc<LoadProducer>,
         encoder: &mut ProduceEncoder,
-        writer: &mut SocketWriter,
+        writer: &mut dyn FrameWriter,
     ) {
         let mut requests = RequestBuffer::default();
         while let Some(true) = self.send_next(producer, encoder, writer, &mut requests).await {}
@@ -179,7 +179,7 @@ impl BrokerSender {
         &self,
         producer: &Rc<LoadProducer>,
         encoder: &mut ProduceEncoder,
-        writer: &mut SocketWriter,
+        writer: &mut dyn FrameWriter,
         requests: &mut RequestBuffer,
     ) -> Option<bool> {
         let ctx = &producer.ctx;
@@ -221,7 +221,7 @@ impl BrokerSender {
         &self,
         producer: &Rc<LoadProducer>,
         request: InFlightRequest,
-        writer: &mut SocketWriter,
+        writer: &mut dyn FrameWriter,
         pieces: &mut Vec<Bytes>,
     ) -> bool {
         let ctx = &producer.ctx;
@@ -261,7 +261,7 @@ impl BrokerSender {
     async fn receive_responses(
         &self,
         producer: &Rc<LoadProducer>,
-        mut reader: SocketReader,
+        mut reader: Box<dyn FrameReader>,
         version: i16,
         generation: u64,
     ) {
@@ -282,8 +282,8 @@ impl BrokerSender {
         &self,
         producer: &Rc<LoadProducer>,
         encoder: &mut ProduceEncoder,
-        reader: &mut SocketReader,
-        writer: &mut SocketWriter,
+        reader: &mut dyn FrameReader,
+        writer: &mut dyn FrameWriter,
     ) {
         let version = encoder.version();
         let mut answers = Vec::new();
@@ -382,7 +382,8 @@ impl BrokerSender {
         }
         let asked = async {
             let address = ctx.leaders.address(self.broker).unwrap_or_default();
-            let mut connection = BrokerConnection::open(&ctx.world, &address, &ctx.connect_options).await?;
+            let mut connection =
+                BrokerConnection::open(&ctx.world.shared(), &address, &ctx.connect_options).await?;
             init_producer_id(&mut connection, None).await
         };
         let answer = asked.await;

@@ -6,7 +6,7 @@ use ringlog_client::{
     Topology, connect_to_any, create_topic, delete_topic, describe_cluster, list_offsets, new_topic,
     request_metadata,
 };
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_rt::RtWorld;
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ pub(super) fn connect_options(load: &Load) -> ConnectOptions {
 /// Creates the topics of a run, waits for their leaders and requests their first and last offsets.
 pub(super) async fn prepare(world: &RtWorld, load: &Load, run: u32) -> Result<TargetTopics, ClientError> {
     let options = connect_options(load);
-    let mut connection = connect_to_any(world, &options, &load.bootstrap).await?;
+    let mut connection = connect_to_any(&world.shared(), &options, &load.bootstrap).await?;
     let mut target = TargetTopics { topics: topic_names(load, run), ..TargetTopics::default() };
     let known = request_metadata(&mut connection, &[]).await?;
     if load.topic.is_empty() && !load.produces() && !load.churn {
@@ -159,7 +159,7 @@ pub(super) async fn request_offsets(
             return Err(ClientError::Missing { what: "leader", why: why.to_owned() });
         }
         world.sleep(LEADERS_CHECK_INTERVAL).await;
-        if let Ok(mut connection) = connect_to_any(world, &options, &load.bootstrap).await
+        if let Ok(mut connection) = connect_to_any(&world.shared(), &options, &load.bootstrap).await
             && let Ok(now) = request_metadata(&mut connection, &target.topics).await
         {
             known = now;
@@ -185,7 +185,7 @@ async fn request_from_leaders(
         let wanted = |key: &&PartitionKey| leader(key) == *broker && !found.contains_key(*key);
         let own: Vec<PartitionKey> = target.partitions.iter().filter(wanted).copied().collect();
         if !own.is_empty() {
-            let mut connection = BrokerConnection::open(world, address, options).await?;
+            let mut connection = BrokerConnection::open(&world.shared(), address, options).await?;
             found.extend(list_offsets(&mut connection, &target.topics, &own, spec).await?);
         }
     }

@@ -8,7 +8,7 @@ use crate::verify::DeliveryLedger;
 use ringlog_client::{
     Acknowledgement, ClientError, CoordinatorType, ShareMember, api, connect_to_any, connect_to_coordinator,
 };
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_rt::RtWorld;
 use ringlog_wire::generated::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use ringlog_wire::generated::{
@@ -175,7 +175,7 @@ async fn alter_settings(
     let configs = settings.iter().map(config).collect();
     let resources = vec![AlterConfigsResource { resource_type: GROUP, resource_name: group.into(), configs }];
     let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
-    let mut connection = connect_to_any(world, &connect_options(load), &load.bootstrap).await?;
+    let mut connection = connect_to_any(&world.shared(), &connect_options(load), &load.bootstrap).await?;
     let what = api::INCREMENTAL_ALTER_CONFIGS;
     let answer: IncrementalAlterConfigsResponse = connection.call(what, &request).await?;
     match answer.responses.iter().find(|it| it.error_code != 0) {

@@ -16,7 +16,7 @@ use crate::measure::ThreadInterval;
 use crate::verify::RecordLedger;
 use futures_lite::future::or;
 use ringlog_client::{ClientError, connect_to_any, init_producer_id, is_retriable};
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_rt::RtWorld;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -153,7 +153,8 @@ fn record_limit(load: &Load) -> Option<RecordLimit> {
 }
 
 async fn init_producer_ids(ctx: &ThreadContext, producers: &[Rc<LoadProducer>]) -> Result<(), ClientError> {
-    let mut connection = connect_to_any(&ctx.world, &ctx.connect_options, &ctx.load.bootstrap).await?;
+    let mut connection =
+        connect_to_any(&ctx.world.shared(), &ctx.connect_options, &ctx.load.bootstrap).await?;
     for producer in producers {
         let mut attempts = 0;
         loop {

@@ -13,7 +13,7 @@ use ringlog_client::{
     BrokerConnection, ClientError, CoordinatorType, api, connect_to_coordinator, init_producer_id,
     is_retriable,
 };
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use ringlog_wire::batch::BatchHeaderFields;
 use ringlog_wire::generated::add_partitions_to_txn_request::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,
@@ -171,7 +171,8 @@ impl TransactionalProducer<'_> {
         let ctx = self.ctx;
         let address = ctx.leaders.address(ctx.leaders.of(part)).unwrap_or_default();
         if !self.connections.contains_key(&address) {
-            let connection = BrokerConnection::open(&ctx.world, &address, &ctx.connect_options).await?;
+            let connection =
+                BrokerConnection::open(&ctx.world.shared(), &address, &ctx.connect_options).await?;
             self.connections.insert(address.clone(), connection);
         }
         Ok(address)

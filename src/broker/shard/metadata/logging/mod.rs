@@ -22,7 +22,6 @@ pub(super) use broker::BrokerLogger;
 pub(super) use cluster::{ClusterLogger, EarlierState, other_controller};
 pub(super) use waits::{Obstacle, WaitLogger};
 
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use ringlog_base::NodeId;
 
@@ -47,7 +46,7 @@ impl LogLine {
 }
 
 /// Logs the messages, subject to the rate limit of their kind.
-pub(super) fn write<B: BrokerRuntime>(node: &NodeContext<B>, lines: impl IntoIterator<Item = LogLine>) {
+pub(super) fn write(node: &NodeContext, lines: impl IntoIterator<Item = LogLine>) {
     for LogLine { is_warning, kind, mut text } in lines {
         let Some(suppressed) = node.may_log(kind) else { continue };
         if suppressed > 0 {

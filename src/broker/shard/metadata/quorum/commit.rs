@@ -1,7 +1,6 @@
 //! Applies committed entries and snapshots, has them published to the shards, and answers their commands.
 
 use super::{MetadataQuorum, Proposer, State, decode_records};
-use crate::BrokerRuntime;
 use crate::outbox::Outbox;
 use bytes::Bytes;
 use ringlog_base::ShardId;
@@ -13,7 +12,7 @@ use ringlog_wire::DecodeError;
 /// The outcomes of some commands, and their sender.
 pub(super) type Decision = (Proposer, Vec<CommandOutcome>);
 
-impl<B: BrokerRuntime> MetadataQuorum<B> {
+impl MetadataQuorum {
     /// Applies committed entries, which come from this node's own log or from another node.
     pub(super) fn take_committed(&self, entries: Vec<LogEntry>, out: &mut Outbox) {
         let members_changed = entries.iter().any(|entry| entry.members.is_some());
@@ -140,7 +139,7 @@ fn unreadable_text(what: &str, error: DecodeError) -> String {
     )
 }
 
-impl<B: BrokerRuntime> State<B> {
+impl State {
     /// Applies one committed entry. Returns its records, and the answers that wait for it.
     fn commit(&mut self, entry: &LogEntry) -> Result<(Vec<MetadataRecord>, Vec<Decision>), DecodeError> {
         assert_eq!(entry.index, self.index + 1, "entries come without a gap");

@@ -4,7 +4,6 @@
 use super::commit::Decision;
 use super::voter_changes::VoterChange;
 use super::{MetadataQuorum, Proposal, Proposer, State, encode_records};
-use crate::BrokerRuntime;
 use crate::metadata::logging::{self, ClusterLogger, EarlierState, LogLine};
 use crate::outbox::Outbox;
 use futures_lite::future::or;
@@ -15,7 +14,6 @@ use ringlog_cluster::{
     MirrorCommand, QuorumInfo, Reassignment, SessionRules, Sessions, decide,
 };
 use ringlog_conf::AUTO_BALANCE_KEY;
-use ringlog_io::World;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_quorum::{ProposalResult, QuorumInput, QuorumRole};
 use std::collections::VecDeque;
@@ -81,7 +79,7 @@ impl Proposal {
     }
 }
 
-impl<B: BrokerRuntime> MetadataQuorum<B> {
+impl MetadataQuorum {
     /// Queues commands of a task of this node.
     pub(in crate::metadata) fn propose(&self, from: Origin, commands: Vec<Command>) {
         self.queue_proposal(Proposer::Shard(from), commands);
@@ -342,7 +340,7 @@ fn unclean_elections(outcome: &CommandOutcome) -> u64 {
     all.iter().filter(|elected| elected.result == Ok(true)).count() as u64
 }
 
-impl<B: BrokerRuntime> State<B> {
+impl State {
     /// Executes all queued commands.
     fn decide_waiting(&mut self, facts: Option<&QuorumInfo>) -> Option<Executed> {
         if !self.role.acting || self.controller.has_pending() || self.controller.proposals.is_empty() {

@@ -3,13 +3,11 @@
 
 use super::controller::reject_proposal;
 use super::{MetadataQuorum, Proposer};
-use crate::BrokerRuntime;
 use crate::message::PeerLane;
 use futures_lite::future::or;
 use ringlog_base::notify::OneShot;
 use ringlog_base::{ErrorCode, NodeId, Origin};
 use ringlog_cluster::{Command, CommandOutcome, Heartbeat, HeartbeatReply};
-use ringlog_io::World;
 use ringlog_peer::{PeerReply, PeerRequest, ProposeReply};
 use std::rc::Rc;
 use std::time::Duration;
@@ -19,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Time between two attempts.
 const PAUSE: Duration = Duration::from_millis(30);
 
-impl<B: BrokerRuntime> MetadataQuorum<B> {
+impl MetadataQuorum {
     /// Forwards the commands of a local task to the active controller. Answers when all shards of this node have
     /// applied the result.
     pub(super) async fn forward(self: Rc<Self>, from: Origin, commands: Vec<Command>) {

@@ -5,14 +5,13 @@
 //! it would accept the empty metadata of a new quorum, and delete all its partitions.
 
 use super::MetadataQuorum;
-use crate::BrokerRuntime;
 use crate::message::ShardMessage;
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use ringlog_base::NodeId;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_cluster::HistoryId;
-use ringlog_io::{File, Files, IoError, World, WriteBuf};
+use ringlog_io::{IoError, WriteBuf};
 use ringlog_quorum::extend_crc;
 use std::rc::Rc;
 use std::time::Duration;
@@ -28,11 +27,11 @@ const ADVICE: &str = "The voters have probably started with empty disks, and hav
                       give up this node's data, start it with an empty data directory";
 
 /// The file that stores the history ID of this node's metadata.
-struct HistoryFile<'a, B: BrokerRuntime> {
-    node: &'a NodeContext<B>,
+struct HistoryFile<'a> {
+    node: &'a NodeContext,
 }
 
-impl<B: BrokerRuntime> HistoryFile<'_, B> {
+impl HistoryFile<'_> {
     /// Reads the history ID. `None` if the file is missing or damaged.
     async fn read(&self) -> Option<HistoryId> {
         let path = self.node.data_dir().join(HISTORY_FILE);
@@ -76,7 +75,7 @@ impl<B: BrokerRuntime> HistoryFile<'_, B> {
     }
 }
 
-impl<B: BrokerRuntime> MetadataQuorum<B> {
+impl MetadataQuorum {
     /// Reads the stored history ID. If the file has no ID, writes it as soon as the metadata contains it.
     pub(super) async fn load_history(self: &Rc<Self>) {
         if let Some(history) = (HistoryFile { node: &self.node }).read().await {

@@ -2,12 +2,10 @@
 //! nodes.
 
 use super::{MetadataQuorum, encode_entry};
-use crate::BrokerRuntime;
 use crate::message::PeerLane;
 use futures_lite::future::or;
 use ringlog_base::NodeId;
 use ringlog_base::limits::METADATA_FETCH_BYTES_MAX;
-use ringlog_io::World;
 use ringlog_peer::{MetadataEntries, NotController, PeerReply, PeerRequest};
 use ringlog_quorum::LogEntry;
 use std::rc::Rc;
@@ -18,7 +16,7 @@ const WAIT_MS: i32 = 500;
 /// Pause after a request that brought nothing.
 const PAUSE: Duration = Duration::from_millis(30);
 
-impl<B: BrokerRuntime> MetadataQuorum<B> {
+impl MetadataQuorum {
     /// Fetches committed entries from other nodes, as long as this node's own log doesn't provide them.
     pub(super) async fn learn_task(self: Rc<Self>) {
         let mut turn = 0usize;

@@ -1,19 +1,17 @@
 //! Keeps track of which node is the active controller, and tells the shards.
 
-use crate::BrokerRuntime;
 use crate::message::ToMetadata;
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use ringlog_base::NodeId;
-use ringlog_io::World;
 use ringlog_peer::NotController;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// Tracks the active controller, as known from this node's own Raft state or from the replies of other nodes.
-pub(super) struct ControllerLocator<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
+pub(super) struct ControllerLocator {
+    node: Rc<NodeContext>,
     /// The leader according to this node's own Raft state. It takes precedence over what other nodes report.
     elected: Cell<Option<NodeId>>,
     active: Cell<Option<NodeId>>,
@@ -23,8 +21,8 @@ pub(super) struct ControllerLocator<B: BrokerRuntime> {
     heard: Cell<Duration>,
 }
 
-impl<B: BrokerRuntime> ControllerLocator<B> {
-    pub(super) fn new(node: Rc<NodeContext<B>>) -> Self {
+impl ControllerLocator {
+    pub(super) fn new(node: Rc<NodeContext>) -> Self {
         let unknown = Cell::default;
         ControllerLocator {
             node,

@@ -2,11 +2,10 @@
 //! unreadable or missing is rewritten while the other copy is still intact.
 
 use super::history::HISTORY_FILE;
-use super::log_files::{FileOf, LOG_FILES, MetadataLog, OpenFiles};
-use crate::BrokerRuntime;
+use super::log_files::{LOG_FILES, MetadataLog, OpenFiles};
 use bytes::Bytes;
 use ringlog_base::limits::BLOCK_BYTES;
-use ringlog_io::{File, Files, IoError, World};
+use ringlog_io::{File, IoError};
 use ringlog_quorum::{LogContent, MergedLog, extend_crc, read_copies};
 use ringlog_storage::read_whole;
 
@@ -17,7 +16,7 @@ const PIECE_BYTES: u64 = 64 << 10;
 const WAY_OUT: &str = "If other voters have the metadata, remove metadata.journal and metadata.journal.copy: \
                                   this node then gets it from them. Otherwise restore the data directory from a backup";
 
-impl<B: BrokerRuntime> MetadataLog<B> {
+impl MetadataLog {
     /// Opens the log, or creates it. Returns its content.
     pub(super) async fn open(&self) -> Result<LogContent, String> {
         let failed = |error: &IoError| format!("the metadata log can't be used: {error}");
@@ -84,7 +83,7 @@ impl<B: BrokerRuntime> MetadataLog<B> {
         Ok(log)
     }
 
-    async fn read_file(&self, name: &str) -> Result<(FileOf<B>, Bytes), IoError> {
+    async fn read_file(&self, name: &str) -> Result<(File, Bytes), IoError> {
         let file = self.node.world().files().open(&self.node.data_dir().join(name)).await?;
         let bytes = read_whole(&file).await?;
         Ok((file, bytes))

@@ -3,11 +3,10 @@
 //! one loses nothing (`quorum::read_copies`); `log_check` reads them.
 
 use crate::node::NodeContext;
-use crate::{BrokerRuntime, FilesOf};
 use bytes::Bytes;
 use ringlog_base::join_all;
 use ringlog_base::limits::BLOCK_BYTES;
-use ringlog_io::{File, Files, IoError, World, WriteBuf};
+use ringlog_io::{File, IoError, WriteBuf};
 use ringlog_quorum::{LogWrite, extend_crc};
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
@@ -22,12 +21,10 @@ const COMPACT_BYTES: u64 = 8 << 20;
 /// frame that doesn't make the file grow is flushed faster.
 const AHEAD_BYTES: u64 = 256 << 10;
 
-pub(super) type FileOf<B> = <FilesOf<B> as Files>::File;
-
 /// The files of the metadata log. One write is in progress at a time.
-pub(super) struct MetadataLog<B: BrokerRuntime> {
-    pub(super) node: Rc<NodeContext<B>>,
-    pub(super) open: RefCell<OpenFiles<FileOf<B>>>,
+pub(super) struct MetadataLog {
+    pub(super) node: Rc<NodeContext>,
+    pub(super) open: RefCell<OpenFiles>,
     /// When the write in progress began.
     writing_since: Cell<Option<Duration>>,
     /// Whether a snapshot is being written. No other one is taken meanwhile.
@@ -35,9 +32,9 @@ pub(super) struct MetadataLog<B: BrokerRuntime> {
 }
 
 /// The open files, and what was written to them.
-pub(super) struct OpenFiles<F> {
+pub(super) struct OpenFiles {
     /// The two copies of the log. There is only one if the other was damaged and there was no room to rewrite it.
-    pub(super) files: Vec<F>,
+    pub(super) files: Vec<File>,
     /// File position of the next frame.
     pub(super) end: u64,
     /// File position at which the preallocated zeros end.
@@ -52,9 +49,9 @@ pub(super) struct OpenFiles<F> {
     pub(super) is_damaged: bool,
 }
 
-impl<B: BrokerRuntime> MetadataLog<B> {
+impl MetadataLog {
     /// A log that `open` hasn't read yet.
-    pub(super) fn new(node: Rc<NodeContext<B>>) -> Self {
+    pub(super) fn new(node: Rc<NodeContext>) -> Self {
         let open = OpenFiles {
             files: Vec::new(),
             end: 0,
@@ -155,7 +152,7 @@ impl<B: BrokerRuntime> MetadataLog<B> {
     /// the zeros.
     async fn write_with_zeros(
         &self,
-        file: &FileOf<B>,
+        file: &File,
         at: u64,
         frames: &[u8],
         zeros_end: u64,
@@ -177,7 +174,7 @@ impl<B: BrokerRuntime> MetadataLog<B> {
         Ok(zeros_end)
     }
 
-    async fn write_frame(&self, file: &FileOf<B>, at: u64, bytes: &[u8]) -> Result<(), IoError> {
+    async fn write_frame(&self, file: &File, at: u64, bytes: &[u8]) -> Result<(), IoError> {
         assert!(bytes.len().is_multiple_of(BLOCK_BYTES), "frames are whole blocks");
         let mut buf = self.node.world().files().alloc(bytes.len());
         buf.bytes_mut().copy_from_slice(bytes);
@@ -209,7 +206,7 @@ impl<B: BrokerRuntime> MetadataLog<B> {
         &self,
         names: &[&str],
         frames: &[u8],
-    ) -> Result<(Vec<FileOf<B>>, u64), IoError> {
+    ) -> Result<(Vec<File>, u64), IoError> {
         let (files, dir) = (self.node.world().files(), self.node.data_dir());
         let fresh = |name: &str| -> PathBuf { dir.join(format!("{name}.new")) };
         let write = async |name: &&str| {

@@ -3,10 +3,8 @@
 
 use super::log_files::{LOG_FILES, MetadataLog};
 use super::{MetadataQuorum, State};
-use crate::BrokerRuntime;
 use crate::outbox::Outbox;
 use bytes::Bytes;
-use ringlog_io::World;
 use ringlog_quorum::QuorumInput;
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,9 +13,9 @@ use std::time::Duration;
 /// entries.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
-impl<B: BrokerRuntime> MetadataQuorum<B> {
+impl MetadataQuorum {
     /// Performs the writes of the quorum's state machine, one after the other.
-    pub(super) async fn write_task(self: Rc<Self>, log: Rc<MetadataLog<B>>) {
+    pub(super) async fn write_task(self: Rc<Self>, log: Rc<MetadataLog>) {
         let next_write = || self.state.borrow_mut().voter.as_mut()?.write.take();
         loop {
             self.signals.write.notified().await;
@@ -39,7 +37,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     }
 
     /// Checks the files of the metadata log periodically, and triggers a rewrite from memory if one is damaged.
-    pub(super) async fn check_log_task(self: Rc<Self>, log: Rc<MetadataLog<B>>) {
+    pub(super) async fn check_log_task(self: Rc<Self>, log: Rc<MetadataLog>) {
         let is_replaced =
             || self.state.borrow().voter.as_ref().is_none_or(|voter| voter.machine.status().is_recovering);
         while self.has_voter() {
@@ -61,7 +59,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     }
 }
 
-impl<B: BrokerRuntime> State<B> {
+impl State {
     /// Returns the snapshot for the new log, if the log should be rewritten now.
     fn begin_compaction(&self) -> Option<(u64, Bytes)> {
         if self.controller.has_pending() || self.index == 0 {

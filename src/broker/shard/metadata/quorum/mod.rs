@@ -40,7 +40,6 @@ mod voter;
 mod voter_changes;
 
 use super::health::Health;
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
 use bytes::Bytes;
@@ -50,7 +49,6 @@ use publisher::Publisher;
 use ringlog_base::notify::{Notify, OneShot};
 use ringlog_base::{NodeId, Origin};
 use ringlog_cluster::{ClusterState, Command, MetadataRecord};
-use ringlog_io::World;
 use ringlog_peer::{NotController, ProposeReply};
 use ringlog_quorum::{LogEntry, QuorumRole};
 use ringlog_wire::{DecodeError, Reader, Writer};
@@ -60,15 +58,15 @@ use versions::NodeProfiles;
 use voter::Voter;
 
 /// This node's part in the quorum. Every node has this part, even if it never votes.
-pub(super) struct MetadataQuorum<B: BrokerRuntime> {
-    node: Rc<NodeContext<B>>,
+pub(super) struct MetadataQuorum {
+    node: Rc<NodeContext>,
     health: Rc<Health>,
-    locator: ControllerLocator<B>,
-    state: RefCell<State<B>>,
+    locator: ControllerLocator,
+    state: RefCell<State>,
     signals: Signals,
 }
 
-struct State<B: BrokerRuntime> {
+struct State {
     /// The metadata as of `index`. On the active controller it also includes records that aren't committed yet.
     cluster: ClusterState,
     /// The last entry of the log that is committed and applied here.
@@ -80,7 +78,7 @@ struct State<B: BrokerRuntime> {
     /// Why this process can't go on as a part of the cluster.
     final_problem: Option<String>,
     /// `None` before the log is read, after it has failed, and on a node that can't become a voter.
-    voter: Option<Voter<B>>,
+    voter: Option<Voter>,
     controller: Controller,
     publisher: Publisher,
     /// Why this node can't take part in the quorum any more.
@@ -122,8 +120,8 @@ struct Proposal {
     commands: Vec<Command>,
 }
 
-impl<B: BrokerRuntime> MetadataQuorum<B> {
-    pub(super) fn new(node: Rc<NodeContext<B>>, health: Rc<Health>) -> Rc<Self> {
+impl MetadataQuorum {
+    pub(super) fn new(node: Rc<NodeContext>, health: Rc<Health>) -> Rc<Self> {
         let mut profiles = NodeProfiles::default();
         profiles.insert(node.id(), node.profile());
         let state = State {
@@ -245,7 +243,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     }
 }
 
-impl<B: BrokerRuntime> State<B> {
+impl State {
     /// Whether a node is the only voter.
     fn is_only_voter(&self, id: NodeId) -> bool {
         self.voter.as_ref().is_some_and(|voter| voter.machine.members().is_only_voter(id))

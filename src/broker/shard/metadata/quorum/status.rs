@@ -1,11 +1,9 @@
 //! Describes the state of the quorum, for DescribeQuorum and for log messages.
 
 use super::{MetadataQuorum, State};
-use crate::BrokerRuntime;
 use crate::metadata::logging::Obstacle;
 use ringlog_base::NodeId;
 use ringlog_cluster::{QuorumInfo, QuorumReplicaInfo};
-use ringlog_io::World;
 use ringlog_quorum::{MemberStatus, QuorumMember};
 use ringlog_wire::Str;
 use std::time::Duration;
@@ -13,7 +11,7 @@ use std::time::Duration;
 /// A node that wasn't heard of for this long, or for three election timeouts, counts as unreachable.
 const SILENCE: Duration = Duration::from_secs(3);
 
-impl<B: BrokerRuntime> MetadataQuorum<B> {
+impl MetadataQuorum {
     /// The voters that this node waits for, if it knows no active controller.
     pub(in crate::metadata) fn obstacle(&self, now: Duration) -> Option<Obstacle> {
         let silence = SILENCE.max(self.node.conf().cluster.election_timeout * 3);
@@ -40,7 +38,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     }
 }
 
-impl<B: BrokerRuntime> State<B> {
+impl State {
     /// What this node knows about the quorum. Only the active controller knows everything.
     pub(super) fn quorum_facts(&self, this: NodeId, now_ms: i64) -> QuorumInfo {
         let Some(voter) = &self.voter else {

@@ -2,7 +2,6 @@
 //! (`docs/adr/0028-upgrades.md`).
 
 use super::{MetadataQuorum, Proposal, Proposer, State};
-use crate::BrokerRuntime;
 use crate::metadata::random_id;
 use ringlog_base::{ErrorCode, NodeId};
 use ringlog_cluster::{ClusterState, Command, CommandError, HistoryId, MetadataVersion, VersionRange};
@@ -72,7 +71,7 @@ impl NodeProfiles {
     }
 }
 
-impl<B: BrokerRuntime> MetadataQuorum<B> {
+impl MetadataQuorum {
     /// Stores another node's profile. A node that restarts with another version reconnects, so the last profile always
     /// describes its running process.
     pub(in crate::metadata) fn take_profile(&self, node: NodeId, profile: NodeProfile) {
@@ -102,7 +101,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     }
 }
 
-impl<B: BrokerRuntime> State<B> {
+impl State {
     /// Returns the refusal of a command that conflicts with the versions that the nodes support.
     pub(super) fn check_versions(&self, command: &Command) -> Option<CommandError> {
         let current = self.cluster.metadata_version();

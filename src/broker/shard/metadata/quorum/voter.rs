@@ -3,7 +3,6 @@
 
 use super::log_files::MetadataLog;
 use super::{MetadataQuorum, State, decode_records};
-use crate::BrokerRuntime;
 use crate::message::PeerLane;
 use crate::metadata::voter_address;
 use crate::outbox::Outbox;
@@ -13,7 +12,6 @@ use ringlog_base::NodeId;
 use ringlog_base::limits::VOTER_CATCH_UP_MS;
 use ringlog_base::notify::{Notify, OneShot};
 use ringlog_cluster::ClusterState;
-use ringlog_io::World;
 use ringlog_peer::PeerRequest;
 use ringlog_quorum::{
     LogContent, LogWrite, QuorumConf, QuorumEffects, QuorumInput, QuorumMembers, QuorumNode,
@@ -34,11 +32,11 @@ const CALLS_MAX: usize = 8;
 /// Pause after a message couldn't be delivered.
 const REACH_PAUSE: Duration = Duration::from_millis(20);
 
-pub(super) struct Voter<B: BrokerRuntime> {
+pub(super) struct Voter {
     pub(super) machine: QuorumNode,
     /// Whether this node has a vote, as of the last entry that the machine has applied.
     pub(super) votes: bool,
-    pub(super) log: Rc<MetadataLog<B>>,
+    pub(super) log: Rc<MetadataLog>,
     /// The next pending write to the metadata log.
     pub(super) write: Option<LogWrite>,
     outgoing: BTreeMap<NodeId, Rc<Outgoing>>,
@@ -65,7 +63,7 @@ struct Stepped {
     votes: Option<bool>,
 }
 
-impl<B: BrokerRuntime> MetadataQuorum<B> {
+impl MetadataQuorum {
     /// The address at which other nodes reach a member, if this node's log or the metadata has it.
     pub(in crate::metadata) fn address_of(&self, id: NodeId) -> Option<Str> {
         let state = self.state.borrow();
@@ -74,7 +72,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
     }
 
     /// Recovers this node's log.
-    pub(super) async fn load_voter(&self) -> Result<Voter<B>, String> {
+    pub(super) async fn load_voter(&self) -> Result<Voter, String> {
         let log = Rc::new(MetadataLog::new(self.node.clone()));
         let recovered = log.open().await?;
         let conf = self.machine_conf();
@@ -107,7 +105,7 @@ impl<B: BrokerRuntime> MetadataQuorum<B> {
         }
     }
 
-    pub(super) fn start_voter(self: &Rc<Self>, log: Rc<MetadataLog<B>>) {
+    pub(super) fn start_voter(self: &Rc<Self>, log: Rc<MetadataLog>) {
         let world = self.node.world();
         world.spawn(self.clone().write_task(log.clone()));
         world.spawn(self.clone().check_log_task(log));
@@ -317,7 +315,7 @@ fn check_log(conf: &QuorumConf, log: &LogContent) -> Result<(), String> {
     }
 }
 
-impl<B: BrokerRuntime> Voter<B> {
+impl Voter {
     fn step(&mut self, input: QuorumInput, this: NodeId, effects: &mut QuorumEffects) -> Stepped {
         self.machine.step(input, effects);
         let votes = self.machine.members().is_voter(this);
@@ -348,7 +346,7 @@ impl<B: BrokerRuntime> Voter<B> {
     }
 }
 
-impl<B: BrokerRuntime> State<B> {
+impl State {
     /// Rebuilds the metadata up to `index` from the log, without uncommitted records. `None` if the log doesn't have
     /// it.
     pub(super) fn rebuilt(&self) -> Option<ClusterState> {

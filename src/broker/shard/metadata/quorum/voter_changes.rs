@@ -2,7 +2,6 @@
 //! complete.
 
 use super::{MetadataQuorum, Proposal, Proposer, State};
-use crate::BrokerRuntime;
 use crate::outbox::Outbox;
 use ringlog_base::limits::VOTERS_MAX;
 use ringlog_base::{ErrorCode, NodeId};
@@ -45,7 +44,7 @@ impl Proposal {
     }
 }
 
-impl<B: BrokerRuntime> State<B> {
+impl State {
     /// Removes the first voter change from the queued commands and returns it, if this node is the active controller.
     fn next_voter_change(&mut self) -> Option<Proposal> {
         let proposals = &mut self.controller.proposals;
@@ -54,7 +53,7 @@ impl<B: BrokerRuntime> State<B> {
     }
 }
 
-impl<B: BrokerRuntime> MetadataQuorum<B> {
+impl MetadataQuorum {
     /// Begins the queued changes, if this node is the active controller.
     pub(super) fn begin_voter_changes(self: &Rc<Self>, out: &mut Outbox) {
         let next = || self.state.borrow_mut().next_voter_change();

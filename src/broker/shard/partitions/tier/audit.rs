@@ -4,14 +4,13 @@
 //! A failed read of an index causes a check. Checks also run periodically, because an idle partition never reads its index.
 
 use super::upload::{can_replace_copy, uploadable_end};
-use crate::BrokerRuntime;
 use crate::partitions::partition::Partition;
 use crate::partitions::replicas::Replicas;
 use ringlog_backup::rebuild::{ObjectWriter, Purpose, Rebuild, Remains};
 use ringlog_backup::{Labels, Place, read_sound, scan};
 use ringlog_base::{LeaderEpoch, TopicPartition};
 use ringlog_cluster::{TierChange, TierCommand, TierHead, Topic};
-use ringlog_io::{ObjectError, TimeSlice, World};
+use ringlog_io::{ObjectError, TimeSlice};
 use ringlog_log::state::PriorState;
 use ringlog_metrics::condition::StoreWork;
 use ringlog_storage::LogContents;
@@ -32,7 +31,7 @@ const AUDITS_PER_DEEP_AUDIT: u32 = 6;
 /// One scan of the store takes no further partitions at this many blocks, whose labels it keeps in memory.
 const SCANNED_BLOCKS: u64 = 200_000;
 
-pub(super) async fn audit_task<B: BrokerRuntime>(replicas: Rc<Replicas<B>>) {
+pub(super) async fn audit_task(replicas: Rc<Replicas>) {
     let (node, world, interval) =
         (replicas.node(), replicas.node().world(), replicas.node().conf().remote.upload_interval);
     let status = || node.view().read().tier().status();
@@ -79,15 +78,15 @@ struct Damaged {
     scanned_blocks: Option<u64>,
 }
 
-struct Audit<'a, B: BrokerRuntime> {
-    replicas: &'a Replicas<B>,
+struct Audit<'a> {
+    replicas: &'a Replicas,
     is_deep: bool,
     /// About the number of requests so far.
     reads: usize,
     damaged: Vec<Damaged>,
 }
 
-impl<B: BrokerRuntime> Audit<'_, B> {
+impl Audit<'_> {
     /// The metadata decides, because a leader with an empty disk has no role until it can read the index.
     fn led_head(&self, key: TopicPartition) -> Option<(TierHead, LeaderEpoch)> {
         let (node, view) = (self.replicas.node(), self.replicas.node().view().read());

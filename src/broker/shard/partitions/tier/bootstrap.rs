@@ -6,7 +6,6 @@
 
 use super::downloads::Downloads;
 use super::reads::{RemoteRead, RemoteReads};
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use crate::partitions::partition::Partition;
 use crate::partitions::replicas::Replicas;
@@ -14,7 +13,7 @@ use crate::partitions::roles::assign;
 use ringlog_backup::read_prior_state;
 use ringlog_base::{Offset, TopicPartition, WorkQueue};
 use ringlog_cluster::{Location, TierHead};
-use ringlog_io::{ObjectError, World};
+use ringlog_io::ObjectError;
 use ringlog_log::damage::placeholder;
 use ringlog_log::state::PriorState;
 use ringlog_metrics::condition::StoreWork;
@@ -55,7 +54,7 @@ enum Stage {
 }
 
 /// The head from which a replica has to begin, if it has to.
-fn needed_head<B: BrokerRuntime>(node: &NodeContext<B>, partition: &Partition) -> Option<TierHead> {
+fn needed_head(node: &NodeContext, partition: &Partition) -> Option<TierHead> {
     let (view, log, state) = (node.view().read(), partition.replica().log(), &partition.tier().bootstrap);
     let (head, entry) = (view.tier().head(partition.key())?, view.partition(partition.key())?);
     let is_needed = if entry.leader == node.id() {
@@ -75,10 +74,7 @@ fn needed_head<B: BrokerRuntime>(node: &NodeContext<B>, partition: &Partition) -
 }
 
 /// Whether a replica must stay without a role. It gets its role when it has begun at the tier's end.
-pub(in crate::partitions) fn must_bootstrap<B: BrokerRuntime>(
-    node: &NodeContext<B>,
-    partition: &mut Partition,
-) -> bool {
+pub(in crate::partitions) fn must_bootstrap(node: &NodeContext, partition: &mut Partition) -> bool {
     if partition.tier().bootstrap.stage == Stage::Idle && needed_head(node, partition).is_some() {
         partition.tier_mut().bootstrap.stage = Stage::Wanted;
     }
@@ -87,8 +83,8 @@ pub(in crate::partitions) fn must_bootstrap<B: BrokerRuntime>(
 
 /// Handles a leader whose local log begins at `leaders_start`. Returns whether the follower mustn't simply restart there,
 /// because it would forget the producers of the uploaded records.
-pub(in crate::partitions) fn follows_tier_instead<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
+pub(in crate::partitions) fn follows_tier_instead(
+    replicas: &Replicas,
     key: TopicPartition,
     leaders_start: Offset,
 ) -> bool {
@@ -101,16 +97,16 @@ pub(in crate::partitions) fn follows_tier_instead<B: BrokerRuntime>(
     must_bootstrap(replicas.node(), &mut partition) || is_behind
 }
 
-pub(super) struct Bootstraps<B: BrokerRuntime> {
-    downloads: Rc<Downloads<B>>,
-    reads: Rc<RemoteReads<B>>,
+pub(super) struct Bootstraps {
+    downloads: Rc<Downloads>,
+    reads: Rc<RemoteReads>,
     /// Queue 0 is for replicas that can't catch up without the store, and queue 1 for followers that could copy
     /// from their leader instead. The `Duration` is the time at which the replica was queued.
     queues: [WorkQueue<(TopicPartition, Stage, Duration)>; 2],
 }
 
-impl<B: BrokerRuntime> Bootstraps<B> {
-    pub(super) fn new(downloads: &Rc<Downloads<B>>, reads: &Rc<RemoteReads<B>>) -> Rc<Self> {
+impl Bootstraps {
+    pub(super) fn new(downloads: &Rc<Downloads>, reads: &Rc<RemoteReads>) -> Rc<Self> {
         let queues = [BOOTSTRAPS_AT_ONCE; 2].map(WorkQueue::new);
         Rc::new(Bootstraps { downloads: downloads.clone(), reads: reads.clone(), queues })
     }
@@ -151,14 +147,14 @@ impl<B: BrokerRuntime> Bootstraps<B> {
     }
 }
 
-struct Attempt<'a, B: BrokerRuntime> {
-    all: &'a Bootstraps<B>,
-    replicas: &'a Replicas<B>,
+struct Attempt<'a> {
+    all: &'a Bootstraps,
+    replicas: &'a Replicas,
     key: TopicPartition,
     stage: Stage,
 }
 
-impl<B: BrokerRuntime> Attempt<'_, B> {
+impl Attempt<'_> {
     /// `None` if the replica is gone, can't be written, or doesn't need the store any more.
     fn head(&self) -> Option<TierHead> {
         self.replicas

@@ -1,7 +1,6 @@
 //! Downloads the blobs that `ringlog_tier::Cache` asks for, and wakes their readers. The index has a cache of its own, so
 //! that a long read of blocks doesn't evict the manifests that uploads need.
 
-use crate::BrokerRuntime;
 use crate::node::NodeContext;
 use crate::partitions::replicas::Replicas;
 use ringlog_backup::{check_blob, read_span};
@@ -9,7 +8,7 @@ use ringlog_base::TopicPartition;
 use ringlog_base::memory::PoolKind;
 use ringlog_base::notify::{Line, Notify};
 use ringlog_cluster::Location;
-use ringlog_io::{ObjectError, ObjectErrorKind, World, take_turn};
+use ringlog_io::{ObjectError, ObjectErrorKind, take_turn};
 use ringlog_metrics::condition::StoreWork;
 use ringlog_replica::ReplicaEvent;
 use ringlog_tier::schedule::Budget;
@@ -41,8 +40,8 @@ enum Kind {
 
 type BlobCache = RefCell<Cache<(TopicPartition, Kind), ObjectError>>;
 
-pub(super) struct Downloads<B: BrokerRuntime> {
-    replicas: Rc<Replicas<B>>,
+pub(super) struct Downloads {
+    replicas: Rc<Replicas>,
     budget: Budget,
     index: BlobCache,
     blocks: BlobCache,
@@ -56,8 +55,8 @@ pub(super) struct Downloads<B: BrokerRuntime> {
     checks: Rc<Line>,
 }
 
-impl<B: BrokerRuntime> Downloads<B> {
-    pub(super) fn new(replicas: &Rc<Replicas<B>>, budget: Budget) -> Rc<Self> {
+impl Downloads {
+    pub(super) fn new(replicas: &Rc<Replicas>, budget: Budget) -> Rc<Self> {
         let [index, blocks] =
             [budget.index_bytes, budget.downloaded_block_bytes].map(|it| RefCell::new(Cache::new(it)));
         Rc::new(Downloads {
@@ -73,11 +72,11 @@ impl<B: BrokerRuntime> Downloads<B> {
         })
     }
 
-    pub(super) fn replicas(&self) -> &Rc<Replicas<B>> {
+    pub(super) fn replicas(&self) -> &Rc<Replicas> {
         &self.replicas
     }
 
-    pub(super) fn node(&self) -> &NodeContext<B> {
+    pub(super) fn node(&self) -> &NodeContext {
         self.replicas.node()
     }
 

@@ -2,10 +2,9 @@
 //! block that the log start offset has passed. Their next upload replaces those blocks, and a sweep then erases the old ones.
 
 use super::downloads::Downloads;
-use crate::BrokerRuntime;
 use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_cluster::Location;
-use ringlog_io::{TimeSlice, World};
+use ringlog_io::TimeSlice;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -21,7 +20,7 @@ enum Seen {
     Trimmed(Location),
 }
 
-pub(super) async fn erasure_task<B: BrokerRuntime>(downloads: Rc<Downloads<B>>) {
+pub(super) async fn erasure_task(downloads: Rc<Downloads>) {
     let (node, world, mut seen) = (downloads.node(), downloads.node().world(), BTreeMap::new());
     while !node.is_draining() {
         world.sleep(PAUSE_INTERVALS * node.conf().remote.upload_interval).await;
@@ -33,11 +32,7 @@ pub(super) async fn erasure_task<B: BrokerRuntime>(downloads: Rc<Downloads<B>>) 
     }
 }
 
-async fn review<B: BrokerRuntime>(
-    downloads: &Rc<Downloads<B>>,
-    key: TopicPartition,
-    before: Option<Seen>,
-) -> Option<Seen> {
+async fn review(downloads: &Rc<Downloads>, key: TopicPartition, before: Option<Seen>) -> Option<Seen> {
     let (replicas, node, conf) = (downloads.replicas(), downloads.node(), &downloads.node().conf().remote);
     let head = node.view().read().tier().head(key)?;
     let (at, epoch) = (head.manifest?, replicas.leads(key)?);

@@ -2,11 +2,10 @@
 //! that a slow store doesn't hold up those in local logs. A search takes as long as its client waits.
 
 use super::downloads::{Downloads, Missing};
-use crate::BrokerRuntime;
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, Offset, TopicPartition};
 use ringlog_cluster::Location;
-use ringlog_io::{ObjectError, ObjectErrorKind, World, resize_work_memory};
+use ringlog_io::{ObjectError, ObjectErrorKind, resize_work_memory};
 use ringlog_replica::call::Patience;
 use ringlog_storage::{TimestampAndOffset, search_batch};
 use ringlog_tier::{Entry, Index};
@@ -45,8 +44,8 @@ impl Search {
     }
 }
 
-pub(crate) struct RemoteLookups<B: BrokerRuntime> {
-    downloads: Rc<Downloads<B>>,
+pub(crate) struct RemoteLookups {
+    downloads: Rc<Downloads>,
     queue: RefCell<VecDeque<Search>>,
     tasks: Cell<usize>,
     next_review: Cell<Duration>,
@@ -55,8 +54,8 @@ pub(crate) struct RemoteLookups<B: BrokerRuntime> {
     results: RefCell<BTreeMap<(Location, Offset, i64), Found>>,
 }
 
-impl<B: BrokerRuntime> RemoteLookups<B> {
-    pub(super) fn new(downloads: &Rc<Downloads<B>>) -> Rc<Self> {
+impl RemoteLookups {
+    pub(super) fn new(downloads: &Rc<Downloads>) -> Rc<Self> {
         let (queue, tasks, next_review, results) = Default::default();
         Rc::new(RemoteLookups { downloads: downloads.clone(), queue, tasks, next_review, results })
     }

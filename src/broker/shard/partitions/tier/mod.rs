@@ -29,11 +29,10 @@ pub(super) use reads::{RemoteRead, RemoteReads};
 pub(super) use state::{TierConf, TierState, delete_records, follow_head};
 
 use super::replicas::Replicas;
-use crate::BrokerRuntime;
 use bootstrap::Bootstraps;
 use downloads::Downloads;
 use ringlog_base::memory::PoolKind;
-use ringlog_io::{TimeSlice, World};
+use ringlog_io::TimeSlice;
 use ringlog_metrics::condition::Condition;
 use ringlog_tier::schedule::Budget;
 use std::cell::Cell;
@@ -46,17 +45,17 @@ const TICK: Duration = Duration::from_millis(200);
 /// The shortest pause between two comparisons, for each replica. So their share of the shard's time has a bound.
 const PAUSE_PER_REPLICA: Duration = Duration::from_micros(50);
 
-pub(super) struct Tiering<B: BrokerRuntime> {
-    replicas: Rc<Replicas<B>>,
-    downloads: Rc<Downloads<B>>,
-    reads: Rc<RemoteReads<B>>,
-    uploads: Rc<Uploads<B>>,
-    bootstraps: Rc<Bootstraps<B>>,
+pub(super) struct Tiering {
+    replicas: Rc<Replicas>,
+    downloads: Rc<Downloads>,
+    reads: Rc<RemoteReads>,
+    uploads: Rc<Uploads>,
+    bootstraps: Rc<Bootstraps>,
     has_started: Cell<bool>,
 }
 
-impl<B: BrokerRuntime> Tiering<B> {
-    pub(super) fn new(replicas: &Rc<Replicas<B>>) -> Rc<Self> {
+impl Tiering {
+    pub(super) fn new(replicas: &Rc<Replicas>) -> Rc<Self> {
         let node = replicas.node();
         let budget = Budget::divide(node.pool(PoolKind::Remote).floor() / usize::from(node.shards()));
         let downloads = Downloads::new(replicas, budget);
@@ -72,11 +71,11 @@ impl<B: BrokerRuntime> Tiering<B> {
         })
     }
 
-    pub(super) fn reads(&self) -> Rc<RemoteReads<B>> {
+    pub(super) fn reads(&self) -> Rc<RemoteReads> {
         self.reads.clone()
     }
 
-    pub(super) fn lookups(&self) -> Rc<RemoteLookups<B>> {
+    pub(super) fn lookups(&self) -> Rc<RemoteLookups> {
         RemoteLookups::new(&self.downloads)
     }
 

@@ -2,11 +2,10 @@
 //! download. So a fetch serves its other partitions meanwhile.
 
 use super::downloads::{Downloads, Missing};
-use crate::BrokerRuntime;
 use bytes::Bytes;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_cluster::Location;
-use ringlog_io::{ObjectError, World};
+use ringlog_io::ObjectError;
 use ringlog_tier::{Aborted, Entry, Index};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -27,8 +26,8 @@ pub(crate) enum RemoteRead {
     Skipped(Offset),
 }
 
-pub(crate) struct RemoteReads<B: BrokerRuntime> {
-    downloads: Rc<Downloads<B>>,
+pub(crate) struct RemoteReads {
+    downloads: Rc<Downloads>,
     /// The readers, each by the end of its block, with the time when it came to that block and how far it reads ahead.
     readers: RefCell<BTreeMap<(TopicPartition, Offset), (Duration, usize)>>,
     /// The blocks that were read to their ends, by the next offset. A fetch may discard what it has read, for its minimum
@@ -36,8 +35,8 @@ pub(crate) struct RemoteReads<B: BrokerRuntime> {
     finished: RefCell<BTreeMap<(TopicPartition, Offset), (Duration, Location)>>,
 }
 
-impl<B: BrokerRuntime> RemoteReads<B> {
-    pub(super) fn new(downloads: &Rc<Downloads<B>>) -> Rc<Self> {
+impl RemoteReads {
+    pub(super) fn new(downloads: &Rc<Downloads>) -> Rc<Self> {
         Rc::new(RemoteReads {
             downloads: downloads.clone(),
             readers: RefCell::default(),

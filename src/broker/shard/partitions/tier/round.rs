@@ -3,12 +3,12 @@
 
 use super::downloads::Downloads;
 use super::upload::{Stop, Upload};
+use crate::FIRST_SHARD;
 use crate::message::ToBackup;
-use crate::{BrokerRuntime, FIRST_SHARD};
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, Offset, TopicId, TopicPartition, join_all};
 use ringlog_cluster::{Location, ObjectId, TierChange, TierCommand};
-use ringlog_io::{ObjectError, TimeSlice, World};
+use ringlog_io::{ObjectError, TimeSlice};
 use ringlog_metrics::condition::StoreWork;
 use ringlog_tier::contents::measure;
 use ringlog_tier::link::RoundSize;
@@ -50,8 +50,8 @@ pub(super) struct Ended {
     pub(super) postponed: Vec<TopicPartition>,
 }
 
-pub(super) struct Round<'a, B: BrokerRuntime> {
-    pub(super) downloads: &'a Rc<Downloads<B>>,
+pub(super) struct Round<'a> {
+    pub(super) downloads: &'a Rc<Downloads>,
     /// Whether the objects wait for the blobs of other shards.
     pub(super) shares_objects: bool,
     /// The memory for the round's blobs.
@@ -62,8 +62,8 @@ pub(super) struct Round<'a, B: BrokerRuntime> {
     pub(super) free_memory: &'a dyn Fn(),
 }
 
-impl<B: BrokerRuntime> Round<'_, B> {
-    pub(super) async fn run(&self, mut uploads: Vec<Upload<B>>, may_write: bool) -> Ended {
+impl Round<'_> {
+    pub(super) async fn run(&self, mut uploads: Vec<Upload>, may_write: bool) -> Ended {
         let (node, mut epoch) = (self.downloads.node(), u64::MAX);
         let _hold = node.hold_epoch();
         let mut writing: Vec<_> = uploads.iter_mut().filter(|it| it.needs_store() && may_write).collect();
@@ -102,7 +102,7 @@ impl<B: BrokerRuntime> Round<'_, B> {
     }
 
     /// Lowers `epoch` to that of the oldest new object.
-    async fn write(&self, uploads: &mut [&mut Upload<B>], epoch: &mut u64) -> Result<(), ObjectError> {
+    async fn write(&self, uploads: &mut [&mut Upload], epoch: &mut u64) -> Result<(), ObjectError> {
         let world = self.downloads.node().world();
         let (slice, mut room, mut blobs) = (TimeSlice::begin(world), self.bytes, Vec::new());
         for some in uploads.chunks_mut(MANIFESTS_AT_ONCE) {

@@ -4,14 +4,12 @@
 //! the head's.
 
 use super::bootstrap::Bootstrap;
-use crate::BrokerRuntime;
 use crate::partitions::effects::PendingEffects;
 use crate::partitions::offsets::move_log_start;
 use crate::partitions::partition::Partition;
 use crate::partitions::replicas::Replicas;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use ringlog_cluster::{TierCommand, TierHead};
-use ringlog_io::World;
 use ringlog_replica::ReplicaEvent;
 use ringlog_storage::LogContents;
 
@@ -69,8 +67,8 @@ impl TierState {
 }
 
 /// Tells a replica of its partition's head, and frees what the head allows.
-pub(in crate::partitions) fn follow_head<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
+pub(in crate::partitions) fn follow_head(
+    replicas: &Replicas,
     partition: &mut Partition,
     pending: &mut PendingEffects,
 ) {
@@ -89,8 +87,8 @@ pub(in crate::partitions) fn follow_head<B: BrokerRuntime>(
 }
 
 /// Moves the start of a tiered partition in the metadata, where every later leader finds it. Returns the new start.
-pub(in crate::partitions) async fn delete_records<B: BrokerRuntime>(
-    replicas: &Replicas<B>,
+pub(in crate::partitions) async fn delete_records(
+    replicas: &Replicas,
     key: TopicPartition,
     leader_epoch: LeaderEpoch,
     before: Offset,

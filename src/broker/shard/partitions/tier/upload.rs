@@ -6,12 +6,11 @@
 use super::downloads::Downloads;
 use super::round::NewBlob;
 use super::witnesses::Witnesses;
-use crate::BrokerRuntime;
 use crate::partitions::partition::Partition;
 use bytes::Bytes;
 use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_cluster::{Location, TierChange, TierHead};
-use ringlog_io::{TimeSlice, World};
+use ringlog_io::TimeSlice;
 use ringlog_storage::{Batches, LogContents};
 use ringlog_tier::contents::Label;
 use ringlog_tier::packing::Lifetime;
@@ -69,8 +68,8 @@ struct Expiry {
     now_ms: i64,
 }
 
-pub(super) struct Upload<B: BrokerRuntime> {
-    downloads: Rc<Downloads<B>>,
+pub(super) struct Upload {
+    downloads: Rc<Downloads>,
     key: TopicPartition,
     epoch: LeaderEpoch,
     progress: Progress,
@@ -90,10 +89,10 @@ pub(super) struct Upload<B: BrokerRuntime> {
     expiry: Expiry,
 }
 
-impl<B: BrokerRuntime> Upload<B> {
+impl Upload {
     /// `None` unless the replica still leads in this epoch.
     pub(super) fn begin(
-        downloads: &Rc<Downloads<B>>,
+        downloads: &Rc<Downloads>,
         witnesses: &Witnesses,
         key: TopicPartition,
         epoch: LeaderEpoch,
@@ -520,19 +519,14 @@ impl<B: BrokerRuntime> Upload<B> {
     }
 }
 
-fn retention<B: BrokerRuntime>(
-    downloads: &Downloads<B>,
-    partition: &Partition,
-    tier_end: Offset,
-    expiry: Expiry,
-) -> Retention {
+fn retention(downloads: &Downloads, partition: &Partition, tier_end: Offset, expiry: Expiry) -> Retention {
     let local = downloads.replicas().reader(partition.key());
     Retention::new(expiry.limits, expiry.now_ms, tier_end, local.segments_after(tier_end))
 }
 
 /// The blocks of a compacted log go only when the start has passed them.
-fn remote_retention<B: BrokerRuntime>(
-    downloads: &Downloads<B>,
+fn remote_retention(
+    downloads: &Downloads,
     partition: &Partition,
     tier_end: Offset,
     expiry: Expiry,

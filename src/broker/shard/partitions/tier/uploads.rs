@@ -4,13 +4,12 @@ use super::downloads::Downloads;
 use super::round::Round;
 use super::upload::{Upload, uploadable_end};
 use super::witnesses::Witnesses;
-use crate::BrokerRuntime;
 use crate::partitions::partition::Partition;
 use ringlog_base::memory::PoolKind;
 use ringlog_base::notify::Notify;
 use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_cluster::{Claim, TierHead};
-use ringlog_io::{ObjectErrorKind, ObjectStore, TimeSlice, World};
+use ringlog_io::{ObjectErrorKind, ObjectStore, TimeSlice};
 use ringlog_metrics::condition::{Condition, StoreWork};
 use ringlog_storage::LogState;
 use ringlog_tier::link::RoundSize;
@@ -59,8 +58,8 @@ pub(super) struct Survey {
     slowest: Option<(i64, TopicPartition, Option<Offset>)>,
 }
 
-pub(super) struct Uploads<B: BrokerRuntime> {
-    downloads: Rc<Downloads<B>>,
+pub(super) struct Uploads {
+    downloads: Rc<Downloads>,
     witnesses: Witnesses,
     led: RefCell<BTreeMap<TopicPartition, Led>>,
     /// The number of the last survey, and its time.
@@ -77,8 +76,8 @@ pub(super) struct Uploads<B: BrokerRuntime> {
     behind: RefCell<Option<Condition>>,
 }
 
-impl<B: BrokerRuntime> Uploads<B> {
-    pub(super) fn new(downloads: &Rc<Downloads<B>>) -> Rc<Self> {
+impl Uploads {
+    pub(super) fn new(downloads: &Rc<Downloads>) -> Rc<Self> {
         let (led, surveyed, busy_rounds, has_quiet_round, round_ended, seen_claim, behind) =
             Default::default();
         Rc::new(Uploads {

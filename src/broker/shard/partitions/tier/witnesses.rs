@@ -3,12 +3,10 @@
 //! No `metadata.version` tells that version apart, because Apache Kafka has no further level yet. But 0.3.0 doesn't answer.
 
 use super::state::TierConf;
-use crate::BrokerRuntime;
 use crate::message::PeerLane;
 use crate::node::NodeContext;
 use ringlog_base::{BrokerEpoch, NodeId, Now, TopicPartition, join_all};
 use ringlog_cluster::ClusterState;
-use ringlog_io::World;
 use ringlog_peer::{PeerReply, PeerRequest};
 use ringlog_tier::retention_limits;
 use std::cell::{Cell, RefCell};
@@ -67,7 +65,7 @@ impl Witnesses {
         self.have_all_answered.get()
     }
 
-    pub(super) async fn ask_task<B: BrokerRuntime>(&self, node: &NodeContext<B>) {
+    pub(super) async fn ask_task(&self, node: &NodeContext) {
         node.ready().await;
         for round in (0..).take_while(|_| !node.is_draining()) {
             let mut others: BTreeMap<_, _> =

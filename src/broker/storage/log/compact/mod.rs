@@ -18,11 +18,10 @@ use super::PartitionLog;
 use super::segment::Segment;
 use crate::status::{Claim, Work};
 use ringlog_base::Offset;
-use ringlog_io::Files;
 use ringlog_log::compact::{CompactionPlan, CompactionPolicy, SealedSegment, plan_run};
 use ringlog_log::segment::{SegmentHeader, UNFINISHED_FILE_NAME};
 
-impl<F: Files> PartitionLog<F> {
+impl PartitionLog {
     /// The work of the next compaction run, and the settings for it. `None` if the log isn't compacted.
     #[must_use]
     pub(crate) fn compaction_plan(
@@ -43,7 +42,7 @@ impl<F: Files> PartitionLog<F> {
     }
 
     /// Segments that take no more appends and are durable.
-    pub(super) fn closed_segments(&self) -> impl Iterator<Item = &Segment<F>> {
+    pub(super) fn closed_segments(&self) -> impl Iterator<Item = &Segment> {
         self.segments.iter().take(self.segments.len() - 1).take_while(|segment| segment.is_durable())
     }
 
@@ -56,14 +55,14 @@ impl<F: Files> PartitionLog<F> {
 
     /// Creates the writer of the segment that replaces `first` and, as far as they fit, the following segments.
     #[must_use]
-    pub(crate) fn compaction_writer(&self, first: &CompactionSource) -> CompactionWriter<F> {
+    pub(crate) fn compaction_writer(&self, first: &CompactionSource) -> CompactionWriter {
         let header = SegmentHeader::plain(self.key, first.base, first.created_ms);
         CompactionWriter::new(&self.journal.files, &self.dir, header, UNFINISHED_FILE_NAME)
     }
 
     /// Protects all segments from deletion until `end_replacing`. `None` if retention has already removed a segment
     /// that the new segment replaces; the new segment must then be dropped.
-    pub(crate) fn begin_replacing(&self, finished: &CompactedSegment<F>) -> Option<Claim> {
+    pub(crate) fn begin_replacing(&self, finished: &CompactedSegment) -> Option<Claim> {
         let segment = finished.segment();
         let ends = self.segments.iter().any(|other| other.next == segment.next);
         let begins = self.segments.iter().any(|other| other.base == segment.base);
@@ -71,7 +70,7 @@ impl<F: Files> PartitionLog<F> {
     }
 
     /// Puts the new segment in the place of the old segments. `finished` is `None` if the new file couldn't be renamed.
-    pub(crate) fn end_replacing(&mut self, _claim: Claim, finished: Option<CompactedSegment<F>>) {
+    pub(crate) fn end_replacing(&mut self, _claim: Claim, finished: Option<CompactedSegment>) {
         let Some(segment) = finished.map(CompactedSegment::into_segment) else { return };
         let from = self.segments.partition_point(|other| other.base < segment.base);
         let to = self.segments.partition_point(|other| other.base < segment.next);
@@ -91,7 +90,7 @@ impl<F: Files> PartitionLog<F> {
     }
 }
 
-fn sealed_segment<F: Files>(segment: &Segment<F>) -> SealedSegment {
+fn sealed_segment(segment: &Segment) -> SealedSegment {
     SealedSegment {
         base_offset: segment.base,
         next_offset: segment.next,

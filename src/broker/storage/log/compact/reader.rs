@@ -9,7 +9,6 @@ use crate::log::segment::Segment;
 use bytes::Bytes;
 use ringlog_base::Offset;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
-use ringlog_io::Files;
 use ringlog_wire::batch::BatchMeta;
 
 /// A segment as it was when the compaction run began.
@@ -23,7 +22,7 @@ pub(crate) struct CompactionSource {
 }
 
 impl CompactionSource {
-    pub(super) fn of<F: Files>(segment: &Segment<F>, log: &PartitionLog<F>) -> Self {
+    pub(super) fn of(segment: &Segment, log: &PartitionLog) -> Self {
         let reader = SegmentReader::of(segment, log);
         CompactionSource { base: segment.base, next: segment.next, created_ms: segment.created_ms, reader }
     }

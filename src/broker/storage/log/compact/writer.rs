@@ -17,14 +17,14 @@ const WRITE_BYTES: usize = 256 * 1024;
 const _: () = assert!(WRITE_BYTES <= CHUNK_BYTES_MAX && WRITE_BYTES.is_multiple_of(BLOCK_BYTES));
 
 /// A new segment that is being written.
-pub(crate) struct CompactionWriter<F: Files> {
-    files: F,
+pub(crate) struct CompactionWriter {
+    files: Files,
     dir: PathBuf,
     /// The name of the file until it is complete.
     temporary_name: &'static str,
     header: SegmentHeader,
-    file: Option<F::File>,
-    buf: F::Buf,
+    file: Option<File>,
+    buf: Box<dyn WriteBuf>,
     filled: usize,
     /// The file position at which `buf` is written.
     position: u64,
@@ -33,16 +33,16 @@ pub(crate) struct CompactionWriter<F: Files> {
 }
 
 /// A new segment that is durable under its temporary name.
-pub(crate) struct CompactedSegment<F: Files> {
-    files: F,
+pub(crate) struct CompactedSegment {
+    files: Files,
     dir: PathBuf,
     temporary_name: &'static str,
-    segment: Segment<F>,
+    segment: Segment,
 }
 
-impl<F: Files> CompactionWriter<F> {
+impl CompactionWriter {
     pub(in crate::log) fn new(
-        files: &F,
+        files: &Files,
         dir: &Path,
         header: SegmentHeader,
         temporary_name: &'static str,
@@ -113,7 +113,7 @@ impl<F: Files> CompactionWriter<F> {
         Ok(())
     }
 
-    async fn file(&mut self) -> Result<F::File, StorageError> {
+    async fn file(&mut self) -> Result<File, StorageError> {
         if let Some(file) = &self.file {
             return Ok(file.clone());
         }
@@ -126,7 +126,7 @@ impl<F: Files> CompactionWriter<F> {
     ///
     /// # Errors
     /// The file can't be written.
-    pub(crate) async fn finish(mut self, next_offset: Offset) -> Result<CompactedSegment<F>, StorageError> {
+    pub(crate) async fn finish(mut self, next_offset: Offset) -> Result<CompactedSegment, StorageError> {
         let (read_end, end, largest_timestamp) = (self.read_end, self.end(), self.layout.largest_timestamp());
         let compacted = CompactionSummary { next_offset, read_end, end, largest_timestamp };
         let header = SegmentHeader { has_offset_gaps: false, compacted: Some(compacted), ..self.header };
@@ -138,7 +138,7 @@ impl<F: Files> CompactionWriter<F> {
     ///
     /// # Errors
     /// The file can't be written.
-    pub(crate) async fn finish_plain(self) -> Result<CompactedSegment<F>, StorageError> {
+    pub(crate) async fn finish_plain(self) -> Result<CompactedSegment, StorageError> {
         let (header, next_offset) = (self.header, self.read_end);
         self.finish_as(&header, next_offset).await
     }
@@ -147,7 +147,7 @@ impl<F: Files> CompactionWriter<F> {
         mut self,
         header: &SegmentHeader,
         next_offset: Offset,
-    ) -> Result<CompactedSegment<F>, StorageError> {
+    ) -> Result<CompactedSegment, StorageError> {
         let SegmentHeader { base_offset, created_ms, has_offset_gaps, .. } = *header;
         let (end, largest_timestamp) = (self.end(), self.layout.largest_timestamp());
         let info =
@@ -168,12 +168,12 @@ impl<F: Files> CompactionWriter<F> {
     }
 }
 
-impl<F: Files> CompactedSegment<F> {
-    pub(super) fn segment(&self) -> &Segment<F> {
+impl CompactedSegment {
+    pub(super) fn segment(&self) -> &Segment {
         &self.segment
     }
 
-    pub(super) fn into_segment(self) -> Segment<F> {
+    pub(super) fn into_segment(self) -> Segment {
         self.segment
     }
 
@@ -189,7 +189,7 @@ impl<F: Files> CompactedSegment<F> {
 }
 
 /// Removes the file that an interrupted compaction run may have left.
-pub(crate) async fn remove_unfinished<F: Files>(files: &F, dir: &Path) {
+pub(crate) async fn remove_unfinished(files: &Files, dir: &Path) {
     // Errors don't matter. Recovery removes the file too, and the directory may have been deleted with its partition.
     let _ = files.remove(&dir.join(UNFINISHED_FILE_NAME)).await;
 }

@@ -53,34 +53,34 @@ pub(crate) struct OpenLog<'a> {
 }
 
 /// A log, and the initial state of its replica.
-pub(crate) struct RecoveredLog<F: Files> {
-    pub log: PartitionLog<F>,
+pub(crate) struct RecoveredLog {
+    pub log: PartitionLog,
     pub state: RecoveredState,
     /// Damage that didn't prevent opening the log, although the log may lack records.
     pub tolerated: Option<StorageError>,
 }
 
 /// Why a log isn't open.
-pub(crate) enum NotRecovered<F: Files> {
+pub(crate) enum NotRecovered {
     /// A segment has to be repaired first.
-    NeedsRepair(Box<RepairJob<F>>),
+    NeedsRepair(Box<RepairJob>),
     /// `Corrupt` means that it is unknown what the log lacks, and another replica is complete. Otherwise a file can't be
     /// read or written.
     Failed(StorageError),
 }
 
-impl<F: Files, E: Into<StorageError>> From<E> for NotRecovered<F> {
+impl<E: Into<StorageError>> From<E> for NotRecovered {
     fn from(error: E) -> Self {
         NotRecovered::Failed(error.into())
     }
 }
 
 /// A recovery in progress.
-struct Recovery<'a, F: Files> {
-    journal: &'a Rc<Journal<F>>,
-    files: &'a F,
+struct Recovery<'a> {
+    journal: &'a Rc<Journal>,
+    files: &'a Files,
     open: OpenLog<'a>,
-    found: FoundLog<F>,
+    found: FoundLog,
     /// The end of the segments that were recovered so far.
     next_offset: Offset,
     state: RecoveredState,
@@ -90,12 +90,12 @@ struct Recovery<'a, F: Files> {
     is_dir_synced: bool,
 }
 
-impl<F: Files> PartitionLog<F> {
+impl PartitionLog {
     /// Opens a partition's log after a restart.
     pub(crate) async fn recover(
-        journal: &Rc<Journal<F>>,
+        journal: &Rc<Journal>,
         open: OpenLog<'_>,
-    ) -> Result<RecoveredLog<F>, NotRecovered<F>> {
+    ) -> Result<RecoveredLog, NotRecovered> {
         let (files, place) = (&journal.files, open.place);
         let mut found = FoundLog::begin(journal, place, list_log_dir(files, &open).await?).await?;
         let corrupt = |name| StorageError::Corrupt { path: place.dir.join(name), position: 0 };
@@ -122,7 +122,7 @@ impl<F: Files> PartitionLog<F> {
 }
 
 /// Lists a partition's directory, which is created if it is missing.
-async fn list_log_dir<F: Files>(files: &F, open: &OpenLog<'_>) -> Result<Vec<String>, StorageError> {
+async fn list_log_dir(files: &Files, open: &OpenLog<'_>) -> Result<Vec<String>, StorageError> {
     let LogPlace { dir, journaled, was_clean, .. } = open.place;
     match files.list(dir).await {
         Err(IoError::NotFound(_)) => {}
@@ -137,8 +137,8 @@ async fn list_log_dir<F: Files>(files: &F, open: &OpenLog<'_>) -> Result<Vec<Str
     Ok(files.list(dir).await?)
 }
 
-impl<F: Files> Recovery<'_, F> {
-    async fn run(&mut self) -> Result<VecDeque<Segment<F>>, NotRecovered<F>> {
+impl Recovery<'_> {
+    async fn run(&mut self) -> Result<VecDeque<Segment>, NotRecovered> {
         let dir = self.open.place.dir;
         self.remove_leftovers().await?;
         let segments = match self.recover_segments().await {
@@ -190,12 +190,12 @@ impl<F: Files> Recovery<'_, F> {
                 truncate_file(self.files, &file, segment.end).await?;
             }
             self.files.sync_dir(dir).await?;
-            CheckpointJob::<F>::of(dir, self.open.place.key, &self.found.checkpoint).run(self.files).await?;
+            CheckpointJob::of(dir, self.open.place.key, &self.found.checkpoint).run(self.files).await?;
         }
         Ok(())
     }
 
-    async fn recover_segments(&mut self) -> Result<VecDeque<Segment<F>>, NotRecovered<F>> {
+    async fn recover_segments(&mut self) -> Result<VecDeque<Segment>, NotRecovered> {
         let (mut found, mut segments) =
             (VecDeque::from(std::mem::take(&mut self.found.segments)), VecDeque::new());
         if let Some(first) = found.front().map(|first| first.segment.base) {
@@ -240,7 +240,7 @@ impl<F: Files> Recovery<'_, F> {
     }
 
     /// An empty segment after the segments that were recovered so far.
-    fn empty_segment(&self) -> Segment<F> {
+    fn empty_segment(&self) -> Segment {
         let LogPlace { dir, key, now_ms, .. } = self.open.place;
         Segment::new(dir, &SegmentHeader::plain(key, self.next_offset, now_ms))
     }
@@ -252,7 +252,7 @@ impl<F: Files> Recovery<'_, F> {
     }
 
     /// The offsets and leader epochs to expect in the unscanned rest of a segment.
-    fn expected(&self, segment: &Segment<F>, limit: Offset) -> Expected {
+    fn expected(&self, segment: &Segment, limit: Offset) -> Expected {
         Expected {
             has_offset_gaps: segment.may_have_offset_gaps(),
             limit,
@@ -263,7 +263,7 @@ impl<F: Files> Recovery<'_, F> {
     }
 
     /// The error for a segment that once had the batches below `durable`, and ends before `limit`.
-    fn needs_repair(&self, segment: &Segment<F>, durable: Offset, limit: Offset) -> NotRecovered<F> {
+    fn needs_repair(&self, segment: &Segment, durable: Offset, limit: Offset) -> NotRecovered {
         let damaged = DamagedSegment {
             position: if segment.is_empty() { 0 } else { segment.end },
             header: segment.header(),
@@ -281,7 +281,7 @@ impl<F: Files> Recovery<'_, F> {
     }
 
     /// The error for a missing segment that should follow the segments recovered so far.
-    fn missing_segment(&self, durable: Offset, limit: Offset) -> NotRecovered<F> {
+    fn missing_segment(&self, durable: Offset, limit: Offset) -> NotRecovered {
         self.needs_repair(&self.empty_segment(), durable, limit)
     }
 
@@ -290,7 +290,7 @@ impl<F: Files> Recovery<'_, F> {
         remove_if_exists(self.files, &self.open.place.dir.join(name)).await
     }
 
-    fn finish(mut self, segments: VecDeque<Segment<F>>, has_inherited: bool) -> RecoveredLog<F> {
+    fn finish(mut self, segments: VecDeque<Segment>, has_inherited: bool) -> RecoveredLog {
         let (log_end, FoundLog { checkpoint, names, .. }) = (self.next_offset, &self.found);
         self.state.log_end = log_end;
         self.state.log_start = self.state.log_start.min(log_end);

@@ -9,21 +9,20 @@ use crate::log::segment::{Segment, write_header};
 use crate::log::truncate::truncate_file;
 use ringlog_base::Offset;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
-use ringlog_io::{File, Files};
 use ringlog_log::journal::{BatchHead, JournaledPiece};
 use ringlog_log::scan::ScanStop;
 use ringlog_log::segment::block_ceil;
 use ringlog_wire::batch::EndMarker;
 use std::rc::Rc;
 
-impl<F: Files> Recovery<'_, F> {
+impl Recovery<'_> {
     /// Returns `None` if the segment doesn't belong to the log, because its header or the end of the segment before it
     /// never became durable.
     pub(super) async fn recover_segment(
         &mut self,
-        found: FoundSegment<F>,
+        found: FoundSegment,
         next_base: Option<Offset>,
-    ) -> Result<Option<Segment<F>>, NotRecovered<F>> {
+    ) -> Result<Option<Segment>, NotRecovered> {
         let FoundSegment { mut segment, pieces, is_covered, file } = found;
         if is_covered {
             return Ok(Some(segment));
@@ -81,7 +80,7 @@ impl<F: Files> Recovery<'_, F> {
     }
 
     /// Scans a segment that compaction or a repair wrote, and that the checkpoint doesn't cover.
-    async fn scan_compacted(&mut self, segment: Segment<F>) -> Result<Segment<F>, NotRecovered<F>> {
+    async fn scan_compacted(&mut self, segment: Segment) -> Result<Segment, NotRecovered> {
         if segment.damaged_at.is_some() {
             return Err(self.needs_repair(&segment, segment.next, segment.next));
         }
@@ -99,7 +98,7 @@ impl<F: Files> Recovery<'_, F> {
     }
 
     /// Adds the batches whose heads the journal has, as far as they follow each other and all their pieces are there.
-    fn take_heads(&mut self, segment: &mut Segment<F>, pieces: &[JournaledPiece], limit: Offset) {
+    fn take_heads(&mut self, segment: &mut Segment, pieces: &[JournaledPiece], limit: Offset) {
         let expected = self.expected(segment, limit);
         let mut scan = expected.scan_from(segment.next);
         for batch in pieces.split_inclusive(|piece| piece.ends_batch) {
@@ -118,10 +117,10 @@ impl<F: Files> Recovery<'_, F> {
     /// Adds the batches after those so far, and returns why they end.
     async fn scan_rest(
         &mut self,
-        segment: &mut Segment<F>,
+        segment: &mut Segment,
         durable: Offset,
         limit: Offset,
-    ) -> Result<ScanStop, NotRecovered<F>> {
+    ) -> Result<ScanStop, NotRecovered> {
         let (start, end) = ((segment.next, segment.end), segment.layout().end());
         let mut scanner = SegmentScanner::new(
             Rc::new(segment.source(self.journal)),
@@ -148,7 +147,7 @@ impl<F: Files> Recovery<'_, F> {
         }
     }
 
-    fn add_batch(&mut self, segment: &mut Segment<F>, head: &BatchHead) {
+    fn add_batch(&mut self, segment: &mut Segment, head: &BatchHead) {
         segment.layout_mut().note_batch(&head.meta, segment.end);
         (segment.next, segment.end) = (head.meta.last_offset() + 1, segment.end + head.meta.bytes as u64);
         self.next_offset = segment.next;

@@ -8,7 +8,7 @@ use super::{
 use crate::engine::batch_pool::SealedBatch;
 use ringlog_base::ErrorCode;
 use ringlog_client::is_retriable;
-use ringlog_io::World as _;
+use ringlog_io::Runtime as _;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
