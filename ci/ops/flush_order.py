@@ -1,7 +1,7 @@
 """Checks in a trace of strace that the code outside of the shards flushes each change before the next step relies on it.
 
-That code converts the data directory, and writes its identity and the marker of a clean stop. It uses system calls, so
-the simulator can't run it. The shards use io_uring, which the trace doesn't show.
+That code writes the identity of the data directory and the marker of a clean stop. It uses system calls, so the
+simulator can't run it. The shards use io_uring, which the trace doesn't show.
 """
 
 import os
@@ -13,10 +13,8 @@ MARKERS = ("clean-shutdown", "running")
 IGNORED = (".direct-io-probe", "admin.sock")
 # Each of these steps is followed by a flush. The check must notice if that flush is missing.
 FLUSHED = {
-    *(f"{operation} {name}.new" for operation in ("write", "rename")
-      for name in ("ringlog.toml", "ringlog.toml.copy", "manifest", "manifest.copy", "checkpoint")),
-    "write N.seg", "fsync N.seg", "create checkpointed", "unlink journal", "rename clean-shutdown", "write running",
-    "rename running",
+    *(f"{operation} {name}.new" for operation in ("write", "rename") for name in ("ringlog.toml", "ringlog.toml.copy")),
+    "rename clean-shutdown", "write running", "rename running",
 }
 LINE = re.compile(r"(\d+) +(\w+)\((.*)\) += \d")
 
@@ -32,7 +30,7 @@ def read_steps(trace, data):
     for thread, call, arguments in (it.groups() for it in map(LINE.match, trace.read_text().splitlines()) if it):
         main, by_name = main or thread, call.startswith(("open", "rename", "unlink"))
         paths = re.findall(r'"(.*?)"' if by_name else r"^\d+<(.*?)>", arguments)
-        if not paths or not paths[0].startswith(str(data)) or call == "openat" and "O_CREAT" not in arguments:
+        if not paths or not f"{paths[0]}/".startswith(f"{data}/") or call == "openat" and "O_CREAT" not in arguments:
             continue
         path = os.path.relpath(paths[0], data)
         if path.startswith(IGNORED):
@@ -65,14 +63,12 @@ def first_violation(steps):
     return None
 
 
-def check(trace, data):
+def check(steps):
     """Also leaves out each flush in turn, as a planted fault would."""
-    steps = read_steps(trace, data)
     assert not (violation := first_violation(steps)), violation
-    kind = lambda path: re.sub(r"^[\d-]+", "N", re.sub("^journal-.*", "journal", os.path.basename(path)))
     unnoticed = set(FLUSHED)
     for at, (operation, path) in enumerate(steps[:-1]):
-        step = f"{operation} {kind(path)}"
+        step = f"{operation} {path}"
         if step in unnoticed and steps[at + 1][0] == "fsync" and first_violation(steps[:at + 1] + steps[at + 2:]):
             unnoticed.remove(step)
     assert not unnoticed, f"a missing flush wouldn't be noticed after {unnoticed}"
