@@ -11,7 +11,7 @@
 # What it means: set LDFLAGS=-U_GNU_SOURCE, as .cargo/config.toml does. The configure script passes LDFLAGS to the
 # compiler last, so it then probes the headers as the build sees them.
 #
-# Needs root, apt-get and rustup. The packages are unpacked into a temporary folder; nothing is installed.
+# Needs root, Debian and rustup. The packages are unpacked into a temporary folder; nothing is installed.
 set -euo pipefail
 
 dir=$(mktemp -d)
@@ -21,7 +21,9 @@ cd "$dir"
 
 mkdir -p lists/partial cache/archives/partial root/{dev,proc,tmp,rust,program}
 touch status
-echo 'deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian sid main' > sid.list
+mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
+[ -n "$mirror" ] || { echo "apt knows no source of Debian: run apt-get update"; exit 1; }
+echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror sid main" > sid.list
 apt=(apt-get -qq -o "Dir::Etc::sourcelist=$dir/sid.list" -o Dir::Etc::sourceparts=- -o "Dir::State::lists=$dir/lists"
     -o "Dir::State::status=$dir/status" -o "Dir::Cache=$dir/cache" -o Acquire::Languages=none)
 "${apt[@]}" update
