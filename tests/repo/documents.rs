@@ -57,6 +57,14 @@ fn paths_that_documents_name_exist() {
     }));
 }
 
+#[test]
+fn the_index_links_every_page() {
+    let index = tree::text("docs/README.md");
+    let names = tree::files().iter().filter_map(|file| file.path.strip_prefix("docs/"));
+    let pages = names.filter(|name| !name.contains('/') && *name != "README.md");
+    assert_none(pages.filter(|name| !index.contains(&format!("]({name})"))).map(str::to_owned));
+}
+
 /// Loggers select log lines by module path, so a module that is moved would silently stop matching its logger.
 #[test]
 fn modules_that_loggers_name_exist() {
