@@ -1,7 +1,7 @@
 """docs/proofs.md: which step of the long tier has passed on which code.
 
-A row has a digest of all files that its step depends on. The step is stale when these files have another digest now. A
-digest, unlike a commit, also works in a shallow clone and in a source archive.
+A row has a digest of all files that its step depends on, without their comments and formatting. The step is stale when
+these files have another digest now. A digest, unlike a commit, also works in a shallow clone and in a source archive.
 """
 
 import dataclasses
@@ -15,10 +15,18 @@ import pathlib
 import re
 import subprocess
 
+import canonical
+
 ROOT = pathlib.Path(__file__).resolve().parents[1]
 PAGE = ROOT / "docs/proofs.md"
 TABLE_HEAD = "| step | commit | date | count | result | minutes | digest |\n|---|---|---|---|---|---:|---|\n"
 PASSED, FAILED, IMPOSSIBLE = "passed", "**failed**", "can't run here"
+# How the summary of a script counts the cases that neither pass nor fail it.
+EXCEPTIONS = (
+    (r"^\d+ passed,.* (\d+) known differences", "known failures"),
+    (r"^\d+ passed,.* (\d+) skipped$", "skipped"),
+    (r" (\d+) that known\.py explains$", "known differences"),
+)
 
 # What `ringlog` and `ringlog-load` are built from, and the tests among these files.
 SOURCES = ("src", "build.rs", "Cargo.toml", "Cargo.lock", "rust-toolchain.toml", ".cargo", "config/profiles",
@@ -95,13 +103,18 @@ def files(step):
                   | (program_files() | script_files(["ci/lib"]) if step.tests_program else set()))
 
 
+@functools.cache
+def file_digest(name, content):
+    return hashlib.sha256(canonical.code(name, content)).digest()
+
+
 def digest(step):
     """Lists the step's files anew, because files may have been added while a step ran."""
     for cached in (all_files, below, program_files, mentions):
         cached.cache_clear()
     total = hashlib.sha256(repr(step.commands).encode())
     for name in files(step):
-        total.update(name.encode() + hashlib.sha256((ROOT / name).read_bytes()).digest())
+        total.update(name.encode() + file_digest(name, (ROOT / name).read_bytes()))
     return total.hexdigest()[:10]
 
 
@@ -137,11 +150,16 @@ def is_proven(step):
     return not objection(step) and row_of(step).result == PASSED
 
 
-def count(step, output):
-    """Adds up the numbers that the step's pattern captures, or else counts its matches."""
-    pattern, _ = step.count
+def count(pattern, output):
+    """Adds up the numbers that the pattern captures, or else counts its matches."""
     matches = re.finditer(pattern, output, re.MULTILINE)
     return sum(int(match[1].replace(",", "")) if match.lastindex else 1 for match in matches)
+
+
+def describe_counts(step, output):
+    """What the step has tried, and then what it has excused."""
+    exceptions = [it for it in EXCEPTIONS if count(it[0], output)]
+    return "; ".join(f"{count(pattern, output):,} {unit}" for pattern, unit in (step.count, *exceptions))
 
 
 def record(order, row):

@@ -32,6 +32,8 @@ jobs:
           java-version: 17
       - if: matrix.step == 'kubernetes' || matrix.step == 'deployments'
         uses: mamba-org/setup-micromamba@v2
+      - if: matrix.step == 'advisories'
+        uses: taiki-e/install-action@cargo-deny
       # The image of a pod's first container has nothing but a static busybox.
       - if: matrix.step == 'kubernetes'
         run: sudo apt-get update && sudo apt-get install -y busybox-static
