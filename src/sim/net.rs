@@ -323,7 +323,7 @@ impl Network {
         (ClientEnd(connection.clone()), BrokerEnd(connection, Side::Accepted))
     }
 
-    /// Connects a node to an address, as specified by `ringlog_io::World::connect`.
+    /// Connects a node to an address, as specified by `ringlog_io::Runtime::connect`.
     pub(super) async fn connect(
         &self,
         from: Host,

@@ -67,13 +67,19 @@ fn the_index_links_every_page() {
 
 /// Loggers select log lines by module path, so a module that is moved would silently stop matching its logger.
 #[test]
-fn modules_that_loggers_name_exist() {
-    let table = tree::text("src/common/conf/loggers.rs").split("#[cfg(test)]").next().unwrap_or_default();
+fn modules_that_loggers_and_doctor_name_exist() {
+    let tables = ["common/conf/loggers.rs", "core/diagnosis/evidence.rs", "core/diagnosis/storage.rs"]
+        .map(|file| tree::text(&format!("src/{file}")).split("#[cfg(test)]").next().unwrap_or_default())
+        .concat();
     let pattern = regex(r#""ringlog_([a-z_:]+)""#);
-    let modules: Vec<_> = pattern.captures_iter(table).map(|found| found[1].replace("::", "/")).collect();
-    assert!(modules.len() > 5, "the table of loggers was found");
-    let exists =
-        |module: &String| tree::sources("src/").any(|file| file.path.contains(&format!("/{module}/")));
+    let modules: Vec<_> = pattern
+        .captures_iter(&tables)
+        .map(|found| found[1].replace("shard_", "shard/").replace("::", "/"))
+        .collect();
+    assert!(modules.len() > 30, "the tables were found");
+    let exists = |module: &String| {
+        tree::sources("src/").any(|file| file.path.replace(".rs", "/").contains(&format!("/{module}/")))
+    };
     assert_none(modules.into_iter().filter(|module| !exists(module)));
 }
 

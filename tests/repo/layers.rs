@@ -25,19 +25,8 @@ const SIMULATED: [&str; 6] = [
     "src/broker/shard/",
 ];
 
-/// The components of a shard. They communicate only by messages.
-const PARTS: &[&str] = &[
-    "requests",
-    "partitions",
-    "coordinators",
-    "shares",
-    "interbroker",
-    "replication",
-    "mirrors",
-    "backup",
-    "metadata",
-    "peers",
-];
+/// The packages in `src/broker/shard` on which the parts of a shard may build.
+const SHARED_BY_PARTS: [&str; 2] = ["shard-context", "shard-replicas"];
 
 struct Package {
     folder: &'static str,
@@ -57,7 +46,7 @@ fn packages() -> Vec<Package> {
         Some(Package {
             folder,
             group: folder.split('/').nth(1)?,
-            name: folder.rsplit('/').nth(1)?,
+            name: file.text.split('"').nth(1)?.trim_start_matches("ringlog-"),
             dependencies,
         })
     });
@@ -124,29 +113,22 @@ fn only_rt_has_unsafe_code() {
     assert_none(others.flat_map(|file| matches(file, &lint)));
 }
 
-/// Finds the places where a file of the component `own` refers to another component, through `crate::` or `super::`.
-fn other_parts(own: &str, file: &TextFile) -> Vec<String> {
-    let depth = file.path.matches('/').count() - 2 - usize::from(file.path.ends_with("/mod.rs"));
-    let others: Vec<_> = PARTS.iter().copied().filter(|part| *part != own).collect();
-    matches(file, &regex(&format!(r"(crate::|(super::){{{depth},}})(\{{[^}}]*\b)?({})::", others.join("|"))))
-}
-
 #[test]
-fn parts_of_a_shard_know_each_other_only_by_messages() {
-    for part in PARTS {
-        let folder = format!("src/broker/shard/{part}/");
-        let files: Vec<_> = tree::sources(&folder).collect();
-        assert!(!files.is_empty(), "{part} is a part of the shard");
-        assert_none(
-            files.iter().filter(|file| file.text.contains("::")).flat_map(|file| other_parts(part, file)),
-        );
-    }
-    let text =
-        "use crate::peers::A;\nuse crate::{B, peers::A};\nuse super::super::peers::A;\nuse super::peers::A;";
-    assert_eq!(
-        other_parts("requests", &TextFile::in_memory("src/broker/shard/requests/a.rs", text)).len(),
-        3
-    );
+fn no_part_of_a_shard_depends_on_another() {
+    let users = |name| {
+        Vec::from_iter(
+            packages()
+                .iter()
+                .filter(|it| it.dependencies.contains(&name))
+                .map(|it| it.name)
+                .collect::<std::collections::BTreeSet<_>>(),
+        )
+    };
+    let parts = packages()
+        .into_iter()
+        .filter(|it| it.name.starts_with("shard-") && !SHARED_BY_PARTS.contains(&it.name));
+    assert_eq!(Vec::from_iter(parts.map(|it| users(it.name))), [["shard"]; 10]);
+    assert_eq!(users("shard-replicas"), ["shard", "shard-partitions", "shard-tiering"]);
 }
 
 #[test]
@@ -160,7 +142,7 @@ fn records_are_read_through_one_reader_and_one_consumer() {
     };
     assert_none(outside(
         "src/broker/shard/",
-        &["partitions/reader.rs", "partitions/tier/"],
+        &["partitions/reader.rs", "replicas/remote.rs", "tiering/"],
         r"\.plan_read\(|RemoteRead",
     ));
     assert_none(outside("src/tools/commands/", &["consume/brokers.rs"], r"\bFetchRe(quest|sponse)\b"));

@@ -1,7 +1,6 @@
 //! One node of a cluster: its data directory, its sockets, and its shards on the real runtime.
 //!
-//! The shard is generic, so its machine code is generated here, and only here. That makes this package the slowest to
-//! compile. Its interface has no generics, and whatever doesn't need a shard belongs into `pages` or `cli`.
+//! Whatever doesn't need a shard belongs into `pages` or `cli`.
 //!
 //! | file | duty |
 //! |---|---|

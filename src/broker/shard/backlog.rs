@@ -1,10 +1,10 @@
 //! Queues messages that carry client work once the shard has used up its time slice for clients. Messages for the
 //! metadata quorum, heartbeats and replication bypass the queue.
 
-use super::message::{FetchEvent, ShardMessage, ToCoordinators, ToPartitions, ToRequests};
 use ringlog_base::limits::MESH_OUTBOX_MAX;
 use ringlog_base::notify::Notify;
 use ringlog_replica::Awaited;
+use ringlog_shard_context::message::{FetchEvent, ShardMessage, ToCoordinators, ToPartitions, ToRequests};
 use std::cell::RefCell;
 use std::collections::VecDeque;
 
@@ -78,8 +78,8 @@ pub(super) fn wakes_consumer(message: &ShardMessage) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::message::ToMetadata;
     use ringlog_base::{NodeId, ShardId};
+    use ringlog_shard_context::message::ToMetadata;
 
     #[test]
     fn raft_overtakes_the_work_for_clients_which_keeps_its_order() {

@@ -1,6 +1,5 @@
 //! The facts that a shard reports about itself for a diagnosis (`docs/adr/0045-conditions.md`).
 
-use super::partitions::reports;
 use super::{LogDamage, Shard};
 use ringlog_base::Offset;
 use ringlog_cluster::{ClusterState, PartitionEntry};
@@ -10,10 +9,9 @@ use ringlog_metrics::incidents::IncidentKind;
 use ringlog_metrics::layout::{
     Broker, Cleanup, Layout, LogPosition, Partition, ReadProgress, Topic, TransactionalWriter,
 };
+use ringlog_shard_context::LISTED_MAX;
+use ringlog_shard_partitions::reports;
 use std::collections::BTreeMap;
-
-/// Maximum number of conditions of one kind that a shard reports.
-pub(super) const LISTED_MAX: usize = 50;
 
 /// A slice of the layout ends with the topic that brings it to this many partitions.
 const LAYOUT_PARTITIONS: usize = 5000;
@@ -102,9 +100,7 @@ impl Shard {
         found.extend(reports::conditions(parts.partitions.replicas()));
         found.extend(parts.coordinators.conditions());
         found.extend(parts.mirrors.conditions());
-        found.extend(node.store_conditions());
-        found.extend(parts.backup.condition());
-        found.extend(parts.partitions.upload_condition());
+        found.extend(parts.tiering.conditions());
         // A pause can last for minutes, but says nothing any more when the quotas are gone.
         let has_quotas = !node.view().read().quotas().is_empty();
         let incidents =

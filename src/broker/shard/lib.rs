@@ -1,6 +1,6 @@
 //! One shard: a thread of the broker, with its own partitions and its own client connections.
 //!
-//! A shard has ten parts. Each owns its state. They communicate only by the messages in `message`, so it makes no
+//! A shard has ten parts. Each is a package, and owns its state. They communicate only by the messages in `message`, so it makes no
 //! difference whether the receiver is on the same shard or on another one.
 //!
 //! | part | duty |
@@ -12,69 +12,41 @@
 //! | `interbroker` | this broker's own calls to partitions and coordinators, on whichever broker they are |
 //! | `replication` | fetches records from other brokers, serves their followers, proposes in-sync replicas |
 //! | `mirrors` | copies partitions, topics and offsets from other clusters, and promotes the copies |
-//! | `backup` | on shard 0: saves the metadata in the object store, deletes dead objects, and packs small uploads |
+//! | `tiering` | uploads to the object store, and reads from it; on shard 0 also saves the metadata there, and deletes dead objects |
 //! | `metadata` | this shard's copy of the cluster metadata; on shard 0 also this node's part in the metadata quorum |
 //! | `peers` | connections to the other nodes of the cluster |
 //!
 //! A part handles a message and puts messages for other parts into an `Outbox`, which `Parts::route` delivers. All
-//! parts share the runtime, the configuration (`node`) and read access to the metadata (`view`). The test
-//! `tests/repo/layers.rs` makes sure that no part uses the code of another.
+//! parts share the package `context`. `partitions` and `tiering` also share `replicas`. No part depends on another.
 
 mod backlog;
-mod backup;
 mod conditions;
-mod coordinators;
-mod interbroker;
 mod lifecycle;
-mod log_access;
-mod log_format;
 mod memory;
-mod mesh;
-mod message;
-mod metadata;
-mod mirrors;
-mod node;
-mod node_metrics;
-mod objects;
-mod operation;
 mod operators;
-mod outbox;
-mod partitions;
-mod peers;
-mod rate_budget;
-mod replication;
-mod requests;
-mod rounds;
-mod shares;
-mod tasks;
-mod view;
 
 pub use conditions::{BrokerStanding, Standings};
-pub use lifecycle::ShardSetup;
 pub use memory::MemoryReport;
-pub use message::ShardMessage;
-pub use partitions::{LogDamage, ReplicaFacts};
+pub use ringlog_shard_context::ShardSetup;
+pub use ringlog_shard_context::message::ShardMessage;
+pub use ringlog_shard_partitions::{LogDamage, ReplicaFacts};
 pub use ringlog_storage::SharedDisk;
 
 use backlog::Backlog;
-use backup::Backup;
-use coordinators::Coordinators;
-use interbroker::InterBroker;
-use metadata::Metadata;
-use mirrors::Mirrors;
-use node::{NodeContext, Route};
-use outbox::Outbox;
-use partitions::Partitions;
-use peers::Peers;
-use replication::Replication;
-use requests::Requests;
-use ringlog_base::ShardId;
 use ringlog_io::{Mesh, TimeSlice};
-use shares::Shares;
+use ringlog_shard_context::node::{NodeContext, Route};
+use ringlog_shard_context::outbox::Outbox;
+use ringlog_shard_coordinators::Coordinators;
+use ringlog_shard_interbroker::InterBroker;
+use ringlog_shard_metadata::Metadata;
+use ringlog_shard_mirrors::Mirrors;
+use ringlog_shard_partitions::Partitions;
+use ringlog_shard_peers::Peers;
+use ringlog_shard_replication::Replication;
+use ringlog_shard_requests::Requests;
+use ringlog_shard_shares::Shares;
+use ringlog_shard_tiering::Tiering;
 use std::rc::Rc;
-
-/// The shard that takes part in the metadata quorum, and acts for the whole broker.
-const FIRST_SHARD: ShardId = ShardId(0);
 
 /// One shard. Clones are handles to the same shard.
 #[derive(Clone)]
@@ -89,7 +61,7 @@ struct Parts {
     interbroker: Rc<InterBroker>,
     replication: Rc<Replication>,
     mirrors: Rc<Mirrors>,
-    backup: Rc<Backup>,
+    tiering: Rc<Tiering>,
     metadata: Rc<Metadata>,
     peers: Rc<Peers>,
     backlog: Backlog,
@@ -147,7 +119,7 @@ impl Parts {
             ShardMessage::InterBroker(message) => self.interbroker.handle(message, out),
             ShardMessage::Replication(message) => self.replication.handle(message, out),
             ShardMessage::Mirrors(message) => self.mirrors.handle(message, out),
-            ShardMessage::Backup(message) => self.backup.handle(message, out),
+            ShardMessage::Tiering(message) => self.tiering.handle(message, out),
             ShardMessage::Metadata(message) => self.metadata.handle(message, out),
             ShardMessage::Peers(message) => self.peers.handle(message, out),
             ShardMessage::Answer { task, answer } => self.node.deliver_answer(task, answer),

@@ -1,35 +1,26 @@
 //! The lifecycle of a shard: creation, recovery, serving, draining and closing.
 
 use super::backlog::Backlog;
-use super::coordinators::Coordinators;
-use super::interbroker::InterBroker;
-use super::message::ShardMessage;
-use super::metadata::Metadata;
-use super::mirrors::Mirrors;
-use super::node::{NodeContext, Route, ShardStage};
-use super::partitions::{Partitions, ReplicaFacts, reports};
-use super::peers::Peers;
-use super::replication::Replication;
-use super::requests::Requests;
-use super::shares::Shares;
-use super::view::MetadataWriter;
 use super::{Parts, Shard};
-use crate::backup::Backup;
-use arc_swap::ArcSwap;
-use ringlog_api::NodeInfo;
+use crate::ShardSetup;
 use ringlog_base::BrokerEpoch;
-use ringlog_base::memory::Pools;
-use ringlog_conf::BrokerConf;
-use ringlog_io::{Mesh, Stream, TimeSlice, World};
-use ringlog_metrics::ShardTables;
+use ringlog_io::{Mesh, Stream, TimeSlice};
 use ringlog_metrics::shares::ShareStatus;
-use ringlog_security::peers::PeerSecrets;
-use ringlog_security::sasl::TokenVerifier;
-use ringlog_storage::SharedDisk;
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+use ringlog_shard_context::message::ShardMessage;
+use ringlog_shard_context::node::{NodeContext, Route, ShardStage};
+use ringlog_shard_context::view::MetadataWriter;
+use ringlog_shard_coordinators::Coordinators;
+use ringlog_shard_interbroker::InterBroker;
+use ringlog_shard_metadata::Metadata;
+use ringlog_shard_mirrors::Mirrors;
+use ringlog_shard_partitions::{Partitions, ReplicaFacts, new_store, reports};
+use ringlog_shard_peers::Peers;
+use ringlog_shard_replicas::Replicas;
+use ringlog_shard_replication::Replication;
+use ringlog_shard_requests::Requests;
+use ringlog_shard_shares::Shares;
+use ringlog_shard_tiering::Tiering;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Time between two checks whether all requests have their responses.
@@ -41,38 +32,16 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between two attempts to send the messages that didn't fit into another shard's queue.
 const OVERFLOW_PAUSE: Duration = Duration::from_millis(1);
 
-/// The dependencies of a shard.
-pub struct ShardSetup {
-    pub world: World,
-    pub mesh: Rc<dyn Mesh<ShardMessage>>,
-    pub conf: Rc<BrokerConf>,
-    /// What this broker reports to clients about itself.
-    pub node: NodeInfo,
-    pub data_dir: PathBuf,
-    pub cluster_id: String,
-    /// The secrets by which the nodes of the cluster recognise each other, if they have any.
-    pub peer_secrets: Option<Arc<PeerSecrets>>,
-    /// The verifiers of clients' bearer tokens, by listener name. Each is replaced when its authorization server has
-    /// new keys.
-    pub token_verifiers: BTreeMap<String, Arc<ArcSwap<TokenVerifier>>>,
-    /// The broker epoch of the previous process, if that stopped cleanly.
-    pub clean_epoch: Option<BrokerEpoch>,
-    /// The broker's memory, which all its shards share.
-    pub pools: Pools,
-    /// The use of the disk by all shards.
-    pub disk: SharedDisk,
-    /// The place that `remote.storage.url` names.
-    pub objects: Option<Box<dyn ringlog_io::ObjectStore>>,
-    pub tables: ShardTables,
-}
-
 impl Shard {
     /// Creates a shard. It does nothing before `start`.
     #[must_use]
-    pub fn new(setup: ShardSetup) -> Self {
+    pub fn new(mut setup: ShardSetup) -> Self {
         let (view, writer) = MetadataWriter::new();
+        let objects = setup.objects.take();
         let node = NodeContext::new(setup, view);
-        let partitions = Partitions::new(node.clone());
+        let replicas = Replicas::new(node.clone(), new_store(&node));
+        let tiering = Tiering::new(&replicas, objects);
+        let partitions = Partitions::new(replicas, tiering.clone());
         let requests = Requests::new(node.clone(), partitions.store().append_room());
         let coordinators = Coordinators::new(node.clone(), partitions.coordinator_log());
         let shares = Shares::new(node.clone(), partitions.share_log());
@@ -83,7 +52,7 @@ impl Shard {
         let members = metadata.clone();
         let peers = Peers::new(node.clone(), Rc::new(move |id| members.address_of(id)));
         let parts = Rc::new(Parts {
-            backup: Backup::new(&node),
+            tiering,
             node,
             requests,
             partitions,

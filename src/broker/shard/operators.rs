@@ -2,7 +2,6 @@
 //! shard, queries to the whole cluster, and commands.
 
 use super::Shard;
-use super::partitions::reports;
 use bytes::Bytes;
 use ringlog_base::{ConnectionLimits, NodeId, Offset, TopicPartition};
 use ringlog_cluster::{Command, CommandOutcome};
@@ -15,6 +14,7 @@ use ringlog_peer::query::{
     Query,
 };
 use ringlog_security::Principal;
+use ringlog_shard_partitions::reports;
 use std::time::Duration;
 
 impl Shard {

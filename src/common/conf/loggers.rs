@@ -20,13 +20,21 @@ pub struct Logger {
 /// All loggers but the root, sorted by name.
 pub const LOGGERS: &[Logger] = &[
     Logger { name: "authorizer", targets: &["authorizer"] },
-    Logger { name: "controller", targets: &["ringlog_shard::metadata"] },
-    Logger { name: "coordinators", targets: &["ringlog_shard::coordinators"] },
+    Logger { name: "controller", targets: &["ringlog_shard_metadata"] },
+    Logger { name: "coordinators", targets: &["ringlog_shard_coordinators"] },
     Logger { name: "network", targets: &["ringlog_rt::net"] },
-    Logger { name: "partitions", targets: &["ringlog_shard::partitions", "ringlog_storage"] },
-    Logger { name: "peers", targets: &["ringlog_shard::peers"] },
-    Logger { name: "replication", targets: &["ringlog_shard::replication"] },
-    Logger { name: "requests", targets: &["ringlog_api", "ringlog_shard::requests"] },
+    Logger {
+        name: "partitions",
+        targets: &[
+            "ringlog_shard_partitions",
+            "ringlog_shard_replicas",
+            "ringlog_shard_tiering",
+            "ringlog_storage",
+        ],
+    },
+    Logger { name: "peers", targets: &["ringlog_shard_peers"] },
+    Logger { name: "replication", targets: &["ringlog_shard_replication"] },
+    Logger { name: "requests", targets: &["ringlog_api", "ringlog_shard_requests"] },
 ];
 
 /// The logger that a line with this target belongs to.
@@ -180,9 +188,11 @@ mod tests {
         assert_eq!(level(&levels, "peers"), LogLevel::Warn);
         let trace = LogLevel::Trace;
         let expected = [
-            ("ringlog_shard::partitions", trace),
+            ("ringlog_shard_partitions", trace),
+            ("ringlog_shard_replicas", trace),
+            ("ringlog_shard_tiering", trace),
             ("ringlog_storage", trace),
-            ("ringlog_shard::replication", LogLevel::Debug),
+            ("ringlog_shard_replication", LogLevel::Debug),
         ];
         assert_eq!(levels.targets().collect::<Vec<_>>(), expected);
         levels.set("replication", None);
@@ -204,9 +214,9 @@ mod tests {
 
     #[test]
     fn a_line_belongs_to_the_logger_of_its_module() {
-        assert_eq!(logger_of("ringlog_shard::replication::isr"), "replication");
+        assert_eq!(logger_of("ringlog_shard_replication::isr"), "replication");
         assert_eq!(logger_of("authorizer"), "authorizer");
-        assert_eq!(logger_of("ringlog_shard::partitionsx"), ROOT_LOGGER);
+        assert_eq!(logger_of("ringlog_shard_partitionsx"), ROOT_LOGGER);
         assert_eq!(logger_of("ringlog_node::start"), ROOT_LOGGER);
     }
 }

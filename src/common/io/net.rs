@@ -84,10 +84,10 @@ pub trait FrameReader {
     /// The connection can't be used any more.
     async fn next(&mut self, bytes_max: usize, idle: Duration) -> Result<Bytes, NetError>;
 
-    /// When the first byte of the last frame was received, as measured by `World::turn_start`.
+    /// When the first byte of the last frame was received, as measured by `Runtime::turn_start`.
     fn frame_start(&self) -> Duration;
 
-    /// From now on, sets `at` to `World::turn_start` whenever a part of a large frame arrives. A caller can then tell a
+    /// From now on, sets `at` to `Runtime::turn_start` whenever a part of a large frame arrives. A caller can then tell a
     /// slow network from a dead one.
     fn report_progress(&mut self, at: Rc<Cell<Duration>>);
 

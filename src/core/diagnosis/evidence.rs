@@ -30,19 +30,19 @@ const TYPED: [&str; 23] = [
     "ringlog_node::watch",
     "ringlog_rt::net::listen",
     "ringlog_shard::memory",
-    "ringlog_shard::metadata::broker_epoch",
-    "ringlog_shard::metadata::contact",
-    "ringlog_shard::metadata::health",
-    "ringlog_shard::metadata::logging",
-    "ringlog_shard::metadata::registration",
-    "ringlog_shard::objects",
-    "ringlog_shard::partitions::damage",
-    "ringlog_shard::partitions::roles",
-    "ringlog_shard::partitions::set_aside",
-    "ringlog_shard::partitions::shortage",
-    "ringlog_shard::peers",
-    "ringlog_shard::replication",
-    "ringlog_shard::shares::background",
+    "ringlog_shard_metadata::broker_epoch",
+    "ringlog_shard_metadata::contact",
+    "ringlog_shard_metadata::health",
+    "ringlog_shard_metadata::logging",
+    "ringlog_shard_metadata::registration",
+    "ringlog_shard_tiering::objects",
+    "ringlog_shard_partitions::damage",
+    "ringlog_shard_replicas::roles",
+    "ringlog_shard_partitions::set_aside",
+    "ringlog_shard_partitions::shortage",
+    "ringlog_shard_peers",
+    "ringlog_shard_replication",
+    "ringlog_shard_shares::background",
     "ringlog_storage::journal::load",
     "ringlog_storage::log",
     "ringlog_storage::reserve",
@@ -56,7 +56,13 @@ const LASTING: [&str; 3] = [CERTIFICATES, "ringlog_node::key_server", "ringlog_n
 const CERTIFICATES: &str = "ringlog_node::certificates";
 
 fn is_in(modules: &[&str], line: &LoggedLine) -> bool {
-    modules.iter().any(|module| line.module.starts_with(module))
+    // In 0.3.0, the parts of a shard were modules of one package.
+    let renamed = line
+        .module
+        .replace("shard::objects", "shard_tiering::objects")
+        .replace("shard::partitions::roles", "shard_replicas::roles")
+        .replace("shard::", "shard_");
+    modules.iter().any(|module| line.module.starts_with(module) || renamed.starts_with(module))
 }
 
 /// Equal lines of several nodes.

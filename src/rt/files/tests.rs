@@ -1,6 +1,5 @@
 //! Tests of files on a real disk with O_DIRECT.
 
-use super::DirectFiles;
 use crate::testing::{Scratch, on_one_shard};
 use crate::{RtMesh, RtWorld, run};
 use bytes::Bytes;

@@ -1,12 +1,6 @@
 //! Runs group coordinators: their settings, the topics that groups can consume, and transactions that commit offsets.
 
 use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event, replay_records};
-use crate::log_access::{Author, LogRecord};
-use crate::message::{ShardMessage, ToCoordinators, ToPeers, ToRequests};
-use crate::node::NodeContext;
-use crate::operation::{CallingPart, answers};
-use crate::outbox::Outbox;
-use crate::view::MetadataView;
 use ringlog_base::memory::PoolKind;
 use ringlog_base::{ErrorCode, LeaderEpoch, Now, Offset, ProducerEpoch, ProducerId, ReplyTo, TopicPartition};
 use ringlog_cluster::{NO_LEADER, Topic};
@@ -23,6 +17,12 @@ use ringlog_peer::query::{Answer, EncodedAnswer, Query, ReadPosition, SLICE};
 use ringlog_replica::call::MarkOp;
 use ringlog_security::Principal;
 use ringlog_security::acl::{AclOperation, Authorizer, ResourceType};
+use ringlog_shard_context::log_access::{Author, LogRecord};
+use ringlog_shard_context::message::{ShardMessage, ToCoordinators, ToPeers, ToRequests};
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_context::operation::{CallingPart, answers};
+use ringlog_shard_context::outbox::Outbox;
+use ringlog_shard_context::view::MetadataView;
 use ringlog_wire::Str;
 use ringlog_wire::batch::{BatchMeta, EndMarker};
 use std::collections::BTreeMap;

@@ -1,17 +1,17 @@
 //! Hosts the coordinators of one kind, which are pure state machines: loads their logs, feeds them requests and timers,
 //! appends their records, and sends their replies.
 
-use crate::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
-use crate::message::{Calls, ShardMessage};
-use crate::node::NodeContext;
-use crate::operation::{Caller, CallingPart};
-use crate::outbox::Outbox;
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_base::notify::Notify;
 use ringlog_base::{
     Call, CoordinatorEffects, CoordinatorEvent, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, TopicPartition,
 };
+use ringlog_shard_context::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
+use ringlog_shard_context::message::{Calls, ShardMessage};
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_context::operation::{Caller, CallingPart};
+use ringlog_shard_context::outbox::Outbox;
 use ringlog_storage::RETRY_PAUSE;
 use ringlog_wire::batch::{BatchMeta, records};
 use std::cell::RefCell;

@@ -1,13 +1,13 @@
 //! Runs share coordinators, and deletes the states that their groups no longer have.
 
 use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event, replay_records};
-use crate::log_access::LogRecord;
-use crate::message::ShardMessage;
-use crate::node::NodeContext;
-use crate::operation::{CallingPart, answers};
-use crate::outbox::Outbox;
 use ringlog_base::memory::PoolKind;
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, TopicPartition};
+use ringlog_shard_context::log_access::LogRecord;
+use ringlog_shard_context::message::ShardMessage;
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_context::operation::{CallingPart, answers};
+use ringlog_shard_context::outbox::Outbox;
 use ringlog_share::call::{ShareReply, ShareRequest, StateOp, StoreCall, StoreOp};
 use ringlog_share::{STATE_TOPIC, ShareCoordinator, StateRecord};
 use ringlog_wire::batch::BatchMeta;

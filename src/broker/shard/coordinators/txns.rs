@@ -1,14 +1,16 @@
 //! Runs transaction coordinators, and sends the markers that end their transactions.
 
 use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event, replay_records};
-use crate::log_access::{Author, LogRecord};
-use crate::message::{BrokerCalls, ShardMessage, ToCoordinators, ToInterBroker, ToRequests, TxnMarkers};
-use crate::node::NodeContext;
-use crate::operation::{CallingPart, marker_error};
-use crate::outbox::Outbox;
 use ringlog_base::memory::PoolKind;
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, TopicPartition};
 use ringlog_replica::call::MarkOp;
+use ringlog_shard_context::log_access::{Author, LogRecord};
+use ringlog_shard_context::message::{
+    BrokerCalls, ShardMessage, ToCoordinators, ToInterBroker, ToRequests, TxnMarkers,
+};
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_context::operation::{CallingPart, marker_error};
+use ringlog_shard_context::outbox::Outbox;
 use ringlog_txn::call::{TxnOp, TxnReply};
 use ringlog_txn::{MarkerOrder, MarkerResult, TRANSACTIONS_TOPIC, TxnCoordinator, TxnRecord, TxnSettings};
 use ringlog_wire::batch::{BatchMeta, EndMarker};

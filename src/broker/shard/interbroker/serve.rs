@@ -2,11 +2,11 @@
 
 use super::transactions::{ReceivedCall, verification_errors};
 use super::{BrokerOp, InterBroker};
-use crate::operation::marker_error;
-use crate::outbox::Outbox;
 use ringlog_base::notify::OneShot;
 use ringlog_base::{Call, ErrorCode, Origin};
 use ringlog_peer::{PeerReply, TxnRequest};
+use ringlog_shard_context::operation::marker_error;
+use ringlog_shard_context::outbox::Outbox;
 use std::rc::Rc;
 
 impl InterBroker {

@@ -2,7 +2,6 @@
 //! must not delay heartbeats.
 
 use super::InterBroker;
-use crate::message::{PeerLane, ToShares};
 use bytes::Bytes;
 use ringlog_base::{Call, ErrorCode, NodeId, Origin, TopicPartition, join_all};
 use ringlog_cluster::{NO_LEADER, owner_shard};
@@ -10,6 +9,7 @@ use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_io::take_turn;
 use ringlog_peer::{PeerReply, PeerRequest};
 use ringlog_replica::call::{PartitionOp, PartitionReply, ProduceOp};
+use ringlog_shard_context::message::{PeerLane, ToShares};
 use ringlog_share::call::{GroupAction, ShareGroupOp, ShareGroupReply, ShareReply, ShareRequest};
 use ringlog_wire::batch::{ClientRules, ValidBatch, validate_client_batch};
 use std::collections::BTreeMap;

@@ -133,8 +133,8 @@ pub(super) fn verification_errors(reply: TxnReply, partitions: usize) -> Partiti
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operation::marker_error;
     use ringlog_base::{PartitionIndex, ProducerEpoch, ProducerId, TopicId, TopicPartition};
+    use ringlog_shard_context::operation::marker_error;
 
     const KEY: TopicPartition = TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(3) };
 

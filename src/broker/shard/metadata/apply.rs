@@ -5,15 +5,15 @@
 //! `docs/kafka-behaviour.md`).
 
 use super::{Metadata, logging};
-use crate::FIRST_SHARD;
-use crate::message::{
-    ChangeScope, ToBackup, ToCoordinators, ToMetadata, ToMirrors, ToPartitions, ToRequests, ToShares,
-};
-use crate::outbox::Outbox;
 use bytes::Bytes;
 use ringlog_base::{NodeId, TopicId, TopicPartition};
 use ringlog_cluster::{ClusterState, MetadataRecord};
 use ringlog_security::sasl::Revocation;
+use ringlog_shard_context::FIRST_SHARD;
+use ringlog_shard_context::message::{
+    ChangeScope, ToCoordinators, ToMetadata, ToMirrors, ToPartitions, ToRequests, ToShares, ToTiering,
+};
+use ringlog_shard_context::outbox::Outbox;
 use ringlog_wire::Str;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -87,7 +87,7 @@ impl Metadata {
         out.send_local(ToPartitions::MetadataApplied);
         out.send_local(ToCoordinators::MetadataApplied);
         out.send_local(ToMirrors::MetadataApplied);
-        out.send_local(ToBackup::MetadataApplied);
+        out.send_local(ToTiering::MetadataApplied);
         out.send(FIRST_SHARD, ToMetadata::Applied { shard, index, records });
         self.node.route(out);
     }

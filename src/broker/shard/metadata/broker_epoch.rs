@@ -9,14 +9,14 @@
 //! acknowledges loses nothing in a crash. With `durability = replicated` the data is complete only after a clean
 //! shutdown, which another file records (`DataDir` in `ringlog-node`).
 
-use crate::log_format::PartitionList;
-use crate::node::NodeContext;
 use ringlog_base::BrokerEpoch;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_cluster::LastRun;
 use ringlog_conf::DurabilityLevel;
 use ringlog_io::{IoError, WriteBuf};
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
+use ringlog_shard_context::log_format::PartitionList;
+use ringlog_shard_context::node::NodeContext;
 
 /// The name of the epoch file in the data directory. Its single block contains two copies of the epoch and its bitwise
 /// complement, to detect and survive damage.

@@ -5,11 +5,11 @@
 
 use super::Metadata;
 use super::logging::list;
-use crate::message::{PeerError, PeerLane, ToMetadata};
 use ringlog_base::NodeId;
 use ringlog_cluster::{HeartbeatReply, Withdrawal};
 use ringlog_metrics::condition::DemotionReason;
 use ringlog_peer::{PeerRequest, ReplicaFetch};
+use ringlog_shard_context::message::{PeerError, PeerLane, ToMetadata};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 

@@ -100,7 +100,7 @@ impl Health {
 impl Metadata {
     /// Waits until this broker's log directory has failed and other brokers have had time to take over its partitions.
     /// Completes only on the first shard.
-    pub(crate) async fn log_dir_lost(&self) {
+    pub async fn log_dir_lost(&self) {
         self.health.failed.until(|| self.health.log_dir_failed.get()).await;
         let cluster = &self.node.conf().cluster;
         if cluster.has_peers() {

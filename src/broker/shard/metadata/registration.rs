@@ -5,8 +5,6 @@ use super::health::Health;
 use super::quorum::MetadataQuorum;
 use super::shutdown::Shutdown;
 use super::{broker_epoch, random_id};
-use crate::message::ShardMessage;
-use crate::node::NodeContext;
 use futures_lite::future::or;
 use ringlog_base::notify::OneShot;
 use ringlog_base::{BrokerEpoch, ErrorCode};
@@ -15,6 +13,8 @@ use ringlog_cluster::{
     LastRun, Registration,
 };
 use ringlog_conf::ValueSource;
+use ringlog_shard_context::message::ShardMessage;
+use ringlog_shard_context::node::NodeContext;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;

@@ -2,8 +2,8 @@
 //! `docs/kafka-behaviour.md`).
 
 use super::Metadata;
-use crate::message::ToMetadata;
 use ringlog_base::notify::Notify;
+use ringlog_shard_context::message::ToMetadata;
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -51,7 +51,7 @@ impl Metadata {
     /// Lets other brokers take over what this broker leads, and waits for that, at most for `timeout`. Every shard of a
     /// stopping broker calls this function before it closes. Clients are still served meanwhile. A standalone broker
     /// has nothing to hand over.
-    pub(crate) async fn hand_over(&self, timeout: Duration) {
+    pub async fn hand_over(&self, timeout: Duration) {
         let cluster = &self.node.conf().cluster;
         if !cluster.has_peers() || !cluster.roles.broker || !cluster.controlled_shutdown {
             return;

@@ -3,13 +3,13 @@
 use super::groups::{self, Round};
 use super::source::Source;
 use super::{calls, plan, promoter, survey};
-use crate::node::NodeContext;
 use ringlog_admin::mirrors::Action;
 use ringlog_base::{ErrorCode, TopicId};
 use ringlog_cluster::{Command, CommandError, CommandOutcome, Mirror, MirrorCommand, Phase, decide};
 use ringlog_mirror::offsets::{CopiedEnds, Stored};
 use ringlog_mirror::promotion::{self, Stillness};
 use ringlog_mirror::{Finding, Findings, Problem, request, status, topics};
+use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::generated::alter_mirror_response::ActionFinding;
 use ringlog_wire::generated::{
     AlterMirrorRequest, AlterMirrorResponse, DescribeMirrorsRequest, DescribeMirrorsResponse,

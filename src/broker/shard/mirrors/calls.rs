@@ -1,7 +1,5 @@
 //! Gathers the reports of a mirror's partitions from all brokers, and stores offsets at their groups' coordinators.
 
-use crate::message::{PeerLane, ToMirrors};
-use crate::node::NodeContext;
 use ringlog_base::memory::Holder;
 use ringlog_base::{Call, ErrorCode, NodeId, PartitionIndex, TopicId, TopicPartition, join_all};
 use ringlog_cluster::owner_shard;
@@ -11,6 +9,8 @@ use ringlog_mirror::Finding;
 use ringlog_mirror::call::{GroupOffsets, MirrorCall, MirrorReply, Reports};
 use ringlog_mirror::offsets::{Stored, is_accepted};
 use ringlog_peer::{PeerReply, PeerRequest};
+use ringlog_shard_context::message::{PeerLane, ToMirrors};
+use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::Str;
 use ringlog_wire::generated::OffsetCommitRequest;
 use ringlog_wire::generated::offset_commit_request::{

@@ -3,10 +3,6 @@
 
 use super::link::Link;
 use super::source::Source;
-use crate::conditions::LISTED_MAX;
-use crate::log_access::MirrorLog;
-use crate::node::NodeContext;
-use crate::rate_budget::RateBudget;
 use ringlog_base::notify::Notify;
 use ringlog_base::{Call, LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicPartition};
 use ringlog_cluster::{ClusterState, Command, Mirror, MirrorCommand, MirrorSource, Phase, owner_shard};
@@ -17,6 +13,10 @@ use ringlog_mirror::{
     Wanted,
 };
 use ringlog_replica::call::{MarkOp, PartitionOp};
+use ringlog_shard_context::LISTED_MAX;
+use ringlog_shard_context::log_access::MirrorLog;
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_context::rate_budget::RateBudget;
 use ringlog_storage::AppendRoom;
 use ringlog_wire::Str;
 use ringlog_wire::batch::EndMarker;

@@ -2,13 +2,13 @@
 
 use super::calls;
 use super::source::{Source, problem_of};
-use crate::node::NodeContext;
 use ringlog_admin::{CoordinatorType, cluster, groups};
 use ringlog_base::{ErrorCode, TopicId, TopicPartition};
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_mirror::call::GroupOffsets;
 use ringlog_mirror::offsets::{CopiedEnds, Stored, explain_refusal, subject};
 use ringlog_mirror::{Findings, Problem, Selection, SourceView};
+use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::Str;
 use ringlog_wire::generated::list_groups_response::ListedGroup;
 use std::collections::{BTreeMap, BTreeSet};

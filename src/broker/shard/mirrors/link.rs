@@ -2,13 +2,13 @@
 
 use super::copier::{Copier, Lane, Work};
 use super::source::{Source, problem_of};
-use crate::message::ToMirrors;
 use ringlog_admin::partitions::{self, EARLIEST, Isolation, LATEST};
 use ringlog_admin::{Place, api};
 use ringlog_base::memory::{Holder, Lease, MEMORY_CHECK_PAUSE, PoolKind, Share};
 use ringlog_base::{Offset, PartitionIndex, TopicId, TopicPartition};
 use ringlog_io::TimeSlice;
 use ringlog_mirror::{Batch, FetchSession, FetchSize, Problem, Step, Wanted};
+use ringlog_shard_context::message::ToMirrors;
 use ringlog_storage::AppendRoom;
 use ringlog_wire::generated::FetchResponse;
 use ringlog_wire::generated::fetch_response::PartitionData;

@@ -1,6 +1,5 @@
 //! Connections to the source of a mirror, and the questions that several tasks ask it. Every request only reads.
 
-use crate::node::NodeContext;
 use ringlog_admin::partitions::{self, Isolation, LATEST};
 use ringlog_admin::{Operation, Place, Reply, Request, api, topics};
 use ringlog_base::{ErrorCode, TopicId, TopicPartition};
@@ -9,6 +8,7 @@ use ringlog_connection::{BrokerConnection, ClientError, ConnectOptions, connect_
 use ringlog_mirror::promotion::SourceEnds;
 use ringlog_mirror::{Problem, SourceView};
 use ringlog_security::sasl::ClientLogin;
+use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::Str;
 use ringlog_wire::generated::MetadataResponse;
 use std::collections::BTreeMap;

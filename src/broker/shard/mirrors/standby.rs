@@ -2,11 +2,11 @@
 
 use super::calls;
 use super::source::Source;
-use crate::node::NodeContext;
 use ringlog_base::NodeId;
 use ringlog_cluster::Mirror;
 use ringlog_mirror::Finding;
 use ringlog_mirror::call::MirrorCall;
+use ringlog_shard_context::node::NodeContext;
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -4,14 +4,8 @@
 use super::created::CreatedLogs;
 use super::damage::Damage;
 use super::incomplete::report_missing_logs;
-use super::partition::Partition;
-use super::replicas::Replicas;
-use super::roles::assign;
 use super::set_aside::{is_replica, set_damaged_aside, set_diverged_aside, set_strays_aside};
 use super::shortage::Shortage;
-use super::tier::TierConf;
-use crate::message::{ChangeScope, ToCoordinators, ToReplication, ToShares};
-use crate::node::NodeContext;
 use ringlog_base::notify::Notify;
 use ringlog_base::{NodeId, Origin, PartitionIndex, TopicId, TopicPartition};
 use ringlog_cluster::{ClusterState, Topic, owner_shard};
@@ -19,6 +13,14 @@ use ringlog_conf::{EffectiveConf, TopicConf};
 use ringlog_io::TimeSlice;
 use ringlog_log::compact::CompactionPolicy;
 use ringlog_replica::{Durability, Replica, ReplicaEvent, Rules};
+use ringlog_shard_context::message::{ChangeScope, ToCoordinators, ToReplication, ToShares};
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_replicas::Partition;
+use ringlog_shard_replicas::Replicas;
+use ringlog_shard_replicas::roles::assign;
+use ringlog_shard_replicas::roles::is_last_replica;
+use ringlog_shard_replicas::roles::is_relied_on;
+use ringlog_shard_replicas::tier::TierConf;
 use ringlog_storage::{LogConf, LogOpening, OpenError, OpenRequest, OpenedLog};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
@@ -230,8 +232,8 @@ impl MetadataApplier {
             opening,
             conf: conf.clone(),
             epoch_max,
-            is_last_copy: self.node.is_last_replica(key),
-            is_relied_on: self.node.is_relied_on(key),
+            is_last_copy: is_last_replica(&self.node, key),
+            is_relied_on: is_relied_on(&self.node, key),
         };
         let mut opened = self.replicas.store().open(request(opening)).await;
         if let Err(OpenError::Damaged(error)) = &opened

@@ -1,16 +1,16 @@
 //! Handles calls to the partitions of this shard.
 
-use super::effects::{CallOutcome, PendingEffects};
 use super::offsets::{self, Lookups, Query, delete_records};
-use super::partition::Partition;
 use super::produce::{self, Appends, ProducedBatch};
-use super::replicas::{Needs, Replicas};
-use super::tier::RemoteLookups;
-use crate::message::Calls;
-use crate::outbox::Outbox;
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, ReplyTo};
 use ringlog_replica::call::{PartitionOp, PartitionReply};
 use ringlog_replica::{AnsweredBy, AppendOrigin};
+use ringlog_shard_context::message::Calls;
+use ringlog_shard_context::outbox::Outbox;
+use ringlog_shard_replicas::Partition;
+use ringlog_shard_replicas::effects::{CallOutcome, PendingEffects};
+use ringlog_shard_replicas::remote::RemoteLog;
+use ringlog_shard_replicas::{Needs, Replicas};
 use std::cell::RefCell;
 use std::rc::Rc;
 
@@ -22,22 +22,20 @@ pub(super) struct PartitionCalls {
     early: RefCell<Vec<Calls<PartitionOp>>>,
 }
 
-impl Needs {
-    fn of(op: &PartitionOp) -> Self {
-        match op {
-            PartitionOp::Describe | PartitionOp::Producers => Needs::Replica,
-            // A follower remembers the batches that it rejects (`Partition::overtaking_error`).
-            PartitionOp::Produce(_) | PartitionOp::Misdirected(_) => Needs::Replica,
-            // The replica checks its role itself, after the client's leader epoch.
-            PartitionOp::ListOffset { .. } | PartitionOp::EpochEnd { .. } => Needs::Replica,
-            PartitionOp::Mark(_) => Needs::Room,
-            _ => Needs::Leader,
-        }
+fn needs_of(op: &PartitionOp) -> Needs {
+    match op {
+        PartitionOp::Describe | PartitionOp::Producers => Needs::Replica,
+        // A follower remembers the batches that it rejects (`Partition::overtaking_error`).
+        PartitionOp::Produce(_) | PartitionOp::Misdirected(_) => Needs::Replica,
+        // The replica checks its role itself, after the client's leader epoch.
+        PartitionOp::ListOffset { .. } | PartitionOp::EpochEnd { .. } => Needs::Replica,
+        PartitionOp::Mark(_) => Needs::Room,
+        _ => Needs::Leader,
     }
 }
 
 impl PartitionCalls {
-    pub(super) fn new(replicas: &Rc<Replicas>, appends: Rc<Appends>, remote: Rc<RemoteLookups>) -> Self {
+    pub(super) fn new(replicas: &Rc<Replicas>, appends: Rc<Appends>, remote: Rc<dyn RemoteLog>) -> Self {
         let lookups = Lookups::new(replicas, remote);
         PartitionCalls { replicas: replicas.clone(), appends, lookups, early: RefCell::default() }
     }
@@ -60,7 +58,7 @@ impl PartitionCalls {
                     continue;
                 }
                 let (to, Call { partition: key, op }) = (from.call(index), call);
-                let (partition, failed) = (table.find(node, key, Needs::of(&op)), failure(&op));
+                let (partition, failed) = (table.find(node, key, needs_of(&op)), failure(&op));
                 let outcome = partition.and_then(|it| self.handle_call(it, to, op, now_ms, pending));
                 pending.settle(to, outcome, failed);
             }

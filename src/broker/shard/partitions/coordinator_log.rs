@@ -1,14 +1,14 @@
 //! Reads and writes the logs in which coordinators keep their state.
 
 use super::reader::Reader;
-use super::replicas::Replicas;
-use crate::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
-use crate::message::Waited;
 use bytes::Bytes;
 use futures_lite::future::BoxedLocal;
 use ringlog_base::limits::BATCH_HEADER_BYTES;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, ReplyTo, TopicPartition};
 use ringlog_replica::{AppendOrigin, ReplicaEffects, ReplicaEvent};
+use ringlog_shard_context::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
+use ringlog_shard_context::message::Waited;
+use ringlog_shard_replicas::Replicas;
 use ringlog_storage::LogState;
 use ringlog_wire::batch::{
     BatchBuilder, BatchContents, BatchMeta, ClientRules, Codec, TRANSACTIONAL, ValidBatch,

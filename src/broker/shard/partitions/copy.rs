@@ -1,16 +1,16 @@
 //! Applies a leader's responses to fetches: appends records unchanged, and truncates logs that have diverged.
 
-use super::partition::Partition;
-use super::replicas::Replicas;
-use super::tier::follows_tier_instead;
 use super::truncation::{reconcile, recopy};
-use crate::message::{CopyResult, ReplicaPosition, ToReplication};
-use crate::outbox::Outbox;
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, NodeId, Offset, Origin, TopicPartition, join_all};
 use ringlog_conf::DurabilityLevel;
 use ringlog_peer::ReplicaData;
 use ringlog_replica::{FetchPosition, ReplicaEvent};
+use ringlog_shard_context::message::{CopyResult, ReplicaPosition, ToReplication};
+use ringlog_shard_context::outbox::Outbox;
+use ringlog_shard_replicas::Partition;
+use ringlog_shard_replicas::Replicas;
+use ringlog_shard_replicas::bootstrap::follows_tier_instead;
 use ringlog_storage::Appender;
 use ringlog_storage::LogState;
 use ringlog_wire::batch::{BatchMeta, EndMarker};

@@ -6,10 +6,10 @@
 //! Without it, as on a new disk, every log may have had records. The folders for earlier numbers of shards stay and
 //! count too, so the answer doesn't depend on the number of shards of the next start.
 
-use crate::node::NodeContext;
 use ringlog_base::ids::owner_shard;
 use ringlog_base::{PartitionIndex, ShardId, TopicId, TopicPartition};
 use ringlog_io::IoError;
+use ringlog_shard_context::node::NodeContext;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

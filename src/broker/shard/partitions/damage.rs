@@ -5,12 +5,14 @@
 //! directory is renamed, and the partition is fetched again from its leader (rule R13 in `docs/kafka-behaviour.md`). If
 //! no other replica is complete, this one stays in service, because it may have the only copy of the remaining records.
 
-use super::replicas::Replicas;
 use super::set_aside::set_damaged_aside;
-use crate::message::ToMetadata;
-use crate::node::NodeContext;
 use ringlog_base::{BrokerEpoch, ErrorCode, Offset, TopicPartition};
-use ringlog_cluster::{Command, CommandOutcome, PartitionEntry};
+use ringlog_cluster::{Command, CommandOutcome};
+use ringlog_shard_context::message::ToMetadata;
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_replicas::Replicas;
+use ringlog_shard_replicas::roles::is_last_replica;
+use ringlog_shard_replicas::roles::is_relied_on;
 use ringlog_storage::{DamagedLog, LogState, RepairError, StorageError};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -92,13 +94,13 @@ impl Damage {
     ) {
         let why = match error {
             RepairError::Stopped => return,
-            RepairError::NeedsWholeLog if !self.node.is_last_replica(key) => return self.replace_log(key),
+            RepairError::NeedsWholeLog if !is_last_replica(&self.node, key) => return self.replace_log(key),
             RepairError::NeedsWholeLog => "no other replica is in sync yet".to_owned(),
             RepairError::Unanswered => "a replica that may have the records doesn't answer".to_owned(),
             RepairError::Storage(error) => {
                 let is_needed = self.replicas.leads(key).is_some() || self.replicas.store().is_unopened(key);
                 // Clients are better served by an undamaged replica.
-                if is_needed && self.node.is_relied_on(key) && !self.node.is_last_replica(key) {
+                if is_needed && is_relied_on(&self.node, key) && !is_last_replica(&self.node, key) {
                     self.report_damage(key);
                 }
                 error.to_string()
@@ -125,7 +127,7 @@ impl Damage {
         key: TopicPartition,
         error: &StorageError,
     ) -> bool {
-        if self.node.is_relied_on(key) {
+        if is_relied_on(&self.node, key) {
             let name = self.node.name_of(key);
             if self.report_damage(key) {
                 tracing::error!(partition = %name, %error, "the log is damaged; reporting it to the active controller");
@@ -137,14 +139,14 @@ impl Damage {
 
     /// Whether a replica is damaged beyond repair and the cluster doesn't rely on it any more.
     pub(super) fn must_be_refetched(&self, key: TopicPartition) -> bool {
-        self.beyond_repair.borrow().contains(&key) && !self.node.is_relied_on(key)
+        self.beyond_repair.borrow().contains(&key) && !is_relied_on(&self.node, key)
     }
 
     /// Schedules a log to be refetched from the leader as a whole, as soon as this replica has left the ISR and ELR.
     pub(super) fn replace_log(self: &Rc<Self>, key: TopicPartition) {
         let is_open = self.replicas.with(key, |_| ()).is_some();
         self.beyond_repair.borrow_mut().extend(is_open.then_some(key));
-        if self.node.is_relied_on(key) {
+        if is_relied_on(&self.node, key) {
             if self.report_damage(key) {
                 let name = self.node.name_of(key);
                 tracing::error!(partition = %name, "the log is damaged; reporting it to the active controller");
@@ -169,7 +171,7 @@ impl Damage {
 
     /// Reports the damage until the active controller has answered.
     async fn report_damage_task(self: Rc<Self>, key: TopicPartition) {
-        while self.node.is_relied_on(key) && !self.node.is_draining() {
+        while is_relied_on(&self.node, key) && !self.node.is_draining() {
             match self.remove_damaged_replica(key).await {
                 Some(CommandOutcome::Done) => break,
                 Some(CommandOutcome::Refused(refusal))
@@ -199,22 +201,5 @@ impl Damage {
         let broker_epoch = self.node.broker_epoch().unwrap_or(BrokerEpoch(-1));
         let command = Command::RemoveDamagedReplica { broker: self.node.id(), broker_epoch, partition };
         self.node.command(vec![command]).await.pop()
-    }
-}
-
-/// What the metadata says about this node's replicas.
-impl NodeContext {
-    /// Whether no other replica is known to have all acknowledged records.
-    pub(super) fn is_last_replica(&self, key: TopicPartition) -> bool {
-        let (view, me) = (self.view().read(), self.id());
-        let others = |entry: &PartitionEntry| entry.isr.iter().chain(&entry.elr).any(|node| *node != me);
-        !view.partition(key).is_some_and(others)
-    }
-
-    /// Whether this replica leads, or is in the ISR or ELR, as far as this shard knows.
-    pub(super) fn is_relied_on(&self, key: TopicPartition) -> bool {
-        let (view, me) = (self.view().read(), self.id());
-        let entry = view.partition(key);
-        entry.is_some_and(|entry| entry.leader == me || entry.isr.contains(&me) || entry.elr.contains(&me))
     }
 }

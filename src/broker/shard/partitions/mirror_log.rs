@@ -1,13 +1,13 @@
 //! Appends the batches that a mirror has fetched from another cluster. The leader appends them as a follower would, and
 //! replicates them like any others.
 
-use super::offsets::move_log_start;
-use super::replicas::Replicas;
-use crate::log_access::MirrorLog;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_log::producers::ProducerInfo;
 use ringlog_mirror::{Batch, LocalLog};
 use ringlog_replica::ReplicaEvent;
+use ringlog_shard_context::log_access::MirrorLog;
+use ringlog_shard_replicas::Replicas;
+use ringlog_shard_replicas::move_log_start;
 use ringlog_storage::{LogState, Truncation};
 use ringlog_wire::batch::EndMarker;
 use std::rc::Rc;

@@ -1,14 +1,15 @@
 //! Handles ListOffsets and DeleteRecords (rows 94 to 99 of `docs/kafka-behaviour.md`).
 
-use super::effects::{CallOutcome, PendingEffects};
-use super::partition::Partition;
-use super::replicas::Replicas;
-use super::tier::{self, RemoteLookups};
 use ringlog_base::limits::LOOKUPS_AT_ONCE_MAX;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ReplyTo, TopicPartition, WorkQueue};
 use ringlog_io::TimeSlice;
 use ringlog_replica::call::{PartitionReply, Patience};
-use ringlog_replica::{AnsweredBy, ReplicaEvent, Writer};
+use ringlog_replica::{AnsweredBy, Writer};
+use ringlog_shard_replicas::Replicas;
+use ringlog_shard_replicas::effects::{CallOutcome, PendingEffects};
+use ringlog_shard_replicas::remote::RemoteLog;
+use ringlog_shard_replicas::tier;
+use ringlog_shard_replicas::{Partition, move_log_start};
 use ringlog_storage::StorageError;
 use ringlog_storage::{TimestampAndOffset, TimestampPlan};
 use std::rc::Rc;
@@ -37,7 +38,7 @@ struct Lookup {
 pub(super) struct Lookups {
     replicas: Rc<Replicas>,
     queue: WorkQueue<Lookup>,
-    remote: Rc<RemoteLookups>,
+    remote: Rc<dyn RemoteLog>,
 }
 
 // The special timestamps of ListOffsets (KIPs 79, 396, 405, 734, 1005 and 1023).
@@ -61,7 +62,7 @@ fn deleted(error: ErrorCode, low_watermark: Offset) -> PartitionReply {
 }
 
 impl Lookups {
-    pub(super) fn new(replicas: &Rc<Replicas>, remote: Rc<RemoteLookups>) -> Rc<Self> {
+    pub(super) fn new(replicas: &Rc<Replicas>, remote: Rc<dyn RemoteLog>) -> Rc<Self> {
         Rc::new(Lookups { replicas: replicas.clone(), queue: WorkQueue::new(LOOKUPS_AT_ONCE_MAX), remote })
     }
 
@@ -259,23 +260,6 @@ pub(super) fn delete_records(
         replicas.store().free_deleted_segments(key);
     });
     Ok(None)
-}
-
-/// Moves the log start offset up to `target`. Returns false if records below `target` aren't flushed yet: a crash
-/// could then leave a log that ends before its start.
-pub(super) fn move_log_start(
-    replicas: &Replicas,
-    partition: &mut Partition,
-    target: Offset,
-    pending: &mut PendingEffects,
-) -> bool {
-    let replica = partition.replica();
-    let may_move = target <= replica.log().durable().min(replica.log().high_watermark());
-    if may_move && target > replica.log().log_start() {
-        replicas.store().set_log_start(partition.key(), target);
-        partition.step(ReplicaEvent::LogStart { offset: target }, pending);
-    }
-    may_move
 }
 
 async fn move_log_start_when_flushed(

@@ -1,16 +1,16 @@
 //! Appends of producers' batches, and of the markers that end transactions.
 
-use super::effects::{CallOutcome, PendingEffects};
-use super::partition::Partition;
 use super::producer_memory::ProducerMemory;
-use super::replicas::{Needs, Replicas};
-use super::verification::{HeldBatches, RETRIABLE, for_client};
-use crate::message::ProducerPartition;
-use crate::outbox::Outbox;
 use ringlog_base::memory::PoolKind;
 use ringlog_base::{ErrorCode, ReplyTo};
 use ringlog_replica::call::{MarkOp, PartitionReply, ProduceOp, Produced};
 use ringlog_replica::{AppendOrigin, ReplicaEvent};
+use ringlog_shard_context::message::ProducerPartition;
+use ringlog_shard_context::outbox::Outbox;
+use ringlog_shard_replicas::Partition;
+use ringlog_shard_replicas::effects::{CallOutcome, PendingEffects};
+use ringlog_shard_replicas::verification::{HeldBatches, RETRIABLE, for_client};
+use ringlog_shard_replicas::{Needs, Replicas};
 use ringlog_storage::LogState;
 use ringlog_txn::call::TxnReply;
 use ringlog_wire::batch::BatchMeta;

@@ -5,10 +5,10 @@
 //! that has used up its share still serves known producers. New producers get a retriable error, and idle producers
 //! expire early to make room for them. A follower can't reject batches, so it only expires idle producers.
 
-use super::partition::Partition;
 use ringlog_base::ProducerId;
 use ringlog_base::memory::{Holder, Ledger, Pool};
 use ringlog_log::producers::{PRODUCER_BYTES, ProducerStates};
+use ringlog_shard_replicas::Partition;
 use ringlog_wire::Str;
 use ringlog_wire::batch::BatchMeta;
 use std::collections::BTreeMap;

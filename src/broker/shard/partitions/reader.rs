@@ -3,14 +3,14 @@
 //! The results tell "not yet" (`ReadError`) from "never" (`Found::Absent`), so no caller has to interpret empty bytes.
 
 use super::disk_reads::{DiskReads, unreserved_bytes};
-use super::partition::Partition;
-use super::replicas::Replicas;
-use super::tier::{Missing, RemoteRead, RemoteReads};
 use bytes::Bytes;
 use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_base::memory::PoolKind;
 use ringlog_base::{ErrorCode, Offset, TopicPartition};
 use ringlog_io::ObjectError;
+use ringlog_shard_replicas::Partition;
+use ringlog_shard_replicas::Replicas;
+use ringlog_shard_replicas::remote::{Missing, RemoteLog, RemoteRead};
 use ringlog_storage::{ReadOutcome, ReadPlan, StorageError};
 use ringlog_tier::Aborted;
 use std::fmt;
@@ -126,12 +126,12 @@ fn only_in_store(partition: &Partition, offsets: &Range<Offset>) -> Option<Range
 
 pub(super) struct Reader {
     replicas: Rc<Replicas>,
-    remote: Rc<RemoteReads>,
+    remote: Rc<dyn RemoteLog>,
     disk_reads: DiskReads,
 }
 
 impl Reader {
-    pub(super) fn new(replicas: &Rc<Replicas>, remote: Rc<RemoteReads>) -> Rc<Self> {
+    pub(super) fn new(replicas: &Rc<Replicas>, remote: Rc<dyn RemoteLog>) -> Rc<Self> {
         let disk_reads = DiskReads::new(replicas.node().pool(PoolKind::Work).clone());
         Rc::new(Reader { replicas: replicas.clone(), remote, disk_reads })
     }

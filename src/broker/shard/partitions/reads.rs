@@ -1,20 +1,20 @@
 //! Reads for fetches. Batches in memory are returned at once; other batches are read from the disk in a task.
 
 use super::disk_reads::UNRESERVED_BATCH_BYTES_MAX;
-use super::effects::{PendingEffects, fetch_event};
-use super::partition::Partition;
 use super::reader::{Found, Plan, ReadError, Reader, Wanted};
-use super::replicas::{Needs, Replicas, Table};
-use crate::message::{FetchEvent, ReadBudget, Wake};
-use crate::node::NodeContext;
-use crate::outbox::Outbox;
-use crate::rounds::detach_short;
 use ringlog_base::notify::Line;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, TopicPartition, join_all};
 use ringlog_io::{TimeSlice, take_turn};
 use ringlog_log::damage::placeholder;
 use ringlog_replica::call::{Deferral, ReadOp, ReadReply};
 use ringlog_replica::{Awaited, ReplicaEvent, WaitingFetch};
+use ringlog_shard_context::message::{FetchEvent, ReadBudget, Wake};
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_context::outbox::Outbox;
+use ringlog_shard_context::rounds::detach_short;
+use ringlog_shard_replicas::Partition;
+use ringlog_shard_replicas::effects::{PendingEffects, fetch_event};
+use ringlog_shard_replicas::{Needs, Replicas, Table};
 use ringlog_storage::LogState;
 use std::ops::Range;
 use std::rc::Rc;

@@ -4,16 +4,18 @@
 //! Records count as lost only when every other replica has answered that it lacks them.
 
 use super::reader::{ReadError, Reader};
-use super::replicas::Replicas;
 use super::set_aside::{DAMAGED_EXTENSION, is_replica};
-use crate::message::PeerLane;
-use crate::node::NodeContext;
 use bytes::Bytes;
 use ringlog_base::{LeaderEpoch, NodeId, Offset, Origin, TopicPartition};
 use ringlog_cluster::sets_compaction;
 use ringlog_io::IoError;
 use ringlog_log::damage::is_placeholder;
 use ringlog_peer::{PeerReply, PeerRequest, RangeRead, RangeReply};
+use ringlog_shard_context::message::PeerLane;
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_replicas::Replicas;
+use ringlog_shard_replicas::roles::is_last_replica;
+use ringlog_shard_replicas::roles::is_relied_on;
 use ringlog_storage::{Fetching, RepairError, RepairSource, Salvaged, StorageError, Supplied, Wanted};
 use ringlog_wire::batch::BatchMeta;
 use std::ops::Range;
@@ -48,7 +50,7 @@ async fn read_range(
     match planned {
         // A replica that is refetching its log may still have the batches in the renamed directory of its damaged
         // log.
-        Some(Err(RangeReply::Absent)) if !replicas.node().is_relied_on(key) => {
+        Some(Err(RangeReply::Absent)) if !is_relied_on(replicas.node(), key) => {
             return salvage(replicas, key, Some(DAMAGED_EXTENSION), offset).await;
         }
         Some(Err(reply)) => return reply,
@@ -199,7 +201,7 @@ impl RepairSource for OtherCopies {
     }
 
     fn has_whole_log(&self, log: TopicPartition) -> bool {
-        !self.node.is_last_replica(log)
+        !is_last_replica(&self.node, log)
     }
 }
 

@@ -1,7 +1,5 @@
 //! What operators and the simulator learn about the replicas: lag, usage and state. Nothing here changes a replica.
 
-use super::replicas::Replicas;
-use crate::conditions::LISTED_MAX;
 use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_cluster::PartitionEntry;
 use ringlog_group::lag::WaitingSince;
@@ -9,6 +7,8 @@ use ringlog_metrics::ReplicaCounts;
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::layout::LogPosition;
 use ringlog_peer::query::{ConsumerLag, PartitionUse};
+use ringlog_shard_context::LISTED_MAX;
+use ringlog_shard_replicas::Replicas;
 use ringlog_storage::LogState;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -39,7 +39,7 @@ pub struct ReplicaFacts {
 }
 
 /// The followers that are slow or out of sync with leaders on this shard, and the last stable offsets that are stuck.
-pub(crate) fn conditions(replicas: &Replicas) -> Vec<Condition> {
+pub fn conditions(replicas: &Replicas) -> Vec<Condition> {
     let (now_ms, mut lags, mut found) = (replicas.node().now().mono_ms, BTreeMap::new(), Vec::new());
     let (wall_ms, mut slowest) = (replicas.node().world().wall_ms(), BTreeMap::<i32, (i64, i64)>::new());
     for (key, partition) in replicas.all().iter() {
@@ -76,11 +76,7 @@ pub(crate) fn conditions(replicas: &Replicas) -> Vec<Condition> {
 }
 
 /// A partition's offsets, for a reader at `committed`. `None` unless this shard leads the partition.
-pub(crate) fn log_position(
-    replicas: &Replicas,
-    key: TopicPartition,
-    committed: Offset,
-) -> Option<LogPosition> {
+pub fn log_position(replicas: &Replicas, key: TopicPartition, committed: Offset) -> Option<LogPosition> {
     let table = replicas.all();
     let replica = table.get(&key).map(|it| it.replica()).filter(|it| it.is_serving())?;
     let stable = replica.log().last_stable_offset();
@@ -96,11 +92,7 @@ pub(crate) fn log_position(
 }
 
 /// The lag of a committed offset. `None` if the partition isn't on this shard.
-pub(crate) fn consumer_lag(
-    replicas: &Replicas,
-    key: TopicPartition,
-    committed: Offset,
-) -> Option<ConsumerLag> {
+pub fn consumer_lag(replicas: &Replicas, key: TopicPartition, committed: Offset) -> Option<ConsumerLag> {
     let now_ms = replicas.node().now().mono_ms;
     let table = replicas.all();
     let partition = table.get(&key)?;
@@ -113,7 +105,7 @@ pub(crate) fn consumer_lag(
     Some(ConsumerLag { end, waited_ms: now_ms.saturating_sub(ms), is_at_least, rate })
 }
 
-pub(crate) fn facts(replicas: &Replicas) -> Vec<ReplicaFacts> {
+pub fn facts(replicas: &Replicas) -> Vec<ReplicaFacts> {
     let (table, view) = (replicas.all(), replicas.node().view().read());
     let online = table.iter().filter(|(_, partition)| partition.state() == LogState::Online);
     let facts = online.map(|(key, partition)| {
@@ -151,11 +143,7 @@ pub(super) fn update_metrics(replicas: &Replicas) {
 }
 
 /// The usage of at most `most` partitions, in order, beginning after `after`.
-pub(crate) fn partition_use(
-    replicas: &Replicas,
-    after: Option<TopicPartition>,
-    most: usize,
-) -> Vec<PartitionUse> {
+pub fn partition_use(replicas: &Replicas, after: Option<TopicPartition>, most: usize) -> Vec<PartitionUse> {
     let (table, rest) = (replicas.all(), (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
     table.range(rest).take(most).map(|(key, it)| it.usage(replicas.reader(*key).size_bytes())).collect()
 }

@@ -1,9 +1,9 @@
 //! Logs that no replica uses any more, but that only the operator may delete. They are renamed: the reason becomes the
 //! extension of the directory's name.
 
-use super::replicas::Replicas;
 use ringlog_base::{LeaderEpoch, NodeId, TopicPartition};
 use ringlog_cluster::{ClusterState, owner_shard};
+use ringlog_shard_replicas::Replicas;
 use std::collections::BTreeSet;
 
 /// The extension that is added to the directory of a damaged log when an empty log replaces it.

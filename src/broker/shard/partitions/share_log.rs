@@ -1,10 +1,10 @@
 //! Lets share partitions follow and read the logs that this shard leads.
 
 use super::reader::{Found, ReadError, Reader, Wanted};
-use super::replicas::Replicas;
-use crate::log_access::{LogUsage, ShareLog, ShareRead};
 use futures_lite::future::BoxedLocal;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
+use ringlog_shard_context::log_access::{LogUsage, ShareLog, ShareRead};
+use ringlog_shard_replicas::Replicas;
 use ringlog_share::{BatchSpan, LogBounds, LogEpochs};
 use ringlog_storage::{Batches, LogState};
 use ringlog_wire::batch::{BatchMeta, Codec};

@@ -4,15 +4,15 @@
 //! still become durable. The replica leaves the in-sync replicas, so that the others go on without it. The last in-sync
 //! replica stays (`docs/adr/0030-full-disks.md`).
 
-use super::replicas::Replicas;
-use crate::log_format::PartitionList;
-use crate::message::{ToCoordinators, ToReplication};
-use crate::node::NodeContext;
 use ringlog_base::TopicPartition;
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
 use ringlog_base::notify::Notify;
 use ringlog_cluster::Command;
 use ringlog_replica::ReplicaEvent;
+use ringlog_shard_context::log_format::PartitionList;
+use ringlog_shard_context::message::{ToCoordinators, ToReplication};
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_replicas::Replicas;
 use ringlog_storage::{RETRY_PAUSE, StorageError};
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,15 +1,15 @@
 //! Connects the replicas to the storage engine: its events become events of their state machines.
 
 use super::Partitions;
-use super::replicas::Replicas;
 use super::set_aside::is_replica;
 use super::truncation::end_truncation;
-use crate::FIRST_SHARD;
-use crate::message::{ToCoordinators, ToMetadata, ToPartitions, ToShares};
-use crate::node::NodeContext;
 use ringlog_base::memory::PoolKind;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_replica::ReplicaEvent;
+use ringlog_shard_context::FIRST_SHARD;
+use ringlog_shard_context::message::{ToCoordinators, ToMetadata, ToPartitions, ToShares};
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_replicas::Replicas;
 use ringlog_storage::{
     Demand, FlushTimes, LogContents, LogOwner, LogStore, StorageError, StoreConf, StoreEvent, StoreSetup,
 };
@@ -17,7 +17,7 @@ use std::cell::Ref;
 use std::rc::Rc;
 
 /// Creates the engine of a shard.
-pub(super) fn new_store(node: &NodeContext) -> LogStore {
+pub fn new_store(node: &NodeContext) -> LogStore {
     let broker = node.conf();
     let conf = StoreConf {
         dir: node.data_dir().join("log"),
@@ -106,7 +106,7 @@ impl Partitions {
     ///
     /// # Errors
     /// A file can't be read or written.
-    pub(crate) async fn replay_journals(&self) -> Result<(), StorageError> {
+    pub async fn replay_journals(&self) -> Result<(), StorageError> {
         let (replayed, mut out) = (self.store().replay_journals().await?, self.node.outbox());
         for (shard, replayed) in self.node.every_shard().zip(replayed) {
             out.send(shard, ToPartitions::JournalsReplayed(Box::new(replayed)));

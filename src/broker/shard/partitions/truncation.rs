@@ -1,11 +1,12 @@
 //! Truncates a follower's log that has diverged from its leader's. The truncation is durable before the follower
 //! fetches or appends anything else.
 
-use super::replicas::Replicas;
-use crate::message::{ToMetadata, ToReplication};
-use crate::outbox::Outbox;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_replica::ReplicaEvent;
+use ringlog_shard_context::message::{ToMetadata, ToReplication};
+use ringlog_shard_context::outbox::Outbox;
+use ringlog_shard_replicas::Replicas;
+use ringlog_shard_replicas::roles::is_relied_on;
 use ringlog_storage::{LogState, Truncation};
 
 /// Tells a follower's state machine that its log has diverged from the leader's, and performs the truncation that
@@ -18,7 +19,7 @@ pub(super) fn reconcile(replicas: &Replicas, key: TopicPartition, event: Replica
         let name = replicas.node().name_of(key);
         // No records are lost yet: a replica in the ISR or ELR keeps its log, and the leader can commit nothing
         // without it.
-        if replicas.node().is_relied_on(key) {
+        if is_relied_on(replicas.node(), key) {
             let what = "the leader lacks committed records that this replica has";
             tracing::error!(partition = %name, "{what}");
         } else {

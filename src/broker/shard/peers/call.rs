@@ -3,8 +3,6 @@
 use super::Peers;
 use super::introduction::{Caller, CallerStep};
 use super::link::{Call, CallResult, PeerLink};
-use crate::FIRST_SHARD;
-use crate::message::{PeerError, PeerLane, ToMetadata, ToPeers};
 use futures_lite::future::or;
 use ringlog_base::NodeId;
 use ringlog_base::limits::{DECODED_BYTES_MAX, FRAME_BYTES_MAX};
@@ -15,6 +13,8 @@ use ringlog_peer::{
     Hello, HelloCredentials, HelloReply, NodeProfile, PeerReply, PeerRequest, PeerRequestKind, ReplicaFetch,
     read_reply, write_request,
 };
+use ringlog_shard_context::FIRST_SHARD;
+use ringlog_shard_context::message::{PeerError, PeerLane, ToMetadata, ToPeers};
 use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;

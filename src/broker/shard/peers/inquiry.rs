@@ -2,13 +2,13 @@
 //! brokers. The node decides how a shard answers (`set_inquiry_handler`), because answers come from all parts.
 
 use super::Peers;
-use crate::message::{PeerLane, ToPeers, ToRequests};
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_base::limits::INQUIRY_BYTES_MAX;
 use ringlog_base::{NodeId, ShardId, join_all};
 use ringlog_peer::query::{Answer, EncodedAnswer, Query};
 use ringlog_peer::{OperatorRequest, PeerReply, PeerRequest};
+use ringlog_shard_context::message::{PeerLane, ToPeers, ToRequests};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -26,13 +26,13 @@ pub(super) struct Inquiries(RefCell<Option<InquiryHandler>>);
 
 impl Peers {
     /// Sets the function that answers queries about this shard.
-    pub(crate) fn set_inquiry_handler(&self, answer: impl Fn(&Query) -> Answer + 'static) {
+    pub fn set_inquiry_handler(&self, answer: impl Fn(&Query) -> Answer + 'static) {
         *self.inquiries.0.borrow_mut() = Some(Rc::new(answer));
     }
 
     /// Passes a client's request to the given broker or, with `None`, to this broker. Returns the response frame, which
     /// is empty if there is no response or the other broker can't be reached.
-    pub(crate) async fn relay(self: &Rc<Self>, to: Option<NodeId>, request: OperatorRequest) -> Bytes {
+    pub async fn relay(self: &Rc<Self>, to: Option<NodeId>, request: OperatorRequest) -> Bytes {
         match to.filter(|to| *to != self.node.id()) {
             None => {
                 self.node
@@ -51,7 +51,7 @@ impl Peers {
 
     /// Returns the answers of all shards of the other brokers. A broker that doesn't reply contributes a single
     /// `NotYet`.
-    pub(crate) async fn ask_other_brokers(self: &Rc<Self>, query: &Query) -> Vec<EncodedAnswer> {
+    pub async fn ask_other_brokers(self: &Rc<Self>, query: &Query) -> Vec<EncodedAnswer> {
         let mut others = BTreeSet::new();
         {
             // A fenced broker may know why it is fenced, and a voter that isn't a broker has conditions too.

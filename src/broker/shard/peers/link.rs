@@ -1,10 +1,10 @@
 //! The calls on one connection to another node: requests to send, and calls that wait for replies.
 
-use crate::message::PeerError;
 use bytes::Bytes;
 use ringlog_base::limits::PEER_CALLS_MAX;
 use ringlog_base::notify::{Notify, OneShot};
 use ringlog_peer::{PeerReply, PeerRequest, PeerRequestKind, read_reply, write_request};
+use ringlog_shard_context::message::PeerError;
 use ringlog_wire::DecodeError;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};

@@ -9,12 +9,12 @@
 //! address of its predecessor.
 
 use super::Peers;
-use crate::FIRST_SHARD;
-use crate::message::{PeerError, PeerLane, ToMetadata, ToPeers};
-use crate::outbox::Outbox;
 use ringlog_base::{NodeId, join_all};
 use ringlog_metrics::condition::Condition;
 use ringlog_peer::{PeerReply, PeerRequest};
+use ringlog_shard_context::FIRST_SHARD;
+use ringlog_shard_context::message::{PeerError, PeerLane, ToMetadata, ToPeers};
+use ringlog_shard_context::outbox::Outbox;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -87,7 +87,7 @@ impl OwnPort {
 }
 
 impl Peers {
-    pub(crate) fn start(self: &Rc<Self>) {
+    pub fn start(self: &Rc<Self>) {
         let cluster = &self.node.conf().cluster;
         if self.node.is_first() && cluster.has_peers() && cluster.roles.broker {
             self.ports.own.borrow_mut().note_reached(self.node.world().mono());
@@ -98,7 +98,7 @@ impl Peers {
     }
 
     /// Whether the other nodes have been able to connect to this process. Only the first shard knows it.
-    pub(crate) fn was_reached(&self) -> bool {
+    pub fn was_reached(&self) -> bool {
         !self.ports.is_new.get()
     }
 
@@ -118,12 +118,12 @@ impl Peers {
     }
 
     /// Whether the other nodes can't connect to this broker. Only the first shard knows it.
-    pub(crate) fn is_own_port_closed(&self) -> bool {
+    pub fn is_own_port_closed(&self) -> bool {
         self.ports.own.borrow().is_closed()
     }
 
     /// The other nodes that this node can't connect to, and the other brokers whose port is closed.
-    pub(crate) fn conditions(&self) -> Vec<Condition> {
+    pub fn conditions(&self) -> Vec<Condition> {
         let now = self.node.world().mono();
         let mut found = self.reachability.borrow().conditions(now);
         for (id, at) in &*self.ports.closed.borrow() {

@@ -1,9 +1,9 @@
 //! Decides when to report that another node can't be reached. All shards report their connection attempts to the first
 //! shard, which writes one line for all of them.
 
-use crate::log_format::HumanDuration;
 use ringlog_base::NodeId;
 use ringlog_metrics::condition::Condition;
+use ringlog_shard_context::log_format::HumanDuration;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

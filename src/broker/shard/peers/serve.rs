@@ -2,11 +2,6 @@
 
 use super::Peers;
 use super::introduction::Called;
-use crate::FIRST_SHARD;
-use crate::message::{
-    ToBackup, ToInterBroker, ToMetadata, ToMirrors, ToPartitions, ToReplication, ToRequests, ToShares,
-};
-use crate::operation::by_owner;
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_base::NodeId;
@@ -16,6 +11,11 @@ use ringlog_cluster::owner_shard;
 use ringlog_io::{FrameReader, FrameWriter, NetError, Stream};
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_peer::{Hello, HelloReply, NodeProfile, PeerReply, PeerRequest, read_request, write_reply};
+use ringlog_shard_context::FIRST_SHARD;
+use ringlog_shard_context::message::{
+    ToInterBroker, ToMetadata, ToMirrors, ToPartitions, ToReplication, ToRequests, ToShares, ToTiering,
+};
+use ringlog_shard_context::operation::by_owner;
 use ringlog_share::session_home;
 use std::cell::{Cell, RefCell};
 use std::fmt::Display;
@@ -88,7 +88,7 @@ impl Connection {
 
 impl Peers {
     /// Serves another node's connection until either side ends it.
-    pub(crate) async fn serve(self: Rc<Self>, stream: Box<dyn Stream>) {
+    pub async fn serve(self: Rc<Self>, stream: Box<dyn Stream>) {
         let address = stream.peer();
         let (mut reader, mut writer) = stream.split();
         let number = self.connections.replace(self.connections.get() + 1);
@@ -300,7 +300,7 @@ impl Peers {
                 PeerReply::Recall
             }
             PeerRequest::Backup { hands_over } => {
-                node.ask(FIRST_SHARD, |from| ToBackup::Serve { from, hands_over }).await
+                node.ask(FIRST_SHARD, |from| ToTiering::Serve { from, hands_over }).await
             }
             PeerRequest::Mirror(call) => PeerReply::Mirror(
                 *node.ask::<Box<_>, _>(node.shard_id(), |from| ToMirrors::Serve { from, call }).await,

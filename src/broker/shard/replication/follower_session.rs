@@ -2,10 +2,10 @@
 //! flight, and when the next one is sent.
 
 use super::window::{Transfer, Window, WindowLimits};
-use crate::message::{PeerError, PeerLane, ReplicaPosition};
 use ringlog_base::TopicPartition;
 use ringlog_peer::{FetchSession, ReplicaData, ReplicaFetchReply};
 use ringlog_replica::FetchPosition;
+use ringlog_shard_context::message::{PeerError, PeerLane, ReplicaPosition};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 

@@ -2,11 +2,11 @@
 //! together in the next request.
 
 use super::Replication;
-use crate::FIRST_SHARD;
-use crate::message::{FollowerMove, IsrDecision, ToMetadata, ToPartitions};
 use ringlog_base::{BrokerEpoch, ErrorCode, TopicPartition};
 use ringlog_cluster::{Command, CommandError, CommandOutcome, IsrChange};
 use ringlog_replica::IsrProposal;
+use ringlog_shard_context::FIRST_SHARD;
+use ringlog_shard_context::message::{FollowerMove, IsrDecision, ToMetadata, ToPartitions};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 

@@ -49,7 +49,7 @@ impl Review {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replication::tests::key;
+    use crate::tests::key;
 
     #[test]
     fn each_partition_is_visited_once_in_a_period() {

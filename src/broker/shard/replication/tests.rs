@@ -3,7 +3,6 @@
 use super::follower_session::{FollowerSession, NextFetch, Received, SessionKind};
 use super::leader_session::LeaderSession;
 use super::window::WindowLimits;
-use crate::message::{PeerError, ReplicaPosition};
 use bytes::Bytes;
 use ringlog_base::{
     ErrorCode, LeaderEpoch, NodeId, Offset, PartitionIndex, ShardId, TopicId, TopicPartition,
@@ -11,6 +10,7 @@ use ringlog_base::{
 use ringlog_peer::{ReplicaFetch, ReplicaFetchReply, ReplicaRead};
 use ringlog_replica::FetchPosition;
 use ringlog_replica::call::{ReadOp, ReadReply};
+use ringlog_shard_context::message::{PeerError, ReplicaPosition};
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

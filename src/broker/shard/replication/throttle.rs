@@ -11,15 +11,15 @@
 //! an automatic reassignment. The metadata doesn't say who started a reassignment, so the rate applies to all of them.
 
 use super::Replication;
-use crate::message::{RateKind, RateUse, ToReplication};
-use crate::node::NodeContext;
-use crate::rate_budget::RateBudget;
 use ringlog_base::{NodeId, TopicId, TopicPartition};
 use ringlog_conf::{
     AUTO_BALANCE_KEY, AUTO_BALANCE_RATE_KEY, EffectiveConf, FOLLOWER_THROTTLE_KEY, LEADER_THROTTLE_KEY,
 };
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind, Pause};
 use ringlog_peer::ReplicaData;
+use ringlog_shard_context::message::{RateKind, RateUse, ToReplication};
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_context::rate_budget::RateBudget;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -3,7 +3,6 @@
 
 use super::Requests;
 use super::connection::Ticket;
-use crate::outbox::Outbox;
 use bytes::Bytes;
 use ringlog_api::{Client, PlanContinuation, RequestHeader, is_served};
 use ringlog_base::memory::Holder;
@@ -13,6 +12,7 @@ use ringlog_metrics::DisconnectReason;
 use ringlog_security::delegation::TokenKeys;
 use ringlog_security::sasl::{Handshake, Revocation, SaslOutcome, SaslSession, SaslStep};
 use ringlog_security::{Principal, SubjectRules};
+use ringlog_shard_context::outbox::Outbox;
 use ringlog_wire::Str;
 use std::cell::{Cell, Ref, RefCell};
 use std::fmt;
@@ -140,7 +140,7 @@ impl Identity {
         })
     }
 
-    /// Checks whether the client may send this request now. `World::turn_start` is too early for this check: a shard
+    /// Checks whether the client may send this request now. `Runtime::turn_start` is too early for this check: a shard
     /// that was preempted also receives requests that were sent long after the start of its event-loop iteration.
     ///
     /// # Errors

@@ -3,13 +3,13 @@
 use super::Requests;
 use super::connection::{Connection, Ticket};
 use super::pauses::Awaited;
-use crate::message::{BrokerCalls, ToInterBroker, ToRequests, Waited};
-use crate::operation::{CallSets, CallingPart, Operation};
-use crate::outbox::Outbox;
 use ringlog_api::PlanContinuation;
 use ringlog_base::{Call, Origin, ReplyTo};
 use ringlog_group::call::GroupReply;
 use ringlog_replica::call::PartitionReply;
+use ringlog_shard_context::message::{BrokerCalls, ToInterBroker, ToRequests, Waited};
+use ringlog_shard_context::operation::{CallSets, CallingPart, Operation};
+use ringlog_shard_context::outbox::Outbox;
 use ringlog_share::call::ShareOpReply;
 use ringlog_txn::call::{TxnReply, VerifyOp};
 use std::cell::RefCell;

@@ -16,7 +16,6 @@ use super::share::ShareState;
 use super::trace::TracedRequest;
 use super::turns::CostEstimate;
 use super::usage::{ClientTraffic, Usage};
-use crate::node::NodeContext;
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_api::RequestHeader;
@@ -24,6 +23,7 @@ use ringlog_base::limits::{COPIED_FRAME_BYTES_MAX, MEASURED_NAME_BYTES_MAX, SMAL
 use ringlog_base::notify::Notify;
 use ringlog_io::World;
 use ringlog_metrics::DisconnectReason;
+use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::Str;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;

@@ -3,7 +3,6 @@
 
 use super::authentication::Identity;
 use super::password_queue::PasswordQueue;
-use crate::node::NodeContext;
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_base::limits::USER_BYTES_MAX;
@@ -13,6 +12,7 @@ use ringlog_security::acl::{AclOperation, Authorizer, CLUSTER_NAME, ResourceType
 use ringlog_security::delegation::{IssuedTokens, TokenKeys};
 use ringlog_security::sasl::{HttpLogin, LoginContext, PasswordCheck, RecentLogins, SaslStep};
 use ringlog_security::{Principal, SubjectRules};
+use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::Str;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -21,7 +21,7 @@ use std::rc::Rc;
 /// would block logins.
 const TOKEN_DERIVATIONS_MAX: usize = 50;
 
-pub(crate) struct Logins {
+pub struct Logins {
     node: Rc<NodeContext>,
     /// The rules that map certificates to principals, for each listener with certificate authentication.
     subject_rules: Vec<Option<Rc<SubjectRules>>>,
@@ -139,7 +139,7 @@ impl Logins {
         })
     }
 
-    pub(crate) async fn log_in_operator(
+    pub async fn log_in_operator(
         &self,
         proof: &OperatorProof,
         host: &str,

@@ -2,7 +2,6 @@
 //! habits of producers. All tables have a fixed size.
 
 use super::connection::{Connection, Ticket};
-use crate::node::NodeContext;
 use ringlog_api::api_name;
 use ringlog_base::{ErrorCode, ProducerId, TopicId};
 use ringlog_conf::topic::TopicConf;
@@ -10,6 +9,7 @@ use ringlog_metrics::DisconnectReason;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_metrics::layout::TransactionalWriter;
 use ringlog_replica::call::{PartitionCall, PartitionOp};
+use ringlog_shard_context::node::NodeContext;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::{Rc, Weak};
@@ -30,7 +30,7 @@ const OLD_BATCH_MS: i64 = 60_000;
 const RETENTION_CHECK_MS: u64 = 200;
 
 #[derive(Default)]
-pub(crate) struct ProducerHabits {
+pub struct ProducerHabits {
     new_producers: RefCell<VecDeque<ProducerId>>,
     writers: RefCell<BTreeMap<String, Writer>>,
     next_retention_check_ms: Cell<u64>,
@@ -98,7 +98,7 @@ impl ProducerHabits {
     }
 
     /// The last write under a transactional ID, if it came through this shard.
-    pub(crate) fn writer(&self, now_ms: u64, id: &str) -> Option<TransactionalWriter> {
+    pub fn writer(&self, now_ms: u64, id: &str) -> Option<TransactionalWriter> {
         self.writers.borrow().get(id).map(|writer| TransactionalWriter {
             id: id.to_owned(),
             idle_ms: now_ms.saturating_sub(writer.last_ms),

@@ -5,8 +5,6 @@ use super::Requests;
 use super::connection::{Connection, Ticket};
 use super::request_memory::RequestMemory;
 use super::response_memory::{BatchMemory, ResponseMemory};
-use crate::node::NodeContext;
-use crate::outbox::Outbox;
 use futures_lite::future::{or, poll_once};
 use ringlog_api::PlanContinuation;
 use ringlog_base::ErrorCode;
@@ -14,6 +12,8 @@ use ringlog_base::memory::MEMORY_CHECK_PAUSE;
 use ringlog_base::notify::Place;
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_io::World;
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_context::outbox::Outbox;
 use std::rc::Rc;
 use std::time::Duration;
 

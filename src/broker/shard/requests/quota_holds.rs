@@ -12,10 +12,10 @@
 use super::PRODUCE;
 use super::connection::Connection;
 use super::quotas::{Quotas, THROTTLE_FOR_TIME_MS_MAX};
-use crate::node::NodeContext;
 use bytes::Bytes;
 use ringlog_api::{RequestHeader, is_throttled_after_mutations};
 use ringlog_security::quota::{Limit, QuotaKey};
+use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::Reader;
 use std::cell::Cell;
 use std::rc::Rc;

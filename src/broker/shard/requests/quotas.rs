@@ -16,12 +16,12 @@
 use super::PRODUCE;
 use super::connection::{Connection, Ticket};
 use super::trace::TracedRequest;
-use crate::message::ToRequests;
-use crate::node::NodeContext;
 use ringlog_api::{RequestHeader, Response};
 use ringlog_metrics::DisconnectReason;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind, Pause};
 use ringlog_security::quota::{Limit, MeterId, Meters, QuotaKey};
+use ringlog_shard_context::message::ToRequests;
+use ringlog_shard_context::node::NodeContext;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -200,7 +200,7 @@ impl Drop for RequestMemory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::requests::response_memory::tests::users;
+    use crate::response_memory::tests::users;
 
     const MIB: usize = 1 << 20;
 

@@ -235,13 +235,13 @@ pub(super) mod tests {
     use std::pin::pin;
 
     /// Alice and Bob on a shard with a budget of `max` bytes. The pool of large batches has ten times as much.
-    pub(in crate::requests) fn users(max: usize) -> [ResponseMemory; 2] {
+    pub(crate) fn users(max: usize) -> [ResponseMemory; 2] {
         let budget = Budget::new(max, Pool::new(10 * max));
         ["alice", "bob"].map(|name| budget.of(Holder::named(name)))
     }
 
     impl ResponseMemory {
-        pub(in crate::requests) fn shard_used(&self) -> usize {
+        pub(crate) fn shard_used(&self) -> usize {
             self.shard.used()
         }
     }

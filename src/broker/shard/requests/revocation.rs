@@ -2,9 +2,9 @@
 //! next request: by then a new user may have the same name, and a waiting fetch would still get records.
 
 use super::connection::Connection;
-use crate::node::NodeContext;
 use ringlog_metrics::DisconnectReason;
 use ringlog_security::sasl::Revocation;
+use ringlog_shard_context::node::NodeContext;
 use std::cell::RefCell;
 use std::rc::Rc;
 

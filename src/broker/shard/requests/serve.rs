@@ -7,8 +7,6 @@ use super::gate::{Conditions, Frame, Step, Wait, next_step};
 use super::pauses::wait_for_memory;
 use super::quota_holds::FirstRequests;
 use super::trace::TracedRequest;
-use crate::node::NodeContext;
-use crate::outbox::Outbox;
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_api::{Client, RequestHeader, plan_bare_message};
@@ -19,6 +17,8 @@ use ringlog_io::{FrameReader, FrameWriter, NetError, PeerWatch, Stream, World};
 use ringlog_metrics::condition::DemotionReason;
 use ringlog_metrics::{DisconnectReason, RequestTiming, Stage};
 use ringlog_peer::OperatorRequest;
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_context::outbox::Outbox;
 use ringlog_wire::Str;
 use std::rc::Rc;
 use std::time::Duration;
@@ -208,7 +208,7 @@ impl Receiver<'_> {
 
 impl Requests {
     /// Serves one connection until either side ends it.
-    pub(crate) async fn serve(self: Rc<Self>, stream: Box<dyn Stream>, listener: usize) {
+    pub async fn serve(self: Rc<Self>, stream: Box<dyn Stream>, listener: usize) {
         let peer = stream.peer();
         let identity = self.logins.new_identity(host_of(&peer), listener);
         let connection = Connection::new(peer, identity, &self.memory);

@@ -3,12 +3,12 @@
 
 use super::request_memory::RequestMemory;
 use super::response_memory::{BatchMemory, ResponseMemory};
-use crate::message::Waited;
-use crate::node::NodeContext;
 use ringlog_api::RequestHeader;
 use ringlog_base::TopicId;
 use ringlog_io::World;
 use ringlog_metrics::{FlightRecorder, RequestTiming, SlowRequest, Stage};
+use ringlog_shard_context::message::Waited;
+use ringlog_shard_context::node::NodeContext;
 use std::cell::{Cell, Ref, RefCell};
 use std::ops::Deref;
 use std::rc::Rc;
@@ -149,7 +149,7 @@ fn turn_ms(world: &World) -> i64 {
 }
 
 #[derive(Default)]
-pub(crate) struct Tracer {
+pub struct Tracer {
     /// The number of requests so far.
     count: Cell<u64>,
     slowest: RefCell<FlightRecorder>,
@@ -186,7 +186,7 @@ impl Tracer {
     }
 
     /// The slowest requests of the last minutes, the slowest first, with a description of each.
-    pub(crate) fn slowest(&self, world: &World) -> Vec<(Duration, String)> {
+    pub fn slowest(&self, world: &World) -> Vec<(Duration, String)> {
         let slowest = self.slowest.borrow();
         let line = |slow: &&SlowRequest| {
             (slow.timing.broker_time(), slow.format_line(ringlog_api::api_name(slow.api_key)))

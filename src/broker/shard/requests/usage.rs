@@ -50,7 +50,7 @@ impl ClientTraffic {
 
 /// The counters of one shard.
 #[derive(Debug)]
-pub(crate) struct Usage {
+pub struct Usage {
     clients: RefCell<BTreeMap<String, Rc<ClientTraffic>>>,
     /// When this many clients are known, clients without a connection are forgotten.
     sweep_at: Cell<usize>,
@@ -105,7 +105,7 @@ impl Usage {
     }
 
     /// At most `most` clients, in the order of their IDs, beginning after `after`.
-    pub(crate) fn clients(&self, after: Option<&str>, most: usize) -> Vec<ClientUse> {
+    pub fn clients(&self, after: Option<&str>, most: usize) -> Vec<ClientUse> {
         let rest = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let clients = self.clients.borrow();
         let some = clients.range::<str, _>(rest).take(most);
@@ -122,14 +122,14 @@ impl Usage {
     }
 
     /// The client ID with the most connections, and their number.
-    pub(crate) fn most_connected(&self) -> (String, usize) {
+    pub fn most_connected(&self) -> (String, usize) {
         let clients = self.clients.borrow();
         let top = clients.iter().max_by_key(|(_, traffic)| Rc::strong_count(traffic));
         top.map(|(id, traffic)| (id.clone(), Rc::strong_count(traffic) - 1)).unwrap_or_default()
     }
 
     /// The APIs that were used.
-    pub(crate) fn apis(&self) -> Vec<ApiUse> {
+    pub fn apis(&self) -> Vec<ApiUse> {
         let errors = self.errors.borrow();
         let counted = (0..).zip(&self.requests).filter(|(_, count)| count.get() > 0);
         counted

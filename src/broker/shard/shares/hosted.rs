@@ -3,13 +3,13 @@
 use super::Shares;
 use super::room::Room;
 use super::status::Notes;
-use crate::log_access::{ShareLog, ShareRead};
-use crate::node::NodeContext;
-use crate::outbox::Outbox;
 use ringlog_base::memory::{Holder, Ledger, PoolKind, WorkMemory};
 use ringlog_base::notify::Notify;
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, Now, Offset, TopicPartition};
 use ringlog_io::resize_work_memory;
+use ringlog_shard_context::log_access::{ShareLog, ShareRead};
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_context::outbox::Outbox;
 use ringlog_share::call::{ShareReply, ShareRequest, StateEpoch};
 use ringlog_share::{Refusal, STATE_TOPIC, SharePartition, ShareSettings, SplitCache, Supply};
 use ringlog_wire::Str;

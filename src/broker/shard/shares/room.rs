@@ -1,10 +1,10 @@
 //! The waiting rooms of this shard, one for each group, and the recalls that they send to other brokers.
 
-use crate::message::PeerLane;
-use crate::node::NodeContext;
-use crate::outbox::Outbox;
 use ringlog_base::NodeId;
 use ringlog_peer::PeerRequest;
+use ringlog_shard_context::message::PeerLane;
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_context::outbox::Outbox;
 use ringlog_share::{Calls, MemberKey, STATE_TOPIC, WaitingRoom};
 use ringlog_wire::Str;
 use std::cell::{Ref, RefCell};

@@ -3,12 +3,12 @@
 use super::Shares;
 use super::hosted::{Hosted, NO_COORDINATOR};
 use super::split::own_offsets;
-use crate::message::{ShareAttempt, ShareAttempted, TaskAnswer};
-use crate::rounds::detach_short;
 use bytes::Bytes;
 use ringlog_api::Fetched;
 use ringlog_base::{Offset, Origin, ReplyTo, TopicPartition};
 use ringlog_io::TimeSlice;
+use ringlog_shard_context::message::{ShareAttempt, ShareAttempted, TaskAnswer};
+use ringlog_shard_context::rounds::detach_short;
 use ringlog_share::acknowledgement::Acknowledgements;
 use ringlog_share::call::{Refresh, ShareMember, ShareOpReply, ShareReply};
 use ringlog_share::{Acquisition, MemberKey, Refusal, SharePartition};

@@ -1,11 +1,11 @@
 //! Puts a member's records into its response: whole batches where it has most of their records, and otherwise only its own.
 
 use super::hosted::Hosted;
-use crate::log_access::ShareRead;
 use bytes::Bytes;
 use ringlog_base::Offset;
 use ringlog_base::job::RunningJob;
 use ringlog_io::resize_work_memory;
+use ringlog_shard_context::log_access::ShareRead;
 use ringlog_share::{Acquired, BatchSpan, SplitEntry, SplitJob};
 use ringlog_wire::batch::window_bytes;
 use std::collections::BTreeMap;

@@ -1,9 +1,9 @@
 //! What operators see of a share partition. Nothing here decides about records.
 
 use super::hosted::{Hosted, NO_COORDINATOR};
-use crate::log_access::LogUsage;
 use ringlog_base::Offset;
 use ringlog_metrics::shares::{LetterProblem, ShareCounts, ShareProgress, ShareStatus};
+use ringlog_shard_context::log_access::LogUsage;
 use ringlog_share::Refusal;
 use ringlog_share::call::{Refresh, ShareReply};
 use ringlog_wire::generated::describe_share_group_offsets_response::ShareDetails;

@@ -1,7 +1,7 @@
 //! The tail cache. It keeps the journal's entries in memory until the budget of the shard is used up, and then evicts
 //! the oldest.
 //!
-//! The cache grows as records arrive, as far as the shard has had time to touch new pages (`Files::has_spare_memory`).
+//! The cache grows as records arrive, as far as the shard has had time to touch new pages (`FileSystem::has_spare_memory`).
 //!
 //! Ranges that were read from a file start on probation, and may use only a small part of the budget. So a single
 //! reader of old records neither evicts the tails of other partitions nor uses more memory than it needs. A range that

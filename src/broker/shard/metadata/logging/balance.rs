@@ -1,11 +1,11 @@
 //! The active controller's log lines about the replicas that it moves automatically.
 
 use super::LogLine;
-use crate::log_format::PartitionList;
 use ringlog_cluster::{BalanceStep, ShortageKind};
+use ringlog_shard_context::log_format::PartitionList;
 
 /// Describes the next partitions whose replicas move, and why.
-pub(in crate::metadata) fn balance_step(step: &BalanceStep) -> LogLine {
+pub(crate) fn balance_step(step: &BalanceStep) -> LogLine {
     let mut partitions = PartitionList::default();
     step.moves.iter().for_each(|moved| partitions.add(&moved.topic, moved.partition));
     let why = step.shortage.map_or_else(

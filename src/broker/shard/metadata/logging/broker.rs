@@ -1,10 +1,10 @@
 //! A broker's log messages about its own state, and about the followers of the partitions that it leads.
 
 use super::LogLine;
-use crate::log_format::{HumanDuration, PartitionList};
-use crate::message::{ChangeScope, FollowerMove};
 use ringlog_base::{NodeId, PartitionIndex, TopicPartition};
 use ringlog_cluster::{ClusterState, PartitionEntry, Topic};
+use ringlog_shard_context::log_format::{HumanDuration, PartitionList};
+use ringlog_shard_context::message::{ChangeScope, FollowerMove};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Produces the log messages about this broker and its followers.
 #[derive(Debug)]
-pub(in crate::metadata) struct BrokerLogger {
+pub(crate) struct BrokerLogger {
     id: NodeId,
     in_service: bool,
     /// When other brokers took over this broker's partitions although it is running.
@@ -46,7 +46,7 @@ struct Rejection {
 }
 
 impl BrokerLogger {
-    pub(in crate::metadata) fn new(id: NodeId) -> Self {
+    pub(crate) fn new(id: NodeId) -> Self {
         BrokerLogger {
             id,
             in_service: false,
@@ -59,7 +59,7 @@ impl BrokerLogger {
 
     /// Records whether this broker is in service after a metadata change. `stops` means that the broker itself is
     /// shutting down.
-    pub(in crate::metadata) fn observe_standing(
+    pub(crate) fn observe_standing(
         &mut self,
         now: Duration,
         in_service: bool,
@@ -79,12 +79,7 @@ impl BrokerLogger {
     }
 
     /// Records the ISR changes that leaders on this broker have made.
-    pub(in crate::metadata) fn observe_followers(
-        &mut self,
-        now: Duration,
-        state: &ClusterState,
-        moves: &[FollowerMove],
-    ) {
+    pub(crate) fn observe_followers(&mut self, now: Duration, state: &ClusterState, moves: &[FollowerMove]) {
         for FollowerMove { partition, follower, lag } in moves {
             let Some(topic) = state.topic_by_id(partition.topic) else { continue };
             let summed = self.followers.entry(*follower).or_default();
@@ -102,7 +97,7 @@ impl BrokerLogger {
 
     /// Notes which of the changed partitions reject writes with acks=all. Returns log lines about the partitions that
     /// accept writes again.
-    pub(in crate::metadata) fn observe_partitions(
+    pub(crate) fn observe_partitions(
         &mut self,
         now: Duration,
         state: &ClusterState,
@@ -137,7 +132,7 @@ impl BrokerLogger {
     }
 
     /// Returns log messages about conditions that have lasted long enough to report. Call this about once per second.
-    pub(in crate::metadata) fn tick(&mut self, now: Duration, state: &ClusterState) -> Vec<LogLine> {
+    pub(crate) fn tick(&mut self, now: Duration, state: &ClusterState) -> Vec<LogLine> {
         let mut lines = self.describe_followers(now);
         self.rejecting.retain(|key, _| state.partition(*key).is_some());
         let mut rejecting = PartitionList::default();

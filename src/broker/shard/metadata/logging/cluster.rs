@@ -2,10 +2,10 @@
 //! leaders move.
 
 use super::{LogLine, list};
-use crate::log_format::{HumanDuration, PartitionList};
 use ringlog_base::{NodeId, TopicPartition};
 use ringlog_cluster::{ClusterState, FenceReason, MetadataRecord, NO_LEADER, PartitionEntry};
 use ringlog_metrics::condition::DemotionReason;
+use ringlog_shard_context::log_format::{HumanDuration, PartitionList};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ impl Standing {
 
 /// The part of the earlier metadata that is needed to describe a change.
 #[derive(Debug, Default)]
-pub(in crate::metadata) struct EarlierState {
+pub(crate) struct EarlierState {
     brokers: BTreeMap<NodeId, Standing>,
     /// For each broker whose settings have changed, whether it was in maintenance before, and whether it was demoted.
     maintenance: BTreeMap<NodeId, bool>,
@@ -42,7 +42,7 @@ pub(in crate::metadata) struct EarlierState {
 
 impl EarlierState {
     /// Saves the state that a record overwrites. Call this before the record is applied.
-    pub(in crate::metadata) fn note(&mut self, state: &ClusterState, record: &MetadataRecord) {
+    pub(crate) fn note(&mut self, state: &ClusterState, record: &MetadataRecord) {
         if let Some(id) = record.broker() {
             self.brokers.entry(id).or_insert_with(|| Standing::of(state, id));
         }
@@ -129,7 +129,7 @@ impl Moves {
 }
 
 /// Builds the message that tells operators which node is the active controller, and so logs the cluster's events.
-pub(in crate::metadata) fn other_controller(id: NodeId, term: u64) -> LogLine {
+pub(crate) fn other_controller(id: NodeId, term: u64) -> LogLine {
     let text =
         format!("node {id} is the active controller (term {term}); its log has what happens in the cluster");
     LogLine::info("controller", text)
@@ -137,7 +137,7 @@ pub(in crate::metadata) fn other_controller(id: NodeId, term: u64) -> LogLine {
 
 /// Describes what happens in the cluster while this node is the active controller.
 #[derive(Debug, Default)]
-pub(in crate::metadata) struct ClusterLogger {
+pub(crate) struct ClusterLogger {
     /// Whether the whole cluster is starting. If so, brokers that are missing aren't reported as failed.
     is_start: bool,
     /// When each broker went out of service; `None` if that happened before this node became the active controller.
@@ -147,7 +147,7 @@ pub(in crate::metadata) struct ClusterLogger {
 impl ClusterLogger {
     /// Creates the logger when this node becomes the active controller. Also returns a message that summarizes the
     /// cluster's state.
-    pub(in crate::metadata) fn begin(state: &ClusterState, term: u64, is_start: bool) -> (Self, LogLine) {
+    pub(crate) fn begin(state: &ClusterState, term: u64, is_start: bool) -> (Self, LogLine) {
         let mut text = format!("this node is the active controller (term {term})");
         let (active, missing): (Vec<_>, Vec<_>) =
             state.brokers().map(|(id, _)| id).partition(|id| state.is_active(*id));
@@ -168,7 +168,7 @@ impl ClusterLogger {
     }
 
     /// Describes a change. `reason` is why the active controller has fenced a broker.
-    pub(in crate::metadata) fn describe(
+    pub(crate) fn describe(
         &mut self,
         now: Duration,
         earlier: &EarlierState,

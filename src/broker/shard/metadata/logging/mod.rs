@@ -22,8 +22,8 @@ pub(super) use broker::BrokerLogger;
 pub(super) use cluster::{ClusterLogger, EarlierState, other_controller};
 pub(super) use waits::{Obstacle, WaitLogger};
 
-use crate::node::NodeContext;
 use ringlog_base::NodeId;
+use ringlog_shard_context::node::NodeContext;
 
 /// One log message.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,8 +1,8 @@
 //! A node's log messages about what it waits for: an active controller, or its registration.
 
 use super::{LogLine, list};
-use crate::log_format::HumanDuration;
 use ringlog_base::NodeId;
+use ringlog_shard_context::log_format::HumanDuration;
 use std::time::Duration;
 
 /// Time after which a wait is reported. Elections and restarts take less.
@@ -13,7 +13,7 @@ const REPEAT_MAX: Duration = Duration::from_secs(600);
 
 /// What keeps a node from taking part in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::metadata) enum Obstacle {
+pub(crate) enum Obstacle {
     /// There is no active controller, or this node can't reach it.
     NoController {
         voters: Vec<NodeId>,
@@ -26,7 +26,7 @@ pub(in crate::metadata) enum Obstacle {
 
 /// Produces the log messages about what this node waits for.
 #[derive(Debug, Default)]
-pub(in crate::metadata) struct WaitLogger {
+pub(crate) struct WaitLogger {
     /// The node has taken part in the cluster since its process started.
     has_joined: bool,
     wait: Option<Wait>,
@@ -43,11 +43,7 @@ struct Wait {
 
 impl WaitLogger {
     /// Records what the node currently waits for. Call this about once per second.
-    pub(in crate::metadata) fn observe(
-        &mut self,
-        now: Duration,
-        obstacle: Option<Obstacle>,
-    ) -> Option<LogLine> {
+    pub(crate) fn observe(&mut self, now: Duration, obstacle: Option<Obstacle>) -> Option<LogLine> {
         let Some(obstacle) = obstacle else {
             let had_joined = std::mem::replace(&mut self.has_joined, true);
             let wait = self.wait.take().filter(|wait| wait.pause > Duration::ZERO)?;

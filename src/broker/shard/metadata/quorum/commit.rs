@@ -1,12 +1,12 @@
 //! Applies committed entries and snapshots, has them published to the shards, and answers their commands.
 
 use super::{MetadataQuorum, Proposer, State, decode_records};
-use crate::outbox::Outbox;
 use bytes::Bytes;
 use ringlog_base::ShardId;
 use ringlog_cluster::{ClusterState, CommandOutcome, MetadataRecord, VersionRange};
 use ringlog_peer::ProposeReply;
 use ringlog_quorum::LogEntry;
+use ringlog_shard_context::outbox::Outbox;
 use ringlog_wire::DecodeError;
 
 /// The outcomes of some commands, and their sender.
@@ -82,7 +82,7 @@ impl MetadataQuorum {
     }
 
     /// Sends the whole metadata to every shard.
-    pub(in crate::metadata) fn install_everywhere(&self, out: &mut Outbox) {
+    pub(crate) fn install_everywhere(&self, out: &mut Outbox) {
         let mut state = self.state.borrow_mut();
         if let Some((index, data)) = state.committed() {
             state.publisher.install(self.node.every_shard(), index, &data, out);
@@ -90,13 +90,7 @@ impl MetadataQuorum {
     }
 
     /// Notes that the replicas of a shard have applied the metadata up to an entry.
-    pub(in crate::metadata) fn shard_applied(
-        &self,
-        shard: ShardId,
-        index: u64,
-        records: u64,
-        out: &mut Outbox,
-    ) {
+    pub(crate) fn shard_applied(&self, shard: ShardId, index: u64, records: u64, out: &mut Outbox) {
         let state = &mut *self.state.borrow_mut();
         state.publisher.note_applied(shard, index, records);
         self.signals.applied.notify();
@@ -104,13 +98,13 @@ impl MetadataQuorum {
     }
 
     /// Waits until all shards have applied an entry.
-    pub(in crate::metadata) async fn wait_until_applied(&self, index: u64) {
+    pub(crate) async fn wait_until_applied(&self, index: u64) {
         let applied = || self.state.borrow().publisher.applied_index(self.index());
         self.signals.applied.until(|| applied() >= index).await;
     }
 
     /// The number of metadata records that all shards have applied.
-    pub(in crate::metadata) fn records_applied(&self) -> u64 {
+    pub(crate) fn records_applied(&self) -> u64 {
         self.state.borrow().publisher.records_applied()
     }
 

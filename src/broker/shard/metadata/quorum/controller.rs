@@ -4,8 +4,7 @@
 use super::commit::Decision;
 use super::voter_changes::VoterChange;
 use super::{MetadataQuorum, Proposal, Proposer, State, encode_records};
-use crate::metadata::logging::{self, ClusterLogger, EarlierState, LogLine};
-use crate::outbox::Outbox;
+use crate::logging::{self, ClusterLogger, EarlierState, LogLine};
 use futures_lite::future::or;
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
 use ringlog_base::{ErrorCode, NodeId, Origin};
@@ -16,6 +15,7 @@ use ringlog_cluster::{
 use ringlog_conf::AUTO_BALANCE_KEY;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_quorum::{ProposalResult, QuorumInput, QuorumRole};
+use ringlog_shard_context::outbox::Outbox;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
@@ -81,7 +81,7 @@ impl Proposal {
 
 impl MetadataQuorum {
     /// Queues commands of a task of this node.
-    pub(in crate::metadata) fn propose(&self, from: Origin, commands: Vec<Command>) {
+    pub(crate) fn propose(&self, from: Origin, commands: Vec<Command>) {
         self.queue_proposal(Proposer::Shard(from), commands);
     }
 

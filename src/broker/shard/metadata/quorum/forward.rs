@@ -3,12 +3,12 @@
 
 use super::controller::reject_proposal;
 use super::{MetadataQuorum, Proposer};
-use crate::message::PeerLane;
 use futures_lite::future::or;
 use ringlog_base::notify::OneShot;
 use ringlog_base::{ErrorCode, NodeId, Origin};
 use ringlog_cluster::{Command, CommandOutcome, Heartbeat, HeartbeatReply};
 use ringlog_peer::{PeerReply, PeerRequest, ProposeReply};
+use ringlog_shard_context::message::PeerLane;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -60,7 +60,7 @@ impl MetadataQuorum {
 
     /// Sends a broker's heartbeat to the active controller. `None` if it wasn't reached, or if the reply `is_overtaken`
     /// by the reply to a later heartbeat.
-    pub(in crate::metadata) async fn send_heartbeat(
+    pub(crate) async fn send_heartbeat(
         &self,
         heartbeat: Heartbeat,
         is_overtaken: impl Fn() -> bool,
@@ -87,13 +87,13 @@ impl MetadataQuorum {
 
     /// Waits until commands can be sent. A voter waits until there is an active controller. Other nodes can send
     /// commands to any voter at once.
-    pub(in crate::metadata) async fn wait_for_controller(&self) {
+    pub(crate) async fn wait_for_controller(&self) {
         let is_known = || self.is_active_controller() || self.locator.active().is_some();
         self.signals.role.until(|| !self.votes() || is_known()).await;
     }
 
     /// Whether other nodes report this node's ID as the active controller, although this process isn't it.
-    pub(in crate::metadata) fn is_controller_elsewhere(&self) -> bool {
+    pub(crate) fn is_controller_elsewhere(&self) -> bool {
         !self.is_active_controller() && self.locator.active() == Some(self.node.id())
     }
 
@@ -112,14 +112,14 @@ impl MetadataQuorum {
     }
 
     /// Waits for a while, or until the quorum has another leader or term.
-    pub(in crate::metadata) async fn wait_for_role_change(&self, pause: Duration) {
+    pub(crate) async fn wait_for_role_change(&self, pause: Duration) {
         let role = self.role();
         let changed = self.signals.role.until(|| self.role() != role);
         or(self.node.world().sleep(pause), changed).await;
     }
 
     /// Answers another node's request that concerns the metadata.
-    pub(in crate::metadata) async fn answer_peer(self: Rc<Self>, from: Origin, request: PeerRequest) {
+    pub(crate) async fn answer_peer(self: Rc<Self>, from: Origin, request: PeerRequest) {
         let reply = self.reply_to(request).await;
         self.node.with_outbox(|out| out.answer(from, reply));
     }

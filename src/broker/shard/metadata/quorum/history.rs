@@ -5,14 +5,14 @@
 //! it would accept the empty metadata of a new quorum, and delete all its partitions.
 
 use super::MetadataQuorum;
-use crate::message::ShardMessage;
-use crate::node::NodeContext;
-use crate::outbox::Outbox;
 use ringlog_base::NodeId;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_cluster::HistoryId;
 use ringlog_io::{IoError, WriteBuf};
 use ringlog_quorum::extend_crc;
+use ringlog_shard_context::message::ShardMessage;
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_context::outbox::Outbox;
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -2,12 +2,12 @@
 //! nodes.
 
 use super::{MetadataQuorum, encode_entry};
-use crate::message::PeerLane;
 use futures_lite::future::or;
 use ringlog_base::NodeId;
 use ringlog_base::limits::METADATA_FETCH_BYTES_MAX;
 use ringlog_peer::{MetadataEntries, NotController, PeerReply, PeerRequest};
 use ringlog_quorum::LogEntry;
+use ringlog_shard_context::message::PeerLane;
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -1,10 +1,10 @@
 //! Keeps track of which node is the active controller, and tells the shards.
 
-use crate::message::ToMetadata;
-use crate::node::NodeContext;
-use crate::outbox::Outbox;
 use ringlog_base::NodeId;
 use ringlog_peer::NotController;
+use ringlog_shard_context::message::ToMetadata;
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_context::outbox::Outbox;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;

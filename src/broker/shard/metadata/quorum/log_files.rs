@@ -2,12 +2,12 @@
 //! advance. The whole log is rewritten from time to time. There are two files with the same content, so that damage to
 //! one loses nothing (`quorum::read_copies`); `log_check` reads them.
 
-use crate::node::NodeContext;
 use bytes::Bytes;
 use ringlog_base::join_all;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::{File, IoError, WriteBuf};
 use ringlog_quorum::{LogWrite, extend_crc};
+use ringlog_shard_context::node::NodeContext;
 use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::rc::Rc;

@@ -3,9 +3,9 @@
 
 use super::log_files::{LOG_FILES, MetadataLog};
 use super::{MetadataQuorum, State};
-use crate::outbox::Outbox;
 use bytes::Bytes;
 use ringlog_quorum::QuorumInput;
+use ringlog_shard_context::outbox::Outbox;
 use std::rc::Rc;
 use std::time::Duration;
 

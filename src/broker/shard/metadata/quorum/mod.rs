@@ -40,8 +40,6 @@ mod voter;
 mod voter_changes;
 
 use super::health::Health;
-use crate::node::NodeContext;
-use crate::outbox::Outbox;
 use bytes::Bytes;
 use controller::Controller;
 use locator::ControllerLocator;
@@ -51,6 +49,8 @@ use ringlog_base::{NodeId, Origin};
 use ringlog_cluster::{ClusterState, Command, MetadataRecord};
 use ringlog_peer::{NotController, ProposeReply};
 use ringlog_quorum::{LogEntry, QuorumRole};
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_context::outbox::Outbox;
 use ringlog_wire::{DecodeError, Reader, Writer};
 use std::cell::RefCell;
 use std::rc::Rc;

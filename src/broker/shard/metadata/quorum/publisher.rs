@@ -1,10 +1,10 @@
 //! Sends the committed metadata to every shard, and answers a command once every shard has applied its entry.
 
-use crate::message::ToMetadata;
-use crate::outbox::Outbox;
 use bytes::Bytes;
 use ringlog_base::{Origin, ShardId};
 use ringlog_cluster::{CommandOutcome, MetadataRecord};
+use ringlog_shard_context::message::ToMetadata;
+use ringlog_shard_context::outbox::Outbox;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Describes the state of the quorum, for DescribeQuorum and for log messages.
 
 use super::{MetadataQuorum, State};
-use crate::metadata::logging::Obstacle;
+use crate::logging::Obstacle;
 use ringlog_base::NodeId;
 use ringlog_cluster::{QuorumInfo, QuorumReplicaInfo};
 use ringlog_quorum::{MemberStatus, QuorumMember};
@@ -13,7 +13,7 @@ const SILENCE: Duration = Duration::from_secs(3);
 
 impl MetadataQuorum {
     /// The voters that this node waits for, if it knows no active controller.
-    pub(in crate::metadata) fn obstacle(&self, now: Duration) -> Option<Obstacle> {
+    pub(crate) fn obstacle(&self, now: Duration) -> Option<Obstacle> {
         let silence = SILENCE.max(self.node.conf().cluster.election_timeout * 3);
         let wall_ms = self.node.world().wall_ms();
         let state = self.state.borrow();

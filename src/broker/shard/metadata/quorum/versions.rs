@@ -2,7 +2,7 @@
 //! (`docs/adr/0028-upgrades.md`).
 
 use super::{MetadataQuorum, Proposal, Proposer, State};
-use crate::metadata::random_id;
+use crate::random_id;
 use ringlog_base::{ErrorCode, NodeId};
 use ringlog_cluster::{ClusterState, Command, CommandError, HistoryId, MetadataVersion, VersionRange};
 use ringlog_peer::NodeProfile;
@@ -74,7 +74,7 @@ impl NodeProfiles {
 impl MetadataQuorum {
     /// Stores another node's profile. A node that restarts with another version reconnects, so the last profile always
     /// describes its running process.
-    pub(in crate::metadata) fn take_profile(&self, node: NodeId, profile: NodeProfile) {
+    pub(crate) fn take_profile(&self, node: NodeId, profile: NodeProfile) {
         let version = {
             let mut state = self.state.borrow_mut();
             state.profiles.insert(node, profile);

@@ -3,9 +3,7 @@
 
 use super::log_files::MetadataLog;
 use super::{MetadataQuorum, State, decode_records};
-use crate::message::PeerLane;
-use crate::metadata::voter_address;
-use crate::outbox::Outbox;
+use crate::voter_address;
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_base::NodeId;
@@ -16,6 +14,8 @@ use ringlog_peer::PeerRequest;
 use ringlog_quorum::{
     LogContent, LogWrite, QuorumConf, QuorumEffects, QuorumInput, QuorumMembers, QuorumNode,
 };
+use ringlog_shard_context::message::PeerLane;
+use ringlog_shard_context::outbox::Outbox;
 use ringlog_wire::Str;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -65,7 +65,7 @@ struct Stepped {
 
 impl MetadataQuorum {
     /// The address at which other nodes reach a member, if this node's log or the metadata has it.
-    pub(in crate::metadata) fn address_of(&self, id: NodeId) -> Option<Str> {
+    pub(crate) fn address_of(&self, id: NodeId) -> Option<Str> {
         let state = self.state.borrow();
         let known = state.voter.as_ref().and_then(|voter| voter.machine.address_of(id));
         known.or_else(|| voter_address(&state.cluster, id))
@@ -200,13 +200,13 @@ impl MetadataQuorum {
         !self.votes() || is_cut_off && !self.is_active_controller()
     }
 
-    pub(in crate::metadata) fn set_port_closed(&self, is_closed: bool) {
+    pub(crate) fn set_port_closed(&self, is_closed: bool) {
         self.health.is_port_closed.set(is_closed);
         self.review_source();
     }
 
     /// Must be called when `learns_from_others` may have become true.
-    pub(in crate::metadata) fn review_source(&self) {
+    pub(crate) fn review_source(&self) {
         self.signals.role.notify();
     }
 
@@ -223,12 +223,7 @@ impl MetadataQuorum {
     }
 
     /// Feeds messages of another node to the state machine.
-    pub(in crate::metadata) fn take_raft(
-        self: &Rc<Self>,
-        from: NodeId,
-        messages: Vec<Bytes>,
-        out: &mut Outbox,
-    ) {
+    pub(crate) fn take_raft(self: &Rc<Self>, from: NodeId, messages: Vec<Bytes>, out: &mut Outbox) {
         if self.state.borrow().profiles.is_foreign(from, self.node.history()) {
             return;
         }
@@ -240,7 +235,7 @@ impl MetadataQuorum {
 
     /// The connection to another node broke. If that node leads the quorum, it may have failed. A follower that has
     /// nothing to send would otherwise notice that only at the election timeout.
-    pub(in crate::metadata) fn peer_lost(self: &Rc<Self>, node: NodeId, out: &mut Outbox) {
+    pub(crate) fn peer_lost(self: &Rc<Self>, node: NodeId, out: &mut Outbox) {
         self.step(QuorumInput::Unreachable(node), out);
     }
 

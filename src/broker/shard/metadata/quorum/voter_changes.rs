@@ -2,13 +2,13 @@
 //! complete.
 
 use super::{MetadataQuorum, Proposal, Proposer, State};
-use crate::outbox::Outbox;
 use ringlog_base::limits::VOTERS_MAX;
 use ringlog_base::{ErrorCode, NodeId};
 use ringlog_cluster::{Command, CommandError, CommandOutcome, MetadataRecord, VoterEntry};
 use ringlog_quorum::{
     MembershipChange, MembershipChangeError, MembershipChangeResult, QuorumInput, QuorumMember, QuorumMembers,
 };
+use ringlog_shard_context::outbox::Outbox;
 use std::rc::Rc;
 
 /// A change in progress, and the request that waits for it.

@@ -1,0 +1,368 @@
+//! The context that all parts of a shard share: its runtime, the configuration, the metadata, and the way to other
+//! parts, shards and nodes.
+
+use super::FIRST_SHARD;
+use super::ShardSetup;
+use super::mesh::BufferedMesh;
+use super::message::ShardMessage;
+use super::outbox::{Messages, Outbox};
+use super::tasks::PendingAnswers;
+use super::view::MetadataView;
+
+use futures_lite::future::or;
+use ringlog_api::NodeInfo;
+use ringlog_base::memory::{Pool, PoolKind};
+use ringlog_base::notify::Notify;
+use ringlog_base::{BrokerEpoch, NodeId, Now, ShardId, TopicPartition};
+use ringlog_cluster::{ClusterState, HistoryId, VersionRange};
+use ringlog_conf::{BrokerConf, EffectiveConf};
+use ringlog_io::World;
+use ringlog_metrics::incidents::{Incident, IncidentKey, IncidentKind, Incidents, Pause};
+use ringlog_metrics::{LogLimiter, NodeMetrics, RequestHistograms, RuntimeMetrics, ShardMetrics};
+use ringlog_peer::NodeProfile;
+use ringlog_security::peers::PeerSecrets;
+use ringlog_security::sasl::TokenVerifier;
+use ringlog_storage::{Reserve, SharedDisk};
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Maximum number of outbox buffers that are kept for reuse.
+const BUFFERS_MAX: usize = 8;
+/// A buffer for more messages than this isn't kept.
+const BUFFER_MESSAGES_MAX: usize = 256;
+
+/// Delivers messages to the parts of a shard and to other shards.
+pub trait Route {
+    fn route(&self, out: Outbox);
+}
+
+/// The stages of a shard's life, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub enum ShardStage {
+    /// Metadata and logs are being recovered.
+    #[default]
+    Starting,
+    /// Clients are served.
+    Serving,
+    /// No new requests are read. Requests in progress still get their responses.
+    Draining,
+    /// Everything is durable and closed.
+    Closed,
+}
+
+/// The context of one shard.
+pub struct NodeContext {
+    setup: ShardSetup,
+    view: Rc<MetadataView>,
+    reserve: Rc<Reserve>,
+
+    mesh: BufferedMesh,
+    router: OnceCell<Weak<dyn Route>>,
+    /// Empty buffers for outboxes.
+    buffers: RefCell<Vec<Messages>>,
+    pending_answers: PendingAnswers,
+    /// The epoch under which this process is registered.
+    broker_epoch: Cell<Option<BrokerEpoch>>,
+    /// The history ID of this node's metadata. A shard receives the ID before the metadata.
+    history: Cell<Option<HistoryId>>,
+    /// Limits log lines that clients can cause, by kind.
+    logged: RefCell<BTreeMap<&'static str, LogLimiter>>,
+    incidents: RefCell<Incidents>,
+    stage: Cell<ShardStage>,
+    /// Shards whose clients send no more requests.
+    drained: RefCell<BTreeSet<ShardId>>,
+    /// Notified when `stage` or `drained` change.
+    lifecycle: Notify,
+}
+
+impl NodeContext {
+    pub fn new(setup: ShardSetup, view: Rc<MetadataView>) -> Rc<Self> {
+        Rc::new(NodeContext {
+            mesh: BufferedMesh::new(setup.mesh.clone()),
+
+            reserve: Reserve::new(setup.world.clone(), &setup.data_dir, setup.conf.journal_bytes),
+            setup,
+            view,
+            router: OnceCell::new(),
+            buffers: RefCell::default(),
+            pending_answers: PendingAnswers::default(),
+            broker_epoch: Cell::default(),
+            history: Cell::default(),
+            logged: RefCell::default(),
+            incidents: RefCell::default(),
+            stage: Cell::default(),
+            drained: RefCell::default(),
+            lifecycle: Notify::default(),
+        })
+    }
+
+    /// Sets the router that delivers messages. Called once.
+    pub fn set_router(&self, router: Weak<dyn Route>) {
+        assert!(self.router.set(router).is_ok(), "a shard has one router");
+    }
+
+    /// Delivers the messages of a task. The caller must hold no borrow of a `RefCell`.
+    pub fn route(&self, out: Outbox) {
+        if out.is_empty() {
+            self.reuse(out.into_messages());
+        } else if let Some(router) = self.router.get().and_then(Weak::upgrade) {
+            router.route(out);
+        }
+    }
+
+    pub fn outbox(&self) -> Outbox {
+        Outbox::new(self.shard_id(), self.buffers.borrow_mut().pop().unwrap_or_default())
+    }
+
+    /// Does a task's work that sends messages, and delivers them. The caller must hold no borrow of a `RefCell`.
+    pub fn with_outbox<T>(&self, work: impl FnOnce(&mut Outbox) -> T) -> T {
+        let mut out = self.outbox();
+        let result = work(&mut out);
+        self.route(out);
+        result
+    }
+
+    /// Keeps an outbox's buffer for reuse, because every request needs several outboxes.
+    pub fn reuse(&self, mut buffer: Messages) {
+        let mut buffers = self.buffers.borrow_mut();
+        if buffers.len() < BUFFERS_MAX && buffer.capacity() <= BUFFER_MESSAGES_MAX {
+            buffer.clear();
+            buffers.push(buffer);
+        }
+    }
+
+    pub fn mesh(&self) -> &BufferedMesh {
+        &self.mesh
+    }
+
+    pub fn send(&self, to: ShardId, message: ShardMessage) {
+        self.mesh.send(to, message);
+    }
+
+    pub fn pending_answers(&self) -> &PendingAnswers {
+        &self.pending_answers
+    }
+
+    pub fn world(&self) -> &World {
+        &self.setup.world
+    }
+
+    pub fn conf(&self) -> &BrokerConf {
+        &self.setup.conf
+    }
+
+    /// The secrets by which the nodes of the cluster recognise each other, if they have any.
+    pub fn peer_secrets(&self) -> Option<&PeerSecrets> {
+        self.setup.peer_secrets.as_deref()
+    }
+
+    /// Verifies the bearer tokens of a listener's clients; `None` if the listener doesn't accept any.
+    pub fn token_verifier(&self, listener: &str) -> Option<Arc<TokenVerifier>> {
+        self.setup.token_verifiers.get(listener).map(|verifier| verifier.load_full())
+    }
+
+    /// What this broker reports to clients about itself.
+    pub fn info(&self) -> &NodeInfo {
+        &self.setup.node
+    }
+
+    pub fn data_dir(&self) -> &Path {
+        &self.setup.data_dir
+    }
+
+    pub fn cluster_id(&self) -> &str {
+        &self.setup.cluster_id
+    }
+
+    /// The broker epoch of the previous process, if that stopped cleanly.
+    pub fn clean_epoch(&self) -> Option<BrokerEpoch> {
+        self.setup.clean_epoch
+    }
+
+    /// The cluster's metadata.
+    pub fn view(&self) -> &Rc<MetadataView> {
+        &self.view
+    }
+
+    /// The voters of the metadata quorum. The metadata may lack them, and the configuration counts in that case.
+    pub fn voters(&self) -> Vec<NodeId> {
+        match self.view.read().voters() {
+            [] => self.conf().cluster.voters.iter().map(|voter| voter.id).collect(),
+            voters => voters.iter().map(|voter| voter.id).collect(),
+        }
+    }
+
+    /// The disk space that is reserved for operations which free space.
+    pub fn reserve(&self) -> &Rc<Reserve> {
+        &self.reserve
+    }
+
+    /// What the shards know about each other's use of the disk.
+    pub fn disk(&self) -> &SharedDisk {
+        &self.setup.disk
+    }
+
+    pub fn pool(&self, kind: PoolKind) -> &Arc<Pool> {
+        self.setup.pools.of(kind)
+    }
+
+    pub fn runtime_metrics(&self) -> &RuntimeMetrics {
+        &self.setup.tables.runtime
+    }
+
+    pub fn metrics(&self) -> &Arc<ShardMetrics> {
+        &self.setup.tables.shard
+    }
+
+    /// Metrics of the whole node.
+    pub fn node_metrics(&self) -> &NodeMetrics {
+        &self.setup.tables.node
+    }
+
+    /// How long the stages of requests take.
+    pub fn stages(&self) -> &RequestHistograms {
+        &self.setup.tables.stages
+    }
+
+    pub fn id(&self) -> NodeId {
+        NodeId(self.setup.node.id)
+    }
+
+    /// The epoch under which this process is registered. The metadata has a later epoch if another process has taken
+    /// over this node's ID. Other nodes then reject this process's requests.
+    pub fn broker_epoch(&self) -> Option<BrokerEpoch> {
+        self.broker_epoch.get()
+    }
+
+    pub fn set_broker_epoch(&self, epoch: BrokerEpoch) {
+        self.broker_epoch.set(Some(epoch));
+    }
+
+    pub fn history(&self) -> Option<HistoryId> {
+        self.history.get()
+    }
+
+    pub fn set_history(&self, history: HistoryId) {
+        self.history.set(Some(history));
+    }
+
+    /// The profile that this node sends to other nodes in the connection handshake.
+    pub fn profile(&self) -> NodeProfile {
+        NodeProfile {
+            versions: VersionRange::THIS_BUILD,
+            history: self.history(),
+            has_share_coordinator: true,
+        }
+    }
+
+    /// The settings of this broker that are in effect.
+    pub fn settings<'a>(&'a self, cluster: &'a ClusterState) -> EffectiveConf<'a> {
+        EffectiveConf {
+            startup: self.conf(),
+            all_brokers: cluster.broker_configs(),
+            this_broker: cluster.node_configs(self.id()),
+        }
+    }
+
+    pub fn shard_id(&self) -> ShardId {
+        self.mesh.shard_id()
+    }
+
+    pub fn is_first(&self) -> bool {
+        self.shard_id() == FIRST_SHARD
+    }
+
+    pub fn shards(&self) -> u16 {
+        self.mesh.shards()
+    }
+
+    pub fn every_shard(&self) -> impl Iterator<Item = ShardId> + use<> {
+        (0..self.shards()).map(ShardId)
+    }
+
+    pub fn now(&self) -> Now {
+        let mono_ms = u64::try_from(self.world().mono().as_millis()).unwrap_or(u64::MAX);
+        Now { mono_ms, wall_ms: self.world().wall_ms() }
+    }
+
+    /// Waits for an event, at most for `timeout`. Returns whether it happened.
+    pub async fn within(&self, timeout: Duration, event: impl Future<Output = ()>) -> bool {
+        let happened = async {
+            event.await;
+            true
+        };
+        let late = async {
+            self.world().sleep(timeout).await;
+            false
+        };
+        or(happened, late).await
+    }
+
+    /// The name of a partition for log messages, such as `orders-3`. Operators don't know topic IDs.
+    pub fn name_of(&self, key: TopicPartition) -> String {
+        self.view().read().partition_name(key)
+    }
+
+    /// Whether a log line of this kind may be written now. If so, returns the number of lines that were suppressed
+    /// since the last line. Each kind has its own limit, so that a frequent harmless line can't suppress an important
+    /// line.
+    pub fn may_log(&self, kind: &'static str) -> Option<u64> {
+        self.logged.borrow_mut().entry(kind).or_default().admit(self.world().mono())
+    }
+
+    /// Remembers an event for a diagnosis.
+    pub fn note(&self, kind: IncidentKind, key: IncidentKey<'_>) {
+        self.note_pause(kind, key, Pause::default());
+    }
+
+    /// Remembers a pause that a rate limit has imposed.
+    pub fn note_pause(&self, kind: IncidentKind, key: IncidentKey<'_>, pause: Pause) {
+        self.incidents.borrow_mut().note(self.now().mono_ms, kind, key, pause);
+    }
+
+    pub fn incidents(&self) -> Vec<Incident> {
+        self.incidents.borrow().recent(self.now().mono_ms)
+    }
+
+    /// Waits until every shard has recovered.
+    pub async fn ready(&self) {
+        self.lifecycle.until(|| self.has_started()).await;
+    }
+
+    /// Accepts clients, unless the broker is being stopped already.
+    pub fn begin_serving(&self) {
+        if self.stage.get() == ShardStage::Starting {
+            self.set_stage(ShardStage::Serving);
+        }
+    }
+
+    /// Whether every shard has recovered.
+    pub fn has_started(&self) -> bool {
+        self.stage.get() >= ShardStage::Serving
+    }
+
+    /// Whether the shard reads no more requests.
+    pub fn is_draining(&self) -> bool {
+        self.stage.get() >= ShardStage::Draining
+    }
+
+    pub fn set_stage(&self, stage: ShardStage) {
+        assert!(self.stage.get() <= stage, "a shard doesn't return to an earlier stage");
+        self.stage.set(stage);
+        self.lifecycle.notify();
+    }
+
+    pub fn note_drained(&self, shard: ShardId) {
+        self.drained.borrow_mut().insert(shard);
+        self.lifecycle.notify();
+    }
+
+    /// Waits until the clients of all shards send no more requests.
+    pub async fn all_drained(&self) {
+        self.lifecycle.until(|| self.drained.borrow().len() == usize::from(self.shards())).await;
+    }
+}

@@ -1,0 +1,137 @@
+//! The reads of one fetch on all shards that own its partitions. A fetch reads in rounds, and begins a new round when
+//! there may be more records.
+
+use super::message::{FetchEvent, ReadBudget, ToPartitions};
+use super::operation::by_owner;
+use super::outbox::Outbox;
+use bytes::Bytes;
+use ringlog_base::TopicPartition;
+use ringlog_base::limits::READ_BYTES_MAX;
+use ringlog_replica::call::{ReadOp, ReadReply};
+use ringlog_replica::{Awaited, WaitingFetch};
+
+/// Tracks the read attempts (rounds) of one fetch.
+pub struct FetchRounds {
+    fetch: WaitingFetch,
+    shards: u16,
+    reads: Vec<(TopicPartition, ReadOp)>,
+    /// The replies of the last round, one for each read.
+    replies: Vec<ReadReply>,
+    round: u32,
+    /// The number of shards that haven't replied in this round.
+    missing: usize,
+    /// A partition has more records than this round has read.
+    woken: bool,
+}
+
+/// The state of a fetch after an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RoundState {
+    /// Replies of some shards are missing, or the event belonged to an earlier round.
+    Wait,
+    Complete,
+    /// New records have arrived and no read attempt is in progress, so the fetch should read again.
+    ReadAgain,
+}
+
+impl FetchRounds {
+    pub fn new(fetch: WaitingFetch, shards: u16, reads: Vec<(TopicPartition, ReadOp)>) -> Self {
+        FetchRounds { fetch, shards, reads, replies: Vec::new(), round: 0, missing: 0, woken: false }
+    }
+
+    pub fn reads(&self) -> &[(TopicPartition, ReadOp)] {
+        &self.reads
+    }
+
+    pub fn replies(&self) -> &[ReadReply] {
+        &self.replies
+    }
+
+    pub fn replies_mut(&mut self) -> &mut Vec<ReadReply> {
+        &mut self.replies
+    }
+
+    /// Whether all shards have replied.
+    pub fn is_complete(&self) -> bool {
+        self.missing == 0
+    }
+
+    /// Whether a partition has more records than the last round has read.
+    pub fn is_woken(&self) -> bool {
+        self.woken
+    }
+
+    /// Begins a round. If there is nothing to read, it is complete at once.
+    pub fn begin(&mut self, mut budget: ReadBudget, out: &mut Outbox) {
+        let reads = (0u32..).zip(&self.reads).map(|(index, (key, op))| (index, *key, *op));
+        let by_owner = by_owner(reads, |(_, key, _)| *key, self.shards);
+        self.round += 1;
+        self.woken = false;
+        self.missing = by_owner.len();
+        self.replies.clear();
+        self.replies.resize_with(self.reads.len(), ReadReply::default);
+        let (fetch, round) = (self.fetch, self.round);
+        if fetch.awaited == Awaited::Appended {
+            // The limit is split among the shards, so that a follower with fewer shards than this broker doesn't get
+            // the full limit from each.
+            budget.max_bytes = budget.max_bytes.div_ceil(by_owner.len().max(1));
+        }
+        for (shard, reads) in by_owner {
+            out.send(shard, ToPartitions::Read { fetch, round, budget, reads });
+        }
+    }
+
+    pub fn handle_event(&mut self, event: FetchEvent) -> RoundState {
+        match event {
+            FetchEvent::MoreRecords => {
+                self.woken = true;
+                if self.is_complete() { RoundState::ReadAgain } else { RoundState::Wait }
+            }
+            FetchEvent::Read { round, .. } if round != self.round => RoundState::Wait,
+            FetchEvent::Read { replies, .. } => {
+                for (index, reply) in replies {
+                    self.replies[index as usize] = reply;
+                }
+                self.missing -= 1;
+                if self.is_complete() { RoundState::Complete } else { RoundState::Wait }
+            }
+        }
+    }
+
+    /// Ends the fetch, so that no partition wakes it any more. For a consumer, also tells each partition how many bytes
+    /// were fetched. The console isn't a consumer.
+    pub fn end(&self, is_consumer: bool, out: &mut Outbox) {
+        let consumed = |nth| self.replies.get(nth).filter(|_| is_consumer).map_or(0, ReadReply::bytes);
+        let partitions = self.reads.iter().enumerate().map(|(nth, (key, _))| (*key, consumed(nth)));
+        unwatch(self.fetch, self.shards, partitions, out);
+    }
+
+    /// The reads with the replies of the last round.
+    pub fn parts_mut(&mut self) -> (&[(TopicPartition, ReadOp)], &mut [ReadReply]) {
+        (&self.reads, &mut self.replies)
+    }
+
+    pub fn into_replies(self) -> Vec<ReadReply> {
+        self.replies
+    }
+}
+
+/// Stops partitions from waking a fetch. Each partition comes with the bytes that a consumer gets from it.
+pub fn unwatch(
+    fetch: WaitingFetch,
+    shards: u16,
+    partitions: impl Iterator<Item = (TopicPartition, usize)>,
+    out: &mut Outbox,
+) {
+    for (shard, partitions) in by_owner(partitions, |(key, _)| *key, shards) {
+        out.send(shard, ToPartitions::Unwatch { fetch, partitions });
+    }
+}
+
+/// Copies records that are shorter than one read from the disk. As slices they would keep whole blocks of the log in
+/// memory, which for a fetch of thousands of partitions is a gigabyte.
+pub fn detach_short(records: &mut Vec<Bytes>) {
+    if (1..READ_BYTES_MAX).contains(&records.iter().map(Bytes::len).sum()) {
+        *records = vec![records.concat().into()];
+    }
+}

@@ -1,0 +1,137 @@
+//! Requests of tasks to other parts, to other shards and, through `peers`, to other nodes.
+
+use super::FIRST_SHARD;
+use super::message::{PeerError, PeerLane, ShardMessage, TaskAnswer, ToInterBroker, ToMetadata, ToPeers};
+use super::node::NodeContext;
+use super::operation::TASK_SETS_FROM;
+use ringlog_base::job::{Job, RunningJob};
+use ringlog_base::memory::{PoolKind, WorkMemory};
+use ringlog_base::notify::OneShot;
+use ringlog_base::{Call, NodeId, Origin, ShardId};
+use ringlog_cluster::{Command, CommandError, CommandOutcome, TierCommand};
+use ringlog_io::resize_work_memory;
+use ringlog_peer::{PeerReply, PeerRequest};
+use ringlog_share::call::{ShareReply, ShareRequest};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+
+/// The answers that tasks of this shard wait for, by the number of the request.
+#[derive(Default)]
+pub struct PendingAnswers {
+    last: Cell<u64>,
+    waiting: RefCell<BTreeMap<u64, OneShot<TaskAnswer>>>,
+}
+
+impl PendingAnswers {
+    fn end(&self, number: u64, answer: TaskAnswer) {
+        if let Some(waiting) = self.waiting.borrow_mut().remove(&number) {
+            waiting.send(answer);
+        }
+    }
+}
+
+/// The answer to a message that was sent.
+pub struct PendingAnswer(OneShot<TaskAnswer>);
+
+impl PendingAnswer {
+    pub async fn receive<T: TryFrom<TaskAnswer, Error = TaskAnswer>>(self) -> T {
+        self.0.receive().await.try_into().expect("an answer has the type that its request expects")
+    }
+}
+
+impl NodeContext {
+    /// A return address that this broker has never used before.
+    pub fn unique_origin(&self) -> Origin {
+        let last = &self.pending_answers().last;
+        last.update(|last| last + 1);
+        Origin { shard: self.shard_id(), set: TASK_SETS_FROM + last.get() }
+    }
+
+    /// A return address, and its first answer. The address takes memory until it gets an answer.
+    pub fn expect_answer(&self) -> (Origin, OneShot<TaskAnswer>) {
+        let (from, answer) = (self.unique_origin(), OneShot::default());
+        self.pending_answers().waiting.borrow_mut().insert(from.set, answer.clone());
+        (from, answer)
+    }
+
+    /// Sends a message with a return address, and waits for the answer (`Outbox::answer`).
+    pub async fn ask<T, M>(&self, to: ShardId, message: impl FnOnce(Origin) -> M) -> T
+    where
+        T: TryFrom<TaskAnswer, Error = TaskAnswer>,
+        M: Into<ShardMessage>,
+    {
+        self.ask_now(to, |from| message(from).into()).receive().await
+    }
+
+    /// Like `ask`, but sends the message before the answer is awaited, so that messages keep their order.
+    pub fn ask_now(&self, to: ShardId, message: impl FnOnce(Origin) -> ShardMessage) -> PendingAnswer {
+        let (from, answer) = self.expect_answer();
+        self.with_outbox(|out| out.send(to, message(from)));
+        PendingAnswer(answer)
+    }
+
+    /// Passes an answer to the task that waits for it.
+    pub fn deliver_answer(&self, number: u64, answer: TaskAnswer) {
+        self.pending_answers().end(number, answer);
+    }
+
+    /// Lets the active controller execute commands. Returns their outcomes once all shards of this node have applied
+    /// them.
+    pub async fn command(&self, commands: Vec<Command>) -> Vec<CommandOutcome> {
+        self.ask(FIRST_SHARD, |from| ToMetadata::Propose { from, commands }).await
+    }
+
+    /// # Errors
+    /// The command was refused, or its outcome is unknown.
+    pub async fn tier_command(&self, command: TierCommand) -> Result<(), CommandError> {
+        match self.command(vec![Command::Tier(command)]).await.pop() {
+            Some(CommandOutcome::Refused(refusal)) => Err(refusal),
+            _ => Ok(()),
+        }
+    }
+
+    pub fn work_memory(&self) -> WorkMemory {
+        WorkMemory::new(self.pool(PoolKind::Work))
+    }
+
+    /// Runs a job on helper threads in several runs, until it is done or has used up its time. `may_continue` is called
+    /// between two runs.
+    pub async fn run_job(
+        &self,
+        job: Box<dyn Job>,
+        mut may_continue: impl FnMut(&RunningJob) -> bool,
+    ) -> RunningJob {
+        let mut job = RunningJob::new(job);
+        loop {
+            let mut memory = self.work_memory();
+            resize_work_memory(self.world(), &mut memory, job.round_bytes()).await;
+            job = self.world().run_round(job).await;
+            if job.lane().is_none() || !may_continue(&job) {
+                return job;
+            }
+        }
+    }
+
+    /// Makes calls about share groups at the leaders of their partitions, on any broker. The replies are in order.
+    pub async fn call_leaders(&self, calls: Vec<Call<ShareRequest>>) -> Vec<ShareReply> {
+        if calls.is_empty() {
+            return Vec::new();
+        }
+        self.ask(self.shard_id(), |from| ToInterBroker::Share { from, calls, is_forwarded: false }).await
+    }
+
+    /// Sends a request to another node and waits for the reply.
+    ///
+    /// # Errors
+    /// There is no reply. After a connection broke, calls fail at once until the next attempt to connect. A caller that
+    /// tries again should therefore pause first.
+    pub async fn call(
+        &self,
+        to: NodeId,
+        lane: PeerLane,
+        request: PeerRequest,
+    ) -> Result<PeerReply, PeerError> {
+        let request = Box::new(request);
+        self.ask(self.shard_id(), |from| ToPeers::Call { from, to, lane, request }).await
+    }
+}

@@ -1,0 +1,85 @@
+//! The cluster's metadata as this shard knows it. Only `metadata` changes it; all parts can read it.
+
+use ringlog_base::{NodeId, PartitionIndex, TopicPartition};
+use ringlog_cluster::{ClusterState, Withdrawal};
+use ringlog_group::{OFFSETS_TOPIC, partition_of};
+use std::cell::{Cell, Ref, RefCell};
+use std::rc::Rc;
+
+/// Read access to the metadata.
+#[derive(Default)]
+pub struct MetadataView {
+    state: RefCell<ClusterState>,
+    withdrawal: RefCell<Withdrawal>,
+    /// The active controller, as far as this node knows.
+    controller: Cell<Option<NodeId>>,
+    /// The number of metadata records that all replicas here have applied. `state` is ahead while a replica is being
+    /// opened.
+    replicas_applied: Cell<u64>,
+}
+
+impl MetadataView {
+    pub fn read(&self) -> Ref<'_, ClusterState> {
+        self.state.borrow()
+    }
+
+    /// The partitions for which the metadata is probably wrong in naming this broker as the leader.
+    pub fn withdrawal(&self) -> Ref<'_, Withdrawal> {
+        self.withdrawal.borrow()
+    }
+
+    pub fn controller(&self) -> Option<NodeId> {
+        self.controller.get()
+    }
+
+    pub fn replicas_applied(&self) -> u64 {
+        self.replicas_applied.get()
+    }
+
+    /// Finds a partition by its topic's name.
+    pub fn find(&self, topic: &str, index: i32) -> Option<TopicPartition> {
+        let state = self.read();
+        let topic = state.topic(topic)?;
+        let exists = usize::try_from(index).is_ok_and(|index| index < topic.partitions.len());
+        exists.then_some(TopicPartition { topic: topic.id, partition: PartitionIndex(index) })
+    }
+
+    /// The partition that holds the log of a group's coordinator. `None` until its topic is created.
+    pub fn group_partition(&self, group: &str) -> Option<TopicPartition> {
+        let count = i32::try_from(self.read().topic(OFFSETS_TOPIC)?.partitions.len()).ok()?;
+        self.find(OFFSETS_TOPIC, partition_of(group, count))
+    }
+}
+
+/// Write access to the metadata. There is one writer for each shard.
+pub struct MetadataWriter(Rc<MetadataView>);
+
+impl MetadataWriter {
+    /// Creates the metadata of an empty cluster.
+    pub fn new() -> (Rc<MetadataView>, Self) {
+        let view = Rc::new(MetadataView::default());
+        (view.clone(), MetadataWriter(view))
+    }
+
+    /// Replaces the state, and returns the previous state.
+    pub fn replace(&self, state: ClusterState) -> ClusterState {
+        self.0.state.replace(state)
+    }
+
+    pub fn change<T>(&self, change: impl FnOnce(&mut ClusterState) -> T) -> T {
+        change(&mut self.0.state.borrow_mut())
+    }
+
+    /// Returns whether the active controller has changed.
+    pub fn set_controller(&self, controller: Option<NodeId>) -> bool {
+        self.0.controller.replace(controller) != controller
+    }
+
+    pub fn set_withdrawal(&self, withdrawal: Withdrawal) {
+        self.0.withdrawal.replace(withdrawal);
+    }
+
+    pub fn set_replicas_applied(&self, records: u64) {
+        self.0.replicas_applied.set(records);
+    }
+}

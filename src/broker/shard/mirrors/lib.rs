@@ -1,0 +1,186 @@
+//! Mirrors: copies of other clusters' topics and offsets (`docs/adr/0053-mirrors.md`). `ringlog-mirror` makes the
+//! decisions.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `source` | connections to a source, and the questions to it |
+//! | `copier`, `link` | the partitions of one mirror that this shard leads, and the fetches from one of its brokers |
+//! | `supervisor` | follows the source's topics, settings, ACLs and groups; one broker does that for the cluster |
+//! | `standby` | another broker supervises while that broker can't reach the source |
+//! | `survey`, `groups` | one round of that work |
+//! | `promoter` | takes topics from `promoting` to `promoted`; it runs beside the supervisor |
+//! | `calls` | gathers reports from all brokers, and stores offsets at their coordinators |
+//! | `admin`, `plan` | the requests of administrators, and the check before a mirror is created |
+//!
+//! All that must survive a crash is in the metadata or in the logs. The tasks here can end and begin again at any time.
+
+mod admin;
+mod calls;
+mod copier;
+mod groups;
+mod link;
+mod plan;
+mod promoter;
+mod source;
+mod standby;
+mod supervisor;
+mod survey;
+
+use copier::Copier;
+use ringlog_base::join_all;
+use ringlog_base::notify::Notify;
+use ringlog_metrics::condition::Condition;
+use ringlog_mirror::call::MirrorReply;
+use ringlog_shard_context::log_access::MirrorLog;
+use ringlog_shard_context::message::ToMirrors;
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_context::outbox::Outbox;
+use ringlog_storage::AppendRoom;
+use ringlog_wire::Str;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+use supervisor::Supervisor;
+
+/// How often a shard with mirrors looks for leaders that have begun to serve, and updates the metrics.
+const TICK: Duration = Duration::from_millis(250);
+
+/// The mirrors, as far as this shard works for them.
+pub struct Mirrors {
+    node: Rc<NodeContext>,
+    logs: Rc<dyn MirrorLog>,
+    append_room: AppendRoom,
+    copiers: RefCell<BTreeMap<Str, Rc<Copier>>>,
+    supervisors: RefCell<BTreeMap<Str, Rc<Supervisor>>>,
+    /// The mirrors that this broker supervises in the place of the first broker.
+    stands_in: RefCell<BTreeSet<Str>>,
+    metadata_changed: Notify,
+}
+
+impl Mirrors {
+    pub fn new(node: Rc<NodeContext>, logs: Rc<dyn MirrorLog>, append_room: AppendRoom) -> Rc<Self> {
+        let (copiers, supervisors, stands_in, metadata_changed) = Default::default();
+        Rc::new(Mirrors { node, logs, append_room, copiers, supervisors, stands_in, metadata_changed })
+    }
+
+    pub fn start(self: &Rc<Self>) {
+        self.node.world().spawn(self.clone().reconcile_task());
+    }
+
+    pub fn handle(&self, message: ToMirrors, out: &mut Outbox) {
+        let (node, world) = (self.node.clone(), self.node.world());
+        match message {
+            ToMirrors::Alter { from, request } => world.spawn(async move {
+                let response = admin::alter(&node, &request).await;
+                node.with_outbox(|out| out.answer(from, Box::new(response)));
+            }),
+            ToMirrors::Describe { from, request } => world.spawn(async move {
+                let response = admin::describe(&node, &request).await;
+                node.with_outbox(|out| out.answer(from, Box::new(response)));
+            }),
+            ToMirrors::Serve { from, call } => world.spawn(async move {
+                let reply = calls::serve(&node, call).await;
+                node.with_outbox(|out| out.answer(from, Box::new(reply)));
+            }),
+            ToMirrors::Commit { from, coordinator, is_final, offsets } => world.spawn(async move {
+                let reply = calls::commit_here(&node, coordinator, is_final, offsets).await;
+                node.with_outbox(|out| out.answer(from, Box::new(reply)));
+            }),
+            ToMirrors::Keep { from, coordinator, mirror } => world.spawn(async move {
+                let reply = calls::keep_here(&node, coordinator, &mirror).await;
+                node.with_outbox(|out| out.answer(from, Box::new(reply)));
+            }),
+            ToMirrors::Report { from, mirror } => {
+                let partitions =
+                    self.copiers.borrow().get(&mirror).map(|it| it.reports()).unwrap_or_default();
+                let mut findings =
+                    self.supervisors.borrow().get(&mirror).map(|it| it.findings()).unwrap_or_default();
+                findings.extend(self.stands_in.borrow().contains(&mirror).then(|| standby::note(node.id())));
+                out.answer(from, Box::new(MirrorReply { partitions, findings, ..MirrorReply::default() }));
+            }
+            ToMirrors::RateUsed { mirror, bytes } => {
+                self.copiers.borrow().get(&mirror).into_iter().for_each(|copier| copier.spend(bytes));
+            }
+            ToMirrors::MetadataApplied => self.metadata_changed.notify(),
+        }
+    }
+
+    /// Begins and ends the work that the metadata gives to this shard.
+    async fn reconcile_task(self: Rc<Self>) {
+        self.node.ready().await;
+        let mut has_standby = false;
+        loop {
+            self.reconcile();
+            if self.node.is_first()
+                && !self.copiers.borrow().is_empty()
+                && !std::mem::replace(&mut has_standby, true)
+            {
+                self.node.world().spawn(self.clone().standby_task());
+            }
+            self.update_metrics();
+            if self.copiers.borrow().is_empty() {
+                self.metadata_changed.notified().await;
+            } else {
+                self.node.within(TICK, self.metadata_changed.notified()).await;
+            }
+        }
+    }
+
+    async fn standby_task(self: Rc<Self>) {
+        while !self.node.is_draining() {
+            self.node.world().sleep(standby::PAUSE).await;
+            let mirrors: Vec<_> = self.node.view().read().mirrors().cloned().collect();
+            let needs = join_all(mirrors.iter().map(|it| standby::is_needed(&self.node, it))).await;
+            self.stands_in
+                .replace(mirrors.into_iter().zip(needs).filter(|it| it.1).map(|it| it.0.name).collect());
+        }
+    }
+
+    fn reconcile(&self) {
+        let (cluster, node) = (self.node.view().read(), &self.node);
+        let is_first = node.is_first() && cluster.first_active_broker() == Some(node.id());
+        let supervises = |name: &Str| is_first || self.stands_in.borrow().contains(name);
+        let (mut copiers, mut supervisors) = (self.copiers.borrow_mut(), self.supervisors.borrow_mut());
+        let current = |name: &Str| cluster.mirror(name).filter(|_| !node.is_draining());
+        let obsolete =
+            copiers.extract_if(.., |name, it| current(name).is_none_or(|mirror| !it.works_for(mirror)));
+        obsolete.for_each(|(_, copier)| copier.end());
+        let obsolete = supervisors.extract_if(.., |name, it| {
+            !supervises(name) || current(name).is_none_or(|mirror| !it.works_for(mirror))
+        });
+        obsolete.for_each(|(_, supervisor)| supervisor.end());
+        for mirror in cluster.mirrors().filter(|_| !node.is_draining()) {
+            let start = || Copier::start(node, mirror, self.logs.clone(), self.append_room.clone());
+            copiers.entry(mirror.name.clone()).or_insert_with(start).reconcile(&cluster);
+            if supervises(&mirror.name) {
+                supervisors
+                    .entry(mirror.name.clone())
+                    .or_insert_with(|| Supervisor::start(node, mirror))
+                    .wake();
+            }
+        }
+    }
+
+    pub fn conditions(&self) -> Vec<Condition> {
+        let mut found: Vec<_> =
+            self.copiers.borrow().values().flat_map(|copier| copier.conditions()).collect();
+        found.extend(self.supervisors.borrow().values().flat_map(|supervisor| supervisor.conditions()));
+        found
+    }
+
+    fn update_metrics(&self) {
+        let reports: Vec<_> = self.copiers.borrow().values().flat_map(|copier| copier.reports()).collect();
+        let problems = |is_stop| {
+            reports.iter().filter(|it| it.problem.as_ref().is_some_and(|it| it.is_stop == is_stop)).count()
+        };
+        let metrics = self.node.metrics();
+        let lags = reports.iter().filter_map(|it| it.lag());
+        metrics.mirror_lag_records.set(usize::try_from(lags.fold(0, i64::saturating_add)).unwrap_or(0));
+        metrics
+            .mirror_lag_seconds
+            .set(usize::try_from(reports.iter().map(|it| it.lag_ms).max().unwrap_or(0)).unwrap_or(0));
+        metrics.mirror_partitions_stopped.set(problems(true));
+        metrics.mirror_partitions_failing.set(problems(false));
+    }
+}

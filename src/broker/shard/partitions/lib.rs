@@ -1,0 +1,171 @@
+//! The replicas on this shard. A storage engine has their logs, and does all work on files (`ringlog-storage`).
+//!
+//! `Partitions` only passes each message on. `docs/ARCHITECTURE.md` says which type owns which state.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `calls`, `produce`, `reads`, `offsets` | requests to partitions |
+//! | `reader` | finds batches in the cache, on the disk or in the object store, for all who read |
+//! | `disk_reads` | limits the memory of consumers' reads from the disk |
+//! | `producer_memory` | keeps the state of producers within its pool |
+//! | `storage` | starts the engine, handles its events and answers its questions |
+//! | `shortage` | replicas that can't append leave the in-sync replicas |
+//! | `reports` | lag, usage and state of the replicas, for operators |
+//! | `apply_metadata` | opens, assigns and removes replicas as the metadata demands |
+//! | `copy`, `truncation` | applies a leader's responses to the follower's log |
+//! | `damage`, `repair`, `set_aside` | damaged logs, and logs without a replica |
+//! | `incomplete` | logs that are missing |
+//! | `created` | remembers which logs were created, so that a crash isn't taken for a loss |
+//! | `coordinator_log`, `share_log`, `mirror_log` | access for coordinators, share partitions and mirrors |
+
+mod apply_metadata;
+mod calls;
+mod coordinator_log;
+mod copy;
+mod created;
+mod damage;
+mod disk_reads;
+mod incomplete;
+mod mirror_log;
+mod node_metrics;
+mod offsets;
+mod produce;
+mod producer_memory;
+mod reader;
+mod reads;
+mod repair;
+pub mod reports;
+mod set_aside;
+mod share_log;
+mod shortage;
+mod storage;
+mod truncation;
+
+pub use damage::LogDamage;
+pub use reports::ReplicaFacts;
+pub use storage::new_store;
+
+use apply_metadata::MetadataApplier;
+use calls::PartitionCalls;
+use damage::Damage;
+use produce::Appends;
+use reader::Reader;
+use reads::{ReadRound, Reads};
+use ringlog_shard_context::log_access::{CoordinatorLog, MirrorLog, ShareLog};
+use ringlog_shard_context::message::ToPartitions;
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_context::outbox::Outbox;
+use ringlog_shard_replicas::remote::RemoteLog;
+use ringlog_shard_replicas::{Replicas, roles};
+use ringlog_storage::LogStore;
+use shortage::Shortage;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Interval of `tick_task`.
+const TICK: Duration = Duration::from_secs(1);
+
+/// The replicas of this shard.
+pub struct Partitions {
+    node: Rc<NodeContext>,
+    replicas: Rc<Replicas>,
+    calls: PartitionCalls,
+    appends: Rc<Appends>,
+    reader: Rc<Reader>,
+    reads: Rc<Reads>,
+    damage: Rc<Damage>,
+    shortage: Rc<Shortage>,
+    applier: Rc<MetadataApplier>,
+}
+
+impl Partitions {
+    pub fn new(replicas: Rc<Replicas>, remote: Rc<dyn RemoteLog>) -> Rc<Self> {
+        let (node, reader) = (replicas.node().clone(), Reader::new(&replicas, remote.clone()));
+        let (appends, reads) = (Appends::new(&replicas), Reads::new(&replicas, reader.clone()));
+        let (damage, shortage) = (Damage::new(&replicas), Shortage::new(&replicas));
+        let calls = PartitionCalls::new(&replicas, appends.clone(), remote);
+        let applier = MetadataApplier::new(&replicas, damage.clone(), shortage.clone());
+        Rc::new(Partitions { node, replicas, calls, appends, reader, reads, damage, shortage, applier })
+    }
+
+    /// Starts the background tasks.
+    pub fn start(self: &Rc<Self>) {
+        let owner = Rc::downgrade(self);
+        let (node, reader) = (self.node.clone(), Rc::downgrade(&self.reader));
+        self.store().start(owner, Rc::new(repair::OtherCopies { node, reader }));
+        self.node.world().spawn(self.clone().tick_task());
+        self.node.world().spawn(self.shortage.clone().leave_task());
+    }
+
+    /// The storage engine that holds the logs.
+    pub fn store(&self) -> &LogStore {
+        self.replicas.store()
+    }
+
+    /// The argument for the functions of `reports`.
+    pub fn replicas(&self) -> &Replicas {
+        &self.replicas
+    }
+
+    pub fn damaged_logs(&self) -> Vec<LogDamage> {
+        self.damage.logs()
+    }
+
+    pub fn coordinator_log(&self) -> Rc<dyn CoordinatorLog> {
+        Rc::new(coordinator_log::CoordinatorLogs {
+            replicas: self.replicas.clone(),
+            reader: self.reader.clone(),
+        })
+    }
+
+    pub fn share_log(&self) -> Rc<dyn ShareLog> {
+        Rc::new(share_log::ShareLogs { replicas: self.replicas.clone(), reader: self.reader.clone() })
+    }
+
+    pub fn mirror_log(&self) -> Rc<dyn MirrorLog> {
+        Rc::new(mirror_log::MirrorLogs { replicas: self.replicas.clone() })
+    }
+
+    pub fn handle(&self, message: ToPartitions, out: &mut Outbox) {
+        let (world, replicas) = (self.node.world(), &self.replicas);
+        match message {
+            ToPartitions::Calls(calls) => self.calls.handle(calls, out),
+            ToPartitions::Read { fetch, round, budget, reads } => {
+                self.reads.read(ReadRound { fetch, round, budget }, reads, out);
+            }
+            ToPartitions::Unwatch { fetch, partitions } => self.reads.unwatch(fetch, &partitions, out),
+            ToPartitions::Verified { batches, version, reply } => {
+                self.appends.release_batches(&batches, version, &reply, out);
+            }
+            ToPartitions::JournalsReplayed(replayed) => self.store().note_replayed(*replayed),
+            ToPartitions::ApplyMetadata { from, scope } => {
+                world.spawn(self.applier.clone().apply(from, scope))
+            }
+            ToPartitions::MetadataApplied => self.calls.handle_early_calls(out),
+            ToPartitions::WithdrawalChanged => world.spawn(roles::review_leaders(replicas.clone())),
+            ToPartitions::FetchPositions { from, partitions } => {
+                out.answer(from, copy::fetch_positions(replicas, &partitions));
+            }
+            ToPartitions::Copy { from, leader, data } => {
+                let copied = copy::copy(replicas, leader, data, out);
+                world.spawn(copy::answer_when_flushed(replicas.clone(), from, copied));
+            }
+            ToPartitions::ReadRange { from, read } => {
+                world.spawn(repair::answer_range_read(replicas.clone(), self.reader.clone(), from, read));
+            }
+            ToPartitions::IsrDecided(decisions) => roles::take_isr_decisions(replicas, decisions, out),
+        }
+    }
+
+    /// Expires producers and requests, records how the logs grow, and updates metrics, until the shard ends.
+    async fn tick_task(self: Rc<Self>) {
+        loop {
+            self.node.world().sleep(TICK).await;
+            self.replicas.tick().await;
+            self.appends.recount_producers();
+            reports::update_metrics(&self.replicas);
+            self.damage.update_metrics();
+            node_metrics::update(&self.node);
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Collects the effects of several steps of the replicas' state machines, so that they are sent together.
+
+use super::comparison::{name_successors, report_finding};
+use super::verification::VerificationRequest;
+use ringlog_base::{ErrorCode, Offset, ReplyTo, TopicPartition};
+use ringlog_replica::call::{MarkOp, PartitionReply};
+use ringlog_replica::{Awaited, Finding, IsrProposal, ReplicaEffects, Successor, WaitingFetch};
+use ringlog_shard_context::message::{
+    FetchEvent, ShardMessage, ToCoordinators, ToInterBroker, ToReplication, ToRequests, ToShares, Waited,
+};
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_context::operation::{Caller, CallingPart, answers};
+use ringlog_shard_context::outbox::Outbox;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+/// The reply to a call, or its error. `None` means that the reply comes later, from the partition's state machine, a
+/// held batch or a task.
+pub type CallOutcome = Result<Option<PartitionReply>, ErrorCode>;
+
+/// Messages to other parts of the shard that the state machines have produced.
+#[derive(Default)]
+pub struct PendingEffects {
+    /// The effects of the current step, which `end_step` moves to the other fields.
+    pub step: ReplicaEffects,
+    replies: BTreeMap<Caller, Vec<(ReplyTo, PartitionReply, Waited)>>,
+    woken_consumers: BTreeSet<WaitingFetch>,
+    /// The sessions of followers, each with the partitions that have woken it.
+    woken_followers: BTreeMap<WaitingFetch, Vec<TopicPartition>>,
+    /// Transactions to verify.
+    pub verifications: Vec<VerificationRequest>,
+    /// Markers that were appended, each with the log end offset after it.
+    pub markers: Vec<(TopicPartition, MarkOp, Offset)>,
+    /// New high watermarks of partitions that hold the log of a coordinator.
+    pub committed: Vec<(TopicPartition, Offset)>,
+    /// Partitions with share groups whose high watermark has moved.
+    pub shared: Vec<TopicPartition>,
+    /// A high watermark or a follower's log start offset has moved, or a leader has begun to serve.
+    pub replicas_changed: bool,
+    proposals: Vec<(TopicPartition, IsrProposal)>,
+    successors: Vec<(TopicPartition, Successor)>,
+    findings: Vec<(TopicPartition, Finding)>,
+}
+
+impl PendingEffects {
+    pub fn reply(&mut self, to: ReplyTo, reply: PartitionReply) {
+        self.replies.entry(Caller::of(to)).or_default().push((to, reply, Waited::default()));
+    }
+
+    /// Sends the reply if the call has already been answered. `failed` makes the reply for an error.
+    pub fn settle(&mut self, to: ReplyTo, outcome: CallOutcome, failed: fn(ErrorCode) -> PartitionReply) {
+        if let Some(reply) = outcome.unwrap_or_else(|error| Some(failed(error))) {
+            self.reply(to, reply);
+        }
+    }
+
+    /// Collects the effects of one step of a replica's state machine.
+    pub fn end_step(&mut self, key: TopicPartition, waited: impl Fn(Offset) -> Waited) {
+        let effects = &mut self.step;
+        for (to, produced) in effects.replies.drain(..) {
+            let waited = waited(produced.base_offset);
+            let reply = (to, PartitionReply::Produced(produced), waited);
+            self.replies.entry(Caller::of(to)).or_default().push(reply);
+        }
+        for fetch in effects.wakes.drain(..) {
+            match fetch.awaited {
+                Awaited::Committed => drop(self.woken_consumers.insert(fetch)),
+                Awaited::Appended => self.woken_followers.entry(fetch).or_default().push(key),
+            }
+        }
+        self.replicas_changed |= std::mem::take(&mut effects.high_watermark_advanced);
+        self.replicas_changed |= std::mem::take(&mut effects.follower_log_start_advanced);
+        self.replicas_changed |= std::mem::take(&mut effects.began_serving);
+        self.successors.extend(effects.successor.take().map(|successor| (key, successor)));
+        self.findings.extend(effects.finding.take().map(|finding| (key, finding)));
+        self.proposals.extend(effects.isr_proposal.take().map(|proposal| (key, proposal)));
+    }
+
+    /// Returns the empty buffer `step` for reuse.
+    pub fn send(self, node: &Rc<NodeContext>, out: &mut Outbox) -> ReplicaEffects {
+        for (key, finding) in self.findings {
+            report_finding(node, key, finding);
+        }
+        if !self.successors.is_empty() {
+            name_successors(node, self.successors);
+        }
+        if !self.markers.is_empty() {
+            out.send_local(ToCoordinators::MarkersAppended(self.markers));
+        }
+        for verification in super::verification::by_transaction(self.verifications) {
+            out.send_local(verification);
+        }
+        for (Caller { shard, part }, replies) in self.replies {
+            match part {
+                CallingPart::Requests => out.send(shard, ToRequests::PartitionReplies(replies)),
+                CallingPart::Task => {
+                    out.send(shard, answers(replies.into_iter().map(|(to, reply, _)| (to, reply))))
+                }
+                CallingPart::InterBroker => out.send(shard, ToInterBroker::PartitionReplies(replies)),
+            }
+        }
+        for (WaitingFetch { shard, set, .. }, partitions) in self.woken_followers {
+            out.send(shard, ToReplication::MoreRecords { set, partitions });
+        }
+        for fetch in self.woken_consumers {
+            out.send(fetch.shard, fetch_event(fetch, FetchEvent::MoreRecords));
+        }
+        if !self.shared.is_empty() {
+            out.send_local(ToShares::Advanced(self.shared));
+        }
+        if !self.committed.is_empty() {
+            out.send_local(ToCoordinators::Committed(self.committed));
+        }
+        if !self.proposals.is_empty() {
+            out.send_local(ToReplication::ProposeIsr(self.proposals));
+        }
+        self.step
+    }
+}
+
+/// The message with an event for a waiting fetch. Consumers' fetches wait in `requests`, followers' fetches in `replication`.
+pub fn fetch_event(WaitingFetch { set, awaited, .. }: WaitingFetch, event: FetchEvent) -> ShardMessage {
+    match awaited {
+        Awaited::Committed => ToRequests::Fetch { set, event }.into(),
+        Awaited::Appended => ToReplication::Fetch { set, event }.into(),
+    }
+}

@@ -1,0 +1,24 @@
+//! The open replicas of a shard. `partitions` serves requests with them, and `tiering` uploads them.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `replicas`, `partition` | the table of replicas, and one replica |
+//! | `effects` | the messages that result from steps of the state machines |
+//! | `roles`, `comparison` | makes replicas leaders and followers; acts on logs that have lost their end |
+//! | `verification` | batches that wait until their transaction is verified |
+//! | `flushes` | the times of flushes whose records still wait for followers |
+//! | `tier`, `bootstrap`, `remote` | what a tiered replica may delete; whether it must begin at the tier's end; reads of the tier |
+
+pub mod bootstrap;
+mod comparison;
+pub mod effects;
+mod flushes;
+mod partition;
+pub mod remote;
+mod replicas;
+pub mod roles;
+pub mod tier;
+pub mod verification;
+
+pub use partition::Partition;
+pub use replicas::{Needs, Replicas, Table, move_log_start};

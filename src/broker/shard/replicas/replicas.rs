@@ -1,0 +1,211 @@
+//! The open replicas of this shard. `Replicas::change` sends the effects of a change. The caller of
+//! `Partition::step_alone` must handle them itself.
+
+use super::effects::PendingEffects;
+use super::partition::Partition;
+use ringlog_base::notify::Notify;
+use ringlog_base::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
+use ringlog_io::TimeSlice;
+use ringlog_replica::{ReplicaEffects, ReplicaEvent};
+use ringlog_shard_context::node::NodeContext;
+use ringlog_shard_context::outbox::Outbox;
+use ringlog_storage::{Appender, LogReader, LogState, LogStore};
+use std::cell::{Cell, Ref, RefCell, RefMut};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// Number of replicas whose timers are processed before the task checks whether its time slice is used up.
+const REPLICAS_PER_STEP: usize = 128;
+
+pub struct Replicas {
+    node: Rc<NodeContext>,
+    store: LogStore,
+    table: RefCell<Table>,
+    /// A buffer for the effects of a state machine, reused for every step.
+    step_effects: Cell<ReplicaEffects>,
+    /// A high watermark or a follower's log start offset has moved, or a replica has another role.
+    changed: Notify,
+}
+
+/// The replicas during a change. Only this file can add or remove one.
+#[derive(Default)]
+pub struct Table(BTreeMap<TopicPartition, Partition>);
+
+/// What a partition must be able to do for an operation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Needs {
+    Replica,
+    Leader,
+    /// The replica must be the leader, and have space to append.
+    Room,
+}
+
+impl Table {
+    pub fn get_mut(&mut self, key: TopicPartition) -> Option<&mut Partition> {
+        self.0.get_mut(&key)
+    }
+
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Partition> {
+        self.0.values_mut()
+    }
+
+    /// Feeds an event to a replica's state machine, if the replica is open.
+    pub fn step(&mut self, key: TopicPartition, event: ReplicaEvent, pending: &mut PendingEffects) {
+        if let Some(partition) = self.get_mut(key) {
+            partition.step(event, pending);
+        }
+    }
+
+    /// Finds the partition of a call.
+    ///
+    /// # Errors
+    /// The partition can't do what the call needs.
+    pub fn find(
+        &mut self,
+        node: &NodeContext,
+        key: TopicPartition,
+        needs: Needs,
+    ) -> Result<&mut Partition, ErrorCode> {
+        let partition = self.get_mut(key).ok_or_else(|| missing_partition_error(node, key))?;
+        let may_serve = needs == Needs::Replica || partition.replica().is_serving();
+        match partition.state() {
+            LogState::Offline => Err(ErrorCode::KafkaStorageError),
+            _ if !may_serve => Err(ErrorCode::NotLeaderOrFollower),
+            LogState::Stalled if needs == Needs::Room => Err(ErrorCode::KafkaStorageError),
+            LogState::Stalled | LogState::Online => Ok(partition),
+        }
+    }
+}
+
+/// The error code for a call to a partition that isn't open on this shard.
+fn missing_partition_error(node: &NodeContext, key: TopicPartition) -> ErrorCode {
+    let view = node.view().read();
+    let count = view.topic_by_id(key.topic).map_or(0, |topic| topic.partitions.len());
+    let exists = usize::try_from(key.partition.0).is_ok_and(|index| index < count);
+    if view.partition(key).is_some_and(|entry| !entry.replicas.contains(&node.id())) {
+        return ErrorCode::NotLeaderOrFollower;
+    }
+    // By now, every partition that could be opened is open.
+    let opened = node.view().replicas_applied() == view.applied();
+    if exists && opened { ErrorCode::KafkaStorageError } else { ErrorCode::UnknownTopicOrPartition }
+}
+
+impl Replicas {
+    pub fn new(node: Rc<NodeContext>, store: LogStore) -> Rc<Self> {
+        let (table, step_effects, changed) = Default::default();
+        Rc::new(Replicas { node, store, table, step_effects, changed })
+    }
+
+    pub fn node(&self) -> &Rc<NodeContext> {
+        &self.node
+    }
+
+    pub fn store(&self) -> &LogStore {
+        &self.store
+    }
+
+    /// Returns a reader for the log of an open replica.
+    pub fn reader(&self, key: TopicPartition) -> LogReader<'_> {
+        self.store.reader(key).expect("every replica has an open log")
+    }
+
+    /// Returns an appender for the log of an open replica.
+    pub fn appender(&self, key: TopicPartition) -> Appender<'_> {
+        self.store.appender(key).expect("every replica has an open log")
+    }
+
+    pub fn all(&self) -> Ref<'_, BTreeMap<TopicPartition, Partition>> {
+        Ref::map(self.table.borrow(), |table| &table.0)
+    }
+
+    pub fn keys(&self) -> Vec<TopicPartition> {
+        self.all().keys().copied().collect()
+    }
+
+    pub fn with<T>(&self, key: TopicPartition, look: impl FnOnce(&Partition) -> T) -> Option<T> {
+        self.all().get(&key).map(look)
+    }
+
+    /// The epoch under which the replica here leads. `None` if it doesn't.
+    pub fn leads(&self, key: TopicPartition) -> Option<LeaderEpoch> {
+        self.with(key, |it| it.replica().is_leading().then(|| it.replica().log().epoch()))?
+    }
+
+    /// A replica, for a change that has no effects to send.
+    pub fn get_mut(&self, key: TopicPartition) -> Option<RefMut<'_, Partition>> {
+        RefMut::filter_map(self.table.borrow_mut(), |table| table.get_mut(key)).ok()
+    }
+
+    /// Changes replicas, and puts the effects of all their steps into the outbox.
+    pub fn change<T>(
+        &self,
+        out: &mut Outbox,
+        change: impl FnOnce(&mut Table, &mut PendingEffects) -> T,
+    ) -> T {
+        let mut pending = PendingEffects::default();
+        pending.step = self.step_effects.take();
+        let result = change(&mut self.table.borrow_mut(), &mut pending);
+        if pending.replicas_changed {
+            self.note_change();
+        }
+        self.step_effects.set(pending.send(&self.node, out));
+        result
+    }
+
+    /// Like `change`, but delivers the effects at once. Message handlers must use their outbox instead.
+    pub fn change_in_task<T>(&self, change: impl FnOnce(&mut Table, &mut PendingEffects) -> T) -> T {
+        self.node.with_outbox(|out| self.change(out, change))
+    }
+
+    /// Wakes the tasks that wait in `until`.
+    pub fn note_change(&self) {
+        self.changed.notify();
+    }
+
+    /// Waits for a condition that depends on high watermarks, followers' log start offsets or roles.
+    pub async fn until(&self, condition: impl FnMut() -> bool) {
+        self.changed.until(condition).await;
+    }
+
+    pub fn insert(&self, partition: Partition) {
+        self.table.borrow_mut().0.insert(partition.key(), partition);
+    }
+
+    /// Removes replicas. Requests that wait for them get an error.
+    pub fn remove(&self, keys: &[TopicPartition], out: &mut Outbox) {
+        self.change(out, |table, pending| {
+            keys.iter().filter_map(|key| table.0.remove(key)).for_each(|partition| partition.close(pending));
+        });
+    }
+
+    /// Runs the timers of all replicas.
+    pub async fn tick(&self) {
+        let slice = TimeSlice::begin(self.node.world());
+        for keys in self.keys().chunks(REPLICAS_PER_STEP) {
+            let now = self.node.now();
+            self.change_in_task(|table, pending| {
+                for &key in keys {
+                    table.get_mut(key).into_iter().for_each(|partition| partition.tick(now, pending));
+                }
+            });
+            slice.yield_if_over(self.node.world()).await;
+        }
+    }
+}
+
+/// Moves the log start offset up to `target`. Returns false if records below `target` aren't flushed yet: a crash
+/// could then leave a log that ends before its start.
+pub fn move_log_start(
+    replicas: &Replicas,
+    partition: &mut Partition,
+    target: Offset,
+    pending: &mut PendingEffects,
+) -> bool {
+    let replica = partition.replica();
+    let may_move = target <= replica.log().durable().min(replica.log().high_watermark());
+    if may_move && target > replica.log().log_start() {
+        replicas.store().set_log_start(partition.key(), target);
+        partition.step(ReplicaEvent::LogStart { offset: target }, pending);
+    }
+    may_move
+}

@@ -1,0 +1,162 @@
+//! The records that partitions have in an object store (`docs/adr/0055-tiered-storage.md`).
+//!
+//! | file | duty |
+//! |---|---|
+//! | `objects` | counts the requests to the store, and remembers their failures |
+//! | `backup` | the work for the whole cluster: snapshots, sweeps and restores |
+//! | `uploads`, `round`, `upload` | which partitions go up when; their objects and their commit; the blobs of one partition |
+//! | `downloads`, `reads`, `lookups` | the cache of blobs; reads by offset; searches by time |
+//! | `bootstrap` | replicas that begin at the end of the tier |
+//! | `audit` | indexes and compacted logs that the store has lost |
+//! | `witnesses` | the clocks, retention and versions of the other brokers |
+//! | `erasure` | indexes that lead to deleted records |
+
+mod audit;
+mod backup;
+mod bootstrap;
+mod downloads;
+mod erasure;
+mod lookups;
+mod objects;
+mod reads;
+mod round;
+mod upload;
+mod uploads;
+mod witnesses;
+
+use backup::Backup;
+use bootstrap::Bootstraps;
+use downloads::Downloads;
+use lookups::RemoteLookups;
+use objects::TierContext;
+use reads::RemoteReads;
+use ringlog_base::memory::PoolKind;
+use ringlog_base::{Offset, TopicPartition};
+use ringlog_io::{ObjectCall, ObjectStore, TimeSlice};
+use ringlog_metrics::condition::Condition;
+use ringlog_replica::call::Patience;
+use ringlog_shard_context::message::ToTiering;
+use ringlog_shard_context::outbox::Outbox;
+use ringlog_shard_replicas::Replicas;
+use ringlog_shard_replicas::remote::{AfterLookup, Missing, RemoteLog, RemoteRead};
+use ringlog_shard_replicas::tier::follow_head;
+use ringlog_tier::schedule::Budget;
+use std::cell::Cell;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+use uploads::Uploads;
+
+/// How often the replicas are compared with their heads, unless a round ends before.
+const TICK: Duration = Duration::from_millis(200);
+/// The shortest pause between two comparisons, for each replica. So their share of the shard's time has a bound.
+const PAUSE_PER_REPLICA: Duration = Duration::from_micros(50);
+
+pub struct Tiering {
+    node: Rc<TierContext>,
+    backup: Rc<Backup>,
+    lookups: Rc<RemoteLookups>,
+    replicas: Rc<Replicas>,
+    downloads: Rc<Downloads>,
+    reads: Rc<RemoteReads>,
+    uploads: Rc<Uploads>,
+    bootstraps: Rc<Bootstraps>,
+    has_started: Cell<bool>,
+}
+
+impl Tiering {
+    pub fn new(replicas: &Rc<Replicas>, store: Option<Box<dyn ObjectStore>>) -> Rc<Self> {
+        let node = TierContext::new(replicas.node(), store);
+        let budget = Budget::divide(node.pool(PoolKind::Remote).floor() / usize::from(node.shards()));
+        let downloads = Downloads::new(&node, replicas, budget);
+        let (reads, uploads) = (RemoteReads::new(&downloads), Uploads::new(&downloads));
+        let bootstraps = Bootstraps::new(&downloads, &reads);
+        Rc::new(Tiering {
+            backup: Backup::new(&node),
+            lookups: RemoteLookups::new(&downloads),
+            node,
+            replicas: replicas.clone(),
+            downloads,
+            reads,
+            uploads,
+            bootstraps,
+            has_started: Cell::new(false),
+        })
+    }
+
+    pub fn handle(self: &Rc<Self>, message: ToTiering, out: &mut Outbox) {
+        if matches!(message, ToTiering::MetadataApplied) {
+            self.start_if_used();
+        }
+        self.backup.handle(message, out);
+    }
+
+    pub fn conditions(&self) -> impl Iterator<Item = Condition> {
+        self.node
+            .store_conditions()
+            .into_iter()
+            .chain(self.backup.condition())
+            .chain(self.uploads.condition())
+    }
+
+    /// A cluster without tiered topics has no task for them.
+    fn start_if_used(self: &Rc<Self>) {
+        let node = self.replicas.node();
+        if node.view().read().tier().is_used() && !self.has_started.replace(true) {
+            node.world().spawn(self.clone().tick_task());
+            node.world().spawn(audit::audit_task(self.node.clone(), self.replicas.clone()));
+            node.world().spawn(self.uploads.clone().witness_task());
+            node.world().spawn(erasure::erasure_task(self.downloads.clone()));
+        }
+    }
+
+    async fn tick_task(self: Rc<Self>) {
+        let (node, world) = (self.replicas.node(), self.replicas.node().world());
+        while !node.is_draining() {
+            let (keys, slice, mut survey) =
+                (self.replicas.keys(), TimeSlice::begin(world), self.uploads.begin_survey());
+            for some in keys.chunks(64) {
+                self.replicas.change_in_task(|table, pending| {
+                    for &key in some {
+                        let Some(partition) = table.get_mut(key) else { continue };
+                        follow_head(&self.replicas, partition, pending);
+                        self.bootstraps.queue_if_wanted(partition);
+                        self.uploads.survey(partition, &mut survey);
+                    }
+                });
+                slice.yield_if_over(world).await;
+            }
+            self.uploads.begin_rounds(survey);
+            self.downloads.tick();
+            self.reads.tick();
+            world.sleep(PAUSE_PER_REPLICA * u32::try_from(keys.len()).unwrap_or(u32::MAX)).await;
+            node.within(TICK, self.uploads.round_ended()).await;
+        }
+    }
+}
+
+impl RemoteLog for Tiering {
+    fn read(
+        &self,
+        key: TopicPartition,
+        offsets: Range<Offset>,
+        max_bytes: usize,
+        first_whole: bool,
+    ) -> Result<RemoteRead, Missing> {
+        self.reads.read(key, offsets, max_bytes, first_whole)
+    }
+
+    fn wait_and_read(
+        &self,
+        key: TopicPartition,
+        offsets: Range<Offset>,
+        max_bytes: usize,
+        first_whole: bool,
+    ) -> ObjectCall<'_, RemoteRead> {
+        Box::pin(self.reads.wait_and_read(key, offsets, max_bytes, first_whole))
+    }
+
+    fn look_up(&self, key: TopicPartition, timestamp: i64, patience: Patience, then: AfterLookup) {
+        self.lookups.look_up(key, timestamp, patience, then);
+    }
+}

@@ -1,0 +1,195 @@
+//! One round of uploads: the blocks of some partitions go up, then their manifests, and then one command commits their heads.
+//! Nothing counts before that. The objects of a round that fails are garbage, so a round repeats only its failed writes.
+
+use super::downloads::Downloads;
+use super::upload::{Stop, Upload};
+use bytes::Bytes;
+use ringlog_base::{ErrorCode, Offset, TopicId, TopicPartition, join_all};
+use ringlog_cluster::{Location, ObjectId, TierChange, TierCommand};
+use ringlog_io::{ObjectError, TimeSlice};
+use ringlog_metrics::condition::StoreWork;
+use ringlog_shard_context::FIRST_SHARD;
+use ringlog_shard_context::message::ToTiering;
+use ringlog_tier::contents::measure;
+use ringlog_tier::link::RoundSize;
+use ringlog_tier::packing::{Lifetime, pack};
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The manifests that are downloaded at the same time.
+const MANIFESTS_AT_ONCE: usize = 32;
+/// The heads in one command, which every shard of the cluster applies in one step.
+const CHANGES_PER_COMMAND: usize = 2000;
+/// The seconds before each further attempt to write an object. A store that is away for longer fails the round, because
+/// the retention of the round's partitions waits meanwhile.
+const RETRY_PAUSES: [u64; 4] = [0, 1, 2, 4];
+/// A round makes no further attempt after this time, because its epoch holds up the sweep. The time counts from the first
+/// attempt, or from the first failure if an object is finished.
+const FRUITLESS_MAX: Duration = Duration::from_secs(30);
+
+/// A blob, and bytes that have to follow it.
+pub(super) struct NewBlob {
+    pub(super) topic: TopicId,
+    pub(super) lifetime: Lifetime,
+    pub(super) pieces: Vec<Bytes>,
+}
+
+impl NewBlob {
+    fn len(&self) -> usize {
+        self.pieces.iter().map(Bytes::len).sum()
+    }
+}
+
+/// The partitions that aren't named have failed.
+#[derive(Default)]
+pub(super) struct Ended {
+    /// Each partition with the end of its tier.
+    pub(super) committed: Vec<(TopicPartition, Offset)>,
+    /// The partitions for which the round had no room.
+    pub(super) postponed: Vec<TopicPartition>,
+}
+
+pub(super) struct Round<'a> {
+    pub(super) downloads: &'a Rc<Downloads>,
+    /// Whether the objects wait for the blobs of other shards.
+    pub(super) shares_objects: bool,
+    /// The memory for the round's blobs.
+    pub(super) bytes: usize,
+    /// The size of later rounds, which this one corrects.
+    pub(super) size: &'a Cell<RoundSize>,
+    /// Called when the round needs little memory any more, so that the next round can use the link.
+    pub(super) free_memory: &'a dyn Fn(),
+}
+
+impl Round<'_> {
+    pub(super) async fn run(&self, mut uploads: Vec<Upload>, may_write: bool) -> Ended {
+        let (node, mut epoch) = (self.downloads.node(), u64::MAX);
+        let _hold = node.hold_epoch();
+        let mut writing: Vec<_> = uploads.iter_mut().filter(|it| it.needs_store() && may_write).collect();
+        let has_written = !writing.is_empty();
+        let mut failure = self.write(&mut writing, &mut epoch).await.err().map(String::from);
+        if failure.is_some() {
+            self.size.set(RoundSize::new(self.downloads.budget().round_bytes));
+        }
+        (self.free_memory)();
+        let mut ended = Ended::default();
+        for some in uploads.chunks(CHANGES_PER_COMMAND) {
+            let changes: Vec<TierChange> = some.iter().filter_map(Upload::change).collect();
+            // A change of the active controller is no fault of the store.
+            if !changes.is_empty()
+                && let Err(refusal) = node.tier_command(TierCommand::Commit { epoch, changes }).await
+                && refusal.error == ErrorCode::InvalidUpdateVersion
+            {
+                failure = Some(refusal.message);
+            }
+        }
+        for upload in uploads {
+            let key = upload.key();
+            match upload.end() {
+                Ok(end) => ended.committed.push((key, end)),
+                Err(Stop::NoRoom) => ended.postponed.push(key),
+                Err(Stop::Failed(why)) => {
+                    failure = failure.or_else(|| Some(format!("{}: {why}", node.name_of(key))))
+                }
+                Err(Stop::Outdated) => {}
+            }
+        }
+        if has_written {
+            node.note_store_work(StoreWork::Upload, failure);
+        }
+        ended
+    }
+
+    /// Lowers `epoch` to that of the oldest new object.
+    async fn write(&self, uploads: &mut [&mut Upload], epoch: &mut u64) -> Result<(), ObjectError> {
+        let world = self.downloads.node().world();
+        let (slice, mut room, mut blobs) = (TimeSlice::begin(world), self.bytes, Vec::new());
+        for some in uploads.chunks_mut(MANIFESTS_AT_ONCE) {
+            let loaded = join_all(some.iter_mut().map(|it| it.load_manifest(room > 0))).await;
+            // If the store is away, each further attempt would take as long.
+            room = if loaded.contains(&true) { room } else { 0 };
+            for upload in some {
+                blobs.extend(upload.cut(&mut room, &slice).await);
+                slice.yield_if_over(world).await;
+            }
+        }
+        let began_ms = self.downloads.node().now().mono_ms;
+        let (mut locations, mut manifests) = (self.put(blobs, epoch).await?.into_iter(), Vec::new());
+        self.size.update(|it| it.after(self.bytes - room, self.downloads.node().now().mono_ms - began_ms));
+        for upload in uploads.iter_mut() {
+            manifests.extend(upload.next_manifest(&mut locations).await);
+            slice.yield_if_over(world).await;
+        }
+        if manifests.iter().map(NewBlob::len).sum::<usize>() < self.bytes / 16 {
+            (self.free_memory)();
+        }
+        let mut locations = self.put(manifests, epoch).await?.into_iter();
+        uploads.iter_mut().for_each(|it| it.note_manifest_written(&mut locations));
+        Ok(())
+    }
+
+    /// Returns the location of each blob.
+    async fn put(&self, blobs: Vec<NewBlob>, epoch: &mut u64) -> Result<Vec<Location>, ObjectError> {
+        let node = self.downloads.node();
+        let small = |number: usize| u32::try_from(number).expect("an object is below 4 GiB");
+        let (slice, mut locations) = (TimeSlice::begin(node.world()), Vec::new());
+        for blob in &blobs {
+            locations.push(measure(&blob.pieces));
+            slice.yield_if_over(node.world()).await;
+        }
+        let objects = pack(&blobs.iter().map(|it| (it.topic, it.lifetime, it.len())).collect::<Vec<_>>());
+        let pieces =
+            |members: &[usize]| members.iter().flat_map(|index| blobs[*index].pieces.clone()).collect();
+        let has_objects = Cell::new(*epoch < u64::MAX);
+        let written = join_all(objects.iter().map(|(lifetime, members)| {
+            self.with_retries(&has_objects, || self.put_object(*lifetime, pieces(members)))
+        }))
+        .await;
+        for ((_, members), written) in objects.iter().zip(written) {
+            let (object, mut position) = written?;
+            *epoch = object.epoch.min(*epoch);
+            for &index in members {
+                locations[index] = Location { object, position: small(position), ..locations[index] };
+                position += blobs[index].len();
+            }
+        }
+        Ok(locations)
+    }
+
+    /// Repeats a write whose failure would waste the round's other objects.
+    async fn with_retries<T, F: Future<Output = Result<T, ObjectError>>>(
+        &self,
+        has_objects: &Cell<bool>,
+        write: impl Fn() -> F,
+    ) -> Result<T, ObjectError> {
+        let node = self.downloads.node();
+        let (began, mut outcome) = (node.world().mono(), write().await);
+        let failed_at = node.world().mono();
+        for seconds in RETRY_PAUSES {
+            let may_retry =
+                node.world().mono() < if has_objects.get() { failed_at } else { began } + FRUITLESS_MAX;
+            let Some(error) = outcome.as_ref().err().filter(|_| may_retry) else { break };
+            node.note_store_work(StoreWork::Upload, Some(error.to_string()));
+            node.world().sleep(Duration::from_secs(seconds)).await;
+            if node.is_draining() || !node.view().read().tier().status().is_owner {
+                break;
+            }
+            outcome = write().await;
+        }
+        has_objects.update(|it| it || outcome.is_ok());
+        outcome
+    }
+
+    async fn put_object(
+        &self,
+        lifetime: Lifetime,
+        blobs: Vec<Bytes>,
+    ) -> Result<(ObjectId, usize), ObjectError> {
+        let node = self.downloads.node();
+        match self.shares_objects {
+            true => node.ask(FIRST_SHARD, |from| ToTiering::Pack { from, lifetime, blobs }).await,
+            false => Ok((node.put_object(blobs).await?, 0)),
+        }
+    }
+}
