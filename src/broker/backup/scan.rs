@@ -52,9 +52,9 @@ async fn read_table(
 /// The positions of the blocks that aren't erased, in ascending order, for each object with a sound table.
 pub(crate) async fn block_positions(
     store: &dyn ObjectStore,
-    objects: &[(ObjectId, u64)],
+    objects: impl Iterator<Item = (&ObjectId, &u64)>,
 ) -> Result<BTreeMap<ObjectId, Vec<u32>>, ObjectError> {
-    let mut all = BTreeMap::new();
+    let (mut all, objects) = (BTreeMap::new(), Vec::from_iter(objects.map(|(id, bytes)| (*id, *bytes))));
     for some in objects.chunks(SMALL_REQUESTS_AT_ONCE) {
         let tables = join_all(some.iter().map(|(id, bytes)| read_table(store, *id, *bytes))).await;
         for (&(id, _), table) in some.iter().zip(tables) {

@@ -60,6 +60,15 @@ impl Planned {
         self.rebuilt.head.start..self.rebuilt.end()
     }
 
+    /// The objects of the blocks that are newer than the snapshot, and aren't restored.
+    fn left_out(&self, labels: &[Label]) -> impl Iterator<Item = ObjectId> {
+        let parts = self.rebuilt.cover.parts.iter().filter(|it| !it.needs_copy);
+        let restored: BTreeSet<_> = parts.filter_map(|it| Some(it.block?.location)).collect();
+        let is_left_out =
+            move |it: &Entry| it.summary.end > self.rebuilt.head.end() && !restored.contains(&it.location);
+        labels.iter().map(|it| it.entry).filter(is_left_out).map(|it| it.location.object)
+    }
+
     pub(super) fn blocks(&self) -> impl Iterator<Item = Entry> {
         self.rebuilt.cover.parts.iter().filter_map(|it| it.block)
     }
@@ -115,9 +124,8 @@ impl Plan {
             }
         }
         state.tier().heads().for_each(|(key, _)| _ = labels.entry(key).or_default());
-        let oldest = objects.iter().take(if options.suspects.is_none() { TABLES_MAX } else { 0 });
-        let positions =
-            block_positions(store, &Vec::from_iter(oldest.map(|(id, bytes)| (*id, *bytes)))).await?;
+        let tables_max = if options.suspects.is_none() { TABLES_MAX } else { 0 };
+        let positions = block_positions(store, objects.iter().take(tables_max)).await?;
         let survey = Survey { store, state, objects: &objects, positions, options: &options };
         let mut partitions = survey.examine_all(&labels).await?;
         // Only a gap is worth a request for every object of the store.
@@ -131,15 +139,7 @@ impl Plan {
             partitions.extend(survey.examine_all(&all).await?);
         }
         for (key, labels) in &labels {
-            let parts = partitions[key].rebuilt.cover.parts.iter().filter(|it| !it.needs_copy);
-            let restored: BTreeSet<_> = parts.filter_map(|it| Some(it.block?.location)).collect();
-            let is_left_out = |it: &Entry| {
-                it.summary.end > partitions[key].rebuilt.head.end() && !restored.contains(&it.location)
-            };
-            labels
-                .iter()
-                .filter(|it| is_left_out(&it.entry))
-                .for_each(|it| _ = used.remove(&it.entry.location.object));
+            partitions[key].left_out(labels).for_each(|object| _ = used.remove(&object));
         }
         let lowered_groups = lower_groups(store, &saved, &mut partitions).await?;
         for (&partition, planned) in &partitions {
