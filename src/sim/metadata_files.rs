@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_conf::{ConfigLayers, ValueSource};
-use ringlog_io::{FileSystem, WriteBuf};
+use ringlog_io::FileSystem;
 use std::path::Path;
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! One shard: a thread of the broker, with its own partitions and its own client connections.
 //!
-//! A shard has ten parts. Each is a package, and owns its state. They communicate only by the messages in `message`, so it makes no
+//! A shard has ten parts. Each is a package, and owns its state. They communicate by messages, so it makes no
 //! difference whether the receiver is on the same shard or on another one.
 //!
 //! | part | duty |
@@ -33,7 +33,7 @@ pub use ringlog_shard_partitions::{LogDamage, ReplicaFacts};
 pub use ringlog_storage::SharedDisk;
 
 use backlog::Backlog;
-use ringlog_io::{Mesh, TimeSlice};
+use ringlog_io::TimeSlice;
 use ringlog_shard_context::node::{NodeContext, Route};
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_shard_coordinators::Coordinators;

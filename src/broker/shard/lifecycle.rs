@@ -4,7 +4,7 @@ use super::backlog::Backlog;
 use super::{Parts, Shard};
 use crate::ShardSetup;
 use ringlog_base::BrokerEpoch;
-use ringlog_io::{Mesh, Stream, TimeSlice};
+use ringlog_io::{Stream, TimeSlice};
 use ringlog_metrics::shares::ShareStatus;
 use ringlog_shard_context::message::ShardMessage;
 use ringlog_shard_context::node::{NodeContext, Route, ShardStage};

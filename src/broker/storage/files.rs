@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, READ_BYTES_MAX};
-use ringlog_io::{File, Files, FlushScope, IoError, SealedBuf, WriteBuf};
+use ringlog_io::{File, Files, FlushScope, IoError, SealedBuf};
 use std::path::Path;
 use std::rc::Rc;
 

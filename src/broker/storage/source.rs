@@ -11,7 +11,7 @@ use crate::log::{CacheQueue, CachedRange, Rope, open_if_present};
 use bytes::Bytes;
 use ringlog_base::TopicPartition;
 use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX};
-use ringlog_io::{File, Files, IoError, SealedBuf, WriteBuf};
+use ringlog_io::{File, Files, IoError};
 use ringlog_log::journal::FileId;
 use ringlog_log::layout::{Extent, IndexEntry, Layout, PAGE_BYTES, Page, PageId, PageSearch, Span};
 use ringlog_log::segment::SegmentName;

@@ -9,7 +9,7 @@ use crate::world::SimRuntime;
 use bytes::Bytes;
 use ringlog_base::{LeaderEpoch, Offset, PartitionIndex, ShardId, TopicId, TopicPartition};
 use ringlog_base::{ids::owner_shard, join_all};
-use ringlog_io::{FileSystem, FlushScope, WriteBuf};
+use ringlog_io::{FileSystem, FlushScope};
 use ringlog_log::damage::is_placeholder;
 use ringlog_metrics::ShardMetrics;
 use ringlog_storage::{

@@ -13,7 +13,7 @@ use ringlog_base::BrokerEpoch;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_cluster::LastRun;
 use ringlog_conf::DurabilityLevel;
-use ringlog_io::{IoError, WriteBuf};
+use ringlog_io::IoError;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_shard_context::log_format::PartitionList;
 use ringlog_shard_context::node::NodeContext;

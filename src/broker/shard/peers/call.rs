@@ -7,7 +7,7 @@ use futures_lite::future::or;
 use ringlog_base::NodeId;
 use ringlog_base::limits::{DECODED_BYTES_MAX, FRAME_BYTES_MAX};
 use ringlog_cluster::{BrokerEntry, StuckFetch};
-use ringlog_io::{Encryption, FrameReader, FrameWriter, Halves, NetError, Stream};
+use ringlog_io::{Encryption, FrameReader, FrameWriter, Halves, NetError};
 use ringlog_metrics::incidents::IncidentKind;
 use ringlog_peer::{
     Hello, HelloCredentials, HelloReply, NodeProfile, PeerReply, PeerRequest, PeerRequestKind, ReplicaFetch,

@@ -4,7 +4,7 @@
 use super::Lane;
 use super::tail::Entry;
 use crate::StorageError;
-use ringlog_io::{File, SealedBuf, WriteBuf};
+use ringlog_io::{File, SealedBuf};
 use ringlog_log::journal::{Address, ChainId, ENTRY_BYTES_MAX, FileId, index_chunk};
 use ringlog_log::plan::{FileState, JournalFile};
 use std::collections::{BTreeMap, VecDeque};

@@ -55,6 +55,7 @@ enum Chunk {
 type RecentEntry = (Address, Rc<CachedRange>);
 
 /// The state of the reads of one shard.
+#[derive(Default)]
 pub(super) struct Reads {
     /// For each lane, the cached entries that this process has written, in order. They need no verification.
     recent: RefCell<[VecDeque<RecentEntry>; LANES]>,
@@ -68,13 +69,6 @@ pub(super) struct Reads {
     loaded: Notify,
     /// The logs that were read from the files since the last `tick`, and their number before it.
     read_logs: RefCell<(BTreeSet<TopicPartition>, usize)>,
-}
-
-impl Default for Reads {
-    fn default() -> Self {
-        let (recent, open, chunks, order, hits, loaded, read_logs) = Default::default();
-        Reads { recent, open, chunks, order, hits, loaded, read_logs }
-    }
 }
 
 /// Chunks that are being read. Other readers wait for them, so a read that is dropped must not leave them so.

@@ -5,7 +5,7 @@ use crate::journal::{BatchEnd, Journal, PartSlot};
 use crate::source::{SegmentFiles, SegmentSource};
 use ringlog_base::Offset;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
-use ringlog_io::{File, Files, IoError, WriteBuf};
+use ringlog_io::{File, Files, IoError};
 use ringlog_log::checkpoint::{SegmentInfo, StoredSegment};
 use ringlog_log::layout::{Layout, StoredLayout};
 use ringlog_log::segment::{CompactionSummary, SegmentHeader, SegmentName};

@@ -9,7 +9,7 @@ use crate::source::SegmentSource;
 use crate::status::{Claim, Work};
 use ringlog_base::join_all;
 use ringlog_base::limits::BLOCK_BYTES;
-use ringlog_io::{File, Files, IoError, WriteBuf};
+use ringlog_io::{File, Files, IoError};
 use ringlog_log::journal::Address;
 use ringlog_log::layout::{IndexEntry, Sorted, Span};
 use ringlog_log::segment::{SegmentHeader, block_ceil, block_floor};

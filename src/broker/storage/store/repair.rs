@@ -31,6 +31,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The damaged logs of a shard.
+#[derive(Default)]
 pub(super) struct Repairs {
     /// For each log, the time of its next repair attempt and the number of failed attempts.
     due: RefCell<BTreeMap<TopicPartition, (Duration, u32)>>,
@@ -45,13 +46,6 @@ pub(super) struct Unopened {
     /// The segment to repair first. `None` if the next attempt to open the log may succeed.
     pub(super) segment: Option<Box<RepairJob>>,
     pub(super) status: LogStatus,
-}
-
-impl Default for Repairs {
-    fn default() -> Self {
-        let (due, unopened, watched, scheduled) = Default::default();
-        Repairs { due, unopened, watched, scheduled }
-    }
 }
 
 impl Repairs {

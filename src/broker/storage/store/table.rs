@@ -39,6 +39,7 @@ pub(super) fn own_dir(key: TopicPartition) -> LogDir {
 }
 
 /// A log that isn't open, and may have bytes in the journal.
+#[derive(Default)]
 pub(super) struct ClosedLog {
     /// What the start has found of the partition in the journal, until the directory has it.
     pub(super) journaled: Option<Rc<JournaledLog>>,
@@ -57,14 +58,7 @@ pub(super) struct ClosedLog {
     pub(super) status: LogStatus,
 }
 
-impl Default for ClosedLog {
-    fn default() -> Self {
-        let (journaled, detached, has_log, is_unknown, closed_at, is_wanted, is_sorted, status) =
-            Default::default();
-        ClosedLog { journaled, detached, has_log, is_unknown, closed_at, is_wanted, is_sorted, status }
-    }
-}
-
+#[derive(Default)]
 pub(super) struct Table {
     pub(super) logs: BTreeMap<TopicPartition, StoredLog>,
     pub(super) closed: BTreeMap<LogDir, ClosedLog>,
@@ -99,13 +93,6 @@ impl DueLogs {
         let after = self.last.and_then(|last| self.due.range((Excluded(last), Unbounded)).next());
         self.last = after.or(self.due.first()).copied();
         self.due.take(&self.last?)
-    }
-}
-
-impl Default for Table {
-    fn default() -> Self {
-        let (logs, closed, removed, checkpoints_due) = Default::default();
-        Table { logs, closed, removed, checkpoints_due }
     }
 }
 

@@ -8,7 +8,7 @@ use super::MetadataQuorum;
 use ringlog_base::NodeId;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_cluster::HistoryId;
-use ringlog_io::{IoError, WriteBuf};
+use ringlog_io::IoError;
 use ringlog_quorum::extend_crc;
 use ringlog_shard_context::message::ShardMessage;
 use ringlog_shard_context::node::NodeContext;

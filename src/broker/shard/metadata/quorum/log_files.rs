@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use ringlog_base::join_all;
 use ringlog_base::limits::BLOCK_BYTES;
-use ringlog_io::{File, IoError, WriteBuf};
+use ringlog_io::{File, IoError};
 use ringlog_quorum::{LogWrite, extend_crc};
 use ringlog_shard_context::node::NodeContext;
 use std::cell::{Cell, RefCell};
