@@ -152,7 +152,7 @@ mod tests {
     use super::*;
     use crate::testing::{Scratch, forbid};
     use crate::{RtConf, RtWorld, run};
-    use ringlog_io::{FileSystem as _, Runtime as _};
+    use ringlog_io::Runtime as _;
     use std::path::Path;
 
     /// Writes a byte durably and reads it again.

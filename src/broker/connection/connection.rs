@@ -5,7 +5,7 @@ use super::login::authenticate;
 use super::versions::BrokerVersions;
 use ringlog_admin::{Operation, Reply, Request, SupportedApi, api};
 use ringlog_base::limits::FRAME_BYTES_MAX;
-use ringlog_io::{CheckedTls, FrameReader, FrameWriter, NetError, Stream, World};
+use ringlog_io::{CheckedTls, FrameReader, FrameWriter, NetError, World};
 use ringlog_security::sasl::ClientLogin;
 use ringlog_wire::generated::{ApiVersionsRequest, ApiVersionsResponse};
 use ringlog_wire::{Decode, Encode, Str};

@@ -5,7 +5,7 @@
 
 use ringlog_base::ErrorCode;
 use ringlog_cluster::{Command, CommandOutcome};
-use ringlog_io::{FileSystem, Files, IoError, Runtime};
+use ringlog_io::{Files, IoError, Runtime};
 use ringlog_rt::RtWorld;
 use ringlog_shard::Shard;
 use ringlog_wire::{DecodeError, Reader, Writer};

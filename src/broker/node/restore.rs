@@ -4,7 +4,7 @@ use crate::new_users;
 use futures_lite::future::poll_once;
 use ringlog_base::ErrorCode;
 use ringlog_cluster::{Command, CommandOutcome, TierCommand};
-use ringlog_io::{FileSystem, IoError, Runtime};
+use ringlog_io::{IoError, Runtime};
 use ringlog_rt::RtWorld;
 use ringlog_shard::Shard;
 use std::path::Path;

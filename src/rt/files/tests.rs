@@ -4,7 +4,7 @@ use crate::testing::{Scratch, on_one_shard};
 use crate::{RtMesh, RtWorld, run};
 use bytes::Bytes;
 use ringlog_base::limits::READ_BYTES_MAX;
-use ringlog_io::{File, FileSystem, Files, FlushScope, IoError, Mesh as _, Runtime as _};
+use ringlog_io::{File, Files, FlushScope, IoError, Mesh as _, Runtime as _};
 use std::path::Path;
 
 fn pattern(position: u64) -> u8 {

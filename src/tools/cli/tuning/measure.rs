@@ -5,7 +5,7 @@ use super::disk_speed::{DiskSpeed, Rate};
 use ringlog_base::join_all;
 use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, READ_BYTES_MAX};
 use ringlog_base::random::Random;
-use ringlog_io::{File, FileSystem, Files, IoError, Runtime, SealedBuf, World};
+use ringlog_io::{File, Files, IoError, SealedBuf, World};
 use std::cell::Cell;
 use std::path::Path;
 use std::rc::Rc;
