@@ -75,10 +75,9 @@ fn new_topics_are_tiered_unless_they_are_internal_or_decline() {
         .into();
     let replaced = client
         .call::<AlterConfigsResponse>((33, 1), &AlterConfigsRequest { resources, validate_only: false });
-    assert_eq!(
-        Vec::from_iter(replaced.expect("a response").responses.iter().map(|it| it.error_code)),
-        [0; 2]
-    );
+    let responses = replaced.expect("a response").responses;
+    assert_eq!(responses[0].error_code, 0);
+    assert!(responses[1].error_message.as_ref().is_some_and(|it| it.contains("Set its own cleanup.policy")));
     for (name, is_tiered) in
         [("auto", true), ("table", true), ("plain", false), ("__transaction_state", false)]
     {

@@ -62,7 +62,7 @@ fn records_that_have_left_the_disk_are_read_and_restored() {
     }
 
     let off = "config alter --topic t --set remote.storage.enable=false --set remote.log.delete.on.disable=true --dry-run";
-    assert!(old.expect(off, "").contains("all records in the object store"));
+    assert!(old.expect(off, "").contains("in the object store, including the only copy of"));
 
     assert!(old.expect("topic delete t --dry-run", "").contains("in the object store"));
 
