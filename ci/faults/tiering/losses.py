@@ -9,11 +9,14 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from client import batch
-from cluster import Broker, wait_for
+from cluster import Broker, reserve_ports, wait_for
 from common import TIERED, arguments, flags, metric, quick, ringlog, store_command, wait_for_finding, wait_for_sweep
 from restore import restore, stated_time
 from stores import STORES, program
 from topics import Topic, assert_same, producer, raw
+
+# A process can reserve fewer blocks of ports than there are restores.
+RESTORED_PORT = reserve_ports()
 
 
 def rclone(*words):
@@ -43,7 +46,7 @@ def named_offsets(said, topic):
 
 def check_restore(store, url, topics, damaged=b""):
     """Returns what the command has said. The records of a `damaged` block don't count as stored."""
-    stored, broker = rclone("cat", f"{url}/data"), Broker(settings_for(store, url))
+    stored, broker = rclone("cat", f"{url}/data"), Broker(settings_for(store, url), RESTORED_PORT)
     said = restore(broker, "--take-over", "--skip-damaged")
     with broker:
         wait_for("the cluster is restored", lambda: "is restored" in broker.log.read_text())

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from clocks import Clocks
 from cluster import Broker, Cluster, Machine, reserve_ports, wait_for
-from common import COLD, TIERED, arguments, metric, quick, store_command, wait_for_sweep
+from common import COLD, TIERED, arguments, metric, quick, ringlog, store_command, wait_for_sweep
 from confluent_kafka import TopicPartition
 from stores import STORES
 from topics import EARLIEST, Topic, consumer
@@ -73,9 +73,12 @@ def short_retention(store):
         broker.settings["log.retention.ms"] = 1000
         broker.start()
     with Cluster(3, settings={**quick(store), "remote.storage.url": f"{store.url}-short"}) as cluster:
-        topic = Topic(cluster.start().bootstrap, "week", COLD, 3).write(30).cold()
+        inheriting = {key: value for key, value in COLD.items() if key != "retention.ms"}
+        topic = Topic(cluster.start().bootstrap, "week", inheriting, 3).write(30).cold()
         restart(cluster.node(1))
-        wait_for("the broker leads again", lambda: any(it.leader == 1 for it in cluster.metadata("week").partitions), 400)
+        cluster.in_sync("week")
+        ringlog("cluster", "elect", "-b", cluster.bootstrap)
+        wait_for("the broker leads again", lambda: any(it.leader == 1 for it in cluster.metadata("week").partitions))
         time.sleep(5)
         topic.check()
         restart(cluster.node(2))
