@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from client import batch
 from cluster import Broker, reserve_ports, wait_for
-from common import TIERED, arguments, flags, metric, quick, ringlog, store_command, wait_for_finding, wait_for_sweep
+from common import TIERED, arguments, findings, flags, metric, quick, ringlog, store_command, wait_for_finding, wait_for_sweep
 from restore import restore, stated_time
 from stores import STORES, program
 from topics import Topic, assert_same, producer, raw
@@ -167,8 +167,8 @@ def undo_two_restores(store, broker, producers):
     for _ in range(2):
         check_restore(store, store.url, producers.topics)
     broker.start()
-    advice = wait_for("the broker names its generation", lambda: re.findall(r"--undo --to (\d+)", ringlog(
-        "doctor", "-b", broker.address, fails=None)), 60, 1)
+    wait_for_finding(broker, "store_fault", "--undo --to")
+    advice = re.findall(r"--undo --to (\d+)", findings(broker, "store_fault"))
     assert "owns the place again" in restore(first, "--undo", "--to", advice[0])
     producers.write()
     for topic in producers.topics:
