@@ -152,7 +152,7 @@ async fn lose_tail(
 
 #[test]
 fn an_unclean_leader_continues_the_log_in_the_store() {
-    Seeds::new(2, 20).run(|seed| {
+    Seeds::new(2, 400).run(|seed| {
         run(seed, PAIR, if seed % 2 == 0 { COLD } else { COMPACTED }, async |site, writer| {
             let old = leader(site);
             let new = &site.cluster.nodes[2 - old.id() as usize];
