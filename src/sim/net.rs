@@ -528,8 +528,23 @@ impl PeerWatch for BrokerEnd {
 
 #[ringlog_io::async_trait(?Send)]
 impl FrameReader for Incoming {
-    async fn next(&mut self, bytes_max: usize, _idle: Duration) -> Result<Bytes, NetError> {
-        let frame = self.0.next(self.1, &self.2).await.ok_or(NetError::Closed)?;
+    async fn next(&mut self, bytes_max: usize, idle: Duration) -> Result<Bytes, NetError> {
+        let arrival = async { self.0.next(self.1, &self.2).await.ok_or(NetError::Closed) };
+        let silence = async {
+            loop {
+                let began = self.0.exec.now();
+                self.0.exec.sleep(idle).await;
+                if self.2.get() <= began {
+                    return Err(NetError::TimedOut);
+                }
+            }
+        };
+        // Simulated clients don't expect a broker to close their idle connections.
+        let frame = if self.1 == Side::Opened {
+            futures_lite::future::or(arrival, silence).await
+        } else {
+            arrival.await
+        }?;
         assert!(frame.len() <= bytes_max, "simulated frames are small");
         if let (Side::Accepted, Some(check)) = (self.1, &mut *self.0.fetches.borrow_mut()) {
             check.note_request(&frame);
