@@ -224,7 +224,7 @@ impl Contents {
             0 if self.places(topics).any(|place| self.resolve(place, cut).is_none()) => {
                 format!("up to {text}")
             }
-            // The estimate takes all records for equally large, and can be far too low.
+            // The estimate assumes records of equal size, and can be far too low.
             0 if matches!(cut, Cut::Leaving(1..)) => format!(
                 "about {} of {}",
                 counts.iter().flatten().sum::<i64>(),

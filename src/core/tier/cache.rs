@@ -61,7 +61,7 @@ struct Download<T> {
 /// `T` is what the caller needs to perform a download, and `E` its error.
 pub struct Cache<T, E> {
     slots: BTreeMap<Location, State<T, E>>,
-    /// The topic of each slot that a reader has caused.
+    /// The topic of each blob that was requested or read ahead.
     topics: BTreeMap<Location, TopicId>,
     /// The queued slots by their turns.
     queue: BTreeSet<(u64, Location)>,

@@ -1,5 +1,5 @@
 //! What all parts of a shard share: the messages by which they communicate, the runtime, the configuration, and read access
-//! to the metadata. This package knows no part.
+//! to the metadata. The parts depend on this package, and never the reverse.
 
 pub mod log_access;
 pub mod log_format;

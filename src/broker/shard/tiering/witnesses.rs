@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 /// A broker that has answered is asked again after this many upload intervals.
 const PAUSE_INTERVALS: u64 = 10;
-/// A clock that is only this far ahead of all others counts as right.
+/// This broker's clock is trusted up to this far ahead of the fastest other clock.
 const SKEW_MS: i64 = 60_000;
 
 struct Answer {
