@@ -28,7 +28,8 @@ fn main() -> ExitCode {
     if let Err(problem) = ringlog_cli::check_client_settings(&words) {
         Cli::command().error(ErrorKind::InvalidValue, problem).exit();
     }
-    let matches = Cli::command().version(VERSION).get_matches();
+    let missing = ringlog_cli::MISSING_FEATURES.map(|missing| format!(" without --features {missing}"));
+    let matches = Cli::command().version(VERSION.to_owned() + &missing.unwrap_or_default()).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     ExitCode::from(ringlog_cli::run(&cli))
 }

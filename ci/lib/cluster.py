@@ -94,7 +94,7 @@ class Node:
             conf.write_text("".join(f"{pair}\n" for pair in pairs))
             return [*self.prefix, "env", f"KAFKA_CONF={conf}", KAFKA, str(self.data), str(self.port)]
         if not os.access(self.binary, os.X_OK):
-            sys.exit(f"{self.binary} is missing: run `cargo build --release`, or set RINGLOG")
+            sys.exit(f"{self.binary} is missing: run `cargo build --release --all-features`, or set RINGLOG")
         sets = [word for pair in pairs for word in ("--set", pair)]
         return [*self.prefix, self.binary, "start", "--data-dir", str(self.data), *sets]
 

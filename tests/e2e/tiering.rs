@@ -81,3 +81,17 @@ fn records_that_have_left_the_disk_are_read_and_restored() {
     std::fs::remove_dir_all(store.0.0.join("data")).unwrap();
     assert!(store.run(&["store", "verify"]).unwrap_err().contains("t-0, the index: the store lacks"));
 }
+
+#[cfg(not(feature = "cloud"))]
+#[test]
+fn a_build_without_the_clouds_names_its_flag_and_touches_nothing() {
+    let dir = TestDir::new("tiering-no-cloud");
+    let data = dir.0.join("data");
+    for command in [&["start"][..], &["check"], &["store", "check"]] {
+        let mut program = Command::new(binary());
+        program.args(command).args(["--set", "remote.storage.url=s3://logs/prod", "--data-dir"]).arg(&data);
+        let ran = program.output().expect("the command starts");
+        let names_flag = String::from_utf8_lossy(&ran.stderr).contains("--features cloud");
+        assert!(names_flag && !ran.status.success() && !data.exists(), "{ran:?}");
+    }
+}

@@ -3,7 +3,8 @@
 //!
 //! Callers may make any number of calls at once. The client runs as many as the link carries.
 
-mod http;
+#[cfg(feature = "cloud")]
+mod cloud;
 mod link;
 mod place;
 
@@ -14,6 +15,10 @@ use ringlog_rt::RtWorld;
 use std::ops::Range;
 use std::sync::Arc;
 use tokio::runtime::{Builder, Handle};
+
+/// What a build without the feature `cloud` tells its operator.
+pub const WITHOUT_CLOUD: &str =
+    "this build has no clients for s3://, gs:// and az://; build it with `--features cloud`";
 
 /// The threads that read and write the files of a `file://` store, and look up host names.
 const BLOCKING_THREADS_MAX: usize = 16;

@@ -15,6 +15,15 @@ const STALLED_MS: u64 = 10_000;
 const PIECE_BYTES_MAX: u64 = 256 << 10;
 /// Limited uploads may make up for a pause of this length, such as a timer's delay.
 const BURST: Duration = Duration::from_millis(100);
+/// A request fails if no byte moves for this long.
+pub(crate) const STALL: Duration = Duration::from_secs(30);
+/// Bytes whose progress can't be seen get the time that they take at this speed.
+const UNSEEN_BYTES_PER_SECOND: usize = 32 << 10;
+
+/// The time limit for a step that moves some bytes out of sight.
+pub(crate) fn patience(unseen_bytes: usize) -> Duration {
+    STALL + Duration::from_secs((unseen_bytes / UNSEEN_BYTES_PER_SECOND) as u64)
+}
 
 /// Lets the large transfers of one direction begin in turn, as a `Window` allows. The callers count the memory of the
 /// transfers that wait.

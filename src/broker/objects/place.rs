@@ -1,18 +1,12 @@
 //! The calls to `object_store`. They run on the client's thread.
 #![expect(clippy::disallowed_methods, reason = "no shard runs on the client's threads")]
 
-use crate::http::{Connector, patience};
-use crate::link::{Gate, Pacer};
+use crate::link::{Gate, Pacer, patience};
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{
-    Error, GetOptions, GetResultPayload, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig, RetryError,
-};
+use object_store::{Error, GetOptions, GetResultPayload, ObjectMeta, ObjectStore, ObjectStoreExt};
 use ringlog_io::{ObjectError, ObjectErrorKind};
 use ringlog_tier::names::CLUSTER;
 use std::ops::Range;
@@ -56,44 +50,14 @@ impl Place {
                 pacer,
             });
         }
-        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-        // The callers try again themselves, and report the failures meanwhile.
-        let retry =
-            RetryConfig { max_retries: 2, retry_timeout: Duration::from_secs(10), ..RetryConfig::default() };
-        let http = Connector(pacer.clone());
-        // Only an endpoint that the operator has named can be plain HTTP.
-        let store: Box<dyn ObjectStore> = match scheme {
-            "s3" => {
-                // Garage fails a bulk deletion if an object is missing.
-                let builder =
-                    AmazonS3Builder::from_env().with_allow_http(true).with_disable_bulk_delete(true);
-                // TLS protects the bytes already, and SHA-256 for their signature can take more time than all other work.
-                let skips_hash = uses_tls(&builder) && std::env::var_os("AWS_UNSIGNED_PAYLOAD").is_none();
-                let builder = if skips_hash { builder.with_unsigned_payload(true) } else { builder };
-                Box::new(
-                    builder.with_bucket_name(bucket).with_retry(retry).with_http_connector(http).build()?,
-                )
+        cfg_select! {
+            feature = "cloud" => {
+                let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+                let store = crate::cloud::open(scheme, bucket, &pacer)?;
+                Ok(Place { store, prefix: Path::parse(prefix)?, folder: None, uploads, downloads, pacer })
             }
-            "gs" => Box::new(
-                GoogleCloudStorageBuilder::from_env()
-                    .with_bucket_name(bucket)
-                    .with_retry(retry)
-                    .with_http_connector(http)
-                    .build()?,
-            ),
-            "az" => {
-                let builder = MicrosoftAzureBuilder::from_env().with_allow_http(true);
-                Box::new(
-                    builder
-                        .with_container_name(bucket)
-                        .with_retry(retry)
-                        .with_http_connector(http)
-                        .build()?,
-                )
-            }
-            _ => return Err("its scheme is unknown".into()),
-        };
-        Ok(Place { store, prefix: Path::parse(prefix)?, folder: None, uploads, downloads, pacer })
+            _ => { Err(crate::WITHOUT_CLOUD.into()) }
+        }
     }
 
     fn path(&self, name: &str) -> Path {
@@ -218,11 +182,6 @@ impl Place {
     }
 }
 
-fn uses_tls(builder: &AmazonS3Builder) -> bool {
-    let keys = [AmazonS3ConfigKey::Endpoint, AmazonS3ConfigKey::S3Endpoint];
-    keys.iter().filter_map(|key| builder.get_config_value(key)).all(|url| url.starts_with("https://"))
-}
-
 /// `object_store` refuses a path with `..`, which `data.dir` may have.
 fn without_parents(path: &std::path::Path) -> PathBuf {
     path.components().fold(PathBuf::new(), |so_far, component| match component {
@@ -270,10 +229,11 @@ fn error_chain<'a>(
 /// Whether a read may have failed because its range lies beyond the object's end. An HTTP store reports this with status
 /// 416 (RFC 9110), but a `file://` store returns only a generic error.
 fn may_be_bad_range(error: &Error) -> bool {
-    match error_chain(error).find_map(|it| it.downcast_ref::<RetryError>()) {
-        Some(request) => request.status().is_some_and(|status| status == 416),
-        None => matches!(error, Error::Generic { .. }),
+    #[cfg(feature = "cloud")]
+    if let Some(request) = error_chain(error).find_map(|it| it.downcast_ref::<object_store::RetryError>()) {
+        return request.status().is_some_and(|status| status == 416);
     }
+    matches!(error, Error::Generic { .. })
 }
 
 pub(crate) fn describe(error: &(dyn std::error::Error + 'static)) -> String {

@@ -1,10 +1,10 @@
 //! The child process that decodes records. It may crash or hang on bad input: `process` then replaces it.
 
 use crate::JSON_BYTES_MAX;
-use crate::avro::AvroSchema;
 use crate::process::{DECODER_BYTES_MAX, receive, send};
-use crate::protobuf::ProtobufSchema;
 use crate::registry::{Schema, SchemaType};
+#[cfg(feature = "schemas")]
+use crate::{avro::AvroSchema, protobuf::ProtobufSchema};
 use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Write};
@@ -69,7 +69,9 @@ impl Write for JsonText {
 }
 
 enum Parsed {
+    #[cfg(feature = "schemas")]
     Avro(Box<AvroSchema>),
+    #[cfg(feature = "schemas")]
     Protobuf(ProtobufSchema),
     Json,
 }
@@ -80,16 +82,23 @@ pub(crate) type Failure = Box<dyn std::error::Error>;
 impl Parsed {
     fn new(schema: &Schema) -> Result<Self, Failure> {
         Ok(match schema.schema_type {
+            #[cfg(feature = "schemas")]
             SchemaType::Avro => Parsed::Avro(Box::new(AvroSchema::new(&schema.files)?)),
+            #[cfg(feature = "schemas")]
             SchemaType::Protobuf => Parsed::Protobuf(ProtobufSchema::new(&schema.files)?),
+            #[cfg(not(feature = "schemas"))]
+            SchemaType::Avro | SchemaType::Protobuf => return Err(crate::WITHOUT_SCHEMAS.into()),
             SchemaType::Json => Parsed::Json,
         })
     }
 
     /// Returns a note if the JSON lacks something.
+    #[cfg_attr(not(feature = "schemas"), expect(unused_variables, reason = "only Protobuf has indexes"))]
     fn decode(&self, indexes: &[u8], payload: &[u8], json: &mut JsonText) -> Result<Option<String>, Failure> {
         match self {
+            #[cfg(feature = "schemas")]
             Parsed::Avro(schema) => schema.decode(payload, json).map(|()| None),
+            #[cfg(feature = "schemas")]
             Parsed::Protobuf(schema) => schema.decode(indexes, payload, json),
             Parsed::Json => {
                 let text = std::str::from_utf8(payload)?;

@@ -18,11 +18,13 @@
     reason = "no shard runs on the threads and in the process that decode records"
 )]
 
+#[cfg(feature = "schemas")]
 mod avro;
 mod child;
 mod frame;
 mod http;
 mod process;
+#[cfg(feature = "schemas")]
 mod protobuf;
 mod registry;
 #[cfg(test)]
@@ -38,6 +40,10 @@ use process::{DecoderProcess, Launcher};
 use registry::{Registry, Servers};
 use ringlog_conf::SchemaRegistrySettings;
 use std::time::Instant;
+
+/// What a build without the feature `schemas` tells its user.
+pub const WITHOUT_SCHEMAS: &str =
+    "this build can't decode Avro and Protobuf; build it with `--features schemas`";
 
 /// The largest key or value that is decoded.
 pub const PAYLOAD_BYTES_MAX: usize = 8 << 20;

@@ -1,6 +1,6 @@
 //! `ringlog check`: tells whether a broker with this configuration will start and run well on this machine.
 
-use super::{memory, sources};
+use super::{features, memory, sources};
 use crate::args::ConfigFlags;
 use ringlog_host::{BrokerNeeds, Level, gather, judge, to_json, to_text, worst};
 use ringlog_node::shard_count;
@@ -24,6 +24,7 @@ pub(super) fn run(as_json: bool, flags: &ConfigFlags) -> Result<u8, Vec<String>>
 /// Returns the resources that a broker with this configuration needs from the machine.
 fn needs(flags: &ConfigFlags) -> Result<BrokerNeeds, Vec<String>> {
     let conf = memory::broker_conf(sources::layers(flags))?;
+    features::check(&conf)?;
     Ok(BrokerNeeds {
         shards: shard_count(&conf),
         memory_bytes: conf.memory.sum_of_limits() as u64,

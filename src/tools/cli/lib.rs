@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `args`, `manual` | the commands and flags; manual pages and completion |
 //! | `sources`, `memory` | where the configuration comes from |
+//! | `features` | the optional parts that this build lacks |
 //! | `logging` | the log of the process |
 //! | `pages` | the commands that print a broker's pages, and whether they ask the broker of this machine |
 //! | `cluster`, `user`, `check`, `tuning`, `pre_stop` | the commands that work on this machine; `ringlog-commands` has the others |
@@ -12,6 +13,7 @@
 mod args;
 mod check;
 mod cluster;
+mod features;
 mod logging;
 mod manual;
 mod memory;
@@ -23,6 +25,7 @@ mod tuning;
 mod user;
 
 pub use args::Cli;
+pub use features::MISSING_FEATURES;
 pub use ringlog_commands::check_client_settings;
 pub use ringlog_schemas::{DECODER_ARGUMENT, run_decoder};
 
@@ -112,6 +115,8 @@ fn start(flags: &ConfigFlags) -> Result<(), Vec<String>> {
     layers.hints().iter().for_each(|hint| tracing::warn!("{hint}"));
     let conf = memory::broker_conf(layers)?;
     conf.unused_settings().iter().for_each(|unused| tracing::warn!("{unused}"));
+    features::check(&conf)?;
+    features::log_missing(&conf);
     run_node(conf, log, recent).map_err(|problem| vec![problem])
 }
 

@@ -1,7 +1,7 @@
 //! The HTTP transport for `object_store`, whose own transport limits the duration of a request. Here a request fails only if
 //! its bytes stop moving.
 
-use crate::link::Pacer;
+use crate::link::{Pacer, STALL, patience};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream;
@@ -16,21 +16,11 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
 
-/// A request fails if no byte moves for this long.
-const STALL: Duration = Duration::from_secs(30);
 /// The socket and the library take this much of an upload before they send it.
 const BUFFERED_BYTES_MAX: usize = 5 << 20;
-/// Bytes whose progress can't be seen get the time that they take at this speed.
-const UNSEEN_BYTES_PER_SECOND: usize = 32 << 10;
-
-/// The time limit for a step that moves some bytes out of sight.
-pub(crate) fn patience(unseen_bytes: usize) -> Duration {
-    STALL + Duration::from_secs((unseen_bytes / UNSEEN_BYTES_PER_SECOND) as u64)
-}
 
 #[derive(Debug)]
 pub(crate) struct Connector(pub(crate) Arc<Pacer>);
