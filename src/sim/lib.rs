@@ -9,6 +9,7 @@
 //! share group. `storage` tests the storage engine alone. `objects` is an object store. `fetch_check` judges every
 //! Fetch response.
 #![cfg(test)]
+#![cfg_attr(not(feature = "slow-tests"), expect(dead_code, reason = "only the slow tests use some faults"))]
 
 mod admin;
 mod bad_disks;

@@ -7,6 +7,7 @@ use super::workload::{SimRun, run, run_with};
 use ringlog_conf::{ConfigLayers, ValueSource};
 use ringlog_seeds::Seeds;
 
+#[cfg(feature = "slow-tests")]
 #[test]
 fn acknowledged_records_survive_every_seed() {
     let runs = Seeds::new(16, 500).run(run);

@@ -3,45 +3,46 @@
 //! that was acknowledged with acks=all, exactly once and in order. What a consumer has read must never change. When the
 //! faults are over, the cluster must recover within a bounded time.
 
-#[cfg(test)]
+#[cfg(feature = "slow-tests")]
 mod absent;
 mod caller;
 mod consumer;
 mod faults;
-#[cfg(test)]
+#[cfg(feature = "slow-tests")]
 mod followers;
-#[cfg(test)]
+#[cfg(feature = "slow-tests")]
 mod full_disks;
-#[cfg(test)]
+#[cfg(feature = "slow-tests")]
 mod half_broken;
 mod hanging_disks;
 mod health;
 mod invariants;
-#[cfg(test)]
+#[cfg(feature = "slow-tests")]
 pub(crate) mod links;
-#[cfg(test)]
+#[cfg(feature = "slow-tests")]
 mod log_lines;
+#[cfg(feature = "slow-tests")]
 mod mirrors;
-#[cfg(test)]
+#[cfg(feature = "slow-tests")]
 mod missing_logs;
-#[cfg(test)]
+#[cfg(feature = "slow-tests")]
 mod new_broker;
 mod old_disk;
 mod producer;
 mod reassignments;
-#[cfg(test)]
+#[cfg(feature = "slow-tests")]
 mod replaced;
-#[cfg(test)]
+#[cfg(feature = "slow-tests")]
 mod replicated;
-#[cfg(test)]
+#[cfg(feature = "slow-tests")]
 mod returning;
 mod router;
-#[cfg(test)]
+#[cfg(feature = "slow-tests")]
 mod shares;
-#[cfg(test)]
+#[cfg(feature = "slow-tests")]
 mod streams;
-#[cfg(test)]
 mod tests;
+#[cfg(feature = "slow-tests")]
 mod tiering;
 mod voters;
 mod writer;

@@ -10,23 +10,27 @@ fn acknowledged_records_survive_every_seed() {
     runs.assert_mean_above(300.0, "acknowledged records", |run| run.acknowledged as u64);
 }
 
+#[cfg(feature = "slow-tests")]
 #[test]
 fn acknowledged_records_survive_voter_changes() {
     let runs = Seeds::new(1, 25).run(|seed| run(seed, FaultPlan::VotersChange));
     runs.assert_mean_above(1.0, "changes of voters", |run| run.voter_changes.into());
 }
 
+#[cfg(feature = "slow-tests")]
 #[test]
 fn acknowledged_records_survive_hanging_disks() {
     Seeds::new(1, 10).run(|seed| run(seed, FaultPlan::DisksHang));
 }
 
+#[cfg(feature = "slow-tests")]
 #[test]
 fn records_in_memory_survive_while_one_in_sync_replica_runs() {
     let runs = Seeds::new(1, 30).run(|seed| run(seed, FaultPlan::Replicated));
     runs.assert_mean_above(100.0, "acknowledged records", |run| run.acknowledged as u64);
 }
 
+#[cfg(feature = "slow-tests")]
 #[test]
 fn equal_seeds_give_equal_runs() {
     let mut previous = None;

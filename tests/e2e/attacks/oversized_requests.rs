@@ -150,7 +150,8 @@ fn an_array_of_millions_is_refused_or_cheap() {
                     SCHEMAS.iter().find(|schema| schema.key == api.key).expect("the schemas have it");
                 if api.max >= schema.flexible_from {
                     let mut body = array_header((api.key, api.max), bytes / width);
-                    body.resize(body.len() + bytes, element);
+                    // Unoptimized, `resize` writes byte by byte.
+                    body.append(&mut vec![element; bytes]);
                     send_frames(broker.address, [frame_with_header((api.key, api.max), true, &body)]);
                 }
             }
