@@ -13,11 +13,13 @@
 //! | `contents`, `retention`, `units` | how much a deletion or a change of settings destroys, in words |
 //! | `partitions`, `moves` | offsets, records and leaders of partitions; reassignments of their replicas |
 //! | `consumer` | reads records until they have arrived or are proven absent, over the caller's connections |
+//! | `aborted` | which fetched batches belong to aborted transactions |
 //! | `groups`, `shares` | groups and their committed offsets; the start offsets of share groups |
 //! | `mirrors` | copies of other clusters |
 //! | `transactions` | transactions, and the producers that have one open |
 //! | `acls`, `quotas`, `users` | what clients may do, how much they may use, and their credentials |
 
+mod aborted;
 pub mod acls;
 mod apis;
 pub mod cluster;
@@ -39,6 +41,7 @@ pub mod transactions;
 pub mod units;
 pub mod users;
 
+pub use aborted::AbortedTransactions;
 pub use apis::{SupportedApi, api};
 pub use operation::{CoordinatorType, Failure, Operation, Outcome, Recipient, Refusal, Reply, Request};
 

@@ -4,13 +4,14 @@ use super::formats::decode_internal;
 use super::schemas::{self, Pending};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use ringlog_admin::AbortedTransactions;
 use ringlog_schemas::{RecordDecoder, RecordPart};
 use ringlog_wire::batch::{
     Codec, Cut, EndMarker, RecordHeaders, RecordView, iter_batches, visit_record_starts, window_bytes,
 };
 use ringlog_wire::generated::fetch_response::AbortedTransaction;
 use serde_json::{Value, json};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::fmt::Write;
 use std::ops::Range;
 
@@ -191,9 +192,7 @@ pub(crate) fn decode(
     wanted: &Wanted<'_>,
 ) -> Decoded {
     let mut decoded = Decoded::default();
-    let mut aborted: Vec<&AbortedTransaction> = aborted.iter().collect();
-    aborted.sort_by_key(|transaction| std::cmp::Reverse(transaction.first_offset));
-    let mut aborting = BTreeSet::new();
+    let mut aborted = AbortedTransactions::of_response(aborted);
     for (position, meta) in iter_batches(records) {
         if decoded.scanned_bytes > wanted.scanned_bytes_max {
             break;
@@ -204,12 +203,8 @@ pub(crate) fn decode(
         if meta.base_offset >= wanted.to {
             break;
         }
-        while let Some(begun) = aborted.pop_if(|transaction| transaction.first_offset <= meta.last_offset()) {
-            aborting.insert(begun.producer_id);
-        }
-        let producer = meta.producer_id.0;
+        let is_aborted = aborted.has(&meta, batch);
         if meta.is_control() {
-            aborting.remove(&producer);
             let offset = meta.base_offset;
             if !wanted.is_search() && !wanted.is_export && offset >= wanted.from {
                 decoded.add(offset, wanted, || marker(batch, wanted.partition, offset, meta.max_timestamp));
@@ -220,7 +215,6 @@ pub(crate) fn decode(
             .codec()
             .filter(|codec| *codec != Codec::None)
             .map(|codec| format!("{codec:?}").to_lowercase());
-        let is_aborted = meta.is_transactional() && aborting.contains(&producer);
         let visited = visit_record_starts(batch, RECORD_BYTES_MAX, |record| {
             // Empty records cost time too.
             decoded.scanned_bytes += 16 + sizes(&record).key_bytes + sizes(&record).value_bytes;

@@ -1,50 +1,11 @@
 //! Reads the records in the batches of a fetch response. Leaves out control records and, with `read_committed`, aborted
 //! transactions.
 
-use ringlog_wire::batch::{BatchMeta, EndMarker, RecordView, iter_batches, visit_records};
-use ringlog_wire::generated::fetch_response::AbortedTransaction;
-use std::collections::BTreeSet;
+use ringlog_admin::AbortedTransactions;
+use ringlog_wire::batch::{BatchMeta, RecordView, iter_batches, visit_records};
 
 /// The magic byte of record format v2, which Apache Kafka has used since version 0.11.
 const FORMAT: i8 = 2;
-
-/// Tracks the aborted transactions of one fetch response, which lists each by its first offset (KIP-98).
-#[derive(Debug, Default)]
-pub(crate) struct AbortedTransactions {
-    /// The first offset and producer ID of each aborted transaction that reading hasn't reached yet.
-    ahead: BTreeSet<(i64, i64)>,
-    /// The producer IDs of the aborted transactions that reading has reached.
-    begun: BTreeSet<i64>,
-}
-
-impl AbortedTransactions {
-    /// Creates the tracker from a fetch response's aborted transactions, given as (producer ID, first offset).
-    pub(crate) fn new(listed: impl Iterator<Item = (i64, i64)>) -> Self {
-        let ahead = listed.map(|(producer, first)| (first, producer)).collect();
-        AbortedTransactions { ahead, begun: BTreeSet::new() }
-    }
-
-    pub(crate) fn of_response(listed: &[AbortedTransaction]) -> Self {
-        Self::new(listed.iter().map(|it| (it.producer_id, it.first_offset)))
-    }
-
-    /// Whether the batch belongs to an aborted transaction. Batches must come in order.
-    pub(crate) fn has(&mut self, meta: &BatchMeta, batch: &[u8]) -> bool {
-        while let Some(&(first, producer)) = self.ahead.first()
-            && first <= meta.last_offset()
-        {
-            self.ahead.pop_first();
-            self.begun.insert(producer);
-        }
-        if meta.is_control() {
-            if EndMarker::read(batch).is_some_and(|marker| !marker.committed) {
-                self.begun.remove(&meta.producer_id.0);
-            }
-            return false;
-        }
-        meta.is_transactional() && self.begun.contains(&meta.producer_id.0)
-    }
-}
 
 pub(crate) fn unreadable(meta: &BatchMeta, why: impl std::fmt::Display) -> String {
     format!("the batch at offset {} can't be read: {why}", meta.base_offset)
@@ -98,7 +59,7 @@ pub(crate) fn read(
 mod tests {
     use super::*;
     use ringlog_base::{LeaderEpoch, ProducerEpoch, ProducerId};
-    use ringlog_wire::batch::{BatchBuilder, Codec, TRANSACTIONAL, patch_offsets};
+    use ringlog_wire::batch::{BatchBuilder, Codec, EndMarker, TRANSACTIONAL, patch_offsets};
 
     fn batch(codec: Codec, producer: i64, at: i64, values: &[&str]) -> Vec<u8> {
         let mut builder = BatchBuilder::new(codec, 1).producer(producer, 0, 0);

@@ -5,11 +5,12 @@
 
 use super::gather::{note, report, up};
 use super::rights::Rights;
-use crate::consume::batches::{self, AbortedTransactions};
+use crate::consume::batches;
 use crate::consume::brokers::consumer_conf;
 use crate::group::{describe_group, readers};
 use crate::offsets::{EARLIEST, Isolation, LATEST, Place};
 use crate::session::{Session, is_coordinator_loading};
+use ringlog_admin::AbortedTransactions;
 use ringlog_admin::consumer::{Consumer, ConsumerConf, Found};
 use ringlog_admin::groups::{committed_offsets, list};
 use ringlog_admin::{partitions, place_text};

@@ -3,7 +3,8 @@
 //! Each cluster compacts by itself, and rewrites batches when it does. So the comparison takes records, not bytes. In a
 //! compacted topic, one side may lack a record that a later record with the same key has replaced.
 
-use crate::consume::batches::{AbortedTransactions, check, unreadable};
+use crate::consume::batches::{check, unreadable};
+use ringlog_admin::AbortedTransactions;
 use ringlog_base::Offset;
 use ringlog_wire::batch::{iter_batches, visit_records};
 use std::collections::BTreeMap;

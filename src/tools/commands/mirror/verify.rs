@@ -3,7 +3,6 @@
 use super::comparison::{self, Comparison, Entry};
 use super::{Topics, describe, is_taken_over};
 use crate::confirm::counted;
-use crate::consume::batches::AbortedTransactions;
 use crate::consume::brokers::consumer_conf;
 use crate::offsets::{EARLIEST, Isolation, LATEST, Place};
 use crate::position::{POSITION_HELP, Position};
@@ -12,6 +11,7 @@ use crate::session::Session;
 use crate::settings::Resource;
 use crate::target::{Target, broker_address};
 use clap::Args;
+use ringlog_admin::AbortedTransactions;
 use ringlog_admin::consumer::{Consumer, Found};
 use ringlog_admin::place_text;
 use ringlog_admin::settings::value_of;
