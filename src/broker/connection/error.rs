@@ -1,5 +1,6 @@
 //! Errors of requests to brokers. Their messages tell the user what to do.
 
+use ringlog_admin::retry::{is_coordinator_moving, is_leader_moving};
 use ringlog_admin::{Failure, Refusal};
 use ringlog_base::ErrorCode;
 use ringlog_io::NetError;
@@ -41,6 +42,18 @@ pub enum ClientError {
     Untrusted { broker: String, fault: ServerFault },
     /// The response can't be decoded in the version used.
     Malformed { broker: String, api: &'static str },
+}
+
+impl ClientError {
+    /// Whether the error is transient, because a broker is restarting or a leader or coordinator is moving.
+    #[must_use]
+    pub fn is_passing(&self) -> bool {
+        match self {
+            ClientError::Refused { code, .. } => is_leader_moving(*code) || is_coordinator_moving(*code),
+            ClientError::Lost { .. } | ClientError::Unreachable { .. } => true,
+            _ => false,
+        }
+    }
 }
 
 impl fmt::Display for ClientError {
@@ -98,29 +111,4 @@ impl From<Failure> for ClientError {
 #[must_use]
 pub fn code_name(code: i16) -> String {
     ErrorCode::from_code(code).map_or_else(|| format!("error {code}"), |known| known.name().to_owned())
-}
-
-/// Whether a batch that failed with this error code may be sent again.
-#[must_use]
-pub fn is_retriable(code: i16) -> bool {
-    matches!(
-        ErrorCode::from_code(code),
-        Some(
-            ErrorCode::UnknownTopicOrPartition
-                | ErrorCode::LeaderNotAvailable
-                | ErrorCode::NotLeaderOrFollower
-                | ErrorCode::RequestTimedOut
-                | ErrorCode::BrokerNotAvailable
-                | ErrorCode::ReplicaNotAvailable
-                | ErrorCode::NetworkException
-                | ErrorCode::NotEnoughReplicas
-                | ErrorCode::NotEnoughReplicasAfterAppend
-                | ErrorCode::KafkaStorageError
-                | ErrorCode::OutOfOrderSequenceNumber
-                | ErrorCode::CorruptMessage
-                | ErrorCode::FencedLeaderEpoch
-                | ErrorCode::UnknownLeaderEpoch
-                | ErrorCode::ThrottlingQuotaExceeded
-        )
-    )
 }

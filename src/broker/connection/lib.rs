@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `connection` | one connection with typed calls |
 //! | `bootstrap` | connects to the first of several addresses that answers |
+//! | `pool` | the addresses of a cluster's brokers, and the open connections to them |
 //! | `versions` | choice of the API version for a broker |
 //! | `login` | authentication of a connection |
 //! | `error` | errors, with the broker's address |
@@ -13,9 +14,11 @@ mod bootstrap;
 mod connection;
 mod error;
 mod login;
+mod pool;
 mod versions;
 
 pub use bootstrap::connect_to_any;
 pub use connection::{BrokerConnection, ConnectOptions, ConnectionParts};
-pub use error::{ClientError, code_name, is_retriable};
+pub use error::{ClientError, code_name};
+pub use pool::BrokerPool;
 pub use versions::BrokerVersions;

@@ -5,6 +5,7 @@
 //! Without that proof the consumer asks again, and fails when it has stalled for too long.
 
 use super::partitions::{self, EARLIEST, FoundOffsets, Isolation, LATEST};
+use super::retry::{RETRY_PAUSE, is_leader_moving};
 use super::{Operation, Place, Refusal, api, place_text};
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, Offset};
@@ -17,19 +18,6 @@ use std::time::Duration;
 
 /// How long a broker waits for records.
 const WAIT_MS: i32 = 500;
-
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-/// The errors of a partition whose leader is moving, or can't read the records at the moment.
-const PASSING: [ErrorCode; 7] = [
-    ErrorCode::LeaderNotAvailable,
-    ErrorCode::NotLeaderOrFollower,
-    ErrorCode::ReplicaNotAvailable,
-    ErrorCode::FencedLeaderEpoch,
-    ErrorCode::UnknownLeaderEpoch,
-    ErrorCode::OffsetNotAvailable,
-    ErrorCode::KafkaStorageError,
-];
 
 /// The connections and the clock that a consumer uses.
 pub trait Brokers {
@@ -97,7 +85,7 @@ enum Delay<E> {
 
 impl<E: From<Refusal>> Delay<E> {
     fn of_refusal(refusal: Refusal) -> Self {
-        let is_passing = PASSING.iter().any(|it| it.code() == refusal.code);
+        let is_passing = is_leader_moving(refusal.code);
         if is_passing { Delay::Passing(refusal.into()) } else { Delay::Fatal(refusal.into()) }
     }
 

@@ -1,12 +1,14 @@
 //! The administration of any cluster that speaks the Kafka protocol, for the commands, the console and the client.
 //!
 //! Each function returns an `Operation`: a request, the broker that should get it, and how to read the response. This
-//! package does no I/O. The caller sends the request, and so decides about connections, identity, time limits and
-//! retries.
+//! package does no I/O. The caller's transport sends the request, and so decides about connections, identity and time
+//! limits.
 //!
 //! | file | duty |
 //! |---|---|
 //! | `operation` | requests, their recipients, and refusals |
+//! | `routing`, `retry` | takes a request to its recipient, over the caller's transport; which errors are transient |
+//! | `topology` | brokers, topics and leaders, from Metadata |
 //! | `apis` | the APIs and their versions; the headers of frames |
 //! | `cluster`, `quorum` | brokers, their disks and coordinators; the voters of the metadata quorum |
 //! | `topics`, `settings` | topics; the settings of topics, groups and brokers |
@@ -33,10 +35,13 @@ pub mod partitions;
 pub mod quorum;
 pub mod quotas;
 pub mod retention;
+pub mod retry;
+pub mod routing;
 pub mod settings;
 pub mod shares;
 pub mod streams;
 pub mod topics;
+pub mod topology;
 pub mod transactions;
 pub mod units;
 pub mod users;

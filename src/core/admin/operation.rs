@@ -132,7 +132,7 @@ impl<T: 'static> Operation<T> {
         Operation { request: Request { api, to, body: Box::new(body) }, read: Box::new(read) }
     }
 
-    pub(crate) fn map<U>(self, convert: impl Fn(T) -> U + 'static) -> Operation<U> {
+    pub fn map<U>(self, convert: impl Fn(T) -> U + 'static) -> Operation<U> {
         let read = move |reply: &Reply| (self.read)(reply).map(&convert);
         Operation { request: self.request, read: Box::new(read) }
     }

@@ -31,4 +31,4 @@ pub use finding::{Finding, Findings, Problem};
 pub use lanes::LaneLoads;
 pub use selection::Selection;
 pub use session::{FetchSession, FetchSize, Wanted};
-pub use source::{SourcePartition, SourceView, TopicView};
+pub use source::SourceView;

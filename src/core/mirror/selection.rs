@@ -1,8 +1,8 @@
 //! Which topics and groups a mirror copies. Compiling and matching the patterns can be slow, so a shard leaves both to a
 //! helper thread.
 
-use crate::TopicView;
 use regex::bytes::{Regex, RegexBuilder};
+use ringlog_admin::topology::TopicView;
 use ringlog_cluster::{MirrorRules, is_internal_topic};
 
 /// The size limit of a compiled pattern, in bytes.

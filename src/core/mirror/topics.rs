@@ -1,7 +1,8 @@
 //! Compares the source's topics with those here, and derives the settings of their copies.
 
-use crate::{Findings, TopicView};
+use crate::Findings;
 use ringlog_admin::settings::{Resource, Setting, value_of};
+use ringlog_admin::topology::TopicView;
 use ringlog_base::{Offset, plural};
 use ringlog_cluster::{ClusterState, Mirror, SourceTopic, is_followed_setting};
 use ringlog_conf::topic::{check_value, normalize};

@@ -1,6 +1,9 @@
 //! Requests to brokers.
 
 use bytes::Bytes;
+use futures_lite::future::block_on;
+use ringlog_admin::retry::{RETRY_PAUSE, is_coordinator_unready};
+use ringlog_admin::routing::{self, Outage, Route, Transport};
 use ringlog_admin::{
     CoordinatorType, Failure, Operation, Recipient, Refusal, Reply, Request, SupportedApi, api, cluster,
 };
@@ -20,17 +23,7 @@ const LENGTH_BYTES: usize = size_of::<i32>();
 /// How long a broker may take for a change.
 pub(crate) const TIMEOUT_MS: i32 = 10_000;
 
-/// Errors of a coordinator that is starting, or is ending a transaction. The first request for any group may have to
-/// create `__consumer_offsets`.
-const NOT_READY: [ErrorCode; 4] = [
-    ErrorCode::CoordinatorLoadInProgress,
-    ErrorCode::CoordinatorNotAvailable,
-    ErrorCode::NotCoordinator,
-    ErrorCode::ConcurrentTransactions,
-];
-
-/// How long to keep retrying while a coordinator isn't ready. The retries need no backoff, because each response
-/// already waits for the shard's next tick (5 ms on a busy shard).
+/// How long to keep retrying while a coordinator or the controller isn't ready.
 const TRY_TIME: Duration = Duration::from_secs(5);
 
 /// Passes requests to brokers of the cluster.
@@ -116,9 +109,7 @@ impl Cluster<'_> {
 
     /// The broker that coordinates a group or a transactional ID.
     pub(crate) fn coordinator(&self, kind: CoordinatorType, name: &str) -> Result<i32, Problem> {
-        let (operation, mut found) = (cluster::find_coordinator(kind, name), None);
-        self.send_until_ready(None, &operation.request, &mut |reply| found = Some(operation.read(reply)))?;
-        Ok(found.expect("a response was read")?.0)
+        block_on(routing::coordinator(&mut Call::begin(self), kind, name))
     }
 
     /// The IDs of all brokers that run.
@@ -127,38 +118,7 @@ impl Cluster<'_> {
     }
 
     fn send(&self, request: &Request, read: &mut dyn FnMut(&Reply)) -> Result<(), Problem> {
-        match &request.to {
-            Recipient::Coordinator(kind, name) => {
-                self.send_until_ready(Some(self.coordinator(*kind, name)?), request, read)
-            }
-            _ => self.ask(certain_broker(request), request).map(|reply| read(&reply)),
-        }
-    }
-
-    /// Asks again while a coordinator isn't ready, as clients do.
-    #[expect(clippy::disallowed_methods, reason = "no shard runs on the threads that use the console")]
-    fn send_until_ready(
-        &self,
-        to: Option<i32>,
-        request: &Request,
-        read: &mut dyn FnMut(&Reply),
-    ) -> Result<(), Problem> {
-        let begun = Instant::now();
-        loop {
-            let reply = self.ask(to, request)?;
-            read(&reply);
-            let Some(error) = NOT_READY.iter().find(|it| it.code() == reply.code()) else { return Ok(()) };
-            if begun.elapsed() > TRY_TIME {
-                return Err(Problem::Unavailable(format!(
-                    "The coordinator isn't ready ({}). Try again.",
-                    error.name()
-                )));
-            }
-        }
-    }
-
-    fn ask(&self, to: Option<i32>, request: &Request) -> Result<Reply, Problem> {
-        self.relay(&[(to, request)])?.swap_remove(0)
+        block_on(routing::send(&mut Call::begin(self), request, read))
     }
 
     fn relay(&self, requests: &[(Option<i32>, &Request)]) -> Result<Vec<Result<Reply, Problem>>, Problem> {
@@ -177,6 +137,55 @@ impl Cluster<'_> {
             Ok(Reply::new(request.api, version(request.api), frame, broker))
         });
         Ok(replies.collect())
+    }
+}
+
+/// One request with its lookups and retries. All of them pass the relay, which applies the rights of the console's user.
+struct Call<'a> {
+    cluster: &'a Cluster<'a>,
+    begun: Instant,
+}
+
+impl<'a> Call<'a> {
+    #[expect(clippy::disallowed_methods, reason = "no shard runs on the threads that use the console")]
+    fn begin(cluster: &'a Cluster<'a>) -> Self {
+        Call { cluster, begun: Instant::now() }
+    }
+}
+
+impl Transport for Call<'_> {
+    type Connection = i32;
+    type Error = Problem;
+
+    async fn connect(&mut self, id: i32, _: &str) -> Result<i32, Problem> {
+        Ok(id)
+    }
+
+    async fn ask(&mut self, route: Route<i32>, request: &Request) -> Result<Reply, Problem> {
+        let to = if let Route::Broker(id) | Route::Over(id) = route { Some(id) } else { None };
+        self.cluster.relay(&[(to, request)])?.swap_remove(0)
+    }
+
+    fn outage(&self, _: &Problem) -> Option<Outage> {
+        None
+    }
+
+    fn timeout_error(&self, code: i16) -> Option<Problem> {
+        let name = error_name(code).filter(|_| is_coordinator_unready(code))?;
+        Some(Problem::Unavailable(format!("The coordinator isn't ready ({name}). Try again.")))
+    }
+
+    fn now(&self) -> Duration {
+        self.begun.elapsed()
+    }
+
+    fn retry_until(&self) -> Duration {
+        self.now() + TRY_TIME
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "no shard runs on the threads that use the console")]
+    async fn back_off(&self, until: Duration) -> bool {
+        (self.now() < until).then(|| std::thread::sleep(RETRY_PAUSE)).is_some()
     }
 }
 

@@ -4,6 +4,7 @@ use super::calls::{Cluster, Problem};
 use super::topic::find;
 use ringlog_admin::consumer::{Brokers, ConsumerConf};
 use ringlog_admin::partitions::{self, FoundOffsets, Isolation};
+use ringlog_admin::topology::TopicView;
 use ringlog_admin::{Operation, Place};
 use ringlog_wire::generated::{FetchRequest, FetchResponse};
 use std::collections::BTreeMap;
@@ -28,11 +29,8 @@ pub(crate) fn consumer_conf(isolation: Isolation, partition_bytes_max: i32) -> C
 }
 
 pub(crate) fn leader_of(cluster: &Cluster<'_>, (topic, index): &Place) -> Result<i32, Problem> {
-    let partitions = find(cluster, topic)?.partitions;
-    let partition = partitions.iter().find(|it| it.partition_index == *index && it.leader_id >= 0);
-    partition
-        .map(|it| it.leader_id)
-        .ok_or_else(|| Problem::Unavailable(format!("{topic}-{index} has no leader.")))
+    let leader = TopicView::from(&find(cluster, topic)?).leader(*index).filter(|it| it.id >= 0);
+    leader.map(|it| it.id).ok_or_else(|| Problem::Unavailable(format!("{topic}-{index} has no leader.")))
 }
 
 /// One read from the cluster.

@@ -1,14 +1,11 @@
 //! Creates and deletes topics, requests offsets and producer IDs, and collects information about a cluster.
 
-use super::ClientError;
-use super::cluster::{PartitionKey, Topology};
-use super::connect_to_any;
-use super::{BrokerConnection, ConnectOptions};
-use ringlog_admin::partitions::{self, EARLIEST, Isolation, LATEST};
+use super::{BrokerConnection, ClientError, ClusterClient, PartitionKey};
+use ringlog_admin::partitions::{self, EARLIEST, Isolation};
 use ringlog_admin::settings::{self, DEFAULT_SOURCE, Resource};
-use ringlog_admin::{CoordinatorType, Place, cluster, topics, transactions};
+use ringlog_admin::topology::Topology;
+use ringlog_admin::{Operation, Outcome, Place, topics, transactions};
 use ringlog_base::ErrorCode;
-use ringlog_rt::RtWorld;
 use ringlog_wire::Str;
 use ringlog_wire::generated::create_topics_request::CreatableTopic;
 use std::collections::BTreeMap;
@@ -16,111 +13,72 @@ use std::collections::BTreeMap;
 /// Time limit for creating or deleting a topic, in ms.
 const TOPIC_TIMEOUT_MS: i32 = 60_000;
 
-/// Creates a topic, trying the controller first and then the other brokers. Returns true if the topic didn't exist
-/// before.
-///
-/// # Errors
-/// No broker could create it.
-pub async fn create_topic(
-    world: &RtWorld,
-    options: &ConnectOptions,
-    topology: &Topology,
-    topic: &CreatableTopic,
-) -> Result<bool, ClientError> {
-    let operation = topics::create(topic.clone(), false, TOPIC_TIMEOUT_MS).catching();
-    try_controllers(world, options, topology, async |connection| match connection.run(&operation).await? {
-        Err(refusal) if refusal.code == ErrorCode::TopicAlreadyExists.code() => Ok(false),
-        created => Ok(created.map(|_| true)?),
-    })
-    .await
-}
-
-/// Makes an attempt with the controller, and then with the other brokers until one succeeds.
-async fn try_controllers<T>(
-    world: &RtWorld,
-    options: &ConnectOptions,
-    topology: &Topology,
-    attempt: impl AsyncFn(&mut BrokerConnection) -> Result<T, ClientError>,
-) -> Result<T, ClientError> {
-    let first = topology.brokers.get(&topology.controller);
-    let others =
-        topology.brokers.iter().filter(|(id, _)| **id != topology.controller).map(|(_, broker)| broker);
-    let why = "the cluster lists no brokers".to_owned();
-    let mut last = ClientError::Unreachable { broker: "(none)".to_owned(), why };
-    for broker in first.into_iter().chain(others) {
-        match async { attempt(&mut BrokerConnection::open(&world.shared(), broker, options).await?).await }
-            .await
-        {
-            Ok(result) => return Ok(result),
-            Err(error) => last = error,
-        }
-    }
-    Err(last)
-}
-
-/// Builds the entry for one topic in a CreateTopics request.
-#[must_use]
-pub fn new_topic(
-    name: &str,
-    partitions: i32,
-    replication: i16,
-    configs: &[(String, String)],
-) -> CreatableTopic {
-    let configs: Vec<_> = configs.iter().map(|(name, value)| (name.as_str(), Some(value.as_str()))).collect();
-    topics::new_topic(name, partitions, replication, &configs)
-}
-
-/// Deletes a topic, trying the controller first and then the other brokers.
-///
-/// # Errors
-/// No broker could delete it.
-pub async fn delete_topic(
-    world: &RtWorld,
-    options: &ConnectOptions,
-    topology: &Topology,
-    name: &str,
-) -> Result<(), ClientError> {
-    let operation = topics::delete(&[name.to_owned()], TOPIC_TIMEOUT_MS);
-    try_controllers(world, options, topology, async |connection| {
-        match connection.run(&operation).await?.pop() {
-            Some(Err(refusal)) if refusal.code != ErrorCode::UnknownTopicOrPartition.code() => {
-                Err(refusal.into())
-            }
-            _ => Ok(()),
-        }
-    })
-    .await
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OffsetSpec {
-    /// The log start offset.
-    Earliest,
-    /// The offset after the last record that consumers can read.
-    Latest,
-}
-
-pub type PartitionOffsets = BTreeMap<PartitionKey, i64>;
-
-/// Requests offsets of partitions from their leader. Partitions with an error are omitted. `names` maps topic indexes
-/// to topic names.
+/// Requests the metadata of the brokers and of `topics`.
 ///
 /// # Errors
 /// The broker sent no valid response.
-pub async fn list_offsets(
+pub async fn request_metadata(
+    connection: &mut BrokerConnection,
+    topics: &[String],
+) -> Result<Topology, ClientError> {
+    Ok(connection.run(&topics::metadata(Some(topics))).await?.into())
+}
+
+/// Creates a topic. Returns true if the topic didn't exist before.
+///
+/// # Errors
+/// No broker could create it.
+pub async fn create_topic(client: &mut ClusterClient, topic: &CreatableTopic) -> Result<bool, ClientError> {
+    let create = || topics::create(topic.clone(), false, TOPIC_TIMEOUT_MS).map(|_| Ok(()));
+    change(client, &create, ErrorCode::TopicAlreadyExists).await
+}
+
+/// Deletes a topic, if it exists.
+///
+/// # Errors
+/// No broker could delete it.
+pub async fn delete_topic(client: &mut ClusterClient, name: &str) -> Result<(), ClientError> {
+    let all = |outcomes: Vec<Outcome<String>>| outcomes.into_iter().try_for_each(|it| it.map(drop));
+    let delete = || topics::delete(&[name.to_owned()], TOPIC_TIMEOUT_MS).map(all);
+    change(client, &delete, ErrorCode::UnknownTopicOrPartition).await.map(drop)
+}
+
+/// Makes a change that is safe to repeat, so the other brokers get an attempt after any failure. Returns false if a broker
+/// answers with `needless`.
+async fn change(
+    client: &mut ClusterClient,
+    operation: &dyn Fn() -> Operation<Outcome<()>>,
+    needless: ErrorCode,
+) -> Result<bool, ClientError> {
+    let first = client.any_broker_id().await?;
+    let mut others = client.broker_ids().await?.into_iter().filter(|id| *id != first);
+    let mut next = operation();
+    loop {
+        match client.run(next).await.and_then(|outcome| Ok(outcome?)) {
+            Ok(()) => return Ok(true),
+            Err(ClientError::Refused { code, .. }) if code == needless.code() => return Ok(false),
+            Err(error) => next = operation().at(others.next().ok_or(error)?),
+        }
+    }
+}
+
+/// Requests the log start offsets of partitions from their leader. Partitions with an error are omitted. `names` maps
+/// topic indexes to topic names.
+///
+/// # Errors
+/// The broker sent no valid response.
+pub async fn start_offsets(
     connection: &mut BrokerConnection,
     names: &[String],
     partitions: &[PartitionKey],
-    spec: OffsetSpec,
-) -> Result<PartitionOffsets, ClientError> {
-    let timestamp = if spec == OffsetSpec::Earliest { EARLIEST } else { LATEST };
+) -> Result<BTreeMap<PartitionKey, i64>, ClientError> {
     let place = |&(topic, partition): &PartitionKey| Some((names.get(topic as usize)?.clone(), partition));
     let keys: BTreeMap<Place, PartitionKey> =
         partitions.iter().filter_map(|key| Some((place(key)?, *key))).collect();
     let places: Vec<Place> = keys.keys().cloned().collect();
-    let mut found = PartitionOffsets::new();
+    let mut found = BTreeMap::new();
     // The connection leads to the leader, so its node ID isn't needed.
-    let operation = partitions::offsets(-1, &places, timestamp, Isolation::ReadUncommitted);
+    let operation = partitions::offsets(-1, &places, EARLIEST, Isolation::ReadUncommitted);
     for (place, offset) in connection.run(&operation).await? {
         found.extend(keys.get(&place).copied().zip(offset.ok().map(|offset| offset.unwrap_or(0))));
     }
@@ -136,36 +94,6 @@ pub async fn init_producer_id(
     transactional: Option<&Str>,
 ) -> Result<(i64, i16), ClientError> {
     connection.run(&transactions::start_producer(transactional.map(|id| &**id), 60_000)).await
-}
-
-/// Connects to the coordinator of a group or of a transactional ID.
-///
-/// # Errors
-/// There is no coordinator, or no broker could be asked for it.
-pub async fn connect_to_coordinator(
-    world: &RtWorld,
-    options: &ConnectOptions,
-    brokers: &[String],
-    name: &Str,
-    coordinator: CoordinatorType,
-) -> Result<BrokerConnection, ClientError> {
-    let connection = connect_to_any(&world.shared(), options, brokers).await?;
-    BrokerConnection::open(&world.shared(), &find_coordinator(connection, name, coordinator).await?, options)
-        .await
-}
-
-/// Asks a broker for the HOST:PORT of a coordinator, and closes the connection.
-///
-/// # Errors
-/// There is no coordinator.
-pub async fn find_coordinator(
-    mut connection: BrokerConnection,
-    name: &Str,
-    coordinator: CoordinatorType,
-) -> Result<String, ClientError> {
-    let (_, address) = connection.run(&cluster::find_coordinator(coordinator, name)).await?;
-    connection.close();
-    Ok(address)
 }
 
 /// Information about a cluster, for reports.

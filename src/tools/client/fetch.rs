@@ -1,6 +1,6 @@
 //! Builds fetch requests.
 
-use super::cluster::PartitionKey;
+use super::PartitionKey;
 use ringlog_wire::generated::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use std::time::Duration;
 

@@ -4,7 +4,7 @@
 //! | file | duty |
 //! |---|---|
 //! | `security_settings`, `jaas` | settings for TLS and SASL, as files for Apache Kafka's tools have them |
-//! | `cluster` | brokers, topics and leaders, from Metadata |
+//! | `cluster` | the client of a whole cluster: the transport for the routing of `ringlog-admin` |
 //! | `admin` | creating and deleting topics, offsets, producer IDs, information about a cluster |
 //! | `produce` | produce requests without allocation per record, and their responses |
 //! | `fetch` | fetch requests |
@@ -20,17 +20,20 @@ mod security_settings;
 mod share;
 
 pub use admin::{
-    ClusterInfo, OffsetSpec, PartitionOffsets, connect_to_coordinator, create_topic, delete_topic,
-    describe_cluster, find_coordinator, init_producer_id, list_offsets, new_topic,
+    ClusterInfo, create_topic, delete_topic, describe_cluster, init_producer_id, request_metadata,
+    start_offsets,
 };
-pub use cluster::{PartitionKey, TopicInfo, Topology, request_metadata};
+pub use cluster::ClusterClient;
 pub use delivery::{Acknowledged, Acknowledgement, Delivery};
 pub use fetch::{FetchLimits, PartitionToFetch, fetch_request};
 pub use produce::{ProduceEncoder, ProduceResult, decode_produce_response};
 pub use ringlog_admin::{CoordinatorType, SupportedApi, api};
 pub use ringlog_base::partition_of;
-pub use ringlog_connection::{BrokerVersions, ClientError, code_name, connect_to_any, is_retriable};
+pub use ringlog_connection::{BrokerPool, BrokerVersions, ClientError, code_name, connect_to_any};
 pub use security_settings::{ClientSecurity, schema_registry};
 pub use share::ShareMember;
 
 pub use ringlog_connection::{BrokerConnection, ConnectOptions, ConnectionParts};
+
+/// Identifies a partition by its topic's index in the caller's list of topics, and by its partition number.
+pub type PartitionKey = (u32, i32);

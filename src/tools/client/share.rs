@@ -2,12 +2,10 @@
 //!
 //! Acknowledgements travel with the next fetch, as those of Kafka's Java client do.
 
-use super::admin::connect_to_coordinator;
-use super::cluster::request_metadata;
-use super::connect_to_any;
 use super::delivery::{Acknowledged, Delivery};
-use super::{BrokerConnection, ConnectOptions};
-use super::{ClientError, is_retriable};
+use super::{BrokerConnection, ClientError, ClusterClient, ConnectOptions};
+use ringlog_admin::retry::{is_coordinator_moving, is_retriable};
+use ringlog_admin::topology::Topology;
 use ringlog_admin::{CoordinatorType, api};
 use ringlog_base::{ErrorCode, PartitionIndex, TopicId, TopicPartition};
 use ringlog_io::Runtime as _;
@@ -87,7 +85,7 @@ impl LeaderSession {
 pub struct ShareMember {
     world: RtWorld,
     options: ConnectOptions,
-    bootstrap: Vec<String>,
+    cluster: ClusterClient,
     group: Str,
     id: Str,
     topics: Vec<String>,
@@ -117,7 +115,7 @@ impl ShareMember {
         ShareMember {
             world: world.clone(),
             options: options.clone(),
-            bootstrap: bootstrap.to_vec(),
+            cluster: ClusterClient::new(world, options, bootstrap).without_retries(),
             group: group.into(),
             id: format!("{:016x}{:016x}", world.random(), world.random()).into(),
             topics: topics.to_vec(),
@@ -178,10 +176,7 @@ impl ShareMember {
         }
         let mut coordinator = match self.coordinator.take() {
             Some(coordinator) => coordinator,
-            None => {
-                let kind = CoordinatorType::Group;
-                connect_to_coordinator(&self.world, &self.options, &self.bootstrap, &self.group, kind).await?
-            }
+            None => self.cluster.coordinator(CoordinatorType::Group, &self.group).await?,
         };
         let names = || self.topics.iter().map(|name| name.as_str().into()).collect();
         let request = ShareGroupHeartbeatRequest {
@@ -214,25 +209,20 @@ impl ShareMember {
     }
 
     async fn find_leaders(&mut self) -> Result<(), ClientError> {
-        let mut connection = connect_to_any(&self.world.shared(), &self.options, &self.bootstrap).await?;
-        let topology = request_metadata(&mut connection, &self.topics).await?;
-        connection.close();
-        let new = topology.brokers.values().filter(|address| !self.bootstrap.contains(address));
-        let new: Vec<String> = new.cloned().collect();
-        self.bootstrap.extend(new);
+        let topology = Topology::from(self.cluster.metadata(Some(&self.topics)).await?);
         self.leaders.values_mut().for_each(|session| session.forgotten.append(&mut session.partitions));
         self.knows_leaders = true;
         for key in &self.assigned {
             let found =
                 topology.topics.iter().find(|(_, info)| info.id == key.topic).and_then(|(name, info)| {
-                    let leader = info.leaders.get(usize::try_from(key.partition.0).ok()?)?;
-                    Some((name, *leader, topology.brokers.get(leader)?))
+                    let leader = info.leader(key.partition.0)?.id;
+                    Some((name, leader, topology.brokers.get(&leader)?))
                 });
             let Some((name, leader, address)) = found else {
                 self.knows_leaders = false;
                 continue;
             };
-            self.names.insert(key.topic, name.clone());
+            self.names.insert(key.topic, name.to_string());
             let session = self.leaders.entry(leader).or_default();
             session.address.clone_from(address);
             session.partitions.push(*key);
@@ -410,9 +400,6 @@ fn key(topic: TopicId, index: i32) -> TopicPartition {
 fn is_transient(error: &ClientError) -> bool {
     use ErrorCode as E;
     let codes = [
-        E::CoordinatorNotAvailable,
-        E::CoordinatorLoadInProgress,
-        E::NotCoordinator,
         E::UnknownMemberId,
         E::FencedMemberEpoch,
         E::FencedStateEpoch,
@@ -424,7 +411,9 @@ fn is_transient(error: &ClientError) -> bool {
         E::UnknownServerError,
     ];
     match error {
-        ClientError::Refused { code, .. } => is_retriable(*code) || codes.iter().any(|it| it.code() == *code),
-        other => matches!(other, ClientError::Lost { .. } | ClientError::Unreachable { .. }),
+        ClientError::Refused { code, .. } => {
+            is_retriable(*code) || is_coordinator_moving(*code) || codes.iter().any(|it| it.code() == *code)
+        }
+        other => other.is_passing(),
     }
 }

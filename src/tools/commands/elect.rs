@@ -9,6 +9,7 @@ use super::session::{BrokerFlags, Session};
 use super::units::size_text;
 use clap::Args;
 use ringlog_admin::partitions;
+use ringlog_admin::routing::Transport as _;
 use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
 use ringlog_wire::generated::metadata_response::{

@@ -20,7 +20,7 @@
 //! | `log` | shows and verifies the files of a stopped broker |
 //! | `target`, `context` | which cluster a command is for |
 //! | `pages` | finds the pages for operators of that cluster |
-//! | `session` | connections, and which broker answers what |
+//! | `session` | the client of a command's cluster |
 //! | `offsets`, `settings` | what several commands look up or change |
 //! | `position` | positions in a partition, as users write them |
 //! | `report` | results as tables or JSON |

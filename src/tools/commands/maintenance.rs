@@ -4,6 +4,7 @@ use super::report::{Report, Table};
 use super::session::{BrokerFlags, Session};
 use super::settings::{Assignment, Changes, Resource};
 use clap::{Args, ValueEnum};
+use ringlog_admin::routing::Transport as _;
 use ringlog_admin::settings::value_of;
 use ringlog_base::shared_names::MAINTENANCE_KEY;
 use ringlog_client::ClientError;

@@ -3,12 +3,12 @@
 use super::position::Position;
 use super::session::Session;
 pub(crate) use ringlog_admin::Place;
-use ringlog_admin::partitions;
 pub(crate) use ringlog_admin::partitions::{EARLIEST, Isolation, LATEST};
-use ringlog_base::ErrorCode;
-use ringlog_client::{ClientError, api};
+use ringlog_admin::retry::is_leader_moving;
+use ringlog_admin::routing::Transport as _;
+use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 impl Session {
     /// The offset of the first record at or after the timestamp in each partition; `None` if the partition has no
@@ -32,79 +32,18 @@ impl Session {
         found: &mut BTreeMap<Place, Option<i64>>,
     ) -> Result<(), ClientError> {
         let until = self.retry_until();
-        loop {
-            let missing: Vec<Place> =
-                places.iter().filter(|place| !found.contains_key(*place)).cloned().collect();
-            if missing.is_empty() {
-                return Ok(());
-            }
-            let round = self.list_offsets_once(&missing, timestamp, isolation, found).await;
-            match round {
-                Ok(()) => {}
-                Err(ClientError::Refused { code, .. })
-                    if is_leader_moving(code) && self.world.mono() < until => {}
-                Err(error) if self.is_hanging(&error) && self.world.mono() < until => {}
-                Err(error) => return Err(error),
+        while places.iter().any(|place| !found.contains_key(place)) {
+            match self.list_offsets_once(places, timestamp, isolation, found).await {
+                Err(ClientError::Refused { code, .. }) if is_leader_moving(code) && self.is_before(until) => {
+                }
+                Err(error) if self.is_hanging(&error) && self.is_before(until) => {}
+                round => round?,
             }
             if found.len() < places.len() {
                 self.pause().await;
             }
         }
-    }
-
-    /// Sends one ListOffsets request to each leader, without retries. Returns the first error.
-    pub(crate) async fn list_offsets_once(
-        &mut self,
-        places: &[Place],
-        timestamp: i64,
-        isolation: Isolation,
-        found: &mut BTreeMap<Place, Option<i64>>,
-    ) -> Result<(), ClientError> {
-        let mut outcome = Ok(());
-        for (leader, places) in self.leaders(places).await? {
-            let offsets = self.run(partitions::offsets(leader, &places, timestamp, isolation)).await;
-            outcome = outcome.and(offsets.and_then(|offsets| {
-                for (place, offset) in offsets {
-                    found.insert(place, offset?);
-                }
-                Ok(())
-            }));
-        }
-        outcome
-    }
-
-    /// Groups partitions by their leaders.
-    pub(crate) async fn leaders(
-        &mut self,
-        places: &[Place],
-    ) -> Result<BTreeMap<i32, Vec<Place>>, ClientError> {
-        let names: BTreeSet<&String> = places.iter().map(|(topic, _)| topic).collect();
-        let names: Vec<String> = names.into_iter().cloned().collect();
-        let answer = self.metadata(Some(&names)).await?;
-        let leader_of = |(name, partition): &Place| {
-            let topic = answer.topics.iter().find(|topic| topic.name.as_deref() == Some(name.as_str()))?;
-            let partition = topic.partitions.iter().find(|it| it.partition_index == *partition)?;
-            Some(partition.leader_id)
-        };
-        let mut leaders: BTreeMap<i32, Vec<Place>> = BTreeMap::new();
-        for place in places {
-            let code = match leader_of(place) {
-                Some(leader) if leader >= 0 => {
-                    leaders.entry(leader).or_default().push(place.clone());
-                    continue;
-                }
-                Some(_) => ErrorCode::LeaderNotAvailable,
-                None => ErrorCode::UnknownTopicOrPartition,
-            };
-            return Err(ClientError::Refused {
-                broker: "of the cluster".to_owned(),
-                api: api::METADATA.name,
-                subject: format!("partition {}-{}", place.0, place.1),
-                code: code.code(),
-                message: None,
-            });
-        }
-        Ok(leaders)
+        Ok(())
     }
 
     /// Resolves a position to an offset in each partition.
@@ -126,19 +65,4 @@ impl Session {
         };
         Ok(places.iter().map(|place| (place.clone(), offset(place))).collect())
     }
-}
-
-/// Whether the error says that a partition has no leader yet, or has a new leader.
-pub(crate) fn is_leader_moving(code: i16) -> bool {
-    matches!(
-        ErrorCode::from_code(code),
-        Some(
-            ErrorCode::LeaderNotAvailable
-                | ErrorCode::NotLeaderOrFollower
-                | ErrorCode::FencedLeaderEpoch
-                | ErrorCode::UnknownLeaderEpoch
-                | ErrorCode::OffsetNotAvailable
-                | ErrorCode::KafkaStorageError
-        )
-    )
 }

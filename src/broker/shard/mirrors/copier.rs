@@ -3,14 +3,14 @@
 
 use super::link::Link;
 use super::source::Source;
+use ringlog_admin::topology::Leader;
 use ringlog_base::notify::Notify;
 use ringlog_base::{Call, LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicPartition};
 use ringlog_cluster::{ClusterState, Command, Mirror, MirrorCommand, MirrorSource, Phase, owner_shard};
 use ringlog_metrics::condition::{Condition, PartitionNames};
 use ringlog_mirror::call::{PartitionReport, TRANSACTIONS_MAX};
 use ringlog_mirror::{
-    CopyRules, LaneLoads, LocalLog, PartitionCopy, Position, Problem, SourcePartition, SourceView, Step,
-    Wanted,
+    CopyRules, LaneLoads, LocalLog, PartitionCopy, Position, Problem, SourceView, Step, Wanted,
 };
 use ringlog_replica::call::{MarkOp, PartitionOp};
 use ringlog_shard_context::LISTED_MAX;
@@ -53,7 +53,7 @@ struct Entry {
     /// Whether a task aborts its open transactions.
     is_aborting: bool,
     /// The partition at the source. `None` until it is looked up, which happens from `paused_until` on.
-    source: Option<SourcePartition>,
+    source: Option<Leader>,
     lane: usize,
     /// Whether it had records in its last fetch, and that fetch was slow.
     is_busy: bool,
@@ -223,7 +223,7 @@ impl Copier {
         let (name, last_epoch) =
             (self.with(key, |entry| entry.name.clone())?, self.logs.led(key)?.last_epoch);
         // A leader that was replaced may not know it yet, and lacks its successor's records.
-        let checked = |source: SourcePartition| match source.epoch < last_epoch {
+        let checked = |source: Leader| match source.epoch < last_epoch {
             false => Ok(source),
             true => Err(Problem::passing(format!(
                 "the source is in leader epoch {}, but has sent records of epoch {}; it may have been restored from a backup",
@@ -232,7 +232,7 @@ impl Copier {
         };
         match view.map_err(Clone::clone).and_then(|view| view.leader(&name, key)).and_then(checked) {
             Ok(source) => {
-                self.with(key, |entry| (entry.source, entry.lane) = (Some(source), 0)).map(|()| source.leader)
+                self.with(key, |entry| (entry.source, entry.lane) = (Some(source), 0)).map(|()| source.id)
             }
             Err(problem) => {
                 self.fail(key, problem);
@@ -500,6 +500,6 @@ impl Entry {
     fn is_in(&self, lane: Lane) -> bool {
         self.is_active
             && self.lane == lane.index
-            && self.source.is_some_and(|source| source.leader == lane.broker)
+            && self.source.is_some_and(|source| source.id == lane.broker)
     }
 }

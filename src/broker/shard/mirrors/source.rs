@@ -1,10 +1,11 @@
 //! Connections to the source of a mirror, and the questions that several tasks ask it. Every request only reads.
 
 use ringlog_admin::partitions::{self, Isolation, LATEST};
+use ringlog_admin::topology::Addresses;
 use ringlog_admin::{Operation, Place, Reply, Request, api, topics};
 use ringlog_base::{ErrorCode, TopicId, TopicPartition};
 use ringlog_cluster::Mirror;
-use ringlog_connection::{BrokerConnection, ClientError, ConnectOptions, connect_to_any};
+use ringlog_connection::{BrokerConnection, BrokerPool, ClientError, ConnectOptions, connect_to_any};
 use ringlog_mirror::promotion::SourceEnds;
 use ringlog_mirror::{Problem, SourceView};
 use ringlog_security::sasl::ClientLogin;
@@ -22,8 +23,6 @@ const GREETING_MAX: Duration = Duration::from_secs(5);
 
 /// The source's operators see this name in their logs, and can give it a quota.
 const CLIENT_ID: &str = "ringlog-mirror";
-
-pub(super) type Connection = BrokerConnection;
 
 /// Describes an error of the client. The text has no credentials.
 pub(super) fn problem_of(error: impl Into<ClientError>) -> Problem {
@@ -49,13 +48,9 @@ pub(super) fn problem_of(error: impl Into<ClientError>) -> Problem {
 pub(super) struct Source {
     node: Rc<NodeContext>,
     options: Result<ConnectOptions, Problem>,
-    bootstrap: Vec<String>,
     /// Empty until a new mirror has reached its source.
     cluster_id: String,
-    /// HOST:PORT by node ID, according to the latest metadata.
-    brokers: BTreeMap<i32, String>,
-    /// Connections by node ID; `None` stands for any broker.
-    open: BTreeMap<Option<i32>, Connection>,
+    pool: BrokerPool,
 }
 
 impl Source {
@@ -73,25 +68,16 @@ impl Source {
         Source {
             node: node.clone(),
             options: options().map_err(|why: String| Problem::passing(why)),
-            bootstrap: mirror.source.bootstrap.clone(),
             cluster_id: mirror.source_cluster.clone(),
-            brokers: BTreeMap::new(),
-            open: BTreeMap::new(),
+            pool: BrokerPool::new(&mirror.source.bootstrap, Addresses::new()),
         }
     }
 
     /// The same source for another task. The tasks share the keys that were derived from the password.
     pub(super) fn fork(&self) -> Self {
-        let Source { node, options, bootstrap, cluster_id, brokers, .. } = self;
-        let (node, options, bootstrap) = (node.clone(), options.clone(), bootstrap.clone());
-        Source {
-            node,
-            options,
-            bootstrap,
-            cluster_id: cluster_id.clone(),
-            brokers: brokers.clone(),
-            open: BTreeMap::new(),
-        }
+        let Source { node, options, cluster_id, pool } = self;
+        let pool = BrokerPool::new(pool.bootstrap(), pool.brokers().clone());
+        Source { node: node.clone(), options: options.clone(), cluster_id: cluster_id.clone(), pool }
     }
 
     pub(super) fn node(&self) -> &Rc<NodeContext> {
@@ -103,39 +89,28 @@ impl Source {
     }
 
     /// The connection to a broker or, with `None`, to any. Each new connection checks which cluster it has reached.
-    pub(super) async fn connection(&mut self, broker: Option<i32>) -> Result<&mut Connection, Problem> {
-        if !self.open.contains_key(&broker) {
+    pub(super) async fn connection(&mut self, broker: Option<i32>) -> Result<&mut BrokerConnection, Problem> {
+        if !self.pool.has(broker) {
             let addresses: Vec<String> = match broker {
-                Some(id) => Vec::from_iter(self.brokers.get(&id).cloned()),
-                None => self.any_addresses(),
+                Some(id) => Vec::from_iter(self.pool.brokers().get(&id).cloned()),
+                // An administrator may give the bootstrap address to this cluster when the clients move.
+                None => self.pool.brokers_first(self.node.world().random()),
             };
             let options = self.options.as_ref().map_err(Clone::clone)?;
             let mut connection =
                 connect_to_any(self.node.world(), options, &addresses).await.map_err(problem_of)?;
             self.check_identity(&mut connection).await?;
-            self.open.insert(broker, connection);
+            self.pool.keep(broker, connection);
         }
-        Ok(self.open.get_mut(&broker).expect("it was opened"))
+        Ok(self.pool.get(broker).expect("it was opened"))
     }
 
-    /// The brokers come first, because an administrator may give the bootstrap address to this cluster when the clients
-    /// move. They begin at a random one, because one may be cut off from the others and know outdated leaders.
-    fn any_addresses(&self) -> Vec<String> {
-        let mut addresses: Vec<String> = self.brokers.values().cloned().collect();
-        let first = self.node.world().random().checked_rem(addresses.len() as u64).unwrap_or(0);
-        addresses.rotate_left(usize::try_from(first).expect("an index"));
-        addresses.extend(
-            self.bootstrap.iter().filter(|it| self.brokers.values().all(|known| known != *it)).cloned(),
-        );
-        addresses
-    }
-
-    async fn check_identity(&mut self, connection: &mut Connection) -> Result<(), Problem> {
+    async fn check_identity(&mut self, connection: &mut BrokerConnection) -> Result<(), Problem> {
         let metadata = connection.run(&topics::metadata(Some(&[]))).await.map_err(problem_of)?;
         let (found, address) = (metadata.cluster_id.as_deref().unwrap_or_default(), connection.broker());
         // A cluster may be given the ID of the Apache Kafka cluster that it replaces.
         if found == self.node.cluster_id() && connection.versions().has(api::ALTER_MIRROR) {
-            self.brokers.clear();
+            self.pool.forget_brokers();
             return Err(Problem::stop(format!(
                 "the address {address} leads to this cluster, not to the source"
             )));
@@ -144,7 +119,7 @@ impl Source {
             self.cluster_id = found.to_owned();
         }
         if found != self.cluster_id || found.is_empty() {
-            self.brokers.clear();
+            self.pool.forget_brokers();
             let expected = &self.cluster_id;
             return Err(Problem::stop(format!(
                 "the address {address} leads to the cluster \"{found}\", not to the source \"{expected}\""
@@ -154,11 +129,11 @@ impl Source {
     }
 
     pub(super) fn is_connected(&self) -> bool {
-        self.open.contains_key(&None)
+        self.pool.has(None)
     }
 
     pub(super) fn disconnect(&mut self, broker: Option<i32>) {
-        self.open.remove(&broker);
+        self.pool.disconnect(broker);
     }
 
     /// Sends some small requests together. A connection that was idle may have been closed, so they get a second attempt.
@@ -168,7 +143,7 @@ impl Source {
         requests: &[&Request],
     ) -> Result<Vec<Reply>, Problem> {
         loop {
-            let was_open = self.open.contains_key(&broker);
+            let was_open = self.pool.has(broker);
             let error = match self.connection(broker).await?.ask_all(requests).await {
                 Ok(replies) => return Ok(replies),
                 Err(error) => error,
@@ -202,11 +177,7 @@ impl Source {
         let decoded =
             self.node.world().compute(move || reply.decode::<MetadataResponse>().map(SourceView::from));
         let view = decoded.await.map_err(problem_of)?;
-        // A broker may have come back with another address.
-        self.open.retain(|id, it| {
-            id.is_none_or(|id| view.brokers.get(&id).is_some_and(|address| address == it.broker()))
-        });
-        self.brokers.clone_from(&view.brokers);
+        self.pool.learn(view.brokers.clone());
         Ok(view)
     }
 
@@ -223,11 +194,8 @@ impl Source {
     pub(super) async fn ends(&mut self, view: &SourceView, wanted: Vec<(Str, TopicPartition)>) -> SourceEnds {
         let mut by_leader: BTreeMap<i32, BTreeMap<Place, TopicPartition>> = BTreeMap::new();
         for (name, key) in wanted {
-            if let Ok(partition) = view.leader(&name, key) {
-                by_leader
-                    .entry(partition.leader)
-                    .or_default()
-                    .insert((name.to_string(), key.partition.0), key);
+            if let Ok(leader) = view.leader(&name, key) {
+                by_leader.entry(leader.id).or_default().insert((name.to_string(), key.partition.0), key);
             }
         }
         let mut ends = SourceEnds::new();

@@ -1,7 +1,7 @@
 //! Lets the consumer of `ringlog-admin` use the connections of a command.
 
 use crate::offsets::{Isolation, Place};
-use crate::session::{Session, is_passing};
+use crate::session::Session;
 use ringlog_admin::Operation;
 use ringlog_admin::consumer::{Brokers, ConsumerConf};
 use ringlog_admin::partitions::FoundOffsets;
@@ -54,7 +54,7 @@ impl Brokers for Session {
 
     fn may_repeat(&self, error: &ClientError) -> bool {
         // A leader may have left the cluster since the consumer has found it.
-        is_passing(error) || matches!(error, ClientError::Missing { what: "broker", .. })
+        error.is_passing() || matches!(error, ClientError::Missing { what: "broker", .. })
     }
 
     async fn wait(&mut self, time: Duration) -> Result<(), ClientError> {

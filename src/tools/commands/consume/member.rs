@@ -1,10 +1,12 @@
 //! A member of a consumer group. The coordinator assigns its partitions (KIP-848).
 
 use crate::offsets::Place;
-use crate::session::{Session, is_coordinator_moving, is_passing};
+use crate::session::Session;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ringlog_admin::groups;
+use ringlog_admin::retry::is_coordinator_moving;
+use ringlog_admin::routing::Transport as _;
 use ringlog_base::ErrorCode;
 use ringlog_base::TopicId;
 use ringlog_client::{BrokerConnection, ClientError, CoordinatorType, api};
@@ -79,11 +81,9 @@ impl Member {
                 self.owned.clear();
                 return Ok(Some(Vec::new()));
             }
-            Some(
-                ErrorCode::NotCoordinator
-                | ErrorCode::CoordinatorNotAvailable
-                | ErrorCode::CoordinatorLoadInProgress,
-            ) => return self.find_coordinator(session).await.map(|()| None),
+            _ if is_coordinator_moving(answer.error_code) => {
+                return self.find_coordinator(session).await.map(|()| None);
+            }
             _ => {
                 let (subject, message) = (format!("group {}", self.group), answer.error_message.as_deref());
                 let what = api::CONSUMER_GROUP_HEARTBEAT;
@@ -142,7 +142,7 @@ impl Member {
                     self.coordinator = coordinator;
                     return Ok(());
                 }
-                Err(error) if is_passing(&error) && session.may_retry(until) => {}
+                Err(error) if error.is_passing() && session.may_retry(until) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -172,7 +172,7 @@ impl Member {
             };
             let is_moving = match &error {
                 ClientError::Refused { code, .. } => is_coordinator_moving(*code),
-                other => is_passing(other),
+                other => other.is_passing(),
             };
             if !is_moving || !session.may_retry(until) {
                 return Err(error);

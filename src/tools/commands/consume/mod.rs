@@ -18,7 +18,7 @@ mod share;
 
 use super::offsets::{Isolation, Place};
 use super::position::{POSITION_HELP, Position};
-use super::session::{BrokerFlags, Session, is_passing};
+use super::session::{BrokerFlags, Session};
 use brokers::consumer_conf;
 use clap::Args;
 use format::{FormatFlags, RecordFormat};
@@ -26,6 +26,7 @@ use member::Member;
 use ringlog_admin::AbortedTransactions;
 use ringlog_admin::consumer::{Consumer, ConsumerConf, Found};
 use ringlog_admin::groups::committed_offsets;
+use ringlog_admin::routing::Transport as _;
 use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
 use ringlog_rt::output_is_closed;
@@ -251,10 +252,7 @@ impl Printer<'_> {
                 Err(error) => Err(error),
             };
             match assigned {
-                Err(error) if is_passing(&error) && session.may_retry(until) => {
-                    session.disconnect();
-                    session.pause().await;
-                }
+                Err(error) if error.is_passing() && session.back_off(until).await => session.disconnect(),
                 done => return done,
             }
         }

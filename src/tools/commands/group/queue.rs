@@ -4,7 +4,7 @@ use super::{members, share};
 use crate::confirm::{ConfirmFlags, counted, named};
 use crate::consume::brokers::consumer_conf;
 use crate::contents::{Selector, partitions_of, place_text};
-use crate::offsets::{EARLIEST, Isolation, LATEST, Place, is_leader_moving};
+use crate::offsets::{EARLIEST, Isolation, LATEST, Place};
 use crate::report::{Cell, Report, Table};
 use crate::session::{BrokerFlags, Session};
 use crate::settings::{Assignment, Changes, Resource};
@@ -14,6 +14,8 @@ use clap::{Args, ValueEnum};
 use ringlog_admin::consumer::{Consumer, Found};
 use ringlog_admin::groups::{self, Group, GroupType};
 use ringlog_admin::partitions;
+use ringlog_admin::retry::is_leader_moving;
+use ringlog_admin::routing::Transport as _;
 use ringlog_admin::settings::value_of;
 use ringlog_admin::shares::{LETTERS_TOPIC, PAUSED, Position, known};
 use ringlog_base::limits::FRAME_BYTES_MAX;
@@ -257,11 +259,10 @@ impl ReplayClient for Client<'_> {
             }
             match self.session.run(partitions::write(self.leaders[place], place, batch.clone())).await {
                 Err(ClientError::Refused { code, .. })
-                    if is_leader_moving(code) && self.session.may_retry(until) => {}
+                    if is_leader_moving(code) && self.session.back_off(until).await => {}
                 other => return other.map(drop),
             }
             self.leaders.remove(place);
-            self.session.pause().await;
         }
     }
 

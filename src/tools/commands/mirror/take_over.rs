@@ -4,7 +4,7 @@ use super::{Findings, Topics, describe, is_taken_over, texts};
 use crate::confirm::{ConfirmFlags, named};
 use crate::report::Report;
 use crate::retention;
-use crate::session::{Session, is_passing};
+use crate::session::Session;
 use clap::Args;
 use ringlog_admin::mirrors::{self, Action};
 use ringlog_admin::settings::{self, Resource};
@@ -211,7 +211,7 @@ async fn watch(
         // A broker that has just been reached may not know yet that the promotion has begun.
         let is_late = !session.is_before(until);
         match describe(session, mirror, false).await {
-            Err(error) if is_passing(&error) => {
+            Err(error) if error.is_passing() => {
                 last_error = Some(error);
                 session.disconnect();
                 drop(session.metadata(Some(&[])).await);

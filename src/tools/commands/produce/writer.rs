@@ -4,10 +4,13 @@
 use super::Acks;
 use super::lines::{BYTES_MAX, NewRecord};
 use crate::offsets::Place;
-use crate::session::{Session, is_coordinator_moving};
+use crate::session::Session;
 use bytes::Bytes;
+use ringlog_admin::retry::is_retriable;
+use ringlog_admin::routing::Transport as _;
+use ringlog_admin::transactions::start_producer;
 use ringlog_base::ErrorCode;
-use ringlog_client::{ClientError, api, init_producer_id, is_retriable, partition_of};
+use ringlog_client::{ClientError, api, partition_of};
 use ringlog_io::Runtime as _;
 use ringlog_wire::Records;
 use ringlog_wire::batch::{BatchBuilder, Codec};
@@ -33,22 +36,6 @@ pub(super) struct Written {
 
 /// A batch and the number of its records.
 type Batch = (Bytes, usize);
-
-/// Requests a producer ID and epoch. A cluster that has just started may need a moment to give out its first ID.
-async fn producer_id(session: &mut Session) -> Result<(i64, i16), ClientError> {
-    let until = session.retry_until();
-    loop {
-        let id = session.any_broker_id().await?;
-        match init_producer_id(session.broker(id).await?, None).await {
-            Err(ClientError::Refused { code, .. })
-                if is_coordinator_moving(code) && session.is_before(until) =>
-            {
-                session.pause().await;
-            }
-            other => return other,
-        }
-    }
-}
 
 /// Whether batches may be sent again after this error.
 fn may_retry(error: &ClientError, acks: Acks) -> bool {
@@ -84,7 +71,7 @@ impl TopicWriter {
     ) -> Result<TopicWriter, ClientError> {
         let partitions = session.topic(topic).await?.partitions.len();
         let producer = match options.acks {
-            Acks::All => Some(producer_id(session).await?),
+            Acks::All => Some(session.run(start_producer(None, TIMEOUT_MS)).await?),
             _ => None,
         };
         let turn = usize::try_from(session.world.random() >> 33).unwrap_or(0);

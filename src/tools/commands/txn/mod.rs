@@ -10,7 +10,6 @@ use super::session::{BrokerFlags, Session};
 use clap::{Args, Subcommand};
 pub(crate) use hanging::hanging_transactions;
 use ringlog_admin::transactions::{self, ListedTransaction, ONGOING, TransactionState};
-use ringlog_base::ErrorCode;
 use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
 use ringlog_wire::Str;
@@ -185,14 +184,6 @@ async fn abort(session: &mut Session, id: &str, confirm: &ConfirmFlags) -> Resul
     if let Some(preview) = confirm.review(session, &format!("transactional ID {id}"), &[loss]).await? {
         return Ok(preview);
     }
-    let until = session.retry_until();
-    while let Err(refusal) =
-        session.run(transactions::start_producer(Some(id), TIMEOUT_MS).catching()).await?
-    {
-        if refusal.code != ErrorCode::ConcurrentTransactions.code() || !session.is_before(until) {
-            return Err(refusal.into());
-        }
-        session.pause().await;
-    }
+    session.run(transactions::start_producer(Some(id), TIMEOUT_MS)).await?;
     Ok(Report::default().fact("fenced", id).fact("state before", before.transaction_state.to_string()))
 }

@@ -8,8 +8,8 @@ use crate::verify::RecordStamp;
 use bytes::Bytes;
 use ringlog_base::ErrorCode;
 use ringlog_client::{
-    BrokerConnection, ClientError, FetchLimits, OffsetSpec, PartitionKey, PartitionToFetch, api,
-    fetch_request, list_offsets,
+    BrokerConnection, ClientError, FetchLimits, PartitionKey, PartitionToFetch, api, fetch_request,
+    start_offsets,
 };
 use ringlog_io::Runtime as _;
 use ringlog_wire::batch::{BatchMeta, iter_batches, visit_records};
@@ -254,7 +254,7 @@ impl LoadConsumer {
         if gone.is_empty() {
             return Ok(());
         }
-        let firsts = list_offsets(connection, &ctx.topics, &gone, OffsetSpec::Earliest).await?;
+        let firsts = start_offsets(connection, &ctx.topics, &gone).await?;
         for position in self.positions.borrow_mut().iter_mut() {
             if let Some(first) = firsts.get(&ctx.partitions[position.part]) {
                 position.offset = *first;

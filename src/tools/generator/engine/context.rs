@@ -6,7 +6,7 @@ use super::phase_state::{NEVER, PhaseState};
 use crate::job::Load;
 use crate::measure::Measures;
 use crate::verify::RecordLedger;
-use ringlog_client::{ConnectOptions, PartitionKey};
+use ringlog_client::{ClusterClient, ConnectOptions, PartitionKey};
 use ringlog_io::Runtime as _;
 use ringlog_rt::RtWorld;
 use std::cell::{Cell, RefCell};
@@ -66,6 +66,11 @@ impl ThreadContext {
             task(&ctx).await;
             ctx.pending.update(|pending| pending - 1);
         });
+    }
+
+    /// A client that finds coordinators. It doesn't retry, because the report counts every error.
+    pub(super) fn client(&self) -> ClusterClient {
+        ClusterClient::new(&self.world, &self.connect_options, &self.load.bootstrap).without_retries()
     }
 
     /// Whether the phase has begun.

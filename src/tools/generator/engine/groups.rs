@@ -4,7 +4,7 @@
 use super::context::ThreadContext;
 use bytes::Bytes;
 use ringlog_base::ErrorCode;
-use ringlog_client::{BrokerConnection, ClientError, CoordinatorType, api, connect_to_coordinator};
+use ringlog_client::{BrokerConnection, ClientError, CoordinatorType, api};
 use ringlog_io::Runtime as _;
 use ringlog_wire::Str;
 use ringlog_wire::generated::join_group_request::{JoinGroupRequest, JoinGroupRequestProtocol};
@@ -59,14 +59,7 @@ fn count_error(ctx: &ThreadContext, error: &ClientError) {
 /// Runs one member: it joins, stays for some heartbeats, rejoining when the group rebalances, and leaves.
 async fn run_member(ctx: &ThreadContext, group: u32, member_number: u32) -> Result<(), ClientError> {
     let name = Str::from(format!("ringlog-load-{:08x}-{group}", ctx.run));
-    let mut connection = connect_to_coordinator(
-        &ctx.world,
-        &ctx.connect_options,
-        &ctx.load.bootstrap,
-        &name,
-        CoordinatorType::Group,
-    )
-    .await?;
+    let mut connection = ctx.client().coordinator(CoordinatorType::Group, &name).await?;
     let mut member = Str::default();
     let mut generation = join(ctx, &mut connection, &name, &mut member).await?;
     let heartbeats = HEARTBEATS_MIN * (1 + member_number);

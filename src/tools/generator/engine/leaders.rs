@@ -1,56 +1,35 @@
 //! The leaders of all partitions, shared by the clients of one thread. Any client may request a refresh.
 
 use super::context::ThreadContext;
-use ringlog_client::{BrokerConnection, PartitionKey, Topology, connect_to_any, request_metadata};
+use ringlog_admin::retry::RETRY_PAUSE;
+use ringlog_admin::topology::{Addresses, Leader, Topology};
+use ringlog_client::{BrokerPool, PartitionKey, connect_to_any, request_metadata};
 use ringlog_io::Runtime as _;
 use ringlog_rt::AutoResetEvent;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-/// Minimum interval between two metadata requests.
-const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The brokers, and the leader of each partition.
-#[derive(Clone, Debug, Default)]
-struct ClusterView {
-    brokers: BTreeMap<i32, String>,
-    /// Node ID of the leader, and the leader epoch.
-    leaders: Vec<(i32, i32)>,
-}
-
-impl ClusterView {
-    /// Merges the metadata from a broker's response. A partition keeps its known leader if the response has a lower
-    /// leader epoch: a broker that is cut off from the others may report leaders that have been replaced (KIP-320).
-    fn updated_by(&self, response: ClusterView) -> ClusterView {
-        let newer = |(view, response): (&(i32, i32), &(i32, i32))| {
-            if response.1 < view.1 { *view } else { *response }
-        };
-        let leaders = self.leaders.iter().zip(&response.leaders).map(newer).collect();
-        ClusterView { brokers: response.brokers, leaders }
-    }
-}
 
 /// One thread's view of the cluster.
 pub(super) struct Leaders {
-    view: RefCell<ClusterView>,
+    brokers: RefCell<Addresses>,
+    /// The leaders in the order of the run's partitions, because each batch looks its leader up.
+    leaders: RefCell<Vec<Leader>>,
     refresh_requested: AutoResetEvent,
 }
 
 impl Leaders {
     pub(super) fn new(topology: &Topology, topics: &[String], partitions: &[PartitionKey]) -> Self {
-        let view = RefCell::new(read(topology, topics, partitions));
-        Leaders { view, refresh_requested: AutoResetEvent::default() }
+        let (brokers, leaders) = (topology.brokers.clone().into(), read(topology, topics, partitions).into());
+        Leaders { brokers, leaders, refresh_requested: AutoResetEvent::default() }
     }
 
     /// The node ID of the partition's leader; -1 without a leader.
     pub(super) fn of(&self, part: usize) -> i32 {
-        self.view.borrow().leaders[part].0
+        self.leaders.borrow()[part].id
     }
 
     /// A broker's HOST:PORT.
     pub(super) fn address(&self, broker: i32) -> Option<String> {
-        self.view.borrow().brokers.get(&broker).cloned()
+        self.brokers.borrow().get(&broker).cloned()
     }
 
     /// Requests a refresh of the leaders.
@@ -60,86 +39,66 @@ impl Leaders {
 
     /// Refreshes the thread's leaders whenever `refresh` was called. Calls `changed` when a leader has changed.
     pub(super) async fn run(ctx: &ThreadContext, changed: impl Fn()) {
-        let Leaders { view, refresh_requested } = &ctx.leaders;
-        let mut connection: Option<BrokerConnection> = None;
-        let mut first = 0;
+        let Leaders { brokers, leaders, refresh_requested } = &ctx.leaders;
+        let (mut pool, mut turn) = (BrokerPool::new(&ctx.load.bootstrap, brokers.borrow().clone()), 0);
         loop {
             refresh_requested.wait().await;
-            let mut addresses: Vec<String> = view.borrow().brokers.values().cloned().collect();
-            addresses.extend(ctx.load.bootstrap.iter().cloned());
-            if connection.is_none() && !addresses.is_empty() {
-                let count = addresses.len();
-                addresses.rotate_left(first % count);
-                connection = connect_to_any(&ctx.world.shared(), &ctx.connect_options, &addresses).await.ok();
+            let (mut has_changed, mut is_whole) = (false, false);
+            if let Some(found) = ask(ctx, &mut pool, turn).await {
+                let (mut known, reported) =
+                    (leaders.borrow_mut(), read(&found, &ctx.topics, &ctx.partitions));
+                let new = Vec::from_iter(known.iter().zip(reported).map(|(old, new)| old.updated_by(new)));
+                (has_changed, is_whole) = (new != *known, new.iter().all(|leader| leader.id >= 0));
+                *known = new;
+                pool.learn(found.brokers.clone());
+                brokers.replace(found.brokers);
             }
-            let found = match &mut connection {
-                Some(open) => request_metadata(open, &ctx.topics).await.ok(),
-                None => None,
-            };
-            match found {
-                Some(found) => {
-                    let new = view.borrow().updated_by(read(&found, &ctx.topics, &ctx.partitions));
-                    let whole = new.leaders.iter().all(|(leader, _)| *leader >= 0);
-                    let same = new.leaders == view.borrow().leaders;
-                    *view.borrow_mut() = new;
-                    if same {
-                        // A client reported outdated leaders, but this broker knows no newer leaders. Ask another
-                        // broker next.
-                        connection = None;
-                        first += 1;
-                    } else {
-                        changed();
-                    }
-                    if !whole {
-                        refresh_requested.set();
-                    }
-                }
-                None => {
-                    connection = None;
-                    first += 1;
-                    refresh_requested.set();
-                }
+            if has_changed {
+                changed();
+            } else {
+                // A client has reported outdated leaders, so another broker may know newer leaders.
+                pool.disconnect(None);
+                turn += 1;
             }
-            ctx.world.sleep(REFRESH_INTERVAL).await;
+            if !is_whole {
+                refresh_requested.set();
+            }
+            ctx.world.sleep(RETRY_PAUSE).await;
         }
     }
 }
 
-fn read(topology: &Topology, topics: &[String], partitions: &[PartitionKey]) -> ClusterView {
-    let leader = |(topic, partition): &PartitionKey| {
-        let info = topics.get(*topic as usize).and_then(|name| topology.topics.get(name));
-        let place = usize::try_from(*partition).unwrap_or(usize::MAX);
-        info.and_then(|info| Some((*info.leaders.get(place)?, *info.epochs.get(place)?))).unwrap_or((-1, -1))
-    };
-    ClusterView { brokers: topology.brokers.clone(), leaders: partitions.iter().map(leader).collect() }
+async fn ask(ctx: &ThreadContext, pool: &mut BrokerPool, turn: usize) -> Option<Topology> {
+    if !pool.has(None) {
+        // The bootstrap addresses take turns too, because outdated metadata may lack the other brokers.
+        let mut addresses = pool.brokers_first(0);
+        let first = turn.checked_rem(addresses.len())?;
+        addresses.rotate_left(first);
+        pool.keep(None, connect_to_any(&ctx.world.shared(), &ctx.connect_options, &addresses).await.ok()?);
+    }
+    request_metadata(pool.get(None)?, &ctx.topics).await.ok()
+}
+
+fn read(topology: &Topology, topics: &[String], partitions: &[PartitionKey]) -> Vec<Leader> {
+    let leader = |&(topic, partition): &PartitionKey| topology.leader(topics.get(topic as usize)?, partition);
+    partitions.iter().map(|key| leader(key).unwrap_or(Leader::NONE)).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringlog_client::TopicInfo;
+    use ringlog_admin::topology::TopicView;
 
     #[test]
     fn leaders_are_found_by_place() {
+        let partitions = vec![Leader { id: 3, ..Leader::NONE }, Leader::NONE];
         let topology = Topology {
             brokers: [(3, "h:1".to_owned())].into(),
-            topics: [(
-                "t".to_owned(),
-                TopicInfo { leaders: vec![3, -1], epochs: vec![5, 6], ..TopicInfo::default() },
-            )]
-            .into(),
+            topics: [("t".into(), TopicView { partitions, ..TopicView::default() })].into(),
             ..Topology::default()
         };
         let leaders = Leaders::new(&topology, &["t".to_owned()], &[(0, 0), (0, 1), (0, 2)]);
         assert_eq!((leaders.of(0), leaders.of(1), leaders.of(2)), (3, -1, -1));
         assert_eq!((leaders.address(3).as_deref(), leaders.address(4)), (Some("h:1"), None));
-    }
-
-    #[test]
-    fn a_leader_isnt_replaced_by_an_earlier_one() {
-        let view = |leaders| ClusterView { brokers: BTreeMap::new(), leaders };
-        let now = view(vec![(1, 5), (2, 5), (1, -1)]);
-        assert_eq!(now.updated_by(view(vec![(2, 4), (1, 6), (2, -1)])).leaders, [(1, 5), (1, 6), (2, -1)]);
-        assert_eq!(now.updated_by(view(vec![(-1, 5), (2, 5), (2, 0)])).leaders, [(-1, 5), (2, 5), (2, 0)]);
     }
 }

@@ -41,7 +41,8 @@ use crate::measure::ThreadInterval;
 use crate::verify::RecordLedger;
 use conductor::Conductor;
 use phase_state::PhaseState;
-use ringlog_client::{ClientError, OffsetSpec};
+use ringlog_admin::partitions::LATEST;
+use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
 use ringlog_rt::{RtConf, RtWorld};
 use std::collections::BTreeMap;
@@ -197,7 +198,7 @@ impl Engine {
         let (wanted, target) = (load.clone(), self.target.clone());
         self.target.end_offsets = run_on_one_thread(load, move |world| {
             let (load, target) = (wanted.clone(), target.clone());
-            async move { Ok(setup::request_offsets(&world, &load, &target, OffsetSpec::Latest).await?) }
+            async move { Ok(setup::request_offsets(&world, &load, &target, LATEST).await?) }
         })?;
         Ok(())
     }

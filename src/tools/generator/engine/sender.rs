@@ -2,9 +2,10 @@
 
 use super::batch_pool::SealedBatch;
 use super::context::ThreadContext;
-use super::producer::{LoadProducer, RETRY_PAUSE, nanos};
+use super::producer::{LoadProducer, nanos};
 use crate::job::Acks;
 use bytes::Bytes;
+use ringlog_admin::retry::RETRY_PAUSE;
 use ringlog_base::limits::FRAME_BYTES_MAX;
 use ringlog_client::{
     BrokerConnection, ClientError, ConnectionParts, ProduceEncoder, ProduceResult, api,

@@ -1,13 +1,16 @@
 //! Prepares a run and cleans up after it: creates and deletes topics, waits for leaders and requests offsets.
 
 use crate::job::Load;
+use ringlog_admin::partitions::{EARLIEST, Isolation, LATEST};
+use ringlog_admin::topics::new_topic;
+use ringlog_admin::topology::{TopicView, Topology};
 use ringlog_client::{
-    BrokerConnection, ClientError, ClusterInfo, ConnectOptions, OffsetSpec, PartitionKey, PartitionOffsets,
-    Topology, connect_to_any, create_topic, delete_topic, describe_cluster, list_offsets, new_topic,
-    request_metadata,
+    BrokerConnection, ClientError, ClusterClient, ClusterInfo, ConnectOptions, PartitionKey, connect_to_any,
+    create_topic, delete_topic, describe_cluster, request_metadata,
 };
 use ringlog_io::Runtime as _;
 use ringlog_rt::RtWorld;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long to wait for the partitions' leaders.
@@ -41,6 +44,10 @@ pub(super) fn connect_options(load: &Load) -> ConnectOptions {
     load.security.connect_options(&load.client_id, load.request_timeout)
 }
 
+fn client(world: &RtWorld, load: &Load, known: &Topology) -> ClusterClient {
+    ClusterClient::new(world, &connect_options(load), &load.bootstrap).knowing(&known.brokers)
+}
+
 /// Creates the topics of a run, waits for their leaders and requests their first and last offsets.
 pub(super) async fn prepare(world: &RtWorld, load: &Load, run: u32) -> Result<TargetTopics, ClientError> {
     let options = connect_options(load);
@@ -60,12 +67,13 @@ pub(super) async fn prepare(world: &RtWorld, load: &Load, run: u32) -> Result<Ta
         (target.topology, target.topics) = (known, Vec::new());
     }
     for (nth, name) in target.topics.iter().enumerate() {
-        let count = target.topology.topics.get(name).map_or(0, |info| info.leaders.len());
+        let count = target.topology.topics.get(name.as_str()).map_or(0, |info| info.partitions.len());
         let nth = u32::try_from(nth).unwrap_or(u32::MAX);
         target.partitions.extend((0..count).map(|partition| (nth, i32::try_from(partition).unwrap_or(0))));
     }
     target.cluster = describe_cluster(&mut connection, &target.topology).await;
-    request_start_and_end_offsets(world, load, &mut target).await?;
+    target.start_offsets = request_offsets(world, load, &target, EARLIEST).await?;
+    target.end_offsets = request_offsets(world, load, &target, LATEST).await?;
     Ok(target)
 }
 
@@ -87,9 +95,10 @@ async fn create_missing_topics(
 ) -> Result<Vec<String>, ClientError> {
     let mut made = Vec::new();
     let there = request_metadata(connection, names).await?;
-    let options = connect_options(load);
+    let mut client = client(world, load, known);
     for name in names {
-        if there.topics.get(name).is_some_and(|info| info.error == 0 && !info.leaders.is_empty()) {
+        if there.topics.get(name.as_str()).is_some_and(|info| info.error == 0 && !info.partitions.is_empty())
+        {
             continue;
         }
         if !load.produces() && !load.churn {
@@ -98,8 +107,9 @@ async fn create_missing_topics(
             );
             return Err(ClientError::Missing { what: "topic", why });
         }
-        let wanted = new_topic(name, load.partitions, load.replication, &load.topic_config);
-        if create_topic(world, &options, known, &wanted).await? && load.topic.is_empty() {
+        let configs = Vec::from_iter(load.topic_config.iter().map(|(name, value)| (&**name, Some(&**value))));
+        let wanted = new_topic(name, load.partitions, load.replication, &configs);
+        if create_topic(&mut client, &wanted).await? && load.topic.is_empty() {
             made.push(name.clone());
         }
     }
@@ -114,9 +124,8 @@ async fn await_leaders(
     let until = world.mono() + LEADERS_WAIT_MAX;
     loop {
         let found = request_metadata(connection, names).await?;
-        let waits = names
-            .iter()
-            .find(|name| !found.topics.get(*name).is_some_and(ringlog_client::TopicInfo::is_ready));
+        let waits =
+            names.iter().find(|name| !found.topics.get(name.as_str()).is_some_and(TopicView::is_ready));
         let Some(name) = waits else { return Ok(found) };
         if world.mono() > until {
             let why = format!("topic {name:?} has partitions without a leader; are all brokers up?");
@@ -126,70 +135,31 @@ async fn await_leaders(
     }
 }
 
-/// Requests the first and last offsets of all partitions.
-async fn request_start_and_end_offsets(
-    world: &RtWorld,
-    load: &Load,
-    target: &mut TargetTopics,
-) -> Result<(), ClientError> {
-    target.start_offsets = request_offsets(world, load, target, OffsetSpec::Earliest).await?;
-    target.end_offsets = request_offsets(world, load, target, OffsetSpec::Latest).await?;
-    Ok(())
-}
-
 /// Requests the first or last offset of every partition from its leader. Leaders may have changed or failed since the
 /// run began, so the metadata is refreshed until all partitions are answered.
 pub(super) async fn request_offsets(
     world: &RtWorld,
     load: &Load,
     target: &TargetTopics,
-    spec: OffsetSpec,
+    timestamp: i64,
 ) -> Result<Vec<i64>, ClientError> {
-    let (options, until) = (connect_options(load), world.mono() + LEADERS_WAIT_MAX);
-    let mut known = target.topology.clone();
-    let mut found = PartitionOffsets::new();
+    let (mut client, until) = (client(world, load, &target.topology), world.mono() + LEADERS_WAIT_MAX);
+    let place = |&(topic, partition): &PartitionKey| (target.topics[topic as usize].clone(), partition);
+    let (places, mut found) = (Vec::from_iter(target.partitions.iter().map(place)), BTreeMap::new());
     loop {
-        let asked = request_from_leaders(world, &options, target, &known, spec, &mut found).await;
-        if target.partitions.iter().all(|key| found.contains_key(key)) {
-            return Ok(target.partitions.iter().map(|key| found[key]).collect());
+        let asked =
+            client.list_offsets_once(&places, timestamp, Isolation::ReadUncommitted, &mut found).await;
+        if let Some(all) = places.iter().map(|place| Some(found.get(place)?.unwrap_or(0))).collect() {
+            return Ok(all);
         }
         if world.mono() > until {
-            asked?;
-            let why = "some partitions' leaders didn't return their offsets; are all brokers up?";
-            return Err(ClientError::Missing { what: "leader", why: why.to_owned() });
+            let why = "some partitions' leaders didn't return their offsets; are all brokers up?".to_owned();
+            let failure = asked.err().filter(|error| !matches!(error, ClientError::Refused { .. }));
+            return Err(failure.unwrap_or(ClientError::Missing { what: "leader", why }));
         }
+        client.disconnect();
         world.sleep(LEADERS_CHECK_INTERVAL).await;
-        if let Ok(mut connection) = connect_to_any(&world.shared(), &options, &load.bootstrap).await
-            && let Ok(now) = request_metadata(&mut connection, &target.topics).await
-        {
-            known = now;
-        }
     }
-}
-
-/// Requests the missing offsets from each leader.
-async fn request_from_leaders(
-    world: &RtWorld,
-    options: &ConnectOptions,
-    target: &TargetTopics,
-    known: &Topology,
-    spec: OffsetSpec,
-    found: &mut PartitionOffsets,
-) -> Result<(), ClientError> {
-    let leader = |key: &PartitionKey| {
-        let info = known.topics.get(&target.topics[key.0 as usize]);
-        let place = usize::try_from(key.1).unwrap_or(usize::MAX);
-        info.and_then(|info| info.leaders.get(place)).copied().unwrap_or(-1)
-    };
-    for (broker, address) in &known.brokers {
-        let wanted = |key: &&PartitionKey| leader(key) == *broker && !found.contains_key(*key);
-        let own: Vec<PartitionKey> = target.partitions.iter().filter(wanted).copied().collect();
-        if !own.is_empty() {
-            let mut connection = BrokerConnection::open(&world.shared(), address, options).await?;
-            found.extend(list_offsets(&mut connection, &target.topics, &own, spec).await?);
-        }
-    }
-    Ok(())
 }
 
 /// Deletes the topics that were created for the run.
@@ -198,8 +168,9 @@ pub(super) async fn delete_topics(
     load: &Load,
     target: &TargetTopics,
 ) -> Result<(), ClientError> {
+    let mut client = client(world, load, &target.topology);
     for name in &target.created {
-        delete_topic(world, &connect_options(load), &target.topology, name).await?;
+        delete_topic(&mut client, name).await?;
     }
     Ok(())
 }

@@ -5,16 +5,11 @@ use super::setup::connect_options;
 use crate::job::Load;
 use crate::observe::ResourceMonitor;
 use crate::verify::DeliveryLedger;
-use ringlog_client::{
-    Acknowledgement, ClientError, CoordinatorType, ShareMember, api, connect_to_any, connect_to_coordinator,
-};
+use ringlog_admin::groups;
+use ringlog_admin::settings::{self, Resource};
+use ringlog_client::{Acknowledgement, ClientError, ClusterClient, ShareMember};
 use ringlog_io::Runtime as _;
 use ringlog_rt::RtWorld;
-use ringlog_wire::generated::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
-use ringlog_wire::generated::{
-    DeleteGroupsRequest, DeleteGroupsResponse, IncrementalAlterConfigsRequest,
-    IncrementalAlterConfigsResponse,
-};
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -60,7 +55,12 @@ pub(super) async fn run(
     (topics, ends): (&[String], &[i64]),
 ) -> Result<ShareRun, ClientError> {
     let (group, options) = (topics[0].as_str(), connect_options(load));
-    alter_settings(world, load, group, &plan.settings, true).await?;
+    let client = || ClusterClient::new(world, &options, &load.bootstrap);
+    let alter_settings = |sets: bool| {
+        let changes = plan.settings.iter().map(|(name, value)| (&**name, sets.then_some(&**value)));
+        settings::alter(&Resource::Group(group.to_owned()), &Vec::from_iter(changes), false)
+    };
+    client().run(alter_settings(true)).await?;
     let shared = Rc::new(RefCell::new(ShareRun {
         ledger: DeliveryLedger::new(ends, plan.is_ordered),
         by_member: vec![0; plan.members],
@@ -84,11 +84,9 @@ pub(super) async fn run(
     let mut ran = shared.take();
     ran.broker_cpu_seconds = ran.monitor.take().map_or(0.0, |mut monitor| monitor.read().cpu_seconds);
     if !load.keep_topic && ran.error.is_none() {
-        alter_settings(world, load, group, &plan.settings, false).await?;
-        let (name, kind) = (group.into(), CoordinatorType::Group);
-        let mut coordinator = connect_to_coordinator(world, &options, &load.bootstrap, &name, kind).await?;
-        let request = DeleteGroupsRequest { groups_names: vec![name] };
-        let _: DeleteGroupsResponse = coordinator.call(api::DELETE_GROUPS, &request).await?;
+        client().run(alter_settings(false)).await?;
+        // A group that the broker refuses to delete doesn't spoil the measurement.
+        let _ = client().run(groups::delete(group).catching()).await?;
     }
     ran.error.take().map_or(Ok(ran), Err)
 }
@@ -155,31 +153,5 @@ async fn work(
         for (partition, offset, accepts) in held {
             run.ledger.decide(partition, offset, accepts);
         }
-    }
-}
-
-/// Sets or deletes settings of a group.
-async fn alter_settings(
-    world: &RtWorld,
-    load: &Load,
-    group: &str,
-    settings: &[(String, String)],
-    sets: bool,
-) -> Result<(), ClientError> {
-    const GROUP: i8 = 32;
-    let config = |(name, value): &(String, String)| AlterableConfig {
-        name: name.as_str().into(),
-        config_operation: (!sets).into(),
-        value: sets.then(|| value.as_str().into()),
-    };
-    let configs = settings.iter().map(config).collect();
-    let resources = vec![AlterConfigsResource { resource_type: GROUP, resource_name: group.into(), configs }];
-    let request = IncrementalAlterConfigsRequest { resources, validate_only: false };
-    let mut connection = connect_to_any(&world.shared(), &connect_options(load), &load.bootstrap).await?;
-    let what = api::INCREMENTAL_ALTER_CONFIGS;
-    let answer: IncrementalAlterConfigsResponse = connection.call(what, &request).await?;
-    match answer.responses.iter().find(|it| it.error_code != 0) {
-        Some(it) => Err(connection.refused(what, "the group", it.error_code, it.error_message.as_deref())),
-        None => Ok(()),
     }
 }

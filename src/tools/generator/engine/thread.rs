@@ -15,7 +15,8 @@ use crate::job::{Load, StartAt, StopAt};
 use crate::measure::ThreadInterval;
 use crate::verify::RecordLedger;
 use futures_lite::future::or;
-use ringlog_client::{ClientError, connect_to_any, init_producer_id, is_retriable};
+use ringlog_admin::retry::{is_coordinator_moving, is_retriable};
+use ringlog_client::{ClientError, connect_to_any, init_producer_id};
 use ringlog_io::Runtime as _;
 use ringlog_rt::RtWorld;
 use std::cell::{Cell, RefCell};
@@ -164,7 +165,8 @@ async fn init_producer_ids(ctx: &ThreadContext, producers: &[Rc<LoadProducer>]) 
                     break;
                 }
                 Err(ClientError::Refused { code, .. })
-                    if attempts < PRODUCER_ID_ATTEMPTS_MAX && is_starting(code) =>
+                    if attempts < PRODUCER_ID_ATTEMPTS_MAX
+                        && (is_retriable(code) || is_coordinator_moving(code)) =>
                 {
                     attempts += 1;
                     ctx.world.sleep(Duration::from_millis(250)).await;
@@ -174,21 +176,6 @@ async fn init_producer_ids(ctx: &ThreadContext, producers: &[Rc<LoadProducer>]) 
         }
     }
     Ok(())
-}
-
-/// Whether this error may go away once the coordinator has started.
-fn is_starting(code: i16) -> bool {
-    use ringlog_base::ErrorCode;
-    let known = ErrorCode::from_code(code);
-    is_retriable(code)
-        || matches!(
-            known,
-            Some(
-                ErrorCode::CoordinatorLoadInProgress
-                    | ErrorCode::CoordinatorNotAvailable
-                    | ErrorCode::NotCoordinator
-            )
-        )
 }
 
 /// Starts the task that refreshes the leaders.

@@ -8,11 +8,9 @@ use super::context::ThreadContext;
 use super::producer::{add_sequence, nanos};
 use crate::measure::Counts;
 use crate::verify::RecordStamp;
+use ringlog_admin::retry::{is_coordinator_unready, is_retriable};
 use ringlog_base::ErrorCode;
-use ringlog_client::{
-    BrokerConnection, ClientError, CoordinatorType, api, connect_to_coordinator, init_producer_id,
-    is_retriable,
-};
+use ringlog_client::{BrokerConnection, ClientError, CoordinatorType, api, init_producer_id};
 use ringlog_io::Runtime as _;
 use ringlog_wire::batch::BatchHeaderFields;
 use ringlog_wire::generated::add_partitions_to_txn_request::{
@@ -71,14 +69,7 @@ fn count_error(ctx: &ThreadContext, error: &ClientError) {
 /// predecessor left open.
 async fn run_producer(ctx: &ThreadContext, nth: u32) -> Result<(), ClientError> {
     let name = Str::from(format!("ringlog-load-{:08x}-{nth}", ctx.run));
-    let mut coordinator = connect_to_coordinator(
-        &ctx.world,
-        &ctx.connect_options,
-        &ctx.load.bootstrap,
-        &name,
-        CoordinatorType::Transaction,
-    )
-    .await?;
+    let mut coordinator = ctx.client().coordinator(CoordinatorType::Transaction, &name).await?;
     let producer_id =
         retry_while_transient(ctx, async || init_producer_id(&mut coordinator, Some(&name)).await).await?;
     let mut producer = TransactionalProducer {
@@ -115,12 +106,8 @@ async fn retry_while_transient<T>(
 }
 
 fn is_transient(code: i16) -> bool {
-    let transient = [
-        ErrorCode::ConcurrentTransactions,
-        ErrorCode::CoordinatorLoadInProgress,
-        ErrorCode::CoordinatorNotAvailable,
-    ];
-    is_retriable(code) || transient.iter().any(|known| known.code() == code)
+    // The request is repeated on the same connection, so a coordinator that has moved ends the retries.
+    is_retriable(code) || is_coordinator_unready(code) && code != ErrorCode::NotCoordinator.code()
 }
 
 /// A transactional producer.

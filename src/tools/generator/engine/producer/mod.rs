@@ -19,9 +19,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// Pause before a batch is sent again, as in Kafka's client.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
 /// Attempts after which an idempotent producer that gets OUT_OF_ORDER_SEQUENCE_NUMBER requests a new producer ID.
 const SEQUENCE_GAP_ATTEMPTS_MAX: u32 = 5;
 

@@ -1,13 +1,10 @@
 //! Handles batches that weren't acknowledged: they are sent again in order, to the new leader if it has changed, or
 //! given up.
 
-use super::{
-    LoadProducer, ProducerPartition, ProducerState, RETRY_PAUSE, SEQUENCE_GAP_ATTEMPTS_MAX, add_sequence,
-    nanos,
-};
+use super::{LoadProducer, ProducerPartition, ProducerState, SEQUENCE_GAP_ATTEMPTS_MAX, add_sequence, nanos};
 use crate::engine::batch_pool::SealedBatch;
+use ringlog_admin::retry::{RETRY_PAUSE, is_retriable};
 use ringlog_base::ErrorCode;
-use ringlog_client::is_retriable;
 use ringlog_io::Runtime as _;
 use std::collections::VecDeque;
 use std::rc::Rc;
