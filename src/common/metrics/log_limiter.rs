@@ -1,41 +1,34 @@
 //! Rate limit for log lines that clients can cause. After a burst, one line is written per second, with the number of
 //! lines that were left out. Otherwise a client could fill the disk with log lines and so stop the broker.
 
+use ringlog_base::TokenBucket;
 use std::time::Duration;
 
 /// The number of log lines that may be written in one burst.
-const BURST: u32 = 20;
-/// After a burst, one log line may be written per this interval.
-const PAUSE: Duration = Duration::from_secs(1);
+const BURST: u64 = 20;
 
 /// Decides which lines to write.
 #[derive(Debug)]
 pub struct LogLimiter {
-    lines: u32,
-    last_refill: Duration,
+    lines: TokenBucket,
     suppressed: u64,
 }
 
 impl Default for LogLimiter {
     fn default() -> Self {
-        LogLimiter { lines: BURST, last_refill: Duration::ZERO, suppressed: 0 }
+        // The last line of a burst overdraws the bucket.
+        LogLimiter { lines: TokenBucket::full(Duration::from_secs(BURST - 1)), suppressed: 0 }
     }
 }
 
 impl LogLimiter {
     /// Returns `None` if the line must not be written now, otherwise the number of lines that were left out before it.
     pub fn admit(&mut self, now: Duration) -> Option<u64> {
-        let passed = now.saturating_sub(self.last_refill);
-        let more = u32::try_from(passed.as_secs() / PAUSE.as_secs()).unwrap_or(BURST);
-        if more > 0 {
-            self.lines = self.lines.saturating_add(more).min(BURST);
-            self.last_refill = now;
-        }
-        if self.lines == 0 {
+        if !self.lines.pause(1.0, now).is_zero() {
             self.suppressed += 1;
             return None;
         }
-        self.lines -= 1;
+        self.lines.take(1.0, 1.0, now);
         Some(std::mem::take(&mut self.suppressed))
     }
 }

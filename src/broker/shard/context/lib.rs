@@ -8,7 +8,6 @@ pub mod message;
 pub mod node;
 pub mod operation;
 pub mod outbox;
-pub mod rate_budget;
 pub mod rounds;
 mod setup;
 pub mod tasks;

@@ -4,7 +4,7 @@
 use super::link::Link;
 use super::source::Source;
 use ringlog_base::notify::Notify;
-use ringlog_base::{Call, LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicPartition};
+use ringlog_base::{Call, LeaderEpoch, Offset, PartitionIndex, ProducerId, TokenBucket, TopicPartition};
 use ringlog_cluster::{ClusterState, Command, Mirror, MirrorCommand, MirrorSource, Phase, owner_shard};
 use ringlog_metrics::condition::{Condition, PartitionNames};
 use ringlog_mirror::call::{PartitionReport, TRANSACTIONS_MAX};
@@ -16,7 +16,6 @@ use ringlog_replica::call::{MarkOp, PartitionOp};
 use ringlog_shard_context::LISTED_MAX;
 use ringlog_shard_context::log_access::MirrorLog;
 use ringlog_shard_context::node::NodeContext;
-use ringlog_shard_context::rate_budget::RateBudget;
 use ringlog_storage::AppendRoom;
 use ringlog_wire::Str;
 use ringlog_wire::batch::EndMarker;
@@ -80,7 +79,7 @@ pub(super) struct Copier {
     partitions: RefCell<BTreeMap<TopicPartition, Entry>>,
     /// The lanes that have a link.
     links: RefCell<BTreeSet<Lane>>,
-    budget: RefCell<RateBudget>,
+    budget: RefCell<TokenBucket>,
     /// Notified when a partition needs a lookup, or the copier has ended.
     lookup_due: Notify,
     is_ended: Cell<bool>,
@@ -93,7 +92,7 @@ impl Copier {
         logs: Rc<dyn MirrorLog>,
         room: AppendRoom,
     ) -> Rc<Self> {
-        let (partitions, links, budget, lookup_due, is_ended) = Default::default();
+        let (partitions, links, lookup_due, is_ended) = Default::default();
         let (name, source) = (mirror.name.clone(), (mirror.source.clone(), mirror.source_cluster.clone()));
         let copier = Rc::new(Copier {
             node: node.clone(),
@@ -102,7 +101,7 @@ impl Copier {
             source,
             partitions,
             links,
-            budget,
+            budget: RefCell::new(TokenBucket::empty(Duration::from_secs(1))),
             lookup_due,
             is_ended,
         });
@@ -410,14 +409,15 @@ impl Copier {
 
     /// How long fetches must pause for the throttle.
     pub(super) fn pause(&self) -> Duration {
-        self.rate()
-            .map_or(Duration::ZERO, |rate| self.budget.borrow_mut().wait(rate, self.node.world().mono()))
+        self.rate().map_or(Duration::ZERO, |rate| {
+            self.budget.borrow_mut().pause(rate.max(1) as f64, self.node.world().mono())
+        })
     }
 
     /// Counts bytes that any shard of this broker has fetched.
     pub(super) fn spend(&self, bytes: usize) {
         if let Some(rate) = self.rate() {
-            self.budget.borrow_mut().spend(bytes, rate, self.node.world().mono());
+            self.budget.borrow_mut().take(bytes as f64, rate.max(1) as f64, self.node.world().mono());
         }
     }
 

@@ -11,7 +11,7 @@
 //! an automatic reassignment. The metadata doesn't say who started a reassignment, so the rate applies to all of them.
 
 use super::Replication;
-use ringlog_base::{NodeId, TopicId, TopicPartition};
+use ringlog_base::{NodeId, TokenBucket, TopicId, TopicPartition};
 use ringlog_conf::{
     AUTO_BALANCE_KEY, AUTO_BALANCE_RATE_KEY, EffectiveConf, FOLLOWER_THROTTLE_KEY, LEADER_THROTTLE_KEY,
 };
@@ -19,7 +19,6 @@ use ringlog_metrics::incidents::{IncidentKey, IncidentKind, Pause};
 use ringlog_peer::ReplicaData;
 use ringlog_shard_context::message::{RateKind, RateUse, ToReplication};
 use ringlog_shard_context::node::NodeContext;
-use ringlog_shard_context::rate_budget::RateBudget;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -28,17 +27,22 @@ use std::time::Duration;
 /// A throttled session may request at least this many bytes, however low the rate is.
 const FETCH_BYTES_MIN: usize = 16 * 1024;
 
-/// The budgets of all rates, by `RateKind`.
-#[derive(Default)]
-pub(super) struct RateBudgets(RefCell<[RateBudget; 3]>);
+/// The budgets of all rates, by `RateKind`. A rate of 0 counts as one byte a second.
+pub(super) struct RateBudgets(RefCell<[TokenBucket; 3]>);
+
+impl Default for RateBudgets {
+    fn default() -> Self {
+        RateBudgets(RefCell::new([TokenBucket::empty(Duration::from_secs(1)); 3]))
+    }
+}
 
 impl RateBudgets {
     fn wait(&self, kind: RateKind, rate: u64, now: Duration) -> Duration {
-        self.0.borrow_mut()[kind as usize].wait(rate, now)
+        self.0.borrow_mut()[kind as usize].pause(rate.max(1) as f64, now)
     }
 
     pub(super) fn spend(&self, RateUse { kind, rate, bytes }: RateUse, now: Duration) {
-        self.0.borrow_mut()[kind as usize].spend(bytes, rate, now);
+        self.0.borrow_mut()[kind as usize].take(bytes as f64, rate.max(1) as f64, now);
     }
 }
 

@@ -1,12 +1,13 @@
 //! Measures the recent usage of the clients that have quotas.
 
-use super::bucket::TokenBucket;
 use super::key::QuotaKey;
 use super::quotas::Limit;
 use super::window::{RateWindow, WINDOW_SECONDS};
+use ringlog_base::TokenBucket;
 use ringlog_base::limits::{MEASURED_CLIENTS_MAX, MEASURED_NAME_BYTES_MAX};
 use ringlog_wire::Str;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Time between two searches for meters that aren't used any more.
 const CLEANUP_MS: u64 = 10_000;
@@ -54,13 +55,12 @@ enum Meter {
 
 impl Meter {
     fn new(id: &MeterId) -> Self {
+        let bucket = |seconds| Meter::Bucket(TokenBucket::full(Duration::from_secs(seconds)));
         match id.key {
             // This meter is used only while the client's quota is exceeded, so the client has had its burst.
-            _ if id.is_for_first_requests => Meter::Bucket(TokenBucket::new(0)),
-            QuotaKey::ProducerByteRate | QuotaKey::ControllerMutationRate => {
-                Meter::Bucket(TokenBucket::new(WINDOW_SECONDS))
-            }
-            QuotaKey::ConsumerByteRate => Meter::Bucket(TokenBucket::new(CONSUMER_BURST_SECONDS)),
+            _ if id.is_for_first_requests => bucket(0),
+            QuotaKey::ProducerByteRate | QuotaKey::ControllerMutationRate => bucket(WINDOW_SECONDS),
+            QuotaKey::ConsumerByteRate => bucket(CONSUMER_BURST_SECONDS),
             _ => Meter::Window(RateWindow::default()),
         }
     }
@@ -68,7 +68,7 @@ impl Meter {
     fn is_idle(&self, now_ms: u64) -> bool {
         match self {
             Meter::Window(window) => window.is_idle(now_ms),
-            Meter::Bucket(bucket) => bucket.is_full(now_ms),
+            Meter::Bucket(bucket) => bucket.is_full(Duration::from_millis(now_ms)),
         }
     }
 }
@@ -121,7 +121,7 @@ impl Meters {
         let meters = self.of_kind_mut(&limit.meter);
         match meters.entry(limit.meter.clone()).or_insert_with(|| Meter::new(&limit.meter)) {
             Meter::Window(window) => window.add(amount, now_ms),
-            Meter::Bucket(bucket) => bucket.take(amount, limit.rate, now_ms),
+            Meter::Bucket(bucket) => bucket.take(amount, limit.rate, Duration::from_millis(now_ms)),
         }
         true
     }
@@ -132,7 +132,7 @@ impl Meters {
     pub fn throttle_ms(&self, limit: &Limit, more: f64, now_ms: u64) -> u64 {
         let throttle_ms = match self.of_kind(&limit.meter).get(&limit.meter) {
             Some(Meter::Window(window)) => window.throttle_ms(limit.rate, now_ms),
-            Some(Meter::Bucket(bucket)) => bucket.throttle_ms(limit.rate, now_ms),
+            Some(Meter::Bucket(bucket)) => bucket.throttle_ms(limit.rate, Duration::from_millis(now_ms)),
             None => -((WINDOW_SECONDS * 1000) as f64),
         };
         // The conversion turns negative numbers into 0.

@@ -4,7 +4,6 @@
 //! `quotas` has all quotas of a cluster and finds the one that applies to a client. `meters` knows what clients have
 //! used. The rules and figures are those of Apache Kafka 4.4 (KIP-13, KIP-124, KIP-546, KIP-599, KIP-612).
 
-mod bucket;
 mod entity;
 mod key;
 mod meters;
