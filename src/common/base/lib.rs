@@ -26,7 +26,7 @@ mod source;
 mod timers;
 mod token_bucket;
 mod transaction_guard;
-mod turn_queue;
+mod wait_queue;
 mod work_queue;
 
 pub use call::{Call, Origin, ReplyTo};
@@ -49,5 +49,5 @@ pub use source::Source;
 pub use timers::Timers;
 pub use token_bucket::TokenBucket;
 pub use transaction_guard::TransactionGuard;
-pub use turn_queue::TurnQueue;
+pub use wait_queue::{Permit, Semaphore, WaitQueue};
 pub use work_queue::WorkQueue;

@@ -26,6 +26,19 @@ use std::time::Duration;
 /// large batches wait.
 pub const MEMORY_CHECK_PAUSE: Duration = Duration::from_millis(5);
 
+/// Waits until `try_reserve` gets memory from a pool. `sleep` is the timer of the caller's runtime.
+///
+/// A pool wakes no task. Its room also grows when other pools return common memory, and only a shard's own thread may
+/// wake the shard's tasks. So every release, also on the path of records, would have to look for threads to signal.
+pub async fn poll_for_memory<F: Future<Output = ()>>(
+    mut try_reserve: impl FnMut() -> bool,
+    sleep: impl Fn(Duration) -> F,
+) {
+    while !try_reserve() {
+        sleep(MEMORY_CHECK_PAUSE).await;
+    }
+}
+
 /// The number of usage counters in a pool. Users or topics whose names have the same hash share a counter.
 const HOLDERS: u16 = u16::MAX;
 

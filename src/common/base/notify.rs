@@ -1,7 +1,6 @@
 //! Lets tasks of one shard wait for each other.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
@@ -83,60 +82,6 @@ impl<T> OneShot<T> {
                 return value;
             }
             self.0.1.notified().await;
-        }
-    }
-}
-
-/// A line of tasks in which only the first may go on. Unlike `Notify`, it wakes one task at a time.
-#[derive(Debug, Default)]
-pub struct Line {
-    /// The places by their numbers, with the tasks that wait there.
-    places: RefCell<BTreeMap<u64, Option<Waker>>>,
-}
-
-impl Line {
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.places.borrow().is_empty()
-    }
-
-    /// Takes the last place.
-    #[must_use]
-    pub fn join(self: &Rc<Self>) -> Place {
-        let mut places = self.places.borrow_mut();
-        let number = places.last_key_value().map_or(0, |(last, _)| last + 1);
-        places.insert(number, None);
-        Place { line: self.clone(), number }
-    }
-}
-
-/// A place in a `Line`, which is left by dropping it.
-#[derive(Debug)]
-pub struct Place {
-    line: Rc<Line>,
-    number: u64,
-}
-
-impl Place {
-    pub async fn until_first(&self) {
-        poll_fn(|context| {
-            let mut places = self.line.places.borrow_mut();
-            if places.keys().next() == Some(&self.number) {
-                return Poll::Ready(());
-            }
-            places.insert(self.number, Some(context.waker().clone()));
-            Poll::Pending
-        })
-        .await;
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        let mut places = self.line.places.borrow_mut();
-        places.remove(&self.number);
-        if let Some(waker) = places.values_mut().next().and_then(Option::take) {
-            waker.wake();
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Limits the time for which a task keeps its shard from running other tasks.
 
 use super::World;
-use ringlog_base::notify::{Line, Place};
+use ringlog_base::{Permit, Semaphore};
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -9,13 +9,11 @@ use std::time::Duration;
 /// The time that one kind of work may take in one event-loop iteration of a shard.
 pub const TIME_SLICE: Duration = Duration::from_millis(2);
 
-/// Waits until this task is first in `line`, and then yields once. So at most one task of the line starts its work in
-/// each event-loop iteration. Dropping the returned place lets the next task proceed.
-pub async fn take_turn(line: &Rc<Line>, world: &World) -> Place {
-    let place = line.join();
-    place.until_first().await;
+/// Takes `lock`, and then yields once. So at most one user of the lock starts its work in each event-loop iteration.
+pub async fn take_turn(lock: &Rc<Semaphore>, world: &World) -> Permit {
+    let permit = lock.acquire(1).await;
     world.yield_now().await;
-    place
+    permit
 }
 
 /// The time that is left for a loop before it must yield. Work takes no time in the simulator, so a slice never ends

@@ -12,7 +12,7 @@ use futures_lite::future::block_on;
 use ringlog_admin::consumer::{Consumer, ConsumerConf, Found};
 use ringlog_admin::partitions::Isolation::ReadCommitted;
 use ringlog_admin::partitions::{EARLIEST, LATEST};
-use ringlog_base::memory::{MEMORY_CHECK_PAUSE, Pool, WorkMemory};
+use ringlog_base::memory::{Pool, WorkMemory, poll_for_memory};
 use ringlog_schemas::{RecordDecoder, SchemaRegistry};
 use ringlog_wire::generated::fetch_response::AbortedTransaction;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
@@ -127,9 +127,8 @@ fn wanted(query: &Query) -> Result<Wanted<'_>, Problem> {
 pub(crate) fn wait_for_memory(pool: &Arc<Pool>, batches: &[u8]) -> WorkMemory {
     let mut memory = WorkMemory::new(pool);
     let bytes = decoding_bytes(batches);
-    while !memory.try_resize(bytes) {
-        std::thread::sleep(MEMORY_CHECK_PAUSE);
-    }
+    let sleep = |pause| async move { std::thread::sleep(pause) };
+    block_on(poll_for_memory(|| memory.try_resize(bytes), sleep));
     memory
 }
 

@@ -14,7 +14,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use ringlog_base::memory::{Holder, Lease, MEMORY_CHECK_PAUSE, Share};
+use ringlog_base::memory::{Holder, Lease, Share, poll_for_memory};
 use socket2::SockRef;
 use std::convert::Infallible;
 use std::future::{Future, poll_fn};
@@ -358,10 +358,11 @@ async fn run_within_memory(
         // The page is built again once there is memory. A waiting request holds neither memory nor a permit, so it
         // delays no other request.
         drop(page);
-        while reserved.is_none() {
-            tokio::time::sleep(MEMORY_CHECK_PAUSE).await;
+        let try_reserve = || {
             reserved = reserve();
-        }
+            reserved.is_some()
+        };
+        poll_for_memory(try_reserve, tokio::time::sleep).await;
     }
 }
 

@@ -30,10 +30,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum number of concurrent jobs on a shard that match subscription regexes against topics. Each job holds up to 2
-/// MiB while it is paused.
-const PATTERN_JOBS_MAX: usize = 8;
-
 /// Time between two calls to the leader of each share partition.
 const REFRESH_PAUSE: Duration = Duration::from_secs(10);
 
@@ -236,17 +232,8 @@ impl CoordinatorHost<GroupCoordinator> {
     }
 
     async fn compute(&self, job: Box<GroupJob>) -> GroupJob {
-        let ((running, queue), count) = (&self.pattern_jobs, usize::from(job.matches_patterns()));
-        let has_room = || running.get() < PATTERN_JOBS_MAX;
-        if count > 0 && !(has_room() && queue.is_empty()) {
-            queue.wait(0, has_room).await;
-        }
-        running.set(running.get() + count);
-        queue.call_first(PATTERN_JOBS_MAX - running.get());
-        let job: GroupJob = self.node.run_job(job, |_| true).await.into_job();
-        running.set(running.get() - count);
-        queue.call_first(PATTERN_JOBS_MAX - running.get());
-        job
+        let _permit = if job.matches_patterns() { Some(self.pattern_jobs.acquire(1).await) } else { None };
+        self.node.run_job(job, |_| true).await.into_job()
     }
 
     /// Runs a group coordinator's background job, and passes the result to the coordinator.

@@ -5,7 +5,8 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_base::notify::Notify;
 use ringlog_base::{
-    Call, CoordinatorEffects, CoordinatorEvent, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, TopicPartition,
+    Call, CoordinatorEffects, CoordinatorEvent, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, Semaphore,
+    TopicPartition,
 };
 use ringlog_shard_context::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
 use ringlog_shard_context::message::{Calls, ShardMessage};
@@ -106,14 +107,18 @@ enum Hosted<M> {
     Ready(Box<M>),
 }
 
+/// Maximum number of concurrent jobs on a shard that match subscription regexes against topics. Each job holds up to 2
+/// MiB while it is paused.
+const PATTERN_JOBS_MAX: usize = 8;
+
 /// The coordinators of one kind that are on this shard.
 pub(super) struct CoordinatorHost<M: CoordinatorMachine> {
     pub(super) node: Rc<NodeContext>,
     log: Rc<dyn CoordinatorLog>,
     state: RefCell<State<M>>,
     timers_due: Notify,
-    /// The number of running jobs that hold a compiled subscription regex, and the queue of jobs that wait to start.
-    pub(super) pattern_jobs: (std::cell::Cell<usize>, ringlog_base::TurnQueue),
+    /// Limits the jobs that hold a compiled subscription regex.
+    pub(super) pattern_jobs: Rc<Semaphore>,
 }
 
 struct State<M: CoordinatorMachine> {
@@ -185,7 +190,7 @@ impl<M: CoordinatorMachine> CoordinatorHost<M> {
             log,
             state: RefCell::new(state),
             timers_due: Notify::default(),
-            pattern_jobs: Default::default(),
+            pattern_jobs: Rc::new(Semaphore::new(PATTERN_JOBS_MAX)),
         })
     }
 

@@ -12,8 +12,7 @@ mod serve;
 mod shares;
 mod transactions;
 
-use ringlog_base::notify::Line;
-use ringlog_base::{Call, NodeId, Origin, ReplyTo, TopicPartition};
+use ringlog_base::{Call, NodeId, Origin, ReplyTo, Semaphore, TopicPartition};
 use ringlog_cluster::NO_LEADER;
 use ringlog_peer::{PeerReply, PeerRequest};
 use ringlog_replica::call::PartitionReply;
@@ -64,7 +63,7 @@ pub struct InterBroker {
     node: Rc<NodeContext>,
     pending: RefCell<PendingCalls>,
     /// The tasks that wait to begin many calls about share groups.
-    share_callers: Rc<Line>,
+    share_callers: Rc<Semaphore>,
 }
 
 impl InterBroker {

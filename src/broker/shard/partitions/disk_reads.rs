@@ -6,9 +6,8 @@
 
 use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_base::memory::Pool;
-use ringlog_base::notify::OneShot;
-use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
+use ringlog_base::{Permit, Semaphore};
+use std::rc::Rc;
 use std::sync::Arc;
 
 /// The memory that a shard's reads in progress may take beyond the reservations of their fetches.
@@ -27,8 +26,14 @@ const WAITING_MAX: usize = 1024;
 pub(super) struct DiskReads {
     /// Counts the memory of the reads, but doesn't limit it.
     pool: Arc<Pool>,
-    used_bytes: Cell<usize>,
-    waiting: RefCell<VecDeque<(usize, OneShot<()>)>>,
+    memory: Rc<Semaphore>,
+}
+
+/// A fetch's turn to read, which ends when this value is dropped.
+pub(super) struct ReadTurn<'a> {
+    pool: &'a Pool,
+    bytes: usize,
+    _permit: Permit,
 }
 
 /// The memory that a fetch may take beyond its reservation, if it reads several partitions at once and its first batch
@@ -40,35 +45,23 @@ pub(super) fn unreserved_bytes(partitions_at_once: usize, batch_bytes: usize) ->
 
 impl DiskReads {
     pub(super) fn new(pool: Arc<Pool>) -> Self {
-        DiskReads { pool, used_bytes: Cell::new(0), waiting: RefCell::default() }
+        DiskReads { pool, memory: Rc::new(Semaphore::new(UNRESERVED_BYTES_MAX)) }
     }
 
-    /// Waits until earlier fetches leave room for `bytes`. Returns false at once if too many fetches wait. Otherwise the
-    /// caller must call `end`.
-    pub(super) async fn begin(&self, bytes: usize) -> bool {
-        if self.waiting.borrow().len() >= WAITING_MAX {
-            return false;
+    /// Waits until earlier fetches leave room for `bytes`. Returns `None` at once if too many fetches wait.
+    pub(super) async fn begin(&self, bytes: usize) -> Option<ReadTurn<'_>> {
+        if self.memory.waiting() >= WAITING_MAX {
+            return None;
         }
-        let turn = OneShot::default();
-        self.waiting.borrow_mut().push_back((bytes, turn.clone()));
-        self.admit_waiting();
-        turn.receive().await;
-        true
+        let permit = self.memory.acquire(bytes).await;
+        self.pool.resize(0, bytes);
+        Some(ReadTurn { pool: &self.pool, bytes, _permit: permit })
     }
+}
 
-    pub(super) fn end(&self, bytes: usize) {
-        self.used_bytes.set(self.used_bytes.get() - bytes);
-        self.pool.resize(bytes, 0);
-        self.admit_waiting();
-    }
-
-    fn admit_waiting(&self) {
-        let fits = |(bytes, _): &mut (usize, _)| self.used_bytes.get() + *bytes <= UNRESERVED_BYTES_MAX;
-        while let Some((bytes, turn)) = self.waiting.borrow_mut().pop_front_if(fits) {
-            self.used_bytes.set(self.used_bytes.get() + bytes);
-            self.pool.resize(0, bytes);
-            turn.send(());
-        }
+impl Drop for ReadTurn<'_> {
+    fn drop(&mut self) {
+        self.pool.resize(self.bytes, 0);
     }
 }
 
@@ -83,10 +76,12 @@ mod tests {
         let mut fetches: Vec<_> =
             (0..=FETCHES_AT_ONCE_MIN + WAITING_MAX).map(|_| Box::pin(reads.begin(bytes))).collect();
         let mut poll = |nth: usize| block_on(poll_once(&mut fetches[nth]));
-        assert!((0..FETCHES_AT_ONCE_MIN).all(|nth| poll(nth) == Some(true)));
+        let mut turns: Vec<_> = (0..FETCHES_AT_ONCE_MIN).map(|nth| poll(nth).flatten().unwrap()).collect();
+        let mut poll = |nth| poll(nth).map(|turn| turn.is_some());
         assert!((0..WAITING_MAX).all(|nth| poll(FETCHES_AT_ONCE_MIN + nth).is_none()));
         assert_eq!(poll(FETCHES_AT_ONCE_MIN + WAITING_MAX), Some(false));
-        reads.end(bytes);
+        turns.pop();
         assert_eq!((poll(FETCHES_AT_ONCE_MIN + 1), poll(FETCHES_AT_ONCE_MIN)), (None, Some(true)));
+        assert_eq!(reads.pool.used(), turns.len() * bytes);
     }
 }

@@ -250,12 +250,8 @@ impl Reader {
         let Some(first) = from_disk.first() else { return Ok(reads.await) };
         let batch_bytes = self.replicas.with(*first, |it| it.replica().log().rules().max_message_bytes);
         let bytes = unreserved_bytes(from_disk.len(), batch_bytes.unwrap_or_default());
-        if !self.disk_reads.begin(bytes).await {
-            return Err(ReadError::Busy);
-        }
-        let outcome = reads.await;
-        self.disk_reads.end(bytes);
-        Ok(outcome)
+        let _turn = self.disk_reads.begin(bytes).await.ok_or(ReadError::Busy)?;
+        Ok(reads.await)
     }
 
     /// The first batches within some offsets, for the broker's own work. `None` if all offsets are absent.

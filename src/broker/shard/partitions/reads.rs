@@ -2,8 +2,7 @@
 
 use super::disk_reads::UNRESERVED_BATCH_BYTES_MAX;
 use super::reader::{Found, Plan, ReadError, Reader, Wanted};
-use ringlog_base::notify::Line;
-use ringlog_base::{ErrorCode, LeaderEpoch, Offset, TopicPartition, join_all};
+use ringlog_base::{ErrorCode, LeaderEpoch, Offset, Semaphore, TopicPartition, join_all};
 use ringlog_io::{TimeSlice, take_turn};
 use ringlog_log::damage::placeholder;
 use ringlog_replica::call::{Deferral, ReadOp, ReadReply};
@@ -94,7 +93,7 @@ pub(super) struct Reads {
     replicas: Rc<Replicas>,
     reader: Rc<Reader>,
     /// The rounds that are planned in time slices. They take turns, so that together they take one slice at a time.
-    large_rounds: Rc<Line>,
+    large_rounds: Rc<Semaphore>,
 }
 
 impl Reads {

@@ -202,7 +202,7 @@ impl Fetch {
         }
         let memory = self.ticket.connection.memory();
         self.first_batch = None;
-        if memory.line_for_batch(bytes).is_empty() {
+        if memory.line_for_batch(bytes).is_idle() {
             self.first_batch = memory.try_reserve_batch(bytes);
         }
         if self.first_batch.is_none() {

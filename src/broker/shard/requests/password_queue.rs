@@ -7,12 +7,13 @@
 //! The queue needs no limit of its own. Each entry belongs to an open connection, and the runtime limits the
 //! connections that haven't authenticated.
 
-use ringlog_base::Source;
+use ringlog_base::{Permit, Semaphore, Source};
 use ringlog_wire::Str;
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::future::poll_fn;
-use std::task::{Poll, Waker};
+use std::rc::Rc;
+
+const LOCKS_PER_LOGIN: usize = 3;
 
 /// A first-in, first-out lock. A login takes the lock of its user, then that of its source, and then the shard's lock.
 /// So each source has only one login that waits for the shard's lock.
@@ -25,20 +26,22 @@ enum Lock {
 
 #[derive(Default)]
 pub(super) struct PasswordQueue {
-    /// The holder of each lock and the tasks that wait for it, in the order of their arrival.
-    entries: RefCell<BTreeMap<(Lock, u64), Option<Waker>>>,
-    arrivals: Cell<u64>,
+    /// The locks that are held.
+    locks: RefCell<BTreeMap<Lock, Rc<Semaphore>>>,
+    /// Idle semaphores, so that a sole login allocates nothing.
+    spare: RefCell<Vec<Rc<Semaphore>>>,
 }
 
 /// A place in the queue of a lock. Dropping it releases the lock or ends the wait.
 pub(super) struct Place<'a> {
     queue: &'a PasswordQueue,
-    key: (Lock, u64),
+    lock: Lock,
+    permit: Option<Permit>,
 }
 
 impl PasswordQueue {
     /// Waits until a login may be checked. The next login waits until the result is dropped.
-    pub(super) async fn wait_for_turn(&self, host: &str, user: &Str) -> [Place<'_>; 3] {
+    pub(super) async fn wait_for_turn(&self, host: &str, user: &Str) -> [Place<'_>; LOCKS_PER_LOGIN] {
         let source = host.parse::<std::net::IpAddr>().ok().map(Source::from);
         [
             self.lock(Lock::User(source, user.clone())).await,
@@ -48,28 +51,22 @@ impl PasswordQueue {
     }
 
     async fn lock(&self, lock: Lock) -> Place<'_> {
-        let number = self.arrivals.replace(self.arrivals.get() + 1);
-        let place = Place { queue: self, key: (lock, number) };
-        poll_fn(|context| {
-            let mut entries = self.entries.borrow_mut();
-            let is_first =
-                entries.range(..&place.key).next_back().is_none_or(|(key, _)| key.0 != place.key.0);
-            entries.insert(place.key.clone(), (!is_first).then(|| context.waker().clone()));
-            if is_first { Poll::Ready(()) } else { Poll::Pending }
-        })
-        .await;
+        let idle = || self.spare.borrow_mut().pop().unwrap_or_default();
+        let semaphore = self.locks.borrow_mut().entry(lock.clone()).or_insert_with(idle).clone();
+        // The place exists during the wait, because a cancelled login may be the last user of the lock.
+        let mut place = Place { queue: self, lock, permit: None };
+        place.permit = Some(semaphore.acquire(1).await);
         place
     }
 }
 
 impl Drop for Place<'_> {
     fn drop(&mut self) {
-        let mut entries = self.queue.entries.borrow_mut();
-        entries.remove(&self.key);
-        if let Some((key, Some(waker))) = entries.range(&self.key..).next()
-            && key.0 == self.key.0
-        {
-            waker.wake_by_ref();
+        drop(self.permit.take());
+        let (mut locks, mut spare) = (self.queue.locks.borrow_mut(), self.queue.spare.borrow_mut());
+        if locks[&self.lock].is_idle() {
+            spare.extend(locks.remove(&self.lock));
+            spare.truncate(LOCKS_PER_LOGIN);
         }
     }
 }
@@ -79,6 +76,7 @@ mod tests {
     use super::*;
     use futures_lite::future::{block_on, poll_once, yield_now};
     use ringlog_base::join_all;
+    use std::cell::Cell;
 
     /// The position at which the last of these logins is checked, if all arrive at once.
     fn position_of_last(logins: &[(&str, String)]) -> usize {
@@ -90,7 +88,7 @@ mod tests {
             assert_eq!(checked.replace(position + 1), position, "one check runs at a time");
             position
         })));
-        assert!(queue.entries.borrow().is_empty());
+        assert!(queue.locks.borrow().is_empty());
         positions[logins.len() - 1]
     }
 
@@ -117,6 +115,10 @@ mod tests {
             assert!(poll_once(&mut staying).await.is_none(), "the first check still runs");
             drop(first);
             assert!(poll_once(&mut staying).await.is_some());
+            let (first, mut last) = (wait().await, wait());
+            assert!(poll_once(&mut last).await.is_none());
+            drop((first, last));
         });
+        assert!(queue.locks.borrow().is_empty());
     }
 }

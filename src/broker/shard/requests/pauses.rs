@@ -7,13 +7,13 @@ use super::request_memory::RequestMemory;
 use super::response_memory::{BatchMemory, ResponseMemory};
 use futures_lite::future::{or, poll_once};
 use ringlog_api::PlanContinuation;
-use ringlog_base::ErrorCode;
-use ringlog_base::memory::MEMORY_CHECK_PAUSE;
-use ringlog_base::notify::Place;
+use ringlog_base::memory::poll_for_memory;
+use ringlog_base::{ErrorCode, Permit};
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_io::World;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
+use std::cell::OnceCell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -85,7 +85,7 @@ impl Requests {
 }
 
 /// Returns the request's place in the line for memory, if it has one.
-async fn wait_for(world: &World, awaited: Awaited, ticket: &Ticket) -> Option<Place> {
+async fn wait_for(world: &World, awaited: Awaited, ticket: &Ticket) -> Option<Permit> {
     let (memory, request) = (ticket.connection.memory(), &ticket.request);
     match awaited {
         Awaited::Nothing => return None,
@@ -110,7 +110,7 @@ async fn wait_for(world: &World, awaited: Awaited, ticket: &Ticket) -> Option<Pl
 }
 
 /// Waits until a user has memory for a response. The caller keeps the place until its request has started.
-pub(super) async fn wait_for_memory(world: &World, memory: &ResponseMemory) -> Place {
+pub(super) async fn wait_for_memory(world: &World, memory: &ResponseMemory) -> Permit {
     during_shortage(world, memory.wait_for_room()).await
 }
 
@@ -123,17 +123,16 @@ pub(super) async fn wait_for_batch_memory(
 ) -> Option<BatchMemory> {
     let memory = connection.memory();
     let reserve = async {
-        let place = memory.line_for_batch(bytes).join();
-        place.until_first().await;
-        let mut reserved = None;
-        while reserved.is_none() {
-            let is_reserved = || {
-                reserved = memory.try_reserve_batch(bytes);
-                reserved.is_some()
-            };
-            or(memory.until(is_reserved), world.sleep(MEMORY_CHECK_PAUSE)).await;
+        let _place = memory.line_for_batch(bytes).acquire(1).await;
+        let reserved = OnceCell::new();
+        let try_reserve = || memory.try_reserve_batch(bytes).is_some_and(|it| reserved.set(it).is_ok());
+        // Only the memory of large batches can be released by other shards.
+        if memory.is_large_batch(bytes) {
+            or(memory.until(try_reserve), poll_for_memory(try_reserve, |pause| world.sleep(pause))).await;
+        } else {
+            memory.until(try_reserve).await;
         }
-        reserved
+        reserved.into_inner()
     };
     connection.unless_abandoned(during_shortage(world, reserve)).await.flatten()
 }

@@ -15,7 +15,8 @@
 
 use super::request_memory::LargeRequests;
 use ringlog_base::memory::{Holder, Lease, Pool, Share};
-use ringlog_base::notify::{Line, Notify, Place};
+use ringlog_base::notify::Notify;
+use ringlog_base::{Permit, Semaphore};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -48,8 +49,9 @@ pub(super) struct Budget {
 struct User {
     holder: Holder,
     usage: Usage,
-    /// The requests that wait for any memory, the fetches that wait with a batch, and those with a large batch.
-    lines: [Rc<Line>; 3],
+    /// The requests that wait for any memory, the fetches that wait with a batch, and those with a large batch. The first
+    /// of each line holds its lock, so a release of memory wakes only that task.
+    lines: [Rc<Semaphore>; 3],
 }
 
 /// What one user holds, or all users together.
@@ -126,7 +128,7 @@ impl ResponseMemory {
 
     /// Whether a new request of the user may start without a place in the line.
     pub(super) fn is_open(&self) -> bool {
-        self.user.lines[0].is_empty() && !self.is_exhausted()
+        self.user.lines[0].is_idle() && !self.is_exhausted()
     }
 
     /// The memory that the user's fetches may still take.
@@ -159,9 +161,8 @@ impl ResponseMemory {
 
     /// Waits behind the user's earlier requests until there is memory. The caller keeps the place until its request has
     /// started, because only then is the request's memory known.
-    pub(super) async fn wait_for_room(&self) -> Place {
-        let place = self.user.lines[0].join();
-        place.until_first().await;
+    pub(super) async fn wait_for_room(&self) -> Permit {
+        let place = self.user.lines[0].acquire(1).await;
         self.until(|| !self.is_exhausted()).await;
         place
     }
@@ -171,7 +172,7 @@ impl ResponseMemory {
     }
 
     /// The line of the user's fetches that wait with batches like this one.
-    pub(super) fn line_for_batch(&self, bytes: usize) -> &Rc<Line> {
+    pub(super) fn line_for_batch(&self, bytes: usize) -> &Rc<Semaphore> {
         &self.user.lines[1 + usize::from(self.is_large_batch(bytes))]
     }
 

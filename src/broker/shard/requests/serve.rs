@@ -10,9 +10,8 @@ use super::trace::TracedRequest;
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_api::{Client, RequestHeader, plan_bare_message};
-use ringlog_base::Origin;
 use ringlog_base::limits::FRAME_BYTES_MAX;
-use ringlog_base::notify::Place;
+use ringlog_base::{Origin, Permit};
 use ringlog_io::{FrameReader, FrameWriter, NetError, PeerWatch, Stream, World};
 use ringlog_metrics::condition::DemotionReason;
 use ringlog_metrics::{DisconnectReason, RequestTiming, Stage};
@@ -62,7 +61,7 @@ struct Receiver<'a> {
     runs_alone: bool,
     has_turn: bool,
     /// The first place in the line of the user's requests that wait for memory.
-    place: Option<Place>,
+    place: Option<Permit>,
     /// The client as it was when the connection was last billed to a user.
     billed: Option<Rc<Client>>,
     sent: FirstRequests,

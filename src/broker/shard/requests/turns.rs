@@ -9,7 +9,7 @@
 //! A Produce request needs several iterations and a flush, and must not find a long step in each iteration. So after a
 //! long step, the connections that may make long steps rest for a while: those that have made one, and new ones.
 
-use ringlog_base::TurnQueue;
+use ringlog_base::WaitQueue;
 use ringlog_base::notify::Notify;
 use ringlog_io::{TIME_SLICE, World};
 use std::cell::Cell;
@@ -80,7 +80,7 @@ impl CostEstimate {
 #[derive(Default)]
 pub(super) struct Turns {
     /// The waiting requests, ordered by the value of `clock` at which each is due.
-    queue: TurnQueue,
+    queue: WaitQueue,
     queued: Notify,
     /// The virtual time of fair queuing, in ns: the time that each connection would have had so far if all waiting
     /// requests shared the shard equally.

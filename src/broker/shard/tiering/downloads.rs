@@ -3,9 +3,9 @@
 
 use crate::objects::TierContext;
 use ringlog_backup::{check_blob, read_span};
-use ringlog_base::TopicPartition;
 use ringlog_base::memory::PoolKind;
-use ringlog_base::notify::{Line, Notify};
+use ringlog_base::notify::Notify;
+use ringlog_base::{Semaphore, TopicPartition};
 use ringlog_cluster::Location;
 use ringlog_io::{ObjectError, ObjectErrorKind, take_turn};
 use ringlog_metrics::condition::StoreWork;
@@ -47,7 +47,7 @@ pub(super) struct Downloads {
     /// Whether the last blob that was asked for is queued or being downloaded.
     is_last_pending: Cell<bool>,
     changed: Notify,
-    checks: Rc<Line>,
+    checks: Rc<Semaphore>,
 }
 
 impl Downloads {

@@ -1,60 +1,41 @@
 //! Protects commits from readers.
 
-use ringlog_base::notify::Notify;
-use std::cell::{Cell, RefCell};
-use std::collections::VecDeque;
-use std::rc::{Rc, Weak};
+use ringlog_base::{Permit, Semaphore};
+use std::cell::Cell;
+use std::rc::Rc;
 
 /// Limits the bytes that the readers of a shard are reading from the disk at a time, so that a commit doesn't wait
 /// behind a long queue of reads.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct ReadGate {
-    /// `None` for no limit.
-    pub(crate) bytes_max: Cell<Option<usize>>,
-    /// The bytes of the reads that have passed, since the scheduler last took the number.
-    pub(crate) read_bytes: Cell<u64>,
-    reading: Cell<usize>,
-    /// The reads that wait, in the order of their arrival. Only the first is woken.
-    waiting: RefCell<VecDeque<Weak<Notify>>>,
+    reading: Rc<Semaphore>,
+    read_bytes: Cell<u64>,
 }
 
-/// A read that waits at the gate, or has passed it.
-pub(crate) struct Admitted<'a> {
-    gate: &'a ReadGate,
-    turn: Option<Rc<Notify>>,
-    bytes: usize,
+impl Default for ReadGate {
+    fn default() -> Self {
+        ReadGate { reading: Rc::new(Semaphore::new(usize::MAX)), read_bytes: Cell::new(0) }
+    }
 }
 
 impl ReadGate {
-    pub(crate) async fn admit(&self, bytes: usize) -> Admitted<'_> {
-        let turn = Rc::new(Notify::default());
-        self.waiting.borrow_mut().push_back(Rc::downgrade(&turn));
-        let mut read = Admitted { gate: self, turn: Some(turn), bytes: 0 };
-        let fits = |reading| reading == 0 || self.bytes_max.get().is_none_or(|max| reading + bytes <= max);
-        if let Some(turn) = &read.turn {
-            turn.until(|| {
-                self.first().is_some_and(|first| Rc::ptr_eq(&first, turn)) && fits(self.reading.get())
-            })
-            .await;
-        }
-        (read.turn, read.bytes) = (None, bytes);
+    pub(crate) async fn admit(&self, bytes: usize) -> Permit {
+        let permit = self.reading.acquire(bytes).await;
         self.read_bytes.update(|sum| sum + bytes as u64);
-        self.reading.update(|reading| reading + bytes);
-        self.first().inspect(|next| next.notify());
-        read
+        permit
     }
 
-    fn first(&self) -> Option<Rc<Notify>> {
-        let mut waiting = self.waiting.borrow_mut();
-        while waiting.pop_front_if(|first| first.strong_count() == 0).is_some() {}
-        waiting.front()?.upgrade()
+    pub(crate) fn bytes_max(&self) -> usize {
+        self.reading.capacity()
     }
-}
 
-impl Drop for Admitted<'_> {
-    fn drop(&mut self) {
-        self.turn = None;
-        self.gate.reading.update(|reading| reading - self.bytes);
-        self.gate.first().inspect(|next| next.notify());
+    /// `None` lifts the limit.
+    pub(crate) fn set_bytes_max(&self, bytes: Option<usize>) {
+        self.reading.set_capacity(bytes.unwrap_or(usize::MAX));
+    }
+
+    /// The bytes of the reads that have passed since the last call.
+    pub(crate) fn take_read_bytes(&self) -> u64 {
+        self.read_bytes.take()
     }
 }

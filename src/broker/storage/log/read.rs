@@ -347,8 +347,7 @@ impl SegmentReader {
     /// before its next fetch.
     fn missing_windows(&self, from: u64, to: u64) -> Vec<Range<u64>> {
         let cached_ranges = self.cached_ranges.borrow();
-        let step =
-            self.gate.bytes_max.get().map_or(READ_BYTES_MAX, |max| READ_BYTES_MAX.min(1 << max.ilog2()));
+        let step = READ_BYTES_MAX.min(1 << self.gate.bytes_max().ilog2());
         let size = step as u64;
         let end = to.next_multiple_of(if to - from < size / 2 { size } else { BLOCK_BYTES as u64 });
         let at_cut = |at: u64| {

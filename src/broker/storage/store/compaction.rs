@@ -13,9 +13,9 @@ use crate::status::{LogState, Work};
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_base::digest::DigestKey;
-use ringlog_base::memory::{MEMORY_CHECK_PAUSE, WorkMemory};
+use ringlog_base::memory::WorkMemory;
 use ringlog_base::{Offset, TopicPartition};
-use ringlog_io::IoError;
+use ringlog_io::{IoError, resize_work_memory};
 use ringlog_log::compact::{
     BatchAction, BatchDecision, BatchFilter, CompactionPlan, CompactionPolicy, FilteredBatch, OffsetMap,
     OffsetMapBuilder, needs_new_segment,
@@ -262,8 +262,8 @@ impl CompactionRun {
     }
 
     async fn reserve(&mut self, bytes: usize) {
-        while !self.memory.try_resize(bytes) {
-            self.engine.world.sleep(MEMORY_CHECK_PAUSE).await;
+        if !self.memory.try_resize(bytes) {
+            resize_work_memory(&self.engine.world, &mut self.memory, bytes).await;
             // Waiting is no work that a pause has to make up for.
             self.step_began = self.engine.world.mono();
         }

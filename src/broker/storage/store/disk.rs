@@ -109,9 +109,9 @@ impl Engine {
         let cpu = self.world.cpu_time();
         let before = self.disk.window.replace(Window { start: now, cpu });
         let cpu_percent = (cpu.saturating_sub(before.cpu) * 100).div_duration_f32(now - before.start) as u32;
-        self.disk.shared.publish(self.conf.shard.0, disk.note_read(gate.read_bytes.take()));
+        self.disk.shared.publish(self.conf.shard.0, disk.note_read(gate.take_read_bytes()));
         disk.end_window(now, self.disk.shared.totals(), cpu_percent >= SATURATED_PERCENT);
-        gate.bytes_max.set(disk.read_bytes_max());
+        gate.set_bytes_max(disk.read_bytes_max());
         self.metrics.set_disk_speed(
             disk.flush_time(),
             disk.bytes_per_second(),

@@ -8,7 +8,7 @@
 use crate::local::Latch;
 use crate::net::deadlines::Deadlines;
 use futures_lite::future::or;
-use ringlog_base::TurnQueue;
+use ringlog_base::WaitQueue;
 use ringlog_io::TIME_SLICE;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -41,7 +41,7 @@ pub(crate) struct Handshakes {
     pending_bytes: Cell<usize>,
     /// The handshakes that have data to process, ordered by round. Rounds make the queue fair: each round has at most
     /// one handshake per source address.
-    queue: TurnQueue,
+    queue: WaitQueue,
     /// The number of the latest round of `queue` in which a handshake has run.
     round: Cell<u64>,
     /// The time that handshakes have taken in this event-loop iteration.
