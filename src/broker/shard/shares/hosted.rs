@@ -1,17 +1,19 @@
 //! One share partition on its leader, and what follows each of its changes.
 
-use super::Shares;
-use super::room::Room;
-use super::status::Notes;
+use super::background::Background;
+use super::site::Site;
+use super::split::Splits;
+use super::status::Observer;
+use futures_lite::future::{BoxedLocal, or};
 use ringlog_base::memory::{Holder, Ledger, PoolKind, WorkMemory};
 use ringlog_base::notify::Notify;
-use ringlog_base::{Call, ErrorCode, LeaderEpoch, Now, Offset, TopicPartition};
+use ringlog_base::{ErrorCode, Now, Offset};
 use ringlog_io::resize_work_memory;
-use ringlog_shard_context::log_access::{ShareLog, ShareRead};
-use ringlog_shard_context::node::NodeContext;
+use ringlog_metrics::shares::ShareStatus;
+use ringlog_shard_context::log_access::ShareRead;
 use ringlog_shard_context::outbox::Outbox;
-use ringlog_share::call::{ShareReply, ShareRequest, StateEpoch};
-use ringlog_share::{Refusal, STATE_TOPIC, SharePartition, ShareSettings, SplitCache, Supply};
+use ringlog_share::call::{Refresh, ShareReply, StateEpoch, StateWrite};
+use ringlog_share::{Refusal, STATE_TOPIC, SharePartition, Supply};
 use ringlog_wire::Str;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -30,52 +32,46 @@ pub(super) const NO_COORDINATOR: Refusal = (
 /// Approximate memory of a share partition without records, including its task.
 const HOSTED_BYTES: usize = 4096;
 
+/// A share partition that nobody uses is dropped if its coordinator hasn't mentioned it for this long.
+const UNREFRESHED_MAX: Duration = Duration::from_secs(60);
+
+/// Locks and delays that end within this time of each other end together.
+const TIMER_SLACK: Duration = Duration::from_millis(5);
+
 pub(super) struct Hosted {
-    pub(super) node: Rc<NodeContext>,
-    pub(super) log: Rc<dyn ShareLog>,
-    pub(super) room: Rc<Room>,
-    pub(super) splits: Rc<RefCell<SplitCache>>,
-    /// Identifies the share partition in `splits`.
-    pub(super) number: u64,
-    pub(super) key: TopicPartition,
-    pub(super) group: Str,
-    pub(super) leader_epoch: LeaderEpoch,
+    site: Rc<Site>,
+    splits: Splits,
+    background: Rc<Background>,
+    observer: Rc<Observer>,
     /// `None` while the state is loaded, and after the end.
-    pub(super) machine: RefCell<Option<SharePartition>>,
+    machine: RefCell<Option<SharePartition>>,
     /// Why this share partition has ended. The next request loads another.
     error: Cell<Option<Refusal>>,
     /// The state was loaded from the group's coordinator, because the cluster had no `__share_group_state`.
-    pub(super) is_in_offsets_topic: Cell<bool>,
+    is_in_offsets_topic: Cell<bool>,
     /// The generation of the loaded state, and the lowest that isn't known to be outdated.
-    pub(super) generation: Cell<StateEpoch>,
+    generation: Cell<StateEpoch>,
     generation_min: Cell<StateEpoch>,
     /// When the coordinator last said that the state exists.
-    pub(super) refreshed_at: Cell<Duration>,
+    refreshed_at: Cell<Duration>,
     /// The memory of this struct, which is billed to the first user who fetches, and whether one has.
     own_memory: RefCell<(Ledger<Str>, bool)>,
     /// The memory of the unfinished records, which is billed to the group, in a pool that sessions don't need.
     record_memory: RefCell<Ledger<Str>>,
     holder: Holder,
     /// A fetch acquires records. Others would read the same batches.
-    pub(super) is_reading: Cell<bool>,
-    pub(super) is_scanning: Cell<bool>,
-    pub(super) is_sending_letters: Cell<bool>,
+    is_reading: Cell<bool>,
     /// The time for which `store_task` sleeps, by the monotonic clock.
-    pub(super) alarm_ms: Cell<u64>,
-    pub(super) store_due: Notify,
+    alarm_ms: Cell<u64>,
+    store_due: Notify,
     /// Notified when the state was loaded, a write is durable or has stalled, or the share partition ends.
-    pub(super) stored: Notify,
-    pub(super) notes: Notes,
+    stored: Notify,
 }
 
 impl Hosted {
-    pub(super) fn new(
-        shares: &Shares,
-        key: TopicPartition,
-        room: Rc<Room>,
-        leader_epoch: LeaderEpoch,
-    ) -> Rc<Self> {
-        let (node, group, holder) = (shares.node.clone(), room.group.clone(), Holder::named(&room.group));
+    pub(super) fn new(site: Site, splits: Splits) -> Rc<Self> {
+        let site = Rc::new(site);
+        let (node, holder) = (&site.node, Holder::named(&site.group));
         let [mut own_memory, mut record_memory] =
             [PoolKind::Groups, PoolKind::Queues].map(|it| Ledger::new(node.pool(it).clone()));
         own_memory.set("", HOSTED_BYTES);
@@ -85,43 +81,52 @@ impl Hosted {
             record_memory: RefCell::new(record_memory),
             holder,
             refreshed_at: Cell::new(node.world().mono()),
-            node,
-            log: shares.log.clone(),
-            room,
-            splits: shares.splits.clone(),
-            number: shares.opened.get(),
-            key,
-            group,
-            leader_epoch,
+            background: Background::new(site.clone()),
+            observer: Observer::new(site.clone()),
+            site,
+            splits,
             machine: RefCell::default(),
             error: Cell::default(),
             is_in_offsets_topic: Cell::default(),
             generation: Cell::default(),
             generation_min: Cell::default(),
             is_reading: Cell::default(),
-            is_scanning: Cell::default(),
-            is_sending_letters: Cell::default(),
             alarm_ms: Cell::default(),
             store_due: Notify::default(),
             stored: Notify::default(),
-            notes: Notes::default(),
         })
+    }
+
+    pub(super) fn site(&self) -> &Site {
+        &self.site
+    }
+
+    pub(super) fn splits(&self) -> &Splits {
+        &self.splits
+    }
+
+    /// `None` while the state is loaded, and after the end.
+    pub(super) fn status(&self) -> Option<ShareStatus> {
+        self.observer.status(self, self.background.problems())
+    }
+
+    /// Takes in what the coordinator knows, and returns the position.
+    pub(super) async fn refresh(self: &Rc<Self>, refresh: &Refresh) -> Result<ShareReply, Refusal> {
+        self.site.forget_absent_members();
+        self.splits.drop_unused();
+        self.step(|it, now| it.forget_unused_keys(now.mono_ms))?;
+        self.observer.position(self, refresh).await
     }
 
     pub(super) fn error(&self) -> Option<Refusal> {
         self.error.get()
     }
 
-    pub(super) fn settings(&self) -> ShareSettings {
-        let view = self.node.view().read();
-        ShareSettings::read(view.group_configs().get(&self.group), &self.node.settings(&view))
-    }
-
     pub(super) fn update_settings(self: &Rc<Self>, out: &mut Outbox) {
-        let settings = self.settings();
+        let settings = self.site.settings();
         if self.look(|it| *it.settings() != settings) == Some(true) {
             // Which batches have records for members depends on the isolation level.
-            self.splits.borrow_mut().drop_upto(self.number, Offset::MAX);
+            self.splits.drop_upto(Offset::MAX);
             _ = self.change(out, |it, now| it.set_settings(now.mono_ms, settings));
         }
     }
@@ -158,21 +163,21 @@ impl Hosted {
         self: &Rc<Self>,
         change: impl FnOnce(&mut SharePartition, Now) -> T,
     ) -> Result<T, Refusal> {
-        self.node.with_outbox(|out| self.change(out, change))
+        self.site.node.with_outbox(|out| self.change(out, change))
     }
 
     fn prepare(&self, out: &mut Outbox) -> Result<Now, Refusal> {
-        let bounds = self.log.watch(self.key).filter(|(epoch, _)| *epoch == self.leader_epoch);
+        let bounds = self.site.log.watch(self.site.key).filter(|(epoch, _)| *epoch == self.site.leader_epoch);
         // The group's coordinator refuses writes once `__share_group_state` exists, so the state must be loaded again.
         let has_moved =
-            self.is_in_offsets_topic.get() && self.node.view().read().topic(STATE_TOPIC).is_some();
+            self.is_in_offsets_topic.get() && self.site.node.view().read().topic(STATE_TOPIC).is_some();
         if bounds.is_none()
             || has_moved
             || self.machine.borrow().is_some() && self.generation.get() < self.generation_min.get()
         {
             self.end(NOT_LEADER, out);
         }
-        let now = self.node.now();
+        let now = self.site.node.now();
         if let (Some(machine), Some((_, bounds))) = (self.machine.borrow_mut().as_mut(), bounds) {
             self.tell_surroundings(machine);
             machine.set_log(bounds);
@@ -183,7 +188,7 @@ impl Hosted {
 
     fn tell_surroundings(&self, machine: &mut SharePartition) {
         let pool_room = self.record_memory.borrow().pool().room_for_new_state(self.holder);
-        machine.set_surroundings(pool_room, self.room.look().has_members());
+        machine.set_surroundings(pool_room, self.site.room.look().has_members());
     }
 
     fn follow_up(self: &Rc<Self>, out: &mut Outbox) {
@@ -196,18 +201,13 @@ impl Hosted {
             (_, true) => Supply::Reading,
             (_, false) => Supply::Ready,
         };
-        self.room.change(out, |room| room.offer(self.key, supply, machine.take_change()));
+        self.site.room.change(out, |room| room.offer(self.site.key, supply, machine.take_change()));
         if !machine.is_durable(machine.version())
             || machine.deadline_ms().is_some_and(|at| at < self.alarm_ms.get())
         {
             self.store_due.notify();
         }
-        if machine.next_scan().is_some() && !self.is_scanning.replace(true) {
-            self.node.world().spawn(self.clone().scan_task());
-        }
-        if machine.has_dead_records() && !self.is_sending_letters.replace(true) {
-            self.node.world().spawn(self.clone().dead_letter_task());
-        }
+        self.background.start_due(self, machine);
     }
 
     /// Ends the share partition. What wasn't durable is forgotten, and no client was told otherwise.
@@ -217,8 +217,8 @@ impl Hosted {
         }
         self.error.set(Some(error));
         self.machine.take();
-        self.room.change(out, |room| room.close(self.key));
-        self.splits.borrow_mut().drop_upto(self.number, Offset::MAX);
+        self.site.room.change(out, |room| room.close(self.site.key));
+        self.splits.close();
         self.record_memory.borrow_mut().remove("");
         self.store_due.notify();
         self.stored.notify();
@@ -227,8 +227,79 @@ impl Hosted {
     /// Notes that the coordinator has the state in this generation, and ends the share partition if its state is older.
     pub(super) fn require(&self, generation: StateEpoch, out: &mut Outbox) {
         self.generation_min.update(|before| before.max(generation));
-        self.refreshed_at.set(self.node.world().mono());
+        self.refreshed_at.set(self.site.node.world().mono());
         _ = self.prepare(out);
+    }
+
+    /// Notes which state is being loaded, so that the share partition ends when the state is replaced or moved.
+    pub(super) fn begin_load(&self, generation: StateEpoch, is_in_offsets_topic: bool) {
+        self.generation.set(generation);
+        self.is_in_offsets_topic.set(is_in_offsets_topic);
+    }
+
+    /// Begins to serve the loaded state, unless the share partition has ended meanwhile.
+    pub(super) fn end_load(&self, mut machine: SharePartition) -> Result<(), Refusal> {
+        self.error().map_or(Ok(()), Err)?;
+        machine.set_settings(self.site.node.now().mono_ms, self.site.settings());
+        assert!(self.machine.replace(Some(machine)).is_none(), "a share partition is loaded once");
+        self.stored.notify();
+        Ok(())
+    }
+
+    /// Returns all changes since the last write, if there are any.
+    pub(super) fn begin_write(self: &Rc<Self>) -> Result<Option<StateWrite>, Refusal> {
+        let write = self.step(|machine, now| machine.begin_write(now))?;
+        Ok(write.inspect(|write| self.splits.drop_upto(write.start)))
+    }
+
+    pub(super) fn end_write(self: &Rc<Self>) -> Result<(), Refusal> {
+        self.step(|machine, now| machine.end_write(now.mono_ms))?;
+        self.stored.notify();
+        Ok(())
+    }
+
+    pub(super) fn stall_write(self: &Rc<Self>) {
+        _ = self.step(|machine, _| machine.stall_write());
+        self.stored.notify();
+    }
+
+    pub(super) async fn write_or_timer_due(&self) {
+        let now_ms = self.site.node.now().mono_ms;
+        let wait = self.look(SharePartition::deadline_ms).flatten().map(|at| at.saturating_sub(now_ms));
+        let wait = wait.map_or(UNREFRESHED_MAX, Duration::from_millis).clamp(TIMER_SLACK, UNREFRESHED_MAX);
+        self.alarm_ms.set(now_ms + wait.as_millis() as u64 - TIMER_SLACK.as_millis() as u64);
+        or(self.store_due.notified(), self.site.node.world().sleep(wait)).await;
+    }
+
+    pub(super) fn is_forgotten(&self) -> bool {
+        if self.site.node.world().mono() <= self.refreshed_at.get() + UNREFRESHED_MAX {
+            return false;
+        }
+        self.site.forget_absent_members();
+        !self.site.room.look().has_members() && self.look(SharePartition::has_locks) != Some(true)
+    }
+
+    pub(super) fn is_reading(&self) -> bool {
+        self.is_reading.get()
+    }
+
+    pub(super) fn begin_reading(&self) {
+        self.is_reading.set(true);
+    }
+
+    /// Lets the next fetch read. With a download, fetches pass the partition until its records have come from the object
+    /// store.
+    pub(super) fn end_reading(self: &Rc<Self>, download: Option<BoxedLocal<()>>) -> Result<(), Refusal> {
+        self.is_reading.set(download.is_some());
+        if let Some(download) = download {
+            let this = self.clone();
+            self.site.node.world().spawn(async move {
+                download.await;
+                this.is_reading.set(false);
+                _ = this.step(|_, _| ());
+            });
+        }
+        self.step(|_, _| ())
     }
 
     /// Waits until the state is loaded or the share partition has ended.
@@ -248,7 +319,7 @@ impl Hosted {
             let stored = self
                 .stored
                 .until(|| is_durable() || self.error().is_some() || self.look(gives_up) == Some(true));
-            self.node.within(until.saturating_sub(self.node.world().mono()), stored).await;
+            self.site.node.within(until.saturating_sub(self.site.node.world().mono()), stored).await;
         }
         if is_durable() { Ok(()) } else { Err(self.error().unwrap_or(NO_COORDINATOR)) }
     }
@@ -262,8 +333,12 @@ impl Hosted {
     ) -> Result<ShareRead, Refusal> {
         let (upto, read_committed) =
             self.look(|it| (it.visible_end(), it.settings().read_committed)).ok_or(NOT_LEADER)?;
-        let read =
-            self.log.clone().read(self.key, from..upto, bytes, first_batch_bytes_max, read_committed).await;
+        let read = self
+            .site
+            .log
+            .clone()
+            .read(self.site.key, from..upto, bytes, first_batch_bytes_max, read_committed)
+            .await;
         read.map_err(|error| (error, "The records can't be read now."))
     }
 
@@ -273,7 +348,7 @@ impl Hosted {
         from: Offset,
         bytes: usize,
     ) -> Result<(ShareRead, WorkMemory), Refusal> {
-        let (world, mut memory) = (self.node.world(), self.node.work_memory());
+        let (world, mut memory) = (self.site.node.world(), self.site.node.work_memory());
         // A job gets a copy of each batch in one piece.
         let mut batch_bytes = WorkMemory::UNCOUNTED_BYTES_MAX / 2;
         loop {
@@ -284,10 +359,5 @@ impl Hosted {
             batch_bytes = read.unread_batch_bytes;
             resize_work_memory(world, &mut memory, 2 * batch_bytes).await;
         }
-    }
-
-    /// Calls the leader of a partition, on any broker.
-    pub(super) async fn call(&self, partition: TopicPartition, op: ShareRequest) -> ShareReply {
-        self.node.call_leaders(vec![Call { partition, op }]).await.remove(0)
     }
 }

@@ -4,6 +4,7 @@
 //! | file | duty |
 //! |---|---|
 //! | `hosted` | one share partition, and what follows each of its changes |
+//! | `site` | what never changes about a share partition |
 //! | `store` | loads a share partition from its coordinators, and writes its changes |
 //! | `serve` | acknowledgements and acquisitions |
 //! | `room` | wakes waiting fetches, here and on other brokers |
@@ -15,6 +16,7 @@ mod background;
 mod hosted;
 mod room;
 mod serve;
+mod site;
 mod split;
 mod status;
 mod store;
@@ -32,6 +34,8 @@ use ringlog_share::call::{ShareOp, ShareOpReply, ShareRequest};
 use ringlog_share::{MemberKey, Refusal, ShareSessions, SplitCache};
 use ringlog_wire::Str;
 use room::Rooms;
+use site::Site;
+use split::Splits;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -164,7 +168,7 @@ impl Shares {
     /// Takes back the records of a member whose session has ended.
     fn release(&self, key: TopicPartition, group: &Str, member: MemberKey, out: &mut Outbox) {
         let Some(hosted) = self.find(key, group) else { return };
-        hosted.room.change(out, |room| room.leave(member));
+        hosted.site().room.change(out, |room| room.leave(member));
         if hosted.look(|it| it.is_holder(member)) == Some(true) {
             _ = hosted.change(out, |it, _| it.release(member));
         }
@@ -186,15 +190,18 @@ impl Shares {
         }
         let (leader_epoch, _) = self.log.watch(key).ok_or(NOT_LEADER)?;
         self.opened.update(|count| count + 1);
-        let hosted = Hosted::new(self, key, self.rooms.open(group), leader_epoch);
-        self.hosted.borrow_mut().entry(key).or_default().insert(hosted.group.clone(), hosted.clone());
+        let (node, log, room) = (self.node.clone(), self.log.clone(), self.rooms.open(group));
+        let (group, splits) =
+            (room.group().clone(), Splits::new(node.clone(), self.splits.clone(), self.opened.get()));
+        let hosted = Hosted::new(Site { node, log, room, key, group: group.clone(), leader_epoch }, splits);
+        self.hosted.borrow_mut().entry(key).or_default().insert(group.clone(), hosted.clone());
         let (shares, running) = (self.clone(), hosted.clone());
         self.node.world().spawn(async move {
-            running.store_task().await;
+            store::store_task(&running).await;
             let mut hosted = shares.hosted.borrow_mut();
             let Some(groups) = hosted.get_mut(&key) else { return };
-            if groups.get(&running.group).is_some_and(|it| Rc::ptr_eq(it, &running)) {
-                groups.remove(&running.group);
+            if groups.get(&group).is_some_and(|it| Rc::ptr_eq(it, &running)) {
+                groups.remove(&group);
             }
             if groups.is_empty() {
                 hosted.remove(&key);

@@ -78,12 +78,16 @@ impl Rooms {
 
 /// The waiting room of a group. It lasts as long as the group's share partitions on this shard.
 pub(super) struct Room {
-    pub(super) group: Str,
+    group: Str,
     state: RefCell<WaitingRoom>,
     rooms: Rc<Rooms>,
 }
 
 impl Room {
+    pub(super) fn group(&self) -> &Str {
+        &self.group
+    }
+
     pub(super) fn look(&self) -> Ref<'_, WaitingRoom> {
         self.state.borrow()
     }

@@ -119,8 +119,8 @@ impl Shares {
                 break;
             }
             let outcome = match hosted {
-                Ok(hosted) if hosted.has_nothing(member.key, &mut visit) => continue,
-                Ok(hosted) => hosted.acquire(&mut result, first_batch_bytes_max, &mut visit, &slice).await,
+                Ok(hosted) if has_nothing(hosted, member.key, &mut visit) => continue,
+                Ok(hosted) => acquire(hosted, &mut result, first_batch_bytes_max, &mut visit, &slice).await,
                 Err(refusal) => Err(*refusal),
             };
             match (outcome, hosted) {
@@ -174,94 +174,83 @@ impl Shares {
     }
 }
 
-impl Hosted {
-    /// Whether a fetch may pass the partition. Most partitions of a large topic have nothing, so this must be cheap.
-    fn has_nothing(&self, member: MemberKey, visit: &mut Visit) -> bool {
-        let (knows_members, is_holder) =
-            self.look(|it| (it.has_members(), it.is_holder(member))).unwrap_or((true, false));
-        let has_records = self.room.look().has_records(self.key);
-        visit.holds_locks |= is_holder;
-        visit.is_incomplete |= has_records && self.is_reading.get();
-        self.error().is_none() && (self.is_reading.get() || knows_members && !has_records)
-    }
+/// Whether a fetch may pass the partition. Most partitions of a large topic have nothing, so this must be cheap.
+fn has_nothing(hosted: &Hosted, member: MemberKey, visit: &mut Visit) -> bool {
+    let (knows_members, is_holder) =
+        hosted.look(|it| (it.has_members(), it.is_holder(member))).unwrap_or((true, false));
+    let has_records = hosted.site().room.look().has_records(hosted.site().key);
+    visit.holds_locks |= is_holder;
+    visit.is_incomplete |= has_records && hosted.is_reading();
+    hosted.error().is_none() && (hosted.is_reading() || knows_members && !has_records)
+}
 
-    /// Acquires records for a fetch, and lowers its demand.
-    async fn acquire(
-        self: &Rc<Self>,
-        ShareAttempted { demand, unread_batch_bytes, .. }: &mut ShareAttempted,
-        first_batch_bytes_max: usize,
-        visit: &mut Visit,
-        slice: &TimeSlice,
-    ) -> Result<Fetched, Refusal> {
-        let (rivals, mut records) = (self.room.look().rivals(demand.member, self.key), Vec::new());
-        self.is_reading.set(true);
-        let mut download = None;
-        let outcome = async {
-            let mut acquisition = self.step(|it, _| it.begin_acquisition(*demand, rivals))?;
-            while let Some(wanted) = self.look(|it| it.next_read(&acquisition)).flatten() {
-                download = self.log.clone().download(self.key, wanted.0);
-                if download.is_some() {
+/// Acquires records for a fetch, and lowers its demand.
+async fn acquire(
+    hosted: &Rc<Hosted>,
+    ShareAttempted { demand, unread_batch_bytes, .. }: &mut ShareAttempted,
+    first_batch_bytes_max: usize,
+    visit: &mut Visit,
+    slice: &TimeSlice,
+) -> Result<Fetched, Refusal> {
+    let (rivals, mut records) =
+        (hosted.site().room.look().rivals(demand.member, hosted.site().key), Vec::new());
+    hosted.begin_reading();
+    let mut download = None;
+    let outcome = async {
+        let mut acquisition = hosted.step(|it, _| it.begin_acquisition(*demand, rivals))?;
+        while let Some(wanted) = hosted.look(|it| it.next_read(&acquisition)).flatten() {
+            download = hosted.site().log.clone().download(hosted.site().key, wanted.0);
+            if download.is_some() {
+                break;
+            }
+            let is_first = !acquisition.demand.has_records;
+            let batch_bytes_max = if is_first { first_batch_bytes_max } else { acquisition.demand.bytes };
+            match acquire_from(hosted, wanted, batch_bytes_max, &mut acquisition, &mut records).await {
+                Ok(0) => slice.yield_if_over(hosted.site().node.world()).await,
+                Ok(batch_bytes) if is_first => {
+                    *unread_batch_bytes = batch_bytes;
                     break;
                 }
-                let is_first = !acquisition.demand.has_records;
-                let batch_bytes_max = if is_first { first_batch_bytes_max } else { acquisition.demand.bytes };
-                match self.acquire_from(wanted, batch_bytes_max, &mut acquisition, &mut records).await {
-                    Ok(0) => slice.yield_if_over(self.node.world()).await,
-                    Ok(batch_bytes) if is_first => {
-                        *unread_batch_bytes = batch_bytes;
-                        break;
-                    }
-                    // The response is full.
-                    Ok(_) => acquisition.demand.records = 0,
-                    Err(_) if !records.is_empty() => break,
-                    Err(refusal) => return Err(refusal),
-                }
+                // The response is full.
+                Ok(_) => acquisition.demand.records = 0,
+                Err(_) if !records.is_empty() => break,
+                Err(refusal) => return Err(refusal),
             }
-            Ok(acquisition)
-        };
-        let outcome = outcome.await;
-        // Fetches pass the partition until its records have come from the object store.
-        self.is_reading.set(download.is_some());
-        if let Some(download) = download {
-            let this = self.clone();
-            self.node.world().spawn(async move {
-                download.await;
-                this.is_reading.set(false);
-                _ = this.step(|_, _| ());
-            });
         }
-        let (is_led, acquisition) = (self.step(|_, _| ()), outcome?);
-        is_led?;
-        *demand = acquisition.demand;
-        visit.is_incomplete |= acquisition.has_more_to_read();
-        detach_short(&mut records);
-        Ok(Fetched { acquired: acquisition.acquired, records })
-    }
+        Ok(acquisition)
+    };
+    let outcome = outcome.await;
+    let (is_led, acquisition) = (hosted.end_reading(download), outcome?);
+    is_led?;
+    *demand = acquisition.demand;
+    visit.is_incomplete |= acquisition.has_more_to_read();
+    detach_short(&mut records);
+    Ok(Fetched { acquired: acquisition.acquired, records })
+}
 
-    /// Acquires records of about so many bytes of batches from an offset on. Returns the size of a first batch that exceeds
-    /// `batch_bytes_max`, or 0.
-    async fn acquire_from(
-        self: &Rc<Self>,
-        (from, bytes): (Offset, usize),
-        batch_bytes_max: usize,
-        acquisition: &mut Acquisition,
-        records: &mut Vec<Bytes>,
-    ) -> Result<usize, Refusal> {
-        if let Some(entry) =
-            self.find_split(from).filter(|it| it.is_split() && it.span.bytes <= batch_bytes_max)
-        {
-            let (read, batches) = (from..entry.span.offsets.end, std::slice::from_ref(&entry.span));
-            self.step(|it, now| it.acquire(now.mono_ms, acquisition, read, batches))?;
-            let own = own_offsets(&acquisition.acquired, &entry.span);
-            records.extend(Some(own).filter(|own| !own.is_empty()).and_then(|own| entry.select(&own)));
-            return Ok(0);
-        }
-        let mut read = self.read(from, bytes, batch_bytes_max).await?;
-        if read.unread_batch_bytes == 0 {
-            self.find_runs(&mut read).await;
-            self.step(|it, now| it.acquire(now.mono_ms, acquisition, from..read.next, &read.spans))?;
-            self.add_batches(&read, &acquisition.acquired, records).await;
-        }
-        Ok(read.unread_batch_bytes)
+/// Acquires records of about so many bytes of batches from an offset on. Returns the size of a first batch that exceeds
+/// `batch_bytes_max`, or 0.
+async fn acquire_from(
+    hosted: &Rc<Hosted>,
+    (from, bytes): (Offset, usize),
+    batch_bytes_max: usize,
+    acquisition: &mut Acquisition,
+    records: &mut Vec<Bytes>,
+) -> Result<usize, Refusal> {
+    if let Some(entry) =
+        hosted.splits().find(from).filter(|it| it.is_split() && it.span.bytes <= batch_bytes_max)
+    {
+        let (read, batches) = (from..entry.span.offsets.end, std::slice::from_ref(&entry.span));
+        hosted.step(|it, now| it.acquire(now.mono_ms, acquisition, read, batches))?;
+        let own = own_offsets(&acquisition.acquired, &entry.span);
+        records.extend(Some(own).filter(|own| !own.is_empty()).and_then(|own| entry.select(&own)));
+        return Ok(0);
     }
+    let mut read = hosted.read(from, bytes, batch_bytes_max).await?;
+    if read.unread_batch_bytes == 0 {
+        hosted.splits().find_runs(&mut read).await;
+        hosted.step(|it, now| it.acquire(now.mono_ms, acquisition, from..read.next, &read.spans))?;
+        hosted.splits().add_batches(&read, &acquisition.acquired, records).await;
+    }
+    Ok(read.unread_batch_bytes)
 }

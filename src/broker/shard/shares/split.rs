@@ -1,13 +1,14 @@
 //! Puts a member's records into its response: whole batches where it has most of their records, and otherwise only its own.
 
-use super::hosted::Hosted;
 use bytes::Bytes;
 use ringlog_base::Offset;
 use ringlog_base::job::RunningJob;
 use ringlog_io::resize_work_memory;
 use ringlog_shard_context::log_access::ShareRead;
-use ringlog_share::{Acquired, BatchSpan, SplitEntry, SplitJob};
+use ringlog_shard_context::node::NodeContext;
+use ringlog_share::{Acquired, BatchSpan, SplitCache, SplitEntry, SplitJob};
 use ringlog_wire::batch::window_bytes;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
@@ -17,6 +18,9 @@ const SPLIT_BYTES_MIN: usize = 1 << 10;
 
 /// An uncompressed batch up to this size is split on the shard whenever that is needed, which is cheaper than a job.
 const SPLIT_HERE_BYTES_MAX: usize = 64 << 10;
+
+/// A split batch that no member has needed for this long is dropped.
+const SPLIT_UNUSED_MS_MAX: u64 = 10_000;
 
 /// The acquired offsets within a batch.
 pub(super) fn own_offsets(acquired: &[Acquired], batch: &BatchSpan) -> Vec<Range<Offset>> {
@@ -32,10 +36,37 @@ fn is_worth_splitting(own: &[Range<Offset>], batch: &BatchSpan) -> bool {
     batch.bytes >= SPLIT_BYTES_MIN && count > 0 && 4 * count < 3 * (batch.offsets.end - batch.offsets.start)
 }
 
-impl Hosted {
+/// One share partition's entries in the shard's cache of split batches.
+pub(super) struct Splits {
+    node: Rc<NodeContext>,
+    cache: Rc<RefCell<SplitCache>>,
+    /// Identifies the share partition in the cache.
+    number: u64,
+    is_closed: Cell<bool>,
+}
+
+impl Splits {
+    pub(super) fn new(node: Rc<NodeContext>, cache: Rc<RefCell<SplitCache>>, number: u64) -> Self {
+        Splits { node, cache, number, is_closed: Cell::default() }
+    }
+
+    pub(super) fn drop_upto(&self, offset: Offset) {
+        self.cache.borrow_mut().drop_upto(self.number, offset);
+    }
+
+    pub(super) fn drop_unused(&self) {
+        self.cache.borrow_mut().drop_unused(self.node.now().mono_ms.saturating_sub(SPLIT_UNUSED_MS_MAX));
+    }
+
+    /// Drops all entries, and keeps running jobs from adding more.
+    pub(super) fn close(&self) {
+        self.is_closed.set(true);
+        self.drop_upto(Offset::MAX);
+    }
+
     /// The split batch that has an offset.
-    pub(super) fn find_split(&self, offset: Offset) -> Option<Rc<SplitEntry>> {
-        self.splits.borrow_mut().find(self.node.now().mono_ms, self.number, offset)
+    pub(super) fn find(&self, offset: Offset) -> Option<Rc<SplitEntry>> {
+        self.cache.borrow_mut().find(self.node.now().mono_ms, self.number, offset)
     }
 
     /// Finds out which offsets the sparse batches of a read still have.
@@ -56,7 +87,7 @@ impl Hosted {
         let batches = read.batches.headers.iter().zip(&read.spans).enumerate();
         for (_, (header, span)) in batches.filter(|(nth, (_, span))| is_wanted(*nth, span)) {
             // Compaction may have changed the batch since it was split.
-            match self.find_split(span.offsets.start).filter(|entry| entry.span.bytes == span.bytes) {
+            match self.find(span.offsets.start).filter(|entry| entry.span.bytes == span.bytes) {
                 Some(entry) => drop(entries.insert(span.offsets.start, entry)),
                 None if span.is_compressed || span.bytes > SPLIT_HERE_BYTES_MAX => {
                     large.push((span.clone(), read.batches.whole(header)))
@@ -106,15 +137,15 @@ impl Hosted {
         resize_work_memory(self.node.world(), &mut window, window_bytes).await;
         let has_memory = |job: &RunningJob| {
             drop(memory.take());
-            memory = self.splits.borrow_mut().reserve(job.grown_bytes());
+            memory = self.cache.borrow_mut().reserve(job.grown_bytes());
             memory.is_some()
         };
         let job: SplitJob = self.node.run_job(Box::new(SplitJob::new(batches)), has_memory).await.into_job();
         drop((window, memory));
         let entries: Vec<_> = job.finish().into_iter().map(Rc::new).collect();
-        if self.error().is_none() {
+        if !self.is_closed.get() {
             entries.iter().for_each(|entry| {
-                self.splits.borrow_mut().insert(self.node.now().mono_ms, self.number, entry)
+                self.cache.borrow_mut().insert(self.node.now().mono_ms, self.number, entry)
             });
         }
         entries

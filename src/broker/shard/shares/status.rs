@@ -1,29 +1,27 @@
 //! What operators see of a share partition. Nothing here decides about records.
 
+use super::background::Problems;
 use super::hosted::{Hosted, NO_COORDINATOR};
+use super::site::Site;
 use ringlog_base::Offset;
-use ringlog_metrics::shares::{LetterProblem, ShareCounts, ShareProgress, ShareStatus};
+use ringlog_base::notify::Notify;
+use ringlog_metrics::shares::{ShareCounts, ShareProgress, ShareStatus};
 use ringlog_shard_context::log_access::LogUsage;
 use ringlog_share::Refusal;
 use ringlog_share::call::{Refresh, ShareReply};
 use ringlog_wire::generated::describe_share_group_offsets_response::ShareDetails;
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// How long a position waits for the timestamp of the oldest record. A slow disk must not hold up the coordinator.
 const TIMESTAMP_WAIT: Duration = Duration::from_millis(200);
 
-/// A split batch that no member has needed for this long is dropped.
-const SPLIT_UNUSED_MS_MAX: u64 = 10_000;
-
-#[derive(Default)]
-pub(super) struct Notes {
-    pub(super) invalid_headers: Cell<u64>,
-    pub(super) letter_problem: RefCell<Option<LetterProblem>>,
-    /// Why keys and headers can't be read.
-    pub(super) scan_problem: RefCell<Option<String>>,
+/// Keeps what a share partition's status needs beside its state machine.
+pub(super) struct Observer {
+    site: Rc<Site>,
     seen: RefCell<Seen>,
+    oldest_read: Notify,
 }
 
 /// What the refreshes have found.
@@ -81,28 +79,33 @@ fn waiting(progress: &ShareProgress, hidden: u64) -> u64 {
     progress.lag.saturating_sub(held_back + blocked + hidden)
 }
 
-impl Hosted {
-    /// Takes in what the coordinator knows, and returns the position.
-    pub(super) async fn refresh(self: &Rc<Self>, refresh: &Refresh) -> Result<ShareReply, Refusal> {
-        self.forget_absent_members();
-        self.splits.borrow_mut().drop_unused(self.node.now().mono_ms.saturating_sub(SPLIT_UNUSED_MS_MAX));
-        self.step(|it, now| it.forget_unused_keys(now.mono_ms))?;
-        let (start, end, expired) = self.step(|it, _| (it.start(), it.visible_end(), it.counts().expired))?;
+impl Observer {
+    pub(super) fn new(site: Rc<Site>) -> Rc<Self> {
+        Rc::new(Observer { site, seen: RefCell::default(), oldest_read: Notify::default() })
+    }
+
+    /// Returns the position for the coordinator, and warns if retention threatens unfinished records.
+    pub(super) async fn position(
+        self: &Rc<Self>,
+        hosted: &Rc<Hosted>,
+        refresh: &Refresh,
+    ) -> Result<ShareReply, Refusal> {
+        let (start, end, expired) =
+            hosted.step(|it, _| (it.start(), it.visible_end(), it.counts().expired))?;
         if self.update_notes(start..end, expired, refresh.has_members) {
-            self.node.world().spawn(self.clone().read_oldest(start));
-            self.node
-                .within(TIMESTAMP_WAIT, self.stored.until(|| !self.notes.seen.borrow().is_reading_oldest))
+            self.site.node.world().spawn(self.clone().read_oldest(hosted.clone(), start));
+            self.site
+                .node
+                .within(TIMESTAMP_WAIT, self.oldest_read.until(|| !self.seen.borrow().is_reading_oldest))
                 .await;
         }
-        let status = self.status().ok_or(NO_COORDINATOR)?;
-        let was_near = std::mem::replace(
-            &mut self.notes.seen.borrow_mut().was_near_retention,
-            status.is_near_retention(),
-        );
+        let status = hosted.status().ok_or(NO_COORDINATOR)?;
+        let was_near =
+            std::mem::replace(&mut self.seen.borrow_mut().was_near_retention, status.is_near_retention());
         let ShareStatus { progress, counts, retention_percent, .. } = status;
         if status.is_near_retention() && !was_near {
             let what = "retention will soon remove records that a share group hasn't finished";
-            self.warn(
+            self.site.warn(
                 "share retention",
                 what,
                 &format_args!("offset {} has used up {retention_percent} %", progress.start),
@@ -116,8 +119,8 @@ impl Hosted {
             redeliveries: counts.redelivered.cast_signed(),
             dead_letters: counts.dead_letters.cast_signed(),
             problem: status.problem().unwrap_or_default().into(),
-            records: self
-                .look(|it| it.list(self.node.now().mono_ms, refresh.listed.into()))
+            records: hosted
+                .look(|it| it.list(self.site.node.now().mono_ms, refresh.listed.into()))
                 .unwrap_or_default(),
         };
         Ok(ShareReply::Position {
@@ -129,7 +132,7 @@ impl Hosted {
 
     /// The bytes are an estimate, which takes all records to be of one size.
     fn retention(&self, start: Offset) -> Option<Retention> {
-        let LogUsage { bounds: log, bytes, conf } = self.log.usage(self.key)?;
+        let LogUsage { bounds: log, bytes, conf } = self.site.log.usage(self.site.key)?;
         let unfinished = (log.high_watermark - start) as f64 / (log.high_watermark - log.start).max(1) as f64;
         let used = |limit: u64| 100.0 * unfinished * bytes as f64 / limit.max(1) as f64;
         let bytes_percent = conf.retention_bytes.map_or(0, |limit| used(limit) as u64);
@@ -138,14 +141,14 @@ impl Hosted {
 
     /// Warns of records that have expired. Returns whether the oldest record's timestamp has to be read.
     fn update_notes(&self, unfinished: std::ops::Range<Offset>, expired: u64, has_members: bool) -> bool {
-        let mut notes = self.notes.seen.borrow_mut();
+        let mut notes = self.seen.borrow_mut();
         if std::mem::replace(&mut notes.has_members, has_members) != has_members {
             notes.standstill.began = None;
         }
         if expired > notes.expired.0 {
             let what = "retention or DeleteRecords has removed records that a share group hadn't finished";
-            self.warn("share expired", what, &format_args!("{} offsets", expired - notes.expired.0));
-            notes.expired = (expired, Some(self.node.now().mono_ms));
+            self.site.warn("share expired", what, &format_args!("{} offsets", expired - notes.expired.0));
+            notes.expired = (expired, Some(self.site.node.now().mono_ms));
         }
         notes.oldest.take_if(|_| unfinished.is_empty());
         notes.retention =
@@ -154,39 +157,39 @@ impl Hosted {
         !is_known && !std::mem::replace(&mut notes.is_reading_oldest, true)
     }
 
-    async fn read_oldest(self: Rc<Self>, start: Offset) {
-        let read = self.read_for_work(start, 1).await.ok();
+    async fn read_oldest(self: Rc<Self>, hosted: Rc<Hosted>, start: Offset) {
+        let read = hosted.read_for_work(start, 1).await.ok();
         let first =
             read.and_then(|(read, _)| read.batches.headers.first().map(|(meta, _)| meta.timestamp_of(0)));
-        let mut notes = self.notes.seen.borrow_mut();
+        let mut notes = self.seen.borrow_mut();
         (notes.oldest, notes.is_reading_oldest) = (first.map(|timestamp| (start, timestamp)), false);
         drop(notes);
-        self.stored.notify();
+        self.oldest_read.notify();
     }
 
-    /// `None` while the state is loaded, and after the end.
-    pub(super) fn status(&self) -> Option<ShareStatus> {
+    pub(super) fn status(&self, hosted: &Hosted, problems: Problems) -> Option<ShareStatus> {
         let (progress, counts, visible_end, is_paused) =
-            self.look(|it| (it.progress(), it.counts(), it.visible_end(), it.settings().is_paused))?;
-        let end = self.log.watch(self.key).map_or(visible_end, |(_, bounds)| bounds.high_watermark);
+            hosted.look(|it| (it.progress(), it.counts(), it.visible_end(), it.settings().is_paused))?;
+        let end = self.site.log.watch(self.site.key).map_or(visible_end, |(_, bounds)| bounds.high_watermark);
         let waiting =
             if is_paused { 0 } else { waiting(&progress, (end - visible_end).max(0).unsigned_abs()) };
-        let (now, mut notes) = (self.node.now(), self.notes.seen.borrow_mut());
+        let (now, mut notes) = (self.site.node.now(), self.seen.borrow_mut());
         let oldest = notes.oldest.filter(|(_, timestamp)| progress.lag > 0 && *timestamp >= 0);
         let oldest_ms = oldest.map_or(0, |(_, timestamp)| (now.wall_ms - timestamp).max(0).unsigned_abs());
         let Retention { limit_ms, bytes_percent } =
             if progress.lag > 0 { notes.retention } else { Default::default() };
         let time_percent = limit_ms.map_or(0, |ms| oldest_ms.saturating_mul(100) / ms.unsigned_abs().max(1));
         Some(ShareStatus {
-            group: self.group.to_string(),
+            group: self.site.group.to_string(),
             topic: self
+                .site
                 .node
                 .view()
                 .read()
-                .topic_by_id(self.key.topic)
+                .topic_by_id(self.site.key.topic)
                 .map_or_else(String::new, |it| it.name.to_string()),
-            partition: self.key.partition.0,
-            has_members: notes.has_members || progress.locks > 0 || self.room.look().has_members(),
+            partition: self.site.key.partition.0,
+            has_members: notes.has_members || progress.locks > 0 || self.site.room.look().has_members(),
             is_paused,
             progress,
             counts,
@@ -195,9 +198,9 @@ impl Hosted {
             waiting,
             standing_ms: notes.standstill.observe(now.mono_ms, waiting, progress.locks, counts),
             expired_ago_ms: notes.expired.1.map(|at| now.mono_ms - at),
-            invalid_headers: self.notes.invalid_headers.get(),
-            letter_problem: self.notes.letter_problem.borrow().clone(),
-            scan_problem: self.notes.scan_problem.borrow().clone(),
+            invalid_headers: problems.invalid_headers,
+            letter_problem: problems.letter,
+            scan_problem: problems.scan,
         })
     }
 }

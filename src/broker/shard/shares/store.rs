@@ -3,7 +3,7 @@
 //! One write is in progress at a time, and has all changes since the last. So a slower coordinator gets larger writes.
 
 use super::hosted::{Hosted, NO_COORDINATOR, NOT_LEADER};
-use futures_lite::future::or;
+use super::site::Site;
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, Offset};
 use ringlog_conf::share::OffsetReset;
 use ringlog_replica::call::{PartitionOp, PartitionReply, Patience};
@@ -19,74 +19,65 @@ use std::time::Duration;
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// A share partition that nobody uses is dropped if its coordinator hasn't mentioned it for this long.
-const UNREFRESHED_MAX: Duration = Duration::from_secs(60);
-
-/// A member that hasn't fetched for this long no longer keeps the leader reading ahead.
-const ABSENT_MS_MAX: u64 = 60_000;
-
-/// Locks and delays that end within this time of each other end together.
-const TIMER_SLACK: Duration = Duration::from_millis(5);
-
 /// Apache Kafka has this code for a partition that no member was ever assigned.
 const NO_STATE: Refusal = (
     ErrorCode::UnknownServerError,
     "The share group has no state for this partition. A member has to subscribe first.",
 );
 
-/// Where a share partition writes its changes.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Store {
-    ShareCoordinator,
-    /// The cluster doesn't have `__share_group_state` yet.
-    GroupCoordinator,
-}
-
 fn loaded(reply: ShareReply) -> Result<LoadedState, Refusal> {
     if let ShareReply::Loaded(state) = reply { Ok(state) } else { Err(NO_COORDINATOR) }
 }
 
-impl Hosted {
-    /// Loads the state, stores its changes and fires its timers, until the share partition ends.
-    pub(super) async fn store_task(self: &Rc<Self>) {
-        let outcome = async {
-            let store = self.load().await?;
-            self.store_changes(store).await
-        };
-        let Err(error) = outcome.await;
-        self.node.with_outbox(|out| self.end(error, out));
-    }
+/// Loads the state, stores its changes and fires its timers, until the share partition ends.
+pub(super) async fn store_task(hosted: &Rc<Hosted>) {
+    let client = StateClient { hosted, site: hosted.site(), has_state_topic: Cell::default() };
+    let Err(error) = client.run().await;
+    client.site.node.with_outbox(|out| hosted.end(error, out));
+}
 
-    async fn read_state(self: &Rc<Self>) -> Result<(LoadedState, Store), Refusal> {
-        let store = Cell::new(Store::GroupCoordinator);
+/// Makes a share partition's calls to its coordinators.
+struct StateClient<'a> {
+    hosted: &'a Rc<Hosted>,
+    site: &'a Site,
+    /// Whether `__share_group_state` existed when the state was opened. If not, the group's coordinator takes the writes.
+    has_state_topic: Cell<bool>,
+}
+
+impl StateClient<'_> {
+    async fn read_state(&self) -> Result<LoadedState, Refusal> {
         let open = || {
-            let exists = self.node.view().read().topic(STATE_TOPIC).is_some();
-            store.set(if exists { Store::ShareCoordinator } else { Store::GroupCoordinator });
-            self.to_group(if exists { StateOp::Open(NOT_STARTED) } else { StateOp::Load(self.leader_epoch) })
+            let exists = self.site.node.view().read().topic(STATE_TOPIC).is_some();
+            self.has_state_topic.set(exists);
+            self.to_group(if exists {
+                StateOp::Open(NOT_STARTED)
+            } else {
+                StateOp::Load(self.site.leader_epoch)
+            })
         };
         let mut origin = loaded(self.call_coordinator(open).await?)?;
-        if store.get() == Store::ShareCoordinator && origin.end == NOT_STARTED {
+        if self.has_state_topic.get() && origin.end == NOT_STARTED {
             let start = self.first_offset().await?;
             origin = loaded(self.call_coordinator(|| self.to_group(StateOp::Open(start))).await?)?;
         }
-        self.generation.set(origin.epoch);
-        if store.get() == Store::GroupCoordinator {
-            self.is_in_offsets_topic.set(true);
-            return Ok((origin, store.get()));
+        self.hosted.begin_load(origin.epoch, !self.has_state_topic.get());
+        if !self.has_state_topic.get() {
+            return Ok(origin);
         }
         let load =
-            || self.to_store(StoreOp::Load { leader_epoch: self.leader_epoch, origin: origin.clone() });
-        Ok((loaded(self.call_coordinator(load).await?)?, store.get()))
+            || self.to_store(StoreOp::Load { leader_epoch: self.site.leader_epoch, origin: origin.clone() });
+        loaded(self.call_coordinator(load).await?)
     }
 
-    async fn load(self: &Rc<Self>) -> Result<Store, Refusal> {
-        let (state, store) = self.read_state().await?;
+    async fn load(&self) -> Result<(), Refusal> {
+        let state = self.read_state().await?;
         let reset_to = if state.end == NOT_STARTED { self.first_offset().await? } else { state.end };
-        let epochs = self.log.epochs(self.key, self.leader_epoch).ok_or(NOT_LEADER)?;
-        let loaded = SharePartition::load(self.node.now(), self.settings(), &state, reset_to, epochs);
+        let epochs = self.site.log.epochs(self.site.key, self.site.leader_epoch).ok_or(NOT_LEADER)?;
+        let loaded =
+            SharePartition::load(self.site.node.now(), self.site.settings(), &state, reset_to, epochs);
         let (mut machine, lost) = loaded.map_err(|error| {
-            if let Some(suppressed) = self.node.may_log("share state") {
-                let (group, partition) = (self.group.as_str(), self.node.name_of(self.key));
+            if let Some(suppressed) = self.site.node.may_log("share state") {
+                let (group, partition) = (self.site.group.as_str(), self.site.node.name_of(self.site.key));
                 let what =
                     "the stored state of a share partition can't be decoded; altering its offset replaces it";
                 tracing::error!(?group, %partition, %error, suppressed, "{what}");
@@ -94,29 +85,25 @@ impl Hosted {
             (ErrorCode::UnknownServerError, "The stored state of the partition can't be decoded.")
         })?;
         // With `latest`, a successor that had to choose the start again would skip records.
-        if let Some(write) = machine.begin_write(self.node.now()) {
-            self.write(store, write).await?;
-            machine.end_write(self.node.now().mono_ms);
+        if let Some(write) = machine.begin_write(self.site.node.now()) {
+            self.write(write).await?;
+            machine.end_write(self.site.node.now().mono_ms);
         }
         if !lost.is_empty() {
             let what = "a log has lost records that a share group has seen; the group gets those that take their offsets";
-            self.warn("share cut", what, &format_args!("offsets {} to {}", lost.start, lost.end - 1));
+            self.site.warn("share cut", what, &format_args!("offsets {} to {}", lost.start, lost.end - 1));
         }
-        self.error().map_or(Ok(()), Err)?;
-        machine.set_settings(self.node.now().mono_ms, self.settings());
-        self.machine.replace(Some(machine));
-        self.stored.notify();
-        Ok(store)
+        self.hosted.end_load(machine)
     }
 
     /// Applies `share.auto.offset.reset`.
     async fn first_offset(&self) -> Result<Offset, Refusal> {
         const LATEST: i64 = -1;
         const EARLIEST: i64 = -2;
-        let timestamp = match self.settings().reset {
+        let timestamp = match self.site.settings().reset {
             OffsetReset::Earliest => EARLIEST,
             OffsetReset::Latest => LATEST,
-            OffsetReset::ByDuration(ms) => (self.node.world().wall_ms() - ms).max(0),
+            OffsetReset::ByDuration(ms) => (self.site.node.world().wall_ms() - ms).max(0),
         };
         // The end is asked for first. Otherwise a record that arrives after a fruitless search would be skipped.
         let end = self.list_offset(LATEST).await?;
@@ -132,50 +119,31 @@ impl Hosted {
             any_replica: false,
             patience: Patience::default(),
         };
-        match self.node.call_here(Call { partition: self.key, op }).await {
+        match self.site.node.call_here(Call { partition: self.site.key, op }).await {
             PartitionReply::Offset { error: ErrorCode::None, offset, .. } => Ok(offset),
             _ => Err(NOT_LEADER),
         }
     }
 
-    async fn store_changes(self: &Rc<Self>, store: Store) -> Result<std::convert::Infallible, Refusal> {
-        let world = self.node.world();
+    async fn run(&self) -> Result<std::convert::Infallible, Refusal> {
+        self.load().await?;
         loop {
-            if let Some(write) = self.step(|machine, now| machine.begin_write(now))? {
-                self.splits.borrow_mut().drop_upto(self.number, write.start);
-                self.write(store, write).await?;
-                self.step(|machine, now| machine.end_write(now.mono_ms))?;
-                self.stored.notify();
+            if let Some(write) = self.hosted.begin_write()? {
+                self.write(write).await?;
+                self.hosted.end_write()?;
                 continue;
             }
-            if self.is_forgotten() {
+            if self.hosted.is_forgotten() {
                 return Err(NOT_LEADER);
             }
-            let now_ms = self.node.now().mono_ms;
-            let wait = self.look(SharePartition::deadline_ms).flatten().map(|at| at.saturating_sub(now_ms));
-            let wait =
-                wait.map_or(UNREFRESHED_MAX, Duration::from_millis).clamp(TIMER_SLACK, UNREFRESHED_MAX);
-            self.alarm_ms.set(now_ms + wait.as_millis() as u64 - TIMER_SLACK.as_millis() as u64);
-            or(self.store_due.notified(), world.sleep(wait)).await;
+            self.hosted.write_or_timer_due().await;
             // The other acknowledgements of this turn join the next write.
-            world.yield_now().await;
+            self.site.node.world().yield_now().await;
         }
     }
 
-    pub(super) fn forget_absent_members(&self) {
-        self.room.step(|room| room.forget_absent(self.node.now().mono_ms.saturating_sub(ABSENT_MS_MAX)));
-    }
-
-    fn is_forgotten(&self) -> bool {
-        if self.node.world().mono() <= self.refreshed_at.get() + UNREFRESHED_MAX {
-            return false;
-        }
-        self.forget_absent_members();
-        !self.room.look().has_members() && self.look(SharePartition::has_locks) != Some(true)
-    }
-
-    async fn write(self: &Rc<Self>, store: Store, mut write: StateWrite) -> Result<ShareReply, Refusal> {
-        if store == Store::ShareCoordinator {
+    async fn write(&self, mut write: StateWrite) -> Result<ShareReply, Refusal> {
+        if self.has_state_topic.get() {
             return self.call_coordinator(|| self.to_store(StoreOp::Write(write.clone()))).await;
         }
         write.keep_only_runs();
@@ -183,15 +151,20 @@ impl Hosted {
     }
 
     fn to_group(&self, op: StateOp) -> Option<Call<ShareRequest>> {
-        let op = ShareRequest::State { group: self.group.clone(), partition: self.key, op };
-        Some(Call { partition: self.node.view().group_partition(&self.group)?, op })
+        let op = ShareRequest::State { group: self.site.group.clone(), partition: self.site.key, op };
+        Some(Call { partition: self.site.node.view().group_partition(&self.site.group)?, op })
     }
 
     fn to_store(&self, op: StoreOp) -> Option<Call<ShareRequest>> {
-        let count = self.node.view().read().topic(STATE_TOPIC)?.partitions.len();
-        let op = ShareRequest::Store(StoreCall { group: self.group.clone(), partition: self.key, op });
+        let count = self.site.node.view().read().topic(STATE_TOPIC)?.partitions.len();
+        let op =
+            ShareRequest::Store(StoreCall { group: self.site.group.clone(), partition: self.site.key, op });
         Some(Call {
-            partition: self.node.view().find(STATE_TOPIC, state_partition(&self.group, self.key, count))?,
+            partition: self
+                .site
+                .node
+                .view()
+                .find(STATE_TOPIC, state_partition(&self.site.group, self.site.key, count))?,
             op,
         })
     }
@@ -201,26 +174,25 @@ impl Hosted {
     /// # Errors
     /// The state has another owner or is gone, or the share partition has ended.
     async fn call_coordinator(
-        self: &Rc<Self>,
+        &self,
         call: impl Fn() -> Option<Call<ShareRequest>>,
     ) -> Result<ShareReply, Refusal> {
         let mut pause = PAUSE_MIN;
         loop {
-            self.error().map_or(Ok(()), Err)?;
+            self.hosted.error().map_or(Ok(()), Err)?;
             // The first member of a cluster may fetch before this broker has learnt of the topic.
             let Call { partition, op } = call().ok_or(NO_COORDINATOR)?;
-            match self.call(partition, op).await {
+            match self.site.call(partition, op).await {
                 ShareReply::Failed(ErrorCode::GroupIdNotFound) => return Err(NO_STATE),
                 ShareReply::Failed(ErrorCode::FencedLeaderEpoch | ErrorCode::FencedStateEpoch) => {
                     return Err(NOT_LEADER);
                 }
-                ShareReply::Failed(_) if self.node.is_draining() || self.is_forgotten() => {
+                ShareReply::Failed(_) if self.site.node.is_draining() || self.hosted.is_forgotten() => {
                     return Err(NOT_LEADER);
                 }
                 ShareReply::Failed(_) => {
-                    _ = self.step(|machine, _| machine.stall_write());
-                    self.stored.notify();
-                    self.node.world().sleep(pause).await;
+                    self.hosted.stall_write();
+                    self.site.node.world().sleep(pause).await;
                 }
                 reply => return Ok(reply),
             }
