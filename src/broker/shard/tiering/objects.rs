@@ -7,7 +7,7 @@ use ringlog_metrics::ShardMetrics;
 use ringlog_metrics::condition::{Condition, StoreWork};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_tier::contents::with_table;
-use ringlog_tier::names;
+use ringlog_tier::{Snapshot, names};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::{Deref, Range};
@@ -148,6 +148,11 @@ impl Deref for TierContext {
 impl TierContext {
     pub(super) fn new(node: &Rc<NodeContext>, store: Option<Box<dyn ObjectStore>>) -> Rc<Self> {
         Rc::new(TierContext { node: node.clone(), objects: Objects::new(store, node.metrics().clone()) })
+    }
+
+    /// The names of `Snapshot::DEFAULTS`, each with its value in this broker's configuration.
+    pub(super) fn retention_defaults(&self) -> [(String, String); Snapshot::DEFAULTS.len()] {
+        Snapshot::DEFAULTS.map(|name| (name.to_owned(), self.conf().layers.value(name).0.to_owned()))
     }
 
     pub(super) fn objects(&self) -> &Objects {

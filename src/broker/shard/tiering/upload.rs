@@ -15,7 +15,7 @@ use ringlog_storage::{Batches, LogContents};
 use ringlog_tier::contents::Label;
 use ringlog_tier::packing::Lifetime;
 use ringlog_tier::schedule::{Progress, needs_rewrite};
-use ringlog_tier::{Aborted, Block, Entry, Index, LogCopy, Manifest, Retention, Rewrite, Snapshot};
+use ringlog_tier::{Aborted, Block, Entry, Index, LogCopy, Manifest, Retention, Rewrite};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -435,8 +435,7 @@ impl Upload {
         let end = manifest.index.summary().map_or(self.head.end(), |it| it.end);
         let new_bytes = manifest.index.summary().map_or(0, |it| it.bytes).saturating_sub(old_bytes);
         let trimmed = self.trim(&mut manifest.index, end).await;
-        let layers = &self.downloads.node().conf().layers;
-        manifest.defaults = Snapshot::DEFAULTS.map(|name| layers.value(name).0.to_owned()).into();
+        manifest.defaults = self.downloads.node().retention_defaults().map(|(_, value)| value).into();
         let prior = |it: &Partition| {
             manifest.index.entries().first()?;
             let before = Some(&self.head).filter(|_| self.allows_earlier_state && !self.wants_rewrite);

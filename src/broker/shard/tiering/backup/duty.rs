@@ -9,7 +9,6 @@ use ringlog_base::{NodeId, join_all};
 use ringlog_metrics::condition::StoreWork;
 use ringlog_peer::{PeerReply, PeerRequest};
 use ringlog_shard_context::message::{PeerLane, ToTiering};
-use ringlog_tier::Snapshot;
 use std::rc::Rc;
 
 /// A broker gives up the duty after this many failures of the same work in a row.
@@ -101,6 +100,6 @@ pub(super) async fn serve(node: &TierContext, hands_over: bool) -> PeerReply {
         held_epoch: held_epoch(node).await,
         is_on_duty: node.objects().is_on_duty(),
         wall_ms: node.world().wall_ms(),
-        defaults: Snapshot::DEFAULTS.map(|name| node.conf().layers.value(name).0.to_owned()).into(),
+        defaults: node.retention_defaults().map(|(_, value)| value).into(),
     }
 }

@@ -156,8 +156,7 @@ impl Snapshots {
         }
         let (now, view) = (node.world().mono(), node.view());
         let (sweep, applied) = (Sweep::of(view.read().tier()), view.read().applied());
-        let defaults =
-            Snapshot::DEFAULTS.map(|name| (name.to_owned(), node.conf().layers.value(name).0.to_owned()));
+        let defaults = node.retention_defaults();
         let snapshot = Snapshot::encode(&view.read(), &defaults, node.world().wall_ms(), self.interval);
         let due = self.kept.due(&view.read(), now, self.interval);
         let pause = Duration::from_secs(snapshot.len() as u64 / BYTES_PER_SECOND);
