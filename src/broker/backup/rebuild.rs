@@ -36,16 +36,18 @@ impl Remains {
         let mut it = Remains::default();
         let Some(at) = head.manifest else { return Ok(it) };
         it.epochs.push((head.last_epoch, head.end() - 1));
-        let Some(manifest) = it.note(read_sound(store, at, Manifest::decode).await)? else { return Ok(it) };
+        let Some(manifest) = note_loss(&mut it.loss, read_sound(store, at, Manifest::decode).await)? else {
+            return Ok(it);
+        };
         for state in manifest.states(at) {
-            let state = it.note(read_sound(store, state, decode_prior_state).await)?;
+            let state = note_loss(&mut it.loss, read_sound(store, state, decode_prior_state).await)?;
             it.epochs.extend(state.iter().flat_map(|it| it.epochs.entries()));
         }
         let rewritten = manifest.rewrite.as_ref().map_or(&[][..], |it| it.index.entries());
         for (roots, counts) in [(manifest.index.entries(), true), (rewritten, false)] {
             let mut blocks = Blocks::new(store, roots);
             while !blocks.is_done() {
-                let entries = it.note(blocks.next(&mut |_| ()).await)?.unwrap_or_default();
+                let entries = note_loss(&mut it.loss, blocks.next(&mut |_| ()).await)?.unwrap_or_default();
                 it.blocks.extend(entries.iter().filter(|it| counts && it.summary.end > head.start));
             }
         }
@@ -63,16 +65,11 @@ impl Remains {
     ) -> Result<Self, ObjectError> {
         if let Some(first) =
             self.blocks.first().copied().filter(|it| it.start < head.start && !it.is_missing())
-            && self.note(read_sound(store, first.location, Ok).await)?.is_none()
+            && note_loss(&mut self.loss, read_sound(store, first.location, Ok).await)?.is_none()
         {
             self.blocks.remove(0);
         }
         Ok(self)
-    }
-
-    fn note<T>(&mut self, outcome: Result<T, ObjectError>) -> Result<Option<T>, ObjectError> {
-        self.loss = self.loss.take().or_else(|| outcome.as_ref().err().cloned());
-        unless_lost(outcome)
     }
 
     /// Whether the readable entries leave some of the head's offsets without a block.
@@ -81,6 +78,14 @@ impl Remains {
         let known = self.blocks.iter().filter(|it| !it.is_missing());
         known.map(|it| it.summary.end - it.start.max(head.start)).sum::<Offset>() < head.end() - head.start
     }
+}
+
+fn note_loss<T>(
+    first: &mut Option<ObjectError>,
+    outcome: Result<T, ObjectError>,
+) -> Result<Option<T>, ObjectError> {
+    *first = first.take().or_else(|| outcome.as_ref().err().cloned());
+    unless_lost(outcome)
 }
 
 /// How to rebuild a partition.

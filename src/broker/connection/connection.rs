@@ -1,7 +1,7 @@
 //! A connection to a broker that sends one typed request at a time.
 
 use super::error::ClientError;
-use super::login::authenticate;
+use super::login::{SharedLogin, authenticate};
 use super::versions::BrokerVersions;
 use ringlog_admin::{Operation, Reply, Request, SupportedApi, api};
 use ringlog_base::limits::FRAME_BYTES_MAX;
@@ -9,7 +9,6 @@ use ringlog_io::{CheckedTls, FrameReader, FrameWriter, NetError, World};
 use ringlog_security::sasl::ClientLogin;
 use ringlog_wire::generated::{ApiVersionsRequest, ApiVersionsResponse};
 use ringlog_wire::{Decode, Encode, Str};
-use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -26,8 +25,8 @@ pub struct ConnectOptions {
     pub greeting_max: Duration,
     /// `None` for connections that aren't encrypted.
     tls: Option<CheckedTls>,
-    /// `None` for clients that don't authenticate by SASL. Connections share the keys derived from the password.
-    login: Option<Rc<RefCell<ClientLogin>>>,
+    /// `None` for clients that don't authenticate by SASL.
+    login: Option<SharedLogin>,
 }
 
 impl ConnectOptions {
@@ -43,7 +42,7 @@ impl ConnectOptions {
             timeout,
             greeting_max: Duration::MAX,
             tls,
-            login: login.map(RefCell::new).map(Rc::new),
+            login: login.map(SharedLogin::new),
         }
     }
 }

@@ -10,6 +10,17 @@ use ringlog_wire::generated::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
 use std::cell::RefCell;
+use std::rc::Rc;
+
+/// The credentials of several connections, which share the keys derived from the password.
+#[derive(Clone)]
+pub(super) struct SharedLogin(Rc<RefCell<ClientLogin>>);
+
+impl SharedLogin {
+    pub(super) fn new(login: ClientLogin) -> Self {
+        SharedLogin(Rc::new(RefCell::new(login)))
+    }
+}
 
 /// Authenticates as the login's user.
 ///
@@ -17,7 +28,7 @@ use std::cell::RefCell;
 /// The broker rejects the client, or the client doesn't trust the broker.
 pub(super) async fn authenticate(
     connection: &mut BrokerConnection,
-    login: &RefCell<ClientLogin>,
+    SharedLogin(login): &SharedLogin,
 ) -> Result<(), ClientError> {
     let mechanism = login.borrow().mechanism();
     let request = SaslHandshakeRequest { mechanism: Str::from_static(mechanism) };

@@ -13,7 +13,7 @@ const STALL_MIN_MS: u64 = 250;
 
 #[derive(Debug, Default)]
 pub(crate) struct Chronicle {
-    pub(crate) history: History,
+    history: History,
     last_tick_ms: Option<u64>,
     next_look_ms: u64,
     brokers: BTreeMap<i32, BrokerStanding>,
@@ -21,6 +21,14 @@ pub(crate) struct Chronicle {
 }
 
 impl Chronicle {
+    pub(crate) fn add(&mut self, now_ms: u64, event: Event) {
+        self.history.add(now_ms, event);
+    }
+
+    pub(crate) fn recent(&self, now_ms: u64) -> impl Iterator<Item = Event> {
+        self.history.recent(now_ms)
+    }
+
     /// Records a tick of a shard of the node `own`. `look` returns `None` if the shard doesn't watch the cluster.
     pub(crate) fn tick(&mut self, now_ms: u64, own: i32, look: impl FnOnce() -> Option<Standings>) {
         let gap_ms = now_ms.saturating_sub(self.last_tick_ms.replace(now_ms).unwrap_or(now_ms));

@@ -147,7 +147,7 @@ impl Watch {
         let mut chronicle = Chronicle::default();
         for start in process.iter().flat_map(|process| &process.starts) {
             // The starts were read when the runtime's clock had just begun.
-            chronicle.history.add(0, start.clone());
+            chronicle.add(0, start.clone());
         }
         let chronicle = RefCell::new(chronicle);
         let watch = Rc::new(Watch { world: world.clone(), tables, process, files_max, samples, chronicle });
@@ -171,7 +171,7 @@ impl Watch {
     pub(crate) fn note_failure(&self, node: i32, why: &str) {
         if self.process.is_some() {
             let event = Event { detail: why.to_owned(), ..Event::new(EventKind::Failed, node) };
-            self.chronicle.borrow_mut().history.add(millis(self.world.mono()), event);
+            self.chronicle.borrow_mut().add(millis(self.world.mono()), event);
         }
     }
 
@@ -211,7 +211,7 @@ impl Watch {
         }
         found.extend(samples.flushes.condition(now));
         found.extend(samples.processor.condition());
-        found.extend(self.chronicle.borrow().history.recent(millis(now)).map(Condition::Event));
+        found.extend(self.chronicle.borrow().recent(millis(now)).map(Condition::Event));
         let since = |at: Duration| millis(now.saturating_sub(at));
         found.push(Condition::JournalSpace {
             dead_bytes: self.tables.shard.journal_dead_bytes.get(),

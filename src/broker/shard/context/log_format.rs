@@ -11,7 +11,7 @@ const NAMES_MAX: usize = 5;
 /// first few.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PartitionList {
-    pub count: usize,
+    count: usize,
     names: Vec<String>,
 }
 
@@ -21,6 +21,10 @@ impl PartitionList {
         if self.names.len() < NAMES_MAX {
             self.names.push(format!("{topic}-{partition}"));
         }
+    }
+
+    pub fn count(&self) -> usize {
+        self.count
     }
 
     /// Formats the count with its verb: `1 partition has`, `7 partitions have`.

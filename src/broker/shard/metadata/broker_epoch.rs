@@ -39,8 +39,8 @@ pub(super) fn report_crash(node: &NodeContext) {
             partitions.add(&topic.name, partition);
         }
     }
-    node.metrics().count_unclean_elections(partitions.count as u64);
-    if partitions.count > 0 {
+    node.metrics().count_unclean_elections(partitions.count() as u64);
+    if partitions.count() > 0 {
         let name = &partitions.to_string();
         node.note(IncidentKind::AllReplicasCrashed, IncidentKey { name, ..IncidentKey::default() });
         let what =

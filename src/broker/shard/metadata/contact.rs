@@ -125,7 +125,7 @@ impl Contact {
 impl Metadata {
     /// Watches the contact with the active controller, and tells the shards which partitions they must not serve.
     pub(super) async fn contact_task(self: Rc<Self>) {
-        let (node, contact) = (&self.node, &self.health.contact);
+        let (node, health) = (&self.node, &self.health);
         let mut announced = Withdrawal::default();
         node.ready().await;
         while !node.is_draining() {
@@ -134,13 +134,13 @@ impl Metadata {
             let mut others = BTreeSet::from_iter(voters.iter().copied());
             others.extend(node.view().read().brokers().filter(|(_, it)| it.is_active()).map(|(id, _)| id));
             others.remove(&node.id());
-            let was_cut_off = contact.borrow().is_cut_off();
-            let due = contact.borrow_mut().tick(&others);
+            let was_cut_off = health.contact().is_cut_off();
+            let due = health.contact_mut().tick(&others);
             due.into_iter().for_each(|id| node.world().spawn(self.clone().ping(id)));
-            if !was_cut_off && contact.borrow().is_cut_off() {
+            if !was_cut_off && health.contact().is_cut_off() {
                 self.quorum().review_source();
             }
-            let withdrawal = contact.borrow().withdrawal(node.id(), &voters, &others);
+            let withdrawal = health.contact().withdrawal(node.id(), &voters, &others);
             if withdrawal != announced {
                 log_change(&announced, &withdrawal);
                 node.with_outbox(|out| {
@@ -155,7 +155,7 @@ impl Metadata {
     async fn ping(self: Rc<Self>, id: NodeId) {
         let request = PeerRequest::Fetch(ReplicaFetch::ping(self.node.id(), self.node.shard_id()));
         let result = self.node.call(id, PeerLane::Operators, request).await;
-        self.health.contact.borrow_mut().note_ping(id, result.map(drop));
+        self.health.contact_mut().note_ping(id, result.map(drop));
     }
 }
 

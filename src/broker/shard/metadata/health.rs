@@ -7,7 +7,7 @@ use ringlog_base::ShardId;
 use ringlog_base::notify::Notify;
 use ringlog_cluster::{StuckFetch, Symptoms};
 use ringlog_metrics::condition::Condition;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -27,14 +27,30 @@ pub(super) struct Health {
     disk_hangs: Cell<bool>,
     /// When each stuck fetch was last reported.
     stuck_fetches: RefCell<BTreeMap<(StuckFetch, ShardId), Duration>>,
-    pub(super) contact: RefCell<Contact>,
+    contact: RefCell<Contact>,
     /// The other nodes can't connect to this broker.
-    pub(super) is_port_closed: Cell<bool>,
+    is_port_closed: Cell<bool>,
     /// Notified when the log directory has failed.
     failed: Notify,
 }
 
 impl Health {
+    pub(super) fn contact(&self) -> Ref<'_, Contact> {
+        self.contact.borrow()
+    }
+
+    pub(super) fn contact_mut(&self) -> RefMut<'_, Contact> {
+        self.contact.borrow_mut()
+    }
+
+    pub(super) fn is_port_closed(&self) -> bool {
+        self.is_port_closed.get()
+    }
+
+    pub(super) fn set_port_closed(&self, is_closed: bool) {
+        self.is_port_closed.set(is_closed);
+    }
+
     /// A shard's log directory has failed. It isn't used again until the broker restarts.
     pub(super) fn log_dir_failed(&self) {
         self.log_dir_failed.set(true);

@@ -100,7 +100,7 @@ impl Metadata {
 
     /// What keeps this node from its part in the cluster. Only the first shard knows all of it.
     pub fn conditions(&self) -> Vec<Condition> {
-        let (now, contact) = (self.node.world().mono(), self.health.contact.borrow());
+        let (now, contact) = (self.node.world().mono(), self.health.contact());
         let (mut found, mut silent) = (self.health.conditions(now), Vec::new());
         match self.obstacle(now) {
             Some(Obstacle::NoController { silent: ids, .. }) => silent.extend(ids.iter().map(|id| id.0)),

@@ -243,12 +243,12 @@ impl BrokerLifecycle {
     async fn deliver(self: Rc<Self>, heartbeat: Heartbeat, result: OneShot<Option<HeartbeatReply>>) {
         let Heartbeat { broker, epoch, sequence, .. } = heartbeat;
         let was_demoted = self.node.view().read().demotion(broker).is_some();
-        self.health.contact.borrow_mut().note_sent();
+        self.health.contact_mut().note_sent();
         let reply = self.quorum.send_heartbeat(heartbeat, || self.answered.get() > sequence).await;
         result.send(reply);
         let Some(reply) = reply else { return };
         self.answered.set(sequence);
-        self.health.contact.borrow_mut().note_answered(&reply);
+        self.health.contact_mut().note_answered(&reply);
         if reply.error != ErrorCode::None {
             if self.stale_epoch.replace(Some(epoch)) != Some(epoch) {
                 tracing::warn!(error = ?reply.error, "this broker has to register again");
@@ -268,8 +268,7 @@ impl BrokerLifecycle {
         // The end of a demotion may just be on its way.
         self.node.world().sleep(PATIENCE).await;
         let id = self.node.id();
-        if self.node.view().read().demotion(id).is_some() && self.health.contact.borrow().demotion().is_none()
-        {
+        if self.node.view().read().demotion(id).is_some() && self.health.contact().demotion().is_none() {
             let edits = vec![(DEMOTED_KEY.to_owned(), ConfigEdit::Remove)];
             self.node.command(vec![Command::EditConfigs { target: ConfigTarget::Broker(id), edits }]).await;
         }

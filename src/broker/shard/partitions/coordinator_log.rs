@@ -7,7 +7,6 @@ use ringlog_base::limits::BATCH_HEADER_BYTES;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, ReplyTo, TopicPartition};
 use ringlog_replica::{AppendOrigin, ReplicaEffects, ReplicaEvent};
 use ringlog_shard_context::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
-use ringlog_shard_context::message::Waited;
 use ringlog_shard_replicas::Replicas;
 use ringlog_storage::LogState;
 use ringlog_wire::batch::{
@@ -182,9 +181,7 @@ impl CoordinatorLogs {
         self.replicas.node().world().spawn(async move {
             replicas.change_in_task(|table, pending| {
                 if let Some(partition) = table.get_mut(key) {
-                    let reusable = std::mem::replace(&mut pending.step, effects);
-                    partition.collect(pending, |_| Waited::default());
-                    pending.step = reusable;
+                    partition.collect_earlier(effects, pending);
                 }
             });
         });

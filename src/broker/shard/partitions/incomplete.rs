@@ -30,22 +30,22 @@ pub(super) fn report_missing_logs(
         };
         list.add(&topic.name, key.partition);
     }
-    node.metrics().count_unclean_elections(only.count as u64);
-    node.metrics().incomplete_logs_total.add(shared.count as u64);
-    if only.count > 0 {
+    node.metrics().count_unclean_elections(only.count() as u64);
+    node.metrics().incomplete_logs_total.add(shared.count() as u64);
+    if only.count() > 0 {
         let name = &only.to_string();
         node.note(IncidentKind::OnlyLogMissing, IncidentKey { name, ..IncidentKey::default() });
         let what = "the log of the only replica is missing: any records that it had are lost";
         tracing::error!(partitions = %only, "{what}");
     }
-    if new.count > 0 {
+    if new.count() > 0 {
         // This is a warning, because a snapshot of a running broker looks the same.
         tracing::warn!(partitions = %new, "this broker crashed before it had created the log, and creates it now");
     }
-    if behind.count > 0 {
+    if behind.count() > 0 {
         tracing::warn!(partitions = %behind, "the log is missing or new, and is copied from the leader");
     }
-    if shared.count > 0 {
+    if shared.count() > 0 {
         tracing::error!(partitions = %shared, "the log is missing, and is copied from the other replicas");
     }
 }

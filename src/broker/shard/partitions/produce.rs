@@ -181,7 +181,7 @@ impl Appends {
         let event = ReplicaEvent::Mark { reply_to: to, meta, marker, raised, now_ms };
         if let Some(append) = partition.offer(event, &batch, pending) {
             let copied = self.replicas.appender(key).append(&batch, &meta, append, now_ms);
-            pending.markers.push((key, op, append.base_offset + 1));
+            pending.note_marker(key, op, append.base_offset + 1);
             self.replicas.node().metrics().count_append(batch.len(), copied);
         }
         Ok(None)

@@ -22,27 +22,58 @@ pub type CallOutcome = Result<Option<PartitionReply>, ErrorCode>;
 #[derive(Default)]
 pub struct PendingEffects {
     /// The effects of the current step, which `end_step` moves to the other fields.
-    pub step: ReplicaEffects,
+    step: ReplicaEffects,
     replies: BTreeMap<Caller, Vec<(ReplyTo, PartitionReply, Waited)>>,
     woken_consumers: BTreeSet<WaitingFetch>,
     /// The sessions of followers, each with the partitions that have woken it.
     woken_followers: BTreeMap<WaitingFetch, Vec<TopicPartition>>,
     /// Transactions to verify.
-    pub verifications: Vec<VerificationRequest>,
+    verifications: Vec<VerificationRequest>,
     /// Markers that were appended, each with the log end offset after it.
-    pub markers: Vec<(TopicPartition, MarkOp, Offset)>,
+    markers: Vec<(TopicPartition, MarkOp, Offset)>,
     /// New high watermarks of partitions that hold the log of a coordinator.
-    pub committed: Vec<(TopicPartition, Offset)>,
+    committed: Vec<(TopicPartition, Offset)>,
     /// Partitions with share groups whose high watermark has moved.
-    pub shared: Vec<TopicPartition>,
+    shared: Vec<TopicPartition>,
     /// A high watermark or a follower's log start offset has moved, or a leader has begun to serve.
-    pub replicas_changed: bool,
+    replicas_changed: bool,
     proposals: Vec<(TopicPartition, IsrProposal)>,
     successors: Vec<(TopicPartition, Successor)>,
     findings: Vec<(TopicPartition, Finding)>,
 }
 
 impl PendingEffects {
+    /// `step` is an empty buffer.
+    #[inline]
+    pub(crate) fn new(step: ReplicaEffects) -> Self {
+        PendingEffects { step, ..Self::default() }
+    }
+
+    /// The buffer for the effects of a step. `end_step` must follow.
+    pub(crate) fn step(&mut self) -> &mut ReplicaEffects {
+        &mut self.step
+    }
+
+    pub(crate) fn have_replicas_changed(&self) -> bool {
+        self.replicas_changed
+    }
+
+    pub(crate) fn verify(&mut self, request: VerificationRequest) {
+        self.verifications.push(request);
+    }
+
+    pub fn note_marker(&mut self, key: TopicPartition, marker: MarkOp, log_end: Offset) {
+        self.markers.push((key, marker, log_end));
+    }
+
+    pub(crate) fn tell_coordinator(&mut self, key: TopicPartition, high_watermark: Offset) {
+        self.committed.push((key, high_watermark));
+    }
+
+    pub(crate) fn tell_share_groups(&mut self, key: TopicPartition) {
+        self.shared.push(key);
+    }
+
     pub fn reply(&mut self, to: ReplyTo, reply: PartitionReply) {
         self.replies.entry(Caller::of(to)).or_default().push((to, reply, Waited::default()));
     }

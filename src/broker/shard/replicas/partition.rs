@@ -141,7 +141,7 @@ impl Partition {
 
     /// Feeds an event to the state machine, and collects the effects.
     pub fn step(&mut self, event: ReplicaEvent, pending: &mut PendingEffects) {
-        self.replica.step(event, &mut pending.step);
+        self.replica.step(event, pending.step());
         self.collect(pending, |_| Waited::default());
     }
 
@@ -154,7 +154,7 @@ impl Partition {
 
     /// Like `step`, for the fetch of a follower. The replies that it releases have waited for that follower.
     pub fn step_for_follower(&mut self, event: ReplicaEvent, pending: &mut PendingEffects) {
-        self.replica.step(event, &mut pending.step);
+        self.replica.step(event, pending.step());
         self.collect(pending, |offset| Waited { flush: self.flushes.of(offset), for_followers: true });
     }
 
@@ -165,7 +165,7 @@ impl Partition {
         batch: &Bytes,
         pending: &mut PendingEffects,
     ) -> Option<Append> {
-        let effects = &mut pending.step;
+        let effects = pending.step();
         self.replica.step(event, effects);
         for invalid_records in effects.replies.iter_mut().filter_map(|(_, it)| it.invalid_records.as_mut()) {
             invalid_records.batch = Some(batch.clone());
@@ -177,7 +177,7 @@ impl Partition {
 
     /// Tells the state machine that a flush has made the log durable below `end`.
     pub fn flushed(&mut self, end: Offset, times: FlushTimes, pending: &mut PendingEffects) {
-        self.replica.step(ReplicaEvent::Durable { upto: DurableEnd(end) }, &mut pending.step);
+        self.replica.step(ReplicaEvent::Durable { upto: DurableEnd(end) }, pending.step());
         self.collect(pending, |_| Waited { flush: Some(times), for_followers: false });
         if self.replica.is_serving() {
             self.flushes.record(end, times, self.replica.log().high_watermark());
@@ -191,23 +191,32 @@ impl Partition {
 
     /// Rejects the requests that wait for this replica, because its log has failed.
     pub fn fail(&mut self, pending: &mut PendingEffects) {
-        self.replica.reject_all_as_failed(&mut pending.step);
+        self.replica.reject_all_as_failed(pending.step());
         self.collect(pending, |_| Waited::default());
     }
 
     /// Rejects the requests that wait for this replica, because it is removed.
     pub fn close(mut self, pending: &mut PendingEffects) {
-        self.replica.reject_all_as_deleted(&mut pending.step);
+        self.replica.reject_all_as_deleted(pending.step());
         self.collect(pending, |_| Waited::default());
     }
 
+    /// Collects the effects that `step_alone` has returned.
+    pub fn collect_earlier(&self, effects: ReplicaEffects, pending: &mut PendingEffects) {
+        let reusable = std::mem::replace(pending.step(), effects);
+        self.collect(pending, |_| Waited::default());
+        *pending.step() = reusable;
+    }
+
     /// Collects the effects of the last step. `waited` tells what the batch at an offset has waited for.
-    pub fn collect(&self, pending: &mut PendingEffects, waited: impl Fn(Offset) -> Waited) {
-        if pending.step.high_watermark_advanced {
-            pending
-                .committed
-                .extend(self.holds_coordinator.then(|| (self.key, self.replica.log().high_watermark())));
-            pending.shared.extend(self.has_share_groups.then_some(self.key));
+    fn collect(&self, pending: &mut PendingEffects, waited: impl Fn(Offset) -> Waited) {
+        if pending.step().high_watermark_advanced {
+            if self.holds_coordinator {
+                pending.tell_coordinator(self.key, self.replica.log().high_watermark());
+            }
+            if self.has_share_groups {
+                pending.tell_share_groups(self.key);
+            }
         }
         pending.end_step(self.key, waited);
     }

@@ -142,10 +142,9 @@ impl Replicas {
         out: &mut Outbox,
         change: impl FnOnce(&mut Table, &mut PendingEffects) -> T,
     ) -> T {
-        let mut pending = PendingEffects::default();
-        pending.step = self.step_effects.take();
+        let mut pending = PendingEffects::new(self.step_effects.take());
         let result = change(&mut self.table.borrow_mut(), &mut pending);
-        if pending.replicas_changed {
+        if pending.have_replicas_changed() {
             self.note_change();
         }
         self.step_effects.set(pending.send(&self.node, out));

@@ -67,7 +67,7 @@ impl HeldBatches {
         };
         let (epoch, transaction) = (op.meta.producer_epoch, transaction.clone());
         let guard = if transaction.is_implicit() { TransactionGuard::ProducerEpoch } else { guard };
-        pending.verifications.push(VerificationRequest { at, transaction, epoch });
+        pending.verify(VerificationRequest { at, transaction, epoch });
         self.0.insert(at, Held { guard, epoch, batches: VecDeque::from([(to, op)]) });
         None
     }

@@ -31,26 +31,24 @@ impl Replication {
                 }
             }
             // The changes so far are all handled below.
-            poll_once(leader.changed.notified()).await;
+            poll_once(leader.woken()).await;
             self.update_sessions(&leader).await;
             let resumptions = SessionKind::ALL.map(|kind| self.send_fetches(&leader, kind));
-            let deadline =
-                resumptions.into_iter().chain([leader.followed.borrow().deadline()]).flatten().min();
+            let deadline = resumptions.into_iter().chain([leader.followed().deadline()]).flatten().min();
             match deadline {
-                Some(at) => or(leader.changed.notified(), world.sleep(at.saturating_sub(world.mono()))).await,
-                None => leader.changed.notified().await,
+                Some(at) => or(leader.woken(), world.sleep(at.saturating_sub(world.mono()))).await,
+                None => leader.woken().await,
             }
         }
     }
 
     /// Gives each replica that may have changed to the session for its kind, and takes it from the other sessions.
     async fn update_sessions(&self, leader: &Leader) {
-        let keys = leader.followed.borrow_mut().take_changed(self.node.world().mono());
+        let keys = leader.take_changed(self.node.world().mono());
         if keys.is_empty() {
             return;
         }
-        let partitions =
-            keys.iter().copied().filter(|key| leader.followed.borrow().is_fetched(*key)).collect();
+        let partitions = keys.iter().copied().filter(|key| leader.followed().is_fetched(*key)).collect();
         let positions: Vec<ReplicaPosition> = self
             .node
             .ask(self.node.shard_id(), |from| ToPartitions::FetchPositions { from, partitions })
@@ -59,7 +57,7 @@ impl Replication {
             (positions.into_iter().peekable(), LazyCell::new(|| self.own_throttle()));
         for key in keys {
             let position =
-                positions.next_if(|it| it.partition == key).filter(|it| it.position.leader == leader.id);
+                positions.next_if(|it| it.partition == key).filter(|it| it.position.leader == leader.id());
             let own_kind = match key {
                 _ if self.is_in_sync(key) => SessionKind::InSync,
                 _ if throttle.as_ref().is_some_and(|throttle| throttle.covers(key)) => SessionKind::Throttled,
@@ -97,7 +95,7 @@ impl Replication {
             let number = fetch.session.number;
             self.fetches.set(number);
             let (to, lane, request) =
-                (leader.id, kind.connection(), PeerRequest::Fetch(self.request(kind, fetch)).into());
+                (leader.id(), kind.connection(), PeerRequest::Fetch(self.request(kind, fetch)).into());
             let reply = self
                 .node
                 .ask_now(self.node.shard_id(), |from| ToPeers::Call { from, to, lane, request }.into());
@@ -111,7 +109,7 @@ impl Replication {
                     replication.own_throttle().inspect(|throttle| throttle.spend(&reply.partitions));
                 }
                 leader.session(kind).complete(number, result, replication.node.world().mono());
-                leader.changed.notify();
+                leader.wake();
             });
         }
         leader.session(kind).paused_until().or(pause.map(|pause| now + pause))
@@ -151,7 +149,7 @@ impl Replication {
         let Received { data, has_more, error, released } = received;
         leader.note_changed(released);
         if kind == SessionKind::InSync {
-            leader.is_failing.set(error.is_some());
+            leader.set_failing(error.is_some());
         } else if let Some(has_more) = has_more {
             self.judge_catch_up(leader, has_more, data.iter().any(|(_, data)| !data.records.is_empty()));
         }
@@ -166,7 +164,7 @@ impl Replication {
         let is_active = || self.node.view().read().is_active(self.node.id());
         let problem = match has_more {
             true if !has_records => "the leader sends no records; its throttle may be very low",
-            false if leader.followed.borrow().has_paused() => return,
+            false if leader.followed().has_paused() => return,
             false if is_active() => "the replicas keep up, but the leader hasn't had them added to the ISR",
             _ => return leader.note_progress(self.node.world().mono()),
         };
@@ -188,7 +186,7 @@ impl Replication {
                 leader.restart(*partition, None);
             }
         }
-        let (keys, id): (Vec<_>, _) = (data.iter().map(|(_, data)| data.partition).collect(), leader.id);
+        let (keys, id): (Vec<_>, _) = (data.iter().map(|(_, data)| data.partition).collect(), leader.id());
         let copied = self
             .node
             .ask_now(self.node.shard_id(), |from| ToPartitions::Copy { from, leader: id, data }.into());

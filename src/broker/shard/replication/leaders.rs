@@ -7,7 +7,7 @@ use super::window::WindowLimits;
 use ringlog_base::notify::Notify;
 use ringlog_base::{NodeId, TopicPartition};
 use ringlog_shard_context::log_format::{HumanDuration, PartitionList};
-use std::cell::{Cell, RefCell, RefMut};
+use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
@@ -27,17 +27,17 @@ const IN_SYNC_BYTES: usize = 2 * 1024 * 1024;
 
 /// A broker that leads partitions with a follower on this shard.
 pub(super) struct Leader {
-    pub(super) id: NodeId,
-    pub(super) followed: RefCell<Followed>,
+    id: NodeId,
+    followed: RefCell<Followed>,
     sessions: [RefCell<FollowerSession>; SessionKind::ALL.len()],
     /// Notified when a position may have changed, or a session has something to do.
-    pub(super) changed: Notify,
+    changed: Notify,
     /// When replicas that aren't in sync last came closer to it, or had to wait for this broker's throttle.
     progress_at: Cell<Duration>,
     /// The last obstacle since `progress_at`.
     problem: RefCell<Option<String>>,
     /// Whether the last fetch for in-sync replicas got no reply.
-    pub(super) is_failing: Cell<bool>,
+    is_failing: Cell<bool>,
 }
 
 /// The partitions that are fetched from one leader.
@@ -51,14 +51,6 @@ pub(super) struct Followed {
 }
 
 impl Followed {
-    /// The partitions whose positions must be compared with what the leader knows.
-    pub(super) fn take_changed(&mut self, now: Duration) -> Vec<TopicPartition> {
-        let mut changed = std::mem::take(&mut self.changed);
-        changed.extend(self.paused.extract_if(.., |_, until| *until <= now).map(|(key, _)| key));
-        changed.extend(self.review.take(&self.all, now));
-        changed.into_iter().collect()
-    }
-
     pub(super) fn is_fetched(&self, key: TopicPartition) -> bool {
         self.all.contains_key(&key) && !self.paused.contains_key(&key)
     }
@@ -85,6 +77,35 @@ impl Leader {
             problem: RefCell::default(),
             is_failing: Cell::default(),
         }
+    }
+
+    pub(super) fn id(&self) -> NodeId {
+        self.id
+    }
+
+    pub(super) fn followed(&self) -> Ref<'_, Followed> {
+        self.followed.borrow()
+    }
+
+    /// The partitions whose positions must be compared with what the leader knows.
+    pub(super) fn take_changed(&self, now: Duration) -> Vec<TopicPartition> {
+        let followed = &mut *self.followed.borrow_mut();
+        let mut changed = std::mem::take(&mut followed.changed);
+        changed.extend(followed.paused.extract_if(.., |_, until| *until <= now).map(|(key, _)| key));
+        changed.extend(followed.review.take(&followed.all, now));
+        changed.into_iter().collect()
+    }
+
+    pub(super) fn wake(&self) {
+        self.changed.notify();
+    }
+
+    pub(super) fn woken(&self) -> impl Future<Output = ()> {
+        self.changed.notified()
+    }
+
+    pub(super) fn set_failing(&self, is_failing: bool) {
+        self.is_failing.set(is_failing);
     }
 
     pub(super) fn session(&self, kind: SessionKind) -> RefMut<'_, FollowerSession> {
@@ -182,7 +203,7 @@ impl Replication {
             pause = STALL / 4;
             let (now, waiting) = (world.mono(), self.waiting_for(&leader));
             let time = now.saturating_sub(leader.progress_at.get());
-            if waiting.count == 0 || self.node.is_draining() {
+            if waiting.count() == 0 || self.node.is_draining() {
                 leader.note_progress(now);
             } else if time >= STALL {
                 let why = leader.problem.borrow().clone();

@@ -11,7 +11,6 @@ use ringlog_metrics::condition::StoreWork;
 use ringlog_shard_context::FIRST_SHARD;
 use ringlog_shard_context::message::ToTiering;
 use ringlog_tier::contents::measure;
-use ringlog_tier::link::RoundSize;
 use ringlog_tier::packing::{Lifetime, pack};
 use std::cell::Cell;
 use std::rc::Rc;
@@ -56,8 +55,8 @@ pub(super) struct Round<'a> {
     pub(super) shares_objects: bool,
     /// The memory for the round's blobs.
     pub(super) bytes: usize,
-    /// The size of later rounds, which this one corrects.
-    pub(super) size: &'a Cell<RoundSize>,
+    /// Called with the bytes of the blobs and the ms that their upload took, or with `None` after a failure.
+    pub(super) report_speed: &'a dyn Fn(Option<(usize, u64)>),
     /// Called when the round needs little memory any more, so that the next round can use the link.
     pub(super) free_memory: &'a dyn Fn(),
 }
@@ -70,7 +69,7 @@ impl Round<'_> {
         let has_written = !writing.is_empty();
         let mut failure = self.write(&mut writing, &mut epoch).await.err().map(String::from);
         if failure.is_some() {
-            self.size.set(RoundSize::new(self.downloads.budget().round_bytes));
+            (self.report_speed)(None);
         }
         (self.free_memory)();
         let mut ended = Ended::default();
@@ -116,7 +115,7 @@ impl Round<'_> {
         }
         let began_ms = self.downloads.node().now().mono_ms;
         let (mut locations, mut manifests) = (self.put(blobs, epoch).await?.into_iter(), Vec::new());
-        self.size.update(|it| it.after(self.bytes - room, self.downloads.node().now().mono_ms - began_ms));
+        (self.report_speed)(Some((self.bytes - room, self.downloads.node().now().mono_ms - began_ms)));
         for upload in uploads.iter_mut() {
             manifests.extend(upload.next_manifest(&mut locations).await);
             slice.yield_if_over(world).await;

@@ -304,8 +304,11 @@ impl Uploads {
                 self.round_ended.notify();
             }
         };
-        let round =
-            Round { downloads: &self.downloads, shares_objects, bytes, size: &self.size, free_memory };
+        let report_speed = &|speed| match speed {
+            Some((bytes, took_ms)) => self.size.update(|it| it.after(bytes, took_ms)),
+            None => self.size.set(RoundSize::new(self.downloads.budget().round_bytes)),
+        };
+        let round = Round { downloads: &self.downloads, shares_objects, bytes, report_speed, free_memory };
         let ended = round.run(uploads, may_write).await;
         let pause = if is_unclaimed { CLAIM_PAUSE } else { RETRY_PAUSE };
         let retry_at = node.world().mono() + pause.min(node.conf().remote.upload_interval);

@@ -128,7 +128,7 @@ impl BrokerLogger {
         let time = HumanDuration(time);
         let text =
             || format!("acks=all is accepted again after {time}, in {}: {partitions}", count(&partitions));
-        (partitions.count > 0).then(|| LogLine::info("acks=all accepted", text()))
+        (partitions.count() > 0).then(|| LogLine::info("acks=all accepted", text()))
     }
 
     /// Returns log messages about conditions that have lasted long enough to report. Call this about once per second.
@@ -143,7 +143,7 @@ impl BrokerLogger {
                 rejecting.add(&topic.name, key.partition);
             }
         }
-        if rejecting.count > 0 {
+        if rejecting.count() > 0 {
             let text = format!(
                 "acks=all is rejected in {}, because fewer replicas are in sync than min.insync.replicas: {rejecting}",
                 count(&rejecting)
@@ -160,14 +160,14 @@ impl BrokerLogger {
         }
         let mut lines = Vec::new();
         for (id, FollowerMoves { left, lag_max, joined }) in std::mem::take(&mut self.followers) {
-            if left.count > 0 {
+            if left.count() > 0 {
                 let text = format!(
                     "broker {id} has fallen behind by up to {lag_max} records, and is no longer in sync in {}: {left}",
                     count(&left)
                 );
                 lines.push(LogLine::warning("follower behind", text));
             }
-            if joined.count > 0 {
+            if joined.count() > 0 {
                 let text =
                     format!("broker {id} has caught up, and is in sync in {}: {joined}", count(&joined));
                 lines.push(LogLine::info("follower in sync", text));
@@ -179,7 +179,7 @@ impl BrokerLogger {
 
 /// Formats the number of partitions led by this broker, for a log message.
 fn count(partitions: &PartitionList) -> String {
-    match partitions.count {
+    match partitions.count() {
         1 => "1 partition led here".to_owned(),
         count => format!("{count} partitions led here"),
     }

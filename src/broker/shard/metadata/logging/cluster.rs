@@ -92,13 +92,13 @@ impl LostLeaders {
 
     /// Describes, for a log message, what happened to the partitions when their leader went out of service.
     fn outcome(&self) -> String {
-        let (moved, leaderless) = (self.preferred.count + self.other.count, &self.leaderless);
+        let (moved, leaderless) = (self.preferred.count() + self.other.count(), &self.leaderless);
         let moved_text = match moved {
             0 => String::new(),
             1 => "1 partition has a new leader".to_owned(),
             _ => format!("{moved} partitions have new leaders"),
         };
-        match (moved, leaderless.count) {
+        match (moved, leaderless.count()) {
             (0, 0) => "it led no partitions".to_owned(),
             (_, 0) => moved_text,
             (0, _) => format!("{} no leader: {leaderless}", leaderless.have()),
@@ -160,7 +160,7 @@ impl ClusterLogger {
             let mut leaderless = PartitionList::default();
             let all = state.partitions().filter(|(_, _, entry)| !entry.has_leader());
             all.for_each(|(topic, partition, _)| leaderless.add(&topic.name, partition));
-            if leaderless.count > 0 {
+            if leaderless.count() > 0 {
                 text.push_str(&format!("; {} no leader: {leaderless}", leaderless.have()));
             }
         }
@@ -259,7 +259,7 @@ fn demotion(id: NodeId, reason: Option<DemotionReason>, lost: &LostLeaders) -> L
     let Some(reason) = reason else {
         return LogLine::info("demotion ends", format!("broker {id} is no longer demoted"));
     };
-    let moved = match lost.preferred.count + lost.other.count {
+    let moved = match lost.preferred.count() + lost.other.count() {
         0 => String::new(),
         _ => format!(": {}", lost.outcome()),
     };
@@ -279,16 +279,16 @@ impl Moves {
     fn describe(self) -> Vec<LogLine> {
         let mut lines = Vec::new();
         for (id, LostLeaders { preferred, other, leaderless, .. }) in self.lost {
-            if preferred.count > 0 {
+            if preferred.count() > 0 {
                 let text =
                     format!("{} moved from broker {id} back to the preferred leader", preferred.have());
                 lines.push(LogLine::info("leaders balanced", text));
             }
-            if other.count > 0 {
+            if other.count() > 0 {
                 let text = format!("{} moved from broker {id} to another leader: {other}", other.have());
                 lines.push(LogLine::info("leaders moved", text));
             }
-            if leaderless.count > 0 {
+            if leaderless.count() > 0 {
                 let text = format!("{} lost the leader, broker {id}: {leaderless}", leaderless.have());
                 lines.push(LogLine::warning("leaders lost", text));
             }

@@ -2,7 +2,6 @@
 //! answers after that. It also tracks the sessions of the brokers.
 
 use super::commit::Decision;
-use super::voter_changes::VoterChange;
 use super::{MetadataQuorum, Proposal, Proposer, State, encode_records};
 use crate::logging::{self, ClusterLogger, EarlierState, LogLine};
 use futures_lite::future::or;
@@ -39,10 +38,8 @@ struct PendingEntry {
 #[derive(Default)]
 pub(super) struct Controller {
     /// Commands that aren't executed yet. If another node is the active controller, they are sent there.
-    pub(super) proposals: VecDeque<Proposal>,
+    proposals: VecDeque<Proposal>,
     pending: Option<PendingEntry>,
-    /// Changes of the voters that are in progress.
-    pub(super) voter_changes: Vec<VoterChange>,
     /// The brokers' sessions. Only the active controller of a cluster with peers tracks them.
     sessions: Option<Sessions>,
     /// The balancer, which exists only while `auto.balance` is on.
@@ -60,6 +57,19 @@ struct Executed {
 }
 
 impl Controller {
+    /// Queues commands of the controller itself before all others.
+    pub(super) fn propose_first(&mut self, commands: Vec<Command>) {
+        self.proposals.push_front(Proposal { from: Proposer::Controller, commands });
+    }
+
+    /// Removes the first voter change from the queued commands.
+    pub(super) fn take_voter_change(&mut self) -> Option<Proposal> {
+        let changes_voters =
+            |it: &Proposal| matches!(&it.commands[..], [command] if command.changes_voters());
+        let at = self.proposals.iter().position(changes_voters)?;
+        self.proposals.remove(at)
+    }
+
     /// Whether this node has applied metadata records that aren't committed yet.
     pub(super) fn has_pending(&self) -> bool {
         self.pending.is_some()

@@ -28,7 +28,7 @@ impl MetadataQuorum {
             if self.has_given_up() {
                 return;
             }
-            let answering = self.health.contact.borrow().answering();
+            let answering = self.health.contact().answering();
             let answering = turn.checked_rem(answering.len()).map(|nth| answering[nth]);
             let Some(to) = answering.or_else(|| self.node_to_ask(turn)) else { return };
             let from = self.index() + 1;
@@ -100,7 +100,7 @@ impl MetadataQuorum {
             return Err(self.locator.not_controller());
         }
         let state = self.state.borrow();
-        let machine = state.voter.as_ref().map(|voter| &voter.machine);
+        let machine = state.voter.as_ref().map(|voter| voter.machine());
         let kept = machine.and_then(|machine| machine.entries(from, committed, METADATA_FETCH_BYTES_MAX));
         // While a node becomes a voter, it may have applied entries that its log doesn't have yet. It then sends a
         // snapshot.

@@ -16,7 +16,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 impl MetadataQuorum {
     /// Performs the writes of the quorum's state machine, one after the other.
     pub(super) async fn write_task(self: Rc<Self>, log: Rc<MetadataLog>) {
-        let next_write = || self.state.borrow_mut().voter.as_mut()?.write.take();
+        let next_write = || self.state.borrow_mut().voter.as_mut()?.take_write();
         loop {
             self.signals.write.notified().await;
             while let Some(write) = next_write() {
@@ -39,7 +39,7 @@ impl MetadataQuorum {
     /// Checks the files of the metadata log periodically, and triggers a rewrite from memory if one is damaged.
     pub(super) async fn check_log_task(self: Rc<Self>, log: Rc<MetadataLog>) {
         let is_replaced =
-            || self.state.borrow().voter.as_ref().is_none_or(|voter| voter.machine.status().is_recovering);
+            || self.state.borrow().voter.as_ref().is_none_or(|voter| voter.machine().status().is_recovering);
         while self.has_voter() {
             self.node.world().sleep(CHECK_INTERVAL).await;
             for name in LOG_FILES {
@@ -66,7 +66,7 @@ impl State {
             return None;
         }
         // While a node becomes a voter, it may have applied entries from other nodes that its own log doesn't have yet.
-        let voter = self.voter.as_ref().filter(|voter| voter.machine.applied() >= self.index)?;
-        voter.log.begin_compaction().then(|| (self.index, self.cluster.encode()))
+        let voter = self.voter.as_ref().filter(|voter| voter.machine().applied() >= self.index)?;
+        voter.log().begin_compaction().then(|| (self.index, self.cluster.encode()))
     }
 }

@@ -17,7 +17,7 @@
 //!
 //! | type | file | duty |
 //! |---|---|---|
-//! | `MetadataLog` | `log_files`, `log_check` | writes and reads the two files of the log, and finds damage |
+//! | `MetadataLog` | `log_files` | writes and reads the two files of the log, and finds damage |
 //! | `Publisher` | `publisher` | sends committed metadata to the shards, and tracks what they have applied |
 //! | `ControllerLocator` | `locator` | knows which node is the active controller |
 //!
@@ -30,7 +30,6 @@ mod forward;
 mod history;
 mod learn;
 mod locator;
-mod log_check;
 mod log_files;
 mod log_tasks;
 mod publisher;
@@ -56,6 +55,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use versions::NodeProfiles;
 use voter::Voter;
+use voter_changes::VoterChanges;
 
 /// This node's part in the quorum. Every node has this part, even if it never votes.
 pub(super) struct MetadataQuorum {
@@ -80,6 +80,7 @@ struct State {
     /// `None` before the log is read, after it has failed, and on a node that can't become a voter.
     voter: Option<Voter>,
     controller: Controller,
+    voter_changes: VoterChanges,
     publisher: Publisher,
     /// Why this node can't take part in the quorum any more.
     failure: Option<String>,
@@ -134,6 +135,7 @@ impl MetadataQuorum {
             final_problem: None,
             voter: None,
             controller: Controller::default(),
+            voter_changes: VoterChanges::default(),
             publisher: Publisher::default(),
             failure: None,
         };
@@ -153,7 +155,7 @@ impl MetadataQuorum {
         let mut log = None;
         if self.node.conf().cluster.roles.coordinator {
             let voter = self.load_voter().await?;
-            log = Some(voter.log.clone());
+            log = Some(voter.log().clone());
             self.state.borrow_mut().voter = Some(voter);
         }
         let world = self.node.world();
@@ -203,7 +205,7 @@ impl MetadataQuorum {
 
     /// Whether this node has a vote.
     fn votes(&self) -> bool {
-        self.state.borrow().voter.as_ref().is_some_and(|voter| voter.votes)
+        self.state.borrow().voter.as_ref().is_some_and(|voter| voter.votes())
     }
 
     /// Ends the process, because it can't go on as a part of the cluster. The text is for the operator.
@@ -246,7 +248,7 @@ impl MetadataQuorum {
 impl State {
     /// Whether a node is the only voter.
     fn is_only_voter(&self, id: NodeId) -> bool {
-        self.voter.as_ref().is_some_and(|voter| voter.machine.members().is_only_voter(id))
+        self.voter.as_ref().is_some_and(|voter| voter.machine().members().is_only_voter(id))
     }
 }
 

@@ -17,7 +17,7 @@ impl MetadataQuorum {
         let silence = SILENCE.max(self.node.conf().cluster.election_timeout * 3);
         let wall_ms = self.node.world().wall_ms();
         let state = self.state.borrow();
-        let Some(voter) = state.voter.as_ref().filter(|voter| voter.votes) else {
+        let Some(voter) = state.voter.as_ref().filter(|voter| voter.votes()) else {
             let is_heard = self.locator.silence(now) < silence;
             let voters = || state.cluster.voters().iter().map(|voter| voter.id);
             let configured = || self.node.conf().cluster.voters.iter().map(|voter| voter.id);
@@ -30,10 +30,10 @@ impl MetadataQuorum {
         }
         let silence_ms = i64::try_from(silence.as_millis()).unwrap_or(i64::MAX);
         let is_silent = |id: &NodeId| {
-            let heard_ms = voter.heard.get(id).copied().unwrap_or(0);
+            let heard_ms = voter.heard_ms(*id).unwrap_or(0);
             *id != self.node.id() && wall_ms.saturating_sub(heard_ms) > silence_ms
         };
-        let voters: Vec<NodeId> = voter.machine.members().voters().collect();
+        let voters: Vec<NodeId> = voter.machine().members().voters().collect();
         Some(Obstacle::NoController { silent: voters.iter().copied().filter(is_silent).collect(), voters })
     }
 }
@@ -45,11 +45,11 @@ impl State {
             let (voters, observers) = (Vec::new(), Vec::new());
             return QuorumInfo { leader: NodeId(-1), term: -1, committed: 0, voters, observers };
         };
-        let standing = voter.machine.status();
+        let standing = voter.machine().status();
         let facts = |id: NodeId, end: Option<u64>, member: Option<&QuorumMember>| {
             let (host, port) = peer_address(member);
             let directory = member.map_or([0; 16], |member| member.directory);
-            let heard_ms = if id == this { now_ms } else { voter.heard.get(&id).copied().unwrap_or(-1) };
+            let heard_ms = if id == this { now_ms } else { voter.heard_ms(id).unwrap_or(-1) };
             let end = end.unwrap_or(0);
             let caught_up_ms = if end >= standing.committed { heard_ms } else { -1 };
             QuorumReplicaInfo { id, host, port, directory, end, heard_ms, caught_up_ms }

@@ -1,7 +1,7 @@
 //! Tracks the metadata versions that other nodes support, and refuses commands that some node couldn't apply
 //! (`docs/adr/0028-upgrades.md`).
 
-use super::{MetadataQuorum, Proposal, Proposer, State};
+use super::{MetadataQuorum, State};
 use crate::random_id;
 use ringlog_base::{ErrorCode, NodeId};
 use ringlog_cluster::{ClusterState, Command, CommandError, HistoryId, MetadataVersion, VersionRange};
@@ -96,7 +96,7 @@ impl MetadataQuorum {
         let all_speak = state.profiles.all_speak(MetadataVersion::NEWEST);
         if state.cluster.history().is_none() && all_speak {
             let commands = vec![Command::FoundCluster { history: HistoryId(random_id(&self.node)) }];
-            state.controller.proposals.push_front(Proposal { from: Proposer::Controller, commands });
+            state.controller.propose_first(commands);
         }
     }
 }
@@ -134,7 +134,7 @@ impl State {
 
     /// All brokers, fenced or not, and all members of the quorum.
     fn nodes(&self) -> BTreeSet<NodeId> {
-        let members = self.voter.iter().flat_map(|voter| &voter.machine.members().all);
+        let members = self.voter.iter().flat_map(|voter| &voter.machine().members().all);
         self.cluster.brokers().map(|(id, _)| id).chain(members.map(|member| member.id)).collect()
     }
 }

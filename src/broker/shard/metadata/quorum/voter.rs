@@ -33,15 +33,15 @@ const CALLS_MAX: usize = 8;
 const REACH_PAUSE: Duration = Duration::from_millis(20);
 
 pub(super) struct Voter {
-    pub(super) machine: QuorumNode,
+    machine: QuorumNode,
     /// Whether this node has a vote, as of the last entry that the machine has applied.
-    pub(super) votes: bool,
-    pub(super) log: Rc<MetadataLog>,
+    votes: bool,
+    log: Rc<MetadataLog>,
     /// The next pending write to the metadata log.
-    pub(super) write: Option<LogWrite>,
+    write: Option<LogWrite>,
     outgoing: BTreeMap<NodeId, Rc<Outgoing>>,
     /// The time by the wall clock, in ms, at which something was last received from each node.
-    pub(super) heard: BTreeMap<NodeId, i64>,
+    heard: BTreeMap<NodeId, i64>,
 }
 
 /// Messages to one node.
@@ -195,13 +195,13 @@ impl MetadataQuorum {
         // The replacement of a damaged log may set the metadata back.
         let is_recovering =
             || self.state.borrow().voter.as_ref().is_some_and(|it| it.machine.status().is_recovering);
-        let is_unanswered = self.health.contact.borrow().is_cut_off() && !is_recovering();
-        let is_cut_off = self.log_hangs() || self.health.is_port_closed.get() || is_unanswered;
+        let is_unanswered = self.health.contact().is_cut_off() && !is_recovering();
+        let is_cut_off = self.log_hangs() || self.health.is_port_closed() || is_unanswered;
         !self.votes() || is_cut_off && !self.is_active_controller()
     }
 
     pub(crate) fn set_port_closed(&self, is_closed: bool) {
-        self.health.is_port_closed.set(is_closed);
+        self.health.set_port_closed(is_closed);
         self.review_source();
     }
 
@@ -311,6 +311,26 @@ fn check_log(conf: &QuorumConf, log: &LogContent) -> Result<(), String> {
 }
 
 impl Voter {
+    pub(super) fn machine(&self) -> &QuorumNode {
+        &self.machine
+    }
+
+    pub(super) fn votes(&self) -> bool {
+        self.votes
+    }
+
+    pub(super) fn log(&self) -> &Rc<MetadataLog> {
+        &self.log
+    }
+
+    pub(super) fn take_write(&mut self) -> Option<LogWrite> {
+        self.write.take()
+    }
+
+    pub(super) fn heard_ms(&self, node: NodeId) -> Option<i64> {
+        self.heard.get(&node).copied()
+    }
+
     fn step(&mut self, input: QuorumInput, this: NodeId, effects: &mut QuorumEffects) -> Stepped {
         self.machine.step(input, effects);
         let votes = self.machine.members().is_voter(this);

@@ -1,7 +1,7 @@
 //! Adds and removes voters. The quorum's state machine does that in several steps. The requests wait here until it is
 //! complete.
 
-use super::{MetadataQuorum, Proposal, Proposer, State};
+use super::{MetadataQuorum, Proposal, Proposer};
 use ringlog_base::limits::VOTERS_MAX;
 use ringlog_base::{ErrorCode, NodeId};
 use ringlog_cluster::{Command, CommandError, CommandOutcome, MetadataRecord, VoterEntry};
@@ -11,8 +11,11 @@ use ringlog_quorum::{
 use ringlog_shard_context::outbox::Outbox;
 use std::rc::Rc;
 
+#[derive(Default)]
+pub(super) struct VoterChanges(Vec<VoterChange>);
+
 /// A change in progress, and the request that waits for it.
-pub(super) struct VoterChange {
+struct VoterChange {
     from: Proposer,
     /// The log entry that began the change.
     index: u64,
@@ -38,25 +41,11 @@ impl VoterChange {
     }
 }
 
-impl Proposal {
-    fn changes_voters(&self) -> bool {
-        matches!(&self.commands[..], [command] if command.changes_voters())
-    }
-}
-
-impl State {
-    /// Removes the first voter change from the queued commands and returns it, if this node is the active controller.
-    fn next_voter_change(&mut self) -> Option<Proposal> {
-        let proposals = &mut self.controller.proposals;
-        let at = proposals.iter().position(Proposal::changes_voters).filter(|_| self.role.acting)?;
-        proposals.remove(at)
-    }
-}
-
 impl MetadataQuorum {
     /// Begins the queued changes, if this node is the active controller.
     pub(super) fn begin_voter_changes(self: &Rc<Self>, out: &mut Outbox) {
-        let next = || self.state.borrow_mut().next_voter_change();
+        let next =
+            || self.is_active_controller().then(|| self.state.borrow_mut().controller.take_voter_change())?;
         while let Some(Proposal { from, mut commands }) = next() {
             if let Some(command) = commands.pop() {
                 self.begin_voter_change(from, command, out);
@@ -88,7 +77,7 @@ impl MetadataQuorum {
         match self.step(QuorumInput::ChangeMembership(change), out).changed {
             Some(MembershipChangeResult::Started { index, .. }) if waits => {
                 let change = VoterChange { from, index, id, joins };
-                self.state.borrow_mut().controller.voter_changes.push(change);
+                self.state.borrow_mut().voter_changes.0.push(change);
                 self.end_voter_changes(out);
             }
             Some(MembershipChangeResult::Started { .. }) => {
@@ -109,7 +98,7 @@ impl MetadataQuorum {
         {
             let state = &mut *self.state.borrow_mut();
             let Some(voter) = &state.voter else { return };
-            let (members, changes) = (voter.machine.members(), &mut state.controller.voter_changes);
+            let (members, changes) = (voter.machine().members(), &mut state.voter_changes.0);
             for change in std::mem::take(changes) {
                 match change.outcome(members) {
                     Some(outcome) => decisions.push((change.from, vec![outcome])),
@@ -123,7 +112,7 @@ impl MetadataQuorum {
     /// Rejects the pending voter changes, because this node is no longer the active controller. The clients have to
     /// repeat their requests at the new controller, which completes the changes.
     pub(super) fn reject_voter_changes(&self, out: &mut Outbox) {
-        let changes = std::mem::take(&mut self.state.borrow_mut().controller.voter_changes);
+        let changes = std::mem::take(&mut self.state.borrow_mut().voter_changes.0);
         self.reject(
             changes.into_iter().map(|change| (change.from, vec![CommandOutcome::Done])).collect(),
             out,
