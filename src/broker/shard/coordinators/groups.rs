@@ -223,7 +223,7 @@ impl CoordinatorHost<GroupCoordinator> {
                 |it: &Lookup| ReadPosition { topic: it.topic.clone(), partition: it.task.1, offset: 0 };
             let query = Box::new(Query::Positions(slice.iter().map(position).collect()));
             let answers: Vec<EncodedAnswer> =
-                self.node.ask(self.node.shard_id(), |from| ToPeers::InquireCluster { from, query }).await;
+                self.node().ask(self.node().shard_id(), |from| ToPeers::InquireCluster { from, query }).await;
             for answer in answers {
                 let Answer::Positions(found) = answer.decode() else { continue };
                 for (index, log) in found {
@@ -236,14 +236,14 @@ impl CoordinatorHost<GroupCoordinator> {
     }
 
     async fn compute(&self, job: Box<GroupJob>) -> GroupJob {
-        let ((running, queue), count) = (&self.pattern_jobs, usize::from(job.matches_patterns()));
+        let ((running, queue), count) = (self.pattern_jobs(), usize::from(job.matches_patterns()));
         let has_room = || running.get() < PATTERN_JOBS_MAX;
         if count > 0 && !(has_room() && queue.is_empty()) {
             queue.wait(0, has_room).await;
         }
         running.set(running.get() + count);
         queue.call_first(PATTERN_JOBS_MAX - running.get());
-        let job: GroupJob = self.node.run_job(job, |_| true).await.into_job();
+        let job: GroupJob = self.node().run_job(job, |_| true).await.into_job();
         running.set(running.get() - count);
         queue.call_first(PATTERN_JOBS_MAX - running.get());
         job
@@ -260,16 +260,16 @@ impl CoordinatorHost<GroupCoordinator> {
         };
         // The job's result has to be appended to the coordinator's log. If the log accepts no appends now, a later
         // heartbeat requests the job again.
-        if self.node.is_draining() || self.append_error(key).is_some() {
+        if self.node().is_draining() || self.append_error(key).is_some() {
             return;
         }
         if !job.is_finished()
-            && let Some(suppressed) = self.node.may_log("slow regex")
+            && let Some(suppressed) = self.node().may_log("slow regex")
         {
             let group = job.group().as_str();
             tracing::warn!(?group, suppressed, "the regular expressions of a group take too long to match");
         }
-        self.node.with_outbox(|out| {
+        self.node().with_outbox(|out| {
             self.step_by(key, |coordinator, now, effects| coordinator.finish_job(now, job, effects), out)
         });
     }
@@ -277,21 +277,21 @@ impl CoordinatorHost<GroupCoordinator> {
     /// Reminds the leaders of share partitions of their states, until the broker stops. So a new leader writes dead letters
     /// and reports the lag even if the group has no members, and a leader that has missed a change learns of it.
     pub(super) async fn refresh_task(self: Rc<Self>) {
-        while !self.node.is_draining() {
-            self.node.world().sleep(REFRESH_PAUSE).await;
+        while !self.node().is_draining() {
+            self.node().world().sleep(REFRESH_PAUSE).await;
             for key in self.keys() {
                 let mut calls = Vec::new();
                 self.with_ready(key, |it| {
                     calls.extend(it.share_states().map(|(group, state)| state.refresh(group, 0)))
                 });
-                self.node.call_leaders(calls).await;
+                self.node().call_leaders(calls).await;
             }
         }
     }
 
     pub(super) fn change_settings(&self) {
         // The coordinators share the overrides, of which there may be thousands. Each step sets the size limit.
-        let common = settings(&self.node, 0);
+        let common = settings(self.node(), 0);
         for key in self.keys() {
             self.with_ready(key, |coordinator| coordinator.set_settings(common.clone()));
         }
@@ -305,13 +305,13 @@ impl CoordinatorHost<GroupCoordinator> {
         if !deleted.is_empty() {
             self.step_all(&TopicChange::Deleted(deleted), out);
         }
-        self.step_all(&TopicChange::Updated(topics(&self.node)), out);
+        self.step_all(&TopicChange::Updated(topics(self.node())), out);
     }
 
     /// Handles transaction markers that were appended to coordinators' logs. The offsets that these transactions have
     /// committed now take effect.
     pub(super) fn end_transactions(&self, markers: &[(TopicPartition, MarkOp, Offset)]) {
-        let now_ms = self.node.now().wall_ms;
+        let now_ms = self.node().now().wall_ms;
         for (key, op, end) in markers {
             self.with_ready(*key, |coordinator| {
                 coordinator.transaction_ended(op.producer_id, op.marker.committed, *end, now_ms);
@@ -320,7 +320,7 @@ impl CoordinatorHost<GroupCoordinator> {
     }
 
     pub(super) fn commits(&self, group: Option<&str>, mut skip: usize, most: usize) -> Vec<CommittedOffset> {
-        let now_ms = self.node.now().mono_ms;
+        let now_ms = self.node().now().mono_ms;
         let mut commits = Vec::new();
         self.for_each_ready(|coordinator| {
             coordinator.list_committed_offsets(group, now_ms, &mut skip, most, &mut commits)

@@ -108,12 +108,12 @@ enum Hosted<M> {
 
 /// The coordinators of one kind that are on this shard.
 pub(super) struct CoordinatorHost<M: CoordinatorMachine> {
-    pub(super) node: Rc<NodeContext>,
+    node: Rc<NodeContext>,
     log: Rc<dyn CoordinatorLog>,
     state: RefCell<State<M>>,
     timers_due: Notify,
     /// The number of running jobs that hold a compiled subscription regex, and the queue of jobs that wait to start.
-    pub(super) pattern_jobs: (std::cell::Cell<usize>, ringlog_base::TurnQueue),
+    pattern_jobs: (std::cell::Cell<usize>, ringlog_base::TurnQueue),
 }
 
 struct State<M: CoordinatorMachine> {
@@ -187,6 +187,14 @@ impl<M: CoordinatorMachine> CoordinatorHost<M> {
             timers_due: Notify::default(),
             pattern_jobs: Default::default(),
         })
+    }
+
+    pub(super) fn node(&self) -> &Rc<NodeContext> {
+        &self.node
+    }
+
+    pub(super) fn pattern_jobs(&self) -> &(std::cell::Cell<usize>, ringlog_base::TurnQueue) {
+        &self.pattern_jobs
     }
 
     /// Handles this broker becoming a partition's leader. If the partition holds the log of a coordinator of this kind,

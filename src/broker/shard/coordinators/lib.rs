@@ -73,7 +73,7 @@ impl Coordinators {
             ToCoordinators::MarkersWritten { markers, codes } => self.txns.end_markers(*markers, codes, out),
             ToCoordinators::TopicsChanged { deleted } => self.groups.change_topics(deleted, out),
             ToCoordinators::RunGroupJob(partition, job) => {
-                self.groups.node.world().spawn(self.groups.clone().run_job(partition, job));
+                self.node.world().spawn(self.groups.clone().run_job(partition, job));
             }
             ToCoordinators::GroupSettingsChanged => self.groups.change_settings(),
             ToCoordinators::MetadataApplied => on_each_host!(self.handle_early_calls(out)),

@@ -72,8 +72,8 @@ impl CoordinatorMachine for ShareCoordinator {
 impl CoordinatorHost<ShareCoordinator> {
     /// Asks the coordinators of groups whether the states that nobody uses still count, until the broker stops.
     pub(super) async fn cleanup_task(self: Rc<Self>) {
-        while !self.node.is_draining() {
-            self.node.world().sleep(CLEANUP_PAUSE).await;
+        while !self.node().is_draining() {
+            self.node().world().sleep(CLEANUP_PAUSE).await;
             for key in self.keys() {
                 self.clean_up(key).await;
             }
@@ -85,13 +85,13 @@ impl CoordinatorHost<ShareCoordinator> {
         self.with_ready(key, |coordinator| idle = coordinator.idle_states());
         let mut questions = Vec::new();
         for (group, partition, generation) in idle.iter().cloned() {
-            let coordinator = self.node.view().group_partition(&group)?;
+            let coordinator = self.node().view().group_partition(&group)?;
             questions.push(Call {
                 partition: coordinator,
                 op: ShareRequest::State { group, partition, op: StateOp::Verify(generation) },
             });
         }
-        let replies = self.node.call_leaders(questions).await;
+        let replies = self.node().call_leaders(questions).await;
         let gone = idle
             .into_iter()
             .zip(replies)
@@ -100,7 +100,7 @@ impl CoordinatorHost<ShareCoordinator> {
             partition: key,
             op: ShareRequest::Store(StoreCall { group, partition, op: StoreOp::Delete(generation) }),
         };
-        self.node.call_leaders(gone.map(delete).collect()).await;
+        self.node().call_leaders(gone.map(delete).collect()).await;
         Some(())
     }
 }
