@@ -129,6 +129,9 @@ fn no_part_of_a_shard_depends_on_another() {
         .filter(|it| it.name.starts_with("shard-") && !SHARED_BY_PARTS.contains(&it.name));
     assert_eq!(Vec::from_iter(parts.map(|it| users(it.name))), [["shard"]; 10]);
     assert_eq!(users("shard-replicas"), ["shard", "shard-partitions", "shard-tiering"]);
+    for large in ["api", "storage"] {
+        assert!(!users(large).contains(&"shard-context"), "a change in {large} would compile all parts");
+    }
 }
 
 #[test]

@@ -149,7 +149,7 @@ impl Shard {
     pub fn layout(&self, skip: usize) -> Layout {
         let node = &self.0.node;
         let view = node.view().read();
-        let voters = node.voters().iter().map(|id| id.0).collect();
+        let voters = node.view().voters(node.conf()).iter().map(|id| id.0).collect();
         let topics = topics(&view, node.settings(&view).value("log.cleanup.policy"), skip);
         let (cluster, brokers) = (node.cluster_id().to_owned(), brokers(&view));
         Layout { cluster, node: node.id().0, brokers, voters, topics }

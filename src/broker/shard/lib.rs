@@ -24,18 +24,22 @@ mod conditions;
 mod lifecycle;
 mod memory;
 mod operators;
+mod setup;
 
 pub use conditions::{BrokerStanding, Standings};
 pub use memory::MemoryReport;
-pub use ringlog_shard_context::ShardSetup;
 pub use ringlog_shard_context::message::ShardMessage;
 pub use ringlog_shard_partitions::{LogDamage, ReplicaFacts};
 pub use ringlog_storage::SharedDisk;
+pub use setup::ShardSetup;
 
 use backlog::Backlog;
 use ringlog_io::TimeSlice;
-use ringlog_shard_context::node::{NodeContext, Route};
+use ringlog_metrics::RuntimeMetrics;
+use ringlog_shard_context::mesh::BufferedMesh;
+use ringlog_shard_context::node::{NodeContext, Route, ShardStage};
 use ringlog_shard_context::outbox::Outbox;
+use ringlog_shard_context::profile::OwnProfile;
 use ringlog_shard_coordinators::Coordinators;
 use ringlog_shard_interbroker::InterBroker;
 use ringlog_shard_metadata::Metadata;
@@ -47,6 +51,7 @@ use ringlog_shard_requests::Requests;
 use ringlog_shard_shares::Shares;
 use ringlog_shard_tiering::Tiering;
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// One shard. Clones are handles to the same shard.
 #[derive(Clone)]
@@ -65,6 +70,10 @@ struct Parts {
     metadata: Rc<Metadata>,
     peers: Rc<Peers>,
     backlog: Backlog,
+    mesh: Rc<BufferedMesh>,
+    profile: Rc<OwnProfile>,
+    runtime_metrics: Arc<RuntimeMetrics>,
+    drained: lifecycle::DrainedShards,
 }
 
 impl Route for Parts {
@@ -77,7 +86,7 @@ impl Route for Parts {
         let (world, mut slice) = (self.node.world(), None);
         while let Some((to, message)) = waiting.pop() {
             if to != self.node.shard_id() {
-                self.node.send(to, message);
+                self.mesh.send(to, message);
                 continue;
             }
             let is_late = || slice.get_or_insert_with(|| TimeSlice::begin(world)).is_over(world);
@@ -127,9 +136,11 @@ impl Parts {
                 answers.into_iter().for_each(|(task, answer)| self.node.deliver_answer(task, answer));
             }
             ShardMessage::Registered(epoch) => self.node.set_broker_epoch(epoch),
-            ShardMessage::History(history) => self.node.set_history(history),
-            ShardMessage::Serve => self.node.begin_serving(),
-            ShardMessage::Drained(shard) => self.node.note_drained(shard),
+            ShardMessage::History(history) => self.profile.set_history(history),
+            // The broker may be stopping already.
+            ShardMessage::Serve if self.node.has_started() => {}
+            ShardMessage::Serve => self.node.set_stage(ShardStage::Serving),
+            ShardMessage::Drained(shard) => self.drained.add(shard),
         }
     }
 }

@@ -3,15 +3,18 @@
 use super::backlog::Backlog;
 use super::{Parts, Shard};
 use crate::ShardSetup;
-use ringlog_base::BrokerEpoch;
+use ringlog_base::notify::Notify;
+use ringlog_base::{BrokerEpoch, ShardId};
 use ringlog_io::{Stream, TimeSlice};
 use ringlog_metrics::shares::ShareStatus;
+use ringlog_shard_context::mesh::BufferedMesh;
 use ringlog_shard_context::message::ShardMessage;
-use ringlog_shard_context::node::{NodeContext, Route, ShardStage};
+use ringlog_shard_context::node::{NodeContext, NodeSetup, Route, ShardStage};
+use ringlog_shard_context::profile::OwnProfile;
 use ringlog_shard_context::view::MetadataWriter;
 use ringlog_shard_coordinators::Coordinators;
 use ringlog_shard_interbroker::InterBroker;
-use ringlog_shard_metadata::Metadata;
+use ringlog_shard_metadata::{Metadata, MetadataDir};
 use ringlog_shard_mirrors::Mirrors;
 use ringlog_shard_partitions::{Partitions, ReplicaFacts, new_store, reports};
 use ringlog_shard_peers::Peers;
@@ -20,6 +23,9 @@ use ringlog_shard_replication::Replication;
 use ringlog_shard_requests::Requests;
 use ringlog_shard_shares::Shares;
 use ringlog_shard_tiering::Tiering;
+use ringlog_storage::Reserve;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -32,25 +38,51 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between two attempts to send the messages that didn't fit into another shard's queue.
 const OVERFLOW_PAUSE: Duration = Duration::from_millis(1);
 
+/// The shards whose clients send no more requests.
+#[derive(Default)]
+pub(super) struct DrainedShards {
+    shards: RefCell<BTreeSet<ShardId>>,
+    added: Notify,
+}
+
+impl DrainedShards {
+    pub(super) fn add(&self, shard: ShardId) {
+        self.shards.borrow_mut().insert(shard);
+        self.added.notify();
+    }
+
+    async fn reach(&self, count: u16) {
+        self.added.until(|| self.shards.borrow().len() == usize::from(count)).await;
+    }
+}
+
 impl Shard {
     /// Creates a shard. It does nothing before `start`.
     #[must_use]
-    pub fn new(mut setup: ShardSetup) -> Self {
+    pub fn new(setup: ShardSetup) -> Self {
         let (view, writer) = MetadataWriter::new();
-        let objects = setup.objects.take();
-        let node = NodeContext::new(setup, view);
-        let replicas = Replicas::new(node.clone(), new_store(&node));
-        let tiering = Tiering::new(&replicas, objects);
-        let partitions = Partitions::new(replicas, tiering.clone());
-        let requests = Requests::new(node.clone(), partitions.store().append_room());
+        let ShardSetup { world, conf, node, cluster_id, clean_epoch, pools, data_dir, tables, .. } = setup;
+        let reserve = Reserve::new(world.clone(), &data_dir, conf.journal_bytes);
+        let (shard_id, shards, metrics) = (setup.mesh.shard_id(), setup.mesh.shards(), tables.shard);
+        let shared =
+            NodeSetup { world, conf, node, cluster_id, clean_epoch, shard_id, shards, pools, metrics };
+        let node = NodeContext::new(shared, view);
+        let (mesh, profile) = (Rc::new(BufferedMesh::new(setup.mesh)), Rc::<OwnProfile>::default());
+        let replicas = Replicas::new(node.clone(), new_store(&node, &data_dir, reserve.clone(), setup.disk));
+        let tiering = Tiering::new(&replicas, setup.objects);
+        let partitions = Partitions::new(replicas, tiering.clone(), &data_dir, tables.node.clone());
+        let room = partitions.store().append_room();
+        let requests = Requests::new(node.clone(), room, mesh.clone(), setup.token_verifiers, tables.stages);
         let coordinators = Coordinators::new(node.clone(), partitions.coordinator_log());
         let shares = Shares::new(node.clone(), partitions.share_log());
         let interbroker = InterBroker::new(node.clone());
         let replication = Replication::new(node.clone());
         let mirrors = Mirrors::new(node.clone(), partitions.mirror_log(), partitions.store().append_room());
-        let metadata = Metadata::new(node.clone(), writer);
+        let dir = MetadataDir { path: data_dir, reserve };
+        let metadata = Metadata::new(node.clone(), writer, dir, profile.clone(), tables.node);
         let members = metadata.clone();
-        let peers = Peers::new(node.clone(), Rc::new(move |id| members.address_of(id)));
+        let address_of = Rc::new(move |id| members.address_of(id));
+        let peers = Peers::new(node.clone(), address_of, profile.clone(), setup.peer_secrets);
         let parts = Rc::new(Parts {
             tiering,
             node,
@@ -64,6 +96,10 @@ impl Shard {
             metadata,
             peers,
             backlog: Backlog::default(),
+            mesh,
+            profile,
+            runtime_metrics: tables.runtime,
+            drained: DrainedShards::default(),
         });
         let router: Rc<dyn Route> = parts.clone();
         parts.node.set_router(Rc::downgrade(&router));
@@ -97,10 +133,9 @@ impl Shard {
     /// Delivers the messages of other shards until the shard ends. This task keeps the parts alive: the context has
     /// only a weak reference to them.
     async fn inbox_task(self) {
-        let node = &self.0.node;
         let mut inbox = Vec::new();
         loop {
-            node.mesh().receive(&mut inbox).await;
+            self.0.mesh.receive(&mut inbox).await;
             self.0.deliver_all(&mut inbox);
             self.0.backlog.wait_for_room().await;
         }
@@ -123,8 +158,8 @@ impl Shard {
     async fn overflow_task(self) {
         let node = &self.0.node;
         loop {
-            node.mesh().wait_for_overflow().await;
-            node.mesh().retry();
+            self.0.mesh.wait_for_overflow().await;
+            self.0.mesh.retry();
             node.world().sleep(OVERFLOW_PAUSE).await;
         }
     }
@@ -170,7 +205,7 @@ impl Shard {
         });
         let timeout = timeout.max(FLUSH_TIMEOUT);
         // Until all shards have drained, their clients' requests may still append here.
-        node.within(timeout, node.all_drained()).await;
+        node.within(timeout, self.0.drained.reach(node.shards())).await;
         let clean = partitions.store().close(timeout).await;
         node.set_stage(ShardStage::Closed);
         clean

@@ -31,7 +31,7 @@ impl MemoryReport {
     /// Updates the memory metrics, and logs a warning for pools that have refused allocations.
     pub fn update(&self) {
         let parts = &self.shard.0;
-        let (node, runtime) = (&parts.node, parts.node.runtime_metrics());
+        let (node, runtime) = (&parts.node, &parts.runtime_metrics);
         let size = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
         let (store, (responses, sessions)) =
             (parts.partitions.store().memory_use(), parts.requests.memory_use());

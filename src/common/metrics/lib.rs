@@ -47,7 +47,7 @@ pub use node::{ClusterCounts, NodeMetrics};
 pub use process::ProcessFiles;
 pub use runtime::{RuntimeMetrics, RuntimeSnapshot};
 pub use shard::{DisconnectReason, ReplicaCounts, ShardMetrics, ShardSnapshot};
-pub use stages::{RequestHistograms, RequestTiming, STAGES, Stage, StageHistograms};
+pub use stages::{FlushTimes, RequestHistograms, RequestTiming, STAGES, Stage, StageHistograms};
 pub use table::{Decimal, Metric, MetricKind};
 pub use text::{MetricsText, Samples, TextFormat};
 pub use top_series::{Sources, TopSeries};

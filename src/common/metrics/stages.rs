@@ -66,6 +66,14 @@ impl Stage {
     }
 }
 
+/// When the steps of a group commit happened, by the monotonic clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FlushTimes {
+    pub begun: Duration,
+    pub written: Duration,
+    pub durable: Duration,
+}
+
 /// The time that a request has spent in each stage so far. All times come from one process-wide clock, so times from
 /// different shards are comparable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,14 +8,13 @@ use bytes::Bytes;
 use ringlog_base::limits::{GROUP_BYTES_MAX, RECORDS_PER_PROPOSAL_MAX, TOPIC_NAME_MAX};
 use ringlog_base::memory::Holder;
 use ringlog_base::{ErrorCode, NodeId, TopicPartition};
-use ringlog_cluster::{BrokerEntry, ClusterState, Endpoint, PartitionEntry, Withdrawal};
-use ringlog_conf::loggers::LogControl;
+use ringlog_cluster::{BrokerEntry, ClusterState, Endpoint, NodeInfo, PartitionEntry, Withdrawal};
 use ringlog_conf::{BrokerConf, EffectiveConf, Listener};
 use ringlog_security::Principal;
 use ringlog_security::acl::{AclOperation, Authorizer, ResourceType};
 use ringlog_wire::generated::SCHEMAS;
 use ringlog_wire::{DecodeError, Encode, EncodeError, Reader, Str, Writer};
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::rc::Rc;
 
 /// Maximum size of a response that is encoded in one step, not counting record batches. The largest of these responses
@@ -80,22 +79,6 @@ impl RequestHeader {
         let client = client.clone();
         Ok((RequestHeader { api_key, version, correlation_id, client_id, client, bytes }, reader))
     }
-}
-
-/// How this broker describes itself to clients.
-#[derive(Clone, Debug)]
-pub struct NodeInfo {
-    pub id: i32,
-    /// The addresses for clients, one for each advertised listener.
-    pub endpoints: Vec<Endpoint>,
-    /// HOST:PORT that other nodes connect to; empty if there are no other nodes.
-    pub peer: Str,
-    pub rack: Option<Str>,
-    pub log_dir: Str,
-    /// Total and usable bytes of the log directory's file system when it was last checked.
-    pub space: Cell<(i64, i64)>,
-    /// The log levels of this process.
-    pub log: Rc<dyn LogControl>,
 }
 
 /// Caps the number of partitions that is charged to a quota. A larger request is rejected anyway, and a mistyped number

@@ -28,15 +28,15 @@ mod testing;
 mod txn;
 
 pub use admin::is_throttled_after_mutations;
-pub use context::{
-    Client, Context, NodeInfo, ProducerIdBlock, RefusedOperations, RequestHeader, advertised_endpoints,
-};
+pub use context::{Client, Context, ProducerIdBlock, RefusedOperations, RequestHeader, advertised_endpoints};
 pub use fetch_session::FetchSessions;
 pub use group::k10_find_coordinator::create_group_topic;
 pub use k36_sasl_authenticate::plan_bare_message;
 pub use plan::{FetchContinuation, FetchPlan, Plan, PlanContinuation, Response};
 pub use registry::{API_TABLE, Api, Urgency, api_name, is_served, plan, urgency};
-pub use share::{Fetched, ShareFetchPlan, ShareFetched};
+pub use ringlog_cluster::NodeInfo;
+pub use ringlog_share::call::ShareFetched;
+pub use share::ShareFetchPlan;
 pub use steps::ResponseRoom;
 
 use ringlog_base::{ErrorCode, PartitionIndex, TopicId, TopicPartition};

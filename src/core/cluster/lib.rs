@@ -12,6 +12,7 @@ mod entry;
 mod maintenance;
 mod mirror;
 mod names;
+mod node_info;
 mod placement;
 mod readiness;
 mod record;
@@ -38,6 +39,7 @@ pub use mirror::{
     SourceLogin, SourceTopic, is_followed_setting,
 };
 pub use names::{check_topic_name, is_internal_topic};
+pub use node_info::NodeInfo;
 pub use placement::{assignment_error, owner_shard};
 pub use record::MetadataRecord;
 pub use sessions::{FenceReason, Heartbeat, HeartbeatReply, SessionRules, Sessions, StuckFetch, Symptoms};

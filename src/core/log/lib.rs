@@ -11,6 +11,7 @@ pub mod layout;
 pub mod plan;
 pub mod producers;
 pub mod retention;
+pub mod rope;
 pub mod scan;
 pub mod scheduler;
 pub mod segment;

@@ -1,7 +1,7 @@
 //! Calls about share groups: those that clients' requests make, and those between coordinators and partition leaders.
 
 use crate::acknowledgement::Acknowledgements;
-use crate::{MemberKey, Refusal, SessionRequest, ShareSettings};
+use crate::{Acquired, MemberKey, Refusal, SessionRequest, ShareSettings};
 use bytes::Bytes;
 use ringlog_base::memory::Holder;
 use ringlog_base::{Call, ErrorCode, LeaderEpoch, Offset, TopicId, TopicPartition};
@@ -12,6 +12,17 @@ use ringlog_wire::generated::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatRes
 
 /// The `end` of a share partition whose start `share.auto.offset.reset` still has to decide.
 pub const NOT_STARTED: Offset = -1;
+
+/// What a fetch got from one partition.
+#[derive(Debug, Default)]
+pub struct Fetched {
+    pub acquired: Vec<Acquired>,
+    /// The batches that have the acquired records.
+    pub records: Vec<Bytes>,
+}
+
+/// The result of a fetch: the partitions that have records or an error.
+pub type ShareFetched = Vec<(TopicPartition, Result<Fetched, Refusal>)>;
 
 /// An offset in a coordinator's log, which orders the lives of a state.
 ///

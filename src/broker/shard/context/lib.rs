@@ -8,13 +8,11 @@ pub mod message;
 pub mod node;
 pub mod operation;
 pub mod outbox;
+pub mod profile;
 pub mod rate_budget;
 pub mod rounds;
-mod setup;
 pub mod tasks;
 pub mod view;
-
-pub use setup::ShardSetup;
 
 use ringlog_base::ShardId;
 

@@ -7,9 +7,9 @@ use ringlog_base::{
     ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicPartition, TransactionGuard,
 };
 use ringlog_log::producers::ProducerInfo;
+use ringlog_log::rope::Batches;
 use ringlog_mirror::{Batch, LocalLog};
 use ringlog_share::{BatchSpan, LogBounds, LogEpochs};
-use ringlog_storage::{Batches, LogConf};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -87,11 +87,12 @@ pub struct ShareRead {
     pub unread_batch_bytes: usize,
 }
 
-/// A log's offsets and size, and its settings, which include the retention limits.
+/// A log's offsets and size, and its retention limits.
 pub struct LogUsage {
     pub bounds: LogBounds,
     pub bytes: u64,
-    pub conf: LogConf,
+    pub retention_ms: Option<i64>,
+    pub retention_bytes: Option<u64>,
 }
 
 /// Access to the partitions that share groups consume.
@@ -103,7 +104,7 @@ pub trait ShareLog {
     /// The epochs and the end of a log. `None` unless this broker leads it in this epoch.
     fn epochs(&self, key: TopicPartition, epoch: LeaderEpoch) -> Option<LogEpochs>;
 
-    /// The offsets, size and settings of a log. `None` unless this broker is the partition's active leader.
+    /// The offsets, size and retention limits of a log. `None` unless this broker is the partition's active leader.
     fn usage(&self, key: TopicPartition) -> Option<LogUsage>;
 
     /// If a read from an offset would wait for the object store, returns that wait.

@@ -24,14 +24,6 @@ impl BufferedMesh {
         BufferedMesh { mesh, overflow: RefCell::default(), full: Notify::default(), room: Notify::default() }
     }
 
-    pub fn shard_id(&self) -> ShardId {
-        self.mesh.shard_id()
-    }
-
-    pub fn shards(&self) -> u16 {
-        self.mesh.shards()
-    }
-
     pub async fn receive(&self, inbox: &mut Vec<ShardMessage>) {
         self.mesh.receive(inbox).await;
     }

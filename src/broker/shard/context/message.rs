@@ -25,13 +25,13 @@ use ringlog_security::quota::Limit;
 use ringlog_security::sasl::Revocation;
 use ringlog_share::call::{Refresh, ShareOp, ShareOpReply, ShareReply, ShareRequest, StoreCall};
 use ringlog_share::{Acquired, MemberKey};
-use ringlog_storage::Replayed;
 use ringlog_tier::packing::Lifetime;
 use ringlog_txn::call::{TxnOp, TxnReply, VerifyOp};
 use ringlog_wire::Str;
 use ringlog_wire::generated::{
     AlterMirrorRequest, AlterMirrorResponse, DescribeMirrorsRequest, DescribeMirrorsResponse,
 };
+use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -119,7 +119,8 @@ pub enum ToPartitions {
     },
     /// How far each log was durable, according to the journals. This message arrives before the first `ApplyMetadata`,
     /// which opens the logs.
-    JournalsReplayed(Box<Replayed>),
+    /// The content is the storage engine's `Replayed`. Naming the type would make all parts depend on the engine.
+    JournalsReplayed(Box<dyn Any + Send>),
     /// The metadata has changed. Open, assign and remove replicas accordingly, and answer when that is done.
     ApplyMetadata {
         from: Origin,

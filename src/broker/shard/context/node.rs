@@ -2,30 +2,21 @@
 //! parts, shards and nodes.
 
 use super::FIRST_SHARD;
-use super::ShardSetup;
-use super::mesh::BufferedMesh;
-use super::message::ShardMessage;
 use super::outbox::{Messages, Outbox};
 use super::tasks::PendingAnswers;
 use super::view::MetadataView;
 
 use futures_lite::future::or;
-use ringlog_api::NodeInfo;
-use ringlog_base::memory::{Pool, PoolKind};
+use ringlog_base::memory::{Pool, PoolKind, Pools};
 use ringlog_base::notify::Notify;
 use ringlog_base::{BrokerEpoch, NodeId, Now, ShardId, TopicPartition};
-use ringlog_cluster::{ClusterState, HistoryId, VersionRange};
+use ringlog_cluster::{ClusterState, NodeInfo};
 use ringlog_conf::{BrokerConf, EffectiveConf};
 use ringlog_io::World;
 use ringlog_metrics::incidents::{Incident, IncidentKey, IncidentKind, Incidents, Pause};
-use ringlog_metrics::{LogLimiter, NodeMetrics, RequestHistograms, RuntimeMetrics, ShardMetrics};
-use ringlog_peer::NodeProfile;
-use ringlog_security::peers::PeerSecrets;
-use ringlog_security::sasl::TokenVerifier;
-use ringlog_storage::{Reserve, SharedDisk};
+use ringlog_metrics::{LogLimiter, ShardMetrics};
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,48 +45,49 @@ pub enum ShardStage {
     Closed,
 }
 
-/// The context of one shard.
-pub struct NodeContext {
-    setup: ShardSetup,
-    view: Rc<MetadataView>,
-    reserve: Rc<Reserve>,
+/// The contents of a `NodeContext` that are known when the shard is created.
+pub struct NodeSetup {
+    pub world: World,
+    pub conf: Rc<BrokerConf>,
+    pub node: NodeInfo,
+    pub cluster_id: String,
+    pub clean_epoch: Option<BrokerEpoch>,
+    pub shard_id: ShardId,
+    pub shards: u16,
+    pub pools: Pools,
+    pub metrics: Arc<ShardMetrics>,
+}
 
-    mesh: BufferedMesh,
+/// The context of one shard. A dependency of only one or two parts belongs in their constructors instead.
+pub struct NodeContext {
+    setup: NodeSetup,
+    view: Rc<MetadataView>,
     router: OnceCell<Weak<dyn Route>>,
     /// Empty buffers for outboxes.
     buffers: RefCell<Vec<Messages>>,
     pending_answers: PendingAnswers,
     /// The epoch under which this process is registered.
     broker_epoch: Cell<Option<BrokerEpoch>>,
-    /// The history ID of this node's metadata. A shard receives the ID before the metadata.
-    history: Cell<Option<HistoryId>>,
     /// Limits log lines that clients can cause, by kind.
     logged: RefCell<BTreeMap<&'static str, LogLimiter>>,
     incidents: RefCell<Incidents>,
     stage: Cell<ShardStage>,
-    /// Shards whose clients send no more requests.
-    drained: RefCell<BTreeSet<ShardId>>,
-    /// Notified when `stage` or `drained` change.
+    /// Notified when `stage` changes.
     lifecycle: Notify,
 }
 
 impl NodeContext {
-    pub fn new(setup: ShardSetup, view: Rc<MetadataView>) -> Rc<Self> {
+    pub fn new(setup: NodeSetup, view: Rc<MetadataView>) -> Rc<Self> {
         Rc::new(NodeContext {
-            mesh: BufferedMesh::new(setup.mesh.clone()),
-
-            reserve: Reserve::new(setup.world.clone(), &setup.data_dir, setup.conf.journal_bytes),
             setup,
             view,
             router: OnceCell::new(),
             buffers: RefCell::default(),
             pending_answers: PendingAnswers::default(),
             broker_epoch: Cell::default(),
-            history: Cell::default(),
             logged: RefCell::default(),
             incidents: RefCell::default(),
             stage: Cell::default(),
-            drained: RefCell::default(),
             lifecycle: Notify::default(),
         })
     }
@@ -135,15 +127,7 @@ impl NodeContext {
         }
     }
 
-    pub fn mesh(&self) -> &BufferedMesh {
-        &self.mesh
-    }
-
-    pub fn send(&self, to: ShardId, message: ShardMessage) {
-        self.mesh.send(to, message);
-    }
-
-    pub fn pending_answers(&self) -> &PendingAnswers {
+    pub(crate) fn pending_answers(&self) -> &PendingAnswers {
         &self.pending_answers
     }
 
@@ -155,23 +139,9 @@ impl NodeContext {
         &self.setup.conf
     }
 
-    /// The secrets by which the nodes of the cluster recognise each other, if they have any.
-    pub fn peer_secrets(&self) -> Option<&PeerSecrets> {
-        self.setup.peer_secrets.as_deref()
-    }
-
-    /// Verifies the bearer tokens of a listener's clients; `None` if the listener doesn't accept any.
-    pub fn token_verifier(&self, listener: &str) -> Option<Arc<TokenVerifier>> {
-        self.setup.token_verifiers.get(listener).map(|verifier| verifier.load_full())
-    }
-
     /// What this broker reports to clients about itself.
     pub fn info(&self) -> &NodeInfo {
         &self.setup.node
-    }
-
-    pub fn data_dir(&self) -> &Path {
-        &self.setup.data_dir
     }
 
     pub fn cluster_id(&self) -> &str {
@@ -188,44 +158,12 @@ impl NodeContext {
         &self.view
     }
 
-    /// The voters of the metadata quorum. The metadata may lack them, and the configuration counts in that case.
-    pub fn voters(&self) -> Vec<NodeId> {
-        match self.view.read().voters() {
-            [] => self.conf().cluster.voters.iter().map(|voter| voter.id).collect(),
-            voters => voters.iter().map(|voter| voter.id).collect(),
-        }
-    }
-
-    /// The disk space that is reserved for operations which free space.
-    pub fn reserve(&self) -> &Rc<Reserve> {
-        &self.reserve
-    }
-
-    /// What the shards know about each other's use of the disk.
-    pub fn disk(&self) -> &SharedDisk {
-        &self.setup.disk
-    }
-
     pub fn pool(&self, kind: PoolKind) -> &Arc<Pool> {
         self.setup.pools.of(kind)
     }
 
-    pub fn runtime_metrics(&self) -> &RuntimeMetrics {
-        &self.setup.tables.runtime
-    }
-
     pub fn metrics(&self) -> &Arc<ShardMetrics> {
-        &self.setup.tables.shard
-    }
-
-    /// Metrics of the whole node.
-    pub fn node_metrics(&self) -> &NodeMetrics {
-        &self.setup.tables.node
-    }
-
-    /// How long the stages of requests take.
-    pub fn stages(&self) -> &RequestHistograms {
-        &self.setup.tables.stages
+        &self.setup.metrics
     }
 
     pub fn id(&self) -> NodeId {
@@ -242,23 +180,6 @@ impl NodeContext {
         self.broker_epoch.set(Some(epoch));
     }
 
-    pub fn history(&self) -> Option<HistoryId> {
-        self.history.get()
-    }
-
-    pub fn set_history(&self, history: HistoryId) {
-        self.history.set(Some(history));
-    }
-
-    /// The profile that this node sends to other nodes in the connection handshake.
-    pub fn profile(&self) -> NodeProfile {
-        NodeProfile {
-            versions: VersionRange::THIS_BUILD,
-            history: self.history(),
-            has_share_coordinator: true,
-        }
-    }
-
     /// The settings of this broker that are in effect.
     pub fn settings<'a>(&'a self, cluster: &'a ClusterState) -> EffectiveConf<'a> {
         EffectiveConf {
@@ -269,7 +190,7 @@ impl NodeContext {
     }
 
     pub fn shard_id(&self) -> ShardId {
-        self.mesh.shard_id()
+        self.setup.shard_id
     }
 
     pub fn is_first(&self) -> bool {
@@ -277,7 +198,7 @@ impl NodeContext {
     }
 
     pub fn shards(&self) -> u16 {
-        self.mesh.shards()
+        self.setup.shards
     }
 
     pub fn every_shard(&self) -> impl Iterator<Item = ShardId> + use<> {
@@ -333,13 +254,6 @@ impl NodeContext {
         self.lifecycle.until(|| self.has_started()).await;
     }
 
-    /// Accepts clients, unless the broker is being stopped already.
-    pub fn begin_serving(&self) {
-        if self.stage.get() == ShardStage::Starting {
-            self.set_stage(ShardStage::Serving);
-        }
-    }
-
     /// Whether every shard has recovered.
     pub fn has_started(&self) -> bool {
         self.stage.get() >= ShardStage::Serving
@@ -354,15 +268,5 @@ impl NodeContext {
         assert!(self.stage.get() <= stage, "a shard doesn't return to an earlier stage");
         self.stage.set(stage);
         self.lifecycle.notify();
-    }
-
-    pub fn note_drained(&self, shard: ShardId) {
-        self.drained.borrow_mut().insert(shard);
-        self.lifecycle.notify();
-    }
-
-    /// Waits until the clients of all shards send no more requests.
-    pub async fn all_drained(&self) {
-        self.lifecycle.until(|| self.drained.borrow().len() == usize::from(self.shards())).await;
     }
 }

@@ -2,6 +2,7 @@
 
 use ringlog_base::{NodeId, PartitionIndex, TopicPartition};
 use ringlog_cluster::{ClusterState, Withdrawal};
+use ringlog_conf::BrokerConf;
 use ringlog_group::{OFFSETS_TOPIC, partition_of};
 use std::cell::{Cell, Ref, RefCell};
 use std::rc::Rc;
@@ -30,6 +31,14 @@ impl MetadataView {
 
     pub fn controller(&self) -> Option<NodeId> {
         self.controller.get()
+    }
+
+    /// The voters of the metadata quorum. The metadata may lack them, and the configuration counts in that case.
+    pub fn voters(&self, conf: &BrokerConf) -> Vec<NodeId> {
+        match self.read().voters() {
+            [] => conf.cluster.voters.iter().map(|voter| voter.id).collect(),
+            voters => voters.iter().map(|voter| voter.id).collect(),
+        }
     }
 
     pub fn replicas_applied(&self) -> u64 {

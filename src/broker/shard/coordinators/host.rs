@@ -12,7 +12,6 @@ use ringlog_shard_context::message::{Calls, ShardMessage};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::operation::{Caller, CallingPart};
 use ringlog_shard_context::outbox::Outbox;
-use ringlog_storage::RETRY_PAUSE;
 use ringlog_wire::batch::{BatchMeta, records};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -25,6 +24,9 @@ const TIMER_SLACK: Duration = Duration::from_millis(1);
 
 /// Pause before a log that couldn't be read is read again.
 const LOAD_RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Time between two attempts to fire the timers of a coordinator whose log accepts no records.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The interface of a hosted coordinator. The coordinators of groups, transactions and share states implement it.
 pub(super) trait CoordinatorMachine: Sized + 'static {

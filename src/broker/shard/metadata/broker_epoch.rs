@@ -17,14 +17,15 @@ use ringlog_io::IoError;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_shard_context::log_format::PartitionList;
 use ringlog_shard_context::node::NodeContext;
+use std::path::Path;
 
 /// The name of the epoch file in the data directory. Its single block contains two copies of the epoch and its bitwise
 /// complement, to detect and survive damage.
 const FILE: &str = "broker.epoch";
 
 /// How the last process has left the data directory. That depends on the `durability` of that process, not of this one.
-pub(super) async fn last(node: &NodeContext) -> Option<LastRun> {
-    let (stored, clean) = (read(node).await, node.clean_epoch().map(LastRun::Complete));
+pub(super) async fn last(node: &NodeContext, dir: &Path) -> Option<LastRun> {
+    let (stored, clean) = (read(node, dir).await, node.clean_epoch().map(LastRun::Complete));
     // Of equal epochs, the clean shutdown counts.
     stored.into_iter().chain(clean).max_by_key(|run| run.epoch())
 }
@@ -51,14 +52,14 @@ pub(super) fn report_crash(node: &NodeContext) {
 
 /// Stores the epoch under which this broker has registered. This must be complete before its first heartbeat, because
 /// after that records may depend on it.
-pub(super) async fn write(node: &NodeContext, epoch: BrokerEpoch) -> Result<(), IoError> {
+pub(super) async fn write(node: &NodeContext, dir: &Path, epoch: BrokerEpoch) -> Result<(), IoError> {
     let run = match node.conf().durability {
         DurabilityLevel::Durable => LastRun::Complete(epoch),
         DurabilityLevel::Replicated => LastRun::Crashed(epoch),
     };
     // A standalone node needs the file only to report a crash.
     let is_needed = node.conf().cluster.has_peers() || run == LastRun::Crashed(epoch);
-    let (files, path) = (node.world().files(), node.data_dir().join(FILE));
+    let (files, path) = (node.world().files(), dir.join(FILE));
     let file = match files.open(&path).await {
         Err(IoError::NotFound(_)) if !is_needed => return Ok(()),
         Err(IoError::NotFound(_)) => files.create(&path).await?,
@@ -69,11 +70,11 @@ pub(super) async fn write(node: &NodeContext, epoch: BrokerEpoch) -> Result<(), 
     block.bytes_mut()[..32].copy_from_slice(&encode(run));
     file.write(0, &block.seal(BLOCK_BYTES)).await?;
     file.sync().await?;
-    files.sync_dir(node.data_dir()).await
+    files.sync_dir(dir).await
 }
 
-async fn read(node: &NodeContext) -> Option<LastRun> {
-    let file = node.world().files().open(&node.data_dir().join(FILE)).await.ok()?;
+async fn read(node: &NodeContext, dir: &Path) -> Option<LastRun> {
+    let file = node.world().files().open(&dir.join(FILE)).await.ok()?;
     decode(&file.read(0, BLOCK_BYTES).await.ok()?)
 }
 

@@ -130,7 +130,7 @@ impl Metadata {
         node.ready().await;
         while !node.is_draining() {
             node.world().sleep(node.conf().cluster.session_timeout / TICKS_PER_SESSION).await;
-            let voters = node.voters();
+            let voters = node.view().voters(node.conf());
             let mut others = BTreeSet::from_iter(voters.iter().copied());
             others.extend(node.view().read().brokers().filter(|(_, it)| it.is_active()).map(|(id, _)| id));
             others.remove(&node.id());

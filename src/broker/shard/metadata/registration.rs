@@ -4,7 +4,7 @@
 use super::health::Health;
 use super::quorum::MetadataQuorum;
 use super::shutdown::Shutdown;
-use super::{broker_epoch, random_id};
+use super::{MetadataDir, broker_epoch, random_id};
 use futures_lite::future::or;
 use ringlog_base::notify::OneShot;
 use ringlog_base::{BrokerEpoch, ErrorCode};
@@ -35,6 +35,7 @@ pub(super) struct BrokerLifecycle {
     quorum: Rc<MetadataQuorum>,
     health: Rc<Health>,
     shutdown: Rc<Shutdown>,
+    dir: MetadataDir,
     /// Why the active controller doesn't register this broker.
     rejection: RefCell<Option<String>>,
     /// The `Heartbeat::sequence` of the last heartbeat that was sent, and of the last one that was answered.
@@ -51,12 +52,14 @@ impl BrokerLifecycle {
         quorum: Rc<MetadataQuorum>,
         health: Rc<Health>,
         shutdown: Rc<Shutdown>,
+        dir: MetadataDir,
     ) -> Rc<Self> {
         Rc::new(BrokerLifecycle {
             node,
             quorum,
             health,
             shutdown,
+            dir,
             rejection: RefCell::default(),
             sent: Cell::new(0),
             answered: Cell::new(0),
@@ -75,7 +78,8 @@ impl BrokerLifecycle {
             return self.install_now();
         }
         let incarnation = random_id(&self.node);
-        let has_crashed = matches!(broker_epoch::last(&self.node).await, Some(LastRun::Crashed(_)));
+        let has_crashed =
+            matches!(broker_epoch::last(&self.node, &self.dir.path).await, Some(LastRun::Crashed(_)));
         let mut epoch = self.register(incarnation, None).await;
         if self.quorum.has_given_up() {
             return;
@@ -143,12 +147,12 @@ impl BrokerLifecycle {
                 peer: info.peer.clone(),
                 rack: info.rack.clone(),
                 shards: self.node.shards(),
-                last_run: broker_epoch::last(&self.node).await,
+                last_run: broker_epoch::last(&self.node, &self.dir.path).await,
             };
             let outcome = self.node.command(vec![Command::RegisterBroker(registration)]).await.pop();
             let rejection = match outcome {
                 Some(CommandOutcome::Registered { epoch }) => {
-                    match broker_epoch::write(&self.node, epoch).await {
+                    match broker_epoch::write(&self.node, &self.dir.path, epoch).await {
                         Ok(()) => {
                             self.rejection.replace(None);
                             self.tell_every_shard(|| ShardMessage::Registered(epoch));
@@ -156,7 +160,7 @@ impl BrokerLifecycle {
                         }
                         Err(error) => {
                             if error.is_shortage() {
-                                self.node.reserve().wait_for_room("the broker's epoch", &error).await;
+                                self.dir.reserve.wait_for_room("the broker's epoch", &error).await;
                             }
                             Some(CommandError::new(ErrorCode::KafkaStorageError, error.to_string()))
                         }

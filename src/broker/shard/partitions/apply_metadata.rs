@@ -24,6 +24,7 @@ use ringlog_shard_replicas::tier::TierConf;
 use ringlog_storage::{LogConf, LogOpening, OpenError, OpenRequest, OpenedLog};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
+use std::path::Path;
 use std::rc::Rc;
 
 /// Maximum number of logs that are opened concurrently.
@@ -39,9 +40,15 @@ pub(super) struct MetadataApplier {
 }
 
 impl MetadataApplier {
-    pub(super) fn new(replicas: &Rc<Replicas>, damage: Rc<Damage>, shortage: Rc<Shortage>) -> Rc<Self> {
+    pub(super) fn new(
+        replicas: &Rc<Replicas>,
+        damage: Rc<Damage>,
+        shortage: Rc<Shortage>,
+        data_dir: &Path,
+    ) -> Rc<Self> {
         let (node, replicas) = (replicas.node().clone(), replicas.clone());
-        Rc::new(MetadataApplier { created: CreatedLogs::new(node.clone()), node, replicas, damage, shortage })
+        let created = CreatedLogs::new(node.clone(), data_dir.to_owned());
+        Rc::new(MetadataApplier { created, node, replicas, damage, shortage })
     }
 
     /// Applies a change of the metadata to all replicas that it concerns, and answers when that is done.

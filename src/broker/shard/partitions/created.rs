@@ -64,27 +64,24 @@ impl FoundMarks {
 /// The marks of this shard. Only the task that applies the metadata uses them, so calls never overlap.
 pub(super) struct CreatedLogs {
     node: Rc<NodeContext>,
+    data_dir: PathBuf,
     /// `None` before `begin`, and after a mark couldn't be written.
     marks: RefCell<Option<Marks>>,
 }
 
 impl CreatedLogs {
-    pub(super) fn new(node: Rc<NodeContext>) -> Self {
-        CreatedLogs { node, marks: RefCell::default() }
+    pub(super) fn new(node: Rc<NodeContext>, data_dir: PathBuf) -> Self {
+        CreatedLogs { node, data_dir, marks: RefCell::default() }
     }
 
     /// The number of shards is in the name, because it decides which partitions a shard has.
     fn dir(&self) -> PathBuf {
-        self.node.data_dir().join(FOLDER).join(format!(
-            "{}-of-{}",
-            self.node.shard_id().0,
-            self.node.shards()
-        ))
+        self.data_dir.join(FOLDER).join(format!("{}-of-{}", self.node.shard_id().0, self.node.shards()))
     }
 
     /// The folders that may have marks of this shard's logs, each with its shard and the number of shards.
     async fn folders(&self) -> Result<Vec<(PathBuf, (ShardId, u16))>, IoError> {
-        let (parent, own) = (self.node.data_dir().join(FOLDER), (self.node.shard_id(), self.node.shards()));
+        let (parent, own) = (self.data_dir.join(FOLDER), (self.node.shard_id(), self.node.shards()));
         let parse = |name: String| {
             let (shard, shards) = name.split_once("-of-")?;
             let owner = (ShardId(shard.parse().ok()?), shards.parse().ok().filter(|shards| *shards > 0)?);
@@ -121,7 +118,7 @@ impl CreatedLogs {
 
     async fn write_all(&self, wanted: &[String]) -> Result<(), IoError> {
         let (files, dir) = (self.node.world().files(), self.dir());
-        let parent = self.node.data_dir().join(FOLDER);
+        let parent = self.data_dir.join(FOLDER);
         files.create_dir(&dir).await?;
         let mut others: BTreeSet<String> = files.list(&dir).await?.into_iter().collect();
         for name in wanted {
@@ -134,7 +131,7 @@ impl CreatedLogs {
         // missing log is merely reported as lost.
         if !others.remove(COMPLETE) {
             files.create(&dir.join(COMPLETE)).await?;
-            for dir in [&dir, &parent, self.node.data_dir()] {
+            for dir in [&dir, &parent, &self.data_dir] {
                 files.sync_dir(dir).await?;
             }
         }

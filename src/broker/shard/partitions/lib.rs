@@ -51,6 +51,7 @@ use damage::Damage;
 use produce::Appends;
 use reader::Reader;
 use reads::{ReadRound, Reads};
+use ringlog_metrics::NodeMetrics;
 use ringlog_shard_context::log_access::{CoordinatorLog, MirrorLog, ShareLog};
 use ringlog_shard_context::message::ToPartitions;
 use ringlog_shard_context::node::NodeContext;
@@ -59,7 +60,9 @@ use ringlog_shard_replicas::remote::RemoteLog;
 use ringlog_shard_replicas::{Replicas, roles};
 use ringlog_storage::LogStore;
 use shortage::Shortage;
+use std::path::Path;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval of `tick_task`.
@@ -76,16 +79,33 @@ pub struct Partitions {
     damage: Rc<Damage>,
     shortage: Rc<Shortage>,
     applier: Rc<MetadataApplier>,
+    node_metrics: Arc<NodeMetrics>,
 }
 
 impl Partitions {
-    pub fn new(replicas: Rc<Replicas>, remote: Rc<dyn RemoteLog>) -> Rc<Self> {
+    pub fn new(
+        replicas: Rc<Replicas>,
+        remote: Rc<dyn RemoteLog>,
+        data_dir: &Path,
+        node_metrics: Arc<NodeMetrics>,
+    ) -> Rc<Self> {
         let (node, reader) = (replicas.node().clone(), Reader::new(&replicas, remote.clone()));
         let (appends, reads) = (Appends::new(&replicas), Reads::new(&replicas, reader.clone()));
         let (damage, shortage) = (Damage::new(&replicas), Shortage::new(&replicas));
         let calls = PartitionCalls::new(&replicas, appends.clone(), remote);
-        let applier = MetadataApplier::new(&replicas, damage.clone(), shortage.clone());
-        Rc::new(Partitions { node, replicas, calls, appends, reader, reads, damage, shortage, applier })
+        let applier = MetadataApplier::new(&replicas, damage.clone(), shortage.clone(), data_dir);
+        Rc::new(Partitions {
+            node,
+            replicas,
+            calls,
+            appends,
+            reader,
+            reads,
+            damage,
+            shortage,
+            applier,
+            node_metrics,
+        })
     }
 
     /// Starts the background tasks.
@@ -137,7 +157,7 @@ impl Partitions {
             ToPartitions::Verified { batches, version, reply } => {
                 self.appends.release_batches(&batches, version, &reply, out);
             }
-            ToPartitions::JournalsReplayed(replayed) => self.store().note_replayed(*replayed),
+            ToPartitions::JournalsReplayed(replayed) => self.note_replayed(replayed),
             ToPartitions::ApplyMetadata { from, scope } => {
                 world.spawn(self.applier.clone().apply(from, scope))
             }
@@ -165,7 +185,7 @@ impl Partitions {
             self.appends.recount_producers();
             reports::update_metrics(&self.replicas);
             self.damage.update_metrics();
-            node_metrics::update(&self.node);
+            node_metrics::update(&self.node, &self.node_metrics);
         }
     }
 }

@@ -1,15 +1,15 @@
 //! Metrics of the whole node: its disk, and the cluster as the active controller sees it.
 
 use ringlog_cluster::ClusterState;
-use ringlog_metrics::ClusterCounts;
+use ringlog_metrics::{ClusterCounts, NodeMetrics};
 use ringlog_shard_context::node::NodeContext;
 
 /// Updates the node's metrics. Only the first shard does so, because all shards share these metrics.
-pub(super) fn update(node: &NodeContext) {
+pub(super) fn update(node: &NodeContext, metrics: &NodeMetrics) {
     if !node.is_first() {
         return;
     }
-    let (metrics, controller) = (node.node_metrics(), node.view().controller());
+    let controller = node.view().controller();
     metrics.controller_id.set_signed(controller.map_or(-1, |controller| controller.0.into()));
     let (total, free) = node.info().space.get();
     metrics.disk_size_bytes.set_signed(total.max(0));

@@ -67,12 +67,12 @@ impl ShareLog for ShareLogs {
     fn usage(&self, key: TopicPartition) -> Option<LogUsage> {
         let (_, bounds) = self.watch(key)?;
         let log = self.replicas.reader(key);
-        let mut usage = LogUsage { bounds, bytes: log.size_bytes(), conf: log.conf().clone() };
+        let (retention_ms, retention_bytes) = (log.conf().retention_ms, log.conf().retention_bytes);
+        let mut usage = LogUsage { bounds, bytes: log.size_bytes(), retention_ms, retention_bytes };
         if let (Some(total), remote_bytes) =
             self.replicas.with(key, |it| (it.tier().conf, it.tier().head().map_or(0, |it| it.all.bytes)))?
         {
-            (usage.conf.retention_ms, usage.conf.retention_bytes) =
-                (total.retention_ms, total.retention_bytes);
+            (usage.retention_ms, usage.retention_bytes) = (total.retention_ms, total.retention_bytes);
             usage.bytes = usage.bytes.max(remote_bytes);
         }
         Some(usage)

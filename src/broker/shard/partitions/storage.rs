@@ -11,16 +11,19 @@ use ringlog_shard_context::message::{ToCoordinators, ToMetadata, ToPartitions, T
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_replicas::Replicas;
 use ringlog_storage::{
-    Demand, FlushTimes, LogContents, LogOwner, LogStore, StorageError, StoreConf, StoreEvent, StoreSetup,
+    Demand, FlushTimes, LogContents, LogOwner, LogStore, Replayed, Reserve, SharedDisk, StorageError,
+    StoreConf, StoreEvent, StoreSetup,
 };
+use std::any::Any;
 use std::cell::Ref;
+use std::path::Path;
 use std::rc::Rc;
 
 /// Creates the engine of a shard.
-pub fn new_store(node: &NodeContext) -> LogStore {
+pub fn new_store(node: &NodeContext, data_dir: &Path, reserve: Rc<Reserve>, disk: SharedDisk) -> LogStore {
     let broker = node.conf();
     let conf = StoreConf {
-        dir: node.data_dir().join("log"),
+        dir: data_dir.join("log"),
         shard: node.shard_id(),
         shards: node.shards(),
         was_clean: node.clean_epoch().is_some(),
@@ -36,8 +39,8 @@ pub fn new_store(node: &NodeContext) -> LogStore {
         scrub_bytes_per_second: broker.log.scrub_bytes_per_second,
         work_memory: node.pool(PoolKind::Work).clone(),
     };
-    let (world, metrics, reserve) = (node.world().clone(), node.metrics().clone(), node.reserve().clone());
-    LogStore::new(StoreSetup { world, conf, metrics, reserve, disk: node.disk().clone() })
+    let (world, metrics) = (node.world().clone(), node.metrics().clone());
+    LogStore::new(StoreSetup { world, conf, metrics, reserve, disk })
 }
 
 impl LogOwner for Partitions {
@@ -109,10 +112,14 @@ impl Partitions {
     pub async fn replay_journals(&self) -> Result<(), StorageError> {
         let (replayed, mut out) = (self.store().replay_journals().await?, self.node.outbox());
         for (shard, replayed) in self.node.every_shard().zip(replayed) {
-            out.send(shard, ToPartitions::JournalsReplayed(Box::new(replayed)));
+            out.send(shard, ToPartitions::JournalsReplayed(Box::<Replayed>::new(replayed)));
         }
         self.node.route(out);
         Ok(())
+    }
+
+    pub(super) fn note_replayed(&self, replayed: Box<dyn Any>) {
+        self.store().note_replayed(*replayed.downcast::<Replayed>().expect("`replay_journals` has sent it"));
     }
 }
 

@@ -372,7 +372,7 @@ impl Peers {
         writer: &mut dyn FrameWriter,
     ) -> Result<(), ConnectError> {
         let (cluster_id, from) = (self.node.cluster_id().into(), self.node.id());
-        let (profile, started_ms) = (self.node.profile(), self.started_ms);
+        let (profile, started_ms) = (self.profile.get(), self.started_ms);
         let hello = Hello { cluster_id, from, to, credentials: HelloCredentials::None, profile, started_ms };
         let (mut caller, mut hello) =
             Caller::begin(self.authentication(), hello, || self.node.world().secret());
@@ -383,7 +383,7 @@ impl Peers {
                 CallerStep::Connected => {
                     self.report_profile(to, profile);
                     return profile
-                        .conflict(self.node.history())
+                        .conflict(self.profile.history())
                         .map_or(Ok(()), |why| Err(ConnectError::Refused(why)));
                 }
                 CallerStep::Failed(why) => return Err(ConnectError::Refused(why)),

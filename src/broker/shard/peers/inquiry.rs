@@ -57,7 +57,7 @@ impl Peers {
             // A fenced broker may know why it is fenced, and a voter that isn't a broker has conditions too.
             let (view, asks_all) = (self.node.view().read(), *query == Query::Conditions);
             others.extend(view.brokers().filter(|(_, broker)| asks_all || !broker.fenced).map(|(id, _)| id));
-            others.extend(self.node.voters().into_iter().filter(|_| asks_all));
+            others.extend(self.node.view().voters(self.node.conf()).into_iter().filter(|_| asks_all));
         }
         others.remove(&self.node.id());
         let request = PeerRequest::OperatorQuery(query.clone());

@@ -35,14 +35,17 @@ use ringlog_base::{NodeId, Origin};
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_peer::NodeProfile;
+use ringlog_security::peers::PeerSecrets;
 use ringlog_shard_context::FIRST_SHARD;
 use ringlog_shard_context::message::{PeerLane, TaskAnswer, ToMetadata, ToPeers};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
+use ringlog_shard_context::profile::OwnProfile;
 use round_trips::RoundTrips;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// Returns the address of a member of the metadata quorum, if it is known.
 type AddressOf = Rc<dyn Fn(NodeId) -> Option<String>>;
@@ -51,6 +54,8 @@ type AddressOf = Rc<dyn Fn(NodeId) -> Option<String>>;
 pub struct Peers {
     node: Rc<NodeContext>,
     member_address: AddressOf,
+    profile: Rc<OwnProfile>,
+    secrets: Option<Arc<PeerSecrets>>,
     links: RefCell<BTreeMap<(NodeId, PeerLane), Rc<PeerLink>>>,
     inquiries: Inquiries,
     /// Tracks which nodes can't be reached. Only the first shard uses it.
@@ -68,13 +73,20 @@ pub struct Peers {
 }
 
 impl Peers {
-    pub fn new(node: Rc<NodeContext>, address_of: AddressOf) -> Rc<Self> {
+    pub fn new(
+        node: Rc<NodeContext>,
+        address_of: AddressOf,
+        profile: Rc<OwnProfile>,
+        secrets: Option<Arc<PeerSecrets>>,
+    ) -> Rc<Self> {
         Rc::new(Peers {
             started_ms: if node.is_first() { node.world().wall_ms() } else { 0 },
             callers: RefCell::default(),
             round_trips: RefCell::default(),
             node,
             member_address: address_of,
+            profile,
+            secrets,
             links: RefCell::default(),
             inquiries: Inquiries::default(),
             reachability: RefCell::default(),
@@ -124,7 +136,7 @@ impl Peers {
 
     fn authentication(&self) -> PeerAuthentication<'_> {
         let is_required = self.node.conf().cluster.peer_secret_required;
-        PeerAuthentication { secrets: self.node.peer_secrets(), is_required }
+        PeerAuthentication { secrets: self.secrets.as_deref(), is_required }
     }
 
     /// Sends the profile from another node's handshake to the first shard.

@@ -186,7 +186,7 @@ impl Peers {
             };
             let mut own = NodeProfile::UNNAMED;
             if objection.is_none() {
-                own = self.node.profile();
+                own = self.profile.get();
                 connection.profile.set(Some(hello.profile));
                 self.report_profile(hello.from, hello.profile);
             }
@@ -221,7 +221,7 @@ impl Peers {
             // This node may have learned its history ID after the `Hello`. If the IDs differ, the other node has to
             // repeat the handshake.
             if let Some(why) =
-                connection.profile.get().and_then(|profile| profile.conflict(self.node.history()))
+                connection.profile.get().and_then(|profile| profile.conflict(self.profile.history()))
             {
                 return Err(why);
             }

@@ -31,6 +31,8 @@ mod trace;
 mod turns;
 mod usage;
 
+pub use logins::TokenVerifiers;
+
 use connection::{Connection, Ticket};
 use fetch::{Fetches, Progress};
 use logins::Logins;
@@ -44,14 +46,16 @@ use ringlog_base::memory::PoolKind;
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_group::call::GroupOp;
 use ringlog_io::TimeSlice;
-use ringlog_metrics::{DisconnectReason, Stage};
+use ringlog_metrics::{DisconnectReason, RequestHistograms, Stage};
 use ringlog_replica::call::PartitionCall;
+use ringlog_shard_context::mesh::BufferedMesh;
 use ringlog_shard_context::message::{TaskAnswer, ToMirrors, ToRequests};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_storage::AppendRoom;
 use ringlog_wire::{DecodeError, Reader};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The API key of Produce.
@@ -65,6 +69,7 @@ const PLANNED_WITHOUT_PAUSE_BYTES_MAX: usize = 512 * 1024;
 pub struct Requests {
     node: Rc<NodeContext>,
     append_room: AppendRoom,
+    mesh: Rc<BufferedMesh>,
     memory: Rc<response_memory::Budget>,
     planner: planner::Planner,
     calls: calls::PendingCalls,
@@ -82,12 +87,19 @@ pub struct Requests {
 }
 
 impl Requests {
-    pub fn new(node: Rc<NodeContext>, append_room: AppendRoom) -> Rc<Self> {
+    pub fn new(
+        node: Rc<NodeContext>,
+        append_room: AppendRoom,
+        mesh: Rc<BufferedMesh>,
+        token_verifiers: TokenVerifiers,
+        stages: Arc<RequestHistograms>,
+    ) -> Rc<Self> {
         let response_bytes = node.conf().memory.response_bytes / usize::from(node.shards());
         let memory = response_memory::Budget::new(response_bytes, node.pool(PoolKind::LargeBatches).clone());
         let quotas = Quotas::new(node.clone());
         Rc::new(Requests {
             append_room,
+            mesh,
             memory,
             planner: planner::Planner::new(node.clone(), quotas.clone()),
             calls: Default::default(),
@@ -96,12 +108,12 @@ impl Requests {
             turns: Default::default(),
             holds: quota_holds::QuotaHolds::new(node.clone(), quotas.clone()),
             quotas,
-            logins: Logins::new(node.clone()),
+            logins: Logins::new(node.clone(), token_verifiers),
             sasl_connections: Default::default(),
             share_connections: Default::default(),
             usage: Default::default(),
             habits: Default::default(),
-            tracer: Default::default(),
+            tracer: trace::Tracer::new(stages),
             node,
         })
     }

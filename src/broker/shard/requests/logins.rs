@@ -3,6 +3,7 @@
 
 use super::authentication::Identity;
 use super::password_queue::PasswordQueue;
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_base::limits::USER_BYTES_MAX;
@@ -10,19 +11,25 @@ use ringlog_conf::{Listener, SecurityProtocol};
 use ringlog_peer::query::{OperatorProof, OperatorRefusal};
 use ringlog_security::acl::{AclOperation, Authorizer, CLUSTER_NAME, ResourceType};
 use ringlog_security::delegation::{IssuedTokens, TokenKeys};
-use ringlog_security::sasl::{HttpLogin, LoginContext, PasswordCheck, RecentLogins, SaslStep};
+use ringlog_security::sasl::{HttpLogin, LoginContext, PasswordCheck, RecentLogins, SaslStep, TokenVerifier};
 use ringlog_security::{Principal, SubjectRules};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::Str;
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// Maximum number of delegation tokens whose keys wait to be derived. The same thread checks passwords, so a long queue
 /// would block logins.
 const TOKEN_DERIVATIONS_MAX: usize = 50;
 
+/// The verifiers of clients' bearer tokens, by listener name. Each is replaced when its authorization server has new keys.
+pub type TokenVerifiers = BTreeMap<String, Arc<ArcSwap<TokenVerifier>>>;
+
 pub struct Logins {
     node: Rc<NodeContext>,
+    token_verifiers: TokenVerifiers,
     /// The rules that map certificates to principals, for each listener with certificate authentication.
     subject_rules: Vec<Option<Rc<SubjectRules>>>,
     /// `None` before the first login with a password.
@@ -46,10 +53,15 @@ fn shortened(principal: &Principal) -> &str {
 }
 
 impl Logins {
-    pub(super) fn new(node: Rc<NodeContext>) -> Self {
+    pub(super) fn new(node: Rc<NodeContext>, token_verifiers: TokenVerifiers) -> Self {
         let subject_rules = node.conf().net.listeners.iter().map(subject_rules).collect();
         let (recent, password_queue, token_derivations) = Default::default();
-        Logins { node, subject_rules, recent, password_queue, token_derivations }
+        Logins { node, token_verifiers, subject_rules, recent, password_queue, token_derivations }
+    }
+
+    /// `None` if the listener accepts no bearer tokens.
+    fn token_verifier(&self, listener: &str) -> Option<Arc<TokenVerifier>> {
+        self.token_verifiers.get(listener).map(|verifier| verifier.load_full())
     }
 
     /// The identity of a client that has just connected to the listener with this number.
@@ -61,7 +73,7 @@ impl Logins {
     /// Processes a client's SASL message.
     pub(super) fn take_message(&self, identity: &Identity, message: &[u8]) -> SaslStep {
         let world = self.node.world();
-        let tokens = self.node.token_verifier(&identity.client().listener);
+        let tokens = self.token_verifier(&identity.client().listener);
         let cluster = self.node.view().read();
         let secret = self.node.conf().delegation_tokens.secret.as_ref();
         let context = LoginContext {
@@ -187,7 +199,7 @@ impl Logins {
                 // The HTTP service passes on no password from a client that may not send one.
                 let accepts_passwords = settings.accepts_passwords || settings.accepts_local_passwords;
                 let users = accepts_passwords.then(|| cluster.users());
-                let tokens = self.node.token_verifier(&net.listeners[settings.listener].name);
+                let tokens = self.token_verifier(&net.listeners[settings.listener].name);
                 HttpLogin::read(header, users, tokens.as_deref(), self.node.world().wall_ms())
             }
         };

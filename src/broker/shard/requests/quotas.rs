@@ -199,7 +199,7 @@ impl Quotas {
         let uses: Arc<Vec<_>> = Arc::new(unreported.into_values().collect());
         let others = self.node.every_shard().filter(|shard| *shard != self.node.shard_id());
         for shard in others.filter(|_| !uses.is_empty()) {
-            self.node.send(shard, ToRequests::QuotaUse(uses.clone()).into());
+            self.node.with_outbox(|out| out.send(shard, ToRequests::QuotaUse(uses.clone())));
         }
     }
 

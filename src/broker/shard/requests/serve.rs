@@ -100,7 +100,7 @@ impl Receiver<'_> {
 
     fn conditions(&self) -> Conditions {
         Conditions {
-            has_write_room: self.requests.append_room.has_room() && self.requests.node.mesh().has_room(),
+            has_write_room: self.requests.append_room.has_room() && self.requests.mesh.has_room(),
             frame: self.frame.as_ref().map(|frame| frame.kind),
             has_turn: self.has_turn,
             ..self.connection.conditions(self.runs_alone, self.place.is_some())
@@ -118,7 +118,7 @@ impl Receiver<'_> {
             Wait::Throttle => connection.wait_while_throttled(world).await,
             Wait::WriteRoom => {
                 or(requests.append_room.wait(), close_if_disk_hangs(&requests.node, connection)).await;
-                requests.node.mesh().wait_for_room().await;
+                requests.mesh.wait_for_room().await;
             }
             Wait::Memory => {
                 self.place = None;

@@ -6,12 +6,13 @@ use super::response_memory::{BatchMemory, ResponseMemory};
 use ringlog_api::RequestHeader;
 use ringlog_base::TopicId;
 use ringlog_io::World;
-use ringlog_metrics::{FlightRecorder, RequestTiming, SlowRequest, Stage};
+use ringlog_metrics::{FlightRecorder, RequestHistograms, RequestTiming, SlowRequest, Stage};
 use ringlog_shard_context::message::Waited;
 use ringlog_shard_context::node::NodeContext;
 use std::cell::{Cell, Ref, RefCell};
 use std::ops::Deref;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// One in this many requests is timed precisely. Reading the clock for every request would cost 1% of a small request.
@@ -148,14 +149,18 @@ fn turn_ms(world: &World) -> i64 {
     i64::try_from(world.turn_start().as_millis()).unwrap_or(i64::MAX)
 }
 
-#[derive(Default)]
 pub struct Tracer {
+    stages: Arc<RequestHistograms>,
     /// The number of requests so far.
     count: Cell<u64>,
     slowest: RefCell<FlightRecorder>,
 }
 
 impl Tracer {
+    pub(super) fn new(stages: Arc<RequestHistograms>) -> Self {
+        Tracer { stages, count: Cell::default(), slowest: RefCell::default() }
+    }
+
     /// Begins to measure a request whose frame was read between `began` and `complete`.
     pub(super) fn begin(&self, world: &World, began: Duration, complete: Duration) -> RequestTiming {
         let number = self.count.get() + 1;
@@ -171,7 +176,7 @@ impl Tracer {
         request.end_stage(node.world(), Stage::Send);
         let timing = request.timing.get();
         if timing.is_precise()
-            && let Some(times) = node.stages().of(request.api_key)
+            && let Some(times) = self.stages.of(request.api_key)
         {
             times.record(&timing);
         }

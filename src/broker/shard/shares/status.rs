@@ -132,11 +132,12 @@ impl Observer {
 
     /// The bytes are an estimate, which takes all records to be of one size.
     fn retention(&self, start: Offset) -> Option<Retention> {
-        let LogUsage { bounds: log, bytes, conf } = self.site.log.usage(self.site.key)?;
+        let LogUsage { bounds: log, bytes, retention_ms, retention_bytes } =
+            self.site.log.usage(self.site.key)?;
         let unfinished = (log.high_watermark - start) as f64 / (log.high_watermark - log.start).max(1) as f64;
         let used = |limit: u64| 100.0 * unfinished * bytes as f64 / limit.max(1) as f64;
-        let bytes_percent = conf.retention_bytes.map_or(0, |limit| used(limit) as u64);
-        Some(Retention { limit_ms: conf.retention_ms, bytes_percent })
+        let bytes_percent = retention_bytes.map_or(0, |limit| used(limit) as u64);
+        Some(Retention { limit_ms: retention_ms, bytes_percent })
     }
 
     /// Warns of records that have expired. Returns whether the oldest record's timestamp has to be read.
@@ -179,15 +180,11 @@ impl Observer {
         let Retention { limit_ms, bytes_percent } =
             if progress.lag > 0 { notes.retention } else { Default::default() };
         let time_percent = limit_ms.map_or(0, |ms| oldest_ms.saturating_mul(100) / ms.unsigned_abs().max(1));
+        let topic =
+            self.site.node.view().read().topic_by_id(self.site.key.topic).map(|it| it.name.to_string());
         Some(ShareStatus {
             group: self.site.group.to_string(),
-            topic: self
-                .site
-                .node
-                .view()
-                .read()
-                .topic_by_id(self.site.key.topic)
-                .map_or_else(String::new, |it| it.name.to_string()),
+            topic: topic.unwrap_or_default(),
             partition: self.site.key.partition.0,
             has_members: notes.has_members || progress.locks > 0 || self.site.room.look().has_members(),
             is_paused,

@@ -156,17 +156,10 @@ impl StateClient<'_> {
     }
 
     fn to_store(&self, op: StoreOp) -> Option<Call<ShareRequest>> {
-        let count = self.site.node.view().read().topic(STATE_TOPIC)?.partitions.len();
-        let op =
-            ShareRequest::Store(StoreCall { group: self.site.group.clone(), partition: self.site.key, op });
-        Some(Call {
-            partition: self
-                .site
-                .node
-                .view()
-                .find(STATE_TOPIC, state_partition(&self.site.group, self.site.key, count))?,
-            op,
-        })
+        let Site { node, group, key, .. } = self.site;
+        let count = node.view().read().topic(STATE_TOPIC)?.partitions.len();
+        let op = ShareRequest::Store(StoreCall { group: group.clone(), partition: *key, op });
+        Some(Call { partition: node.view().find(STATE_TOPIC, state_partition(group, *key, count))?, op })
     }
 
     /// Makes a call to a coordinator until it has answered.

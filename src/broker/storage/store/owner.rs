@@ -10,13 +10,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// When the steps of a group commit happened, by the monotonic clock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FlushTimes {
-    pub begun: Duration,
-    pub written: Duration,
-    pub durable: Duration,
-}
+pub use ringlog_metrics::FlushTimes;
 
 /// Something has happened to logs, or to their disk.
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +39,7 @@ pub enum StoreEvent<'a> {
     /// A log that couldn't be opened can be tried again, because it was repaired or there is space now.
     MayOpen(TopicPartition),
     /// Records have waited for this long, and no commit has ended meanwhile. Zero when the disk works again.
-    DiskWaits(std::time::Duration),
+    DiskWaits(Duration),
     /// The file system's total and usable space were measured.
     Space { total_bytes: i64, usable_bytes: i64 },
 }

@@ -3,12 +3,11 @@
 
 use super::{Context, Failure, GROUP_ID_BYTES_MAX, Plan, settings};
 use crate::{resolve, steps};
-use bytes::Bytes;
 use ringlog_base::{Call, ErrorCode, NodeId, TopicId, TopicPartition};
 use ringlog_security::acl::AclOperation;
 use ringlog_share::acknowledgement::Acknowledgements;
-use ringlog_share::call::{ShareMember, ShareOp, ShareOpReply};
-use ringlog_share::{Acquired, Demand, MemberKey, Refusal, SessionRequest, session_home};
+use ringlog_share::call::{Fetched, ShareFetched, ShareMember, ShareOp, ShareOpReply};
+use ringlog_share::{Demand, MemberKey, Refusal, SessionRequest, session_home};
 use ringlog_wire::{DecodeError, Reader, Str};
 use std::collections::BTreeMap;
 
@@ -42,17 +41,6 @@ pub struct ShareFetchPlan {
     pub demand: Demand,
     pub max_wait_ms: u32,
 }
-
-/// What a fetch got from one partition.
-#[derive(Debug, Default)]
-pub struct Fetched {
-    pub acquired: Vec<Acquired>,
-    /// The batches that have the acquired records.
-    pub records: Vec<Bytes>,
-}
-
-/// The result of a `ShareFetchPlan`: the partitions that have records or an error.
-pub type ShareFetched = Vec<(TopicPartition, Result<Fetched, Refusal>)>;
 
 /// A request of either API.
 pub(super) struct Exchange {

@@ -14,7 +14,7 @@ pub(super) mod k92_delete_share_group_offsets;
 #[cfg(test)]
 mod tests;
 
-pub use exchange::{Fetched, ShareFetchPlan, ShareFetched};
+pub use exchange::ShareFetchPlan;
 
 use super::{Api, Context, Plan};
 use crate::access::denial;

@@ -1,15 +1,14 @@
 //! The types of the fields of messages and answers.
 
 use super::ShardMessage;
-use ringlog_api::ShareFetched;
 use ringlog_base::{
     Call, ErrorCode, NodeId, Offset, Origin, PartitionEpoch, ProducerId, TopicId, TopicPartition,
 };
+use ringlog_metrics::FlushTimes;
 use ringlog_replica::FetchPosition;
 use ringlog_replica::call::ReadReply;
 use ringlog_share::Demand;
-use ringlog_share::call::ShareMember;
-use ringlog_storage::FlushTimes;
+use ringlog_share::call::{ShareFetched, ShareMember};
 use ringlog_txn::MarkerOrder;
 use std::collections::BTreeSet;
 use std::fmt;

@@ -274,7 +274,7 @@ impl MetadataQuorum {
             }
         };
         let missing = self.state.borrow().controller.balancer.as_ref().map_or(0, Balancer::missing);
-        self.node.node_metrics().cluster_replicas_to_move.set(missing);
+        self.node_metrics.cluster_replicas_to_move.set(missing);
         logging::write(&self.node, step.as_ref().map(logging::balance_step));
         let moves = step.map_or(cancelled, |step| step.moves);
         if !moves.is_empty() {

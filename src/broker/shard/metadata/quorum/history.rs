@@ -13,6 +13,7 @@ use ringlog_quorum::extend_crc;
 use ringlog_shard_context::message::ShardMessage;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -29,12 +30,13 @@ const ADVICE: &str = "The voters have probably started with empty disks, and hav
 /// The file that stores the history ID of this node's metadata.
 struct HistoryFile<'a> {
     node: &'a NodeContext,
+    dir: &'a Path,
 }
 
 impl HistoryFile<'_> {
     /// Reads the history ID. `None` if the file is missing or damaged.
     async fn read(&self) -> Option<HistoryId> {
-        let path = self.node.data_dir().join(HISTORY_FILE);
+        let path = self.dir.join(HISTORY_FILE);
         let read = async { self.node.world().files().open(&path).await?.read(0, BLOCK_BYTES).await };
         match read.await {
             Err(IoError::NotFound(_)) => None,
@@ -61,7 +63,7 @@ impl HistoryFile<'_> {
     }
 
     async fn write(&self, history: HistoryId) -> Result<(), IoError> {
-        let (files, dir) = (self.node.world().files(), self.node.data_dir());
+        let (files, dir) = (self.node.world().files(), self.dir);
         let fresh = dir.join(format!("{HISTORY_FILE}.new"));
         let file = files.create(&fresh).await?;
         let mut block = files.alloc(BLOCK_BYTES);
@@ -78,23 +80,22 @@ impl HistoryFile<'_> {
 impl MetadataQuorum {
     /// Reads the stored history ID. If the file has no ID, writes it as soon as the metadata contains it.
     pub(super) async fn load_history(self: &Rc<Self>) {
-        if let Some(history) = (HistoryFile { node: &self.node }).read().await {
+        if let Some(history) = (HistoryFile { node: &self.node, dir: &self.dir.path }).read().await {
             let mut out = self.node.outbox();
             self.announce_history(history, &mut out);
             return self.node.route(out);
         }
         let quorum = self.clone();
         self.node.world().spawn(async move {
-            let node = &*quorum.node;
-            quorum.signals.committed.until(|| node.history().is_some()).await;
-            if let Some(history) = node.history() {
-                HistoryFile { node }.store(history).await;
+            quorum.signals.committed.until(|| quorum.profile.history().is_some()).await;
+            if let Some(history) = quorum.profile.history() {
+                HistoryFile { node: &quorum.node, dir: &quorum.dir.path }.store(history).await;
             }
         });
     }
 
     fn announce_history(&self, history: HistoryId, out: &mut Outbox) {
-        self.node.set_history(history);
+        self.profile.set_history(history);
         self.node.every_shard().for_each(|shard| out.send(shard, ShardMessage::History(history)));
         self.signals.committed.notify();
         self.stop_if_outnumbered();
@@ -107,7 +108,7 @@ impl MetadataQuorum {
             let state = self.state.borrow();
             state.cluster.history().filter(|_| !state.controller.has_pending())
         };
-        match (committed, self.node.history()) {
+        match (committed, self.profile.history()) {
             (Some(committed), None) => self.announce_history(committed, out),
             (Some(committed), Some(own)) if committed != own => {
                 self.give_up(format!(
@@ -130,7 +131,7 @@ impl MetadataQuorum {
         };
         let foreign: Vec<String> = voters
             .iter()
-            .filter(|id| self.state.borrow().profiles.is_foreign(**id, self.node.history()))
+            .filter(|id| self.state.borrow().profiles.is_foreign(**id, self.profile.history()))
             .map(NodeId::to_string)
             .collect();
         if !foreign.is_empty() && foreign.len() * 2 >= voters.len() {

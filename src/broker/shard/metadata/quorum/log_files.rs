@@ -4,6 +4,7 @@
 //! damaged, stale, unreadable or missing is rewritten while the other copy is still intact.
 
 use super::history::HISTORY_FILE;
+use crate::MetadataDir;
 use bytes::Bytes;
 use ringlog_base::join_all;
 use ringlog_base::limits::BLOCK_BYTES;
@@ -34,6 +35,7 @@ const WAY_OUT: &str = "If other voters have the metadata, remove metadata.journa
 /// The files of the metadata log. One write is in progress at a time.
 pub(super) struct MetadataLog {
     node: Rc<NodeContext>,
+    dir: MetadataDir,
     open: RefCell<OpenFiles>,
     /// When the write in progress began.
     writing_since: Cell<Option<Duration>>,
@@ -62,9 +64,10 @@ struct OpenFiles {
 
 impl MetadataLog {
     /// A log that `open` hasn't read yet.
-    pub(super) fn new(node: Rc<NodeContext>) -> Self {
+    pub(super) fn new(node: Rc<NodeContext>, dir: MetadataDir) -> Self {
         MetadataLog {
             node,
+            dir,
             open: RefCell::default(),
             writing_since: Cell::default(),
             is_compacting: Cell::default(),
@@ -125,7 +128,7 @@ impl MetadataLog {
             if !error.is_shortage() {
                 return Err(error);
             }
-            self.node.reserve().wait_for_room("the metadata log", &error).await;
+            self.dir.reserve.wait_for_room("the metadata log", &error).await;
         }
     }
 
@@ -205,7 +208,7 @@ impl MetadataLog {
     /// Replaces files of the log by new files with these frames. Returns the new files, and the end of their zeros.
     /// After a shortage, all old files are still in place.
     async fn replace_files(&self, names: &[&str], frames: &[u8]) -> Result<(Vec<File>, u64), IoError> {
-        let (files, dir) = (self.node.world().files(), self.node.data_dir());
+        let (files, dir) = (self.node.world().files(), &self.dir.path);
         let fresh = |name: &str| -> PathBuf { dir.join(format!("{name}.new")) };
         let write = async |name: &&str| {
             let file = files.create(&fresh(name)).await?;
@@ -232,20 +235,20 @@ impl MetadataLog {
         loop {
             match operation().await {
                 Err(error) if error.is_shortage() => {
-                    self.node.reserve().wait_for_room("the metadata log", &error).await
+                    self.dir.reserve.wait_for_room("the metadata log", &error).await
                 }
                 outcome => return outcome,
             }
         }
     }
 
-    /// Opens the log, or creates it. Returns its content.
-    pub(super) async fn open(&self) -> Result<LogContent, String> {
+    /// Opens the log, or creates it. Returns its content. `has_history` tells whether this node has stored a history ID.
+    pub(super) async fn open(&self, has_history: bool) -> Result<LogContent, String> {
         let failed = |error: &IoError| format!("the metadata log can't be used: {error}");
         let read = [self.read_file(LOG_FILES[0]).await, self.read_file(LOG_FILES[1]).await];
         let contents =
             read.each_ref().map(|read| read.as_ref().map(|(_, bytes)| bytes.clone()).unwrap_or_default());
-        let path = self.node.data_dir().join(LOG_FILES[0]);
+        let path = self.dir.path.join(LOG_FILES[0]);
         let MergedLog { log, frames, is_intact } = read_copies(&contents, self.node.id())
             .map_err(|error| format!("{}: {error}. {WAY_OUT}", path.display()))?;
         if frames.is_empty() && log.damage.is_none() {
@@ -253,7 +256,7 @@ impl MetadataLog {
             if let Some(error) = errors.find(|error| !matches!(error, IoError::NotFound(_))) {
                 return Err(format!("{}. {WAY_OUT}", failed(error)));
             }
-            self.check_empty_log()?;
+            self.check_empty_log(has_history)?;
         }
         let (mut files, mut zeros_end, mut bad) = (Vec::new(), u64::MAX, Vec::new());
         for ((name, read), is_intact) in LOG_FILES.into_iter().zip(read).zip(is_intact) {
@@ -267,9 +270,7 @@ impl MetadataLog {
                 }
                 _ if log.damage.is_some() => {}
                 // The directory is new, or an older build has kept only the first file.
-                Err(IoError::NotFound(_)) if self.node.history().is_none() && name != LOG_FILES[0] => {
-                    bad.push(name)
-                }
+                Err(IoError::NotFound(_)) if !has_history && name != LOG_FILES[0] => bad.push(name),
                 _ if frames.is_empty() => bad.push(name),
                 read => {
                     self.report_damage(name, read.err());
@@ -278,7 +279,7 @@ impl MetadataLog {
             }
         }
         // The previous process may also have ended before the directory entry of a new file was flushed.
-        self.node.world().files().sync_dir(self.node.data_dir()).await.map_err(|error| failed(&error))?;
+        self.node.world().files().sync_dir(&self.dir.path).await.map_err(|error| failed(&error))?;
         if !bad.is_empty() {
             match self.replace_files(&bad, &frames).await {
                 Ok((fresh, end)) => {
@@ -306,16 +307,16 @@ impl MetadataLog {
     }
 
     async fn read_file(&self, name: &str) -> Result<(File, Bytes), IoError> {
-        let file = self.node.world().files().open(&self.node.data_dir().join(name)).await?;
+        let file = self.node.world().files().open(&self.dir.path.join(name)).await?;
         let bytes = read_whole(&file).await?;
         Ok((file, bytes))
     }
 
     /// Handles an empty metadata log. A configured voter with a stored history ID has lost its log. If it is the only
     /// voter, it must not start a new log: it would know no topics, and delete their data.
-    fn check_empty_log(&self) -> Result<(), String> {
+    fn check_empty_log(&self, has_history: bool) -> Result<(), String> {
         let voters = &self.node.conf().cluster.voters;
-        if self.node.history().is_none() || voters.iter().all(|voter| voter.id != self.node.id()) {
+        if !has_history || voters.iter().all(|voter| voter.id != self.node.id()) {
             return Ok(());
         }
         if voters.len() == 1 {
@@ -333,7 +334,7 @@ impl MetadataLog {
 
     fn report_damage(&self, name: &str, error: Option<IoError>) {
         let why = error.map_or_else(|| "it is damaged or out of date".to_owned(), |error| error.to_string());
-        let file = self.node.data_dir().join(name);
+        let file = self.dir.path.join(name);
         tracing::warn!(file = %file.display(), why, "a file of the metadata log is written again; nothing is lost");
     }
 
@@ -358,7 +359,7 @@ impl MetadataLog {
     /// The CRC of a file's first bytes. The file is opened again by name, because the open file may have been removed
     /// or replaced.
     async fn crc_of(&self, name: &str, end: u64) -> Result<u32, IoError> {
-        let file = self.node.world().files().open(&self.node.data_dir().join(name)).await?;
+        let file = self.node.world().files().open(&self.dir.path.join(name)).await?;
         let (mut crc, mut at) = (0, 0);
         while at < end {
             let length = (end - at).min(PIECE_BYTES);

@@ -38,6 +38,7 @@ mod versions;
 mod voter;
 mod voter_changes;
 
+use super::MetadataDir;
 use super::health::Health;
 use bytes::Bytes;
 use controller::Controller;
@@ -46,13 +47,16 @@ use publisher::Publisher;
 use ringlog_base::notify::{Notify, OneShot};
 use ringlog_base::{NodeId, Origin};
 use ringlog_cluster::{ClusterState, Command, MetadataRecord};
+use ringlog_metrics::NodeMetrics;
 use ringlog_peer::{NotController, ProposeReply};
 use ringlog_quorum::{LogEntry, QuorumRole};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
+use ringlog_shard_context::profile::OwnProfile;
 use ringlog_wire::{DecodeError, Reader, Writer};
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 use versions::NodeProfiles;
 use voter::Voter;
 use voter_changes::VoterChanges;
@@ -61,6 +65,9 @@ use voter_changes::VoterChanges;
 pub(super) struct MetadataQuorum {
     node: Rc<NodeContext>,
     health: Rc<Health>,
+    dir: MetadataDir,
+    profile: Rc<OwnProfile>,
+    node_metrics: Arc<NodeMetrics>,
     locator: ControllerLocator,
     state: RefCell<State>,
     signals: Signals,
@@ -122,9 +129,15 @@ struct Proposal {
 }
 
 impl MetadataQuorum {
-    pub(super) fn new(node: Rc<NodeContext>, health: Rc<Health>) -> Rc<Self> {
+    pub(super) fn new(
+        node: Rc<NodeContext>,
+        health: Rc<Health>,
+        dir: MetadataDir,
+        profile: Rc<OwnProfile>,
+        node_metrics: Arc<NodeMetrics>,
+    ) -> Rc<Self> {
         let mut profiles = NodeProfiles::default();
-        profiles.insert(node.id(), node.profile());
+        profiles.insert(node.id(), profile.get());
         let state = State {
             cluster: ClusterState::new(node.cluster_id()),
             index: 0,
@@ -144,6 +157,9 @@ impl MetadataQuorum {
             locator: ControllerLocator::new(node.clone()),
             node,
             health,
+            dir,
+            profile,
+            node_metrics,
             state,
             signals,
         })
@@ -164,7 +180,7 @@ impl MetadataQuorum {
         world.spawn(self.clone().expire_tokens_task());
         world.spawn(self.clone().forget_topics_task());
         world.spawn(self.clone().learn_task());
-        world.spawn(self.node.reserve().clone().refill_task());
+        world.spawn(self.dir.reserve.clone().refill_task());
         if let Some(log) = log {
             self.start_voter(log);
         }

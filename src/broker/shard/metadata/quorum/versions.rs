@@ -81,7 +81,7 @@ impl MetadataQuorum {
             state.cluster.history().map(|_| state.cluster.metadata_version())
         };
         let misfit = || version.and_then(|version| lacks_version(node, profile.versions, version));
-        if let Some(why) = profile.conflict(self.node.history()).or_else(misfit)
+        if let Some(why) = profile.conflict(self.profile.history()).or_else(misfit)
             && let Some(suppressed) = self.node.may_log("misfit node")
         {
             tracing::warn!(%node, why, suppressed, "another node can't be a part of this cluster");

@@ -73,8 +73,8 @@ impl MetadataQuorum {
 
     /// Recovers this node's log.
     pub(super) async fn load_voter(&self) -> Result<Voter, String> {
-        let log = Rc::new(MetadataLog::new(self.node.clone()));
-        let recovered = log.open().await?;
+        let log = Rc::new(MetadataLog::new(self.node.clone(), self.dir.clone()));
+        let recovered = log.open(self.profile.history().is_some()).await?;
         let conf = self.machine_conf();
         check_log(&conf, &recovered)?;
         let machine = QuorumNode::new(conf, recovered);
@@ -224,7 +224,7 @@ impl MetadataQuorum {
 
     /// Feeds messages of another node to the state machine.
     pub(crate) fn take_raft(self: &Rc<Self>, from: NodeId, messages: Vec<Bytes>, out: &mut Outbox) {
-        if self.state.borrow().profiles.is_foreign(from, self.node.history()) {
+        if self.state.borrow().profiles.is_foreign(from, self.profile.history()) {
             return;
         }
         self.note_heard(from);

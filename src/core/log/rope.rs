@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 /// Contiguous pieces of a segment. If the log was written in small flushes, a fetch may consist of thousands of them,
 /// so they are found by binary search.
 #[derive(Debug)]
-pub(crate) struct Rope {
+pub struct Rope {
     start: u64,
     /// The position and bytes of each piece. No piece is empty.
     pieces: VecDeque<(u64, Bytes)>,
@@ -16,20 +16,23 @@ pub(crate) struct Rope {
 }
 
 impl Rope {
-    pub(super) fn at(start: u64) -> Self {
+    #[must_use]
+    pub fn at(start: u64) -> Self {
         Rope { start, pieces: VecDeque::new(), end: start }
     }
 
-    pub(super) fn start(&self) -> u64 {
+    #[must_use]
+    pub fn start(&self) -> u64 {
         self.start
     }
 
-    pub(crate) fn end(&self) -> u64 {
+    #[must_use]
+    pub fn end(&self) -> u64 {
         self.end
     }
 
     /// Adds a piece. It must begin at or before the end of the rope.
-    pub(super) fn push(&mut self, position: u64, bytes: &Bytes) {
+    pub fn push(&mut self, position: u64, bytes: &Bytes) {
         let skip = usize::try_from(self.end - position).expect("pieces are small");
         if skip < bytes.len() {
             self.pieces.push_back((self.end, bytes.slice(skip..)));
@@ -38,7 +41,7 @@ impl Rope {
     }
 
     /// Adds a piece at the end.
-    pub(crate) fn append(&mut self, bytes: Bytes) {
+    pub fn append(&mut self, bytes: Bytes) {
         if !bytes.is_empty() {
             let position = self.end;
             self.end += bytes.len() as u64;
@@ -47,7 +50,7 @@ impl Rope {
     }
 
     /// Releases the pieces before a position, so that a scan doesn't keep the whole segment in memory.
-    pub(super) fn release(&mut self, position: u64) {
+    pub fn release(&mut self, position: u64) {
         while self.pieces.front().is_some_and(|(at, piece)| at + piece.len() as u64 <= position) {
             self.pieces.pop_front();
         }
@@ -60,7 +63,8 @@ impl Rope {
     }
 
     /// The bytes between two positions, as slices of the pieces.
-    pub(super) fn slices(&self, from: u64, to: u64) -> Vec<Bytes> {
+    #[must_use]
+    pub fn slices(&self, from: u64, to: u64) -> Vec<Bytes> {
         assert!(self.start <= from && from <= to && to <= self.end, "the rope has these bytes");
         let mut slices = Vec::new();
         for (at, piece) in self.pieces.range(self.index_of(from).min(self.pieces.len())..) {
@@ -75,7 +79,8 @@ impl Rope {
     }
 
     /// The header of the batch at a position. `None` if the rope doesn't have all of it.
-    pub(super) fn header(&self, position: u64) -> Option<BatchMeta> {
+    #[must_use]
+    pub fn header(&self, position: u64) -> Option<BatchMeta> {
         let end = position + BATCH_HEADER_BYTES as u64;
         if position < self.start || end > self.end {
             return None;

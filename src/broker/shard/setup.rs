@@ -1,17 +1,15 @@
 //! What a shard gets from its process.
 
-use crate::message::ShardMessage;
-use arc_swap::ArcSwap;
-use ringlog_api::NodeInfo;
+use crate::ShardMessage;
 use ringlog_base::BrokerEpoch;
 use ringlog_base::memory::Pools;
+use ringlog_cluster::NodeInfo;
 use ringlog_conf::BrokerConf;
 use ringlog_io::{Mesh, World};
 use ringlog_metrics::ShardTables;
 use ringlog_security::peers::PeerSecrets;
-use ringlog_security::sasl::TokenVerifier;
+use ringlog_shard_requests::TokenVerifiers;
 use ringlog_storage::SharedDisk;
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -27,9 +25,7 @@ pub struct ShardSetup {
     pub cluster_id: String,
     /// The secrets by which the nodes of the cluster recognise each other, if they have any.
     pub peer_secrets: Option<Arc<PeerSecrets>>,
-    /// The verifiers of clients' bearer tokens, by listener name. Each is replaced when its authorization server has
-    /// new keys.
-    pub token_verifiers: BTreeMap<String, Arc<ArcSwap<TokenVerifier>>>,
+    pub token_verifiers: TokenVerifiers,
     /// The broker epoch of the previous process, if that stopped cleanly.
     pub clean_epoch: Option<BrokerEpoch>,
     /// The broker's memory, which all its shards share.
