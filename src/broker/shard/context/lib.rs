@@ -8,12 +8,10 @@ pub mod message;
 pub mod node;
 pub mod operation;
 pub mod outbox;
+pub mod profile;
 pub mod rounds;
-mod setup;
 pub mod tasks;
 pub mod view;
-
-pub use setup::ShardSetup;
 
 use ringlog_base::ShardId;
 

@@ -13,7 +13,6 @@ use ringlog_shard_context::message::{Calls, ShardMessage};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::operation::{Caller, CallingPart};
 use ringlog_shard_context::outbox::Outbox;
-use ringlog_storage::RETRY_PAUSE;
 use ringlog_wire::batch::{BatchMeta, records};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -26,6 +25,9 @@ const TIMER_SLACK: Duration = Duration::from_millis(1);
 
 /// Pause before a log that couldn't be read is read again.
 const LOAD_RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Time between two attempts to fire the timers of a coordinator whose log accepts no records.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The interface of a hosted coordinator. The coordinators of groups, transactions and share states implement it.
 pub(super) trait CoordinatorMachine: Sized + 'static {
@@ -113,12 +115,12 @@ const PATTERN_JOBS_MAX: usize = 8;
 
 /// The coordinators of one kind that are on this shard.
 pub(super) struct CoordinatorHost<M: CoordinatorMachine> {
-    pub(super) node: Rc<NodeContext>,
+    node: Rc<NodeContext>,
     log: Rc<dyn CoordinatorLog>,
     state: RefCell<State<M>>,
     timers_due: Notify,
     /// Limits the jobs that hold a compiled subscription regex.
-    pub(super) pattern_jobs: Rc<Semaphore>,
+    pattern_jobs: Rc<Semaphore>,
 }
 
 struct State<M: CoordinatorMachine> {
@@ -192,6 +194,14 @@ impl<M: CoordinatorMachine> CoordinatorHost<M> {
             timers_due: Notify::default(),
             pattern_jobs: Rc::new(Semaphore::new(PATTERN_JOBS_MAX)),
         })
+    }
+
+    pub(super) fn node(&self) -> &Rc<NodeContext> {
+        &self.node
+    }
+
+    pub(super) fn pattern_jobs(&self) -> &Rc<Semaphore> {
+        &self.pattern_jobs
     }
 
     /// Handles this broker becoming a partition's leader. If the partition holds the log of a coordinator of this kind,

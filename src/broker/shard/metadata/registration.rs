@@ -4,7 +4,7 @@
 use super::health::Health;
 use super::quorum::MetadataQuorum;
 use super::shutdown::Shutdown;
-use super::{broker_epoch, random_id};
+use super::{MetadataDir, broker_epoch, random_id};
 use futures_lite::future::or;
 use ringlog_base::notify::OneShot;
 use ringlog_base::{BrokerEpoch, ErrorCode};
@@ -35,6 +35,7 @@ pub(super) struct BrokerLifecycle {
     quorum: Rc<MetadataQuorum>,
     health: Rc<Health>,
     shutdown: Rc<Shutdown>,
+    dir: MetadataDir,
     /// Why the active controller doesn't register this broker.
     rejection: RefCell<Option<String>>,
     /// The `Heartbeat::sequence` of the last heartbeat that was sent, and of the last one that was answered.
@@ -51,12 +52,14 @@ impl BrokerLifecycle {
         quorum: Rc<MetadataQuorum>,
         health: Rc<Health>,
         shutdown: Rc<Shutdown>,
+        dir: MetadataDir,
     ) -> Rc<Self> {
         Rc::new(BrokerLifecycle {
             node,
             quorum,
             health,
             shutdown,
+            dir,
             rejection: RefCell::default(),
             sent: Cell::new(0),
             answered: Cell::new(0),
@@ -75,7 +78,8 @@ impl BrokerLifecycle {
             return self.install_now();
         }
         let incarnation = random_id(&self.node);
-        let has_crashed = matches!(broker_epoch::last(&self.node).await, Some(LastRun::Crashed(_)));
+        let has_crashed =
+            matches!(broker_epoch::last(&self.node, &self.dir.path).await, Some(LastRun::Crashed(_)));
         let mut epoch = self.register(incarnation, None).await;
         if self.quorum.has_given_up() {
             return;
@@ -143,12 +147,12 @@ impl BrokerLifecycle {
                 peer: info.peer.clone(),
                 rack: info.rack.clone(),
                 shards: self.node.shards(),
-                last_run: broker_epoch::last(&self.node).await,
+                last_run: broker_epoch::last(&self.node, &self.dir.path).await,
             };
             let outcome = self.node.command(vec![Command::RegisterBroker(registration)]).await.pop();
             let rejection = match outcome {
                 Some(CommandOutcome::Registered { epoch }) => {
-                    match broker_epoch::write(&self.node, epoch).await {
+                    match broker_epoch::write(&self.node, &self.dir.path, epoch).await {
                         Ok(()) => {
                             self.rejection.replace(None);
                             self.tell_every_shard(|| ShardMessage::Registered(epoch));
@@ -156,7 +160,7 @@ impl BrokerLifecycle {
                         }
                         Err(error) => {
                             if error.is_shortage() {
-                                self.node.reserve().wait_for_room("the broker's epoch", &error).await;
+                                self.dir.reserve.wait_for_room("the broker's epoch", &error).await;
                             }
                             Some(CommandError::new(ErrorCode::KafkaStorageError, error.to_string()))
                         }
@@ -243,12 +247,12 @@ impl BrokerLifecycle {
     async fn deliver(self: Rc<Self>, heartbeat: Heartbeat, result: OneShot<Option<HeartbeatReply>>) {
         let Heartbeat { broker, epoch, sequence, .. } = heartbeat;
         let was_demoted = self.node.view().read().demotion(broker).is_some();
-        self.health.contact.borrow_mut().note_sent();
+        self.health.contact_mut().note_sent();
         let reply = self.quorum.send_heartbeat(heartbeat, || self.answered.get() > sequence).await;
         result.send(reply);
         let Some(reply) = reply else { return };
         self.answered.set(sequence);
-        self.health.contact.borrow_mut().note_answered(&reply);
+        self.health.contact_mut().note_answered(&reply);
         if reply.error != ErrorCode::None {
             if self.stale_epoch.replace(Some(epoch)) != Some(epoch) {
                 tracing::warn!(error = ?reply.error, "this broker has to register again");
@@ -268,8 +272,7 @@ impl BrokerLifecycle {
         // The end of a demotion may just be on its way.
         self.node.world().sleep(PATIENCE).await;
         let id = self.node.id();
-        if self.node.view().read().demotion(id).is_some() && self.health.contact.borrow().demotion().is_none()
-        {
+        if self.node.view().read().demotion(id).is_some() && self.health.contact().demotion().is_none() {
             let edits = vec![(DEMOTED_KEY.to_owned(), ConfigEdit::Remove)];
             self.node.command(vec![Command::EditConfigs { target: ConfigTarget::Broker(id), edits }]).await;
         }

@@ -17,7 +17,7 @@
 //!
 //! | type | file | duty |
 //! |---|---|---|
-//! | `MetadataLog` | `log_files`, `log_check` | writes and reads the two files of the log, and finds damage |
+//! | `MetadataLog` | `log_files` | writes and reads the two files of the log, and finds damage |
 //! | `Publisher` | `publisher` | sends committed metadata to the shards, and tracks what they have applied |
 //! | `ControllerLocator` | `locator` | knows which node is the active controller |
 //!
@@ -30,7 +30,6 @@ mod forward;
 mod history;
 mod learn;
 mod locator;
-mod log_check;
 mod log_files;
 mod log_tasks;
 mod publisher;
@@ -39,6 +38,7 @@ mod versions;
 mod voter;
 mod voter_changes;
 
+use super::MetadataDir;
 use super::health::Health;
 use bytes::Bytes;
 use controller::Controller;
@@ -47,20 +47,27 @@ use publisher::Publisher;
 use ringlog_base::notify::{Notify, OneShot};
 use ringlog_base::{NodeId, Origin};
 use ringlog_cluster::{ClusterState, Command, MetadataRecord};
+use ringlog_metrics::NodeMetrics;
 use ringlog_peer::{NotController, ProposeReply};
 use ringlog_quorum::{LogEntry, QuorumRole};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
+use ringlog_shard_context::profile::OwnProfile;
 use ringlog_wire::{DecodeError, Reader, Writer};
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::sync::Arc;
 use versions::NodeProfiles;
 use voter::Voter;
+use voter_changes::VoterChanges;
 
 /// This node's part in the quorum. Every node has this part, even if it never votes.
 pub(super) struct MetadataQuorum {
     node: Rc<NodeContext>,
     health: Rc<Health>,
+    dir: MetadataDir,
+    profile: Rc<OwnProfile>,
+    node_metrics: Arc<NodeMetrics>,
     locator: ControllerLocator,
     state: RefCell<State>,
     signals: Signals,
@@ -80,6 +87,7 @@ struct State {
     /// `None` before the log is read, after it has failed, and on a node that can't become a voter.
     voter: Option<Voter>,
     controller: Controller,
+    voter_changes: VoterChanges,
     publisher: Publisher,
     /// Why this node can't take part in the quorum any more.
     failure: Option<String>,
@@ -121,9 +129,15 @@ struct Proposal {
 }
 
 impl MetadataQuorum {
-    pub(super) fn new(node: Rc<NodeContext>, health: Rc<Health>) -> Rc<Self> {
+    pub(super) fn new(
+        node: Rc<NodeContext>,
+        health: Rc<Health>,
+        dir: MetadataDir,
+        profile: Rc<OwnProfile>,
+        node_metrics: Arc<NodeMetrics>,
+    ) -> Rc<Self> {
         let mut profiles = NodeProfiles::default();
-        profiles.insert(node.id(), node.profile());
+        profiles.insert(node.id(), profile.get());
         let state = State {
             cluster: ClusterState::new(node.cluster_id()),
             index: 0,
@@ -134,6 +148,7 @@ impl MetadataQuorum {
             final_problem: None,
             voter: None,
             controller: Controller::default(),
+            voter_changes: VoterChanges::default(),
             publisher: Publisher::default(),
             failure: None,
         };
@@ -142,6 +157,9 @@ impl MetadataQuorum {
             locator: ControllerLocator::new(node.clone()),
             node,
             health,
+            dir,
+            profile,
+            node_metrics,
             state,
             signals,
         })
@@ -153,7 +171,7 @@ impl MetadataQuorum {
         let mut log = None;
         if self.node.conf().cluster.roles.coordinator {
             let voter = self.load_voter().await?;
-            log = Some(voter.log.clone());
+            log = Some(voter.log().clone());
             self.state.borrow_mut().voter = Some(voter);
         }
         let world = self.node.world();
@@ -162,7 +180,7 @@ impl MetadataQuorum {
         world.spawn(self.clone().expire_tokens_task());
         world.spawn(self.clone().forget_topics_task());
         world.spawn(self.clone().learn_task());
-        world.spawn(self.node.reserve().clone().refill_task());
+        world.spawn(self.dir.reserve.clone().refill_task());
         if let Some(log) = log {
             self.start_voter(log);
         }
@@ -203,7 +221,7 @@ impl MetadataQuorum {
 
     /// Whether this node has a vote.
     fn votes(&self) -> bool {
-        self.state.borrow().voter.as_ref().is_some_and(|voter| voter.votes)
+        self.state.borrow().voter.as_ref().is_some_and(|voter| voter.votes())
     }
 
     /// Ends the process, because it can't go on as a part of the cluster. The text is for the operator.
@@ -246,7 +264,7 @@ impl MetadataQuorum {
 impl State {
     /// Whether a node is the only voter.
     fn is_only_voter(&self, id: NodeId) -> bool {
-        self.voter.as_ref().is_some_and(|voter| voter.machine.members().is_only_voter(id))
+        self.voter.as_ref().is_some_and(|voter| voter.machine().members().is_only_voter(id))
     }
 }
 
