@@ -15,7 +15,7 @@ use ringlog_io::{File, Files, IoError};
 use ringlog_log::journal::FileId;
 use ringlog_log::layout::{Extent, IndexEntry, Layout, PAGE_BYTES, Page, PageId, PageSearch, Span};
 use ringlog_log::segment::SegmentName;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -53,8 +53,8 @@ pub(crate) trait ByteSource {
 
 /// A file that is opened when it is first needed.
 pub(crate) struct LazyFile {
-    pub(crate) path: PathBuf,
-    pub(crate) open: RefCell<Option<File>>,
+    path: PathBuf,
+    open: RefCell<Option<File>>,
 }
 
 impl LazyFile {
@@ -62,9 +62,26 @@ impl LazyFile {
         LazyFile { path, open: RefCell::new(None) }
     }
 
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn if_open(&self) -> Option<File> {
+        self.open.borrow().clone()
+    }
+
+    /// Uses a descriptor that was opened under the file's temporary name.
+    pub(crate) fn adopt(&self, file: File) {
+        self.open.replace(Some(file));
+    }
+
+    pub(crate) fn close(&self) {
+        self.open.take();
+    }
+
     /// `None` if the file is missing or unreadable.
     pub(crate) async fn get(&self, files: &Files) -> Result<Option<File>, IoError> {
-        let open = self.open.borrow().clone();
+        let open = self.if_open();
         if open.is_some() {
             return Ok(open);
         }
@@ -85,10 +102,10 @@ impl LazyFile {
 /// The files and the layout of a segment. The segment shares them with the reads and jobs in progress.
 pub(crate) struct SegmentFiles {
     /// The first page of the index, which names the segment.
-    pub(crate) id: PageId,
-    pub(crate) data: LazyFile,
-    pub(crate) index: LazyFile,
-    pub(crate) layout: Rc<RefCell<Layout>>,
+    id: PageId,
+    data: LazyFile,
+    index: LazyFile,
+    layout: Rc<RefCell<Layout>>,
     /// The pages that were read last, the latest at the end.
     pages: RefCell<Vec<(u32, Rc<CachedRange>)>>,
     /// The number of calls of `tick` since the files were last used.
@@ -113,6 +130,31 @@ impl SegmentFiles {
         Self::new(dir, self.id.partition, name.expect("the file has a segment's name"), layout)
     }
 
+    pub(crate) fn id(&self) -> PageId {
+        self.id
+    }
+
+    pub(crate) fn data(&self) -> &LazyFile {
+        &self.data
+    }
+
+    pub(crate) fn index(&self) -> &LazyFile {
+        &self.index
+    }
+
+    pub(crate) fn layout(&self) -> Ref<'_, Layout> {
+        self.layout.borrow()
+    }
+
+    pub(crate) fn layout_mut(&self) -> RefMut<'_, Layout> {
+        self.layout.borrow_mut()
+    }
+
+    /// The layout for a reader or a check. It identifies the segment, and keeps no file open.
+    pub(crate) fn shared_layout(&self) -> &Rc<RefCell<Layout>> {
+        &self.layout
+    }
+
     pub(crate) fn dir(&self) -> &Path {
         self.data.path.parent().expect("a segment is in a directory")
     }
@@ -120,8 +162,8 @@ impl SegmentFiles {
     /// Closes the files, and drops what readers have left, at the call that finds them unused for `idle_max` calls.
     pub(crate) fn tick(&self, idle_max: u32) {
         if self.idle_ticks.replace(self.idle_ticks.get().saturating_add(1)) == idle_max {
-            self.data.open.take();
-            self.index.open.take();
+            self.data.close();
+            self.index.close();
             self.pages.take();
             self.layout.borrow_mut().forget_read();
         }
@@ -140,17 +182,29 @@ pub(crate) struct Filled {
 /// A segment of a log: its file, and its spans in the journal.
 #[derive(Clone)]
 pub(crate) struct SegmentSource {
-    pub(crate) journal: Rc<Journal>,
-    pub(crate) files: Rc<SegmentFiles>,
+    journal: Rc<Journal>,
+    files: Rc<SegmentFiles>,
     /// The piece in which the last read has ended. A reader that goes on needs the rest of it.
     last_piece: RefCell<Option<(Extent, Bytes)>>,
     /// The file isn't this segment's, so all its bytes count as lost.
-    pub(crate) ignores_file: bool,
+    ignores_file: bool,
 }
 
 impl SegmentSource {
     pub(crate) fn new(journal: &Rc<Journal>, files: Rc<SegmentFiles>) -> Self {
         SegmentSource { journal: journal.clone(), files, last_piece: RefCell::new(None), ignores_file: false }
+    }
+
+    pub(crate) fn journal(&self) -> &Journal {
+        &self.journal
+    }
+
+    pub(crate) fn files(&self) -> &Rc<SegmentFiles> {
+        &self.files
+    }
+
+    pub(crate) fn ignore_file(&mut self) {
+        self.ignores_file = true;
     }
 
     /// The segment's file; `None` if it is missing.

@@ -57,7 +57,8 @@ impl LogStatus {
     }
 
     pub(crate) fn set_state(&self, state: LogState) {
-        self.0.state.set(state);
+        let before = self.0.state.replace(state);
+        assert!(before != LogState::Offline || state == before, "an offline log never takes appends again");
     }
 
     /// Registers an operation on the log as in progress, until the returned guard is dropped.

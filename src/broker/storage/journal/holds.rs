@@ -2,8 +2,10 @@
 //! keep all that the checkpoint refers to, and all entries that follow it.
 
 use super::Journal;
-use ringlog_log::journal::{Address, LANES};
+use ringlog_log::journal::{Address, FileId, LANES};
 use ringlog_log::layout::Span;
+use std::cell::RefCell;
+use std::ops::RangeInclusive;
 
 /// Pieces of a log in one lane that no checkpoint covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,13 +19,13 @@ pub(crate) struct Uncovered {
 /// The holds of one log. Both lists are in the order of time, so a checkpoint ends a prefix of each.
 #[derive(Debug, Default)]
 pub(crate) struct Holds {
-    pub(crate) uncovered: Vec<Uncovered>,
+    uncovered: Vec<Uncovered>,
     /// For each lane, whether it has an element of `uncovered` that no checkpoint in progress covers.
     has_lane: [bool; LANES],
     /// The log has pieces of earlier runs that no checkpoint covers.
-    pub(crate) has_inherited: bool,
+    has_inherited: bool,
     /// The spans that the log has given up, and that its checkpoint may still have.
-    pub(crate) released: Vec<Span>,
+    released: Vec<Span>,
 }
 
 /// The holds that a checkpoint ends.
@@ -38,6 +40,18 @@ impl Holds {
         Holds { has_inherited, ..Holds::default() }
     }
 
+    pub(crate) fn uncovered(&self) -> &[Uncovered] {
+        &self.uncovered
+    }
+
+    pub(crate) fn released(&self) -> &[Span] {
+        &self.released
+    }
+
+    pub(crate) fn has_inherited(&self) -> bool {
+        self.has_inherited
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.uncovered.is_empty() && self.released.is_empty() && !self.has_inherited
     }
@@ -46,20 +60,22 @@ impl Holds {
     #[inline]
     pub(crate) fn note_append(&mut self, journal: &Journal, lane: usize) {
         if !std::mem::replace(&mut self.has_lane[lane], true) {
-            let (from, since) = (journal.lanes.borrow()[lane].tail.settled, journal.unwritten.pieces.get());
+            let lane = &journal.lanes.all()[lane];
+            let (from, since) = (lane.tail().settled(), journal.unwritten.pieces());
+            assert!(from >= lane.chain().needed_from(), "a restart reads every new piece");
             self.uncovered.push(Uncovered { from, since });
         }
     }
 
     pub(crate) fn release(&mut self, journal: &Journal, spans: impl IntoIterator<Item = Span>) {
-        self.released.extend(spans.into_iter().inspect(|span| journal.note_released(span)));
+        self.released.extend(spans.into_iter().inspect(|span| journal.released.add(span)));
     }
 
     /// Begins a checkpoint of the durable part of the log. `is_durable` says whether that is the whole log.
     pub(crate) fn begin_covering(&mut self, journal: &Journal, is_durable: bool) -> Covering {
         let covering = Covering { uncovered: self.uncovered.len(), released: self.released.len() };
         for (lane, had_it) in std::mem::take(&mut self.has_lane).into_iter().enumerate() {
-            if had_it && !is_durable && !journal.lanes.borrow()[lane].tail.is_empty() {
+            if had_it && !is_durable && !journal.lanes.all()[lane].tail().is_empty() {
                 self.note_append(journal, lane);
             }
         }
@@ -71,5 +87,20 @@ impl Holds {
         self.uncovered.drain(..covering.uncovered);
         self.released.drain(..covering.released);
         self.has_inherited = false;
+    }
+}
+
+/// The files that have got deleted records or outdated copies, and wait for their deadlines.
+#[derive(Default)]
+pub(crate) struct ReleasedFiles(RefCell<Vec<RangeInclusive<FileId>>>);
+
+impl ReleasedFiles {
+    /// Records that a log doesn't need the bytes of a span any more, so that they have to leave the disk in time.
+    pub(crate) fn add(&self, span: &Span) {
+        self.0.borrow_mut().extend((span.bytes() > 0).then(|| span.files()));
+    }
+
+    pub(crate) fn take(&self) -> Vec<RangeInclusive<FileId>> {
+        self.0.take()
     }
 }

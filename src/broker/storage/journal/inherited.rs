@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
 /// A file of an earlier run.
 #[derive(Debug)]
 pub(crate) struct InheritedFile {
-    pub(crate) id: FileId,
+    id: FileId,
     /// The number of shards that may still need the file.
     holders: AtomicU32,
     /// The sum of the bytes that the shards have published for their logs.
@@ -27,6 +27,10 @@ impl InheritedFile {
     pub(super) fn new(id: FileId, shards: u16, erase_by_ms: Option<i64>) -> Self {
         let (holders, erase_by_ms) = (u32::from(shards).into(), erase_by_ms.unwrap_or(i64::MAX).into());
         InheritedFile { id, holders, live_bytes: 0.into(), erase_by_ms }
+    }
+
+    pub(crate) fn id(&self) -> FileId {
+        self.id
     }
 
     pub(crate) fn is_freed(&self) -> bool {
@@ -69,9 +73,9 @@ impl InheritedFile {
 #[derive(Debug)]
 pub(crate) struct Inherited {
     /// The manifest with which this run has begun.
-    pub(crate) manifest: Manifest,
+    manifest: Manifest,
     /// The files, in order.
-    pub(crate) files: Vec<InheritedFile>,
+    files: Vec<InheritedFile>,
     /// The manifest is durable, so the run may write its heads and its entries.
     is_published: AtomicBool,
     /// The number of shards whose logs have pieces in the manifest's chains that no checkpoint covers.
@@ -85,6 +89,14 @@ impl Inherited {
         let (replayers, is_published, is_covered) =
             (u32::from(manifest.shards).into(), false.into(), false.into());
         Inherited { manifest, files, is_published, replayers, is_covered }
+    }
+
+    pub(crate) fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    pub(crate) fn files(&self) -> &[InheritedFile] {
+        &self.files
     }
 
     pub(crate) fn file(&self, id: FileId) -> Option<&InheritedFile> {
@@ -123,6 +135,7 @@ impl Inherited {
     }
 
     pub(crate) fn note_covered(&self) {
+        assert_eq!(self.replayers.load(Acquire), 0, "no shard needs the chains that the manifest has lost");
         self.is_covered.store(true, Release);
     }
 }

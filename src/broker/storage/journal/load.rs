@@ -151,7 +151,7 @@ pub(crate) async fn replay(
 pub(crate) async fn publish(files: &Files, dir: &Path, inherited: &Inherited) -> Result<(), IoError> {
     files.create_dir(dir).await?;
     files.create_dir(&dir.join(RECEIPTS_DIR_NAME)).await?;
-    for shard in 0..inherited.manifest.shards {
+    for shard in 0..inherited.manifest().shards {
         let path = dir.join(JournalName::Head(shard).to_string());
         let size = match open_if_present(files, &path).await? {
             Some(file) => file.size().await?,
@@ -163,7 +163,7 @@ pub(crate) async fn publish(files: &Files, dir: &Path, inherited: &Inherited) ->
             files.sync_dir(dir).await?;
         }
     }
-    write_manifest(files, dir, &inherited.manifest).await?;
+    write_manifest(files, dir, inherited.manifest()).await?;
     crate::files::sync_parent(files, dir).await?;
     inherited.note_published();
     Ok(())
@@ -298,7 +298,8 @@ impl Start<'_> {
             };
             let (mut walk, mut first, mut last) = (Walk::new(file, self.journal, id).await?, None, None);
             // The start of the file may have been freed.
-            while let Some(entry) = walk.next(first.map_or(u64::MAX, |_| walk.at + SEARCH_BYTES), false).await
+            while let Some(entry) =
+                walk.next(first.map_or(u64::MAX, |_| walk.at() + SEARCH_BYTES), false).await
             {
                 self.journal = Some(entry.header.journal);
                 first = first.or(Some(entry.directory.follows));
@@ -370,27 +371,27 @@ impl Start<'_> {
         let mut is_sound = true;
         for entry in index.by_ref().flatten() {
             is_sound = Some(entry.header.journal) == self.journal
-                && (entry.header.address.file, u64::from(entry.header.address.position)) == (id, walk.at)
+                && (entry.header.address.file, u64::from(entry.header.address.position)) == (id, walk.at())
                 && u64::from(entry.end().position) <= walk.size();
             if !is_sound {
                 break;
             }
-            walk.at = entry.end().position.into();
+            walk.skip_to(entry.end().position);
             survey.note_indexed(entry);
         }
         if is_sound && index.is_complete {
             return Ok(None);
         }
-        walk.at = walk.at.max(if head.oldest.file == id { head.oldest.position.into() } else { 0 });
+        walk.skip_to(if head.oldest.file == id { head.oldest.position } else { 0 });
         let limit = |at: u64, promised: Address| match promised.file.cmp(&id) {
             std::cmp::Ordering::Greater => u64::MAX,
             std::cmp::Ordering::Equal => at.max(promised.position.into()) + SEARCH_BYTES,
             std::cmp::Ordering::Less => at + SEARCH_BYTES,
         };
-        while let Some(entry) = walk.next(limit(walk.at, survey.promised()), true).await {
+        while let Some(entry) = walk.next(limit(walk.at(), survey.promised()), true).await {
             survey.note_entry(entry);
         }
-        Ok(Some(Walked { file, unreadable: walk.unreadable }))
+        Ok(Some(Walked { file, unreadable: walk.into_unreadable() }))
     }
 
     /// Creates a marker file in each log that may have lost its newest records with some entries. A log that has later

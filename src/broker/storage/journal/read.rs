@@ -123,14 +123,14 @@ impl Journal {
         let held_bytes = bytes.len() + entry.pieces() * Layout::ENTRY_BYTES;
         self.cache.allow_growth(self.files.has_spare_memory());
         let range = self.cache.insert(0, bytes.clone(), held_bytes, CacheQueue::Main);
-        let recent = &mut self.reads.recent.borrow_mut()[usize::from(entry.address.chain().lane)];
+        let recent = &mut self.reads.recent.borrow_mut()[usize::from(entry.address().chain().lane)];
         while recent.pop_front_if(|(_, oldest)| oldest.is_evicted()).is_some() {}
-        recent.push_back((entry.address, range));
+        recent.push_back((entry.address(), range));
     }
 
     /// Returns a test of whether an address may be in an entry that is in memory.
     pub(crate) fn cached(&self) -> impl Fn(Address) -> bool + use<> {
-        let mut from = self.durable();
+        let mut from = self.lanes.durable();
         for (from, recent) in from.iter_mut().zip(self.reads.recent.borrow_mut().iter_mut()) {
             while recent.pop_front_if(|(_, oldest)| oldest.is_evicted()).is_some() {}
             *from = recent.front().map_or(*from, |(address, _)| *address);
@@ -140,9 +140,9 @@ impl Journal {
 
     /// Bytes of one entry that this process has appended, if they are still in memory.
     fn appended(&self, address: Address, len: usize) -> Option<Bytes> {
-        let (lane, lanes) = (usize::from(address.chain().lane), self.lanes.borrow());
-        let tail = &lanes.get(lane).filter(|lane| lane.chain.id == address.chain())?.tail;
-        if address >= tail.durable {
+        let (lane, lanes) = (usize::from(address.chain().lane), self.lanes.all());
+        let tail = lanes.get(lane).filter(|lane| lane.chain().id() == address.chain())?.tail();
+        if address >= tail.durable() {
             return tail.bytes(address, len);
         }
         let recent = &self.reads.recent.borrow()[lane];
@@ -329,7 +329,7 @@ impl Journal {
             }
         }
         // The bytes after a lane's durable entries will change.
-        let durable = self.durable();
+        let durable = self.lanes.durable();
         let range_of = |(index, start): (usize, &Address)| {
             let limit = durable.iter().find(|it| it.file == start.file).copied().unwrap_or(start.file.end());
             (index, *start..start.plus(CHUNK_BYTES as usize).min(limit).max(*start))

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 pub(crate) struct Receipts {
     files: Files,
     dir: PathBuf,
-    pub(crate) known: RefCell<BTreeMap<TopicPartition, Receipt>>,
+    known: RefCell<BTreeMap<TopicPartition, Receipt>>,
     needs_flush: Cell<bool>,
     /// An error was logged, and no flush has succeeded since.
     is_failing: Cell<bool>,
@@ -33,6 +33,12 @@ impl Receipts {
             needs_flush,
             is_failing,
         }
+    }
+
+    /// Takes over the receipts that the start has found for this shard.
+    pub(crate) fn adopt(&self, found: BTreeMap<TopicPartition, Receipt>) {
+        let earlier = self.known.replace(found);
+        assert!(earlier.is_empty(), "no checkpoint is written before the run begins");
     }
 
     pub(crate) fn of(&self, key: TopicPartition) -> Option<Receipt> {

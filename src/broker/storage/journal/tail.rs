@@ -1,7 +1,7 @@
 //! The entries of a lane that aren't durable yet. Each batch is copied once, from the receive buffer into the aligned
 //! buffer of an entry. That buffer is written to the disk, and then serves readers as part of the cache.
 
-use super::{Chain, Unwritten};
+use super::{Chain, Lane, Unwritten};
 use bytes::Bytes;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_base::{Offset, TopicPartition};
@@ -61,7 +61,7 @@ enum Buffer {
 
 /// An entry that isn't durable, or that follows an entry that isn't.
 pub(crate) struct Entry {
-    pub(crate) address: Address,
+    address: Address,
     buffer: Buffer,
     /// The bytes of the header and the data, and the size that the entry may reach.
     filled: usize,
@@ -71,10 +71,19 @@ pub(crate) struct Entry {
     ends: Vec<Option<BatchEnd>>,
     /// For each other lane, an entry that must be durable before this entry is written. A restart would otherwise find
     /// later batches of a log without its earlier batches.
-    pub(crate) after: [Option<Address>; LANES],
+    after: [Option<Address>; LANES],
 }
 
 impl Entry {
+    pub(crate) fn address(&self) -> Address {
+        self.address
+    }
+
+    /// Whether the entry has to wait for an entry of another lane.
+    pub(crate) fn follows_other(&self, lanes: &[Lane]) -> bool {
+        self.after.iter().zip(lanes).any(|(after, it)| *after >= Some(it.tail().durable))
+    }
+
     /// The size in the file, as it is now.
     pub(crate) fn size(&self) -> usize {
         (self.filled + self.directory.size()).next_multiple_of(BLOCK_BYTES)
@@ -112,6 +121,7 @@ impl Entry {
         self.directory.pieces.push(piece);
         self.filled += piece.len as usize;
         let size = self.size();
+        assert!(size <= self.size_max, "an entry stays within its room");
         let Buffer::Open(buf) = &mut self.buffer else { unreachable!("a sealed entry takes no batches") };
         if size > buf.bytes().len() {
             let mut larger = files.alloc((size * 4).min(self.size_max));
@@ -140,10 +150,10 @@ pub(crate) struct Tail {
     /// The number of sealed entries. They come first.
     sealed: usize,
     /// The address below which all entries are durable.
-    pub(crate) durable: Address,
+    durable: Address,
     /// The address below which all pieces belong to durable batches. It lags while a divided batch isn't durable, and no
     /// checkpoint covers the entries from there on.
-    pub(crate) settled: Address,
+    settled: Address,
     /// The last entry that became durable, with its size. Its lists are used again.
     last: Option<(Directory, Vec<Option<BatchEnd>>, usize)>,
     unwritten: Rc<Unwritten>,
@@ -159,6 +169,14 @@ impl Tail {
         let (files, entries) = (files.clone(), VecDeque::new());
         let (durable, settled) = (chain.start(), chain.start());
         Tail { files, entry_bytes_max, entries, sealed: 0, durable, settled, last: None, unwritten }
+    }
+
+    pub(crate) fn durable(&self) -> Address {
+        self.durable
+    }
+
+    pub(crate) fn settled(&self) -> Address {
+        self.settled
     }
 
     /// Whether everything is durable.
@@ -192,9 +210,9 @@ impl Tail {
     }
 
     /// Appends a batch. Only a batch that takes most of an entry is divided between entries.
-    pub(crate) fn append(&mut self, chain: &mut Chain, it: Appended<'_>) {
+    pub(super) fn append(&mut self, chain: &mut Chain, it: Appended<'_>) {
         let (mut rest, len) = (it.batch, it.batch[0].len() + it.batch[1].len());
-        self.unwritten.bytes.update(|bytes| bytes + len);
+        assert_eq!(it.layout.end() + len as u64, it.end.end, "a segment and its layout end together");
         let (mut left, mut least) =
             (len, if len <= self.entry_bytes_max / 4 * 3 { len } else { HEAD_BYTES_MAX });
         while left > 0 {
@@ -215,6 +233,7 @@ impl Tail {
                 entry.ends.push(None);
             }
             if let Some(after) = it.after {
+                assert_ne!(after.chain(), entry.address.chain(), "an entry waits only for other lanes");
                 let known = &mut entry.after[usize::from(after.chain().lane)];
                 *known = it.after.max(*known);
             }
@@ -227,14 +246,15 @@ impl Tail {
                 crc: 0,
             };
             let extent = entry.push(&self.files, piece, &mut rest);
-            it.layout.push_beyond(extent, |files| files.start().number >= chain.last_freed);
+            it.layout.push_beyond(extent, |files| chain.keeps_files_after(files.start().number));
             if ends_batch {
                 entry.directory.parts[usize::from(part)].next = Some(it.end.next);
                 entry.ends[usize::from(part)] = Some(it.end);
             }
-            self.unwritten.pieces.update(|pieces| pieces + 1);
+            self.unwritten.add_piece(now);
             (left, least) = (left - now, 1);
         }
+        assert!(rest.iter().all(|slice| slice.is_empty()), "the pieces have the whole batch");
     }
 
     /// Begins an entry that is about to get `bytes` bytes, and has room for at least `least` of them. Its buffer has
@@ -248,12 +268,13 @@ impl Tail {
         previous.clear();
         previous.extend(before.parts.iter().filter(|_| is_listed).map(|part| part.segment.partition));
         directory.previous_follows = if is_listed { before.follows } else { follows };
-        (directory.previous, directory.follows, directory.oldest) = (previous, follows, chain.oldest);
+        (directory.previous, directory.follows, directory.oldest) = (previous, follows, chain.oldest());
         directory.parts.clear();
         directory.pieces.clear();
         ends.clear();
         let needed = ENTRY_HEADER_BYTES + directory.size() + Directory::GROWTH_BYTES_MAX + least;
         let (address, room) = chain.place(follows, needed);
+        assert!(address == follows || address == follows.file.next().at(0), "a chain has no gaps");
         let size_max = room.min(self.entry_bytes_max);
         assert!(needed <= size_max, "an empty file has room for any entry");
         let capacity = (previous_size * 2).max(bytes + BLOCK_BYTES).max(BUFFER_BYTES_MIN);
@@ -269,8 +290,10 @@ impl Tail {
         let Buffer::Open(mut buf) = std::mem::replace(&mut entry.buffer, empty) else {
             unreachable!("the sealed entries come first")
         };
+        assert!(self.durable <= entry.address, "no durable entry is overwritten");
         let header = EntryHeader { journal, address: entry.address, durable: self.durable };
         let size = entry.directory.seal(header, buf.bytes_mut(), index);
+        assert_eq!(size, entry.size(), "the next entry begins where the write ends");
         let sealed = buf.seal(size);
         entry.buffer = Buffer::Sealed { bytes: sealed.share(0..size), begun, is_written: false };
         self.sealed += 1;
@@ -283,11 +306,13 @@ impl Tail {
     }
 
     /// Records that the write of an entry is durable.
-    pub(crate) fn end_write(&mut self, address: Address) {
+    pub(super) fn end_write(&mut self, address: Address) {
         let entry = self.entries.iter_mut().find(|entry| entry.address == address);
-        if let Some(Entry { buffer: Buffer::Sealed { is_written, .. }, .. }) = entry {
-            *is_written = true;
-        }
+        let Some(Entry { buffer: Buffer::Sealed { is_written, .. }, .. }) = entry else {
+            unreachable!("an entry is sealed before its write, and durable only afterwards")
+        };
+        assert!(!*is_written, "a write ends once");
+        *is_written = true;
     }
 
     /// Takes the first entry if it is written. Its batches are durable then, because a restart finds no gap before them.
@@ -301,12 +326,15 @@ impl Tail {
             None => {}
         }
         (self.sealed, self.durable) = (self.sealed - 1, entry.end());
-        self.unwritten.bytes.update(|bytes| bytes - (entry.filled - ENTRY_HEADER_BYTES));
+        assert!(self.settled <= self.durable, "only durable entries are settled");
+        assert!(!self.is_empty() || self.settled == self.durable, "the last entry ends with a whole batch");
+        self.unwritten.note_durable(entry.filled - ENTRY_HEADER_BYTES);
         Some(entry)
     }
 
     /// Keeps the lists of an entry that has become durable for the next entry.
-    pub(crate) fn recycle(&mut self, entry: Entry) {
+    pub(super) fn recycle(&mut self, entry: Entry) {
+        assert_eq!(entry.end(), self.durable, "the next entry lists the partitions of its predecessor");
         let size = entry.size();
         self.last = Some((entry.directory, entry.ends, size));
     }

@@ -21,19 +21,31 @@ pub(super) struct Walk {
     journal: Option<u64>,
     id: FileId,
     /// The position of the next block to examine.
-    pub(super) at: u64,
+    at: u64,
     size: u64,
     /// Bytes of the file from `start` on. Unreadable blocks are zeros here.
     window: Vec<u8>,
     start: u64,
     /// The positions of the unreadable blocks so far, and of the entries that have one.
-    pub(super) unreadable: Vec<u64>,
+    unreadable: Vec<u64>,
 }
 
 impl Walk {
     pub(super) async fn new(file: File, journal: Option<u64>, id: FileId) -> Result<Self, IoError> {
         let size = block_floor(file.size().await?);
         Ok(Walk { file, journal, id, at: 0, size, window: Vec::new(), start: 0, unreadable: Vec::new() })
+    }
+
+    pub(super) fn at(&self) -> u64 {
+        self.at
+    }
+
+    pub(super) fn skip_to(&mut self, position: u32) {
+        self.at = self.at.max(position.into());
+    }
+
+    pub(super) fn into_unreadable(self) -> Vec<u64> {
+        self.unreadable
     }
 
     pub(super) fn size(&self) -> u64 {
@@ -131,14 +143,15 @@ impl Journal {
         key: TopicPartition,
         is_wanted: impl Fn(&SegmentHeader, u64) -> bool,
     ) -> Result<JournaledLog, IoError> {
-        let (mut logs, manifest) = (BTreeMap::new(), &self.inherited().manifest);
+        let (mut logs, manifest) = (BTreeMap::new(), self.inherited().manifest());
         for id in ids {
             let Some(file) = open_if_present(&self.files, &self.path(JournalName::Data(id))).await? else {
                 continue;
             };
             let mut walk = Walk::new(file, Some(manifest.journal), id).await?;
             // Entries after the end of a chain were never acknowledged.
-            let ends = self.durable().into_iter().chain(manifest.chains.iter().map(|head| head.durable));
+            let ends =
+                self.lanes.durable().into_iter().chain(manifest.chains.iter().map(|head| head.durable));
             let limit = ends.filter(|end| end.file == id).map(|end| end.position.into()).next();
             while let Some(entry) = walk.next(limit.unwrap_or(u64::MAX), false).await {
                 JournaledLog::add_entry(&mut logs, &entry, |it, position| {

@@ -5,36 +5,41 @@ use crate::journal::{Appended, BatchEnd, Lane};
 use ringlog_base::Offset;
 use ringlog_base::limits::BATCH_HEADER_BYTES;
 use ringlog_log::journal::{Address, FileId};
+use ringlog_log::plan::TopicLogs;
 use ringlog_log::retention::rolling_time_ms;
 use ringlog_log::state::Append;
 use ringlog_wire::batch::{BatchMeta, patch_offsets, rewrite_timestamps};
 
 /// Where a log appends, and how much.
 #[derive(Debug, Default)]
-pub(crate) struct LogWriter {
+pub(super) struct LogWriter {
     /// The lane that the log should use.
-    pub(crate) wanted_lane: u8,
+    wanted_lane: u8,
     /// The entry that has the log's newest piece. Its lane is the log's lane.
     last_entry: Option<Address>,
     /// The missing file of the journal for which the log has last begun a segment.
     rolled_for: Option<FileId>,
     /// The bytes that were appended since the planner last took the number.
-    pub(crate) appended_bytes: u64,
+    appended_bytes: u64,
     /// When a moved log start offset last freed a segment, by the wall clock.
-    pub(crate) trimmed_ms: Option<i64>,
+    trimmed_ms: Option<i64>,
 }
 
 impl LogWriter {
+    pub(super) fn note_trimmed(&mut self, now_ms: i64) {
+        self.trimmed_ms = Some(now_ms);
+    }
+
     /// The lane for the next batch, and the entry of another lane that the batch has to follow. The log keeps its lane
     /// while its last entry is still open, so an entry only ever waits for entries that are being written.
     fn choose(&self, lanes: &[Lane]) -> (usize, Option<Address>) {
         let Some(last) = self.last_entry.filter(|last| last.chain().lane != self.wanted_lane) else {
             return (self.wanted_lane.into(), None);
         };
-        let tail = &lanes[usize::from(last.chain().lane)].tail;
-        match tail.next().is_some_and(|(next, _)| next.address <= last) {
+        let tail = lanes[usize::from(last.chain().lane)].tail();
+        match tail.next().is_some_and(|(next, _)| next.address() <= last) {
             true => (last.chain().lane.into(), None),
-            false => (self.wanted_lane.into(), Some(last).filter(|last| *last >= tail.durable)),
+            false => (self.wanted_lane.into(), Some(last).filter(|last| *last >= tail.durable())),
         }
     }
 }
@@ -87,15 +92,16 @@ impl PartitionLog {
         let follows = segment.next == placed.base_offset
             || segment.has_offset_gaps && segment.next < placed.base_offset;
         assert!(follows, "batches are appended in the order of their offsets");
+        assert!(segment.compacted.is_none(), "a compacted segment takes no appends");
         self.epochs.borrow_mut().assign(placed.leader_epoch, placed.base_offset);
         let mut header = [0; BATCH_HEADER_BYTES];
         header.copy_from_slice(&batch[..BATCH_HEADER_BYTES]);
         patch_offsets(&mut header, placed.base_offset, placed.leader_epoch);
         let (position, header_of_segment) = (segment.end, segment.header());
         (segment.end, segment.next) = (position + batch.len() as u64, placed.last_offset() + 1);
-        let (lane, after) = self.writer.choose(&self.journal.lanes.borrow());
+        let (lane, after) = self.writer.choose(&self.journal.lanes.all());
         self.holds.note_append(&self.journal, lane);
-        let layout = &mut *segment.files.layout.borrow_mut();
+        let layout = &mut *segment.files.layout_mut();
         let largest_timestamp =
             layout.largest_timestamp().max(if placed.count > 0 { placed.max_timestamp } else { i64::MIN });
         let appended = Appended {
@@ -107,8 +113,7 @@ impl PartitionLog {
             end: BatchEnd { end: segment.end, next: segment.next, largest_timestamp },
             after,
         };
-        let Lane { tail, chain } = &mut self.journal.lanes.borrow_mut()[lane];
-        tail.append(chain, appended);
+        self.journal.lanes.lane_mut(lane).append(appended);
         layout.note_batch(placed, position);
         self.writer.last_entry = segment.slot.map(|(address, _)| address);
         self.writer.appended_bytes += batch.len() as u64;
@@ -120,7 +125,31 @@ impl PartitionLog {
         let segment = self.segments.iter_mut().rfind(|segment| segment.base == base);
         let segment = segment.expect("a segment stays until its batches are durable");
         assert!(end.end > segment.durable.end, "the batches of a log become durable in order");
+        assert!(end.end <= segment.end, "only appended batches become durable");
+        assert!(end.end < segment.end || end.next == segment.next, "positions and offsets end together");
         (segment.durable, self.durable) = (end, end.next);
+    }
+
+    /// Adds the log to what the planner of lanes knows about its topic, and begins the log's next interval.
+    pub(crate) fn end_interval(&mut self, topic: &mut TopicLogs, now_ms: i64) {
+        let conf = &self.conf;
+        (topic.retention_ms, topic.retention_bytes) = (conf.retention_ms, conf.retention_bytes);
+        topic.compacted_segment = conf.compaction.map(|_| (conf.segment_bytes, conf.segment_ms));
+        topic.trimmed_before_ms =
+            topic.trimmed_before_ms.into_iter().chain(self.writer.trimmed_ms.map(|at| now_ms - at)).min();
+        topic.logs += 1;
+        topic.size_bytes += self.size_bytes();
+        topic.appended_bytes += std::mem::take(&mut self.writer.appended_bytes);
+    }
+
+    /// Lets the log use a lane once the lane has a file, so that no commit waits for one.
+    pub(crate) fn move_to_lane(&mut self, lane: u8) {
+        let lanes = self.journal.lanes.all();
+        if lanes[usize::from(lane)].chain().has_file() {
+            self.writer.wanted_lane = lane;
+        } else if !lanes[usize::from(self.writer.wanted_lane)].chain().is_open() {
+            self.writer.wanted_lane = 0;
+        }
     }
 
     /// Whether everything that was appended is durable.
@@ -138,7 +167,7 @@ impl PartitionLog {
         // Only closed segments can be compacted, and `max.compaction.lag.ms` limits how long that may take (KIP-354).
         let max_lag_ms = self.conf.compaction.map_or(i64::MAX, |policy| policy.max_lag_ms);
         let segment_ms = self.conf.segment_ms.min(max_lag_ms);
-        let may_stall = self.journal.unwritten.lacks_room.get() && self.is_first_to_stall(bytes);
+        let may_stall = self.journal.unwritten.lacks_room() && self.is_first_to_stall(bytes);
         let active = self.active();
         let full = active.batch_bytes() + bytes as u64 > segment_bytes;
         let age_ms = time_ms.saturating_sub(active.created_ms).max(now_ms.saturating_sub(active.opened_ms));
@@ -153,7 +182,7 @@ impl PartitionLog {
     /// Whether a batch may be the log's first that has to wait for space. It gets a new segment then: retention can't
     /// delete a segment with a batch that isn't durable, and may be the only way to get that space.
     fn is_first_to_stall(&mut self, bytes: usize) -> bool {
-        let lanes = self.journal.lanes.borrow();
+        let lanes = self.journal.lanes.all();
         let missing = lanes[self.writer.choose(&lanes).0].missing_file(bytes);
         missing.is_some() && std::mem::replace(&mut self.writer.rolled_for, missing) != missing
     }

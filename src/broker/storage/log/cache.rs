@@ -13,6 +13,7 @@
 
 use super::ranges::Ranges;
 use super::rope::Rope;
+use crate::journal::CHUNK_BYTES;
 use bytes::Bytes;
 use ringlog_base::limits::READ_BYTES_MAX;
 use std::cell::{Cell, RefCell};
@@ -166,6 +167,7 @@ impl TailCache {
             let Some(oldest) = oldest.or_else(|| probation.pop_front()) else { break };
             self.evict(&oldest);
         }
+        assert!(cached_bytes.get() <= limit, "every cached byte is in a queue, and can be evicted");
         self.0.reached_bytes.update(|reached| reached.max(cached_bytes.get()));
         range
     }
@@ -203,6 +205,11 @@ impl TailCache {
             if range.queue == CacheQueue::Probation {
                 self.0.probation_bytes.set(self.0.probation_bytes.get() - range.held_bytes);
             }
+            assert!(self.0.probation_bytes.get() <= self.cached_bytes(), "probation is a part of the cache");
+            assert!(
+                self.0.cached_ranges.get() > 0 || self.cached_bytes() == 0,
+                "an empty cache holds no bytes"
+            );
         }
     }
 }
@@ -212,21 +219,29 @@ impl TailCache {
 pub(super) struct CachedRanges {
     /// The ranges, by position. Evicted ranges stay listed, so that a second read is
     /// recognized.
-    windows: BTreeMap<u64, Rc<CachedRange>>,
+    windows: RefCell<BTreeMap<u64, Rc<CachedRange>>>,
     /// The parts of the ranges in `windows` whose batches were verified.
-    verified: Ranges,
+    verified: RefCell<Ranges>,
     /// A read has met a batch that exceeds a chunk of the journal.
-    pub(super) has_large_batches: bool,
+    has_large_batches: Cell<bool>,
 }
 
 impl CachedRanges {
+    pub(super) fn has_large_batches(&self) -> bool {
+        self.has_large_batches.get()
+    }
+
+    pub(super) fn note_batch(&self, bytes: usize) {
+        self.has_large_batches.update(|has| has || bytes > CHUNK_BYTES as usize);
+    }
+
     /// Caches a range that was read from the file, in place of the ranges that it overlaps. The range may be promoted to
     /// the main queue if a reader has had most of it before. Bytes that were only read ahead don't count.
-    pub(super) fn keep_window(&mut self, position: u64, bytes: Bytes, cache: &TailCache) {
+    pub(super) fn keep_window(&self, position: u64, bytes: Bytes, cache: &TailCache) {
         let (held_bytes, end) = (bytes.len(), position + bytes.len() as u64);
         let was_read = self.verified_until(position) > position.midpoint(end);
-        let mut before = None;
-        while let Some((&start, range)) = self.windows.range(..end).next_back()
+        let (mut windows, mut before) = (self.windows.borrow_mut(), None);
+        while let Some((&start, range)) = windows.range(..end).next_back()
             && range.end() > position
         {
             before = (was_read && range.is_evicted()).then(|| range.clone());
@@ -234,17 +249,17 @@ impl CachedRanges {
             if start < position {
                 break;
             }
-            self.windows.remove(&start);
+            windows.remove(&start);
         }
         // Touching a new page costs less than reading a range again and again.
         if before.is_some() {
             cache.allow_growth(true);
         }
         let queue = before.map_or(CacheQueue::Probation, |before| cache.queue_for(&before));
-        self.verified.remove(position, end);
+        self.verified.borrow_mut().remove(position, end);
         let range = cache.insert(position, bytes, held_bytes, queue);
         range.note_read();
-        self.windows.insert(position, range).inspect(|empty| cache.evict(empty));
+        windows.insert(position, range).inspect(|empty| cache.evict(empty));
     }
 
     /// Extends a rope by the range that has its next byte. Returns false if that byte isn't cached.
@@ -254,26 +269,27 @@ impl CachedRanges {
 
     /// A cached range that contains a position: its own position, and its bytes.
     pub(super) fn at(&self, position: u64) -> Option<(u64, Bytes)> {
+        let windows = self.windows.borrow();
         let (_, range) =
-            self.windows.range(..=position).next_back().filter(|(_, range)| range.end() > position)?;
+            windows.range(..=position).next_back().filter(|(_, range)| range.end() > position)?;
         range.data.borrow().as_ref()?;
         Some((range.position, range.bytes()?))
     }
 
     /// Notes that the batches between two positions were verified.
-    pub(super) fn note_verified(&mut self, from: u64, to: u64) {
-        self.verified.add(from, to);
+    pub(super) fn note_verified(&self, from: u64, to: u64) {
+        self.verified.borrow_mut().add(from, to);
     }
 
     /// The position up to which the cached bytes from `from` on were verified after they were read.
     pub(super) fn verified_until(&self, from: u64) -> u64 {
-        self.verified.end_of(from).unwrap_or(from)
+        self.verified.borrow().end_of(from).unwrap_or(from)
     }
 
     /// Evicts ranges that were read from the file and reach beyond a position, so that they are read again.
-    pub(super) fn evict_windows_from(&mut self, position: u64, cache: &TailCache) {
-        self.verified.remove(position, u64::MAX);
-        self.windows.retain(|_, range| {
+    pub(super) fn evict_windows_from(&self, position: u64, cache: &TailCache) {
+        self.verified.borrow_mut().remove(position, u64::MAX);
+        self.windows.borrow_mut().retain(|_, range| {
             if range.end() > position {
                 cache.evict(range);
             }
@@ -282,19 +298,19 @@ impl CachedRanges {
     }
 
     /// Forgets the evicted ranges that were read so long ago that the cache couldn't have kept them.
-    pub(super) fn forget_old(&mut self, cache: &TailCache) {
+    pub(super) fn forget_old(&self, cache: &TailCache) {
         let ranges_max = (cache.0.cached_ranges.get() + cache.0.budget / READ_BYTES_MAX) as u64;
         let is_old = |it: &CachedRange| {
             it.is_evicted() && it.used_at.get() + REMEMBERED_CACHES * ranges_max < it.clock.get()
         };
-        for (position, range) in self.windows.extract_if(.., |_, range| is_old(range)) {
-            self.verified.remove(position, range.end());
+        for (position, range) in self.windows.borrow_mut().extract_if(.., |_, range| is_old(range)) {
+            self.verified.borrow_mut().remove(position, range.end());
         }
     }
 
     /// Evicts all ranges of the segment.
     pub(super) fn evict(&self, cache: &TailCache) {
-        self.windows.values().for_each(|range| cache.evict(range));
+        self.windows.borrow().values().for_each(|range| cache.evict(range));
     }
 }
 
@@ -346,7 +362,7 @@ mod tests {
     }
 
     /// Reads the first `windows` windows of a segment in order. Returns the number of cache misses.
-    fn read(segment: &mut CachedRanges, windows: u64, cache: &TailCache) -> usize {
+    fn read(segment: &CachedRanges, windows: u64, cache: &TailCache) -> usize {
         let window = bytes(READ_BYTES_MAX);
         let is_miss = |at: &u64| {
             let is_miss = segment.at(*at).is_none();
@@ -362,17 +378,17 @@ mod tests {
     #[test]
     fn most_of_a_backlog_that_is_too_large_stays_cached_until_another_is_read() {
         let cache = TailCache::new(200 * READ_BYTES_MAX);
-        let (mut first, mut second) = (CachedRanges::default(), CachedRanges::default());
-        let misses: Vec<_> = (0..8).map(|_| read(&mut first, 250, &cache)).collect();
+        let (first, second) = (CachedRanges::default(), CachedRanges::default());
+        let misses: Vec<_> = (0..8).map(|_| read(&first, 250, &cache)).collect();
         let kept = 200 - PROBATION_READS_MIN;
         assert!(misses[3..].iter().all(|misses| *misses <= 250 - kept), "{misses:?}");
-        let misses: Vec<_> = (0..4).map(|_| read(&mut second, 150, &cache)).collect();
+        let misses: Vec<_> = (0..4).map(|_| read(&second, 150, &cache)).collect();
         assert_eq!(misses[3], 0, "{misses:?}");
     }
 
     #[test]
     fn bytes_that_were_only_read_ahead_do_not_count_as_read() {
-        let (cache, mut segment) = (TailCache::new(1000 * READ_BYTES_MAX), CachedRanges::default());
+        let (cache, segment) = (TailCache::new(1000 * READ_BYTES_MAX), CachedRanges::default());
         for skipped in [0, 100] {
             for window in positions(100) {
                 segment.keep_window(window + skipped as u64, bytes(READ_BYTES_MAX - skipped), &cache);
@@ -387,18 +403,18 @@ mod tests {
         let cache = TailCache::new(100 * READ_BYTES_MAX);
         let tail: Vec<_> =
             (0..80).map(|i| cache.insert(i, bytes(8), READ_BYTES_MAX, CacheQueue::Main)).collect();
-        let mut old = CachedRanges::default();
+        let old = CachedRanges::default();
         let positions = || positions(60);
-        let read = |old: &mut CachedRanges| {
+        let read = |old: &CachedRanges| {
             let missing: Vec<u64> = positions().filter(|at| old.at(*at).is_none()).collect();
             missing.iter().for_each(|at| old.keep_window(*at, bytes(READ_BYTES_MAX), &cache));
             old.note_verified(0, 60 * READ_BYTES_MAX as u64);
             missing.len()
         };
-        assert_eq!(read(&mut old), 60);
+        assert_eq!(read(&old), 60);
         assert!(tail.iter().all(|range| range.data.borrow().is_some()), "the tail is where it was");
         assert_eq!(cache.cached_bytes(), (80 + PROBATION_READS_MIN) * READ_BYTES_MAX);
-        assert_eq!(read(&mut old), 60 - PROBATION_READS_MIN);
+        assert_eq!(read(&old), 60 - PROBATION_READS_MIN);
         assert_eq!(positions().filter(|at| old.at(*at).is_some()).count(), 60, "who reads again keeps it");
         assert!(cache.cached_bytes() <= 100 * READ_BYTES_MAX);
     }

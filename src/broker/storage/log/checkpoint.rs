@@ -47,10 +47,10 @@ pub(crate) struct CheckpointJob {
     dir: PathBuf,
     content: Vec<u8>,
     pages: Vec<NewPages>,
-    pub(super) outcome: Checkpointed,
+    outcome: Checkpointed,
     covering: Covering,
     /// Files of segments that are no longer part of the log.
-    pub(super) obsolete_files: Vec<PathBuf>,
+    obsolete_files: Vec<PathBuf>,
     /// The checkpoint has replaced the old one durably.
     is_durable: bool,
     /// Both are `None` if the log isn't open, or the checkpoint is a step of a truncation.
@@ -80,7 +80,7 @@ impl PartitionLog {
             first_dirty: self.first_dirty,
             high_watermark: high_watermark.min(durable),
             generation: self.generation,
-            covered: self.journal.settled(),
+            covered: self.journal.lanes.settled(),
             is_truncating: false,
         }
     }
@@ -92,10 +92,12 @@ impl PartitionLog {
         epochs: &EpochCache,
         high_watermark: Offset,
     ) -> CheckpointJob {
+        assert!(!self.status.has(Work::Checkpoint), "an older checkpoint never replaces a newer one");
+        assert!(!self.is_truncating(), "a truncation writes its own checkpoints");
         let (mut checkpoint, mut pages) = (self.checkpoint(producers, epochs, high_watermark), Vec::new());
         for (stored, Segment { files, .. }) in checkpoint.segments.iter_mut().zip(&self.segments) {
-            let (layout, first) = (&mut stored.layout, files.layout.borrow().pages());
-            let bytes = layout.page_out(files.id, stored.info.end, self.journal.limits().inline_entries());
+            let (layout, first) = (&mut stored.layout, files.layout().pages());
+            let bytes = layout.page_out(files.id(), stored.info.end, self.journal.limits().inline_entries());
             if !bytes.is_empty() {
                 pages.push(NewPages {
                     files: files.clone(),
@@ -125,7 +127,7 @@ impl PartitionLog {
     /// # Errors
     /// The checkpoint can't be written, and the log must not be used.
     pub(crate) async fn begin_generation(&mut self, state: &RecoveredState) -> Result<(), StorageError> {
-        self.generation = self.journal.generation_after(self.generation);
+        self.generation = self.journal.lanes.generation_after(self.generation);
         let mut job = self.begin_checkpoint(&state.producers, &state.epochs, state.high_watermark);
         job.run(&self.journal.files).await?;
         self.end_checkpoint(job);
@@ -134,12 +136,13 @@ impl PartitionLog {
 
     /// Updates the log's state after an attempt. The next checkpoint removes the obsolete files that are left.
     pub(crate) fn end_checkpoint(&mut self, job: CheckpointJob) {
+        assert!(self.status.has(Work::Checkpoint), "a checkpoint ends in the log that began it");
         self.obsolete_files.extend(job.obsolete_files);
         if job.is_durable {
             self.checkpointed = job.outcome;
             self.holds.end_covering(job.covering);
             for NewPages { files, outcome: (pages, end), .. } in job.pages {
-                files.layout.borrow_mut().note_paged(pages, end);
+                files.layout_mut().note_paged(pages, end);
             }
         }
     }
@@ -208,13 +211,13 @@ impl CheckpointJob {
         let mut written = Vec::new();
         for pages in &self.pages {
             // A shared descriptor could belong to a file that was removed meanwhile.
-            let path = &pages.files.index.path;
+            let path = pages.files.index().path();
             let file = match files.open(path).await {
                 Err(IoError::NotFound(_)) => files.create(path).await?,
                 opened => opened?,
             };
             write_at(files, &file, u64::from(pages.first) * PAGE_BYTES as u64, &pages.bytes).await?;
-            pages.files.index.open.take();
+            pages.files.index().close();
             written.push(file);
         }
         written.push(write_whole(files, &self.dir.join(FRESH_FILE_NAME), &self.content).await?);

@@ -64,13 +64,13 @@ impl DetachedLog {
         may_search: bool,
     ) -> Result<Option<Self>, StorageError> {
         let files = &journal.files;
-        let mut found = FoundLog::begin(journal, place, files.list(place.dir).await?).await?;
+        let found = FoundLog::begin(journal, place, files.list(place.dir).await?).await?;
         if found.has_lost_checkpoint && !may_search {
             return Ok(None);
         }
         // The journal will give up what an older checkpoint refers to.
         files.sync_dir(place.dir).await?;
-        found.find_segments(journal, place).await?;
+        let found = found.with_segments(journal, place).await?;
         let holds =
             Holds::new(found.segments.iter().any(|it| !it.pieces.is_empty()) && !found.has_lost_checkpoint);
         let whole = |FoundSegment { mut segment, .. }: FoundSegment| {
@@ -128,7 +128,7 @@ impl DetachedLog {
         }
         for (segment, covered_end) in &self.segments {
             if !self.sort_from(segment, *covered_end).await? {
-                let files = segment.source(&self.journal).without_index().await?.files;
+                let files = segment.source(&self.journal).without_index().await?.files().clone();
                 self.sort_from(&Segment { files, ..segment.clone() }, *covered_end).await?;
             }
         }
@@ -163,7 +163,7 @@ impl DetachedLog {
     /// has changed a span.
     pub(crate) fn end_sort(&self, job: SortJob) -> bool {
         let (sorted, _) = job.end();
-        sorted.iter().for_each(|span| self.journal.note_released(span));
+        sorted.iter().for_each(|span| self.journal.released.add(span));
         !sorted.is_empty()
     }
 
@@ -188,7 +188,7 @@ impl DetachedLog {
                 // The checkpoint must not be found without the marker.
                 files.sync_dir(&self.dir).await?;
                 let start = self.segments.first().map_or(0, |(first, _)| first.base);
-                let generation = self.journal.generation_after(Default::default());
+                let generation = self.journal.lanes.generation_after(Default::default());
                 Checkpoint { log_start: start, local_start: start, generation, ..Checkpoint::default() }
             }
         };

@@ -85,7 +85,7 @@ pub(crate) struct LogPlace<'a> {
 }
 
 impl FoundLog {
-    /// Reads the checkpoint. The segments follow with `find_segments`.
+    /// Reads the checkpoint. The segments follow with `with_segments`.
     pub(super) async fn begin(
         journal: &Journal,
         place: LogPlace<'_>,
@@ -118,19 +118,28 @@ impl FoundLog {
         })
     }
 
-    pub(super) async fn find_segments(
-        &mut self,
+    pub(super) async fn with_segments(
+        mut self,
         journal: &Rc<Journal>,
         place: LogPlace<'_>,
-    ) -> Result<(), StorageError> {
+    ) -> Result<Self, StorageError> {
         let journaled = match self.has_lost_checkpoint {
-            true => self.search(journal, place).await?,
+            true => {
+                let log = search(journal, place).await?;
+                self.checkpoint.generation = log.newest_generation().unwrap_or_default();
+                if let Some(receipt) = self.receipt.filter(|it| it.generation >= self.checkpoint.generation) {
+                    (self.checkpoint.generation, self.durable) =
+                        (receipt.generation, self.durable.max(receipt.durable));
+                }
+                self.remaining_segments(&log)
+            }
             false => place.journaled.map(|log| log.since(&self.checkpoint)).unwrap_or_default(),
         };
         self.durable = journaled.iter().map(|segment| segment.next).fold(self.durable, Offset::max);
         let mut journaled: BTreeMap<_, _> =
             journaled.into_iter().map(|it| (it.header.base_offset, it)).collect();
-        let names = self.segment_names(&journaled);
+        let names = self.checkpoint.segment_names(&self.names, journaled.keys().copied(), self.durable);
+        self.leftovers = self.files_outside(&names);
         for (index, name) in names.iter().enumerate() {
             let (base, next_base) = (name.base_offset, names.get(index + 1).map(|next| next.base_offset));
             let header = SegmentHeader::plain(place.key, base, place.now_ms);
@@ -154,23 +163,11 @@ impl FoundLog {
             };
             self.segments.push(found);
         }
-        Ok(())
+        Ok(self)
     }
 
-    /// Searches the whole journal for the pieces of a log whose checkpoint is lost.
-    async fn search(
-        &mut self,
-        journal: &Journal,
-        place: LogPlace<'_>,
-    ) -> Result<Vec<JournaledSegment>, IoError> {
-        tracing::warn!(dir = %place.dir.display(), "a log has lost its checkpoint: searching the journal for its batches");
-        let inherited = journal.inherited().files.iter().filter(|file| !file.is_freed());
-        let log = journal.search(inherited.map(|file| file.id).collect(), place.key, |_, _| true).await?;
-        self.checkpoint.generation = log.newest_generation().unwrap_or_default();
-        if let Some(receipt) = self.receipt.filter(|it| it.generation >= self.checkpoint.generation) {
-            (self.checkpoint.generation, self.durable) =
-                (receipt.generation, self.durable.max(receipt.durable));
-        }
+    /// The segments that a search has found, without the deleted segments.
+    fn remaining_segments(&self, log: &JournaledLog) -> Vec<JournaledSegment> {
         let mut segments = log.segments(|_| true);
         // Segments that were deleted have left some of their pieces, among the pieces of other logs.
         let has_file =
@@ -194,16 +191,15 @@ impl FoundLog {
             (first, next) = (first - 1, Some(it.header.base_offset));
         }
         segments.drain(..first);
-        Ok(segments)
+        segments
     }
 
     fn has(&self, name: &str) -> bool {
         self.names.binary_search_by(|other| other.as_str().cmp(name)).is_ok()
     }
 
-    /// The names of the log's segments, in order. Records the files that belong to none of them as leftovers.
-    fn segment_names(&mut self, journaled: &BTreeMap<Offset, JournaledSegment>) -> Vec<SegmentName> {
-        let names = self.checkpoint.segment_names(&self.names, journaled.keys().copied(), self.durable);
+    /// The files of segments other than `names`, which must be in order.
+    fn files_outside(&self, names: &[SegmentName]) -> Vec<String> {
         let is_used = |name: &str| match (SegmentName::parse(name), SegmentName::parse_index(name)) {
             (Some(name), _) => names
                 .binary_search_by_key(&name.base_offset, |it| it.base_offset)
@@ -213,8 +209,7 @@ impl FoundLog {
             }
             _ => true,
         };
-        self.leftovers = self.names.iter().filter(|name| !is_used(name)).cloned().collect();
-        names
+        self.names.iter().filter(|name| !is_used(name)).cloned().collect()
     }
 
     /// Opens a segment that compaction or a repair wrote. It was complete and durable before it got its name.
@@ -299,6 +294,13 @@ impl FoundLog {
             None => Ok(false),
         }
     }
+}
+
+/// Searches the whole journal for the pieces of a log whose checkpoint is lost.
+async fn search(journal: &Journal, place: LogPlace<'_>) -> Result<JournaledLog, IoError> {
+    tracing::warn!(dir = %place.dir.display(), "a log has lost its checkpoint: searching the journal for its batches");
+    let inherited = journal.inherited().files().iter().filter(|file| !file.is_freed());
+    journal.search(inherited.map(|file| file.id()).collect(), place.key, |_, _| true).await
 }
 
 /// Drops the pieces for which a segment's file has other bytes. They were truncated, and their successors were sorted.

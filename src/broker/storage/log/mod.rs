@@ -47,7 +47,7 @@ pub(crate) use truncate::TruncationJob;
 
 use crate::StorageError;
 use crate::journal::{Holds, Journal};
-use crate::status::{LogStatus, Work};
+use crate::status::{LogState, LogStatus, Work};
 use append::LogWriter;
 use checkpoint::Checkpointed;
 use ringlog_base::{Offset, TopicPartition};
@@ -89,7 +89,7 @@ pub(crate) struct PartitionLog {
     journal: Rc<Journal>,
     dir: PathBuf,
     key: TopicPartition,
-    pub(crate) conf: LogConf,
+    conf: LogConf,
     /// The segments, oldest first. The last segment is the active segment, so the list is never empty.
     segments: VecDeque<Segment>,
     log_start: Offset,
@@ -98,23 +98,51 @@ pub(crate) struct PartitionLog {
     /// Offsets that no replica had when they were found damaged.
     lost: Vec<Range<Offset>>,
     /// Everything below this offset is durable, in the files or in the journal.
-    pub(crate) durable: Offset,
+    durable: Offset,
     /// The first offset that compaction hasn't cleaned.
     first_dirty: Offset,
     /// When the log last got a batch, or else when it was opened, by the wall clock.
     appended_ms: i64,
     /// The generation of the pieces that the log appends.
-    pub(crate) generation: Generation,
-    pub(crate) writer: LogWriter,
-    pub(crate) holds: Holds,
+    generation: Generation,
+    writer: LogWriter,
+    holds: Holds,
     /// Whether the log accepts appends, and which operations on its files are in progress.
-    pub(crate) status: LogStatus,
-    pub(crate) checkpointed: Checkpointed,
+    status: LogStatus,
+    checkpointed: Checkpointed,
     /// Files that are removed after the next checkpoint.
     obsolete_files: Vec<PathBuf>,
 }
 
 impl PartitionLog {
+    pub(crate) fn conf(&self) -> &LogConf {
+        &self.conf
+    }
+
+    pub(crate) fn durable(&self) -> Offset {
+        self.durable
+    }
+
+    pub(crate) fn generation(&self) -> Generation {
+        self.generation
+    }
+
+    pub(crate) fn holds(&self) -> &Holds {
+        &self.holds
+    }
+
+    pub(crate) fn checkpointed(&self) -> Checkpointed {
+        self.checkpointed
+    }
+
+    pub(crate) fn status(&self) -> &LogStatus {
+        &self.status
+    }
+
+    pub(crate) fn state(&self) -> LogState {
+        self.status.state()
+    }
+
     /// Size of all batches, as DescribeLogDirs reports it.
     #[must_use]
     pub(crate) fn size_bytes(&self) -> u64 {
@@ -151,7 +179,7 @@ impl PartitionLog {
         for (index, segment) in self.segments.iter().enumerate() {
             let may_grow = index + 1 == self.segments.len() || !segment.is_durable();
             segment.layout_mut().forget(may_grow, is_cached);
-            segment.cached_ranges.borrow_mut().forget_old(&self.journal.cache);
+            segment.cached_ranges.forget_old(&self.journal.cache);
             if !is_in_use {
                 segment.files.tick(IDLE_TICKS_MAX);
             }
@@ -166,7 +194,7 @@ impl PartitionLog {
     /// Takes segments out of the log and out of the cache. Returns the paths of their files.
     fn remove_segments(&mut self, indexes: Range<usize>) -> Vec<PathBuf> {
         let remove = |segment: Segment| {
-            segment.cached_ranges.borrow().evict(&self.journal.cache);
+            segment.cached_ranges.evict(&self.journal.cache);
             self.holds.release(&self.journal, segment.layout().spans().iter().cloned());
             segment.paths()
         };

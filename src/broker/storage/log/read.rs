@@ -6,7 +6,7 @@ use super::rope::Rope;
 use super::scanner::{Expected, is_unreadable};
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
-use crate::journal::{CHUNK_BYTES, ReadGate};
+use crate::journal::ReadGate;
 use crate::source::{ByteSource, IsBefore};
 use bytes::Bytes;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, BLOCK_BYTES, READ_BYTES_MAX, READS_AT_ONCE_MAX};
@@ -18,7 +18,7 @@ use ringlog_log::layout::{IndexEntry, Layout, OffsetPosition};
 use ringlog_wire::batch::BatchMeta;
 use std::cell::RefCell;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 /// Bytes that are read beyond the limit, to find out where the last batch ends.
@@ -89,19 +89,19 @@ fn select_batches(rope: &Rope, range: ReadRange, segment_end: u64) -> BatchSelec
 pub(super) struct SegmentReader {
     source: Rc<dyn ByteSource>,
     /// The segment's path, for error messages.
-    pub(super) path: PathBuf,
-    pub(super) layout: Rc<RefCell<Layout>>,
-    pub(super) cached_ranges: Rc<RefCell<CachedRanges>>,
-    pub(super) cache: TailCache,
+    path: PathBuf,
+    layout: Rc<RefCell<Layout>>,
+    cached_ranges: Rc<CachedRanges>,
+    cache: TailCache,
     /// The end of what is read: its file position, and the offset there.
-    pub(super) end: u64,
-    pub(super) next: Offset,
+    end: u64,
+    next: Offset,
     /// Positions at which pieces of the journal begin, in order. A piece is read as a whole, so windows end there.
     cuts: Vec<u64>,
     gate: Rc<ReadGate>,
     /// Whether there may be offset gaps between batches.
-    pub(super) has_offset_gaps: bool,
-    pub(super) epochs: Rc<RefCell<EpochCache>>,
+    has_offset_gaps: bool,
+    epochs: Rc<RefCell<EpochCache>>,
 }
 
 /// A position at a batch boundary in a segment, and the bytes that were read around it.
@@ -125,7 +125,7 @@ impl SegmentReader {
         SegmentReader {
             source: Rc::new(segment.source(&log.journal)),
             path: segment.path().to_owned(),
-            layout: segment.files.layout.clone(),
+            layout: segment.files.shared_layout().clone(),
             cached_ranges: segment.cached_ranges.clone(),
             cache: log.journal.cache.clone(),
             end: segment.durable.end,
@@ -142,10 +142,30 @@ impl SegmentReader {
         SegmentReader { end: segment.end, next: segment.next, ..SegmentReader::of(segment, log) }
     }
 
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(super) fn end(&self) -> u64 {
+        self.end
+    }
+
+    pub(super) fn next_offset(&self) -> Offset {
+        self.next
+    }
+
+    pub(super) fn has_offset_gaps(&self) -> bool {
+        self.has_offset_gaps
+    }
+
+    pub(super) fn layout(&self) -> &Rc<RefCell<Layout>> {
+        &self.layout
+    }
+
     /// Appends bytes from memory to `rope`, up to the position `to` or the first position that isn't in memory.
     fn extend_from_cache(&self, rope: &mut Rope, to: u64) {
         self.source.extend_from_memory(rope, to);
-        while rope.end() < to && self.cached_ranges.borrow().extend(rope) {
+        while rope.end() < to && self.cached_ranges.extend(rope) {
             self.source.extend_from_memory(rope, to);
         }
     }
@@ -162,7 +182,7 @@ impl SegmentReader {
 
     /// The error for an invalid batch. Its bytes leave the cache, so that they are read again next time.
     fn invalid(&self, position: u64) -> StorageError {
-        self.cached_ranges.borrow_mut().evict_windows_from(position, &self.cache);
+        self.cached_ranges.evict_windows_from(position, &self.cache);
         self.corrupt(position)
     }
 
@@ -292,7 +312,7 @@ impl SegmentReader {
                 Err(StorageError::Corrupt { .. }) if found => break,
                 header => header?,
             };
-            self.cached_ranges.borrow_mut().has_large_batches |= meta.bytes > CHUNK_BYTES as usize;
+            self.cached_ranges.note_batch(meta.bytes);
             if meta.base_offset >= range.upto {
                 break;
             }
@@ -311,7 +331,7 @@ impl SegmentReader {
             }
         }
         let end = cursor.place.1;
-        self.cached_ranges.borrow_mut().note_verified(cursor.rope.start(), end);
+        self.cached_ranges.note_verified(cursor.rope.start(), end);
         Ok(ReadOutcome::Read(cursor.rope.slices(first.unwrap_or(end), end)))
     }
 
@@ -346,7 +366,7 @@ impl SegmentReader {
     /// Only a short read goes on to the end of its window. What a reader of many partitions reads ahead is evicted
     /// before its next fetch.
     fn missing_windows(&self, from: u64, to: u64) -> Vec<Range<u64>> {
-        let cached_ranges = self.cached_ranges.borrow();
+        let cached_ranges = &self.cached_ranges;
         let step =
             self.gate.bytes_max.get().map_or(READ_BYTES_MAX, |max| READ_BYTES_MAX.min(1 << max.ilog2()));
         let size = step as u64;
@@ -365,7 +385,7 @@ impl SegmentReader {
         let len = usize::try_from(end - start).expect("a window is small");
         let _admitted = self.gate.admit(len).await;
         let bytes = self.source.read(start, len).await.map_err(|error| self.failed(error, start))?;
-        self.cached_ranges.borrow_mut().keep_window(start, bytes.clone(), &self.cache);
+        self.cached_ranges.keep_window(start, bytes.clone(), &self.cache);
         Ok((start, bytes))
     }
 }
@@ -508,7 +528,7 @@ impl PartitionLog {
         let piece = layout.find(|it| it.offset <= from).and_then(|it| it.extent);
         let is_on_disk = from < segment.durable.next && !piece.is_some_and(|it| is_cached(it.address));
         // Large batches gain nothing from their neighbours' reads, and might not fit into a share.
-        let shares = !layout.spans().is_empty() && !segment.cached_ranges.borrow().has_large_batches;
+        let shares = !layout.spans().is_empty() && !segment.cached_ranges.has_large_batches();
         is_on_disk && shares
     }
 
@@ -524,7 +544,7 @@ impl PartitionLog {
     /// Reads batches of one segment, if all of them are in memory. Also returns the offset after them.
     fn read_from_memory(&self, segment: &Segment, range: ReadRange) -> Option<(Vec<Bytes>, Offset)> {
         let ReadRange { from, max_bytes, .. } = range;
-        let (layout, windows) = (segment.layout(), segment.cached_ranges.borrow());
+        let (layout, windows) = (segment.layout(), &segment.cached_ranges);
         // The cache may have evicted earlier batches, but never batches that aren't durable.
         let least = (from >= segment.durable.next).then_some(segment.durable.end);
         let start = layout.find(|it| it.offset <= from).map(|it| it.position).max(least)?;

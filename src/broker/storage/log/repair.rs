@@ -160,7 +160,7 @@ impl RepairJob {
 
     #[must_use]
     pub(crate) fn path(&self) -> &Path {
-        &self.source.files.data.path
+        self.source.files().data().path()
     }
 
     /// The damage that is to be repaired.
@@ -169,11 +169,11 @@ impl RepairJob {
     }
 
     fn files(&self) -> &Files {
-        &self.source.journal.files
+        &self.source.journal().files
     }
 
     fn dir(&self) -> &Path {
-        self.source.files.dir()
+        self.source.files().dir()
     }
 
     /// Writes the repaired segment.
@@ -198,14 +198,14 @@ impl RepairJob {
             (&self.segment, self.source.clone());
         if let Some(file) = source.file().await? {
             // The batches of another partition's file would pass every check.
-            source.ignores_file =
-                read_header(&file).await?.is_some_and(|header| header.partition != own.partition);
-            if end.is_none() && !source.ignores_file {
+            if read_header(&file).await?.is_some_and(|header| header.partition != own.partition) {
+                source.ignore_file();
+            } else if end.is_none() {
                 let size = file.size().await?;
-                source.files.layout.borrow_mut().extend_in_file(size);
+                source.files().layout_mut().extend_in_file(size);
             }
         }
-        let end = end.unwrap_or(source.files.layout.borrow().end());
+        let end = end.unwrap_or(source.files().layout().end());
         // A repair that filled the disk would stop the appends of all other partitions.
         if self.files().space().await?.1 < end + SPARE_BYTES {
             return Err(IoError::NoSpace(self.path().to_owned()).into());

@@ -73,8 +73,9 @@ impl PartitionLog {
         if count == 0 {
             return None;
         }
+        assert!(self.segments[count - 1].next <= self.durable, "retention deletes only durable batches");
         if self.has_deleted_segment() {
-            self.writer.trimmed_ms = Some(now_ms);
+            self.writer.note_trimmed(now_ms);
         }
         if count == self.segments.len() {
             let next = self.active().next;

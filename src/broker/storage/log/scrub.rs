@@ -33,7 +33,7 @@ impl SegmentCheck {
     /// The offset after the checked part of the log.
     #[must_use]
     pub(crate) fn next_offset(&self) -> Offset {
-        self.reader.next
+        self.reader.next_offset()
     }
 
     /// Verifies the header, the index and every batch. `pace` gets the size of each read. If it returns false, the check ends.
@@ -46,9 +46,8 @@ impl SegmentCheck {
         mut memory: WorkMemory,
         mut pace: impl AsyncFnMut(usize) -> bool,
     ) -> Result<(), StorageError> {
-        let (reader, source, id) = (&self.reader, &self.source, self.source.files.id);
-        let needs_file =
-            source.files.layout.borrow().needs_file() || !source.files.layout.borrow().is_stored();
+        let (reader, source, id) = (&self.reader, &self.source, self.source.files().id());
+        let needs_file = source.files().layout().needs_file() || !source.files().layout().is_stored();
         if needs_file {
             let header = read_header(&source.file().await?.ok_or_else(|| reader.corrupt(0))?).await?;
             if header
@@ -57,7 +56,7 @@ impl SegmentCheck {
                 return Err(reader.corrupt(0));
             }
         }
-        let pages = source.files.layout.borrow().pages();
+        let pages = source.files().layout().pages();
         for number in 0..pages {
             source
                 .page(number)
@@ -68,8 +67,9 @@ impl SegmentCheck {
             }
         }
         let start = (id.base_offset, SEGMENT_HEADER_BYTES as u64);
-        let mut scanner = SegmentScanner::new(Rc::new(source.clone()), start, reader.end, reader.expected())
-            .with_step(STEP_BYTES);
+        let mut scanner =
+            SegmentScanner::new(Rc::new(source.clone()), start, reader.end(), reader.expected())
+                .with_step(STEP_BYTES);
         while !scanner.is_at_end() {
             resize_work_memory(world, &mut memory, scanner.next_bytes().await?).await;
             scanner.next().await?.map_err(|_| reader.corrupt(scanner.place().1))?;
@@ -132,7 +132,7 @@ impl PartitionLog {
     pub(crate) fn name_checks(&self) -> Vec<NameCheck> {
         let check = |segment: &Segment| NameCheck {
             paths: segment.needed_paths().map(PathBuf::from).collect(),
-            layout: segment.files.layout.clone(),
+            layout: segment.files.shared_layout().clone(),
         };
         self.checkable_segments().map(check).filter(|check| !check.paths.is_empty()).collect()
     }
@@ -148,12 +148,12 @@ impl PartitionLog {
 
     /// Whether the checked segment is still part of the log, and isn't being truncated or replaced.
     pub(crate) fn is_unchanged(&self, check: &SegmentCheck) -> bool {
-        self.segment_with(&check.reader.layout).is_some()
+        self.segment_with(check.reader.layout()).is_some()
     }
 
     /// The segment that has this layout, unless segments are being truncated or replaced.
     fn segment_with(&self, layout: &Rc<RefCell<Layout>>) -> Option<&Segment> {
-        let found = self.segments.iter().find(|segment| Rc::ptr_eq(&segment.files.layout, layout));
+        let found = self.segments.iter().find(|segment| Rc::ptr_eq(segment.files.shared_layout(), layout));
         found.filter(|_| !self.is_truncating() && !self.status.has(Work::Replacement))
     }
 

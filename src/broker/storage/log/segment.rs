@@ -9,7 +9,7 @@ use ringlog_io::{File, Files, IoError};
 use ringlog_log::checkpoint::{SegmentInfo, StoredSegment};
 use ringlog_log::layout::{Layout, StoredLayout};
 use ringlog_log::segment::{CompactionSummary, SegmentHeader, SegmentName};
-use std::cell::{Ref, RefCell, RefMut};
+use std::cell::{Ref, RefMut};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -46,7 +46,7 @@ pub(super) struct Segment {
     pub(super) slot: PartSlot,
     pub(super) files: Rc<SegmentFiles>,
     /// The segment's cached bytes. They are shared with reads in progress, which add what they read.
-    pub(super) cached_ranges: Rc<RefCell<CachedRanges>>,
+    pub(super) cached_ranges: Rc<CachedRanges>,
 }
 
 impl Segment {
@@ -111,12 +111,12 @@ impl Segment {
 
     /// The path of the segment's file, which also names the segment in errors.
     pub(super) fn path(&self) -> &Path {
-        &self.files.data.path
+        self.files.data().path()
     }
 
     /// The files that the segment may have.
     pub(super) fn paths(&self) -> Vec<PathBuf> {
-        let index = self.compacted.is_none().then(|| self.files.index.path.clone());
+        let index = self.compacted.is_none().then(|| self.files.index().path().to_owned());
         [self.path().to_owned()].into_iter().chain(index).collect()
     }
 
@@ -124,15 +124,15 @@ impl Segment {
     pub(super) fn needed_paths(&self) -> impl Iterator<Item = &Path> {
         let layout = self.layout();
         let data = (self.compacted.is_some() || layout.needs_file()).then(|| self.path());
-        data.into_iter().chain((layout.pages() > 0).then_some(&*self.files.index.path))
+        data.into_iter().chain((layout.pages() > 0).then_some(self.files.index().path()))
     }
 
     pub(super) fn layout(&self) -> Ref<'_, Layout> {
-        self.files.layout.borrow()
+        self.files.layout()
     }
 
     pub(super) fn layout_mut(&self) -> RefMut<'_, Layout> {
-        self.files.layout.borrow_mut()
+        self.files.layout_mut()
     }
 
     /// The largest timestamp in the segment; `i64::MIN` if it has no record.
@@ -147,7 +147,7 @@ impl Segment {
 
     /// The header of the segment's file, unless compaction wrote it.
     pub(super) fn header(&self) -> SegmentHeader {
-        let plain = SegmentHeader::plain(self.files.id.partition, self.base, self.created_ms);
+        let plain = SegmentHeader::plain(self.files.id().partition, self.base, self.created_ms);
         SegmentHeader { has_offset_gaps: self.has_offset_gaps, ..plain }
     }
 

@@ -85,12 +85,12 @@ impl SpanSort {
     /// Opens the file, or creates it. A file that has gone missing is created again, so that sorting never gets stuck.
     /// Returns whether its name may not be durable.
     async fn prepare_file(&self) -> Result<bool, IoError> {
-        let (files, own) = (&self.source.journal.files, &self.source.files);
-        if own.layout.borrow().needs_file() && self.source.file().await?.is_some() {
+        let (files, own) = (&self.source.journal().files, self.source.files());
+        if own.layout().needs_file() && self.source.file().await?.is_some() {
             return Ok(false);
         }
         // A file may be left over from an earlier segment with the same base offset, or from a crash.
-        let file = own.data.get_or_create(files).await?;
+        let file = own.data().get_or_create(files).await?;
         if read_header(&file).await? != Some(self.header) {
             write_header(files, &file, &self.header).await?;
         }
@@ -100,16 +100,18 @@ impl SpanSort {
     /// Writes the blocks from `at` on that have bytes below `to`. Their other bytes are written too, so that a block
     /// never loses what it had.
     async fn write_step(&mut self, at: u64, to: u64, step_bytes: usize) -> Result<SortStep, IoError> {
+        assert_eq!(at, block_floor(at), "direct I/O begins at a block");
+        assert!(at < to && to <= self.durable, "only durable batches reach the file");
         let size = usize::try_from(block_ceil(to) - at).map_or(step_bytes, |left| left.min(step_bytes));
         let len = usize::try_from(self.durable - at).map_or(size, |left| left.min(size));
-        let mut buf = self.source.journal.files.alloc(size);
+        let mut buf = self.source.journal().files.alloc(size);
         let (bytes, padding) = buf.bytes_mut().split_at_mut(len);
         padding.fill(0);
         let reads = match self.fill(at, bytes).await {
             Err(error) if is_unreadable(&error) => self.fill_by_parts(at, bytes).await?,
             outcome => outcome?,
         };
-        let file = self.source.files.data.get_or_create(&self.source.journal.files).await?;
+        let file = self.source.files().data().get_or_create(&self.source.journal().files).await?;
         file.write(at, &buf.seal(size)).await?;
         Ok(SortStep { bytes: size, operations: reads + 1 })
     }
@@ -247,9 +249,9 @@ impl SortJob {
     /// The written files.
     fn files(&self) -> Vec<File> {
         let mut written: Vec<_> =
-            self.spans.iter().filter(|it| it.stretch.is_some()).map(|it| &it.source.files).collect();
-        written.dedup_by_key(|files| files.id);
-        written.into_iter().filter_map(|files| files.data.open.borrow().clone()).collect()
+            self.spans.iter().filter(|it| it.stretch.is_some()).map(|it| it.source.files()).collect();
+        written.dedup_by_key(|files| files.id());
+        written.into_iter().filter_map(|files| files.data().if_open()).collect()
     }
 
     /// Makes the written bytes durable. Each file is flushed, because no other flush covers blocks that it shares with a
@@ -260,7 +262,7 @@ impl SortJob {
     pub(crate) async fn flush(&self, files: &Files) -> Result<(), StorageError> {
         join_all(self.files().iter().map(|it| it.sync())).await.into_iter().collect::<Result<(), _>>()?;
         if self.has_new_file {
-            files.sync_dir(self.spans[0].source.files.dir()).await?;
+            files.sync_dir(self.spans[0].source.files().dir()).await?;
         }
         Ok(())
     }
@@ -281,10 +283,16 @@ impl SortJob {
     /// that the job has come across.
     pub(super) fn end(self) -> (Vec<Span>, Vec<StorageError>) {
         let (mut sorted, mut damage) = (Vec::new(), Vec::new());
-        for SpanSort { source: SegmentSource { files, .. }, stretch, damaged_at, .. } in self.spans {
-            sorted.extend(stretch.and_then(|(stretch, _)| files.layout.borrow_mut().note_sorted(stretch)));
+        for SpanSort { source, stretch, damaged_at, .. } in self.spans {
+            let files = source.files();
+            assert!(
+                stretch.as_ref().is_none_or(|(it, at)| *at >= it.positions.end),
+                "the journal gives up only bytes that the file has"
+            );
+            sorted.extend(stretch.and_then(|(stretch, _)| files.layout_mut().note_sorted(stretch)));
             damage.extend(
-                damaged_at.map(|position| StorageError::Corrupt { path: files.data.path.clone(), position }),
+                damaged_at
+                    .map(|position| StorageError::Corrupt { path: files.data().path().to_owned(), position }),
             );
         }
         (sorted, damage)
@@ -316,6 +324,7 @@ impl PartitionLog {
 
     /// Records that a job is durable. Returns whether it has changed a span, and the damage that it has come across.
     pub(crate) fn end_sort(&mut self, job: SortJob) -> (bool, Vec<StorageError>) {
+        assert!(self.status.has(Work::Sort), "a sort ends in the log that began it");
         let (sorted, damage) = job.end();
         let has_changed = !sorted.is_empty();
         self.holds.release(&self.journal, sorted);

@@ -90,7 +90,7 @@ impl TimestampPlan {
                     resize_work_memory(world, &mut memory, bytes + window_bytes(&batch)).await;
                     let found = search_batch(world, batch, self.timestamp, self.from).await;
                     let found = found.unwrap_or_else(|error| {
-                        let path = reader.path.display();
+                        let path = reader.path().display();
                         tracing::debug!(%error, position, "a batch in {path} can't be decoded");
                         Some((meta.base_offset.max(self.from), meta.max_timestamp))
                     });

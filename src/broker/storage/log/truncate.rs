@@ -158,11 +158,15 @@ impl PartitionLog {
     }
 
     fn truncation_job(&self, checkpoint: Checkpoint, kept: usize, tail: Option<Segment>) -> TruncationJob {
-        let (generation, covered) = (self.journal.generation_after(self.generation), self.journal.durable());
+        assert!(self.is_truncating(), "a truncation has exclusive access to the files");
+        assert!(!self.status.has(Work::Sort), "no sort writes truncated batches back");
+        assert!(!self.status.has(Work::Checkpoint), "no checkpoint brings truncated batches back");
+        let (generation, covered) =
+            (self.journal.lanes.generation_after(self.generation), self.journal.lanes.durable());
         let removed = self.segments.range(kept + usize::from(tail.is_some())..).flat_map(Segment::paths);
         // The deadline for the truncated pieces should be durable before they are void.
         self.segments.range(kept..).for_each(|it| {
-            it.layout().spans().last().into_iter().for_each(|span| self.journal.note_released(span))
+            it.layout().spans().last().into_iter().for_each(|span| self.journal.released.add(span))
         });
         TruncationJob {
             journal: self.journal.clone(),
@@ -177,6 +181,7 @@ impl PartitionLog {
 
     /// Applies a completed truncation to the state in memory.
     pub(crate) fn end_truncation(&mut self, job: TruncationJob, now_ms: i64) {
+        assert!(self.is_truncating(), "the exclusive access lasts until the memory matches the files");
         let TruncationJob { checkpoint, tail, kept, .. } = job;
         self.remove_segments(kept..self.segments.len());
         self.segments.extend(tail);
@@ -207,6 +212,8 @@ impl PartitionLog {
     }
 
     fn reset_end(&mut self, end: Offset) {
+        assert_eq!(self.active().next, end, "the next batch continues the active segment");
+        assert!(self.log_start <= end, "a truncated log starts at or before its end");
         (self.durable, self.first_dirty) = (end, self.first_dirty.min(end));
         self.epochs.borrow_mut().truncate_end(end);
         self.checkpointed = Checkpointed {
@@ -245,7 +252,7 @@ impl TruncationPlan {
     pub(crate) async fn run(self) -> Result<TruncationPoint, StorageError> {
         let Some((reader, source)) = self.reader else { return Ok(self.at) };
         let to = self.at.offset;
-        let mut cursor = BatchCursor::at(match reader.has_offset_gaps {
+        let mut cursor = BatchCursor::at(match reader.has_offset_gaps() {
             true => IndexEntry::start(self.at.base),
             false => reader.find(&|it| it.offset <= to).await?,
         });
@@ -275,7 +282,7 @@ impl TruncationJob {
         let (files, dir) = (&self.journal.files, &self.dir);
         let names = files.list(dir).await?;
         let is_present = |path: &&PathBuf| names.iter().any(|name| dir.join(name) == **path);
-        let tail = self.tail.as_ref().filter(|tail| is_present(&&tail.files.data.path));
+        let tail = self.tail.as_ref().filter(|tail| is_present(&&tail.path().to_owned()));
         if tail.is_some() || self.removed.iter().any(|path| is_present(&path)) {
             CheckpointJob::of(dir, self.key, &Checkpoint { is_truncating: true, ..self.checkpoint.clone() })
                 .run(files)

@@ -9,7 +9,7 @@ use ringlog_base::{Offset, TopicPartition};
 use ringlog_log::retention::RetentionCandidate;
 use ringlog_log::state::Append;
 use ringlog_wire::batch::BatchMeta;
-use std::cell::{Ref, RefMut};
+use std::cell::{Cell, Ref, RefMut};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -113,13 +113,13 @@ impl LogReader<'_> {
 
     #[must_use]
     pub fn conf(&self) -> &LogConf {
-        &self.0.conf
+        self.0.conf()
     }
 
     /// The log start offset that would survive a restart.
     #[must_use]
     pub fn durable_start(&self) -> Offset {
-        self.0.checkpointed.log_start
+        self.0.checkpointed().log_start
     }
 
     /// Whether the end of the log is being removed.
@@ -139,6 +139,25 @@ pub struct StoreMemory {
     pub compaction_bytes: usize,
 }
 
+/// What the tasks tell about their use of memory.
+#[derive(Default)]
+pub(super) struct TaskMemory {
+    is_compacting: Cell<bool>,
+    /// The memory of the indexes of all segments.
+    index_bytes: Cell<usize>,
+}
+
+impl TaskMemory {
+    pub(super) fn set_compacting(&self, is_compacting: bool) {
+        let was_compacting = self.is_compacting.replace(is_compacting);
+        assert_ne!(was_compacting, is_compacting, "a shard has the memory for one compaction at a time");
+    }
+
+    pub(super) fn set_index_bytes(&self, bytes: usize) {
+        self.index_bytes.set(bytes);
+    }
+}
+
 /// Back-pressure: appends should wait while too many appended bytes aren't written yet, while checkpoints lag far
 /// behind, or while a nearly full disk is being freed. Clones share the same state.
 #[derive(Clone)]
@@ -151,8 +170,7 @@ pub struct AppendRoom {
 impl AppendRoom {
     #[must_use]
     pub fn has_room(&self) -> bool {
-        let Unwritten { bytes, is_stuck, pieces, pieces_max, .. } = &*self.unwritten;
-        (bytes.get() < self.unwritten_bytes_max && pieces.get() < pieces_max.get()) || is_stuck.get()
+        self.unwritten.admits(self.unwritten_bytes_max)
     }
 
     pub async fn wait(&self) {
@@ -164,10 +182,7 @@ impl LogStore {
     /// Appends to a log; `None` if it isn't open. The batches become durable after `commit`.
     #[must_use]
     pub fn appender(&self, key: TopicPartition) -> Option<Appender<'_>> {
-        let log = RefMut::filter_map(self.engine.table.borrow_mut(), |table| {
-            Some(&mut table.logs.get_mut(&key)?.log)
-        });
-        Some(Appender { log: log.ok()? })
+        Some(Appender { log: self.engine.logs.get_mut(key)? })
     }
 
     /// Begins to make the appends durable. Appends that other ready tasks make first join the same commit.
@@ -178,7 +193,7 @@ impl LogStore {
     /// Whether a write has begun for everything that was appended.
     #[must_use]
     pub fn is_clean(&self) -> bool {
-        !self.engine.journal.has_unsealed() || self.engine.journal.unwritten.is_stuck.get()
+        !self.engine.journal.lanes.has_unsealed() || self.engine.journal.unwritten.is_stuck()
     }
 
     /// Waits for a condition, which is checked whenever appends have become durable, have stalled or were dropped.
@@ -192,7 +207,7 @@ impl LogStore {
         let map_bytes = conf.cleaner_map_bytes / usize::from(conf.shards);
         StoreMemory {
             cache_bytes: engine.journal.cache.cached_bytes() + self.tasks.index_bytes.get(),
-            append_bytes: engine.journal.unwritten.bytes.get(),
+            append_bytes: engine.journal.unwritten.bytes(),
             compaction_bytes: if self.tasks.is_compacting.get() { map_bytes } else { 0 },
         }
     }
@@ -210,15 +225,13 @@ impl LogStore {
     /// Reads a log; `None` if it isn't open.
     #[must_use]
     pub fn reader(&self, key: TopicPartition) -> Option<LogReader<'_>> {
-        Ref::filter_map(self.engine.table.borrow(), |table| Some(&table.logs.get(&key)?.log))
-            .ok()
-            .map(LogReader)
+        self.engine.logs.get(key).map(LogReader)
     }
 
     /// Changes the settings of a log. Retention and compaction apply them at once.
     pub fn configure(&self, key: TopicPartition, conf: LogConf) {
-        if let Some(stored) = self.engine.table.borrow_mut().logs.get_mut(&key) {
-            stored.log.set_conf(conf);
+        if let Some(mut log) = self.engine.logs.get_mut(key) {
+            log.set_conf(conf);
         }
         self.request_retention();
         self.engine.signals.compaction_due.notify();
@@ -226,8 +239,8 @@ impl LogStore {
 
     /// Moves the log start offset up. The next checkpoint makes it durable, and retention deletes the segments below it.
     pub fn set_log_start(&self, key: TopicPartition, start: Offset) {
-        if let Some(stored) = self.engine.table.borrow_mut().logs.get_mut(&key) {
-            stored.log.set_log_start(start);
+        if let Some(mut log) = self.engine.logs.get_mut(key) {
+            log.set_log_start(start);
         }
     }
 
@@ -246,7 +259,7 @@ impl LogStore {
     /// Makes retention run now if that frees a segment below a log's start offset. Otherwise expired records stay until
     /// the next interval, as in Apache Kafka.
     pub fn free_deleted_segments(&self, key: TopicPartition) {
-        if self.engine.with_log(key, |log| log.has_deleted_segment()) == Some(true) {
+        if self.engine.logs.with(key, |log| log.has_deleted_segment()) == Some(true) {
             self.request_retention();
         }
     }

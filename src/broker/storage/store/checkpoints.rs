@@ -10,9 +10,12 @@
 use super::engine::Engine;
 use crate::StorageError;
 use crate::log::{CheckpointJob, write_checkpoints};
-use crate::status::{LogState, Work};
+use crate::status::Work;
 use ringlog_base::TopicPartition;
 use ringlog_io::IoError;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::ops::Bound::{Excluded, Unbounded};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -23,6 +26,36 @@ const OLD_PER_SECOND: usize = 5;
 /// Maximum number of checkpoints that are written at the same time, and the same for a broker that stops.
 const GROUP_MAX: usize = 16;
 const LAST_GROUP_MAX: usize = 128;
+
+/// The logs that wait for a checkpoint. They take turns: if logs become due faster than checkpoints are written, the last
+/// logs of a sorted set would never get theirs.
+#[derive(Default)]
+pub(super) struct DueLogs {
+    due: RefCell<BTreeSet<TopicPartition>>,
+    last: Cell<Option<TopicPartition>>,
+}
+
+impl DueLogs {
+    pub(super) fn extend(&self, keys: impl IntoIterator<Item = TopicPartition>) {
+        self.due.borrow_mut().extend(keys);
+    }
+
+    pub(super) fn contains(&self, key: TopicPartition) -> bool {
+        self.due.borrow().contains(&key)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.due.borrow().is_empty()
+    }
+
+    /// Takes the log that follows the previously taken log.
+    fn pop(&self) -> Option<TopicPartition> {
+        let mut due = self.due.borrow_mut();
+        let after = self.last.get().and_then(|last| due.range((Excluded(last), Unbounded)).next());
+        self.last.set(after.or(due.first()).copied());
+        due.take(&self.last.get()?)
+    }
+}
 
 /// Writes the checkpoints that are due.
 pub(super) struct Checkpointer {
@@ -50,11 +83,7 @@ impl Checkpointer {
                 self.engine.signals.plan_due.notify();
                 if let Some((_, error)) = shortages.first() {
                     self.engine.reserve.wait_for_room("a checkpoint", error).await;
-                    self.engine
-                        .table
-                        .borrow_mut()
-                        .checkpoints_due
-                        .extend(shortages.iter().map(|(key, _)| *key));
+                    self.engine.checkpoints_due.extend(shortages.iter().map(|(key, _)| *key));
                 }
             }
         }
@@ -62,20 +91,20 @@ impl Checkpointer {
 
     /// Begins the next group of checkpoints.
     fn begin_checkpoints(&self) -> Vec<(TopicPartition, CheckpointJob)> {
-        let table = &mut *self.engine.table.borrow_mut();
-        let max = if self.engine.life.is_stopping.get() { LAST_GROUP_MAX } else { GROUP_MAX };
+        let max = if self.engine.life.is_stopping() { LAST_GROUP_MAX } else { GROUP_MAX };
         let mut begun = Vec::new();
         while begun.len() < max
-            && let Some(key) = table.checkpoints_due.pop()
+            && let Some(key) = self.engine.checkpoints_due.pop()
         {
             // A truncation writes a checkpoint itself. After a failed flush, the files may lack what the logs believe.
-            let stored = table
+            let log = self
+                .engine
                 .logs
-                .get_mut(&key)
-                .filter(|it| !it.log.is_truncating() && !self.engine.life.has_failed.get());
-            let Some(stored) = stored else { continue };
+                .get_mut(key)
+                .filter(|it| !it.is_truncating() && !self.engine.life.has_failed());
+            let Some(mut log) = log else { continue };
             let job = self.engine.with_contents(key, |it| {
-                stored.log.begin_checkpoint(it.producers(), it.epochs(), it.high_watermark())
+                log.begin_checkpoint(it.producers(), it.epochs(), it.high_watermark())
             });
             begun.extend(job.map(|job| (key, job)));
         }
@@ -89,17 +118,14 @@ impl Checkpointer {
         job: CheckpointJob,
         outcome: Result<(), StorageError>,
     ) -> Option<StorageError> {
-        {
-            let mut table = self.engine.table.borrow_mut();
-            // If the partition was deleted meanwhile, so was its directory.
-            let stored = table.logs.get_mut(&key)?;
-            stored.log.end_checkpoint(job);
-            stored.uncheckpointed_since_ms = stored.uncheckpointed_since_ms.filter(|_| outcome.is_err());
+        // If the partition was deleted meanwhile, so was its directory.
+        if !self.engine.logs.end_checkpoint(key, job, outcome.is_err()) {
+            return None;
         }
         match outcome {
             Ok(()) => {}
             Err(error @ StorageError::Io(IoError::Failed { .. })) => self.engine.fail_log_dir(&error),
-            Err(error) if !self.engine.life.is_stopping.get() && error.is_shortage() => return Some(error),
+            Err(error) if !self.engine.life.is_stopping() && error.is_shortage() => return Some(error),
             Err(error @ StorageError::Io(IoError::NotFound(_))) => self.engine.note_missing_dir(key, &error),
             Err(error) => {
                 let name = self.engine.name_of(key);
@@ -111,18 +137,10 @@ impl Checkpointer {
 
     /// Writes the checkpoints of all partitions. Returns false if the attempts don't end in time.
     pub(super) async fn checkpoint_all(&self, timeout: Duration) -> bool {
-        {
-            let mut table = self.engine.table.borrow_mut();
-            let outdated = table.logs.iter().filter(|(_, stored)| !stored.log.is_checkpointed());
-            let keys: Vec<TopicPartition> = outdated.map(|(key, _)| *key).collect();
-            table.checkpoints_due.extend(keys);
-        }
+        let (logs, due) = (&self.engine.logs, &self.engine.checkpoints_due);
+        due.extend(logs.keys_where(&|log| !log.is_checkpointed()));
         self.engine.signals.checkpoint_due.notify();
-        let idle = || {
-            let table = self.engine.table.borrow();
-            table.checkpoints_due.is_empty()
-                && !table.logs.values().any(|stored| stored.log.status.has(Work::Checkpoint))
-        };
+        let idle = || due.is_empty() && logs.all(|log| !log.status().has(Work::Checkpoint));
         self.engine.within(timeout, self.engine.signals.checkpointed.until(idle)).await
     }
 }
@@ -131,26 +149,30 @@ impl Engine {
     /// Schedules the renewal of old checkpoints, a few at a time. A checkpoint proves that the data it covers was
     /// flushed, so a recent checkpoint helps a restart distinguish damage from a torn write.
     pub(super) fn request_overdue_checkpoints(&self, now_ms: u64) {
-        let mut table = self.table.borrow_mut();
-        let age_max = AGE_MAX_MS.max(table.logs.len() as u64 * 1000 / OLD_PER_SECOND as u64);
-        let mut old = Vec::new();
-        for (key, stored) in &mut table.logs {
-            if stored.log.is_checkpointed() || stored.state() != LogState::Online {
-                stored.uncheckpointed_since_ms = None;
-                continue;
-            }
-            let since = *stored.uncheckpointed_since_ms.get_or_insert(now_ms);
-            if now_ms - since > age_max {
-                old.push((since, *key));
-            }
-        }
+        let age_max = AGE_MAX_MS.max(self.logs.count() as u64 * 1000 / OLD_PER_SECOND as u64);
+        let mut old = self.logs.age_checkpoints(now_ms, age_max);
         old.sort_unstable();
         let due = old.into_iter().take(OLD_PER_SECOND).map(|(_, key)| key);
-        table.checkpoints_due.extend(due);
-        let any = !table.checkpoints_due.is_empty();
-        drop(table);
-        if any {
+        self.checkpoints_due.extend(due);
+        if !self.checkpoints_due.is_empty() {
             self.signals.checkpoint_due.notify();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringlog_base::{PartitionIndex, TopicId};
+
+    #[test]
+    fn logs_that_are_always_due_take_turns() {
+        let key = |index| TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(index) };
+        let logs = DueLogs::default();
+        let taken = [(); 5].map(|()| {
+            logs.extend((0..3).map(key));
+            logs.pop()
+        });
+        assert_eq!(taken, [0, 1, 2, 0, 1].map(|index| Some(key(index))));
     }
 }

@@ -1,27 +1,23 @@
 //! Frees the journal from the logs that aren't open: finds out what they have there, and sorts them when they were set
 //! aside or hold up a round.
 
+use super::closed_logs::LogDir;
 use super::engine::Engine;
-use super::table::{ClosedLog, LogDir};
 use crate::StorageError;
 use crate::log::{DetachedLog, LogPlace, SortJob};
 use crate::status::{LogStatus, Work};
 use ringlog_io::IoError;
 use std::rc::Rc;
-use std::time::Duration;
 
 /// The bytes of one job.
 const JOB_BYTES: u64 = 16 << 20;
-
-/// A log that was closed is left alone for this long, because it is probably about to be deleted or set aside.
-const CLOSED_PAUSE: Duration = Duration::from_secs(10);
 
 /// A journal of up to this many files is searched for a log that is set aside without its checkpoint. A longer search
 /// would hold up the freeing of files, for records that another replica has.
 const SEARCHED_FILES_MAX: usize = 32;
 
 pub(super) fn is_quick_to_search(engine: &Engine) -> bool {
-    engine.journal.inherited().files.len() <= SEARCHED_FILES_MAX
+    engine.journal.inherited().files().len() <= SEARCHED_FILES_MAX
 }
 
 /// What a call of `step` has done.
@@ -32,13 +28,6 @@ pub(super) enum ClosedWork {
     Failed,
 }
 
-fn has_work(log: &ClosedLog, now: Duration) -> bool {
-    let is_free = log.status.is_idle() && log.closed_at.is_none_or(|at| now >= at + CLOSED_PAUSE);
-    let has_uncovered = log.detached.as_ref().is_some_and(|it| !it.holds().is_empty());
-    is_free
-        && (log.is_unknown || has_uncovered || (log.is_wanted && !log.is_sorted && log.detached.is_some()))
-}
-
 /// Takes the next step for one of the logs. `write` writes a job.
 pub(super) async fn step(
     engine: &Engine,
@@ -47,19 +36,10 @@ pub(super) async fn step(
     let now = engine.world.mono();
     // A damaged log may have lost its checkpoint. Its owner is about to set it aside, and would have to wait for a search.
     let is_left_to_owner = |(key, reason): &LogDir| {
-        let is_damaged = engine.repairs.unopened.borrow().get(key).is_some_and(|it| it.segment.is_none());
-        reason.is_empty() && is_damaged && !is_quick_to_search(engine)
+        reason.is_empty() && engine.repairs.has_job(*key) == Some(false) && !is_quick_to_search(engine)
     };
-    // No file of earlier runs can be freed while a log is unknown.
-    let due = engine
-        .table
-        .borrow()
-        .closed
-        .iter()
-        .filter(|(dir, it)| has_work(it, now) && !is_left_to_owner(dir))
-        .max_by_key(|(_, it)| it.is_unknown)
-        .map(|(dir, it)| (dir.clone(), it.status.clone()));
-    let Some((dir, status)) = due.filter(|_| !engine.life.is_stopping.get()) else { return ClosedWork::None };
+    let due = engine.closed.next_due(now, &is_left_to_owner);
+    let Some((dir, status)) = due.filter(|_| !engine.life.is_stopping()) else { return ClosedWork::None };
     let _claim = status.claim(Work::Sort);
     match advance(engine, &dir, &status, write).await {
         Ok(_) => ClosedWork::Done,
@@ -87,7 +67,7 @@ pub(super) async fn advance(
     write: impl AsyncFn(&mut SortJob) -> Result<(), StorageError>,
 ) -> Result<bool, StorageError> {
     let attempt = async {
-        let was_unknown = engine.table.borrow().closed.get(dir).is_some_and(|it| it.is_unknown);
+        let was_unknown = engine.closed.is_unknown(dir);
         let Some(log) = examine(engine, dir, dir.1.is_empty() || is_quick_to_search(engine)).await? else {
             if !dir.1.is_empty() {
                 forget(engine, dir);
@@ -109,11 +89,7 @@ pub(super) async fn advance(
         if is_complete {
             log.finish().await?;
         }
-        let table = &mut engine.table.borrow_mut().closed;
-        table.entry(dir.clone()).and_modify(|it| it.is_sorted = true);
-        if is_complete && !dir.1.is_empty() {
-            table.remove(dir);
-        }
+        engine.closed.note_sorted(dir, is_complete);
         Ok(false)
     };
     match attempt.await {
@@ -133,17 +109,10 @@ pub(super) async fn examine(
     dir: &LogDir,
     may_search: bool,
 ) -> Result<Option<Rc<DetachedLog>>, StorageError> {
-    let known = engine
-        .table
-        .borrow()
-        .closed
-        .get(dir)
-        .map(|it| (it.is_unknown, it.detached.clone(), it.journaled.clone()));
-    let journaled = match known {
-        Some((false, detached, _)) => return Ok(detached),
-        Some((true, _, journaled)) => journaled,
-        None => None,
-    };
+    if let Some(detached) = engine.closed.examined(dir) {
+        return Ok(detached);
+    }
+    let journaled = engine.closed.journaled(dir);
     let path = engine.dir_of(dir.0).with_extension(&dir.1);
     let place = LogPlace {
         dir: &path,
@@ -157,9 +126,7 @@ pub(super) async fn examine(
         Err(StorageError::Io(IoError::NotFound(_))) => None,
         found => found?.map(Rc::new),
     };
-    if let Some(it) = engine.table.borrow_mut().closed.get_mut(dir) {
-        (it.detached, it.is_unknown) = (detached.clone(), false);
-    }
+    engine.closed.note_examined(dir, detached.clone());
     Ok(detached)
 }
 
@@ -170,19 +137,13 @@ pub(super) async fn sort_uncovered(
     log: &DetachedLog,
 ) -> Result<(), StorageError> {
     log.sort_uncovered().await?;
-    let mut table = engine.table.borrow_mut();
-    if table.closed.get_mut(dir).and_then(|it| it.journaled.take()).is_some() {
-        engine.note_pieces_of(&mut table, dir.0);
-    }
+    engine.closed.note_covered(dir);
     Ok(())
 }
 
 /// Gives up the spans of a log whose directory is gone, or is about to go.
 pub(super) fn forget(engine: &Engine, dir: &LogDir) {
-    let mut table = engine.table.borrow_mut();
-    if let Some(log) = table.closed.remove(dir) {
-        log.detached.iter().for_each(|it| it.for_each_span(|span| engine.journal.note_released(span)));
-        engine.note_pieces_of(&mut table, dir.0);
+    if engine.closed.remove(dir) {
         engine.signals.plan_due.notify();
     }
 }

@@ -6,14 +6,11 @@
 
 use super::engine::Engine;
 use super::owner::{FlushTimes, StoreEvent};
-use super::table::Table;
 use crate::RETRY_PAUSE;
 use crate::journal::{EntryWrite, Lane};
-use crate::log::PartitionLog;
-use crate::status::LogState;
 use futures_lite::future::or;
 use ringlog_base::{Offset, TopicPartition};
-use ringlog_log::journal::{LANES, Part};
+use ringlog_log::journal::LANES;
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -36,12 +33,6 @@ pub(super) struct Committer {
     plan_at: Cell<u64>,
     /// A reusable buffer for the list of end offsets in a `StoreEvent`.
     ends: Cell<Vec<(TopicPartition, Offset)>>,
-}
-
-/// The log that has appended a part, unless it is closed or offline.
-fn log_of<'a>(table: &'a mut Table, part: &Part) -> Option<&'a mut PartitionLog> {
-    let stored = table.logs.get_mut(&part.segment.partition).filter(|it| it.state() != LogState::Offline)?;
-    (stored.log.generation == part.generation).then_some(&mut stored.log)
 }
 
 impl Committer {
@@ -70,9 +61,9 @@ impl Committer {
                 engine.signals.commit_due.notified().await;
                 // Let the other requests of this event-loop iteration append their batches, so that they join the entry.
                 let is_small = |it: &Lane| {
-                    it.tail.next().is_some_and(|(entry, is_full)| !is_full && entry.size() < OVERLAP_BYTES)
+                    it.tail().next().is_some_and(|(entry, is_full)| !is_full && entry.size() < OVERLAP_BYTES)
                 };
-                if engine.journal.lanes.borrow().iter().any(is_small) {
+                if engine.journal.lanes.all().iter().any(is_small) {
                     world.yield_now().await;
                 }
             };
@@ -88,7 +79,7 @@ impl Committer {
     /// # Errors
     /// No entry is due. The error has the time until the next entry is, unless all entries wait for events.
     fn begin_any_write(&self) -> Result<EntryWrite, Option<Duration>> {
-        if self.engine.life.has_failed.get() || !self.engine.journal.has_unsealed() {
+        if self.engine.life.has_failed() || !self.engine.journal.lanes.has_unsealed() {
             return Err(None);
         }
         let (now, mut pause) = (self.engine.world.mono(), None::<Duration>);
@@ -106,13 +97,11 @@ impl Committer {
     fn begin_write(&self, lane: usize, now: Duration) -> Result<EntryWrite, Option<Duration>> {
         let (engine, lanes) = (&self.engine, &self.engine.journal.lanes);
         let (size, is_full, writing, follows_other) = {
-            let lanes = lanes.borrow();
-            let (entry, is_full) = lanes[lane].tail.next().ok_or(None)?;
-            let follows_other =
-                entry.after.iter().zip(lanes.iter()).any(|(after, it)| *after >= Some(it.tail.durable));
-            (entry.size(), is_full, lanes[lane].tail.writing(), follows_other)
+            let lanes = lanes.all();
+            let (entry, is_full) = lanes[lane].tail().next().ok_or(None)?;
+            (entry.size(), is_full, lanes[lane].tail().writing(), entry.follows_other(&lanes))
         };
-        if (writing > 0 || follows_other) && engine.journal.unwritten.is_stuck.get() {
+        if (writing > 0 || follows_other) && engine.journal.unwritten.is_stuck() {
             engine.stall_appends(lane);
         }
         let since = self.waiting_since[lane].get().unwrap_or(now);
@@ -120,22 +109,25 @@ impl Committer {
         if follows_other || writing >= WRITES_MAX || (writing > 0 && !is_full && size < OVERLAP_BYTES) {
             return Err(None);
         }
-        let due = engine.disk.scheduler.borrow().next_commit().max(since + engine.conf.commit_delay);
-        if now < due && !is_full && !engine.life.is_stopping.get() {
+        let due = engine.disk.next_commit().max(since + engine.conf.commit_delay);
+        if now < due && !is_full && !engine.life.is_stopping() {
             return Err(Some(due - now));
         }
-        let Some(write) = lanes.borrow_mut()[lane].begin_write(now) else {
+        let Some(write) = lanes.lane_mut(lane).begin_write(now) else {
             engine.signals.files_due.notify();
             engine.stall_appends(lane);
             return Err(None);
         };
         self.waiting_since[lane].set(None);
-        engine.disk.scheduler.borrow_mut().begin_commit(now);
+        engine.disk.begin_commit(now);
         let mut ends = self.ends.take();
         {
-            let (lanes, mut table) = (lanes.borrow(), engine.table.borrow_mut());
-            let sealed =
-                lanes[lane].tail.last_sealed().ends().filter(|(part, _)| log_of(&mut table, part).is_some());
+            let lanes = lanes.all();
+            let sealed = lanes[lane]
+                .tail()
+                .last_sealed()
+                .ends()
+                .filter(|(part, _)| engine.logs.writer_of(part).is_some());
             ends.extend(sealed.map(|(part, end)| (part.segment.partition, end.next)));
         }
         self.report_ends(ends, |ends| StoreEvent::Sealed(ends));
@@ -160,11 +152,10 @@ impl Committer {
         }
         let now = engine.world.mono();
         engine.note_commit(write.bytes(), begun, now);
-        engine.journal.lanes.borrow_mut()[lane].tail.end_write(write.address);
-        drop(write);
-        while !engine.life.has_failed.get() && self.end_entry(lane, now) {}
+        engine.journal.lanes.lane_mut(lane).end_write(write);
+        while !engine.life.has_failed() && self.end_entry(lane, now) {}
         engine.signals.flushed.notify();
-        let pieces = engine.journal.unwritten.pieces.get();
+        let pieces = engine.journal.unwritten.pieces();
         if pieces >= self.plan_at.get() {
             self.plan_at.set(pieces + engine.journal.limits().replay_pieces / 16);
             engine.signals.plan_due.notify();
@@ -175,22 +166,21 @@ impl Committer {
     /// entry isn't written yet.
     fn end_entry(&self, lane: usize, now: Duration) -> bool {
         let (engine, lanes) = (&self.engine, &self.engine.journal.lanes);
-        let Some(entry) = lanes.borrow_mut()[lane].pop_durable() else { return false };
-        let (mut ends, mut table) = (self.ends.take(), engine.table.borrow_mut());
+        let Some(entry) = lanes.lane_mut(lane).pop_durable() else { return false };
+        let mut ends = self.ends.take();
         for (part, end) in entry.ends() {
-            if let Some(log) = log_of(&mut table, part) {
+            if let Some(mut log) = engine.logs.writer_of(part) {
                 log.note_durable(part.segment.base_offset, end);
                 ends.push((part.segment.partition, end.next));
             }
         }
-        drop(table);
         let begun = entry.sealed().map_or(now, |(_, begun)| begun);
         engine.metrics.count_flush(ends.len(), now - begun);
         engine.journal.cache_entry(&entry);
-        if lanes.borrow()[lane].chain.needs_attention(entry.address..entry.end()) {
+        if lanes.all()[lane].chain().needs_attention(entry.address()..entry.end()) {
             engine.signals.files_due.notify();
         }
-        lanes.borrow_mut()[lane].tail.recycle(entry);
+        lanes.lane_mut(lane).recycle(entry);
         let times = FlushTimes { begun, written: begun, durable: now };
         self.report_ends(ends, |ends| StoreEvent::Durable { ends, times });
         true

@@ -78,7 +78,7 @@ impl Compactor {
         loop {
             or(self.engine.world.sleep(pause), self.engine.signals.compaction_due.notified()).await;
             while let Some((key, plan, policy)) = self.dirtiest() {
-                let _claim = self.engine.with_log(key, |log| log.status.claim(Work::Compaction));
+                let _claim = self.engine.logs.with(key, |log| log.status().claim(Work::Compaction));
                 if !self.compact_log(key, plan, policy).await {
                     break;
                 }
@@ -89,26 +89,28 @@ impl Compactor {
     /// Among the logs that are due for compaction, the log with the largest dirty share.
     fn dirtiest(&self) -> Option<(TopicPartition, CompactionPlan, CompactionPolicy)> {
         let now_ms = self.engine.world.wall_ms();
-        let table = self.engine.table.borrow();
-        let (mut most, mut found) = (0, None);
-        for (key, stored) in &table.logs {
-            if stored.state() != LogState::Online || stored.uncompactable || self.engine.awaits_repair(*key) {
-                continue;
+        let (mut most, mut found, uncompactable) = (0, None, self.engine.logs.uncompactable());
+        self.engine.logs.for_each(&mut |key, log| {
+            if log.state() != LogState::Online
+                || uncompactable.binary_search(&key).is_ok()
+                || self.engine.awaits_repair(key)
+            {
+                return;
             }
             let stable =
-                self.engine.with_contents(*key, |it| it.last_stable_offset().min(it.high_watermark()));
-            let Some(stable) = stable else { continue };
-            let Some((plan, policy)) = stored.log.compaction_plan(stable, now_ms) else { continue };
+                self.engine.with_contents(key, |it| it.last_stable_offset().min(it.high_watermark()));
+            let Some((plan, policy)) = stable.and_then(|stable| log.compaction_plan(stable, now_ms)) else {
+                return;
+            };
             most = most.max(plan.dirty_millionths());
             let dirtier =
                 |(_, other, _): &(_, CompactionPlan, _)| plan.dirty_millionths() > other.dirty_millionths();
             if plan.is_due(&policy) && found.as_ref().is_none_or(dirtier) {
-                found = Some((*key, plan, policy));
+                found = Some((key, plan, policy));
             }
-        }
-        let uncompactable = table.logs.values().filter(|stored| stored.uncompactable).count();
-        self.engine.metrics.set_compaction_state(most, uncompactable);
-        found.filter(|_| !self.engine.life.is_stopping.get())
+        });
+        self.engine.metrics.set_compaction_state(most, uncompactable.len());
+        found.filter(|_| !self.engine.life.is_stopping())
     }
 
     /// Compacts a log. Returns false if the run ended early.
@@ -126,10 +128,10 @@ impl Compactor {
             step_began: begun,
             memory: WorkMemory::new(&self.engine.conf.work_memory),
         };
-        self.tasks.is_compacting.set(true);
+        self.tasks.set_compacting(true);
         let outcome = run.compact().await;
         run.memory.release();
-        self.tasks.is_compacting.set(false);
+        self.tasks.set_compacting(false);
         let took = self.engine.world.mono().saturating_sub(begun);
         match outcome {
             Ok(()) => {
@@ -151,9 +153,7 @@ impl Compactor {
             Err(CompactionError::Read(error) | CompactionError::Write(error)) => {
                 let name = self.engine.name_of(key);
                 tracing::error!(partition = %name, %error, "the log can't be compacted until the broker restarts");
-                if let Some(stored) = self.engine.table.borrow_mut().logs.get_mut(&key) {
-                    stored.uncompactable = true;
-                }
+                self.engine.logs.give_up_compaction(key);
             }
         }
         remove_unfinished(self.engine.world.files(), &self.engine.dir_of(key)).await;
@@ -164,7 +164,7 @@ impl Compactor {
 impl CompactionRun {
     async fn compact(&mut self) -> Result<(), CompactionError> {
         self.wait_for_checkpoint().await?;
-        let sources = self.engine.with_log(self.key, |log| log.compaction_sources());
+        let sources = self.engine.logs.with(self.key, |log| log.compaction_sources());
         let last_batches = self.engine.with_contents(self.key, |it| it.producers().last_batches());
         let (sources, last_batches) = sources.zip(last_batches).ok_or(CompactionError::Stopped)?;
         let offset_map = self.build_offset_map(&sources).await?;
@@ -188,8 +188,8 @@ impl CompactionRun {
 
     /// Records that the log is compacted below an offset. Aborted transactions below it needn't be remembered any more.
     fn set_first_dirty(&self, offset: Offset) {
-        if let Some(stored) = self.engine.table.borrow_mut().logs.get_mut(&self.key) {
-            stored.log.set_first_dirty(offset);
+        if let Some(mut log) = self.engine.logs.get_mut(self.key) {
+            log.set_first_dirty(offset);
         }
         self.engine.report(StoreEvent::Compacted { log: self.key, upto: offset });
         self.engine.request_checkpoint(self.key);
@@ -201,10 +201,8 @@ impl CompactionRun {
     /// markers.
     async fn wait_for_checkpoint(&self) -> Result<(), CompactionError> {
         let is_checkpointed = || {
-            let table = self.engine.table.borrow();
-            let stored = table.logs.get(&self.key);
-            stored.is_none_or(|stored| {
-                stored.log.checkpointed.durable >= self.plan.upto && stored.log.is_first_dirty_checkpointed()
+            self.engine.logs.get(self.key).is_none_or(|log| {
+                log.checkpointed().durable >= self.plan.upto && log.is_first_dirty_checkpointed()
             })
         };
         if !is_checkpointed() {
@@ -297,9 +295,8 @@ impl CompactionRun {
         filter: &mut BatchFilter,
     ) -> Result<usize, CompactionError> {
         let (mut writer, segment_bytes) = {
-            let table = self.engine.table.borrow();
-            let stored = table.logs.get(&self.key).ok_or(CompactionError::Stopped)?;
-            (stored.log.compaction_writer(sources[0]), stored.log.conf.segment_bytes)
+            let log = self.engine.logs.get(self.key).ok_or(CompactionError::Stopped)?;
+            (log.compaction_writer(sources[0]), log.conf().segment_bytes)
         };
         let (mut count, mut changed) = (0, false);
         for source in sources {
@@ -388,13 +385,12 @@ impl CompactionRun {
         clean: Offset,
     ) -> Result<(), CompactionError> {
         // `begin_replacing` returns `None` if retention has removed some of the segments.
-        let claim = self.engine.with_log(self.key, |log| log.begin_replacing(&finished));
+        let claim = self.engine.logs.with(self.key, |log| log.begin_replacing(&finished));
         let claim = claim.flatten().ok_or(CompactionError::Stopped)?;
         let outcome = finished.rename_into_place().await;
         {
-            let mut table = self.engine.table.borrow_mut();
-            let stored = table.logs.get_mut(&self.key).ok_or(CompactionError::Stopped)?;
-            stored.log.end_replacing(claim, outcome.is_ok().then_some(finished));
+            let mut log = self.engine.logs.get_mut(self.key).ok_or(CompactionError::Stopped)?;
+            log.end_replacing(claim, outcome.is_ok().then_some(finished));
         }
         outcome.map_err(CompactionError::Write)?;
         // Fetch responses must not list aborted transactions whose markers are gone.
@@ -430,9 +426,7 @@ impl CompactionRun {
     }
 
     fn must_stop(&self) -> bool {
-        let may_continue = self.engine.with_log(self.key, |log| log.is_compacted() && !log.is_truncating());
-        may_continue != Some(true)
-            || self.engine.awaits_repair(self.key)
-            || self.engine.life.is_stopping.get()
+        let may_continue = self.engine.logs.with(self.key, |log| log.is_compacted() && !log.is_truncating());
+        may_continue != Some(true) || self.engine.awaits_repair(self.key) || self.engine.life.is_stopping()
     }
 }

@@ -52,7 +52,7 @@ impl Engine {
 
     /// Gives deadlines to the files of the spans that logs have given up.
     pub(super) fn add_deadlines(&self) {
-        let (mut released, deadline_ms) = (self.journal.take_released(), self.erase_by_ms());
+        let (mut released, deadline_ms) = (self.journal.released.take(), self.erase_by_ms());
         // The spans of a deleted topic have mostly the same files.
         released.sort_unstable_by_key(|files| *files.start());
         let mut next = FileId::default();
@@ -71,7 +71,7 @@ impl Engine {
         let (journal, deadlines) = (&self.journal, &self.deadlines);
         self.add_deadlines();
         deadlines.saving.wait_for(Work::Checkpoint).await;
-        if !self.life.is_head_written.get() || self.life.has_failed.get() || !deadlines.has_unsaved.take() {
+        if !self.life.is_head_written() || self.life.has_failed() || !deadlines.has_unsaved.take() {
             return;
         }
         let _claim = deadlines.saving.claim(Work::Checkpoint);

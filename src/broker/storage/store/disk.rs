@@ -62,11 +62,11 @@ impl SharedDisk {
 
 /// What one shard knows about its disk.
 pub(super) struct DiskState {
-    pub(super) scheduler: RefCell<DiskScheduler>,
+    scheduler: RefCell<DiskScheduler>,
     shared: SharedDisk,
     window: Cell<Window>,
     /// Total and usable bytes of the file system; -1 until they are known.
-    pub(super) space: Cell<(i64, i64)>,
+    space: Cell<(i64, i64)>,
     /// Whether a commit has ended since the last check.
     has_committed: Cell<bool>,
 }
@@ -75,6 +75,32 @@ impl DiskState {
     pub(super) fn new(shared: SharedDisk) -> Self {
         let (scheduler, window, has_committed) = Default::default();
         DiskState { scheduler, shared, window, space: Cell::new((-1, -1)), has_committed }
+    }
+
+    pub(super) fn total_bytes(&self) -> i64 {
+        self.space.get().0
+    }
+
+    pub(super) fn usable_bytes(&self) -> i64 {
+        self.space.get().1
+    }
+
+    pub(super) fn note_space(&self, total_bytes: i64, usable_bytes: i64) {
+        self.space.set((total_bytes, usable_bytes));
+    }
+
+    /// The size of one write of background work.
+    pub(super) fn step_bytes(&self) -> usize {
+        self.scheduler.borrow().step_bytes()
+    }
+
+    /// The earliest time for the next commit.
+    pub(super) fn next_commit(&self) -> Duration {
+        self.scheduler.borrow().next_commit()
+    }
+
+    pub(super) fn begin_commit(&self, now: Duration) {
+        self.scheduler.borrow_mut().begin_commit(now);
     }
 }
 
@@ -139,7 +165,7 @@ impl Engine {
         let (mut was_waiting, mut wait) = (false, Duration::ZERO);
         loop {
             self.world.sleep(WATCH_TICK).await;
-            let is_waiting = !self.journal.is_durable() && !self.journal.unwritten.is_stuck.get();
+            let is_waiting = !self.journal.lanes.is_durable() && !self.journal.unwritten.is_stuck();
             let has_committed = self.disk.has_committed.take();
             let goes_on = std::mem::replace(&mut was_waiting, is_waiting) && is_waiting && !has_committed;
             let before = wait;

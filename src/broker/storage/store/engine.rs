@@ -1,38 +1,42 @@
-//! The state that the engine's tasks share.
+//! What the engine's tasks share, and the steps that concern several owners of state.
 
+use super::checkpoints::DueLogs;
+use super::closed_logs::ClosedLogs;
 use super::deadlines::Deadlines;
 use super::disk::DiskState;
 use super::files::FileOrders;
-use super::owner::{LogContents, LogOwner, StoreEvent};
+use super::life::Life;
+use super::open_logs::OpenLogs;
+use super::owner::{LogContents, Reporter, StoreEvent};
 use super::repair::Repairs;
 use super::shortage::Shortage;
 use super::sorter::Sorting;
-use super::table::Table;
 use super::{StoreConf, StoreSetup};
-use crate::journal::Journal;
-use crate::log::{PartitionLog, TailCache};
-use crate::status::{Claim, LogState, LogStatus, Work};
+use crate::journal::{Holds, Journal};
+use crate::log::TailCache;
+use crate::status::{LogState, Work};
 use crate::{Reserve, StorageError};
 use futures_lite::future::or;
 use ringlog_base::TopicPartition;
 use ringlog_base::notify::Notify;
 use ringlog_io::World;
 use ringlog_log::plan::Limits;
-use ringlog_metrics::{LogLimiter, ShardMetrics};
-use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeMap;
+use ringlog_metrics::ShardMetrics;
 use std::path::PathBuf;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The dependencies and the owners of state. No field is ever replaced, and each owner changes only through its methods.
 pub(super) struct Engine {
     pub(super) world: World,
     pub(super) conf: StoreConf,
     pub(super) metrics: Arc<ShardMetrics>,
     pub(super) reserve: Rc<Reserve>,
-    pub(super) owner: OnceCell<Weak<dyn LogOwner>>,
-    pub(super) table: RefCell<Table>,
+    pub(super) reporter: Reporter,
+    pub(super) logs: OpenLogs,
+    pub(super) closed: ClosedLogs,
+    pub(super) checkpoints_due: DueLogs,
     pub(super) journal: Rc<Journal>,
     pub(super) disk: DiskState,
     pub(super) shortage: Shortage,
@@ -43,27 +47,6 @@ pub(super) struct Engine {
     pub(super) sorting: Sorting,
     pub(super) life: Life,
     pub(super) signals: Signals,
-    logged: RefCell<BTreeMap<&'static str, LogLimiter>>,
-}
-
-/// How far the engine has got. Each flag is set once, by one place, and is never cleared.
-#[derive(Default)]
-pub(super) struct Life {
-    /// The previous process has stopped cleanly, or else the file system was flushed since it ended.
-    pub(super) was_clean: Cell<bool>,
-    pub(super) is_synced: Cell<bool>,
-    /// The shard's head names this run, so the run may create files.
-    pub(super) is_head_written: Cell<bool>,
-    /// The start has finished opening the logs.
-    pub(super) is_recovered: Cell<bool>,
-    /// The broker is stopping. Background work ends, and the files are written at full speed.
-    pub(super) is_stopping: Cell<bool>,
-    /// No new work on the journal's files begins.
-    pub(super) is_closing: Cell<bool>,
-    /// The log directory has failed, so nothing is written any more.
-    pub(super) has_failed: Cell<bool>,
-    /// The work in progress on the journal's files.
-    pub(super) work: LogStatus,
 }
 
 /// Notifications between tasks.
@@ -75,10 +58,9 @@ pub(super) struct Signals {
     pub(super) commit_due: Notify,
     /// Appended bytes are durable, or will never be. Or appends may go on.
     pub(super) flushed: Rc<Notify>,
-    /// The planner may have something new to decide, or has done so this many times.
+    /// The planner may have something new to decide, or has ended a pass.
     pub(super) plan_due: Notify,
     pub(super) planned: Notify,
-    pub(super) passes: Cell<u64>,
     pub(super) files_due: Notify,
     pub(super) zeroing_due: Notify,
     pub(super) sort_due: Notify,
@@ -94,36 +76,30 @@ impl Engine {
         let cache = TailCache::new(cache_bytes - Limits::index_bytes(cache_bytes));
         let journal = Journal::new(world.files(), cache, &conf.dir);
         let (shortage, disk) = (Shortage::new(journal.unwritten.clone()), DiskState::new(disk));
-        let (owner, table, repairs, deadlines, file_orders, sorting, life, signals, logged) =
-            Default::default();
         Engine {
             world,
             conf,
             metrics,
             reserve,
-            owner,
-            table,
+            reporter: Reporter::default(),
+            logs: OpenLogs::default(),
+            closed: ClosedLogs::new(journal.clone()),
+            checkpoints_due: DueLogs::default(),
             journal,
             disk,
             shortage,
-            repairs,
-            deadlines,
-            file_orders,
-            sorting,
-            life,
-            signals,
-            logged,
+            repairs: Repairs::default(),
+            deadlines: Deadlines::default(),
+            file_orders: FileOrders::default(),
+            sorting: Sorting::default(),
+            life: Life::default(),
+            signals: Signals::default(),
         }
-    }
-
-    /// The owner of the logs. `None` once the shard is being dropped.
-    pub(super) fn owner(&self) -> Option<Rc<dyn LogOwner>> {
-        self.owner.get()?.upgrade()
     }
 
     /// Reports an event. No `RefCell` may be borrowed meanwhile, because the owner may use the engine.
     pub(super) fn report(&self, event: StoreEvent<'_>) {
-        if let Some(owner) = self.owner() {
+        if let Some(owner) = self.reporter.owner() {
             owner.handle(event);
         }
     }
@@ -133,34 +109,18 @@ impl Engine {
         key: TopicPartition,
         look: impl FnOnce(&dyn LogContents) -> T,
     ) -> Option<T> {
-        self.owner()?.contents(key).map(|contents| look(&*contents))
+        self.reporter.owner()?.contents(key).map(|contents| look(&*contents))
     }
 
-    /// Calls a function with a partition's log, unless the log is closed or offline.
-    pub(super) fn with_log<T>(
-        &self,
-        key: TopicPartition,
-        act: impl FnOnce(&mut PartitionLog) -> T,
-    ) -> Option<T> {
-        let mut table = self.table.borrow_mut();
-        let stored = table.logs.get_mut(&key).filter(|stored| stored.state() != LogState::Offline)?;
-        Some(act(&mut stored.log))
-    }
-
-    /// Registers work on the journal's files, or on a log that isn't open. `None` if the journal is being closed, or the
-    /// log directory has failed.
-    pub(super) fn claim_journal(&self) -> Option<Claim> {
-        (!self.life.is_closing.get() && !self.life.has_failed.get()).then(|| self.life.work.claim(Work::Sort))
-    }
-
-    /// Records that a restart may find pieces of a partition which no log has any more.
-    pub(super) fn note_pieces_of(&self, table: &mut Table, key: TopicPartition) {
-        table.removed.insert(key, self.journal.lanes.borrow().iter().map(|lane| lane.tail.end()).collect());
+    /// Calls a function with the holds of every log, open or not.
+    pub(super) fn for_each_holds(&self, visit: &mut dyn FnMut(&Holds)) {
+        self.logs.for_each(&mut |_, log| visit(log.holds()));
+        self.closed.for_each(&mut |log, _| visit(&log.holds()));
     }
 
     /// Wakes the task that makes appended batches durable, if there are any.
     pub(super) fn request_commit(&self) {
-        if self.journal.has_unsealed() {
+        if self.journal.lanes.has_unsealed() {
             self.signals.commit_due.notify();
         }
     }
@@ -168,19 +128,16 @@ impl Engine {
     /// Waits until the planner has looked at the present state.
     pub(super) async fn plan_now(&self) {
         // A pass that is in progress has looked at an earlier state.
-        let wanted = self.signals.passes.get() + 2;
-        while self.signals.passes.get() < wanted && !self.life.has_failed.get() {
-            let before = self.signals.passes.get();
+        let wanted = self.life.passes() + 2;
+        while self.life.passes() < wanted && !self.life.has_failed() {
+            let before = self.life.passes();
             self.signals.plan_due.notify();
-            self.signals
-                .planned
-                .until(|| self.signals.passes.get() > before || self.life.has_failed.get())
-                .await;
+            self.signals.planned.until(|| self.life.passes() > before || self.life.has_failed()).await;
         }
     }
 
     pub(super) fn name_of(&self, key: TopicPartition) -> String {
-        self.owner().map_or_else(|| key.to_string(), |owner| owner.name_of(key))
+        self.reporter.owner().map_or_else(|| key.to_string(), |owner| owner.name_of(key))
     }
 
     pub(super) fn dir_of(&self, key: TopicPartition) -> PathBuf {
@@ -189,7 +146,7 @@ impl Engine {
 
     /// Whether a log line of this kind may be written now. Returns the number of lines that were suppressed before.
     pub(super) fn may_log(&self, kind: &'static str) -> Option<u64> {
-        self.logged.borrow_mut().entry(kind).or_default().admit(self.world.mono())
+        self.reporter.may_log(kind, self.world.mono())
     }
 
     /// Waits for an event, at most for `timeout`. Returns whether it happened.
@@ -206,24 +163,24 @@ impl Engine {
     }
 
     pub(super) async fn recovered(&self) {
-        self.signals.recovered.until(|| self.life.is_recovered.get()).await;
+        self.signals.recovered.until(|| self.life.is_recovered()).await;
     }
 
     pub(super) fn request_checkpoint(&self, key: TopicPartition) {
-        self.table.borrow_mut().checkpoints_due.extend([key]);
+        self.checkpoints_due.extend([key]);
         self.signals.checkpoint_due.notify();
     }
 
     /// Schedules the repair of the segment in which a read has found damage.
     pub(super) fn note_damage(&self, key: TopicPartition, error: &StorageError) {
-        if self.table.borrow_mut().logs.get_mut(&key).is_some_and(|stored| stored.log.note_damage(error)) {
+        if self.logs.get_mut(key).is_some_and(|mut log| log.note_damage(error)) {
             self.begin_repair(key, error);
         }
     }
 
     /// Has the directory of an open log created again, after a file operation has found it missing.
     pub(super) fn note_missing_dir(&self, key: TopicPartition, error: &StorageError) {
-        if self.table.borrow().logs.contains_key(&key) && !self.awaits_repair(key) {
+        if self.logs.get(key).is_some() && !self.awaits_repair(key) {
             self.begin_repair(key, error);
         }
     }
@@ -238,24 +195,21 @@ impl Engine {
 
     /// Whether a log waits for a repair, or is being repaired.
     pub(super) fn awaits_repair(&self, key: TopicPartition) -> bool {
-        self.repairs.is_scheduled(key)
-            || self.table.borrow().logs.get(&key).is_some_and(|stored| stored.log.status.has(Work::Repair))
+        self.repairs.is_scheduled(key) || self.logs.get(key).is_some_and(|log| log.status().has(Work::Repair))
     }
 
     /// Takes the log directory out of service. After an EIO the kernel reports the next flush as successful although
     /// data is lost, so this process must not acknowledge anything more in this directory.
     pub(super) fn fail_log_dir(&self, error: &StorageError) {
-        if self.life.has_failed.get() {
+        if self.life.has_failed() {
             return;
         }
         tracing::error!(%error, "the log directory failed; its partitions are offline until the broker restarts");
-        self.life.has_failed.set(true);
-        self.journal.unwritten.is_stuck.set(true);
+        self.life.fail();
+        self.journal.unwritten.stall();
         self.signals.planned.notify();
         self.signals.flushed.notify();
-        for stored in self.table.borrow().logs.values() {
-            stored.log.status.set_state(LogState::Offline);
-        }
+        self.logs.for_each(&mut |_, log| log.status().set_state(LogState::Offline));
         self.report(StoreEvent::DirFailed);
     }
 }

@@ -8,7 +8,7 @@
 use super::engine::Engine;
 use super::shortage::ROOM_BYTES_MIN;
 use crate::files::{remove_if_exists, write_at};
-use crate::journal::{Chain, ChainFile, Lane};
+use crate::journal::{Chain, ChainFile, Lane, Zeroing};
 use crate::log::open_if_present;
 use crate::{RETRY_PAUSE, StorageError};
 use ringlog_base::limits::BLOCK_BYTES;
@@ -16,24 +16,37 @@ use ringlog_io::IoError;
 use ringlog_log::journal::{Address, FileId, JournalName, LANES};
 use ringlog_log::plan::FILE_AGE_MAX;
 use ringlog_log::scheduler::{Background, DiskLoad};
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-/// For entries up to this size, a flush that has to change the file's metadata takes much longer than the write.
-const SMALL_ENTRY_BYTES: usize = 32 << 10;
-
 /// What the planner has decided about the files of this run.
 #[derive(Default)]
 pub(super) struct FileOrders {
-    pub(super) free: RefCell<Vec<FileId>>,
-    pub(super) deallocate: RefCell<Vec<Range<Address>>>,
+    free: RefCell<Vec<FileId>>,
+    deallocate: RefCell<Vec<Range<Address>>>,
     /// The bytes of records in the shard's part of the journal, by which files and their reserve are sized.
-    pub(super) live_bytes: Cell<u64>,
+    live_bytes: Cell<u64>,
     /// Sorting needs the free space, so no file is prepared before an entry waits for it.
-    pub(super) saves_space: Cell<bool>,
+    saves_space: Cell<bool>,
+}
+
+impl FileOrders {
+    /// Replaces the orders. The planner repeats the orders that weren't carried out yet.
+    pub(super) fn replace(
+        &self,
+        free: Vec<FileId>,
+        deallocate: Vec<Range<Address>>,
+        live_bytes: u64,
+        saves_space: bool,
+    ) {
+        self.free.replace(free);
+        self.deallocate.replace(deallocate);
+        self.live_bytes.set(live_bytes);
+        self.saves_space.set(saves_space);
+    }
 }
 
 /// The tasks that work on the files.
@@ -50,8 +63,8 @@ impl FileKeeper {
         engine.world.spawn(keeper.zeroing_task());
     }
 
-    fn with_chain<T>(&self, lane: usize, act: impl FnOnce(&mut Chain) -> T) -> T {
-        act(&mut self.engine.journal.lanes.borrow_mut()[lane].chain)
+    fn chain(&self, lane: usize) -> RefMut<'_, Chain> {
+        self.engine.journal.lanes.chain_mut(lane)
     }
 
     fn data_path(&self, id: FileId) -> PathBuf {
@@ -68,9 +81,9 @@ impl FileKeeper {
     /// Works until the journal is closed, and then removes the files that have no entries.
     async fn file_task(self: Rc<Self>) {
         let engine = &self.engine;
-        let Some(_claim) = engine.claim_journal() else { return };
-        while !engine.life.has_failed.get() {
-            let (is_last, outcome) = (engine.life.is_closing.get(), self.tend_files().await);
+        let Some(_claim) = engine.life.claim_journal() else { return };
+        while !engine.life.has_failed() {
+            let (is_last, outcome) = (engine.life.is_closing(), self.tend_files().await);
             self.update_metric();
             match outcome {
                 Ok(true) => {}
@@ -99,8 +112,7 @@ impl FileKeeper {
         let (engine, journal, ids) =
             (&self.engine, &self.engine.journal, self.engine.file_orders.free.take());
         for &id in &ids {
-            let Some(file) = self.with_chain(id.chain.lane.into(), |chain| chain.files.remove(&id.number))
-            else {
+            let Some(mut file) = self.chain(id.chain.lane.into()).take_file(id.number) else {
                 continue;
             };
             journal.close_for_reads(id);
@@ -111,42 +123,35 @@ impl FileKeeper {
             if file.stale > u64::from(file.end) + journal.limits().entry_bytes() as u64 || file.freed > 0 {
                 self.remove(id).await?;
             } else {
-                self.freed.borrow_mut().push_back((id, ChainFile { since: engine.world.mono(), ..file }));
+                file.since = engine.world.mono();
+                self.freed.borrow_mut().push_back((id, file));
             }
         }
         Ok(!ids.is_empty())
     }
 
-    /// The number below which a lane should have its files.
-    fn wanted_below(&self, Lane { tail, chain }: &Lane, is_busy: bool) -> u32 {
-        let (engine, needed) = (&self.engine, chain.number + u32::from(chain.has_entries));
-        if !chain.is_open || engine.file_orders.saves_space.get() || engine.life.is_closing.get() {
-            return needed;
+    /// Whether a lane should get another file.
+    fn lacks_file(&self, lane: &Lane, is_busy: bool) -> bool {
+        let (engine, chain) = (&self.engine, lane.chain());
+        if !chain.is_open() || engine.file_orders.saves_space.get() || engine.life.is_closing() {
+            return chain.files_ahead() < 0;
         }
-        let Some(open) = chain.files.get(&chain.number).filter(|_| chain.has_entries) else {
-            return chain.number + 1;
-        };
+        let Some(is_due) = lane.is_successor_due() else { return !chain.has_file() };
         // A lightly used lane waits for a freed file, because it would have to write zeros to a new one.
-        let is_due = chain.wants_close
-            || !open.is_written()
-            || u64::from(tail.end().position) >= open.size / 4
-            || !self.freed.borrow().is_empty();
-        needed + u32::from(is_due || is_busy) + u32::from(is_busy && !engine.is_disk_nearly_full())
+        let is_due = is_due || !self.freed.borrow().is_empty();
+        chain.files_ahead()
+            < i64::from(is_due || is_busy) + i64::from(is_busy && !engine.is_disk_nearly_full())
     }
 
     /// Prepares the next file of the lane that needs it most. Returns false if no lane does.
     async fn prepare_files(&self) -> Result<bool, StorageError> {
         let (engine, is_busy) = (&self.engine, self.engine.disk_load() == DiskLoad::Busy);
         let next = {
-            let lanes = engine.journal.lanes.borrow();
-            let lacking =
-                lanes.iter().filter(|lane| lane.chain.next_number < self.wanted_below(lane, is_busy));
-            let ahead = |it: &&Lane| {
-                i64::from(it.chain.next_number) - i64::from(it.chain.number) - i64::from(it.chain.has_entries)
-            };
-            lacking.min_by_key(ahead).map(|lane| lane.chain.id.file(lane.chain.next_number))
+            let lanes = engine.journal.lanes.all();
+            let lacking = lanes.iter().filter(|lane| self.lacks_file(lane, is_busy)).map(Lane::chain);
+            lacking.min_by_key(|chain| chain.files_ahead()).map(Chain::next_file)
         };
-        let Some(id) = next.filter(|_| engine.life.is_head_written.get()) else { return Ok(false) };
+        let Some(id) = next.filter(|_| engine.life.is_head_written()) else { return Ok(false) };
         let outcome = async {
             let file = match self.reuse(id).await? {
                 Some(file) => file,
@@ -154,12 +159,10 @@ impl FileKeeper {
             };
             engine.journal.files.sync_dir(&engine.journal.dir).await.map(|()| file)
         };
-        let outcome = outcome.await.map_err(StorageError::from).map(|file| {
-            self.with_chain(id.chain.lane.into(), |chain| {
-                chain.files.insert(id.number, file);
-                chain.next_number += 1;
-            });
-        });
+        let outcome = outcome
+            .await
+            .map_err(StorageError::from)
+            .map(|file| self.chain(id.chain.lane.into()).add_file(id, file));
         engine.shortage.note_journal_error(outcome.as_ref().err().filter(|error| error.is_shortage()));
         engine.signals.zeroing_due.notify();
         engine.request_commit();
@@ -185,11 +188,7 @@ impl FileKeeper {
             files.rename(&path, &self.data_path(id)).await.map(|()| file)
         };
         match renamed.await {
-            Ok(file) => Ok(Some(ChainFile {
-                written: old.written.max(end),
-                stale: end,
-                ..ChainFile::new(file, size, old.since)
-            })),
+            Ok(file) => Ok(Some(old.reused(file, size))),
             Err(error) if error.is_shortage() || matches!(error, IoError::NotFound(_)) => {
                 remove_if_exists(files, &path).await.map(|()| None)
             }
@@ -206,7 +205,7 @@ impl FileKeeper {
             return Err(IoError::NoSpace(path));
         }
         // A small entry is flushed faster in a file that was zeroed, and only a small file is zeroed in time.
-        let is_small = self.with_chain(id.chain.lane.into(), |chain| chain.entry_bytes <= SMALL_ENTRY_BYTES);
+        let is_small = self.chain(id.chain.lane.into()).has_small_entries();
         let size =
             limits.new_file_bytes(if is_small { 0 } else { engine.file_orders.live_bytes.get().min(usable) });
         let file = files.create(&path).await?;
@@ -217,49 +216,24 @@ impl FileKeeper {
         Ok(ChainFile::new(file, size, engine.world.mono()))
     }
 
-    /// Closes a lane's open file if the planner wants that, if it has had old records for too long, or if small entries
-    /// would be flushed faster in the next file.
     fn close_if_due(&self, lane: usize, lacks_space: bool) {
         let (engine, now) = (&self.engine, self.engine.world.mono());
         let is_busy = engine.disk_load() == DiskLoad::Busy;
-        let lane = &mut engine.journal.lanes.borrow_mut()[lane];
-        let chain = &mut lane.chain;
-        if let Some(open) = chain.files.get(&chain.number).filter(|open| open.end > 0) {
-            let (end, next) = (u64::from(open.end), chain.ready().next().map(|(_, next)| next));
-            let has_faster = !is_busy
-                && chain.entry_bytes <= SMALL_ENTRY_BYTES
-                && end > open.written
-                && !open.is_written()
-                && next.is_some_and(|next| next.is_written() && !next.is_zeroing);
-            let may_close = next.is_some() || lacks_space || engine.file_orders.saves_space.get();
-            let wants_close = chain.wants_close || (open.stale > end && now >= open.since + FILE_AGE_MAX);
-            if wants_close && !std::mem::replace(&mut chain.wants_close, true) {
-                engine.signals.files_due.notify();
-            }
-            if has_faster || (wants_close && may_close) || !chain.is_open {
-                chain.close_file();
-                engine.signals.plan_due.notify();
-            }
+        if self.chain(lane).request_close_if_stale(now) {
+            engine.signals.files_due.notify();
         }
-        lane.finish_files();
+        if self.chain(lane).close_if_due(is_busy, lacks_space || engine.file_orders.saves_space.get()) {
+            engine.signals.plan_due.notify();
+        }
+        engine.journal.lanes.lane_mut(lane).finish_files();
     }
 
     /// Writes the next chunk of an index. It needs no flush, because a restart can do without it. Returns false if no
     /// chunk is due.
     async fn write_index(&self, lane: usize) -> Result<bool, IoError> {
-        let (journal, durable) = (&self.engine.journal, self.engine.journal.durable()[lane]);
-        let Some(chunk) =
-            self.with_chain(lane, |chain| chain.due_chunks.pop_front_if(|it| it.end <= durable))
-        else {
-            return Ok(false);
-        };
-        let grow = |chain: &mut Chain| {
-            let is_read = chunk.end > chain.oldest;
-            let file = chain.files.get_mut(&chunk.end.file.number).filter(|_| is_read)?;
-            file.index_bytes += chunk.bytes.len() as u64;
-            Some(file.index_bytes - chunk.bytes.len() as u64)
-        };
-        let Some(position) = self.with_chain(lane, grow) else { return Ok(true) };
+        let journal = &self.engine.journal;
+        let Some((chunk, position)) = journal.lanes.lane_mut(lane).take_chunk() else { return Ok(false) };
+        let Some(position) = position else { return Ok(true) };
         let (files, path) = (&journal.files, journal.path(JournalName::Index(chunk.end.file)));
         let file = if position == 0 { files.create(&path).await } else { files.open(&path).await };
         match async { write_at(files, &file?, position, &chunk.bytes).await }.await {
@@ -272,26 +246,8 @@ impl FileKeeper {
     /// Returns false if there is none.
     async fn trim_covered(&self, lane: usize) -> Result<bool, IoError> {
         let (journal, now) = (&self.engine.journal, self.engine.world.mono());
-        let has_room = !self.engine.is_disk_nearly_full() && !self.engine.sorting.is_short.get();
-        let find = |chain: &mut Chain| {
-            let (id, oldest) = (chain.id, chain.oldest);
-            let (&number, file) = chain.files.range_mut(chain.trimmed_below..).next()?;
-            let (id, end) = (id.file(number), u64::from(file.end));
-            let is_cut = file.stale > end || file.spare_bytes() > 0;
-            // A file that is freed soon is worth more with its blocks.
-            if file.file.is_some()
-                || id.at(file.end) > oldest
-                || (is_cut && has_room && now < file.since + 3 * FILE_AGE_MAX / 2)
-            {
-                return None;
-            }
-            if is_cut {
-                (file.size, file.written, file.stale) = (end, end, 0);
-            }
-            chain.trimmed_below = number + 1;
-            Some((id, std::mem::take(&mut file.index_bytes) > 0, is_cut.then_some(end)))
-        };
-        let Some((id, has_index, end)) = self.with_chain(lane, find) else { return Ok(false) };
+        let has_room = !self.engine.is_disk_nearly_full() && !self.engine.sorting.is_short();
+        let Some((id, has_index, end)) = self.chain(lane).trim_next(has_room, now) else { return Ok(false) };
         if has_index {
             remove_if_exists(&journal.files, &journal.path(JournalName::Index(id))).await?;
         }
@@ -307,7 +263,7 @@ impl FileKeeper {
     /// Removes a file without entries that isn't needed, or whose space is. Returns false if there is none.
     async fn remove_surplus(&self) -> Result<bool, IoError> {
         let (engine, limits, now) = (&self.engine, self.engine.journal.limits(), self.engine.world.mono());
-        let needs_space = engine.file_orders.saves_space.get() || engine.life.is_closing.get();
+        let needs_space = engine.file_orders.saves_space.get() || engine.life.is_closing();
         let freed_bytes: u64 = self.freed.borrow().iter().map(|(_, file)| file.size).sum();
         let bytes_max = match needs_space || engine.is_disk_nearly_full() || engine.saves_space() {
             true => 0,
@@ -318,20 +274,12 @@ impl FileKeeper {
         let is_surplus =
             |(_, file): &mut (_, ChainFile)| freed_bytes > bytes_max || now >= file.since + FILE_AGE_MAX;
         let freed = self.freed.borrow_mut().pop_front_if(is_surplus).map(|(id, _)| id);
-        let unwanted = |chain: &mut Chain| {
-            let kept = usize::from(chain.is_open && !needs_space);
-            let (&number, last) = chain.ready().next_back().filter(|_| chain.ready().count() > kept)?;
-            (!last.is_zeroing && (kept == 0 || now >= last.since + FILE_AGE_MAX)).then(|| {
-                chain.files.remove(&number);
-                chain.next_number = number;
-                chain.id.file(number)
-            })
-        };
         let is_busy = engine.disk_load() == DiskLoad::Busy && !needs_space;
         let ready = || {
-            (0..LANES).find_map(|lane| {
-                self.with_chain(lane, |chain| if is_busy && chain.is_open { None } else { unwanted(chain) })
-            })
+            (0..LANES)
+                .map(|lane| self.chain(lane))
+                .filter(|chain| !(is_busy && chain.is_open()))
+                .find_map(|mut chain| chain.take_surplus(needs_space, now))
         };
         let Some(id) = freed.or_else(ready) else { return Ok(false) };
         self.remove(id).await.map(|()| true)
@@ -342,10 +290,7 @@ impl FileKeeper {
         let Some(Range { start, end }) = self.engine.file_orders.deallocate.borrow_mut().pop() else {
             return Ok(false);
         };
-        let note = |chain: &mut Chain| {
-            chain.files.get_mut(&start.file.number).map(|file| file.freed = file.freed.max(end.position))
-        };
-        if self.with_chain(start.chain().lane.into(), note).is_some() {
+        if self.chain(start.chain().lane.into()).free_blocks_below(end) {
             self.engine.journal.deallocate(start..end).await?;
         }
         Ok(true)
@@ -353,10 +298,8 @@ impl FileKeeper {
 
     fn update_metric(&self) {
         let freed: u64 = self.freed.borrow().iter().map(|(_, file)| file.size).sum();
-        let unused = |Lane { chain, .. }: &Lane| {
-            chain.files.range(chain.trimmed_below..).map(|(_, it)| it.spare_bytes()).sum::<u64>()
-        };
-        let bytes = freed + self.engine.journal.lanes.borrow().iter().map(unused).sum::<u64>();
+        let unused = |lane: &Lane| lane.chain().spare_bytes();
+        let bytes = freed + self.engine.journal.lanes.all().iter().map(unused).sum::<u64>();
         self.engine.metrics.journal_spare_bytes.set(usize::try_from(bytes).unwrap_or(usize::MAX));
     }
 
@@ -364,7 +307,7 @@ impl FileKeeper {
     /// written.
     async fn zeroing_task(self: Rc<Self>) {
         let engine = &self.engine;
-        while let Some(claim) = engine.claim_journal() {
+        while let Some(claim) = engine.life.claim_journal() {
             let began = engine.world.mono();
             let outcome = self.zeroing_step().await;
             drop(claim);
@@ -380,35 +323,18 @@ impl FileKeeper {
     /// Returns the number of bytes that were written.
     async fn zeroing_step(&self) -> Result<usize, IoError> {
         let (engine, now) = (&self.engine, self.engine.world.mono());
-        let is_busy = engine.disk_load() == DiskLoad::Busy || engine.life.is_stopping.get();
-        let step = engine.disk.scheduler.borrow().step_bytes() as u64;
-        let next_range = |chain: &Chain, it: &ChainFile| match it.stale {
-            1.. if now >= it.since + FILE_AGE_MAX => Some(it.stale.saturating_sub(step)..it.stale),
-            _ if is_busy || it.is_written() || chain.entry_bytes > SMALL_ENTRY_BYTES => None,
-            _ => (it.size <= engine.journal.limits().file_bytes)
-                .then(|| it.written..it.size.min(it.written + step)),
-        };
-        let begin = |chain: &mut Chain| {
-            let (number, range) =
-                chain.ready().find_map(|(number, it)| Some((*number, next_range(chain, it)?)))?;
-            let file = chain.files.get_mut(&number)?;
-            file.is_zeroing = true;
-            Some((usize::from(chain.id.lane), number, file.file.clone()?, range))
-        };
-        let Some((lane, number, file, range)) = (0..LANES).find_map(|lane| self.with_chain(lane, begin))
+        let is_busy = engine.disk_load() == DiskLoad::Busy || engine.life.is_stopping();
+        let zeroing = Zeroing { now, step: engine.disk.step_bytes() as u64, is_busy };
+        let Some((id, file, range)) = (0..LANES).find_map(|lane| self.chain(lane).begin_zeroing(zeroing))
         else {
             return Ok(0);
         };
         let written = file.write_zeros(range.clone()).await;
-        let is_done = self.with_chain(lane, |chain| {
-            let it = chain.files.get_mut(&number).expect("a file stays while it is zeroed");
-            it.is_zeroing = false;
-            if written.is_ok() {
-                it.written = it.written.max(range.end);
-                it.stale = if range.end == it.stale { range.start } else { it.stale };
-            }
-            next_range(chain, &chain.files[&number]).is_none()
-        });
+        let is_done = self.chain(id.chain.lane.into()).end_zeroing(
+            id.number,
+            written.is_ok().then_some(&range),
+            zeroing,
+        );
         // An entry may have waited for the file.
         engine.request_commit();
         if written.is_ok() && is_done {

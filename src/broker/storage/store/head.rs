@@ -16,10 +16,14 @@ const HEAD_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The head that describes the lanes now.
 fn current_head(engine: &Engine, is_closed: bool) -> JournalHead {
-    let (manifest, shards) = (&engine.journal.inherited().manifest, engine.conf.shards);
-    let head_of =
-        |it: &Lane| ChainHead { oldest: it.chain.needed_from, durable: it.tail.durable, shards, reported: 0 };
-    let chains = engine.journal.lanes.borrow().iter().map(head_of).collect();
+    let (manifest, shards) = (engine.journal.inherited().manifest(), engine.conf.shards);
+    let head_of = |it: &Lane| ChainHead {
+        oldest: it.chain().needed_from(),
+        durable: it.tail().durable(),
+        shards,
+        reported: 0,
+    };
+    let chains = engine.journal.lanes.all().iter().map(head_of).collect();
     JournalHead { journal: manifest.journal, run: manifest.run, is_closed, chains }
 }
 
@@ -34,15 +38,19 @@ async fn open_head(engine: &Engine) -> Result<File, IoError> {
 /// Writes a head. A head with a new `oldest` is flushed, because the entries below may be freed then. Otherwise the
 /// previous head remains a valid lower bound.
 async fn write_head(engine: &Engine, file: &File, head: &JournalHead) -> Result<(), IoError> {
+    assert!(engine.journal.inherited().is_published(), "the manifest names a run before a head does");
+    assert!(head.chains.iter().all(|it| it.oldest <= it.durable), "a restart begins at a durable entry");
     let (block, lanes) = (sealed(engine.world.files(), &head.encode()), &engine.journal.lanes);
     let moves_oldest =
-        lanes.borrow().iter().zip(&head.chains).any(|(lane, head)| lane.chain.oldest != head.oldest);
-    if !moves_oldest && !head.is_closed && engine.life.is_head_written.get() {
+        lanes.all().iter().zip(&head.chains).any(|(lane, head)| lane.chain().oldest() != head.oldest);
+    if !moves_oldest && !head.is_closed && engine.life.is_head_written() {
         return file.write(0, &block).await;
     }
     engine.journal.receipts.flush().await;
     file.write_durable(0, &block).await?;
-    lanes.borrow_mut().iter_mut().zip(&head.chains).for_each(|(lane, head)| lane.chain.oldest = head.oldest);
+    for (lane, head) in head.chains.iter().enumerate() {
+        lanes.chain_mut(lane).advance_oldest(head.oldest);
+    }
     engine.signals.plan_due.notify();
     engine.signals.files_due.notify();
     Ok(())
@@ -53,7 +61,7 @@ async fn write_head(engine: &Engine, file: &File, head: &JournalHead) -> Result<
 /// # Errors
 /// The head can't be written, and the next start treats the stop like a crash.
 pub(super) async fn write_last_head(engine: &Engine) -> Result<(), IoError> {
-    match engine.life.is_head_written.get() {
+    match engine.life.is_head_written() {
         true => write_head(engine, &open_head(engine).await?, &current_head(engine, true)).await,
         false => Ok(()),
     }
@@ -71,7 +79,7 @@ async fn begin_run(engine: &Engine) -> Result<File, IoError> {
     }
     let file = open_head(engine).await?;
     write_head(engine, &file, &current_head(engine, false)).await?;
-    engine.life.is_head_written.set(true);
+    engine.life.note_head_written();
     Ok(file)
 }
 
@@ -83,7 +91,7 @@ pub(super) async fn head_task(engine: Rc<Engine>) {
             wait_until_due(&engine, &written.0, written.1).await;
             written.1 = Some(world.mono());
         }
-        let Some(claim) = engine.claim_journal() else { return };
+        let Some(claim) = engine.life.claim_journal() else { return };
         let head = current_head(&engine, false);
         let outcome = match &file {
             Some(file) => write_head(&engine, file, &head).await,
@@ -109,14 +117,12 @@ pub(super) async fn head_task(engine: Rc<Engine>) {
 async fn wait_until_due(engine: &Engine, written: &JournalHead, written_at: Option<Duration>) {
     let (world, lanes) = (&engine.world, &engine.journal.lanes);
     let differs = |(lane, head): (&Lane, &ChainHead)| {
-        (lane.chain.needed_from, lane.tail.durable) != (head.oldest, head.durable)
+        (lane.chain().needed_from(), lane.tail().durable()) != (head.oldest, head.durable)
     };
-    engine.signals.flushed.until(|| lanes.borrow().iter().zip(&written.chains).any(differs)).await;
-    let leaves_file =
-        |it: &Lane| it.chain.needed_from != it.chain.oldest && it.chain.oldest.file.number < it.chain.number;
-    let is_urgent = || engine.life.is_stopping.get() || lanes.borrow().iter().any(leaves_file);
+    engine.signals.flushed.until(|| lanes.all().iter().zip(&written.chains).any(differs)).await;
+    let is_urgent = || engine.life.is_stopping() || lanes.all().iter().any(|it| it.chain().awaits_head());
     let (latest, mut seen) = (written_at.map_or(Duration::ZERO, |at| at + HEAD_AGE_MAX), None);
-    while seen.replace(engine.journal.durable()) != Some(engine.journal.durable())
+    while seen.replace(engine.journal.lanes.durable()) != Some(engine.journal.lanes.durable())
         && world.mono() < latest
         && !is_urgent()
     {

@@ -34,9 +34,9 @@ pub(super) struct InheritedShare {
 
 impl InheritedShare {
     pub(super) fn new(engine: &Engine) -> Self {
-        let files = &engine.journal.inherited().files;
+        let files = engine.journal.inherited().files();
         for file in files {
-            file.erase_by_ms().inspect(|deadline| engine.deadlines.add(file.id, *deadline));
+            file.erase_by_ms().inspect(|deadline| engine.deadlines.add(file.id(), *deadline));
         }
         let held = (0..files.len()).map(|index| Held { index, size: None, freed: 0, published: 0 }).collect();
         InheritedShare { held, is_covered: false, must_publish: false }
@@ -50,10 +50,10 @@ impl InheritedShare {
     pub(super) fn describe(&self, engine: &Engine) -> Vec<JournalFile> {
         let inherited = engine.journal.inherited();
         let describe = |Held { index, size, freed, .. }: &Held| {
-            let (file, end) = (&inherited.files[*index], size.unwrap_or(0));
-            let (state, bytes) = (inherited.state_of(file.id), end.saturating_sub(*freed).into());
+            let (file, end) = (&inherited.files()[*index], size.unwrap_or(0));
+            let (state, bytes) = (inherited.state_of(file.id()), end.saturating_sub(*freed).into());
             JournalFile {
-                id: file.id,
+                id: file.id(),
                 state,
                 end,
                 freed: *freed,
@@ -68,7 +68,7 @@ impl InheritedShare {
     /// Publishes the uses of the files from `describe`, and adds to the files what the other shards have in them.
     pub(super) fn exchange(&mut self, engine: &Engine, files: &mut [JournalFile], uses: &[FileUse]) {
         for ((held, file), used) in self.held.iter_mut().zip(files).zip(uses) {
-            let shared = &engine.journal.inherited().files[held.index];
+            let shared = &engine.journal.inherited().files()[held.index];
             shared.publish_live_bytes(std::mem::replace(&mut held.published, used.bytes), used.bytes);
             file.others_bytes = match shared.live_bytes().saturating_sub(used.bytes) {
                 _ if !shared.is_shared() => 0,
@@ -84,23 +84,24 @@ impl InheritedShare {
         let (inherited, conf) = (engine.journal.inherited(), &engine.conf);
         // One shard stores the deadlines of a file that only other shards hold, because the shard that has caused a
         // deadline may have let go of the file.
-        let is_held = || self.held.binary_search_by_key(&id, |held| inherited.files[held.index].id).is_ok();
+        let is_held =
+            || self.held.binary_search_by_key(&id, |held| inherited.files()[held.index].id()).is_ok();
         inherited.file(id).is_some_and(|file| !file.is_freed())
             && (id.chain.shard % conf.shards == conf.shard.0 || is_held())
     }
 
     /// Lets go of files, and removes those that no other shard holds. `ids` must be in order.
     pub(super) async fn release(&mut self, engine: &Engine, ids: &[FileId]) -> Result<(), IoError> {
-        let (journal, files) = (&engine.journal, &engine.journal.inherited().files);
+        let (journal, files) = (&engine.journal, engine.journal.inherited().files());
         let released: Vec<Held> =
-            self.held.extract_if(.., |held| ids.binary_search(&files[held.index].id).is_ok()).collect();
+            self.held.extract_if(.., |held| ids.binary_search(&files[held.index].id()).is_ok()).collect();
         let mut has_removed = false;
         for Held { index, published, .. } in released {
             let file = &files[index];
             file.publish_live_bytes(published, 0);
-            journal.close_for_reads(file.id);
+            journal.close_for_reads(file.id());
             if file.release() {
-                remove_if_exists(&journal.files, &journal.path(JournalName::Data(file.id))).await?;
+                remove_if_exists(&journal.files, &journal.path(JournalName::Data(file.id()))).await?;
                 has_removed = true;
             }
         }
@@ -113,8 +114,8 @@ impl InheritedShare {
         engine: &Engine,
         addresses: Range<Address>,
     ) -> Result<(), IoError> {
-        let files = &engine.journal.inherited().files;
-        if let Some(held) = self.held.iter_mut().find(|held| files[held.index].id == addresses.start.file) {
+        let files = engine.journal.inherited().files();
+        if let Some(held) = self.held.iter_mut().find(|held| files[held.index].id() == addresses.start.file) {
             assert!(!files[held.index].is_shared(), "no other shard needs the blocks");
             held.freed = addresses.end.position;
             engine.journal.deallocate(addresses).await?;
@@ -126,7 +127,7 @@ impl InheritedShare {
     pub(super) async fn measure(&mut self, engine: &Engine) -> Result<(), IoError> {
         let journal = &engine.journal;
         for held in self.held.iter_mut().filter(|held| held.size.is_none()).take(MEASURED_AT_ONCE) {
-            let path = journal.path(JournalName::Data(journal.inherited().files[held.index].id));
+            let path = journal.path(JournalName::Data(journal.inherited().files()[held.index].id()));
             let size = match open_if_present(&journal.files, &path).await? {
                 Some(file) => file.size().await?,
                 None => 0,
@@ -147,19 +148,19 @@ impl InheritedShare {
         if !self.must_publish || !inherited.is_published() {
             return Ok(());
         }
-        if !inherited.manifest.chains.is_empty() {
+        if !inherited.manifest().chains.is_empty() {
             write_manifest(
                 &journal.files,
                 &journal.dir,
-                &Manifest { chains: Vec::new(), ..inherited.manifest },
+                &Manifest { chains: Vec::new(), ..*inherited.manifest() },
             )
             .await?;
         }
         for name in journal.files.list(&journal.dir).await?.iter().filter_map(|name| JournalName::parse(name))
         {
             let is_outdated = match name {
-                JournalName::Head(shard) => shard >= inherited.manifest.shards,
-                JournalName::Index(id) => id.chain.run < inherited.manifest.run,
+                JournalName::Head(shard) => shard >= inherited.manifest().shards,
+                JournalName::Index(id) => id.chain.run < inherited.manifest().run,
                 JournalName::Data(_) => false,
             };
             if is_outdated {

@@ -38,17 +38,17 @@ impl Maintenance {
             signal.notify();
         }
         engine.journal.tick();
-        let keys: Vec<TopicPartition> = engine.table.borrow().logs.keys().copied().collect();
+        let keys = engine.logs.keys();
         let (slice, is_cached, mut index_bytes) =
             (TimeSlice::begin(&engine.world), engine.journal.cached(), 0);
         for key in keys {
-            if let Some(stored) = engine.table.borrow().logs.get(&key) {
-                stored.log.tick(&is_cached);
-                index_bytes += stored.log.index_bytes();
+            if let Some(log) = engine.logs.get(key) {
+                log.tick(&is_cached);
+                index_bytes += log.index_bytes();
             }
             slice.yield_if_over(&engine.world).await;
         }
-        self.tasks.index_bytes.set(index_bytes);
+        self.tasks.set_index_bytes(index_bytes);
     }
 
     /// Deletes segments that exceed the retention limits or lie below the log start offset, until the shard ends.
@@ -56,7 +56,7 @@ impl Maintenance {
         let interval = self.engine.conf.retention_check_interval;
         loop {
             or(self.engine.world.sleep(interval), self.engine.signals.retention_due.notified()).await;
-            let keys: Vec<TopicPartition> = self.engine.table.borrow().logs.keys().copied().collect();
+            let keys = self.engine.logs.keys();
             let slice = TimeSlice::begin(&self.engine.world);
             for key in keys {
                 self.apply_retention(key);
@@ -68,13 +68,7 @@ impl Maintenance {
     fn apply_retention(&self, key: TopicPartition) {
         let now_ms = self.engine.world.wall_ms();
         let Some(end) = self.engine.with_contents(key, |it| it.deletable_end()) else { return };
-        let start = self
-            .engine
-            .table
-            .borrow_mut()
-            .logs
-            .get_mut(&key)
-            .and_then(|it| it.log.apply_retention(now_ms, end));
+        let start = self.engine.logs.get_mut(key).and_then(|mut log| log.apply_retention(now_ms, end));
         if let Some(start) = start {
             self.engine.report(StoreEvent::StartMoved { log: key, start });
             self.engine.request_checkpoint(key);

@@ -3,7 +3,8 @@
 //! | file | duty |
 //! |---|---|
 //! | `owner`, `access`, `open`, `run` | the interface: events and questions; appends and reads; opening and removing logs; the start and the stop |
-//! | `engine`, `table` | the state that the tasks share |
+//! | `engine` | what the tasks share |
+//! | `open_logs`, `closed_logs`, `life` | the logs, and the stage that the engine has reached |
 //! | `commit` | group commit, by writes of journal entries |
 //! | `planning` | asks the planners of `ringlog_log::plan` what is written, copied, freed or erased next |
 //! | `files`, `inherited`, `head`, `deadlines` | the journal's files: those of this run, those of earlier runs, and the small ones |
@@ -16,6 +17,7 @@
 mod access;
 mod checkpoints;
 mod closed;
+mod closed_logs;
 mod commit;
 mod compaction;
 mod deadlines;
@@ -24,8 +26,10 @@ mod engine;
 mod files;
 mod head;
 mod inherited;
+mod life;
 mod maintenance;
 mod open;
+mod open_logs;
 mod owner;
 mod planning;
 mod repair;
@@ -33,7 +37,6 @@ mod run;
 mod scrubber;
 mod shortage;
 mod sorter;
-mod table;
 mod truncation;
 
 pub use access::{AppendRoom, Appender, LogReader, StoreMemory};
@@ -43,12 +46,12 @@ pub use owner::{Demand, Fetching, FlushTimes, LogContents, LogOwner, RepairSourc
 pub use repair::DamagedLog;
 
 use crate::Reserve;
+use access::TaskMemory;
 use engine::Engine;
 use ringlog_base::ShardId;
 use ringlog_base::memory::Pool;
 use ringlog_io::World;
 use ringlog_metrics::ShardMetrics;
-use std::cell::Cell;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -122,14 +125,6 @@ pub struct StoreSetup {
 pub struct LogStore {
     engine: Rc<Engine>,
     tasks: Rc<TaskMemory>,
-}
-
-/// What the tasks tell about their use of memory.
-#[derive(Default)]
-struct TaskMemory {
-    is_compacting: Cell<bool>,
-    /// The memory of the indexes of all segments.
-    index_bytes: Cell<usize>,
 }
 
 impl LogStore {

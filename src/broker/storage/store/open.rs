@@ -2,9 +2,8 @@
 
 use super::LogStore;
 use super::closed;
+use super::closed_logs::{LogDir, own_dir};
 use super::engine::Engine;
-use super::repair::Unopened;
-use super::table::{ClosedLog, LogDir, StoredLog, own_dir};
 use crate::StorageError;
 use crate::files::remove_dir_if_exists;
 use crate::journal::UNFINISHED_EXTENSION;
@@ -18,7 +17,6 @@ use ringlog_io::IoError;
 use ringlog_log::state::RecoveredState;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::rc::Rc;
 
 /// A log that is set aside gets its bytes from the journal at once if they are at most this many. A larger log gets
 /// them in the background.
@@ -87,13 +85,13 @@ impl ClosingLogs {
 impl Engine {
     /// Whether the journal or a receipt may still refer to an earlier log of a partition.
     fn was_here(&self, key: TopicPartition) -> bool {
-        self.table.borrow().was_here(key) || self.journal.receipts.of(key).is_some()
+        self.closed.was_here(key) || self.journal.receipts.of(key).is_some()
     }
 
     /// Waits until the run has begun and only a repair may still work on a log that isn't open, and claims the log.
     pub(super) async fn claim_closed(&self, dir: &LogDir) -> Option<Claim> {
-        self.signals.recovered.until(|| self.journal.has_begun()).await;
-        let status = self.table.borrow().closed.get(dir)?.status.clone();
+        self.signals.recovered.until(|| self.journal.lanes.has_begun()).await;
+        let status = self.closed.status(dir)?;
         status.wait_for_all(&[Work::Repair]).await;
         Some(status.claim(Work::Sort))
     }
@@ -113,7 +111,7 @@ impl LogStore {
 
     /// Signals that all existing logs were opened. Sorting and scrubbing start only now.
     pub fn end_recovery(&self) {
-        self.engine.life.is_recovered.set(true);
+        self.engine.life.end_recovery();
         self.engine.signals.recovered.notify();
         self.engine.signals.plan_due.notify();
     }
@@ -122,7 +120,7 @@ impl LogStore {
     /// directory has failed.
     pub async fn create_dirs(&self, keys: impl Iterator<Item = TopicPartition>) -> Option<LogOpening> {
         let engine = &self.engine;
-        engine.signals.recovered.until(|| engine.journal.has_begun()).await;
+        engine.signals.recovered.until(|| engine.journal.lanes.has_begun()).await;
         // Skip partitions that were removed recently. The journal may still have their old batches, so their
         // directories must be created together with a checkpoint.
         let never_here = keys.filter(|key| !engine.was_here(*key));
@@ -144,16 +142,15 @@ impl LogStore {
     /// The log isn't open.
     pub async fn open(&self, mut request: OpenRequest) -> Result<OpenedLog, OpenError> {
         let (engine, key) = (&self.engine, request.key);
-        let (unopened, _claim) = (&engine.repairs.unopened, engine.claim_closed(&own_dir(key)).await);
-        if engine.life.has_failed.get() {
+        let _claim = engine.claim_closed(&own_dir(key)).await;
+        if engine.life.has_failed() {
             return Err(OpenError::Failed);
         }
-        let has_log = engine.table.borrow().closed.get(&own_dir(key)).is_some_and(|it| it.has_log);
-        request.opening = match unopened.borrow().get(&key) {
-            None if has_log => LogOpening::Recover,
+        request.opening = match engine.repairs.has_job(key) {
+            None if engine.closed.has_log(key) => LogOpening::Recover,
             None => request.opening,
-            Some(Unopened { segment: Some(_), .. }) => return Err(OpenError::Repairing),
-            Some(_) => LogOpening::Recover,
+            Some(true) => return Err(OpenError::Repairing),
+            Some(false) => LogOpening::Recover,
         };
         let recovers = request.opening == LogOpening::Recover;
         let mut opened = self.open_files(&request).await;
@@ -164,22 +161,15 @@ impl LogStore {
         {
             opened = self.open_files(&request).await;
         }
-        let was_damaged = unopened.borrow_mut().remove(&key).is_some();
+        let was_damaged = engine.repairs.remove_unopened(key).is_some();
         let error = match opened {
             Ok(recovered) => return Ok(self.take_log(key, recovered)),
             Err(error) => error,
         };
-        // Recovery may have changed the directory.
-        let status = {
-            let mut table = engine.table.borrow_mut();
-            let closed = table.closed.entry(own_dir(key)).or_default();
-            closed.is_unknown |= closed.detached.as_ref().is_none_or(|log| log.holds().is_empty());
-            closed.has_log |= recovers;
-            closed.status.clone()
-        };
+        let status = engine.closed.note_unopened(key, recovers);
         match error {
             NotRecovered::Failed(error) if error.is_damage() => {
-                unopened.borrow_mut().insert(key, Unopened { segment: None, status });
+                engine.repairs.add_unopened(key, None, status);
                 if !was_damaged {
                     engine.metrics.count_damage();
                 }
@@ -187,7 +177,7 @@ impl LogStore {
             }
             NotRecovered::NeedsRepair(job) => {
                 engine.begin_repair(key, &job.damage());
-                unopened.borrow_mut().insert(key, Unopened { segment: Some(job), status });
+                engine.repairs.add_unopened(key, Some(job), status);
                 Err(OpenError::Repairing)
             }
             NotRecovered::Failed(error) => {
@@ -206,20 +196,13 @@ impl LogStore {
     async fn open_files(&self, request: &OpenRequest) -> Result<RecoveredLog, NotRecovered> {
         let (engine, key) = (&self.engine, request.key);
         let (dir, recover) = (engine.dir_of(key), request.opening == LogOpening::Recover);
-        let was_open = |it: &ClosedLog| it.detached.clone().filter(|_| recover && it.closed_at.is_some());
-        let detached = engine.table.borrow().closed.get(&own_dir(key)).and_then(was_open);
+        let detached = engine.closed.once_open(key).filter(|_| recover);
         if let Some(log) = &detached {
             closed::sort_uncovered(engine, &own_dir(key), log).await?;
         }
         let was_here = engine.was_here(key);
-        let journaled = engine
-            .table
-            .borrow()
-            .closed
-            .get(&own_dir(key))
-            .filter(|_| recover)
-            .and_then(|it| it.journaled.clone());
-        let was_clean = !recover || engine.life.was_clean.get();
+        let journaled = engine.closed.journaled(&own_dir(key)).filter(|_| recover);
+        let was_clean = !recover || engine.life.was_clean();
         let open = OpenLog {
             place: LogPlace {
                 dir: &dir,
@@ -232,9 +215,9 @@ impl LogStore {
             epoch_max: request.epoch_max,
             is_last_replica: request.is_last_copy,
             is_relied_on: request.is_relied_on,
-            is_synced: recover && engine.life.is_synced.get(),
+            is_synced: recover && engine.life.is_synced(),
             has_dir: request.opening == LogOpening::CreateInDir,
-            generation: was_here.then(|| engine.journal.generation_after(Default::default())),
+            generation: was_here.then(|| engine.journal.lanes.generation_after(Default::default())),
         };
         if !recover {
             return PartitionLog::create(&engine.journal, open).await;
@@ -261,13 +244,12 @@ impl LogStore {
         if !log.lost().is_empty() {
             engine.repairs.watch(key);
         }
-        let status = log.status.clone();
-        if engine.life.has_failed.get() {
+        let status = log.status().clone();
+        if engine.life.has_failed() {
             status.set_state(LogState::Offline);
         }
-        let mut table = engine.table.borrow_mut();
-        table.closed.remove(&own_dir(key));
-        table.logs.insert(key, StoredLog::new(log));
+        engine.closed.note_opened(key);
+        engine.logs.insert(key, log);
         OpenedLog { state, status }
     }
 
@@ -276,17 +258,11 @@ impl LogStore {
     pub fn close_logs(&self, keys: &[TopicPartition]) -> ClosingLogs {
         let (engine, mut statuses) = (&self.engine, Vec::new());
         for &key in keys {
-            let mut table = engine.table.borrow_mut();
-            if let Some(StoredLog { log, .. }) = table.logs.remove(&key) {
-                let (status, closed_at) = (log.status.clone(), Some(engine.world.mono()));
-                statuses.push(status.clone());
-                let detached = Some(Rc::new(log.detach()));
-                table.closed.insert(
-                    own_dir(key),
-                    ClosedLog { detached, has_log: true, closed_at, status, ..ClosedLog::default() },
-                );
+            if let Some(log) = engine.logs.remove(key) {
+                statuses.push(log.status().clone());
+                engine.closed.close(key, log, engine.world.mono());
             }
-            statuses.extend(engine.repairs.unopened.borrow_mut().remove(&key).map(|log| log.status));
+            statuses.extend(engine.repairs.remove_unopened(key));
         }
         // Tasks may wait for batches or checkpoints of these logs that nobody writes any more.
         self.engine.signals.flushed.notify();
@@ -299,7 +275,7 @@ impl LogStore {
     #[must_use]
     pub fn forget_topic(&self, id: TopicId) -> Vec<TopicPartition> {
         let mut keys = self.engine.shortage.take_of_topic(id);
-        keys.extend(self.engine.repairs.unopened.borrow().keys().filter(|key| key.topic == id));
+        keys.extend(self.engine.repairs.unopened_of(id));
         keys
     }
 
@@ -308,7 +284,7 @@ impl LogStore {
         let (engine, files, own) = (&self.engine, self.engine.world.files(), own_dir(key));
         let _claim = engine.claim_closed(&own).await;
         if let Ok(Some(log)) = closed::examine(engine, &own, false).await {
-            log.for_each_span(|span| engine.journal.note_released(span));
+            log.for_each_span(|span| engine.journal.released.add(span));
         }
         engine.save_deadlines().await;
         // A restart must find neither a part of the directory, nor the directory after the journal has freed its spans.
@@ -374,18 +350,8 @@ impl LogStore {
             LogStatus::default(),
         );
         let _claim = status.claim(Work::Sort);
-        {
-            let (mut table, detached) =
-                (engine.table.borrow_mut(), log.map(|it| Rc::new(it.moved_to(&path))));
-            table.closed.remove(&own);
-            engine.note_pieces_of(&mut table, key);
-            let (is_unknown, status) = (detached.is_none(), status.clone());
-            table.closed.insert(
-                aside.clone(),
-                ClosedLog { detached, is_unknown, is_wanted: true, status, ..ClosedLog::default() },
-            );
-        }
-        engine.repairs.unopened.borrow_mut().remove(&key);
+        engine.closed.set_aside(aside.clone(), log.map(|it| it.moved_to(&path)), status.clone());
+        engine.repairs.remove_unopened(key);
         let write = async |job: &mut SortJob| {
             while job.write_step(CHUNK_BYTES_MAX).await?.is_some() {}
             Ok(())

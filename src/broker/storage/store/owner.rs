@@ -5,9 +5,11 @@ use crate::log::{RepairError, Supplied, Wanted};
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::producers::ProducerStates;
-use std::cell::Ref;
+use ringlog_metrics::LogLimiter;
+use std::cell::{OnceCell, Ref, RefCell};
+use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 /// When the steps of a group commit happened, by the monotonic clock.
@@ -102,6 +104,28 @@ pub trait LogOwner {
 
     /// The name by which operators know a log.
     fn name_of(&self, log: TopicPartition) -> String;
+}
+
+/// The engine's ways to report: to the owner of the logs, and to the operator at a limited rate.
+#[derive(Default)]
+pub(super) struct Reporter {
+    owner: OnceCell<Weak<dyn LogOwner>>,
+    logged: RefCell<BTreeMap<&'static str, LogLimiter>>,
+}
+
+impl Reporter {
+    pub(super) fn connect(&self, owner: Weak<dyn LogOwner>) {
+        assert!(self.owner.set(owner).is_ok(), "an engine starts once");
+    }
+
+    /// The owner of the logs. `None` once the shard is being dropped.
+    pub(super) fn owner(&self) -> Option<Rc<dyn LogOwner>> {
+        self.owner.get()?.upgrade()
+    }
+
+    pub(super) fn may_log(&self, kind: &'static str, now: Duration) -> Option<u64> {
+        self.logged.borrow_mut().entry(kind).or_default().admit(now)
+    }
 }
 
 /// A request for the batches that a repair needs.

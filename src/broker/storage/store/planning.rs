@@ -3,11 +3,11 @@
 
 use super::engine::Engine;
 use super::inherited::InheritedShare;
-use crate::log::PartitionLog;
 use crate::status::{LogState, Work};
 use ringlog_base::{TopicId, TopicPartition};
 use ringlog_io::IoError;
-use ringlog_log::journal::{Address, FileId};
+use ringlog_log::journal::{Address, FileId, LANES};
+use ringlog_log::layout::Span;
 use ringlog_log::plan::JournalFile;
 use ringlog_log::plan::{
     CheckpointPlanner, LanePlanner, Pace, Situation, SpacePlan, SpacePlanner, TopicLogs, survey,
@@ -27,10 +27,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// In each interval, this many logs get their first checkpoint after a restart, or a hundredth of the logs if that is
 /// more. All at once would take the disk from the clients that return.
 const INHERITED_AT_ONCE: usize = 16;
-
-/// Up to this many removed logs are remembered although no restart replays their pieces, because the search for a log
-/// that has lost its checkpoint would find them too.
-const REMOVED_KEPT: usize = 16 << 10;
 
 /// The task that plans.
 pub(super) struct Planning {
@@ -52,8 +48,8 @@ impl Planning {
     /// Plans whenever something has changed, until the journal is closed.
     pub(super) async fn planning_task(mut self) {
         let engine = self.engine.clone();
-        while let Some(claim) = engine.claim_journal() {
-            if engine.sorting.has_used_space.take() {
+        while let Some(claim) = engine.life.claim_journal() {
+            if engine.sorting.take_used_space() {
                 engine.update_disk_space().await;
             }
             let began = engine.world.mono();
@@ -62,15 +58,13 @@ impl Planning {
             engine.save_deadlines().await;
             match self.tend_inherited(plan, knows_inherited).await {
                 Err(error @ IoError::Failed { .. }) => engine.fail_log_dir(&error.into()),
-                Err(IoError::NoSpace(_)) if engine.sorting.is_short.get() => {
-                    _ = engine.reserve.shorten().await
-                }
+                Err(IoError::NoSpace(_)) if engine.sorting.is_short() => _ = engine.reserve.shorten().await,
                 _ => {}
             }
             drop(claim);
-            engine.signals.passes.update(|passes| passes + 1);
+            engine.life.end_pass();
             engine.signals.planned.notify();
-            engine.world.sleep(if engine.life.is_stopping.get() { PAUSE_MIN / 10 } else { pause }).await;
+            engine.world.sleep(if engine.life.is_stopping() { PAUSE_MIN / 10 } else { pause }).await;
             engine.signals.plan_due.notified().await;
         }
     }
@@ -80,32 +74,28 @@ impl Planning {
     fn decide(&mut self, now: Duration) -> (SpacePlan, bool) {
         let engine = self.engine.clone();
         let is_new_interval = now >= self.interval_start + INTERVAL;
-        if is_new_interval && !engine.life.is_stopping.get() {
+        if is_new_interval && !engine.life.is_stopping() {
             let elapsed = now - std::mem::replace(&mut self.interval_start, now);
             self.revise_lanes(now, elapsed);
         }
         engine.add_deadlines();
-        let knows_inherited = engine.life.is_recovered.get() && !engine.table.borrow().has_unknown();
+        let knows_inherited = engine.life.is_recovered() && !engine.closed.has_unknown();
         let mut plan = self.plan_space(now, knows_inherited);
         self.plan_checkpoints(&plan, is_new_interval);
         self.update_needed_from();
 
-        let (run, orders) = (engine.journal.inherited().manifest.run, &engine.file_orders);
-        orders.free.replace(plan.free.extract_if(.., |id| id.chain.run == run).collect());
-        for id in orders.free.borrow().iter() {
-            let chain = &mut engine.journal.lanes.borrow_mut()[usize::from(id.chain.lane)].chain;
-            chain.last_freed = chain.last_freed.max(id.number);
-        }
-        orders.deallocate.replace(plan.deallocate.extract_if(.., |it| it.start.chain().run == run).collect());
-        orders.live_bytes.set(plan.space.live_bytes);
+        let (run, lanes) = (engine.journal.inherited().manifest().run, &engine.journal.lanes);
+        let free: Vec<_> = plan.free.extract_if(.., |id| id.chain.run == run).collect();
+        free.iter().for_each(|id| lanes.chain_mut(id.chain.lane.into()).give_up(id.number));
+        let deallocate = plan.deallocate.extract_if(.., |it| it.start.chain().run == run).collect();
         let is_urgent = plan.round.as_ref().is_some_and(|round| round.pace == Pace::Urgent);
-        orders.saves_space.set(is_urgent && (plan.holds_appends || engine.saves_space()));
+        let saves_space = is_urgent && (plan.holds_appends || engine.saves_space());
+        engine.file_orders.replace(free, deallocate, plan.space.live_bytes, saves_space);
         for chain in &plan.close {
-            engine.journal.lanes.borrow_mut()[usize::from(chain.lane)].chain.wants_close = true;
+            lanes.chain_mut(chain.lane.into()).request_close();
         }
-        engine.sorting.is_short.set(plan.is_short);
         engine.update_journal_room();
-        engine.sorting.propose(plan.round.take());
+        engine.sorting.propose(plan.round.take(), plan.is_short);
         for signal in [&engine.signals.files_due, &engine.signals.sort_due, &*engine.signals.flushed] {
             signal.notify();
         }
@@ -113,23 +103,36 @@ impl Planning {
     }
 
     fn revise_lanes(&mut self, now: Duration, elapsed: Duration) {
-        let (engine, mut table, now_ms) =
-            (&self.engine, self.engine.table.borrow_mut(), self.engine.world.wall_ms());
+        let (engine, lanes, now_ms) = (&self.engine, &self.engine.journal.lanes, self.engine.world.wall_ms());
         let mut topics: BTreeMap<TopicId, TopicLogs> = BTreeMap::new();
-        for (key, stored) in &mut table.logs {
-            add_log(topics.entry(key.topic).or_default(), &mut stored.log, now_ms);
-        }
+        engine
+            .logs
+            .for_each_mut(&mut |key, log| log.end_interval(topics.entry(key.topic).or_default(), now_ms));
         self.lanes.observe(now, elapsed, engine.journal.limits(), &topics);
-        let mut lanes = engine.journal.lanes.borrow_mut();
-        lanes.iter_mut().enumerate().for_each(|(index, lane)| lane.chain.is_open = self.lanes.is_open(index));
-        for (key, stored) in &mut table.logs {
-            // A lane gets its logs when it has a file, so that no commit waits for one.
-            let (lane, writer) = (self.lanes.lane_of(key.topic), &mut stored.log.writer);
-            let chain = &lanes[usize::from(lane)].chain;
-            if chain.next_number > chain.number || !self.lanes.is_open(writer.wanted_lane.into()) {
-                writer.wanted_lane = if chain.next_number > chain.number { lane } else { 0 };
+        (0..LANES).for_each(|lane| lanes.chain_mut(lane).set_open(self.lanes.is_open(lane)));
+        engine.logs.for_each_mut(&mut |key, log| log.move_to_lane(self.lanes.lane_of(key.topic)));
+    }
+
+    /// The spans of all logs, each with whether it can be sorted. The others only keep their files: a checkpoint still
+    /// has them, or they wait for a repair. The planner would otherwise propose them for ever.
+    fn spans(&self) -> Vec<(Span, bool)> {
+        let (engine, mut spans) = (&self.engine, Vec::new());
+        let mut add = |span: &Span, is_sortable| spans.push((span.clone(), is_sortable));
+        engine.for_each_holds(&mut |holds| holds.released().iter().for_each(|span| add(span, false)));
+        engine.logs.for_each(&mut |_, log| log.for_each_span(&mut add));
+        engine.closed.for_each(&mut |log, is_sortable| log.for_each_span(|span| add(span, is_sortable)));
+        spans
+    }
+
+    /// The bytes that tiered logs have in the journal.
+    fn tiered_bytes(&self) -> u64 {
+        let mut bytes = 0;
+        self.engine.logs.for_each(&mut |_, log| {
+            if log.conf().is_tiered {
+                log.for_each_span(|span, _| bytes += span.bytes());
             }
-        }
+        });
+        bytes
     }
 
     fn plan_space(&mut self, now: Duration, knows_inherited: bool) -> SpacePlan {
@@ -138,105 +141,107 @@ impl Planning {
         let inherited_count = files.len();
         let with_deadline =
             |file: JournalFile| JournalFile { erase_by_ms: engine.deadlines.of(file.id), ..file };
-        files.extend(
-            engine.journal.lanes.borrow().iter().flat_map(|lane| lane.describe(now)).map(with_deadline),
-        );
-        let spans = engine.table.borrow().spans();
+        files
+            .extend(engine.journal.lanes.all().iter().flat_map(|lane| lane.describe(now)).map(with_deadline));
+        let spans = self.spans();
         let uses = survey(&files, spans.iter().map(|(span, is_live)| (span, *is_live)));
         self.inherited.exchange(engine, &mut files[..inherited_count], &uses);
         let situation = Situation {
             now,
             now_ms: engine.world.wall_ms(),
             traffic: engine.traffic(),
-            free_bytes: u64::try_from(engine.disk.space.get().1).unwrap_or(u64::MAX)
+            free_bytes: u64::try_from(engine.disk.usable_bytes()).unwrap_or(u64::MAX)
                 / u64::from(engine.conf.shards),
-            may_sort: engine.life.is_recovered.get() && (!knows_inherited || self.inherited.is_measured()),
+            may_sort: engine.life.is_recovered() && (!knows_inherited || self.inherited.is_measured()),
             is_sorting: engine.sorting.is_running(),
-            is_last: engine.life.is_stopping.get(),
-            tiered_bytes: engine.table.borrow().tiered_bytes(),
+            is_last: engine.life.is_stopping(),
+            tiered_bytes: self.tiered_bytes(),
         };
         let plan = self.space.plan(engine.journal.limits(), &situation, &files, &uses);
+        for ids in spans.iter().map(|(span, _)| span.files()) {
+            let freed = plan.free.get(plan.free.partition_point(|id| id < ids.start()));
+            assert!(
+                freed.is_none_or(|id| !ids.contains(id)),
+                "no log or checkpoint has a span in a freed file"
+            );
+        }
         let live_bytes: u64 =
             spans.iter().filter(|(_, is_live)| *is_live).map(|(span, _)| span.bytes()).sum();
         engine.metrics.journal_unsorted_bytes.set(usize::try_from(live_bytes).unwrap_or(usize::MAX));
         engine.metrics.journal_dead_bytes.set(usize::try_from(plan.space.dead_bytes).unwrap_or(usize::MAX));
-        let lanes = engine.journal.lanes.borrow();
-        let is_own =
-            |id: FileId| lanes.iter().any(|it| it.chain.id == id.chain && it.chain.has_or_gets(id.number));
+        let lanes = engine.journal.lanes.all();
+        let is_own = |id: FileId| {
+            lanes.iter().any(|it| it.chain().id() == id.chain && it.chain().has_or_gets(id.number))
+        };
         engine.deadlines.retain(|id| is_own(id) || self.inherited.is_concerned(engine, id));
         plan
     }
 
     /// Requests the checkpoints that are due, and sets how far appends may run ahead of them.
     fn plan_checkpoints(&mut self, plan: &SpacePlan, is_new_interval: bool) {
-        let (engine, table) = (&self.engine, &mut *self.engine.table.borrow_mut());
+        let engine = &self.engine;
         let (unwritten, limits) = (&engine.journal.unwritten, engine.journal.limits());
         let (mut aging, mut due, mut inherited, mut oldest) =
-            (Vec::new(), Vec::new(), Vec::new(), unwritten.pieces.get());
+            (Vec::new(), Vec::new(), Vec::new(), unwritten.pieces());
         let mut cover: BTreeMap<_, Address> = BTreeMap::new();
         cover.extend(plan.cover.iter().map(|address| (address.chain(), *address)));
-        for (&key, stored) in table.logs.iter().filter(|(_, stored)| !stored.log.holds.is_empty()) {
-            let holds = &stored.log.holds;
-            let since = holds.uncovered.first().map(|first| first.since);
-            oldest = oldest.min(since.filter(|_| stored.state() != LogState::Offline).unwrap_or(oldest));
-            if stored.log.status.has(Work::Checkpoint) || table.checkpoints_due.contains(key) {
-                continue;
+        engine.logs.for_each(&mut |key, log| {
+            let holds = log.holds();
+            if holds.is_empty() {
+                return;
             }
-            if holds.uncovered.iter().any(|it| cover.get(&it.from.chain()).is_some_and(|end| it.from < *end))
+            let since = holds.uncovered().first().map(|first| first.since);
+            oldest = oldest.min(since.filter(|_| log.state() != LogState::Offline).unwrap_or(oldest));
+            if log.status().has(Work::Checkpoint) || engine.checkpoints_due.contains(key) {
+                return;
+            }
+            if holds
+                .uncovered()
+                .iter()
+                .any(|it| cover.get(&it.from.chain()).is_some_and(|end| it.from < *end))
             {
                 due.push(key);
             }
             // A round that was interrupted has left sorted bytes, which only a checkpoint frees.
             let frees_now = plan.is_short || (is_new_interval && !engine.sorting.is_running());
-            due.extend((frees_now && !holds.released.is_empty()).then_some(key));
-            inherited.extend(holds.has_inherited.then_some(key));
-            aging.extend(if holds.has_inherited { Some(0) } else { since }.map(|since| (since, key)));
-        }
+            due.extend((frees_now && !holds.released().is_empty()).then_some(key));
+            inherited.extend(holds.has_inherited().then_some(key));
+            aging.extend(if holds.has_inherited() { Some(0) } else { since }.map(|since| (since, key)));
+        });
         let at_once = match plan.is_short {
             true => usize::MAX,
-            false => usize::from(is_new_interval) * INHERITED_AT_ONCE.max(table.logs.len() / 100),
+            false => usize::from(is_new_interval) * INHERITED_AT_ONCE.max(engine.logs.count() / 100),
         };
         due.extend(inherited.into_iter().take(at_once));
-        due.extend(self.checkpoints.due::<TopicPartition>(limits, unwritten.pieces.get(), aging));
+        due.extend(self.checkpoints.due::<TopicPartition>(limits, unwritten.pieces(), aging));
         if !due.is_empty() {
-            table.checkpoints_due.extend(due);
+            engine.checkpoints_due.extend(due);
             engine.signals.checkpoint_due.notify();
         }
         // On a full disk the appends stall when their file is full, and producers get an error instead of waiting.
-        unwritten.pieces_max.set(
-            match (engine.saves_space(), plan.holds_appends && !engine.sorting.is_stuck.get()) {
-                (true, _) => u64::MAX,
-                (false, true) => 0,
-                (false, false) => oldest + CheckpointPlanner::age_max(limits),
+        unwritten.limit_pieces(
+            match (engine.saves_space(), plan.holds_appends && !engine.sorting.is_stuck()) {
+                (true, _) => None,
+                (false, true) => Some(0),
+                (false, false) => Some(oldest + CheckpointPlanner::age_max(limits)),
             },
         );
     }
 
     /// Finds the address from which a restart has to read each lane, and forgets the removed logs before it.
     fn update_needed_from(&self) {
-        let (journal, mut table) = (&self.engine.journal, self.engine.table.borrow_mut());
-        let mut needed = journal.settled();
-        table.for_each_holds(|holds| {
-            for from in holds.uncovered.iter().map(|it| it.from) {
+        let (engine, journal) = (&self.engine, &self.engine.journal);
+        let mut needed = journal.lanes.settled();
+        engine.for_each_holds(&mut |holds| {
+            for from in holds.uncovered().iter().map(|it| it.from) {
                 let lane = &mut needed[usize::from(from.chain().lane)];
                 *lane = from.min(*lane);
             }
         });
-        let mut lanes = journal.lanes.borrow_mut();
-        for (lane, from) in lanes.iter_mut().zip(needed) {
-            assert!(from >= lane.chain.needed_from, "no log needs entries that were given up");
-            lane.chain.needed_from = from;
+        for (lane, from) in needed.into_iter().enumerate() {
+            journal.lanes.chain_mut(lane).advance_needed_from(from);
         }
-        if journal.inherited().is_covered() {
-            if table.removed.len() > REMOVED_KEPT {
-                let is_replayed =
-                    |ends: &[Address]| lanes.iter().zip(ends).any(|(it, end)| it.chain.oldest < *end);
-                table.removed.retain(|_, ends| is_replayed(ends));
-            }
-            table.closed.retain(|_, it| {
-                it.has_log || it.detached.is_some() || it.is_unknown || it.status.has(Work::Sort)
-            });
-        }
+        engine.closed.prune();
     }
 
     async fn tend_inherited(&mut self, plan: SpacePlan, is_known: bool) -> Result<(), IoError> {
@@ -252,20 +257,8 @@ impl Planning {
             self.inherited.measure(engine).await?;
             engine.signals.plan_due.notify();
         }
-        let mut is_covered = !engine.table.borrow().has_unknown();
-        engine.table.borrow().for_each_holds(|holds| is_covered &= !holds.has_inherited);
+        let mut is_covered = !engine.closed.has_unknown();
+        engine.for_each_holds(&mut |holds| is_covered &= !holds.has_inherited());
         if is_covered { self.inherited.note_covered(engine).await } else { Ok(()) }
     }
-}
-
-/// Adds a log to what the planner of lanes knows about its topic, and begins the log's next interval.
-fn add_log(topic: &mut TopicLogs, log: &mut PartitionLog, now_ms: i64) {
-    let conf = &log.conf;
-    (topic.retention_ms, topic.retention_bytes) = (conf.retention_ms, conf.retention_bytes);
-    topic.compacted_segment = conf.compaction.map(|_| (conf.segment_bytes, conf.segment_ms));
-    topic.trimmed_before_ms =
-        topic.trimmed_before_ms.into_iter().chain(log.writer.trimmed_ms.map(|at| now_ms - at)).min();
-    topic.logs += 1;
-    topic.size_bytes += log.size_bytes();
-    topic.appended_bytes += std::mem::take(&mut log.writer.appended_bytes);
 }

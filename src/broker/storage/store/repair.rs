@@ -7,7 +7,6 @@ use super::LogStore;
 use super::closed;
 use super::engine::Engine;
 use super::owner::{RepairSource, StoreEvent};
-use super::table::own_dir;
 use crate::StorageError;
 use crate::log::{
     BatchSource, RepairError, RepairJob, RepairedSegment, Salvaged, Supplied, Wanted, create_durable_dir,
@@ -15,7 +14,7 @@ use crate::log::{
 use crate::status::{LogState, LogStatus, Work};
 use futures_lite::future::or;
 use ringlog_base::notify::Notify;
-use ringlog_base::{Offset, TopicPartition};
+use ringlog_base::{Offset, TopicId, TopicPartition};
 use ringlog_io::IoError;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,17 +34,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) struct Repairs {
     /// For each log, the time of its next repair attempt and the number of failed attempts.
     due: RefCell<BTreeMap<TopicPartition, (Duration, u32)>>,
-    pub(super) unopened: RefCell<BTreeMap<TopicPartition, Unopened>>,
+    unopened: RefCell<BTreeMap<TopicPartition, Unopened>>,
     /// The logs that may be damaged or have lost records, so that `damaged_logs` needn't scan all logs.
     watched: RefCell<BTreeSet<TopicPartition>>,
     scheduled: Notify,
 }
 
 /// A damaged log that recovery couldn't open.
-pub(super) struct Unopened {
+struct Unopened {
     /// The segment to repair first. `None` if the next attempt to open the log may succeed.
-    pub(super) segment: Option<Box<RepairJob>>,
-    pub(super) status: LogStatus,
+    segment: Option<Box<RepairJob>>,
+    status: LogStatus,
 }
 
 impl Repairs {
@@ -63,8 +62,31 @@ impl Repairs {
         self.due.borrow().contains_key(&key)
     }
 
+    pub(super) fn add_unopened(
+        &self,
+        key: TopicPartition,
+        segment: Option<Box<RepairJob>>,
+        status: LogStatus,
+    ) {
+        assert!(segment.is_none() || self.is_scheduled(key), "a log waits only for a repair that is due");
+        self.unopened.borrow_mut().insert(key, Unopened { segment, status });
+    }
+
+    pub(super) fn remove_unopened(&self, key: TopicPartition) -> Option<LogStatus> {
+        self.unopened.borrow_mut().remove(&key).map(|it| it.status)
+    }
+
+    /// Whether a segment has to be repaired before a log is opened again. `None` unless damage has kept the log closed.
+    pub(super) fn has_job(&self, key: TopicPartition) -> Option<bool> {
+        self.unopened.borrow().get(&key).map(|it| it.segment.is_some())
+    }
+
+    pub(super) fn unopened_of(&self, topic: TopicId) -> Vec<TopicPartition> {
+        self.unopened.borrow().keys().copied().filter(|key| key.topic == topic).collect()
+    }
+
     pub(super) fn unopened_statuses(&self) -> Vec<LogStatus> {
-        self.unopened.borrow().values().map(|log| log.status.clone()).collect()
+        self.unopened.borrow().values().map(|it| it.status.clone()).collect()
     }
 }
 
@@ -86,13 +108,13 @@ impl LogStore {
     /// The logs that are damaged or have lost records.
     #[must_use]
     pub fn damaged_logs(&self) -> BTreeMap<TopicPartition, DamagedLog> {
-        let (engine, table) = (&self.engine, self.engine.table.borrow());
+        let engine = &self.engine;
         let unopened = engine.repairs.unopened.borrow();
         let mut all: BTreeMap<_, _> =
             unopened.keys().map(|key| (*key, DamagedLog { is_damaged: true, lost: Vec::new() })).collect();
         engine.repairs.watched.borrow_mut().retain(|key| {
-            let Some(stored) = table.logs.get(key) else { return engine.repairs.is_scheduled(*key) };
-            let log = DamagedLog { is_damaged: engine.awaits_repair(*key), lost: stored.log.lost().to_vec() };
+            let Some(log) = engine.logs.get(*key) else { return engine.repairs.is_scheduled(*key) };
+            let log = DamagedLog { is_damaged: engine.awaits_repair(*key), lost: log.lost().to_vec() };
             let is_affected = log != DamagedLog::default();
             all.extend(is_affected.then_some((*key, log)));
             is_affected
@@ -124,13 +146,7 @@ impl LogStore {
         from: Offset,
     ) -> Result<Salvaged, StorageError> {
         let (engine, dir) = (&self.engine, (key, set_aside_for.unwrap_or_default().to_owned()));
-        let open = engine
-            .table
-            .borrow()
-            .logs
-            .get(&key)
-            .filter(|_| set_aside_for.is_none())
-            .map(|it| it.log.salvage(from));
+        let open = engine.logs.get(key).filter(|_| set_aside_for.is_none()).map(|it| it.salvage(from));
         if let Some(salvage) = open {
             return salvage.await;
         }
@@ -145,7 +161,7 @@ impl LogStore {
 /// Repairs logs until the engine stops.
 pub(super) async fn repair_task(engine: Rc<Engine>, copies: Rc<dyn RepairSource>) {
     let (repairs, world) = (&engine.repairs, &engine.world);
-    while !engine.life.is_stopping.get() {
+    while !engine.life.is_stopping() {
         let next = repairs.due.borrow().iter().map(|(key, (at, failed))| (*at, *key, *failed)).min();
         let Some((at, key, failed)) = next else {
             repairs.scheduled.notified().await;
@@ -181,18 +197,17 @@ impl Repair<'_> {
     async fn run(&self) -> Result<(), RepairError> {
         let (engine, key) = (self.engine, self.key);
         let (files, unopened) = (engine.world.files(), &engine.repairs.unopened);
-        let due =
-            unopened.borrow().get(&key).and_then(|log| Some((log.segment.clone()?, log.status.clone())));
+        let due = unopened.borrow().get(&key).and_then(|it| Some((it.segment.clone()?, it.status.clone())));
         if let Some((job, status)) = due {
             let _claim = status.claim(Work::Repair);
             status.wait_for(Work::Sort).await;
             let repaired = job.run(self).await?;
-            engine.table.borrow_mut().closed.entry(own_dir(key)).and_modify(|it| it.is_unknown = true);
+            engine.closed.invalidate(key);
             repaired.segment.rename_into_place().await?;
             self.report(&job, &repaired.lost, repaired.copied_bytes);
             unopened.borrow_mut().entry(key).and_modify(|log| log.segment = None);
             engine.report(StoreEvent::MayOpen(key));
-        } else if let Some(_claim) = engine.with_log(key, |log| log.status.claim(Work::Repair)) {
+        } else if let Some(_claim) = engine.logs.with(key, |log| log.status().claim(Work::Repair)) {
             // The whole directory may have been removed.
             create_durable_dir(files, &engine.dir_of(key)).await?;
             engine.request_checkpoint(key);
@@ -210,19 +225,17 @@ impl Repair<'_> {
         let (engine, key) = (self.engine, self.key);
         loop {
             {
-                let mut table = engine.table.borrow_mut();
-                let Some(stored) = table.logs.get_mut(&key).filter(|stored| stored.log.damage().is_some())
-                else {
+                let Some(mut log) = engine.logs.get_mut(key).filter(|log| log.damage().is_some()) else {
                     return Ok(None);
                 };
-                if stored.state() != LogState::Online {
+                if log.state() != LogState::Online {
                     return Err(RepairError::Stopped);
                 }
-                stored.log.close_damaged_segment(engine.world.wall_ms());
-                if let Some(job) = stored.log.repair_job()
+                log.close_damaged_segment(engine.world.wall_ms());
+                if let Some(job) = log.repair_job()
                     && ![Work::Compaction, Work::Sort, Work::Checkpoint]
                         .into_iter()
-                        .any(|work| stored.log.status.has(work))
+                        .any(|work| log.status().has(work))
                 {
                     return Ok(Some(job));
                 }
@@ -243,12 +256,12 @@ impl Repair<'_> {
         if self.is_stopped() {
             return Err(RepairError::Stopped);
         }
-        let claim = engine.with_log(key, |log| log.begin_replacing(&segment));
+        let claim = engine.logs.with(key, |log| log.begin_replacing(&segment));
         let claim = claim.flatten().ok_or(RepairError::Stopped)?;
         let outcome = segment.rename_into_place().await;
-        if let Some(stored) = engine.table.borrow_mut().logs.get_mut(&key) {
-            stored.log.end_replacing(claim, outcome.is_ok().then_some(segment));
-            stored.log.note_lost(&lost);
+        if let Some(mut log) = engine.logs.get_mut(key) {
+            log.end_replacing(claim, outcome.is_ok().then_some(segment));
+            log.note_lost(&lost);
         }
         outcome?;
         self.report(job, &lost, copied_bytes);
@@ -279,11 +292,11 @@ impl BatchSource for Repair<'_> {
 
     fn is_stopped(&self) -> bool {
         let (engine, key) = (self.engine, self.key);
-        let is_wanted = match engine.table.borrow().logs.get(&key) {
-            Some(stored) => stored.state() != LogState::Offline && !stored.log.is_truncating(),
+        let is_wanted = match engine.logs.get(key) {
+            Some(log) => log.state() != LogState::Offline && !log.is_truncating(),
             None => engine.repairs.unopened.borrow().contains_key(&key),
         };
-        !is_wanted || engine.life.is_stopping.get()
+        !is_wanted || engine.life.is_stopping()
     }
 
     fn has_whole_log(&self) -> bool {

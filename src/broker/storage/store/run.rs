@@ -12,11 +12,11 @@ use super::planning::Planning;
 use super::repair::repair_task;
 use super::scrubber::Scrubber;
 use super::sorter::Sorter;
-use super::table::{ClosedLog, own_dir};
 use crate::StorageError;
 use crate::journal::{ReplayPlan, Replayed, Run, publish, replay};
 use crate::status::Work;
 use ringlog_io::IoError;
+use ringlog_log::journal::LANES;
 use ringlog_log::plan::Limits;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -25,7 +25,7 @@ impl LogStore {
     /// Starts the tasks, which run until the shard ends. Those for the journal's files follow with `note_replayed`.
     pub fn start(&self, owner: Weak<dyn LogOwner>, copies: Rc<dyn RepairSource>) {
         let (engine, world) = (&self.engine, &self.engine.world);
-        assert!(engine.owner.set(owner).is_ok(), "an engine starts once");
+        engine.reporter.connect(owner);
         let maintenance = || Maintenance { engine: engine.clone(), tasks: self.tasks.clone() };
         world.spawn(Committer::new(engine.clone()).commit_task());
         world.spawn(Sorter { engine: engine.clone() }.sort_task());
@@ -79,26 +79,11 @@ impl LogStore {
         let (engine, conf) = (&self.engine, &self.engine.conf);
         let (cache_bytes, disk_bytes) =
             (conf.tail_cache_bytes / usize::from(conf.shards), disk_bytes / u64::from(conf.shards));
-        engine.journal.begin_run(
-            conf.shard.0,
-            Run { inherited, limits: Limits::new(conf.journal_bytes, cache_bytes, disk_bytes) },
-        );
-        engine.journal.receipts.known.replace(receipts);
-        engine.life.was_clean.set(was_clean);
-        engine.life.is_synced.set(is_synced);
-        {
-            let closed = &mut engine.table.borrow_mut().closed;
-            for dir in dirs {
-                let is_wanted = !dir.1.is_empty();
-                closed.insert(
-                    dir,
-                    ClosedLog { has_log: true, is_unknown: true, is_wanted, ..ClosedLog::default() },
-                );
-            }
-            for (key, log) in logs {
-                closed.entry(own_dir(key)).or_default().journaled = Some(Rc::new(log));
-            }
-        }
+        let run = Run { inherited, limits: Limits::new(conf.journal_bytes, cache_bytes, disk_bytes) };
+        engine.journal.lanes.begin_run(conf.shard.0, run, &engine.journal.files, &engine.journal.unwritten);
+        engine.journal.receipts.adopt(receipts);
+        engine.life.note_replayed(was_clean, is_synced);
+        engine.closed.adopt(dirs, logs);
         engine.world.spawn(head_task(engine.clone()));
         engine.world.spawn(Planning::new(engine.clone()).planning_task());
         FileKeeper::start(engine);
@@ -107,7 +92,7 @@ impl LogStore {
 
     /// Ends compaction, repairs and scrubbing. Appends go on.
     pub fn begin_stop(&self) {
-        self.engine.life.is_stopping.set(true);
+        self.engine.life.begin_stop();
         self.engine.request_commit();
     }
 
@@ -116,11 +101,11 @@ impl LogStore {
     pub async fn close(&self, timeout: Duration) -> bool {
         let engine = &self.engine;
         self.begin_stop();
-        if !engine.journal.has_begun() {
+        if !engine.journal.lanes.has_begun() {
             return false;
         }
         let mut statuses = engine.repairs.unopened_statuses();
-        statuses.extend(engine.table.borrow().logs.values().map(|stored| stored.log.status.clone()));
+        engine.logs.for_each(&mut |_, log| statuses.push(log.status().clone()));
         for work in [Work::Compaction, Work::Repair, Work::Truncation] {
             let ended = async {
                 for status in &statuses {
@@ -129,27 +114,27 @@ impl LogStore {
             };
             engine.within(timeout, ended).await;
         }
-        let is_flushed = || engine.journal.is_durable();
+        let is_flushed = || engine.journal.lanes.is_durable();
         engine
-            .within(timeout, engine.signals.flushed.until(|| is_flushed() || engine.life.has_failed.get()))
+            .within(timeout, engine.signals.flushed.until(|| is_flushed() || engine.life.has_failed()))
             .await;
         let (flushed, checkpointer) = (is_flushed(), Checkpointer { engine: engine.clone() });
         if flushed {
-            engine.journal.lanes.borrow_mut().iter_mut().for_each(|lane| lane.chain.is_open = false);
+            (0..LANES).for_each(|lane| engine.journal.lanes.chain_mut(lane).set_open(false));
             engine.within(timeout, self.sort_last()).await;
         }
         engine.sorting.end();
         let mut clean = flushed
             && engine.within(timeout, engine.signals.planned.until(|| !engine.sorting.is_running())).await;
-        clean = clean && checkpointer.checkpoint_all(timeout).await && !engine.life.has_failed.get();
-        clean &= engine.table.borrow().logs.values().all(|stored| stored.log.is_checkpointed());
+        clean = clean && checkpointer.checkpoint_all(timeout).await && !engine.life.has_failed();
+        clean &= engine.logs.all(|log| log.is_checkpointed());
         let close = async {
             if let Err(error) = self.close_journal(clean).await {
                 tracing::warn!(%error, "the journal can't be closed: the next start reads it");
                 clean = false;
             }
         };
-        let clean = engine.within(timeout, close).await && clean && !engine.life.has_failed.get();
+        let clean = engine.within(timeout, close).await && clean && !engine.life.has_failed();
         if !clean {
             tracing::warn!(flushed, "not everything could be written in time: the next start takes longer");
         }
@@ -159,14 +144,10 @@ impl LogStore {
     /// Waits until the planner proposes no more rounds, or they get nowhere.
     async fn sort_last(&self) {
         let engine = &self.engine;
-        engine.sorting.is_stuck.set(false);
+        engine.sorting.retry();
         engine.plan_now().await;
-        while !engine.sorting.is_idle() && !engine.sorting.is_stuck.get() && !engine.life.has_failed.get() {
-            engine
-                .signals
-                .planned
-                .until(|| !engine.sorting.is_running() || engine.life.has_failed.get())
-                .await;
+        while !engine.sorting.is_idle() && !engine.sorting.is_stuck() && !engine.life.has_failed() {
+            engine.signals.planned.until(|| !engine.sorting.is_running() || engine.life.has_failed()).await;
             engine.plan_now().await;
         }
     }
@@ -177,13 +158,13 @@ impl LogStore {
         if is_clean {
             engine.plan_now().await;
             let is_head_current =
-                || lanes.borrow().iter().all(|lane| lane.chain.oldest == lane.chain.needed_from);
-            engine.signals.planned.until(|| is_head_current() || engine.life.has_failed.get()).await;
+                || lanes.all().iter().all(|lane| lane.chain().oldest() == lane.chain().needed_from());
+            engine.signals.planned.until(|| is_head_current() || engine.life.has_failed()).await;
             engine.plan_now().await;
         }
-        engine.life.is_closing.set(true);
+        engine.life.begin_close();
         engine.signals.files_due.notify();
-        engine.life.work.wait_for_all(&[]).await;
-        if is_clean && !engine.life.has_failed.get() { write_last_head(engine).await } else { Ok(()) }
+        engine.life.closed().await;
+        if is_clean && !engine.life.has_failed() { write_last_head(engine).await } else { Ok(()) }
     }
 }

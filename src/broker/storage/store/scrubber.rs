@@ -45,7 +45,7 @@ impl Scrubber {
     }
 
     fn with_log<T>(&self, key: TopicPartition, look: impl FnOnce(&PartitionLog) -> T) -> Option<T> {
-        if self.engine.life.is_stopping.get() { None } else { self.engine.with_log(key, |log| look(log)) }
+        if self.engine.life.is_stopping() { None } else { self.engine.logs.with(key, |log| look(log)) }
     }
 
     async fn scrub_task(self) {
@@ -54,7 +54,7 @@ impl Scrubber {
         world.sleep(FIRST_PAUSE).await;
         loop {
             let began = world.mono();
-            let mut keys: Vec<_> = self.engine.table.borrow().logs.keys().copied().collect();
+            let mut keys: Vec<_> = self.engine.logs.keys();
             // Start at a random log, or a broker that restarts often would never reach its last logs.
             let first = usize::try_from(world.random() % keys.len().max(1) as u64).expect("below the length");
             keys.rotate_left(first);
@@ -69,7 +69,7 @@ impl Scrubber {
     /// Checks the checkpoint of a log, and the batches that were durable when the check began.
     async fn scrub(&self, key: TopicPartition) {
         let world = &self.engine.world;
-        let begin = |log: &PartitionLog| (log.checkpoint_check(), log.durable);
+        let begin = |log: &PartitionLog| (log.checkpoint_check(), log.durable());
         let Some((checkpoint, end)) = self.with_log(key, begin) else { return };
         let mut began = world.mono();
         if let Err(error) = checkpoint.run().await
@@ -117,11 +117,7 @@ impl Scrubber {
         let mut last = Bound::Unbounded;
         loop {
             self.engine.world.sleep(LISTING_INTERVAL).await;
-            let next = {
-                let all = &self.engine.table.borrow().logs;
-                all.range((last, Bound::Unbounded)).chain(all).next().map(|(key, _)| *key)
-            };
-            if let Some(key) = next {
+            if let Some(key) = self.engine.logs.next_key(last) {
                 self.compare_names(key).await;
                 last = Bound::Excluded(key);
             }
@@ -149,6 +145,6 @@ impl Scrubber {
                 engine.note_damage(key, &error);
             }
         }
-        engine.with_log(key, |log| log.forget_lost(&lost, &names));
+        engine.logs.with(key, |log| log.forget_lost(&lost, &names));
     }
 }

@@ -53,10 +53,10 @@ impl Shortage {
     pub(super) fn note_journal_error(&self, error: Option<&StorageError>) {
         if let Some(error) = error {
             self.note_error(error);
-            self.unwritten.lacks_room.set(true);
+            self.unwritten.set_lacks_room(true);
         }
         if self.journal_error.replace(error.cloned()).is_some() && error.is_none() {
-            self.unwritten.is_stuck.set(false);
+            self.unwritten.resume();
         }
     }
 
@@ -89,11 +89,11 @@ impl Engine {
     /// If the journal lacks room, marks the logs whose appends wait in a lane as stalled.
     pub(super) fn stall_appends(&self, lane: usize) {
         let Some(cause) = self.shortage.journal_error() else { return };
-        self.journal.unwritten.is_stuck.set(true);
-        let waiting: BTreeSet<_> = self.journal.lanes.borrow()[lane].tail.partitions().collect();
+        self.journal.unwritten.stall();
+        let waiting: BTreeSet<_> = self.journal.lanes.all()[lane].tail().partitions().collect();
         let (mut logs, mut newly) = (Vec::new(), Vec::new());
         for key in waiting {
-            let Some(status) = self.with_log(key, |log| log.status.clone()) else { continue };
+            let Some(status) = self.logs.with(key, |log| log.status().clone()) else { continue };
             logs.push(key);
             if status.state() == LogState::Online {
                 status.set_state(LogState::Stalled);
@@ -112,23 +112,23 @@ impl Engine {
     /// Tells the logs whether the journal's next file may find no space.
     pub(super) fn update_journal_room(&self) {
         let needed = ROOM_BYTES_MIN + 2 * self.journal.limits().file_bytes.cast_signed();
-        let is_tight = (0..needed).contains(&self.disk.space.get().1);
-        self.journal.unwritten.lacks_room.set(is_tight || self.shortage.journal_error.borrow().is_some());
+        let is_tight = (0..needed).contains(&self.disk.usable_bytes());
+        self.journal.unwritten.set_lacks_room(is_tight || self.shortage.journal_error.borrow().is_some());
     }
 
     /// The free space that counts as ample.
     fn ample_bytes(&self) -> i64 {
-        (self.disk.space.get().0 / 20).clamp(RETURN_BYTES_MIN, RETURN_BYTES_MAX)
+        (self.disk.total_bytes() / 20).clamp(RETURN_BYTES_MIN, RETURN_BYTES_MAX)
     }
 
     /// Whether the disk lacks ample room.
     pub(super) fn is_disk_nearly_full(&self) -> bool {
-        (0..self.ample_bytes()).contains(&self.disk.space.get().1)
+        (0..self.ample_bytes()).contains(&self.disk.usable_bytes())
     }
 
     /// Whether the disk is full, so that writes are suspended. A broker that is stopping writes anyway.
     pub(super) fn saves_space(&self) -> bool {
-        self.shortage.is_disk_full.get() && !self.life.is_stopping.get()
+        self.shortage.is_disk_full.get() && !self.life.is_stopping()
     }
 
     /// Resumes stalled logs and retries unopened logs when space is available again, until the shard ends.
@@ -139,7 +139,7 @@ impl Engine {
                 continue;
             }
             self.update_disk_space().await;
-            if self.disk.space.get().1 >= ROOM_BYTES_MIN {
+            if self.disk.usable_bytes() >= ROOM_BYTES_MIN {
                 self.shortage.is_disk_full.set(false);
             }
             self.signals.plan_due.notify();
@@ -155,7 +155,7 @@ impl Engine {
             Ok((total, usable)) => {
                 let [total_bytes, usable_bytes] =
                     [total, usable].map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
-                self.disk.space.set((total_bytes, usable_bytes));
+                self.disk.note_space(total_bytes, usable_bytes);
                 self.report(StoreEvent::Space { total_bytes, usable_bytes });
             }
             Err(error) => tracing::debug!(%error, "the log directory's space is unknown"),
@@ -163,30 +163,29 @@ impl Engine {
     }
 
     fn demand(&self, key: TopicPartition) -> Demand {
-        self.owner().map_or(Demand::None, |owner| owner.demand(key))
+        self.reporter.owner().map_or(Demand::None, |owner| owner.demand(key))
     }
 
     fn forget_unblocked(&self) {
-        let table = self.table.borrow();
-        self.shortage.blocked.borrow_mut().retain(|key, _| match table.logs.get(key) {
-            Some(stored) => stored.state() == LogState::Stalled,
+        self.shortage.blocked.borrow_mut().retain(|key, _| match self.logs.get(*key) {
+            Some(log) => log.state() == LogState::Stalled,
             None => self.demand(*key) != Demand::None,
         });
     }
 
     fn retry_blocked(&self) {
-        let has_ample_room = self.disk.space.get().1 >= self.ample_bytes();
+        let has_ample_room = self.disk.usable_bytes() >= self.ample_bytes();
         let (now, mut reopened, mut resumed) = (self.world.mono(), Vec::new(), Vec::new());
         for (&key, since) in self.shortage.blocked.borrow_mut().iter_mut() {
             let is_needed = self.demand(key) == Demand::Urgent;
             let has_paused = now >= *since + RETURN_PAUSE;
-            match self.table.borrow().logs.get(&key) {
-                None if has_paused && (is_needed || has_ample_room) && !self.life.is_stopping.get() => {
+            match self.logs.get(key) {
+                None if has_paused && (is_needed || has_ample_room) && !self.life.is_stopping() => {
                     *since = now;
                     reopened.push(key);
                 }
-                Some(stored) if stored.log.is_durable() && (is_needed || (has_paused && has_ample_room)) => {
-                    stored.log.status.set_state(LogState::Online);
+                Some(log) if log.is_durable() && (is_needed || (has_paused && has_ample_room)) => {
+                    log.status().set_state(LogState::Online);
                     resumed.push(key);
                 }
                 _ => {}

@@ -46,17 +46,18 @@ pub(super) struct Sorting {
     /// The pace of the round in progress.
     running: Cell<Option<Pace>>,
     /// The disk is about to be full, and much of it can be freed. Only then may sorting use the reserve.
-    pub(super) is_short: Cell<bool>,
+    is_short: Cell<bool>,
     /// The free space has to be measured again.
-    pub(super) has_used_space: Cell<bool>,
+    has_used_space: Cell<bool>,
     /// The last round has sorted nothing, or has failed.
-    pub(super) is_stuck: Cell<bool>,
+    is_stuck: Cell<bool>,
     /// The broker is about to write its last checkpoints.
     has_ended: Cell<bool>,
 }
 
 impl Sorting {
-    pub(super) fn propose(&self, round: Option<Round>) {
+    pub(super) fn propose(&self, round: Option<Round>, is_short: bool) {
+        self.is_short.set(is_short);
         self.proposed.replace(round.filter(|_| !self.has_ended.get()));
         self.awaits_proposal.set(false);
     }
@@ -67,12 +68,38 @@ impl Sorting {
         self.proposed.take();
     }
 
+    fn begin_round(&self, pace: Pace) {
+        assert!(!self.is_running(), "one round runs at a time");
+        assert!(!self.has_ended.get(), "no round follows the last checkpoints");
+        self.running.set(Some(pace));
+    }
+
     /// Ends the round and drops the proposal, which doesn't take the round's last changes into account.
-    fn end_round(&self) {
+    fn end_round(&self, has_progressed: bool) {
+        assert!(self.is_running(), "a round ends once");
+        self.is_stuck.set(!has_progressed && self.goes_on());
         self.running.take();
         self.proposed.take();
         self.awaits_proposal.set(true);
         self.has_used_space.set(true);
+    }
+
+    pub(super) fn is_short(&self) -> bool {
+        self.is_short.get()
+    }
+
+    pub(super) fn is_stuck(&self) -> bool {
+        self.is_stuck.get()
+    }
+
+    /// Forgets that the last round has got nowhere.
+    pub(super) fn retry(&self) {
+        self.is_stuck.set(false);
+    }
+
+    /// Whether a round has ended since the last call.
+    pub(super) fn take_used_space(&self) -> bool {
+        self.has_used_space.take()
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -100,7 +127,7 @@ impl Sorter {
     pub(super) async fn sort_task(self) {
         let (engine, sorting) = (&self.engine, &self.engine.sorting);
         engine.recovered().await;
-        while let Some(claim) = engine.claim_journal() {
+        while let Some(claim) = engine.life.claim_journal() {
             let closed = closed::step(engine, async |job| self.write_job(job, Pace::Needed).await).await;
             let round = sorting.proposed.borrow().clone();
             let has_sorted = match &round {
@@ -109,14 +136,13 @@ impl Sorter {
             };
             drop(claim);
             if round.is_some() {
-                sorting.is_stuck.set(!has_sorted && closed != ClosedWork::Done && sorting.goes_on());
-                sorting.end_round();
+                sorting.end_round(has_sorted || closed == ClosedWork::Done);
                 engine.signals.plan_due.notify();
             }
             match closed {
                 ClosedWork::Done => engine.signals.plan_due.notify(),
                 ClosedWork::Failed => engine.world.sleep(RETRY_PAUSE).await,
-                ClosedWork::None if round.is_some() && sorting.is_stuck.get() => {
+                ClosedWork::None if round.is_some() && sorting.is_stuck() => {
                     engine.world.sleep(PAUSE_MAX).await
                 }
                 ClosedWork::None => engine.signals.sort_due.notified().await,
@@ -128,9 +154,10 @@ impl Sorter {
     async fn run_round(&self, round: &Round) -> bool {
         let (engine, sorting) = (&self.engine, &self.engine.sorting);
         tracing::debug!(?round, "sorting");
-        sorting.running.set(Some(round.pace));
-        let goes_on = || sorting.goes_on() && !engine.life.is_closing.get() && !engine.life.has_failed.get();
-        let mut keys = self.logs_in(round);
+        sorting.begin_round(round.pace);
+        let goes_on = || sorting.goes_on() && !engine.life.is_closing() && !engine.life.has_failed();
+        engine.closed.request_sort(&round.addresses);
+        let mut keys = VecDeque::from(engine.logs.keys_where(&|log| log.has_durable_at(&round.addresses)));
         let mut at = round.addresses.start;
         while round.is_dense && !keys.is_empty() && at < round.addresses.end && goes_on() {
             let (began, upto) = (engine.world.mono(), at.plus(READ_BYTES_MAX).min(round.addresses.end));
@@ -141,22 +168,12 @@ impl Sorter {
         let (size, mut has_changed) =
             (if round.pace == Pace::Urgent { FAST_GROUP } else { PACED_GROUP }, false);
         while !keys.is_empty() && goes_on() {
-            let begin = |key| {
-                Some((
-                    key,
-                    engine.table.borrow().logs.get(&key)?.log.begin_sort(&round.addresses, size.bytes)?,
-                ))
-            };
+            let begin = |key| Some((key, engine.logs.get(key)?.begin_sort(&round.addresses, size.bytes)?));
             let jobs = keys.drain(..size.logs.min(keys.len())).filter_map(begin).collect();
             let Some(changed) = self.run_group(jobs, round.pace, size).await else { break };
             has_changed |= !changed.is_empty();
             for key in changed {
-                let has_more = engine
-                    .table
-                    .borrow()
-                    .logs
-                    .get(&key)
-                    .is_some_and(|it| it.log.has_durable_at(&round.addresses));
+                let has_more = engine.logs.get(key).is_some_and(|it| it.has_durable_at(&round.addresses));
                 if has_more && goes_on() { keys.push_front(key) } else { engine.request_checkpoint(key) }
             }
         }
@@ -164,28 +181,12 @@ impl Sorter {
         has_changed
     }
 
-    /// The open logs that have spans in a round's stretch. The other logs that do are marked as wanted.
-    fn logs_in(&self, round: &Round) -> VecDeque<TopicPartition> {
-        let table = &mut *self.engine.table.borrow_mut();
-        for it in table.closed.values_mut() {
-            it.detached
-                .iter()
-                .for_each(|log| log.for_each_span(|span| it.is_wanted |= span.overlaps(&round.addresses)));
-        }
-        table
-            .logs
-            .iter()
-            .filter(|(_, it)| it.log.has_durable_at(&round.addresses))
-            .map(|(key, _)| *key)
-            .collect()
-    }
-
     /// Pauses after a step.
     async fn pace(&self, pace: Pace, bytes: usize, operations: u32, began: Duration) {
         let engine = &self.engine;
         let work = match pace {
-            Pace::Spare if !engine.life.is_stopping.get() => Background::Spare,
-            Pace::Needed if !engine.life.is_stopping.get() => Background::Reclaiming,
+            Pace::Spare if !engine.life.is_stopping() => Background::Spare,
+            Pace::Needed if !engine.life.is_stopping() => Background::Reclaiming,
             _ => return engine.world.yield_now().await,
         };
         engine.world.sleep(engine.pause_after(work, bytes, operations, began).min(PAUSE_MAX)).await;
@@ -234,7 +235,7 @@ impl Sorter {
 
     async fn flush_group(&self, written: &[(TopicPartition, SortJob)]) -> Vec<Result<(), StorageError>> {
         let files = self.engine.world.files();
-        if self.engine.life.is_stopping.get() && shares_flush(files, written.len()) {
+        if self.engine.life.is_stopping() && shares_flush(files, written.len()) {
             match written[0].1.flush_file_system().await {
                 Ok(false) => {}
                 outcome => return vec![outcome.map(drop); written.len()],
@@ -246,11 +247,7 @@ impl Sorter {
     async fn write_job(&self, job: &mut SortJob, pace: Pace) -> Result<(), StorageError> {
         let engine = &self.engine;
         loop {
-            let step_bytes = if pace == Pace::Urgent {
-                CHUNK_BYTES_MAX
-            } else {
-                engine.disk.scheduler.borrow().step_bytes()
-            };
+            let step_bytes = if pace == Pace::Urgent { CHUNK_BYTES_MAX } else { engine.disk.step_bytes() };
             let began = engine.world.mono();
             let Some(step) = job.write_step(step_bytes).await? else { return Ok(()) };
             engine.metrics.journal_sorted_bytes_total.add(step.bytes as u64);
@@ -261,7 +258,7 @@ impl Sorter {
     /// Returns whether the job has changed a span.
     fn end_job(&self, key: TopicPartition, job: SortJob) -> bool {
         let engine = &self.engine;
-        let ended = engine.table.borrow_mut().logs.get_mut(&key).map(|stored| stored.log.end_sort(job));
+        let ended = engine.logs.get_mut(key).map(|mut log| log.end_sort(job));
         let (has_changed, damage) = ended.unwrap_or_default();
         damage.iter().for_each(|error| engine.note_damage(key, error));
         has_changed
@@ -286,7 +283,7 @@ impl Engine {
             tracing::error!(partition = %self.name_of(key), %error, suppressed, "{what}");
         }
         self.shortage.note_error(error);
-        if matches!(error, StorageError::Io(IoError::NoSpace(_))) && self.sorting.is_short.get() {
+        if matches!(error, StorageError::Io(IoError::NoSpace(_))) && self.sorting.is_short() {
             self.reserve.shorten().await;
         }
     }
@@ -301,11 +298,11 @@ mod tests {
     #[test]
     fn sorting_isnt_idle_after_a_round_until_the_planner_has_looked_again() {
         let sorting = Sorting::default();
-        sorting.running.set(Some(Pace::Urgent));
-        sorting.propose(None);
-        sorting.end_round();
+        sorting.begin_round(Pace::Urgent);
+        sorting.propose(None, false);
+        sorting.end_round(true);
         assert!(!sorting.is_idle());
-        sorting.propose(None);
+        sorting.propose(None, false);
         assert!(sorting.is_idle());
     }
 }

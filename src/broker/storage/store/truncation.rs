@@ -27,8 +27,7 @@ impl LogStore {
     }
 
     fn begin_truncation(&self, key: TopicPartition, truncation: Truncation, prior: PriorState) {
-        let claim =
-            self.engine.table.borrow().logs.get(&key).map(|stored| stored.log.status.claim(Work::Truncation));
+        let claim = self.engine.logs.get(key).map(|log| log.status().claim(Work::Truncation));
         let Some(claim) = claim else { return };
         let run = TruncationRun {
             engine: self.engine.clone(),
@@ -44,7 +43,7 @@ impl LogStore {
 
     /// Waits until a log isn't being truncated.
     pub async fn wait_for_truncation(&self, key: TopicPartition) {
-        let status = self.engine.table.borrow().logs.get(&key).map(|stored| stored.log.status.clone());
+        let status = self.engine.logs.get(key).map(|log| log.status().clone());
         if let Some(status) = status {
             status.wait_for(Work::Truncation).await;
         }
@@ -61,13 +60,13 @@ impl LogStore {
 
 impl Engine {
     fn is_durable(&self, key: TopicPartition) -> bool {
-        self.with_log(key, |log| log.is_durable()).unwrap_or(true)
+        self.logs.with(key, |log| log.is_durable()).unwrap_or(true)
     }
 
     /// Waits until all batches of a log are durable, or can't be written for now.
     async fn until_durable(&self, key: TopicPartition) {
         self.request_commit();
-        self.signals.flushed.until(|| self.is_durable(key) || self.journal.unwritten.is_stuck.get()).await;
+        self.signals.flushed.until(|| self.is_durable(key) || self.journal.unwritten.is_stuck()).await;
     }
 }
 
@@ -111,7 +110,7 @@ impl TruncationRun {
         }
         let name = engine.name_of(log);
         tracing::error!(partition = %name, %error, "the log can't be truncated: the partition is offline");
-        engine.with_log(log, |log| log.status.set_state(LogState::Offline));
+        engine.logs.with(log, |log| log.status().set_state(LogState::Offline));
         if error.is_damage() {
             engine.metrics.count_damage();
         }
@@ -130,10 +129,9 @@ impl TruncationRun {
             Truncation::To(_) => Truncation::To(job.end_offset()),
             restart @ Truncation::Restart(_) => restart,
         };
-        let ended = self
-            .job
-            .take()
-            .and_then(|job| engine.with_log(self.key, |log| log.end_truncation(job, engine.world.wall_ms())));
+        let ended = self.job.take().and_then(|job| {
+            engine.logs.with(self.key, |log| log.end_truncation(job, engine.world.wall_ms()))
+        });
         Ok(ended.map(|()| done))
     }
 
@@ -145,7 +143,7 @@ impl TruncationRun {
             return Err(IoError::NoSpace(engine.dir_of(key)).into());
         }
         let Some((claim, status)) =
-            engine.with_log(key, |log| (log.prepare_truncation(), log.status.clone()))
+            engine.logs.with(key, |log| (log.prepare_truncation(), log.status().clone()))
         else {
             return Ok(None);
         };
@@ -156,17 +154,17 @@ impl TruncationRun {
         let to = match self.truncation {
             Truncation::To(to) => to,
             Truncation::Restart(at) => {
-                return Ok(engine.with_log(key, |log| log.begin_restart(at, self.prior.clone())));
+                return Ok(engine.logs.with(key, |log| log.begin_restart(at, self.prior.clone())));
             }
         };
-        let Some(plan) = engine.with_log(key, |log| log.plan_truncation(to)) else { return Ok(None) };
+        let Some(plan) = engine.logs.with(key, |log| log.plan_truncation(to)) else { return Ok(None) };
         let point = plan.run().await?;
         let job = engine.with_contents(key, |contents| {
             let (mut producers, mut epochs) = (contents.producers().clone(), contents.epochs().clone());
             producers.truncate_end(point.offset());
             epochs.truncate_end(point.offset());
             let high_watermark = contents.high_watermark();
-            engine.with_log(key, |log| log.begin_truncation(point, producers, epochs, high_watermark))
+            engine.logs.with(key, |log| log.begin_truncation(point, producers, epochs, high_watermark))
         });
         Ok(job.flatten())
     }

@@ -71,6 +71,7 @@ impl PartitionLog {
 
     /// Puts the new segment in the place of the old segments. `finished` is `None` if the new file couldn't be renamed.
     pub(crate) fn end_replacing(&mut self, _claim: Claim, finished: Option<CompactedSegment>) {
+        assert!(self.status.has(Work::Replacement), "retention has left the replaced segments alone");
         let Some(segment) = finished.map(CompactedSegment::into_segment) else { return };
         let from = self.segments.partition_point(|other| other.base < segment.base);
         let to = self.segments.partition_point(|other| other.base < segment.next);

@@ -30,7 +30,7 @@ impl CompactionSource {
     /// Total size of the batches.
     #[must_use]
     pub(crate) fn batch_bytes(&self) -> u64 {
-        self.reader.end - SEGMENT_HEADER_BYTES as u64
+        self.reader.end() - SEGMENT_HEADER_BYTES as u64
     }
 
     /// Opens the segment. Its file stays open for all readers, because it may soon be removed.
@@ -42,7 +42,7 @@ impl CompactionSource {
         let (source, start) = (reader.open().await?.clone(), (self.base, SEGMENT_HEADER_BYTES as u64));
         Ok(CompactionReader {
             reader,
-            scanner: SegmentScanner::new(source, start, reader.end, reader.expected()),
+            scanner: SegmentScanner::new(source, start, reader.end(), reader.expected()),
         })
     }
 }
@@ -81,6 +81,6 @@ impl CompactionReader<'_> {
     /// Builds the error for the last returned batch, whose CRC is valid but whose records can't be decoded.
     #[must_use]
     pub(crate) fn undecodable(&self) -> StorageError {
-        StorageError::Undecodable { path: self.reader.path.clone(), position: self.scanner.place().1 }
+        StorageError::Undecodable { path: self.reader.path().to_owned(), position: self.scanner.place().1 }
     }
 }

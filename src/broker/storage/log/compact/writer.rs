@@ -105,6 +105,8 @@ impl CompactionWriter {
     }
 
     async fn write(&mut self, len: usize) -> Result<(), StorageError> {
+        assert!(self.position.is_multiple_of(BLOCK_BYTES as u64), "only the last write ends within a block");
+        assert!(self.filled <= len, "the write has all buffered bytes");
         let fresh = self.files.alloc(WRITE_BYTES);
         let sealed = std::mem::replace(&mut self.buf, fresh).seal(len);
         self.file().await?.write(self.position, &sealed).await?;
@@ -163,7 +165,7 @@ impl CompactionWriter {
         file.sync().await?;
         let CompactionWriter { files, dir, temporary_name, layout, .. } = self;
         let segment = Segment::of(&dir, header, &info, layout);
-        segment.files.data.open.replace(Some(file));
+        segment.files.data().adopt(file);
         Ok(CompactedSegment { files, dir, temporary_name, segment })
     }
 }

@@ -97,7 +97,7 @@ impl PartitionLog {
         open: OpenLog<'_>,
     ) -> Result<RecoveredLog, NotRecovered> {
         let (files, place) = (&journal.files, open.place);
-        let mut found = FoundLog::begin(journal, place, list_log_dir(files, &open).await?).await?;
+        let found = FoundLog::begin(journal, place, list_log_dir(files, &open).await?).await?;
         let corrupt = |name| StorageError::Corrupt { path: place.dir.join(name), position: 0 };
         let has_lost_records = found.names.iter().any(|name| name == LOST_FILE_NAME);
         if found.has_lost_checkpoint && !open.is_last_replica {
@@ -109,7 +109,7 @@ impl PartitionLog {
         }
         let tolerated = (found.has_lost_checkpoint.then(|| corrupt(CHECKPOINT_FILE_NAME)))
             .or(has_lost_records.then(|| corrupt(LOST_FILE_NAME)));
-        found.find_segments(journal, place).await?;
+        let found = found.with_segments(journal, place).await?;
         let Checkpoint { log_start, local_start, producers, epochs, .. } = found.checkpoint.clone();
         let state = RecoveredState { log_start, producers, epochs, ..RecoveredState::default() };
         let (next_offset, is_dir_synced) = (local_start, open.is_synced || place.was_clean);

@@ -1,0 +1,67 @@
+//! The backlog of a shard's journal, which decides whether appends wait, go on or fail.
+
+use std::cell::Cell;
+
+#[derive(Debug, Default)]
+pub(crate) struct Unwritten {
+    /// The appended bytes that aren't durable.
+    bytes: Cell<usize>,
+    is_stuck: Cell<bool>,
+    lacks_room: Cell<bool>,
+    /// The pieces that were appended in this run, and the number at which appends wait for checkpoints or for space.
+    pieces: Cell<u64>,
+    pieces_max: Cell<Option<u64>>,
+}
+
+impl Unwritten {
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.get()
+    }
+
+    pub(crate) fn pieces(&self) -> u64 {
+        self.pieces.get()
+    }
+
+    pub(super) fn add_piece(&self, len: usize) {
+        assert!(len > 0, "a piece has bytes");
+        self.bytes.update(|bytes| bytes + len);
+        self.pieces.update(|pieces| pieces + 1);
+    }
+
+    pub(super) fn note_durable(&self, len: usize) {
+        assert!(len <= self.bytes(), "only appended bytes become durable");
+        self.bytes.update(|bytes| bytes - len);
+    }
+
+    /// Whether an append may go on without waiting.
+    pub(crate) fn admits(&self, bytes_max: usize) -> bool {
+        (self.bytes() < bytes_max && self.pieces_max.get().is_none_or(|max| self.pieces() < max))
+            || self.is_stuck()
+    }
+
+    pub(crate) fn limit_pieces(&self, max: Option<u64>) {
+        self.pieces_max.set(max);
+    }
+
+    /// Whether the entries can't be written for now. Producers should then get an error instead of waiting.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.is_stuck.get()
+    }
+
+    pub(crate) fn stall(&self) {
+        self.is_stuck.set(true);
+    }
+
+    pub(crate) fn resume(&self) {
+        self.is_stuck.set(false);
+    }
+
+    /// Whether the disk has no room for another file of the journal, or soon won't.
+    pub(crate) fn lacks_room(&self) -> bool {
+        self.lacks_room.get()
+    }
+
+    pub(crate) fn set_lacks_room(&self, lacks_room: bool) {
+        self.lacks_room.set(lacks_room);
+    }
+}

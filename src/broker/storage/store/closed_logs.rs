@@ -1,0 +1,242 @@
+//! The logs that aren't open, as long as the journal may have bytes of them.
+
+use crate::journal::Journal;
+use crate::log::{DetachedLog, PartitionLog};
+use crate::status::{LogStatus, Work};
+use ringlog_base::TopicPartition;
+use ringlog_log::journal::{Address, JournaledLog};
+use std::cell::{Ref, RefCell, RefMut};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// A log that was closed is left alone for this long, because it is probably about to be deleted or set aside.
+const CLOSED_PAUSE: Duration = Duration::from_secs(10);
+
+/// Up to this many removed logs are remembered although no restart replays their pieces, because the search for a log
+/// that has lost its checkpoint would find them too.
+const REMOVED_KEPT: usize = 16 << 10;
+
+/// The directory of a log: its partition, and the reason for which it was set aside, or none.
+pub(super) type LogDir = (TopicPartition, String);
+
+/// The directory that a partition's replica uses.
+pub(super) fn own_dir(key: TopicPartition) -> LogDir {
+    (key, String::new())
+}
+
+/// A log that isn't open, and may have bytes in the journal.
+#[derive(Default)]
+struct ClosedLog {
+    /// What the start has found of the partition in the journal, until the directory has it.
+    journaled: Option<Rc<JournaledLog>>,
+    /// The segments, as they were last found. `None` if the directory is missing, or wasn't examined yet.
+    detached: Option<Rc<DetachedLog>>,
+    /// The directory has a log that nobody has deleted or set aside, so it must not be created anew.
+    has_log: bool,
+    /// The directory has to be examined, because `detached` may lack something.
+    is_unknown: bool,
+    /// When this process closed the log. Only `detached` knows its newest pieces then.
+    closed_at: Option<Duration>,
+    /// The log is to be sorted, or is sorted as far as its damage allows.
+    is_wanted: bool,
+    is_sorted: bool,
+    /// Whoever opens, sorts, repairs or removes the log has a claim.
+    status: LogStatus,
+}
+
+fn has_work(log: &ClosedLog, now: Duration) -> bool {
+    let is_free = log.status.is_idle() && log.closed_at.is_none_or(|at| now >= at + CLOSED_PAUSE);
+    let has_uncovered = log.detached.as_ref().is_some_and(|it| !it.holds().is_empty());
+    is_free
+        && (log.is_unknown || has_uncovered || (log.is_wanted && !log.is_sorted && log.detached.is_some()))
+}
+
+pub(super) struct ClosedLogs {
+    journal: Rc<Journal>,
+    logs: RefCell<BTreeMap<LogDir, ClosedLog>>,
+    /// Logs that are gone while a restart may still find their pieces, each with the ends of the lanes at that time.
+    removed: RefCell<BTreeMap<TopicPartition, Vec<Address>>>,
+}
+
+impl ClosedLogs {
+    pub(super) fn new(journal: Rc<Journal>) -> Self {
+        ClosedLogs { journal, logs: RefCell::default(), removed: RefCell::default() }
+    }
+
+    fn get(&self, dir: &LogDir) -> Option<Ref<'_, ClosedLog>> {
+        Ref::filter_map(self.logs.borrow(), |logs| logs.get(dir)).ok()
+    }
+
+    fn get_mut(&self, dir: &LogDir) -> Option<RefMut<'_, ClosedLog>> {
+        RefMut::filter_map(self.logs.borrow_mut(), |logs| logs.get_mut(dir)).ok()
+    }
+
+    pub(super) fn status(&self, dir: &LogDir) -> Option<LogStatus> {
+        Some(self.get(dir)?.status.clone())
+    }
+
+    pub(super) fn journaled(&self, dir: &LogDir) -> Option<Rc<JournaledLog>> {
+        self.get(dir)?.journaled.clone()
+    }
+
+    /// The segments in a directory. The outer `None` means that the directory has to be examined.
+    pub(super) fn examined(&self, dir: &LogDir) -> Option<Option<Rc<DetachedLog>>> {
+        self.get(dir).filter(|it| !it.is_unknown).map(|it| it.detached.clone())
+    }
+
+    /// The segments of a log that this process has closed.
+    pub(super) fn once_open(&self, key: TopicPartition) -> Option<Rc<DetachedLog>> {
+        self.get(&own_dir(key)).filter(|it| it.closed_at.is_some())?.detached.clone()
+    }
+
+    pub(super) fn has_log(&self, key: TopicPartition) -> bool {
+        self.get(&own_dir(key)).is_some_and(|it| it.has_log)
+    }
+
+    /// Whether a new log of a partition could be mixed up with an earlier log in the journal.
+    pub(super) fn was_here(&self, key: TopicPartition) -> bool {
+        self.removed.borrow().contains_key(&key)
+            || self.get(&own_dir(key)).is_some_and(|it| it.journaled.is_some() || it.closed_at.is_some())
+    }
+
+    pub(super) fn is_unknown(&self, dir: &LogDir) -> bool {
+        self.get(dir).is_some_and(|it| it.is_unknown)
+    }
+
+    /// Whether a directory has spans that nobody knows yet.
+    pub(super) fn has_unknown(&self) -> bool {
+        self.logs.borrow().values().any(|log| log.is_unknown)
+    }
+
+    /// Calls a function with each examined log, and with whether the log can be sorted further.
+    pub(super) fn for_each(&self, visit: &mut dyn FnMut(&DetachedLog, bool)) {
+        for it in self.logs.borrow().values() {
+            it.detached.iter().for_each(|log| visit(log, !it.is_sorted));
+        }
+    }
+
+    /// The next log to examine or to sort. Unknown logs come first, because they keep all files of earlier runs.
+    pub(super) fn next_due(
+        &self,
+        now: Duration,
+        is_skipped: &dyn Fn(&LogDir) -> bool,
+    ) -> Option<(LogDir, LogStatus)> {
+        let logs = self.logs.borrow();
+        let due = logs.iter().filter(|(dir, it)| has_work(it, now) && !is_skipped(dir));
+        due.max_by_key(|(_, it)| it.is_unknown).map(|(dir, it)| (dir.clone(), it.status.clone()))
+    }
+
+    /// Takes over the directories and the pieces that the start has found.
+    pub(super) fn adopt(&self, dirs: Vec<LogDir>, journaled: BTreeMap<TopicPartition, JournaledLog>) {
+        let mut logs = self.logs.borrow_mut();
+        assert!(logs.is_empty(), "no log is opened or closed before the run begins");
+        for dir in dirs {
+            let is_wanted = !dir.1.is_empty();
+            logs.insert(
+                dir,
+                ClosedLog { has_log: true, is_unknown: true, is_wanted, ..ClosedLog::default() },
+            );
+        }
+        for (key, log) in journaled {
+            logs.entry(own_dir(key)).or_default().journaled = Some(Rc::new(log));
+        }
+    }
+
+    pub(super) fn note_opened(&self, key: TopicPartition) {
+        self.logs.borrow_mut().remove(&own_dir(key));
+    }
+
+    /// Records that an attempt to open a log has failed, and may have changed the directory.
+    pub(super) fn note_unopened(&self, key: TopicPartition, has_log: bool) -> LogStatus {
+        let mut logs = self.logs.borrow_mut();
+        let it = logs.entry(own_dir(key)).or_default();
+        it.is_unknown |= it.detached.as_ref().is_none_or(|log| log.holds().is_empty());
+        it.has_log |= has_log;
+        it.status.clone()
+    }
+
+    pub(super) fn close(&self, key: TopicPartition, log: PartitionLog, now: Duration) {
+        let (status, detached) = (log.status().clone(), Some(Rc::new(log.detach())));
+        let log = ClosedLog { detached, has_log: true, closed_at: Some(now), status, ..ClosedLog::default() };
+        self.logs.borrow_mut().insert(own_dir(key), log);
+    }
+
+    /// Records that a partition's directory was renamed to `aside`.
+    pub(super) fn set_aside(&self, aside: LogDir, log: Option<DetachedLog>, status: LogStatus) {
+        assert!(log.as_ref().is_none_or(|it| it.holds().is_empty()), "no restart replays a renamed log");
+        let (mut logs, is_unknown, detached) = (self.logs.borrow_mut(), log.is_none(), log.map(Rc::new));
+        logs.remove(&own_dir(aside.0));
+        self.note_pieces_of(aside.0);
+        logs.insert(
+            aside,
+            ClosedLog { detached, is_unknown, is_wanted: true, status, ..ClosedLog::default() },
+        );
+    }
+
+    pub(super) fn note_examined(&self, dir: &LogDir, found: Option<Rc<DetachedLog>>) {
+        if let Some(it) = self.get_mut(dir).as_deref_mut() {
+            (it.detached, it.is_unknown) = (found, false);
+        }
+    }
+
+    /// Records that a repair is about to change a partition's directory.
+    pub(super) fn invalidate(&self, key: TopicPartition) {
+        if let Some(mut it) = self.get_mut(&own_dir(key)) {
+            it.is_unknown = true;
+        }
+    }
+
+    /// Records that a directory has got the pieces that its checkpoint doesn't cover.
+    pub(super) fn note_covered(&self, dir: &LogDir) {
+        if self.get_mut(dir).and_then(|mut it| it.journaled.take()).is_some() {
+            self.note_pieces_of(dir.0);
+        }
+    }
+
+    /// Has the logs sorted that have spans at some addresses.
+    pub(super) fn request_sort(&self, addresses: &Range<Address>) {
+        for it in self.logs.borrow_mut().values_mut() {
+            it.detached
+                .iter()
+                .for_each(|log| log.for_each_span(|span| it.is_wanted |= span.overlaps(addresses)));
+        }
+    }
+
+    /// Records that a log is sorted as far as its damage allows. A complete log that was set aside needs no more care.
+    pub(super) fn note_sorted(&self, dir: &LogDir, is_complete: bool) {
+        if is_complete && !dir.1.is_empty() {
+            self.logs.borrow_mut().remove(dir);
+        } else if let Some(mut it) = self.get_mut(dir) {
+            it.is_sorted = true;
+        }
+    }
+
+    /// Gives up a log and its spans. Returns false if the log wasn't known.
+    pub(super) fn remove(&self, dir: &LogDir) -> bool {
+        let Some(log) = self.logs.borrow_mut().remove(dir) else { return false };
+        log.detached.iter().for_each(|it| it.for_each_span(|span| self.journal.released.add(span)));
+        self.note_pieces_of(dir.0);
+        true
+    }
+
+    /// Records that a restart may find pieces of a partition which no log has any more.
+    fn note_pieces_of(&self, key: TopicPartition) {
+        self.removed.borrow_mut().insert(key, self.journal.lanes.ends());
+    }
+
+    /// Forgets the logs without a directory whose pieces no restart replays.
+    pub(super) fn prune(&self) {
+        if !self.journal.inherited().is_covered() {
+            return;
+        }
+        let (mut removed, lanes) = (self.removed.borrow_mut(), self.journal.lanes.all());
+        if removed.len() > REMOVED_KEPT {
+            removed.retain(|_, ends| lanes.iter().zip(ends).any(|(it, end)| it.chain().oldest() < *end));
+        }
+        self.logs.borrow_mut().retain(|_, it| {
+            it.has_log || it.detached.is_some() || it.is_unknown || it.status.has(Work::Sort)
+        });
+    }
+}
