@@ -257,6 +257,10 @@ impl TruncationPlan {
             false => reader.find(&|it| it.offset <= to).await?,
         });
         let (mut offset, mut position) = cursor.place;
+        // A stale copy of the index may point beyond the segment.
+        if position > reader.end() {
+            return Err(reader.corrupt(0));
+        }
         // If there is an offset gap before the first removed batch, the log ends where the gap begins. A restart couldn't
         // know that the log had reached further.
         while reader.next_batch(&mut cursor).await?.is_some_and(|(_, meta)| meta.last_offset() < to) {
