@@ -1,5 +1,5 @@
-//! Opens the data directory before any shard runs: locks it, checks which node and cluster it belongs to, finds out
-//! whether the last shutdown was clean, and converts the directory of 0.2.0.
+//! Opens the data directory before any shard runs: locks it, checks which node and cluster it belongs to, and finds out
+//! whether the last shutdown was clean.
 
 #![expect(
     clippy::disallowed_methods,
@@ -8,25 +8,21 @@
 )]
 
 use ringlog_base::{BrokerEpoch, TopicId};
-use ringlog_convert::{Conversion, LastUse};
 use serde::{Deserialize, Serialize};
 use std::io::{ErrorKind, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// The file that identifies a data directory. Only a conversion changes it.
+/// The file that identifies a data directory. It never changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NodeIdentity {
-    /// Layout of the directory: `FORMAT`, or one of `OLD_FORMATS`.
+    /// Layout of the directory.
     pub(crate) format: u32,
     /// `node.id` of the broker that created the directory.
     pub(crate) node_id: i32,
     /// ID of the cluster: 16 bytes in Kafka's base64 form.
     pub(crate) cluster_id: String,
-    /// A conversion has begun. 0.2.0 refuses a file with a field that it doesn't know.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    is_being_converted: bool,
 }
 
 /// A data directory that only this process uses.
@@ -44,8 +40,6 @@ pub(crate) struct DataDir {
 }
 
 const FORMAT: u32 = 3;
-/// The formats of 0.2.0: without and with a journal.
-const OLD_FORMATS: [u32; 2] = [1, 2];
 
 pub(crate) const LOG_DIR: &str = "log";
 const IDENTITY_FILE: &str = "ringlog.toml";
@@ -64,8 +58,8 @@ impl DataDir {
     /// Locks a data directory for this process, and creates the directory if it doesn't exist.
     ///
     /// # Errors
-    /// A message for the operator: the directory is in use, belongs to another node or cluster, or can't be written or
-    /// converted.
+    /// A message for the operator: the directory is in use, belongs to another node or cluster, has another format, or
+    /// can't be written.
     pub(crate) fn open(path: &Path, node_id: i32, cluster_id: Option<&str>) -> Result<Self, String> {
         let at =
             |what: &str, error: std::io::Error| format!("data directory {}: {what}: {error}", path.display());
@@ -74,23 +68,20 @@ impl DataDir {
         let lock = ringlog_rt::DirLock::acquire(path)?;
         let (stored, logs) = (read_identity(path)?, path.join(LOG_DIR));
         let is_new = stored.is_none() && !logs.exists();
-        let mut identity = match &stored {
+        if has_older_files(&logs) {
+            return Err(refuse_older(path));
+        }
+        let identity = match &stored {
             Some(text) => check_identity(path, text, node_id, cluster_id)?,
             None => NodeIdentity {
-                format: if ringlog_convert::has_old_files(&logs) { OLD_FORMATS[1] } else { FORMAT },
+                format: FORMAT,
                 node_id,
                 cluster_id: cluster_id.map_or_else(new_cluster_id, str::to_owned),
-                is_being_converted: false,
             },
         };
         let marker = read_marker(path);
         let (clean_epoch, was_clean) = (marker.as_deref().and_then(parse_epoch), marker.is_some());
         match stored {
-            _ if identity.format != FORMAT => {
-                identity = convert(path, identity, was_clean).map_err(|why| {
-                    format!("data directory {}: can't be converted from Ringlog 0.2.0: {why}", path.display())
-                })?;
-            }
             Some(text) => restore_identity(path, &text),
             None => write_identity(path, &identity).map_err(|error| at("can't be written", error))?,
         }
@@ -132,24 +123,23 @@ impl DataDir {
     }
 }
 
-/// Converts the directory of 0.2.0, or goes on with an interrupted conversion. Returns the new identity.
-fn convert(path: &Path, old: NodeIdentity, was_clean: bool) -> Result<NodeIdentity, String> {
-    let last_use = match (old.is_being_converted, was_clean) {
-        (true, _) => LastUse::Converting,
-        (false, true) => LastUse::Stopped,
-        (false, false) => LastUse::Crashed,
+/// Recognizes an older format even if the identity is lost, or was written again by hand. The storage engine would take
+/// the files for damaged ones, and give up their records.
+fn has_older_files(logs: &Path) -> bool {
+    let is_older = |file: &Path| {
+        let mut magic = [0; 8];
+        std::fs::File::open(file).and_then(|file| file.read_exact_at(&mut magic, 0)).is_ok()
+            && matches!(&magic, b"RINGCKP3" | b"RINGJHD\x01" | b"RINGJNL\x02")
     };
-    tracing::info!(dir = %path.display(), "converting the data directory of Ringlog 0.2.0");
-    let (_, free_bytes) = ringlog_rt::disk_space(path).map_err(|error| error.to_string())?;
-    let conversion = Conversion::plan(&path.join(LOG_DIR), last_use, free_bytes)?;
-    let new = NodeIdentity { format: FORMAT, is_being_converted: false, ..old.clone() };
-    write_identity(path, &NodeIdentity { is_being_converted: true, ..old })
-        .and_then(|()| conversion.run())
-        .and_then(|()| write_identity(path, &new))
-        .map_err(|error| format!("{error}; the next start goes on with the conversion"))?;
-    let copied_bytes = conversion.backlog_bytes();
-    tracing::info!(copied_bytes, "the data directory is converted: Ringlog 0.2.0 can't use it any more");
-    Ok(new)
+    let mut entries = std::fs::read_dir(logs).into_iter().flatten().flatten().map(|entry| entry.path());
+    !logs.join("manifest").exists() && entries.any(|it| is_older(&it) || is_older(&it.join("checkpoint")))
+}
+
+fn refuse_older(path: &Path) -> String {
+    format!(
+        "data directory {}: has a format from before Ringlog 0.3.0, and is unchanged; run 0.3.0 first, which converts it",
+        path.display()
+    )
 }
 
 /// Refuses a new data directory that is Apache Kafka's data directory, or lies inside it. Kafka wouldn't start again
@@ -208,8 +198,8 @@ fn read_identity(path: &Path) -> Result<Option<String>, String> {
     let is_plain = |text: &String| !text.contains('#') && text.contains("cluster_id");
     std::fs::read_to_string(&file).ok().filter(is_plain).map(Some).ok_or_else(|| {
         format!(
-            "{} can't be read ({why}), and there is no sound copy. Write it again with three lines: format = {FORMAT} (2 \
-             if Ringlog 0.2.0 has used the directory last), node_id = N, and cluster_id = \"ID\" as the other nodes have it",
+            "{} can't be read ({why}), and there is no sound copy. Write it again with three lines: format = {FORMAT}, \
+             node_id = N, and cluster_id = \"ID\" as the other nodes have it",
             file.display()
         )
     })
@@ -278,15 +268,20 @@ fn check_identity(
     cluster_id: Option<&str>,
 ) -> Result<NodeIdentity, String> {
     let place = path.join(IDENTITY_FILE);
-    let identity: NodeIdentity =
-        toml::from_str(text).map_err(|error| format!("{}: {error}", place.display()))?;
-    if identity.format != FORMAT && !OLD_FORMATS.contains(&identity.format) {
-        let format = identity.format;
-        return Err(format!(
-            "{}: format {format} is not one this build knows (1 to {FORMAT})",
-            place.display()
-        ));
+    let failed = |error: toml::de::Error| format!("{}: {error}", place.display());
+    // The format is read first, because another format may have other fields.
+    let fields: toml::Table = toml::from_str(text).map_err(failed)?;
+    match fields.get("format").and_then(toml::Value::as_integer) {
+        Some(format) if format < i64::from(FORMAT) => return Err(refuse_older(path)),
+        Some(format) if format > i64::from(FORMAT) => {
+            return Err(format!(
+                "{}: format {format} is not one this build knows ({FORMAT})",
+                place.display()
+            ));
+        }
+        _ => {}
     }
+    let identity: NodeIdentity = toml::from_str(text).map_err(failed)?;
     if identity.node_id != node_id {
         let theirs = identity.node_id;
         return Err(format!(
@@ -381,38 +376,52 @@ mod tests {
         });
     }
 
+    fn contents(path: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+        match std::fs::read_dir(path) {
+            Ok(entries) => entries.flat_map(|entry| contents(&entry.unwrap().path())).collect(),
+            Err(_) => vec![(path.to_owned(), std::fs::read(path).unwrap())],
+        }
+    }
+
+    fn assert_refused(path: &Path, why: &str) {
+        let before = contents(path);
+        let refusal = DataDir::open(path, 1, None).unwrap_err();
+        assert!(refusal.contains(why), "{refusal}");
+        assert_eq!(contents(path), before);
+    }
+
     #[test]
-    fn an_old_format_is_converted_only_after_a_clean_stop_and_never_returns() {
-        with_stopped("format", |path, identity| {
-            let stored =
-                || [IDENTITY_FILE, IDENTITY_COPY].map(|name| std::fs::read(path.join(name)).unwrap());
-            let (new, old) = (stored(), NodeIdentity { format: 2, ..identity.clone() });
-            let logs = path.join(LOG_DIR);
-            std::fs::create_dir_all(logs.join("AAAAAAAAAAAAAAAAAAAAAQ-0")).unwrap();
-            write_identity(path, &old).unwrap();
-            let dir = DataDir::open(path, 1, None).unwrap();
-            assert!(dir.was_clean && dir.identity == identity && logs.join("manifest").exists());
-            DataDir::remove_clean_marker(path).unwrap();
-            dir.mark_clean(None).unwrap();
-            drop(dir);
-            assert_eq!(stored(), new);
-
-            DataDir::remove_clean_marker(path).unwrap();
-            ["manifest", "manifest.copy"]
-                .into_iter()
-                .for_each(|it| std::fs::remove_file(logs.join(it)).unwrap());
-            write_identity(path, &old).unwrap();
-            let before = stored();
-            assert!(DataDir::open(path, 1, None).unwrap_err().contains("wasn't stopped cleanly"));
-            assert_eq!(stored(), before);
-            write_identity(path, &NodeIdentity { is_being_converted: true, ..old }).unwrap();
-            assert_eq!(DataDir::open(path, 1, None).unwrap().identity, identity);
-
-            write_identity(path, &NodeIdentity { format: 4, ..identity }).unwrap();
-            assert!(
-                DataDir::open(path, 1, None).unwrap_err().contains("format 4 is not one this build knows")
-            );
+    fn another_format_is_refused_and_left_unchanged() {
+        with_stopped("format", |path, _| {
+            for (format, why) in [
+                ("1", "before Ringlog 0.3.0"),
+                ("2", "before Ringlog 0.3.0"),
+                ("2\nis_being_converted = true", "before Ringlog 0.3.0"),
+                ("4", "format 4 is not one this build knows"),
+            ] {
+                let text = format!("format = {format}\nnode_id = 1\ncluster_id = \"c\"\n");
+                std::fs::write(path.join(IDENTITY_FILE), with_checksum(&text)).unwrap();
+                assert_refused(path, why);
+            }
         });
+    }
+
+    #[test]
+    fn older_files_are_refused_even_if_the_identity_is_wrong_or_lost() {
+        for (name, old, new) in
+            [("log/t-0/checkpoint", "RINGCKP3", "RINGCKP4"), ("log/journal-0", "RINGJHD\x01", "RINGJHD\x02")]
+        {
+            with_stopped("older-files", |path, _| {
+                std::fs::create_dir_all(path.join("log/t-0")).unwrap();
+                std::fs::write(path.join(name), old).unwrap();
+                for lost in [IDENTITY_COPY, IDENTITY_FILE] {
+                    std::fs::remove_file(path.join(lost)).unwrap();
+                    assert_refused(path, "before Ringlog 0.3.0");
+                }
+                std::fs::write(path.join(name), new).unwrap();
+                DataDir::open(path, 1, None).unwrap();
+            });
+        }
     }
 
     #[test]

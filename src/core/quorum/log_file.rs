@@ -58,7 +58,9 @@ impl fmt::Display for LogFileError {
                 f,
                 "the frame at byte {position} has unknown data; it seems to be from a newer version of Ringlog"
             ),
-            LogFileError::Foreign => f.write_str("it is damaged, or was written by a build before 0.2.0"),
+            LogFileError::Foreign => {
+                f.write_str("it is damaged, or was written by a build that is no longer supported")
+            }
             LogFileError::OtherNode(node) => write!(f, "it is the log of node {node}"),
         }
     }

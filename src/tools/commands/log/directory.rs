@@ -117,13 +117,8 @@ impl DataDir {
         refuse_running(path)?;
         let ((node, format), log_dir) = (read_identity(path)?, path.join("log"));
         if format != FORMAT {
-            let cure = if format < FORMAT {
-                ", or start and stop the broker to convert it, which can't be undone"
-            } else {
-                ""
-            };
             return Err(format!(
-                "{} has format {format}; read it with the program that wrote it{cure}",
+                "{} has format {format}; read it with the program that wrote it",
                 path.display()
             ));
         }
