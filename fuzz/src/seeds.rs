@@ -38,11 +38,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-const PROFILE: NodeProfile = NodeProfile {
-    versions: VersionRange::THIS_BUILD,
-    history: Some(HistoryId([3; 16])),
-    has_share_coordinator: true,
-};
+const PROFILE: NodeProfile =
+    NodeProfile { versions: VersionRange::THIS_BUILD, history: Some(HistoryId([3; 16])) };
 
 const CODECS: [Codec; 5] = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
 

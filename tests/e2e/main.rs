@@ -14,3 +14,4 @@ mod profiles;
 mod retention;
 mod settings;
 mod tiering;
+mod versions;

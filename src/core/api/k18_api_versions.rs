@@ -13,7 +13,7 @@
 use super::registry::API_TABLE;
 use super::{Api, Context, Plan};
 use ringlog_base::ErrorCode;
-use ringlog_cluster::{MetadataVersion, VersionRange};
+use ringlog_cluster::VersionRange;
 use ringlog_wire::generated::api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey};
 use ringlog_wire::generated::{ApiVersionsRequest, ApiVersionsResponse};
 use ringlog_wire::{Decode, DecodeError, Reader};
@@ -32,9 +32,7 @@ const GROUP_VERSIONS: (i16, i16) = (0, 1);
 /// Levels of `share.version`. Level 1 adds share groups, and level 2 dead letters.
 const SHARE_VERSIONS: (i16, i16) = (0, 2);
 
-const STREAMS_VERSION: &str = "streams.version";
-
-/// Levels of `streams.version`. Level 1 adds streams groups, and comes with `metadata.version` 34.
+/// Levels of `streams.version`. Level 1 adds streams groups.
 const STREAMS_VERSIONS: (i16, i16) = (0, 1);
 
 /// Levels of `transaction.version`. From level 1 on, records of `__transaction_state` have tagged fields. From level 2
@@ -47,7 +45,7 @@ pub(super) const FEATURES: [(&str, (i16, i16)); 6] = [
     ("group.version", GROUP_VERSIONS),
     (METADATA_VERSION, (VersionRange::THIS_BUILD.min, VersionRange::THIS_BUILD.max)),
     ("share.version", SHARE_VERSIONS),
-    (STREAMS_VERSION, STREAMS_VERSIONS),
+    ("streams.version", STREAMS_VERSIONS),
     ("transaction.version", TRANSACTION_VERSIONS),
 ];
 
@@ -78,13 +76,11 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         let level = if name == METADATA_VERSION { context.cluster.metadata_version().level() } else { max };
         FinalizedFeatureKey { name: name.into(), max_version_level: level, min_version_level: level }
     };
-    let has_streams = context.cluster.metadata_version() >= MetadataVersion::STREAMS_GROUPS;
-    let is_enabled = |(name, _): &(&str, _)| has_streams || *name != STREAMS_VERSION;
     let response = ApiVersionsResponse {
         api_keys: API_TABLE.iter().map(entry).collect(),
         supported_features: FEATURES.into_iter().filter(is_listed).map(supported).collect(),
         finalized_features_epoch: i64::try_from(context.cluster.applied()).unwrap_or(i64::MAX),
-        finalized_features: FEATURES.into_iter().filter(is_enabled).map(finalized).collect(),
+        finalized_features: FEATURES.into_iter().map(finalized).collect(),
         ..Default::default()
     };
     Ok(context.respond(&response))
@@ -119,8 +115,6 @@ pub(super) fn unsupported(context: &Context<'_>) -> Plan {
 mod tests {
     use super::*;
     use crate::testing::Fixture;
-    use ringlog_cluster::MetadataRecord;
-    use ringlog_wire::generated::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
 
     fn request() -> ApiVersionsRequest {
         let (name, version) = ("test".into(), "1.0".into());
@@ -132,19 +126,7 @@ mod tests {
     }
 
     fn ask(version: i16, request: &ApiVersionsRequest) -> ApiVersionsResponse {
-        let mut fixture = Fixture::new();
-        fixture.cluster.apply(&MetadataRecord::Version(MetadataVersion::NEWEST));
-        fixture.ask(18, version, request).message()
-    }
-
-    #[test]
-    fn streams_groups_are_off_while_an_older_broker_may_run() {
-        let mut fixture = Fixture::new();
-        let response: ApiVersionsResponse = fixture.ask(18, 4, &request()).message();
-        assert!(response.finalized_features.iter().all(|it| it.name.as_str() != STREAMS_VERSION));
-        let heartbeat = StreamsGroupHeartbeatRequest::default();
-        let response: StreamsGroupHeartbeatResponse = fixture.ask(88, 1, &heartbeat).message();
-        assert_eq!(response.error_code, ErrorCode::UnsupportedVersion.code());
+        Fixture::new().ask(18, version, request).message()
     }
 
     #[test]

@@ -241,8 +241,7 @@ struct Implied;
 struct ErrorLast;
 /// A partition that has had an unclean election.
 struct Unclean;
-/// A broker whose only listener is `Endpoint::PLAINTEXT`. Earlier builds support only one listener per broker, so the
-/// broker keeps their layout, and a cluster can be upgraded one node at a time.
+/// A broker whose only listener is `Endpoint::PLAINTEXT`. 0.3.0 writes this shorter layout.
 struct OneListener;
 
 impl OneListener {
@@ -253,7 +252,12 @@ impl OneListener {
 
 values! {
     Metadata;
-    MetadataVersion: |w, it| w.i16(it.level()), |r| MetadataVersion::from_level(r.i16()?).ok_or(DecodeError::Version);
+    MetadataVersion:
+        |w, it| w.i16(it.level()),
+        |r| {
+            let known = MetadataVersion::INITIAL..=MetadataVersion::NEWEST;
+            Some(MetadataVersion(r.i16()?)).filter(|it| known.contains(it)).ok_or(DecodeError::Version)
+        };
     HistoryId: |w, it| w.uuid(&it.0), |r| r.uuid().map(HistoryId);
     LastRun: |w, it| w.i64(it.to_number()), |r| r.i64().map(LastRun::from_number);
     BTreeMap<String, String>: |w, it| put_map(w, it), |r| get_map(r);

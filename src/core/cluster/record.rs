@@ -202,7 +202,7 @@ mod tests {
         };
         let (partition, clean) = (PartitionIndex(0), PartitionEntry { unclean_epoch: None, ..entry.clone() });
         vec![
-            MetadataRecord::Version(MetadataVersion::MIRRORS),
+            MetadataRecord::Version(MetadataVersion::OLDEST),
             MetadataRecord::History(HistoryId([9; 16])),
             MetadataRecord::Broker { id: node(1), entry: broker },
             MetadataRecord::Broker { id: node(2), entry: other },

@@ -231,13 +231,6 @@ impl ClusterState {
         self.deleted_topics.contains_key(&topic)
     }
 
-    /// The lowest producer ID that this cluster gives out now. Apache Kafka counts from 0, and a partition that took
-    /// two producers for one would drop records as duplicates.
-    #[must_use]
-    pub fn producer_id_min(&self) -> i64 {
-        if self.version >= MetadataVersion::MIRRORS { OWN_PRODUCER_IDS.start } else { 0 }
-    }
-
     /// The members of the metadata quorum. Empty as long as the quorum has its configured voters.
     #[must_use]
     pub fn voters(&self) -> &[VoterEntry] {
@@ -325,9 +318,7 @@ impl ClusterState {
                 if let Some(mirror) = ended.and_then(|it| self.mirrors.get_mut(&it.mirror)) {
                     mirror.retired.push((*topic, name));
                 }
-                if self.version >= MetadataVersion::MIRRORS {
-                    self.deleted_topics.insert(*topic, self.applied);
-                }
+                self.deleted_topics.insert(*topic, self.applied);
             }
             MetadataRecord::ProducerIds { next } => {
                 assert!(*next >= self.next_producer_id, "a producer ID is never allocated twice");

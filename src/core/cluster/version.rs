@@ -13,19 +13,15 @@ use std::fmt;
 pub struct MetadataVersion(pub(crate) i16);
 
 impl MetadataVersion {
-    /// The version of 0.2.0.
-    pub const OLDEST: MetadataVersion = MetadataVersion(33);
+    /// The version of metadata without a version record. A log may begin with it, but this build runs a cluster only
+    /// if a later record has raised it.
+    pub(crate) const INITIAL: MetadataVersion = MetadataVersion(33);
 
-    /// The version of 0.3.0. It has mirrors, and producer IDs that no other cluster has.
-    pub const MIRRORS: MetadataVersion = MetadataVersion(34);
-
-    /// Every broker can coordinate streams groups.
-    pub const STREAMS_GROUPS: MetadataVersion = MetadataVersion::MIRRORS;
-    /// Topics can be tiered.
-    pub const TIERED_STORAGE: MetadataVersion = MetadataVersion::MIRRORS;
+    /// The version of 0.3.0.
+    pub const OLDEST: MetadataVersion = MetadataVersion(34);
 
     /// The version with which new clusters begin.
-    pub const NEWEST: MetadataVersion = MetadataVersion::MIRRORS;
+    pub const NEWEST: MetadataVersion = MetadataVersion::OLDEST;
 
     #[must_use]
     pub const fn level(self) -> i16 {
@@ -39,10 +35,9 @@ impl MetadataVersion {
     }
 }
 
-/// The version of metadata that has no version record yet.
 impl Default for MetadataVersion {
     fn default() -> Self {
-        MetadataVersion::OLDEST
+        MetadataVersion::INITIAL
     }
 }
 
@@ -113,7 +108,8 @@ mod tests {
     fn two_nodes_agree_on_the_highest_version_that_both_speak() {
         let agreed = |min, max| VersionRange { min, max }.agreed();
         assert_eq!(VersionRange::UNNAMED.agreed(), None);
-        assert_eq!(agreed(32, 33), Some(MetadataVersion::OLDEST));
+        assert_eq!(agreed(32, 33), None);
+        assert_eq!(agreed(33, 34), Some(MetadataVersion::OLDEST));
         assert_eq!(agreed(33, 40), Some(MetadataVersion::NEWEST));
         assert_eq!((agreed(35, 40), agreed(7, 31)), (None, None));
     }

@@ -12,14 +12,11 @@ pub struct NodeProfile {
     pub versions: VersionRange,
     /// The ID of the node's metadata history; `None` until the node has committed metadata.
     pub history: Option<HistoryId>,
-    /// Whether the node can work with `__share_group_state`. 0.2.0 can't, and has the same metadata versions.
-    pub has_share_coordinator: bool,
 }
 
 impl NodeProfile {
     /// Stands for a missing profile: a node tells its profile only to nodes that have authenticated.
-    pub const UNNAMED: NodeProfile =
-        NodeProfile { versions: VersionRange::UNNAMED, history: None, has_share_coordinator: false };
+    pub const UNNAMED: NodeProfile = NodeProfile { versions: VersionRange::UNNAMED, history: None };
 
     /// Whether the node is known to have a different metadata history than `own`.
     #[must_use]
@@ -44,14 +41,14 @@ impl NodeProfile {
         w.i16(self.versions.max);
         w.bool(self.history.is_some());
         w.uuid(&self.history.unwrap_or_default().0);
-        w.bool(self.has_share_coordinator);
+        // 0.3.0 reads this flag as support for `__share_group_state`, and refuses a broker without it.
+        w.bool(true);
     }
 
     pub(super) fn decode(r: &mut Reader) -> Result<Self, DecodeError> {
         let versions = VersionRange { min: r.i16()?, max: r.i16()? };
         let (has_history, history) = (r.bool()?, HistoryId(r.uuid()?));
-        let has_share_coordinator = r.remaining() > 0 && r.bool()?;
         r.take(r.remaining())?;
-        Ok(NodeProfile { versions, history: has_history.then_some(history), has_share_coordinator })
+        Ok(NodeProfile { versions, history: has_history.then_some(history) })
     }
 }

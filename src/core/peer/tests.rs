@@ -9,11 +9,8 @@ use ringlog_mirror::call::{GroupOffset, GroupOffsets, MirrorCall, MirrorReply, P
 use ringlog_mirror::{Finding, Problem};
 use ringlog_wire::{DecodeError, Writer};
 
-const PROFILE: NodeProfile = NodeProfile {
-    versions: VersionRange { min: 1, max: 2 },
-    history: Some(HistoryId([3; 16])),
-    has_share_coordinator: true,
-};
+const PROFILE: NodeProfile =
+    NodeProfile { versions: VersionRange { min: 1, max: 2 }, history: Some(HistoryId([3; 16])) };
 
 fn partition(number: i32) -> TopicPartition {
     TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(number) }

@@ -252,11 +252,7 @@ impl NodeContext {
 
     /// The profile that this node sends to other nodes in the connection handshake.
     pub fn profile(&self) -> NodeProfile {
-        NodeProfile {
-            versions: VersionRange::THIS_BUILD,
-            history: self.history(),
-            has_share_coordinator: true,
-        }
+        NodeProfile { versions: VersionRange::THIS_BUILD, history: self.history() }
     }
 
     /// The settings of this broker that are in effect.

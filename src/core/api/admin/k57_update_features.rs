@@ -103,8 +103,8 @@ mod tests {
         let mut update = |levels: &[_], validate_only| update(&mut fixture, levels, validate_only);
         assert_eq!(update(&[(METADATA_VERSION, 34)], true), (0, 33));
         assert_eq!(update(&[(METADATA_VERSION, 34), ("share.version", 1)], false), (invalid, 33));
-        assert_eq!(update(&[(METADATA_VERSION, 33), ("group.version", 1)], false), (0, 33));
         assert_eq!(update(&[(METADATA_VERSION, 34)], false), (0, 34));
+        assert_eq!(update(&[(METADATA_VERSION, 34), ("group.version", 1)], false), (0, 34));
         for wrong in [(METADATA_VERSION, 33), (METADATA_VERSION, 35), ("group.version", 0)] {
             assert_eq!(update(&[wrong], false), (invalid, 34));
         }

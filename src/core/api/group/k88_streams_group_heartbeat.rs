@@ -6,7 +6,7 @@ use super::{Api, Context, Plan, call_coordinator, client_identity, reply_error};
 use crate::admin::k19_create_topics::create_each;
 use crate::steps;
 use ringlog_base::ErrorCode;
-use ringlog_cluster::{MetadataVersion, check_topic_name, is_internal_topic};
+use ringlog_cluster::{check_topic_name, is_internal_topic};
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_group::{StreamsHeartbeat, StreamsHeartbeatReply};
 use ringlog_security::acl::AclOperation;
@@ -30,11 +30,6 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
 fn plan_decoded(context: &Context<'_>, request: StreamsGroupHeartbeatRequest) -> Plan {
     if let Err(error) = context.authorize_group(AclOperation::Read, &request.group_id) {
         return refuse(context, error, None);
-    }
-    // An older broker would take the group for an empty one if it became the coordinator.
-    if context.cluster.metadata_version() < MetadataVersion::STREAMS_GROUPS {
-        let why = format!("Streams groups need metadata.version {}.", MetadataVersion::STREAMS_GROUPS);
-        return refuse(context, ErrorCode::UnsupportedVersion, Some(why));
     }
     let names = Vec::from_iter(request.topology.iter().flat_map(|it| topics_of(&it.subtopologies)).cloned());
     if let Err(why) = check_names(&names) {

@@ -115,8 +115,7 @@ fn with_new_producer_id(
     context: &Context<'_>,
     then: impl FnOnce(&Context<'_>, Option<ProducerId>) -> Plan + 'static,
 ) -> Plan {
-    // The block may be from before `metadata.version` was raised.
-    let id = context.producer_ids.borrow_mut().take().filter(|id| *id >= context.cluster.producer_id_min());
+    let id = context.producer_ids.borrow_mut().take();
     if let Some(id) = id {
         return then(context, Some(ProducerId(id)));
     }

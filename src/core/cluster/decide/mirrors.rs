@@ -5,10 +5,7 @@ use crate::mirror::{
     EPOCH_LEAD, Mirror, MirrorCommand, MirroredPartition, MirroredTopic, Phase, SourceTopic,
     is_followed_setting,
 };
-use crate::{
-    ClusterState, CommandError, CommandOutcome, MetadataRecord, MetadataVersion, NewTopic, PartitionEntry,
-    Topic,
-};
+use crate::{ClusterState, CommandError, CommandOutcome, MetadataRecord, NewTopic, PartitionEntry, Topic};
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, PartitionEpoch, PartitionIndex, TopicId};
 use ringlog_security::acl::{AclBinding, AclFilter, PatternType, ResourceType};
 use ringlog_wire::Str;
@@ -87,10 +84,6 @@ pub fn find_mirror<'a>(state: &'a ClusterState, name: &str) -> Result<&'a Mirror
 }
 
 fn create(state: &ClusterState, mirror: Box<Mirror>) -> Records {
-    if state.metadata_version() < MetadataVersion::MIRRORS {
-        let why = format!("Mirrors need metadata.version {}.", MetadataVersion::MIRRORS);
-        return refuse(ErrorCode::UnsupportedVersion, why);
-    }
     if let Some(Mirror { name, source_cluster, source, rules, .. }) = state.mirror(&mirror.name) {
         if (source_cluster, source, rules) == (&mirror.source_cluster, &mirror.source, &mirror.rules) {
             return Ok(Vec::new());

@@ -121,7 +121,9 @@ pub fn decide(state: &ClusterState, command: Command) -> (Vec<MetadataRecord>, C
 
 fn allocate_producer_ids(state: &ClusterState, count: i64) -> (Vec<MetadataRecord>, CommandOutcome) {
     let mut first = state.next_producer_id;
-    if first < state.producer_id_min() {
+    // Apache Kafka counts from 0, and a mirrored partition that took two producers for one would drop records as
+    // duplicates.
+    if first < OWN_PRODUCER_IDS.start {
         let history = u128::from_be_bytes(state.history().unwrap_or_default().0);
         // A cluster that has begun without a history ID has only its cluster ID to tell it from others.
         let random = history ^ u128::from(name_hash(state.cluster_id())) << 20;

@@ -138,8 +138,11 @@ fn a_restart_raises_the_leader_epoch_and_producer_ids_are_unique() {
     run(&mut state, Command::RegisterBroker(broker(1, 2)));
     assert_eq!(state.topic("t").unwrap().partitions[0].leader_epoch, LeaderEpoch(1));
     let ids = Command::AllocateProducerIds { count: 1000 };
-    assert_eq!(run(&mut state, ids.clone()), CommandOutcome::ProducerIds { first: 0, count: 1000 });
-    assert_eq!(run(&mut state, ids), CommandOutcome::ProducerIds { first: 1000, count: 1000 });
+    let CommandOutcome::ProducerIds { first, count: 1000 } = run(&mut state, ids.clone()) else {
+        panic!("no block")
+    };
+    assert!(OWN_PRODUCER_IDS.contains(&first));
+    assert_eq!(run(&mut state, ids), CommandOutcome::ProducerIds { first: first + 1000, count: 1000 });
 }
 
 #[test]

@@ -3,8 +3,8 @@
 use super::{Decided, refuse, topics};
 use crate::tier::{ENABLE_KEY, is_set, sets_compaction};
 use crate::{
-    Claim, ClusterState, CommandError, CommandOutcome, EPOCH_LEAD, MetadataRecord, MetadataVersion, NewTopic,
-    TierChange, TierCommand, TierHead, TierStatus, Topic, is_internal_topic,
+    Claim, ClusterState, CommandError, CommandOutcome, EPOCH_LEAD, MetadataRecord, NewTopic, TierChange,
+    TierCommand, TierHead, TierStatus, Topic, is_internal_topic,
 };
 use ringlog_base::{ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
 use std::collections::BTreeMap;
@@ -12,7 +12,6 @@ use std::collections::BTreeMap;
 type Configs = BTreeMap<String, String>;
 
 pub(super) fn decide(state: &ClusterState, command: TierCommand) -> Decided {
-    check_version(state)?;
     let status = state.tier().status();
     let records = match command {
         TierCommand::SetStatus { from, to } if from == status => vec![MetadataRecord::TierStatus(to)],
@@ -117,24 +116,14 @@ fn restore_topic(
     Ok(records)
 }
 
-fn check_version(state: &ClusterState) -> Result<(), CommandError> {
-    match MetadataVersion::TIERED_STORAGE {
-        needed if state.metadata_version() >= needed => Ok(()),
-        needed => {
-            refuse(ErrorCode::InvalidConfig, format!("Tiered storage needs metadata.version {needed}."))
-        }
-    }
-}
-
-fn check_enabling(state: &ClusterState, name: &str, configs: &Configs) -> Result<(), CommandError> {
-    match is_set(configs, ENABLE_KEY) {
-        true if is_internal_topic(name) => refuse(
+fn check_enabling(name: &str, configs: &Configs) -> Result<(), CommandError> {
+    if is_set(configs, ENABLE_KEY) && is_internal_topic(name) {
+        return refuse(
             ErrorCode::InvalidConfig,
             "Internal topics can't be tiered. Groups' offsets are uploaded beside any tiered topic.",
-        ),
-        true => check_version(state),
-        false => Ok(()),
+        );
     }
+    Ok(())
 }
 
 pub(super) fn check_new_topic(state: &ClusterState, topic: &NewTopic) -> Result<(), CommandError> {
@@ -142,7 +131,7 @@ pub(super) fn check_new_topic(state: &ClusterState, topic: &NewTopic) -> Result<
     if state.tier().status().restore_brokers > 0 {
         return refuse(ErrorCode::RequestTimedOut, "The cluster is being restored.");
     }
-    check_enabling(state, &topic.name, &topic.configs)
+    check_enabling(&topic.name, &topic.configs)
 }
 
 /// Refuses new settings if the topic can't be tiered, or if the records in the store would be lost.
@@ -154,7 +143,7 @@ pub(super) fn check_change(
 ) -> Result<(), CommandError> {
     let why = match (is_set(now, ENABLE_KEY), is_set(new, ENABLE_KEY)) {
         (false, _) => {
-            return check_enabling(state, state.topic_by_id(id).map_or("", |topic| &topic.name), new);
+            return check_enabling(state.topic_by_id(id).map_or("", |topic| &topic.name), new);
         }
         (true, false) if !is_set(new, "remote.log.delete.on.disable") => {
             "It is invalid to disable remote storage without deleting remote data. To keep the remote records and stop \

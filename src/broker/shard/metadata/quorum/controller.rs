@@ -105,6 +105,10 @@ impl MetadataQuorum {
     /// Executes all queued commands, and proposes their records as one entry. Returns false if nothing was executed,
     /// because the queue is empty or the previous entry isn't committed yet.
     fn decide_waiting(self: &Rc<Self>, out: &mut Outbox) -> bool {
+        // The quorum may have rejected the first entry, and metadata without a version would be refused at the next start.
+        if self.is_active_controller() && !self.state.borrow().controller.proposals.is_empty() {
+            self.found_cluster();
+        }
         let asked = self.state.borrow().controller.proposals.iter().any(Proposal::describes_quorum);
         let facts =
             asked.then(|| self.state.borrow().quorum_facts(self.node.id(), self.node.world().wall_ms()));
@@ -176,7 +180,12 @@ impl MetadataQuorum {
             self.resign(out);
         }
         if role.acting && !was_controller {
-            self.found_cluster();
+            // A voter that has started with an empty log hasn't checked the version yet.
+            let refusal = super::versions::too_old(&self.state.borrow().cluster);
+            match refusal {
+                Some(why) => self.give_up(why),
+                None => self.found_cluster(),
+            }
         }
         self.locator.announce(out);
         self.signals.role.notify();

@@ -6,7 +6,7 @@ use super::{MetadataQuorum, Proposer};
 use futures_lite::future::or;
 use ringlog_base::notify::OneShot;
 use ringlog_base::{ErrorCode, NodeId, Origin};
-use ringlog_cluster::{Command, CommandOutcome, Heartbeat, HeartbeatReply};
+use ringlog_cluster::{Command, Heartbeat, HeartbeatReply};
 use ringlog_peer::{PeerReply, PeerRequest, ProposeReply};
 use ringlog_shard_context::message::PeerLane;
 use std::rc::Rc;
@@ -28,12 +28,6 @@ impl MetadataQuorum {
                 return self.propose(from, commands);
             }
             if let Some(to) = self.node_to_ask(turn) {
-                let refusal = self.state.borrow().profiles.check_receiver(to, &commands);
-                if let Some(refusal) = refusal {
-                    let mut out = self.node.outbox();
-                    out.answer(from, vec![CommandOutcome::Refused(refusal); commands.len()]);
-                    return self.node.route(out);
-                }
                 let request = PeerRequest::Propose { commands: commands.clone() };
                 match self.node.call(to, PeerLane::Metadata, request).await {
                     Ok(PeerReply::Propose(Ok(ProposeReply { outcomes, index }))) => {

@@ -3,6 +3,7 @@
 
 use super::history::HISTORY_FILE;
 use super::log_files::{LOG_FILES, MetadataLog, OpenFiles};
+use super::versions::log_too_old;
 use bytes::Bytes;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::{File, IoError};
@@ -26,6 +27,9 @@ impl MetadataLog {
         let path = self.node.data_dir().join(LOG_FILES[0]);
         let MergedLog { log, frames, is_intact } = read_copies(&contents, self.node.id())
             .map_err(|error| format!("{}: {error}. {WAY_OUT}", path.display()))?;
+        if let Some(why) = log_too_old(&log) {
+            return Err(why);
+        }
         if frames.is_empty() && log.damage.is_none() {
             let mut errors = read.iter().filter_map(|read| read.as_ref().err());
             if let Some(error) = errors.find(|error| !matches!(error, IoError::NotFound(_))) {
@@ -44,7 +48,7 @@ impl MetadataLog {
                     files.push(file);
                 }
                 _ if log.damage.is_some() => {}
-                // The directory is new, or an older build has kept only the first file.
+                // The directory is new, or its first start was interrupted.
                 Err(IoError::NotFound(_)) if self.node.history().is_none() && name != LOG_FILES[0] => {
                     bad.push(name)
                 }

@@ -1,12 +1,12 @@
 //! Tracks the metadata versions that other nodes support, and refuses commands that some node couldn't apply
 //! (`docs/adr/0028-upgrades.md`).
 
-use super::{MetadataQuorum, Proposal, Proposer, State};
+use super::{MetadataQuorum, Proposal, Proposer, State, decode_records};
 use crate::random_id;
 use ringlog_base::{ErrorCode, NodeId};
 use ringlog_cluster::{ClusterState, Command, CommandError, HistoryId, MetadataVersion, VersionRange};
 use ringlog_peer::NodeProfile;
-use ringlog_share::STATE_TOPIC;
+use ringlog_quorum::LogContent;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of nodes whose handshake profile is kept. This is far more than a cluster has.
@@ -28,46 +28,9 @@ impl NodeProfiles {
         self.0.get(&node).map(|profile| profile.versions)
     }
 
-    /// Refuses `__share_group_state` for a node that can't work with it, or hasn't said whether it can.
-    fn check_share_coordinator(&self, node: NodeId) -> Option<CommandError> {
-        let why = || format!("Node {node} isn't known to be newer than 0.2.0, which {STATE_TOPIC} needs.");
-        let has_it = self.0.get(&node).is_some_and(|profile| profile.has_share_coordinator);
-        (!has_it).then(|| CommandError::new(ErrorCode::UnsupportedVersion, why()))
-    }
-
-    /// Refuses a command after which `__share_group_state` would exist beside a serving broker that can't work with it.
-    fn check_state_topic(&self, cluster: &ClusterState, command: &Command) -> Option<CommandError> {
-        let serves = |id: NodeId| {
-            cluster.topic(STATE_TOPIC).and(self.versions(id))?;
-            self.check_share_coordinator(id)
-        };
-        match command {
-            Command::RegisterBroker(registration) => serves(registration.id),
-            // A broker that was only cut off returns without a new registration.
-            Command::SetBrokerState { broker, fenced: false, .. } => serves(*broker),
-            _ if creates_state_topic(command) => {
-                // A broker that has long been down must not keep the topic away. It is checked when it returns.
-                let mut known =
-                    cluster.brokers().filter(|(id, it)| !it.fenced || self.versions(*id).is_some());
-                known.find_map(|(id, _)| self.check_share_coordinator(id))
-            }
-            _ => None,
-        }
-    }
-
-    fn all_speak(&self, version: MetadataVersion) -> bool {
-        self.0.values().all(|profile| profile.versions.contains(version))
-    }
-
     /// Whether a node has reported a history ID that differs from `own`, this node's ID.
     pub(super) fn is_foreign(&self, node: NodeId, own: Option<HistoryId>) -> bool {
         self.0.get(&node).is_some_and(|profile| profile.is_foreign(own))
-    }
-
-    /// Checks that the active controller `to` is new enough for the commands.
-    pub(super) fn check_receiver(&self, to: NodeId, commands: &[Command]) -> Option<CommandError> {
-        // An older controller would create the topic without a check.
-        commands.iter().any(creates_state_topic).then(|| self.check_share_coordinator(to))?
     }
 }
 
@@ -89,12 +52,11 @@ impl MetadataQuorum {
         self.stop_if_outnumbered();
     }
 
-    /// Initializes the metadata of a new cluster, before any other command is executed. If a known node doesn't support
-    /// the newest version, no version record is written, just as if that node had initialized the cluster.
+    /// Initializes the metadata of a new cluster, before any other command is executed.
     pub(super) fn found_cluster(&self) {
         let mut state = self.state.borrow_mut();
-        let all_speak = state.profiles.all_speak(MetadataVersion::NEWEST);
-        if state.cluster.history().is_none() && all_speak {
+        let founds = |it: &Proposal| matches!(it.commands[..], [Command::FoundCluster { .. }]);
+        if state.cluster.history().is_none() && !state.controller.proposals.front().is_some_and(founds) {
             let commands = vec![Command::FoundCluster { history: HistoryId(random_id(&self.node)) }];
             state.controller.proposals.push_front(Proposal { from: Proposer::Controller, commands });
         }
@@ -112,7 +74,7 @@ impl State {
                 format!("{why} The cluster has that version."),
             ))
         };
-        let refusal = match command {
+        match command {
             Command::RegisterBroker(registration) => joins(registration.id),
             Command::AddVoter { id, .. } => joins(*id),
             Command::RaiseVersion { version, .. } if *version > current => {
@@ -128,8 +90,7 @@ impl State {
                     .then(|| CommandError::new(ErrorCode::InvalidUpdateVersion, obstacles.join(" ")))
             }
             _ => None,
-        };
-        refusal.or_else(|| self.profiles.check_state_topic(&self.cluster, command))
+        }
     }
 
     /// All brokers, fenced or not, and all members of the quorum.
@@ -139,8 +100,31 @@ impl State {
     }
 }
 
-fn creates_state_topic(command: &Command) -> bool {
-    matches!(command, Command::CreateTopic { topic, .. } if topic.name.as_str() == STATE_TOPIC)
+/// Returns the operator's error message if the cluster's version is lower than this build supports.
+pub(super) fn too_old(cluster: &ClusterState) -> Option<String> {
+    let (version, oldest) = (cluster.metadata_version(), MetadataVersion::OLDEST);
+    (cluster.history().is_some() && version < oldest).then(|| {
+        format!(
+            "the cluster has metadata.version {version}, and this program needs {oldest}; run Ringlog 0.3.0 on all \
+             nodes, and `ringlog cluster version --raise`, before you upgrade"
+        )
+    })
+}
+
+/// Like `too_old`, for the metadata at the end of a log. Unreadable records are reported later, when they are committed.
+pub(super) fn log_too_old(log: &LogContent) -> Option<String> {
+    let mut cluster = match &log.snapshot {
+        Some(snapshot) => ClusterState::decode(snapshot.data.clone()).ok()?,
+        None => ClusterState::default(),
+    };
+    for entry in &log.entries {
+        // The version never falls.
+        if cluster.metadata_version() >= MetadataVersion::OLDEST {
+            break;
+        }
+        decode_records(entry).ok()?.iter().for_each(|record| cluster.apply(record));
+    }
+    too_old(&cluster)
 }
 
 /// Builds the error message for a node that doesn't support a metadata version.
@@ -152,24 +136,44 @@ fn lacks_version(id: NodeId, versions: VersionRange, version: MetadataVersion) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringlog_base::{BrokerEpoch, TopicId};
+    use crate::quorum::encode_records;
     use ringlog_cluster::MetadataRecord;
+    use ringlog_quorum::{LogEntry, Snapshot};
 
     #[test]
-    fn an_old_broker_that_was_only_cut_off_stays_fenced_once_the_state_topic_exists() {
-        let (old, new) = (NodeId(1), NodeId(2));
-        let (mut cluster, mut profiles) = (ClusterState::new("c"), NodeProfiles::default());
-        profiles.insert(old, NodeProfile::UNNAMED);
-        profiles.insert(new, NodeProfile { has_share_coordinator: true, ..NodeProfile::UNNAMED });
-        let refusal = |cluster: &ClusterState, broker, fenced| {
-            let command =
-                Command::SetBrokerState { broker, epoch: BrokerEpoch(1), fenced, shutting_down: false };
-            profiles.check_state_topic(cluster, &command).map(|it| it.error)
-        };
-        assert_eq!(refusal(&cluster, old, false), None);
-        let (id, name) = (TopicId([1; 16]), STATE_TOPIC.into());
-        cluster.apply(&MetadataRecord::Topic { id, name, configs: Default::default() });
-        assert_eq!(refusal(&cluster, old, false), Some(ErrorCode::UnsupportedVersion));
-        assert_eq!([refusal(&cluster, old, true), refusal(&cluster, new, false)], [None; 2]);
+    fn a_log_is_refused_if_it_has_records_and_ends_below_the_oldest_version() {
+        let [old, raised] =
+            [MetadataVersion::default(), MetadataVersion::OLDEST].map(MetadataRecord::Version);
+        let other = MetadataRecord::ProducerIds { next: 1 };
+        for (records, is_refused) in [
+            (vec![], false),
+            (vec![&other], true),
+            (vec![&old, &other], true),
+            (vec![&old, &other, &raised], false),
+            (vec![&raised, &other], false),
+        ] {
+            for compacted in 0..=records.len() {
+                let mut cluster = ClusterState::new("c");
+                records[..compacted].iter().for_each(|record| cluster.apply(record));
+                let entry = |(index, record)| LogEntry {
+                    index,
+                    term: 1,
+                    data: encode_records(std::slice::from_ref(record)),
+                    members: None,
+                };
+                let snapshot = Snapshot {
+                    index: compacted as u64,
+                    term: 1,
+                    data: cluster.encode(),
+                    members: Default::default(),
+                };
+                let log = LogContent {
+                    snapshot: (compacted > 0).then_some(snapshot),
+                    entries: (1..).zip(records.iter().copied()).skip(compacted).map(entry).collect(),
+                    ..LogContent::default()
+                };
+                assert_eq!(log_too_old(&log).is_some(), is_refused, "{records:?}, {compacted}");
+            }
+        }
     }
 }

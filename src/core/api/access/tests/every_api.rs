@@ -3,7 +3,6 @@
 use crate::testing::Fixture;
 use crate::{API_TABLE, Api};
 use ringlog_base::{ErrorCode, TopicId};
-use ringlog_cluster::{MetadataRecord, MetadataVersion};
 use ringlog_conf::Secret;
 use ringlog_replica::call::PartitionReply;
 use ringlog_wire::generated::*;
@@ -381,7 +380,6 @@ const ADMIN: &[Row] = &[
         client.ask::<DescribeMirrorsResponse>(&DescribeMirrorsRequest::default()).error_code
     }),
     (21_002, 0, |client| {
-        client.0.cluster.apply(&MetadataRecord::Version(MetadataVersion::TIERED_STORAGE));
         client.0.configure("t", "remote.storage.enable", "true");
         length(&client.ask::<DescribeTopicStorageResponse>(&DescribeTopicStorageRequest::default()).topics)
     }),

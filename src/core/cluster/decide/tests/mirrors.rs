@@ -1,10 +1,7 @@
 //! Tests of the decisions about mirrors.
 
 use super::*;
-use crate::{
-    EPOCH_LEAD, MetadataVersion, Mirror, MirrorCommand, MirrorRules, MirrorSource, Phase, SourceLogin,
-    SourceTopic,
-};
+use crate::{EPOCH_LEAD, Mirror, MirrorCommand, MirrorRules, MirrorSource, Phase, SourceLogin, SourceTopic};
 use ringlog_base::ClientTls;
 use ringlog_conf::Secret;
 use ringlog_security::acl::{
@@ -73,7 +70,6 @@ fn follow(epochs: &[i32]) -> MirrorCommand {
 /// A cluster that mirrors a topic with one partition, which is in leader epoch 7 at the source.
 fn copying() -> ClusterState {
     let mut state = cluster();
-    state.apply(&MetadataRecord::Version(MetadataVersion::MIRRORS));
     assert_eq!([create(), follow(&[7])].map(|command| mirror(&mut state, command)), [ErrorCode::None; 2]);
     state
 }

@@ -1,7 +1,7 @@
 //! Tests of the decisions about the object store.
 
 use super::*;
-use crate::{Claim, Location, MetadataVersion, Summary, TierChange, TierCommand, TierHead, TierStatus};
+use crate::{Claim, Location, Summary, TierChange, TierCommand, TierHead, TierStatus};
 use ringlog_base::TopicPartition;
 use ringlog_wire::{Reader, Writer};
 
@@ -10,12 +10,6 @@ const KEY: TopicPartition = TopicPartition { topic: TopicId([9; 16]), partition:
 fn tiered() -> ClusterState {
     let (mut state, configs) = (cluster(), [("remote.storage.enable".to_owned(), "true".to_owned())].into());
     let new = NewTopic { id: KEY.topic, configs, ..topic("t") };
-    assert_eq!(
-        create_code(&mut state, new.clone()),
-        ErrorCode::InvalidConfig,
-        "an older node couldn't read the heads"
-    );
-    state.apply(&MetadataRecord::Version(MetadataVersion::TIERED_STORAGE));
     assert_eq!(create_code(&mut state, new), ErrorCode::None);
     set_status(&mut state, |it| it.claim = Some(Claim { generation: 0, random: 7 }));
     state
@@ -80,7 +74,6 @@ fn only_an_empty_cluster_is_restored_and_it_takes_no_other_topic_meanwhile() {
     let (old, new) = (&mut tiered(), &mut cluster());
     tier(old, upload(0, 0, 10));
     assert_eq!(error_of(run(old, Command::Tier(begin.clone()))), ErrorCode::TopicAlreadyExists);
-    new.apply(&MetadataRecord::Version(MetadataVersion::TIERED_STORAGE));
     tier(new, begin);
     assert_eq!(create_code(new, topic("t")), ErrorCode::RequestTimedOut);
     let restore = TierCommand::RestoreTopic {
