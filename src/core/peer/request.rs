@@ -33,7 +33,7 @@ pub struct Hello {
 }
 
 /// The credentials with which the sender of a `Hello` proves that it belongs to the cluster
-/// (`shard/peers/introduction.rs`). Earlier builds ignore them.
+/// (`shard/peers/introduction.rs`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HelloCredentials {
     None,
@@ -133,8 +133,7 @@ pub enum PeerRequest {
     Txn(Vec<TxnRequest>),
     /// Calls about share groups to partitions that the receiver leads.
     Share(Vec<Call<ShareRequest>>),
-    /// These members of these share groups should not wait for records at the receiver. Sent only if
-    /// `__share_group_state` exists.
+    /// These members of these share groups should not wait for records at the receiver.
     Recall(Vec<(Str, MemberKey)>),
     /// Sent only if a mirror exists.
     Mirror(MirrorCall),

@@ -1,5 +1,4 @@
-//! The encoding of calls about share groups (`ringlog_share::call`). 0.2.0 knows the calls with codes up to 4. The others
-//! are made only if `__share_group_state` exists.
+//! The encoding of calls about share groups (`ringlog_share::call`).
 
 use crate::codec::{Detached, Peer};
 use ringlog_base::{Call, LeaderEpoch, TopicPartition};

@@ -54,8 +54,7 @@ pub enum StateOp {
     Open(Offset),
     /// Succeeds if this is the present generation. FENCED_STATE_EPOCH is certain, even from a deposed coordinator.
     Verify(StateEpoch),
-    /// Like `StoreOp::Load`. A cluster uses this and `Write` only while it lacks `__share_group_state`, which it does as
-    /// long as it has a node of 0.2.0.
+    /// Like `StoreOp::Load`. Only a leader of 0.3.0 sends this and `Write`, while `__share_group_state` can't be created.
     Load(LeaderEpoch),
     Write(StateWrite),
 }

@@ -11,7 +11,7 @@ use ringlog_shard_context::log_access::{ShareLog, ShareRead};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_share::call::{ShareReply, ShareRequest, StateEpoch};
-use ringlog_share::{Refusal, STATE_TOPIC, SharePartition, ShareSettings, SplitCache, Supply};
+use ringlog_share::{Refusal, SharePartition, ShareSettings, SplitCache, Supply};
 use ringlog_wire::Str;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -44,8 +44,6 @@ pub(super) struct Hosted {
     pub(super) machine: RefCell<Option<SharePartition>>,
     /// Why this share partition has ended. The next request loads another.
     error: Cell<Option<Refusal>>,
-    /// The state was loaded from the group's coordinator, because the cluster had no `__share_group_state`.
-    pub(super) is_in_offsets_topic: Cell<bool>,
     /// The generation of the loaded state, and the lowest that isn't known to be outdated.
     pub(super) generation: Cell<StateEpoch>,
     generation_min: Cell<StateEpoch>,
@@ -95,7 +93,6 @@ impl Hosted {
             leader_epoch,
             machine: RefCell::default(),
             error: Cell::default(),
-            is_in_offsets_topic: Cell::default(),
             generation: Cell::default(),
             generation_min: Cell::default(),
             is_reading: Cell::default(),
@@ -163,11 +160,7 @@ impl Hosted {
 
     fn prepare(&self, out: &mut Outbox) -> Result<Now, Refusal> {
         let bounds = self.log.watch(self.key).filter(|(epoch, _)| *epoch == self.leader_epoch);
-        // The group's coordinator refuses writes once `__share_group_state` exists, so the state must be loaded again.
-        let has_moved =
-            self.is_in_offsets_topic.get() && self.node.view().read().topic(STATE_TOPIC).is_some();
         if bounds.is_none()
-            || has_moved
             || self.machine.borrow().is_some() && self.generation.get() < self.generation_min.get()
         {
             self.end(NOT_LEADER, out);

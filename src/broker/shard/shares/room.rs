@@ -5,7 +5,7 @@ use ringlog_peer::PeerRequest;
 use ringlog_shard_context::message::PeerLane;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
-use ringlog_share::{Calls, MemberKey, STATE_TOPIC, WaitingRoom};
+use ringlog_share::{Calls, MemberKey, WaitingRoom};
 use ringlog_wire::Str;
 use std::cell::{Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,7 +48,7 @@ impl Rooms {
     fn recall(self: &Rc<Self>, group: &Str, members: &[MemberKey]) {
         let (view, mut recalled) = (self.node.view().read(), self.recalled.borrow_mut());
         let others = view.brokers().filter(|(id, broker)| *id != self.node.id() && broker.is_active());
-        for (id, _) in others.take_while(|_| view.topic(STATE_TOPIC).is_some()) {
+        for (id, _) in others {
             let next = recalled.entry(id).or_insert_with(|| {
                 self.node.world().spawn(self.clone().recall_task(id));
                 BTreeSet::new()

@@ -11,7 +11,6 @@ use ringlog_share::call::{
     LoadedState, NOT_STARTED, ShareReply, ShareRequest, StateOp, StateWrite, StoreCall, StoreOp,
 };
 use ringlog_share::{Refusal, STATE_TOPIC, SharePartition, state_partition};
-use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -34,14 +33,6 @@ const NO_STATE: Refusal = (
     "The share group has no state for this partition. A member has to subscribe first.",
 );
 
-/// Where a share partition writes its changes.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Store {
-    ShareCoordinator,
-    /// The cluster doesn't have `__share_group_state` yet.
-    GroupCoordinator,
-}
-
 fn loaded(reply: ShareReply) -> Result<LoadedState, Refusal> {
     if let ShareReply::Loaded(state) = reply { Ok(state) } else { Err(NO_COORDINATOR) }
 }
@@ -50,37 +41,28 @@ impl Hosted {
     /// Loads the state, stores its changes and fires its timers, until the share partition ends.
     pub(super) async fn store_task(self: &Rc<Self>) {
         let outcome = async {
-            let store = self.load().await?;
-            self.store_changes(store).await
+            self.load().await?;
+            self.store_changes().await
         };
         let Err(error) = outcome.await;
         self.node.with_outbox(|out| self.end(error, out));
     }
 
-    async fn read_state(self: &Rc<Self>) -> Result<(LoadedState, Store), Refusal> {
-        let store = Cell::new(Store::GroupCoordinator);
-        let open = || {
-            let exists = self.node.view().read().topic(STATE_TOPIC).is_some();
-            store.set(if exists { Store::ShareCoordinator } else { Store::GroupCoordinator });
-            self.to_group(if exists { StateOp::Open(NOT_STARTED) } else { StateOp::Load(self.leader_epoch) })
-        };
+    async fn read_state(self: &Rc<Self>) -> Result<LoadedState, Refusal> {
+        let open = || self.to_group(StateOp::Open(NOT_STARTED));
         let mut origin = loaded(self.call_coordinator(open).await?)?;
-        if store.get() == Store::ShareCoordinator && origin.end == NOT_STARTED {
+        if origin.end == NOT_STARTED {
             let start = self.first_offset().await?;
             origin = loaded(self.call_coordinator(|| self.to_group(StateOp::Open(start))).await?)?;
         }
         self.generation.set(origin.epoch);
-        if store.get() == Store::GroupCoordinator {
-            self.is_in_offsets_topic.set(true);
-            return Ok((origin, store.get()));
-        }
         let load =
             || self.to_store(StoreOp::Load { leader_epoch: self.leader_epoch, origin: origin.clone() });
-        Ok((loaded(self.call_coordinator(load).await?)?, store.get()))
+        loaded(self.call_coordinator(load).await?)
     }
 
-    async fn load(self: &Rc<Self>) -> Result<Store, Refusal> {
-        let (state, store) = self.read_state().await?;
+    async fn load(self: &Rc<Self>) -> Result<(), Refusal> {
+        let state = self.read_state().await?;
         let reset_to = if state.end == NOT_STARTED { self.first_offset().await? } else { state.end };
         let epochs = self.log.epochs(self.key, self.leader_epoch).ok_or(NOT_LEADER)?;
         let loaded = SharePartition::load(self.node.now(), self.settings(), &state, reset_to, epochs);
@@ -95,7 +77,7 @@ impl Hosted {
         })?;
         // With `latest`, a successor that had to choose the start again would skip records.
         if let Some(write) = machine.begin_write(self.node.now()) {
-            self.write(store, write).await?;
+            self.write(write).await?;
             machine.end_write(self.node.now().mono_ms);
         }
         if !lost.is_empty() {
@@ -106,7 +88,7 @@ impl Hosted {
         machine.set_settings(self.node.now().mono_ms, self.settings());
         self.machine.replace(Some(machine));
         self.stored.notify();
-        Ok(store)
+        Ok(())
     }
 
     /// Applies `share.auto.offset.reset`.
@@ -138,12 +120,12 @@ impl Hosted {
         }
     }
 
-    async fn store_changes(self: &Rc<Self>, store: Store) -> Result<std::convert::Infallible, Refusal> {
+    async fn store_changes(self: &Rc<Self>) -> Result<std::convert::Infallible, Refusal> {
         let world = self.node.world();
         loop {
             if let Some(write) = self.step(|machine, now| machine.begin_write(now))? {
                 self.splits.borrow_mut().drop_upto(self.number, write.start);
-                self.write(store, write).await?;
+                self.write(write).await?;
                 self.step(|machine, now| machine.end_write(now.mono_ms))?;
                 self.stored.notify();
                 continue;
@@ -174,12 +156,8 @@ impl Hosted {
         !self.room.look().has_members() && self.look(SharePartition::has_locks) != Some(true)
     }
 
-    async fn write(self: &Rc<Self>, store: Store, mut write: StateWrite) -> Result<ShareReply, Refusal> {
-        if store == Store::ShareCoordinator {
-            return self.call_coordinator(|| self.to_store(StoreOp::Write(write.clone()))).await;
-        }
-        write.keep_only_runs();
-        self.call_coordinator(|| self.to_group(StateOp::Write(write.clone()))).await
+    async fn write(self: &Rc<Self>, write: StateWrite) -> Result<ShareReply, Refusal> {
+        self.call_coordinator(|| self.to_store(StoreOp::Write(write.clone()))).await
     }
 
     fn to_group(&self, op: StateOp) -> Option<Call<ShareRequest>> {

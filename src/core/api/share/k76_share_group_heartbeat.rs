@@ -25,7 +25,10 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         Ok(call) => call,
         Err(failure) => return Ok(refuse(context, failure)),
     };
-    Ok(with_state_topic(context, |_| send(call)))
+    Ok(with_state_topic(context, |context, created| match created {
+        Ok(()) => send(call),
+        Err(failure) => refuse(context, failure),
+    }))
 }
 
 fn send(call: GroupCall) -> Plan {

@@ -52,7 +52,10 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
                 });
             }
             let action = GroupAction::AlterOffsets(offsets.into_iter().collect());
-            with_state_topic(context, |context| {
+            with_state_topic(context, |context, created| {
+                if let Err(failure) = created {
+                    return answer(context, Err(failure));
+                }
                 change_states(context, group_id, action, |context, changed| {
                     answer(context, changed.map(|_| responses))
                 })

@@ -21,6 +21,7 @@ use crate::access::denial;
 use crate::group::k10_find_coordinator::create_topic;
 use crate::group::local_group_partition;
 use ringlog_base::{Call, ErrorCode};
+use ringlog_cluster::CommandOutcome;
 use ringlog_group::call::{GroupCall, GroupOp, GroupReply};
 use ringlog_share::call::{
     GroupAction, ShareGroupOp, ShareGroupReply, ShareOp, ShareOpReply, ShareReply, ShareRequest, StateSummary,
@@ -118,11 +119,22 @@ fn change_states(
     })
 }
 
-/// Creates `__share_group_state` before a request that may create the first state. While the topic can't be created, the
-/// groups' coordinators store the states.
-fn with_state_topic(context: &Context<'_>, then: impl FnOnce(&Context<'_>) -> Plan + 'static) -> Plan {
+/// Creates `__share_group_state` before a request that may create the first state.
+fn with_state_topic(
+    context: &Context<'_>,
+    then: impl FnOnce(&Context<'_>, Result<(), Failure>) -> Plan + 'static,
+) -> Plan {
     if context.cluster.topic(STATE_TOPIC).is_some() {
-        return then(context);
+        return then(context, Ok(()));
     }
-    Plan::Cluster(vec![create_topic(context, STATE_TOPIC)], Box::new(|context, _| then(context)))
+    Plan::Cluster(
+        vec![create_topic(context, STATE_TOPIC)],
+        Box::new(|context, mut outcomes| match outcomes.pop() {
+            Some(CommandOutcome::Refused(refusal)) if context.cluster.topic(STATE_TOPIC).is_none() => {
+                let why = format!("{STATE_TOPIC} can't be created: {}", refusal.message);
+                then(context, Err(Failure(ErrorCode::CoordinatorNotAvailable.code(), Some(why.into()))))
+            }
+            _ => then(context, Ok(())),
+        }),
+    )
 }

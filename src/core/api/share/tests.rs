@@ -217,3 +217,12 @@ fn every_partition_comes_first_however_many_acknowledgements_lie_between_two_fet
         );
     }
 }
+
+#[test]
+fn clients_have_to_retry_while_the_state_topic_cannot_be_created() {
+    let (mut fixture, retry) = (fixture(), ringlog_base::ErrorCode::CoordinatorNotAvailable.code());
+    let partitions = std::mem::replace(&mut fixture.conf.groups.topic_partitions, 0);
+    assert_eq!([alter(&mut fixture, &[0]).0, join(&mut fixture, "g", &["t"])], [retry; 2]);
+    fixture.conf.groups.topic_partitions = partitions;
+    assert_eq!([alter(&mut fixture, &[0]).0, join(&mut fixture, "g", &["t"])], [0; 2]);
+}

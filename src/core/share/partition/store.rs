@@ -64,13 +64,6 @@ impl Storing {
     }
 }
 
-impl StateWrite {
-    /// Leaves out the chunks that 0.2.0 can't read.
-    pub fn keep_only_runs(&mut self) {
-        self.chunks.retain(|(number, _)| (0..NOTES).contains(number));
-    }
-}
-
 /// Reads the gap and the length of a run that lies within `rest`, and moves `rest` behind it.
 fn read_run(reader: &mut Reader, rest: &mut Range<Offset>) -> Result<Range<Offset>, DecodeError> {
     let (gap, len) = (i64::from(reader.uvarint()?), i64::from(reader.uvarint()?));
