@@ -1,8 +1,7 @@
 //! Maintenance mode: a broker hands its leaderships to other brokers, for example while its machine is serviced. It
 //! remains a follower, so no data has to be copied afterwards.
 //!
-//! The mode is a dynamic broker setting, so any admin client can change it, and it survives restarts. A controller of
-//! an older version stores the setting but ignores it.
+//! The mode is a dynamic broker setting, so any admin client can change it, and it survives restarts.
 
 use super::entry::{PartitionEntry, Topic};
 use super::state::ClusterState;

@@ -42,8 +42,7 @@ pub struct Heartbeat {
     pub wants_fence: bool,
     /// The broker asks for a controlled shutdown: it stops once other brokers lead its partitions.
     pub wants_shutdown: bool,
-    /// Counts the heartbeats of a process from 1, because they take two connections and may overtake each other. Ringlog 0.2
-    /// neither sends nor reads this field and the next.
+    /// Counts the heartbeats of a process from 1, because they take two connections and may overtake each other.
     pub sequence: u64,
     pub symptoms: Symptoms,
 }

@@ -127,7 +127,7 @@ fn loads(facts: &Facts) -> [BTreeMap<i32, Load>; 2] {
     let racks = facts.setting(RACK_SETTING);
     let broker = |id| {
         let rack = racks.get(&id).filter(|rack| !rack.is_empty()).map(|rack| (*rack).to_owned());
-        // A broker of 0.2.0 doesn't report its rack.
+        // The rack of a broker that hasn't answered is unknown.
         balance::Broker { id, rack, is_balanced: racks.contains_key(&id) }
     };
     let brokers: Vec<_> = facts.layout.brokers.iter().map(|it| broker(it.id)).collect();

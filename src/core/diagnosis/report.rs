@@ -36,21 +36,16 @@ pub struct Report {
     pub cluster: String,
     /// The addresses that the brokers advertise.
     pub addresses: Vec<String>,
-    /// The disks of the nodes that have answered. A report of 0.2.0 has none.
-    #[serde(default)]
+    /// The disks of the nodes that have answered.
     pub disks: Vec<DiskUse>,
     /// The brokers that haven't answered, each with the addresses that it advertises.
-    #[serde(default)]
     pub silent: BTreeMap<i32, Vec<String>>,
     /// The setting `doctor.silence`.
-    #[serde(default)]
     silence: String,
     clocks: Clocks,
     /// Whether the node that has made the report is demoted.
-    #[serde(default)]
     is_demoted: bool,
     /// The number of running brokers that haven't answered.
-    #[serde(default)]
     unheard: usize,
     /// The node's wall clock when it finished the report.
     finished_ms: i64,

@@ -31,7 +31,7 @@ pub struct ReplicaFetch {
     /// response at once.
     pub max_bytes: i32,
     pub partitions: Vec<ReplicaRead>,
-    /// Ringlog 0.2 has no sessions, and names all partitions in each fetch.
+    /// `None` in a ping, which gets no records.
     pub session: Option<FetchSession>,
 }
 
@@ -86,8 +86,7 @@ pub struct ReplicaRead {
 pub struct ReplicaFetchReply {
     /// The partitions that have something new to report. An error or a divergence takes a partition out of its session.
     pub partitions: Vec<ReplicaData>,
-    /// How long the leader held the request; the rest of the call's time was spent in the network. Earlier builds don't
-    /// send this field.
+    /// How long the leader held the request; the rest of the call's time was spent in the network.
     pub service_time: Option<Duration>,
     /// The first partition that has more records than this response.
     pub left_out: Option<TopicPartition>,

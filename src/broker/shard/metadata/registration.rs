@@ -9,8 +9,8 @@ use futures_lite::future::or;
 use ringlog_base::notify::OneShot;
 use ringlog_base::{BrokerEpoch, ErrorCode};
 use ringlog_cluster::{
-    Command, CommandError, CommandOutcome, ConfigEdit, ConfigTarget, DEMOTED_KEY, Heartbeat, HeartbeatReply,
-    LastRun, Registration,
+    Command, CommandError, CommandOutcome, ConfigEdit, ConfigTarget, Heartbeat, HeartbeatReply, LastRun,
+    Registration,
 };
 use ringlog_conf::ValueSource;
 use ringlog_shard_context::message::ShardMessage;
@@ -42,7 +42,6 @@ pub(super) struct BrokerLifecycle {
     answered: Cell<u64>,
     /// The epoch that the active controller no longer accepts.
     stale_epoch: Cell<Option<BrokerEpoch>>,
-    is_ending_demotion: Cell<bool>,
 }
 
 impl BrokerLifecycle {
@@ -61,7 +60,6 @@ impl BrokerLifecycle {
             sent: Cell::new(0),
             answered: Cell::new(0),
             stale_epoch: Cell::new(None),
-            is_ending_demotion: Cell::new(false),
         })
     }
 
@@ -241,8 +239,7 @@ impl BrokerLifecycle {
 
     /// Delivers one heartbeat, and acts on its reply.
     async fn deliver(self: Rc<Self>, heartbeat: Heartbeat, result: OneShot<Option<HeartbeatReply>>) {
-        let Heartbeat { broker, epoch, sequence, .. } = heartbeat;
-        let was_demoted = self.node.view().read().demotion(broker).is_some();
+        let Heartbeat { epoch, sequence, .. } = heartbeat;
         self.health.contact.borrow_mut().note_sent();
         let reply = self.quorum.send_heartbeat(heartbeat, || self.answered.get() > sequence).await;
         result.send(reply);
@@ -255,24 +252,6 @@ impl BrokerLifecycle {
             }
         } else if reply.may_shut_down {
             self.shutdown.complete();
-        } else if was_demoted && reply.demotion.is_none() {
-            self.end_forgotten_demotion().await;
         }
-    }
-
-    /// An active controller of Ringlog 0.2 doesn't know demotions, so it would never end one that it has inherited.
-    async fn end_forgotten_demotion(&self) {
-        if self.is_ending_demotion.replace(true) {
-            return;
-        }
-        // The end of a demotion may just be on its way.
-        self.node.world().sleep(PATIENCE).await;
-        let id = self.node.id();
-        if self.node.view().read().demotion(id).is_some() && self.health.contact.borrow().demotion().is_none()
-        {
-            let edits = vec![(DEMOTED_KEY.to_owned(), ConfigEdit::Remove)];
-            self.node.command(vec![Command::EditConfigs { target: ConfigTarget::Broker(id), edits }]).await;
-        }
-        self.is_ending_demotion.set(false);
     }
 }

@@ -3,7 +3,7 @@
 
 use super::window::{Transfer, Window, WindowLimits};
 use ringlog_base::TopicPartition;
-use ringlog_peer::{FetchSession, ReplicaData, ReplicaFetchReply};
+use ringlog_peer::{FetchSession, ReplicaData, ReplicaFetchReply, SessionReply};
 use ringlog_replica::FetchPosition;
 use ringlog_shard_context::message::{PeerError, PeerLane, ReplicaPosition};
 use std::collections::{BTreeMap, VecDeque};
@@ -32,7 +32,7 @@ impl SessionKind {
     pub(super) const ALL: [SessionKind; 3] =
         [SessionKind::InSync, SessionKind::CatchUp, SessionKind::Throttled];
 
-    /// The value of `ReplicaFetch::lane`. Ringlog 0.2 uses 1 to 16 for further fetches of in-sync replicas.
+    /// The value of `ReplicaFetch::lane`. The numbers are those of 0.3.0.
     pub(super) fn lane(self) -> i8 {
         match self {
             SessionKind::InSync => 0,
@@ -114,7 +114,7 @@ pub(super) struct FollowerSession {
     changes: BTreeMap<TopicPartition, Option<ReplicaPosition>>,
     /// The number of the last fetch; 0 if the next fetch begins a session.
     last: u64,
-    /// Whether a response has shown that the leader keeps the session. Ringlog 0.2 forgets each fetch.
+    /// Whether a response has shown that the leader keeps the session.
     is_confirmed: bool,
     calls: VecDeque<Call>,
     /// The number of responses whose records aren't durable yet.
@@ -125,8 +125,6 @@ pub(super) struct FollowerSession {
     is_cut_short: bool,
     /// Set with `is_cut_short`, and cleared by the next fetch for records.
     wants_more: bool,
-    /// The partition that a new session names first, so that a leader without sessions serves all partitions in turn.
-    first: Option<TopicPartition>,
     window: Window,
     /// Whether the next fetch only measures the round trip. The sessions of a broker that comes back begin together, so the
     /// first records of each would wait behind those of the others, and the windows would take that queue for distance.
@@ -147,7 +145,6 @@ impl FollowerSession {
             last_bytes: 0,
             is_cut_short: false,
             wants_more: false,
-            first: None,
             window: kind.new_window(),
             needs_probe: kind == SessionKind::CatchUp,
             paused_until: None,
@@ -264,8 +261,6 @@ impl FollowerSession {
                 }
             }
         }
-        let first = self.first.take().map_or(0, |first| starts.partition_point(|it| it.partition < first));
-        starts.rotate_left(first);
         let (previous, continued) = (std::mem::replace(&mut self.last, number), reports.len());
         reports.append(&mut starts);
         (FetchSession { number, previous, continued, forgotten }, reports)
@@ -295,10 +290,10 @@ impl FollowerSession {
                 return Some(Received { error: Some(error), released: self.end(), ..Received::default() });
             }
         };
-        if reply.session.is_none() && self.is_confirmed {
-            return Some(Received { released: self.end(), ..Received::default() });
-        }
         let (bytes, has_more) = (reply.bytes(), reply.left_out.is_some());
+        let Some(SessionReply { applied, offsets }) = reply.session else {
+            return Some(Received { released: self.end(), ..Received::default() });
+        };
         if let Some(at_leader) = reply.service_time.filter(|_| call.max_bytes > 0 || !self.is_confirmed) {
             let (transit, is_cut_short) =
                 ((arrived - call.began).saturating_sub(at_leader), has_more && bytes > 0);
@@ -313,9 +308,7 @@ impl FollowerSession {
         if bytes > 0 {
             (self.last_bytes, self.is_cut_short, self.wants_more) = (bytes, has_more, has_more);
         }
-        self.is_confirmed = reply.session.is_some();
-        let (applied, offsets) =
-            reply.session.map_or((call.number, Vec::new()), |it| (it.applied, it.offsets));
+        self.is_confirmed = true;
         let mut received =
             Received { has_more: (call.max_bytes > 0).then_some(has_more), ..Received::default() };
         for (nth, data) in reply.partitions.into_iter().enumerate() {
@@ -329,9 +322,6 @@ impl FollowerSession {
             received.data.push((FetchPosition { offset, ..start }, data));
         }
         self.unflushed += usize::from(!received.data.is_empty());
-        if !self.is_confirmed {
-            (self.first, received.released) = (reply.left_out, self.end());
-        }
         Some(received)
     }
 

@@ -6,7 +6,7 @@ use super::serving_order::{ServingOrder, Turn};
 use bytes::Bytes;
 use ringlog_base::limits::BATCH_HEADER_BYTES;
 use ringlog_base::{BrokerEpoch, NodeId, Offset, TopicPartition};
-use ringlog_peer::{ReplicaData, ReplicaFetch, ReplicaFetchReply, ReplicaRead, SessionReply};
+use ringlog_peer::{FetchSession, ReplicaData, ReplicaFetch, ReplicaFetchReply, ReplicaRead, SessionReply};
 use ringlog_replica::call::{FollowerRead, ReadOp, ReadReply};
 use ringlog_wire::batch::BatchMeta;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,8 +39,8 @@ pub(super) struct LeaderSession {
     follower: NodeId,
     broker_epoch: BrokerEpoch,
     catches_up: bool,
-    /// The number of the last fetch that was applied. `None` for a fetch without a session.
-    applied: Option<u64>,
+    /// The number of the last fetch that was applied.
+    applied: u64,
     partitions: BTreeMap<TopicPartition, Served>,
     /// The partitions that have a new report, new records, or their turn in the review.
     changed: BTreeSet<TopicPartition>,
@@ -62,7 +62,7 @@ impl LeaderSession {
             follower,
             broker_epoch: BrokerEpoch(-1),
             catches_up,
-            applied: None,
+            applied: 0,
             partitions: BTreeMap::new(),
             changed: BTreeSet::new(),
             queue: ServingOrder::new(catches_up),
@@ -76,11 +76,10 @@ impl LeaderSession {
 
     /// Takes over the changes that a fetch names.
     pub(super) fn apply(&mut self, fetch: &ReplicaFetch) {
-        let session = fetch.session.as_ref();
-        let (number, continued) = session.map_or((0, 0), |session| (session.number, session.continued));
-        (self.broker_epoch, self.applied) = (fetch.broker_epoch, session.map(|session| session.number));
-        // The follower sends no second fetch for records before it knows that this node has sessions.
-        self.is_urgent |= session.is_some_and(|session| session.previous == 0);
+        let Some(FetchSession { number, previous, continued, ref forgotten }) = fetch.session else { return };
+        (self.broker_epoch, self.applied) = (fetch.broker_epoch, number);
+        // The follower sends no second fetch for records before a response has confirmed the session.
+        self.is_urgent |= previous == 0;
         let (reports, starts) = fetch.partitions.split_at(continued.min(fetch.partitions.len()));
         for &report in reports {
             // The partition is missing if it has failed. The follower then begins it again.
@@ -89,8 +88,7 @@ impl LeaderSession {
                 self.changed.insert(report.partition);
             }
         }
-        let forgotten = session.into_iter().flat_map(|session| session.forgotten.iter().copied());
-        self.remove(forgotten.chain(starts.iter().map(|start| start.partition)));
+        self.remove(forgotten.iter().copied().chain(starts.iter().map(|start| start.partition)));
         for &report in starts {
             // A fetch may name a partition twice.
             if !self.changed.insert(report.partition) {
@@ -292,13 +290,13 @@ impl LeaderSession {
             partitions,
             service_time: None,
             left_out: self.queue.iter().next(),
-            session: self.applied.map(|applied| SessionReply { applied, offsets }),
+            session: Some(SessionReply { applied: self.applied, offsets }),
         }
     }
 
     /// The response to a fetch that asks for no records.
     pub(super) fn empty_response(&self) -> ReplicaFetchReply {
-        let session = self.applied.map(|applied| SessionReply { applied, offsets: Vec::new() });
+        let session = Some(SessionReply { applied: self.applied, offsets: Vec::new() });
         ReplicaFetchReply { session, service_time: Some(Duration::ZERO), ..ReplicaFetchReply::default() }
     }
 }

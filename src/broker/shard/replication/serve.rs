@@ -47,16 +47,13 @@ struct Inbox {
     woken: RefCell<Vec<TopicPartition>>,
     /// The reads in progress.
     rounds: RefCell<Option<FetchRounds>>,
-    /// No further fetch will arrive.
-    is_closed: Cell<bool>,
-    /// The waiting fetches must get their responses now.
+    /// No further fetch will arrive, and the waiting fetches must get their responses now.
     is_cancelled: Cell<bool>,
     changed: Notify,
 }
 
 impl Inbox {
     fn cancel(&self) {
-        self.is_closed.set(true);
         self.is_cancelled.set(true);
         self.changed.notify();
     }
@@ -108,14 +105,13 @@ impl Replication {
             current => {
                 self.served.borrow_mut().by_lane.remove(&lane);
                 current.inspect(|inbox| inbox.cancel());
-                if previous != 0 || fetch.partitions.is_empty() {
+                if previous != 0 || fetch.session.is_none() || fetch.partitions.is_empty() {
                     return out.answer(from, PeerReply::Fetch(ReplicaFetchReply::default()));
                 }
                 self.begin_session(connection, &fetch)
             }
         };
         inbox.last_number.set(number);
-        inbox.is_closed.set(fetch.session.is_none());
         inbox.fetches.borrow_mut().push((from, fetch, self.node.world().mono()));
         inbox.changed.notify();
     }
@@ -196,7 +192,7 @@ impl SessionTask {
             };
             match fetch {
                 Some(fetch) if is_cancelled || is_due(&fetch) => self.respond(fetch, throttle.as_ref()),
-                None if self.inbox.is_closed.get() && self.inbox.fetches.borrow().is_empty() => break,
+                None if self.inbox.is_cancelled.get() && self.inbox.fetches.borrow().is_empty() => break,
                 _ if has_advanced => {}
                 _ => self.wait(fetch.filter(|_| room.is_none()), throttle.as_ref()).await,
             }

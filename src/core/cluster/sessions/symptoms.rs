@@ -63,8 +63,8 @@ pub struct StuckFetch {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Record {
     epoch: BrokerEpoch,
-    /// False for Ringlog 0.2, which would neither obey a demotion nor end it under a controller of its version.
-    knows_demotions: bool,
+    /// Whether this controller has heard the process. A silent broker is fenced, and not demoted.
+    has_heartbeat: bool,
     disk_wait: Duration,
     disk_slow_at: Option<Duration>,
     /// Each report with the time at which it first came.
@@ -85,7 +85,7 @@ impl Record {
     fn new(epoch: BrokerEpoch, now: Duration) -> Self {
         Record {
             epoch,
-            knows_demotions: false,
+            has_heartbeat: false,
             disk_wait: Duration::ZERO,
             disk_slow_at: None,
             stuck: BTreeMap::new(),
@@ -131,7 +131,7 @@ impl Examiner {
         let symptoms = &beat.symptoms;
         let is_gap = delay >= self.session_timeout / 2;
         let record = self.record(beat.broker, beat.epoch, now);
-        record.knows_demotions = beat.sequence > 0;
+        record.has_heartbeat = true;
         if is_gap {
             record.gaps.push_back((now, delay));
         }
@@ -248,7 +248,7 @@ impl Examiner {
         id: NodeId,
         links: &BTreeMap<(NodeId, NodeId), Duration>,
     ) -> Option<DemotionReason> {
-        let record = self.records.get(&id).filter(|it| it.knows_demotions && state.is_active(id))?;
+        let record = self.records.get(&id).filter(|it| it.has_heartbeat && state.is_active(id))?;
         let is_rare = |has_symptom: &dyn Fn(&Record) -> bool| {
             let others =
                 || self.records.iter().filter(|(other, _)| **other != id && state.is_active(**other));

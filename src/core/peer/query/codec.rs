@@ -100,7 +100,7 @@ pub(crate) fn read_answers(r: &mut Reader) -> Result<Vec<EncodedAnswer>, DecodeE
     array(&mut Reader::for_request(body), true, |r| r.bytes(true).map(EncodedAnswer))
 }
 
-/// Writes an empty text, then the body as a tagged field. The text has no use, but 0.2.0 expects it.
+/// Writes an empty text, then the body as a tagged field. The text has no use, but 0.3.0 expects it.
 fn put_body(w: &mut Writer, body: &[u8]) {
     w.nullable_bytes(Some(&[]), true);
     w.uvarint(1);
