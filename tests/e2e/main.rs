@@ -16,3 +16,4 @@ mod profiles;
 mod retention;
 mod settings;
 mod tiering;
+mod versions;

@@ -21,10 +21,6 @@ impl OwnProfile {
 
     /// The profile that this node sends to other nodes in the connection handshake.
     pub fn get(&self) -> NodeProfile {
-        NodeProfile {
-            versions: VersionRange::THIS_BUILD,
-            history: self.history(),
-            has_share_coordinator: true,
-        }
+        NodeProfile { versions: VersionRange::THIS_BUILD, history: self.history() }
     }
 }

@@ -13,7 +13,7 @@ use ringlog_metrics::shares::ShareStatus;
 use ringlog_shard_context::log_access::ShareRead;
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_share::call::{Refresh, ShareReply, StateEpoch, StateWrite};
-use ringlog_share::{Refusal, STATE_TOPIC, SharePartition, Supply};
+use ringlog_share::{Refusal, SharePartition, Supply};
 use ringlog_wire::Str;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -47,8 +47,6 @@ pub(super) struct Hosted {
     machine: RefCell<Option<SharePartition>>,
     /// Why this share partition has ended. The next request loads another.
     error: Cell<Option<Refusal>>,
-    /// The state was loaded from the group's coordinator, because the cluster had no `__share_group_state`.
-    is_in_offsets_topic: Cell<bool>,
     /// The generation of the loaded state, and the lowest that isn't known to be outdated.
     generation: Cell<StateEpoch>,
     generation_min: Cell<StateEpoch>,
@@ -87,7 +85,6 @@ impl Hosted {
             splits,
             machine: RefCell::default(),
             error: Cell::default(),
-            is_in_offsets_topic: Cell::default(),
             generation: Cell::default(),
             generation_min: Cell::default(),
             is_reading: Cell::default(),
@@ -168,11 +165,7 @@ impl Hosted {
 
     fn prepare(&self, out: &mut Outbox) -> Result<Now, Refusal> {
         let bounds = self.site.log.watch(self.site.key).filter(|(epoch, _)| *epoch == self.site.leader_epoch);
-        // The group's coordinator refuses writes once `__share_group_state` exists, so the state must be loaded again.
-        let has_moved =
-            self.is_in_offsets_topic.get() && self.site.node.view().read().topic(STATE_TOPIC).is_some();
         if bounds.is_none()
-            || has_moved
             || self.machine.borrow().is_some() && self.generation.get() < self.generation_min.get()
         {
             self.end(NOT_LEADER, out);
@@ -232,9 +225,8 @@ impl Hosted {
     }
 
     /// Notes which state is being loaded, so that the share partition ends when the state is replaced or moved.
-    pub(super) fn begin_load(&self, generation: StateEpoch, is_in_offsets_topic: bool) {
+    pub(super) fn begin_load(&self, generation: StateEpoch) {
         self.generation.set(generation);
-        self.is_in_offsets_topic.set(is_in_offsets_topic);
     }
 
     /// Begins to serve the loaded state, unless the share partition has ended meanwhile.

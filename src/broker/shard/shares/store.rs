@@ -11,7 +11,6 @@ use ringlog_share::call::{
     LoadedState, NOT_STARTED, ShareReply, ShareRequest, StateOp, StateWrite, StoreCall, StoreOp,
 };
 use ringlog_share::{Refusal, STATE_TOPIC, SharePartition, state_partition};
-use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -31,7 +30,7 @@ fn loaded(reply: ShareReply) -> Result<LoadedState, Refusal> {
 
 /// Loads the state, stores its changes and fires its timers, until the share partition ends.
 pub(super) async fn store_task(hosted: &Rc<Hosted>) {
-    let client = StateClient { hosted, site: hosted.site(), has_state_topic: Cell::default() };
+    let client = StateClient { hosted, site: hosted.site() };
     let Err(error) = client.run().await;
     client.site.node.with_outbox(|out| hosted.end(error, out));
 }
@@ -40,30 +39,17 @@ pub(super) async fn store_task(hosted: &Rc<Hosted>) {
 struct StateClient<'a> {
     hosted: &'a Rc<Hosted>,
     site: &'a Site,
-    /// Whether `__share_group_state` existed when the state was opened. If not, the group's coordinator takes the writes.
-    has_state_topic: Cell<bool>,
 }
 
 impl StateClient<'_> {
     async fn read_state(&self) -> Result<LoadedState, Refusal> {
-        let open = || {
-            let exists = self.site.node.view().read().topic(STATE_TOPIC).is_some();
-            self.has_state_topic.set(exists);
-            self.to_group(if exists {
-                StateOp::Open(NOT_STARTED)
-            } else {
-                StateOp::Load(self.site.leader_epoch)
-            })
-        };
+        let open = || self.to_group(StateOp::Open(NOT_STARTED));
         let mut origin = loaded(self.call_coordinator(open).await?)?;
-        if self.has_state_topic.get() && origin.end == NOT_STARTED {
+        if origin.end == NOT_STARTED {
             let start = self.first_offset().await?;
             origin = loaded(self.call_coordinator(|| self.to_group(StateOp::Open(start))).await?)?;
         }
-        self.hosted.begin_load(origin.epoch, !self.has_state_topic.get());
-        if !self.has_state_topic.get() {
-            return Ok(origin);
-        }
+        self.hosted.begin_load(origin.epoch);
         let load =
             || self.to_store(StoreOp::Load { leader_epoch: self.site.leader_epoch, origin: origin.clone() });
         loaded(self.call_coordinator(load).await?)
@@ -142,12 +128,8 @@ impl StateClient<'_> {
         }
     }
 
-    async fn write(&self, mut write: StateWrite) -> Result<ShareReply, Refusal> {
-        if self.has_state_topic.get() {
-            return self.call_coordinator(|| self.to_store(StoreOp::Write(write.clone()))).await;
-        }
-        write.keep_only_runs();
-        self.call_coordinator(|| self.to_group(StateOp::Write(write.clone()))).await
+    async fn write(&self, write: StateWrite) -> Result<ShareReply, Refusal> {
+        self.call_coordinator(|| self.to_store(StoreOp::Write(write.clone()))).await
     }
 
     fn to_group(&self, op: StateOp) -> Option<Call<ShareRequest>> {

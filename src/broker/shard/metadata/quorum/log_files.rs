@@ -251,6 +251,9 @@ impl MetadataLog {
         let path = self.dir.path.join(LOG_FILES[0]);
         let MergedLog { log, frames, is_intact } = read_copies(&contents, self.node.id())
             .map_err(|error| format!("{}: {error}. {WAY_OUT}", path.display()))?;
+        if let Some(why) = super::versions::log_too_old(&log) {
+            return Err(why);
+        }
         if frames.is_empty() && log.damage.is_none() {
             let mut errors = read.iter().filter_map(|read| read.as_ref().err());
             if let Some(error) = errors.find(|error| !matches!(error, IoError::NotFound(_))) {
@@ -269,7 +272,7 @@ impl MetadataLog {
                     files.push(file);
                 }
                 _ if log.damage.is_some() => {}
-                // The directory is new, or an older build has kept only the first file.
+                // The directory is new, or its first start was interrupted.
                 Err(IoError::NotFound(_)) if !has_history && name != LOG_FILES[0] => bad.push(name),
                 _ if frames.is_empty() => bad.push(name),
                 read => {
