@@ -13,8 +13,8 @@ use ringlog_log::producers::ProducerStates;
 use ringlog_log::state::Append;
 use ringlog_rt::{RtConf, RtMesh, RtWorld};
 use ringlog_storage::{
-    Demand, Fetching, LogConf, LogContents, LogOpening, LogOwner, LogStore, OpenRequest, RepairError,
-    RepairSource, Reserve, SharedDisk, StoreConf, StoreEvent, StoreSetup, Wanted,
+    Demand, Fetching, LogConf, LogContents, LogOpening, LogOwner, LogStorage, OpenRequest, RepairError,
+    RepairSource, Reserve, SharedDisk, StorageConf, StorageEvent, StorageSetup, Wanted,
 };
 use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec};
 use std::cell::{Cell, Ref, RefCell};
@@ -69,10 +69,10 @@ struct Owner {
 }
 
 impl LogOwner for Owner {
-    fn handle(self: Rc<Self>, event: StoreEvent<'_>) {
+    fn handle(self: Rc<Self>, event: StorageEvent<'_>) {
         match event {
-            StoreEvent::Durable { ends, .. } => self.waiting.update(|waiting| waiting - ends.len()),
-            StoreEvent::Sealed(_) | StoreEvent::Space { .. } => {}
+            StorageEvent::Durable { ends, .. } => self.waiting.update(|waiting| waiting - ends.len()),
+            StorageEvent::Sealed(_) | StorageEvent::Space { .. } => {}
             event => panic!("the disk is in trouble: {event:?}"),
         }
     }
@@ -106,29 +106,29 @@ async fn start(
     owner: &Rc<Owner>,
     keys: &[TopicPartition],
     was_clean: bool,
-) -> LogStore {
-    let conf = StoreConf { was_clean, ..StoreConf::standalone(dir.join("log")) };
+) -> LogStorage {
+    let conf = StorageConf { was_clean, ..StorageConf::standalone(dir.join("log")) };
     let reserve = Reserve::new(world.shared(), dir, conf.journal_bytes);
     let (metrics, disk) = (Arc::default(), SharedDisk::new(1));
-    let store = LogStore::new(StoreSetup { world: world.shared(), conf, metrics, reserve, disk });
+    let storage = LogStorage::new(StorageSetup { world: world.shared(), conf, metrics, reserve, disk });
     let weak = Rc::downgrade(owner);
-    store.start(weak, owner.clone());
-    store.note_replayed(store.replay_journals().await.expect("the journal can be replayed").remove(0));
+    storage.start(weak, owner.clone());
+    storage.note_replayed(storage.replay_journals().await.expect("the journal can be replayed").remove(0));
     let opening = if was_clean { LogOpening::Recover } else { LogOpening::Create };
     for &key in keys {
         let epoch_max = LeaderEpoch(0);
         let request =
             OpenRequest { key, opening, conf: CONF, epoch_max, is_last_copy: true, is_relied_on: true };
-        store.open(request).await.expect("the log can be opened");
+        storage.open(request).await.expect("the log can be opened");
     }
-    store
+    storage
 }
 
 async fn measure(world: RtWorld, dir: PathBuf, logs: i32, bytes: usize) {
     let key = |index| TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(index) };
     let (keys, owner): (Vec<_>, _) = ((0..logs).map(key).collect(), Rc::new(Owner::default()));
-    let store = start(&world, &dir, &owner, &keys, false).await;
-    store.end_recovery();
+    let storage = start(&world, &dir, &owner, &keys, false).await;
+    storage.end_recovery();
     // Wait until the engine has prepared the journal's first file.
     world.sleep(Duration::from_secs(1)).await;
     let batch = BatchBuilder::new(Codec::None, 1).record(1, None, Some(&vec![7; bytes])).build();
@@ -138,24 +138,24 @@ async fn measure(world: RtWorld, dir: PathBuf, logs: i32, bytes: usize) {
         let round_began = world.mono();
         for &key in &keys {
             let how = Append { base_offset: end, leader_epoch: LeaderEpoch(0), timestamps: None };
-            store.appender(key).expect("the log is open").append(&batch, &meta, how, 1);
+            storage.appender(key).expect("the log is open").append(&batch, &meta, how, 1);
         }
         owner.waiting.set(keys.len());
-        store.commit();
-        store.wait_for_commits(|| owner.waiting.get() == 0).await;
+        storage.commit();
+        storage.wait_for_commits(|| owner.waiting.get() == 0).await;
         times.push(world.mono() - round_began);
         end += 1;
     }
     let megabytes = (times.len() * keys.len() * batch.len()) as f64 / 1e6;
     let append_rate = megabytes / (world.mono() - began).as_secs_f64();
-    assert!(store.close(CLOSE_TIMEOUT).await, "the engine closes cleanly");
+    assert!(storage.close(CLOSE_TIMEOUT).await, "the engine closes cleanly");
 
-    let store = start(&world, &dir, &owner, &keys, true).await;
+    let storage = start(&world, &dir, &owner, &keys, true).await;
     let began = world.mono();
     for &key in &keys {
         let mut from = 0;
         while from < end {
-            let plan = store.reader(key).expect("the log is open").plan_read(from, end, READ_BYTES, true);
+            let plan = storage.reader(key).expect("the log is open").plan_read(from, end, READ_BYTES, true);
             let read: usize =
                 plan.run().await.expect("the log can be read").iter().map(|piece| piece.len()).sum();
             from += Offset::try_from(read / batch.len()).expect("a small number");

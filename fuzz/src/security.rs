@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ringlog_base::ErrorCode;
 use ringlog_conf::{AuthorizerSettings, SaslSettings};
-use ringlog_rt::Store;
+use ringlog_rt::KeyStore;
 use ringlog_security::acl::{
     AclBinding, AclHost, AclIndex, AclOperation, Authorizer, PatternType, Permission, ResourceType,
 };
@@ -376,25 +376,29 @@ const KEY_PASSWORD: &str = "for-key";
 /// A key store in any format: JKS, PKCS#12 or PEM. Without the store's password, no checksum ends the decoding early.
 pub fn key_store(data: &[u8]) {
     for password in ["", KEY_PASSWORD] {
-        let _ = read_store(data, password);
+        let _ = read_key_store(data, password);
     }
 }
 
-fn read_store(data: &[u8], password: &str) -> Result<usize, String> {
-    Store::try_out(data, password, KEY_PASSWORD, 100)
+fn read_key_store(data: &[u8], password: &str) -> Result<usize, String> {
+    KeyStore::try_out(data, password, KEY_PASSWORD, 100)
 }
 
 pub fn key_store_seeds() -> Vec<Vec<u8>> {
     let valid: [(&[u8], &str); 3] = [
-        (include_bytes!("../../src/rt/net/tls/stores/fixtures/java.jks"), ""),
-        (include_bytes!("../../src/rt/net/tls/stores/fixtures/seed-aes.p12"), ""),
-        (include_bytes!("../../src/rt/net/tls/stores/fixtures/seed-legacy.p12"), KEY_PASSWORD),
+        (include_bytes!("../../src/rt/net/tls/key_stores/fixtures/java.jks"), ""),
+        (include_bytes!("../../src/rt/net/tls/key_stores/fixtures/seed-aes.p12"), ""),
+        (include_bytes!("../../src/rt/net/tls/key_stores/fixtures/seed-legacy.p12"), KEY_PASSWORD),
     ];
-    valid.iter().for_each(|(store, password)| assert_eq!(read_store(store, password), Ok(2)));
-    let with_mac = include_bytes!("../../src/rt/net/tls/stores/fixtures/legacy.p12");
+    valid.iter().for_each(|(key_store, password)| assert_eq!(read_key_store(key_store, password), Ok(2)));
+    let with_mac = include_bytes!("../../src/rt/net/tls/key_stores/fixtures/legacy.p12");
     let section =
         |label: &str, body: &str| format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n");
     let encrypted = "DEK-Info: DES-EDE3-CBC,0011223344556677\n\nAAAAAAAAAAA=";
     let pem = section("CERTIFICATE", "MAA=") + &section("EC PRIVATE KEY", encrypted);
-    valid.iter().map(|(store, _)| store.to_vec()).chain([with_mac.to_vec(), pem.into_bytes()]).collect()
+    valid
+        .iter()
+        .map(|(key_store, _)| key_store.to_vec())
+        .chain([with_mac.to_vec(), pem.into_bytes()])
+        .collect()
 }

@@ -69,9 +69,9 @@ pub use http::{PageLogin, get_page, get_page_unix};
 pub use local::{AutoResetEvent, Latch};
 pub use mesh::RtMesh;
 pub use net::{
-    ConnectionLimiter, FetchLimits, HttpClient, ListenError, ListenerKind, Listeners, PeerTls,
-    PeerTlsSources, SocketReader, SocketStream, SocketWriter, Store, TlsClientConfig, TlsClientSources,
-    TlsConfig, TlsSources, get_https, listen_address,
+    ConnectionLimiter, FetchLimits, HttpClient, KeyStore, ListenError, ListenerKind, Listeners, PeerTls,
+    PeerTlsSources, SocketReader, SocketStream, SocketWriter, TlsClientConfig, TlsClientSources, TlsConfig,
+    TlsSources, get_https, listen_address,
 };
 pub use output::{output_is_closed, print_line};
 pub use private_file::{check_private, create_folder, read_private_file, write_private_file};

@@ -1,4 +1,4 @@
-//! The storage engine on the simulated disk, without a broker. The tests use only `LogStore` and its events.
+//! The storage engine on the simulated disk, without a broker. The tests use only `LogStorage` and its events.
 //!
 //! | file | duty |
 //! |---|---|
@@ -33,7 +33,7 @@ const LARGE: u64 = 100_000;
 fn appends_to_a_full_disk_stall_and_become_durable_when_there_is_room() {
     Machine::run(1, async |machine| {
         machine.start().await;
-        let store = machine.store(key(0));
+        let storage = machine.storage(key(0));
         machine.disk.leave_free(Some(0));
         machine.append_durably(key(0), LARGE).await;
         assert_eq!(machine.take_trouble(), [""; 0], "the journal has allocated its file before");
@@ -45,11 +45,11 @@ fn appends_to_a_full_disk_stall_and_become_durable_when_there_is_room() {
             machine.look(key(0), |log| (log.durable, log.status.state())),
             (durable, LogState::Stalled)
         );
-        assert!(store.blocked_logs().into_keys().eq([key(0)]));
+        assert!(storage.blocked_logs().into_keys().eq([key(0)]));
         machine.disk.leave_free(None);
         machine.exec.sleep(PATIENCE).await;
         assert_eq!(machine.take_trouble(), ["resumed"]);
-        assert!(machine.is_durable(key(0)) && !store.lacks_room());
+        assert!(machine.is_durable(key(0)) && !storage.lacks_room());
         machine.cut_power_and_recover().await;
     });
 }
@@ -83,7 +83,7 @@ fn a_closed_log_waits_for_its_own_writes_and_its_successor_starts_empty() {
     for is_sorting in [false, true] {
         Machine::run(3, async |machine| {
             machine.start_without_sorting().await;
-            let store = machine.store(key(0));
+            let storage = machine.storage(key(0));
             machine.append_durably(key(0), SMALL).await;
             machine.exec.sleep(MOMENT).await;
             machine.disk.inject_fault(0, DiskFault::Stalls);
@@ -108,7 +108,7 @@ fn a_closed_log_waits_for_its_own_writes_and_its_successor_starts_empty() {
                     !is_sorting,
                     "only sorting writes to the log's directory"
                 );
-                store.delete(key(0)).await;
+                storage.delete(key(0)).await;
                 machine.create(key(0)).await;
             };
             or(replace, relieve).await;
@@ -121,13 +121,16 @@ fn a_closed_log_waits_for_its_own_writes_and_its_successor_starts_empty() {
 fn retention_moves_the_start_durably_and_a_clean_stop_keeps_the_rest() {
     Machine::run(4, async |machine| {
         machine.start().await;
-        let store = machine.store(key(0));
+        let storage = machine.storage(key(0));
         (0..6).for_each(|_| machine.append(key(0), 30_000));
         machine.sort().await;
-        store.configure(key(0), LogConf { retention_bytes: Some(60_000), ..CONF });
+        storage.configure(key(0), LogConf { retention_bytes: Some(60_000), ..CONF });
         machine.exec.sleep(MOMENT).await;
         let start = machine.look(key(0), |log| log.batches[4].0.base_offset);
-        assert_eq!((store.reader(key(0)).unwrap().durable_start(), machine.files(".seg").len()), (start, 2));
+        assert_eq!(
+            (storage.reader(key(0)).unwrap().durable_start(), machine.files(".seg").len()),
+            (start, 2)
+        );
         machine.append(key(0), SMALL);
         machine.stop().await;
         machine.start_without_sorting().await;
@@ -138,7 +141,7 @@ fn retention_moves_the_start_durably_and_a_clean_stop_keeps_the_rest() {
 fn only_a_tiered_log_deletes_records_from_the_future() {
     Machine::run(1, async |machine| {
         machine.start().await;
-        let (store, time_ms) = (machine.store(key(0)), machine.wall_ms() + 86_400_000);
+        let (storage, time_ms) = (machine.storage(key(0)), machine.wall_ms() + 86_400_000);
         machine.append_batch(
             key(0),
             0,
@@ -146,8 +149,8 @@ fn only_a_tiered_log_deletes_records_from_the_future() {
         );
         machine.exec.sleep(PATIENCE).await;
         for (is_tiered, ms, start) in [(false, 1_000, 0), (true, 60_000, 0), (true, 1_000, 1)] {
-            store.configure(key(0), LogConf { retention_ms: Some(ms), is_tiered, ..CONF });
-            store.request_retention();
+            storage.configure(key(0), LogConf { retention_ms: Some(ms), is_tiered, ..CONF });
+            storage.request_retention();
             machine.exec.sleep(MOMENT).await;
             assert_eq!(machine.look(key(0), |log| log.start), start);
         }
@@ -158,14 +161,14 @@ fn only_a_tiered_log_deletes_records_from_the_future() {
 fn old_records_that_are_copied_at_once_expire_by_their_own_times() {
     Machine::run(1, async |machine| {
         machine.start().await;
-        let (store, now_ms) = (machine.store(key(0)), machine.wall_ms());
-        store.configure(key(0), LogConf { segment_ms: 1_500, retention_ms: Some(20_000), ..CONF });
+        let (storage, now_ms) = (machine.storage(key(0)), machine.wall_ms());
+        storage.configure(key(0), LogConf { segment_ms: 1_500, retention_ms: Some(20_000), ..CONF });
         for time_ms in (0..20).map(|offset| now_ms - 19_000 + offset * 1_000) {
             let batch = BatchBuilder::new(Codec::None, time_ms).record(time_ms, None, Some(b"x"));
             machine.append_batch(key(0), 0, batch);
         }
         machine.exec.sleep(Duration::from_millis(10_500)).await;
-        store.request_retention();
+        storage.request_retention();
         machine.exec.sleep(MOMENT).await;
         assert_eq!(machine.look(key(0), |log| log.start), 10);
     });

@@ -7,7 +7,7 @@ use crate::broker::{BrokerProcess, Launch, TestDir, binary, wait_for};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use ringlog_base::ErrorCode;
-use ringlog_rt::{PageLogin, Store, TlsClientConfig, TlsClientSources, get_page, write_private_file};
+use ringlog_rt::{KeyStore, PageLogin, TlsClientConfig, TlsClientSources, get_page, write_private_file};
 use ringlog_wire::generated::{
     MetadataRequest, MetadataResponse, SaslAuthenticateRequest, SaslAuthenticateResponse,
     SaslHandshakeRequest, SaslHandshakeResponse,
@@ -214,7 +214,7 @@ fn operators_log_in_by_their_certificates() {
         params.distinguished_name.push(rcgen::DnType::CommonName, name);
         let key = rcgen::KeyPair::generate().unwrap();
         let bytes = (key.serialize_pem() + &params.self_signed(&key).unwrap().pem()).into_bytes();
-        Store::from_bytes(name, bytes)
+        KeyStore::from_bytes(name, bytes)
     });
     let (key_store, trust_store) = (scratch.0.join("broker.pem"), scratch.0.join("clients.pem"));
     write_private_file(&key_store, own.bytes()).unwrap();

@@ -6,9 +6,9 @@
 
 use super::file_checks;
 use arc_swap::ArcSwap;
-use ringlog_conf::{ANY_NAME, ClientAuth, Listener, PeerTlsSettings, StoreSettings, TlsSettings};
+use ringlog_conf::{ANY_NAME, ClientAuth, KeyStoreSettings, Listener, PeerTlsSettings, TlsSettings};
 use ringlog_metrics::condition::Condition;
-use ringlog_rt::{PeerTls, PeerTlsSources, Store, TlsClientConfig, TlsConfig, TlsSources};
+use ringlog_rt::{KeyStore, PeerTls, PeerTlsSources, TlsClientConfig, TlsConfig, TlsSources};
 use ringlog_security::SubjectRules;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,11 +34,11 @@ pub(crate) struct CertificateEnds(Arc<ArcSwap<BTreeMap<String, (String, Validity
 type Validity = (i64, i64);
 
 impl CertificateEnds {
-    fn set(&self, listener: &str, stores: &Stores) {
-        let Some(validity) = stores.validity else { return };
+    fn set(&self, listener: &str, key_stores: &KeyStores) {
+        let Some(validity) = key_stores.validity else { return };
         self.0.rcu(|ends| {
             let mut ends = BTreeMap::clone(ends);
-            ends.insert(listener.to_owned(), (stores.key_store.source.name().to_string(), validity));
+            ends.insert(listener.to_owned(), (key_stores.key_store.source.name().to_string(), validity));
             ends
         });
     }
@@ -61,29 +61,29 @@ impl CertificateEnds {
 }
 
 /// A key store and its optional trust store.
-struct Stores {
-    key_store: StoreSettings,
-    trust_store: Option<StoreSettings>,
+struct KeyStores {
+    key_store: KeyStoreSettings,
+    trust_store: Option<KeyStoreSettings>,
     /// The files as they were at the last check, or why they couldn't be read.
-    content: Result<(Store, Option<Store>), String>,
-    /// It is kept, because decrypting a store is slow by design.
+    content: Result<(KeyStore, Option<KeyStore>), String>,
+    /// It is kept, because decrypting a key store is slow by design.
     validity: Option<Validity>,
     /// When the last warning about the certificate's expiry was logged.
     warned: Option<Instant>,
 }
 
-impl Stores {
-    fn read(key_store: &StoreSettings, trust_store: Option<&StoreSettings>) -> Self {
+impl KeyStores {
+    fn read(key_store: &KeyStoreSettings, trust_store: Option<&KeyStoreSettings>) -> Self {
         Self::with(key_store, trust_store, read(key_store, trust_store))
     }
 
     fn with(
-        key_store: &StoreSettings,
-        trust_store: Option<&StoreSettings>,
-        content: Result<(Store, Option<Store>), String>,
+        key_store: &KeyStoreSettings,
+        trust_store: Option<&KeyStoreSettings>,
+        content: Result<(KeyStore, Option<KeyStore>), String>,
     ) -> Self {
         let validity = content.as_ref().ok().and_then(|(key_store, _)| key_store.certificate_validity());
-        Stores {
+        KeyStores {
             key_store: key_store.clone(),
             trust_store: trust_store.cloned(),
             content,
@@ -133,18 +133,18 @@ impl Stores {
 }
 
 fn read(
-    key_store: &StoreSettings,
-    trust_store: Option<&StoreSettings>,
-) -> Result<(Store, Option<Store>), String> {
-    let trust_store = trust_store.map(Store::read_trust_store).transpose()?;
-    Ok((Store::read_key_store(key_store)?, trust_store))
+    key_store: &KeyStoreSettings,
+    trust_store: Option<&KeyStoreSettings>,
+) -> Result<(KeyStore, Option<KeyStore>), String> {
+    let trust_store = trust_store.map(KeyStore::read_trust_store).transpose()?;
+    Ok((KeyStore::read_key_store(key_store)?, trust_store))
 }
 
 /// The certificates of one listener.
 pub(super) struct Certificates {
     listener: String,
     settings: TlsSettings,
-    stores: Stores,
+    key_stores: KeyStores,
 }
 
 impl Certificates {
@@ -156,14 +156,14 @@ impl Certificates {
         let Some(settings) = listener.tls.clone() else { return Ok(None) };
         let checked = SubjectRules::parse(&settings.principal_rules);
         checked.map_err(|why| format!("ssl.principal.mapping.rules: {why}"))?;
-        let stores = Stores::read(&settings.key_store, settings.trust_store.as_ref());
-        let certificates = Certificates { listener: listener.name.clone(), settings, stores };
+        let key_stores = KeyStores::read(&settings.key_store, settings.trust_store.as_ref());
+        let certificates = Certificates { listener: listener.name.clone(), settings, key_stores };
         let config = certificates.config().map_err(|why| format!("listener {}: {why}", listener.name))?;
         Ok(Some((certificates, config)))
     }
 
     fn config(&self) -> Result<TlsConfig, String> {
-        let (key_store, trust_store) = self.stores.content.as_ref().map_err(Clone::clone)?;
+        let (key_store, trust_store) = self.key_stores.content.as_ref().map_err(Clone::clone)?;
         TlsConfig::new(&TlsSources {
             key_store,
             trust_store: trust_store.as_ref(),
@@ -174,14 +174,14 @@ impl Certificates {
 
     /// Reads the files again. Returns the new configuration if they have changed.
     fn reload(&mut self) -> Option<Result<TlsConfig, String>> {
-        self.stores.reload().then(|| self.config())
+        self.key_stores.reload().then(|| self.config())
     }
 }
 
 /// This node's certificate for other nodes, and the rule for accepting their certificates.
 pub(super) struct PeerCertificates {
     settings: PeerTlsSettings,
-    stores: Stores,
+    key_stores: KeyStores,
 }
 
 impl PeerCertificates {
@@ -191,15 +191,15 @@ impl PeerCertificates {
         settings: &PeerTlsSettings,
         listeners: &[Listener],
     ) -> Result<(Self, PeerTls), String> {
-        let stores = Stores::read(&settings.key_store, Some(&settings.trust_store));
-        let certificates = PeerCertificates { settings: settings.clone(), stores };
+        let key_stores = KeyStores::read(&settings.key_store, Some(&settings.trust_store));
+        let certificates = PeerCertificates { settings: settings.clone(), key_stores };
         let tls = certificates.config().map_err(|why| format!("peer.ssl: {why}"))?;
         certificates.check_clients(listeners)?;
         Ok((certificates, tls))
     }
 
     fn config(&self) -> Result<PeerTls, String> {
-        let (key_store, trust_store) = self.stores.content.as_ref().map_err(Clone::clone)?;
+        let (key_store, trust_store) = self.key_stores.content.as_ref().map_err(Clone::clone)?;
         let trust_store = trust_store.as_ref().expect("nodes always have one");
         let PeerTlsSettings { names, is_required, .. } = &self.settings;
         PeerTls::new(&PeerTlsSources { key_store, trust_store, names, is_required: *is_required })
@@ -208,7 +208,7 @@ impl PeerCertificates {
     /// Checks that a CA whose certificates are all accepted as cluster nodes isn't also trusted for client
     /// certificates.
     fn check_clients(&self, listeners: &[Listener]) -> Result<(), String> {
-        let Ok((_, Some(nodes))) = &self.stores.content else { return Ok(()) };
+        let Ok((_, Some(nodes))) = &self.key_stores.content else { return Ok(()) };
         if !self.settings.names.iter().any(|name| name == ANY_NAME) {
             return Ok(());
         }
@@ -216,7 +216,7 @@ impl PeerCertificates {
             let Some(clients) = listener.tls.as_ref().and_then(|tls| tls.trust_store.as_ref()) else {
                 continue;
             };
-            if nodes.shares_certificates(&Store::read_trust_store(clients)?)? {
+            if nodes.shares_certificates(&KeyStore::read_trust_store(clients)?)? {
                 return Err(format!(
                     "peer.ssl.allowed.names = {ANY_NAME}: every client of listener {} could act as a node, because {} \
                      has the same authority; list the names of the nodes, or give them an authority of their own",
@@ -235,15 +235,15 @@ impl PeerCertificates {
         caller: Arc<ArcSwap<TlsClientConfig>>,
         ends: CertificateEnds,
     ) -> Result<(), String> {
-        ends.set(PEERS, &self.stores);
+        ends.set(PEERS, &self.key_stores);
         file_checks::repeat("peer tls", move || {
-            self.stores.warn_of_end(PEERS);
-            let outcome = self.stores.reload().then(|| match self.stores.seconds_left() {
+            self.key_stores.warn_of_end(PEERS);
+            let outcome = self.key_stores.reload().then(|| match self.key_stores.seconds_left() {
                 Some(..0) => Err("the certificate has ended".to_owned()),
                 _ => self.config(),
             });
             use_new(PEERS, outcome, |tls| {
-                ends.set(PEERS, &self.stores);
+                ends.set(PEERS, &self.key_stores);
                 let _ = called.send(tls.called);
                 caller.store(Arc::new(tls.caller));
             });
@@ -276,13 +276,13 @@ pub(super) fn watch(
     if all.is_empty() {
         return Ok(());
     }
-    all.iter().for_each(|(it, _)| ends.set(&it.listener, &it.stores));
+    all.iter().for_each(|(it, _)| ends.set(&it.listener, &it.key_stores));
     file_checks::repeat("certificates", move || {
         for (certificates, listener) in &mut all {
-            certificates.stores.warn_of_end(&certificates.listener);
+            certificates.key_stores.warn_of_end(&certificates.listener);
             let outcome = certificates.reload();
             use_new(&certificates.listener, outcome, |config| {
-                ends.set(&certificates.listener, &certificates.stores);
+                ends.set(&certificates.listener, &certificates.key_stores);
                 // Sending fails only if the listener is closed already.
                 let _ = listener.send(config);
             });
@@ -313,8 +313,8 @@ mod tests {
         let path = path.to_str().unwrap().to_owned();
         write(&path, &certificate(), 0o600);
         let tls = TlsSettings {
-            key_store: StoreSettings::file(&path),
-            trust_store: Some(StoreSettings::file(&path)),
+            key_store: KeyStoreSettings::file(&path),
+            trust_store: Some(KeyStoreSettings::file(&path)),
             client_auth: ClientAuth::Required,
             versions: (true, true),
             principal_rules: "DEFAULT".to_owned(),
@@ -329,7 +329,7 @@ mod tests {
             limits: ringlog_base::AcceptLimits::NONE,
         };
         let names = vec![ANY_NAME.to_owned()];
-        let (key_store, trust_store) = (StoreSettings::file(&path), StoreSettings::file(&path));
+        let (key_store, trust_store) = (KeyStoreSettings::file(&path), KeyStoreSettings::file(&path));
         let settings = PeerTlsSettings { key_store, trust_store, names, is_required: true };
         assert!(PeerCertificates::load(&settings, &[]).is_ok());
         let problem = PeerCertificates::load(&settings, &[listener]).err().unwrap();
@@ -342,15 +342,15 @@ mod tests {
         let path = std::env::temp_dir().join(format!("ringlog-certificates-{}.pem", std::process::id()));
         let path = path.to_str().unwrap();
         let settings = TlsSettings {
-            key_store: StoreSettings::file(path),
+            key_store: KeyStoreSettings::file(path),
             trust_store: None,
             client_auth: ClientAuth::None,
             versions: (true, true),
             principal_rules: "DEFAULT".to_owned(),
         };
         write(path, &certificate(), 0o600);
-        let stores = Stores::read(&settings.key_store, None);
-        let mut certificates = Certificates { listener: "SSL".to_owned(), settings, stores };
+        let key_stores = KeyStores::read(&settings.key_store, None);
+        let mut certificates = Certificates { listener: "SSL".to_owned(), settings, key_stores };
         assert!(certificates.config().is_ok() && certificates.reload().is_none());
         write(path, &certificate(), 0o600);
         assert!(certificates.reload().is_some_and(|config| config.is_ok()));

@@ -7,7 +7,7 @@
 
 use arc_swap::ArcSwap;
 use ringlog_conf::{KeyServer, TokenSettings};
-use ringlog_rt::{FetchLimits, Store, get_https, spawn_helper};
+use ringlog_rt::{FetchLimits, KeyStore, get_https, spawn_helper};
 use ringlog_security::sasl::TokenVerifier;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -102,7 +102,7 @@ pub(super) fn begin(
 }
 
 fn fetch(server: &KeyServer) -> Result<Vec<u8>, String> {
-    let trust_store = server.trust_store.as_deref().map(Store::read_trust_store).transpose()?;
+    let trust_store = server.trust_store.as_deref().map(KeyStore::read_trust_store).transpose()?;
     get_https(&server.url, trust_store.as_ref(), LIMITS)
 }
 

@@ -75,7 +75,7 @@ impl Shard {
                 found.push(Condition::Disk { dir: node.info().log_dir.to_string(), total_bytes, free_bytes });
             }
         }
-        if parts.partitions.store().lacks_room() {
+        if parts.partitions.storage().lacks_room() {
             found.push(Condition::NoRoom { partitions: metrics.partitions_refusing_appends.get() });
         }
         let damage =

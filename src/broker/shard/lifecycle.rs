@@ -16,7 +16,7 @@ use ringlog_shard_coordinators::Coordinators;
 use ringlog_shard_interbroker::InterBroker;
 use ringlog_shard_metadata::{Metadata, MetadataDir};
 use ringlog_shard_mirrors::Mirrors;
-use ringlog_shard_partitions::{Partitions, ReplicaFacts, new_store, reports};
+use ringlog_shard_partitions::{Partitions, ReplicaFacts, new_storage, reports};
 use ringlog_shard_peers::Peers;
 use ringlog_shard_replicas::Replicas;
 use ringlog_shard_replication::Replication;
@@ -68,16 +68,17 @@ impl Shard {
             NodeSetup { world, conf, node, cluster_id, clean_epoch, shard_id, shards, pools, metrics };
         let node = NodeContext::new(shared, view);
         let (mesh, profile) = (Rc::new(BufferedMesh::new(setup.mesh)), Rc::<OwnProfile>::default());
-        let replicas = Replicas::new(node.clone(), new_store(&node, &data_dir, reserve.clone(), setup.disk));
+        let replicas =
+            Replicas::new(node.clone(), new_storage(&node, &data_dir, reserve.clone(), setup.disk));
         let tiering = Tiering::new(&replicas, setup.objects);
         let partitions = Partitions::new(replicas, tiering.clone(), &data_dir, tables.node.clone());
-        let room = partitions.store().append_room();
+        let room = partitions.storage().append_room();
         let requests = Requests::new(node.clone(), room, mesh.clone(), setup.token_verifiers, tables.stages);
         let coordinators = Coordinators::new(node.clone(), partitions.coordinator_log());
         let shares = Shares::new(node.clone(), partitions.share_log());
         let interbroker = InterBroker::new(node.clone());
         let replication = Replication::new(node.clone());
-        let mirrors = Mirrors::new(node.clone(), partitions.mirror_log(), partitions.store().append_room());
+        let mirrors = Mirrors::new(node.clone(), partitions.mirror_log(), partitions.storage().append_room());
         let dir = MetadataDir { path: data_dir, reserve };
         let metadata = Metadata::new(node.clone(), writer, dir, profile.clone(), tables.node);
         let members = metadata.clone();
@@ -192,11 +193,11 @@ impl Shard {
     pub async fn close(&self, timeout: Duration) -> bool {
         let Parts { node, requests, partitions, coordinators, interbroker, .. } = &*self.0;
         node.set_stage(ShardStage::Draining);
-        partitions.store().begin_stop();
+        partitions.storage().begin_stop();
         coordinators.close();
         let until = node.world().mono() + timeout;
         while node.world().mono() < until
-            && !(requests.is_idle() && interbroker.is_idle() && partitions.store().is_clean())
+            && !(requests.is_idle() && interbroker.is_idle() && partitions.storage().is_clean())
         {
             node.world().sleep(DRAIN_PAUSE).await;
         }
@@ -206,7 +207,7 @@ impl Shard {
         let timeout = timeout.max(FLUSH_TIMEOUT);
         // Until all shards have drained, their clients' requests may still append here.
         node.within(timeout, self.0.drained.reach(node.shards())).await;
-        let clean = partitions.store().close(timeout).await;
+        let clean = partitions.storage().close(timeout).await;
         node.set_stage(ShardStage::Closed);
         clean
     }

@@ -33,12 +33,12 @@ impl MemoryReport {
         let parts = &self.shard.0;
         let (node, runtime) = (&parts.node, &parts.runtime_metrics);
         let size = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
-        let (store, (responses, sessions)) =
-            (parts.partitions.store().memory_use(), parts.requests.memory_use());
+        let (storage, (responses, sessions)) =
+            (parts.partitions.storage().memory_use(), parts.requests.memory_use());
         for (kind, bytes) in [
-            (PoolKind::Cache, store.cache_bytes),
-            (PoolKind::Appends, store.append_bytes),
-            (PoolKind::Compaction, store.compaction_bytes),
+            (PoolKind::Cache, storage.cache_bytes),
+            (PoolKind::Appends, storage.append_bytes),
+            (PoolKind::Compaction, storage.compaction_bytes),
             (PoolKind::Responses, responses),
             (PoolKind::FetchSessions, sessions),
             (PoolKind::Replication, parts.replication.reply_bytes() + size(runtime.peer_receive_bytes.get())),

@@ -1,17 +1,18 @@
 //! The storage engine: the logs of one shard on the disk (`docs/adr/0032-storage-engine.md`).
 //!
-//! Its interface is `LogStore`. The owner of the logs appends, reads, truncates and removes them, and learns by a
-//! `StoreEvent` what has become durable or has failed. The engine knows nothing of replicas, requests or other nodes.
+//! Its interface is `LogStorage`. The owner of the logs appends, reads, truncates and removes them, and learns by a
+//! `StorageEvent` what has become durable or has failed. The engine knows nothing of replicas, requests or other nodes.
 //!
 //! | module | duty |
 //! |---|---|
-//! | `store` | the interface, and the tasks that decide when each file is written |
+//! | `engine` | the interface, and the tasks that decide when each file is written |
 //! | `log` | one log: its state in memory, and the jobs that read and write its files |
 //! | `journal` | the journal in memory and in its files, and what a start finds of it |
 //! | `status` | the state of a log, and the record of who works on it |
 //! | `source` | the read-only view of a segment that all readers use |
 //! | `reserve` | space for the operations that free space |
 
+mod engine;
 mod error;
 mod files;
 mod journal;
@@ -19,8 +20,12 @@ mod log;
 mod reserve;
 mod source;
 mod status;
-mod store;
 
+pub use engine::{
+    AppendRoom, Appender, ClosingLogs, DamagedLog, Demand, Fetching, FlushTimes, LogContents, LogOpening,
+    LogOwner, LogReader, LogStorage, OpenError, OpenRequest, OpenedLog, RepairSource, SharedDisk,
+    StorageConf, StorageEvent, StorageMemory, StorageSetup, Truncation,
+};
 pub use error::StorageError;
 pub use files::read_whole;
 pub use journal::Replayed;
@@ -30,8 +35,3 @@ pub use log::{
 };
 pub use reserve::{RETRY_PAUSE, Reserve};
 pub use status::{Claim, LogState, LogStatus};
-pub use store::{
-    AppendRoom, Appender, ClosingLogs, DamagedLog, Demand, Fetching, FlushTimes, LogContents, LogOpening,
-    LogOwner, LogReader, LogStore, OpenError, OpenRequest, OpenedLog, RepairSource, SharedDisk, StoreConf,
-    StoreEvent, StoreMemory, StoreSetup, Truncation,
-};

@@ -1,9 +1,9 @@
 //! Settings that make a node a member of a cluster: its roles, its peers, and the timeouts between them.
 
 use super::address::{host_of, is_loopback, is_unspecified};
+use super::key_stores::KeyStoreSettings;
 use super::keys::BROKER_KEYS;
 use super::layers::{ConfigLayers, ValueSource};
-use super::stores::StoreSettings;
 use ringlog_base::NodeId;
 use std::time::Duration;
 
@@ -28,9 +28,9 @@ pub struct Voter {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerTlsSettings {
     /// This node's private key and certificate chain.
-    pub key_store: StoreSettings,
+    pub key_store: KeyStoreSettings,
     /// The CAs that must have issued the nodes' certificates.
-    pub trust_store: StoreSettings,
+    pub trust_store: KeyStoreSettings,
     /// The allowed names. A node's certificate must have one of them.
     pub names: Vec<String>,
     /// Whether nodes without TLS are rejected.
@@ -44,8 +44,8 @@ impl PeerTlsSettings {
     /// Reads the settings. `None` if no key store is configured, in which case the nodes don't use TLS.
     fn of(layers: &ConfigLayers, voters: &[Voter]) -> Result<Option<Self>, String> {
         let value = |name: &str| layers.value(name).0;
-        let Some(key_store) = StoreSettings::key_store("peer.ssl", &value)? else { return Ok(None) };
-        let trust_store = StoreSettings::trust_store("peer.ssl", &value)?.ok_or(
+        let Some(key_store) = KeyStoreSettings::key_store("peer.ssl", &value)? else { return Ok(None) };
+        let trust_store = KeyStoreSettings::trust_store("peer.ssl", &value)?.ok_or(
             "peer.ssl.truststore.location: must name a file, because peer.ssl.keystore.location is set",
         )?;
         let listed = value("peer.ssl.allowed.names");

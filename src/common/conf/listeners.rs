@@ -2,8 +2,8 @@
 
 use super::address::{host_of, is_unspecified};
 use super::connections;
+use super::key_stores::KeyStoreSettings;
 use super::layers::{ConfigLayers, ValueSource};
-use super::stores::StoreSettings;
 use super::tokens::{OAUTHBEARER, TokenSettings};
 use ringlog_base::AcceptLimits;
 use std::time::Duration;
@@ -101,9 +101,9 @@ pub enum ClientAuth {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsSettings {
     /// The broker's private key and certificate chain.
-    pub key_store: StoreSettings,
+    pub key_store: KeyStoreSettings,
     /// The CAs that must have issued the clients' certificates; `None` if clients don't use certificates.
-    pub trust_store: Option<StoreSettings>,
+    pub trust_store: Option<KeyStoreSettings>,
     pub client_auth: ClientAuth,
     /// Whether TLS 1.2 (first) and TLS 1.3 (second) are accepted.
     pub versions: (bool, bool),
@@ -315,7 +315,7 @@ fn tls_settings(
 ) -> Result<TlsSettings, String> {
     let value = |name: &str| layers.listener_value(listener, name);
     let needed = |name: &str, why: &str| format!("{name}: must name a file, because {why}");
-    let key_store = StoreSettings::key_store("ssl", &value)?;
+    let key_store = KeyStoreSettings::key_store("ssl", &value)?;
     let key_store =
         key_store.ok_or_else(|| needed("ssl.keystore.location", &format!("listener {listener} uses TLS")))?;
     // As in Apache Kafka, a SASL listener asks for client certificates only if the setting is given for that listener.
@@ -328,7 +328,8 @@ fn tls_settings(
         "requested" => ClientAuth::Requested,
         _ => ClientAuth::None,
     };
-    let trust_store = StoreSettings::trust_store("ssl", &value)?.filter(|_| client_auth != ClientAuth::None);
+    let trust_store =
+        KeyStoreSettings::trust_store("ssl", &value)?.filter(|_| client_auth != ClientAuth::None);
     if trust_store.is_none() && client_auth != ClientAuth::None {
         return Err(needed("ssl.truststore.location", &format!("ssl.client.auth is {auth}")));
     }

@@ -2,8 +2,8 @@
 //! Confluent's clients use.
 
 use super::delegation_tokens::Secret;
+use super::key_stores::KeyStoreSettings;
 use super::layers::ConfigLayers;
-use super::stores::StoreSettings;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SchemaRegistrySettings {
@@ -12,7 +12,7 @@ pub struct SchemaRegistrySettings {
     /// USER:PASSWORD for HTTP Basic authentication.
     pub user_info: Option<Secret>,
     /// Certificate authorities in addition to those of the machine.
-    pub trust_store: Option<StoreSettings>,
+    pub trust_store: Option<KeyStoreSettings>,
 }
 
 impl SchemaRegistrySettings {
@@ -46,7 +46,7 @@ impl SchemaRegistrySettings {
         if user_info.as_ref().is_some_and(|it| !it.as_str().contains(':')) {
             return Err(format!("{}: must be USER:PASSWORD", Self::USER_INFO));
         }
-        let trust_store = StoreSettings::trust_store("schema.registry.ssl", &value)?;
+        let trust_store = KeyStoreSettings::trust_store("schema.registry.ssl", &value)?;
         if trust_store.is_some() && !urls.iter().any(|url| url.starts_with("https:")) {
             return Err(format!("{}: has no effect without https in {}", Self::KEYS[2], Self::URL));
         }

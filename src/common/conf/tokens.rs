@@ -1,7 +1,7 @@
 //! How a listener verifies the bearer tokens of its clients (KIP-768).
 
+use super::key_stores::KeyStoreSettings;
 use super::layers::ConfigLayers;
-use super::stores::StoreSettings;
 use std::time::Duration;
 
 /// The mechanism by which clients authenticate with a bearer token.
@@ -26,7 +26,7 @@ pub struct KeyServer {
     /// The URL of the key set, which begins with `https://`.
     pub url: String,
     /// The CAs to trust for the server's certificate, in addition to the system's CAs.
-    pub trust_store: Option<Box<StoreSettings>>,
+    pub trust_store: Option<Box<KeyStoreSettings>>,
     /// The time between two fetches.
     pub refresh: Duration,
     /// The delay before the first retry of a failed fetch. The delay doubles with each retry.
@@ -72,7 +72,7 @@ impl KeySource {
         let ms = |name: &str| Duration::from_millis(value(name).parse().expect("checked when it was set"));
         Ok(KeySource::Server(KeyServer {
             url: url.to_owned(),
-            trust_store: StoreSettings::trust_store("ssl", &|name| layers.listener_value(listener, name))?
+            trust_store: KeyStoreSettings::trust_store("ssl", &|name| layers.listener_value(listener, name))?
                 .map(Box::new),
             refresh: ms("sasl.oauthbearer.jwks.endpoint.refresh.ms"),
             retry: ms("sasl.oauthbearer.jwks.endpoint.retry.backoff.ms"),
@@ -188,9 +188,9 @@ mod tests {
         ]);
         let server = KeyServer {
             url: url.to_owned(),
-            trust_store: Some(Box::new(StoreSettings {
+            trust_store: Some(Box::new(KeyStoreSettings {
                 prefix: "ssl.truststore".to_owned(),
-                ..StoreSettings::file("/ca.pem")
+                ..KeyStoreSettings::file("/ca.pem")
             })),
             refresh: Duration::from_millis(5),
             retry: Duration::from_millis(100),

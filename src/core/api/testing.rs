@@ -376,8 +376,8 @@ impl Fixture {
                         ShareOp::Forward(op) => {
                             self.refreshed
                                 .extend(matches!(op, ShareRequest::Refresh(_)).then_some(partition));
-                            let is_store = matches!(op, ShareRequest::Store(_));
-                            let error = if is_store {
+                            let is_persist = matches!(op, ShareRequest::Persist(_));
+                            let error = if is_persist {
                                 ErrorCode::FencedStateEpoch
                             } else {
                                 ErrorCode::RequestTimedOut

@@ -46,9 +46,9 @@ const TYPED: [&str; 23] = [
     "ringlog_storage::journal::load",
     "ringlog_storage::log",
     "ringlog_storage::reserve",
-    "ringlog_storage::store::disk",
-    "ringlog_storage::store::engine",
-    "ringlog_storage::store::repair",
+    "ringlog_storage::engine::disk",
+    "ringlog_storage::engine::shared",
+    "ringlog_storage::engine::repair",
 ];
 
 /// Modules that log a problem once, and log again when it is over. Their problem lasts until then.
@@ -56,9 +56,11 @@ const LASTING: [&str; 3] = [CERTIFICATES, "ringlog_node::key_server", "ringlog_n
 const CERTIFICATES: &str = "ringlog_node::certificates";
 
 fn is_in(modules: &[&str], line: &LoggedLine) -> bool {
-    // In 0.3.0, the parts of a shard were modules of one package.
+    // In 0.3.0, the parts of a shard were modules of one package, and the storage engine's modules had other names.
     let renamed = line
         .module
+        .replace("storage::store::engine", "storage::engine::shared")
+        .replace("storage::store", "storage::engine")
         .replace("shard::objects", "shard_tiering::objects")
         .replace("shard::partitions::roles", "shard_replicas::roles")
         .replace("shard::", "shard_");

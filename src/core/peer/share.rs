@@ -4,7 +4,7 @@ use crate::codec::{Detached, Peer};
 use ringlog_base::{Call, LeaderEpoch, TopicPartition};
 use ringlog_share::MemberKey;
 use ringlog_share::call::{
-    LoadedState, Refresh, ShareReply, ShareRequest, StateEpoch, StateOp, StateWrite, StoreCall, StoreOp,
+    LoadedState, PersistCall, PersistOp, Refresh, ShareReply, ShareRequest, StateEpoch, StateOp, StateWrite,
 };
 use ringlog_wire::generated::describe_share_group_offsets_response::ShareDetails;
 use ringlog_wire::layout::{Absent, Codec, Decoded};
@@ -56,14 +56,14 @@ fn put_request(w: &mut Writer, request: &ShareRequest) {
             StateOp::Open(start) => put_subject(6, group, *partition, w).i64(*start),
             StateOp::Verify(generation) => put_subject(7, group, *partition, w).i64(generation.0),
         },
-        ShareRequest::Store(StoreCall { group, partition, op }) => match op {
-            StoreOp::Load { leader_epoch, origin } => {
+        ShareRequest::Persist(PersistCall { group, partition, op }) => match op {
+            PersistOp::Load { leader_epoch, origin } => {
                 put_subject(8, group, *partition, w).i32(leader_epoch.0);
                 Peer::put(w, origin);
             }
-            StoreOp::Write(write) => Peer::put(put_subject(9, group, *partition, w), write),
-            StoreOp::Describe(generation) => put_subject(10, group, *partition, w).i64(generation.0),
-            StoreOp::Delete(generation) => put_subject(11, group, *partition, w).i64(generation.0),
+            PersistOp::Write(write) => Peer::put(put_subject(9, group, *partition, w), write),
+            PersistOp::Describe(generation) => put_subject(10, group, *partition, w).i64(generation.0),
+            PersistOp::Delete(generation) => put_subject(11, group, *partition, w).i64(generation.0),
         },
         ShareRequest::Refresh(refresh) => {
             w.i8(if refresh.listed == 0 { 3 } else { 5 });
@@ -90,14 +90,14 @@ fn read_request(r: &mut Reader) -> Decoded<ShareRequest> {
                 _ => StateOp::Verify(StateEpoch(r.i64()?)),
             },
         },
-        8..=11 => ShareRequest::Store(StoreCall {
+        8..=11 => ShareRequest::Persist(PersistCall {
             group: r.string(true)?.detached(),
             partition: r.topic_partition()?,
             op: match code {
-                8 => StoreOp::Load { leader_epoch: LeaderEpoch(r.i32()?), origin: Peer::get(r)? },
-                9 => StoreOp::Write(Peer::get(r)?),
-                10 => StoreOp::Describe(StateEpoch(r.i64()?)),
-                _ => StoreOp::Delete(StateEpoch(r.i64()?)),
+                8 => PersistOp::Load { leader_epoch: LeaderEpoch(r.i32()?), origin: Peer::get(r)? },
+                9 => PersistOp::Write(Peer::get(r)?),
+                10 => PersistOp::Describe(StateEpoch(r.i64()?)),
+                _ => PersistOp::Delete(StateEpoch(r.i64()?)),
             },
         }),
         3 => ShareRequest::Refresh(Peer::get(r)?),
@@ -118,7 +118,7 @@ pub(super) fn examples() -> (Vec<Call<ShareRequest>>, Vec<ShareReply>) {
     let (epoch, chunks) = (StateEpoch(3), vec![(4, "runs".into())]);
     let write = StateWrite { epoch, version: 5, start: 6, end: 7, replaces_from: 8, chunks: chunks.clone() };
     let state = |op| ShareRequest::State { group: "g".into(), partition, op };
-    let store = |op| ShareRequest::Store(StoreCall { group: "g".into(), partition, op });
+    let persist = |op| ShareRequest::Persist(PersistCall { group: "g".into(), partition, op });
     let refresh = |listed| {
         ShareRequest::Refresh(Refresh {
             group: "g".into(),
@@ -136,13 +136,13 @@ pub(super) fn examples() -> (Vec<Call<ShareRequest>>, Vec<ShareReply>) {
         refresh(20),
         state(StateOp::Open(5)),
         state(StateOp::Verify(epoch)),
-        store(StoreOp::Load {
+        persist(PersistOp::Load {
             leader_epoch: LeaderEpoch(9),
             origin: LoadedState { epoch, end: 7, chunks: chunks.clone() },
         }),
-        store(StoreOp::Write(write)),
-        store(StoreOp::Describe(epoch)),
-        store(StoreOp::Delete(epoch)),
+        persist(PersistOp::Write(write)),
+        persist(PersistOp::Describe(epoch)),
+        persist(PersistOp::Delete(epoch)),
     ];
     let replies = vec![
         ShareReply::Failed(ErrorCode::FencedStateEpoch),

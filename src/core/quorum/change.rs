@@ -7,8 +7,8 @@
 //! any two majorities have a voter in common.
 
 use super::effects::{MembershipChange, MembershipChangeError, MembershipChangeResult};
+use super::mem_log::MemLog;
 use super::members::{QuorumMember, QuorumMembers, put_members};
-use super::store::Store;
 use super::{node_id, raft_id};
 use raft::eraftpb::{self, ConfChangeSingle, ConfChangeType, ConfChangeV2, MessageType};
 use raft::{ProgressState, RawNode, StateRole};
@@ -31,7 +31,7 @@ pub(super) struct LearnerPromotion {
 impl LearnerPromotion {
     /// Advances the wait by one tick of the acting leader. Returns a new member list to propose: with the learner as a
     /// voter once it has caught up, or without the learner after more than `ticks_max` ticks.
-    pub(super) fn tick(&mut self, node: &RawNode<Store>, ticks_max: usize) -> Option<QuorumMembers> {
+    pub(super) fn tick(&mut self, node: &RawNode<MemLog>, ticks_max: usize) -> Option<QuorumMembers> {
         let members = node.store().members();
         let learner = members.learner()?;
         let added_at = (node.raft.term, members.index);
@@ -49,7 +49,7 @@ impl LearnerPromotion {
     }
 }
 
-fn has_caught_up(node: &RawNode<Store>, learner: NodeId) -> bool {
+fn has_caught_up(node: &RawNode<MemLog>, learner: NodeId) -> bool {
     node.raft.prs().get(raft_id(learner)).is_some_and(|progress| {
         progress.state == ProgressState::Replicate
             && progress.recent_active
@@ -60,7 +60,7 @@ fn has_caught_up(node: &RawNode<Store>, learner: NodeId) -> bool {
 
 /// Begins a membership change, if it is allowed.
 pub(super) fn begin_change(
-    node: &mut RawNode<Store>,
+    node: &mut RawNode<MemLog>,
     acting: bool,
     change: &MembershipChange,
 ) -> MembershipChangeResult {
@@ -112,7 +112,7 @@ pub(super) fn begin_change(
 }
 
 /// Proposes a new set of members, which must differ from the current set in exactly one node.
-pub(super) fn propose_members(node: &mut RawNode<Store>, wanted: &QuorumMembers) -> MembershipChangeResult {
+pub(super) fn propose_members(node: &mut RawNode<MemLog>, wanted: &QuorumMembers) -> MembershipChangeResult {
     if node.raft.has_pending_conf() {
         return MembershipChangeResult::Rejected(MembershipChangeError::ChangeInProgress);
     }
@@ -132,7 +132,7 @@ pub(super) fn propose_members(node: &mut RawNode<Store>, wanted: &QuorumMembers)
 /// Makes the `raft` crate use these members. A leader that is no longer a voter steps down. The returned message makes
 /// the voter with the longest log campaign at once.
 pub(super) fn apply_members(
-    node: &mut RawNode<Store>,
+    node: &mut RawNode<MemLog>,
     members: QuorumMembers,
     this: NodeId,
 ) -> Option<eraftpb::Message> {
@@ -156,7 +156,7 @@ pub(super) fn apply_members(
 }
 
 /// The Raft ID of the responsive voter with the longest log, other than this node.
-pub(super) fn voter_with_longest_log(node: &RawNode<Store>, this: NodeId) -> Option<u64> {
+pub(super) fn voter_with_longest_log(node: &RawNode<MemLog>, this: NodeId) -> Option<u64> {
     let members = node.store().members();
     let is_voter = |id: u64| node_id(id).is_some_and(|id| id != this && members.is_voter(id));
     let others = node.raft.prs().iter().filter(|(id, it)| is_voter(**id) && it.recent_active);
@@ -165,7 +165,7 @@ pub(super) fn voter_with_longest_log(node: &RawNode<Store>, this: NodeId) -> Opt
 
 /// The single-node changes that turn the `raft` crate's members into `members`. Additions come first, so that a voter
 /// always remains.
-fn steps(node: &RawNode<Store>, members: &QuorumMembers) -> Vec<ConfChangeV2> {
+fn steps(node: &RawNode<MemLog>, members: &QuorumMembers) -> Vec<ConfChangeV2> {
     let now = node.raft.prs().conf().to_conf_state();
     let one = |id: u64, kind: ConfChangeType| {
         let mut single = ConfChangeSingle::default();

@@ -3,10 +3,10 @@
 use super::change::{apply_members, voter_with_longest_log};
 use super::effects::{ProposalResult, QuorumEffects, Snapshot};
 use super::log_file::LogContent;
+use super::mem_log::{MemLog, from_raft, snapshot_from_raft};
 use super::members::QuorumMembers;
 use super::message::{LeaderLog, Message};
 use super::node::QuorumConf;
-use super::store::{Store, from_raft, snapshot_from_raft};
 use super::writes::Writes;
 use super::{node_id, raft_id};
 use bytes::Bytes;
@@ -32,7 +32,7 @@ pub(super) fn initial_members(conf: &QuorumConf, recovered: &LogContent) -> Quor
 }
 
 /// Creates the `raft` crate's node for a recovered log.
-pub(super) fn create_raft_node(conf: &QuorumConf, recovered: &LogContent) -> RawNode<Store> {
+pub(super) fn create_raft_node(conf: &QuorumConf, recovered: &LogContent) -> RawNode<MemLog> {
     let begin = recovered.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
     let config = Config {
         id: raft_id(conf.id),
@@ -47,13 +47,13 @@ pub(super) fn create_raft_node(conf: &QuorumConf, recovered: &LogContent) -> Raw
         ..Config::default()
     };
     let logger = slog::Logger::root(slog::Discard, slog::o!());
-    let store = Store::new(initial_members(conf, recovered), recovered);
-    RawNode::new(&config, store, &logger).expect("the configuration is valid, and the log was checked")
+    let log = MemLog::new(initial_members(conf, recovered), recovered);
+    RawNode::new(&config, log, &logger).expect("the configuration is valid, and the log was checked")
 }
 
 /// Processes one `Ready` of the `raft` crate: what it wants written, sent and applied.
 pub(super) fn handle_ready(
-    node: &mut RawNode<Store>,
+    node: &mut RawNode<MemLog>,
     this: NodeId,
     writes: &mut Writes,
     held: &mut VecDeque<(u64, Vec<eraftpb::Message>)>,
@@ -94,7 +94,7 @@ pub(super) fn send(messages: Vec<eraftpb::Message>, out: &mut QuorumEffects) {
     }
 }
 
-pub(super) fn propose(node: &mut RawNode<Store>, acting: bool, data: &Bytes) -> ProposalResult {
+pub(super) fn propose(node: &mut RawNode<MemLog>, acting: bool, data: &Bytes) -> ProposalResult {
     if !acting {
         return ProposalResult::Rejected;
     }
@@ -105,22 +105,22 @@ pub(super) fn propose(node: &mut RawNode<Store>, acting: bool, data: &Bytes) -> 
 }
 
 /// The committed part of the log.
-pub(super) fn committed_log(node: &RawNode<Store>) -> LeaderLog {
-    let (store, raft) = (node.store(), &node.raft);
+pub(super) fn committed_log(node: &RawNode<MemLog>) -> LeaderLog {
+    let (log, raft) = (node.store(), &node.raft);
     let commit = raft.raft_log.committed;
-    let from = store.snapshot().map_or(1, |snapshot| snapshot.index + 1);
-    let committed = store.entries_from(from).iter().take_while(|entry| entry.index <= commit);
+    let from = log.snapshot().map_or(1, |snapshot| snapshot.index + 1);
+    let committed = log.entries_from(from).iter().take_while(|entry| entry.index <= commit);
     LeaderLog {
         term: raft.term,
         commit,
-        members: store.initial_members().clone(),
-        snapshot: store.snapshot().cloned(),
+        members: log.initial_members().clone(),
+        snapshot: log.snapshot().cloned(),
         entries: committed.cloned().collect(),
     }
 }
 
 /// Makes the voter with the longest log campaign at once.
-pub(super) fn transfer_leadership(node: &mut RawNode<Store>, this: NodeId) {
+pub(super) fn transfer_leadership(node: &mut RawNode<MemLog>, this: NodeId) {
     if let Some(id) = voter_with_longest_log(node, this).filter(|_| node.raft.state == StateRole::Leader) {
         node.transfer_leader(id);
     }

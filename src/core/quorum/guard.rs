@@ -1,7 +1,7 @@
 //! Checks messages before the `raft` crate processes them. The crate asserts Raft's rules, and a failed assertion ends
 //! the process. Neither a voter that lost its disk nor a fault in another node may cause that.
 
-use super::store::Store;
+use super::mem_log::MemLog;
 use raft::eraftpb::{Message, MessageType};
 use raft::{RawNode, StateRole};
 
@@ -18,7 +18,7 @@ pub(super) enum Verdict {
     TwoHistories(u64),
 }
 
-pub(super) fn judge_message(node: &RawNode<Store>, message: &Message) -> Verdict {
+pub(super) fn judge_message(node: &RawNode<MemLog>, message: &Message) -> Verdict {
     let (raft, log) = (&node.raft, &node.raft.raft_log);
     if message.term == 0 {
         return Verdict::Drop;

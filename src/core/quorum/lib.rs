@@ -17,11 +17,11 @@ mod engine;
 mod guard;
 mod log_file;
 mod log_recovery;
+mod mem_log;
 mod members;
 mod message;
 mod node;
 mod status;
-mod store;
 mod writes;
 
 pub use copies::{MergedLog, extend_crc, read_copies};

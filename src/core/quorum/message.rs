@@ -5,8 +5,8 @@
 
 use super::effects::{LogEntry, Snapshot};
 use super::log_file::{put_entries, put_snapshot, read_entries, read_snapshot};
+use super::mem_log::{from_raft, snapshot_from_raft, snapshot_to_raft, to_raft};
 use super::members::{QuorumMembers, put_members, read_members};
-use super::store::{from_raft, snapshot_from_raft, snapshot_to_raft, to_raft};
 use bytes::Bytes;
 use raft::eraftpb::{self, EntryType, MessageType};
 use ringlog_wire::{DecodeError, Reader, Writer};

@@ -10,10 +10,10 @@ use super::engine::{committed_log, create_raft_node, handle_ready, propose, send
 use super::guard::{Verdict, judge_message};
 use super::log_file::{FrameState, LogContent};
 use super::log_recovery::LogRecovery;
+use super::mem_log::MemLog;
 use super::members::QuorumMembers;
 use super::message::Message;
 use super::status::{MemberStatus, QuorumStatus};
-use super::store::Store;
 use super::writes::Writes;
 use super::{node_id, raft_id};
 use bytes::Bytes;
@@ -44,7 +44,7 @@ pub struct QuorumConf {
 
 enum Mode {
     /// The node takes part in the quorum.
-    Running(Box<RawNode<Store>>),
+    Running(Box<RawNode<MemLog>>),
     /// The node has lost acknowledged entries, and waits for the leader's log.
     Recovering(Box<LogRecovery>),
     /// The leader's log contradicts the entries that are committed here. The node does nothing more.
@@ -213,14 +213,14 @@ impl QuorumNode {
     #[must_use]
     pub fn entries(&self, from: u64, upto: u64, bytes_max: usize) -> Option<Vec<LogEntry>> {
         let Mode::Running(node) = &self.mode else { return None };
-        let store = node.store();
+        let log = node.store();
         let mut room = bytes_max;
         let fits = |entry: &&LogEntry| {
             let fits = room > 0 && entry.index <= upto;
             room = room.saturating_sub(entry.data.len().max(1));
             fits
         };
-        (from >= store.first()).then(|| store.entries_from(from).iter().take_while(fits).cloned().collect())
+        (from >= log.first()).then(|| log.entries_from(from).iter().take_while(fits).cloned().collect())
     }
 
     fn step_running(&mut self, input: QuorumInput, out: &mut QuorumEffects) {
@@ -499,7 +499,7 @@ fn is_campaign(message: &eraftpb::Message) -> bool {
 
 /// Whether a node with an empty log may process a message. The node may be a current or former voter with a new disk.
 fn admit_with_empty_log(
-    node: &RawNode<Store>,
+    node: &RawNode<MemLog>,
     campaigns: &mut Campaigns,
     message: &eraftpb::Message,
 ) -> bool {
@@ -517,7 +517,7 @@ fn admit_with_empty_log(
 /// Whether this node is a lone voter that could win an election before its log is durable. The `raft` crate assumes
 /// that this can't happen: with several voters, a candidate needs votes from others, and its requests for them wait for
 /// the log.
-fn would_win_before_durable(node: &RawNode<Store>, this: NodeId) -> bool {
+fn would_win_before_durable(node: &RawNode<MemLog>, this: NodeId) -> bool {
     let log = &node.raft.raft_log;
     let alone = node.store().members().is_only_voter(this) && node.raft.state != StateRole::Leader;
     alone && log.persisted < log.last_index()

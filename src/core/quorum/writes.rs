@@ -3,7 +3,7 @@
 
 use super::effects::{LogEntry, LogWrite, Snapshot};
 use super::log_file::{FrameState, encode_frame};
-use super::store::Store;
+use super::mem_log::MemLog;
 
 /// The write in progress.
 struct WriteInProgress {
@@ -73,16 +73,16 @@ impl Writes {
     }
 
     /// The next write, if there is data to write and no write is in progress.
-    pub(super) fn next(&mut self, state: &FrameState, store: &Store) -> Option<LogWrite> {
+    pub(super) fn next(&mut self, state: &FrameState, log: &MemLog) -> Option<LogWrite> {
         if self.in_progress.is_some() || !self.due {
             return None;
         }
         let (append, append_crc) =
             encode_frame(state, self.snapshot.take().as_ref(), &self.entries, self.last_crc);
         let rewrite = self.rewrite_due.then(|| {
-            let snapshot = store.snapshot();
+            let snapshot = log.snapshot();
             let from = snapshot.map_or(1, |snapshot| snapshot.index + 1);
-            encode_frame(state, snapshot, store.entries_from(from), 0)
+            encode_frame(state, snapshot, log.entries_from(from), 0)
         });
         self.entries.clear();
         (self.due, self.rewrite_due) = (false, false);

@@ -65,21 +65,21 @@ pub enum StateOp {
     Open(Offset),
     /// Succeeds if this is the present generation. FENCED_STATE_EPOCH is certain, even from a deposed coordinator.
     Verify(StateEpoch),
-    /// Like `StoreOp::Load`. Only a leader of 0.3.0 sends this and `Write`, while `__share_group_state` can't be created.
+    /// Like `PersistOp::Load`. Only a leader of 0.3.0 sends this and `Write`, while `__share_group_state` can't be created.
     Load(LeaderEpoch),
     Write(StateWrite),
 }
 
 /// A call to a share coordinator about the state of one share partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoreCall {
+pub struct PersistCall {
     pub group: Str,
     pub partition: TopicPartition,
-    pub op: StoreOp,
+    pub op: PersistOp,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum StoreOp {
+pub enum PersistOp {
     /// Read the state, and fence all earlier writers. `origin` is the reply to `StateOp::Open`, and replaces the state of
     /// an earlier generation.
     Load {
@@ -99,7 +99,7 @@ pub enum ShareRequest {
     /// To a partition of `__consumer_offsets`.
     State { group: Str, partition: TopicPartition, op: StateOp },
     /// To a partition of `__share_group_state`.
-    Store(StoreCall),
+    Persist(PersistCall),
     /// To a consumed partition.
     Refresh(Refresh),
     /// To a partition of a dead letter topic: append this batch with `acks=all`.

@@ -4,7 +4,7 @@
 //! of that coordinator: it begins a new generation, and the first load of that generation replaces the state here. States
 //! that nobody replaces are found by `idle_states`, and deleted.
 
-use crate::call::{ShareReply, StateEpoch, StoreCall, StoreOp};
+use crate::call::{PersistCall, PersistOp, ShareReply, StateEpoch};
 use crate::records::{Content, Records, ShareRecord, StateRecord};
 use crate::state::StoredState;
 use bytes::Bytes;
@@ -94,7 +94,7 @@ impl ShareCoordinator {
     }
 
     /// Handles one event.
-    pub fn step(&mut self, event: CoordinatorEvent<StoreCall, Infallible>, out: &mut ShareEffects) {
+    pub fn step(&mut self, event: CoordinatorEvent<PersistCall, Infallible>, out: &mut ShareEffects) {
         match event {
             CoordinatorEvent::Request { reply_to, op } => {
                 let reply = self.execute(*op, &mut out.records).unwrap_or_else(ShareReply::Failed);
@@ -130,16 +130,16 @@ impl ShareCoordinator {
         out.replies.extend(self.replies.drain(..).map(|(_, to, _)| (to, ShareReply::Failed(error))));
     }
 
-    fn execute(&mut self, call: StoreCall, out: &mut Vec<StateRecord>) -> Result<ShareReply, ErrorCode> {
-        let StoreCall { group, partition, op } = call;
+    fn execute(&mut self, call: PersistCall, out: &mut Vec<StateRecord>) -> Result<ShareReply, ErrorCode> {
+        let PersistCall { group, partition, op } = call;
         let (name, records) = ((group.clone(), partition), &mut Records { group: &group, out });
-        if matches!(op, StoreOp::Load { .. }) && !self.states.contains_key(&name) {
+        if matches!(op, PersistOp::Load { .. }) && !self.states.contains_key(&name) {
             self.bytes += self.states.entry((group.detached(), partition)).or_default().state.bytes();
         }
         let entry = self.states.get_mut(&name).ok_or(ErrorCode::FencedStateEpoch)?;
         let (generation, before) = (entry.generation(), entry.state.bytes());
         let reply = match op {
-            StoreOp::Load { leader_epoch, origin } if origin.epoch >= generation => {
+            PersistOp::Load { leader_epoch, origin } if origin.epoch >= generation => {
                 if origin.epoch > generation {
                     entry.state.replace(partition, &origin, records);
                 }
@@ -148,12 +148,14 @@ impl ShareCoordinator {
                     .load(partition, leader_epoch, StateEpoch(self.appended), records)
                     .map(ShareReply::Loaded)
             }
-            StoreOp::Write(write) => entry.state.write(partition, &write, records).map(|()| ShareReply::Done),
-            StoreOp::Describe(asked) if asked == generation => {
+            PersistOp::Write(write) => {
+                entry.state.write(partition, &write, records).map(|()| ShareReply::Done)
+            }
+            PersistOp::Describe(asked) if asked == generation => {
                 let start = entry.state.header.map_or(-1, |header| header.start);
                 return Ok(ShareReply::Position { start, lag: -1, details: Box::default() });
             }
-            StoreOp::Delete(asked) if asked == generation => {
+            PersistOp::Delete(asked) if asked == generation => {
                 std::mem::take(&mut entry.state).delete(partition, StateEpoch(self.appended), records);
                 self.states.remove(&name);
                 self.bytes -= before;
@@ -200,9 +202,9 @@ mod tests {
             Fixture { coordinator, log: log.to_vec(), pool }
         }
 
-        fn call(&mut self, op: StoreOp) -> ShareReply {
+        fn call(&mut self, op: PersistOp) -> ShareReply {
             let (op, out) = (
-                Box::new(StoreCall { group: "g".into(), partition: PARTITION, op }),
+                Box::new(PersistCall { group: "g".into(), partition: PARTITION, op }),
                 &mut ShareEffects::default(),
             );
             let reply_to = Origin { shard: ShardId(0), set: 1 }.call(0);
@@ -224,7 +226,7 @@ mod tests {
                 end: 100 * generation,
                 chunks: vec![(generation, "first".into())],
             };
-            match self.call(StoreOp::Load { leader_epoch: LeaderEpoch(leader_epoch), origin }) {
+            match self.call(PersistOp::Load { leader_epoch: LeaderEpoch(leader_epoch), origin }) {
                 ShareReply::Loaded(state) => Ok(state),
                 other => Err(other),
             }
@@ -232,7 +234,7 @@ mod tests {
 
         fn write(&mut self, epoch: StateEpoch, end: Offset) -> ShareReply {
             let chunks = vec![(7, "a".into()), (8, "b".into())];
-            self.call(StoreOp::Write(StateWrite {
+            self.call(PersistOp::Write(StateWrite {
                 epoch,
                 version: end,
                 start: 5,
@@ -281,7 +283,7 @@ mod tests {
         assert_eq!([(); 2].map(|()| it.coordinator.idle_states().len()), [0, 1]);
         it.load(1, 2).unwrap();
         assert_eq!(
-            [1, 2].map(|generation| it.call(StoreOp::Delete(StateEpoch(generation)))),
+            [1, 2].map(|generation| it.call(PersistOp::Delete(StateEpoch(generation)))),
             [FENCED, ShareReply::Done]
         );
         assert_eq!(it.pool.used(), 0);

@@ -4,7 +4,7 @@ use crate::registry::{SCHEMA_BYTES_MAX, Servers};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringlog_conf::SchemaRegistrySettings;
-use ringlog_rt::{FetchLimits, HttpClient, Store};
+use ringlog_rt::{FetchLimits, HttpClient, KeyStore};
 use std::time::{Duration, Instant};
 
 const LIMITS: FetchLimits =
@@ -26,7 +26,7 @@ impl HttpServers {
         let client = match &mut self.client {
             Some(client) => client,
             none => {
-                let trust_store = trust_store.as_ref().map(Store::read_trust_store).transpose()?;
+                let trust_store = trust_store.as_ref().map(KeyStore::read_trust_store).transpose()?;
                 none.insert(HttpClient::new(&urls[0], trust_store.as_ref(), LIMITS)?)
             }
         };

@@ -2,7 +2,7 @@
 //! (`docs/adr/0017-tls.md`).
 
 use super::tls::conf::provider;
-use super::tls::stores::Store;
+use super::tls::key_stores::KeyStore;
 use super::tls::trust::may_vouch_for;
 use std::time::Duration;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
@@ -28,16 +28,16 @@ impl HttpClient {
     ///
     /// # Errors
     /// The URL or the trust store is invalid.
-    pub fn new(url: &str, trust_store: Option<&Store>, limits: FetchLimits) -> Result<Self, String> {
+    pub fn new(url: &str, trust_store: Option<&KeyStore>, limits: FetchLimits) -> Result<Self, String> {
         let uri: ureq::http::Uri = url.parse().map_err(|error| format!("{url}: {error}"))?;
         let is_https = uri.scheme_str() == Some("https");
         // A machine without system certificates is fine if `trust_store` has the authority. Otherwise the handshake
         // reports the error.
         let mut authorities =
             if is_https { rustls_native_certs::load_native_certs().certs } else { Vec::new() };
-        if let Some(store) = trust_store {
+        if let Some(trust_store) = trust_store {
             let host = uri.host().unwrap_or_default();
-            authorities.extend(store.trusted()?.into_iter().filter(|entry| may_vouch_for(entry, host)));
+            authorities.extend(trust_store.trusted()?.into_iter().filter(|entry| may_vouch_for(entry, host)));
         }
         let authorities: Vec<_> =
             authorities.iter().map(|der| Certificate::from_der(der).to_owned()).collect();
@@ -75,7 +75,7 @@ impl HttpClient {
 ///
 /// # Errors
 /// A message for the operator that says why the fetch failed.
-pub fn get_https(url: &str, trust_store: Option<&Store>, limits: FetchLimits) -> Result<Vec<u8>, String> {
+pub fn get_https(url: &str, trust_store: Option<&KeyStore>, limits: FetchLimits) -> Result<Vec<u8>, String> {
     if !url.starts_with("https://") {
         return Err(format!("{url}: must begin with https://"));
     }
@@ -98,12 +98,12 @@ mod tests {
 
     const LIMITS: FetchLimits = FetchLimits { bytes_max: 10, time_max: crate::testing::WAIT_MAX };
 
-    fn certificate() -> Store {
+    fn certificate() -> KeyStore {
         let key = KeyPair::generate().unwrap();
         let certificate =
             CertificateParams::new(["localhost".to_owned()]).unwrap().self_signed(&key).unwrap();
         let bytes = format!("{}{}", key.serialize_pem(), certificate.pem()).into_bytes();
-        Store::from_bytes("server.pem", bytes)
+        KeyStore::from_bytes("server.pem", bytes)
     }
 
     #[test]
@@ -115,8 +115,8 @@ mod tests {
     /// Fetches from a test server that sends the given response. If the response is empty, the server sends nothing.
     fn fetch(
         response: &'static str,
-        own: &Store,
-        trusted: &Store,
+        own: &KeyStore,
+        trusted: &KeyStore,
         limits: FetchLimits,
     ) -> Result<Vec<u8>, String> {
         let sources = TlsSources {

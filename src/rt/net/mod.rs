@@ -46,8 +46,8 @@ pub use reader::SocketReader;
 pub use stream::SocketStream;
 pub use tls::client_conf::{TlsClientConfig, TlsClientSources};
 pub use tls::conf::{TlsConfig, TlsSources};
+pub use tls::key_stores::KeyStore;
 pub use tls::peers::{PeerTls, PeerTlsSources};
-pub use tls::stores::Store;
 pub use writer::SocketWriter;
 
 use super::clock::ProcessClock;

@@ -5,7 +5,7 @@ use crate::disk::DiskFault;
 use futures_lite::future::or;
 use ringlog_base::limits::SECTOR_BYTES;
 use ringlog_seeds::Seeds;
-use ringlog_storage::{LogConf, LogOpening, StoreConf, Truncation};
+use ringlog_storage::{LogConf, LogOpening, StorageConf, Truncation};
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use std::time::Duration;
 
@@ -165,7 +165,9 @@ fn a_clean_stop_keeps_a_backlog_that_it_has_no_time_to_sort() {
         // The marker of the clean stop is outdated, and the head of the journal says so.
         machine.conf.borrow_mut().was_clean = true;
         machine.start_engines().await;
-        assert!(format!("{:?}", machine.store(key(0)).replay_journals().await).contains("was_clean: false"));
+        assert!(
+            format!("{:?}", machine.storage(key(0)).replay_journals().await).contains("was_clean: false")
+        );
         machine.open_logs().await;
     });
 }
@@ -176,10 +178,10 @@ fn a_restart_reads_no_more_of_a_large_journal_than_of_a_small_one() {
         Machine::run(3, async |machine| {
             machine.start_without_sorting().await;
             for key in keys() {
-                machine.store(key).configure(key, LogConf { segment_bytes: 1 << 30, ..CONF });
+                machine.storage(key).configure(key, LogConf { segment_bytes: 1 << 30, ..CONF });
             }
             for key in keys().into_iter().cycle().take(batches) {
-                machine.store(key).append_room().wait().await;
+                machine.storage(key).append_room().wait().await;
                 machine.append_durably(key, 3_000).await;
             }
             machine.crash(false);
@@ -198,12 +200,12 @@ fn records_of_different_lifetimes_get_different_files_and_are_written_once() {
     Machine::run(6, async |machine| {
         machine.start().await;
         machine.exec.saturate();
-        machine.store(key(2)).configure(key(2), LogConf { retention_bytes: Some(100_000), ..CONF });
+        machine.storage(key(2)).configure(key(2), LogConf { retention_bytes: Some(100_000), ..CONF });
         let mut sorted_at_first = 0;
         for round in 0..200 {
             machine.append(key(0), 20_000);
             machine.append_durably(key(2), 20_000).await;
-            machine.store(key(2)).request_retention();
+            machine.storage(key(2)).request_retention();
             machine.exec.sleep(MOMENT / 2).await;
             if round == 50 {
                 sorted_at_first = machine.metrics().journal_sorted_bytes_total.get();
@@ -221,14 +223,14 @@ fn retention_frees_a_full_disk_although_each_log_has_one_segment() {
     Machine::run(6, async |machine| {
         machine.conf.borrow_mut().journal_bytes = 4 << 20;
         machine.start().await;
-        let (store, conf) = (machine.store(key(0)), LogConf { segment_bytes: 1 << 30, ..CONF });
-        store.configure(key(0), conf.clone());
+        let (storage, conf) = (machine.storage(key(0)), LogConf { segment_bytes: 1 << 30, ..CONF });
+        storage.configure(key(0), conf.clone());
         machine.disk.leave_free(Some(12 << 20));
-        while !store.lacks_room() {
+        while !storage.lacks_room() {
             machine.append(key(0), 500_000);
             machine.exec.sleep(MOMENT).await;
         }
-        store.configure(key(0), LogConf { retention_ms: Some(1_000), ..conf });
+        storage.configure(key(0), LogConf { retention_ms: Some(1_000), ..conf });
         machine.exec.sleep(2 * PATIENCE).await;
         assert_eq!(machine.take_trouble(), ["stalled", "resumed"]);
         machine.append_durably(key(0), 500_000).await;
@@ -241,12 +243,12 @@ fn files_are_used_again_and_their_old_entries_stay_void() {
     Machine::run(4, async |machine| {
         machine.start().await;
         for key in keys() {
-            machine.store(key).configure(key, LogConf { retention_bytes: Some(0), ..CONF });
+            machine.storage(key).configure(key, LogConf { retention_bytes: Some(0), ..CONF });
         }
         let append = async |batches| {
             for _ in 0..batches {
                 machine.append_to_all(4).await;
-                machine.store(key(0)).request_retention();
+                machine.storage(key(0)).request_retention();
             }
         };
         append(60).await;
@@ -263,11 +265,11 @@ fn records_that_expire_first_are_never_sorted() {
     Machine::run(5, async |machine| {
         machine.start().await;
         machine.exec.saturate();
-        let store = machine.store(key(0));
-        store.configure(key(0), LogConf { retention_bytes: Some(50_000), ..CONF });
+        let storage = machine.storage(key(0));
+        storage.configure(key(0), LogConf { retention_bytes: Some(50_000), ..CONF });
         for _ in 0..40 {
             machine.append_durably(key(0), 30_000).await;
-            store.request_retention();
+            storage.request_retention();
             machine.exec.sleep(MOMENT).await;
         }
         assert_eq!(machine.metrics().journal_sorted_bytes_total.get(), 0);
@@ -285,7 +287,7 @@ fn the_journal_keeps_expired_records_until_the_checkpoint_has_the_new_start() {
         // A checkpoint covers all batches, so only their spans keep the files.
         let second = machine.look(key(0), |log| log.batches[1].0.base_offset);
         machine.delete_records(key(0), second);
-        machine.store(key(0)).wait_for_durable_start(key(0), second, PATIENCE).await;
+        machine.storage(key(0)).wait_for_durable_start(key(0), second, PATIENCE).await;
         machine.exec.sleep(MOMENT).await;
         let files = machine.files(".data");
         // There is no space for the checkpoint.
@@ -300,7 +302,7 @@ fn the_journal_keeps_expired_records_until_the_checkpoint_has_the_new_start() {
 #[test]
 fn a_consumer_of_all_logs_reads_the_journal_about_once_although_the_cache_is_small() {
     Machine::run(9, async |machine| {
-        machine.conf.replace_with(|conf| StoreConf {
+        machine.conf.replace_with(|conf| StorageConf {
             journal_bytes: 8 << 20,
             tail_cache_bytes: 1 << 20,
             ..conf.clone()
@@ -319,7 +321,7 @@ fn a_consumer_of_all_logs_reads_the_journal_about_once_although_the_cache_is_sma
         while positions.iter().any(|(key, from)| *from < machine.look(*key, |log| log.end)) {
             for (key, from) in &mut positions {
                 let end = machine.look(*key, |log| log.end);
-                let plan = machine.store(*key).reader(*key).unwrap().plan_read(*from, end, 1 << 20, true);
+                let plan = machine.storage(*key).reader(*key).unwrap().plan_read(*from, end, 1 << 20, true);
                 for (meta, _) in split(plan.run().await.unwrap().concat().into()) {
                     (*from, bytes) = (meta.last_offset() + 1, bytes + meta.bytes as u64);
                 }
@@ -342,7 +344,7 @@ fn a_busy_shard_sorts_only_files_of_which_little_is_needed() {
             }
             if is_sparse {
                 machine.close_log(key(0)).await;
-                machine.store(key(0)).delete(key(0)).await;
+                machine.storage(key(0)).delete(key(0)).await;
             }
             machine.exec.saturate();
             machine.exec.sleep(PATIENCE).await;
@@ -372,9 +374,9 @@ fn a_full_disk_gets_back_the_space_of_records_that_were_only_in_the_journal() {
         machine.begin_sorting();
         machine.exec.sleep(PATIENCE).await;
         machine.close_log(key(0)).await;
-        machine.store(key(0)).delete(key(0)).await;
+        machine.storage(key(0)).delete(key(0)).await;
         machine.exec.sleep(PATIENCE).await;
-        assert!(!machine.store(key(1)).lacks_room());
+        assert!(!machine.storage(key(1)).lacks_room());
         machine.append_durably(key(1), 100).await;
         machine.cut_power_and_recover().await;
     });
@@ -404,7 +406,7 @@ fn deleted_records_leave_the_disk_within_a_minute() {
                 1 => machine.truncate(key(0), Truncation::To(0)),
                 _ => {
                     machine.close_log(key(0)).await;
-                    machine.store(key(0)).delete(key(0)).await;
+                    machine.storage(key(0)).delete(key(0)).await;
                 }
             }
             if way >= 3 {
@@ -429,10 +431,10 @@ fn a_log_that_is_opened_again_keeps_its_batches_and_not_those_that_were_dropped(
         // The new start needs a checkpoint, which refers to the files of this run.
         let start = machine.look(key(0), |log| log.batches[1].0.base_offset);
         machine.delete_records(key(0), start);
-        machine.store(key(0)).wait_for_durable_start(key(0), start, PATIENCE).await;
+        machine.storage(key(0)).wait_for_durable_start(key(0), start, PATIENCE).await;
         assert!(machine.disk.has_file(&format!("{}/checkpoint", key(0))) && machine.files(".seg").is_empty());
         machine.append(key(0), 2_000);
-        machine.store(key(0)).close_logs(&[key(0)]).wait().await;
+        machine.storage(key(0)).close_logs(&[key(0)]).wait().await;
         machine.exec.sleep(MOMENT).await;
         machine.open(key(0), LogOpening::Recover, false).await.unwrap();
         machine.append_durably(key(0), 2_000).await;

@@ -36,7 +36,7 @@ impl Machine {
         loop {
             let key = key(exec.below(3) as i32);
             if self.look(key, |log| log.truncation.is_none()) {
-                self.store(key).append_room().wait().await;
+                self.storage(key).append_room().wait().await;
                 self.change_log(key, exec.below(choices)).await;
             }
             exec.sleep(exec.micros(1, 600)).await;
@@ -44,7 +44,7 @@ impl Machine {
     }
 
     async fn change_log(&self, key: TopicPartition, choice: u64) {
-        let (exec, store) = (&self.exec, self.store(key));
+        let (exec, storage) = (&self.exec, self.storage(key));
         let (start, durable, end) = self.look(key, |log| (log.start, log.durable, log.end));
         let between = |low: i64, high: i64| low + exec.below((high - low + 1).unsigned_abs()).cast_signed();
         // The largest batches exceed an entry of a small journal, and overlap each other's writes in a large journal.
@@ -55,7 +55,7 @@ impl Machine {
             55..62 => self.append(key, large / 2 + exec.below(large / 2)),
             62..70 if start < end => self.check_read(key, between(start, end - 1)).await,
             62..70 => {}
-            70..74 => drop(poll_once(store.wait_for_durable_start(key, start, Duration::ZERO)).await),
+            70..74 => drop(poll_once(storage.wait_for_durable_start(key, start, Duration::ZERO)).await),
             // A follower takes the leader's log start offset, also beyond its durable batches, and retention runs later.
             76 | 77 => {
                 let start = if exec.chance(50) {
@@ -64,21 +64,21 @@ impl Machine {
                     self.look(key, |log| log.boundary(between(start, end)))
                 };
                 self.change(key, |log| log.start = start);
-                store.set_log_start(key, start);
-                poll_once(store.wait_for_durable_start(key, start, Duration::ZERO)).await;
+                storage.set_log_start(key, start);
+                poll_once(storage.wait_for_durable_start(key, start, Duration::ZERO)).await;
             }
             74 | 78..80 => self
                 .delete_records(key, self.look(key, |log| log.boundary(between(start, durable.max(start))))),
             75 | 80..88 => self.truncate(key, Truncation::To(between(start.max(end - 20), end))),
-            88..95 => drop(poll_once(store.flush(key)).await),
+            88..95 => drop(poll_once(storage.flush(key)).await),
             95..97 => self.truncate(key, Truncation::Restart(between(end, end + 50))),
             97..99 => {
                 self.close_log(key).await;
-                store.delete(key).await;
+                storage.delete(key).await;
                 self.create(key).await;
             }
             _ => {
-                store.flush(key).await;
+                storage.flush(key).await;
                 self.close_log(key).await;
                 self.set_aside(key).await;
             }
@@ -100,12 +100,12 @@ impl Machine {
 
     /// Replaces a log that isn't open by an empty log. The old directory must have all durable batches.
     async fn set_aside(&self, key: TopicPartition) {
-        let store = self.store(key);
+        let storage = self.storage(key);
         let (mut from, durable) = self.look(key, |log| (log.start, log.durable));
         self.change(key, |log| log.is_removed = true);
-        store.set_aside(key, "aside").await.unwrap();
+        storage.set_aside(key, "aside").await.unwrap();
         while from < durable {
-            let salvaged = store.salvage(key, Some("aside"), from).await.unwrap();
+            let salvaged = storage.salvage(key, Some("aside"), from).await.unwrap();
             let Salvaged::Batches(bytes) = salvaged else { panic!("{key} at {from}: {salvaged:?}") };
             for (meta, batch) in split(bytes) {
                 assert!(self.look(key, |log| log.batches_from(from)[0].1 == batch), "{key} at {from}");
@@ -130,7 +130,7 @@ impl Machine {
         self.open_logs().await;
         self.begin_sorting();
         if exec.chance(30) {
-            self.store(key(2)).configure(key(2), LogConf { retention_bytes: Some(50_000), ..CONF });
+            self.storage(key(2)).configure(key(2), LogConf { retention_bytes: Some(50_000), ..CONF });
         }
         // Lanes are revised each second, and the disk counts as idle after two.
         for _ in 0..exec.below(4).saturating_sub(1) {
@@ -154,7 +154,7 @@ impl Machine {
     async fn replace_removed(&self) {
         for key in keys().into_iter().filter(|key| self.look(*key, |log| log.is_removed)) {
             self.close_log(key).await;
-            self.store(key).delete(key).await;
+            self.storage(key).delete(key).await;
             self.create(key).await;
         }
     }

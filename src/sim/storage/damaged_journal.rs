@@ -33,7 +33,7 @@ impl Machine {
         for (key, fate) in keys().into_iter().zip(&mut fates) {
             let (marker, batches) = (format!("{key}/lost-records"), self.look(key, |log| log.batches.len()));
             // The journal is loaded when a log can be opened.
-            self.store(key).create_dirs(std::iter::empty()).await;
+            self.storage(key).create_dirs(std::iter::empty()).await;
             let is_told = self.disk.has_file(&marker);
             match self.open(key, LogOpening::Recover, is_told).await {
                 Err(OpenError::Damaged(_)) if is_told && !self.model.is_alone.get() => *fate = Fate::Refused,
@@ -47,7 +47,7 @@ impl Machine {
         self.scrub(key(0)).await;
         for (key, fate) in keys().into_iter().zip(&mut fates) {
             if *fate == Fate::Refused {
-                self.store(key).set_aside(key, "damaged").await.unwrap();
+                self.storage(key).set_aside(key, "damaged").await.unwrap();
                 self.create(key).await;
             }
             self.check_batches(key).await;
@@ -496,7 +496,7 @@ fn a_large_journal_is_not_searched_for_a_log_that_another_replica_has() {
         machine.disk.take_journal_reads();
         machine.begin_sorting();
         machine.exec.sleep(Duration::from_millis(200)).await;
-        machine.store(key(0)).set_aside(key(0), "damaged").await.unwrap();
+        machine.storage(key(0)).set_aside(key(0), "damaged").await.unwrap();
         let reads = machine.disk.take_journal_reads();
         assert!(reads < 32, "{reads} reads");
     });
@@ -508,12 +508,12 @@ fn a_second_stray_log_does_not_replace_the_first() {
         machine.start_without_sorting().await;
         machine.append_to_all(9).await;
         for extension in ["stray", "stray-2"] {
-            machine.store(key(0)).close_logs(&[key(0)]).wait().await;
-            let path = machine.store(key(0)).set_aside_numbered(key(0), "stray").await.unwrap();
+            machine.storage(key(0)).close_logs(&[key(0)]).wait().await;
+            let path = machine.storage(key(0)).set_aside_numbered(key(0), "stray").await.unwrap();
             assert_eq!(path.extension().unwrap(), extension);
             machine.create(key(0)).await;
         }
-        let first = machine.store(key(0)).salvage(key(0), Some("stray"), 0).await;
+        let first = machine.storage(key(0)).salvage(key(0), Some("stray"), 0).await;
         assert!(matches!(first, Ok(ringlog_storage::Salvaged::Batches(_))), "{first:?}");
     });
 }

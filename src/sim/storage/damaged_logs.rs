@@ -20,9 +20,9 @@ impl Machine {
     pub(super) async fn scrub(&self, key: TopicPartition) {
         self.begin_sorting();
         self.exec.sleep(PATIENCE + Duration::from_secs(2)).await;
-        let store = self.store(key);
-        let damaged = store.damaged_logs();
-        assert!(damaged.iter().all(|(key, log)| !log.is_damaged || store.is_unopened(*key)), "{damaged:?}");
+        let storage = self.storage(key);
+        let damaged = storage.damaged_logs();
+        assert!(damaged.iter().all(|(key, log)| !log.is_damaged || storage.is_unopened(*key)), "{damaged:?}");
     }
 
     /// Starts the engine as the last complete replica, and repairs the first log. Returns the size of its lost batches.
@@ -137,7 +137,7 @@ fn two_readers_of_a_large_batch_with_a_flipped_bit_cause_one_repair() {
         let (one, other) = zip(machine.read(key(0), 0), machine.read(key(0), 0)).await;
         [one, other]
             .into_iter()
-            .for_each(|read| machine.store(key(0)).note_damage(key(0), &read.unwrap_err()));
+            .for_each(|read| machine.storage(key(0)).note_damage(key(0), &read.unwrap_err()));
         machine.exec.sleep(PATIENCE).await;
         assert_eq!(machine.metrics().repaired_segments_total.get(), 1);
         assert_eq!(machine.check_batches(key(0)).await, 0);

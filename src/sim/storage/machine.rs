@@ -13,8 +13,8 @@ use ringlog_io::{FileSystem, FlushScope};
 use ringlog_log::damage::is_placeholder;
 use ringlog_metrics::ShardMetrics;
 use ringlog_storage::{
-    LogConf, LogOpening, LogStore, OpenError, OpenRequest, Reserve, SharedDisk, StorageError, StoreConf,
-    StoreSetup, Truncation,
+    LogConf, LogOpening, LogStorage, OpenError, OpenRequest, Reserve, SharedDisk, StorageConf, StorageError,
+    StorageSetup, Truncation,
 };
 use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec};
 use std::cell::{Cell, RefCell};
@@ -60,10 +60,10 @@ pub(super) struct Machine {
     pub(super) disk: Disk,
     pub(super) model: Rc<Model>,
     /// The settings of the next process.
-    pub(super) conf: RefCell<StoreConf>,
+    pub(super) conf: RefCell<StorageConf>,
     /// The metrics of the current process.
     metrics: RefCell<Arc<ShardMetrics>>,
-    stores: RefCell<Vec<Rc<LogStore>>>,
+    storages: RefCell<Vec<Rc<LogStorage>>>,
     process: Cell<u32>,
 }
 
@@ -72,11 +72,11 @@ impl Machine {
     pub(super) fn run<T>(seed: u64, test: impl AsyncFnOnce(&Machine) -> T) -> T {
         let exec = Exec::new(seed);
         let scope = if exec.chance(50) { FlushScope::Device } else { FlushScope::File };
-        let conf = StoreConf {
+        let conf = StorageConf {
             journal_bytes: 512 << 10,
             tail_cache_bytes: 64 << 10,
             scrub_bytes_per_second: 10 << 20,
-            ..StoreConf::standalone(LOG_DIR.into())
+            ..StorageConf::standalone(LOG_DIR.into())
         };
         let machine = Machine {
             exec: exec.clone(),
@@ -84,7 +84,7 @@ impl Machine {
             model: Rc::default(),
             conf: RefCell::new(conf),
             metrics: RefCell::default(),
-            stores: RefCell::default(),
+            storages: RefCell::default(),
             process: Cell::new(0),
         };
         let _end = EndTasksOnDrop(exec.clone());
@@ -98,9 +98,9 @@ impl Machine {
         seeds.find_map(|seed| Machine::run(seed, &test)).expect("some history notices its damage")
     }
 
-    pub(super) fn store(&self, key: TopicPartition) -> Rc<LogStore> {
-        let stores = self.stores.borrow();
-        stores[usize::from(owner_shard(key, u16::try_from(stores.len()).unwrap()).0)].clone()
+    pub(super) fn storage(&self, key: TopicPartition) -> Rc<LogStorage> {
+        let storages = self.storages.borrow();
+        storages[usize::from(owner_shard(key, u16::try_from(storages.len()).unwrap()).0)].clone()
     }
 
     pub(super) fn metrics(&self) -> Arc<ShardMetrics> {
@@ -123,21 +123,21 @@ impl Machine {
         self.metrics.take();
         let disk = SharedDisk::new(conf.shards);
         let start = |shard| {
-            let store = LogStore::new(StoreSetup {
+            let storage = LogStorage::new(StorageSetup {
                 world: world.clone(),
-                conf: StoreConf { shard: ShardId(shard), ..conf.clone() },
+                conf: StorageConf { shard: ShardId(shard), ..conf.clone() },
                 metrics: self.metrics(),
                 reserve: Reserve::new(world.clone(), Path::new("."), conf.journal_bytes),
                 disk: disk.clone(),
             });
             let owner = Rc::downgrade(&self.model);
-            store.start(owner, self.model.clone());
-            Rc::new(store)
+            storage.start(owner, self.model.clone());
+            Rc::new(storage)
         };
-        let stores: Vec<_> = (0..conf.shards).map(start).collect();
-        let replayed = stores[0].replay_journals().await.unwrap();
-        stores.iter().zip(replayed).for_each(|(store, replayed)| store.note_replayed(replayed));
-        self.stores.replace(stores);
+        let storages: Vec<_> = (0..conf.shards).map(start).collect();
+        let replayed = storages[0].replay_journals().await.unwrap();
+        storages.iter().zip(replayed).for_each(|(storage, replayed)| storage.note_replayed(replayed));
+        self.storages.replace(storages);
     }
 
     /// Starts the engines, and checks that their logs have everything that was reported as durable, no wrong batches
@@ -156,7 +156,7 @@ impl Machine {
     pub(super) async fn open_logs(&self) {
         for key in keys() {
             if self.model.logs.borrow().get(&key).is_none_or(|log| log.is_removed) {
-                self.store(key).delete(key).await;
+                self.storage(key).delete(key).await;
                 self.create(key).await;
             } else {
                 self.open(key, LogOpening::Recover, false).await.expect("nothing is damaged");
@@ -167,7 +167,7 @@ impl Machine {
     }
 
     pub(super) fn begin_sorting(&self) {
-        self.stores.borrow().iter().for_each(|store| store.end_recovery());
+        self.storages.borrow().iter().for_each(|storage| storage.end_recovery());
     }
 
     /// Starts and checks the engines, and waits until they are idle.
@@ -199,7 +199,7 @@ impl Machine {
     /// Creates an empty log in place of a log that was removed.
     pub(super) async fn create(&self, key: TopicPartition) {
         let opening = match self.exec.chance(50) {
-            true => self.store(key).create_dirs([key].into_iter()).await.unwrap(),
+            true => self.storage(key).create_dirs([key].into_iter()).await.unwrap(),
             false => LogOpening::Create,
         };
         let mut log = ExpectedLog::default();
@@ -224,7 +224,7 @@ impl Machine {
     ) -> Result<(), OpenError> {
         let request = self.request(key, opening);
         let opened = loop {
-            match self.store(key).open(request.clone()).await {
+            match self.storage(key).open(request.clone()).await {
                 Err(OpenError::Repairing) => self.exec.sleep(Duration::from_millis(10)).await,
                 opened => break opened?,
             }
@@ -244,13 +244,13 @@ impl Machine {
         from: Offset,
     ) -> Result<Vec<(BatchMeta, Bytes)>, StorageError> {
         let (end, max_bytes) = (self.look(key, |log| log.end), 1 << self.exec.below(19));
-        let plan = self.store(key).reader(key).unwrap().plan_read(from, end, max_bytes, true);
+        let plan = self.storage(key).reader(key).unwrap().plan_read(from, end, max_bytes, true);
         Ok(split(plan.run().await?.concat().into()))
     }
 
     /// The offsets that the engine knows to be lost.
     pub(super) fn lost(&self, key: TopicPartition) -> Vec<Range<Offset>> {
-        self.store(key).damaged_logs().remove(&key).unwrap_or_default().lost
+        self.storage(key).damaged_logs().remove(&key).unwrap_or_default().lost
     }
 
     /// Checks that a log has the model's batches, except for batches that it knows to be lost. Returns their size.
@@ -298,10 +298,10 @@ impl Machine {
 
     pub(super) fn append_batch(&self, key: TopicPartition, gap: u64, batch: BatchBuilder) {
         let (end, epoch) = self.look(key, |log| (log.end, LeaderEpoch(log.epoch)));
-        let (store, batch) = (self.store(key), batch.build_at(end + gap.cast_signed(), epoch));
+        let (storage, batch) = (self.storage(key), batch.build_at(end + gap.cast_signed(), epoch));
         let meta = BatchMeta::read(&batch).unwrap();
-        store.appender(key).unwrap().append_copy(&batch, &meta, self.wall_ms());
-        store.commit();
+        storage.appender(key).unwrap().append_copy(&batch, &meta, self.wall_ms());
+        storage.commit();
         self.change(key, |log| log.push(meta, batch));
     }
 
@@ -315,7 +315,7 @@ impl Machine {
     }
 
     pub(super) async fn wait_until_durable(&self, key: TopicPartition) {
-        self.store(key).wait_for_commits(|| self.is_durable(key)).await;
+        self.storage(key).wait_for_commits(|| self.is_durable(key)).await;
     }
 
     pub(super) fn is_durable(&self, key: TopicPartition) -> bool {
@@ -324,26 +324,27 @@ impl Machine {
 
     pub(super) fn truncate(&self, key: TopicPartition, truncation: Truncation) {
         self.change(key, |log| log.truncation = Some(truncation));
-        self.store(key).truncate(key, truncation);
+        self.storage(key).truncate(key, truncation);
     }
 
     /// Deletes the records below an offset, as DeleteRecords does.
     pub(super) fn delete_records(&self, key: TopicPartition, start: Offset) {
         self.change(key, |log| log.start = start);
-        self.store(key).set_log_start(key, start);
-        self.store(key).request_retention();
+        self.storage(key).set_log_start(key, start);
+        self.storage(key).request_retention();
     }
 
     /// Closes a log, and waits until its files may be removed.
     pub(super) async fn close_log(&self, key: TopicPartition) {
         self.change(key, |log| log.is_removed = true);
-        self.store(key).close_logs(&[key]).wait().await;
+        self.storage(key).close_logs(&[key]).wait().await;
     }
 
     /// Closes the engines. Returns whether all were closed cleanly.
     pub(super) async fn close(&self) -> bool {
-        let stores = self.stores.borrow().clone();
-        let is_clean = !join_all(stores.iter().map(|store| store.close(PATIENCE))).await.contains(&false);
+        let storages = self.storages.borrow().clone();
+        let is_clean =
+            !join_all(storages.iter().map(|storage| storage.close(PATIENCE))).await.contains(&false);
         self.conf.borrow_mut().was_clean = is_clean;
         is_clean
     }
@@ -356,9 +357,9 @@ impl Machine {
 
     /// Ends the process, and perhaps cuts the power.
     pub(super) fn crash(&self, cuts_power: bool) {
-        for store in self.stores.take() {
+        for storage in self.storages.take() {
             for (key, log) in self.model.logs.borrow_mut().iter_mut() {
-                let reported = store.reader(*key).map_or(0, |reader| reader.durable_start());
+                let reported = storage.reader(*key).map_or(0, |reader| reader.durable_start());
                 log.durable_start = log.durable_start.max(reported);
             }
         }

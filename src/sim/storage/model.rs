@@ -6,7 +6,7 @@ use ringlog_log::epochs::EpochCache;
 use ringlog_log::producers::ProducerStates;
 use ringlog_log::state::RecoveredState;
 use ringlog_storage::{
-    Demand, Fetching, LogContents, LogOwner, LogStatus, RepairSource, StoreEvent, Supplied, Truncation,
+    Demand, Fetching, LogContents, LogOwner, LogStatus, RepairSource, StorageEvent, Supplied, Truncation,
     Wanted,
 };
 use ringlog_wire::batch::BatchMeta;
@@ -135,13 +135,13 @@ pub(super) struct Model {
 }
 
 impl LogOwner for Model {
-    fn handle(self: Rc<Self>, event: StoreEvent<'_>) {
+    fn handle(self: Rc<Self>, event: StorageEvent<'_>) {
         let (mut logs, mut trouble) = (self.logs.borrow_mut(), self.trouble.borrow_mut());
         match event {
-            StoreEvent::Sealed(ends) => {
+            StorageEvent::Sealed(ends) => {
                 ends.iter().for_each(|(key, end)| logs.get_mut(key).unwrap().sealed = *end)
             }
-            StoreEvent::Durable { ends, .. } => {
+            StorageEvent::Durable { ends, .. } => {
                 assert!(!trouble.contains(&"failed"), "nothing is acknowledged after a failure");
                 for (key, end) in ends {
                     let log = logs.get_mut(key).unwrap();
@@ -149,7 +149,7 @@ impl LogOwner for Model {
                     log.durable = *end;
                 }
             }
-            StoreEvent::Truncated { log, done } => {
+            StorageEvent::Truncated { log, done } => {
                 let log = logs.get_mut(&log).unwrap();
                 match (log.truncation, done) {
                     (Some(Truncation::To(to)), Some(Truncation::To(end))) => {
@@ -162,16 +162,16 @@ impl LogOwner for Model {
                 // The next batches come from a later leader.
                 log.epoch += 1;
             }
-            StoreEvent::StartMoved { log, start } => logs.get_mut(&log).unwrap().start = start,
-            StoreEvent::Stalled { newly, .. } => trouble.extend(newly.iter().map(|_| "stalled")),
-            StoreEvent::Resumed(_) => trouble.push("resumed"),
-            StoreEvent::DirFailed => trouble.push("failed"),
-            StoreEvent::DiskWaits(wait) => match (wait.as_millis(), trouble.last()) {
+            StorageEvent::StartMoved { log, start } => logs.get_mut(&log).unwrap().start = start,
+            StorageEvent::Stalled { newly, .. } => trouble.extend(newly.iter().map(|_| "stalled")),
+            StorageEvent::Resumed(_) => trouble.push("resumed"),
+            StorageEvent::DirFailed => trouble.push("failed"),
+            StorageEvent::DiskWaits(wait) => match (wait.as_millis(), trouble.last()) {
                 (2000, _) => trouble.push("hangs"),
                 (0, Some(&"hangs")) => trouble.push("works"),
                 _ => {}
             },
-            StoreEvent::Space { .. } | StoreEvent::MayOpen(_) | StoreEvent::Compacted { .. } => {}
+            StorageEvent::Space { .. } | StorageEvent::MayOpen(_) | StorageEvent::Compacted { .. } => {}
             event => panic!("unexpected: {event:?}"),
         }
     }

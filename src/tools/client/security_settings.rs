@@ -3,9 +3,9 @@
 use super::ConnectOptions;
 use super::jaas::LoginModule;
 use ringlog_base::ClientTls;
-use ringlog_conf::{SchemaRegistrySettings, StoreSettings, parse_properties};
+use ringlog_conf::{KeyStoreSettings, SchemaRegistrySettings, parse_properties};
 use ringlog_io::CheckedTls;
-use ringlog_rt::{PageLogin, Store, TlsClientConfig, TlsClientSources, read_private_file};
+use ringlog_rt::{KeyStore, PageLogin, TlsClientConfig, TlsClientSources, read_private_file};
 use ringlog_security::sasl::ClientLogin;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -192,16 +192,16 @@ struct SecuritySettings {
 
 #[derive(Debug, PartialEq, Eq)]
 struct TlsFiles {
-    trust_store: StoreSettings,
-    key_store: Option<StoreSettings>,
+    trust_store: KeyStoreSettings,
+    key_store: Option<KeyStoreSettings>,
     verifies_host: bool,
 }
 
 impl TlsFiles {
     fn read<T>(&self, build: fn(&TlsClientSources<'_>) -> Result<T, String>) -> Result<T, String> {
         build(&TlsClientSources {
-            trust_store: &Store::read_trust_store(&self.trust_store)?,
-            key_store: self.key_store.as_ref().map(Store::read_key_store).transpose()?.as_ref(),
+            trust_store: &KeyStore::read_trust_store(&self.trust_store)?,
+            key_store: self.key_store.as_ref().map(KeyStore::read_key_store).transpose()?.as_ref(),
             verifies_host: self.verifies_host,
         })
     }
@@ -239,7 +239,7 @@ fn value<'a>(properties: &'a BTreeMap<String, String>, key: &str) -> Option<&'a 
 
 fn tls_files(properties: &BTreeMap<String, String>) -> Result<TlsFiles, String> {
     let setting = |name: &str| value(properties, name).unwrap_or_default();
-    let trust_store = StoreSettings::trust_store("ssl", &setting)?;
+    let trust_store = KeyStoreSettings::trust_store("ssl", &setting)?;
     let trust_store = trust_store.ok_or("ssl.truststore.location: required with TLS")?;
     let verifies_host = match value(properties, HOST_ALGORITHM) {
         Some("") => false,
@@ -247,7 +247,7 @@ fn tls_files(properties: &BTreeMap<String, String>) -> Result<TlsFiles, String> 
         Some(name) if name.eq_ignore_ascii_case("https") => true,
         Some(_) => return Err(format!("{HOST_ALGORITHM}: must be https or empty")),
     };
-    Ok(TlsFiles { trust_store, key_store: StoreSettings::key_store("ssl", &setting)?, verifies_host })
+    Ok(TlsFiles { trust_store, key_store: KeyStoreSettings::key_store("ssl", &setting)?, verifies_host })
 }
 
 fn login(properties: &BTreeMap<String, String>) -> Result<ClientLogin, String> {
@@ -337,7 +337,7 @@ mod tests {
         let login = settings.login.unwrap();
         assert_eq!((login.mechanism(), login.user()), ("SCRAM-SHA-512", "alice"));
         let TlsFiles { trust_store, key_store, verifies_host } = settings.tls.unwrap();
-        let own = StoreSettings { password: Secret::new("x"), ..StoreSettings::file("/own.jks") };
+        let own = KeyStoreSettings { password: Secret::new("x"), ..KeyStoreSettings::file("/own.jks") };
         assert_eq!((trust_store.source.name(), key_store, verifies_host), ("/ca.pem", Some(own), false));
         let settings =
             parse("security.protocol=ssl\nssl.truststore.type=pem\nssl.truststore.location=/ca.pem");

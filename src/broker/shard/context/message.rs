@@ -23,7 +23,7 @@ use ringlog_replica::call::{MarkOp, PartitionOp, PartitionReply, ReadOp};
 use ringlog_replica::{FetchPosition, IsrProposal, WaitingFetch};
 use ringlog_security::quota::Limit;
 use ringlog_security::sasl::Revocation;
-use ringlog_share::call::{Refresh, ShareOp, ShareOpReply, ShareReply, ShareRequest, StoreCall};
+use ringlog_share::call::{PersistCall, Refresh, ShareOp, ShareOpReply, ShareReply, ShareRequest};
 use ringlog_share::{Acquired, MemberKey};
 use ringlog_tier::packing::Lifetime;
 use ringlog_txn::call::{TxnOp, TxnReply, VerifyOp};
@@ -157,7 +157,7 @@ pub enum ToPartitions {
 pub enum ToCoordinators {
     GroupCalls(Calls<GroupOp>),
     TxnCalls(Calls<TxnOp>),
-    ShareCalls(Calls<StoreCall>),
+    ShareCalls(Calls<PersistCall>),
     /// This broker now leads the partition. If the partition holds a coordinator's log, the coordinator starts.
     Led {
         partition: TopicPartition,

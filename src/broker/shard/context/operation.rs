@@ -11,7 +11,7 @@ use ringlog_base::{Call, ErrorCode, Origin, ReplyTo, ShardId, TopicPartition};
 use ringlog_cluster::owner_shard;
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_replica::call::{PartitionOp, PartitionReply};
-use ringlog_share::call::{ShareOp, ShareOpReply, ShareReply, StoreCall};
+use ringlog_share::call::{PersistCall, ShareOp, ShareOpReply, ShareReply};
 use ringlog_txn::call::{TxnOp, TxnReply};
 use std::collections::BTreeMap;
 
@@ -55,7 +55,7 @@ impl Operation for ShareOp {
     }
 }
 
-impl Operation for StoreCall {
+impl Operation for PersistCall {
     type Reply = ShareReply;
 
     fn message(calls: Calls<Self>) -> ShardMessage {

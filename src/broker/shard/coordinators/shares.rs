@@ -8,7 +8,7 @@ use ringlog_shard_context::message::ShardMessage;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::operation::{CallingPart, answers};
 use ringlog_shard_context::outbox::Outbox;
-use ringlog_share::call::{ShareReply, ShareRequest, StateOp, StoreCall, StoreOp};
+use ringlog_share::call::{PersistCall, PersistOp, ShareReply, ShareRequest, StateOp};
 use ringlog_share::{STATE_TOPIC, ShareCoordinator, StateRecord};
 use ringlog_wire::batch::BatchMeta;
 use std::convert::Infallible;
@@ -19,7 +19,7 @@ use std::time::Duration;
 const CLEANUP_PAUSE: Duration = Duration::from_secs(30);
 
 impl CoordinatorMachine for ShareCoordinator {
-    type Op = StoreCall;
+    type Op = PersistCall;
     type Reply = ShareReply;
     type Specific = Infallible;
     type Order = Infallible;
@@ -52,8 +52,8 @@ impl CoordinatorMachine for ShareCoordinator {
         self.placed(end, effects);
     }
 
-    fn only_reads(call: &StoreCall) -> bool {
-        matches!(call.op, StoreOp::Describe(_))
+    fn only_reads(call: &PersistCall) -> bool {
+        matches!(call.op, PersistOp::Describe(_))
     }
 
     fn replies(_: CallingPart, replies: Vec<(ReplyTo, ShareReply)>) -> ShardMessage {
@@ -98,7 +98,7 @@ impl CoordinatorHost<ShareCoordinator> {
             .filter(|(_, reply)| *reply == ShareReply::Failed(ErrorCode::FencedStateEpoch));
         let delete = |((group, partition, generation), _)| Call {
             partition: key,
-            op: ShareRequest::Store(StoreCall { group, partition, op: StoreOp::Delete(generation) }),
+            op: ShareRequest::Persist(PersistCall { group, partition, op: PersistOp::Delete(generation) }),
         };
         self.node().call_leaders(gone.map(delete).collect()).await;
         Some(())

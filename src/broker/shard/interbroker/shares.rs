@@ -102,7 +102,7 @@ impl InterBroker {
                     _ => ShareReply::Failed(ErrorCode::UnknownServerError),
                 }
             }
-            ShareRequest::Store(op) => self.node.call_here(Call { partition, op }).await,
+            ShareRequest::Persist(op) => self.node.call_here(Call { partition, op }).await,
             ShareRequest::Refresh(refresh) => {
                 let message = |from| ToShares::Refresh { from, partition, refresh };
                 let mut replies: Vec<ShareReply> =

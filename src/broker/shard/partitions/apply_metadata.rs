@@ -94,7 +94,7 @@ impl MetadataApplier {
                 view.partitions().map(|(topic, partition, _)| TopicPartition { topic: topic.id, partition });
             all.filter(|key| self.owns(*key) && is_replica(&view, *key, self.node.id())).collect()
         };
-        let found = self.replicas.store().list().await;
+        let found = self.replicas.storage().list().await;
         // Only a crash excuses a missing log. A backup of a stopped broker lacks newer logs together with their marks.
         let marks = self.created.read().await.ok().filter(|_| self.node.clean_epoch().is_none());
         let marks = marks.unwrap_or_default();
@@ -106,7 +106,7 @@ impl MetadataApplier {
             Ok(found) => set_strays_aside(&self.replicas, found).await,
             Err(error) => tracing::warn!(%error, "could not look for logs of deleted partitions"),
         }
-        self.replicas.store().end_recovery();
+        self.replicas.storage().end_recovery();
     }
 
     /// Opens the logs of several partitions.
@@ -144,7 +144,7 @@ impl MetadataApplier {
         for key in keys.filter(|key| self.owns(*key)) {
             let known = self.replicas.get_mut(key).map(|mut partition| {
                 partition.set_rules(rules, tier);
-                self.replicas.store().configure(key, log_conf.clone());
+                self.replicas.storage().configure(key, log_conf.clone());
             });
             let here = is_replica(&self.node.view().read(), key, self.node.id());
             match known {
@@ -158,7 +158,7 @@ impl MetadataApplier {
 
     /// Creates and opens the logs of new replicas.
     async fn create_all(self: &Rc<Self>, keys: VecDeque<TopicPartition>) {
-        if let Some(opening) = self.replicas.store().create_dirs(keys.iter().copied()).await {
+        if let Some(opening) = self.replicas.storage().create_dirs(keys.iter().copied()).await {
             self.created.mark(keys.iter().copied()).await;
             self.open_all(keys, opening).await;
         }
@@ -176,7 +176,7 @@ impl MetadataApplier {
         match (here, open) {
             (true, _) if self.damage.must_be_refetched(key) => self.refetch(key).await,
             (true, true) => {
-                self.replicas.store().wait_for_truncation(key).await;
+                self.replicas.storage().wait_for_truncation(key).await;
                 assign(&self.replicas, key);
                 self.set_aside_if_overruled(key).await;
             }
@@ -186,7 +186,7 @@ impl MetadataApplier {
                 assign(&self.replicas, key);
                 self.drop_replicas(vec![key]).await;
             }
-            (false, false) if self.replicas.store().is_unopened(key) => {
+            (false, false) if self.replicas.storage().is_unopened(key) => {
                 self.drop_replicas(vec![key]).await;
             }
             (false, false) => {}
@@ -242,11 +242,11 @@ impl MetadataApplier {
             is_last_copy: is_last_replica(&self.node, key),
             is_relied_on: is_relied_on(&self.node, key),
         };
-        let mut opened = self.replicas.store().open(request(opening)).await;
+        let mut opened = self.replicas.storage().open(request(opening)).await;
         if let Err(OpenError::Damaged(error)) = &opened
             && self.damage.replace_damaged_log(key, error).await
         {
-            opened = self.replicas.store().open(request(LogOpening::Create)).await;
+            opened = self.replicas.storage().open(request(LogOpening::Create)).await;
         }
         match opened {
             Ok(OpenedLog { state, status }) => {
@@ -266,7 +266,7 @@ impl MetadataApplier {
     async fn drop_topic(&self, id: TopicId) {
         let of_topic = |key: &&TopicPartition| key.topic == id;
         let mut keys: BTreeSet<_> = self.replicas.all().keys().filter(of_topic).copied().collect();
-        keys.extend(self.replicas.store().forget_topic(id));
+        keys.extend(self.replicas.storage().forget_topic(id));
         self.drop_replicas(keys.into_iter().collect()).await;
         self.created.forget(id).await;
     }
@@ -281,7 +281,7 @@ impl MetadataApplier {
 
     /// Takes a replica out of service, after its directory has received the records that were only in the journal.
     async fn close_with_all_records(&self, key: TopicPartition) {
-        if !self.replicas.store().flush(key).await {
+        if !self.replicas.storage().flush(key).await {
             let what = "a log is set aside without its newest records, which its files couldn't take in time";
             tracing::warn!(partition = %self.node.name_of(key), "{what}");
         }
@@ -308,7 +308,7 @@ impl MetadataApplier {
         out.send_local(ToCoordinators::Resigned(keys.to_vec()));
         self.node.route(out);
         let mut out = self.node.outbox();
-        let closing = self.replicas.store().close_logs(keys);
+        let closing = self.replicas.storage().close_logs(keys);
         for &partition in keys {
             self.damage.forget(partition);
             out.send_local(ToReplication::SetLeader { partition, leader: None });
@@ -322,7 +322,7 @@ impl MetadataApplier {
     async fn drop_replicas(&self, keys: Vec<TopicPartition>) {
         self.close_replicas(&keys).await;
         for key in keys {
-            self.replicas.store().delete(key).await;
+            self.replicas.storage().delete(key).await;
         }
     }
 }

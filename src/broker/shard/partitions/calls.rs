@@ -62,7 +62,7 @@ impl PartitionCalls {
                 let outcome = partition.and_then(|it| self.handle_call(it, to, op, now_ms, pending));
                 pending.settle(to, outcome, failed);
             }
-            self.replicas.store().commit();
+            self.replicas.storage().commit();
         });
         if !early.is_empty() {
             self.early.borrow_mut().push(Calls { from, seen, calls: early });

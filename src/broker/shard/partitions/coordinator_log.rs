@@ -78,7 +78,7 @@ impl CoordinatorLog for CoordinatorLogs {
             end = self.append_batch(key, &batch.build(), author, now_ms)?;
             rest = others;
         }
-        self.replicas.store().commit();
+        self.replicas.storage().commit();
         Ok(end)
     }
 

@@ -42,7 +42,7 @@ pub(super) fn copy(
         }
     }
     if !copied.ends.is_empty() {
-        replicas.store().commit();
+        replicas.storage().commit();
     }
     copied
 }
@@ -66,11 +66,11 @@ pub(super) async fn answer_when_flushed(replicas: Rc<Replicas>, from: Origin, co
         })
     };
     if !reports_flushes(&replicas)
-        || !replicas.node().within(FLUSH_TIMEOUT, replicas.store().wait_for_commits(&flushed)).await
+        || !replicas.node().within(FLUSH_TIMEOUT, replicas.storage().wait_for_commits(&flushed)).await
     {
         // Wait for room in the append buffer, or a follower with a slow disk would fill its memory with records.
-        let room = replicas.store().append_room();
-        replicas.store().wait_for_commits(|| flushed() || room.has_room()).await;
+        let room = replicas.storage().append_room();
+        replicas.storage().wait_for_commits(|| flushed() || room.has_room()).await;
     }
     replicas.node().with_outbox(|out| out.answer(from, copied));
 }
@@ -103,7 +103,7 @@ pub(super) fn fetch_positions(replicas: &Rc<Replicas>, keys: &[TopicPartition]) 
 
 /// Makes log start offsets durable, and then has them reported to the leader.
 async fn report_when_durable(replicas: Rc<Replicas>, starts: Vec<(TopicPartition, Offset)>) {
-    let durable = |&(key, start): &_| replicas.store().wait_for_durable_start(key, start, FLUSH_TIMEOUT);
+    let durable = |&(key, start): &_| replicas.storage().wait_for_durable_start(key, start, FLUSH_TIMEOUT);
     join_all(starts.iter().map(durable)).await;
     for &(key, start) in &starts {
         replicas.get_mut(key).into_iter().for_each(|mut partition| partition.settle_start(start));
@@ -170,7 +170,7 @@ fn take_records(
             append_batches(partition, log, &joined(records), log_start..high_watermark, now_ms);
         if restart_at.is_none() {
             partition.step(ReplicaEvent::LeaderProgress { high_watermark, log_start }, pending);
-            replicas.store().set_log_start(key, partition.replica().log().log_start());
+            replicas.storage().set_log_start(key, partition.replica().log().log_start());
         }
         (copied, restart_at)
     });

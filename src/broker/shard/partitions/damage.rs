@@ -65,7 +65,7 @@ impl Damage {
 
     /// The logs that are damaged or have lost records.
     pub(super) fn logs(&self) -> Vec<LogDamage> {
-        let mut logs = self.replicas.store().damaged_logs();
+        let mut logs = self.replicas.storage().damaged_logs();
         for key in self.beyond_repair.borrow().iter() {
             logs.entry(*key).or_default().is_damaged = true;
         }
@@ -98,7 +98,8 @@ impl Damage {
             RepairError::NeedsWholeLog => "no other replica is in sync yet".to_owned(),
             RepairError::Unanswered => "a replica that may have the records doesn't answer".to_owned(),
             RepairError::Storage(error) => {
-                let is_needed = self.replicas.leads(key).is_some() || self.replicas.store().is_unopened(key);
+                let is_needed =
+                    self.replicas.leads(key).is_some() || self.replicas.storage().is_unopened(key);
                 // Clients are better served by an undamaged replica.
                 if is_needed && is_relied_on(&self.node, key) && !is_last_replica(&self.node, key) {
                     self.report_damage(key);
@@ -153,8 +154,8 @@ impl Damage {
             }
             return;
         }
-        if self.replicas.store().is_unopened(key) {
-            self.replicas.store().cancel_repair(key);
+        if self.replicas.storage().is_unopened(key) {
+            self.replicas.storage().cancel_repair(key);
             self.beyond_repair.borrow_mut().insert(key);
         }
         self.request_reopen(key);

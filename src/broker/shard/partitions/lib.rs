@@ -43,7 +43,7 @@ mod truncation;
 
 pub use damage::LogDamage;
 pub use reports::ReplicaFacts;
-pub use storage::new_store;
+pub use storage::new_storage;
 
 use apply_metadata::MetadataApplier;
 use calls::PartitionCalls;
@@ -58,7 +58,7 @@ use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_shard_replicas::remote::RemoteLog;
 use ringlog_shard_replicas::{Replicas, roles};
-use ringlog_storage::LogStore;
+use ringlog_storage::LogStorage;
 use shortage::Shortage;
 use std::path::Path;
 use std::rc::Rc;
@@ -112,14 +112,14 @@ impl Partitions {
     pub fn start(self: &Rc<Self>) {
         let owner = Rc::downgrade(self);
         let (node, reader) = (self.node.clone(), Rc::downgrade(&self.reader));
-        self.store().start(owner, Rc::new(repair::OtherCopies { node, reader }));
+        self.storage().start(owner, Rc::new(repair::OtherCopies { node, reader }));
         self.node.world().spawn(self.clone().tick_task());
         self.node.world().spawn(self.shortage.clone().leave_task());
     }
 
     /// The storage engine that holds the logs.
-    pub fn store(&self) -> &LogStore {
-        self.replicas.store()
+    pub fn storage(&self) -> &LogStorage {
+        self.replicas.storage()
     }
 
     /// The argument for the functions of `reports`.

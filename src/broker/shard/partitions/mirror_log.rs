@@ -68,12 +68,12 @@ impl MirrorLog for MirrorLogs {
                 partition.count_produced(meta);
                 node.metrics().mirrored_bytes_total.add(bytes.len() as u64);
             }
-            self.replicas.store().commit();
+            self.replicas.storage().commit();
         });
     }
 
     fn restart(&self, key: TopicPartition, at: Offset) {
-        self.replicas.store().truncate(key, Truncation::Restart(at));
+        self.replicas.storage().truncate(key, Truncation::Restart(at));
     }
 
     fn move_start(&self, key: TopicPartition, towards: Offset) {
@@ -83,6 +83,6 @@ impl MirrorLog for MirrorLogs {
             let target = towards.min(log.high_watermark()).min(log.durable());
             move_log_start(&self.replicas, partition, target, pending);
         });
-        self.replicas.store().free_deleted_segments(key);
+        self.replicas.storage().free_deleted_segments(key);
     }
 }

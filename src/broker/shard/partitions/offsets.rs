@@ -193,7 +193,7 @@ impl Lookups {
                 found(timestamp, offset, leader_epoch)
             }
             Err(error) => {
-                self.replicas.store().note_damage(key, &error);
+                self.replicas.storage().note_damage(key, &error);
                 if let Some(suppressed) = self.replicas.node().may_log("look-up") {
                     let name = self.replicas.node().name_of(key);
                     tracing::error!(partition = %name, %error, suppressed, "a timestamp look-up failed");
@@ -257,7 +257,7 @@ pub(super) fn delete_records(
         }
         let (error, low_watermark) = wait_until_deleted(&replicas, key, target, deadline).await;
         replicas.change_in_task(|_, pending| pending.reply(to, deleted(error, low_watermark)));
-        replicas.store().free_deleted_segments(key);
+        replicas.storage().free_deleted_segments(key);
     });
     Ok(None)
 }
@@ -270,7 +270,7 @@ async fn move_log_start_when_flushed(
 ) {
     let epoch = replicas.leads(key);
     let flushed = || replicas.with(key, |it| it.replica().log().durable() >= target).unwrap_or(true);
-    replicas.node().within(timeout, replicas.store().wait_for_commits(flushed)).await;
+    replicas.node().within(timeout, replicas.storage().wait_for_commits(flushed)).await;
     if epoch.is_some() && replicas.leads(key) == epoch {
         replicas.change_in_task(|table, pending| {
             table.get_mut(key).map(|it| move_log_start(replicas, it, target, pending))
@@ -290,7 +290,7 @@ async fn wait_until_deleted(
     let low_watermark =
         || replicas.with(key, |it| it.replica().is_leading().then(|| it.replica().low_watermark()))?;
     let is_over = || low_watermark().is_none_or(|low| low >= target);
-    let here = replicas.store().wait_for_durable_start(key, target, timeout).await;
+    let here = replicas.storage().wait_for_durable_start(key, target, timeout).await;
     let left = deadline.saturating_sub(world.mono());
     let moved = replicas.until(is_over);
     let done = here && (is_over() || replicas.node().within(left, moved).await);

@@ -141,7 +141,7 @@ impl Appends {
                     pending.settle(to, outcome, rejected);
                 }
             }
-            self.replicas.store().commit();
+            self.replicas.storage().commit();
         });
     }
 

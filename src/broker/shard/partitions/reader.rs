@@ -210,7 +210,7 @@ impl Reader {
 
     /// Announces a read. The length of a read from the journal depends on how many logs are being read.
     pub(super) fn expect_read(&self, key: TopicPartition, from: Offset) {
-        self.replicas.store().reader(key).inspect(|log| log.expect_read(from));
+        self.replicas.storage().reader(key).inspect(|log| log.expect_read(from));
     }
 
     /// Performs a plan. A first batch that exceeds both the plan's limit and `first_bytes_max` isn't read from the disk.
@@ -231,7 +231,7 @@ impl Reader {
             Err(error) => {
                 let node = self.replicas.node();
                 if error.is_damage() {
-                    self.replicas.store().note_damage(key, &error);
+                    self.replicas.storage().note_damage(key, &error);
                 } else if let Some(suppressed) = node.may_log("read") {
                     tracing::error!(partition = %node.name_of(key), %error, suppressed, "a read failed");
                 }

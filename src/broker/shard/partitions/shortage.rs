@@ -92,8 +92,8 @@ impl Shortage {
     /// Takes replicas that can't append out of the in-sync replicas, until the shard ends.
     pub(super) async fn leave_task(self: Rc<Self>) {
         loop {
-            self.blocked.until(|| !self.replicas.store().blocked_logs().is_empty()).await;
-            let partitions = leaving(&self.node, &self.replicas.store().blocked_logs());
+            self.blocked.until(|| !self.replicas.storage().blocked_logs().is_empty()).await;
+            let partitions = leaving(&self.node, &self.replicas.storage().blocked_logs());
             if let Some(broker_epoch) = self.node.broker_epoch().filter(|_| !partitions.is_empty()) {
                 if let Some(suppressed) = self.node.may_log("leaving") {
                     let what = "replicas that can't append leave the in-sync replicas until there is room";

@@ -11,8 +11,8 @@ use ringlog_shard_context::message::{ToCoordinators, ToMetadata, ToPartitions, T
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_replicas::Replicas;
 use ringlog_storage::{
-    Demand, FlushTimes, LogContents, LogOwner, LogStore, Replayed, Reserve, SharedDisk, StorageError,
-    StoreConf, StoreEvent, StoreSetup,
+    Demand, FlushTimes, LogContents, LogOwner, LogStorage, Replayed, Reserve, SharedDisk, StorageConf,
+    StorageError, StorageEvent, StorageSetup,
 };
 use std::any::Any;
 use std::cell::Ref;
@@ -20,9 +20,14 @@ use std::path::Path;
 use std::rc::Rc;
 
 /// Creates the engine of a shard.
-pub fn new_store(node: &NodeContext, data_dir: &Path, reserve: Rc<Reserve>, disk: SharedDisk) -> LogStore {
+pub fn new_storage(
+    node: &NodeContext,
+    data_dir: &Path,
+    reserve: Rc<Reserve>,
+    disk: SharedDisk,
+) -> LogStorage {
     let broker = node.conf();
-    let conf = StoreConf {
+    let conf = StorageConf {
         dir: data_dir.join("log"),
         shard: node.shard_id(),
         shards: node.shards(),
@@ -40,44 +45,46 @@ pub fn new_store(node: &NodeContext, data_dir: &Path, reserve: Rc<Reserve>, disk
         work_memory: node.pool(PoolKind::Work).clone(),
     };
     let (world, metrics) = (node.world().clone(), node.metrics().clone());
-    LogStore::new(StoreSetup { world, conf, metrics, reserve, disk })
+    LogStorage::new(StorageSetup { world, conf, metrics, reserve, disk })
 }
 
 impl LogOwner for Partitions {
-    fn handle(self: Rc<Self>, event: StoreEvent<'_>) {
+    fn handle(self: Rc<Self>, event: StorageEvent<'_>) {
         match event {
             // Followers may fetch and flush these batches while this broker writes them.
-            StoreEvent::Sealed(ends) => step_all(&self.replicas, ends, |upto| ReplicaEvent::Sealed { upto }),
-            StoreEvent::Durable { ends, times } => step_durable(&self.replicas, ends, times),
-            StoreEvent::Stalled { logs, newly, cause } => self.shortage.stall(logs, newly, cause),
-            StoreEvent::Resumed(logs) => self.shortage.resume(logs),
+            StorageEvent::Sealed(ends) => {
+                step_all(&self.replicas, ends, |upto| ReplicaEvent::Sealed { upto })
+            }
+            StorageEvent::Durable { ends, times } => step_durable(&self.replicas, ends, times),
+            StorageEvent::Stalled { logs, newly, cause } => self.shortage.stall(logs, newly, cause),
+            StorageEvent::Resumed(logs) => self.shortage.resume(logs),
             // Followers that wait for records learn of the new log start offset.
-            StoreEvent::StartMoved { log, start } => {
+            StorageEvent::StartMoved { log, start } => {
                 step_all(&self.replicas, &[(log, start)], |offset| ReplicaEvent::LogStart { offset });
             }
-            StoreEvent::Compacted { log, upto } => {
+            StorageEvent::Compacted { log, upto } => {
                 self.replicas
                     .get_mut(log)
                     .into_iter()
                     .for_each(|mut partition| partition.forget_aborted(upto));
             }
-            StoreEvent::Truncated { log, done } => end_truncation(&self.replicas, log, done),
-            StoreEvent::Failed { log, error } => {
+            StorageEvent::Truncated { log, done } => end_truncation(&self.replicas, log, done),
+            StorageEvent::Failed { log, error } => {
                 self.replicas.change_in_task(|table, pending| table.get_mut(log).map(|it| it.fail(pending)));
                 if error.is_damage() {
                     self.damage.replace_log(log);
                 }
             }
-            StoreEvent::DirFailed => fail_all(&self.replicas),
-            StoreEvent::RepairFailed { log, error, earlier } => {
+            StorageEvent::DirFailed => fail_all(&self.replicas),
+            StorageEvent::RepairFailed { log, error, earlier } => {
                 self.damage.handle_failed_repair(log, error, earlier)
             }
-            StoreEvent::MayOpen(log) => self.damage.request_reopen(log),
-            StoreEvent::DiskWaits(wait) => {
+            StorageEvent::MayOpen(log) => self.damage.request_reopen(log),
+            StorageEvent::DiskWaits(wait) => {
                 let shard = self.node.shard_id();
                 self.node.with_outbox(|out| out.send(FIRST_SHARD, ToMetadata::DiskWaits { shard, wait }));
             }
-            StoreEvent::Space { total_bytes, usable_bytes } => {
+            StorageEvent::Space { total_bytes, usable_bytes } => {
                 self.node.info().space.set((total_bytes, usable_bytes))
             }
         }
@@ -110,7 +117,7 @@ impl Partitions {
     /// # Errors
     /// A file can't be read or written.
     pub async fn replay_journals(&self) -> Result<(), StorageError> {
-        let (replayed, mut out) = (self.store().replay_journals().await?, self.node.outbox());
+        let (replayed, mut out) = (self.storage().replay_journals().await?, self.node.outbox());
         for (shard, replayed) in self.node.every_shard().zip(replayed) {
             out.send(shard, ToPartitions::JournalsReplayed(Box::<Replayed>::new(replayed)));
         }
@@ -119,7 +126,8 @@ impl Partitions {
     }
 
     pub(super) fn note_replayed(&self, replayed: Box<dyn Any>) {
-        self.store().note_replayed(*replayed.downcast::<Replayed>().expect("`replay_journals` has sent it"));
+        self.storage()
+            .note_replayed(*replayed.downcast::<Replayed>().expect("`replay_journals` has sent it"));
     }
 }
 

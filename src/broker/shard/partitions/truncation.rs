@@ -37,7 +37,7 @@ pub(super) fn reconcile(replicas: &Replicas, key: TopicPartition, event: Replica
         let what = "this replica removes records that its leader lacks";
         tracing::info!(partition = %name, ?truncation, suppressed, "{what}");
     }
-    replicas.store().truncate(key, truncation);
+    replicas.storage().truncate(key, truncation);
 }
 
 /// Removes the whole log, because the follower may have missed tombstones. The new log starts at offset `at`.
@@ -47,7 +47,7 @@ pub(super) fn recopy(replicas: &Replicas, key: TopicPartition, at: Offset) {
         let what = "this replica is further behind than delete.retention.ms, and copies the log again";
         tracing::warn!(partition = %name, suppressed, "{what}");
     }
-    replicas.store().truncate(key, Truncation::Restart(at));
+    replicas.storage().truncate(key, Truncation::Restart(at));
 }
 
 /// Tells a replica what was removed from its log, and lets a follower fetch again.

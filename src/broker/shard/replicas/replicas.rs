@@ -9,7 +9,7 @@ use ringlog_io::TimeSlice;
 use ringlog_replica::{ReplicaEffects, ReplicaEvent};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
-use ringlog_storage::{Appender, LogReader, LogState, LogStore};
+use ringlog_storage::{Appender, LogReader, LogState, LogStorage};
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -19,7 +19,7 @@ const REPLICAS_PER_STEP: usize = 128;
 
 pub struct Replicas {
     node: Rc<NodeContext>,
-    store: LogStore,
+    storage: LogStorage,
     table: RefCell<Table>,
     /// A buffer for the effects of a state machine, reused for every step.
     step_effects: Cell<ReplicaEffects>,
@@ -91,27 +91,27 @@ fn missing_partition_error(node: &NodeContext, key: TopicPartition) -> ErrorCode
 }
 
 impl Replicas {
-    pub fn new(node: Rc<NodeContext>, store: LogStore) -> Rc<Self> {
+    pub fn new(node: Rc<NodeContext>, storage: LogStorage) -> Rc<Self> {
         let (table, step_effects, changed) = Default::default();
-        Rc::new(Replicas { node, store, table, step_effects, changed })
+        Rc::new(Replicas { node, storage, table, step_effects, changed })
     }
 
     pub fn node(&self) -> &Rc<NodeContext> {
         &self.node
     }
 
-    pub fn store(&self) -> &LogStore {
-        &self.store
+    pub fn storage(&self) -> &LogStorage {
+        &self.storage
     }
 
     /// Returns a reader for the log of an open replica.
     pub fn reader(&self, key: TopicPartition) -> LogReader<'_> {
-        self.store.reader(key).expect("every replica has an open log")
+        self.storage.reader(key).expect("every replica has an open log")
     }
 
     /// Returns an appender for the log of an open replica.
     pub fn appender(&self, key: TopicPartition) -> Appender<'_> {
-        self.store.appender(key).expect("every replica has an open log")
+        self.storage.appender(key).expect("every replica has an open log")
     }
 
     pub fn all(&self) -> Ref<'_, BTreeMap<TopicPartition, Partition>> {
@@ -203,7 +203,7 @@ pub fn move_log_start(
     let replica = partition.replica();
     let may_move = target <= replica.log().durable().min(replica.log().high_watermark());
     if may_move && target > replica.log().log_start() {
-        replicas.store().set_log_start(partition.key(), target);
+        replicas.storage().set_log_start(partition.key(), target);
         partition.step(ReplicaEvent::LogStart { offset: target }, pending);
     }
     may_move

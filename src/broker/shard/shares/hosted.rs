@@ -59,9 +59,9 @@ pub(super) struct Hosted {
     holder: Holder,
     /// A fetch acquires records. Others would read the same batches.
     is_reading: Cell<bool>,
-    /// The time for which `store_task` sleeps, by the monotonic clock.
+    /// The time for which `persist_task` sleeps, by the monotonic clock.
     alarm_ms: Cell<u64>,
-    store_due: Notify,
+    persist_due: Notify,
     /// Notified when the state was loaded, a write is durable or has stalled, or the share partition ends.
     stored: Notify,
 }
@@ -89,7 +89,7 @@ impl Hosted {
             generation_min: Cell::default(),
             is_reading: Cell::default(),
             alarm_ms: Cell::default(),
-            store_due: Notify::default(),
+            persist_due: Notify::default(),
             stored: Notify::default(),
         })
     }
@@ -198,7 +198,7 @@ impl Hosted {
         if !machine.is_durable(machine.version())
             || machine.deadline_ms().is_some_and(|at| at < self.alarm_ms.get())
         {
-            self.store_due.notify();
+            self.persist_due.notify();
         }
         self.background.start_due(self, machine);
     }
@@ -213,7 +213,7 @@ impl Hosted {
         self.site.room.change(out, |room| room.close(self.site.key));
         self.splits.close();
         self.record_memory.borrow_mut().remove("");
-        self.store_due.notify();
+        self.persist_due.notify();
         self.stored.notify();
     }
 
@@ -260,7 +260,7 @@ impl Hosted {
         let wait = self.look(SharePartition::deadline_ms).flatten().map(|at| at.saturating_sub(now_ms));
         let wait = wait.map_or(UNREFRESHED_MAX, Duration::from_millis).clamp(TIMER_SLACK, UNREFRESHED_MAX);
         self.alarm_ms.set(now_ms + wait.as_millis() as u64 - TIMER_SLACK.as_millis() as u64);
-        or(self.store_due.notified(), self.site.node.world().sleep(wait)).await;
+        or(self.persist_due.notified(), self.site.node.world().sleep(wait)).await;
     }
 
     pub(super) fn is_forgotten(&self) -> bool {

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `hosted` | one share partition, and what follows each of its changes |
 //! | `site` | what never changes about a share partition |
-//! | `store` | loads a share partition from its coordinators, and writes its changes |
+//! | `persistence` | loads a share partition from its coordinators, and writes its changes |
 //! | `serve` | acknowledgements and acquisitions |
 //! | `room` | wakes waiting fetches, here and on other brokers |
 //! | `split` | cuts a member's records out of their batches |
@@ -14,12 +14,12 @@
 
 mod background;
 mod hosted;
+mod persistence;
 mod room;
 mod serve;
 mod site;
 mod split;
 mod status;
-mod store;
 
 use hosted::{Hosted, NOT_LEADER};
 use ringlog_base::memory::{Holder, PoolKind};
@@ -197,7 +197,7 @@ impl Shares {
         self.hosted.borrow_mut().entry(key).or_default().insert(group.clone(), hosted.clone());
         let (shares, running) = (self.clone(), hosted.clone());
         self.node.world().spawn(async move {
-            store::store_task(&running).await;
+            persistence::persist_task(&running).await;
             let mut hosted = shares.hosted.borrow_mut();
             let Some(groups) = hosted.get_mut(&key) else { return };
             if groups.get(&group).is_some_and(|it| Rc::ptr_eq(it, &running)) {

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// How long a request waits for its changes to be stored. That is enough for a change of coordinator, and less than the
 /// 30 s for which clients wait.
-const STORE_WAIT: Duration = Duration::from_secs(20);
+const PERSIST_WAIT: Duration = Duration::from_secs(20);
 
 /// How long a fetch, or the question of a coordinator, waits for the states that it has begun to load. Later fetches don't
 /// wait, so that a partition whose coordinator is away holds up no others.
@@ -67,7 +67,7 @@ impl Shares {
                     hosted.loaded().await;
                 }
             };
-            self.node.within(if is_fetch { LOAD_WAIT } else { STORE_WAIT }, all_loaded).await;
+            self.node.within(if is_fetch { LOAD_WAIT } else { PERSIST_WAIT }, all_loaded).await;
         }
         opened
     }
@@ -79,7 +79,7 @@ impl Shares {
         calls: Vec<(ReplyTo, TopicPartition, ShareMember, Acknowledgements)>,
     ) {
         let world = self.node.world();
-        let (until, slice, mut applied) = (world.mono() + STORE_WAIT, TimeSlice::begin(world), Vec::new());
+        let (until, slice, mut applied) = (world.mono() + PERSIST_WAIT, TimeSlice::begin(world), Vec::new());
         let member = calls[0].2.clone();
         let opened = self.open_all(&member, calls.iter().map(|(_, key, ..)| *key), false).await;
         for ((to, _, _, acks), hosted) in calls.into_iter().zip(opened) {
@@ -142,7 +142,7 @@ impl Shares {
             None => room.stop_waiting(member.key, result.demand.has_records),
         });
         // With order by key, a new leader has to know the locks.
-        let until = world.mono() + STORE_WAIT;
+        let until = world.mono() + PERSIST_WAIT;
         for (index, version, hosted) in locked {
             if hosted.durable(version, until, SharePartition::is_stalled).await.is_err() {
                 let unsent = result.fetched[index].1.as_mut().map(std::mem::take).unwrap_or_default();

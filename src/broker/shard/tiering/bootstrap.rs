@@ -107,7 +107,7 @@ impl Attempt<'_> {
 
     async fn run(&self, deadline: Option<Duration>) -> Result<(), String> {
         let (replicas, key) = (self.replicas, self.key);
-        replicas.store().wait_for_truncation(key).await;
+        replicas.storage().wait_for_truncation(key).await;
         let Some(head) = self.head() else { return Ok(()) };
         // A follower stops fetching.
         assign(replicas, key);
@@ -130,7 +130,7 @@ impl Attempt<'_> {
         // A former leader that returns has these transactions open, and would never get past them.
         if !open.is_empty() && replicas.with(key, has_restarted) == Some(true) {
             let ended = self.end_transactions(head, &open);
-            replicas.store().flush(key).await;
+            replicas.storage().flush(key).await;
             ended?;
         }
         Ok(())
@@ -156,16 +156,16 @@ impl Attempt<'_> {
     }
 
     async fn restart(&self, at: Offset, prior: PriorState) {
-        let (node, store) = (self.replicas.node(), self.replicas.store());
+        let (node, storage) = (self.replicas.node(), self.replicas.storage());
         if let Some(mut partition) = self.head().and_then(|_| self.replicas.get_mut(self.key)) {
             if let Some(suppressed) = node.may_log("bootstrap") {
                 let (name, own_end) = (node.name_of(self.key), partition.replica().log().log_end());
                 tracing::info!(partition = %name, own_end, at, suppressed, "this replica continues the log in the object store");
             }
             partition.tier_mut().bootstrap.prior = Some(Box::new(prior.clone()));
-            store.restart_after(self.key, at, prior);
+            storage.restart_after(self.key, at, prior);
         }
-        store.wait_for_truncation(self.key).await;
+        storage.wait_for_truncation(self.key).await;
     }
 
     async fn download_all(&self, head: TierHead, open: &[OpenTransaction]) -> Result<(), String> {
@@ -198,7 +198,7 @@ impl Attempt<'_> {
             let appended = self
                 .append(&batches)
                 .and_then(|()| if next < head.end() { Ok(()) } else { self.end_transactions(head, open) });
-            self.replicas.store().flush(self.key).await;
+            self.replicas.storage().flush(self.key).await;
             appended?;
             (from, failures) = (next, 0);
         }

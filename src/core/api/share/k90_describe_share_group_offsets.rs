@@ -15,7 +15,7 @@ use ringlog_base::{Call, ErrorCode, Offset, PartitionIndex, TopicId, TopicPartit
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_security::acl::AclOperation;
 use ringlog_share::call::{
-    GroupAction, NOT_STARTED, ShareGroupReply, ShareReply, ShareRequest, StateSummary, StoreCall, StoreOp,
+    GroupAction, NOT_STARTED, PersistCall, PersistOp, ShareGroupReply, ShareReply, ShareRequest, StateSummary,
 };
 use ringlog_share::{STATE_TOPIC, state_partition};
 use ringlog_wire::generated::describe_share_group_offsets_request::{
@@ -157,18 +157,18 @@ fn ask_for_positions(
     listed: usize,
     then: impl FnOnce(&Context<'_>, std::vec::IntoIter<Position>) -> Plan + 'static,
 ) -> Plan {
-    let store = context.cluster.topic(STATE_TOPIC).map(|topic| (topic.id, topic.partitions.len()));
-    let listed = store.map_or(0, |_| listed.min(LISTED_MAX.div_ceil(states.len().max(1)))) as u16;
+    let state_topic = context.cluster.topic(STATE_TOPIC).map(|topic| (topic.id, topic.partitions.len()));
+    let listed = state_topic.map_or(0, |_| listed.min(LISTED_MAX.div_ceil(states.len().max(1)))) as u16;
     let calls: Vec<_> = states.iter().map(|(group, state)| state.refresh(group, listed)).collect();
     call_leaders(calls.into_iter(), move |_, mut replies| {
         let describe =
             |(nth, (group, StateSummary { partition, generation, start, .. })): (usize, &(Str, _))| {
-                let (topic, count) = store
+                let (topic, count) = state_topic
                     .filter(|_| *start != NOT_STARTED && matches!(replies[nth], ShareReply::Failed(_)))?;
-                let op = ShareRequest::Store(StoreCall {
+                let op = ShareRequest::Persist(PersistCall {
                     group: group.clone(),
                     partition: *partition,
-                    op: StoreOp::Describe(*generation),
+                    op: PersistOp::Describe(*generation),
                 });
                 let partition = TopicPartition {
                     topic,
@@ -184,7 +184,10 @@ fn ask_for_positions(
                 ShareReply::Failed(ErrorCode::FencedStateEpoch) => {
                     (state.partition, (state.start, -1, Box::default()))
                 }
-                _ => (state.partition, (if store.is_some() { -1 } else { state.start }, -1, Box::default())),
+                _ => (
+                    state.partition,
+                    (if state_topic.is_some() { -1 } else { state.start }, -1, Box::default()),
+                ),
             };
             places.into_iter().zip(stored).for_each(|(nth, reply)| replies[nth] = reply);
             then(context, states.into_iter().zip(replies).map(position).collect::<Vec<_>>().into_iter())

@@ -25,11 +25,11 @@ fn samples() -> Vec<Message> {
     let mut append = eraftpb::Message::default();
     append.set_msg_type(MessageType::MsgAppend);
     (append.term, append.log_term, append.index, append.commit) = (4, 2, 7, 6);
-    append.set_entries(entries.iter().map(crate::store::to_raft).collect::<Vec<_>>().into());
+    append.set_entries(entries.iter().map(crate::mem_log::to_raft).collect::<Vec<_>>().into());
     let mut install = eraftpb::Message::default();
     install.set_msg_type(MessageType::MsgSnapshot);
     install.term = 4;
-    install.set_snapshot(crate::store::snapshot_to_raft(&snapshot));
+    install.set_snapshot(crate::mem_log::snapshot_to_raft(&snapshot));
     let mut vote = eraftpb::Message::default();
     vote.set_msg_type(MessageType::MsgRequestVote);
     (vote.term, vote.context) = (5, b"CampaignTransfer".to_vec().into());

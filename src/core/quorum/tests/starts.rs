@@ -1,7 +1,7 @@
 //! Tests of a single node, step by step: how it starts from its file, and what it does while a write is in progress.
 
+use super::super::mem_log::snapshot_to_raft;
 use super::super::message::Message;
-use super::super::store::snapshot_to_raft;
 use super::*;
 use raft::eraftpb::{self, MessageType};
 

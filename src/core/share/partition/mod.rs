@@ -7,7 +7,7 @@
 //! | `acknowledge` | how locks end: acknowledgements, closed sessions and timeouts; dead letters |
 //! | `classify`, `key_order` | order by key, and delays |
 //! | `holders` | who holds locks |
-//! | `store` | the stored form, and what has to be written |
+//! | `persistence` | the stored form, and what has to be written |
 //! | `epochs` | whether the log still has the records that the state is about |
 //! | `report` | what operators see |
 //!
@@ -20,8 +20,8 @@ mod classify;
 mod epochs;
 mod holders;
 mod key_order;
+mod persistence;
 mod report;
-mod store;
 #[cfg(test)]
 mod tests;
 mod unfinished;
@@ -34,10 +34,10 @@ pub use report::RecordState;
 use crate::ShareSettings;
 use holders::Holders;
 use key_order::KeyOrder;
+use persistence::Storing;
 use ringlog_base::Offset;
 use ringlog_metrics::shares::ShareCounts;
 use std::ops::Range;
-use store::Storing;
 use unfinished::{Change, Phase, State, Unfinished, chunk_of, count};
 
 /// With this much memory, a partition takes in no further records until some are finished. It is enough for 1.4 million
@@ -187,7 +187,7 @@ impl SharePartition {
     fn change(&mut self, ranges: &[Range<Offset>], change: Change<'_>) {
         let SharePartition { unfinished, storing, keys, settings, .. } = self;
         let (version, mut is_changed) = (storing.version + 1, false);
-        let stored = |state| store::stored_form(state, settings.is_ordered);
+        let stored = |state| persistence::stored_form(state, settings.is_ordered);
         unfinished.update(ranges, &mut |index, offsets, before| {
             let after = change(index, offsets.clone(), before);
             is_changed |= after != Some(before);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::net::CLIENT_HANDSHAKES_MAX;
-use crate::net::{Store, TlsSources};
+use crate::net::{KeyStore, TlsSources};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;
@@ -16,13 +16,13 @@ pub(super) type TlsClient = StreamOwned<ClientConnection, TcpStream>;
 pub(super) const BOTH: &[&SupportedProtocolVersion] = &[&TLS12, &TLS13];
 
 /// Creates a key and a self-signed certificate. Like certificates from `openssl req -x509`, it is marked as a CA.
-pub(super) fn self_signed(name: &str) -> Store {
+pub(super) fn self_signed(name: &str) -> KeyStore {
     let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let key = KeyPair::generate().unwrap();
     let bytes = format!("{}{}", key.serialize_pem(), params.self_signed(&key).unwrap().pem()).into_bytes();
-    Store::from_bytes(name, bytes)
+    KeyStore::from_bytes(name, bytes)
 }
 
 pub(super) struct Authority(CertifiedIssuer<'static, KeyPair>);
@@ -40,27 +40,27 @@ impl Authority {
         Authority(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
     }
 
-    pub(super) fn pem(&self) -> Store {
-        Store::from_bytes("authority", self.0.pem().into_bytes())
+    pub(super) fn pem(&self) -> KeyStore {
+        KeyStore::from_bytes("authority", self.0.pem().into_bytes())
     }
 
     /// Creates a key and a certificate that this authority has signed.
-    pub(super) fn issue(&self, name: &str) -> Store {
+    pub(super) fn issue(&self, name: &str) -> KeyStore {
         let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
         self.sign(name, params)
     }
 
     /// Like `issue`, but `params` determines the content of the certificate.
-    pub(super) fn sign(&self, name: &str, params: CertificateParams) -> Store {
+    pub(super) fn sign(&self, name: &str, params: CertificateParams) -> KeyStore {
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.0).unwrap();
         let bytes = format!("{}{}", key.serialize_pem(), certificate.pem()).into_bytes();
-        Store::from_bytes(name, bytes)
+        KeyStore::from_bytes(name, bytes)
     }
 
     /// Creates a broker's TLS configuration with a certificate issued by this CA.
-    pub(super) fn broker(&self, clients: Option<&Store>) -> TlsConfig {
+    pub(super) fn broker(&self, clients: Option<&KeyStore>) -> TlsConfig {
         let (key_store, versions) = (&self.issue("broker"), (true, true));
         TlsConfig::new(&TlsSources { key_store, trust_store: clients, requires_certificate: true, versions })
             .unwrap()
@@ -71,7 +71,7 @@ impl Authority {
         &self,
         server: &Server,
         versions: &[&'static SupportedProtocolVersion],
-        own: Option<&Store>,
+        own: Option<&KeyStore>,
     ) -> TlsClient {
         let mut roots = RootCertStore::empty();
         roots.add(self.0.der().clone()).unwrap();
@@ -152,8 +152,8 @@ fn records_may_come_a_byte_at_a_time() {
 fn a_single_certificate_in_a_trust_store_signs_no_others() {
     let (authority, alice) = (Authority::new("ca"), Authority::of("alice", IsCa::ExplicitNoCa));
     let own =
-        Store::from_bytes("alice", format!("{}{}", alice.0.key().serialize_pem(), alice.0.pem()).into());
-    let beside = Store::from_bytes("beside", [authority.pem().bytes(), alice.pem().bytes()].concat());
+        KeyStore::from_bytes("alice", format!("{}{}", alice.0.key().serialize_pem(), alice.0.pem()).into());
+    let beside = KeyStore::from_bytes("beside", [authority.pem().bytes(), alice.pem().bytes()].concat());
     for (name, trusted) in [("tls-list", alice.pem()), ("tls-beside", beside)] {
         let server = start(name, authority.broker(Some(&trusted)), |_| {});
         exchange(&mut authority.connect(&server, BOTH, Some(&own)), 1000).unwrap();

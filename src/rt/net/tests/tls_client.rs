@@ -2,7 +2,7 @@
 
 use super::tls::{Authority, self_signed};
 use super::*;
-use crate::net::{Store, TlsClientConfig, TlsClientSources, TlsSources};
+use crate::net::{KeyStore, TlsClientConfig, TlsClientSources, TlsSources};
 use std::net::TcpListener;
 
 const TIMEOUT: Duration = WAIT_MAX;
@@ -11,7 +11,7 @@ fn trusting(authority: &Authority) -> TlsClientConfig {
     config(authority, None, true)
 }
 
-fn config(authority: &Authority, own: Option<&Store>, verifies_host: bool) -> TlsClientConfig {
+fn config(authority: &Authority, own: Option<&KeyStore>, verifies_host: bool) -> TlsClientConfig {
     let trust_store = &authority.pem();
     TlsClientConfig::new(&TlsClientSources { trust_store, key_store: own, verifies_host }).unwrap()
 }
@@ -100,7 +100,7 @@ fn a_self_signed_certificate_is_accepted_if_it_is_in_the_trust_store() {
     let (trust_store, versions) = (Some(alice), (true, true));
     let tls = TlsSources { key_store: broker, trust_store, requires_certificate: true, versions };
     let server = start("tls-client-self-signed", Some(TlsConfig::new(&tls).unwrap()));
-    let call = |trust_store: &Store, own: &Store| {
+    let call = |trust_store: &KeyStore, own: &KeyStore| {
         let sources = TlsClientSources { trust_store, key_store: Some(own), verifies_host: true };
         exchange(server.address, "localhost", TlsClientConfig::new(&sources).unwrap())
     };

@@ -2,7 +2,7 @@
 
 use super::tls::{Authority, BOTH, exchange, self_signed};
 use super::*;
-use crate::net::{PeerTls, PeerTlsSources, Store};
+use crate::net::{KeyStore, PeerTls, PeerTlsSources};
 use arc_swap::ArcSwap;
 use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, date_time_ymd};
 use ringlog_io::Encryption;
@@ -17,7 +17,12 @@ fn params(names: &[&str]) -> CertificateParams {
     CertificateParams::new(names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>()).unwrap()
 }
 
-fn tls(key_store: &Store, trust_store: &Store, names: &[&str], is_required: bool) -> Result<PeerTls, String> {
+fn tls(
+    key_store: &KeyStore,
+    trust_store: &KeyStore,
+    names: &[&str],
+    is_required: bool,
+) -> Result<PeerTls, String> {
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
     PeerTls::new(&PeerTlsSources { key_store, trust_store, names: &names, is_required })
 }
@@ -84,7 +89,7 @@ fn only_nodes_are_accepted_at_both_ends() {
     assert!(why.ends_with("certificate is for alice.example, and the nodes are node-1, node-2"), "{why}");
 
     let both = [nodes.pem().bytes(), others.pem().bytes()].concat();
-    let both = Store::from_bytes("both", both);
+    let both = KeyStore::from_bytes("both", both);
     let foreign = tls(&others.sign("node-1", params(&["node-1"])), &both, &NODES, true).unwrap();
     let refused = tls_problem(call(&server, Some(&foreign)));
     assert!(refused.contains("UnknownCA"), "{refused}");

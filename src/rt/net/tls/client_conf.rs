@@ -1,7 +1,7 @@
 //! The TLS configuration of outgoing connections: the trusted CAs, and the client's own certificate.
 
 use super::conf::provider;
-use super::stores::Store;
+use super::key_stores::KeyStore;
 use super::trust::TrustStore;
 use super::verifier::{CertificateRule, PeerCertificate, Verifier};
 use ringlog_base::ClientTls;
@@ -15,9 +15,9 @@ use webpki::KeyUsage;
 #[derive(Clone, Copy)]
 pub struct TlsClientSources<'a> {
     /// The CAs that must have issued the servers' certificates, or the servers' certificates themselves.
-    pub trust_store: &'a Store,
+    pub trust_store: &'a KeyStore,
     /// The private key and its certificate chain, in any order; `None` if servers don't require a client certificate.
-    pub key_store: Option<&'a Store>,
+    pub key_store: Option<&'a KeyStore>,
     /// Whether a server's certificate has to name the host.
     pub verifies_host: bool,
 }
@@ -28,7 +28,7 @@ impl TlsClientSources<'_> {
     /// # Errors
     /// As for `TlsClientConfig::new`.
     pub fn to_pem(&self) -> Result<ClientTls, String> {
-        let identity = self.key_store.map(Store::identity_as_pem).transpose()?.unwrap_or_default();
+        let identity = self.key_store.map(KeyStore::identity_as_pem).transpose()?.unwrap_or_default();
         Ok(ClientTls {
             trusted: self.trust_store.trusted_as_pem()?,
             identity,
@@ -56,7 +56,7 @@ impl TlsClientConfig {
             builder.dangerous().with_custom_certificate_verifier(Arc::new(Verifier { rule, algorithms }));
         let config = match sources.key_store {
             None => builder.with_no_client_auth(),
-            Some(store) => builder.with_client_cert_resolver(store.resolver()?),
+            Some(key_store) => builder.with_client_cert_resolver(key_store.resolver()?),
         };
         Ok(TlsClientConfig::from_client_config(config))
     }
@@ -64,10 +64,10 @@ impl TlsClientConfig {
     pub(crate) fn from_pem(
         ClientTls { trusted, identity, verifies_host }: &ClientTls,
     ) -> Result<Self, String> {
-        let store = |name, pem: &String| Store::from_bytes(name, pem.clone().into_bytes());
-        let key_store = (!identity.is_empty()).then(|| store("the key store", identity));
+        let from_pem = |name, pem: &String| KeyStore::from_bytes(name, pem.clone().into_bytes());
+        let key_store = (!identity.is_empty()).then(|| from_pem("the key store", identity));
         Self::new(&TlsClientSources {
-            trust_store: &store("the trust store", trusted),
+            trust_store: &from_pem("the trust store", trusted),
             key_store: key_store.as_ref(),
             verifies_host: *verifies_host,
         })

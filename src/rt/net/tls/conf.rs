@@ -1,6 +1,6 @@
 //! The TLS configuration of a listener: its private key, its certificate, and the CAs for client certificates.
 
-use super::stores::Store;
+use super::key_stores::KeyStore;
 use super::trust::{ClientRule, TrustStore};
 use super::verifier::Verifier;
 use rustls::crypto::CryptoProvider;
@@ -28,9 +28,9 @@ const CIPHER_SUITES: [SupportedCipherSuite; 9] = [
 #[derive(Clone, Copy)]
 pub struct TlsSources<'a> {
     /// The private key and its certificate chain, in any order.
-    pub key_store: &'a Store,
+    pub key_store: &'a KeyStore,
     /// The CAs that must have issued the clients' certificates; `None` if clients don't use certificates.
-    pub trust_store: Option<&'a Store>,
+    pub trust_store: Option<&'a KeyStore>,
     /// Whether every client needs a certificate.
     pub requires_certificate: bool,
     /// Whether TLS 1.2 (first) and TLS 1.3 (second) are accepted.
@@ -62,8 +62,8 @@ impl TlsConfig {
         let builder = builder.with_protocol_versions(versions).map_err(|error| error.to_string())?;
         let builder = match sources.trust_store {
             None => builder.with_no_client_auth(),
-            Some(store) => {
-                let rule = ClientRule::new(TrustStore::read(store)?, sources.requires_certificate);
+            Some(trust_store) => {
+                let rule = ClientRule::new(TrustStore::read(trust_store)?, sources.requires_certificate);
                 let algorithms = provider.signature_verification_algorithms;
                 builder.with_client_cert_verifier(Arc::new(Verifier { rule, algorithms }))
             }

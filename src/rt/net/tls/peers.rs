@@ -8,8 +8,8 @@
 use super::client_conf::TlsClientConfig;
 use super::conf::{TlsConfig, provider};
 use super::errors::certificate_problem;
+use super::key_stores::KeyStore;
 use super::refusals::NEW_NAMES;
-use super::stores::Store;
 use super::trust::TrustStore;
 use super::verifier::{CertificateRule, PeerCertificate, Verifier};
 use rustls::client::Resumption;
@@ -30,9 +30,9 @@ const NAMES_TOLD_MAX: usize = 5;
 #[derive(Clone, Copy)]
 pub struct PeerTlsSources<'a> {
     /// This node's private key and its certificate chain, in any order.
-    pub key_store: &'a Store,
+    pub key_store: &'a KeyStore,
     /// The CAs that issue the nodes' certificates.
-    pub trust_store: &'a Store,
+    pub trust_store: &'a KeyStore,
     /// The allowed node names: host names, addresses, `*.DOMAIN` for all names one level below a domain, or `*` if the
     /// CAs issue certificates only to nodes.
     pub names: &'a [String],

@@ -9,8 +9,8 @@
 //! trust store could issue certificates for any name.
 
 use super::certificate::{CertificateFields, canonical_name};
+use super::key_stores::KeyStore;
 use super::refusals::refusal;
-use super::stores::Store;
 use super::verifier::{CertificateRule, PeerCertificate};
 use super::version_1::{OverOriginal, Upgraded};
 use rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm};
@@ -72,20 +72,20 @@ fn version_1_non_roots(certificates: &[CertificateDer<'_>]) -> Vec<String> {
 }
 
 impl TrustStore {
-    pub(super) fn read(store: &Store) -> Result<Self, String> {
-        let (certificates, mut authorities) = (store.trusted()?, RootCertStore::empty());
+    pub(super) fn read(trust_store: &KeyStore) -> Result<Self, String> {
+        let (certificates, mut authorities) = (trust_store.trusted()?, RootCertStore::empty());
         for certificate in &certificates {
             let is_valid = match is_authority(certificate) {
                 true => authorities.add(certificate.clone()).is_ok(),
                 false => CertificateFields::read(certificate).is_ok(),
             };
             if !is_valid {
-                return Err(store.problem("a certificate is damaged"));
+                return Err(trust_store.problem("a certificate is damaged"));
             }
         }
         if let names @ [first, ..] = &version_1_non_roots(&certificates)[..] {
             tracing::warn!(
-                store = store.name(),
+                store = trust_store.name(),
                 count = names.len(),
                 first,
                 "certificates of X.509 version 1 can't be intermediate authorities, so what they have signed is \
@@ -212,8 +212,8 @@ mod tests {
                 BASE64_STANDARD.encode(der)
             )
         };
-        let store = Store::from_bytes("x", trusted.iter().map(pem).collect::<String>().into_bytes());
-        let rule = ClientRule::new(TrustStore::read(&store).unwrap(), true);
+        let trust_store = KeyStore::from_bytes("x", trusted.iter().map(pem).collect::<String>().into_bytes());
+        let rule = ClientRule::new(TrustStore::read(&trust_store).unwrap(), true);
         let verifier = Verifier { rule, algorithms: provider().signature_verification_algorithms };
         let intermediates: Vec<_> = chain[1..].iter().map(|&other| other.clone()).collect();
         let checked = verifier.check(chain[0], &intermediates, None, UnixTime::now());
@@ -228,8 +228,8 @@ mod tests {
         let old = issue("old", Some(&root), |params| params.not_after = date_time_ymd(2020, 1, 1));
         let (root_1, alice_1) = (version_1(&root, &root), version_1(&alice, &root));
         let (bob_1, middle_1) = (version_1(&bob, &middle), version_1(&middle, &root));
-        let store = [root.der(), &root_1, middle.der(), &middle_1].map(Clone::clone);
-        assert_eq!(version_1_non_roots(&store), ["middle"], "the start warns of this certificate");
+        let trust_store = [root.der(), &root_1, middle.der(), &middle_1].map(Clone::clone);
+        assert_eq!(version_1_non_roots(&trust_store), ["middle"], "the start warns of this certificate");
         let by_alice = issue("admin", Some(&alice), |_| {});
         for (trusted, chain, expected) in [
             (vec![root.der()], vec![&alice_1], "ok"),

@@ -1,0 +1,271 @@
+//! Appends to logs and plans reads. These methods do no I/O: the engine's tasks write the files, and the returned plans
+//! read them.
+
+use super::LogStorage;
+use crate::journal::Unwritten;
+use crate::log::{LogConf, PartitionLog, ReadPlan, TimestampPlan};
+use ringlog_base::notify::Notify;
+use ringlog_base::{Offset, TopicPartition};
+use ringlog_log::retention::RetentionCandidate;
+use ringlog_log::state::Append;
+use ringlog_wire::batch::BatchMeta;
+use std::cell::{Cell, Ref, RefMut};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Appends to one log. The engine can't be used otherwise until this is dropped.
+pub struct Appender<'a> {
+    log: RefMut<'a, PartitionLog>,
+}
+
+impl Appender<'_> {
+    /// Appends a batch with a new offset, epoch and timestamp. Returns the number of bytes that were copied.
+    pub fn append(&mut self, batch: &[u8], meta: &BatchMeta, how: Append, now_ms: i64) -> usize {
+        self.log.append(batch, meta, how, now_ms)
+    }
+
+    /// Appends a batch of another log unchanged. There may be a gap before its offset.
+    pub fn append_copy(&mut self, batch: &[u8], meta: &BatchMeta, now_ms: i64) {
+        self.log.append_copy(batch, meta, now_ms);
+    }
+
+    /// Lets an empty log start at another offset.
+    pub fn start_at(&mut self, offset: Offset, now_ms: i64) {
+        self.log.start_at(offset, now_ms);
+    }
+
+    /// The largest timestamp in the log; `i64::MIN` if the log is empty.
+    #[must_use]
+    pub fn largest_timestamp(&self) -> i64 {
+        self.log.largest_timestamp()
+    }
+}
+
+/// Plans reads of one log. A plan owns what it needs, so it can run after this is dropped.
+pub struct LogReader<'a>(Ref<'a, PartitionLog>);
+
+impl LogReader<'_> {
+    /// Plans a read of whole batches of one segment, from the batch that has offset `from`. With `first_whole` the first
+    /// batch may exceed `max_bytes`.
+    #[must_use]
+    pub fn plan_read(&self, from: Offset, upto: Offset, max_bytes: usize, first_whole: bool) -> ReadPlan {
+        self.0.plan_read(from, upto, max_bytes, first_whole)
+    }
+
+    /// If a read from an offset finds no batch, the offset up to which that proves a gap. A read searches only one
+    /// segment, and most segments can't have gaps.
+    #[must_use]
+    pub fn gap_end(&self, from: Offset) -> Offset {
+        self.0.gap_end(from)
+    }
+
+    /// Records that a reader wants the batches from an offset on, now or with a later fetch.
+    pub fn expect_read(&self, from: Offset) {
+        self.0.expect_read(from);
+    }
+
+    /// Whether a read from an offset would need small pieces of the journal's files, which lie between those of other logs.
+    #[must_use]
+    pub fn is_scattered(&self, from: Offset) -> bool {
+        self.0.is_scattered(from)
+    }
+
+    /// Plans a search for the first record in `from..upto` with at least this timestamp.
+    #[must_use]
+    pub fn plan_timestamp(&self, timestamp: i64, from: Offset, upto: Offset) -> TimestampPlan {
+        self.0.plan_timestamp(timestamp, from, upto)
+    }
+
+    /// Plans a search for the first record with the log's largest timestamp.
+    #[must_use]
+    pub fn plan_max_timestamp(&self, upto: Offset) -> TimestampPlan {
+        self.0.plan_max_timestamp(upto)
+    }
+
+    /// The largest timestamp in the log; `i64::MIN` if the log is empty.
+    #[must_use]
+    pub fn largest_timestamp(&self) -> i64 {
+        self.0.largest_timestamp()
+    }
+
+    /// The segments that end after an offset, each with its base offset.
+    pub fn segments_after(&self, offset: Offset) -> impl Iterator<Item = (Offset, RetentionCandidate)> {
+        self.0.segments_after(offset)
+    }
+
+    /// Whether a segment below offset `end` is due for deletion by retention.
+    #[must_use]
+    pub fn has_deletable(&self, now_ms: i64, end: Offset) -> bool {
+        self.0.count_deletable(now_ms, end) > 0
+    }
+
+    /// Compaction has cleaned the log below this offset.
+    #[must_use]
+    pub fn first_dirty(&self) -> Offset {
+        self.0.first_dirty()
+    }
+
+    /// Size of all batches.
+    #[must_use]
+    pub fn size_bytes(&self) -> u64 {
+        self.0.size_bytes()
+    }
+
+    #[must_use]
+    pub fn conf(&self) -> &LogConf {
+        self.0.conf()
+    }
+
+    /// The log start offset that would survive a restart.
+    #[must_use]
+    pub fn durable_start(&self) -> Offset {
+        self.0.checkpointed().log_start
+    }
+
+    /// Whether the end of the log is being removed.
+    #[must_use]
+    pub fn is_truncating(&self) -> bool {
+        self.0.is_truncating()
+    }
+}
+
+/// The memory that one shard's engine uses.
+#[derive(Clone, Copy, Debug)]
+pub struct StorageMemory {
+    /// The cache, and the indexes of the segments.
+    pub cache_bytes: usize,
+    pub append_bytes: usize,
+    /// The memory that is reserved for the keys of a log while the log is compacted.
+    pub compaction_bytes: usize,
+}
+
+/// What the tasks tell about their use of memory.
+#[derive(Default)]
+pub(super) struct TaskMemory {
+    is_compacting: Cell<bool>,
+    /// The memory of the indexes of all segments.
+    index_bytes: Cell<usize>,
+}
+
+impl TaskMemory {
+    pub(super) fn set_compacting(&self, is_compacting: bool) {
+        let was_compacting = self.is_compacting.replace(is_compacting);
+        assert_ne!(was_compacting, is_compacting, "a shard has the memory for one compaction at a time");
+    }
+
+    pub(super) fn set_index_bytes(&self, bytes: usize) {
+        self.index_bytes.set(bytes);
+    }
+}
+
+/// Back-pressure: appends should wait while too many appended bytes aren't written yet, while checkpoints lag far
+/// behind, or while a nearly full disk is being freed. Clones share the same state.
+#[derive(Clone)]
+pub struct AppendRoom {
+    unwritten: Rc<Unwritten>,
+    unwritten_bytes_max: usize,
+    written: Rc<Notify>,
+}
+
+impl AppendRoom {
+    #[must_use]
+    pub fn has_room(&self) -> bool {
+        self.unwritten.admits(self.unwritten_bytes_max)
+    }
+
+    pub async fn wait(&self) {
+        self.written.until(|| self.has_room()).await;
+    }
+}
+
+impl LogStorage {
+    /// Appends to a log; `None` if it isn't open. The batches become durable after `commit`.
+    #[must_use]
+    pub fn appender(&self, key: TopicPartition) -> Option<Appender<'_>> {
+        Some(Appender { log: self.engine.logs.get_mut(key)? })
+    }
+
+    /// Begins to make the appends durable. Appends that other ready tasks make first join the same commit.
+    pub fn commit(&self) {
+        self.engine.request_commit();
+    }
+
+    /// Whether a write has begun for everything that was appended.
+    #[must_use]
+    pub fn is_clean(&self) -> bool {
+        !self.engine.journal.lanes.has_unsealed() || self.engine.journal.unwritten.is_stuck()
+    }
+
+    /// Waits for a condition, which is checked whenever appends have become durable, have stalled or were dropped.
+    pub async fn wait_for_commits(&self, condition: impl FnMut() -> bool) {
+        self.engine.signals.flushed.until(condition).await;
+    }
+
+    #[must_use]
+    pub fn memory_use(&self) -> StorageMemory {
+        let (engine, conf) = (&self.engine, &self.engine.conf);
+        let map_bytes = conf.cleaner_map_bytes / usize::from(conf.shards);
+        StorageMemory {
+            cache_bytes: engine.journal.cache.cached_bytes() + self.tasks.index_bytes.get(),
+            append_bytes: engine.journal.unwritten.bytes(),
+            compaction_bytes: if self.tasks.is_compacting.get() { map_bytes } else { 0 },
+        }
+    }
+
+    #[must_use]
+    pub fn append_room(&self) -> AppendRoom {
+        let (engine, conf) = (&self.engine, &self.engine.conf);
+        AppendRoom {
+            unwritten: engine.journal.unwritten.clone(),
+            unwritten_bytes_max: conf.append_bytes / usize::from(conf.shards),
+            written: engine.signals.flushed.clone(),
+        }
+    }
+
+    /// Reads a log; `None` if it isn't open.
+    #[must_use]
+    pub fn reader(&self, key: TopicPartition) -> Option<LogReader<'_>> {
+        self.engine.logs.get(key).map(LogReader)
+    }
+
+    /// Changes the settings of a log. Retention and compaction apply them at once.
+    pub fn configure(&self, key: TopicPartition, conf: LogConf) {
+        if let Some(mut log) = self.engine.logs.get_mut(key) {
+            log.set_conf(conf);
+        }
+        self.request_retention();
+        self.engine.signals.compaction_due.notify();
+    }
+
+    /// Moves the log start offset up. The next checkpoint makes it durable, and retention deletes the segments below it.
+    pub fn set_log_start(&self, key: TopicPartition, start: Offset) {
+        if let Some(mut log) = self.engine.logs.get_mut(key) {
+            log.set_log_start(start);
+        }
+    }
+
+    /// Waits until a log start offset of at least `start` is durable. Returns false if that takes too long.
+    pub async fn wait_for_durable_start(
+        &self,
+        key: TopicPartition,
+        start: Offset,
+        timeout: Duration,
+    ) -> bool {
+        self.engine.request_checkpoint(key);
+        let is_durable = || self.reader(key).is_none_or(|log| log.durable_start() >= start);
+        self.engine.within(timeout, self.engine.signals.checkpointed.until(is_durable)).await
+    }
+
+    /// Makes retention run now if that frees a segment below a log's start offset. Otherwise expired records stay until
+    /// the next interval, as in Apache Kafka.
+    pub fn free_deleted_segments(&self, key: TopicPartition) {
+        if self.engine.logs.with(key, |log| log.has_deleted_segment()) == Some(true) {
+            self.request_retention();
+        }
+    }
+
+    /// Makes retention run now instead of at its next interval.
+    pub fn request_retention(&self) {
+        self.engine.signals.retention_due.notify();
+    }
+}

@@ -1,0 +1,432 @@
+//! Log compaction in the background: one log at a time, the dirtiest first, at a limited rate.
+//!
+//! `ringlog_log::compact` decides which segments are compacted and which records stay. This module reads and writes the
+//! segments, in small steps. A run may end early, because of a crash or because the partition is deleted. That does no
+//! harm: the segments that were replaced are valid, and the next run starts again at the same dirty point.
+
+use super::TaskMemory;
+use super::owner::StorageEvent;
+use super::shared::Engine;
+use crate::StorageError;
+use crate::log::{CompactedSegment, CompactionReader, CompactionSource, CompactionWriter, remove_unfinished};
+use crate::status::{LogState, Work};
+use bytes::Bytes;
+use futures_lite::future::or;
+use ringlog_base::digest::DigestKey;
+use ringlog_base::memory::WorkMemory;
+use ringlog_base::{Offset, TopicPartition};
+use ringlog_io::{IoError, resize_work_memory};
+use ringlog_log::compact::{
+    BatchAction, BatchDecision, BatchFilter, CompactionPlan, CompactionPolicy, FilteredBatch, OffsetMap,
+    OffsetMapBuilder, needs_new_segment,
+};
+use ringlog_log::scheduler::Background;
+use ringlog_wire::batch::{
+    BatchMeta, BatchRewriter, EndMarker, KeyReader, KeyedRecord, window_bytes, without_records,
+};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Shorter throttling pauses are accumulated until they reach this length.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+/// How long a run waits for the checkpoint that it needs.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Why a run ended early.
+enum CompactionError {
+    /// The partition is gone or no longer compacted, or the broker stops.
+    Stopped,
+    /// A segment can't be read, or is damaged.
+    Read(StorageError),
+    /// The new segment can't be written.
+    Write(StorageError),
+}
+
+impl From<StorageError> for CompactionError {
+    fn from(error: StorageError) -> Self {
+        CompactionError::Read(error)
+    }
+}
+
+/// One compaction run of one log.
+struct CompactionRun {
+    engine: Rc<Engine>,
+    key: TopicPartition,
+    plan: CompactionPlan,
+    policy: CompactionPolicy,
+    digest: DigestKey,
+    /// The bytes that this shard's compaction may read and write in a second.
+    bytes_per_second: u64,
+    /// The throttling delay that has accumulated and wasn't slept yet.
+    pause: Duration,
+    /// When the current step began.
+    step_began: Duration,
+    /// The memory for the current batch.
+    memory: WorkMemory,
+}
+
+/// Chooses the logs to compact.
+pub(super) struct Compactor {
+    pub(super) engine: Rc<Engine>,
+    pub(super) tasks: Rc<TaskMemory>,
+}
+
+impl Compactor {
+    /// Compacts logs until the shard ends.
+    pub(super) async fn compaction_task(self) {
+        let pause = self.engine.conf.cleaner_backoff;
+        loop {
+            or(self.engine.world.sleep(pause), self.engine.signals.compaction_due.notified()).await;
+            while let Some((key, plan, policy)) = self.dirtiest() {
+                let _claim = self.engine.logs.with(key, |log| log.status().claim(Work::Compaction));
+                if !self.compact_log(key, plan, policy).await {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Among the logs that are due for compaction, the log with the largest dirty share.
+    fn dirtiest(&self) -> Option<(TopicPartition, CompactionPlan, CompactionPolicy)> {
+        let now_ms = self.engine.world.wall_ms();
+        let (mut most, mut found, uncompactable) = (0, None, self.engine.logs.uncompactable());
+        self.engine.logs.for_each(&mut |key, log| {
+            if log.state() != LogState::Online
+                || uncompactable.binary_search(&key).is_ok()
+                || self.engine.awaits_repair(key)
+            {
+                return;
+            }
+            let stable =
+                self.engine.with_contents(key, |it| it.last_stable_offset().min(it.high_watermark()));
+            let Some((plan, policy)) = stable.and_then(|stable| log.compaction_plan(stable, now_ms)) else {
+                return;
+            };
+            most = most.max(plan.dirty_millionths());
+            let dirtier =
+                |(_, other, _): &(_, CompactionPlan, _)| plan.dirty_millionths() > other.dirty_millionths();
+            if plan.is_due(&policy) && found.as_ref().is_none_or(dirtier) {
+                found = Some((key, plan, policy));
+            }
+        });
+        self.engine.metrics.set_compaction_state(most, uncompactable.len());
+        found.filter(|_| !self.engine.life.is_stopping())
+    }
+
+    /// Compacts a log. Returns false if the run ended early.
+    async fn compact_log(&self, key: TopicPartition, plan: CompactionPlan, policy: CompactionPolicy) -> bool {
+        let begun = self.engine.world.mono();
+        let shards = u64::from(self.engine.conf.shards);
+        let mut run = CompactionRun {
+            engine: self.engine.clone(),
+            key,
+            plan,
+            policy,
+            digest: DigestKey::new([self.engine.world.random(), self.engine.world.random()]),
+            bytes_per_second: (self.engine.conf.cleaner_bytes_per_second / shards).max(1),
+            pause: Duration::ZERO,
+            step_began: begun,
+            memory: WorkMemory::new(&self.engine.conf.work_memory),
+        };
+        self.tasks.set_compacting(true);
+        let outcome = run.compact().await;
+        run.memory.release();
+        self.tasks.set_compacting(false);
+        let took = self.engine.world.mono().saturating_sub(begun);
+        match outcome {
+            Ok(()) => {
+                self.engine.metrics.count_compaction(took, self.engine.world.wall_ms());
+                tracing::debug!(partition = %key, work = ?plan, ?took, "compacted");
+                return true;
+            }
+            Err(CompactionError::Stopped) => {}
+            Err(CompactionError::Write(error @ StorageError::Io(IoError::Failed { .. }))) => {
+                self.engine.fail_log_dir(&error)
+            }
+            Err(CompactionError::Read(error) | CompactionError::Write(error)) if error.is_shortage() => {
+                if let Some(suppressed) = self.engine.may_log("compaction") {
+                    let name = self.engine.name_of(key);
+                    tracing::warn!(partition = %name, %error, suppressed, "out of space: compaction is retried later");
+                }
+            }
+            Err(CompactionError::Read(error)) if error.is_damage() => self.engine.note_damage(key, &error),
+            Err(CompactionError::Read(error) | CompactionError::Write(error)) => {
+                let name = self.engine.name_of(key);
+                tracing::error!(partition = %name, %error, "the log can't be compacted until the broker restarts");
+                self.engine.logs.give_up_compaction(key);
+            }
+        }
+        remove_unfinished(self.engine.world.files(), &self.engine.dir_of(key)).await;
+        false
+    }
+}
+
+impl CompactionRun {
+    async fn compact(&mut self) -> Result<(), CompactionError> {
+        self.wait_for_checkpoint().await?;
+        let sources = self.engine.logs.with(self.key, |log| log.compaction_sources());
+        let last_batches = self.engine.with_contents(self.key, |it| it.producers().last_batches());
+        let (sources, last_batches) = sources.zip(last_batches).ok_or(CompactionError::Stopped)?;
+        let offset_map = self.build_offset_map(&sources).await?;
+        if offset_map.end <= self.plan.from {
+            // Nothing could be cleaned. Another run is tried after the usual pause.
+            return Err(CompactionError::Stopped);
+        }
+        let now_ms = self.engine.world.wall_ms();
+        let upto = self.plan.upto;
+        let mut filter =
+            BatchFilter::new(offset_map, upto, last_batches, now_ms, self.policy.delete_retention_ms);
+        let below: Vec<&CompactionSource> = sources.iter().filter(|source| source.next <= upto).collect();
+        let mut rest = &below[..];
+        while !rest.is_empty() {
+            let count = self.rewrite_group(rest, &mut filter).await?;
+            rest = &rest[count..];
+        }
+        self.set_first_dirty(filter.end());
+        Ok(())
+    }
+
+    /// Records that the log is compacted below an offset. Aborted transactions below it needn't be remembered any more.
+    fn set_first_dirty(&self, offset: Offset) {
+        if let Some(mut log) = self.engine.logs.get_mut(self.key) {
+            log.set_first_dirty(offset);
+        }
+        self.engine.report(StorageEvent::Compacted { log: self.key, upto: offset });
+        self.engine.request_checkpoint(self.key);
+    }
+
+    /// Waits for a checkpoint that covers everything that is about to be compacted. Otherwise recovery would restore
+    /// the state of producers from batches that compaction has removed. The checkpoint must also have the dirty point
+    /// of the previous run: that run removed the records of aborted transactions, and this one may remove their
+    /// markers.
+    async fn wait_for_checkpoint(&self) -> Result<(), CompactionError> {
+        let is_checkpointed = || {
+            self.engine.logs.get(self.key).is_none_or(|log| {
+                log.checkpointed().durable >= self.plan.upto && log.is_first_dirty_checkpointed()
+            })
+        };
+        if !is_checkpointed() {
+            self.engine.request_checkpoint(self.key);
+            let written = self.engine.signals.checkpointed.until(|| is_checkpointed() || self.must_stop());
+            if !self.engine.within(CHECKPOINT_TIMEOUT, written).await || !is_checkpointed() {
+                return Err(CompactionError::Stopped);
+            }
+        }
+        Ok(())
+    }
+
+    /// The first phase: finds the last offset of each key in the dirty part.
+    async fn build_offset_map(&mut self, sources: &[CompactionSource]) -> Result<OffsetMap, CompactionError> {
+        let bytes = self.engine.conf.cleaner_map_bytes / usize::from(self.engine.conf.shards);
+        let CompactionPlan { from, upto, .. } = self.plan;
+        let mut builder = OffsetMapBuilder::new(from, upto, bytes);
+        for source in sources.iter().filter(|source| source.next > from) {
+            let mut reader = source.read().await?;
+            while let Some((meta, batch)) = self.next_batch(&mut reader).await? {
+                match builder.next_action(&meta) {
+                    BatchAction::Stop => {
+                        self.memory.release();
+                        return Ok(builder.finish());
+                    }
+                    BatchAction::Skip => {}
+                    BatchAction::ReadMarker => {
+                        if let Some(marker) = EndMarker::read(&batch) {
+                            builder.add_marker(&meta, marker.committed);
+                        }
+                    }
+                    BatchAction::ReadRecords => {
+                        let read = self.read_keys(&batch, |keyed| builder.add_record(&meta, &keyed)).await;
+                        read?.map_err(|()| reader.undecodable())?;
+                        builder.finish_batch(&meta);
+                    }
+                }
+                drop(batch);
+                self.end_batch(reader.take_bytes_read(), 0).await?;
+            }
+        }
+        Ok(builder.finish())
+    }
+
+    /// Reads a batch. Until `end_batch`, memory is reserved for the batch, its window, and a rewritten batch with its copy.
+    async fn next_batch(
+        &mut self,
+        reader: &mut CompactionReader<'_>,
+    ) -> Result<Option<(BatchMeta, Bytes)>, CompactionError> {
+        let bytes = 3 * reader.next_bytes().await?;
+        self.reserve(bytes).await;
+        let Some((meta, batch)) = reader.next().await? else { return Ok(None) };
+        self.reserve(bytes + window_bytes(&batch)).await;
+        Ok(Some((meta, batch)))
+    }
+
+    async fn reserve(&mut self, bytes: usize) {
+        if !self.memory.try_resize(bytes) {
+            resize_work_memory(&self.engine.world, &mut self.memory, bytes).await;
+            // Waiting is no work that a pause has to make up for.
+            self.step_began = self.engine.world.mono();
+        }
+    }
+
+    async fn end_batch(&mut self, read: usize, written: usize) -> Result<(), CompactionError> {
+        self.memory.release();
+        self.throttle(read, written).await
+    }
+
+    /// Calls `each` for the records of a batch. The inner error means that the records can't be decoded.
+    async fn read_keys(
+        &mut self,
+        batch: &Bytes,
+        mut each: impl FnMut(KeyedRecord) -> bool,
+    ) -> Result<Result<(), ()>, CompactionError> {
+        let Ok(mut walk) = KeyReader::new(batch, self.digest) else { return Ok(Err(())) };
+        loop {
+            match walk.step(&mut each) {
+                Ok(true) => return Ok(Ok(())),
+                Ok(false) => self.throttle(0, 0).await?,
+                Err(_) => return Ok(Err(())),
+            }
+        }
+    }
+
+    /// The second phase: rewrites as many segments as fit into one new segment. Returns their number.
+    async fn rewrite_group(
+        &mut self,
+        sources: &[&CompactionSource],
+        filter: &mut BatchFilter,
+    ) -> Result<usize, CompactionError> {
+        let (mut writer, segment_bytes) = {
+            let log = self.engine.logs.get(self.key).ok_or(CompactionError::Stopped)?;
+            (log.compaction_writer(sources[0]), log.conf().segment_bytes)
+        };
+        let (mut count, mut changed) = (0, false);
+        for source in sources {
+            if count > 0 && needs_new_segment(writer.batch_bytes(), source.batch_bytes(), segment_bytes) {
+                break;
+            }
+            changed |= self.copy_retained(source, filter, &mut writer).await?;
+            count += 1;
+        }
+        let next = sources[count - 1].next;
+        if changed || count > 1 {
+            let finished = writer.finish(next).await.map_err(CompactionError::Write)?;
+            self.replace_segments(finished, next.min(filter.end())).await?;
+        }
+        Ok(count)
+    }
+
+    /// Copies a segment's retained records. Returns whether any record was removed or changed.
+    async fn copy_retained(
+        &mut self,
+        source: &CompactionSource,
+        filter: &mut BatchFilter,
+        writer: &mut CompactionWriter,
+    ) -> Result<bool, CompactionError> {
+        let mut changed = false;
+        let mut reader = source.read().await?;
+        while let Some((meta, batch)) = self.next_batch(&mut reader).await? {
+            let ends = EndMarker::read(&batch).is_some();
+            let decision = filter.decide(&meta, ends);
+            let what = match decision {
+                BatchDecision::ExamineRecords => {
+                    let read = self.read_keys(&batch, |keyed| {
+                        filter.examine_record(&meta, &keyed);
+                        true
+                    });
+                    read.await?.map_err(|()| reader.undecodable())?;
+                    filter.finish_batch(&meta)
+                }
+                decision => FilteredBatch::Whole(decision),
+            };
+            changed |= what != FilteredBatch::Whole(BatchDecision::Keep);
+            let left = self.retained_batch(&meta, batch, what).await?.ok_or_else(|| reader.undecodable())?;
+            let written =
+                if left.is_empty() { 0 } else { writer.put(&left).await.map_err(CompactionError::Write)? };
+            drop(left);
+            self.end_batch(reader.take_bytes_read(), written).await?;
+        }
+        Ok(changed)
+    }
+
+    /// The batch without the records that are removed, or nothing if no record is left. `None` if it can't be decoded.
+    async fn retained_batch(
+        &mut self,
+        meta: &BatchMeta,
+        batch: Bytes,
+        what: FilteredBatch,
+    ) -> Result<Option<Bytes>, CompactionError> {
+        let (keep, horizon) = match what {
+            FilteredBatch::Whole(BatchDecision::Keep | BatchDecision::ExamineRecords) => {
+                return Ok(Some(batch));
+            }
+            FilteredBatch::Whole(BatchDecision::Remove) => return Ok(Some(Bytes::new())),
+            FilteredBatch::Whole(BatchDecision::RemoveRecords) => {
+                return Ok(Some(without_records(&batch, meta).into()));
+            }
+            FilteredBatch::Whole(BatchDecision::SetDeleteHorizon { horizon }) => {
+                (vec![true; usize::try_from(meta.count).unwrap_or(0)], Some(horizon))
+            }
+            FilteredBatch::Partial { keep, horizon } => (keep, horizon),
+        };
+        let Ok(mut rewrite) = BatchRewriter::new(&batch, keep, horizon) else { return Ok(None) };
+        loop {
+            match rewrite.step() {
+                Ok(Some(new)) => return Ok(Some(new.into())),
+                Ok(None) => self.throttle(0, 0).await?,
+                Err(_) => return Ok(None),
+            }
+        }
+    }
+
+    /// Replaces the old segments by the new segment, which no longer contains the records of transactions that were
+    /// aborted below the offset `clean`.
+    async fn replace_segments(
+        &mut self,
+        finished: CompactedSegment,
+        clean: Offset,
+    ) -> Result<(), CompactionError> {
+        // `begin_replacing` returns `None` if retention has removed some of the segments.
+        let claim = self.engine.logs.with(self.key, |log| log.begin_replacing(&finished));
+        let claim = claim.flatten().ok_or(CompactionError::Stopped)?;
+        let outcome = finished.rename_into_place().await;
+        {
+            let mut log = self.engine.logs.get_mut(self.key).ok_or(CompactionError::Stopped)?;
+            log.end_replacing(claim, outcome.is_ok().then_some(finished));
+        }
+        outcome.map_err(CompactionError::Write)?;
+        // Fetch responses must not list aborted transactions whose markers are gone.
+        self.engine.report(StorageEvent::Compacted { log: self.key, upto: clean });
+        self.engine.request_checkpoint(self.key);
+        Ok(())
+    }
+
+    /// Counts bytes that were read and written, and pauses in proportion to the work since the last call. Compaction then
+    /// takes at most half of the shard's time, and stays below its rate. Other tasks run at every call.
+    ///
+    /// # Errors
+    /// The run has to stop.
+    async fn throttle(&mut self, read: usize, written: usize) -> Result<(), CompactionError> {
+        let world = self.engine.world.clone();
+        self.engine.metrics.count_compaction_bytes(read, written);
+        let bytes = (read + written) as u64;
+        let at_rate = Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / self.bytes_per_second);
+        self.pause += at_rate.max(self.engine.pause_after(
+            Background::Compaction,
+            0,
+            u32::from(bytes > 0),
+            self.step_began,
+        ));
+        // A pause within a large batch would hold up the tasks that wait for its memory.
+        if self.pause >= PAUSE_MIN && !self.memory.has_turn() {
+            world.sleep(std::mem::take(&mut self.pause)).await;
+        } else {
+            world.yield_now().await;
+        }
+        self.step_began = world.mono();
+        if self.must_stop() { Err(CompactionError::Stopped) } else { Ok(()) }
+    }
+
+    fn must_stop(&self) -> bool {
+        let may_continue = self.engine.logs.with(self.key, |log| log.is_compacted() && !log.is_truncating());
+        may_continue != Some(true) || self.engine.awaits_repair(self.key) || self.engine.life.is_stopping()
+    }
+}

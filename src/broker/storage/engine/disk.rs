@@ -1,0 +1,178 @@
+//! Connects a shard's `DiskScheduler` to the clock, to the other shards, and to the work that it paces.
+
+use super::owner::StorageEvent;
+use super::shared::Engine;
+use ringlog_log::plan::Traffic;
+use ringlog_log::scheduler::{Background, CommitTotals, DiskLoad, DiskScheduler};
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// A shard is saturated if its work takes this share of its time, in percent.
+const SATURATED_PERCENT: u32 = 85;
+
+/// Time between two checks whether the disk makes progress.
+const WATCH_TICK: Duration = Duration::from_millis(250);
+
+/// The state of a shard at the start of the scheduler's window.
+#[derive(Clone, Copy, Debug, Default)]
+struct Window {
+    start: Duration,
+    cpu: Duration,
+}
+
+/// The totals of one shard, in a cache line of their own. Only that shard writes them.
+#[derive(Debug, Default)]
+#[repr(align(64))]
+struct Published([AtomicU64; 6]);
+
+/// What the shards of a broker know about each other's use of their disk. Clones share it.
+#[derive(Clone, Debug)]
+pub struct SharedDisk(Arc<[Published]>);
+
+impl SharedDisk {
+    #[must_use]
+    pub fn new(shards: u16) -> Self {
+        SharedDisk((0..shards).map(|_| Published::default()).collect())
+    }
+
+    fn publish(
+        &self,
+        shard: u16,
+        CommitTotals { commits, bytes, busy_us, stalled_us, limit, read_bytes }: CommitTotals,
+    ) {
+        for (field, value) in
+            self.0[usize::from(shard)].0.iter().zip([commits, bytes, busy_us, stalled_us, limit, read_bytes])
+        {
+            field.store(value, Ordering::Relaxed);
+        }
+    }
+
+    fn totals(&self) -> Vec<CommitTotals> {
+        let read = |shard: &Published| {
+            let [commits, bytes, busy_us, stalled_us, limit, read_bytes] =
+                shard.0.each_ref().map(|field| field.load(Ordering::Relaxed));
+            CommitTotals { commits, bytes, busy_us, stalled_us, limit, read_bytes }
+        };
+        self.0.iter().map(read).collect()
+    }
+}
+
+/// What one shard knows about its disk.
+pub(super) struct DiskState {
+    scheduler: RefCell<DiskScheduler>,
+    shared: SharedDisk,
+    window: Cell<Window>,
+    /// Total and usable bytes of the file system; -1 until they are known.
+    space: Cell<(i64, i64)>,
+    /// Whether a commit has ended since the last check.
+    has_committed: Cell<bool>,
+}
+
+impl DiskState {
+    pub(super) fn new(shared: SharedDisk) -> Self {
+        let (scheduler, window, has_committed) = Default::default();
+        DiskState { scheduler, shared, window, space: Cell::new((-1, -1)), has_committed }
+    }
+
+    pub(super) fn total_bytes(&self) -> i64 {
+        self.space.get().0
+    }
+
+    pub(super) fn usable_bytes(&self) -> i64 {
+        self.space.get().1
+    }
+
+    pub(super) fn note_space(&self, total_bytes: i64, usable_bytes: i64) {
+        self.space.set((total_bytes, usable_bytes));
+    }
+
+    /// The size of one write of background work.
+    pub(super) fn step_bytes(&self) -> usize {
+        self.scheduler.borrow().step_bytes()
+    }
+
+    /// The earliest time for the next commit.
+    pub(super) fn next_commit(&self) -> Duration {
+        self.scheduler.borrow().next_commit()
+    }
+
+    pub(super) fn begin_commit(&self, now: Duration) {
+        self.scheduler.borrow_mut().begin_commit(now);
+    }
+}
+
+impl Engine {
+    pub(super) fn note_commit(&self, bytes: usize, began: Duration, now: Duration) {
+        self.disk.has_committed.set(true);
+        self.disk
+            .shared
+            .publish(self.conf.shard.0, self.disk.scheduler.borrow_mut().note_commit(bytes, began, now));
+        self.update_schedule(now);
+    }
+
+    /// How much of the disk the commits need.
+    pub(super) fn disk_load(&self) -> DiskLoad {
+        self.update_schedule(self.world.mono());
+        self.disk.scheduler.borrow().load()
+    }
+
+    /// What the commits and the readers of all shards have lately needed.
+    pub(super) fn traffic(&self) -> Traffic {
+        let is_busy = self.disk_load() == DiskLoad::Busy;
+        let (written_bytes_per_second, read_bytes_per_second) = self.disk.scheduler.borrow().traffic();
+        Traffic { written_bytes_per_second, read_bytes_per_second, is_busy }
+    }
+
+    /// Lets the scheduler draw its conclusions, if its window is over.
+    fn update_schedule(&self, now: Duration) {
+        let (mut disk, gate) = (self.disk.scheduler.borrow_mut(), &self.journal.read_gate);
+        if !disk.is_window_over(now) {
+            return;
+        }
+        let cpu = self.world.cpu_time();
+        let before = self.disk.window.replace(Window { start: now, cpu });
+        let cpu_percent = (cpu.saturating_sub(before.cpu) * 100).div_duration_f32(now - before.start) as u32;
+        self.disk.shared.publish(self.conf.shard.0, disk.note_read(gate.take_read_bytes()));
+        disk.end_window(now, self.disk.shared.totals(), cpu_percent >= SATURATED_PERCENT);
+        gate.set_bytes_max(disk.read_bytes_max());
+        self.metrics.set_disk_speed(
+            disk.flush_time(),
+            disk.bytes_per_second(),
+            disk.commits_per_second_max(),
+        );
+        self.signals.plan_due.notify();
+    }
+
+    /// The pause that background work has to make after a step which began at `began`.
+    pub(super) fn pause_after(
+        &self,
+        work: Background,
+        bytes: usize,
+        operations: u32,
+        began: Duration,
+    ) -> Duration {
+        let now = self.world.mono();
+        self.update_schedule(now);
+        self.disk.scheduler.borrow().pause_after(work, bytes, operations, now - began)
+    }
+
+    /// Reports for how long records have waited without any commit ending, until the shard ends. The time is counted in
+    /// ticks, because a pause of the process says nothing about the disk.
+    pub(super) async fn watch_disk_task(self: Rc<Self>) {
+        let (mut was_waiting, mut wait) = (false, Duration::ZERO);
+        loop {
+            self.world.sleep(WATCH_TICK).await;
+            let is_waiting = !self.journal.lanes.is_durable() && !self.journal.unwritten.is_stuck();
+            let has_committed = self.disk.has_committed.take();
+            let goes_on = std::mem::replace(&mut was_waiting, is_waiting) && is_waiting && !has_committed;
+            let before = wait;
+            wait = if goes_on { wait + WATCH_TICK } else { Duration::ZERO };
+            if wait != before {
+                self.report(StorageEvent::DiskWaits(wait));
+            }
+        }
+    }
+}

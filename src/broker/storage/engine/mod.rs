@@ -1,0 +1,138 @@
+//! The engine's interface, and its tasks.
+//!
+//! | file | duty |
+//! |---|---|
+//! | `owner`, `access`, `open`, `run` | the interface: events and questions; appends and reads; opening and removing logs; the start and the stop |
+//! | `shared` | what the tasks share |
+//! | `open_logs`, `closed_logs`, `life` | the logs, and the stage that the engine has reached |
+//! | `commit` | group commit, by writes of journal entries |
+//! | `planning` | asks the planners of `ringlog_log::plan` what is written, copied, freed or erased next |
+//! | `files`, `inherited`, `head`, `deadlines` | the journal's files: those of this run, those of earlier runs, and the small ones |
+//! | `sorter`, `closed` | copy batches from the journal to the segment files, for open logs and for others |
+//! | `disk` | the shares of the disk |
+//! | `shortage` | what happens when space runs out |
+//! | `checkpoints`, `maintenance`, `compaction`, `truncation` | the other work on files |
+//! | `scrubber`, `repair` | find and repair damage |
+
+mod access;
+mod checkpoints;
+mod closed;
+mod closed_logs;
+mod commit;
+mod compaction;
+mod deadlines;
+mod disk;
+mod files;
+mod head;
+mod inherited;
+mod life;
+mod maintenance;
+mod open;
+mod open_logs;
+mod owner;
+mod planning;
+mod repair;
+mod run;
+mod scrubber;
+mod shared;
+mod shortage;
+mod sorter;
+mod truncation;
+
+pub use access::{AppendRoom, Appender, LogReader, StorageMemory};
+pub use disk::SharedDisk;
+pub use open::{ClosingLogs, LogOpening, OpenError, OpenRequest, OpenedLog};
+pub use owner::{
+    Demand, Fetching, FlushTimes, LogContents, LogOwner, RepairSource, StorageEvent, Truncation,
+};
+pub use repair::DamagedLog;
+
+use crate::Reserve;
+use access::TaskMemory;
+use ringlog_base::ShardId;
+use ringlog_base::memory::Pool;
+use ringlog_io::World;
+use ringlog_metrics::ShardMetrics;
+use shared::Engine;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The settings of an engine. Sizes of memory and rates hold for all shards together.
+#[derive(Clone, Debug)]
+pub struct StorageConf {
+    /// The directory that has all logs and journals.
+    pub dir: PathBuf,
+    /// Each shard has an engine, and all use the same directory.
+    pub shard: ShardId,
+    pub shards: u16,
+    /// The previous process has closed its engines cleanly.
+    pub was_clean: bool,
+    /// The most dead bytes that this shard's journal may keep, as far as sorting can free them.
+    pub journal_bytes: u64,
+    /// A file of the journal is sorted and freed, at any load, when it has had deleted records for this long.
+    pub erase_within: Duration,
+    /// How long appends may wait for others, so that the writes are larger.
+    pub commit_delay: Duration,
+    pub tail_cache_bytes: usize,
+    /// Maximum appended bytes that may wait to be written (`AppendRoom`).
+    pub append_bytes: usize,
+    pub retention_check_interval: Duration,
+    pub cleaner_backoff: Duration,
+    pub cleaner_map_bytes: usize,
+    pub cleaner_bytes_per_second: u64,
+    /// The scrubber's read rate; 0 turns the scrubber off.
+    pub scrub_bytes_per_second: u64,
+    /// The pool for large batches that compaction and the scrubber read.
+    pub work_memory: Arc<Pool>,
+}
+
+impl StorageConf {
+    /// Settings for an engine that runs alone, in a test or a benchmark.
+    #[must_use]
+    pub fn standalone(dir: PathBuf) -> Self {
+        StorageConf {
+            dir,
+            shard: ShardId(0),
+            shards: 1,
+            was_clean: false,
+            journal_bytes: u64::MAX,
+            erase_within: Duration::from_hours(7 * 24),
+            commit_delay: Duration::ZERO,
+            tail_cache_bytes: 64 << 20,
+            append_bytes: 32 << 20,
+            retention_check_interval: Duration::from_secs(300),
+            cleaner_backoff: Duration::from_secs(15),
+            cleaner_map_bytes: 1 << 20,
+            cleaner_bytes_per_second: u64::MAX,
+            scrub_bytes_per_second: 0,
+            work_memory: Pool::unlimited(),
+        }
+    }
+}
+
+/// The dependencies of an engine.
+pub struct StorageSetup {
+    pub world: World,
+    pub conf: StorageConf,
+    pub metrics: Arc<ShardMetrics>,
+    pub reserve: Rc<Reserve>,
+    /// The same for all engines that use a disk.
+    pub disk: SharedDisk,
+}
+
+/// The logs of one shard. Its life has these steps: `start`, `note_replayed`, `open` for each log that exists,
+/// `end_recovery`, any other operations, `begin_stop` and `close`.
+pub struct LogStorage {
+    engine: Rc<Engine>,
+    tasks: Rc<TaskMemory>,
+}
+
+impl LogStorage {
+    /// Creates an engine. It does nothing before `start`.
+    #[must_use]
+    pub fn new(setup: StorageSetup) -> Self {
+        LogStorage { engine: Rc::new(Engine::new(setup)), tasks: Rc::default() }
+    }
+}

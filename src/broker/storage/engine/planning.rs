@@ -1,0 +1,264 @@
+//! Describes the shard to the planners of `ringlog_log::plan`, and passes their decisions on to the tasks that perform
+//! them. It decides nothing itself.
+
+use super::inherited::InheritedShare;
+use super::shared::Engine;
+use crate::status::{LogState, Work};
+use ringlog_base::{TopicId, TopicPartition};
+use ringlog_io::IoError;
+use ringlog_log::journal::{Address, FileId, LANES};
+use ringlog_log::layout::Span;
+use ringlog_log::plan::JournalFile;
+use ringlog_log::plan::{
+    CheckpointPlanner, LanePlanner, Pace, Situation, SpacePlan, SpacePlanner, TopicLogs, survey,
+};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// After a pass, the next pass waits for this long, or for this many times as long as the pass has taken, up to
+/// `INTERVAL`.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_FACTOR: u32 = 30;
+
+/// The lanes are revised, and logs of earlier runs get checkpoints, at this interval.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// In each interval, this many logs get their first checkpoint after a restart, or a hundredth of the logs if that is
+/// more. All at once would take the disk from the clients that return.
+const INHERITED_AT_ONCE: usize = 16;
+
+/// The task that plans.
+pub(super) struct Planning {
+    engine: Rc<Engine>,
+    lanes: LanePlanner,
+    checkpoints: CheckpointPlanner,
+    space: SpacePlanner,
+    inherited: InheritedShare,
+    /// The start of the current interval.
+    interval_start: Duration,
+}
+
+impl Planning {
+    pub(super) fn new(engine: Rc<Engine>) -> Self {
+        let ((lanes, checkpoints, space), inherited) = (Default::default(), InheritedShare::new(&engine));
+        Planning { interval_start: engine.world.mono(), engine, lanes, checkpoints, space, inherited }
+    }
+
+    /// Plans whenever something has changed, until the journal is closed.
+    pub(super) async fn planning_task(mut self) {
+        let engine = self.engine.clone();
+        while let Some(claim) = engine.life.claim_journal() {
+            if engine.sorting.take_used_space() {
+                engine.update_disk_space().await;
+            }
+            let began = engine.world.mono();
+            let (plan, knows_inherited) = self.decide(began);
+            let pause = ((engine.world.mono() - began) * PAUSE_FACTOR).clamp(PAUSE_MIN, INTERVAL);
+            engine.save_deadlines().await;
+            match self.tend_inherited(plan, knows_inherited).await {
+                Err(error @ IoError::Failed { .. }) => engine.fail_log_dir(&error.into()),
+                Err(IoError::NoSpace(_)) if engine.sorting.is_short() => _ = engine.reserve.shorten().await,
+                _ => {}
+            }
+            drop(claim);
+            engine.life.end_pass();
+            engine.signals.planned.notify();
+            engine.world.sleep(if engine.life.is_stopping() { PAUSE_MIN / 10 } else { pause }).await;
+            engine.signals.plan_due.notified().await;
+        }
+    }
+
+    /// Makes all decisions on one state of the shard. Returns what is left to do for the files of earlier runs, and
+    /// whether all spans in them are known.
+    fn decide(&mut self, now: Duration) -> (SpacePlan, bool) {
+        let engine = self.engine.clone();
+        let is_new_interval = now >= self.interval_start + INTERVAL;
+        if is_new_interval && !engine.life.is_stopping() {
+            let elapsed = now - std::mem::replace(&mut self.interval_start, now);
+            self.revise_lanes(now, elapsed);
+        }
+        engine.add_deadlines();
+        let knows_inherited = engine.life.is_recovered() && !engine.closed.has_unknown();
+        let mut plan = self.plan_space(now, knows_inherited);
+        self.plan_checkpoints(&plan, is_new_interval);
+        self.update_needed_from();
+
+        let (run, lanes) = (engine.journal.inherited().manifest().run, &engine.journal.lanes);
+        let free: Vec<_> = plan.free.extract_if(.., |id| id.chain.run == run).collect();
+        free.iter().for_each(|id| lanes.chain_mut(id.chain.lane.into()).give_up(id.number));
+        let deallocate = plan.deallocate.extract_if(.., |it| it.start.chain().run == run).collect();
+        let is_urgent = plan.round.as_ref().is_some_and(|round| round.pace == Pace::Urgent);
+        let saves_space = is_urgent && (plan.holds_appends || engine.saves_space());
+        engine.file_orders.replace(free, deallocate, plan.space.live_bytes, saves_space);
+        for chain in &plan.close {
+            lanes.chain_mut(chain.lane.into()).request_close();
+        }
+        engine.update_journal_room();
+        engine.sorting.propose(plan.round.take(), plan.is_short);
+        for signal in [&engine.signals.files_due, &engine.signals.sort_due, &*engine.signals.flushed] {
+            signal.notify();
+        }
+        (plan, knows_inherited)
+    }
+
+    fn revise_lanes(&mut self, now: Duration, elapsed: Duration) {
+        let (engine, lanes, now_ms) = (&self.engine, &self.engine.journal.lanes, self.engine.world.wall_ms());
+        let mut topics: BTreeMap<TopicId, TopicLogs> = BTreeMap::new();
+        engine
+            .logs
+            .for_each_mut(&mut |key, log| log.end_interval(topics.entry(key.topic).or_default(), now_ms));
+        self.lanes.observe(now, elapsed, engine.journal.limits(), &topics);
+        (0..LANES).for_each(|lane| lanes.chain_mut(lane).set_open(self.lanes.is_open(lane)));
+        engine.logs.for_each_mut(&mut |key, log| log.move_to_lane(self.lanes.lane_of(key.topic)));
+    }
+
+    /// The spans of all logs, each with whether it can be sorted. The others only keep their files: a checkpoint still
+    /// has them, or they wait for a repair. The planner would otherwise propose them for ever.
+    fn spans(&self) -> Vec<(Span, bool)> {
+        let (engine, mut spans) = (&self.engine, Vec::new());
+        let mut add = |span: &Span, is_sortable| spans.push((span.clone(), is_sortable));
+        engine.for_each_holds(&mut |holds| holds.released().iter().for_each(|span| add(span, false)));
+        engine.logs.for_each(&mut |_, log| log.for_each_span(&mut add));
+        engine.closed.for_each(&mut |log, is_sortable| log.for_each_span(|span| add(span, is_sortable)));
+        spans
+    }
+
+    /// The bytes that tiered logs have in the journal.
+    fn tiered_bytes(&self) -> u64 {
+        let mut bytes = 0;
+        self.engine.logs.for_each(&mut |_, log| {
+            if log.conf().is_tiered {
+                log.for_each_span(|span, _| bytes += span.bytes());
+            }
+        });
+        bytes
+    }
+
+    fn plan_space(&mut self, now: Duration, knows_inherited: bool) -> SpacePlan {
+        let engine = &self.engine;
+        let mut files = if knows_inherited { self.inherited.describe(engine) } else { Vec::new() };
+        let inherited_count = files.len();
+        let with_deadline =
+            |file: JournalFile| JournalFile { erase_by_ms: engine.deadlines.of(file.id), ..file };
+        files
+            .extend(engine.journal.lanes.all().iter().flat_map(|lane| lane.describe(now)).map(with_deadline));
+        let spans = self.spans();
+        let uses = survey(&files, spans.iter().map(|(span, is_live)| (span, *is_live)));
+        self.inherited.exchange(engine, &mut files[..inherited_count], &uses);
+        let situation = Situation {
+            now,
+            now_ms: engine.world.wall_ms(),
+            traffic: engine.traffic(),
+            free_bytes: u64::try_from(engine.disk.usable_bytes()).unwrap_or(u64::MAX)
+                / u64::from(engine.conf.shards),
+            may_sort: engine.life.is_recovered() && (!knows_inherited || self.inherited.is_measured()),
+            is_sorting: engine.sorting.is_running(),
+            is_last: engine.life.is_stopping(),
+            tiered_bytes: self.tiered_bytes(),
+        };
+        let plan = self.space.plan(engine.journal.limits(), &situation, &files, &uses);
+        for ids in spans.iter().map(|(span, _)| span.files()) {
+            let freed = plan.free.get(plan.free.partition_point(|id| id < ids.start()));
+            assert!(
+                freed.is_none_or(|id| !ids.contains(id)),
+                "no log or checkpoint has a span in a freed file"
+            );
+        }
+        let live_bytes: u64 =
+            spans.iter().filter(|(_, is_live)| *is_live).map(|(span, _)| span.bytes()).sum();
+        engine.metrics.journal_unsorted_bytes.set(usize::try_from(live_bytes).unwrap_or(usize::MAX));
+        engine.metrics.journal_dead_bytes.set(usize::try_from(plan.space.dead_bytes).unwrap_or(usize::MAX));
+        let lanes = engine.journal.lanes.all();
+        let is_own = |id: FileId| {
+            lanes.iter().any(|it| it.chain().id() == id.chain && it.chain().has_or_gets(id.number))
+        };
+        engine.deadlines.retain(|id| is_own(id) || self.inherited.is_concerned(engine, id));
+        plan
+    }
+
+    /// Requests the checkpoints that are due, and sets how far appends may run ahead of them.
+    fn plan_checkpoints(&mut self, plan: &SpacePlan, is_new_interval: bool) {
+        let engine = &self.engine;
+        let (unwritten, limits) = (&engine.journal.unwritten, engine.journal.limits());
+        let (mut aging, mut due, mut inherited, mut oldest) =
+            (Vec::new(), Vec::new(), Vec::new(), unwritten.pieces());
+        let mut cover: BTreeMap<_, Address> = BTreeMap::new();
+        cover.extend(plan.cover.iter().map(|address| (address.chain(), *address)));
+        engine.logs.for_each(&mut |key, log| {
+            let holds = log.holds();
+            if holds.is_empty() {
+                return;
+            }
+            let since = holds.uncovered().first().map(|first| first.since);
+            oldest = oldest.min(since.filter(|_| log.state() != LogState::Offline).unwrap_or(oldest));
+            if log.status().has(Work::Checkpoint) || engine.checkpoints_due.contains(key) {
+                return;
+            }
+            if holds
+                .uncovered()
+                .iter()
+                .any(|it| cover.get(&it.from.chain()).is_some_and(|end| it.from < *end))
+            {
+                due.push(key);
+            }
+            // A round that was interrupted has left sorted bytes, which only a checkpoint frees.
+            let frees_now = plan.is_short || (is_new_interval && !engine.sorting.is_running());
+            due.extend((frees_now && !holds.released().is_empty()).then_some(key));
+            inherited.extend(holds.has_inherited().then_some(key));
+            aging.extend(if holds.has_inherited() { Some(0) } else { since }.map(|since| (since, key)));
+        });
+        let at_once = match plan.is_short {
+            true => usize::MAX,
+            false => usize::from(is_new_interval) * INHERITED_AT_ONCE.max(engine.logs.count() / 100),
+        };
+        due.extend(inherited.into_iter().take(at_once));
+        due.extend(self.checkpoints.due::<TopicPartition>(limits, unwritten.pieces(), aging));
+        if !due.is_empty() {
+            engine.checkpoints_due.extend(due);
+            engine.signals.checkpoint_due.notify();
+        }
+        // On a full disk the appends stall when their file is full, and producers get an error instead of waiting.
+        unwritten.limit_pieces(
+            match (engine.saves_space(), plan.holds_appends && !engine.sorting.is_stuck()) {
+                (true, _) => None,
+                (false, true) => Some(0),
+                (false, false) => Some(oldest + CheckpointPlanner::age_max(limits)),
+            },
+        );
+    }
+
+    /// Finds the address from which a restart has to read each lane, and forgets the removed logs before it.
+    fn update_needed_from(&self) {
+        let (engine, journal) = (&self.engine, &self.engine.journal);
+        let mut needed = journal.lanes.settled();
+        engine.for_each_holds(&mut |holds| {
+            for from in holds.uncovered().iter().map(|it| it.from) {
+                let lane = &mut needed[usize::from(from.chain().lane)];
+                *lane = from.min(*lane);
+            }
+        });
+        for (lane, from) in needed.into_iter().enumerate() {
+            journal.lanes.chain_mut(lane).advance_needed_from(from);
+        }
+        engine.closed.prune();
+    }
+
+    async fn tend_inherited(&mut self, plan: SpacePlan, is_known: bool) -> Result<(), IoError> {
+        let engine = &self.engine;
+        if !is_known {
+            return Ok(());
+        }
+        self.inherited.release(engine, &plan.free).await?;
+        for addresses in plan.deallocate {
+            self.inherited.deallocate(engine, addresses).await?;
+        }
+        if !self.inherited.is_measured() {
+            self.inherited.measure(engine).await?;
+            engine.signals.plan_due.notify();
+        }
+        let mut is_covered = !engine.closed.has_unknown();
+        engine.for_each_holds(&mut |holds| is_covered &= !holds.has_inherited());
+        if is_covered { self.inherited.note_covered(engine).await } else { Ok(()) }
+    }
+}

@@ -1,0 +1,150 @@
+//! Reads all logs continuously at a low rate, so that damage is found while another replica still has a good copy. A
+//! second task compares directory listings with the logs' segments, which detects a removed file sooner.
+
+use super::shared::Engine;
+use crate::StorageError;
+use crate::log::{PartitionLog, SegmentCheck};
+use ringlog_base::memory::WorkMemory;
+use ringlog_base::{Offset, TopicPartition};
+use ringlog_io::IoError;
+use ringlog_log::scheduler::Background;
+use std::ops::Bound;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Time from the start to the first pass.
+const FIRST_PAUSE: Duration = Duration::from_secs(5);
+
+/// The pause after a pass is this many times as long as the pass, within the limits below.
+const PAUSE_FACTOR: u32 = 4;
+const PAUSE_MIN: Duration = Duration::from_secs(15);
+const PAUSE_MAX: Duration = Duration::from_hours(6);
+
+/// Opening a file counts as reading this many bytes.
+const FILE_COST_BYTES: usize = 32 << 10;
+
+/// Time between the listings of two directories.
+const LISTING_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The scrubber of one shard.
+pub(super) struct Scrubber {
+    engine: Rc<Engine>,
+    /// This shard's share of the scrubber's rate. Never 0.
+    bytes_per_second: u64,
+}
+
+impl Scrubber {
+    /// Starts the tasks, unless the scrubber is turned off.
+    pub(super) fn start(engine: &Rc<Engine>) {
+        let bytes_per_second = engine.conf.scrub_bytes_per_second.div_ceil(u64::from(engine.conf.shards));
+        if bytes_per_second > 0 {
+            let scrubber = || Scrubber { engine: engine.clone(), bytes_per_second };
+            engine.world.spawn(scrubber().scrub_task());
+            engine.world.spawn(scrubber().listing_task());
+        }
+    }
+
+    fn with_log<T>(&self, key: TopicPartition, look: impl FnOnce(&PartitionLog) -> T) -> Option<T> {
+        if self.engine.life.is_stopping() { None } else { self.engine.logs.with(key, |log| look(log)) }
+    }
+
+    async fn scrub_task(self) {
+        let world = &self.engine.world;
+        self.engine.recovered().await;
+        world.sleep(FIRST_PAUSE).await;
+        loop {
+            let began = world.mono();
+            let mut keys: Vec<_> = self.engine.logs.keys();
+            // Start at a random log, or a broker that restarts often would never reach its last logs.
+            let first = usize::try_from(world.random() % keys.len().max(1) as u64).expect("below the length");
+            keys.rotate_left(first);
+            for key in keys {
+                self.scrub(key).await;
+            }
+            self.engine.metrics.count_scrub_pass(world.wall_ms());
+            world.sleep(((world.mono() - began) * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        }
+    }
+
+    /// Checks the checkpoint of a log, and the batches that were durable when the check began.
+    async fn scrub(&self, key: TopicPartition) {
+        let world = &self.engine.world;
+        let begin = |log: &PartitionLog| (log.checkpoint_check(), log.durable());
+        let Some((checkpoint, end)) = self.with_log(key, begin) else { return };
+        let mut began = world.mono();
+        if let Err(error) = checkpoint.run().await
+            && error.is_damage()
+            && self.with_log(key, |log| log.is_checkpoint_unchanged(&checkpoint)) == Some(true)
+            && !self.engine.awaits_repair(key)
+        {
+            self.engine.begin_repair(key, &error);
+        }
+        self.pace(FILE_COST_BYTES, &mut began).await;
+        let mut from: Offset = 0;
+        while from < end
+            && let Some(Some(check)) = self.with_log(key, |log| log.segment_checks(from).next())
+        {
+            let pace = async |bytes: usize| {
+                self.engine.metrics.count_scrubbed_bytes(bytes);
+                self.pace(bytes.max(FILE_COST_BYTES), &mut began).await;
+                self.is_unchanged(key, &check)
+            };
+            if let Err(error) = check.run(world, WorkMemory::new(&self.engine.conf.work_memory), pace).await
+                && self.is_unchanged(key, &check)
+            {
+                self.engine.note_damage(key, &error);
+            }
+            from = check.next_offset();
+        }
+    }
+
+    fn is_unchanged(&self, key: TopicPartition, check: &SegmentCheck) -> bool {
+        self.with_log(key, |log| log.is_unchanged(check)) == Some(true)
+    }
+
+    /// Pauses after a read that began at `began`, and sets `began` to the end of the pause.
+    async fn pace(&self, bytes: usize, began: &mut Duration) {
+        let world = &self.engine.world;
+        let at_rate = Duration::from_nanos(bytes as u64 * 1_000_000_000 / self.bytes_per_second);
+        let took = world.mono() - *began;
+        let share = self.engine.pause_after(Background::Scrubbing, bytes, 1, *began);
+        world.sleep(at_rate.saturating_sub(took).max(share.min(PAUSE_MIN))).await;
+        *began = world.mono();
+    }
+
+    async fn listing_task(self) {
+        self.engine.recovered().await;
+        let mut last = Bound::Unbounded;
+        loop {
+            self.engine.world.sleep(LISTING_INTERVAL).await;
+            if let Some(key) = self.engine.logs.next_key(last) {
+                self.compare_names(key).await;
+                last = Bound::Excluded(key);
+            }
+        }
+    }
+
+    async fn compare_names(&self, key: TopicPartition) {
+        let engine = &self.engine;
+        let Some((checks, lost)) = self.with_log(key, |log| (log.name_checks(), log.lost().to_vec())) else {
+            return;
+        };
+        let dir = engine.dir_of(key);
+        let names = match engine.world.files().list(&dir).await {
+            Ok(names) => names,
+            Err(IoError::NotFound(_)) => {
+                if checks.is_empty() && self.with_log(key, |_| ()).is_some() {
+                    engine.note_missing_dir(key, &StorageError::Io(IoError::NotFound(dir)));
+                }
+                Vec::new()
+            }
+            Err(_) => return,
+        };
+        for check in &checks {
+            if let Some(Some(error)) = self.with_log(key, |log| log.find_missing(check, &names)) {
+                engine.note_damage(key, &error);
+            }
+        }
+        engine.logs.with(key, |log| log.forget_lost(&lost, &names));
+    }
+}
