@@ -5,6 +5,7 @@
     reason = "a benchmark reads the clock and prints"
 )]
 
+use ringlog_base::Order;
 use ringlog_streams::Role;
 use ringlog_streams::assign::{Input, Member, assign};
 use std::time::Instant;
@@ -25,7 +26,7 @@ fn measure(event: &str, input: &mut Input) {
         began.elapsed()
     };
     let mut times = Vec::from_iter((0..RUNS).map(time));
-    times.sort();
+    times.order();
     println!("  {event:24} {:5.1} ms", times[RUNS / 2].as_secs_f64() * 1e3);
     for (tasks, member) in assign(input).into_iter().zip(&mut input.members) {
         let replicas = tasks.iter().filter(|((role, _), _)| *role != Role::Active);

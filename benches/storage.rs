@@ -6,6 +6,7 @@
 #![expect(clippy::disallowed_methods, reason = "a bench creates and removes its own directory")]
 #![expect(clippy::print_stdout, reason = "a bench prints its results")]
 
+use ringlog_base::Order;
 use ringlog_base::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 use ringlog_io::Runtime;
 use ringlog_log::epochs::EpochCache;
@@ -162,7 +163,7 @@ async fn measure(world: RtWorld, dir: PathBuf, logs: i32, bytes: usize) {
         }
     }
     let read_rate = megabytes / (world.mono() - began).as_secs_f64();
-    times.sort_unstable();
+    times.order();
     let (median, p99) = (times[times.len() / 2], times[times.len() * 99 / 100]);
     println!("{logs:5} {bytes:9} {append_rate:12.1} {median:10.2?} {p99:10.2?} {read_rate:10.1}");
 }

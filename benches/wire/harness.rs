@@ -2,6 +2,7 @@
 #![expect(clippy::disallowed_methods, reason = "a bench reads the clock")]
 #![expect(clippy::print_stdout, reason = "a bench prints its results")]
 
+use ringlog_base::Order;
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
@@ -43,7 +44,7 @@ impl Harness {
         }
         let calls = calibrate(&mut call);
         let mut samples: Vec<f64> = (0..SAMPLES).map(|_| sample(calls, &mut call)).collect();
-        samples.sort_by(f64::total_cmp);
+        samples.order_by(f64::total_cmp);
         let (least, median, most) = (samples[0], samples[SAMPLES / 2], samples[SAMPLES - 1]);
         let each = match work {
             Work::Call => String::new(),

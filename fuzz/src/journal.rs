@@ -3,7 +3,7 @@
 use super::disk::with_correct_frame;
 use bytes::Bytes;
 use ringlog_base::limits::{BLOCK_BYTES, SEGMENT_HEADER_BYTES};
-use ringlog_base::{LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{LeaderEpoch, PartitionIndex, SortedMap, TopicId, TopicPartition};
 use ringlog_log::checkpoint::{Checkpoint, SegmentInfo, StoredSegment};
 use ringlog_log::journal::{
     ChainHead, ChainId, Directory, ENTRY_HEADER_BYTES, EntryHeader, FileIndex, FoundEntry, Generation,
@@ -13,7 +13,6 @@ use ringlog_log::layout::{Extent, Layout, PAGE_BYTES, Page, PageId};
 use ringlog_log::plan::Erasures;
 use ringlog_log::segment::SegmentHeader;
 use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec};
-use std::collections::BTreeMap;
 
 const JOURNAL: u64 = 0xfeed;
 const CHAIN: ChainId = ChainId { run: 3, shard: 1, lane: 2 };
@@ -95,7 +94,7 @@ fn decode_all(bytes: &Bytes) -> bool {
 
 /// Examines the entries of a chain, and takes the pieces of each log from them.
 fn replay(head: ChainHead, has_ended: bool, entries: &[FoundEntry]) {
-    let mut logs = BTreeMap::new();
+    let mut logs = SortedMap::new();
     let mut survey = Survey::new(head, has_ended, &mut logs);
     let own = entries.iter().filter(|entry| entry.header.address.chain() == head.chain());
     own.for_each(|entry| survey.note_entry(entry.clone()));

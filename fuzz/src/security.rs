@@ -1,7 +1,7 @@
 //! Fuzz targets for what decides who a client is and where an ACL applies.
 
 use bytes::Bytes;
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_conf::{AuthorizerSettings, SaslSettings};
 use ringlog_rt::KeyStore;
 use ringlog_security::acl::{
@@ -12,7 +12,6 @@ use ringlog_security::sasl::{
     ScramCredential, ScramMechanism, Users,
 };
 use ringlog_security::{Principal, SubjectRules};
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
@@ -114,7 +113,7 @@ impl Connection {
                 let new = ScramCredential::from_salted_password(mechanism, password, salt, ITERATIONS_MIN);
                 (mechanism, Box::new(new))
             };
-            (name.into(), BTreeMap::from(ScramMechanism::ALL.map(credential)))
+            (name.into(), SortedMap::from(ScramMechanism::ALL.map(credential)))
         };
         let users = Users::from(["alice", "bob"].map(user));
         let mechanisms = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"].map(str::to_owned).to_vec();

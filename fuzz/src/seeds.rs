@@ -3,8 +3,8 @@
 use super::security::{acl_host_seeds, certificate_seeds, http_login_seeds, key_store_seeds, sasl_seeds};
 use bytes::Bytes;
 use ringlog_base::{
-    BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionIndex, ProducerEpoch, ProducerId, ShardId, TopicId,
-    TopicPartition,
+    BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Order, PartitionIndex, ProducerEpoch, ProducerId, ShardId,
+    SortedMap, TopicId, TopicPartition,
 };
 use ringlog_cluster::{
     BrokerEntry, Command, CommandError, CommandOutcome, CredentialChange, Endpoint, HistoryId,
@@ -34,7 +34,6 @@ use ringlog_wire::Writer;
 use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec};
 use ringlog_wire::compress::compress;
 use ringlog_wire::generated::SCHEMAS;
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
@@ -242,7 +241,7 @@ fn credential() -> ScramCredential {
 }
 
 fn delegation_token() -> DelegationToken {
-    let credentials = BTreeMap::from([(ScramMechanism::Sha256, credential())]);
+    let credentials = SortedMap::from([(ScramMechanism::Sha256, credential())]);
     let user = Principal::user("user");
     DelegationToken {
         id: "token".into(),
@@ -268,7 +267,7 @@ fn golden_frames(golden: &Path, ending: &str) -> Vec<((i16, i16), Vec<u8>)> {
     let paths = |folder: &Path| {
         let entries = fs::read_dir(folder).expect("the folder of golden frames");
         let mut paths: Vec<_> = entries.map(|entry| entry.expect("an entry").path()).collect();
-        paths.sort();
+        paths.order();
         paths
     };
     let mut found = Vec::new();
@@ -396,7 +395,7 @@ fn election_messages() -> Vec<Vec<u8>> {
 }
 
 fn metadata_records() -> Vec<MetadataRecord> {
-    let configs = BTreeMap::from([("a".to_owned(), "1".to_owned()), ("b".to_owned(), String::new())]);
+    let configs = SortedMap::from([("a".to_owned(), "1".to_owned()), ("b".to_owned(), String::new())]);
     let (topic, leader, leader_epoch) = (TopicId([3; 16]), NodeId(1), LeaderEpoch(4));
     let others = vec![NodeId(2)];
     let entry = PartitionEntry {

@@ -4,9 +4,9 @@
 
 use super::clock::lower_priority;
 use super::thread_waker::ThreadWaker;
+use ringlog_base::SortedMap;
 use std::any::Any;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -25,7 +25,7 @@ pub(super) struct BlockingThread {
     results: Receiver<(u64, CallResult)>,
     result_sender: Sender<(u64, CallResult)>,
     /// The calls in progress, by call number.
-    pending: RefCell<BTreeMap<u64, PendingCall>>,
+    pending: RefCell<SortedMap<u64, PendingCall>>,
     next_call: Cell<u64>,
 }
 

@@ -1,4 +1,6 @@
 //! The timers of a shard.
+//!
+//! This file uses `BTreeMap`, because each request sets timers.
 
 use super::clock::ProcessClock;
 use std::cell::{Cell, RefCell};

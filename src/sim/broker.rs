@@ -8,7 +8,7 @@ use super::world::{SimMesh, SimRuntime};
 use ringlog_api::{NodeInfo, advertised_endpoints};
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_base::memory::Pools;
-use ringlog_base::{BrokerEpoch, TopicPartition};
+use ringlog_base::{BrokerEpoch, SortedMap, SortedSet, TopicPartition};
 use ringlog_conf::BrokerConf;
 use ringlog_conf::loggers::LogLevels;
 use ringlog_io::{FlushScope, World};
@@ -17,7 +17,6 @@ use ringlog_metrics::{ShardMetrics, ShardTables};
 use ringlog_shard::{ReplicaFacts, Shard, ShardMessage, ShardSetup};
 use ringlog_storage::SharedDisk;
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -265,7 +264,7 @@ impl SimNode {
             data_dir: PathBuf::from(ROOT),
             cluster_id: self.conf.cluster_id.clone().unwrap_or_else(|| "simulated".to_owned()),
             peer_secrets: None,
-            token_verifiers: BTreeMap::new(),
+            token_verifiers: SortedMap::new(),
             objects: self.bucket.get().map(|it| Box::new(it.clone()) as _),
             clean_epoch,
             pools,
@@ -295,7 +294,7 @@ impl SimNode {
 
     /// The partitions that have a log on the node's disk.
     #[must_use]
-    pub fn logs(&self) -> BTreeSet<TopicPartition> {
+    pub fn logs(&self) -> SortedSet<TopicPartition> {
         self.disk.partitions()
     }
 

@@ -1,8 +1,8 @@
 //! Reads the result of a fetch as a read_committed client does.
 
+use ringlog_base::{Order, SortedSet};
 use ringlog_wire::batch::{BatchMeta, EndMarker, Record, iter_batches, records};
 use ringlog_wire::generated::fetch_response::PartitionData;
-use std::collections::BTreeSet;
 
 /// Returns every batch with the records that a read_committed client delivers. Markers and aborted batches deliver no
 /// records (`docs/kafka-behaviour.md`, row 72). Like a client, this function knows aborted transactions only from the
@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 pub(super) fn committed_records(data: &PartitionData) -> Vec<(BatchMeta, Vec<Record>)> {
     let whole = data.records.as_ref().map(|records| records.0.concat()).unwrap_or_default();
     let mut aborted: Vec<_> = data.aborted_transactions.clone().unwrap_or_default();
-    aborted.sort_by_key(|aborted| std::cmp::Reverse(aborted.first_offset));
-    let mut passed_over = BTreeSet::new();
+    aborted.order_by_key(|aborted| std::cmp::Reverse(aborted.first_offset));
+    let mut passed_over = SortedSet::new();
     let mut found = Vec::new();
     for (at, meta) in iter_batches(&whole) {
         let batch = &whole[at..at + meta.bytes];

@@ -15,14 +15,13 @@ use super::progress::Work;
 use super::txns;
 use super::workload::SimRun;
 use bytes::Bytes;
-use ringlog_base::{ErrorCode, Offset};
+use ringlog_base::{ErrorCode, Offset, Order, SortedMap, SortedSet};
 use ringlog_wire::Str;
 use ringlog_wire::batch::{BatchBuilder, Codec, Record, TRANSACTIONAL};
 use ringlog_wire::generated::init_producer_id_response::InitProducerIdResponse;
 use ringlog_wire::generated::produce_response::ProduceResponse;
 use ringlog_wire::generated::{EndTxnRequest, EndTxnResponse};
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -48,12 +47,12 @@ type AppendedRecord = (Offset, Key, RecordVersion);
 pub struct CompactedTopic {
     delete_retention: Duration,
     /// All records that may be committed, by key.
-    sent: RefCell<BTreeMap<Key, Vec<RecordVersion>>>,
+    sent: RefCell<SortedMap<Key, Vec<RecordVersion>>>,
     /// The latest record of each key that is certainly committed.
-    acknowledged: RefCell<BTreeMap<Key, RecordVersion>>,
-    offsets: RefCell<BTreeMap<Offset, (Key, RecordVersion)>>,
+    acknowledged: RefCell<SortedMap<Key, RecordVersion>>,
+    offsets: RefCell<SortedMap<Offset, (Key, RecordVersion)>>,
     /// Offsets of aborted records.
-    aborted: RefCell<BTreeSet<Offset>>,
+    aborted: RefCell<SortedSet<Offset>>,
 }
 
 /// Draws the settings of the topic.
@@ -300,8 +299,8 @@ impl CompactedTopic {
     }
 
     /// Checks that a complete read found the latest record of each key in `before`, or a later one.
-    fn check(&self, before: &BTreeMap<Key, RecordVersion>, found: &[Record]) {
-        let mut state: BTreeMap<Key, Option<u64>> = BTreeMap::new();
+    fn check(&self, before: &SortedMap<Key, RecordVersion>, found: &[Record]) {
+        let mut state: SortedMap<Key, Option<u64>> = SortedMap::new();
         for record in found {
             let (key, number) = version_of(record);
             state.insert(key, number);
@@ -360,7 +359,7 @@ pub(super) async fn check_at_end(run: &Rc<SimRun>, topic: &Rc<CompactedTopic>) {
     loop {
         let found = read_to_end(run, &client).await.expect("there are no more crashes");
         let mut keys: Vec<Key> = found.iter().map(|record| version_of(record).0).collect();
-        keys.sort_unstable();
+        keys.order();
         let twice: Vec<Key> = keys.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0]).collect();
         if twice.is_empty() {
             return topic.check_offsets(&found);

@@ -1,9 +1,9 @@
 //! A single-threaded executor that draws every choice from a seed: which ready task runs next, and how far the virtual
 //! clock advances. Only the executor advances that clock, so a simulated second takes no longer than the steps in it.
 
+use ringlog_base::SortedMap;
 use ringlog_base::random::Random;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -52,13 +52,13 @@ impl Wake for Wakeup {
 struct Inner {
     random: RefCell<Random>,
     now: Cell<Duration>,
-    tasks: RefCell<BTreeMap<u64, Entry>>,
+    tasks: RefCell<SortedMap<u64, Entry>>,
     ready: RefCell<Vec<u64>>,
     woken: Receiver<u64>,
     wake: Sender<u64>,
-    timers: RefCell<BTreeMap<(Duration, u64), Waker>>,
+    timers: RefCell<SortedMap<(Duration, u64), Waker>>,
     /// Groups whose tasks don't run before the given time.
-    paused: RefCell<BTreeMap<u32, Duration>>,
+    paused: RefCell<SortedMap<u32, Duration>>,
     next: Cell<u64>,
     steps: Cell<u64>,
     saturated_since: Cell<Option<Duration>>,

@@ -3,20 +3,19 @@
 
 use bytes::Bytes;
 use ringlog_admin::api::FETCH;
-use ringlog_base::{Offset, TopicId};
+use ringlog_base::{Offset, SortedMap, TopicId};
 use ringlog_wire::batch::iter_batches;
 use ringlog_wire::generated::fetch_response::PartitionData;
 use ringlog_wire::generated::{FetchRequest, FetchResponse};
 use ringlog_wire::{Decode, Reader, Str};
-use std::collections::BTreeMap;
 
 /// Follows the fetches on one connection of a client or a mirror.
 #[derive(Default)]
 pub(crate) struct FetchCheck {
     /// The unanswered requests with their versions, by correlation ID.
-    requests: BTreeMap<i32, (i16, FetchRequest)>,
+    requests: SortedMap<i32, (i16, FetchRequest)>,
     /// The last offset that the client has named for each partition. A session remembers it too.
-    positions: BTreeMap<(Str, TopicId, i32), Offset>,
+    positions: SortedMap<(Str, TopicId, i32), Offset>,
 }
 
 fn decode_request(frame: Bytes) -> Option<(i32, (i16, FetchRequest))> {

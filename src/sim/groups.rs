@@ -12,7 +12,7 @@ use super::member_requests::{MemberState, TOPIC, assigned_partitions};
 use super::progress::Work;
 use super::workload::{SimRun, topic_name};
 use bytes::Bytes;
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_wire::Str;
 use ringlog_wire::generated::leave_group_request::MemberIdentity;
 use ringlog_wire::generated::offset_fetch_request::OffsetFetchRequestTopic;
@@ -22,7 +22,6 @@ use ringlog_wire::generated::{
     LeaveGroupResponse, OffsetCommitResponse, OffsetFetchRequest, OffsetFetchResponse, SyncGroupResponse,
 };
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 pub(super) const GROUP: &str = "group";
@@ -34,9 +33,9 @@ const FIRST_EPOCH: i32 = 2;
 #[derive(Debug, Default)]
 pub struct GroupHistory {
     /// The owner of a partition, by generation and partition.
-    owners: BTreeMap<(i32, i32), Str>,
+    owners: SortedMap<(i32, i32), Str>,
     /// The highest committed offset that was acknowledged or fetched, by partition. It never decreases.
-    floor: BTreeMap<i32, i64>,
+    floor: SortedMap<i32, i64>,
     /// The latest generation in which a member received partitions.
     newest: i32,
 }
@@ -54,7 +53,7 @@ impl GroupHistory {
     /// Forgets all owners if `epoch` shows that the group's epochs have restarted.
     pub(super) fn reset_if_epoch_fell(&mut self, epoch: i32) {
         if epoch < self.newest || epoch <= FIRST_EPOCH {
-            (self.owners, self.newest) = (BTreeMap::new(), epoch);
+            (self.owners, self.newest) = (SortedMap::new(), epoch);
         }
     }
 
@@ -69,7 +68,7 @@ impl GroupHistory {
 }
 
 /// The partitions of a member, each with the last offset that the member knows to be committed.
-pub(super) type OwnedPartitions = BTreeMap<i32, i64>;
+pub(super) type OwnedPartitions = SortedMap<i32, i64>;
 
 struct ClassicMember {
     run: Rc<SimRun>,

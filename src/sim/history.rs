@@ -1,20 +1,19 @@
 //! Records the acknowledgements and reads of one partition, and checks the log against them.
 
-use ringlog_base::Offset;
+use ringlog_base::{Offset, SortedMap, SortedSet};
 use ringlog_wire::batch::{iter_batches, records};
 use ringlog_wire::generated::fetch_response::PartitionData;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 /// What clients know about one partition.
 #[derive(Debug, Default)]
 pub struct PartitionHistory {
     /// All values that were sent, as (producer, number). Each producer's numbers increase.
-    sent: BTreeSet<(u32, u64)>,
+    sent: SortedSet<(u32, u64)>,
     /// Values whose producer has given up on their response, and has gone on over another connection.
-    abandoned: BTreeSet<(u32, u64)>,
-    acknowledged: BTreeMap<Offset, (u32, u64)>,
-    seen: BTreeMap<Offset, (u32, u64)>,
+    abandoned: SortedSet<(u32, u64)>,
+    acknowledged: SortedMap<Offset, (u32, u64)>,
+    seen: SortedMap<Offset, (u32, u64)>,
     /// Records below `deletion_requested` may be deleted. Records below `deleted` are deleted.
     deletion_requested: Offset,
     deleted: Offset,
@@ -165,8 +164,8 @@ impl PartitionHistory {
         for (offset, record) in self.acknowledged.range(start..) {
             assert_eq!(self.seen.get(offset), Some(record), "acknowledged at {offset}, but not there");
         }
-        let mut last: BTreeMap<u32, u64> = BTreeMap::new();
-        let mut late = BTreeSet::new();
+        let mut last: SortedMap<u32, u64> = SortedMap::new();
+        let mut late = SortedSet::new();
         for (offset, record @ (producer, number)) in &self.seen {
             if self.abandoned.contains(record) {
                 assert!(late.insert(record), "producer {producer}: {number} is at {offset} a second time");

@@ -2,6 +2,7 @@
 
 use super::workload::topic_name;
 use bytes::Bytes;
+use ringlog_base::SortedMap;
 use ringlog_wire::Str;
 use ringlog_wire::generated::join_group_request::JoinGroupRequestProtocol;
 use ringlog_wire::generated::offset_commit_request::{
@@ -9,7 +10,6 @@ use ringlog_wire::generated::offset_commit_request::{
 };
 use ringlog_wire::generated::sync_group_request::SyncGroupRequestAssignment;
 use ringlog_wire::generated::{HeartbeatRequest, JoinGroupRequest, OffsetCommitRequest, SyncGroupRequest};
-use std::collections::BTreeMap;
 
 /// The session timeout is longer than the rebalance timeout, so a static member may miss a rebalance.
 const SESSION_MS: i32 = 300;
@@ -63,7 +63,7 @@ impl MemberState<'_> {
     }
 
     /// Builds a request that commits the next offset of each partition in `share`.
-    pub(super) fn commit(&self, share: &BTreeMap<i32, i64>) -> OffsetCommitRequest {
+    pub(super) fn commit(&self, share: &SortedMap<i32, i64>) -> OffsetCommitRequest {
         let partition = |(index, number): (&i32, &i64)| OffsetCommitRequestPartition {
             partition_index: *index,
             committed_offset: *number + 1,

@@ -12,7 +12,7 @@ use super::member_requests::{MemberState, REBALANCE_MS, TOPIC, assigned_partitio
 use super::progress::Work;
 use super::workload::{SimRun, topic_name};
 use bytes::Bytes;
-use ringlog_base::{ErrorCode, TopicId};
+use ringlog_base::{ErrorCode, SortedSet, TopicId};
 use ringlog_wire::generated::consumer_group_heartbeat_request::TopicPartitions;
 use ringlog_wire::generated::consumer_protocol_assignment::TopicPartition;
 use ringlog_wire::generated::leave_group_request::MemberIdentity;
@@ -24,7 +24,6 @@ use ringlog_wire::generated::{
 };
 use ringlog_wire::{Decode, Encode, Reader, Str, Writer};
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::rc::Rc;
 
 const GROUP: &str = "mixed";
@@ -193,7 +192,7 @@ impl MixedMember {
         assert!(answer.member_epoch >= self.epoch, "a member's epoch never goes back");
         self.epoch = answer.member_epoch;
         if let Some(assignment) = answer.assignment {
-            let told: BTreeSet<i32> =
+            let told: SortedSet<i32> =
                 assignment.topic_partitions.iter().flat_map(|own| own.partitions.iter().copied()).collect();
             self.topic = assignment.topic_partitions.first().map_or(self.topic, |own| own.topic_id);
             self.apply_assignment(client, told).await?;
@@ -203,7 +202,7 @@ impl MixedMember {
     }
 
     /// Gives up revoked partitions, and resumes new partitions from the offset that their last owner committed.
-    async fn apply_assignment(&mut self, client: &Client, told: BTreeSet<i32>) -> Step<()> {
+    async fn apply_assignment(&mut self, client: &Client, told: SortedSet<i32>) -> Step<()> {
         let (kept, gone): (OwnedPartitions, OwnedPartitions) =
             std::mem::take(&mut self.share).into_iter().partition(|(partition, _)| told.contains(partition));
         self.share = kept;

@@ -11,9 +11,10 @@ use super::fetch_check::FetchCheck;
 use super::link::{Link, Segment, SendBuffer};
 use bytes::{Bytes, BytesMut};
 use ringlog_base::notify::Notify;
+use ringlog_base::{SortedMap, SortedSet};
 use ringlog_io::{FrameReader, FrameWriter, Halves, NetError, PeerWatch, Stream};
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::{Rc, Weak};
 use std::task::{Poll, Waker};
@@ -89,27 +90,27 @@ type ConnectionHandler = Rc<dyn Fn(BrokerEnd)>;
 #[derive(Default)]
 struct NetworkState {
     /// Directions, as (from, to), in which nothing arrives.
-    cut: RefCell<BTreeSet<(Host, Host)>>,
+    cut: RefCell<SortedSet<(Host, Host)>>,
     /// Directions, as (from, to), in which everything arrives late.
-    slow: RefCell<BTreeSet<(Host, Host)>>,
+    slow: RefCell<SortedSet<(Host, Host)>>,
     /// The rate-limited link over which each node receives from other nodes.
-    links: RefCell<BTreeMap<Host, Link>>,
+    links: RefCell<SortedMap<Host, Link>>,
     /// Nodes whose peer port drops incoming traffic. Their outgoing connections work.
-    closed_ports: RefCell<BTreeSet<Host>>,
+    closed_ports: RefCell<SortedSet<Host>>,
     /// Nodes that lose the large packets to and from other nodes. TCP then delivers nothing behind such a packet either.
-    small_mtus: RefCell<BTreeSet<Host>>,
+    small_mtus: RefCell<SortedSet<Host>>,
     /// How many of a hundred packets between nodes are lost.
     loss_percent: Cell<u64>,
     /// Nodes with a slow name server, and how long a lookup takes.
-    lookup_times: RefCell<BTreeMap<Host, Duration>>,
+    lookup_times: RefCell<SortedMap<Host, Duration>>,
     /// The time at which a DNS lookup completes, by host and address.
-    lookups: RefCell<BTreeMap<(Host, String), Duration>>,
+    lookups: RefCell<SortedMap<(Host, String), Duration>>,
     /// Tasks that wait for the end of a cut.
     waiting: RefCell<Vec<Waker>>,
     /// Listeners by address.
-    listeners: RefCell<BTreeMap<String, (Host, ConnectionHandler)>>,
+    listeners: RefCell<SortedMap<String, (Host, ConnectionHandler)>>,
     /// Hosts without power. They can't refuse a connection, so an attempt to connect times out.
-    powered_off: RefCell<BTreeSet<Host>>,
+    powered_off: RefCell<SortedSet<Host>>,
     connections: RefCell<Vec<Weak<Connection>>>,
     processes: Cell<u32>,
 }

@@ -4,15 +4,15 @@
 
 use crate::exec::{Exec, TaskGroup};
 use bytes::Bytes;
+use ringlog_base::SortedMap;
 use ringlog_io::{Listing, ObjectCall, ObjectError, ObjectErrorKind, ObjectStore};
 use ringlog_tier::{Manifest, names};
 use std::cell::{Cell, RefCell, RefMut};
-use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 use std::rc::Rc;
 use std::time::Duration;
 
-pub(crate) type Objects = BTreeMap<String, Bytes>;
+pub(crate) type Objects = SortedMap<String, Bytes>;
 
 /// The store's tasks belong to no process, so they outlive their callers.
 const STORE: TaskGroup = TaskGroup(0);
@@ -61,7 +61,7 @@ pub(crate) enum Access {
 struct State {
     up: Link,
     down: Link,
-    objects: RefCell<BTreeMap<String, Bytes>>,
+    objects: RefCell<SortedMap<String, Bytes>>,
     /// The first content of each name that was ever sent, also if the call has failed or the object is deleted.
     sent: RefCell<Objects>,
     fault_percent: Cell<u64>,
@@ -231,7 +231,7 @@ impl Bucket {
         if fate.fails || !is_applied.get() { Err(failure()) } else { Ok(()) }
     }
 
-    async fn read<T>(&self, look: impl FnOnce(&BTreeMap<String, Bytes>) -> T) -> Result<T, ObjectError> {
+    async fn read<T>(&self, look: impl FnOnce(&SortedMap<String, Bytes>) -> T) -> Result<T, ObjectError> {
         if self.is_direct {
             return Ok(look(&self.state.objects.borrow()));
         }
@@ -318,7 +318,7 @@ impl Listing for Pages<'_> {
     fn next(&mut self) -> ObjectCall<'_, Vec<(String, u64)>> {
         Box::pin(async {
             let Some(after) = self.after.take() else { return Ok(Vec::new()) };
-            let look = |all: &BTreeMap<String, Bytes>| {
+            let look = |all: &SortedMap<String, Bytes>| {
                 let later = all.range((Bound::Excluded(after), Bound::Unbounded));
                 let own = later.take_while(|(name, _)| name.starts_with(self.folder)).take(PAGE_NAMES);
                 own.map(|(name, bytes)| (name.clone(), bytes.len() as u64)).collect::<Vec<_>>()

@@ -3,8 +3,8 @@
 //! A client doesn't end before its kind of work has succeeded once after the faults. So each run shows that the broker
 //! still serves all its workloads. The counts from before that moment show how much work the faults have met.
 
+use ringlog_base::SortedMap;
 use std::cell::{OnceCell, RefCell};
-use std::collections::BTreeMap;
 
 /// Something that the broker has acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,9 +23,9 @@ pub enum Work {
 
 #[derive(Debug, Default)]
 pub struct Progress {
-    done: RefCell<BTreeMap<Work, u64>>,
+    done: RefCell<SortedMap<Work, u64>>,
     /// What `done` was when the faults ended.
-    under_faults: OnceCell<BTreeMap<Work, u64>>,
+    under_faults: OnceCell<SortedMap<Work, u64>>,
 }
 
 impl Progress {

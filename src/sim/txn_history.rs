@@ -4,12 +4,11 @@ use super::client::{Client, OFFSET_FETCH};
 use super::committed::committed_records;
 use super::txns::{end_open_transaction, find_coordinator};
 use super::workload::SimRun;
-use ringlog_base::{ErrorCode, Offset, ProducerEpoch, ProducerId};
+use ringlog_base::{ErrorCode, Offset, ProducerEpoch, ProducerId, SortedMap, SortedSet};
 use ringlog_txn::call::ProducerIdentity;
 use ringlog_wire::generated::fetch_response::PartitionData;
 use ringlog_wire::generated::offset_fetch_request::OffsetFetchRequestTopic;
 use ringlog_wire::generated::{OffsetFetchRequest, OffsetFetchResponse};
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 /// The topic that transactions write to, and the group whose offsets they commit.
@@ -41,7 +40,7 @@ enum TxnEnd {
 struct Transaction {
     producer: u64,
     /// The partitions that the transaction writes to, each with the record counts of its batches.
-    batches: BTreeMap<i32, Vec<u64>>,
+    batches: SortedMap<i32, Vec<u64>>,
     offsets: bool,
     end: TxnEnd,
 }
@@ -53,13 +52,13 @@ pub struct TxnHistory {
     transactions: Vec<Transaction>,
     incarnations: u64,
     /// Number of attempts to become the producer of a transactional ID.
-    attempts: BTreeMap<u64, u64>,
+    attempts: SortedMap<u64, u64>,
     /// The current incarnation of each transactional ID, with its producer ID and epoch.
-    current: BTreeMap<u64, ((ProducerId, ProducerEpoch), u64)>,
+    current: SortedMap<u64, ((ProducerId, ProducerEpoch), u64)>,
     /// The transactions of records that read_committed consumers saw, by partition and offset.
-    seen: BTreeMap<(i32, Offset), u64>,
+    seen: SortedMap<(i32, Offset), u64>,
     /// The highest last stable offset that was seen, by partition.
-    stable: BTreeMap<i32, Offset>,
+    stable: SortedMap<i32, Offset>,
     ends_requested: usize,
 }
 
@@ -107,7 +106,7 @@ impl TxnHistory {
         self.current.get(&producer).is_some_and(|(_, current)| *current == incarnation)
     }
 
-    pub(super) fn add_transaction(&mut self, producer: u64, places: &BTreeSet<i32>, offsets: bool) -> u64 {
+    pub(super) fn add_transaction(&mut self, producer: u64, places: &SortedSet<i32>, offsets: bool) -> u64 {
         let batches = places.iter().map(|place| (*place, Vec::new())).collect();
         self.transactions.push(Transaction { producer, batches, offsets, end: TxnEnd::CommitNotRequested });
         self.transactions.len() as u64 - 1
@@ -176,15 +175,15 @@ impl TxnHistory {
 
     /// Checks the records of a complete read against `earlier` reads and the committed offsets. Every transaction must
     /// be visible as a whole or not at all.
-    fn check(&self, earlier: &BTreeMap<(i32, Offset), u64>, offsets: &BTreeMap<i32, i64>) {
+    fn check(&self, earlier: &SortedMap<(i32, Offset), u64>, offsets: &SortedMap<i32, i64>) {
         for (place, transaction) in earlier {
             assert_eq!(self.seen.get(place), Some(transaction), "what was seen at {place:?} is gone");
         }
-        let mut records: BTreeMap<u64, BTreeMap<i32, u64>> = BTreeMap::new();
+        let mut records: SortedMap<u64, SortedMap<i32, u64>> = SortedMap::new();
         for ((place, _), transaction) in &self.seen {
             *records.entry(*transaction).or_default().entry(*place).or_default() += 1;
         }
-        let mut newest: BTreeMap<i32, i64> = BTreeMap::new();
+        let mut newest: SortedMap<i32, i64> = SortedMap::new();
         for (number, transaction) in (0u64..).zip(&self.transactions) {
             let Transaction { batches, end, producer, offsets } = transaction;
             let written = batches.iter().map(|(place, counts)| (*place, counts.iter().sum())).collect();
@@ -238,7 +237,7 @@ pub(super) async fn read(run: Rc<SimRun>, place: i32) {
 }
 
 /// Fetches the committed offsets, without those that a pending transaction may change.
-async fn offsets(run: &SimRun) -> Option<BTreeMap<i32, i64>> {
+async fn offsets(run: &SimRun) -> Option<SortedMap<i32, i64>> {
     let client = run.client().await;
     find_coordinator(&client, 0, &OFFSETS_GROUP.into()).await?;
     let partition_indexes = (0..run.txn_history.borrow().partitions()).collect();
@@ -252,7 +251,7 @@ async fn offsets(run: &SimRun) -> Option<BTreeMap<i32, i64>> {
     let partitions = &answer.topics.first()?.partitions;
     let unstable = ErrorCode::UnstableOffsetCommit.code();
     let told = partitions.iter().filter(|partition| partition.error_code != unstable);
-    let told: BTreeMap<i32, i64> =
+    let told: SortedMap<i32, i64> =
         told.map(|partition| (partition.partition_index, partition.committed_offset)).collect();
     Some(told)
 }

@@ -13,7 +13,7 @@ use super::producer::request_for;
 use super::progress::Work;
 use super::txn_history::{OFFSETS_GROUP, TOPIC, value};
 use super::workload::SimRun;
-use ringlog_base::{ErrorCode, ProducerEpoch, ProducerId};
+use ringlog_base::{ErrorCode, ProducerEpoch, ProducerId, SortedMap, SortedSet};
 use ringlog_txn::call::ProducerIdentity;
 use ringlog_wire::Str;
 use ringlog_wire::batch::{BatchBuilder, Codec};
@@ -26,7 +26,6 @@ use ringlog_wire::generated::{
     EndTxnRequest, EndTxnResponse, FindCoordinatorRequest, FindCoordinatorResponse, InitProducerIdResponse,
     ProduceRequest, ProduceResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -83,7 +82,7 @@ struct Producer {
     /// (KIP-890).
     is_txn_v2: bool,
     identity: ProducerIdentity,
-    sequences: BTreeMap<i32, i32>,
+    sequences: SortedMap<i32, i32>,
     /// The number of the attempt that made this incarnation the current producer.
     attempt: u64,
     timeout: Duration,
@@ -130,7 +129,7 @@ async fn start_producer(run: &Rc<SimRun>, number: u64, is_txn_v2: bool) -> Optio
         incarnation,
         is_txn_v2,
         identity,
-        sequences: BTreeMap::new(),
+        sequences: SortedMap::new(),
         attempt,
         timeout: Duration::from_millis(timeout_ms),
         timeout_from: Duration::ZERO,
@@ -189,7 +188,7 @@ impl Producer {
         let exec = self.run.exec.clone();
         self.timeout_from = exec.now() + self.timeout.saturating_sub(TICK);
         let partitions = self.run.txn_history.borrow().partitions();
-        let mut places = BTreeSet::new();
+        let mut places = SortedSet::new();
         for _ in 0..1 + exec.below(3) {
             places.insert(i32::try_from(exec.below(partitions.unsigned_abs().into())).expect("few"));
         }
@@ -231,7 +230,7 @@ impl Producer {
         exec.sleep(exec.micros(0, longest)).await;
     }
 
-    async fn add_partitions(&self, client: &Client, places: &BTreeSet<i32>) -> Option<()> {
+    async fn add_partitions(&self, client: &Client, places: &SortedSet<i32>) -> Option<()> {
         let topic =
             AddPartitionsToTxnTopic { name: TOPIC.into(), partitions: places.iter().copied().collect() };
         let request = AddPartitionsToTxnRequest {
@@ -339,7 +338,7 @@ impl Producer {
                     self.run.progress.note(Work::Transaction, commit.into());
                     if self.is_txn_v2 {
                         self.identity = identity(answer.producer_id, answer.producer_epoch);
-                        self.sequences = BTreeMap::new();
+                        self.sequences = SortedMap::new();
                     }
                     return Some(());
                 }
@@ -357,7 +356,7 @@ impl Producer {
         &mut self,
         client: &Client,
         transaction: u64,
-        places: &BTreeSet<i32>,
+        places: &SortedSet<i32>,
     ) -> Option<()> {
         let late = self.run.client().await;
         let place = *places.first().expect("it wrote somewhere");

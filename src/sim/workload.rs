@@ -14,7 +14,7 @@ use super::producer::Producer;
 use super::progress::{Progress, Work};
 use super::txn_history::{self, TxnHistory};
 use super::txns;
-use ringlog_base::Offset;
+use ringlog_base::{Offset, SortedMap};
 use ringlog_conf::{BrokerConf, ConfigLayers, DurabilityLevel, ValueSource};
 use ringlog_wire::generated::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use ringlog_wire::generated::fetch_response::{FetchResponse, PartitionData};
@@ -23,7 +23,6 @@ use ringlog_wire::generated::list_offsets_request::{
 };
 use ringlog_wire::generated::list_offsets_response::ListOffsetsResponse;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -43,7 +42,7 @@ pub type SimPartition = (u32, i32);
 pub struct SimRun {
     pub exec: Exec,
     pub node: Rc<SimNode>,
-    pub histories: RefCell<BTreeMap<SimPartition, PartitionHistory>>,
+    pub histories: RefCell<SortedMap<SimPartition, PartitionHistory>>,
     /// History of the group that uses only the classic protocol.
     pub group: RefCell<GroupHistory>,
     /// History of the group that uses both protocols.

@@ -6,12 +6,12 @@
 
 use bytes::Bytes;
 use ringlog_api::API_TABLE;
+use ringlog_base::{Order, SortedMap, SortedSet};
 use ringlog_wire::batch::{ClientRules, Codec, iter_batches, records, validate_client_batch};
 use ringlog_wire::generated::{
     FetchResponse, ProduceRequest, RequestHeader, ResponseHeader, Run, SCHEMAS, with_request, with_response,
 };
 use ringlog_wire::{Decode, Encode, Reader, Writer};
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::fs;
 use std::path::Path;
@@ -106,7 +106,7 @@ fn frames() -> Vec<Frame> {
         let entries = fs::read_dir(folder).expect("a folder of recorded frames");
         let name = |entry: fs::DirEntry| entry.file_name().into_string().expect("names are UTF-8");
         let mut names: Vec<String> = entries.map(|entry| name(entry.expect("an entry"))).collect();
-        names.sort();
+        names.order();
         names
     };
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
@@ -140,7 +140,7 @@ impl Run for RoundTrip {
 
 #[test]
 fn every_frame_decodes_to_its_end_and_encodes_to_the_same_bytes() {
-    let mut otherwise = BTreeSet::new();
+    let mut otherwise = SortedSet::new();
     for frame in frames() {
         let mut writer = Writer::new();
         let (reader, _) = frame.header(&mut writer);
@@ -162,7 +162,7 @@ fn every_frame_decodes_to_its_end_and_encodes_to_the_same_bytes() {
 
 #[test]
 fn every_request_has_the_response_to_it() {
-    let ids = |is_request: bool| -> BTreeMap<String, i32> {
+    let ids = |is_request: bool| -> SortedMap<String, i32> {
         let some = frames().into_iter().filter(|frame| frame.is_request == is_request);
         some.map(|frame| {
             let id = frame.header(&mut Writer::new()).1;
@@ -175,7 +175,7 @@ fn every_request_has_the_response_to_it() {
 
 /// Checks each batch of a record set: the CRC matches, the records decode, and their count matches the header. Adds the
 /// batches' codecs to `codecs`.
-fn read_batches(name: &str, bytes: &Bytes, codecs: &mut BTreeSet<Codec>) -> usize {
+fn read_batches(name: &str, bytes: &Bytes, codecs: &mut SortedSet<Codec>) -> usize {
     let mut batches = iter_batches(bytes);
     let mut read = 0;
     for (position, meta) in batches.by_ref() {
@@ -195,7 +195,7 @@ const ALL_CODECS: [Codec; 5] = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::
 
 #[test]
 fn produced_batches_are_valid_in_every_codec() {
-    let mut codecs = BTreeSet::new();
+    let mut codecs = SortedSet::new();
     for frame in frames().iter().filter(|frame| frame.key == 0 && frame.is_request) {
         let request: ProduceRequest = frame.body();
         for data in request.topic_data.iter().flat_map(|topic| &topic.partition_data) {
@@ -210,7 +210,7 @@ fn produced_batches_are_valid_in_every_codec() {
 
 #[test]
 fn fetched_batches_read_in_every_codec() {
-    let mut codecs = BTreeSet::new();
+    let mut codecs = SortedSet::new();
     let mut read = 0;
     for frame in frames().iter().filter(|frame| frame.key == 1 && !frame.is_request) {
         let response: FetchResponse = frame.body();
@@ -227,7 +227,7 @@ fn fetched_batches_read_in_every_codec() {
 #[test]
 fn every_client_and_every_served_api_was_recorded() {
     let frames = frames();
-    let folders: BTreeSet<&str> = frames.iter().filter_map(|frame| frame.name.split('/').next()).collect();
+    let folders: SortedSet<&str> = frames.iter().filter_map(|frame| frame.name.split('/').next()).collect();
     let is_codec = |name: &&&str| ["gzip", "snappy", "lz4", "zstd"].iter().any(|codec| name.ends_with(codec));
     let clients: Vec<&str> = folders.iter().filter(|name| !is_codec(name)).copied().collect();
     assert_eq!(clients, CLIENTS);

@@ -3,7 +3,7 @@
 
 use crate::broker::client::TestClient;
 use crate::broker::{BrokerProcess, Launch, TIMEOUT_MS, TestDir, wait_for};
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, Order};
 use ringlog_wire::batch::{BatchBuilder, Codec, TRANSACTIONAL};
 use ringlog_wire::generated::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use ringlog_wire::generated::{
@@ -64,7 +64,7 @@ impl Cluster {
 
 fn sorted(text: &str) -> Vec<&str> {
     let mut lines: Vec<&str> = text.lines().collect();
-    lines.sort_unstable();
+    lines.order();
     lines
 }
 

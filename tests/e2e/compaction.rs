@@ -4,7 +4,7 @@
 use crate::broker::client::TestClient;
 use crate::broker::{BrokerProcess, Launch, TestDir, wait_for};
 use bytes::Bytes;
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, Order, SortedMap};
 use ringlog_wire::batch::{BatchBuilder, Codec, Record, iter_batches, records};
 use ringlog_wire::generated::find_coordinator_response::FindCoordinatorResponse;
 use ringlog_wire::generated::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
@@ -16,7 +16,6 @@ use ringlog_wire::generated::{
     FindCoordinatorRequest, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
     OffsetCommitRequest, OffsetCommitResponse, OffsetFetchRequest, OffsetFetchResponse,
 };
-use std::collections::BTreeMap;
 
 const FIND_COORDINATOR: (i16, i16) = (10, 3);
 const OFFSET_COMMIT: (i16, i16) = (8, 8);
@@ -84,7 +83,7 @@ fn wait_for_one_each(client: &mut TestClient, topic: &str) -> Vec<Record> {
     wait_for("compaction", || {
         let (found, _) = read_all(client, topic);
         let mut keys: Vec<_> = found.iter().filter_map(|record| record.key.clone()).collect();
-        keys.sort_unstable();
+        keys.order();
         keys.windows(2).all(|pair| pair[0] != pair[1]).then_some(found)
     })
 }
@@ -112,7 +111,7 @@ fn a_topic_that_becomes_compacted_keeps_each_keys_last_record() {
     let last = produce(&mut client, "keys", closing.build());
     let found = wait_for_one_each(&mut client, "keys");
     let check = |found: &[Record]| {
-        let by_key: BTreeMap<u32, &Record> = found
+        let by_key: SortedMap<u32, &Record> = found
             .iter()
             .map(|record| (u32::from_be_bytes(*record.key.as_ref().unwrap().first_chunk().unwrap()), record))
             .collect();

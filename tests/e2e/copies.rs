@@ -6,10 +6,9 @@
 use crate::broker::client::{FETCH, fetch_request, one_record_batch, request};
 use crate::broker::{BrokerProcess, Launch, TestDir, WAIT_MAX, wait_for};
 use bytes::Bytes;
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_rt::{PageLogin, get_page};
 use ringlog_wire::batch::{BatchBuilder, Codec};
-use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
@@ -25,10 +24,10 @@ fn batch(seed: i32) -> Bytes {
 }
 
 /// All counters, summed over the shards.
-fn counters(broker: &BrokerProcess) -> BTreeMap<String, u64> {
+fn counters(broker: &BrokerProcess) -> SortedMap<String, u64> {
     let text =
         get_page(&broker.admin_address(), "/metrics", &PageLogin::default(), WAIT_MAX).expect("metrics");
-    let mut sums = BTreeMap::new();
+    let mut sums = SortedMap::new();
     for line in text.lines().filter(|line| line.starts_with("ringlog_") && line.contains("_total{")) {
         let (name, rest) = line.split_once('{').expect("every value has the label of a shard");
         let value = rest.split_whitespace().last().and_then(|value| value.parse::<f64>().ok());

@@ -26,7 +26,7 @@ pub(crate) fn files() -> &'static [TextFile] {
     static FILES: LazyLock<Vec<TextFile>> = LazyLock::new(|| {
         let mut found = Vec::new();
         collect(&root(), "", &mut found);
-        found.sort_by(|a, b| a.path.cmp(&b.path));
+        found.sort_by_cached_key(|file| file.path.clone());
         found
     });
     &FILES

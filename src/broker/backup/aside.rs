@@ -2,19 +2,18 @@
 
 use crate::Place;
 use crate::scan::read_contents;
-use ringlog_base::{Offset, TopicPartition};
+use ringlog_base::{Offset, SortedMap, TopicPartition};
 use ringlog_cluster::ObjectId;
 use ringlog_io::{ObjectError, ObjectStore};
 use ringlog_tier::Takeover;
 use ringlog_tier::contents::Label;
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 #[derive(Default)]
 pub(crate) struct SetAside {
     takeovers: Vec<Takeover>,
     /// Offsets without a known block, each with the epoch below which an object may have them.
-    lost: BTreeMap<TopicPartition, Vec<(Range<Offset>, u64)>>,
+    lost: SortedMap<TopicPartition, Vec<(Range<Offset>, u64)>>,
     epoch_end: u64,
 }
 

@@ -5,26 +5,26 @@
 
 use crate::blobs::retrying;
 use bytes::Bytes;
+use ringlog_base::SortedSet;
 use ringlog_cluster::{Claim, TierStatus};
 use ringlog_io::{ObjectError, ObjectErrorKind, ObjectStore};
 use ringlog_tier::{Snapshot, Takeover, generation_of, names};
 use ringlog_wire::DecodeError;
-use std::collections::BTreeSet;
 
 const FOREIGN: &str = "the place belongs to another cluster; give each cluster its own path, or bring that cluster back with `ringlog restore`";
 
 /// What the folder `cluster` of a place has.
 #[derive(Clone, Debug, Default)]
 pub struct Place {
-    pub claims: BTreeSet<Claim>,
+    pub claims: SortedSet<Claim>,
     /// The epochs of the snapshots.
-    pub snapshots: BTreeSet<u64>,
+    pub snapshots: SortedSet<u64>,
     /// The epochs of `names::kept`.
-    pub kept: BTreeSet<u64>,
+    pub kept: SortedSet<u64>,
     /// The generations that have the record of their takeover.
-    pub takeovers: BTreeSet<u16>,
+    pub takeovers: SortedSet<u16>,
     /// The times at which sweeps have erased all deleted records.
-    pub(crate) erasures: BTreeSet<i64>,
+    pub(crate) erasures: SortedSet<i64>,
 }
 
 /// The newest snapshot that can be read.
@@ -140,7 +140,7 @@ impl Place {
     /// # Errors
     /// The store fails, or has no snapshot that can be read. The text is for the operator.
     pub async fn newest(&self, store: &dyn ObjectStore) -> Result<Saved, String> {
-        let mut all = BTreeSet::from_iter(self.kept.iter().map(|epoch| (*epoch, names::kept(*epoch))));
+        let mut all = SortedSet::from_iter(self.kept.iter().map(|epoch| (*epoch, names::kept(*epoch))));
         all.extend(self.snapshots.iter().map(|epoch| (*epoch, names::snapshot(*epoch))));
         let mut damage = None;
         for (epoch, name) in all.into_iter().rev() {

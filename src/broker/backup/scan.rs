@@ -1,27 +1,26 @@
 //! Finds out what the store's objects hold, without any index.
 
 use crate::blobs::{SMALL_REQUESTS_AT_ONCE, retrying, unless_lost};
-use ringlog_base::{TopicPartition, join_all};
+use ringlog_base::{SortedMap, TopicPartition, join_all};
 use ringlog_cluster::ObjectId;
 use ringlog_io::{ObjectError, ObjectStore};
 use ringlog_tier::contents::{Contents, Label, table_bytes};
 use ringlog_tier::{Takeover, names};
-use std::collections::BTreeMap;
 
 /// The first read of an object's end has room for the table of this many bytes.
 const TAIL_BYTES: u64 = 2 << 10;
 
 /// The labels of some partitions' blocks.
-pub type Labels = BTreeMap<TopicPartition, Vec<Label>>;
+pub type Labels = SortedMap<TopicPartition, Vec<Label>>;
 
 /// The data objects in a page of a listing, with their sizes.
 pub(crate) fn data_objects(page: &[(String, u64)]) -> impl Iterator<Item = (ObjectId, u64)> {
     page.iter().filter_map(|(name, bytes)| Some((names::parse_object(name)?, *bytes)))
 }
 
-pub(crate) async fn list_objects(store: &dyn ObjectStore) -> Result<BTreeMap<ObjectId, u64>, ObjectError> {
+pub(crate) async fn list_objects(store: &dyn ObjectStore) -> Result<SortedMap<ObjectId, u64>, ObjectError> {
     retrying(async || {
-        let (mut all, mut listing) = (BTreeMap::new(), store.list(names::DATA));
+        let (mut all, mut listing) = (SortedMap::new(), store.list(names::DATA));
         while let page @ [_, ..] = &listing.next().await?[..] {
             all.extend(data_objects(page));
         }
@@ -53,8 +52,8 @@ async fn read_table(
 pub(crate) async fn block_positions(
     store: &dyn ObjectStore,
     objects: impl Iterator<Item = (&ObjectId, &u64)>,
-) -> Result<BTreeMap<ObjectId, Vec<u32>>, ObjectError> {
-    let (mut all, objects) = (BTreeMap::new(), Vec::from_iter(objects.map(|(id, bytes)| (*id, *bytes))));
+) -> Result<SortedMap<ObjectId, Vec<u32>>, ObjectError> {
+    let (mut all, objects) = (SortedMap::new(), Vec::from_iter(objects.map(|(id, bytes)| (*id, *bytes))));
     for some in objects.chunks(SMALL_REQUESTS_AT_ONCE) {
         let tables = join_all(some.iter().map(|(id, bytes)| read_table(store, *id, *bytes))).await;
         for (&(id, _), table) in some.iter().zip(tables) {

@@ -8,13 +8,12 @@ use crate::aside::SetAside;
 use crate::blobs::{Blocks, REQUESTS_AT_ONCE, SMALL_REQUESTS_AT_ONCE, check_blob, read_span, retrying};
 use crate::scan::data_objects;
 use crate::{Erasure, Place};
-use ringlog_base::{Offset, TopicPartition, join_all};
+use ringlog_base::{Offset, Order, SortedMap, TopicPartition, join_all};
 use ringlog_cluster::{Location, Tier, TierStatus};
 use ringlog_io::{ObjectError, ObjectStore};
 use ringlog_tier::contents::Label;
 use ringlog_tier::{Entry, LiveObjects, Manifest, checksum, generation_of, names};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 
 /// The objects in one call.
 const DELETED_AT_ONCE: usize = 200;
@@ -44,7 +43,7 @@ pub struct Effort {
 struct Marks {
     live: LiveObjects,
     /// The offset at which each index begins, and the offset below which records were trimmed or compacted away.
-    deleted: BTreeMap<TopicPartition, (Offset, Offset)>,
+    deleted: SortedMap<TopicPartition, (Offset, Offset)>,
     aside: SetAside,
     reads: u32,
 }
@@ -166,7 +165,7 @@ impl Sweep {
         let deleted = self.empty.iter().map(|(key, start)| (*key, (*start, *start))).collect();
         let marks = RefCell::new(Marks { live, deleted, aside: SetAside::default(), reads: 0 });
         let mut manifests = self.manifests.clone();
-        manifests.sort_unstable();
+        manifests.order();
         let spans: Vec<_> = manifests
             .chunk_by(|(a, _), (b, _)| {
                 (a.object, a.position / SPAN_BYTES) == (b.object, b.position / SPAN_BYTES)

@@ -4,11 +4,10 @@ use crate::aside::SetAside;
 use crate::blobs::{Blocks, REQUESTS_AT_ONCE, damaged, read_sound};
 use crate::scan::data_objects;
 use crate::{Place, Saved};
-use ringlog_base::{TopicPartition, join_all};
+use ringlog_base::{SortedSet, TopicPartition, join_all};
 use ringlog_cluster::{ClusterState, Location, ObjectId, Summary, TierHead};
 use ringlog_io::{ObjectError, ObjectStore};
 use ringlog_tier::{Block, Entry, Manifest, decode_prior_state, names};
-use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, Default)]
 pub struct Verified {
@@ -18,7 +17,7 @@ pub struct Verified {
     /// What is missing or damaged, in words for the operator.
     pub problems: Vec<String>,
     /// The partitions that have a problem.
-    pub damaged: BTreeSet<TopicPartition>,
+    pub damaged: SortedSet<TopicPartition>,
     /// The offsets that a restore has given up, in words for the operator.
     pub given_up: Vec<String>,
     pub objects: u64,
@@ -33,9 +32,9 @@ pub struct Verified {
 #[derive(Default)]
 struct Checked {
     record_bytes: u64,
-    objects: BTreeSet<ObjectId>,
+    objects: SortedSet<ObjectId>,
     /// The blocks that were read without an error.
-    sound: BTreeSet<Location>,
+    sound: SortedSet<Location>,
     given_up: Vec<String>,
     /// Each error with the part of the partition that it concerns.
     errors: Vec<(String, ObjectError)>,
@@ -55,9 +54,10 @@ pub async fn verify(store: &dyn ObjectStore) -> Result<Verified, String> {
         ..Verified::default()
     };
     let (keys, mut live): (Vec<_>, _) =
-        (snapshot.state.tier().heads().map(|(key, _)| key).collect(), BTreeSet::new());
+        (snapshot.state.tier().heads().map(|(key, _)| key).collect(), SortedSet::new());
     for some in keys.chunks(REQUESTS_AT_ONCE) {
-        let all = join_all(some.iter().map(|key| check(store, &snapshot.state, *key, BTreeSet::new()))).await;
+        let all =
+            join_all(some.iter().map(|key| check(store, &snapshot.state, *key, SortedSet::new()))).await;
         // A running cluster deletes and erases obsolete blobs, so a loss counts only if the newest snapshot has it too.
         if all.iter().flatten().any(|it| !it.errors.is_empty()) {
             snapshot = Place::read(store).await?.newest(store).await?.snapshot;
@@ -95,7 +95,7 @@ async fn check(
     store: &dyn ObjectStore,
     state: &ClusterState,
     key: TopicPartition,
-    sound: BTreeSet<Location>,
+    sound: SortedSet<Location>,
 ) -> Result<Checked, ObjectError> {
     let mut checked = Checked { sound, ..Checked::default() };
     if let Some(head) = state.tier().head(key)

@@ -2,20 +2,20 @@
 
 use super::connection::BrokerConnection;
 use ringlog_admin::topology::Addresses;
-use std::collections::BTreeMap;
+use ringlog_base::SortedMap;
 
 /// The pool opens no connection by itself, so a mirror can check each new connection before any request uses it.
 pub struct BrokerPool {
     bootstrap: Vec<String>,
     brokers: Addresses,
     /// Connections by node ID; `None` stands for any broker.
-    open: BTreeMap<Option<i32>, BrokerConnection>,
+    open: SortedMap<Option<i32>, BrokerConnection>,
 }
 
 impl BrokerPool {
     #[must_use]
     pub fn new(bootstrap: &[String], brokers: Addresses) -> Self {
-        BrokerPool { bootstrap: bootstrap.to_vec(), brokers, open: BTreeMap::new() }
+        BrokerPool { bootstrap: bootstrap.to_vec(), brokers, open: SortedMap::new() }
     }
 
     #[must_use]
@@ -79,7 +79,7 @@ impl BrokerPool {
 }
 
 fn distinct(addresses: &mut dyn Iterator<Item = &String>) -> Vec<String> {
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = ringlog_base::SortedSet::new();
     addresses.filter(|it| seen.insert(*it)).cloned().collect()
 }
 

@@ -2,12 +2,12 @@
 
 use super::error::ClientError;
 use ringlog_admin::SupportedApi;
+use ringlog_base::SortedMap;
 use ringlog_wire::generated::ApiVersionsResponse;
-use std::collections::BTreeMap;
 
 /// The API versions that one broker supports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BrokerVersions(BTreeMap<i16, (i16, i16)>);
+pub struct BrokerVersions(SortedMap<i16, (i16, i16)>);
 
 impl BrokerVersions {
     #[must_use]

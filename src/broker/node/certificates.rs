@@ -6,11 +6,11 @@
 
 use super::file_checks;
 use arc_swap::ArcSwap;
+use ringlog_base::SortedMap;
 use ringlog_conf::{ANY_NAME, ClientAuth, KeyStoreSettings, Listener, PeerTlsSettings, TlsSettings};
 use ringlog_metrics::condition::Condition;
 use ringlog_rt::{KeyStore, PeerTls, PeerTlsSources, TlsClientConfig, TlsConfig, TlsSources};
 use ringlog_security::SubjectRules;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -28,7 +28,7 @@ const PEERS: &str = "peer.listen";
 /// For each listener, the key store and the validity of the certificate in use. A key store may have another
 /// certificate, which was rejected. Clones share the table.
 #[derive(Clone, Default)]
-pub(crate) struct CertificateEnds(Arc<ArcSwap<BTreeMap<String, (String, Validity)>>>);
+pub(crate) struct CertificateEnds(Arc<ArcSwap<SortedMap<String, (String, Validity)>>>);
 
 /// The beginning and the end of a certificate, in seconds since 1970.
 type Validity = (i64, i64);
@@ -37,7 +37,7 @@ impl CertificateEnds {
     fn set(&self, listener: &str, key_stores: &KeyStores) {
         let Some(validity) = key_stores.validity else { return };
         self.0.rcu(|ends| {
-            let mut ends = BTreeMap::clone(ends);
+            let mut ends = SortedMap::clone(ends);
             ends.insert(listener.to_owned(), (key_stores.key_store.source.name().to_string(), validity));
             ends
         });

@@ -1,9 +1,9 @@
 //! Writes a shard's history: its own stalls and, on the first shard, the restarts and fencings that the metadata shows.
 //! Every node keeps this history, so it outlives the broker that it is about, and a change of the active controller.
 
+use ringlog_base::SortedMap;
 use ringlog_metrics::history::{Event, EventKind, History};
 use ringlog_shard::{BrokerStanding, Standings};
-use std::collections::BTreeMap;
 
 /// The longest time between two ticks of an idle shard. The metadata is looked at as often.
 const TICK_MS: u64 = 100;
@@ -16,7 +16,7 @@ pub(crate) struct Chronicle {
     history: History,
     last_tick_ms: Option<u64>,
     next_look_ms: u64,
-    brokers: BTreeMap<i32, BrokerStanding>,
+    brokers: SortedMap<i32, BrokerStanding>,
     controller: Option<i32>,
 }
 

@@ -445,7 +445,7 @@ mod tests {
 
     #[test]
     fn cluster_ids_differ_and_never_look_like_flags() {
-        let ids: std::collections::BTreeSet<String> = (0..1000).map(|_| new_cluster_id()).collect();
+        let ids: ringlog_base::SortedSet<String> = (0..1000).map(|_| new_cluster_id()).collect();
         assert_eq!(ids.len(), 1000);
         assert!(ids.iter().all(|id| id.len() == 22 && !id.starts_with('-')));
     }

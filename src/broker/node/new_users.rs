@@ -3,13 +3,12 @@
 //!
 //! The files contain SCRAM credentials instead of passwords, but these must stay secret too.
 
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedSet};
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_io::{Files, IoError, Runtime};
 use ringlog_rt::RtWorld;
 use ringlog_shard::Shard;
 use ringlog_wire::{DecodeError, Reader, Writer};
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -47,7 +46,7 @@ fn decode(mut reader: Reader, is_allowed: fn(&Command) -> bool) -> Result<Vec<Co
 /// Applies the waiting changes of users, and later changes as they arrive. Returns when the waiting changes are in the
 /// metadata, so that the new users can log in as soon as clients are accepted.
 pub(super) async fn begin(shard: &Shard, world: &RtWorld) {
-    let mut folder = Folder { shard: shard.clone(), world: world.clone(), unreadable: BTreeSet::new() };
+    let mut folder = Folder { shard: shard.clone(), world: world.clone(), unreadable: SortedSet::new() };
     folder.take_over().await;
     world.spawn(async move {
         loop {
@@ -70,7 +69,7 @@ struct Folder {
     shard: Shard,
     world: RtWorld,
     /// Unreadable files that were already logged and aren't retried.
-    unreadable: BTreeSet<String>,
+    unreadable: SortedSet<String>,
 }
 
 impl Folder {

@@ -10,13 +10,13 @@
 
 use super::{file_checks, key_server};
 use arc_swap::ArcSwap;
+use ringlog_base::SortedMap;
 use ringlog_conf::{KeySource, Listener, TokenSettings};
 use ringlog_security::sasl::TokenVerifier;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The token verifiers, by the name of the listener.
-pub(super) type TokenVerifiers = BTreeMap<String, Arc<ArcSwap<TokenVerifier>>>;
+pub(super) type TokenVerifiers = SortedMap<String, Arc<ArcSwap<TokenVerifier>>>;
 
 /// The key file of one listener.
 struct KeyFile {

@@ -1,7 +1,7 @@
 //! The facts that a shard reports about itself for a diagnosis (`docs/adr/0045-conditions.md`).
 
 use super::{LogDamage, Shard};
-use ringlog_base::Offset;
+use ringlog_base::{Offset, SortedMap};
 use ringlog_cluster::{ClusterState, PartitionEntry};
 use ringlog_conf::address::join_host_port;
 use ringlog_metrics::condition::Condition;
@@ -11,7 +11,6 @@ use ringlog_metrics::layout::{
 };
 use ringlog_shard_context::LISTED_MAX;
 use ringlog_shard_partitions::reports;
-use std::collections::BTreeMap;
 
 /// A slice of the layout ends with the topic that brings it to this many partitions.
 const LAYOUT_PARTITIONS: usize = 5000;
@@ -20,7 +19,7 @@ const LAYOUT_PARTITIONS: usize = 5000;
 #[derive(Debug)]
 pub struct Standings {
     pub controller: Option<i32>,
-    pub brokers: BTreeMap<i32, BrokerStanding>,
+    pub brokers: SortedMap<i32, BrokerStanding>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -113,7 +112,7 @@ impl Shard {
     #[must_use]
     pub fn standings(&self) -> Option<Standings> {
         let view = Some(self.0.node.view()).filter(|_| self.0.node.has_started())?;
-        let mut brokers = BTreeMap::new();
+        let mut brokers = SortedMap::new();
         for (id, entry) in view.read().brokers() {
             let (incarnation, is_fenced, is_stopping) =
                 (entry.incarnation, entry.fenced, entry.shutting_down);

@@ -4,7 +4,7 @@ use super::backlog::Backlog;
 use super::{Parts, Shard};
 use crate::ShardSetup;
 use ringlog_base::notify::Notify;
-use ringlog_base::{BrokerEpoch, ShardId};
+use ringlog_base::{BrokerEpoch, ShardId, SortedSet};
 use ringlog_io::{Stream, TimeSlice};
 use ringlog_metrics::shares::ShareStatus;
 use ringlog_shard_context::mesh::BufferedMesh;
@@ -25,7 +25,6 @@ use ringlog_shard_shares::Shares;
 use ringlog_shard_tiering::Tiering;
 use ringlog_storage::Reserve;
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -41,7 +40,7 @@ const OVERFLOW_PAUSE: Duration = Duration::from_millis(1);
 /// The shards whose clients send no more requests.
 #[derive(Default)]
 pub(super) struct DrainedShards {
-    shards: RefCell<BTreeSet<ShardId>>,
+    shards: RefCell<SortedSet<ShardId>>,
     added: Notify,
 }
 

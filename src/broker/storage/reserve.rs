@@ -1,10 +1,10 @@
 //! Keeps a reserve file, which is shrunk step by step when the disk is full. Operations that free space need a little
 //! space themselves, such as the checkpoint after DeleteRecords.
 
+use ringlog_base::SortedMap;
 use ringlog_io::{IoError, World};
 use ringlog_metrics::LogLimiter;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -31,7 +31,7 @@ pub struct Reserve {
     path: PathBuf,
     /// The size of the whole file.
     size: u64,
-    logged: RefCell<BTreeMap<&'static str, LogLimiter>>,
+    logged: RefCell<SortedMap<&'static str, LogLimiter>>,
 }
 
 impl Reserve {

@@ -9,8 +9,8 @@
 use crate::journal::Journal;
 use crate::log::{CacheQueue, CachedRange, Rope, open_if_present};
 use bytes::Bytes;
-use ringlog_base::TopicPartition;
 use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX};
+use ringlog_base::{Order, TopicPartition};
 use ringlog_io::{File, Files, IoError};
 use ringlog_log::journal::FileId;
 use ringlog_log::layout::{Extent, IndexEntry, Layout, PAGE_BYTES, Page, PageId, PageSearch, Span};
@@ -401,7 +401,7 @@ impl SegmentSource {
                 (it.start().number..=it.end().number).map(move |number| it.start().chain.file(number))
             })
             .collect();
-        ids.sort_unstable();
+        ids.order();
         ids.dedup();
         let found = self.journal.search(ids, id.partition, |it, _| it.base_offset == id.base_offset).await?;
         let is_own = |position, extent: Extent| {

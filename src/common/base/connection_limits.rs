@@ -1,6 +1,6 @@
 //! Limits on the connections of clients (KIP-402, KIP-612). `conf` reads them, and `rt` applies them.
 
-use std::collections::BTreeMap;
+use crate::SortedMap;
 use std::net::IpAddr;
 
 /// The connection limits of a listener, or of all listeners together. When a limit is reached, new clients wait to be
@@ -24,12 +24,15 @@ pub struct ConnectionLimits {
     /// Maximum number of connections from one address (`max.connections.per.ip`). Further connections are closed.
     pub per_address_max: u32,
     /// Limits for individual addresses (`max.connections.per.ip.overrides`).
-    pub overrides: BTreeMap<IpAddr, u32>,
+    pub overrides: SortedMap<IpAddr, u32>,
 }
 
 impl ConnectionLimits {
-    pub const NONE: ConnectionLimits =
-        ConnectionLimits { total: AcceptLimits::NONE, per_address_max: u32::MAX, overrides: BTreeMap::new() };
+    pub const NONE: ConnectionLimits = ConnectionLimits {
+        total: AcceptLimits::NONE,
+        per_address_max: u32::MAX,
+        overrides: SortedMap::new(),
+    };
 
     /// The most connections that an address may have open.
     #[must_use]

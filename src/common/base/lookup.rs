@@ -1,7 +1,7 @@
 //! Hash tables that can't be iterated.
 //!
 //! The order of a hash table differs from run to run, so a seed of the simulator wouldn't replay. The code therefore uses
-//! `BTreeMap`. But a lookup in a tree compares dozens of keys, which is too slow for the 40,000 names of a large request.
+//! `SortedMap`. But a lookup in a tree compares dozens of keys, which is too slow for the 40,000 names of a large request.
 //! These tables have no order that anything could depend on. Their hash is keyed, so a client can't choose collisions.
 
 #![expect(clippy::disallowed_types, reason = "the order of the entries is never revealed")]

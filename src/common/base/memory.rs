@@ -176,8 +176,8 @@ pub fn name_hash(name: &str) -> u32 {
     name.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
 
-/// Approximate memory of a `BTreeMap` with `len` entries of `entry_bytes`. A node has room for eleven entries, and the
-/// nodes of a larger tree may be half empty.
+/// Approximate memory of a `SortedMap` with `len` entries of `entry_bytes`. A small map may keep room for twelve
+/// entries, and the chunks of a larger map may be half empty.
 #[must_use]
 pub fn tree_bytes(len: usize, entry_bytes: usize) -> usize {
     if len == 0 { 0 } else { entry_bytes * (2 * len).max(12) }
@@ -480,7 +480,7 @@ mod tests {
 
     #[test]
     fn the_users_of_a_broker_rarely_share_a_counter() {
-        let users: std::collections::BTreeSet<_> =
+        let users: crate::SortedSet<_> =
             (0..100).map(|nth| Holder::named(&format!("User:team{nth}"))).collect();
         assert_eq!(users.len(), 100);
     }

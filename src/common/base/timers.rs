@@ -1,17 +1,17 @@
 //! The timers of a state machine, ordered by deadline.
 
-use std::collections::{BTreeMap, BTreeSet};
+use crate::{SortedMap, SortedSet};
 
 /// Named timers. Each name has at most one timer; setting the timer again changes its deadline.
 #[derive(Debug)]
 pub struct Timers<T> {
-    due: BTreeSet<(u64, T)>,
-    at: BTreeMap<T, u64>,
+    due: SortedSet<(u64, T)>,
+    at: SortedMap<T, u64>,
 }
 
 impl<T> Default for Timers<T> {
     fn default() -> Self {
-        Timers { due: BTreeSet::new(), at: BTreeMap::new() }
+        Timers { due: SortedSet::new(), at: SortedMap::new() }
     }
 }
 

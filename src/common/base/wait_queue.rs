@@ -2,6 +2,8 @@
 //!
 //! A `Semaphore` limits what tasks hold and return, such as memory. A bare `WaitQueue` is for time slices, which no task
 //! returns, so the queue's owner wakes the tasks. Any wait may be cancelled by dropping its future.
+//!
+//! This file uses `BTreeMap`, because a flood of requests makes the queue long.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

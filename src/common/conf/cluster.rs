@@ -4,7 +4,7 @@ use super::address::{host_of, is_loopback, is_unspecified};
 use super::key_stores::KeyStoreSettings;
 use super::keys::BROKER_KEYS;
 use super::layers::{ConfigLayers, ValueSource};
-use ringlog_base::NodeId;
+use ringlog_base::{NodeId, Order};
 use std::time::Duration;
 
 /// The roles of a process.
@@ -289,7 +289,7 @@ pub(super) fn read_voters(text: &str) -> Option<Vec<Voter>> {
     };
     let parts = text.split(',').filter(|_| !text.trim().is_empty());
     let mut voters = parts.map(voter).collect::<Option<Vec<_>>>()?;
-    voters.sort_by_key(|voter| voter.id);
+    voters.order_by_key(|voter| voter.id);
     Some(voters)
 }
 

@@ -1,8 +1,7 @@
 //! The settings that limit the connections of clients.
 
 use super::layers::ConfigLayers;
-use ringlog_base::{AcceptLimits, ConnectionLimits};
-use std::collections::BTreeMap;
+use ringlog_base::{AcceptLimits, ConnectionLimits, SortedMap};
 use std::net::IpAddr;
 
 pub(super) const OPEN_KEY: &str = "max.connections";
@@ -44,7 +43,7 @@ fn number(value: &str) -> u32 {
 }
 
 /// Reads `ADDRESS:COUNT,...`. As in Apache Kafka, an IPv6 address needs no brackets.
-pub(super) fn read_overrides(list: &str) -> Result<BTreeMap<IpAddr, u32>, String> {
+pub(super) fn read_overrides(list: &str) -> Result<SortedMap<IpAddr, u32>, String> {
     let read = |pair: &str| {
         let (address, count) = pair.rsplit_once(':')?;
         let address: IpAddr = address.trim().trim_start_matches('[').trim_end_matches(']').parse().ok()?;

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
     use crate::topic::describe_broker;
     use crate::{BrokerConf, EffectiveConf, ValueSource, explain};
-    use std::collections::BTreeMap;
+    use ringlog_base::SortedMap;
 
     const NAME: &str = "delegation.token.secret.key";
 
@@ -75,7 +75,7 @@ mod tests {
         assert!(explained.contains(&format!("{NAME} = (hidden)  (file f.toml)")), "{explained}");
         let conf = BrokerConf::check(layers, 1 << 30).unwrap();
         assert_eq!(conf.delegation_tokens.secret, Secret::new("hush"));
-        let none = BTreeMap::new();
+        let none = SortedMap::new();
         let all = describe_broker(&EffectiveConf { startup: &conf, all_brokers: &none, this_broker: &none });
         let described = all.iter().find(|entry| entry.name == NAME).unwrap();
         assert!(described.is_secret() && described.value.is_none() && described.source == 4);

@@ -9,8 +9,8 @@ use super::keys::{ConfigKey, ConfigType, key};
 use super::layers::ValueSource;
 use super::remote::RemoteSettings;
 use super::topic::TOPIC_KEYS;
+use ringlog_base::SortedMap;
 use ringlog_base::shared_names::{MAINTENANCE_KEY, METADATA_ENTRIES_KEY};
-use std::collections::BTreeMap;
 
 /// Settings that can change at runtime. Most are topic defaults, whose changes apply to existing topics at once.
 pub const DYNAMIC_KEYS: &[&str] = &[
@@ -165,9 +165,9 @@ pub struct EffectiveConf<'a> {
     /// The configuration at startup.
     pub startup: &'a BrokerConf,
     /// Dynamic settings for all brokers.
-    pub all_brokers: &'a BTreeMap<String, String>,
+    pub all_brokers: &'a SortedMap<String, String>,
     /// Dynamic settings of this broker.
-    pub this_broker: &'a BTreeMap<String, String>,
+    pub this_broker: &'a SortedMap<String, String>,
 }
 
 impl<'a> EffectiveConf<'a> {
@@ -230,7 +230,7 @@ impl<'a> EffectiveConf<'a> {
     pub(super) fn dynamic_values(&self, name: &'static str) -> Vec<ConfigSynonym> {
         let layers =
             [(self.this_broker, DYNAMIC_BROKER_CONFIG), (self.all_brokers, DYNAMIC_DEFAULT_BROKER_CONFIG)];
-        let change = |(changes, source): (&BTreeMap<String, String>, i8)| {
+        let change = |(changes, source): (&SortedMap<String, String>, i8)| {
             changes.get(name).map(|value| ConfigSynonym { name, value: value.clone(), source })
         };
         layers.into_iter().filter_map(change).collect()
@@ -326,8 +326,8 @@ mod tests {
     #[test]
     fn the_layer_with_the_highest_precedence_wins() {
         let start = BrokerConf::defaults();
-        let change = |value: &str| BTreeMap::from([("log.retention.ms".to_owned(), value.to_owned())]);
-        let (all_brokers, this_broker, none) = (change("3000"), change("2000"), BTreeMap::new());
+        let change = |value: &str| SortedMap::from([("log.retention.ms".to_owned(), value.to_owned())]);
+        let (all_brokers, this_broker, none) = (change("3000"), change("2000"), SortedMap::new());
         let values_of = |this_broker, all_brokers| {
             let effective = EffectiveConf { startup: &start, all_brokers, this_broker };
             let layers = effective.synonyms("log.retention.ms");

@@ -4,8 +4,8 @@
 use super::dynamic::{ConfigSynonym, DEFAULT_CONFIG, EffectiveConf, GROUP_CONFIG, STATIC_BROKER_CONFIG};
 use super::share::OffsetReset;
 use super::topic::ConfigEntry;
+use ringlog_base::SortedMap;
 use ringlog_base::limits::TOPIC_NAME_MAX;
-use std::collections::BTreeMap;
 
 /// A value that is fixed, or that a broker setting has.
 #[derive(Clone, Copy)]
@@ -157,7 +157,7 @@ fn find(name: &str) -> Option<&'static GroupConfigKey> {
 /// The value of a setting that is in force for a group.
 pub(super) fn value<'a>(
     name: &str,
-    configs: Option<&'a BTreeMap<String, String>>,
+    configs: Option<&'a SortedMap<String, String>>,
     broker: &EffectiveConf<'a>,
 ) -> &'a str {
     let default = || find(name).expect("groups have this setting").default.value(broker);
@@ -175,7 +175,7 @@ pub struct GroupOverrides {
 impl GroupOverrides {
     /// Reads settings that were checked before. Settings that this build doesn't know are ignored.
     #[must_use]
-    pub fn read(configs: &BTreeMap<String, String>) -> Self {
+    pub fn read(configs: &SortedMap<String, String>) -> Self {
         GroupOverrides {
             session_ms: configs.get(SESSION).and_then(|text| text.parse().ok()),
             heartbeat_ms: configs.get(HEARTBEAT).and_then(|text| text.parse().ok()),
@@ -188,7 +188,7 @@ impl GroupOverrides {
 ///
 /// # Errors
 /// A message about the first invalid setting.
-pub fn check(configs: &BTreeMap<String, String>, broker: &EffectiveConf<'_>) -> Result<(), String> {
+pub fn check(configs: &SortedMap<String, String>, broker: &EffectiveConf<'_>) -> Result<(), String> {
     for (name, value) in configs {
         find(name)
             .ok_or_else(|| format!("Unknown group config name: {name}"))?
@@ -214,7 +214,7 @@ fn number(text: &str) -> i64 {
 
 /// All settings of a group, with their sources.
 #[must_use]
-pub fn describe(configs: &BTreeMap<String, String>, broker: &EffectiveConf<'_>) -> Vec<ConfigEntry> {
+pub fn describe(configs: &SortedMap<String, String>, broker: &EffectiveConf<'_>) -> Vec<ConfigEntry> {
     let one = |key: &GroupConfigKey| {
         let own = configs.get(key.name).map(|value| (key.name, value.clone(), GROUP_CONFIG));
         let (name, (value, at_start)) = match key.default {
@@ -246,9 +246,9 @@ mod tests {
 
     #[test]
     fn settings_are_known_within_bounds_and_fit_each_other() {
-        let (start, none) = (BrokerConf::defaults(), BTreeMap::new());
+        let (start, none) = (BrokerConf::defaults(), SortedMap::new());
         let broker = EffectiveConf { startup: &start, all_brokers: &none, this_broker: &none };
-        let with = |name: &str, value: &str| BTreeMap::from([(name.to_owned(), value.to_owned())]);
+        let with = |name: &str, value: &str| SortedMap::from([(name.to_owned(), value.to_owned())]);
         assert_eq!(check(&with("consumer.session.timeout.ms", "50000"), &broker), Ok(()));
         for (name, value) in [
             ("consumer.session.timeout.ms", "44999"),

@@ -3,7 +3,7 @@
 use super::authorizer::STANDARD_CLASS;
 use super::cluster::read_voters;
 use super::loggers::LogLevels;
-use std::collections::BTreeMap;
+use ringlog_base::SortedMap;
 use std::sync::LazyLock;
 
 /// The valid values of a setting.
@@ -246,7 +246,7 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
 #[must_use]
 pub(super) fn key(name: &str) -> Option<&'static ConfigKey> {
     // Defaults are looked up for each of thousands of partitions, topics or batches.
-    static BY_NAME: LazyLock<BTreeMap<&str, &ConfigKey>> =
+    static BY_NAME: LazyLock<SortedMap<&str, &ConfigKey>> =
         LazyLock::new(|| BROKER_KEYS.iter().map(|key| (key.name, key)).collect());
     BY_NAME.get(name).copied()
 }

@@ -6,7 +6,7 @@ use super::kafka_names;
 use super::keys::{BROKER_KEYS, ConfigKey, ConfigType, key, nearest};
 use super::listeners::LISTENER_KEYS;
 use super::tokens::OAUTHBEARER;
-use std::collections::BTreeMap;
+use ringlog_base::SortedMap;
 use std::fmt;
 
 /// The layer that a value comes from, in order of rising precedence.
@@ -62,9 +62,9 @@ const REMOVED_KEYS: &[(&str, &str)] = &[
 /// Values with their sources. A later layer replaces the values of an earlier one.
 #[derive(Clone, Default)]
 pub struct ConfigLayers {
-    values: BTreeMap<&'static str, (String, ValueSource)>,
+    values: SortedMap<&'static str, (String, ValueSource)>,
     /// The overrides of listeners, by scope and setting. A scope is `LISTENER` or `LISTENER.MECHANISM`, in lower case.
-    listener_values: BTreeMap<(String, &'static str), (String, ValueSource)>,
+    listener_values: SortedMap<(String, &'static str), (String, ValueSource)>,
     problems: Vec<String>,
     hints: Vec<String>,
 }

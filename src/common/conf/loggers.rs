@@ -1,8 +1,8 @@
 //! The loggers of a broker. `log.level` sets their levels at the start. Clients can change them while the broker runs
 //! (KIP-412).
 
+use ringlog_base::SortedMap;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
@@ -91,12 +91,12 @@ impl fmt::Display for LogLevel {
 pub struct LogLevels {
     root: LogLevel,
     /// Loggers with their own level.
-    own: BTreeMap<&'static str, LogLevel>,
+    own: SortedMap<&'static str, LogLevel>,
 }
 
 impl Default for LogLevels {
     fn default() -> Self {
-        LogLevels { root: LogLevel::Info, own: BTreeMap::new() }
+        LogLevels { root: LogLevel::Info, own: SortedMap::new() }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Files in the format of `java.util.Properties`, in which Apache Kafka and its tools have their settings.
 
-use std::collections::BTreeMap;
+use ringlog_base::SortedMap;
 use std::iter::Peekable;
 use std::str::Chars;
 
@@ -8,12 +8,12 @@ use std::str::Chars;
 ///
 /// # Errors
 /// An escape sequence is invalid. The message includes the line's key, if the key is valid.
-pub fn parse_properties(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
+pub fn parse_properties(bytes: &[u8]) -> Result<SortedMap<String, String>, String> {
     // Java reads these files as ISO 8859-1, in which each byte is the Unicode code point of its character.
     let text: String = bytes.iter().map(|byte| char::from(*byte)).collect();
     let text = text.replace("\r\n", "\n");
     let mut lines = text.split(['\n', '\r']).map(|line| line.trim_start_matches(is_space));
-    let mut found = BTreeMap::new();
+    let mut found = SortedMap::new();
     while let Some(line) = lines.next() {
         if line.is_empty() || line.starts_with(['#', '!']) {
             continue;

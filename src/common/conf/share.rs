@@ -2,7 +2,7 @@
 
 use super::dynamic::EffectiveConf;
 use super::group;
-use std::collections::BTreeMap;
+use ringlog_base::SortedMap;
 
 /// Where a group begins to read a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,7 +75,7 @@ pub struct ShareSettings {
 impl ShareSettings {
     /// Combines the settings of a group, which were checked before, with those of the broker.
     #[must_use]
-    pub fn read(configs: Option<&BTreeMap<String, String>>, broker: &EffectiveConf<'_>) -> Self {
+    pub fn read(configs: Option<&SortedMap<String, String>>, broker: &EffectiveConf<'_>) -> Self {
         let text = |name| group::value(name, configs, broker);
         let number = |name| text(name).parse::<u64>().unwrap_or(0);
         let flag = |name| text(name).eq_ignore_ascii_case("true");
@@ -103,7 +103,7 @@ impl ShareSettings {
 
 impl Default for ShareSettings {
     fn default() -> Self {
-        let (startup, none) = (crate::BrokerConf::defaults(), BTreeMap::new());
+        let (startup, none) = (crate::BrokerConf::defaults(), SortedMap::new());
         ShareSettings::read(
             None,
             &EffectiveConf { startup: &startup, all_brokers: &none, this_broker: &none },

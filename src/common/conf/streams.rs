@@ -1,7 +1,7 @@
 //! The settings of a streams group (KIP-1071).
 
 use crate::{EffectiveConf, group};
-use std::collections::BTreeMap;
+use ringlog_base::SortedMap;
 
 /// The settings that are in force for one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub struct StreamsSettings {
 impl StreamsSettings {
     /// Combines the settings of a group, which were checked before, with those of the broker.
     #[must_use]
-    pub fn read(configs: Option<&BTreeMap<String, String>>, broker: &EffectiveConf<'_>) -> Self {
+    pub fn read(configs: Option<&SortedMap<String, String>>, broker: &EffectiveConf<'_>) -> Self {
         fn number<T: std::str::FromStr + Default>(text: &str) -> T {
             text.parse().unwrap_or_default()
         }
@@ -51,7 +51,7 @@ impl StreamsSettings {
 
 impl Default for StreamsSettings {
     fn default() -> Self {
-        let (startup, none) = (crate::BrokerConf::defaults(), BTreeMap::new());
+        let (startup, none) = (crate::BrokerConf::defaults(), SortedMap::new());
         StreamsSettings::read(
             None,
             &EffectiveConf { startup: &startup, all_brokers: &none, this_broker: &none },

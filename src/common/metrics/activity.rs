@@ -4,8 +4,8 @@
 //! defaults.
 
 use ringlog_base::shared_names::SEVERAL_HOSTS;
+use ringlog_base::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The path of the page.
 pub const ACTIVITY_PAGE: &str = "/activity";
@@ -127,7 +127,7 @@ fn merge<'a, T: Clone + 'a>(
     name: impl Fn(&'a T) -> &'a str,
     add: impl Fn(&mut T, &T),
 ) -> Vec<T> {
-    let mut sums: BTreeMap<&str, T> = BTreeMap::new();
+    let mut sums: SortedMap<&str, T> = SortedMap::new();
     for entry in entries {
         sums.entry(name(entry)).and_modify(|sum| add(sum, entry)).or_insert_with(|| entry.clone());
     }
@@ -137,7 +137,7 @@ fn merge<'a, T: Clone + 'a>(
 impl ClusterActivity {
     /// The node IDs of the brokers that have answered.
     #[must_use]
-    pub fn brokers(&self) -> BTreeSet<i32> {
+    pub fn brokers(&self) -> SortedSet<i32> {
         self.shards.iter().map(|shard| shard.broker).collect()
     }
 
@@ -192,6 +192,6 @@ mod tests {
         let activity = ClusterActivity { shards };
         let clients = activity.clients();
         assert_eq!((clients.len(), clients[0].requests, clients[0].bytes()), (1, 12.0, 30.0));
-        assert_eq!((activity.busiest(1), activity.brokers()), (0.7, BTreeSet::from([1, 2])));
+        assert_eq!((activity.busiest(1), activity.brokers()), (0.7, SortedSet::from([1, 2])));
     }
 }

@@ -1,6 +1,7 @@
 //! The flight recorder: keeps the slowest requests of the last minutes, with the time that each spent in each stage.
 
 use super::stages::{RequestTiming, STAGES};
+use ringlog_base::Order;
 use std::fmt::Write;
 use std::time::Duration;
 
@@ -72,7 +73,7 @@ impl FlightRecorder {
         let oldest = number(now_ms) - MINUTES as i64;
         let recent = self.minutes.iter().filter(|minute| minute.number > oldest);
         let mut all: Vec<&SlowRequest> = recent.flat_map(|minute| &minute.slowest).collect();
-        all.sort_by_key(|slow| std::cmp::Reverse(slow.timing.broker_time()));
+        all.order_by_key(|slow| std::cmp::Reverse(slow.timing.broker_time()));
         all
     }
 }

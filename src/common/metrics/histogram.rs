@@ -123,6 +123,7 @@ impl HistogramSnapshot {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringlog_base::Order;
 
     #[test]
     fn every_time_lies_in_its_bucket_and_buckets_are_narrow() {
@@ -145,7 +146,7 @@ mod tests {
         let histogram = Histogram::default();
         let mut list: Vec<u64> = (0..10_000u64).map(|nth| nth * nth % 99_991 + 1).collect();
         list.iter().for_each(|nanos| histogram.record(Duration::from_nanos(*nanos)));
-        list.sort_unstable();
+        list.order();
         let mut times = histogram.snapshot();
         for (share, index) in [(0.5, 4_999), (0.99, 9_899), (0.999, 9_989), (1.0, 9_999)] {
             let (estimate, exact) = (times.quantile(share).as_nanos(), u128::from(list[index]));

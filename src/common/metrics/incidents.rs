@@ -1,8 +1,8 @@
 //! A shard's memory of recent events that operators should hear of, such as a refused login. Clients can cause most
 //! of these events, so equal events share an entry, and the table has a fixed size.
 
+use ringlog_base::SortedMap;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 /// Maximum number of entries. A new entry replaces an entry of the most numerous kind, so that a flood of one kind hides
 /// no other kind.
@@ -142,7 +142,7 @@ impl Incidents {
     /// Adds an entry without events, and returns its index.
     fn add(&mut self, now_ms: u64, kind: IncidentKind, texts: [&str; 5]) -> usize {
         if self.0.len() == ENTRIES_MAX {
-            let mut counts = BTreeMap::<IncidentKind, usize>::new();
+            let mut counts = SortedMap::<IncidentKind, usize>::new();
             self.0.iter().for_each(|entry| *counts.entry(entry.incident.kind).or_default() += 1);
             let rank = |entry: &Entry| (Reverse(counts[&entry.incident.kind]), entry.lapses_ms());
             let first = (0..ENTRIES_MAX).min_by_key(|index| rank(&self.0[*index]));

@@ -4,7 +4,7 @@
 use super::export::ShardTables;
 use super::families::{FAMILIES, MetricFamily};
 use super::table::MetricKind;
-use std::collections::BTreeSet;
+use ringlog_base::{Order, SortedSet};
 use std::fmt::Write;
 
 const DOCUMENT: &str = include_str!("../../../docs/metrics.md");
@@ -23,12 +23,12 @@ fn all() -> Vec<MetricFamily> {
     let tables = ShardTables::default();
     let in_tables = tables.metrics().into_iter().chain(tables.node.metrics()).map(|metric| metric.family);
     let mut all: Vec<MetricFamily> = in_tables.chain(FAMILIES.iter().copied()).collect();
-    all.sort_by_key(|family| family.name);
+    all.order_by_key(|family| family.name);
     all
 }
 
 /// Words of a text that look like names of metrics. Beginnings of names, such as `ringlog_cluster_*`, don't count.
-fn names_in(text: &str) -> BTreeSet<&str> {
+fn names_in(text: &str) -> SortedSet<&str> {
     let words =
         text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|word| !word.ends_with('_'));
     words.filter(|word| word.starts_with("ringlog_") || word.starts_with("process_")).collect()
@@ -36,7 +36,7 @@ fn names_in(text: &str) -> BTreeSet<&str> {
 
 #[test]
 fn dashboards_and_alerts_name_only_metrics_that_exist() {
-    let mut names = BTreeSet::new();
+    let mut names = SortedSet::new();
     for MetricFamily { name, kind, .. } in all() {
         let parts: &[&str] =
             if kind == MetricKind::Histogram { &["_bucket", "_sum", "_count"] } else { &[""] };

@@ -1,11 +1,11 @@
 //! Limits the number of series of a metric. The most active names get their own series, and all other names share one
 //! series.
 
-use std::collections::{BTreeMap, BTreeSet};
+use ringlog_base::{Order, SortedMap, SortedSet};
 
 /// The counters of one name, by source. A source is, for example, one partition of a topic. Its counters restart at 0
 /// when the source restarts.
-pub type Sources<const N: usize> = BTreeMap<String, [u64; N]>;
+pub type Sources<const N: usize> = SortedMap<String, [u64; N]>;
 
 /// Counters for many names, such as topics. Each name has `N` counters, which only increase.
 ///
@@ -15,7 +15,7 @@ pub type Sources<const N: usize> = BTreeMap<String, [u64; N]>;
 #[derive(Debug)]
 pub struct TopSeries<const N: usize> {
     most: usize,
-    names: BTreeMap<String, Name<N>>,
+    names: SortedMap<String, Name<N>>,
     rest: [u64; N],
     updates: u64,
 }
@@ -34,11 +34,11 @@ impl<const N: usize> TopSeries<N> {
     /// Creates a set in which at most `most` names get their own series.
     #[must_use]
     pub fn new(most: usize) -> Self {
-        TopSeries { most, names: BTreeMap::new(), rest: [0; N], updates: 0 }
+        TopSeries { most, names: SortedMap::new(), rest: [0; N], updates: 0 }
     }
 
     /// Updates the series from the current counts of all names. A name that is missing from `now` counts as deleted.
-    pub fn update(&mut self, now: BTreeMap<String, Sources<N>>) {
+    pub fn update(&mut self, now: SortedMap<String, Sources<N>>) {
         self.updates += 1;
         let top = self.top(&now);
         for (name, sources) in now {
@@ -61,11 +61,11 @@ impl<const N: usize> TopSeries<N> {
         self.forget();
     }
 
-    fn top(&self, now: &BTreeMap<String, Sources<N>>) -> BTreeSet<String> {
+    fn top(&self, now: &SortedMap<String, Sources<N>>) -> SortedSet<String> {
         let sum = |sources: &Sources<N>| sources.values().flatten().sum::<u64>();
         let mut ranked: Vec<(&String, u64)> =
             now.iter().map(|(name, sources)| (name, sum(sources))).collect();
-        ranked.sort_by_key(|(_, sum)| std::cmp::Reverse(*sum));
+        ranked.order_by_key(|(_, sum)| std::cmp::Reverse(*sum));
         ranked.into_iter().take(self.most).map(|(name, _)| name.clone()).collect()
     }
 
@@ -76,7 +76,7 @@ impl<const N: usize> TopSeries<N> {
         self.names.retain(|_, name| name.seen == updates || name.own != [0; N]);
         let mut gone: Vec<u64> =
             self.names.values().map(|name| name.seen).filter(|seen| *seen < updates).collect();
-        gone.sort_unstable_by_key(|seen| std::cmp::Reverse(*seen));
+        gone.order_by_key(|seen| std::cmp::Reverse(*seen));
         let oldest = gone.get(self.most).map_or(0, |seen| seen + 1);
         self.names.retain(|_, name| name.seen >= oldest);
         for name in self.names.values_mut().filter(|name| name.seen < updates) {
@@ -104,7 +104,7 @@ mod tests {
 
     /// Feeds counts to the series. "name/source" names a source; a plain name has a single source.
     fn update(series: &mut TopSeries<1>, counts: &[(&str, u64)]) -> (Vec<(String, u64)>, Option<u64>) {
-        let mut now: BTreeMap<String, Sources<1>> = BTreeMap::new();
+        let mut now: SortedMap<String, Sources<1>> = SortedMap::new();
         for (name, count) in counts {
             let (name, source) = name.split_once('/').unwrap_or((name, ""));
             now.entry(name.to_owned()).or_default().insert(source.to_owned(), [*count]);

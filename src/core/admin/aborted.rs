@@ -1,23 +1,23 @@
 //! Finds the batches of aborted transactions in a fetch response.
 
+use ringlog_base::SortedSet;
 use ringlog_wire::batch::{BatchMeta, EndMarker};
 use ringlog_wire::generated::fetch_response::AbortedTransaction;
-use std::collections::BTreeSet;
 
 /// Tracks the aborted transactions of one fetch response, which lists each by its first offset (KIP-98).
 #[derive(Debug, Default)]
 pub struct AbortedTransactions {
     /// The first offset and producer ID of each aborted transaction that reading hasn't reached yet.
-    ahead: BTreeSet<(i64, i64)>,
+    ahead: SortedSet<(i64, i64)>,
     /// The producer IDs of the aborted transactions that reading has reached.
-    begun: BTreeSet<i64>,
+    begun: SortedSet<i64>,
 }
 
 impl AbortedTransactions {
     /// Creates the tracker from a fetch response's aborted transactions, given as (producer ID, first offset).
     pub fn new(listed: impl Iterator<Item = (i64, i64)>) -> Self {
         let ahead = listed.map(|(producer, first)| (first, producer)).collect();
-        AbortedTransactions { ahead, begun: BTreeSet::new() }
+        AbortedTransactions { ahead, begun: SortedSet::new() }
     }
 
     pub fn of_response(listed: &[AbortedTransaction]) -> Self {

@@ -8,12 +8,11 @@ use super::partitions::{self, EARLIEST, FoundOffsets, Isolation, LATEST};
 use super::retry::{RETRY_PAUSE, is_leader_moving};
 use super::{Operation, Place, Refusal, api, place_text};
 use bytes::Bytes;
-use ringlog_base::{ErrorCode, Offset};
+use ringlog_base::{ErrorCode, Offset, SortedMap};
 use ringlog_wire::batch::iter_batches;
 use ringlog_wire::generated::fetch_request::{FetchPartition, FetchTopic};
 use ringlog_wire::generated::fetch_response::{AbortedTransaction, PartitionData};
 use ringlog_wire::generated::{FetchRequest, FetchResponse};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long a broker waits for records.
@@ -27,7 +26,7 @@ pub trait Brokers {
     fn find_leaders(
         &mut self,
         places: &[Place],
-    ) -> impl Future<Output = Result<BTreeMap<i32, Vec<Place>>, Self::Error>>;
+    ) -> impl Future<Output = Result<SortedMap<i32, Vec<Place>>, Self::Error>>;
 
     /// Sends each request to its broker. Returns the responses in the same order.
     fn fetch(
@@ -108,9 +107,9 @@ fn refusal(leader: i32, place: &Place, code: i16) -> Refusal {
 
 pub struct Consumer {
     conf: ConsumerConf,
-    leaders: BTreeMap<Place, i32>,
+    leaders: SortedMap<Place, i32>,
     /// Since when each partition has been failing.
-    failing: BTreeMap<Place, Duration>,
+    failing: SortedMap<Place, Duration>,
     stalled_since: Option<Duration>,
     /// Rotates the requests, because only the first partition with records is sure to get a batch.
     polls: usize,
@@ -144,7 +143,7 @@ impl Consumer {
         place: &Place,
         offset: Offset,
     ) -> Result<Found, B::Error> {
-        let positions = BTreeMap::from([(place.clone(), offset)]);
+        let positions = SortedMap::from([(place.clone(), offset)]);
         loop {
             if let Some((_, found)) = self.poll(brokers, &positions).await.pop() {
                 return found;
@@ -157,7 +156,7 @@ impl Consumer {
     pub async fn poll<B: Brokers>(
         &mut self,
         brokers: &mut B,
-        positions: &BTreeMap<Place, Offset>,
+        positions: &SortedMap<Place, Offset>,
     ) -> Vec<(Place, Result<Found, B::Error>)> {
         self.failing.retain(|place, _| positions.contains_key(place));
         let began = brokers.now();
@@ -205,7 +204,7 @@ impl Consumer {
     async fn attempt<B: Brokers>(
         &mut self,
         brokers: &mut B,
-        positions: &BTreeMap<Place, Offset>,
+        positions: &SortedMap<Place, Offset>,
     ) -> Vec<(Place, Attempt<B::Error>)> {
         let mut attempts = Vec::new();
         let unknown = Vec::from_iter(positions.keys().filter(|it| !self.leaders.contains_key(*it)).cloned());
@@ -218,7 +217,7 @@ impl Consumer {
                     .extend(unknown.into_iter().map(|it| (it, Err(Delay::of_error(brokers, error.clone()))))),
             }
         }
-        let mut by_leader: BTreeMap<i32, Vec<(&Place, Offset)>> = BTreeMap::new();
+        let mut by_leader: SortedMap<i32, Vec<(&Place, Offset)>> = SortedMap::new();
         for (place, offset) in positions {
             if let Some(leader) = self.leaders.get(place) {
                 by_leader.entry(*leader).or_default().push((place, *offset));
@@ -228,7 +227,7 @@ impl Consumer {
         (self.polls, self.throttle) = (self.polls + 1, Duration::ZERO);
         let responses = brokers.fetch(requests).await;
         for ((leader, wanted), response) in by_leader.into_iter().zip(responses) {
-            let mut answers = BTreeMap::new();
+            let mut answers = SortedMap::new();
             if let Ok(response) = &response {
                 self.throttle = self
                     .throttle

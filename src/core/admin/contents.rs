@@ -8,9 +8,8 @@ use super::settings::{self, Resource, Setting, TopicSettings, value_of};
 use super::topics::{self, Storage};
 use super::units::size_text;
 use super::{Operation, Outcome, Place};
-use ringlog_base::plural;
+use ringlog_base::{SortedMap, plural};
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 pub(crate) const TIERED: &str = "remote.storage.enable";
@@ -22,7 +21,7 @@ pub enum Cut<'a> {
     End,
     /// The first record from this time on. `Contents::lookups` finds it.
     Time(i64),
-    Offsets(&'a BTreeMap<Place, i64>),
+    Offsets(&'a SortedMap<Place, i64>),
     /// The offset after which this many bytes are left.
     Leaving(i64),
     /// The first offset on the leader's disk.
@@ -41,7 +40,7 @@ pub enum Answer {
 struct Partition {
     leader: i32,
     /// The answers of ListOffsets by timestamp. `None` means that all records are older.
-    offsets: BTreeMap<i64, Option<i64>>,
+    offsets: SortedMap<i64, Option<i64>>,
     disk_bytes: Option<i64>,
 }
 
@@ -78,9 +77,9 @@ fn scale(number: i64, part: i64, whole: i64) -> i64 {
 /// What the brokers have said about some topics.
 #[derive(Default)]
 pub struct Contents {
-    partitions: BTreeMap<Place, Partition>,
+    partitions: SortedMap<Place, Partition>,
     storage: Option<Storage>,
-    settings: BTreeMap<String, Vec<Setting>>,
+    settings: SortedMap<String, Vec<Setting>>,
 }
 
 impl Contents {
@@ -96,8 +95,8 @@ impl Contents {
         contents
     }
 
-    fn by_leader(&self) -> BTreeMap<i32, Vec<Place>> {
-        let mut leaders: BTreeMap<i32, Vec<Place>> = BTreeMap::new();
+    fn by_leader(&self) -> SortedMap<i32, Vec<Place>> {
+        let mut leaders: SortedMap<i32, Vec<Place>> = SortedMap::new();
         for (place, partition) in self.partitions.iter().filter(|(_, it)| it.leader >= 0) {
             leaders.entry(partition.leader).or_default().push(place.clone());
         }

@@ -2,6 +2,7 @@
 
 use super::{Operation, Outcome, Place, Recipient, Refusal, Reply, api, by_topic, per_topic};
 use bytes::Bytes;
+use ringlog_base::SortedMap;
 use ringlog_wire::generated::list_groups_response::ListedGroup;
 use ringlog_wire::generated::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -19,7 +20,6 @@ use ringlog_wire::generated::{
     ShareGroupDescribeResponse,
 };
 use ringlog_wire::{Decode, Reader};
-use std::collections::BTreeMap;
 
 /// The newest version of an assignment in the classic protocol. Later versions only add fields at the end.
 const ASSIGNMENT_VERSION_MAX: i16 = 3;
@@ -62,7 +62,7 @@ pub struct Group {
     /// What else there is to say about a streams group, in words.
     pub status: Option<String>,
     /// The topics that a streams group needs, and whether the broker creates each. See `streams::complete`.
-    pub topics: BTreeMap<String, bool>,
+    pub topics: SortedMap<String, bool>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -161,7 +161,7 @@ fn consumer_group(response: ConsumerGroupDescribeResponse, reply: &Reply, subjec
         coordinator,
         members: members.collect(),
         status: None,
-        topics: BTreeMap::new(),
+        topics: SortedMap::new(),
     })
 }
 
@@ -183,7 +183,7 @@ fn share_group(response: ShareGroupDescribeResponse, reply: &Reply, subject: &st
         coordinator,
         members: members.collect(),
         status: None,
-        topics: BTreeMap::new(),
+        topics: SortedMap::new(),
     })
 }
 
@@ -206,7 +206,7 @@ fn classic_group(response: DescribeGroupsResponse, reply: &Reply, subject: &str)
         coordinator,
         members: members.collect(),
         status: None,
-        topics: BTreeMap::new(),
+        topics: SortedMap::new(),
     })
 }
 
@@ -233,7 +233,7 @@ pub fn delete(name: &str) -> Operation<()> {
 }
 
 /// The committed offsets of a group in these partitions or, with `None`, in all partitions.
-pub fn committed_offsets(group: &str, places: Option<&[Place]>) -> Operation<BTreeMap<Place, i64>> {
+pub fn committed_offsets(group: &str, places: Option<&[Place]>) -> Operation<SortedMap<Place, i64>> {
     let topic = |(name, partition_indexes): (&str, _)| OffsetFetchRequestTopic {
         name: name.into(),
         partition_indexes,
@@ -247,7 +247,7 @@ pub fn committed_offsets(group: &str, places: Option<&[Place]>) -> Operation<BTr
         request,
         move |it: OffsetFetchResponse, reply| {
             reply.check(&subject, it.error_code, None)?;
-            let mut offsets = BTreeMap::new();
+            let mut offsets = SortedMap::new();
             for topic in &it.topics {
                 for it in topic.partitions.iter().filter(|it| it.committed_offset >= 0) {
                     offsets.insert((topic.name.to_string(), it.partition_index), it.committed_offset);
@@ -274,7 +274,7 @@ pub fn offset_records(group: &str, require_stable: bool) -> Operation<Vec<Offset
 
 /// Commits offsets as a member with its epoch. A coordinator accepts a commit without a member only while the group is
 /// empty.
-pub fn commit(group: &str, offsets: &BTreeMap<Place, i64>, member: Option<(&str, i32)>) -> Operation<()> {
+pub fn commit(group: &str, offsets: &SortedMap<Place, i64>, member: Option<(&str, i32)>) -> Operation<()> {
     let partitions = offsets.iter().map(|(place, at)| {
         (
             place,

@@ -21,6 +21,8 @@
 //! | `transactions` | transactions, and the producers that have one open |
 //! | `acls`, `quotas`, `users` | what clients may do, how much they may use, and their credentials |
 
+use ringlog_base::SortedMap;
+
 mod aborted;
 pub mod acls;
 mod apis;
@@ -50,8 +52,6 @@ pub use aborted::AbortedTransactions;
 pub use apis::{SupportedApi, api};
 pub use operation::{CoordinatorType, Failure, Operation, Outcome, Recipient, Refusal, Reply, Request};
 
-use std::collections::BTreeMap;
-
 /// A topic's name and the number of a partition.
 pub type Place = (String, i32);
 
@@ -63,13 +63,13 @@ pub fn place_text((topic, partition): &Place) -> String {
 
 /// Groups partitions by their topics, as requests list them.
 #[must_use]
-pub fn by_topic(places: &[Place]) -> BTreeMap<&str, Vec<i32>> {
+pub fn by_topic(places: &[Place]) -> SortedMap<&str, Vec<i32>> {
     per_topic(places.iter().map(|place| (place, place.1)))
 }
 
 /// Groups the entries of a request by the topics of their partitions.
-fn per_topic<'a, T>(entries: impl Iterator<Item = (&'a Place, T)>) -> BTreeMap<&'a str, Vec<T>> {
-    let mut topics: BTreeMap<&str, Vec<T>> = BTreeMap::new();
+fn per_topic<'a, T>(entries: impl Iterator<Item = (&'a Place, T)>) -> SortedMap<&'a str, Vec<T>> {
+    let mut topics: SortedMap<&str, Vec<T>> = SortedMap::new();
     for ((topic, _), entry) in entries {
         topics.entry(topic).or_default().push(entry);
     }

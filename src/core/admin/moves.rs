@@ -2,6 +2,7 @@
 
 use super::settings::{Resource, Setting, value_of};
 use super::{Operation, Place, Recipient, Refusal, api, per_topic};
+use ringlog_base::SortedSet;
 use ringlog_wire::generated::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
@@ -9,7 +10,6 @@ use ringlog_wire::generated::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
 };
-use std::collections::BTreeSet;
 
 /// The broker settings that limit the rate of replication, for leaders and for followers (KIP-73).
 pub const THROTTLE_RATES: [&str; 2] =
@@ -19,7 +19,7 @@ pub const THROTTLE_LISTS: [&str; 2] =
     ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"];
 
 /// The entries of a topic's `THROTTLE_LISTS`: `PARTITION:BROKER`, or `*` for all replicas.
-pub type ThrottleLists = [BTreeSet<String>; 2];
+pub type ThrottleLists = [SortedSet<String>; 2];
 
 /// Reads the throttled replicas from a topic's settings. Returns `None` if the topic has no throttle.
 #[must_use]

@@ -1,18 +1,18 @@
 //! Lists and changes the quotas of users, client IDs and addresses (KIP-546).
 
 use super::{Operation, Recipient, api};
+use ringlog_base::SortedMap;
 use ringlog_wire::Str;
 use ringlog_wire::generated::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use ringlog_wire::generated::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, DescribeClientQuotasRequest,
     DescribeClientQuotasResponse,
 };
-use std::collections::BTreeMap;
 
 /// Whose quotas are meant: a name for each type that the entity has, or `None` for the default of the type.
-pub type Entity = BTreeMap<String, Option<String>>;
+pub type Entity = SortedMap<String, Option<String>>;
 
-pub type Quotas = BTreeMap<String, f64>;
+pub type Quotas = SortedMap<String, f64>;
 
 /// Each entity with its quotas.
 pub fn list() -> Operation<Vec<(Entity, Quotas)>> {

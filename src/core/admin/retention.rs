@@ -3,6 +3,7 @@
 use super::contents::{Contents, Cut, TIERED};
 use super::settings::{Resource, Setting, value_of};
 use super::units::{millis_text, size_text};
+use ringlog_base::Order;
 
 const POLICY: &str = "cleanup.policy";
 
@@ -168,7 +169,7 @@ pub fn stricter_rules(views: &[Vec<Setting>], resource: &Resource, changes: Chan
     if views.is_empty() {
         found.extend(changes.iter().filter_map(|(name, value)| rule_without_settings(name, *value)));
     }
-    found.sort();
+    found.order();
     found.dedup_by(|later, first| {
         first.covers(*later) || matches!((first, later), (Rule::Compaction { .. }, Rule::Tombstones { .. }))
     });

@@ -1,6 +1,7 @@
 //! The start offsets of share groups, which take the place of committed offsets.
 
 use super::{Operation, Place, Recipient, api, by_topic, per_topic};
+use ringlog_base::SortedMap;
 pub use ringlog_conf::group::PAUSED;
 use ringlog_wire::generated::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition as AlteredPartition,
@@ -13,7 +14,6 @@ use ringlog_wire::generated::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, DeleteShareGroupOffsetsRequest,
     DeleteShareGroupOffsetsResponse, DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse,
 };
-use std::collections::BTreeMap;
 
 /// The setting of a group that names the topic for its dead letters.
 pub const LETTERS_TOPIC: &str = "errors.deadletterqueue.topic.name";
@@ -50,7 +50,7 @@ pub fn positions(group: &str, listed_records: i32) -> Operation<Vec<(Place, Posi
 }
 
 /// Sets start offsets of a group without members.
-pub fn set_offsets(group: &str, offsets: &BTreeMap<Place, i64>) -> Operation<()> {
+pub fn set_offsets(group: &str, offsets: &SortedMap<Place, i64>) -> Operation<()> {
     let partitions = offsets
         .iter()
         .map(|(place, at)| (place, AlteredPartition { partition_index: place.1, start_offset: *at }));

@@ -2,11 +2,10 @@
 
 use super::groups::{Group, GroupType, Member};
 use super::{Operation, Recipient, api};
-use ringlog_base::plural;
+use ringlog_base::{SortedMap, plural};
 use ringlog_wire::Str;
 use ringlog_wire::generated::streams_group_describe_response::{self as described, Subtopology, TaskIds};
 use ringlog_wire::generated::{MetadataResponse, StreamsGroupDescribeRequest, StreamsGroupDescribeResponse};
-use std::collections::BTreeMap;
 
 /// The state of a group whose members get no tasks, because of its topics.
 pub const NOT_READY: &str = "NotReady";
@@ -48,7 +47,7 @@ pub(crate) fn describe(name: &str) -> Operation<Group> {
     )
 }
 
-fn member(it: &described::Member, subtopologies: &BTreeMap<&Str, &Subtopology>) -> Member {
+fn member(it: &described::Member, subtopologies: &SortedMap<&Str, &Subtopology>) -> Member {
     let described::Assignment { active_tasks, standby_tasks, warmup_tasks } = &it.assignment;
     let mut assignment = Vec::new();
     for TaskIds { subtopology_id, partitions } in active_tasks {
@@ -77,7 +76,8 @@ pub fn metadata(group: &Group) -> Option<Operation<MetadataResponse>> {
 /// largest topic has partitions.
 pub fn complete(group: &mut Group, metadata: &MetadataResponse) {
     let found = metadata.topics.iter().filter(|topic| !topic.partitions.is_empty());
-    let counts = BTreeMap::from_iter(found.filter_map(|it| Some((it.name.as_deref()?, it.partitions.len()))));
+    let counts =
+        SortedMap::from_iter(found.filter_map(|it| Some((it.name.as_deref()?, it.partitions.len()))));
     for (topic, partitions) in group.members.iter_mut().flat_map(|member| &mut member.assignment) {
         partitions.retain(|it| {
             counts.get(topic.as_str()).is_some_and(|count| (it.unsigned_abs() as usize) < *count)

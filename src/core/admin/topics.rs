@@ -1,6 +1,7 @@
 //! Describes, creates, extends and deletes topics.
 
 use super::{Operation, Outcome, Recipient, api};
+use ringlog_base::SortedMap;
 use ringlog_wire::generated::create_partitions_request::CreatePartitionsTopic;
 use ringlog_wire::generated::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use ringlog_wire::generated::describe_topic_storage_response::{StoredPartition, TopicStorage};
@@ -10,7 +11,6 @@ use ringlog_wire::generated::{
     DeleteTopicsRequest, DeleteTopicsResponse, DescribeTopicStorageRequest, DescribeTopicStorageResponse,
     MetadataRequest, MetadataResponse,
 };
-use std::collections::BTreeMap;
 
 /// The brokers, and the partitions of these topics or, with `None`, of all topics. No topic is created.
 pub fn metadata(names: Option<&[String]>) -> Operation<MetadataResponse> {
@@ -23,7 +23,7 @@ pub fn metadata(names: Option<&[String]>) -> Operation<MetadataResponse> {
 
 /// The topics that are tiered, or are read-only copies.
 #[derive(Default)]
-pub struct Storage(pub(crate) BTreeMap<String, TopicStorage>);
+pub struct Storage(pub(crate) SortedMap<String, TopicStorage>);
 
 impl Storage {
     /// The mirror that copies a topic, until the topic is promoted.
@@ -55,7 +55,7 @@ pub fn storage(name: Option<&str>) -> Operation<Storage> {
 }
 
 /// The set of operations that the user may perform on each topic (KIP-430).
-pub fn authorized_operations() -> Operation<BTreeMap<String, i32>> {
+pub fn authorized_operations() -> Operation<SortedMap<String, i32>> {
     let request =
         MetadataRequest { topics: None, include_topic_authorized_operations: true, ..Default::default() };
     Operation::new(api::METADATA, Recipient::AnyBroker, request, |it: MetadataResponse, _| {

@@ -1,14 +1,13 @@
 //! The brokers, topics and partition leaders of a cluster, from one Metadata response.
 
 use super::{Outcome, Place, Refusal, api, place_text};
-use ringlog_base::{ErrorCode, LeaderEpoch, TopicId};
+use ringlog_base::{ErrorCode, LeaderEpoch, SortedMap, TopicId};
 use ringlog_conf::address::join_host_port;
 use ringlog_wire::Str;
 use ringlog_wire::generated::metadata_response::{MetadataResponse, MetadataResponseTopic};
-use std::collections::BTreeMap;
 
 /// HOST:PORT of the brokers by node ID.
-pub type Addresses = BTreeMap<i32, String>;
+pub type Addresses = SortedMap<i32, String>;
 
 /// The leader of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +79,7 @@ impl TopicView {
 pub struct Topology {
     pub cluster_id: Option<String>,
     pub brokers: Addresses,
-    pub topics: BTreeMap<Str, TopicView>,
+    pub topics: SortedMap<Str, TopicView>,
 }
 
 #[must_use]
@@ -107,8 +106,8 @@ impl Topology {
     ///
     /// # Errors
     /// A partition doesn't exist, or has no leader.
-    pub fn by_leader(&self, places: &[Place]) -> Outcome<BTreeMap<i32, Vec<Place>>> {
-        let mut leaders: BTreeMap<i32, Vec<Place>> = BTreeMap::new();
+    pub fn by_leader(&self, places: &[Place]) -> Outcome<SortedMap<i32, Vec<Place>>> {
+        let mut leaders: SortedMap<i32, Vec<Place>> = SortedMap::new();
         for place in places {
             let code = match self.leader(&place.0, place.1) {
                 Some(leader) if leader.id >= 0 => {

@@ -1,20 +1,20 @@
 //! Lists and changes the SCRAM credentials of users (KIP-554).
 
 use super::{Operation, Recipient, api};
+use ringlog_base::SortedMap;
 use ringlog_security::sasl::ScramMechanism;
 use ringlog_wire::generated::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse, DescribeUserScramCredentialsRequest,
     DescribeUserScramCredentialsResponse,
 };
-use std::collections::BTreeMap;
 
 /// The users, each with the mechanisms for which it has a credential.
-pub fn list() -> Operation<BTreeMap<String, Vec<&'static str>>> {
+pub fn list() -> Operation<SortedMap<String, Vec<&'static str>>> {
     let (api, request) =
         (api::DESCRIBE_USER_SCRAM_CREDENTIALS, DescribeUserScramCredentialsRequest { users: None });
     Operation::new(api, Recipient::Controller, request, |it: DescribeUserScramCredentialsResponse, reply| {
         reply.check("the users", it.error_code, it.error_message.as_ref())?;
-        let mut users = BTreeMap::new();
+        let mut users = SortedMap::new();
         for user in &it.results {
             reply.check(&user.user, user.error_code, user.error_message.as_ref())?;
             let has = |mechanism: &ScramMechanism| {

@@ -3,6 +3,7 @@
 
 use super::testing::{Fixture, FixtureResponse};
 use super::*;
+use ringlog_base::Order;
 use ringlog_cluster::Endpoint;
 use ringlog_replica::call::{PartitionOp, PartitionReply};
 use ringlog_wire::generated::fetch_request::{FetchPartition, FetchTopic};
@@ -157,7 +158,7 @@ fn fetch_responses_name_the_leader_and_followers_serve_consumers() {
     for (version, follower) in [(4, NOT_LEADER), (10, NOT_LEADER), (11, 0), (16, 0)] {
         let response = fetch(&mut fixture(), version, "");
         let mut all: Vec<_> = response.responses.iter().flat_map(|topic| &topic.partitions).collect();
-        all.sort_by_key(|one| one.partition_index);
+        all.order_by_key(|one| one.partition_index);
         let codes: Vec<i16> = all.iter().map(|one| one.error_code).collect();
         assert_eq!(codes, [0, follower, NOT_LEADER, NOT_LEADER], "version {version}");
         let hint = if version < 16 { -1 } else { 2 };

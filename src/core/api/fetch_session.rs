@@ -6,9 +6,8 @@
 //! 70), and the client starts a new session.
 
 use ringlog_base::limits::FETCH_SESSIONS_PER_SHARD_MAX;
-use ringlog_base::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
+use ringlog_base::{ErrorCode, LeaderEpoch, Offset, Order, PartitionIndex, SortedMap, TopicId};
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 
 /// A session that is idle for this long may be evicted (Kafka: 2 minutes).
 const EVICTABLE_AFTER_MS: i64 = 120_000;
@@ -58,7 +57,7 @@ struct FetchSession {
     epoch: i32,
     by_id: bool,
     used_ms: i64,
-    entries: BTreeMap<SessionPartitionKey, SessionPartition>,
+    entries: SortedMap<SessionPartitionKey, SessionPartition>,
     /// Memory that the entries take.
     bytes: usize,
     next_rank: u64,
@@ -91,7 +90,7 @@ pub struct SessionFetch {
 
 #[derive(Debug)]
 pub struct FetchSessions {
-    sessions: BTreeMap<i32, FetchSession>,
+    sessions: SortedMap<i32, FetchSession>,
     /// Memory that the entries of all sessions take.
     bytes: usize,
     /// The memory limit of the cache. A client whose partitions don't fit gets no session, and sends full fetches.
@@ -106,7 +105,7 @@ fn next_epoch(epoch: i32) -> i32 {
 impl FetchSessions {
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
-        FetchSessions { sessions: BTreeMap::new(), bytes: 0, bytes_max }
+        FetchSessions { sessions: SortedMap::new(), bytes: 0, bytes_max }
     }
 
     #[must_use]
@@ -154,7 +153,7 @@ impl FetchSessions {
             epoch: 1,
             by_id: request.by_id,
             used_ms: now_ms,
-            entries: BTreeMap::new(),
+            entries: SortedMap::new(),
             bytes: 0,
             next_rank: 0,
         };
@@ -213,7 +212,7 @@ impl FetchSessions {
         }
         let mut partitions: Vec<_> =
             session.entries.iter().map(|(key, e)| (e.rank, key.clone(), e.fetch)).collect();
-        partitions.sort_by_key(|(rank, ..)| *rank);
+        partitions.order_by_key(|(rank, ..)| *rank);
         let partitions = partitions.into_iter().map(|(_, key, fetch)| (key, fetch)).collect();
         Ok(SessionFetch { session_id: request.session_id, is_full_fetch: false, partitions })
     }

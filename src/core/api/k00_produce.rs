@@ -19,7 +19,7 @@ mod topic_codec;
 
 use super::{Api, Authorized, Context, Plan, has_replica, leads, resolve, steps};
 use checks::{BatchChecks, CheckResult, InvalidRecordSearch};
-use ringlog_base::{ErrorCode, NodeId, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{ErrorCode, NodeId, PartitionIndex, SortedSet, TopicId, TopicPartition};
 use ringlog_cluster::{MirroredTopic, Phase, Topic, is_internal_topic};
 use ringlog_replica::call::{
     BatchTransaction, InvalidRecords, PartitionCall, PartitionOp, PartitionReply, ProduceOp, Produced,
@@ -32,7 +32,6 @@ use ringlog_wire::generated::produce_response::{
 };
 use ringlog_wire::generated::{ProduceRequest, ProduceResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
-use std::collections::BTreeSet;
 
 pub(super) const API: Api = Api { key: 0, name: "Produce", min: 0, served_min: 3, max: 13, plan };
 
@@ -295,7 +294,7 @@ fn add_call(
 
 fn answer(context: &Context<'_>, topics: Vec<PendingTopic>, replies: &[PartitionReply], acks: i16) -> Plan {
     let mut failed = false;
-    let mut leaders = BTreeSet::new();
+    let mut leaders = SortedSet::new();
     let topics: Vec<TopicProduceResponse> = topics
         .into_iter()
         .map(|PendingTopic { name, id, partitions }| {

@@ -23,7 +23,9 @@ use super::fetch_session::{
 };
 use super::{Api, Context, FetchPlan, Plan, resolve, steps};
 use ringlog_base::limits::COPIED_FRAME_BYTES_MAX;
-use ringlog_base::{ErrorCode, LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{
+    ErrorCode, LeaderEpoch, NodeId, Offset, PartitionIndex, SortedSet, TopicId, TopicPartition,
+};
 use ringlog_cluster::{BrokerEntry, PartitionEntry};
 use ringlog_replica::call::{Deferral, ReadOp, ReadReply};
 use ringlog_security::acl::AclOperation;
@@ -32,7 +34,6 @@ use ringlog_wire::generated::fetch_response::{
 };
 use ringlog_wire::generated::{FetchRequest, FetchResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Records, Str};
-use std::collections::BTreeSet;
 
 pub(super) const API: Api = Api { key: 1, name: "Fetch", min: 4, served_min: 4, max: 18, plan };
 
@@ -93,7 +94,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         Ok(session) => session,
         Err(error) => return Ok(respond_error(context, error)),
     };
-    let (mut found, mut seen, mut allowed) = (0, BTreeSet::new(), None);
+    let (mut found, mut seen, mut allowed) = (0, SortedSet::new(), None);
     let locate = move |context: &Context<'_>, (mut key, fetch): (SessionPartitionKey, PartitionFetch)| {
         // The partitions of a topic usually follow each other, and one search of the ACLs is enough for them.
         let access = match allowed.as_ref() == Some(&key.0) {
@@ -304,7 +305,7 @@ fn answer(context: &Context<'_>, state: ResponseState, replies: Vec<ReadReply>) 
     let mut replies: Vec<Option<ReadReply>> = replies.into_iter().map(Some).collect();
     let mut sessions = context.sessions.borrow_mut();
     let mut topics: Vec<FetchableTopicResponse> = Vec::new();
-    let mut leaders = BTreeSet::new();
+    let mut leaders = SortedSet::new();
     for (key, pending) in items {
         let mut redirect = None;
         let reply = match pending {

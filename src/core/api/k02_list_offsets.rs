@@ -9,7 +9,7 @@
 
 use super::{Api, Authorized, Context, Plan, authorize_topics, resolve_replica_by_name};
 use crate::steps;
-use ringlog_base::{ErrorCode, LeaderEpoch, PartitionIndex};
+use ringlog_base::{ErrorCode, LeaderEpoch, PartitionIndex, SortedSet};
 use ringlog_replica::call::{PartitionCall, PartitionOp, PartitionReply, Patience};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -18,7 +18,6 @@ use ringlog_wire::generated::list_offsets_response::{
 };
 use ringlog_wire::generated::{ListOffsetsRequest, ListOffsetsResponse};
 use ringlog_wire::{DecodeError, Reader};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,12 +62,12 @@ fn look_up(
     timeout: Option<Duration>,
 ) -> Plan {
     let (version, request) = (context.header.version, Arc::new(()));
-    let (mut calls, mut called) = (Vec::new(), BTreeSet::new());
+    let (mut calls, mut called) = (Vec::new(), SortedSet::new());
     let mut topics = Vec::with_capacity(authorized.len());
     for (topic, access) in authorized {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
-        let twice = if access.is_ok() { repeated(&topic.partitions) } else { BTreeSet::new() };
-        let mut answered = BTreeSet::new();
+        let twice = if access.is_ok() { repeated(&topic.partitions) } else { SortedSet::new() };
+        let mut answered = SortedSet::new();
         for asked in topic.partitions {
             let mut answer = unanswered(asked.partition_index);
             if twice.contains(&asked.partition_index) {
@@ -137,8 +136,8 @@ fn look_up(
 }
 
 /// Returns the partitions that the request lists more than once for a topic.
-fn repeated(asked: &[ListOffsetsPartition]) -> BTreeSet<i32> {
-    let mut seen = BTreeSet::new();
+fn repeated(asked: &[ListOffsetsPartition]) -> SortedSet<i32> {
+    let mut seen = SortedSet::new();
     asked.iter().map(|one| one.partition_index).filter(|index| !seen.insert(*index)).collect()
 }
 

@@ -8,7 +8,7 @@ use super::access::OPERATIONS_UNASKED;
 use super::admin::k19_create_topics::{command, with_defaults};
 use super::{Api, Context, Plan, steps};
 use ringlog_base::limits::{AUTO_CREATED_PER_REQUEST_MAX, RECORDS_PER_PROPOSAL_MAX};
-use ringlog_base::{ErrorCode, NodeId, Seen, TopicId};
+use ringlog_base::{ErrorCode, NodeId, Seen, SortedMap, TopicId};
 use ringlog_cluster::{
     BrokerEntry, Command, CommandOutcome, Endpoint, NO_LEADER, NewTopic, PartitionEntry, Topic,
     check_topic_name, is_internal_topic,
@@ -20,7 +20,6 @@ use ringlog_wire::generated::metadata_response::{
 };
 use ringlog_wire::generated::{MetadataRequest, MetadataResponse};
 use ringlog_wire::{DecodeError, Reader, Str};
-use std::collections::BTreeMap;
 
 pub(super) const API: Api = Api { key: 3, name: "Metadata", min: 0, served_min: 0, max: 13, plan };
 
@@ -242,8 +241,8 @@ fn auto_create(context: &Context<'_>, name: &Str) -> Command {
             id: context.new_topic_id(),
             partitions: topics.partitions,
             replication_factor: topics.replication_factor,
-            assignment: BTreeMap::new(),
-            configs: with_defaults(context, name, BTreeMap::new()),
+            assignment: SortedMap::new(),
+            configs: with_defaults(context, name, SortedMap::new()),
         },
         false,
     )

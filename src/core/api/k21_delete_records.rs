@@ -6,7 +6,7 @@
 
 use super::{Api, Authorized, Context, Plan, authorize_topics, resolve_led_by_name};
 use crate::steps;
-use ringlog_base::{ErrorCode, PartitionIndex};
+use ringlog_base::{ErrorCode, PartitionIndex, SortedMap};
 use ringlog_cluster::is_internal_topic;
 use ringlog_replica::call::{PartitionCall, PartitionOp, PartitionReply};
 use ringlog_security::acl::AclOperation;
@@ -16,7 +16,6 @@ use ringlog_wire::generated::delete_records_response::{
 };
 use ringlog_wire::generated::{DeleteRecordsRequest, DeleteRecordsResponse};
 use ringlog_wire::{DecodeError, Reader};
-use std::collections::BTreeMap;
 
 pub(super) const API: Api = Api { key: 21, name: "DeleteRecords", min: 0, served_min: 0, max: 2, plan };
 
@@ -41,7 +40,7 @@ fn delete(
     timeout_ms: i32,
 ) -> Plan {
     let mut calls: Vec<PartitionCall> = Vec::new();
-    let mut call_of = BTreeMap::new();
+    let mut call_of = SortedMap::new();
     let mut topics = Vec::with_capacity(authorized.len());
     for (topic, access) in authorized {
         let mut partitions = Vec::with_capacity(topic.partitions.len());

@@ -8,7 +8,7 @@ use super::{
 use bytes::Bytes;
 use ringlog_base::memory::Pool;
 use ringlog_base::{
-    ErrorCode, LeaderEpoch, NodeId, Offset, PartitionIndex, ShardId, TopicId, TopicPartition,
+    ErrorCode, LeaderEpoch, NodeId, Offset, PartitionIndex, ShardId, SortedMap, TopicId, TopicPartition,
 };
 use ringlog_cluster::{
     ClusterState, Command, CommandError, CommandOutcome, ConfigEdit, ConfigTarget, CredentialChange,
@@ -32,7 +32,6 @@ use ringlog_txn::call::{TxnCall, TxnReply};
 use ringlog_wire::generated::SCHEMAS;
 use ringlog_wire::{Decode, Encode, Reader, Str, Writer};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -52,9 +51,9 @@ pub(super) struct Fixture {
     producer_ids: RefCell<ProducerIdBlock>,
     drawn: Cell<u64>,
     /// Group coordinators, each with the end offset of its log.
-    coordinators: RefCell<BTreeMap<TopicPartition, (GroupCoordinator, Offset)>>,
+    coordinators: RefCell<SortedMap<TopicPartition, (GroupCoordinator, Offset)>>,
     /// Transaction coordinators, each with the end offset of its log.
-    transactions: RefCell<BTreeMap<TopicPartition, (ringlog_txn::TxnCoordinator, Offset)>>,
+    transactions: RefCell<SortedMap<TopicPartition, (ringlog_txn::TxnCoordinator, Offset)>>,
     /// Milliseconds since the test started.
     pub(super) clock_ms: Cell<u64>,
     /// The state of the client's connection; `None` on a listener without SASL.
@@ -198,7 +197,7 @@ impl Fixture {
             partitions: -1,
             replication_factor: -1,
             assignment: (0..).zip(lists).collect(),
-            configs: BTreeMap::new(),
+            configs: SortedMap::new(),
         };
         let created = self.run(Command::CreateTopic { topic, validate_only: false });
         assert!(matches!(created, CommandOutcome::Created(_)), "{created:?}");
@@ -242,8 +241,8 @@ impl Fixture {
             id,
             partitions: 1,
             replication_factor: 1,
-            assignment: BTreeMap::new(),
-            configs: BTreeMap::new(),
+            assignment: SortedMap::new(),
+            configs: SortedMap::new(),
         };
         self.run(Command::CreateTopic { topic, validate_only: false });
         id

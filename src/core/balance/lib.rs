@@ -5,8 +5,8 @@
 #[cfg(test)]
 mod tests;
 
+use ringlog_base::{Order, SortedMap, SortedSet};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// A running broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,9 +41,9 @@ pub struct Load {
 /// All partitions of a cluster, and its brokers.
 #[derive(Clone, Debug)]
 pub struct Placements {
-    brokers: BTreeMap<i32, Broker>,
+    brokers: SortedMap<i32, Broker>,
     partitions: Vec<Partition>,
-    loads: BTreeMap<i32, Load>,
+    loads: SortedMap<i32, Load>,
 }
 
 impl Placements {
@@ -61,7 +61,7 @@ impl Placements {
 
     /// The load of each broker, by its ID.
     #[must_use]
-    pub fn loads(&self) -> &BTreeMap<i32, Load> {
+    pub fn loads(&self) -> &SortedMap<i32, Load> {
         &self.loads
     }
 
@@ -93,7 +93,7 @@ impl Placements {
     ///
     /// # Errors
     /// The index of a partition for which too few brokers are left.
-    pub fn drain(mut self, leaving: &BTreeSet<i32>) -> Result<Vec<Change>, usize> {
+    pub fn drain(mut self, leaving: &SortedSet<i32>) -> Result<Vec<Change>, usize> {
         let before = self.partitions.clone();
         for index in 0..self.partitions.len() {
             while let Some(position) =
@@ -120,7 +120,7 @@ impl Placements {
         let before = self.partitions.clone();
         for index in partitions {
             while self.partitions[index].replicas.len() < factor {
-                let target = self.target(index, None, &BTreeSet::new()).ok_or(index)?;
+                let target = self.target(index, None, &SortedSet::new()).ok_or(index)?;
                 let mut replicas = self.partitions[index].replicas.clone();
                 replicas.push(target);
                 self.set_replicas(index, replicas);
@@ -149,7 +149,7 @@ impl Placements {
 
     /// The best broker for a new replica, which may replace the replica at `position`. It prefers a rack without
     /// another replica, and then a broker with little data.
-    fn target(&self, index: usize, position: Option<usize>, leaving: &BTreeSet<i32>) -> Option<i32> {
+    fn target(&self, index: usize, position: Option<usize>, leaving: &SortedSet<i32>) -> Option<i32> {
         let replicas = &self.partitions[index].replicas;
         let free = self.brokers.values().filter(|it| !leaving.contains(&it.id) && !replicas.contains(&it.id));
         let cost = |broker: &&Broker| {
@@ -173,12 +173,12 @@ impl Placements {
     pub fn balance(mut self, limit: usize) -> Vec<Change> {
         let before = self.partitions.clone();
         let mut order: Vec<usize> = (0..before.len()).collect();
-        order.sort_by_key(|index| before[*index].bytes);
-        let mut held: BTreeMap<i32, Vec<usize>> = BTreeMap::new();
+        order.order_by_key(|index| before[*index].bytes);
+        let mut held: SortedMap<i32, Vec<usize>> = SortedMap::new();
         for index in order {
             before[index].replicas.iter().for_each(|id| held.entry(*id).or_default().push(index));
         }
-        let mut changed = BTreeSet::new();
+        let mut changed = SortedSet::new();
         // Each step reduces the imbalance, so the loop terminates.
         while changed.len() < limit
             && let Some((index, from, to)) = self.uneven_replica(&held)
@@ -197,13 +197,13 @@ impl Placements {
     fn balanced_brokers(&self) -> Vec<i32> {
         let balanced = self.brokers.values().filter(|broker| broker.is_balanced);
         let mut ids: Vec<i32> = balanced.map(|broker| broker.id).collect();
-        ids.sort_by_key(|id| self.loads[id].replicas);
+        ids.order_by_key(|id| self.loads[id].replicas);
         ids
     }
 
     /// Finds a replica that can move from a broker with many replicas to a broker with fewer. `held` lists the
     /// partitions of each broker, and may include partitions that have already moved away.
-    fn uneven_replica(&self, held: &BTreeMap<i32, Vec<usize>>) -> Option<(usize, i32, i32)> {
+    fn uneven_replica(&self, held: &SortedMap<i32, Vec<usize>>) -> Option<(usize, i32, i32)> {
         let brokers = self.balanced_brokers();
         for from in brokers.iter().rev() {
             for to in &brokers {
@@ -231,7 +231,7 @@ impl Placements {
     }
 
     /// Changes preferred leaders from brokers that lead more partitions to brokers that lead fewer.
-    fn even_leaders(&mut self, limit: usize, changed: &mut BTreeSet<usize>) {
+    fn even_leaders(&mut self, limit: usize, changed: &mut SortedSet<usize>) {
         let mut goes_on = true;
         while std::mem::take(&mut goes_on) {
             for index in 0..self.partitions.len() {

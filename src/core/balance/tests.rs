@@ -28,7 +28,7 @@ impl Placements {
     fn rack_neighbours(&self) -> Vec<usize> {
         let of = |partition: &Partition| {
             let racks = partition.replicas.iter().filter_map(|id| self.brokers[id].rack.as_ref());
-            racks.clone().count() - racks.collect::<BTreeSet<_>>().len()
+            racks.clone().count() - racks.collect::<SortedSet<_>>().len()
         };
         self.partitions.iter().map(of).collect()
     }
@@ -58,7 +58,7 @@ fn draw(random: &mut Random) -> Placements {
 fn a_drained_broker_has_nothing_left_and_others_share_it() {
     let brokers = [(1, ""), (2, ""), (3, ""), (4, "")];
     let all = placements(&brokers, &[&[1, 2], &[1, 3], &[2, 3], &[3, 1], &[4, 2]]);
-    let changes = all.clone().drain(&BTreeSet::from([1])).expect("three brokers are left");
+    let changes = all.clone().drain(&SortedSet::from([1])).expect("three brokers are left");
     assert_eq!(changes, [(0, vec![4, 2]), (1, vec![4, 3]), (3, vec![3, 2])]);
     assert_eq!(all.copies(&changes), 3);
 }
@@ -131,7 +131,7 @@ fn small_steps_lead_to_an_even_cluster_and_then_end() {
 
 fn check_end(seed: u64, first: &Placements, all: &Placements, copies: usize) {
     for (before, after) in first.partitions.iter().zip(&all.partitions) {
-        let brokers: BTreeSet<&i32> = after.replicas.iter().collect();
+        let brokers: SortedSet<&i32> = after.replicas.iter().collect();
         assert_eq!((brokers.len(), after.replicas.len()), (before.replicas.len(), before.replicas.len()));
     }
     let (balanced, others): (Vec<&Broker>, Vec<&Broker>) =

@@ -9,8 +9,7 @@ use super::command::Reassignment;
 use super::entry::{PartitionEntry, Topic, without};
 use super::state::ClusterState;
 use ringlog_balance::{Broker, Change, Load, Partition, Placements};
-use ringlog_base::{NodeId, PartitionIndex, TopicPartition};
-use std::collections::BTreeMap;
+use ringlog_base::{NodeId, Order, PartitionIndex, SortedMap, TopicPartition};
 use std::time::Duration;
 
 /// Maximum number of partitions that move at the same time.
@@ -74,7 +73,7 @@ pub struct Balancer {
     /// The start of the current period without disturbances.
     calm_since: Option<Duration>,
     /// The partitions of the last step, and their new replicas.
-    moving: BTreeMap<TopicPartition, Vec<NodeId>>,
+    moving: SortedMap<TopicPartition, Vec<NodeId>>,
     /// Whether balancing is in progress: a broker was far below its share, and the brokers aren't even yet.
     is_balancing: bool,
     /// The brokers' replica and leader counts when balancing last stopped because rack constraints allowed no further
@@ -185,7 +184,7 @@ fn is_target(entry: &PartitionEntry, target: &[NodeId]) -> bool {
 /// All partitions, ordered by index and then by topic, so that a new broker gets partitions of every topic.
 fn in_order(state: &ClusterState) -> Vec<(&Topic, PartitionIndex, &PartitionEntry)> {
     let mut partitions: Vec<_> = state.partitions().collect();
-    partitions.sort_by_key(|(_, partition, _)| *partition);
+    partitions.order_by_key(|(_, partition, _)| *partition);
     partitions
 }
 
@@ -209,7 +208,7 @@ struct Shares {
 }
 
 impl Shares {
-    fn of(state: &ClusterState, loads: &BTreeMap<i32, Load>) -> Self {
+    fn of(state: &ClusterState, loads: &SortedMap<i32, Load>) -> Self {
         let takes_part = |id: NodeId| state.is_active(id) && !state.is_in_maintenance(id);
         let loads: Vec<(NodeId, Load)> =
             loads.iter().map(|(id, load)| (NodeId(*id), *load)).filter(|(id, _)| takes_part(*id)).collect();

@@ -7,12 +7,11 @@
 mod security;
 
 use crate::*;
-use ringlog_base::{ClientTls, LeaderEpoch, NodeId, TopicPartition};
+use ringlog_base::{ClientTls, LeaderEpoch, NodeId, SortedMap, TopicPartition};
 use ringlog_conf::Secret;
 use ringlog_metrics::condition::DemotionReason;
 use ringlog_wire::layout::{Absent, Codec, Decoded, Format};
 use ringlog_wire::{DecodeError, Reader, Str, Writer, enums, structs, values};
-use std::collections::BTreeMap;
 
 struct Metadata;
 
@@ -260,8 +259,8 @@ values! {
         };
     HistoryId: |w, it| w.uuid(&it.0), |r| r.uuid().map(HistoryId);
     LastRun: |w, it| w.i64(it.to_number()), |r| r.i64().map(LastRun::from_number);
-    BTreeMap<String, String>: |w, it| put_map(w, it), |r| get_map(r);
-    BTreeMap<i32, Vec<NodeId>>: |w, it| put_map(w, it), |r| get_map(r);
+    SortedMap<String, String>: |w, it| put_map(w, it), |r| get_map(r);
+    SortedMap<i32, Vec<NodeId>>: |w, it| put_map(w, it), |r| get_map(r);
     bool as Implied: |_, _| (), |_| Ok(true);
     String as Long:
         |w, it| w.nullable_bytes(Some(it.as_bytes()), true),
@@ -321,7 +320,7 @@ values! {
         };
 }
 
-fn put_map<K, V>(w: &mut Writer, map: &BTreeMap<K, V>)
+fn put_map<K, V>(w: &mut Writer, map: &SortedMap<K, V>)
 where
     Metadata: Codec<K> + Codec<V>,
 {
@@ -332,12 +331,12 @@ where
     }
 }
 
-fn get_map<K: Ord, V>(r: &mut Reader) -> Decoded<BTreeMap<K, V>>
+fn get_map<K: Ord, V>(r: &mut Reader) -> Decoded<SortedMap<K, V>>
 where
     Metadata: Codec<K> + Codec<V>,
 {
     let count = r.array_len(true)?.ok_or(DecodeError::Length)?;
-    let mut map = BTreeMap::new();
+    let mut map = SortedMap::new();
     for _ in 0..count {
         r.count(size_of::<(K, V)>())?;
         map.insert(Metadata::get(r)?, Metadata::get(r)?);

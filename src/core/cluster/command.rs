@@ -7,14 +7,14 @@ use super::version::{HistoryId, MetadataVersion};
 use crate::demotion::Demotion;
 use ringlog_base::limits::VOTER_CATCH_UP_MS;
 use ringlog_base::{
-    BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex, TopicId, TopicPartition,
+    BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex, SortedMap, TopicId,
+    TopicPartition,
 };
 use ringlog_security::acl::{AclBinding, AclFilter};
 use ringlog_security::delegation::DelegationToken;
 use ringlog_security::quota::QuotaChange;
 use ringlog_security::sasl::{ScramCredential, ScramMechanism};
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewTopic {
@@ -26,9 +26,9 @@ pub struct NewTopic {
     /// Replicas of each partition; -1 if `assignment` is given.
     pub replication_factor: i16,
     /// Replicas of each partition, by partition index. If empty, the active controller places them.
-    pub assignment: BTreeMap<i32, Vec<NodeId>>,
+    pub assignment: SortedMap<i32, Vec<NodeId>>,
     /// The topic's settings, already validated by the broker that received the client's request.
-    pub configs: BTreeMap<String, String>,
+    pub configs: SortedMap<String, String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -229,7 +229,7 @@ pub enum Command {
     /// Replace all settings of a target. The broker that received the client's request has validated them.
     SetConfigs {
         target: ConfigTarget,
-        configs: BTreeMap<String, String>,
+        configs: SortedMap<String, String>,
     },
     /// Change some settings of a target, validated as in `SetConfigs`.
     EditConfigs {

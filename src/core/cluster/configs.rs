@@ -3,11 +3,10 @@
 
 use super::record::MetadataRecord;
 use super::state::ClusterState;
-use ringlog_base::{NodeId, TopicId};
+use ringlog_base::{NodeId, SortedMap, SortedSet, TopicId};
 use ringlog_wire::Str;
-use std::collections::{BTreeMap, BTreeSet};
 
-static NONE: BTreeMap<String, String> = BTreeMap::new();
+static NONE: SortedMap<String, String> = SortedMap::new();
 
 /// Which entity the settings belong to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +40,7 @@ pub enum ConfigEdit {
     },
 }
 
-pub fn apply_edit(configs: &mut BTreeMap<String, String>, name: &str, edit: &ConfigEdit) {
+pub fn apply_edit(configs: &mut SortedMap<String, String>, name: &str, edit: &ConfigEdit) {
     let list = |text: &str| -> Vec<String> {
         text.split(',').map(|word| word.trim().to_owned()).filter(|word| !word.is_empty()).collect()
     };
@@ -54,12 +53,12 @@ pub fn apply_edit(configs: &mut BTreeMap<String, String>, name: &str, edit: &Con
         ConfigEdit::Set(value) => value.clone(),
         ConfigEdit::Append { words, otherwise } => {
             let mut all = now(otherwise);
-            let mut known: BTreeSet<String> = all.iter().cloned().collect();
+            let mut known: SortedSet<String> = all.iter().cloned().collect();
             all.extend(list(words).into_iter().filter(|word| known.insert(word.clone())));
             all.join(",")
         }
         ConfigEdit::Subtract { words, otherwise } => {
-            let gone: BTreeSet<String> = list(words).into_iter().collect();
+            let gone: SortedSet<String> = list(words).into_iter().collect();
             let mut all = now(otherwise);
             all.retain(|word| !gone.contains(word));
             all.join(",")
@@ -71,7 +70,7 @@ pub fn apply_edit(configs: &mut BTreeMap<String, String>, name: &str, edit: &Con
 impl ClusterState {
     /// The target's own settings, without inherited values. `None` if the target doesn't exist.
     #[must_use]
-    pub fn configs_of(&self, target: &ConfigTarget) -> Option<&BTreeMap<String, String>> {
+    pub fn configs_of(&self, target: &ConfigTarget) -> Option<&SortedMap<String, String>> {
         match target {
             ConfigTarget::Topic(id) => self.topic_by_id(*id).map(|topic| &topic.configs),
             ConfigTarget::Brokers => Some(self.broker_configs()),
@@ -82,7 +81,7 @@ impl ClusterState {
 }
 
 /// The record that replaces all settings of a target.
-pub(super) fn record(target: ConfigTarget, configs: BTreeMap<String, String>) -> MetadataRecord {
+pub(super) fn record(target: ConfigTarget, configs: SortedMap<String, String>) -> MetadataRecord {
     match target {
         ConfigTarget::Topic(topic) => MetadataRecord::TopicConfigs { topic, configs },
         ConfigTarget::Brokers => MetadataRecord::BrokerConfigs { configs },
@@ -97,7 +96,7 @@ mod tests {
 
     #[test]
     fn changes_set_remove_and_edit_lists() {
-        let mut configs = BTreeMap::new();
+        let mut configs = SortedMap::new();
         let words = |words: &str| (words.to_owned(), "delete".to_owned());
         let append = |list| {
             let (words, otherwise) = words(list);

@@ -7,9 +7,8 @@
 use super::entry::{PartitionEntry, Topic};
 use super::record::MetadataRecord;
 use super::state::ClusterState;
-use ringlog_base::NodeId;
+use ringlog_base::{NodeId, SortedSet};
 use ringlog_metrics::condition::DemotionReason;
-use std::collections::BTreeSet;
 
 /// The dynamic setting of one broker that holds its demotion. Clients may delete it, but never set it.
 pub const DEMOTED_KEY: &str = "broker.demoted";
@@ -79,9 +78,9 @@ impl ClusterState {
 pub struct Withdrawal {
     pub broker: Option<NodeId>,
     /// The brokers that may have taken over.
-    pub successors: BTreeSet<NodeId>,
+    pub successors: SortedSet<NodeId>,
     /// The brokers that are on the same side of the network. A partition with one of them in sync is still served.
-    pub companions: BTreeSet<NodeId>,
+    pub companions: SortedSet<NodeId>,
 }
 
 impl Withdrawal {

@@ -1,8 +1,7 @@
 //! Metadata entries of topics, partitions, brokers and quorum voters.
 
-use ringlog_base::{BrokerEpoch, LeaderEpoch, NodeId, PartitionEpoch, TopicId};
+use ringlog_base::{BrokerEpoch, LeaderEpoch, NodeId, PartitionEpoch, SortedMap, TopicId};
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 
 /// A member of the metadata quorum, as published in the metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,7 +109,7 @@ pub struct Topic {
     pub name: Str,
     pub id: TopicId,
     /// The topic's overrides of the broker's default settings.
-    pub configs: BTreeMap<String, String>,
+    pub configs: SortedMap<String, String>,
     /// The partitions, by index.
     pub partitions: Vec<PartitionEntry>,
 }

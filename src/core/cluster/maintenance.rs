@@ -6,11 +6,10 @@
 use super::entry::{PartitionEntry, Topic};
 use super::state::ClusterState;
 use ringlog_base::shared_names::MAINTENANCE_KEY;
-use ringlog_base::{NodeId, PartitionIndex};
-use std::collections::BTreeMap;
+use ringlog_base::{NodeId, PartitionIndex, SortedMap};
 
 /// Whether the dynamic settings of a broker put it into maintenance.
-fn is_set(configs: &BTreeMap<String, String>) -> bool {
+fn is_set(configs: &SortedMap<String, String>) -> bool {
     configs.get(MAINTENANCE_KEY).is_some_and(|value| value == "true")
 }
 

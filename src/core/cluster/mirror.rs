@@ -1,11 +1,10 @@
 //! Mirrors in the metadata: where they copy from, and how far each of their topics is on its way to this cluster
 //! (`docs/adr/0053-mirrors.md`).
 
-use ringlog_base::{ClientTls, LeaderEpoch, Offset, TopicId, TopicPartition};
+use ringlog_base::{ClientTls, LeaderEpoch, Offset, SortedMap, TopicId, TopicPartition};
 use ringlog_conf::Secret;
 use ringlog_security::acl::AclBinding;
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 
 /// A mirrored partition's leader epoch is put this far above the source's. Clients that come from the source ignore
 /// metadata with a lower epoch than they hold, and the source goes on electing leaders while it can't be observed.
@@ -167,7 +166,7 @@ pub struct SourceTopic {
     pub id: TopicId,
     pub replication_factor: i16,
     /// The settings for a new topic. An existing topic takes only those for which `is_followed_setting` holds.
-    pub configs: BTreeMap<String, String>,
+    pub configs: SortedMap<String, String>,
     pub skips_deleted: bool,
     /// The leader epoch and the end offset of each partition. The offset matters only for a new partition.
     pub partitions: Vec<(LeaderEpoch, Offset)>,

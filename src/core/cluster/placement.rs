@@ -2,9 +2,7 @@
 
 use super::entry::PartitionEntry;
 use super::state::ClusterState;
-use ringlog_base::NodeId;
-
-use std::collections::BTreeMap;
+use ringlog_base::{NodeId, Order, SortedMap};
 
 pub use ringlog_base::ids::owner_shard;
 
@@ -68,7 +66,7 @@ pub(super) fn place_replicas(
         .first()
         .map_or(start, |first| ring.iter().position(|broker| broker.id == first.preferred()).unwrap_or(0));
     let period = rotation_period(&ring);
-    let mut loads: BTreeMap<NodeId, usize> = BTreeMap::new();
+    let mut loads: SortedMap<NodeId, usize> = SortedMap::new();
     existing.iter().flat_map(|entry| &entry.replicas).for_each(|id| *loads.entry(*id).or_default() += 1);
     // The leader is the next broker in the rotation, regardless of its load and rack. All leaders count from the
     // beginning, so that the followers can even out the load.
@@ -134,7 +132,7 @@ fn choose<'a>(
     chosen: &mut Vec<Candidate<'a>>,
     from: &[Candidate<'a>],
     factor: usize,
-    loads: &mut BTreeMap<NodeId, usize>,
+    loads: &mut SortedMap<NodeId, usize>,
 ) {
     while chosen.len() < factor {
         let in_rack =
@@ -152,14 +150,14 @@ fn choose<'a>(
 /// Orders brokers so that neighbours are in different racks: the first broker of every rack, then the second of every
 /// rack, and so on.
 fn interleave_racks(brokers: Vec<Candidate<'_>>) -> Vec<Candidate<'_>> {
-    let mut racks: BTreeMap<Option<&str>, usize> = BTreeMap::new();
+    let mut racks: SortedMap<Option<&str>, usize> = SortedMap::new();
     let mut placed: Vec<(usize, Candidate<'_>)> = Vec::with_capacity(brokers.len());
     for broker in brokers {
         let nth = racks.entry(broker.rack).or_default();
         placed.push((*nth, broker));
         *nth += 1;
     }
-    placed.sort_by_key(|(nth, broker)| (*nth, broker.rack, broker.id));
+    placed.order_by_key(|(nth, broker)| (*nth, broker.rack, broker.id));
     placed.into_iter().map(|(_, broker)| broker).collect()
 }
 
@@ -171,7 +169,7 @@ pub fn assignment_error(state: &ClusterState, replicas: &[NodeId], factor: usize
         return broken("an empty replica list.".to_owned());
     }
     let mut sorted = replicas.to_vec();
-    sorted.sort_unstable();
+    sorted.order();
     if let Some(pair) = sorted.windows(2).find(|pair| pair[0] == pair[1]) {
         return broken(format!("the broker {} more than once.", pair[0]));
     }
@@ -192,9 +190,8 @@ pub fn assignment_error(state: &ClusterState, replicas: &[NodeId], factor: usize
 mod tests {
     use super::*;
     use crate::{BrokerEntry, MetadataRecord};
-    use ringlog_base::TopicPartition;
     use ringlog_base::{PartitionIndex, TopicId};
-    use std::collections::BTreeSet;
+    use ringlog_base::{SortedSet, TopicPartition};
 
     #[test]
     fn a_topics_partitions_spread_over_all_shards() {
@@ -238,14 +235,14 @@ mod tests {
                     let (copies, leads) = counts(&lists, id);
                     assert!(copies.abs_diff(6 * factor) <= 1 && leads == 6, "{told}");
                 }
-                let once = |list: &Vec<NodeId>| list.iter().collect::<BTreeSet<_>>().len() == factor;
+                let once = |list: &Vec<NodeId>| list.iter().collect::<SortedSet<_>>().len() == factor;
                 assert!(lists.iter().all(once), "no broker has two replicas: {lists:?}");
             }
         }
         let lists =
             place_replicas(&cluster(&[(1, None, false), (2, None, false), (3, None, false)]), &[], 6, 3, 0)
                 .unwrap();
-        let heirs: BTreeSet<_> =
+        let heirs: SortedSet<_> =
             lists.iter().filter(|list| list[0] == NodeId(1)).map(|list| list[1]).collect();
         assert_eq!(heirs.len(), 2, "a leader has different first followers: {lists:?}");
     }
@@ -302,7 +299,7 @@ mod tests {
                 let lists = place_replicas(&state, &[], 30, factor, 0).unwrap();
                 let rack = |id: &NodeId| brokers.iter().find(|broker| broker.0 == id.0).unwrap().1;
                 for list in &lists {
-                    let racks: BTreeSet<_> = list.iter().map(rack).collect();
+                    let racks: SortedSet<_> = list.iter().map(rack).collect();
                     assert_eq!(racks.len(), factor.min(3), "{list:?}");
                 }
                 let leads: Vec<usize> = brokers.iter().map(|broker| counts(&lists, broker.0).1).collect();

@@ -4,13 +4,12 @@ use super::entry::{BrokerEntry, PartitionEntry, VoterEntry};
 use super::mirror::{Mirror, MirroredTopic};
 use super::version::{HistoryId, MetadataVersion};
 use crate::{TierHead, TierStatus};
-use ringlog_base::{NodeId, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{NodeId, PartitionIndex, SortedMap, TopicId, TopicPartition};
 use ringlog_security::acl::AclBinding;
 use ringlog_security::delegation::DelegationToken;
 use ringlog_security::quota::QuotaChange;
 use ringlog_security::sasl::{ScramCredential, ScramMechanism};
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetadataRecord {
@@ -30,7 +29,7 @@ pub enum MetadataRecord {
     /// A broker's registration was removed.
     RemoveBroker { id: NodeId },
     /// A topic was created. The records of its partitions follow.
-    Topic { id: TopicId, name: Str, configs: BTreeMap<String, String> },
+    Topic { id: TopicId, name: Str, configs: SortedMap<String, String> },
     /// Adds the next partition to a topic.
     Partition { topic: TopicId, entry: PartitionEntry },
     /// A partition has a new leader, ISR, ELR or replica list.
@@ -41,16 +40,16 @@ pub enum MetadataRecord {
         entry: PartitionEntry,
     },
     /// Replaces all settings of a topic.
-    TopicConfigs { topic: TopicId, configs: BTreeMap<String, String> },
+    TopicConfigs { topic: TopicId, configs: SortedMap<String, String> },
     /// Replaces the dynamic settings of all brokers.
-    BrokerConfigs { configs: BTreeMap<String, String> },
+    BrokerConfigs { configs: SortedMap<String, String> },
     /// Replaces the dynamic settings of one broker.
-    NodeConfigs { id: NodeId, configs: BTreeMap<String, String> },
+    NodeConfigs { id: NodeId, configs: SortedMap<String, String> },
     /// Replaces all settings of a consumer group.
     GroupConfigs {
         group: Str,
         /// Empty if the group has no settings any more.
-        configs: BTreeMap<String, String>,
+        configs: SortedMap<String, String>,
     },
     /// Quotas of clients were changed.
     ClientQuotas(QuotaChange),
@@ -163,7 +162,7 @@ mod tests {
     use ringlog_security::sasl::ITERATIONS_MIN;
 
     fn samples() -> Vec<MetadataRecord> {
-        let configs = BTreeMap::from([("a".to_owned(), "1".to_owned()), ("b".to_owned(), String::new())]);
+        let configs = SortedMap::from([("a".to_owned(), "1".to_owned()), ("b".to_owned(), String::new())]);
         let topic = TopicId([3; 16]);
         let node = NodeId;
         let entry = PartitionEntry {

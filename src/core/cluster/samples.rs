@@ -2,14 +2,13 @@
 
 use crate::*;
 use bytes::Bytes;
-use ringlog_base::{ClientTls, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{ClientTls, LeaderEpoch, PartitionIndex, SortedMap, TopicId, TopicPartition};
 use ringlog_conf::Secret;
 use ringlog_security::Principal;
 use ringlog_security::acl::{AclBinding, AclHost, AclOperation, PatternType, Permission, ResourceType};
 use ringlog_security::delegation::{DelegationToken, TokenKeys};
 use ringlog_security::sasl::{ITERATIONS_MIN, ScramCredential, ScramMechanism};
 use ringlog_wire::{DecodeError, Reader, Writer};
-use std::collections::BTreeMap;
 
 const TOPIC: TopicId = TopicId([7; 16]);
 const PARTITION: TopicPartition = TopicPartition { topic: TOPIC, partition: PartitionIndex(30) };
@@ -74,7 +73,7 @@ pub(crate) fn delegation_token(id: &str, requester: &str) -> DelegationToken {
         max_ms: 3000,
         keys: TokenKeys {
             digest: Bytes::from_static(b"digest"),
-            credentials: BTreeMap::from(ScramMechanism::ALL.map(credential)),
+            credentials: SortedMap::from(ScramMechanism::ALL.map(credential)),
         },
     }
 }
@@ -140,7 +139,7 @@ pub(crate) fn mirror_commands() -> Vec<MirrorCommand> {
         name: "t".into(),
         id: TOPIC,
         replication_factor: 2,
-        configs: BTreeMap::from([("k".into(), "v".into())]),
+        configs: SortedMap::from([("k".into(), "v".into())]),
         skips_deleted: true,
         partitions: vec![(LeaderEpoch(3), 4)],
     };
@@ -164,7 +163,7 @@ pub(crate) fn mirror_commands() -> Vec<MirrorCommand> {
 pub(crate) fn tier_commands() -> Vec<TierCommand> {
     let (partition, leader_epoch) = (PARTITION, LeaderEpoch(31));
     let change = TierChange { partition, leader_epoch, base: Some(LOCATION), head: HEAD };
-    let topic = Topic { name: "t".into(), id: TOPIC, configs: BTreeMap::new(), partitions: vec![] };
+    let topic = Topic { name: "t".into(), id: TOPIC, configs: SortedMap::new(), partitions: vec![] };
     vec![
         TierCommand::SetStatus { from: TierStatus { claim: None, ..STATUS }, to: STATUS },
         TierCommand::Commit { epoch: 32, changes: vec![change] },

@@ -11,9 +11,8 @@ use super::decide::imbalanced;
 use super::entry::{BrokerEntry, BrokerFlags};
 use super::state::ClusterState;
 use ringlog_base::limits::LEADERS_MOVED_AT_ONCE_MAX;
-use ringlog_base::{BrokerEpoch, ErrorCode, NodeId};
+use ringlog_base::{BrokerEpoch, ErrorCode, NodeId, SortedMap};
 use ringlog_metrics::condition::DemotionReason;
-use std::collections::BTreeMap;
 use std::time::Duration;
 use symptoms::Examiner;
 
@@ -99,7 +98,7 @@ struct Session {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sessions {
     rules: SessionRules,
-    sessions: BTreeMap<NodeId, Session>,
+    sessions: SortedMap<NodeId, Session>,
     examiner: Examiner,
     next_balance: Option<Duration>,
     /// When to look again for partitions that brokers in maintenance lead.
@@ -117,7 +116,7 @@ impl Sessions {
         let next_balance = rules.balance_every.map(|every| now + every);
         let mut sessions = Sessions {
             rules,
-            sessions: BTreeMap::new(),
+            sessions: SortedMap::new(),
             examiner: Examiner::new(rules.timeout),
             next_balance,
             next_hand_over: now,

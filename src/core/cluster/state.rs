@@ -10,14 +10,13 @@ use crate::Tier;
 use bytes::Bytes;
 use ringlog_base::limits::{DELEGATION_TOKEN_SHARES, METADATA_ENTRIES_DEFAULT, REQUEST_ELEMENT_BYTES};
 use ringlog_base::shared_names::METADATA_ENTRIES_KEY;
-use ringlog_base::{NodeId, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{NodeId, PartitionIndex, SortedMap, TopicId, TopicPartition};
 use ringlog_security::Principal;
 use ringlog_security::acl::{AclFilter, AclIndex};
 use ringlog_security::delegation::DelegationTokens;
 use ringlog_security::quota::ClientQuotas;
 use ringlog_security::sasl::Users;
 use ringlog_wire::{DecodeError, Reader, Str, Writer};
-use std::collections::BTreeMap;
 
 /// Each cluster counts its producer IDs from a random place in this range. The IDs stay below 2^53, so JSON parsers that
 /// use floating point read them exactly.
@@ -29,22 +28,22 @@ pub struct ClusterState {
     pub(super) cluster_id: Str,
     version: MetadataVersion,
     history: HistoryId,
-    pub(super) brokers: BTreeMap<NodeId, BrokerEntry>,
+    pub(super) brokers: SortedMap<NodeId, BrokerEntry>,
     pub(super) topics: Topics,
     naming_bytes: usize,
     /// Topic names by `collision_key`, to detect names that differ only in '.' and '_'.
-    pub(super) collisions: BTreeMap<String, Str>,
-    pub(super) broker_configs: BTreeMap<String, String>,
-    pub(super) node_configs: BTreeMap<NodeId, BTreeMap<String, String>>,
+    pub(super) collisions: SortedMap<String, Str>,
+    pub(super) broker_configs: SortedMap<String, String>,
+    pub(super) node_configs: SortedMap<NodeId, SortedMap<String, String>>,
     /// Settings of consumer groups; groups without settings are absent.
-    group_configs: BTreeMap<Str, BTreeMap<String, String>>,
+    group_configs: SortedMap<Str, SortedMap<String, String>>,
     acls: AclIndex,
     users: Users,
     delegation_tokens: DelegationTokens,
     quotas: ClientQuotas,
-    mirrors: BTreeMap<Str, Mirror>,
-    mirrored: BTreeMap<TopicId, MirroredTopic>,
-    deleted_topics: BTreeMap<TopicId, u64>,
+    mirrors: SortedMap<Str, Mirror>,
+    mirrored: SortedMap<TopicId, MirroredTopic>,
+    deleted_topics: SortedMap<TopicId, u64>,
     tier: Tier,
     pub(super) next_producer_id: i64,
     pub(super) voters: Vec<VoterEntry>,
@@ -131,13 +130,13 @@ impl ClusterState {
 
     /// The dynamic settings that apply to all brokers.
     #[must_use]
-    pub fn broker_configs(&self) -> &BTreeMap<String, String> {
+    pub fn broker_configs(&self) -> &SortedMap<String, String> {
         &self.broker_configs
     }
 
     /// The settings of consumer groups that have their own.
     #[must_use]
-    pub fn group_configs(&self) -> &BTreeMap<Str, BTreeMap<String, String>> {
+    pub fn group_configs(&self) -> &SortedMap<Str, SortedMap<String, String>> {
         &self.group_configs
     }
 
@@ -154,8 +153,8 @@ impl ClusterState {
 
     /// The dynamic settings of one broker.
     #[must_use]
-    pub fn node_configs(&self, id: NodeId) -> &BTreeMap<String, String> {
-        static NONE: BTreeMap<String, String> = BTreeMap::new();
+    pub fn node_configs(&self, id: NodeId) -> &SortedMap<String, String> {
+        static NONE: SortedMap<String, String> = SortedMap::new();
         self.node_configs.get(&id).unwrap_or(&NONE)
     }
 
@@ -191,7 +190,7 @@ impl ClusterState {
     }
 
     /// All mirrors, sorted by name.
-    pub fn mirrors(&self) -> impl ExactSizeIterator<Item = &Mirror> {
+    pub fn mirrors(&self) -> impl Iterator<Item = &Mirror> {
         self.mirrors.values()
     }
 
@@ -223,7 +222,7 @@ impl ClusterState {
 
     /// The deleted topics whose logs some broker may still have, each with the value of `applied` after its deletion.
     /// Only a mirror can create a topic with the same ID again.
-    pub fn deleted_topics(&self) -> impl ExactSizeIterator<Item = (TopicId, u64)> {
+    pub fn deleted_topics(&self) -> impl Iterator<Item = (TopicId, u64)> {
         self.deleted_topics.iter().map(|(id, applied)| (*id, *applied))
     }
 

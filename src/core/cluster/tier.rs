@@ -2,18 +2,17 @@
 //! size, however long its log is. The index of its records is in the store.
 
 use crate::{ClusterState, MetadataRecord, Topic, is_internal_topic};
-use ringlog_base::{LeaderEpoch, Offset, TopicId, TopicPartition};
-use std::collections::{BTreeMap, BTreeSet};
+use ringlog_base::{LeaderEpoch, Offset, SortedMap, SortedSet, TopicId, TopicPartition};
 
 pub(crate) const ENABLE_KEY: &str = "remote.storage.enable";
 
-pub(crate) fn is_set(configs: &BTreeMap<String, String>, key: &str) -> bool {
+pub(crate) fn is_set(configs: &SortedMap<String, String>, key: &str) -> bool {
     configs.get(key).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
 /// Whether a topic's own settings ask for compaction. The brokers' default doesn't compact a tiered topic.
 #[must_use]
-pub fn sets_compaction(configs: &BTreeMap<String, String>) -> bool {
+pub fn sets_compaction(configs: &SortedMap<String, String>) -> bool {
     configs.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
 }
 
@@ -197,9 +196,9 @@ pub enum TierCommand {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tier {
     status: TierStatus,
-    heads: BTreeMap<TopicPartition, TierHead>,
+    heads: SortedMap<TopicPartition, TierHead>,
     /// The topics with `remote.storage.enable`.
-    enabled: BTreeSet<TopicId>,
+    enabled: SortedSet<TopicId>,
 }
 
 impl Tier {

@@ -2,9 +2,8 @@
 
 use super::entry::Topic;
 use ringlog_base::limits::TOPIC_NAME_MAX;
-use ringlog_base::{LookupMap, TopicId};
+use ringlog_base::{LookupMap, SortedMap, TopicId};
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 use std::fmt;
 
 /// A request looks up a topic for each partition that it names, so the time of a lookup doesn't depend on the number of
@@ -13,7 +12,7 @@ use std::fmt;
 pub(super) struct Topics {
     by_id: LookupMap<TopicId, Topic>,
     ids: LookupMap<Str, TopicId>,
-    sorted: BTreeMap<Str, TopicId>,
+    sorted: SortedMap<Str, TopicId>,
 }
 
 impl Topics {

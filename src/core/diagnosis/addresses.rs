@@ -2,12 +2,12 @@
 
 use crate::facts::Facts;
 use crate::finding::{Finding, Kind, Level, capitalized, numbered};
-use std::collections::BTreeMap;
+use ringlog_base::SortedMap;
 use std::net::IpAddr;
 
 /// Adds the findings about addresses. A broker isn't reported as unreachable if an earlier finding says why.
 pub(crate) fn add(facts: &Facts, found: &mut Vec<Finding>) {
-    let mut by_address: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+    let mut by_address: SortedMap<&str, Vec<i32>> = SortedMap::new();
     for broker in facts.layout.brokers.iter().filter(|broker| broker.is_active) {
         let id = broker.id;
         let Some(address) = broker.addresses.first() else { continue };

@@ -4,10 +4,9 @@ use crate::facts::Facts;
 use crate::finding::{Finding, Kind, Level, size, time};
 use crate::{producers, transactions};
 use ringlog_base::escape::shell_word;
-use ringlog_base::plural;
+use ringlog_base::{Order, SortedMap, plural};
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::incidents::{Incident, IncidentKind};
-use std::collections::BTreeMap;
 
 /// A refusal is a warning from this many repetitions on. Fewer are a note, because people mistype passwords and names.
 const REPEATED_MIN: u64 = 3;
@@ -83,7 +82,7 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
 
 /// The incidents of all shards, with equal incidents added up, and the most frequent first.
 fn merged(facts: &Facts) -> Vec<Incident> {
-    let mut all: BTreeMap<_, Incident> = BTreeMap::new();
+    let mut all: SortedMap<_, Incident> = SortedMap::new();
     for (_, condition) in facts.conditions() {
         let Condition::Incident(it) = condition else { continue };
         let key = (it.kind, [&it.client, &it.host, &it.what, &it.resource, &it.name]);
@@ -94,7 +93,7 @@ fn merged(facts: &Facts) -> Vec<Incident> {
         }
     }
     let mut all: Vec<Incident> = all.into_values().collect();
-    all.sort_by_key(|incident| std::cmp::Reverse(incident.count));
+    all.order_by_key(|incident| std::cmp::Reverse(incident.count));
     all
 }
 
@@ -126,7 +125,7 @@ pub(crate) fn add_failing_requests(facts: &Facts, found: &mut Vec<Finding>) {
     }
     let failing = facts.incidents(IncidentKind::Failed);
     let failing = failing.filter(|(_, it)| keeps_failing(it) && OF_THE_CLUSTER.contains(&&*it.what));
-    let by_error: BTreeMap<_, _> = failing.map(|(id, it)| ((id, &it.what), it)).collect();
+    let by_error: SortedMap<_, _> = failing.map(|(id, it)| ((id, &it.what), it)).collect();
     for ((id, error), it) in by_error {
         let topic = if it.name.is_empty() { String::new() } else { format!(" for topic {}", it.name) };
         let finding = Kind::RequestsFail.warning(

@@ -2,6 +2,7 @@
 
 use crate::facts::Facts;
 use crate::finding::{Finding, Kind, Level, time};
+use ringlog_base::Order;
 use ringlog_metrics::condition::Condition;
 use serde::{Deserialize, Serialize};
 
@@ -66,7 +67,7 @@ pub(crate) fn judge(Clocks(nodes): &Clocks, own_ahead_ms: Option<i64>) -> Vec<Fi
         }
         _ => {
             let mut sorted: Vec<i64> = clocks.iter().map(|clock| clock.ahead_ms).collect();
-            sorted.sort_unstable();
+            sorted.order();
             (sorted[(sorted.len() - 1) / 2], "the others".to_owned())
         }
     };

@@ -2,8 +2,8 @@
 
 use crate::facts::Facts;
 use crate::finding::{Finding, Kind, Level, capitalized, numbered, time};
+use ringlog_base::{SortedMap, SortedSet};
 use ringlog_metrics::condition::Condition;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// A link is slow if its round trips have taken this long for the second time. Distance on the earth rarely explains
 /// that.
@@ -35,7 +35,7 @@ fn add_slow_copies(facts: &Facts, found: &mut Vec<Finding>) {
         let mut causes = found.iter().filter(is_cause).filter(|it| it.level != Level::Note && !is_pair(it));
         !facts.nodes.contains_key(&id) || waits.contains_key(&id) || causes.any(|it| it.brokers.contains(&id))
     };
-    let mut slow: BTreeMap<[i32; 2], u64> = BTreeMap::new();
+    let mut slow: SortedMap<[i32; 2], u64> = SortedMap::new();
     for (leader, condition) in facts.conditions() {
         if let &Condition::FollowerSlow { broker, took_ms, span_ms: DELAYING_MS.. } = condition
             && !is_explained(leader)
@@ -47,7 +47,7 @@ fn add_slow_copies(facts: &Facts, found: &mut Vec<Finding>) {
     let Some(longest) = slow.values().max().map(|ms| time(*ms)) else { return };
     let pairs = found.iter().filter(|it| is_pair(it)).map(|it| [it.brokers[0], it.brokers[1]]);
     let links: Vec<[i32; 2]> = slow.keys().copied().chain(pairs).collect();
-    let ends: BTreeSet<i32> = links.iter().flatten().copied().collect();
+    let ends: SortedSet<i32> = links.iter().flatten().copied().collect();
     let common: Vec<i32> =
         ends.iter().copied().filter(|id| links.iter().all(|link| link.contains(id))).collect();
     let brokers = if common.is_empty() { Vec::from_iter(ends) } else { common };
@@ -65,7 +65,7 @@ fn add_slow_copies(facts: &Facts, found: &mut Vec<Finding>) {
 }
 
 fn add_round_trips(facts: &Facts, found: &mut Vec<Finding>) {
-    let (mut slow, mut longest) = (BTreeMap::new(), BTreeMap::new());
+    let (mut slow, mut longest) = (SortedMap::new(), SortedMap::new());
     for (id, condition) in facts.conditions() {
         let &Condition::RoundTrip { node, ms, span_ms } = condition else { continue };
         let link = [id.min(node), id.max(node)];
@@ -83,7 +83,7 @@ fn add_round_trips(facts: &Facts, found: &mut Vec<Finding>) {
     slow.retain(|link, _| !link.iter().any(is_explained));
     // If one end of a slow link has a fast link too, and the other end has none, the delay is at the other end.
     let has_fast = |id: i32| longest.iter().any(|(link, ms)| link.contains(&id) && *ms < SLOW_MS / 2);
-    let mut by_suspect: BTreeMap<i32, (Vec<i32>, u64)> = BTreeMap::new();
+    let mut by_suspect: SortedMap<i32, (Vec<i32>, u64)> = SortedMap::new();
     for (&[one, other], &ms) in &slow {
         let (suspect, partner) = match (has_fast(one), has_fast(other)) {
             (false, true) => (one, other),

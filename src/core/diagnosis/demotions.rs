@@ -2,15 +2,15 @@
 
 use crate::facts::Facts;
 use crate::finding::{Finding, Kind};
+use ringlog_base::{SortedMap, SortedSet};
 use ringlog_metrics::condition::{Condition, DemotionReason};
-use std::collections::{BTreeMap, BTreeSet};
 
 const LARGE_PACKETS: &str = "Small packets may still arrive, so test with large ones (`ping -M do -s 1472 HOST`), and \
                              compare the MTU of the machines and of what lies between them.";
 
 /// Adds the findings. A demotion replaces the findings that say only that the broker doesn't answer.
 pub(crate) fn add(facts: &Facts, found: &mut Vec<Finding>) {
-    let (mut demoted, mut links) = (BTreeMap::new(), BTreeSet::new());
+    let (mut demoted, mut links) = (SortedMap::new(), SortedSet::new());
     for (id, condition) in facts.conditions() {
         match *condition {
             Condition::Demoted { broker, reason } => demoted.extend([(broker, reason)]),

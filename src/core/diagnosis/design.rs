@@ -3,10 +3,9 @@
 use crate::facts::{Facts, is_internal, missing};
 use crate::finding::{Finding, Kind, Level, capitalized, names, numbered, size};
 use ringlog_balance::{self as balance, Load, Placements};
-use ringlog_base::plural;
+use ringlog_base::{Order, SortedMap, SortedSet, plural};
 use ringlog_metrics::condition::{COMPARED_SETTINGS, RACK_SETTING};
 use ringlog_metrics::layout::{Partition, Topic};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// A partition counts as skewed from this size on, if it is also several times as large as its topic's other
 /// partitions.
@@ -36,10 +35,10 @@ pub(crate) fn add(facts: &Facts, found: &mut Vec<Finding>) {
 }
 
 fn different_setting(facts: &Facts, name: &str) -> Option<Finding> {
-    let mut brokers: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+    let mut brokers: SortedMap<&str, Vec<i32>> = SortedMap::new();
     facts.setting(name).into_iter().for_each(|(id, value)| brokers.entry(value).or_default().push(id));
     let mut groups = Vec::from_iter(brokers);
-    groups.sort_by_key(|(_, ids)| ids.len());
+    groups.order_by_key(|(_, ids)| ids.len());
     let [(value, few), .., (usual, many)] = &groups[..] else { return None };
     let finding = Kind::Settings.warning(
         format!(
@@ -61,7 +60,7 @@ fn different_setting(facts: &Facts, name: &str) -> Option<Finding> {
 fn single_rack(facts: &Facts) -> Option<Finding> {
     let mut racks = facts.setting(RACK_SETTING);
     racks.retain(|_, rack| !rack.is_empty());
-    if BTreeSet::from_iter(racks.values()).len() < 2 {
+    if SortedSet::from_iter(racks.values()).len() < 2 {
         return None;
     }
     let is_exposed = |it: &Partition| match &it.replicas[..] {
@@ -123,7 +122,7 @@ fn skewed_keys(facts: &Facts) -> impl Iterator<Item = Finding> {
 }
 
 /// The loads of the brokers now, and after `ringlog cluster balance`. Racks may demand different loads.
-fn loads(facts: &Facts) -> [BTreeMap<i32, Load>; 2] {
+fn loads(facts: &Facts) -> [SortedMap<i32, Load>; 2] {
     let racks = facts.setting(RACK_SETTING);
     let broker = |id| {
         let rack = racks.get(&id).filter(|rack| !rack.is_empty()).map(|rack| (*rack).to_owned());
@@ -141,7 +140,7 @@ fn loads(facts: &Facts) -> [BTreeMap<i32, Load>; 2] {
 }
 
 /// Finds a broker that has far more than another broker, if `even` shows that this can be changed.
-fn uneven(what: &str, now: &BTreeMap<i32, usize>, even: &BTreeMap<i32, usize>) -> Option<String> {
+fn uneven(what: &str, now: &SortedMap<i32, usize>, even: &SortedMap<i32, usize>) -> Option<String> {
     let surplus = |id: &&i32| now[*id].cast_signed() - even.get(*id).unwrap_or(&now[*id]).cast_signed();
     let (full, empty) = (now.keys().max_by_key(surplus)?, now.keys().min_by_key(surplus)?);
     let (most, least) = (now[full], now[empty]);
@@ -166,7 +165,7 @@ fn uneven_brokers(facts: &Facts) -> Option<Finding> {
             "`ringlog cluster balance` spreads them evenly; with --dry-run it shows what would move.";
         return Some(Kind::Uneven.warning(problem, EFFECT, advice));
     }
-    let mut leaders: BTreeMap<i32, usize> = now.keys().map(|id| (*id, 0)).collect();
+    let mut leaders: SortedMap<i32, usize> = now.keys().map(|id| (*id, 0)).collect();
     facts.partitions().filter_map(|(_, it)| it.leader).for_each(|id| *leaders.entry(id).or_default() += 1);
     // This is the normal state after a rolling restart, and the controller soon ends it by default.
     let advice = "`ringlog cluster elect` gives the partitions back to their preferred leaders.";

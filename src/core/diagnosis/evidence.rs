@@ -3,11 +3,10 @@
 
 use crate::facts::Facts;
 use crate::finding::{Finding, Kind, Level, capitalized, numbered, time};
-use ringlog_base::plural;
+use ringlog_base::{Order, SortedMap, plural};
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::incidents::IncidentKind;
 use ringlog_metrics::recent_lines::{LoggedLine, shape};
-use std::collections::BTreeMap;
 
 /// Maximum number of lines of evidence in a finding.
 const LINES_MAX: usize = 6;
@@ -76,7 +75,7 @@ struct Group<'a> {
 
 /// The groups of the lines that are meant: errors first, and the most recent first.
 fn groups(facts: &Facts, is_meant: impl Fn(i32, &LoggedLine) -> bool) -> Vec<Group<'_>> {
-    let mut groups: BTreeMap<String, Group<'_>> = BTreeMap::new();
+    let mut groups: SortedMap<String, Group<'_>> = SortedMap::new();
     for (id, condition) in facts.conditions() {
         let Condition::Logged(line) = condition else { continue };
         if !is_in(&ROUTINE, line) && is_meant(id, line) {
@@ -88,7 +87,7 @@ fn groups(facts: &Facts, is_meant: impl Fn(i32, &LoggedLine) -> bool) -> Vec<Gro
         }
     }
     let mut groups: Vec<Group<'_>> = groups.into_values().collect();
-    groups.sort_by_key(|it| (!it.last.is_error, it.last.ago_ms));
+    groups.order_by_key(|it| (!it.last.is_error, it.last.ago_ms));
     groups
 }
 
@@ -117,7 +116,7 @@ pub fn recent_warnings(facts: &Facts, nodes: &[i32]) -> Vec<String> {
             .any(|id| ["broker", "node"].iter().any(|it| has_words(&line.text, &format!("{it} {id}"))))
     };
     let logged = groups(facts, |id, line| line.ago_ms < RECENT_MS && (is_wanted(id) || is_about(line)));
-    let mut errors = BTreeMap::new();
+    let mut errors = SortedMap::new();
     for kind in [IncidentKind::PeerUnreachable, IncidentKind::PeerRejected, IncidentKind::PeerInterrupted] {
         for (id, it) in
             facts.incidents(kind).filter(|(id, it)| is_wanted(*id) || it.name.parse().is_ok_and(is_wanted))
@@ -129,7 +128,7 @@ pub fn recent_warnings(facts: &Facts, nodes: &[i32]) -> Vec<String> {
         }
     }
     let mut errors = Vec::from_iter(errors);
-    errors.sort_by_key(|(_, (.., ago_ms))| *ago_ms);
+    errors.order_by_key(|(_, (.., ago_ms))| *ago_ms);
     errors.truncate(LINES_MAX.saturating_sub(logged.len()).max(LINES_MAX / 3));
     let logged = logged.iter().take(LINES_MAX - errors.len());
     let logged = logged.map(|it| line_text(&it.nodes, it.count, it.last.ago_ms, &it.last.text));

@@ -1,18 +1,18 @@
 //! The facts about a cluster from which findings are drawn.
 
+use ringlog_base::{SortedMap, SortedSet};
 use ringlog_metrics::activity::ClusterActivity;
 use ringlog_metrics::condition::{Condition, SILENCE_SETTING};
 use ringlog_metrics::incidents::{Incident, IncidentKind};
 use ringlog_metrics::layout::{Layout, LogPosition, Partition, ReadProgress, Topic, TransactionalWriter};
 use ringlog_metrics::shares::ShareStatus;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// What is known about a cluster. Any part may be empty, and then causes no findings.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     pub layout: Layout,
     /// The conditions of each node that has answered.
-    pub nodes: BTreeMap<i32, Vec<Condition>>,
+    pub nodes: SortedMap<i32, Vec<Condition>>,
     /// Some nodes run a version that can't report conditions.
     pub has_older_nodes: bool,
     /// The wall clock of `layout.node` before and after it asked for the conditions, in ms.
@@ -26,7 +26,7 @@ pub struct Facts {
     /// The addresses at which a client reaches the cluster, if a client has collected the facts.
     pub bootstrap: Vec<String>,
     /// The brokers that this client can't use at their advertised addresses, each with the reason.
-    pub unreachable: BTreeMap<i32, String>,
+    pub unreachable: SortedMap<i32, String>,
     /// What couldn't be examined, and why.
     pub unknown: Vec<String>,
 }
@@ -58,7 +58,7 @@ impl Facts {
     }
 
     /// The value of a setting on each node that has reported it.
-    pub(crate) fn setting(&self, wanted: &str) -> BTreeMap<i32, &str> {
+    pub(crate) fn setting(&self, wanted: &str) -> SortedMap<i32, &str> {
         let values = self.conditions().filter_map(|(id, condition)| match condition {
             Condition::Setting { name, value } if name == wanted => Some((id, value.as_str())),
             _ => None,
@@ -71,7 +71,7 @@ impl Facts {
     }
 
     /// The brokers and voters that haven't answered.
-    pub(crate) fn silent(&self) -> BTreeSet<i32> {
+    pub(crate) fn silent(&self) -> SortedSet<i32> {
         let all =
             self.layout.brokers.iter().map(|broker| broker.id).chain(self.layout.voters.iter().copied());
         all.filter(|id| !self.nodes.contains_key(id)).collect()

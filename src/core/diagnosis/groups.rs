@@ -5,10 +5,9 @@ use crate::facts::{Facts, Reading};
 use crate::finding::{Finding, Kind, Level, names, time};
 use crate::partitions::refuses_records;
 use ringlog_base::escape::shell_word;
-use ringlog_base::plural;
+use ringlog_base::{SortedMap, SortedSet, plural};
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::incidents::IncidentKind;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// A lag of up to this many records isn't reported, because the markers of transactions are never read.
 pub const SMALL_LAG: i64 = 5;
@@ -32,7 +31,7 @@ const LATE_MS: u64 = 20_000;
 const CATCH_UP_S: f64 = 300.0;
 
 pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
-    let (mut found, mut rebalancing) = (Vec::new(), BTreeSet::new());
+    let (mut found, mut rebalancing) = (Vec::new(), SortedSet::new());
     // No group can commit or rebalance while its coordinator can't write.
     if facts.partitions().any(|(topic, it)| topic.name == "__consumer_offsets" && refuses_records(topic, it))
     {
@@ -41,7 +40,7 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
     for (group, finding) in facts.conditions().filter_map(|(_, condition)| rebalances(condition)) {
         found.extend(rebalancing.insert(group).then_some(finding));
     }
-    let mut groups: BTreeMap<&str, Vec<&Reading>> = BTreeMap::new();
+    let mut groups: SortedMap<&str, Vec<&Reading>> = SortedMap::new();
     for reading in &facts.readings {
         groups.entry(&reading.progress.group).or_default().push(reading);
     }
@@ -231,7 +230,7 @@ fn behind(group: &str, readings: &[&Reading]) -> Option<Finding> {
 
 fn stuck(group: &str, readings: &[&Reading]) -> Option<Finding> {
     // For each member, how long ago it last committed a partition in which it is up to date.
-    let mut last_commits: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut last_commits: SortedMap<&str, u64> = SortedMap::new();
     for it in readings.iter().filter(|it| it.progress.interval_ms > 0 && !is_late(it)) {
         let ago = last_commits.entry(&it.progress.reader).or_insert(u64::MAX);
         *ago = it.progress.standing_ms.min(*ago);
@@ -243,7 +242,7 @@ fn stuck(group: &str, readings: &[&Reading]) -> Option<Finding> {
             .is_some_and(|ago| standing_ms(it).saturating_sub(*ago) >= LATE_MS)
     };
     // A member that works off a backlog turns to its partitions one by one.
-    let busy: BTreeSet<&str> =
+    let busy: SortedSet<&str> =
         readings.iter().filter(|it| is_late(it)).map(|it| &*it.progress.reader).collect();
     let is_stuck = |it: &&Reading| {
         let reader = it.progress.reader.as_str();

@@ -3,10 +3,9 @@
 
 use crate::facts::Facts;
 use crate::finding::{Finding, Kind, Level, capitalized, numbered, time};
-use ringlog_base::plural;
+use ringlog_base::{Order, SortedMap, SortedSet, plural};
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::history::{Event, EventKind};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Events that also happen on purpose, or by chance, count only within this time.
 const RECENT_MS: u64 = 300_000;
@@ -39,7 +38,7 @@ impl<'a> Series<'a> {
                 .iter()
                 .filter_map(|it| if let Condition::Event(it) = it { Some(it) } else { None });
             let mut events: Vec<&Event> = events.filter(|it| is_meant(it)).collect();
-            events.sort_by_key(|it| (it.ago_ms, it.lasted_ms));
+            events.order_by_key(|it| (it.ago_ms, it.lasted_ms));
             // All shards of a process report the same stall.
             events.dedup_by(|older, newer| older.ago_ms - newer.ago_ms < newer.lasted_ms / 2);
             events
@@ -72,7 +71,7 @@ pub(crate) fn add(facts: &Facts, found: &mut Vec<Finding>) {
     let events = facts
         .conditions()
         .filter_map(|(_, it)| if let Condition::Event(it) = it { Some(it.node) } else { None });
-    let ids: BTreeSet<i32> = events.chain(facts.nodes.keys().copied()).collect();
+    let ids: SortedSet<i32> = events.chain(facts.nodes.keys().copied()).collect();
     let mut past: Vec<Finding> = Vec::new();
     for &id in &ids {
         let of_node = [failure(facts, id), restarts(facts, id), stalls(facts, id)].into_iter().flatten();
@@ -84,7 +83,7 @@ pub(crate) fn add(facts: &Facts, found: &mut Vec<Finding>) {
         let verb = if waits.len() == 1 { "lacks" } else { "lack" };
         past.push(starved(&format!("{nodes} {verb}"), *percent).at(Level::Note));
     }
-    let explained: BTreeSet<i32> = {
+    let explained: SortedSet<i32> = {
         let causes = past.iter().chain(found.iter()).filter(|it| explains_fencing(it));
         causes.flat_map(|it| it.brokers.iter().copied()).collect()
     };
@@ -159,7 +158,7 @@ fn restarts(facts: &Facts, id: i32) -> Option<Finding> {
     let all = restarts_of(facts, id);
     let others = facts.layout.brokers.iter().filter(|it| it.id != id);
     let mut counts: Vec<usize> = others.map(|it| restarts_of(facts, it.id).0.len()).collect();
-    counts.sort_unstable();
+    counts.order();
     let usual = counts.get(counts.len().saturating_sub(1) / 2).copied().unwrap_or(0);
     if all.goes_on(REPEATED_MIN.max(usual + 2)) {
         return Some(Kind::Restarts.warning(
@@ -204,8 +203,8 @@ fn stalls(facts: &Facts, id: i32) -> Option<Finding> {
 }
 
 /// The nodes that wait for a processor, each with the share of its time in percent.
-pub(crate) fn processor_waits(facts: &Facts) -> BTreeMap<i32, u64> {
-    let mut waits = BTreeMap::new();
+pub(crate) fn processor_waits(facts: &Facts) -> SortedMap<i32, u64> {
+    let mut waits = SortedMap::new();
     for (id, condition) in facts.conditions() {
         if let &Condition::Starved { percent } = condition {
             waits.entry(id).and_modify(|most| *most = percent.max(*most)).or_insert(percent);
@@ -215,7 +214,7 @@ pub(crate) fn processor_waits(facts: &Facts) -> BTreeMap<i32, u64> {
 }
 
 /// Whether the nodes that wait are a minority. If most nodes wait, they share a busy machine, or are all too small.
-fn is_singled_out(facts: &Facts, waits: &BTreeMap<i32, u64>) -> bool {
+fn is_singled_out(facts: &Facts, waits: &SortedMap<i32, u64>) -> bool {
     2 * waits.len() < facts.nodes.len()
 }
 
@@ -229,9 +228,9 @@ fn starved(subject_and_verb: &str, percent: u64) -> Finding {
 
 /// The findings about brokers that are fenced again and again, although nothing is known to be wrong with them or with
 /// the active controller.
-fn fencings(facts: &Facts, ids: &BTreeSet<i32>, explained: &BTreeSet<i32>) -> Vec<Finding> {
+fn fencings(facts: &Facts, ids: &SortedSet<i32>, explained: &SortedSet<i32>) -> Vec<Finding> {
     const EFFECT: &str = "Each time, its partitions get other leaders, and their clients wait.";
-    let mut by_controller: BTreeMap<&str, Vec<(i32, Series<'_>)>> = BTreeMap::new();
+    let mut by_controller: SortedMap<&str, Vec<(i32, Series<'_>)>> = SortedMap::new();
     for &id in ids.difference(explained) {
         let mut series = Series::recent(facts, id, &[EventKind::Fenced]);
         series.0.retain(|it| !it.detail.parse().is_ok_and(|controller| explained.contains(&controller)));
@@ -263,7 +262,7 @@ fn fencings(facts: &Facts, ids: &BTreeSet<i32>, explained: &BTreeSet<i32>) -> Ve
     by_controller.into_iter().map(finding).collect()
 }
 
-fn elections(facts: &Facts, ids: &BTreeSet<i32>) -> Option<Finding> {
+fn elections(facts: &Facts, ids: &SortedSet<i32>) -> Option<Finding> {
     let series = Series::of(facts, |it| it.kind == EventKind::Elected && it.ago_ms < RECENT_MS);
     // A node that is restarted, or is still down, may have caused an election.
     let restarts: usize = ids.iter().map(|id| restarts_of(facts, *id).0.len()).sum();

@@ -21,6 +21,8 @@
 //! | `stopping` | whether a node may stop now |
 //! | `report` | what a broker tells `ringlog doctor` |
 
+use ringlog_base::Order;
+
 mod addresses;
 mod clients;
 mod clocks;
@@ -75,7 +77,7 @@ pub fn judge(facts: &Facts) -> Vec<Finding> {
     history::add(facts, &mut found);
     delays::add(facts, &mut found);
     addresses::add(facts, &mut found);
-    found.sort_by_key(|finding| finding.kind);
+    found.order_by_key(|finding| finding.kind);
     partitions::add(facts, &mut found);
     found.extend(clocks::judge(&clocks::Clocks::of(facts), None));
     found.extend(groups::judge(facts));
@@ -104,7 +106,7 @@ pub fn judge(facts: &Facts) -> Vec<Finding> {
 /// `silenced` is the setting `doctor.silence`.
 fn in_order(mut found: Vec<Finding>, silenced: &str) -> Vec<Finding> {
     silence(&mut found, &silence::parse(silenced).flatten().collect::<Vec<_>>());
-    found.sort_by_key(|finding| (finding.level, finding.silenced, finding.kind));
+    found.order_by_key(|finding| (finding.level, finding.silenced, finding.kind));
     let mut kept = Vec::new();
     for alike in found.chunk_by(|one, other| (one.level, one.kind) == (other.level, other.kind)) {
         kept.extend(alike.iter().take(OF_ONE_KIND_MAX).cloned());

@@ -2,6 +2,7 @@
 
 use crate::facts::Facts;
 use crate::finding::{Finding, Kind, Level, size};
+use ringlog_base::Order;
 use ringlog_base::escape::shell_word;
 use ringlog_base::shared_names::SEVERAL_HOSTS;
 use ringlog_metrics::activity::{ClientActivity, ClusterActivity};
@@ -101,7 +102,7 @@ fn without_batches(activity: &ClusterActivity, limit: &str, produces_min: f64) -
         )
     };
     let mut clients = activity.clients();
-    clients.sort_by(|left, right| right.produce_requests.total_cmp(&left.produce_requests));
+    clients.order_by(|left, right| right.produce_requests.total_cmp(&left.produce_requests));
     clients.iter().filter(wastes).map(finding).collect()
 }
 

@@ -2,15 +2,14 @@
 
 use crate::facts::Facts;
 use crate::finding::{Finding, Kind, names, time};
-use ringlog_base::plural;
+use ringlog_base::{SortedMap, plural};
 use ringlog_metrics::condition::Condition;
-use std::collections::BTreeMap;
 
 /// A copy that is this far behind is reported.
 const BEHIND_MS: u64 = 60_000;
 
 pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
-    let (mut faults, mut lags) = (BTreeMap::<_, Vec<&str>>::new(), BTreeMap::<&str, (u64, u64)>::new());
+    let (mut faults, mut lags) = (SortedMap::<_, Vec<&str>>::new(), SortedMap::<&str, (u64, u64)>::new());
     for (_, condition) in facts.conditions() {
         match condition {
             Condition::MirrorFault { mirror, subject, why, is_stop } => {

@@ -3,8 +3,8 @@
 use crate::facts::Facts;
 use crate::finding::{Finding, Kind, Level, capitalized, names, numbered, size, time};
 use crate::{peers, producers};
+use ringlog_base::{SortedMap, SortedSet};
 use ringlog_metrics::condition::{Condition, ConnectionLimit};
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// A certificate is a warning this many seconds before its end, and an error from the second limit on. A
@@ -60,7 +60,7 @@ fn isolated(facts: &Facts) -> Option<Finding> {
 }
 
 fn closed_ports(facts: &Facts) -> Vec<Finding> {
-    let mut ports = BTreeMap::new();
+    let mut ports = SortedMap::new();
     for (_, condition) in facts.conditions() {
         if let Condition::PortClosed { broker, address } = condition {
             ports.insert(*broker, address);
@@ -99,7 +99,7 @@ fn stale_address(facts: &Facts, id: i32) -> Option<(IpAddr, IpAddr)> {
 
 /// The quorum has no leader if no node knows one. Otherwise the nodes that know no leader are cut off.
 fn no_controller(facts: &Facts) -> Option<Finding> {
-    let (mut without, mut silent) = (Vec::new(), BTreeSet::new());
+    let (mut without, mut silent) = (Vec::new(), SortedSet::new());
     for (id, condition) in facts.conditions() {
         if let Condition::NoController { silent: ids } = condition {
             without.push(id);
@@ -281,7 +281,7 @@ fn out_of_service(all: &[Condition], id: i32, condition: &Condition) -> Option<F
 
 /// One finding for each limit that new connections have met on any shard of a broker.
 fn connections(id: i32, conditions: &[Condition]) -> Vec<Finding> {
-    let mut limits: BTreeMap<ConnectionLimit, (u64, BTreeMap<&str, u64>)> = BTreeMap::new();
+    let mut limits: SortedMap<ConnectionLimit, (u64, SortedMap<&str, u64>)> = SortedMap::new();
     for condition in conditions {
         if let Condition::ConnectionsLimited { limit, open, top_client, top_open } = condition {
             let (all, clients) = limits.entry(*limit).or_default();
@@ -289,7 +289,7 @@ fn connections(id: i32, conditions: &[Condition]) -> Vec<Finding> {
             *clients.entry(top_client).or_default() += top_open;
         }
     }
-    let finding = |(limit, (open, clients)): (ConnectionLimit, (u64, BTreeMap<&str, u64>))| {
+    let finding = |(limit, (open, clients)): (ConnectionLimit, (u64, SortedMap<&str, u64>))| {
         let (what, cure) = match limit {
             ConnectionLimit::Resources { files_max } => (
                 format!(
@@ -323,7 +323,7 @@ fn connections(id: i32, conditions: &[Condition]) -> Vec<Finding> {
 }
 
 fn versions(facts: &Facts) -> Option<Finding> {
-    let mut nodes: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+    let mut nodes: SortedMap<&str, Vec<i32>> = SortedMap::new();
     for (id, condition) in facts.conditions() {
         if let Condition::Version(version) = condition {
             nodes.entry(version).or_default().push(id);

@@ -5,10 +5,10 @@
 
 use crate::facts::{Facts, missing};
 use crate::finding::{Finding, Kind, Level, size, time};
+use ringlog_base::{SortedMap, SortedSet};
 use ringlog_metrics::condition::{Condition, PartitionNames};
 use ringlog_metrics::incidents::IncidentKind;
 use ringlog_metrics::layout::{Partition, Topic};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// A throttle is a warning if copying takes longer than this at its rate, or if the rate is below `RATE_MIN`.
 const THROTTLED_MS_MAX: u64 = 3_600_000;
@@ -29,15 +29,15 @@ struct Effects<'a> {
 /// Adds the effects to `found`, which has the possible causes in the order of their kinds.
 pub(crate) fn add(facts: &Facts, found: &mut Vec<Finding>) {
     found.extend(throttled(facts));
-    let mut causes: BTreeMap<i32, usize> = BTreeMap::new();
+    let mut causes: SortedMap<i32, usize> = SortedMap::new();
     for (index, finding) in found.iter().enumerate().rev().filter(|(_, it)| keeps_replicas_out(it)) {
         causes.extend(finding.brokers.iter().map(|id| (*id, index)));
     }
-    let (mut explained, mut behind) = (BTreeMap::<usize, Effects>::new(), BTreeMap::<i32, Effects>::new());
+    let (mut explained, mut behind) = (SortedMap::<usize, Effects>::new(), SortedMap::<i32, Effects>::new());
     let mut unelected = Effects::default();
     for (topic, partition) in facts.partitions() {
         let absent = absent(partition);
-        let known: BTreeSet<usize> = absent.iter().filter_map(|id| causes.get(id).copied()).collect();
+        let known: SortedSet<usize> = absent.iter().filter_map(|id| causes.get(id).copied()).collect();
         for index in &known {
             explained.entry(*index).or_default().add(facts, topic, partition);
         }
@@ -200,8 +200,8 @@ fn share_of(rate: f64, topic: &Topic, partition: &Partition) -> u64 {
 /// is very slow.
 fn throttled(facts: &Facts) -> Option<Finding> {
     let (id, throttle) = facts.incidents(IncidentKind::ReplicationThrottled).min_by_key(|(_, it)| it.rate)?;
-    let (mut copying, mut bytes, mut brokers) = (PartitionNames::default(), 0u64, BTreeSet::new());
-    let (written, mut inflows) = (facts.activity.topics(), BTreeMap::<i32, u64>::new());
+    let (mut copying, mut bytes, mut brokers) = (PartitionNames::default(), 0u64, SortedSet::new());
+    let (written, mut inflows) = (facts.activity.topics(), SortedMap::<i32, u64>::new());
     for (topic, partition) in facts.partitions() {
         let waits = |id: &&i32| !partition.in_sync.contains(id) && facts.is_active(**id);
         let waiting: Vec<i32> = partition.replicas.iter().filter(waits).copied().collect();

@@ -2,9 +2,9 @@
 
 use crate::facts::Facts;
 use crate::finding::{Finding, Kind, capitalized, names, numbered, time};
+use ringlog_base::{SortedMap, SortedSet};
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::incidents::{Incident, IncidentKind};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// An error of a connection describes the present for this long.
 const CURRENT_MS: u64 = 10_000;
@@ -44,14 +44,14 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
 
 fn duplicates(facts: &Facts) -> Vec<Finding> {
     // For each process of each node: its host, and how long ago its first and its last request arrived.
-    let mut nodes: BTreeMap<i32, BTreeMap<i64, (&str, u64, u64)>> = BTreeMap::new();
+    let mut nodes: SortedMap<i32, SortedMap<i64, (&str, u64, u64)>> = SortedMap::new();
     for (_, condition) in facts.conditions() {
         let Condition::Caller { node, started_ms, host, span_ms, ago_ms } = condition else { continue };
         let (_, first, last) =
             nodes.entry(*node).or_default().entry(*started_ms).or_insert((host, 0, u64::MAX));
         (*first, *last) = (ago_ms.saturating_add(*span_ms).max(*first), *ago_ms.min(last));
     }
-    let finding = |(id, processes): (i32, BTreeMap<i64, (&str, u64, u64)>)| {
+    let finding = |(id, processes): (i32, SortedMap<i64, (&str, u64, u64)>)| {
         let all: Vec<_> = processes.into_values().collect();
         let pairs =
             all.iter().enumerate().flat_map(|(at, one)| all[at + 1..].iter().map(move |other| (one, other)));
@@ -74,7 +74,7 @@ fn duplicates(facts: &Facts) -> Vec<Finding> {
 /// The findings about nodes that answer at their address, but whose handshake fails.
 fn rejections(facts: &Facts) -> Vec<Finding> {
     let silent = facts.silent();
-    let mut reasons: BTreeMap<i32, (i32, &str)> = BTreeMap::new();
+    let mut reasons: SortedMap<i32, (i32, &str)> = SortedMap::new();
     for (from, to, it) in errors(facts, IncidentKind::PeerRejected) {
         let has_ended = errors(facts, IncidentKind::PeerUnreachable)
             .any(|(_, id, later)| id == to && later.ago_ms < it.ago_ms);
@@ -102,7 +102,7 @@ fn rejections(facts: &Facts) -> Vec<Finding> {
 /// The findings about processes that keep trying to join, and that the cluster refuses.
 fn strangers(facts: &Facts, found: &[Finding]) -> Vec<Finding> {
     let refusals = facts.incidents(IncidentKind::CallerRefused).filter(|(_, it)| is_lasting(it));
-    let by_caller: BTreeMap<_, _> = refusals.map(|(id, it)| ((&it.host, &it.name), (id, it))).collect();
+    let by_caller: SortedMap<_, _> = refusals.map(|(id, it)| ((&it.host, &it.name), (id, it))).collect();
     let finding = |(by, Incident { host, name, what, .. }): (i32, &Incident)| {
         // A caller that has failed before it has named its ID may be any node that is reported already.
         let is_reported = |it: &Finding| name.parse().map_or(true, |id| it.brokers.contains(&id));
@@ -123,7 +123,7 @@ fn strangers(facts: &Facts, found: &[Finding]) -> Vec<Finding> {
 /// The findings about nodes that both answer, and can't talk to each other. Findings about silent nodes cover the
 /// attempts to reach those.
 fn links(facts: &Facts, found: &[Finding]) -> Vec<Finding> {
-    let mut bad: BTreeMap<(i32, i32), String> = BTreeMap::new();
+    let mut bad: SortedMap<(i32, i32), String> = SortedMap::new();
     for (id, condition) in facts.conditions() {
         if let Condition::Unreachable { node, for_ms, why } = condition {
             let text =
@@ -142,7 +142,7 @@ fn links(facts: &Facts, found: &[Finding]) -> Vec<Finding> {
     }
     let is_reported = |id: &i32| found.iter().any(|it| it.brokers.contains(id));
     bad.retain(|(id, node), _| facts.nodes.contains_key(node) && !is_reported(id) && !is_reported(node));
-    let partners = |id: i32| -> BTreeSet<i32> {
+    let partners = |id: i32| -> SortedSet<i32> {
         bad.keys()
             .filter_map(|&(one, other)| (one == id).then_some(other).or((other == id).then_some(one)))
             .collect()

@@ -5,9 +5,9 @@ use crate::disk_use::DiskUse;
 use crate::facts::Facts;
 use crate::finding::{Finding, Kind};
 use crate::{addresses, in_order, judge, nodes};
+use ringlog_base::SortedMap;
 use ringlog_metrics::condition::Condition;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// The path of the page with the report.
 pub const FINDINGS_PAGE: &str = "/findings";
@@ -39,7 +39,7 @@ pub struct Report {
     /// The disks of the nodes that have answered.
     pub disks: Vec<DiskUse>,
     /// The brokers that haven't answered, each with the addresses that it advertises.
-    pub silent: BTreeMap<i32, Vec<String>>,
+    pub silent: SortedMap<i32, Vec<String>>,
     /// The setting `doctor.silence`.
     silence: String,
     clocks: Clocks,

@@ -2,6 +2,7 @@
 
 use crate::evidence::has_words;
 use crate::finding::{Finding, Kind, Level};
+use ringlog_base::Order;
 use std::str::FromStr;
 
 /// Selects findings: `KIND`, or `KIND:WORDS` for those whose problem has these words, whatever their case.
@@ -37,7 +38,7 @@ pub fn silence(found: &mut [Finding], silences: &[Silence]) {
             (finding.level, finding.silenced) = (Level::Note, true);
         }
     }
-    found.sort_by_key(|finding| finding.silenced);
+    found.order_by_key(|finding| finding.silenced);
 }
 
 /// Parses the entries of the setting `doctor.silence`.

@@ -2,9 +2,9 @@
 //! maintenance on` all ask here.
 
 use crate::finding::numbered;
+use ringlog_base::SortedSet;
 use ringlog_metrics::condition::PartitionNames;
 use ringlog_metrics::layout::Layout;
-use std::collections::BTreeSet;
 
 /// What the stop of a node would do.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub struct StopVerdict {
 /// Judges the stop of node `id`. `working` has the voters that take part in the quorum. Without `shows_names`, partitions
 /// are only counted.
 #[must_use]
-pub fn judge_stop(layout: &Layout, working: &BTreeSet<i32>, id: i32, shows_names: bool) -> StopVerdict {
+pub fn judge_stop(layout: &Layout, working: &SortedSet<i32>, id: i32, shows_names: bool) -> StopVerdict {
     let mut verdict = StopVerdict::default();
     let is_out = |voter: &i32| layout.brokers.iter().any(|it| it.id == *voter && !it.is_active);
     let missing = layout.voters.iter().filter(|it| **it != id && (!working.contains(it) || is_out(it)));
@@ -116,7 +116,7 @@ mod tests {
         }];
         let layout = Layout { topics, ..Layout::default() };
         for shows_names in [false, true] {
-            let obstacles = judge_stop(&layout, &BTreeSet::new(), 1, shows_names).obstacles;
+            let obstacles = judge_stop(&layout, &SortedSet::new(), 1, shows_names).obstacles;
             assert_eq!((obstacles.len(), obstacles[0].contains("payroll")), (1, shows_names));
         }
     }

@@ -4,7 +4,7 @@ use crate::disk_use::{DiskUse, bytes_on};
 use crate::evidence::last_logged_error;
 use crate::facts::{Facts, is_internal};
 use crate::finding::{Finding, Kind, Level, names, size, time};
-use ringlog_base::plural;
+use ringlog_base::{Order, plural};
 use ringlog_metrics::condition::{Condition, StoreWork};
 use ringlog_metrics::incidents::{Incident, IncidentKind};
 use ringlog_metrics::layout::{Cleanup, Topic};
@@ -33,7 +33,7 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
         found.extend(damage(*id, conditions).into_iter().map(|finding| finding.on(*id)));
         let mut of_node: Vec<Finding> = conditions.iter().filter_map(|it| of_condition(*id, it)).collect();
         // Several shards report the same disk.
-        of_node.sort_by_key(|finding| finding.kind);
+        of_node.order_by_key(|finding| finding.kind);
         of_node.dedup_by(|one, other| one.kind == other.kind && one.kind != Kind::RecordsLost);
         found.extend(of_node.into_iter().map(|finding| finding.on(*id)));
     }
@@ -215,7 +215,7 @@ fn no_files(facts: &Facts, id: i32, conditions: &[Condition], is_refusing: bool)
 fn space_users(facts: &Facts, disk: &DiskUse) -> (String, String) {
     let topics = facts.layout.topics.iter().map(|topic| (bytes_on(disk.broker, topic), topic));
     let mut topics: Vec<_> = topics.filter(|(bytes, _)| *bytes > 0).collect();
-    topics.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
+    topics.order_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
     let largest = topics.iter().take(3).map(|(bytes, topic)| format!("{} ({})", topic.name, size(*bytes)));
     let users = match topics.is_empty() {
         true => " No topic is known to have records there.".to_owned(),

@@ -2,10 +2,9 @@
 
 use crate::facts::Facts;
 use crate::finding::{Finding, Kind, time};
-use ringlog_base::plural;
+use ringlog_base::{SortedMap, plural};
 use ringlog_metrics::condition::{Condition, StoreWork};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 const NOT_FREED: &str = "Records stay on the disks, which may fill up, and a restore would lack them.";
 
@@ -43,7 +42,7 @@ impl StoreUse {
 }
 
 pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
-    let (mut faults, mut slowest, mut found) = (BTreeMap::new(), None, Vec::new());
+    let (mut faults, mut slowest, mut found) = (SortedMap::new(), None, Vec::new());
     for (node, condition) in facts.conditions() {
         match condition {
             Condition::StoreFails { work, why } => drop(faults.entry(*work).or_insert((node, why))),

@@ -7,6 +7,7 @@
 use crate::facts::Facts;
 use crate::finding::{Finding, Kind, Level, time};
 use crate::groups::SMALL_LAG;
+use ringlog_base::Order;
 use ringlog_base::escape::shell_word;
 use ringlog_metrics::condition::{Condition, PartitionNames};
 
@@ -32,7 +33,7 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
             );
         }
     }
-    open.sort_by_key(|(ms, _)| std::cmp::Reverse(*ms));
+    open.order_by_key(|(ms, _)| std::cmp::Reverse(*ms));
     let mut found: Vec<Finding> = open.into_iter().map(|(_, finding)| finding).collect();
     // A transaction that a coordinator knows, or may know, isn't hanging.
     if !is_any_old && !facts.layout.brokers.is_empty() && facts.silent().is_empty() {

@@ -75,7 +75,7 @@ pub enum GroupOp {
         user: Holder,
     },
     /// Keeps the offsets that a mirror has stored in these topics from expiring. The reply is `Mirrored`.
-    KeepMirrored(std::collections::BTreeSet<ringlog_base::TopicId>),
+    KeepMirrored(ringlog_base::SortedSet<ringlog_base::TopicId>),
     /// One group of an OffsetFetch, in the form of version 8.
     Fetch {
         request: OffsetFetchRequestGroup,

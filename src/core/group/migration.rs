@@ -3,10 +3,10 @@
 //! encode them.
 
 use bytes::Bytes;
+use ringlog_base::{SortedMap, SortedSet};
 use ringlog_wire::generated::consumer_protocol_assignment::TopicPartition;
 use ringlog_wire::generated::{ConsumerProtocolAssignment, ConsumerProtocolSubscription};
 use ringlog_wire::{Decode, Encode, Reader, Str, Writer};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The protocol type of the groups that can change their protocol.
 pub(super) const CONSUMER: &str = "consumer";
@@ -16,7 +16,7 @@ const ASSIGNMENT_VERSION_MAX: i16 = 3;
 const SUBSCRIPTION_VERSION_MAX: i16 = 3;
 
 /// Partitions by topic name, as the classic protocol lists them.
-pub(super) type ClassicAssignment = BTreeMap<Str, BTreeSet<i32>>;
+pub(super) type ClassicAssignment = SortedMap<Str, SortedSet<i32>>;
 
 /// The settings of a member of the classic protocol, kept while it is in a consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,7 +87,7 @@ pub(super) fn assignment(bytes: &Bytes) -> Option<ClassicAssignment> {
 /// Encodes an assignment in the version of the member's subscription.
 pub(super) fn assignment_bytes(named: &ClassicAssignment, subscription: &Bytes) -> Bytes {
     let version = version_of(subscription).unwrap_or(0).min(ASSIGNMENT_VERSION_MAX);
-    let own = |(topic, partitions): (&Str, &BTreeSet<i32>)| TopicPartition {
+    let own = |(topic, partitions): (&Str, &SortedSet<i32>)| TopicPartition {
         topic: topic.clone(),
         partitions: partitions.iter().copied().collect(),
     };
@@ -106,8 +106,8 @@ mod tests {
     #[test]
     fn assignments_are_written_in_the_readers_version_and_read_back() {
         let named = ClassicAssignment::from([
-            ("t".into(), BTreeSet::from([0, 2])),
-            ("u".into(), BTreeSet::from([1])),
+            ("t".into(), SortedSet::from([0, 2])),
+            ("u".into(), SortedSet::from([1])),
         ]);
         for version in 0..=5i16 {
             let subscription = Bytes::copy_from_slice(&version.to_be_bytes());

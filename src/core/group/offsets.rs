@@ -2,10 +2,9 @@
 
 use super::lag::CommitRate;
 use super::pending::PendingOffsets;
-use ringlog_base::{Offset, ProducerId, TopicId};
+use ringlog_base::{Offset, Order, ProducerId, SortedMap, SortedSet, TopicId};
 use ringlog_wire::Str;
 use ringlog_wire::generated::OffsetCommitValue;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The group and the partition that an offset is committed for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,14 +60,14 @@ impl From<&OffsetAndMetadata> for OffsetCommitValue {
     }
 }
 
-/// The offsets are boxed, because a `BTreeMap` node always has room for eleven values, and many topics have few
+/// The offsets are boxed, because a `SortedMap` has room for at least four values, and many topics have few
 /// partitions.
-pub(super) type OffsetsByPartition = BTreeMap<i32, Box<OffsetAndMetadata>>;
+pub(super) type OffsetsByPartition = SortedMap<i32, Box<OffsetAndMetadata>>;
 
 /// The offsets of one group.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct GroupOffsets {
-    topics: BTreeMap<Str, OffsetsByPartition>,
+    topics: SortedMap<Str, OffsetsByPartition>,
     /// Approximate memory of `topics`.
     bytes: usize,
 }
@@ -81,7 +80,7 @@ const OFFSET_BYTES: usize = size_of::<OffsetAndMetadata>() + 48;
 /// The offsets of all groups of a coordinator.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct CommittedOffsets {
-    groups: BTreeMap<Str, GroupOffsets>,
+    groups: SortedMap<Str, GroupOffsets>,
     pub(super) pending: PendingOffsets,
     /// The number of commits so far.
     commits: u64,
@@ -149,8 +148,8 @@ impl CommittedOffsets {
 
     /// Ends a producer's transaction. On commit its offsets take effect, except where a later commit has already
     /// replaced them. On abort they are dropped. Returns the groups that the transaction had offsets for.
-    pub(super) fn end_transaction(&mut self, producer: ProducerId, committed: bool) -> BTreeSet<Str> {
-        let mut groups = BTreeSet::new();
+    pub(super) fn end_transaction(&mut self, producer: ProducerId, committed: bool) -> SortedSet<Str> {
+        let mut groups = SortedSet::new();
         for (OffsetKey { group, topic, partition }, pending) in self.pending.take(producer) {
             let newer = self.get(&group, &topic, partition).is_none_or(|known| known.number < pending.number);
             if committed && newer {
@@ -167,7 +166,7 @@ impl CommittedOffsets {
         }
         let GroupOffsets { topics, bytes } = self.groups.get_mut(group).expect("it was inserted above");
         if !topics.contains_key(topic) {
-            topics.insert(topic.detached(), BTreeMap::new());
+            topics.insert(topic.detached(), SortedMap::new());
             *bytes += TOPIC_BYTES + topic.len();
         }
         let partitions = topics.get_mut(topic).expect("it was inserted above");
@@ -208,7 +207,7 @@ impl CommittedOffsets {
         let gone = topics
             .into_iter()
             .flat_map(|(topic, partitions)| partitions.into_keys().map(move |index| (topic.clone(), index)));
-        let mut gone: BTreeSet<_> = gone.collect();
+        let mut gone: SortedSet<_> = gone.collect();
         gone.extend(self.pending.forget_group(group));
         gone.into_iter().collect()
     }
@@ -218,7 +217,7 @@ impl CommittedOffsets {
         let mut gone = Vec::new();
         for (group, offsets) in &self.groups {
             for topic in topics {
-                let indexes = offsets.topics.get(topic).into_iter().flat_map(BTreeMap::keys);
+                let indexes = offsets.topics.get(topic).into_iter().flat_map(SortedMap::keys);
                 gone.extend(indexes.map(|index| OffsetKey {
                     group: group.clone(),
                     topic: topic.clone(),
@@ -227,7 +226,7 @@ impl CommittedOffsets {
             }
         }
         gone.extend(self.pending.of_topics(topics));
-        gone.sort_unstable();
+        gone.order();
         gone.dedup();
         for key in &gone {
             self.remove(&key.group, &key.topic, key.partition);

@@ -1,17 +1,16 @@
 //! Offsets committed in transactions that are still open.
 
 use super::offsets::{OffsetAndMetadata, OffsetKey};
-use ringlog_base::ProducerId;
+use ringlog_base::{ProducerId, SortedMap};
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 
 /// Pending offsets by producer, and for each partition the number of open transactions with a pending offset.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct PendingOffsets {
-    producers: BTreeMap<ProducerId, BTreeMap<OffsetKey, Box<OffsetAndMetadata>>>,
-    uses: BTreeMap<OffsetKey, usize>,
+    producers: SortedMap<ProducerId, SortedMap<OffsetKey, Box<OffsetAndMetadata>>>,
+    uses: SortedMap<OffsetKey, usize>,
     /// Approximate memory by group.
-    bytes: BTreeMap<Str, usize>,
+    bytes: SortedMap<Str, usize>,
 }
 
 /// Approximate memory of a pending offset. It also covers what the offset takes once it is committed.
@@ -61,7 +60,7 @@ impl PendingOffsets {
     }
 
     /// Removes and returns the offsets of a producer's transaction.
-    pub(super) fn take(&mut self, producer: ProducerId) -> BTreeMap<OffsetKey, Box<OffsetAndMetadata>> {
+    pub(super) fn take(&mut self, producer: ProducerId) -> SortedMap<OffsetKey, Box<OffsetAndMetadata>> {
         let taken = self.producers.remove(&producer).unwrap_or_default();
         taken.iter().for_each(|(key, pending)| self.unuse(key, pending));
         taken

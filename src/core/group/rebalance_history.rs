@@ -7,8 +7,9 @@ use ringlog_base::limits::{
     REBALANCE_CAUSES_MAX, REBALANCE_HISTORIES_MAX, REBALANCE_MOVES_MAX, REBALANCES_KEPT_MAX,
 };
 use ringlog_base::memory::tree_bytes;
+use ringlog_base::{SortedMap, SortedSet};
 use ringlog_wire::Str;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 /// Why a rebalance began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +85,7 @@ impl RebalanceCause {
 pub type TopicNamePartition = (Str, i32);
 
 /// The member ID of each partition's reader.
-pub(super) type PartitionOwners = BTreeMap<TopicNamePartition, Str>;
+pub(super) type PartitionOwners = SortedMap<TopicNamePartition, Str>;
 
 /// A partition that changed its reader in a rebalance.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,7 +149,7 @@ struct CurrentRebalance {
     rebalance: Rebalance,
     began_mono_ms: u64,
     /// Partitions that lost their reader in this rebalance.
-    pauses: BTreeMap<TopicNamePartition, Pause>,
+    pauses: SortedMap<TopicNamePartition, Pause>,
 }
 
 /// The time that a partition was without a reader.
@@ -225,7 +226,7 @@ impl RebalanceHistory {
         current.count_pauses();
         let mut rebalance = current.rebalance;
         rebalance.duration_ms = Some(now_ms - current.began_mono_ms);
-        let all: BTreeSet<&TopicNamePartition> = self.owners.keys().chain(owners.keys()).collect();
+        let all: SortedSet<&TopicNamePartition> = self.owners.keys().chain(owners.keys()).collect();
         for partition in all {
             let (from, to) = (self.owners.get(partition), owners.get(partition));
             if from == to {
@@ -258,9 +259,9 @@ impl RebalanceHistory {
             return None;
         }
         // A member that restarts has a new ID each time, but the same client ID and address.
-        let mut clients: BTreeMap<(&str, &str), (&RebalanceCause, usize)> = BTreeMap::new();
+        let mut clients: SortedMap<(&str, &str), (&RebalanceCause, usize)> = SortedMap::new();
         for rebalance in &recent {
-            let mut counted = BTreeSet::new();
+            let mut counted = SortedSet::new();
             for cause in &rebalance.causes {
                 let client = (cause.client_id.as_str(), cause.client_host.as_str());
                 let (last, count) = clients.entry(client).or_insert((cause, 0));
@@ -326,7 +327,7 @@ impl CurrentRebalance {
             paused_total: 0,
             pause_ms_max: 0,
         };
-        CurrentRebalance { rebalance, began_mono_ms: now.mono_ms, pauses: BTreeMap::new() }
+        CurrentRebalance { rebalance, began_mono_ms: now.mono_ms, pauses: SortedMap::new() }
     }
 
     /// Records which partitions have lost their reader and which have a reader again.
@@ -361,7 +362,7 @@ impl CurrentRebalance {
 
 /// The histories of a coordinator's groups.
 #[derive(Debug, Default)]
-pub(super) struct RebalanceHistories(BTreeMap<Str, RebalanceHistory>);
+pub(super) struct RebalanceHistories(SortedMap<Str, RebalanceHistory>);
 
 impl RebalanceHistories {
     pub(super) fn get(&self, group: &str) -> Option<&RebalanceHistory> {

@@ -1,13 +1,12 @@
 //! Moves a member from its current assignment to its target assignment, as KIP-848 and KIP-1071 both do it. Partitions are
 //! listed by a key: a topic in consumer groups, and a role with a subtopology in streams groups.
 
-use ringlog_base::TopicId;
-use std::collections::{BTreeMap, BTreeSet};
+use ringlog_base::{SortedMap, SortedSet, TopicId};
 
-pub(super) type MemberAssignment<K = TopicId> = BTreeMap<K, BTreeSet<i32>>;
+pub(super) type MemberAssignment<K = TopicId> = SortedMap<K, SortedSet<i32>>;
 
 /// Partitions that a member owns, each with the epoch in which it was assigned.
-pub(super) type OwnedPartitions<K = TopicId> = BTreeMap<K, BTreeMap<i32, i32>>;
+pub(super) type OwnedPartitions<K = TopicId> = SortedMap<K, SortedMap<i32, i32>>;
 
 /// The partitions that a member reports as owned. `None` means unchanged since its last report.
 pub(super) type ReportedPartitions<'a, K = TopicId> = Option<&'a MemberAssignment<K>>;
@@ -73,7 +72,7 @@ impl<K: Copy + Ord + 'static> CurrentAssignment<K> {
     /// current epoch may have been lost. The heartbeat must then list the member's partitions, and all of them must be
     /// assigned to the member.
     pub(super) fn accepts(&self, epoch: i32, owned: ReportedPartitions<'_, K>) -> bool {
-        let is_assigned = |(topic, own): (&K, &BTreeSet<i32>)| {
+        let is_assigned = |(topic, own): (&K, &SortedSet<i32>)| {
             self.assigned.get(topic).is_some_and(|all| own.iter().all(|it| all.contains_key(it)))
         };
         let is_previous = epoch < self.epoch && epoch == self.previous_epoch;
@@ -97,7 +96,7 @@ impl<K: Copy + Ord + 'static> CurrentAssignment<K> {
         target: &MemberAssignment<K>,
         epoch: i32,
         owned: ReportedPartitions<'_, K>,
-        blocked: impl FnOnce() -> BTreeSet<(K, i32)>,
+        blocked: impl FnOnce() -> SortedSet<(K, i32)>,
     ) -> Option<Self> {
         if self.state == MemberState::Unrevoked && still_owns(&self.revoking, owned) {
             return None;
@@ -142,8 +141,8 @@ impl<K: Copy + Ord + 'static> CurrentAssignment<K> {
         &self,
         others: impl Iterator<Item = &'a Self>,
         target: &MemberAssignment<K>,
-    ) -> BTreeSet<(K, i32)> {
-        let mut held = BTreeSet::new();
+    ) -> SortedSet<(K, i32)> {
+        let mut held = SortedSet::new();
         if self.lacking(target).next().is_none() {
             return held;
         }

@@ -3,10 +3,9 @@
 use super::call::ClientIdentity;
 pub use ringlog_base::Now;
 use ringlog_base::memory::Pool;
-use ringlog_base::{NodeId, TopicPartition};
+use ringlog_base::{NodeId, SortedMap, TopicPartition};
 use ringlog_conf::streams::StreamsSettings;
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -61,7 +60,7 @@ pub struct OwnSettings {
 pub struct StreamsSettingsTable {
     pub default: StreamsSettings,
     /// The groups that have settings of their own.
-    pub by_group: BTreeMap<Str, StreamsSettings>,
+    pub by_group: SortedMap<Str, StreamsSettings>,
 }
 
 impl StreamsSettingsTable {
@@ -108,7 +107,7 @@ pub struct GroupSettings {
     /// `group.consumer.heartbeat.interval.ms`.
     pub consumer_heartbeat_ms: i32,
     /// Overrides by group ID.
-    pub group_overrides: Arc<BTreeMap<Str, OwnSettings>>,
+    pub group_overrides: Arc<SortedMap<Str, OwnSettings>>,
     pub streams: Arc<StreamsSettingsTable>,
     /// `group.consumer.max.size`.
     pub consumer_members_max: usize,

@@ -1,13 +1,15 @@
 //! The state of the idempotent and transactional producers that write to a partition (KIP-98). It has the last five
 //! batches of each producer, which distinguish a retry from a new batch and from a sequence gap, and each producer's
 //! open transaction. Kafka's behaviour is described in `docs/kafka-behaviour.md`, rows 51 to 58 and 65 to 77.
+//!
+//! This file uses `BTreeMap`, because each batch looks up its producer, among up to millions.
 
 use super::compact::LastProducerBatch;
 use super::transactions::Transactions;
 use ringlog_base::limits::PRODUCER_BATCHES_KEPT;
-use ringlog_base::{ErrorCode, Offset, ProducerEpoch, ProducerId, TransactionGuard};
+use ringlog_base::{ErrorCode, Offset, ProducerEpoch, ProducerId, SortedMap, SortedSet, TransactionGuard};
 use ringlog_wire::batch::{BatchMeta, EndMarker};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 mod snapshot;
 mod verification;
@@ -383,7 +385,7 @@ impl ProducerStates {
         let mut at = from;
         if at < upto {
             let markers = self.producers.values().filter_map(|producer| producer.marker);
-            let markers: BTreeSet<Offset> = markers.filter(|marker| (from..upto).contains(marker)).collect();
+            let markers: SortedSet<Offset> = markers.filter(|marker| (from..upto).contains(marker)).collect();
             for _ in 0..STEPS_MAX {
                 let aborted = self.transactions.aborted(at, at + 1).next().map(|it| it.last_offset);
                 let Some(last) = aborted.or(markers.get(&at).copied()) else { break };
@@ -447,7 +449,7 @@ impl ProducerStates {
 
     /// The last batch of each producer, which compaction must keep.
     #[must_use]
-    pub fn last_batches(&self) -> BTreeMap<ProducerId, LastProducerBatch> {
+    pub fn last_batches(&self) -> SortedMap<ProducerId, LastProducerBatch> {
         let last = |producer: &Producer| LastProducerBatch {
             epoch: producer.epoch,
             base_offset: producer.batches.back().map(|batch| batch.base_offset),

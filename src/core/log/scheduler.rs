@@ -11,6 +11,7 @@
 //! | compaction | half of the time | a tenth of the time |
 //! | scrubbing | a twentieth of the time | a hundredth of the time |
 
+use ringlog_base::Order;
 use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, READ_BYTES_MAX};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -373,7 +374,7 @@ fn push_sample<T>(samples: &mut VecDeque<T>, sample: T) {
 
 fn quartile<T: Copy + Ord>(samples: &VecDeque<T>, nth: usize) -> Option<T> {
     let mut sorted: Vec<T> = samples.iter().copied().collect();
-    sorted.sort_unstable();
+    sorted.order();
     (sorted.len() >= SAMPLES_MIN).then(|| sorted[sorted.len() * nth / 4])
 }
 

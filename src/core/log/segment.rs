@@ -2,7 +2,7 @@
 //! holes, or doesn't exist, where the segment's bytes are in the journal (`layout`).
 
 use ringlog_base::limits::{BLOCK_BYTES, SEGMENT_HEADER_BYTES};
-use ringlog_base::{Offset, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{Offset, Order, PartitionIndex, TopicId, TopicPartition};
 
 const MAGIC: &[u8; 8] = b"RINGLOG\x01";
 /// Magic number of a segment that was copied from a leader whose compaction left offset gaps between batches.
@@ -168,7 +168,7 @@ fn offset(digits: &str) -> Option<Offset> {
 /// the same start, the one that covers more is newer.
 #[must_use]
 pub fn split_superseded(mut names: Vec<SegmentName>) -> (Vec<SegmentName>, Vec<SegmentName>) {
-    names.sort_by_key(|name| (name.base_offset, std::cmp::Reverse(name.next_offset)));
+    names.order_by_key(|name| (name.base_offset, std::cmp::Reverse(name.next_offset)));
     let mut covered = Offset::MIN;
     names.into_iter().partition(|name| {
         let is_in_use = name.base_offset >= covered;

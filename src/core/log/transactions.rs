@@ -1,9 +1,8 @@
 //! The open and the aborted transactions of a partition. Kafka's behaviour is described in `docs/kafka-behaviour.md`,
 //! rows 70 to 72.
 
-use ringlog_base::{Offset, ProducerId};
+use ringlog_base::{Offset, ProducerId, SortedMap, SortedSet};
 use ringlog_wire::{DecodeError, Reader, Writer};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// An aborted transaction. Readers skip the producer's records between `first_offset` and `last_offset`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,11 +21,11 @@ pub struct AbortedTxn {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transactions {
     /// First offsets of open transactions.
-    open: BTreeSet<Offset>,
+    open: SortedSet<Offset>,
     /// Ended transactions whose markers may still be truncated: first offset and offset of the marker.
-    ending: BTreeMap<Offset, Offset>,
+    ending: SortedMap<Offset, Offset>,
     /// Ended transactions whose markers are committed, but not yet flushed (`durability = replicated`); like `ending`.
-    unflushed: BTreeMap<Offset, Offset>,
+    unflushed: SortedMap<Offset, Offset>,
     /// Sorted by the offset of the marker.
     aborted: Vec<AbortedTxn>,
 }
@@ -110,12 +109,12 @@ impl Transactions {
 
     /// Returns the transactions as they were at `offset`, ignoring markers at or after it. `open` contains the
     /// transactions that were open at that offset.
-    pub(super) fn as_of(&self, offset: Offset, open: BTreeSet<Offset>) -> Self {
+    pub(super) fn as_of(&self, offset: Offset, open: SortedSet<Offset>) -> Self {
         let kept = self.aborted.iter().filter(|aborted| aborted.last_offset < offset);
         let aborted = kept.copied().collect();
         let ending = self.ending.iter().filter(|(_, marker)| **marker < offset);
         let ending = ending.map(|(first, marker)| (*first, *marker)).collect();
-        Transactions { open, ending, unflushed: BTreeMap::new(), aborted }
+        Transactions { open, ending, unflushed: SortedMap::new(), aborted }
     }
 
     /// Encodes the ended transactions whose markers may still be truncated.
@@ -136,7 +135,7 @@ impl Transactions {
     }
 
     /// Removes markers at or after `offset`. `open` has the transactions that were open at that point.
-    pub(super) fn truncate_end(&mut self, offset: Offset, open: BTreeSet<Offset>) {
+    pub(super) fn truncate_end(&mut self, offset: Offset, open: SortedSet<Offset>) {
         self.open = open;
         self.unflushed.retain(|_, marker| *marker < offset);
         self.ending.retain(|_, marker| *marker < offset);
@@ -155,7 +154,7 @@ impl Transactions {
     }
 
     /// Decodes what `encode` wrote.
-    pub(super) fn decode(r: &mut Reader, open: BTreeSet<Offset>) -> Result<Self, DecodeError> {
+    pub(super) fn decode(r: &mut Reader, open: SortedSet<Offset>) -> Result<Self, DecodeError> {
         let mut aborted = Vec::new();
         for _ in 0..r.array_len(true)?.ok_or(DecodeError::Length)? {
             let (producer_id, first_offset) = (ProducerId(r.i64()?), r.i64()?);

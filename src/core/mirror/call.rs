@@ -1,9 +1,8 @@
 //! What the brokers of a cluster ask each other about a mirror.
 
 use crate::{Finding, Problem};
-use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ProducerId, TopicId, TopicPartition};
+use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ProducerId, SortedMap, TopicId, TopicPartition};
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 
 /// The most open transactions that a report names for one partition.
 pub const TRANSACTIONS_MAX: usize = 16;
@@ -72,7 +71,7 @@ pub struct PartitionReport {
 }
 
 /// The reports of the partitions' present leaders.
-pub type Reports = BTreeMap<TopicPartition, PartitionReport>;
+pub type Reports = SortedMap<TopicPartition, PartitionReport>;
 
 impl PartitionReport {
     /// Whether no in-sync replica has an open transaction, or a record that this leader lacks.

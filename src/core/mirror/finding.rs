@@ -1,8 +1,7 @@
 //! What a mirror tells the operator.
 
 use ringlog_admin::Refusal;
-use ringlog_base::ErrorCode;
-use std::collections::BTreeMap;
+use ringlog_base::{ErrorCode, Order, SortedMap};
 use std::fmt::Display;
 
 /// The most findings in one list. A source can have any number of topics and groups.
@@ -72,7 +71,7 @@ pub struct Finding {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Findings {
     /// Each finding with the partitions that it concerns.
-    all: BTreeMap<Finding, Vec<i32>>,
+    all: SortedMap<Finding, Vec<i32>>,
     omitted: usize,
     has_error: bool,
 }
@@ -124,7 +123,7 @@ impl Findings {
             };
             list.push(finding);
         }
-        list.sort_by_key(|finding| !finding.is_error);
+        list.order_by_key(|finding| !finding.is_error);
         if self.omitted > 0 {
             let text = format!("{} more findings are left out", self.omitted);
             list.push(Finding { is_error: false, subject: "mirror".to_owned(), text });

@@ -2,19 +2,20 @@
 
 use crate::call::{GroupOffset, GroupOffsets, Reports};
 use crate::{Findings, SourceView};
-use ringlog_base::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{
+    ErrorCode, LeaderEpoch, Offset, Order, PartitionIndex, SortedMap, SortedSet, TopicId, TopicPartition,
+};
 use ringlog_cluster::{ClusterState, Phase};
 use ringlog_wire::Str;
 use ringlog_wire::generated::offset_fetch_response::OffsetFetchResponseTopic;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// For each group, the partitions in which it has a copied offset.
-pub type Stored = BTreeMap<Str, Vec<TopicPartition>>;
+pub type Stored = SortedMap<Str, Vec<TopicPartition>>;
 
 /// The topics whose offsets are copied, by name. Each has the end of the copy in its partitions, or `None` where no
 /// offset may be stored.
 #[derive(Debug, Default)]
-pub struct CopiedEnds(BTreeMap<Str, (TopicId, Vec<Option<Offset>>)>);
+pub struct CopiedEnds(SortedMap<Str, (TopicId, Vec<Option<Offset>>)>);
 
 impl CopiedEnds {
     /// Leaves out the partitions whose source has another history, because its offsets mean other records.
@@ -53,7 +54,7 @@ impl CopiedEnds {
         source: &[OffsetFetchResponseTopic],
         findings: &mut Findings,
     ) -> GroupOffsets {
-        let (mut offsets, mut deleted) = (Vec::new(), BTreeSet::from_iter(stored.iter().copied()));
+        let (mut offsets, mut deleted) = (Vec::new(), SortedSet::from_iter(stored.iter().copied()));
         for topic in source {
             let Some((id, ends)) = self.0.get(&topic.name) else { continue };
             for it in &topic.partitions {
@@ -92,7 +93,7 @@ impl CopiedEnds {
             metadata: Str::EMPTY,
         };
         offsets.extend(deleted.into_iter().filter(follows).map(deletion));
-        offsets.sort_by_key(|it| it.partition);
+        offsets.order_by_key(|it| it.partition);
         GroupOffsets { group: group.clone(), offsets }
     }
 }

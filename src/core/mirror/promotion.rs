@@ -6,17 +6,18 @@
 use crate::call::{PartitionReport, Reports};
 use crate::topics::subject;
 use crate::{Findings, SourceView};
-use ringlog_base::{HumanDuration, Offset, PartitionIndex, ProducerId, TopicId, TopicPartition, plural};
+use ringlog_base::{
+    HumanDuration, Offset, PartitionIndex, ProducerId, SortedMap, TopicId, TopicPartition, plural,
+};
 use ringlog_cluster::{ClusterState, MirroredPartition, MirroredTopic, Topic};
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The source's high watermarks.
-pub type SourceEnds = BTreeMap<TopicPartition, Offset>;
+pub type SourceEnds = SortedMap<TopicPartition, Offset>;
 
 /// The source's transactional IDs, as far as the mirror's user may see them.
-pub type ProducerNames = BTreeMap<ProducerId, Str>;
+pub type ProducerNames = SortedMap<ProducerId, Str>;
 
 /// The partitions of some mirrored topics.
 pub fn partitions<'a>(
@@ -32,7 +33,7 @@ pub fn partitions<'a>(
 
 /// Observes since when the source's partitions have been unchanged.
 #[derive(Debug, Default)]
-pub struct Stillness(BTreeMap<TopicPartition, Still>);
+pub struct Stillness(SortedMap<TopicPartition, Still>);
 
 #[derive(Clone, Copy, Debug)]
 struct Still {

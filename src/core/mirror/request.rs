@@ -1,7 +1,7 @@
 //! Reads an administrator's AlterMirror request.
 
 use ringlog_admin::mirrors::Action;
-use ringlog_base::{ClientTls, ErrorCode, TopicId};
+use ringlog_base::{ClientTls, ErrorCode, Order, TopicId};
 use ringlog_cluster::{
     ClusterState, CommandError, Mirror, MirrorRules, MirrorSource, Phase, SourceLogin, check_topic_name,
     find_mirror,
@@ -116,7 +116,7 @@ pub fn topics(
         };
         all = request.topics.iter().map(find).collect::<Result<_, _>>()?;
     }
-    all.sort_by_key(|(topic, _)| &topic.name);
+    all.order_by_key(|(topic, _)| &topic.name);
     all.dedup_by_key(|(topic, _)| topic.id);
     let mut topics = Vec::new();
     for (topic, mirrored) in all {

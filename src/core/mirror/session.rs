@@ -2,10 +2,9 @@
 //! the network.
 
 use crate::{Position, Problem};
-use ringlog_base::{ErrorCode, LeaderEpoch, TopicId, TopicPartition};
+use ringlog_base::{ErrorCode, LeaderEpoch, SortedMap, TopicId, TopicPartition};
 use ringlog_wire::Str;
 use ringlog_wire::generated::fetch_request::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The limits of a response. One fetch is in flight at a time, so the link is idle for one round trip after each
@@ -35,7 +34,7 @@ pub struct FetchSession {
     /// The epoch of the next request. 0 asks for a new session.
     epoch: i32,
     /// The partitions as the source knows them.
-    known: BTreeMap<TopicPartition, (Str, FetchPartition)>,
+    known: SortedMap<TopicPartition, (Str, FetchPartition)>,
     /// The partitions whose last answer wasn't used.
     unanswered: Vec<TopicPartition>,
     /// The last partition that got records.
@@ -46,7 +45,7 @@ impl FetchSession {
     /// Builds the next request. Its response must be passed to `take_response`, or the session must be `reset`.
     pub fn request(
         &mut self,
-        wanted: &BTreeMap<TopicPartition, Wanted>,
+        wanted: &SortedMap<TopicPartition, Wanted>,
         bytes: usize,
         wait: Duration,
     ) -> FetchRequest {
@@ -112,7 +111,7 @@ impl FetchSession {
 
     /// Lets the next request replace the session, and get an answer for each partition.
     pub fn reset(&mut self) {
-        (self.epoch, self.known) = (0, BTreeMap::new());
+        (self.epoch, self.known) = (0, SortedMap::new());
     }
 
     /// Notes that a partition's answer wasn't used. In a session the source doesn't repeat an unchanged high watermark,

@@ -2,15 +2,14 @@
 
 use crate::Problem;
 use ringlog_admin::topology::{Addresses, Leader, TopicView, Topology};
-use ringlog_base::{ErrorCode, TopicId, TopicPartition};
+use ringlog_base::{ErrorCode, SortedMap, TopicId, TopicPartition};
 use ringlog_wire::Str;
 use ringlog_wire::generated::MetadataResponse;
-use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SourceView {
     pub brokers: Addresses,
-    pub topics: BTreeMap<Str, TopicView>,
+    pub topics: SortedMap<Str, TopicView>,
 }
 
 impl From<MetadataResponse> for SourceView {

@@ -2,7 +2,7 @@
 
 use crate::call::{PartitionReport, Reports};
 use crate::{Finding, Findings};
-use ringlog_base::{PartitionIndex, TopicPartition};
+use ringlog_base::{Order, PartitionIndex, TopicPartition};
 use ringlog_cluster::{ClusterState, Mirror, MirroredTopic, Topic};
 use ringlog_wire::generated::describe_mirrors_response::{
     DescribedMirror, DescribedPartition, DescribedTopic, MirrorFinding,
@@ -24,7 +24,7 @@ pub fn describe(
         described
     };
     let mut topics: Vec<DescribedTopic> = cluster.topics_of_mirror(&mirror.name).map(describe).collect();
-    topics.sort_by(|one, other| one.name.cmp(&other.name));
+    topics.order_by(|one, other| one.name.cmp(&other.name));
     let Mirror { name, source_cluster, source, rules, .. } = mirror;
     let security_protocol = match (source.login.is_some(), source.tls.is_some()) {
         (false, false) => "PLAINTEXT",

@@ -3,11 +3,10 @@
 use crate::Findings;
 use ringlog_admin::settings::{Resource, Setting, value_of};
 use ringlog_admin::topology::TopicView;
-use ringlog_base::{Offset, plural};
+use ringlog_base::{Offset, SortedMap, plural};
 use ringlog_cluster::{ClusterState, Mirror, SourceTopic, is_followed_setting};
 use ringlog_conf::topic::{check_value, normalize};
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 
 const MIN_ISR: &str = "min.insync.replicas";
 
@@ -23,7 +22,7 @@ const TIMESTAMP_LIMITS: [&str; 2] = ["message.timestamp.before.max.ms", "message
 const TOMBSTONE_MS_MIN: i64 = 3_600_000;
 
 /// The values that a topic's settings have in this cluster unless the topic overrides them.
-pub type Defaults = BTreeMap<&'static str, String>;
+pub type Defaults = SortedMap<&'static str, String>;
 
 /// Whether a mirror follows a topic of the source. `is_selected` says whether its patterns name the topic; a topic that
 /// it copies already is followed whatever they say.
@@ -85,7 +84,7 @@ pub fn settings(
     source: &[Setting],
     (defaults, replication_factor): (&Defaults, i16),
     findings: &mut Findings,
-) -> BTreeMap<String, String> {
+) -> SortedMap<String, String> {
     let explicit = Resource::Topic(String::new()).source();
     let values = source
         .iter()
@@ -93,7 +92,7 @@ pub fn settings(
     let old_limit =
         value_of(source, OLD_TIMESTAMP_LIMIT).filter(|_| value_of(source, TIMESTAMP_LIMITS[0]).is_none());
     let limits = old_limit.into_iter().flat_map(|value| TIMESTAMP_LIMITS.map(|key| (key, value, false)));
-    let mut configs = BTreeMap::new();
+    let mut configs = SortedMap::new();
     for (key, value, is_explicit) in values.chain(limits).filter(|(key, ..)| *key != OLD_TIMESTAMP_LIMIT) {
         let differs = defaults.get(key).is_some_and(|default| *default != normalize(key, value));
         if !is_explicit && !differs && !ALWAYS_SET.contains(&key) {
@@ -147,7 +146,7 @@ pub fn check_replicas(name: &str, topic: &TopicView, replication_factor: i16, fi
 pub fn describe(
     (name, topic): (&Str, &TopicView),
     replication_factor: i16,
-    configs: BTreeMap<String, String>,
+    configs: SortedMap<String, String>,
     skips_deleted: bool,
 ) -> SourceTopic {
     let partitions = topic.partitions.iter().map(|it| (it.epoch, Offset::default())).collect();

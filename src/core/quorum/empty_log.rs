@@ -5,8 +5,7 @@
 //! log. Elections work as usual if the other voters form a majority, and in a new cluster, where all logs are empty.
 
 use super::members::QuorumMembers;
-use ringlog_base::NodeId;
-use std::collections::BTreeMap;
+use ringlog_base::{NodeId, SortedMap};
 
 /// The term and the index of a log's last entry.
 type LogEnd = (u64, u64);
@@ -17,7 +16,7 @@ const CANDIDATES_MAX: usize = 64;
 /// The vote requests that a voter has received while its log is empty.
 #[derive(Debug, Default)]
 pub(super) struct Campaigns {
-    ends: BTreeMap<NodeId, LogEnd>,
+    ends: SortedMap<NodeId, LogEnd>,
     /// The newest member list received from another node, if the members have changed from the configured members.
     members: Option<QuorumMembers>,
 }

@@ -3,8 +3,8 @@
 //! The members come from the log. An entry that changes them contains the complete new list, and a snapshot contains
 //! the list as of its last entry. The configured members are only used to start a new log.
 
-use ringlog_base::NodeId;
 use ringlog_base::limits::VOTERS_MAX;
+use ringlog_base::{NodeId, Order};
 use ringlog_wire::{DecodeError, Reader, Str, Writer};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl QuorumMembers {
     pub fn initial(voters: impl IntoIterator<Item = (NodeId, Str)>) -> Self {
         let member = |(id, address)| QuorumMember { id, address, directory: [0; 16], is_voter: true };
         let mut all: Vec<QuorumMember> = voters.into_iter().map(member).collect();
-        all.sort_by_key(|member| member.id);
+        all.order_by_key(|member| member.id);
         QuorumMembers { index: 0, all }
     }
 
@@ -66,7 +66,7 @@ impl QuorumMembers {
     pub(super) fn with(&self, member: QuorumMember) -> Self {
         let mut members = self.without(member.id);
         members.all.push(member);
-        members.all.sort_by_key(|member| member.id);
+        members.all.order_by_key(|member| member.id);
         members
     }
 

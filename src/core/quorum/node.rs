@@ -19,10 +19,10 @@ use super::{node_id, raft_id};
 use bytes::Bytes;
 use raft::eraftpb::{self, MessageType};
 use raft::{ProgressState, RawNode, SnapshotStatus, StateRole};
-use ringlog_base::NodeId;
 use ringlog_base::random::Random;
+use ringlog_base::{NodeId, SortedSet};
 use ringlog_wire::Str;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 /// Followers that saw the connection to the leader break spread their campaigns over this many ticks.
 const CAMPAIGN_SPREAD_TICKS: u64 = 3;
@@ -369,7 +369,7 @@ impl QuorumNode {
             }
             QuorumInput::Tick if recovery.tick(self.conf.heartbeat_ticks) => {
                 let all = self.last_members.all.iter().chain(&self.conf.members.all).map(|member| member.id);
-                let others: BTreeSet<NodeId> = all.filter(|id| *id != self.conf.id).collect();
+                let others: SortedSet<NodeId> = all.filter(|id| *id != self.conf.id).collect();
                 let ask = |to| Message::RequestLog.encode().map(|bytes| (to, bytes));
                 out.send.extend(others.into_iter().filter_map(ask));
             }

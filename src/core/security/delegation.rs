@@ -11,13 +11,13 @@ use aws_lc_rs::{digest, hmac};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use ringlog_base::SortedMap;
 use ringlog_conf::Secret;
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 use std::fmt;
 
 /// All tokens of a cluster, by ID.
-pub type DelegationTokens = BTreeMap<Str, DelegationToken>;
+pub type DelegationTokens = SortedMap<Str, DelegationToken>;
 
 /// A token without its HMAC. Times are in milliseconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ impl DelegationToken {
 pub struct TokenKeys {
     /// SHA-256 of the HMAC, used to look the token up: renewal requests identify a token by its HMAC.
     pub digest: Bytes,
-    pub credentials: BTreeMap<ScramMechanism, ScramCredential>,
+    pub credentials: SortedMap<ScramMechanism, ScramCredential>,
 }
 
 impl TokenKeys {
@@ -73,7 +73,7 @@ impl TokenKeys {
             let salt = digest.clone();
             (mechanism, ScramCredential::derive(mechanism, password.as_bytes(), salt, ITERATIONS_MIN))
         };
-        let credentials = BTreeMap::from(ScramMechanism::ALL.map(credential));
+        let credentials = SortedMap::from(ScramMechanism::ALL.map(credential));
         TokenKeys { digest, credentials }
     }
 }

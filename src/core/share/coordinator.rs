@@ -9,9 +9,11 @@ use crate::records::{Content, Records, ShareRecord, StateRecord};
 use crate::state::StoredState;
 use bytes::Bytes;
 use ringlog_base::memory::{Ledger, Pool, name_hash};
-use ringlog_base::{CoordinatorEffects, CoordinatorEvent, ErrorCode, Offset, ReplyTo, TopicPartition};
+use ringlog_base::{
+    CoordinatorEffects, CoordinatorEvent, ErrorCode, Offset, ReplyTo, SortedMap, TopicPartition,
+};
 use ringlog_wire::{DecodeError, Reader, Str};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -44,7 +46,7 @@ impl Entry {
 /// The coordinator of one partition of `__share_group_state`.
 #[derive(Debug)]
 pub struct ShareCoordinator {
-    states: BTreeMap<(Str, TopicPartition), Entry>,
+    states: SortedMap<(Str, TopicPartition), Entry>,
     bytes: usize,
     memory: Ledger<Str>,
     /// Replies, each with the offset up to which the log must be durable. The last may still wait for `placed`.

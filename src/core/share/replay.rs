@@ -6,9 +6,8 @@
 
 use crate::dead_letter::{GROUP, KEY, NULL_VALUE, OFFSET, PARTITION, TIMESTAMP, TOPIC};
 use bytes::Bytes;
-use ringlog_base::{Offset, plural};
+use ringlog_base::{Offset, SortedMap, SortedSet, plural};
 use ringlog_wire::batch::{BatchBuilder, Codec, RecordView, iter_batches, visit_record_starts};
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// Records are produced in batches of about this size, which any topic accepts. A larger record is compressed, as it may
@@ -158,7 +157,7 @@ struct OpenBatch {
 pub struct Replay {
     pub group: String,
     /// The topics that the group consumes. Whoever may write letters must not get records into other topics.
-    pub topics: BTreeSet<String>,
+    pub topics: SortedSet<String>,
     /// The topic that gets all records instead, and the number of its partitions.
     pub target: Option<(String, i32)>,
     /// The replay ends after this many letters.
@@ -169,7 +168,7 @@ pub struct Replay {
     pub is_preview: bool,
     pub now_ms: i64,
     /// The number of letters that were found, by the topics of their records.
-    pub found: BTreeMap<String, u64>,
+    pub found: SortedMap<String, u64>,
     /// The records that are neither in their letters nor in their topics any more.
     pub gone: Vec<(Place, Offset)>,
     /// For each partition of letters that wasn't replayed to its end: the letter in the way, and how to pass it.

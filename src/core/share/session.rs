@@ -6,9 +6,8 @@
 use crate::MemberKey;
 use crate::call::ShareMember;
 use ringlog_base::memory::{Ledger, Pool, name_hash, tree_bytes};
-use ringlog_base::{ErrorCode, Origin, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{ErrorCode, Origin, PartitionIndex, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_wire::Str;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The part of a ShareFetch or ShareAcknowledge that concerns the session.
@@ -40,14 +39,14 @@ struct Session {
     /// The connection that has opened the session, and that of its last fetch.
     opener: Option<Origin>,
     fetcher: Option<Origin>,
-    partitions: BTreeSet<TopicPartition>,
+    partitions: SortedSet<TopicPartition>,
 }
 
 /// The sessions of one shard.
 #[derive(Debug)]
 pub struct ShareSessions {
     /// By group and member.
-    sessions: BTreeMap<(Str, MemberKey), Session>,
+    sessions: SortedMap<(Str, MemberKey), Session>,
     ledger: Ledger<Str>,
 }
 
@@ -63,7 +62,7 @@ fn bytes(account: &str, partitions: usize) -> usize {
 impl ShareSessions {
     #[must_use]
     pub fn new(pool: Arc<Pool>) -> Self {
-        ShareSessions { sessions: BTreeMap::new(), ledger: Ledger::new(pool) }
+        ShareSessions { sessions: SortedMap::new(), ledger: Ledger::new(pool) }
     }
 
     /// Opens, continues or closes a session. Returns its partitions.
@@ -96,7 +95,7 @@ impl ShareSessions {
         }
         self.ledger.bill(&account, member.user);
         let opened =
-            || Session { next_epoch: 0, opener: connection, fetcher: None, partitions: BTreeSet::new() };
+            || Session { next_epoch: 0, opener: connection, fetcher: None, partitions: SortedSet::new() };
         let key = if known.is_none() { (key.0.detached(), key.1) } else { key };
         let session = self.sessions.entry(key).or_insert_with(opened);
         if epoch == 0 {

@@ -3,11 +3,10 @@
 
 use crate::BatchSpan;
 use bytes::Bytes;
-use ringlog_base::Offset;
 use ringlog_base::job::{Interrupt, Job, JobStep, NEVER};
 use ringlog_base::memory::{Holder, Lease, Pool, Share};
+use ringlog_base::{Offset, SortedMap};
 use ringlog_wire::batch::SplitBatch;
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -111,15 +110,15 @@ struct Cached {
 pub struct SplitCache {
     pool: Arc<Pool>,
     holder: Holder,
-    entries: BTreeMap<Key, Cached>,
-    by_use: BTreeMap<(u64, u64), Key>,
+    entries: SortedMap<Key, Cached>,
+    by_use: SortedMap<(u64, u64), Key>,
     uses: u64,
 }
 
 impl SplitCache {
     #[must_use]
     pub fn new(pool: Arc<Pool>, holder: Holder) -> Self {
-        SplitCache { pool, holder, entries: BTreeMap::new(), by_use: BTreeMap::new(), uses: 0 }
+        SplitCache { pool, holder, entries: SortedMap::new(), by_use: SortedMap::new(), uses: 0 }
     }
 
     /// The batch of a share partition that has an offset.

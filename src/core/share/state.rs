@@ -7,8 +7,7 @@
 use crate::call::{LoadedState, NOT_STARTED, StateEpoch, StateWrite};
 use crate::records::{Records, StateHeader};
 use bytes::Bytes;
-use ringlog_base::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
-use std::collections::{BTreeMap, BTreeSet};
+use ringlog_base::{ErrorCode, LeaderEpoch, Offset, SortedMap, SortedSet, TopicPartition};
 
 /// Approximate memory of a state without chunks, and of a chunk without its bytes.
 pub(crate) const STATE_BYTES: usize = 320;
@@ -19,11 +18,11 @@ pub(crate) struct StoredState {
     /// `None` only while the log is replayed.
     pub(crate) header: Option<StateHeader>,
     /// The slot and the bytes of each chunk.
-    chunks: BTreeMap<i64, (i32, Bytes)>,
+    chunks: SortedMap<i64, (i32, Bytes)>,
     /// The chunk in each slot.
-    slots: BTreeMap<i32, i64>,
+    slots: SortedMap<i32, i64>,
     /// The empty slots below the highest.
-    free_slots: BTreeSet<i32>,
+    free_slots: SortedSet<i32>,
     chunk_bytes: usize,
 }
 
@@ -146,7 +145,7 @@ impl StoredState {
             self.chunks.range(write.replaces_from..).map(|(number, _)| *number).filter(|it| !is_written(it));
         let empty = write.chunks.iter().filter(|(_, bytes)| bytes.is_empty()).map(|(number, _)| *number);
         let deleted: Vec<i64> = replaced.chain(empty).collect();
-        let mut emptied: BTreeSet<i32> =
+        let mut emptied: SortedSet<i32> =
             deleted.into_iter().filter_map(|number| self.remove_chunk(number)).collect();
         for (number, bytes) in write.chunks.iter().filter(|(_, bytes)| !bytes.is_empty()) {
             let slot = match self.chunks.get(number) {

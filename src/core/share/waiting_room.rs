@@ -8,8 +8,7 @@
 //! brokers end their waits.
 
 use crate::MemberKey;
-use ringlog_base::{Origin, TopicPartition};
-use std::collections::BTreeMap;
+use ringlog_base::{Order, Origin, SortedMap, TopicPartition};
 
 /// The most members in a room. The list is searched linearly.
 const MEMBERS_MAX: usize = 2048;
@@ -89,7 +88,7 @@ pub struct Calls {
 pub struct WaitingRoom {
     /// In the order in which their fetches have arrived.
     visitors: Vec<Visitor>,
-    offers: BTreeMap<TopicPartition, Offer>,
+    offers: SortedMap<TopicPartition, Offer>,
     /// Counts the events after which a fetch that got nothing may get something.
     changes: u64,
     calls: Calls,
@@ -131,7 +130,7 @@ impl WaitingRoom {
         let is_in_queue =
             |place: &usize| !matches!(self.visitors[*place].presence, Presence::Away | Presence::Recalled);
         let mut partitions = partitions.to_vec();
-        partitions.sort();
+        partitions.order();
         let (presence, seen) = (Presence::Trying, self.changes);
         let visitor = Visitor {
             member,

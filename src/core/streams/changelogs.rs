@@ -4,8 +4,8 @@
 //! task until it has fetched a record from each of the task's changelogs.
 
 use crate::{Layout, Task, Topology};
+use ringlog_base::SortedMap;
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// One round of lookups takes no further task when it has this many partitions.
@@ -34,7 +34,7 @@ struct Extent {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changelogs {
-    extents: BTreeMap<Task, Extent>,
+    extents: SortedMap<Task, Extent>,
     /// The first task that the last round had no room for.
     next: Task,
     due_ms: u64,

@@ -2,13 +2,13 @@
 //! (`docs/kafka-behaviour.md`, rows 138 and 139).
 
 use crate::{StatusCode, Topology};
+use ringlog_base::{Order, SortedMap};
 use ringlog_wire::Str;
 use ringlog_wire::generated::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use ringlog_wire::generated::streams_group_heartbeat_request::{
     CopartitionGroup, KeyValue, Subtopology, TopicInfo,
 };
 use ringlog_wire::generated::streams_group_heartbeat_response::Status;
-use std::collections::BTreeMap;
 
 /// The most missing topics that one heartbeat creates. The next heartbeat follows within 200 ms.
 const CREATED_AT_ONCE_MAX: usize = 64;
@@ -69,7 +69,7 @@ impl Layout {
         let sources = all.iter().flat_map(|it| &it.source_topics);
         let mut missing = Vec::from_iter(sources.filter(|topic| partitions(topic).is_none()));
         if !missing.is_empty() {
-            missing.sort();
+            missing.order();
             return Err(NotReady::new(
                 StatusCode::MissingSourceTopics,
                 format!("Source topics {} are missing.", summary(&missing)),
@@ -132,7 +132,7 @@ fn copartition<'a>(
     subtopology: &'a Subtopology,
     group: &CopartitionGroup,
     partitions: Partitions<'_>,
-    wanted: &mut BTreeMap<&'a Str, i32>,
+    wanted: &mut SortedMap<&'a Str, i32>,
 ) -> Result<(), NotReady> {
     let index = |index: &i16| usize::from(index.unsigned_abs());
     let counted = |topic: &'a Str| (topic, partitions(topic).unwrap_or_else(|| wanted[topic]));
@@ -140,8 +140,8 @@ fn copartition<'a>(
         group.repartition_source_topics.iter().map(|it| &subtopology.repartition_source_topics[index(it)]),
     );
     let fixed =
-        BTreeMap::from_iter(repartitions.iter().filter(|it| it.partitions > 0).map(|it| counted(&it.name)));
-    let sources = BTreeMap::from_iter(
+        SortedMap::from_iter(repartitions.iter().filter(|it| it.partitions > 0).map(|it| counted(&it.name)));
+    let sources = SortedMap::from_iter(
         group.source_topics.iter().map(|it| counted(&subtopology.source_topics[index(it)])),
     );
     let deciding = if sources.is_empty() { &fixed } else { &sources };
@@ -170,7 +170,7 @@ fn check_internal_topics<'a>(
     topics: impl Iterator<Item = (&'a TopicInfo, i32)>,
     partitions: Partitions<'_>,
 ) -> Result<(), NotReady> {
-    let mut missing = BTreeMap::new();
+    let mut missing = SortedMap::new();
     for (topic, expected) in topics {
         match partitions(&topic.name) {
             None => drop(missing.insert(&topic.name, (topic, expected))),

@@ -17,8 +17,8 @@ mod topology;
 pub use changelogs::{Changelogs, Lookup};
 pub use layout::{Layout, NotReady};
 pub use progress::{LagLimit, Progress};
+use ringlog_base::{SortedMap, SortedSet};
 use ringlog_wire::generated::streams_group_heartbeat_response::Status;
-use std::collections::{BTreeMap, BTreeSet};
 pub use topology::{TOPOLOGY_TOPICS_MAX, Topology, topics_of};
 
 /// The index of a subtopology in `Topology::subtopologies`, and a partition of its source topics.
@@ -43,7 +43,7 @@ impl Role {
 pub type TaskKind = (Role, usize);
 
 /// The tasks of one member. No set of partitions is empty.
-pub type Tasks = BTreeMap<TaskKind, BTreeSet<i32>>;
+pub type Tasks = SortedMap<TaskKind, SortedSet<i32>>;
 
 /// The codes of a heartbeat's statuses, which are no errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

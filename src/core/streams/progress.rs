@@ -1,7 +1,7 @@
 //! What a member reports about the state that it has. Each number is a sum over the changelogs of a task.
 
 use crate::{Changelogs, Task};
-use std::collections::BTreeMap;
+use ringlog_base::SortedMap;
 
 /// Kafka Streams reports this end for a task as long as one of the changelogs is empty or has nothing new.
 const UNKNOWN_END: i64 = i64::MAX;
@@ -14,11 +14,11 @@ const STANDSTILL_MS: u64 = 60_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// How far the state is, for tasks that the member restores or finds on its disk.
-    pub offsets: BTreeMap<Task, i64>,
+    pub offsets: SortedMap<Task, i64>,
     /// The ends of the changelogs, for tasks that the member restores.
-    pub ends: BTreeMap<Task, i64>,
+    pub ends: SortedMap<Task, i64>,
     /// The offset of each warm-up task, and the time at which it last changed.
-    watched: BTreeMap<Task, (i64, u64)>,
+    watched: SortedMap<Task, (i64, u64)>,
 }
 
 impl Progress {

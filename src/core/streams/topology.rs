@@ -1,9 +1,9 @@
 //! The topology that the members of a group send when they join.
 
 use bytes::Bytes;
+use ringlog_base::{Order, SortedMap};
 use ringlog_wire::generated::streams_group_heartbeat_request::{Subtopology, TopicInfo, Topology as Message};
 use ringlog_wire::{Decode, Encode, Reader, Str, Writer};
-use std::collections::BTreeMap;
 
 /// The most topics that a topology may name. A topic counts each time that it is named.
 pub const TOPOLOGY_TOPICS_MAX: usize = 10_000;
@@ -17,9 +17,9 @@ pub struct Topology {
     /// The encoded `message`, whose strings refer to these bytes.
     bytes: Bytes,
     message: Message,
-    indexes: BTreeMap<Str, usize>,
+    indexes: SortedMap<Str, usize>,
     /// The subtopology that reads each source topic and each repartition topic.
-    readers: BTreeMap<Str, usize>,
+    readers: SortedMap<Str, usize>,
 }
 
 impl PartialEq for Topology {
@@ -46,7 +46,7 @@ impl Topology {
     /// The message for STREAMS_INVALID_TOPOLOGY.
     pub fn new(mut message: Message) -> Result<Self, String> {
         // Kafka Streams numbers its subtopologies in the direction of the records.
-        message.subtopologies.sort_by(|one, other| {
+        message.subtopologies.order_by(|one, other| {
             let [one, other] = [&one.subtopology_id, &other.subtopology_id];
             (one.len(), one).cmp(&(other.len(), other))
         });
@@ -56,7 +56,7 @@ impl Topology {
         let bytes = Bytes::from(writer.into_pieces().concat());
         let message =
             Message::decode(&mut Reader::new(bytes.clone()), 0).map_err(|error| error.to_string())?;
-        let (mut indexes, mut readers) = (BTreeMap::new(), BTreeMap::new());
+        let (mut indexes, mut readers) = (SortedMap::new(), SortedMap::new());
         for (index, subtopology) in message.subtopologies.iter().enumerate() {
             let id = &subtopology.subtopology_id;
             if indexes.insert(id.clone(), index).is_some() {
@@ -110,10 +110,10 @@ impl Topology {
 
     /// The number of partitions of each repartition topic. Unless the topic names its own, it is that of the largest topic
     /// from which the records come.
-    pub(crate) fn repartition_counts(&self, source_count: &dyn Fn(&str) -> i32) -> BTreeMap<&Str, i32> {
+    pub(crate) fn repartition_counts(&self, source_count: &dyn Fn(&str) -> i32) -> SortedMap<&Str, i32> {
         let all = self.subtopologies();
         let fixed = all.iter().flat_map(|it| &it.repartition_source_topics).filter(|it| it.partitions > 0);
-        let mut counts: BTreeMap<&Str, i32> = fixed.map(|it| (&it.name, it.partitions)).collect();
+        let mut counts: SortedMap<&Str, i32> = fixed.map(|it| (&it.name, it.partitions)).collect();
         // A subtopology that has no known input yet is visited again when it gets one.
         let (mut ahead, mut is_waiting) = (Vec::from_iter((0..all.len()).rev()), vec![false; all.len()]);
         while let Some(index) = ahead.pop() {

@@ -9,9 +9,8 @@
 
 use crate::link::{SMALL_BYTES, Transfer, Window};
 use crate::{Block, Index, Manifest};
-use ringlog_base::TopicId;
+use ringlog_base::{SortedMap, SortedSet, TopicId};
 use ringlog_cluster::Location;
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 /// The downloads in progress.
@@ -60,17 +59,17 @@ struct Download<T> {
 
 /// `T` is what the caller needs to perform a download, and `E` its error.
 pub struct Cache<T, E> {
-    slots: BTreeMap<Location, State<T, E>>,
+    slots: SortedMap<Location, State<T, E>>,
     /// The topic of each blob that was requested or read ahead.
-    topics: BTreeMap<Location, TopicId>,
+    topics: SortedMap<Location, TopicId>,
     /// The queued slots by their turns.
-    queue: BTreeSet<(u64, Location)>,
+    queue: SortedSet<(u64, Location)>,
     /// The turn of each topic's last queued slot, and of the last download.
-    turns: BTreeMap<TopicId, u64>,
+    turns: SortedMap<TopicId, u64>,
     turn: u64,
     /// The slots that are done, by the time from which they may be evicted.
-    done: BTreeSet<(u64, Location)>,
-    downloads: BTreeMap<Location, Download<T>>,
+    done: SortedSet<(u64, Location)>,
+    downloads: SortedMap<Location, Download<T>>,
     window: Window,
     bytes: usize,
     bytes_max: usize,
@@ -84,13 +83,13 @@ impl<T: Copy, E> Cache<T, E> {
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
         Cache {
-            slots: BTreeMap::new(),
-            topics: BTreeMap::new(),
-            queue: BTreeSet::new(),
-            turns: BTreeMap::new(),
+            slots: SortedMap::new(),
+            topics: SortedMap::new(),
+            queue: SortedSet::new(),
+            turns: SortedMap::new(),
             turn: 0,
-            done: BTreeSet::new(),
-            downloads: BTreeMap::new(),
+            done: SortedSet::new(),
+            downloads: SortedMap::new(),
             window: Window::new(DOWNLOADS_MAX),
             bytes: 0,
             bytes_max,
@@ -187,7 +186,7 @@ impl<T: Copy, E> Cache<T, E> {
 
     /// Gives a topic that waits for its first blob the next turn, and the memory of topics that have several blobs.
     fn help_starved_topic(&mut self, now_ms: u64) -> Option<()> {
-        let mut held = BTreeMap::<TopicId, u64>::new();
+        let mut held = SortedMap::<TopicId, u64>::new();
         for (_, topic) in self.topics.iter().filter(|(at, _)| !matches!(self.slots[at], State::Queued { .. }))
         {
             *held.entry(*topic).or_default() += 1;

@@ -6,9 +6,8 @@
 
 use crate::Entry;
 use crate::contents::Label;
-use ringlog_base::{LeaderEpoch, Offset};
+use ringlog_base::{LeaderEpoch, Offset, Order, SortedMap, SortedSet};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// Which blocks count beyond the end that the metadata knows.
@@ -75,7 +74,7 @@ impl Evidence<'_> {
     #[must_use]
     pub fn cover(&self) -> Cover {
         let labels = self.unfenced();
-        let mut copies = BTreeMap::from_iter(self.copy.map(|id| (id, u64::MAX)));
+        let mut copies = SortedMap::from_iter(self.copy.map(|id| (id, u64::MAX)));
         for label in labels.iter().filter(|_| self.is_compacted) {
             let newest = copies.entry(label.copy).or_default();
             *newest = label.entry.location.object.epoch.max(*newest);
@@ -90,7 +89,7 @@ impl Evidence<'_> {
 
     /// Leaves out the blocks that reach beyond the offset from which a later leader has gone on.
     fn unfenced(&self) -> Vec<&Label> {
-        let (mut by_upload, mut by_batch) = (BTreeMap::new(), BTreeMap::new());
+        let (mut by_upload, mut by_batch) = (SortedMap::new(), SortedMap::new());
         let mut note_batch = |epoch, offset: Offset| {
             by_batch.entry(epoch).and_modify(|it| *it = offset.min(*it)).or_insert(offset);
         };
@@ -131,7 +130,7 @@ impl Evidence<'_> {
                 .filter(|from| it.is_dense && *from < it.entry.summary.end),
         };
         let mut usable: Vec<_> = labels.iter().filter_map(|it| Some((usable_from(it)?, *it))).collect();
-        usable.sort_unstable_by_key(|(from, it)| (*from, it.entry.location));
+        usable.order_by_key(|(from, it)| (*from, it.entry.location));
         // Compaction has removed values because of records up to the tier's end of that time.
         let needed =
             compacted.filter_map(|it| Some(it.tier.as_ref()?.end)).filter(|_| self.reach != Reach::KnownEnd);
@@ -209,8 +208,8 @@ impl Evidence<'_> {
 }
 
 /// The blocks that overlap a block of the same upload or a later one. The lost index may have had either.
-fn maybe_replaced(usable: &[(Offset, &Label)]) -> BTreeSet<ringlog_cluster::Location> {
-    let mut replaced = BTreeSet::new();
+fn maybe_replaced(usable: &[(Offset, &Label)]) -> SortedSet<ringlog_cluster::Location> {
+    let mut replaced = SortedSet::new();
     let precedes =
         |a: &Label, b: &Label| a.tier.as_ref().zip(b.tier.as_ref()).is_some_and(|(a, b)| a.end < b.end);
     for (index, (_, one)) in usable.iter().enumerate() {

@@ -7,13 +7,12 @@
 use crate::codec::{Decoded, checksum, encode, read_list, reader};
 use crate::{Block, Entry, Index};
 use bytes::Bytes;
-use ringlog_base::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
+use ringlog_base::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, SortedMap};
 use ringlog_cluster::{Location, TierHead};
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::producers::ProducerStates;
 use ringlog_log::state::PriorState;
 use ringlog_wire::batch::EndMarker;
-use std::collections::BTreeMap;
 
 const MAGIC: &[u8; 8] = b"RINGMAN1";
 const STATE_MAGIC: &[u8; 8] = b"RINGSTA1";
@@ -101,7 +100,7 @@ impl Manifest {
     /// Notes the transactions that a block at the end of the index begins and ends.
     pub fn note_transactions(&mut self, block: &Block) {
         let batches = block.batches_from(block.offsets.start).filter(|(meta, _)| meta.is_transactional());
-        let mut last = BTreeMap::new();
+        let mut last = SortedMap::new();
         last.extend(batches.map(|(meta, _)| (meta.producer_id, meta)));
         self.open.retain(|it| !last.contains_key(&it.producer));
         for meta in last.values().filter(|meta| !meta.is_control()) {

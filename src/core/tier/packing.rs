@@ -1,8 +1,7 @@
 //! Which blobs share an object. A store bills each request, so small blobs are packed together. But an object can go only
 //! when all its blobs are dead, so only blobs of similar lifetimes are.
 
-use ringlog_base::TopicId;
-use std::collections::BTreeMap;
+use ringlog_base::{SortedMap, TopicId};
 
 /// An object takes no more blobs at this size.
 pub const OBJECT_BYTES: usize = 8 << 20;
@@ -39,9 +38,9 @@ impl Lifetime {
 /// Divides blobs of these sizes into objects. Returns the indexes of each object's blobs.
 #[must_use]
 pub fn pack(blobs: &[(TopicId, Lifetime, usize)]) -> Vec<(Lifetime, Vec<usize>)> {
-    let mut of_topic = BTreeMap::<TopicId, usize>::new();
+    let mut of_topic = SortedMap::<TopicId, usize>::new();
     blobs.iter().for_each(|(topic, _, bytes)| *of_topic.entry(*topic).or_default() += bytes);
-    let (mut objects, mut open) = (Vec::new(), BTreeMap::new());
+    let (mut objects, mut open) = (Vec::new(), SortedMap::new());
     for (index, &(topic, lifetime, bytes)) in blobs.iter().enumerate() {
         let is_own = lifetime != Lifetime::Manifest && of_topic[&topic] >= OWN_OBJECT_BYTES;
         let lifetime = if is_own { Lifetime::OfTopic(topic) } else { lifetime };

@@ -2,12 +2,11 @@
 
 use crate::{Block, OpenTransaction};
 use bytes::Bytes;
-use ringlog_base::{LeaderEpoch, Offset, ProducerId};
+use ringlog_base::{LeaderEpoch, Offset, ProducerId, SortedMap};
 use ringlog_log::damage::placeholder;
 use ringlog_log::producers::ProducerStates;
 use ringlog_log::state::PriorState;
 use ringlog_wire::batch::{EndMarker, patch_offsets};
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// Lost offsets, with the transactions whose markers were among them.
@@ -46,7 +45,7 @@ pub fn at_offsets(batches: impl Iterator<Item = Bytes>, start: Offset, epoch: Le
 pub struct Replay {
     state: PriorState,
     /// Each open transaction with the offset of its last batch.
-    open: BTreeMap<ProducerId, (OpenTransaction, Offset)>,
+    open: SortedMap<ProducerId, (OpenTransaction, Offset)>,
     gaps: Vec<Gap>,
 }
 

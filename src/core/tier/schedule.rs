@@ -1,7 +1,7 @@
 //! When partitions are uploaded. A *round* uploads some partitions of a shard, and commits them with one command.
 
 use crate::packing::OBJECT_BYTES;
-use ringlog_base::{Offset, TopicPartition};
+use ringlog_base::{Offset, Order, TopicPartition};
 use ringlog_cluster::TierHead;
 use ringlog_log::retention::RetentionCandidate;
 use std::collections::VecDeque;
@@ -125,7 +125,7 @@ pub fn take_round(
     backlog: Backlog,
     is_wanted: &dyn Fn(&Candidate) -> bool,
 ) -> (Vec<(TopicPartition, Option<usize>)>, bool) {
-    candidates.sort_unstable_by_key(|it| (it.last_round, it.partition));
+    candidates.order_by_key(|it| (it.last_round, it.partition));
     let limit = |it: &Candidate| backlog.step_bytes(it, round_bytes);
     let mut room = round_bytes as u64;
     let mut fits = |it: &Candidate| {

@@ -4,9 +4,8 @@
 use crate::codec::{Decoded, encode, read_list, reader, seal, unseal};
 use crate::contents::Label;
 use bytes::Bytes;
-use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
+use ringlog_base::{LeaderEpoch, Offset, SortedMap, SortedSet, TopicPartition};
 use ringlog_cluster::{Claim, ObjectId};
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 const MAGIC: &[u8; 8] = b"RINGTKO1";
@@ -26,9 +25,9 @@ pub struct Takeover {
     /// The objects of these epochs may be newer than the restored state. The new generation begins at their end.
     pub epochs: Range<u64>,
     /// The objects of `epochs` of which nothing was left out.
-    pub used: BTreeSet<ObjectId>,
+    pub used: SortedSet<ObjectId>,
     /// The partitions' ends in the restored snapshot. Below them, all generations have the same records.
-    pub ends: BTreeMap<TopicPartition, Offset>,
+    pub ends: SortedMap<TopicPartition, Offset>,
     /// The offsets that the operator has given up.
     pub lost: Vec<(TopicPartition, Range<Offset>)>,
 }
@@ -87,10 +86,10 @@ impl Takeover {
             from: Claim { generation: r.u16()?, random: r.i64()?.cast_unsigned() },
             continues: r.u16()?,
             epochs: r.i64()?.cast_unsigned()..r.i64()?.cast_unsigned(),
-            used: BTreeSet::from_iter(read_list(r, |r| {
+            used: SortedSet::from_iter(read_list(r, |r| {
                 Ok(ObjectId { epoch: r.i64()?.cast_unsigned(), random: r.i64()?.cast_unsigned() })
             })?),
-            ends: BTreeMap::from_iter(read_list(r, |r| Ok((r.topic_partition()?, r.i64()?)))?),
+            ends: SortedMap::from_iter(read_list(r, |r| Ok((r.topic_partition()?, r.i64()?)))?),
             lost: read_list(r, |r| Ok((r.topic_partition()?, r.i64()?..r.i64()?)))?,
         })
     }

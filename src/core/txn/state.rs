@@ -1,11 +1,10 @@
 //! The state of one transactional ID: its producer and its transaction.
 
 use super::call::{NamedPartition, ProducerIdentity, Protocol};
-use ringlog_base::{ErrorCode, ProducerEpoch, ProducerId};
+use ringlog_base::{ErrorCode, ProducerEpoch, ProducerId, SortedSet};
 use ringlog_wire::Str;
 use ringlog_wire::generated::TransactionLogValue;
 use ringlog_wire::generated::transaction_log_value::PartitionsSchema;
-use std::collections::BTreeSet;
 
 /// The state of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,7 +74,7 @@ pub(super) struct Txn {
     pub(super) last_epoch: ProducerEpoch,
     pub(super) timeout_ms: i32,
     pub(super) state: State,
-    pub(super) partitions: BTreeSet<NamedPartition>,
+    pub(super) partitions: SortedSet<NamedPartition>,
     /// When the transaction began, in wall-clock milliseconds; -1 if no transaction has begun.
     pub(super) started_ms: i64,
     pub(super) updated_ms: i64,
@@ -111,7 +110,7 @@ impl Txn {
             last_epoch: NO_EPOCH,
             timeout_ms,
             state: State::Empty,
-            partitions: BTreeSet::new(),
+            partitions: SortedSet::new(),
             started_ms: -1,
             updated_ms: -1,
             protocol: Protocol::V1,

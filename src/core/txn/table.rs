@@ -2,15 +2,17 @@
 //!
 //! Nearly all IDs are idle: their last transaction is complete. Apache Flink's exactly-once sink takes a new ID for each
 //! checkpoint, and every ID is kept for a week. So an idle ID is packed into one small allocation.
+//!
+//! This file uses `BTreeSet`, because there may be millions of idle transactional IDs.
 
 use super::call::Protocol;
 use super::state::{State, Txn};
 use ringlog_base::memory::{Holder, Pool};
-use ringlog_base::{ProducerEpoch, ProducerId};
+use ringlog_base::{ProducerEpoch, ProducerId, SortedMap, SortedSet};
 use ringlog_wire::Str;
 use std::borrow::{Borrow, Cow};
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use zerocopy::{FromBytes, Immutable, IntoBytes};
 
@@ -88,7 +90,7 @@ impl Idle {
             last_epoch: ProducerEpoch(fields.last_epoch),
             timeout_ms: fields.timeout_ms,
             state: State::ALL[usize::from(fields.state)],
-            partitions: BTreeSet::new(),
+            partitions: SortedSet::new(),
             started_ms: fields.started_ms,
             updated_ms: fields.updated_ms,
             protocol: if fields.is_protocol_v2 == 0 { Protocol::V1 } else { Protocol::V2 },
@@ -132,15 +134,15 @@ pub(super) fn idle_memory_bytes(id: &str) -> usize {
 pub(super) struct TxnTable {
     pool: Arc<Pool>,
     /// The IDs whose transaction is open, or whose markers are being written.
-    active: BTreeMap<Str, (Txn, Owner)>,
+    active: SortedMap<Str, (Txn, Owner)>,
     idle: BTreeSet<Idle>,
     /// The memory that is charged to the pool for each owner.
-    charged: BTreeMap<Owner, usize>,
+    charged: SortedMap<Owner, usize>,
 }
 
 impl TxnTable {
     pub(super) fn new(pool: Arc<Pool>) -> Self {
-        TxnTable { pool, active: BTreeMap::new(), idle: BTreeSet::new(), charged: BTreeMap::new() }
+        TxnTable { pool, active: SortedMap::new(), idle: BTreeSet::new(), charged: SortedMap::new() }
     }
 
     pub(super) fn get(&self, id: &str) -> Option<Cow<'_, Txn>> {

@@ -6,15 +6,15 @@ use super::overview::all_topics;
 use super::query::Query;
 use ringlog_admin::cluster::{Disks, disks};
 use ringlog_admin::settings::{self, DEFAULT_SOURCE, Resource};
+use ringlog_base::SortedMap;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 
 pub(crate) fn describe(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Problem> {
     let id = query.required("id")?;
     let broker = id.parse().map_err(|_| Problem::Request(format!("There is no broker {id}.")))?;
     // The metadata says which replicas a broker has even while that broker doesn't answer.
     let disks = cluster.run(disks(broker, None).catching());
-    let mut sizes: BTreeMap<&str, i64> = BTreeMap::new();
+    let mut sizes: SortedMap<&str, i64> = SortedMap::new();
     for (topic, _, bytes) in disks.iter().flatten().flat_map(Disks::replicas) {
         *sizes.entry(topic).or_default() += bytes;
     }

@@ -13,11 +13,11 @@ use ringlog_admin::consumer::{Consumer, ConsumerConf, Found};
 use ringlog_admin::partitions::Isolation::ReadCommitted;
 use ringlog_admin::partitions::{EARLIEST, LATEST};
 use ringlog_base::memory::{Pool, WorkMemory, poll_for_memory};
+use ringlog_base::{Order, SortedMap};
 use ringlog_schemas::{RecordDecoder, SchemaRegistry};
 use ringlog_wire::generated::fetch_response::AbortedTransaction;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -203,7 +203,7 @@ impl Search<'_> {
     fn read_some(&mut self, cluster: &Cluster<'_>, pool: &Arc<Pool>) {
         for (leader, places) in by_leader(&self.topic) {
             let share = FETCH_BYTES / i32::try_from(places.len().max(1)).unwrap_or(i32::MAX);
-            let positions = BTreeMap::from_iter(places.into_iter().filter_map(|place| {
+            let positions = SortedMap::from_iter(places.into_iter().filter_map(|place| {
                 let unread = self.ranges.get(&place.1).filter(|unread| is_due(unread))?;
                 (self.scanned_bytes <= SCANNED_BYTES_MAX).then_some((place, unread.next))
             }));
@@ -297,14 +297,14 @@ impl Search<'_> {
 /// have set, so that one offset for each partition says where to continue.
 fn in_order(mut messages: Vec<Message>, newest: bool) -> Vec<Message> {
     let directed = |number: i64| if newest { !number } else { number };
-    messages.sort_by_key(|message| (message.partition, directed(message.offset)));
+    messages.order_by_key(|message| (message.partition, directed(message.offset)));
     let mut latest = (-1, 0);
     let with_time = |message: Message| {
         latest = latest.max((message.partition, directed(message.timestamp)));
         (latest.1, message)
     };
     let mut timed: Vec<(i64, Message)> = messages.into_iter().map(with_time).collect();
-    timed.sort_by_key(|(time, _)| *time);
+    timed.order_by_key(|(time, _)| *time);
     timed.into_iter().map(|(_, message)| message).collect()
 }
 

@@ -6,16 +6,16 @@ use ringlog_admin::cluster::disks;
 use ringlog_admin::moves::{self, Factor, Moving, THROTTLE_LISTS};
 use ringlog_admin::settings::{self, Resource};
 use ringlog_admin::{Place, place_text, topics};
+use ringlog_base::SortedMap;
 use ringlog_wire::generated::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 
 /// Maximum number of moves that are listed.
 const LISTED_MAX: usize = 1000;
 
 /// The replicas that moves are adding, by topic and partition. Nothing is wrong while they aren't in sync.
 #[derive(Default)]
-pub(crate) struct Adding(BTreeMap<String, BTreeMap<i32, Vec<i32>>>);
+pub(crate) struct Adding(SortedMap<String, SortedMap<i32, Vec<i32>>>);
 
 impl Adding {
     /// Requests the moves only if some replica of `topics` isn't in sync. A user who may not list moves sees none.
@@ -55,7 +55,7 @@ pub(crate) fn list(cluster: &Cluster<'_>) -> Result<Value, Problem> {
     let places: Vec<Place> = listed.iter().map(|(place, _)| place.clone()).collect();
     let running = if places.is_empty() { Vec::new() } else { cluster.brokers()? };
     let answers = cluster.run_each(running, |broker| disks(broker, Some(&places)))?;
-    let mut sizes = BTreeMap::new();
+    let mut sizes = SortedMap::new();
     for (broker, disks) in &answers {
         let replicas = disks.iter().flat_map(|disks| disks.replicas());
         sizes.extend(replicas.map(|(topic, partition, bytes)| ((topic, partition, *broker), bytes)));

@@ -4,11 +4,11 @@ use super::calls::{Cluster, Problem, error_name};
 use super::moves::Adding;
 use ringlog_admin::cluster::{self, Disks};
 use ringlog_admin::{Outcome, topics};
+use ringlog_base::SortedMap;
 use ringlog_wire::generated::describe_cluster_response::DescribeClusterBroker;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 use ringlog_wire::generated::{DescribeClusterResponse, MetadataResponse};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 
 /// The bit of the operation Describe in the field `cluster_authorized_operations`.
 const MAY_DESCRIBE: i32 = 1 << 8;
@@ -50,7 +50,7 @@ struct Share {
 fn disks(
     cluster: &Cluster<'_>,
     described: &DescribeClusterResponse,
-) -> Result<BTreeMap<i32, Outcome<Disks>>, Problem> {
+) -> Result<SortedMap<i32, Outcome<Disks>>, Problem> {
     let running = described.brokers.iter().filter(|broker| !broker.is_fenced).map(|broker| broker.broker_id);
     let answers = cluster.run_each(running, |id| cluster::disks(id, Some(&[])).catching())?;
     Ok(answers.into_iter().filter_map(|(id, disks)| Some((id, disks.ok()?))).collect())
@@ -76,7 +76,7 @@ pub(crate) fn cluster(
 ) -> Result<Value, Problem> {
     let described = cluster.run(cluster::describe(true))?;
     let metadata = all_topics(cluster)?;
-    let mut shares: BTreeMap<i32, Share> = BTreeMap::new();
+    let mut shares: SortedMap<i32, Share> = SortedMap::new();
     for partition in metadata.topics.iter().flat_map(|topic| &topic.partitions) {
         shares.entry(partition.leader_id).or_default().leaders += 1;
         partition.replica_nodes.iter().for_each(|node| shares.entry(*node).or_default().replicas += 1);

@@ -15,7 +15,7 @@ use ringlog_admin::partitions::{EARLIEST, LATEST};
 use ringlog_admin::settings::{self, Resource, Setting, value_of};
 use ringlog_admin::shares::{self, LETTERS_TOPIC, PAUSED, known};
 use ringlog_base::memory::{Pool, WorkMemory};
-use ringlog_base::plural;
+use ringlog_base::{Order, plural};
 use ringlog_share::replay::{Place, Replay, ReplayClient, Stored, position_group};
 use ringlog_share::{MemberKey, RecordState};
 use serde_json::{Value, json};
@@ -45,7 +45,7 @@ pub(crate) fn records(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Pro
         .iter()
         .flat_map(|(place, it)| it.details.records.iter().map(move |record| (place, record)))
         .collect();
-    listed.sort_by_key(|(.., record)| record.state);
+    listed.order_by_key(|(.., record)| record.state);
     let records = listed.into_iter().take(LISTED_MAX).map(|((topic, partition), record)| {
         let member = members.iter().find(|it| MemberKey::of(&it.id).0 == record.member.cast_unsigned());
         json!({

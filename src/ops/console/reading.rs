@@ -6,8 +6,8 @@ use ringlog_admin::consumer::{Brokers, ConsumerConf};
 use ringlog_admin::partitions::{self, FoundOffsets, Isolation};
 use ringlog_admin::topology::TopicView;
 use ringlog_admin::{Operation, Place};
+use ringlog_base::SortedMap;
 use ringlog_wire::generated::{FetchRequest, FetchResponse};
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// A read ends after this time, also under a quota, because a browser waits for the page.
@@ -51,8 +51,8 @@ impl<'a> Reading<'a> {
 impl Brokers for Reading<'_> {
     type Error = Problem;
 
-    async fn find_leaders(&mut self, places: &[Place]) -> Result<BTreeMap<i32, Vec<Place>>, Problem> {
-        let mut leaders: BTreeMap<i32, Vec<Place>> = BTreeMap::new();
+    async fn find_leaders(&mut self, places: &[Place]) -> Result<SortedMap<i32, Vec<Place>>, Problem> {
+        let mut leaders: SortedMap<i32, Vec<Place>> = SortedMap::new();
         for place in places {
             let leader = self.leader.map_or_else(|| leader_of(self.cluster, place), Ok)?;
             leaders.entry(leader).or_default().push(place.clone());

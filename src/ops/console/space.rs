@@ -1,6 +1,7 @@
 //! How the free space of the brokers' disks changes, and when a disk will be full.
 
-use std::collections::{BTreeMap, VecDeque};
+use ringlog_base::SortedMap;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// The period that an estimate is based on. It is shorter than a day, so that estimates follow changes of the load.
@@ -11,7 +12,7 @@ const PERIOD_MIN: Duration = Duration::from_secs(300);
 
 /// Free space of brokers over time.
 #[derive(Debug, Default)]
-pub(crate) struct SpaceHistory(BTreeMap<i32, VecDeque<(Duration, i64)>>);
+pub(crate) struct SpaceHistory(SortedMap<i32, VecDeque<(Duration, i64)>>);
 
 impl SpaceHistory {
     /// Records the free bytes of a broker. `now` is the time since any fixed moment.

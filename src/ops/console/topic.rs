@@ -8,15 +8,15 @@ use ringlog_admin::partitions::Isolation::{self, ReadCommitted, ReadUncommitted}
 use ringlog_admin::partitions::{self, EARLIEST, EARLIEST_LOCAL, FoundOffsets, LATEST};
 use ringlog_admin::settings::{self, Resource, Setting};
 use ringlog_admin::{Place, topics};
+use ringlog_base::{Order, SortedMap};
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 
 /// The config source of settings that were set on the topic itself (`DYNAMIC_TOPIC_CONFIG`).
 const SET_FOR_TOPIC: i8 = 1;
 
 /// Offsets by partition.
-pub(crate) type Offsets = BTreeMap<i32, i64>;
+pub(crate) type Offsets = SortedMap<i32, i64>;
 
 /// A topic's metadata.
 pub(crate) fn find(cluster: &Cluster<'_>, name: &str) -> Result<MetadataResponseTopic, Problem> {
@@ -27,8 +27,8 @@ pub(crate) fn find(cluster: &Cluster<'_>, name: &str) -> Result<MetadataResponse
 }
 
 /// The partitions of a topic by their leaders. Partitions without a leader are left out.
-pub(crate) fn by_leader(topic: &MetadataResponseTopic) -> BTreeMap<i32, Vec<Place>> {
-    let mut leaders: BTreeMap<i32, Vec<Place>> = BTreeMap::new();
+pub(crate) fn by_leader(topic: &MetadataResponseTopic) -> SortedMap<i32, Vec<Place>> {
+    let mut leaders: SortedMap<i32, Vec<Place>> = SortedMap::new();
     for partition in topic.partitions.iter().filter(|partition| partition.leader_id >= 0) {
         let place = (topic.name.as_deref().unwrap_or_default().to_owned(), partition.partition_index);
         leaders.entry(partition.leader_id).or_default().push(place);
@@ -89,7 +89,7 @@ fn collect_offsets<const N: usize>(
 }
 
 /// The size of each partition on the broker that leads it.
-fn sizes(cluster: &Cluster<'_>, topic: &MetadataResponseTopic) -> Result<BTreeMap<i32, i64>, Problem> {
+fn sizes(cluster: &Cluster<'_>, topic: &MetadataResponseTopic) -> Result<SortedMap<i32, i64>, Problem> {
     let operations: Vec<_> = by_leader(topic).iter().map(|(id, places)| disks(*id, Some(places))).collect();
     let answers = cluster.run_all(&operations)?;
     Ok(answers
@@ -152,7 +152,7 @@ pub(crate) fn describe(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Pr
         Err(problem) => (Vec::new(), Some(problem.into_text())),
     };
     let mut partitions: Vec<Value> = partitions.collect();
-    partitions.sort_by_key(|partition| partition["partition"].as_i64());
+    partitions.order_by_key(|partition| partition["partition"].as_i64());
     Ok(json!({
         "name": name, "internal": topic.is_internal, "partitions": partitions, "settings": settings,
         "settings_error": problem, "mirror": storage.mirror(name),

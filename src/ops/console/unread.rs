@@ -1,7 +1,7 @@
 //! The offsets that a search hasn't read yet. The page gets them as a cursor, so the broker keeps no state of a search.
 
 use super::calls::Problem;
-use std::collections::BTreeMap;
+use ringlog_base::SortedMap;
 use std::ops::Range;
 
 /// Maximum length of a cursor. A cursor is a part of a URL, and the head of an HTTP request may have 64 KiB.
@@ -57,7 +57,7 @@ impl Unread {
 }
 
 /// The unread range of each partition.
-pub(crate) type Ranges = BTreeMap<i32, Unread>;
+pub(crate) type Ranges = SortedMap<i32, Unread>;
 
 /// Writes `PARTITION.BEGIN.NEXT.END_PARTITION…`. `None` if nothing is unread, or if there are too many partitions.
 pub(crate) fn cursor(ranges: &Ranges) -> Option<String> {

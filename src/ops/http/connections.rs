@@ -7,8 +7,7 @@
 #![expect(clippy::disallowed_types, reason = "no shard runs on the thread of the server")]
 
 use super::routes::CONCURRENT_MAX;
-use ringlog_base::Source;
-use std::collections::BTreeMap;
+use ringlog_base::{SortedMap, Source};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, Id};
@@ -74,7 +73,7 @@ fn make_room(open: &mut Vec<Connection>, max: usize, is_of_kind: fn(&Connection)
     if of_kind().count() < max {
         return;
     }
-    let (mut sources, mut groups) = (BTreeMap::<_, usize>::new(), BTreeMap::<_, usize>::new());
+    let (mut sources, mut groups) = (SortedMap::<_, usize>::new(), SortedMap::<_, usize>::new());
     for (_, connection) in of_kind() {
         *sources.entry(connection.source).or_default() += 1;
         *groups.entry(connection.group()).or_default() += 1;

@@ -4,8 +4,7 @@
 
 use super::page::Page;
 use hyper::StatusCode;
-use ringlog_base::Source;
-use std::collections::BTreeMap;
+use ringlog_base::{SortedMap, Source};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
@@ -72,7 +71,7 @@ pub(super) struct LoginRunner {
     pub(super) logins: Arc<dyn Logins>,
     turns: Arc<Semaphore>,
     /// The permits of each source that has logins in progress. A login needs a permit before it may wait for a turn.
-    sources: Mutex<BTreeMap<Source, Weak<Semaphore>>>,
+    sources: Mutex<SortedMap<Source, Weak<Semaphore>>>,
 }
 
 impl LoginRunner {

@@ -5,8 +5,8 @@ use crate::history::History;
 use crate::lag::{LagScope, PartitionLag, query_lag};
 use crate::{findings, rebalances, shares, slow, traffic};
 use bytes::Bytes;
-use ringlog_base::NodeId;
 use ringlog_base::memory::PoolKind;
+use ringlog_base::{NodeId, SortedMap};
 use ringlog_conf::{BrokerConf, Listener};
 use ringlog_console::{Console, Query, Relay, asset, index};
 use ringlog_http::{Audience, Page, PageRequest, Route, User};
@@ -18,7 +18,6 @@ use ringlog_schemas::SchemaRegistry;
 use ringlog_security::Principal;
 use ringlog_wire::Str;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -241,14 +240,14 @@ fn lag(node: &dyn NodeHandle, group: Option<&str>) -> Value {
         }
         return json!({ "partitions": lag.known.iter().map(partition_lag).collect::<Vec<_>>(), "unknown": lag.unknown });
     }
-    let mut groups: BTreeMap<String, Vec<PartitionLag>> = BTreeMap::new();
+    let mut groups: SortedMap<String, Vec<PartitionLag>> = SortedMap::new();
     for lag in query_lag(node, LagScope::Cluster).known {
         groups.entry(lag.group.clone()).or_default().push(lag);
     }
     let sum = |(group, list): (String, Vec<PartitionLag>)| {
         let records: i64 = list.iter().map(PartitionLag::records).sum();
         let waited = list.iter().map(|lag| lag.behind.waited_ms).max();
-        let topics: std::collections::BTreeSet<&str> = list.iter().map(|lag| lag.topic.as_str()).collect();
+        let topics: ringlog_base::SortedSet<&str> = list.iter().map(|lag| lag.topic.as_str()).collect();
         let lag = json!({
             "records": records, "ms": waited, "partitions": list.len(), "topics": topics,
             "keeps_up": list.iter().all(PartitionLag::keeps_up),

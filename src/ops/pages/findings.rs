@@ -1,6 +1,7 @@
 //! Collects the facts that nodes report, and has them judged (`docs/adr/0045-conditions.md`).
 
 use crate::{activity, shares};
+use ringlog_base::SortedMap;
 use ringlog_base::limits::LAG_SERIES_MAX;
 use ringlog_diagnosis::{
     Facts, Kind, Level, NodeWarnings, OPEN_MIN_MS, Reading, Report, judge, recent_warnings,
@@ -10,7 +11,6 @@ use ringlog_metrics::condition::Condition;
 use ringlog_metrics::families::{CERTIFICATE_END, FINDINGS, OLDEST_TRANSACTION};
 use ringlog_metrics::layout::{Layout, ReadProgress, TransactionalWriter};
 use ringlog_peer::query::{Answer, NodeHandle, Query, ReadPosition, SLICE};
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// No further slice of a list is requested after this time. Each slice takes 3 s while a broker hangs.
@@ -83,7 +83,7 @@ pub(crate) fn write_metrics(node: &dyn NodeHandle, text: &mut MetricsText) {
 }
 
 /// The conditions of all nodes as texts, for a person who knows the code.
-pub(crate) fn all_conditions(node: &dyn NodeHandle) -> BTreeMap<i32, Vec<String>> {
+pub(crate) fn all_conditions(node: &dyn NodeHandle) -> SortedMap<i32, Vec<String>> {
     let nodes = conditions(&|query| node.ask_cluster(query)).nodes.into_iter();
     nodes.map(|(id, list)| (id, list.iter().map(|condition| format!("{condition:?}")).collect())).collect()
 }
@@ -147,8 +147,8 @@ pub(crate) fn layout(node: &dyn NodeHandle) -> Option<Layout> {
 }
 
 /// The size of the largest replica, by topic and partition.
-fn sizes(node: &dyn NodeHandle, until: Instant) -> BTreeMap<String, BTreeMap<i32, u64>> {
-    let (mut sizes, mut after) = (BTreeMap::<String, BTreeMap<i32, u64>>::new(), None);
+fn sizes(node: &dyn NodeHandle, until: Instant) -> SortedMap<String, SortedMap<i32, u64>> {
+    let (mut sizes, mut after) = (SortedMap::<String, SortedMap<i32, u64>>::new(), None);
     loop {
         let mut ends = Vec::new();
         for answer in node.ask_cluster(&Query::Partitions { after }) {
@@ -166,7 +166,7 @@ fn sizes(node: &dyn NodeHandle, until: Instant) -> BTreeMap<String, BTreeMap<i32
         }
         if Instant::now() > until {
             // Partitions without a size would make the others look skewed.
-            return BTreeMap::new();
+            return SortedMap::new();
         }
     }
 }
@@ -192,7 +192,7 @@ fn readings(node: &dyn NodeHandle, ask: Ask<'_>, until: Instant) -> Vec<Reading>
             partition: it.partition,
             offset: it.committed,
         };
-        let mut logs = BTreeMap::new();
+        let mut logs = SortedMap::new();
         for answer in node.ask_cluster(&Query::Positions(slice.iter().map(position).collect())) {
             if let Answer::Positions(list) = answer {
                 logs.extend(list);

@@ -4,6 +4,7 @@
 //! about 1 MB besides the last readings.
 
 use crate::traffic::Reading;
+use ringlog_base::Order;
 use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hasher};
@@ -78,7 +79,7 @@ impl Point {
         let sum = |nth: usize| topics.iter().fold(0.0, |sum, (_, rates)| sum + rates[nth]);
         let total = (before.1.shards == after.1.shards).then(|| std::array::from_fn(sum));
         let is_cut = topics.len() > TOPICS_MAX;
-        topics.sort_by(|(_, a), (_, b)| (b[0] + b[2]).total_cmp(&(a[0] + a[2])));
+        topics.order_by(|(_, a), (_, b)| (b[0] + b[2]).total_cmp(&(a[0] + a[2])));
         topics.truncate(TOPICS_MAX);
         topics.shrink_to_fit();
         Point { at: after.0, span: after.0.saturating_sub(before.0), total, topics, is_cut }

@@ -3,15 +3,14 @@
 //! The shard of a group's coordinator has the committed offsets, and the shards of the partitions have the log ends.
 //! Shards are therefore queried twice: first for the committed offsets, then for the lag of each.
 
-use ringlog_base::Offset;
 use ringlog_base::escape::printable;
 use ringlog_base::limits::LAG_SERIES_MAX;
+use ringlog_base::{Offset, SortedMap};
 use ringlog_group::CommittedOffset;
 use ringlog_group::lag::drained_in;
 use ringlog_metrics::MetricsText;
 use ringlog_metrics::families::{GROUP_DRAIN_SECONDS, GROUP_LAG_RECORDS, GROUP_LAG_SECONDS};
 use ringlog_peer::query::{Answer, ConsumerLag, NodeHandle, Query, ReadPosition, SLICE};
-use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 
 /// How far a healthy group's commits may trail. Kafka Streams commits every 30 s by default, and consumers every 5 s.
@@ -99,7 +98,7 @@ fn committed_offsets(node: &dyn NodeHandle, scope: LagScope<'_>) -> Vec<Committe
             _ => None,
         })
     };
-    let mut commits = BTreeMap::new();
+    let mut commits = SortedMap::new();
     let mut asks_others = scope == LagScope::Cluster;
     for skip in (0..LAG_SERIES_MAX).step_by(SLICE) {
         let query = Query::CommittedOffsets { group: group.map(Into::into), skip };

@@ -2,6 +2,7 @@
 //! leaders of the partitions know all of it.
 
 use crate::findings::{Ask, SLICES_TIME};
+use ringlog_base::SortedMap;
 use ringlog_base::escape::printable;
 use ringlog_base::limits::LAG_SERIES_MAX;
 use ringlog_diagnosis::SMALL_LAG;
@@ -9,7 +10,6 @@ use ringlog_metrics::shares::{ShareProgress, ShareStatus};
 use ringlog_metrics::{MetricsText, families};
 use ringlog_peer::query::{Answer, NodeHandle, Query, SLICE};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 use std::time::Instant;
 
@@ -31,7 +31,7 @@ pub(crate) fn query(ask: Ask<'_>) -> Vec<ShareStatus> {
         }
     }
     // A partition may be in two slices, or on two leaders.
-    let mut sorted = BTreeMap::new();
+    let mut sorted = SortedMap::new();
     for status in all.into_iter().filter(|it| !it.topic.is_empty()) {
         sorted.insert((status.group.clone(), status.topic.clone(), status.partition), status);
     }

@@ -1,5 +1,6 @@
 //! The page `/slow`: where the requests of this broker spend their time.
 
+use ringlog_base::Order;
 use ringlog_base::escape::printable;
 use ringlog_metrics::{HistogramSnapshot, Registry};
 use ringlog_peer::query::{Answer, NodeHandle, Query, SlowRequestText};
@@ -30,7 +31,7 @@ pub(crate) fn slowest(node: &dyn NodeHandle) -> Vec<SlowRequestText> {
             slowest.extend(requests);
         }
     }
-    slowest.sort_by_key(|request| std::cmp::Reverse(request.time));
+    slowest.order_by_key(|request| std::cmp::Reverse(request.time));
     slowest.truncate(SLOW_MAX);
     slowest
 }

@@ -1,8 +1,7 @@
 //! The traffic and the size of every topic of the cluster, for the console.
 
-use ringlog_base::TopicPartition;
+use ringlog_base::{SortedMap, TopicPartition};
 use ringlog_peer::query::{Answer, NodeHandle, PartitionUse, Query, SLICE};
-use std::collections::BTreeMap;
 
 /// Shards report their partitions in chunks. At most this many chunks are requested; further partitions are left out.
 const SLICES_MAX: usize = 200;
@@ -13,7 +12,7 @@ pub(crate) type TopicTraffic = [u64; 4];
 /// The counters of all topics at one time.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reading {
-    pub(crate) topics: BTreeMap<String, TopicTraffic>,
+    pub(crate) topics: SortedMap<String, TopicTraffic>,
     /// The number of shards that have answered every query.
     pub(crate) shards: usize,
     /// The number of replicas that the shards had to report.
@@ -41,7 +40,7 @@ fn slice_in(answer: &Answer) -> Option<&[PartitionUse]> {
 
 /// Adds the shards' chunks to the sums per topic. If a shard has more partitions, returns the partition up to which all
 /// chunks are complete. Later partitions aren't added, because the next chunks repeat them.
-fn add_slices(answers: &[Answer], sums: &mut BTreeMap<String, TopicTraffic>) -> Option<TopicPartition> {
+fn add_slices(answers: &[Answer], sums: &mut SortedMap<String, TopicTraffic>) -> Option<TopicPartition> {
     let slices = answers.iter().filter_map(slice_in);
     let end = slices.clone().filter_map(|slice| Some(slice.get(SLICE - 1)?.partition)).min();
     for used in slices.flatten().filter(|used| end.is_none_or(|end| used.partition <= end)) {

@@ -1,13 +1,12 @@
 //! Who uses the broker, and for what: metrics by client, topic and API.
 
-use ringlog_base::{ErrorCode, ShardId};
+use ringlog_base::{ErrorCode, Order, ShardId, SortedMap};
 use ringlog_metrics::families::{
     API_ERRORS, API_REQUESTS, CLIENT_RECEIVED, CLIENT_SENT, MetricFamily, TOPIC_FETCHED, TOPIC_PRODUCED,
     TOPIC_RECORDS, TOPIC_SIZE,
 };
 use ringlog_metrics::{MetricsText, Sources, TopSeries};
 use ringlog_peer::query::{Answer, ApiUse, NodeHandle, Query, SLICE};
-use std::collections::BTreeMap;
 
 /// Maximum number of topics, and of clients, that get their own time series.
 const TOPICS_MAX: usize = 500;
@@ -34,7 +33,7 @@ fn read_list<T>(
     entries_in: impl Fn(Answer) -> Option<Vec<T>>,
     next: impl Fn(Option<&T>) -> Query,
 ) -> Option<Vec<(ShardId, T)>> {
-    let mut queries: BTreeMap<ShardId, Query> =
+    let mut queries: SortedMap<ShardId, Query> =
         (0..shards).map(|shard| (ShardId(shard), next(None))).collect();
     let mut list = Vec::new();
     while !queries.is_empty() {
@@ -49,12 +48,12 @@ fn read_list<T>(
 }
 
 /// Bytes received from each client and sent to it, by shard.
-fn read_clients(node: &dyn NodeHandle, shards: u16) -> Option<BTreeMap<String, Sources<2>>> {
+fn read_clients(node: &dyn NodeHandle, shards: u16) -> Option<SortedMap<String, Sources<2>>> {
     let entries_in = |answer| if let Answer::Clients(slice) = answer { Some(slice) } else { None };
     let list = read_list(node, shards, entries_in, |last| Query::Clients {
         after: last.map(|it| it.client_id.clone()),
     });
-    let mut clients: BTreeMap<String, Sources<2>> = BTreeMap::new();
+    let mut clients: SortedMap<String, Sources<2>> = SortedMap::new();
     for (shard, it) in list? {
         clients
             .entry(it.client_id)
@@ -65,11 +64,11 @@ fn read_clients(node: &dyn NodeHandle, shards: u16) -> Option<BTreeMap<String, S
 }
 
 /// Bytes in, records in, bytes out and size of each topic, by partition.
-fn read_topics(node: &dyn NodeHandle, shards: u16) -> Option<BTreeMap<String, Sources<4>>> {
+fn read_topics(node: &dyn NodeHandle, shards: u16) -> Option<SortedMap<String, Sources<4>>> {
     let entries_in = |answer| if let Answer::Partitions(slice) = answer { Some(slice) } else { None };
     let list =
         read_list(node, shards, entries_in, |last| Query::Partitions { after: last.map(|it| it.partition) });
-    let mut topics: BTreeMap<String, Sources<4>> = BTreeMap::new();
+    let mut topics: SortedMap<String, Sources<4>> = SortedMap::new();
     for (_, it) in list? {
         let counts = [it.produced_bytes, it.produced_records, it.fetched_bytes, it.size_bytes];
         topics.entry(it.topic.to_string()).or_default().insert(it.partition.to_string(), counts);
@@ -116,7 +115,7 @@ impl Usage {
         }
     }
 
-    fn write_topics(&mut self, topics: &BTreeMap<String, Sources<4>>, text: &mut MetricsText) {
+    fn write_topics(&mut self, topics: &SortedMap<String, Sources<4>>, text: &mut MetricsText) {
         let traffic = |partitions: &Sources<4>| {
             let counts = partitions.iter().map(|(partition, [bytes_in, records, bytes_out, _])| {
                 (partition.clone(), [*bytes_in, *records, *bytes_out])
@@ -132,7 +131,7 @@ impl Usage {
         let size = |partitions: &Sources<4>| partitions.values().map(|[.., size]| size).sum();
         let mut sizes: Vec<(&str, u64)> =
             topics.iter().map(|(name, partitions)| (name.as_str(), size(partitions))).collect();
-        sizes.sort_by_key(|(_, size)| std::cmp::Reverse(*size));
+        sizes.order_by_key(|(_, size)| std::cmp::Reverse(*size));
         let (own, rest) = sizes.split_at(sizes.len().min(TOPICS_MAX));
         let rest = (!rest.is_empty()).then(|| rest.iter().map(|(_, size)| size).sum());
         write_by_name(text, TOPIC_SIZE, "topic", own.iter().copied(), rest);
@@ -141,7 +140,7 @@ impl Usage {
 
 fn write_apis(apis: &[ApiUse], text: &mut MetricsText) {
     // The counts are summed by API name, because all unimplemented APIs share one name.
-    let mut sums: BTreeMap<(&str, i16), u64> = BTreeMap::new();
+    let mut sums: SortedMap<(&str, i16), u64> = SortedMap::new();
     for ApiUse { api, requests, errors } in apis {
         // The total request count is stored under error code 0, beside the counts per error.
         for (error, count) in [(0, *requests)].iter().chain(errors) {

@@ -10,10 +10,10 @@ use apache_avro::{AvroResult, BigDecimal, Schema, validator};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost_reflect::prost_types::Timestamp;
+use ringlog_base::{SortedMap, SortedSet};
 use serde::ser::{Error as _, SerializeMap};
 use serde::{Serialize, Serializer};
 use serde_json::{Value as Json, json};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The library counts a union, a name and a record as one level each. Its default would end a list at ten nodes.
 const DEPTH_MAX: usize = 128;
@@ -36,7 +36,7 @@ impl AvroSchema {
         apache_avro::util::max_allocation_bytes(DECODER_BYTES_MAX / 2);
         apache_avro::util::max_decode_recursion_depth(DEPTH_MAX);
         AnyName::allow();
-        let (mut fields, mut defined) = (Vec::new(), BTreeSet::new());
+        let (mut fields, mut defined) = (Vec::new(), SortedSet::new());
         for (nth, (_, text)) in files.iter().enumerate() {
             let mut schema = serde_json::from_str(text)?;
             simplify(&mut schema, "", &mut defined);
@@ -110,7 +110,7 @@ impl validator::EnumSymbolNameValidator for AnyName {
 
 /// Removes what the library may reject although registries accept it, and what reading doesn't need: defaults, aliases,
 /// and further definitions of a name.
-fn simplify(schema: &mut Json, namespace: &str, defined: &mut BTreeSet<String>) {
+fn simplify(schema: &mut Json, namespace: &str, defined: &mut SortedSet<String>) {
     let object = match schema {
         Json::Array(variants) => return variants.iter_mut().for_each(|it| simplify(it, namespace, defined)),
         Json::Object(object) => object,
@@ -170,7 +170,7 @@ impl Serialize for Typed<'_> {
                 out.collect_seq(values.iter().map(|value| typed(value, &array.items)))
             }
             (Value::Map(values), Schema::Map(map)) => {
-                let sorted: BTreeMap<_, _> = values.iter().collect();
+                let sorted: SortedMap<_, _> = values.iter().collect();
                 out.collect_map(sorted.into_iter().map(|(key, value)| (key, typed(value, &map.types))))
             }
             (Value::Decimal(digits), Schema::Decimal(decimal)) => {

@@ -5,8 +5,8 @@ use crate::process::{DECODER_BYTES_MAX, receive, send};
 use crate::registry::{Schema, SchemaType};
 #[cfg(feature = "schemas")]
 use crate::{avro::AvroSchema, protobuf::ProtobufSchema};
+use ringlog_base::SortedMap;
 use serde::de::IgnoredAny;
-use std::collections::BTreeMap;
 use std::io::{self, BufReader, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
@@ -21,7 +21,7 @@ const NOTE_BYTES_MAX: usize = 400;
 pub fn run_decoder() -> io::Result<()> {
     ringlog_rt::confine_process(c"ringlog-decoder", DECODER_BYTES_MAX as u64)?;
     let mut socket = BufReader::new(UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?));
-    let mut schemas = BTreeMap::new();
+    let mut schemas = SortedMap::new();
     loop {
         let [id, schema, indexes, payload] = receive(&mut socket)?;
         let mut json = JsonText::default();

@@ -7,7 +7,7 @@
 use crate::JSON_BYTES_MAX;
 use crate::frame::{Framed, SchemaId};
 use crate::registry::{Schema, SchemaType};
-use std::collections::BTreeMap;
+use ringlog_base::SortedMap;
 use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -63,14 +63,14 @@ impl Launcher {
             .process_group(0)
             .spawn()?;
         let socket = BufReader::new(socket);
-        Ok(DecoderProcess { child, socket, schemas: BTreeMap::new(), schemas_bytes: 0, has_failed: false })
+        Ok(DecoderProcess { child, socket, schemas: SortedMap::new(), schemas_bytes: 0, has_failed: false })
     }
 }
 
 pub(crate) struct DecoderProcess {
     child: Child,
     socket: BufReader<UnixStream>,
-    schemas: BTreeMap<SchemaId, SchemaType>,
+    schemas: SortedMap<SchemaId, SchemaType>,
     schemas_bytes: usize,
     has_failed: bool,
 }

@@ -12,7 +12,7 @@ use prost_reflect::{
     DescriptorPool, DynamicMessage, FileDescriptor, MessageDescriptor, ReflectMessage as _, SerializeOptions,
     Value,
 };
-use std::collections::BTreeSet;
+use ringlog_base::SortedSet;
 
 /// Confluent's registry has files under these paths built in, so its serializers don't register them as references.
 /// `DescriptorPool::global` has those of `google/protobuf`.
@@ -66,7 +66,7 @@ impl ProtobufSchema {
         if message.unknown_fields().next().is_some() && message.fields().next().is_none() {
             return Err(format!("they have no field of {}", message.descriptor().full_name()).into());
         }
-        let mut unknown = BTreeSet::new();
+        let mut unknown = SortedSet::new();
         prepare(&mut message, 0, &mut unknown)?;
         let options = SerializeOptions::new().use_proto_field_name(true).skip_default_fields(false);
         message.serialize_with_options(&mut serde_json::Serializer::new(json), &options)?;
@@ -167,7 +167,7 @@ fn resolve_imports(file: &FileDescriptorProto, pool: &mut DescriptorPool) -> Res
 fn prepare(
     message: &mut DynamicMessage,
     depth: usize,
-    unknown: &mut BTreeSet<String>,
+    unknown: &mut SortedSet<String>,
 ) -> Result<(), Failure> {
     if depth > DEPTH_MAX {
         return Err(format!("they are nested more than {DEPTH_MAX} levels deep").into());

@@ -3,8 +3,8 @@
 
 use crate::frame::SchemaId;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use ringlog_base::{SortedMap, SortedSet};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -101,9 +101,9 @@ struct Entry {
 #[derive(Default)]
 pub(crate) struct Registry {
     /// Responses by their paths.
-    cache: BTreeMap<String, Entry>,
+    cache: SortedMap<String, Entry>,
     /// The same paths, by the time when their entries expire.
-    expiries: BTreeSet<(Instant, String)>,
+    expiries: SortedSet<(Instant, String)>,
     cache_bytes: usize,
     /// Why the last request has failed, and when the next may be made.
     outage: Option<(String, Instant)>,
@@ -116,7 +116,7 @@ struct Search<'a> {
     servers: &'a mut dyn Servers,
     deadline: Option<Instant>,
     /// The names of the references so far, including those that aren't in `files` yet.
-    names: BTreeSet<String>,
+    names: SortedSet<String>,
     files: Vec<(String, String)>,
     bytes: usize,
 }
@@ -139,7 +139,7 @@ impl Registry {
         servers: &mut dyn Servers,
         deadline: Option<Instant>,
     ) -> Result<Schema, String> {
-        let mut search = Search { servers, deadline, names: BTreeSet::new(), files: Vec::new(), bytes: 0 };
+        let mut search = Search { servers, deadline, names: SortedSet::new(), files: Vec::new(), bytes: 0 };
         let document = self.document(&path_of(id), &mut search)?;
         let schema_type = document.schema_type.unwrap_or_default();
         // The payload of a JSON Schema is readable without the schema.

@@ -1,17 +1,18 @@
 //! Decodes records in a real child process, which is this test program.
 
 #[cfg(feature = "schemas")]
+#[path = "decoder_tests.rs"]
 mod decoders;
 
 use crate::process::Launcher;
 use crate::registry::{Registry, Servers};
 use crate::{Framed, Reading, RecordPart, SchemaId, SchemaRegistry, SchemaType};
+use ringlog_base::SortedMap;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 pub(crate) struct FakeServers {
-    documents: BTreeMap<String, Value>,
+    documents: SortedMap<String, Value>,
     pub(crate) now: Instant,
     pub(crate) requests: usize,
     pub(crate) is_away: bool,
@@ -19,7 +20,7 @@ pub(crate) struct FakeServers {
 
 impl Default for FakeServers {
     fn default() -> Self {
-        FakeServers { documents: BTreeMap::new(), now: Instant::now(), requests: 0, is_away: false }
+        FakeServers { documents: SortedMap::new(), now: Instant::now(), requests: 0, is_away: false }
     }
 }
 

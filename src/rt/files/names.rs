@@ -7,6 +7,7 @@
 #![expect(clippy::disallowed_types, reason = "a directory is synced through std::fs::File")]
 #![expect(unsafe_code, reason = "these calls have no safe wrappers in std")]
 
+use ringlog_base::Order;
 use std::ffi::CString;
 use std::fs;
 use std::io;
@@ -107,7 +108,7 @@ pub(super) fn list(path: &Path) -> io::Result<Vec<String>> {
             names.push(name);
         }
     }
-    names.sort_unstable();
+    names.order();
     Ok(names)
 }
 

@@ -4,6 +4,8 @@
 //! which it allocated it, so runs are soon joined again, and a gap left by a chunk that ended early is filled by a
 //! smaller allocation. (Chosen after measuring the buddy system, whose rounding left half of the arena in pieces too
 //! small for the next chunk.) The run at the end of the arena is taken last, because its pages may never have been touched.
+//!
+//! This file uses `BTreeMap`, because each buffer of records passes through its maps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

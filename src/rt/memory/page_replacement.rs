@@ -9,7 +9,7 @@
 use super::arena::REGION_BLOCKS;
 use super::free_list::FreeList;
 use super::splice_marks::SpliceMarks;
-use std::collections::BTreeMap;
+use ringlog_base::SortedMap;
 use std::ops::Range;
 
 /// The free blocks of one spliced region, withheld from allocation.
@@ -24,9 +24,9 @@ struct WithheldRegion {
 /// Tracks the spliced regions of one arena that are partly free. Works on block numbers and doesn't touch the memory
 /// itself.
 pub(super) struct PageReplacer {
-    withheld: BTreeMap<usize, WithheldRegion>,
+    withheld: SortedMap<usize, WithheldRegion>,
     /// The withheld regions, in the order in which their first block was freed.
-    regions_by_age: BTreeMap<u64, usize>,
+    regions_by_age: SortedMap<u64, usize>,
     last_age_key: u64,
     withheld_blocks: usize,
     withheld_blocks_max: usize,
@@ -40,8 +40,8 @@ impl PageReplacer {
     /// Creates the state for `regions` unmarked regions.
     pub(super) fn new(regions: usize, withheld_blocks_max: usize) -> Self {
         PageReplacer {
-            withheld: BTreeMap::new(),
-            regions_by_age: BTreeMap::new(),
+            withheld: SortedMap::new(),
+            regions_by_age: SortedMap::new(),
             last_age_key: 0,
             withheld_blocks: 0,
             withheld_blocks_max,

@@ -5,8 +5,7 @@
 #![expect(clippy::disallowed_types, reason = "no shard takes the lock")]
 
 use arc_swap::ArcSwap;
-use ringlog_base::{AcceptLimits, ConnectionLimits, Source};
-use std::collections::BTreeMap;
+use ringlog_base::{AcceptLimits, ConnectionLimits, SortedMap, Source};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -55,7 +54,7 @@ impl Usage {
 #[derive(Default)]
 struct BrokerUsage {
     total: Usage,
-    addresses: BTreeMap<IpAddr, OpenCount>,
+    addresses: SortedMap<IpAddr, OpenCount>,
     /// The number of addresses that remained after the last removal of unused addresses.
     addresses_kept: usize,
 }

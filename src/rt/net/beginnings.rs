@@ -5,8 +5,8 @@
 //! these frames have a separate memory limit. When it is reached, the connection that has waited longest is closed.
 
 use super::deadlines::Deadlines;
+use ringlog_base::SortedMap;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// The minimum memory that is counted for a partly received frame: one page of its buffer.
@@ -18,7 +18,7 @@ const FULL_BUFFERS_MAX: usize = 4;
 /// The connections of a shard that wait for the rest of a frame, and haven't reserved memory in the receive budget yet.
 pub(super) struct Beginnings {
     /// Each connection with the bytes that it has sent, keyed by a rising number, so the longest wait comes first.
-    waiting: RefCell<BTreeMap<u64, (Rc<Deadlines>, usize)>>,
+    waiting: RefCell<SortedMap<u64, (Rc<Deadlines>, usize)>>,
     next_number: Cell<u64>,
     bytes: Cell<usize>,
     bytes_max: usize,

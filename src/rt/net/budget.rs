@@ -7,9 +7,10 @@
 //! already holds much wait, while those of other users pass. Large frames have a queue of their own, and a smaller share.
 
 use crate::local::AutoResetEvent;
+use ringlog_base::SortedMap;
 use ringlog_base::memory::{Holder, Pool, Share};
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +37,7 @@ impl Charge {
 /// A shard's part of the memory for received frames, with the frames that wait for memory.
 pub(super) struct ReceiveBudget {
     pool: Arc<Pool>,
-    users: RefCell<BTreeMap<Holder, Account>>,
+    users: RefCell<SortedMap<Holder, Account>>,
     /// The number of frames that wait in `acquire`.
     waiting: Cell<usize>,
 }

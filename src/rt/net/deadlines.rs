@@ -6,9 +6,9 @@
 
 use super::sys;
 use crate::local::AutoResetEvent;
+use ringlog_base::SortedMap;
 use ringlog_base::memory::Holder;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::os::fd::RawFd;
 use std::rc::Rc;
 use std::time::Duration;
@@ -118,7 +118,7 @@ impl Drop for WaitGuard<'_> {
 pub(super) struct ConnectionTable {
     connections: RefCell<Vec<Rc<Deadlines>>>,
     /// The number of connections of each user. Clients that haven't authenticated and nodes have no user.
-    of_users: RefCell<BTreeMap<Holder, usize>>,
+    of_users: RefCell<SortedMap<Holder, usize>>,
     /// Where the next `sweep` continues.
     sweep_position: Cell<usize>,
 }

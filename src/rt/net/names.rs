@@ -5,9 +5,9 @@
 //! the next attempt. An outdated address does no harm: the `Hello` request checks that the right node answers there.
 
 use crate::world::RtWorld;
+use ringlog_base::{Order, SortedMap};
 use ringlog_io::Runtime as _;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ const LOG_INTERVAL: Duration = Duration::from_mins(5);
 
 /// One shard's cache of name lookups, by HOST:PORT.
 #[derive(Default)]
-pub(crate) struct KnownNames(RefCell<BTreeMap<String, KnownName>>);
+pub(crate) struct KnownNames(RefCell<SortedMap<String, KnownName>>);
 
 #[derive(Default)]
 struct KnownName {
@@ -50,7 +50,7 @@ impl KnownName {
         let took = now.saturating_sub(began);
         let problem = match found {
             Ok(mut addresses) => {
-                addresses.sort_by_key(|address| Some(address) != self.addresses.first());
+                addresses.order_by_key(|address| Some(address) != self.addresses.first());
                 (self.addresses, self.failure) = (addresses, None);
                 (took > SLOW).then(|| format!("the answer took {:.1} s", took.as_secs_f64()))
             }
@@ -107,7 +107,7 @@ impl KnownNames {
     /// Moves an address that has worked to the front, so that later connection attempts try it first.
     pub(super) fn prefer(&self, name: &str, working: SocketAddr) {
         if let Some(known) = self.0.borrow_mut().get_mut(name) {
-            known.addresses.sort_by_key(|address| *address != working);
+            known.addresses.order_by_key(|address| *address != working);
         }
     }
 }

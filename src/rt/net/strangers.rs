@@ -6,10 +6,9 @@
 
 use super::admission::ListenerId;
 use super::deadlines::Deadlines;
-use ringlog_base::Source;
+use ringlog_base::{Order, SortedMap, Source};
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -34,7 +33,7 @@ const EVICTIONS_MAX: usize = 128;
 
 pub(super) struct Strangers {
     /// The unauthenticated clients, keyed by a sequence number, so the oldest comes first.
-    entries: RefCell<BTreeMap<u64, Entry>>,
+    entries: RefCell<SortedMap<u64, Entry>>,
     next_number: Cell<u64>,
     bytes: Cell<usize>,
     bytes_max: usize,
@@ -88,7 +87,7 @@ impl Strangers {
     /// unauthenticated clients from the same address.
     fn evict(&self, may_evict: impl Fn(&Entry, usize) -> bool) {
         let mut entries = self.entries.borrow_mut();
-        let mut sources: BTreeMap<Source, (usize, usize)> = BTreeMap::new();
+        let mut sources: SortedMap<Source, (usize, usize)> = SortedMap::new();
         let mut candidates = Vec::new();
         for (number, entry) in entries.iter().rev() {
             let (newer, bytes) = sources.entry(entry.source).or_default();
@@ -98,7 +97,7 @@ impl Strangers {
             }
             *newer += 1;
         }
-        candidates.sort_unstable();
+        candidates.order();
         candidates.truncate(entries.len().div_ceil(4).min(EVICTIONS_MAX));
         for entry in candidates.iter().filter_map(|(_, number)| entries.remove(number)) {
             self.bytes.set(self.bytes.get() - entry.bytes);

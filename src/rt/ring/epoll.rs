@@ -8,7 +8,8 @@
 use super::call::{Buffer, Call, Completion, SEND_FLAGS, Submission, result_of};
 use super::file_threads::FileThreads;
 use crate::thread_waker::ThreadWaker;
-use std::collections::{BTreeMap, VecDeque};
+use ringlog_base::{Order, SortedMap};
+use std::collections::VecDeque;
 use std::io;
 use std::mem::MaybeUninit;
 use std::ops::RangeInclusive;
@@ -33,7 +34,7 @@ const _: () = assert!(
 pub(super) struct Epoll {
     epoll: OwnedFd,
     /// The events that each poll waits for, by descriptor and slot.
-    polls: BTreeMap<(RawFd, usize), u32>,
+    polls: SortedMap<(RawFd, usize), u32>,
     /// The descriptors whose polls have changed since the last `submit`.
     to_arm: Vec<RawFd>,
     sends: Vec<Submission<Buffer>>,
@@ -53,7 +54,7 @@ impl Epoll {
         };
         Ok(Epoll {
             epoll,
-            polls: BTreeMap::new(),
+            polls: SortedMap::new(),
             to_arm: Vec::new(),
             sends: Vec::new(),
             files: FileThreads::new(shard_waker),
@@ -113,7 +114,7 @@ impl Epoll {
     }
 
     fn arm_changed(&mut self) {
-        self.to_arm.sort_unstable();
+        self.to_arm.order();
         self.to_arm.dedup();
         while let Some(fd) = self.to_arm.pop() {
             let events = self.polls.range(polls_of(fd)).fold(0, |all, (_, events)| all | events);

@@ -181,7 +181,7 @@ mod tests {
         assert_eq!((threads.threads.len(), threads.waiting_durable.len()), (THREADS_MAX, 6));
         let mut completed: Vec<_> =
             (0..110).map(|_| wait(&mut threads)).map(|it| (it.slot, it.result)).collect();
-        completed.sort_unstable();
+        completed.order();
         assert_eq!(completed, (0..110).map(|slot| (slot, -libc::EBADF)).collect::<Vec<_>>());
     }
 

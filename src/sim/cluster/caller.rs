@@ -7,14 +7,13 @@ use crate::world::SimRuntime;
 use bytes::Bytes;
 use ringlog_admin::partitions::{self, EARLIEST, Isolation, LATEST};
 use ringlog_admin::{CoordinatorType, Operation, Place, cluster, topics};
-use ringlog_base::{ErrorCode, Offset};
+use ringlog_base::{ErrorCode, Offset, SortedMap, SortedSet};
 use ringlog_connection::{BrokerConnection, ConnectOptions};
 use ringlog_io::{FlushScope, World};
 use ringlog_wire::batch::{EndMarker, iter_batches, visit_records};
 use ringlog_wire::generated::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use ringlog_wire::generated::fetch_response::PartitionData;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -50,7 +49,7 @@ pub(super) struct Record {
 pub(super) struct Log {
     pub(super) start: Offset,
     pub(super) end: Offset,
-    pub(super) records: BTreeMap<Offset, Record>,
+    pub(super) records: SortedMap<Offset, Record>,
 }
 
 impl Log {
@@ -58,7 +57,7 @@ impl Log {
     pub(super) fn extend(&mut self, data: &PartitionData) {
         let bytes = Bytes::from(data.records.iter().flat_map(|it| it.0.concat()).collect::<Vec<u8>>());
         let (mut ahead, mut aborting) =
-            (data.aborted_transactions.clone().unwrap_or_default(), BTreeSet::new());
+            (data.aborted_transactions.clone().unwrap_or_default(), SortedSet::new());
         for (at, meta) in iter_batches(&bytes) {
             let (batch, producer) = (&bytes[at..at + meta.bytes], meta.producer_id.0);
             assert!(meta.crc_fits(batch), "the batch at {} is damaged", meta.base_offset);
@@ -92,7 +91,7 @@ impl Log {
 pub(super) struct Caller {
     pub(super) cluster: Rc<Cluster>,
     world: World,
-    open: BTreeMap<To, BrokerConnection>,
+    open: SortedMap<To, BrokerConnection>,
 }
 
 impl Caller {
@@ -105,7 +104,7 @@ impl Caller {
             network,
             host: net::CLIENTS,
         });
-        Caller { cluster: cluster.clone(), world, open: BTreeMap::new() }
+        Caller { cluster: cluster.clone(), world, open: SortedMap::new() }
     }
 
     async fn open(&self, broker: i32) -> Option<BrokerConnection> {

@@ -6,9 +6,8 @@ use super::producer::Producer;
 use super::router::{Router, describe};
 use crate::broker::{ExpectedRepair, ProcessEnd, SimNode};
 use crate::workload::SimPartition;
-use ringlog_base::TopicPartition;
+use ringlog_base::{Order, SortedSet, TopicPartition};
 use ringlog_wire::generated::metadata_response::MetadataResponsePartition;
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -57,8 +56,8 @@ async fn is_healthy(cluster: &Rc<Cluster>) -> bool {
     }
     for node in brokers(cluster) {
         if !metadata_satisfies(cluster, node.id(), |partition| {
-            let replicas: BTreeSet<i32> = partition.replica_nodes.iter().copied().collect();
-            let isr: BTreeSet<i32> = partition.isr_nodes.iter().copied().collect();
+            let replicas: SortedSet<i32> = partition.replica_nodes.iter().copied().collect();
+            let isr: SortedSet<i32> = partition.isr_nodes.iter().copied().collect();
             partition.leader_id >= 0 && replicas == isr
         })
         .await
@@ -75,7 +74,7 @@ async fn metadata_satisfies(
     node: i32,
     holds: impl Fn(&MetadataResponsePartition) -> bool,
 ) -> bool {
-    let topics: BTreeSet<u32> = cluster.histories.borrow().keys().map(|place| place.0).collect();
+    let topics: SortedSet<u32> = cluster.histories.borrow().keys().map(|place| place.0).collect();
     let mut router = Router::new(cluster.clone());
     let Some(client) = router.node(node) else { return false };
     for topic in topics {
@@ -125,7 +124,7 @@ pub(super) async fn check_every_replica(cluster: &Rc<Cluster>) {
     }
     if cluster.layout.factor > 2 && cluster.layout.min_isr > 1 {
         let mut all: Vec<&Rc<SimNode>> = brokers(cluster).collect();
-        all.sort_by_key(|node| has_logs(node));
+        all.order_by_key(|node| has_logs(node));
         let running = if cluster.exec.chance(50) { all.len() - 2 } else { 0 };
         check_damaged_replica(cluster, &all[running..]).await;
     }
@@ -173,7 +172,7 @@ async fn check_scrubbed_replica(cluster: &Rc<Cluster>) {
 
 /// Checks that a restarted broker has the logs of its replicas, and no others.
 fn check_for_stray_logs(node: &SimNode) {
-    let replicas: BTreeSet<TopicPartition> = node.replicas().iter().map(|facts| facts.partition).collect();
+    let replicas: SortedSet<TopicPartition> = node.replicas().iter().map(|facts| facts.partition).collect();
     assert_eq!(node.logs(), replicas, "node {} keeps logs without a replica", node.id());
 }
 

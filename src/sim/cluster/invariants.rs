@@ -3,23 +3,22 @@
 //! heal before a consumer could notice them.
 
 use super::{Cluster, FaultPlan};
-use ringlog_base::{LeaderEpoch, NodeId, Offset, TopicPartition};
+use ringlog_base::{LeaderEpoch, NodeId, Offset, SortedMap, TopicPartition};
 use ringlog_cluster::PartitionEntry;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// What was observed of the replicas in a run.
 #[derive(Debug, Default)]
 struct Observations {
     /// The node that led, by partition and leader epoch.
-    leaders: BTreeMap<(TopicPartition, LeaderEpoch), i32>,
+    leaders: SortedMap<(TopicPartition, LeaderEpoch), i32>,
     /// The highest high watermark that any leader has reported, and the highest leader epoch among these reports.
-    committed: BTreeMap<TopicPartition, (Offset, LeaderEpoch)>,
+    committed: SortedMap<TopicPartition, (Offset, LeaderEpoch)>,
     /// How far each replica whose node is serving has stored its log: on the disk, or with `durability = replicated` in
     /// memory. The ends of the other replicas are unknown.
-    stored: BTreeMap<(TopicPartition, i32), Offset>,
+    stored: SortedMap<(TopicPartition, i32), Offset>,
     /// The latest metadata of each partition that any node has.
-    entries: BTreeMap<TopicPartition, PartitionEntry>,
+    entries: SortedMap<TopicPartition, PartitionEntry>,
 }
 
 /// Checks the invariants at random intervals until the run ends.

@@ -54,12 +54,12 @@ use super::exec::{Exec, TaskGroup};
 use super::history::PartitionHistory;
 use super::net::Network;
 use super::workload::{EndTasksOnDrop, SimPartition, topic_name};
+use ringlog_base::SortedMap;
 use ringlog_conf::{BrokerConf, ConfigLayers, ValueSource};
 use ringlog_wire::generated::create_topics_request::CreateTopicsRequest;
 use ringlog_wire::generated::create_topics_response::CreateTopicsResponse;
 use router::Router;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -78,7 +78,7 @@ pub(super) struct Cluster {
     /// The brokers, followed by the nodes that are only voters of the metadata quorum.
     pub(super) nodes: Vec<Rc<SimNode>>,
     pub(super) layout: ClusterLayout,
-    pub(super) histories: RefCell<BTreeMap<SimPartition, PartitionHistory>>,
+    pub(super) histories: RefCell<SortedMap<SimPartition, PartitionHistory>>,
     /// Set when fault injection has ended.
     faults_over: Cell<bool>,
     /// Set when fault injection has ended a process.

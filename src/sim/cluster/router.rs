@@ -4,23 +4,23 @@
 use super::Cluster;
 use crate::client::{Client, METADATA};
 use crate::workload::{SimPartition, topic_name};
+use ringlog_base::SortedMap;
 use ringlog_wire::generated::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use ringlog_wire::generated::metadata_response::{MetadataResponse, MetadataResponsePartition};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// One client's knowledge of the cluster.
 pub(super) struct Router {
     cluster: Rc<Cluster>,
-    leaders: BTreeMap<SimPartition, i32>,
+    leaders: SortedMap<SimPartition, i32>,
     /// The latest leader epochs that the client has learned.
-    epochs: BTreeMap<SimPartition, i32>,
-    connections: BTreeMap<i32, Rc<Client>>,
+    epochs: SortedMap<SimPartition, i32>,
+    connections: SortedMap<i32, Rc<Client>>,
 }
 
 impl Router {
     pub(super) fn new(cluster: Rc<Cluster>) -> Self {
-        Router { cluster, leaders: BTreeMap::new(), epochs: BTreeMap::new(), connections: BTreeMap::new() }
+        Router { cluster, leaders: SortedMap::new(), epochs: SortedMap::new(), connections: SortedMap::new() }
     }
 
     /// Returns a connection to a node, if its process serves.

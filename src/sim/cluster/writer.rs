@@ -5,7 +5,7 @@ use crate::producer::request_for;
 use crate::world::wall_ms;
 use bytes::Bytes;
 use ringlog_admin::{Place, api, groups, partitions, transactions};
-use ringlog_base::Offset;
+use ringlog_base::{Offset, SortedMap};
 use ringlog_wire::batch::{BatchBuilder, Codec, TRANSACTIONAL};
 use ringlog_wire::generated::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -13,7 +13,6 @@ use ringlog_wire::generated::offset_commit_request::{
 use ringlog_wire::generated::{
     EndTxnRequest, EndTxnResponse, OffsetCommitRequest, OffsetCommitResponse, ProduceResponse,
 };
-use std::collections::BTreeMap;
 
 /// No transaction of a run times out.
 const TRANSACTION_TIMEOUT_MS: i32 = 900_000;
@@ -25,7 +24,7 @@ pub(super) struct Producer {
     transactional_id: Option<&'static str>,
     pub(super) id: i64,
     epoch: i16,
-    sequences: BTreeMap<Place, i32>,
+    sequences: SortedMap<Place, i32>,
     /// The bytes that are added to each value. Batches with them aren't compressed.
     pub(super) padding: usize,
 }
@@ -34,7 +33,7 @@ impl Producer {
     pub(super) async fn start(caller: &mut Caller, transactional_id: Option<&'static str>) -> Self {
         let operation = transactions::start_producer(transactional_id, TRANSACTION_TIMEOUT_MS);
         let (id, epoch) = caller.run(&transactional_id.map_or(To::Any, To::Transaction), &operation).await;
-        Producer { transactional_id, id, epoch, sequences: BTreeMap::new(), padding: 0 }
+        Producer { transactional_id, id, epoch, sequences: SortedMap::new(), padding: 0 }
     }
 
     /// The next batch for a partition. It has two to four records.
@@ -129,8 +128,11 @@ pub(super) async fn commit(caller: &mut Caller, group: &'static str, place: &Pla
 }
 
 /// A group's offsets with their metadata.
-pub(super) async fn committed(caller: &mut Caller, group: &'static str) -> BTreeMap<Place, (Offset, String)> {
-    let mut all = BTreeMap::new();
+pub(super) async fn committed(
+    caller: &mut Caller,
+    group: &'static str,
+) -> SortedMap<Place, (Offset, String)> {
+    let mut all = SortedMap::new();
     for topic in caller.run(&To::Group(group), &groups::offset_records(group, false)).await {
         for it in &topic.partitions {
             let metadata = it.metadata.as_deref().unwrap_or_default().to_owned();

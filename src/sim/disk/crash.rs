@@ -2,8 +2,8 @@
 
 use super::state::{Block, InFlight, Inode, InodeId, State, index};
 use crate::exec::Exec;
+use ringlog_base::SortedMap;
 use ringlog_base::limits::BLOCK_BYTES;
-use std::collections::BTreeMap;
 
 /// The device writes each sector either completely or not at all.
 const SECTOR: usize = 512;
@@ -40,7 +40,7 @@ impl State {
         }
         self.names = self.durable_names.clone();
         self.unflushed_names.clear();
-        let named: BTreeMap<InodeId, ()> = self.names.files.values().map(|inode| (*inode, ())).collect();
+        let named: SortedMap<InodeId, ()> = self.names.files.values().map(|inode| (*inode, ())).collect();
         self.inodes.retain(|inode, _| named.contains_key(inode));
         for file in self.inodes.values_mut().filter(|file| !file.is_flushed()) {
             *file = after_power_failure(file, exec);
@@ -53,7 +53,7 @@ fn after_power_failure(file: &Inode, exec: &Exec) -> Inode {
     let now = file.data.len() as u64;
     let len = if now == file.durable_len || exec.chance(50) { file.durable_len } else { now };
     let blocks = len.div_ceil(BLOCK_BYTES as u64);
-    let mut durable = BTreeMap::new();
+    let mut durable = SortedMap::new();
     for block in 0..blocks {
         let old = file.durable.get(&block).map(|(_, bytes)| bytes.clone());
         let left = match file.dirty.contains_key(&block) {

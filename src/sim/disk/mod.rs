@@ -13,13 +13,12 @@ pub use snapshot::DiskSnapshot;
 
 use super::exec::Exec;
 use bytes::Bytes;
-use ringlog_base::TopicPartition;
 use ringlog_base::limits::{BLOCK_BYTES, SECTOR_BYTES};
 use ringlog_base::notify::Notify;
+use ringlog_base::{Order, SortedSet, TopicPartition};
 use ringlog_io::{File, FileSystem, FlushScope, IoError, OpenFile, SealedBuf, WriteBuf};
 use state::{InFlight, Inode, InodeId, NameChange, State, index};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -160,7 +159,7 @@ impl Disk {
     }
 
     /// The partitions that have a directory on the disk.
-    pub fn partitions(&self) -> BTreeSet<TopicPartition> {
+    pub fn partitions(&self) -> SortedSet<TopicPartition> {
         let state = self.0.state.borrow();
         let names = state.names.dirs.iter().filter_map(|dir| dir.file_name()?.to_str());
         names.filter_map(|name| name.parse().ok()).collect()
@@ -495,7 +494,7 @@ impl FileSystem for Disk {
         let inside = all.filter(|name| name.parent() == Some(path));
         let mut names: Vec<String> =
             inside.filter_map(|name| Some(name.file_name()?.to_str()?.to_owned())).collect();
-        names.sort();
+        names.order();
         Ok(names)
     }
 

@@ -2,13 +2,13 @@
 
 use super::Disk;
 use super::state::{Inode, InodeId, Names};
-use std::collections::BTreeMap;
+use ringlog_base::SortedMap;
 use std::path::Path;
 
 /// The content of a disk at one moment, as reads would have returned it.
 pub struct DiskSnapshot {
     names: Names,
-    inodes: BTreeMap<InodeId, Inode>,
+    inodes: SortedMap<InodeId, Inode>,
 }
 
 impl Disk {

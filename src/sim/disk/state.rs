@@ -5,7 +5,7 @@
 //! operations durable too, but the broker must not rely on that.
 
 use ringlog_base::limits::BLOCK_BYTES;
-use std::collections::{BTreeMap, BTreeSet};
+use ringlog_base::{SortedMap, SortedSet};
 use std::path::{Path, PathBuf};
 
 /// An inode number. It stays valid after the file is renamed or unlinked.
@@ -19,14 +19,14 @@ pub(super) struct Inode {
     /// The current content, which reads return.
     pub(super) data: Vec<u8>,
     /// Blocks that were written since their last flush, each with the number of its last write.
-    pub(super) dirty: BTreeMap<u64, u64>,
+    pub(super) dirty: SortedMap<u64, u64>,
     /// Flushed blocks, each with the number of the write that it came from.
-    pub(super) durable: BTreeMap<u64, (u64, Block)>,
+    pub(super) durable: SortedMap<u64, (u64, Block)>,
     /// The flushed length, and the number of the flush that covered it.
     pub(super) durable_len: u64,
     len_covered: u64,
     /// Blocks that take no space.
-    pub(super) holes: BTreeSet<u64>,
+    pub(super) holes: SortedSet<u64>,
 }
 
 /// A change of the directory tree.
@@ -62,8 +62,8 @@ impl NameChange {
 /// The directory tree.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Names {
-    pub(super) files: BTreeMap<PathBuf, InodeId>,
-    pub(super) dirs: BTreeSet<PathBuf>,
+    pub(super) files: SortedMap<PathBuf, InodeId>,
+    pub(super) dirs: SortedSet<PathBuf>,
 }
 
 impl Names {
@@ -118,16 +118,16 @@ pub(super) struct InFlight {
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    pub(super) inodes: BTreeMap<InodeId, Inode>,
+    pub(super) inodes: SortedMap<InodeId, Inode>,
     pub(super) names: Names,
     pub(super) durable_names: Names,
     /// Directory operations that no `sync_dir` has made durable, oldest first, with their sequence numbers.
     pub(super) changes: Vec<(u64, NameChange)>,
     /// The paths that have changed since their own directory was flushed, each with the number of its last change.
-    pub(super) unflushed_names: BTreeMap<PathBuf, u64>,
-    pub(super) in_flight: BTreeMap<u64, InFlight>,
+    pub(super) unflushed_names: SortedMap<PathBuf, u64>,
+    pub(super) in_flight: SortedMap<u64, InFlight>,
     /// Blocks of files that can't be read.
-    pub(super) unreadable: BTreeSet<(InodeId, u64)>,
+    pub(super) unreadable: SortedSet<(InodeId, u64)>,
     /// The capacity of the disk in bytes, if it is limited.
     pub(super) capacity: Option<u64>,
     next: u64,
@@ -228,7 +228,7 @@ impl State {
 
 impl Inode {
     /// Creates a file that is completely flushed.
-    pub(super) fn flushed(durable: BTreeMap<u64, (u64, Block)>, len: u64) -> Self {
+    pub(super) fn flushed(durable: SortedMap<u64, (u64, Block)>, len: u64) -> Self {
         let mut data = vec![0; index(len).next_multiple_of(BLOCK_BYTES)];
         for (block, (_, bytes)) in &durable {
             let from = index(*block) * BLOCK_BYTES;

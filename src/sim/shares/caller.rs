@@ -3,13 +3,13 @@
 use super::{GROUP, Queue};
 use crate::broker::SimNode;
 use crate::client::{Call, Client, FIND_COORDINATOR, METADATA_WITH_IDS};
+use ringlog_base::SortedMap;
 use ringlog_wire::generated::metadata_request::MetadataRequestTopic;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 use ringlog_wire::generated::{
     FindCoordinatorRequest, FindCoordinatorResponse, MetadataRequest, MetadataResponse,
 };
 use ringlog_wire::{Decode, Encode};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,12 +23,12 @@ pub(super) enum Target {
 /// The connections of one client.
 pub(super) struct Caller {
     pub(super) queue: Rc<Queue>,
-    clients: BTreeMap<Target, Client>,
+    clients: SortedMap<Target, Client>,
 }
 
 impl Caller {
     pub(super) fn new(queue: &Rc<Queue>) -> Self {
-        Caller { queue: queue.clone(), clients: BTreeMap::new() }
+        Caller { queue: queue.clone(), clients: SortedMap::new() }
     }
 
     /// Returns `None` if the broker isn't found or doesn't respond. The caller should then `back_off`.

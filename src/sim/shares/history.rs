@@ -8,8 +8,7 @@ use crate::broker::SimNode;
 use crate::exec::Exec;
 
 use super::record::Record;
-use ringlog_base::{LeaderEpoch, Offset, TopicId};
-use std::collections::BTreeMap;
+use ringlog_base::{LeaderEpoch, Offset, Order, SortedMap, TopicId};
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -99,7 +98,7 @@ pub(super) struct History {
     /// Whether each write may be delivered: it has no transaction, or its commit was requested.
     writes: Vec<bool>,
     /// The records that were delivered, or found in the log.
-    records: BTreeMap<Place, RecordHistory>,
+    records: SortedMap<Place, RecordHistory>,
     /// When fetches were given up. Each may have used up a delivery of any record.
     lost_fetches: Vec<Duration>,
     pub(super) counts: ShareCounts,
@@ -117,7 +116,7 @@ impl History {
             plan,
             partitions: vec![Partition::default(); plan.partitions as usize],
             writes: Vec::new(),
-            records: BTreeMap::new(),
+            records: SortedMap::new(),
             lost_fetches: Vec::new(),
             counts: ShareCounts::default(),
         }
@@ -285,7 +284,7 @@ impl History {
 
     /// Checks a round after which the group has no lag.
     pub(super) fn check_at_end(&self) {
-        let mut by_key: BTreeMap<_, Vec<(Place, &RecordHistory)>> = BTreeMap::new();
+        let mut by_key: SortedMap<_, Vec<(Place, &RecordHistory)>> = SortedMap::new();
         for (place, record) in &self.records {
             record
                 .key
@@ -320,7 +319,7 @@ impl History {
         let mut locks: Vec<_> =
             kept.flat_map(|(place, it)| it.deliveries.iter().map(move |it| (place, it))).collect();
         locks.retain(|(_, it)| it.fetch.answered_at < it.held_until);
-        locks.sort_by_key(|(_, it)| it.fetch.answered_at);
+        locks.order_by_key(|(_, it)| it.fetch.answered_at);
         for pair in locks.windows(2) {
             assert!(pair[0].1.held_until <= pair[1].1.fetch.answered_at, "a key is held twice: {pair:#?}");
         }

@@ -9,7 +9,7 @@ use crate::broker::SimNode;
 use crate::client::{Client, SHARE_ACKNOWLEDGE, SHARE_FETCH, SHARE_HEARTBEAT};
 use crate::world::wall_ms;
 use futures_lite::future::or;
-use ringlog_base::Offset;
+use ringlog_base::{Offset, Order};
 use ringlog_wire::Str;
 use ringlog_wire::generated::share_fetch_response::PartitionData;
 use ringlog_wire::generated::{
@@ -188,7 +188,7 @@ impl Member {
             4 | 5 => Some((lock, Outcome::Reject)),
             _ => Some((lock, lacking.take().unwrap_or(Outcome::Accept))),
         };
-        held.sort_by_key(|lock| (lock.partition, lock.offset));
+        held.order_by_key(|lock| (lock.partition, lock.offset));
         let acks: Acks = held.into_iter().filter_map(decide).collect();
         queue.history.borrow_mut().note_sent(&acks, queue.exec.now());
         acks
@@ -206,7 +206,7 @@ impl Member {
     }
 
     async fn acknowledge(&mut self, session: &mut Session, mut acks: Acks) -> Option<()> {
-        acks.sort_by_key(|(lock, _)| (lock.partition, lock.offset));
+        acks.order_by_key(|(lock, _)| (lock.partition, lock.offset));
         let batch = |(first_offset, last_offset, acknowledge_types)| acknowledge::AcknowledgementBatch {
             first_offset,
             last_offset,

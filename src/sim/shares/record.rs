@@ -1,9 +1,8 @@
 //! Records with their headers.
 
-use ringlog_base::Offset;
+use ringlog_base::{Offset, SortedMap};
 use ringlog_wire::Records;
 use ringlog_wire::batch::{RecordView, iter_batches, visit_records};
-use std::collections::BTreeMap;
 
 #[derive(Debug)]
 pub(super) struct Record {
@@ -11,12 +10,12 @@ pub(super) struct Record {
     pub(super) key: Option<Vec<u8>>,
     /// The number of the batch or transaction, with which each value begins.
     pub(super) write: Option<u64>,
-    pub(super) headers: BTreeMap<String, String>,
+    pub(super) headers: SortedMap<String, String>,
 }
 
 /// Decodes the records of a response, without the markers.
-pub(super) fn decode(records: Option<&Records>) -> BTreeMap<Offset, Record> {
-    let (bytes, mut found) = (records.map(|it| it.0.concat()).unwrap_or_default(), BTreeMap::new());
+pub(super) fn decode(records: Option<&Records>) -> SortedMap<Offset, Record> {
+    let (bytes, mut found) = (records.map(|it| it.0.concat()).unwrap_or_default(), SortedMap::new());
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let mut add = |RecordView { offset, key, value, headers, .. }: RecordView<'_>| {
         let record = Record {

@@ -6,11 +6,11 @@ use super::{Stage, TOPIC};
 use crate::client::{END_TXN_V2, INIT_PRODUCER_ID, PRODUCE, init_request};
 use crate::producer::request;
 use crate::world::wall_ms;
+use ringlog_base::SortedMap;
 use ringlog_wire::batch::{BatchBuilder, Codec, TRANSACTIONAL};
 use ringlog_wire::generated::{
     EndTxnRequest, EndTxnResponse, InitProducerIdResponse, ProduceRequest, ProduceResponse,
 };
-use std::collections::BTreeMap;
 
 /// A writer sends at most so many records in a round, so that the members can finish them.
 const RECORDS_MAX: u64 = 2500;
@@ -77,7 +77,7 @@ impl Writer {
     /// Returns the identity for the next transaction.
     async fn transact(&mut self, identity: Identity) -> Option<Identity> {
         let queue = self.caller.queue.clone();
-        let (number, mut sequences) = (queue.history.borrow_mut().begin_write(), BTreeMap::new());
+        let (number, mut sequences) = (queue.history.borrow_mut().begin_write(), SortedMap::new());
         for _ in 0..1 + queue.exec.below(4) {
             let partition = queue.random_partition();
             let sequence = sequences.entry(partition).or_insert(0);

@@ -3,6 +3,7 @@
 use super::machine::{CONF, MOMENT, Machine, PATIENCE, key, keys, split};
 use crate::disk::DiskFault;
 use futures_lite::future::or;
+use ringlog_base::Order;
 use ringlog_base::limits::SECTOR_BYTES;
 use ringlog_seeds::Seeds;
 use ringlog_storage::{LogConf, LogOpening, StorageConf, Truncation};
@@ -129,7 +130,7 @@ fn a_batch_that_lacks_its_last_entry_is_no_damage_once_it_is_sorted() {
             machine.exec.sleep(MOMENT).await;
             machine.crash(true);
             machine.start().await;
-            machine.sort().await;
+            machine.order().await;
             machine.cut_power_and_recover().await;
         });
     }

@@ -1,7 +1,7 @@
 //! What the logs of an engine must contain, according to the calls of a test and the engine's events.
 
 use bytes::Bytes;
-use ringlog_base::{Offset, TopicPartition};
+use ringlog_base::{Offset, SortedMap, TopicPartition};
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::producers::ProducerStates;
 use ringlog_log::state::RecoveredState;
@@ -11,7 +11,6 @@ use ringlog_storage::{
 };
 use ringlog_wire::batch::BatchMeta;
 use std::cell::{Cell, Ref, RefCell};
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -125,7 +124,7 @@ impl LogContents for ExpectedLog {
 /// The model that receives the engine's events. It outlives the processes, and also serves as the replica for repairs.
 #[derive(Default)]
 pub(super) struct Model {
-    pub(super) logs: RefCell<BTreeMap<TopicPartition, ExpectedLog>>,
+    pub(super) logs: RefCell<SortedMap<TopicPartition, ExpectedLog>>,
     /// The events that reported errors or damage, in order.
     pub(super) trouble: RefCell<Vec<&'static str>>,
     /// There is no other replica.

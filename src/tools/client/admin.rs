@@ -5,10 +5,9 @@ use ringlog_admin::partitions::{self, EARLIEST, Isolation};
 use ringlog_admin::settings::{self, DEFAULT_SOURCE, Resource};
 use ringlog_admin::topology::Topology;
 use ringlog_admin::{Operation, Outcome, Place, topics, transactions};
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_wire::Str;
 use ringlog_wire::generated::create_topics_request::CreatableTopic;
-use std::collections::BTreeMap;
 
 /// Time limit for creating or deleting a topic, in ms.
 const TOPIC_TIMEOUT_MS: i32 = 60_000;
@@ -71,12 +70,12 @@ pub async fn start_offsets(
     connection: &mut BrokerConnection,
     names: &[String],
     partitions: &[PartitionKey],
-) -> Result<BTreeMap<PartitionKey, i64>, ClientError> {
+) -> Result<SortedMap<PartitionKey, i64>, ClientError> {
     let place = |&(topic, partition): &PartitionKey| Some((names.get(topic as usize)?.clone(), partition));
-    let keys: BTreeMap<Place, PartitionKey> =
+    let keys: SortedMap<Place, PartitionKey> =
         partitions.iter().filter_map(|key| Some((place(key)?, *key))).collect();
     let places: Vec<Place> = keys.keys().cloned().collect();
-    let mut found = BTreeMap::new();
+    let mut found = SortedMap::new();
     // The connection leads to the leader, so its node ID isn't needed.
     let operation = partitions::offsets(-1, &places, EARLIEST, Isolation::ReadUncommitted);
     for (place, offset) in connection.run(&operation).await? {
@@ -101,7 +100,7 @@ pub async fn init_producer_id(
 pub struct ClusterInfo {
     pub cluster_id: String,
     /// HOST:PORT of the brokers by node ID.
-    pub brokers: BTreeMap<i32, String>,
+    pub brokers: SortedMap<i32, String>,
     /// The versions of each API, as (key, oldest, newest).
     pub versions: Vec<(i16, i16, i16)>,
     /// Settings of one broker that differ from the defaults.

@@ -6,12 +6,11 @@ use ringlog_admin::retry::RETRY_PAUSE;
 use ringlog_admin::routing::{self, Outage, Route, Transport};
 use ringlog_admin::topology::{self, Addresses, Topology};
 use ringlog_admin::{CoordinatorType, Operation, Place, Reply, Request, api, topics};
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap, SortedSet};
 use ringlog_connection::{BrokerConnection, BrokerPool, ClientError, ConnectOptions, connect_to_any};
 use ringlog_io::Runtime as _;
 use ringlog_rt::RtWorld;
 use ringlog_wire::generated::metadata_response::{MetadataResponse, MetadataResponseTopic};
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long to try again while a coordinator starts, or while a partition gets a new leader.
@@ -39,7 +38,7 @@ pub struct ClusterClient {
     /// The address that answered last when any broker would do, and how long the connection took.
     contact: Option<(String, Duration)>,
     /// Brokers by address.
-    silent: BTreeMap<String, Silence>,
+    silent: SortedMap<String, Silence>,
 }
 
 impl ClusterClient {
@@ -47,7 +46,7 @@ impl ClusterClient {
     pub fn new(world: &RtWorld, options: &ConnectOptions, bootstrap: &[String]) -> Self {
         let (world, options) = (world.clone(), options.clone());
         let pool = BrokerPool::new(bootstrap, Addresses::new());
-        ClusterClient { world, options, retries: true, pool, contact: None, silent: BTreeMap::new() }
+        ClusterClient { world, options, retries: true, pool, contact: None, silent: SortedMap::new() }
     }
 
     /// For a caller that counts or repeats failures by itself: each request gets one attempt, with the full time limit.
@@ -225,7 +224,7 @@ impl ClusterClient {
         places: &[Place],
         timestamp: i64,
         isolation: Isolation,
-        found: &mut BTreeMap<Place, Option<i64>>,
+        found: &mut SortedMap<Place, Option<i64>>,
     ) -> Result<(), ClientError> {
         let missing = Vec::from_iter(places.iter().filter(|place| !found.contains_key(*place)).cloned());
         let mut outcome = Ok(());
@@ -242,8 +241,8 @@ impl ClusterClient {
     }
 
     /// Groups partitions by their leaders.
-    pub async fn leaders(&mut self, places: &[Place]) -> Result<BTreeMap<i32, Vec<Place>>, ClientError> {
-        let names: BTreeSet<&String> = places.iter().map(|(topic, _)| topic).collect();
+    pub async fn leaders(&mut self, places: &[Place]) -> Result<SortedMap<i32, Vec<Place>>, ClientError> {
+        let names: SortedSet<&String> = places.iter().map(|(topic, _)| topic).collect();
         let names: Vec<String> = names.into_iter().cloned().collect();
         Ok(Topology::from(self.metadata(Some(&names)).await?).by_leader(places)?)
     }

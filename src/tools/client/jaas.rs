@@ -1,6 +1,6 @@
 //! The value of `sasl.jaas.config`: a login module with its options, in the syntax of Java's JAAS files.
 
-use std::collections::BTreeMap;
+use ringlog_base::SortedMap;
 use std::iter::Peekable;
 use std::str::Chars;
 
@@ -14,7 +14,7 @@ const FLAGS: [&str; 4] = ["required", "requisite", "sufficient", "optional"];
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct LoginModule {
     pub(super) name: String,
-    pub(super) options: BTreeMap<String, String>,
+    pub(super) options: SortedMap<String, String>,
 }
 
 enum Token {

@@ -2,12 +2,11 @@
 
 use super::ConnectOptions;
 use super::jaas::LoginModule;
-use ringlog_base::ClientTls;
+use ringlog_base::{ClientTls, SortedMap};
 use ringlog_conf::{KeyStoreSettings, SchemaRegistrySettings, parse_properties};
 use ringlog_io::CheckedTls;
 use ringlog_rt::{KeyStore, PageLogin, TlsClientConfig, TlsClientSources, read_private_file};
 use ringlog_security::sasl::ClientLogin;
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
@@ -99,7 +98,7 @@ impl ClientSecurity {
     /// # Errors
     /// A file is unreadable or invalid. The message is for the user.
     pub fn read(path: &str) -> Result<Self, String> {
-        Self::new(Some(path), &BTreeMap::new())
+        Self::new(Some(path), &SortedMap::new())
     }
 
     /// Reads the properties file, if there is one, and applies `settings` on top of it. Unlike a file, which other
@@ -107,7 +106,7 @@ impl ClientSecurity {
     ///
     /// # Errors
     /// A file is unreadable, or a setting is invalid. The message is for the user.
-    pub fn new(path: Option<&str>, settings: &BTreeMap<String, String>) -> Result<Self, String> {
+    pub fn new(path: Option<&str>, settings: &SortedMap<String, String>) -> Result<Self, String> {
         let supported = [&PUBLIC[..], &SECRET, &SchemaRegistrySettings::KEYS].concat();
         if let Some(key) = settings.keys().find(|key| !supported.contains(&key.as_str())) {
             return Err(format!("{key}: not supported; the settings are {}", supported.join(", ")));
@@ -142,7 +141,7 @@ impl ClientSecurity {
 /// The file is unreadable, or a setting is invalid. The message is for the user.
 pub fn schema_registry(
     path: Option<&str>,
-    settings: &BTreeMap<String, String>,
+    settings: &SortedMap<String, String>,
     url: Option<&str>,
 ) -> Result<Option<SchemaRegistrySettings>, String> {
     const URL: &str = SchemaRegistrySettings::URL;
@@ -168,7 +167,7 @@ pub fn schema_registry(
 }
 
 /// Reads a properties file, which must be private if it has a secret.
-fn read_properties(path: &str) -> Result<BTreeMap<String, String>, String> {
+fn read_properties(path: &str) -> Result<SortedMap<String, String>, String> {
     let parse = |content: &[u8]| parse_properties(content).map_err(|why| format!("{path}: {why}"));
     let properties = parse(&read_file(path)?)?;
     let mut secret = SECRET.into_iter().chain([SchemaRegistrySettings::USER_INFO, SHORT_USER_INFO]);
@@ -208,7 +207,7 @@ impl TlsFiles {
 }
 
 impl SecuritySettings {
-    fn parse(properties: &BTreeMap<String, String>) -> Result<Self, String> {
+    fn parse(properties: &SortedMap<String, String>) -> Result<Self, String> {
         let supported = [&PUBLIC[..], &SECRET].concat();
         let is_unsupported = |key: &&String| {
             let matters = SECURITY_PREFIXES.iter().any(|prefix| key.starts_with(prefix));
@@ -233,11 +232,11 @@ impl SecuritySettings {
     }
 }
 
-fn value<'a>(properties: &'a BTreeMap<String, String>, key: &str) -> Option<&'a str> {
+fn value<'a>(properties: &'a SortedMap<String, String>, key: &str) -> Option<&'a str> {
     properties.get(key).map(|value| value.trim())
 }
 
-fn tls_files(properties: &BTreeMap<String, String>) -> Result<TlsFiles, String> {
+fn tls_files(properties: &SortedMap<String, String>) -> Result<TlsFiles, String> {
     let setting = |name: &str| value(properties, name).unwrap_or_default();
     let trust_store = KeyStoreSettings::trust_store("ssl", &setting)?;
     let trust_store = trust_store.ok_or("ssl.truststore.location: required with TLS")?;
@@ -250,7 +249,7 @@ fn tls_files(properties: &BTreeMap<String, String>) -> Result<TlsFiles, String> 
     Ok(TlsFiles { trust_store, key_store: KeyStoreSettings::key_store("ssl", &setting)?, verifies_host })
 }
 
-fn login(properties: &BTreeMap<String, String>) -> Result<ClientLogin, String> {
+fn login(properties: &SortedMap<String, String>) -> Result<ClientLogin, String> {
     let password = match (properties.get(PASSWORD), value(properties, PASSWORD_FILE)) {
         (None, Some(path)) => Some(read_password(path).map_err(|why| format!("{PASSWORD_FILE}: {why}"))?),
         (password, _) => password.cloned(),
@@ -277,7 +276,7 @@ fn read_password(path: &str) -> Result<String, String> {
 }
 
 /// The user and the password in `sasl.jaas.config`.
-fn jaas_login(properties: &BTreeMap<String, String>) -> Result<(String, String), String> {
+fn jaas_login(properties: &SortedMap<String, String>) -> Result<(String, String), String> {
     let required = || format!("{JAAS_CONFIG}: required with SASL, or else {USER} and {PASSWORD}");
     let text = value(properties, JAAS_CONFIG).ok_or_else(required)?;
     let failed = |why: String| format!("{JAAS_CONFIG}: {why}");

@@ -7,7 +7,7 @@ use super::{BrokerConnection, ClientError, ClusterClient, ConnectOptions};
 use ringlog_admin::retry::{is_coordinator_moving, is_retriable};
 use ringlog_admin::topology::Topology;
 use ringlog_admin::{CoordinatorType, api};
-use ringlog_base::{ErrorCode, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{ErrorCode, PartitionIndex, SortedMap, TopicId, TopicPartition};
 use ringlog_io::Runtime as _;
 use ringlog_rt::RtWorld;
 use ringlog_wire::Str;
@@ -19,7 +19,6 @@ use ringlog_wire::generated::share_fetch_response::ShareFetchResponse;
 use ringlog_wire::generated::{
     ShareAcknowledgeResponse, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse,
 };
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The epochs with which a member or a session begins and ends.
@@ -49,7 +48,7 @@ struct LeaderSession {
 impl LeaderSession {
     /// The partitions with their acknowledgements.
     fn topics(&self) -> Vec<FetchTopic> {
-        let mut all: BTreeMap<_, _> = self.partitions.iter().map(|key| (*key, Vec::new())).collect();
+        let mut all: SortedMap<_, _> = self.partitions.iter().map(|key| (*key, Vec::new())).collect();
         for run in &self.unanswered {
             all.entry(run.partition).or_default().push(AcknowledgementBatch {
                 first_offset: run.offsets.start,
@@ -89,13 +88,13 @@ pub struct ShareMember {
     group: Str,
     id: Str,
     topics: Vec<String>,
-    names: BTreeMap<TopicId, String>,
+    names: SortedMap<TopicId, String>,
     epoch: i32,
     coordinator: Option<BrokerConnection>,
     next_heartbeat: Duration,
     assigned: Vec<TopicPartition>,
     knows_leaders: bool,
-    leaders: BTreeMap<i32, LeaderSession>,
+    leaders: SortedMap<i32, LeaderSession>,
     had_records: bool,
     failing_since: Option<Duration>,
     /// The acknowledgements that were answered or have failed. The caller empties this list.
@@ -119,13 +118,13 @@ impl ShareMember {
             group: group.into(),
             id: format!("{:016x}{:016x}", world.random(), world.random()).into(),
             topics: topics.to_vec(),
-            names: BTreeMap::new(),
+            names: SortedMap::new(),
             epoch: BEGIN,
             coordinator: None,
             next_heartbeat: Duration::ZERO,
             assigned: Vec::new(),
             knows_leaders: true,
-            leaders: BTreeMap::new(),
+            leaders: SortedMap::new(),
             had_records: false,
             failing_since: None,
             answers: Vec::new(),

@@ -16,11 +16,11 @@ use super::voters::{self, Voters};
 use clap::Subcommand;
 use ringlog_admin::cluster::{self, Disks};
 use ringlog_admin::quorum;
+use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
 use ringlog_diagnosis::DiskUse;
 use ringlog_wire::generated::describe_quorum_response::ReplicaState;
 use ringlog_wire::generated::metadata_response::MetadataResponse;
-use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum ClusterCommand {
@@ -189,7 +189,7 @@ async fn brokers(session: &mut Session) -> Result<Report, ClientError> {
             modes.get(&id).copied().flatten().into(),
         ]);
     }
-    let mut absent: BTreeMap<i32, usize> = BTreeMap::new();
+    let mut absent: SortedMap<i32, usize> = SortedMap::new();
     for id in partitions().flat_map(|partition| &partition.replica_nodes) {
         if answer.brokers.iter().all(|broker| broker.node_id != *id) {
             *absent.entry(*id).or_default() += 1;

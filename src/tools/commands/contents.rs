@@ -6,9 +6,9 @@ use ringlog_admin::cluster::{Disks, disks};
 use ringlog_admin::contents::Contents;
 use ringlog_admin::topics::{Storage, storage};
 pub(crate) use ringlog_admin::{by_topic, place_text};
+use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
 use ringlog_wire::generated::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
-use std::collections::BTreeMap;
 use std::str::FromStr;
 
 /// `TOPIC` or `TOPIC:PARTITION`, as users name partitions.
@@ -42,8 +42,10 @@ pub(crate) fn topic_name(topic: &MetadataResponseTopic) -> String {
 }
 
 /// The partitions of topics, in order.
-pub(crate) fn partitions_of(topics: &[MetadataResponseTopic]) -> BTreeMap<Place, &MetadataResponsePartition> {
-    let mut partitions = BTreeMap::new();
+pub(crate) fn partitions_of(
+    topics: &[MetadataResponseTopic],
+) -> SortedMap<Place, &MetadataResponsePartition> {
+    let mut partitions = SortedMap::new();
     for topic in topics {
         partitions.extend(topic.partitions.iter().map(|it| ((topic_name(topic), it.partition_index), it)));
     }
@@ -51,7 +53,7 @@ pub(crate) fn partitions_of(topics: &[MetadataResponseTopic]) -> BTreeMap<Place,
 }
 
 /// The size of each replica that a broker reports, by partition and broker.
-pub(crate) struct ReplicaSizes(BTreeMap<Place, BTreeMap<i32, i64>>);
+pub(crate) struct ReplicaSizes(SortedMap<Place, SortedMap<i32, i64>>);
 
 impl ReplicaSizes {
     pub(crate) fn of_replica(&self, place: &Place, broker: i32) -> Option<i64> {
@@ -70,7 +72,7 @@ impl Session {
         &mut self,
         selectors: &[Selector],
     ) -> Result<Vec<MetadataResponseTopic>, ClientError> {
-        let mut topics = BTreeMap::new();
+        let mut topics = SortedMap::new();
         for Selector { topic: name, partition } in selectors {
             if !topics.contains_key(name) {
                 topics.insert(name, self.topic(name).await?);
@@ -90,7 +92,7 @@ impl Session {
 
     /// Asks all brokers for the sizes of their replicas. Sizes on brokers that refuse or don't answer stay unknown.
     pub(crate) async fn replica_sizes(&mut self) -> Result<ReplicaSizes, ClientError> {
-        let mut sizes: BTreeMap<Place, BTreeMap<i32, i64>> = BTreeMap::new();
+        let mut sizes: SortedMap<Place, SortedMap<i32, i64>> = SortedMap::new();
         for (id, disks) in self.run_each(|id| disks(id, None)).await? {
             for (topic, partition, bytes) in disks.iter().flat_map(Disks::replicas) {
                 sizes.entry((topic.to_owned(), partition)).or_default().insert(id, bytes);

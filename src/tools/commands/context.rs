@@ -5,10 +5,10 @@ use crate::report::{Report, Table};
 use crate::settings::Assignment;
 use crate::target::{BOOTSTRAP_VARIABLE, CONTEXT_VARIABLE, Variables, broker_address};
 use clap::{Args, Subcommand};
+use ringlog_base::SortedMap;
 use ringlog_client::ClientSecurity;
 use ringlog_rt::{create_folder, read_private_file, write_private_file};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 /// Maximum size of the file. Settings may contain certificates.
@@ -69,8 +69,8 @@ pub(crate) struct Context {
     pub(crate) bootstrap: Vec<String>,
     pub(crate) admin: Option<String>,
     pub(crate) command_config: Option<String>,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) settings: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "SortedMap::is_empty")]
+    pub(crate) settings: SortedMap<String, String>,
 }
 
 /// The content of the file.
@@ -79,7 +79,7 @@ pub(crate) struct Context {
 pub(crate) struct Contexts {
     current: Option<String>,
     #[serde(default)]
-    contexts: BTreeMap<String, Context>,
+    contexts: SortedMap<String, Context>,
 }
 
 /// The path of the file, by the XDG Base Directory Specification. `None` if the user has no home.
@@ -203,7 +203,7 @@ fn new_context(flags: &AddContext) -> Result<Context, String> {
         Ok(path) => Ok(path.display().to_string()),
         Err(error) => Err(format!("{path}: {error}")),
     };
-    let mut settings = BTreeMap::new();
+    let mut settings = SortedMap::new();
     for Assignment { name, value } in &flags.settings {
         settings
             .insert(name.clone(), if name.ends_with(".location") { absolute(value)? } else { value.clone() });

@@ -10,8 +10,8 @@ use super::session::{BrokerFlags, Session};
 use clap::Args;
 use ringlog_admin::contents::Cut;
 use ringlog_admin::{Refusal, partitions, topics};
+use ringlog_base::{Order, SortedMap};
 use ringlog_client::{ClientError, api};
-use std::collections::BTreeMap;
 
 /// Time limit for deleting topics or records, in ms.
 const TIMEOUT_MS: i32 = 30_000;
@@ -118,7 +118,7 @@ pub(crate) async fn delete_records(
 async fn raise_starts(
     session: &mut Session,
     places: &[Place],
-    offsets: &BTreeMap<Place, i64>,
+    offsets: &SortedMap<Place, i64>,
 ) -> Result<(Vec<Place>, Vec<String>), ClientError> {
     let (mut done, mut problems) = (Vec::new(), Vec::new());
     for (leader, places) in session.leaders(places).await? {
@@ -127,6 +127,6 @@ async fn raise_starts(
             done.extend(or_problem(outcome, &mut problems).filter(|place| offsets.contains_key(place)));
         }
     }
-    done.sort();
+    done.order();
     Ok((done, problems))
 }

@@ -10,12 +10,12 @@ use super::units::size_text;
 use clap::Args;
 use ringlog_admin::partitions;
 use ringlog_admin::routing::Transport as _;
+use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
 use ringlog_wire::generated::metadata_response::{
     MetadataResponsePartition as Partition, MetadataResponseTopic,
 };
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Time limit of a request, in ms.
@@ -28,7 +28,7 @@ const REQUEST_PARTITIONS_MAX: usize = 1000;
 const LOOK_PAUSE: Duration = Duration::from_millis(300);
 
 /// The running brokers, and whether each is in maintenance.
-type Brokers = BTreeMap<i32, Option<bool>>;
+type Brokers = SortedMap<i32, Option<bool>>;
 
 #[derive(Clone, Debug, Args)]
 pub struct Elect {
@@ -86,12 +86,12 @@ pub(crate) async fn run(session: &mut Session, flags: &Elect) -> Result<Report, 
     let subject = format!("the leaders of {}", counted(wanted.len(), "partition"));
     let preview = flags.confirm.review(session, &subject, &losses, &at_risk).await?;
     let elected = if preview.is_some() {
-        BTreeMap::new()
+        SortedMap::new()
     } else {
         elect(session, &wanted, flags.unclean, &need).await?
     };
     let mut table = Table::new("elections", &["topic", "partition", "replicas", "leader", "result"]);
-    let mut failed: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    let mut failed: SortedMap<&str, Vec<String>> = SortedMap::new();
     for (place, partition) in &before {
         let (result, is_failure) = match need(partition) {
             _ if elected.contains_key(place) => ("elected", false),
@@ -153,8 +153,8 @@ async fn elect(
     places: &[Place],
     unclean: bool,
     need: &dyn Fn(&Partition) -> Need,
-) -> Result<BTreeMap<Place, i32>, ClientError> {
-    let (mut pending, mut elected, until) = (places.to_vec(), BTreeMap::new(), session.retry_until());
+) -> Result<SortedMap<Place, i32>, ClientError> {
+    let (mut pending, mut elected, until) = (places.to_vec(), SortedMap::new(), session.retry_until());
     while !pending.is_empty() && session.may_retry(until) {
         for places in pending.chunks(REQUEST_PARTITIONS_MAX) {
             session.run(partitions::elect(places, unclean, TIMEOUT_MS)).await?;

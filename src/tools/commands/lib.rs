@@ -142,7 +142,7 @@ fn finish(report: &Report, as_json: bool) -> Result<(), Vec<String>> {
         print(&if as_json { report.json() } else { report.text() });
     }
     // Several requests may have failed for the same reason.
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = ringlog_base::SortedSet::new();
     let problems = report.problems.iter().filter(|problem| seen.insert(*problem));
     let problems: Vec<String> = problems.map(|problem| printable(problem).into_owned()).collect();
     if problems.is_empty() { Ok(()) } else { Err(problems) }

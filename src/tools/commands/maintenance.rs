@@ -7,10 +7,10 @@ use clap::{Args, ValueEnum};
 use ringlog_admin::routing::Transport as _;
 use ringlog_admin::settings::value_of;
 use ringlog_base::shared_names::MAINTENANCE_KEY;
+use ringlog_base::{SortedMap, SortedSet};
 use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
 use ringlog_wire::generated::metadata_response::MetadataResponse;
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Time between two checks of the leaders.
@@ -98,8 +98,8 @@ async fn mode(session: &mut Session, id: i32) -> Result<Option<bool>, ClientErro
 }
 
 /// Whether each broker is in maintenance; `None` if that is unknown.
-pub(crate) async fn modes(session: &mut Session) -> Result<BTreeMap<i32, Option<bool>>, ClientError> {
-    let mut modes = BTreeMap::new();
+pub(crate) async fn modes(session: &mut Session) -> Result<SortedMap<i32, Option<bool>>, ClientError> {
+    let mut modes = SortedMap::new();
     for id in session.broker_ids().await? {
         modes.insert(id, mode(session, id).await.ok().flatten());
     }
@@ -109,7 +109,7 @@ pub(crate) async fn modes(session: &mut Session) -> Result<BTreeMap<i32, Option<
 /// Puts brokers into maintenance, except brokers that are down or don't support maintenance.
 pub(crate) async fn begin_where_possible(
     session: &mut Session,
-    brokers: &BTreeSet<i32>,
+    brokers: &SortedSet<i32>,
 ) -> Result<(), ClientError> {
     for (id, mode) in modes(session).await? {
         if mode == Some(false) && brokers.contains(&id) {
@@ -139,7 +139,7 @@ async fn wait_until_others_lead(session: &mut Session, id: i32) -> Result<Table,
 }
 
 /// The partitions that a broker leads, and how many of them another broker could lead.
-fn led_by(answer: &MetadataResponse, id: i32, maintained: &BTreeSet<i32>) -> (usize, Table) {
+fn led_by(answer: &MetadataResponse, id: i32, maintained: &SortedSet<i32>) -> (usize, Table) {
     let mut table = Table::new("partitions", &["topic", "partition", "replicas", "in sync"]);
     let mut movable = 0;
     for topic in &answer.topics {
@@ -178,7 +178,7 @@ mod tests {
         ];
         let topic = MetadataResponseTopic { name: Some("t".into()), partitions, ..Default::default() };
         let answer = MetadataResponse { topics: vec![topic], ..MetadataResponse::default() };
-        let (movable, led) = led_by(&answer, 1, &BTreeSet::from([1, 3]));
+        let (movable, led) = led_by(&answer, 1, &SortedSet::from([1, 3]));
         assert_eq!((movable, led.rows.len()), (1, 3), "broker 3 is in maintenance, too");
     }
 }

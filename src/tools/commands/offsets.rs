@@ -6,9 +6,9 @@ pub(crate) use ringlog_admin::Place;
 pub(crate) use ringlog_admin::partitions::{EARLIEST, Isolation, LATEST};
 use ringlog_admin::retry::is_leader_moving;
 use ringlog_admin::routing::Transport as _;
+use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
-use std::collections::BTreeMap;
 
 impl Session {
     /// The offset of the first record at or after the timestamp in each partition; `None` if the partition has no
@@ -18,8 +18,8 @@ impl Session {
         places: &[Place],
         timestamp: i64,
         isolation: Isolation,
-    ) -> Result<BTreeMap<Place, Option<i64>>, ClientError> {
-        let mut found = BTreeMap::new();
+    ) -> Result<SortedMap<Place, Option<i64>>, ClientError> {
+        let mut found = SortedMap::new();
         self.gather_offsets(places, timestamp, isolation, &mut found).await.map(|()| found)
     }
 
@@ -29,7 +29,7 @@ impl Session {
         places: &[Place],
         timestamp: i64,
         isolation: Isolation,
-        found: &mut BTreeMap<Place, Option<i64>>,
+        found: &mut SortedMap<Place, Option<i64>>,
     ) -> Result<(), ClientError> {
         let until = self.retry_until();
         while places.iter().any(|place| !found.contains_key(place)) {
@@ -52,15 +52,15 @@ impl Session {
         places: &[Place],
         position: Position,
         isolation: Isolation,
-    ) -> Result<BTreeMap<Place, i64>, ClientError> {
+    ) -> Result<SortedMap<Place, i64>, ClientError> {
         let starts = self.list_offsets(places, EARLIEST, isolation).await?;
         let ends = self.list_offsets(places, LATEST, isolation).await?;
         let found = match position.timestamp(self.world.wall_ms()) {
-            EARLIEST | LATEST => BTreeMap::new(),
+            EARLIEST | LATEST => SortedMap::new(),
             timestamp => self.list_offsets(places, timestamp, isolation).await?,
         };
         let offset = |place: &Place| {
-            let of = |offsets: &BTreeMap<Place, Option<i64>>| offsets.get(place).copied().flatten();
+            let of = |offsets: &SortedMap<Place, Option<i64>>| offsets.get(place).copied().flatten();
             position.offset(of(&starts).unwrap_or(0), of(&ends).unwrap_or(0), of(&found))
         };
         Ok(places.iter().map(|place| (place.clone(), offset(place))).collect())

@@ -5,8 +5,8 @@ use super::session::{BrokerFlags, Session};
 use super::units::{parse_setting, size_text};
 use clap::{Args, Subcommand};
 use ringlog_admin::quotas::{Entity, Quotas, alter, list};
+use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
-use std::collections::BTreeMap;
 
 /// The types of an entity's parts, in the order of the table's columns.
 const TYPES: [&str; 3] = ["user", "client-id", "ip"];
@@ -126,11 +126,11 @@ pub(crate) async fn run(session: &mut Session, command: &QuotaCommand) -> Result
     }
 }
 
-async fn all(session: &mut Session) -> Result<BTreeMap<Entity, Quotas>, ClientError> {
+async fn all(session: &mut Session) -> Result<SortedMap<Entity, Quotas>, ClientError> {
     Ok(session.run(list()).await?.into_iter().collect())
 }
 
-fn table(found: &BTreeMap<Entity, Quotas>) -> Table {
+fn table(found: &SortedMap<Entity, Quotas>) -> Table {
     let mut table = Table::new("quotas", &["user", "client id", "ip", "quota", "value"]);
     for (entity, quotas) in found {
         for (name, value) in quotas {

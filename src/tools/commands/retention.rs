@@ -9,18 +9,17 @@ use ringlog_admin::acls;
 use ringlog_admin::contents::Cut;
 use ringlog_admin::retention::{self, Rule};
 use ringlog_admin::settings::Setting;
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// No further lookup by time begins after this time, because each broker would wait for the same object store.
 const LOOKUPS_MAX: Duration = Duration::from_secs(10);
 
 /// The topics that each rule applies to.
-type Affected = BTreeMap<Rule, Vec<MetadataResponseTopic>>;
+type Affected = SortedMap<Rule, Vec<MetadataResponseTopic>>;
 
 /// Lets the cluster check changes of settings, and the user accept the records that they will delete.
 pub(crate) async fn review(
@@ -86,7 +85,7 @@ async fn affected(
     let names: Vec<String> = topics.iter().map(topic_name).collect();
     let brokers =
         if let Resource::Broker(Some(id)) = resource { vec![*id] } else { session.broker_ids().await? };
-    let mut views: BTreeMap<String, Vec<Vec<Setting>>> = BTreeMap::new();
+    let mut views: SortedMap<String, Vec<Vec<Setting>>> = SortedMap::new();
     for id in brokers {
         // A broker that doesn't answer must not keep the operator from freeing the disks of the others.
         let found = session.topic_settings(&Resource::Broker(Some(id)), &names, &retention::keys()).await;

@@ -5,8 +5,8 @@ use super::session::Session;
 use super::units::setting_text;
 pub(crate) use ringlog_admin::settings::Resource;
 use ringlog_admin::settings::{self, DEFAULT_SOURCE, REQUEST_TOPICS_MAX, Setting};
+use ringlog_base::{Order, SortedMap, SortedSet};
 use ringlog_client::ClientError;
-use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 /// `NAME=VALUE`, as users write settings and headers.
@@ -49,7 +49,7 @@ impl Changes {
     /// The names with their new values. Fails if a setting is both set and reset, or set twice. Brokers would take the
     /// last value, or reject the request without saying which setting is at fault.
     pub(crate) fn entries(&self) -> Result<Vec<(&str, Option<&str>)>, ClientError> {
-        let mut seen = BTreeSet::new();
+        let mut seen = SortedSet::new();
         if let Some(name) = self.names().find(|name| !seen.insert(*name)) {
             let why = format!("{name} is given twice; name each setting once");
             return Err(ClientError::Missing { what: "settings", why });
@@ -72,8 +72,8 @@ impl Session {
         view: &Resource,
         topics: &[String],
         keys: &[&str],
-    ) -> Result<BTreeMap<String, Vec<Setting>>, ClientError> {
-        let mut found = BTreeMap::new();
+    ) -> Result<SortedMap<String, Vec<Setting>>, ClientError> {
+        let mut found = SortedMap::new();
         for topics in topics.chunks(REQUEST_TOPICS_MAX) {
             found.extend(
                 self.run(settings::describe_topics(view, topics, keys, true)).await?.into_iter().flatten(),

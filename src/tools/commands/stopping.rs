@@ -5,12 +5,11 @@ use super::report::Report;
 use super::session::{BrokerFlags, Session};
 use clap::Args;
 use ringlog_admin::{cluster, quorum};
-use ringlog_base::plural;
+use ringlog_base::{SortedSet, plural};
 use ringlog_client::ClientError;
 use ringlog_diagnosis::{Facts, StopVerdict, judge_stop};
 use ringlog_io::Runtime as _;
 use ringlog_metrics::layout::Layout;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Time between two checks.
@@ -107,8 +106,8 @@ async fn count_hidden_topics(
 }
 
 /// The topics that brokers have replicas of. Unlike Metadata, DescribeLogDirs also has the topics that ACLs hide.
-async fn stored_topics(session: &mut Session, brokers: &[i32]) -> Result<BTreeSet<String>, ClientError> {
-    let mut names = BTreeSet::new();
+async fn stored_topics(session: &mut Session, brokers: &[i32]) -> Result<SortedSet<String>, ClientError> {
+    let mut names = SortedSet::new();
     for id in brokers {
         names.extend(
             session.run(cluster::disks(*id, None)).await?.replicas().map(|(topic, ..)| topic.to_owned()),

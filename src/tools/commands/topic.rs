@@ -13,10 +13,9 @@ use super::units::parse_setting;
 use clap::{Args, Subcommand};
 use ringlog_admin::partitions::EARLIEST_LOCAL;
 use ringlog_admin::topics::{self, Storage};
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, Order, SortedMap};
 use ringlog_client::ClientError;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
-use std::collections::BTreeMap;
 
 /// Time limit for creating topics and partitions, in ms.
 const TIMEOUT_MS: i32 = 30_000;
@@ -148,8 +147,8 @@ pub(crate) async fn describe(session: &mut Session, name: &str) -> Result<Report
     let topic = session.topic(name).await?;
     let led = topic.partitions.iter().filter(|partition| partition.leader_id >= 0);
     let places: Vec<Place> = led.map(|partition| (name.to_owned(), partition.partition_index)).collect();
-    let (mut problems, mut starts, mut ends) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
-    let (storage, mut local_starts) = (session.storage(Some(name)).await?, BTreeMap::new());
+    let (mut problems, mut starts, mut ends) = (Vec::new(), SortedMap::new(), SortedMap::new());
+    let (storage, mut local_starts) = (session.storage(Some(name)).await?, SortedMap::new());
     let local = storage.bytes(name).map(|_| (EARLIEST_LOCAL, &mut local_starts));
     for (timestamp, found) in [(EARLIEST, &mut starts), (LATEST, &mut ends)].into_iter().chain(local) {
         let outcome = session.gather_offsets(&places, timestamp, Isolation::ReadUncommitted, found).await;
@@ -179,7 +178,7 @@ pub(crate) async fn describe(session: &mut Session, name: &str) -> Result<Report
             storage.partition(name, place.1).map(|it| Cell::Bytes(it.size_bytes)).into(),
         ]);
     }
-    table.rows.sort_by_key(|row| match row[0] {
+    table.rows.order_by_key(|row| match row[0] {
         Cell::Number(partition) => partition,
         _ => 0,
     });

@@ -5,9 +5,9 @@ use super::facts::{
     DirectIo, DiskFacts, Facts, Mount, Options, SwapFacts, parse_busy_ms, parse_choice, parse_limits,
     parse_memory, parse_mount,
 };
+use ringlog_base::{Order, SortedMap};
 use ringlog_conf::IoBackend;
 use ringlog_rt::{StartError, check_ring_access, clock_is_synchronized, disk_space, probe_direct_io};
-use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -135,7 +135,7 @@ fn watch_disk(folder: &Path) -> DiskFacts {
         .filter(|(bytes, _)| *bytes > 0)
         .map(|(bytes, pid)| (bytes, read(format!("/proc/{pid}/comm"))))
         .collect();
-    writers.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
+    writers.order_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
     let schedulers = read(folder.join("queue/scheduler"));
     DiskFacts {
         name: folder.file_name().unwrap_or_default().to_string_lossy().into_owned(),
@@ -148,7 +148,7 @@ fn watch_disk(folder: &Path) -> DiskFacts {
 }
 
 /// The bytes that each process has written to disks, for the processes that this user may inspect.
-fn written_bytes() -> BTreeMap<u32, u64> {
+fn written_bytes() -> SortedMap<u32, u64> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let bytes = |pid: u32| {

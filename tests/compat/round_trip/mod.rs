@@ -12,11 +12,11 @@ mod value;
 use crate::counting::measure;
 use bytes::Bytes;
 use codec::MessageCodec;
+use ringlog_base::SortedSet;
 use ringlog_base::random::Random;
 use ringlog_wire::DecodeError;
 use ringlog_wire::generated::SCHEMAS;
 use schema::{MessageSchema, MessageType};
-use std::collections::BTreeSet;
 use value::{Deviation, NotInVersion, Value, draw, encode};
 
 const SEED: u64 = 0x52_494e_474c_4f47;
@@ -46,7 +46,7 @@ impl Case<'_> {
 
 /// Calls `check` for every case, and asserts that every message and version of the codec was covered.
 fn for_each_case(mut check: impl FnMut(&mut Case<'_>)) {
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     for (nth, message) in schema::messages().iter().enumerate() {
         let codec = codec::generated(message);
         for version in message.versions.clone() {
@@ -114,7 +114,7 @@ const MISSING_IN_KAFKA_PROTOCOL: &[(i16, &[i16], &[i16])] = &[
 
 #[test]
 fn another_implementation_reads_and_writes_the_same_bytes() {
-    let mut missing = BTreeSet::new();
+    let mut missing = SortedSet::new();
     for_each_case(|case| {
         let Case { message, version, name, .. } = &*case;
         if message.role == MessageType::Other {

@@ -1,6 +1,7 @@
 //! Random values of messages, and a schema-driven encoder that serves as the reference for the generated encoder.
 
 use super::schema::{FieldSchema, FieldType, MessageSchema};
+use ringlog_base::Order;
 use ringlog_base::random::Random;
 
 /// A value. Numbers are stored as their bytes on the wire.
@@ -170,7 +171,7 @@ impl Encoder {
     }
 
     fn tagged(&mut self, mut tagged: Vec<(u32, &FieldSchema, &Value)>) -> Result<(), NotInVersion> {
-        tagged.sort_by_key(|(tag, ..)| *tag);
+        tagged.order_by_key(|(tag, ..)| *tag);
         self.varint(tagged.len() + usize::from(self.deviation.unknown_tag));
         for (tag, field, value) in tagged {
             self.varint(usize::try_from(tag).expect("it is small"));

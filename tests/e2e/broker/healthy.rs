@@ -6,7 +6,7 @@
 
 use super::BrokerProcess;
 use super::client::{TestClient, one_record_batch};
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, Order};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,7 +38,7 @@ impl HealthyClient {
         let thread = self.thread.take().expect("finished once");
         let mut took = thread.join().expect("the healthy client was served to the end");
         assert!(!took.is_empty(), "{what}: the healthy client was served at least once");
-        took.sort_unstable();
+        took.order();
         let at = |part: f64| took[((took.len() - 1) as f64 * part) as usize];
         eprintln!(
             "{what}: a healthy client made {} round trips, p50 {:?}, p99 {:?}, longest {:?}",

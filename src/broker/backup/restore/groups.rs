@@ -2,28 +2,27 @@
 
 use crate::blobs::{damaged, read_sound};
 use bytes::Bytes;
-use ringlog_base::{Offset, PartitionIndex, TopicPartition};
+use ringlog_base::{Offset, PartitionIndex, SortedMap, TopicPartition};
 use ringlog_group::{GroupRecord, lower_commit};
 use ringlog_io::{ObjectError, ObjectStore};
 use ringlog_tier::cover::Part;
 use ringlog_tier::{Block, Snapshot};
 use ringlog_wire::Str;
 use ringlog_wire::batch::{BatchBuilder, Codec, records};
-use std::collections::BTreeMap;
 
 /// The batches to append to a partition of `__consumer_offsets`, each with its group.
 pub(super) async fn lowered_commits(
     store: &dyn ObjectStore,
     &Snapshot { ref state, written_ms: ms, .. }: &Snapshot,
     parts: &[Part],
-    ends: &BTreeMap<TopicPartition, Offset>,
+    ends: &SortedMap<TopicPartition, Offset>,
 ) -> Result<Vec<(Str, Bytes)>, ObjectError> {
     let end_of = |topic: &str, index| {
         let key =
             state.topic(topic).map(|it| TopicPartition { topic: it.id, partition: PartitionIndex(index) });
         key.and_then(|key| ends.get(&key).copied()).unwrap_or(0)
     };
-    let mut lowered = BTreeMap::new();
+    let mut lowered = SortedMap::new();
     for (offsets, location) in parts.iter().filter_map(|it| Some((&it.offsets, it.block?.location))) {
         let block = read_sound(store, location, Block::decode).await?;
         let batches =

@@ -15,14 +15,13 @@ use crate::Place;
 use crate::blobs::{REQUESTS_AT_ONCE, retrying};
 use crate::rebuild::{ObjectWriter, Purpose};
 use bytes::Bytes;
-use ringlog_base::{Offset, PartitionIndex, TopicPartition, join_all};
+use ringlog_base::{Offset, PartitionIndex, SortedMap, SortedSet, TopicPartition, join_all};
 use ringlog_cluster::{
     Claim, Command, ConfigEdit, ConfigTarget, CredentialChange, MetadataRecord, TierCommand, TierHead,
     is_internal_topic,
 };
 use ringlog_io::ObjectStore;
 use ringlog_tier::{Snapshot, Takeover, generation_of, names};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// A generation above `known`, and above all that the place shows.
 fn next_generation(place: &Place, known: u16) -> Result<u16, String> {
@@ -118,7 +117,7 @@ async fn write_indexes(writer: &ObjectWriter<'_>, plan: &Plan) -> Result<Bytes, 
 pub struct Undo {
     from: Claim,
     generation: u16,
-    ends: BTreeMap<TopicPartition, Offset>,
+    ends: SortedMap<TopicPartition, Offset>,
     /// Whether the restored cluster has saved a state of its own.
     pub has_run: bool,
 }
@@ -160,7 +159,7 @@ impl Undo {
             from,
             continues: from.generation,
             epochs,
-            used: BTreeSet::new(),
+            used: SortedSet::new(),
             ends: self.ends.clone(),
             lost: Vec::new(),
         };

@@ -8,7 +8,7 @@ use crate::place::Saved;
 use crate::rebuild::{Rebuild, Rebuilt, Remains};
 use crate::scan::{Labels, block_positions, list_objects, read_contents, scan};
 use bytes::Bytes;
-use ringlog_base::{Offset, TopicPartition, join_all};
+use ringlog_base::{Offset, SortedMap, SortedSet, TopicPartition, join_all};
 use ringlog_cluster::{ClusterState, MetadataRecord, ObjectId, TierHead, sets_compaction};
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_io::{ObjectError, ObjectStore};
@@ -16,7 +16,6 @@ use ringlog_tier::contents::Label;
 use ringlog_tier::cover::Reach;
 use ringlog_tier::{Entry, generation_of};
 use ringlog_wire::Str;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// A slow copy of a store can have blocks that were erased after its snapshot. Without a verification, a plan looks for
@@ -31,7 +30,7 @@ pub struct Options {
     pub keeps_expired: bool,
     /// The partitions in which `verify` has found damage. All their blocks are read, and those of the others that are
     /// newer than the snapshot. `None` without a verification.
-    pub suspects: Option<BTreeSet<TopicPartition>>,
+    pub suspects: Option<SortedSet<TopicPartition>>,
     pub now_ms: i64,
 }
 
@@ -63,7 +62,7 @@ impl Planned {
     /// The objects of the blocks that are newer than the snapshot, and aren't restored.
     fn left_out(&self, labels: &[Label]) -> impl Iterator<Item = ObjectId> {
         let parts = self.rebuilt.cover.parts.iter().filter(|it| !it.needs_copy);
-        let restored: BTreeSet<_> = parts.filter_map(|it| Some(it.block?.location)).collect();
+        let restored: SortedSet<_> = parts.filter_map(|it| Some(it.block?.location)).collect();
         let is_left_out =
             move |it: &Entry| it.summary.end > self.rebuilt.head.end() && !restored.contains(&it.location);
         labels.iter().map(|it| it.entry).filter(is_left_out).map(|it| it.location.object)
@@ -77,9 +76,9 @@ impl Planned {
 pub struct Plan {
     /// The state has the settings, sizes and times of the restored cluster, but no new manifests yet.
     pub saved: Saved,
-    pub partitions: BTreeMap<TopicPartition, Planned>,
+    pub partitions: SortedMap<TopicPartition, Planned>,
     /// The groups that had read beyond what is restored.
-    pub lowered_groups: BTreeSet<Str>,
+    pub lowered_groups: SortedSet<Str>,
     /// The topics that get a setting of their own, with its name and value, because the brokers' settings are gone.
     pub pinned: Vec<(Str, &'static str, i64)>,
     pub expiring: Vec<Expiring>,
@@ -89,7 +88,7 @@ pub struct Plan {
     pub set_aside: usize,
     pub(super) options: Options,
     /// `Takeover::used`.
-    pub(super) used: BTreeSet<ObjectId>,
+    pub(super) used: SortedSet<ObjectId>,
     /// The highest generation that has left a trace in the store.
     pub(super) generation: u16,
 }
@@ -103,7 +102,7 @@ impl Plan {
         let (state, generation) = (&saved.snapshot.state, generation_of(saved.epoch));
         let (objects, (takeovers, _)) =
             (list_objects(store).await?, place.takeovers(store, generation).await?);
-        let (mut labels, mut used, mut unknown_bytes) = (Labels::new(), BTreeSet::new(), 0);
+        let (mut labels, mut used, mut unknown_bytes) = (Labels::new(), SortedSet::new(), 0);
         // Only objects of these epochs can have been committed after the snapshot.
         let first_recent = ObjectId { epoch: state.tier().status().epoch_min, random: 0 };
         let mut recent: Vec<_> = objects.range(first_recent..).map(|(id, bytes)| (*id, *bytes)).collect();
@@ -177,9 +176,9 @@ impl Plan {
 async fn lower_groups(
     store: &dyn ObjectStore,
     saved: &Saved,
-    partitions: &mut BTreeMap<TopicPartition, Planned>,
-) -> Result<BTreeSet<Str>, ObjectError> {
-    let (snapshot, mut groups) = (&saved.snapshot, BTreeSet::new());
+    partitions: &mut SortedMap<TopicPartition, Planned>,
+) -> Result<SortedSet<Str>, ObjectError> {
+    let (snapshot, mut groups) = (&saved.snapshot, SortedSet::new());
     let ends = partitions.iter().map(|(key, it)| (*key, it.offsets().end)).collect();
     let topic = snapshot.state.topic(OFFSETS_TOPIC).map(|it| it.id);
     for (_, planned) in partitions.iter_mut().filter(|(key, _)| Some(key.topic) == topic) {
@@ -194,14 +193,14 @@ async fn lower_groups(
 struct Survey<'a> {
     store: &'a dyn ObjectStore,
     state: &'a ClusterState,
-    objects: &'a BTreeMap<ObjectId, u64>,
-    positions: BTreeMap<ObjectId, Vec<u32>>,
+    objects: &'a SortedMap<ObjectId, u64>,
+    positions: SortedMap<ObjectId, Vec<u32>>,
     options: &'a Options,
 }
 
 impl Survey<'_> {
-    async fn examine_all(&self, labels: &Labels) -> Result<BTreeMap<TopicPartition, Planned>, String> {
-        let mut all = BTreeMap::new();
+    async fn examine_all(&self, labels: &Labels) -> Result<SortedMap<TopicPartition, Planned>, String> {
+        let mut all = SortedMap::new();
         for some in Vec::from_iter(labels).chunks(REQUESTS_AT_ONCE) {
             for (&(&key, _), planned) in
                 some.iter().zip(join_all(some.iter().map(|(key, labels)| self.examine(**key, labels))).await)

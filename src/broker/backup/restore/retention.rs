@@ -1,11 +1,10 @@
 //! Keeps each topic's effective retention, although the settings of single brokers don't come back.
 
 use super::plan::{Options, Planned};
-use ringlog_base::{PartitionIndex, TopicPartition};
+use ringlog_base::{PartitionIndex, SortedMap, TopicPartition};
 use ringlog_cluster::{MetadataRecord, is_internal_topic};
 use ringlog_tier::{Retention, Snapshot, retention_limits};
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 
 const LIMITS: [&str; 2] = ["retention.ms", "retention.bytes"];
 
@@ -22,7 +21,7 @@ pub struct Expiring {
 /// Gives topics the limits of their most generous replica. Returns `Plan::pinned` and `Plan::expiring`.
 pub(super) fn keep_retention(
     snapshot: &mut Snapshot,
-    partitions: &BTreeMap<TopicPartition, Planned>,
+    partitions: &SortedMap<TopicPartition, Planned>,
     options: &Options,
 ) -> (Vec<(Str, &'static str, i64)>, Vec<Expiring>) {
     let (mut pinned, mut expiring, mut records) = (Vec::new(), Vec::new(), Vec::new());

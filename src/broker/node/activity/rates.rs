@@ -1,9 +1,9 @@
 //! Finds the busiest clients and topics by comparing two readings of their counters.
 
-use std::collections::BTreeMap;
+use ringlog_base::{Order, SortedMap};
 
 /// The counters of each client, topic or API, by its name.
-pub(super) type Counts<const N: usize> = BTreeMap<String, [u64; N]>;
+pub(super) type Counts<const N: usize> = SortedMap<String, [u64; N]>;
 
 /// Returns the clients or topics with the highest rates, in descending order and with their rates. `weight` turns the
 /// rates of one entry into the number to sort by.
@@ -22,7 +22,7 @@ pub(super) fn busiest<const N: usize>(
         (name, std::array::from_fn(|nth| per_second(since(nth), seconds)))
     });
     let mut rates: Vec<(&String, [f64; N])> = rates.filter(|(_, rates)| weight(rates) > 0.0).collect();
-    rates.sort_by(|(_, left), (_, right)| weight(right).total_cmp(&weight(left)));
+    rates.order_by(|(_, left), (_, right)| weight(right).total_cmp(&weight(left)));
     rates.into_iter().take(most).map(|(name, rates)| (name.clone(), rates)).collect()
 }
 

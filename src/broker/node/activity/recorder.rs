@@ -1,6 +1,7 @@
 //! Answers the `/activity` query for one shard.
 
 use super::rates::{Counts, busiest, per_second};
+use ringlog_base::SortedMap;
 use ringlog_io::Runtime;
 use ringlog_metrics::activity::{
     ApiActivity, ClientActivity, DiskSpace, ShardActivity, StageActivity, TopicActivity,
@@ -9,7 +10,6 @@ use ringlog_metrics::{STAGES, ShardTables, Stage};
 use ringlog_rt::RtWorld;
 use ringlog_shard::Shard;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ const PARTITIONS_MAX: usize = 4000;
 const REQUEST_WEIGHT: f64 = 4096.0;
 
 /// The number of timed requests and their total time in ns, by API and stage.
-type StageTimes = BTreeMap<(&'static str, &'static str), (u64, u64)>;
+type StageTimes = SortedMap<(&'static str, &'static str), (u64, u64)>;
 
 /// The counters of a shard at one moment.
 #[derive(Default)]
@@ -37,7 +37,7 @@ struct Reading {
     busy: Duration,
     /// Bytes received and sent, requests, Produce requests, and records in them.
     clients: Counts<5>,
-    hosts: BTreeMap<String, String>,
+    hosts: SortedMap<String, String>,
     /// Bytes and records produced, and bytes fetched.
     topics: Counts<3>,
     /// Requests and errors.

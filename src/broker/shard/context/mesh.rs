@@ -1,18 +1,18 @@
 //! Sends messages to other shards, and buffers messages while the queues between the shards (the mesh) are full.
 
 use super::message::ShardMessage;
-use ringlog_base::ShardId;
 use ringlog_base::notify::Notify;
+use ringlog_base::{ShardId, SortedMap};
 use ringlog_io::Mesh;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 
 /// This shard's endpoint of the mesh, the queues between shards.
 pub struct BufferedMesh {
     mesh: Rc<dyn Mesh<ShardMessage>>,
     /// Messages that the mesh had no room for, by receiver.
-    overflow: RefCell<BTreeMap<ShardId, VecDeque<ShardMessage>>>,
+    overflow: RefCell<SortedMap<ShardId, VecDeque<ShardMessage>>>,
     /// Notified when a message had to be buffered.
     full: Notify,
     /// Notified when no message is buffered any more.

@@ -9,14 +9,13 @@ use super::view::MetadataView;
 use futures_lite::future::or;
 use ringlog_base::memory::{Pool, PoolKind, Pools};
 use ringlog_base::notify::Notify;
-use ringlog_base::{BrokerEpoch, NodeId, Now, ShardId, TopicPartition};
+use ringlog_base::{BrokerEpoch, NodeId, Now, ShardId, SortedMap, TopicPartition};
 use ringlog_cluster::{ClusterState, NodeInfo};
 use ringlog_conf::{BrokerConf, EffectiveConf};
 use ringlog_io::World;
 use ringlog_metrics::incidents::{Incident, IncidentKey, IncidentKind, Incidents, Pause};
 use ringlog_metrics::{LogLimiter, ShardMetrics};
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,7 +68,7 @@ pub struct NodeContext {
     /// The epoch under which this process is registered.
     broker_epoch: Cell<Option<BrokerEpoch>>,
     /// Limits log lines that clients can cause, by kind.
-    logged: RefCell<BTreeMap<&'static str, LogLimiter>>,
+    logged: RefCell<SortedMap<&'static str, LogLimiter>>,
     incidents: RefCell<Incidents>,
     stage: Cell<ShardStage>,
     /// Notified when `stage` changes.

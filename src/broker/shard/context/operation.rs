@@ -7,13 +7,12 @@
 use crate::message::{Calls, ShardMessage, TaskAnswer, ToCoordinators, ToPartitions, ToShares};
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
-use ringlog_base::{Call, ErrorCode, Origin, ReplyTo, ShardId, TopicPartition};
+use ringlog_base::{Call, ErrorCode, Origin, ReplyTo, ShardId, SortedMap, TopicPartition};
 use ringlog_cluster::owner_shard;
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_replica::call::{PartitionOp, PartitionReply};
 use ringlog_share::call::{PersistCall, ShareOp, ShareOpReply, ShareReply};
 use ringlog_txn::call::{TxnOp, TxnReply};
-use std::collections::BTreeMap;
 
 /// An operation on a partition or coordinator.
 pub trait Operation: Sized + 'static {
@@ -68,8 +67,8 @@ pub fn by_owner<T>(
     items: impl IntoIterator<Item = T>,
     partition: impl Fn(&T) -> TopicPartition,
     shards: u16,
-) -> BTreeMap<ShardId, Vec<T>> {
-    let mut groups: BTreeMap<ShardId, Vec<T>> = BTreeMap::new();
+) -> SortedMap<ShardId, Vec<T>> {
+    let mut groups: SortedMap<ShardId, Vec<T>> = SortedMap::new();
     items
         .into_iter()
         .for_each(|item| groups.entry(owner_shard(partition(&item), shards)).or_default().push(item));
@@ -162,7 +161,7 @@ impl Caller {
 pub struct CallSets<R, T> {
     /// The ID of the most recent group.
     last: u64,
-    waiting: BTreeMap<u64, CallSet<R, T>>,
+    waiting: SortedMap<u64, CallSet<R, T>>,
 }
 
 struct CallSet<R, T> {
@@ -178,7 +177,7 @@ impl<R, T> CallSets<R, T> {
             CallingPart::Task => TASK_SETS_FROM,
             CallingPart::InterBroker => INTER_BROKER_SETS_FROM,
         };
-        CallSets { last, waiting: BTreeMap::new() }
+        CallSets { last, waiting: SortedMap::new() }
     }
 
     pub fn is_empty(&self) -> bool {

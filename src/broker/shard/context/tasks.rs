@@ -7,19 +7,18 @@ use super::operation::TASK_SETS_FROM;
 use ringlog_base::job::{Job, RunningJob};
 use ringlog_base::memory::{PoolKind, WorkMemory};
 use ringlog_base::notify::OneShot;
-use ringlog_base::{Call, NodeId, Origin, ShardId};
+use ringlog_base::{Call, NodeId, Origin, ShardId, SortedMap};
 use ringlog_cluster::{Command, CommandError, CommandOutcome, TierCommand};
 use ringlog_io::resize_work_memory;
 use ringlog_peer::{PeerReply, PeerRequest};
 use ringlog_share::call::{ShareReply, ShareRequest};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 
 /// The answers that tasks of this shard wait for, by the number of the request.
 #[derive(Default)]
 pub struct PendingAnswers {
     last: Cell<u64>,
-    waiting: RefCell<BTreeMap<u64, OneShot<TaskAnswer>>>,
+    waiting: RefCell<SortedMap<u64, OneShot<TaskAnswer>>>,
 }
 
 impl PendingAnswers {

@@ -2,7 +2,9 @@
 
 use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event, replay_records};
 use ringlog_base::memory::PoolKind;
-use ringlog_base::{ErrorCode, LeaderEpoch, Now, Offset, ProducerEpoch, ProducerId, ReplyTo, TopicPartition};
+use ringlog_base::{
+    ErrorCode, LeaderEpoch, Now, Offset, ProducerEpoch, ProducerId, ReplyTo, SortedMap, TopicPartition,
+};
 use ringlog_cluster::{NO_LEADER, Topic};
 use ringlog_conf::AuthorizerSettings;
 use ringlog_conf::group::GroupOverrides;
@@ -25,7 +27,6 @@ use ringlog_shard_context::outbox::Outbox;
 use ringlog_shard_context::view::MetadataView;
 use ringlog_wire::Str;
 use ringlog_wire::batch::{BatchMeta, EndMarker};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -185,8 +186,8 @@ impl TopicAccess for Acls {
     }
 }
 
-fn settings_of_groups(node: &NodeContext) -> BTreeMap<Str, OwnSettings> {
-    let own = |(group, configs): (&Str, &BTreeMap<String, String>)| {
+fn settings_of_groups(node: &NodeContext) -> SortedMap<Str, OwnSettings> {
+    let own = |(group, configs): (&Str, &SortedMap<String, String>)| {
         let GroupOverrides { session_ms, heartbeat_ms, is_paused } = GroupOverrides::read(configs);
         (group.clone(), OwnSettings { session_ms, heartbeat_ms, is_paused })
     };

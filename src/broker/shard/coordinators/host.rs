@@ -6,7 +6,7 @@ use futures_lite::future::or;
 use ringlog_base::notify::Notify;
 use ringlog_base::{
     Call, CoordinatorEffects, CoordinatorEvent, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, Semaphore,
-    TopicPartition,
+    SortedMap, TopicPartition,
 };
 use ringlog_shard_context::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
 use ringlog_shard_context::message::{Calls, ShardMessage};
@@ -15,7 +15,6 @@ use ringlog_shard_context::operation::{Caller, CallingPart};
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_wire::batch::{BatchMeta, records};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::rc::Rc;
 use std::time::Duration;
@@ -124,7 +123,7 @@ pub(super) struct CoordinatorHost<M: CoordinatorMachine> {
 }
 
 struct State<M: CoordinatorMachine> {
-    hosted: BTreeMap<TopicPartition, Hosted<M>>,
+    hosted: SortedMap<TopicPartition, Hosted<M>>,
     /// Calls that arrived before their partitions were opened.
     early: Vec<Calls<M::Op>>,
     effects: Effects<M>,
@@ -134,7 +133,7 @@ struct State<M: CoordinatorMachine> {
 
 /// The replies and requested actions that the state machines have produced.
 struct CoordinatorOutput<M: CoordinatorMachine> {
-    replies: BTreeMap<Caller, Vec<(ReplyTo, M::Reply)>>,
+    replies: SortedMap<Caller, Vec<(ReplyTo, M::Reply)>>,
     orders: Vec<(TopicPartition, M::Order)>,
 }
 
@@ -165,7 +164,7 @@ impl<M: CoordinatorMachine> State<M> {
 
 impl<M: CoordinatorMachine> CoordinatorOutput<M> {
     fn new() -> Self {
-        CoordinatorOutput { replies: BTreeMap::new(), orders: Vec::new() }
+        CoordinatorOutput { replies: SortedMap::new(), orders: Vec::new() }
     }
 
     fn reply(&mut self, reply_to: ReplyTo, reply: M::Reply) {
@@ -186,7 +185,7 @@ impl<M: CoordinatorMachine> CoordinatorOutput<M> {
 impl<M: CoordinatorMachine> CoordinatorHost<M> {
     pub(super) fn new(node: Rc<NodeContext>, log: Rc<dyn CoordinatorLog>) -> Rc<Self> {
         let effects = Effects::<M>::default();
-        let state = State { hosted: BTreeMap::new(), early: Vec::new(), effects, closing: false };
+        let state = State { hosted: SortedMap::new(), early: Vec::new(), effects, closing: false };
         Rc::new(CoordinatorHost {
             node,
             log,

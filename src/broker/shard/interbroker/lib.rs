@@ -12,7 +12,7 @@ mod serve;
 mod shares;
 mod transactions;
 
-use ringlog_base::{Call, NodeId, Origin, ReplyTo, Semaphore, TopicPartition};
+use ringlog_base::{Call, NodeId, Origin, ReplyTo, Semaphore, SortedMap, TopicPartition};
 use ringlog_cluster::NO_LEADER;
 use ringlog_peer::{PeerReply, PeerRequest};
 use ringlog_replica::call::PartitionReply;
@@ -22,7 +22,6 @@ use ringlog_shard_context::operation::{CallSets, CallingPart, Operation};
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_txn::call::TxnReply;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// Maximum number of local calls that are made before the shard serves other clients. A transaction may have thousands
@@ -109,7 +108,7 @@ impl InterBroker {
         let then = Box::new(move |replies, out: &mut Outbox| out.send_local(reply(replies)));
         let set = O::sets(&mut self.pending.borrow_mut()).begin(calls.len(), then);
         let mut local = Vec::new();
-        let mut remote: BTreeMap<NodeId, Vec<(u32, Call<O>)>> = BTreeMap::new();
+        let mut remote: SortedMap<NodeId, Vec<(u32, Call<O>)>> = SortedMap::new();
         for (index, Call { partition, op }) in (0..).zip(calls) {
             match self.other_leader(partition) {
                 Some(leader) => remote.entry(leader).or_default().push((index, Call { partition, op })),

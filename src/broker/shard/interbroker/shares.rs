@@ -3,7 +3,7 @@
 
 use super::InterBroker;
 use bytes::Bytes;
-use ringlog_base::{Call, ErrorCode, NodeId, Origin, TopicPartition, join_all};
+use ringlog_base::{Call, ErrorCode, NodeId, Origin, SortedMap, TopicPartition, join_all};
 use ringlog_cluster::{NO_LEADER, owner_shard};
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_io::take_turn;
@@ -12,7 +12,6 @@ use ringlog_replica::call::{PartitionOp, PartitionReply, ProduceOp};
 use ringlog_shard_context::message::{PeerLane, ToShares};
 use ringlog_share::call::{GroupAction, ShareGroupOp, ShareGroupReply, ShareReply, ShareRequest};
 use ringlog_wire::batch::{ClientRules, ValidBatch, validate_client_batch};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// Maximum number of calls that are in progress for one broker.
@@ -36,7 +35,7 @@ impl InterBroker {
         is_forwarded: bool,
     ) {
         let mut replies = vec![UNREACHED; calls.len()];
-        let mut by_leader: BTreeMap<Option<NodeId>, (Vec<usize>, Vec<_>)> = BTreeMap::new();
+        let mut by_leader: SortedMap<Option<NodeId>, (Vec<usize>, Vec<_>)> = SortedMap::new();
         for (index, call) in calls.into_iter().enumerate() {
             let leader = self.other_leader(call.partition);
             if leader.is_none_or(|leader| leader != NO_LEADER && !is_forwarded) {

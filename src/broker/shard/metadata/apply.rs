@@ -6,7 +6,7 @@
 
 use super::{Metadata, logging};
 use bytes::Bytes;
-use ringlog_base::{NodeId, TopicId, TopicPartition};
+use ringlog_base::{NodeId, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_cluster::{ClusterState, MetadataRecord};
 use ringlog_security::sasl::Revocation;
 use ringlog_shard_context::FIRST_SHARD;
@@ -15,7 +15,6 @@ use ringlog_shard_context::message::{
 };
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_wire::Str;
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,13 +106,13 @@ impl Metadata {
         out.send_local(ToCoordinators::TopicsChanged { deleted: deleted.collect() });
         out.send_local(ToCoordinators::GroupSettingsChanged);
         out.send_local(ToShares::SettingsChanged);
-        let topics: BTreeSet<TopicId> = before.into_keys().chain(after.into_keys()).collect();
+        let topics: SortedSet<TopicId> = before.into_keys().chain(after.into_keys()).collect();
         changed(topics, [], [])
     }
 
     fn apply(&self, records: &[MetadataRecord], out: &mut Outbox) -> ChangeScope {
-        let (mut topics, mut deleted) = (BTreeSet::new(), Vec::new());
-        let (mut partitions, mut brokers) = (BTreeSet::new(), BTreeSet::new());
+        let (mut topics, mut deleted) = (SortedSet::new(), Vec::new());
+        let (mut partitions, mut brokers) = (SortedSet::new(), SortedSet::new());
         let (this, mut standings) = (self.node.id(), Vec::new());
         let mut revocation = Revocation::default();
         self.view.change(|view| {
@@ -181,6 +180,6 @@ fn changed(
     }
 }
 
-fn topic_names(state: &ClusterState) -> BTreeMap<TopicId, Str> {
+fn topic_names(state: &ClusterState) -> SortedMap<TopicId, Str> {
     state.topics().map(|topic| (topic.id, topic.name.clone())).collect()
 }

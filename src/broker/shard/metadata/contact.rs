@@ -5,12 +5,11 @@
 
 use super::Metadata;
 use super::logging::list;
-use ringlog_base::NodeId;
+use ringlog_base::{NodeId, SortedMap, SortedSet};
 use ringlog_cluster::{HeartbeatReply, Withdrawal};
 use ringlog_metrics::condition::DemotionReason;
 use ringlog_peer::{PeerRequest, ReplicaFetch};
 use ringlog_shard_context::message::{PeerError, PeerLane, ToMetadata};
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 const TICKS_PER_SESSION: u32 = 6;
@@ -34,7 +33,7 @@ pub(super) struct Contact {
     /// Since when the active controller says that this broker has lost its partitions, and lacks the metadata about it.
     outdated_since: Option<u64>,
     demotion: Option<DemotionReason>,
-    probes: BTreeMap<NodeId, Probe>,
+    probes: SortedMap<NodeId, Probe>,
 }
 
 #[derive(Debug)]
@@ -80,7 +79,7 @@ impl Contact {
     }
 
     /// Advances the time. Returns the nodes to ping, whose results must go to `note_ping`.
-    fn tick(&mut self, others: &BTreeSet<NodeId>) -> Vec<NodeId> {
+    fn tick(&mut self, others: &SortedSet<NodeId>) -> Vec<NodeId> {
         self.now += 1;
         if !self.has_lasted(self.unanswered_since, PROBING_FROM) {
             return Vec::new();
@@ -103,11 +102,11 @@ impl Contact {
 
     /// The partitions to withdraw from. A quorum can have replaced this broker unnoticed only if the silent voters are a
     /// majority: a voter that answers would pass on the news, and a voter that is down elects nobody.
-    fn withdrawal(&self, me: NodeId, voters: &[NodeId], others: &BTreeSet<NodeId>) -> Withdrawal {
+    fn withdrawal(&self, me: NodeId, voters: &[NodeId], others: &SortedSet<NodeId>) -> Withdrawal {
         if self.has_lasted(self.outdated_since, OUTDATED_FROM) {
-            return Withdrawal { broker: Some(me), successors: others.clone(), companions: BTreeSet::new() };
+            return Withdrawal { broker: Some(me), successors: others.clone(), companions: SortedSet::new() };
         }
-        let (mut successors, mut companions) = (BTreeSet::new(), BTreeSet::new());
+        let (mut successors, mut companions) = (SortedSet::new(), SortedSet::new());
         for (id, probe) in &self.probes {
             if self.has_lasted(Some(probe.heard), SILENT_FROM) {
                 successors.insert(*id);
@@ -131,7 +130,7 @@ impl Metadata {
         while !node.is_draining() {
             node.world().sleep(node.conf().cluster.session_timeout / TICKS_PER_SESSION).await;
             let voters = node.view().voters(node.conf());
-            let mut others = BTreeSet::from_iter(voters.iter().copied());
+            let mut others = SortedSet::from_iter(voters.iter().copied());
             others.extend(node.view().read().brokers().filter(|(_, it)| it.is_active()).map(|(id, _)| id));
             others.remove(&node.id());
             let was_cut_off = health.contact().is_cut_off();
@@ -188,7 +187,7 @@ mod tests {
     /// The successor for a partition with these in-sync replicas, when nodes 2 and 3 have given these results for a while.
     /// Nodes 1 to 3 vote, and broker 4 answers.
     fn successor(results: [Result<(), PeerError>; 2], isr: &[i32]) -> Option<i32> {
-        let (mut contact, others) = (Contact::default(), BTreeSet::from([2, 3, 4].map(NodeId)));
+        let (mut contact, others) = (Contact::default(), SortedSet::from([2, 3, 4].map(NodeId)));
         contact.note_answered(&IN_SERVICE);
         contact.note_sent();
         for _ in 0..PROBING_FROM + SILENT_FROM {
@@ -215,7 +214,7 @@ mod tests {
 
     #[test]
     fn a_leader_withdraws_while_it_lacks_the_metadata_of_its_demotion() {
-        let (mut contact, others) = (Contact::default(), BTreeSet::from([NodeId(2)]));
+        let (mut contact, others) = (Contact::default(), SortedSet::from([NodeId(2)]));
         let demoted = HeartbeatReply { demotion: Some(DemotionReason::Network), ..IN_SERVICE };
         for (reply, withdraws) in [(HeartbeatReply { caught_up: false, ..demoted }, true), (demoted, false)] {
             for _ in 0..OUTDATED_FROM {

@@ -3,12 +3,11 @@
 
 use super::Metadata;
 use super::contact::Contact;
-use ringlog_base::ShardId;
 use ringlog_base::notify::Notify;
+use ringlog_base::{ShardId, SortedMap, SortedSet};
 use ringlog_cluster::{StuckFetch, Symptoms};
 use ringlog_metrics::condition::Condition;
 use std::cell::{Cell, Ref, RefCell, RefMut};
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A stuck fetch is forgotten after this time. A connection that gets stuck again is reported again within it.
@@ -22,11 +21,11 @@ const STUCK_FETCHES_MAX: usize = 64;
 pub(super) struct Health {
     log_dir_failed: Cell<bool>,
     /// For how long each shard's records have waited for the disk.
-    disk_waits: RefCell<BTreeMap<ShardId, Duration>>,
+    disk_waits: RefCell<SortedMap<ShardId, Duration>>,
     /// Whether a shard has waited for `replica.lag.time.max.ms`.
     disk_hangs: Cell<bool>,
     /// When each stuck fetch was last reported.
-    stuck_fetches: RefCell<BTreeMap<(StuckFetch, ShardId), Duration>>,
+    stuck_fetches: RefCell<SortedMap<(StuckFetch, ShardId), Duration>>,
     contact: RefCell<Contact>,
     /// The other nodes can't connect to this broker.
     is_port_closed: Cell<bool>,
@@ -93,7 +92,7 @@ impl Health {
     pub(super) fn symptoms(&self, now: Duration) -> Symptoms {
         let mut all = self.stuck_fetches.borrow_mut();
         all.retain(|_, at| now < *at + STUCK_MEMORY);
-        let stuck: BTreeSet<StuckFetch> = all.keys().map(|(fetch, _)| *fetch).collect();
+        let stuck: SortedSet<StuckFetch> = all.keys().map(|(fetch, _)| *fetch).collect();
         Symptoms {
             disk_wait: self.disk_wait(),
             stuck_fetches: stuck.into_iter().take(STUCK_FETCHES_MAX).collect(),

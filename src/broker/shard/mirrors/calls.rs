@@ -1,7 +1,9 @@
 //! Gathers the reports of a mirror's partitions from all brokers, and stores offsets at their groups' coordinators.
 
 use ringlog_base::memory::Holder;
-use ringlog_base::{Call, ErrorCode, NodeId, PartitionIndex, TopicId, TopicPartition, join_all};
+use ringlog_base::{
+    Call, ErrorCode, NodeId, PartitionIndex, SortedMap, SortedSet, TopicId, TopicPartition, join_all,
+};
 use ringlog_cluster::owner_shard;
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_group::call::{GroupOp, GroupReply};
@@ -16,7 +18,6 @@ use ringlog_wire::generated::OffsetCommitRequest;
 use ringlog_wire::generated::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long a coordinator may take to make offsets durable.
@@ -59,7 +60,7 @@ pub(super) async fn keep(node: &NodeContext, mirror: &Str) -> (Stored, bool) {
         (call_all(node, MirrorCall::Keep { mirror: mirror.clone() }).await, Stored::new());
     all.stored.into_iter().for_each(|(group, key)| stored.entry(group).or_default().push(key));
     let expected = node.view().read().topic(OFFSETS_TOPIC).map_or(0, |topic| topic.partitions.len());
-    (stored, BTreeSet::from_iter(all.coordinators).len() == expected)
+    (stored, SortedSet::from_iter(all.coordinators).len() == expected)
 }
 
 /// The reports of a mirror's present leaders, and the findings of its supervisor.
@@ -74,7 +75,7 @@ pub(super) async fn gather(node: &NodeContext, mirror: &Str) -> (Reports, Vec<Fi
 
 /// Stores offsets at their groups' coordinators, on whichever brokers these are.
 pub(super) async fn commit(node: &NodeContext, is_final: bool, all: Vec<GroupOffsets>) -> Vec<Refused> {
-    let (mut by_broker, mut refused) = (BTreeMap::<NodeId, Vec<GroupOffsets>>::new(), Vec::new());
+    let (mut by_broker, mut refused) = (SortedMap::<NodeId, Vec<GroupOffsets>>::new(), Vec::new());
     for GroupOffsets { group, offsets } in all {
         let leader = node
             .view()

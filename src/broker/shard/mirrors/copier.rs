@@ -5,7 +5,9 @@ use super::link::Link;
 use super::source::Source;
 use ringlog_admin::topology::Leader;
 use ringlog_base::notify::Notify;
-use ringlog_base::{Call, LeaderEpoch, Offset, PartitionIndex, ProducerId, TokenBucket, TopicPartition};
+use ringlog_base::{
+    Call, LeaderEpoch, Offset, PartitionIndex, ProducerId, SortedMap, SortedSet, TokenBucket, TopicPartition,
+};
 use ringlog_cluster::{ClusterState, Command, Mirror, MirrorCommand, MirrorSource, Phase, owner_shard};
 use ringlog_metrics::condition::{Condition, PartitionNames};
 use ringlog_mirror::call::{PartitionReport, TRANSACTIONS_MAX};
@@ -21,7 +23,6 @@ use ringlog_wire::Str;
 use ringlog_wire::batch::EndMarker;
 use ringlog_wire::generated::fetch_response::PartitionData;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -65,7 +66,7 @@ struct Entry {
 /// The partitions that a link may fetch now.
 #[derive(Default)]
 pub(super) struct Work {
-    pub(super) wanted: BTreeMap<TopicPartition, Wanted>,
+    pub(super) wanted: SortedMap<TopicPartition, Wanted>,
     /// Whether other partitions of the link wait for their followers or their disk.
     pub(super) has_waiting: bool,
 }
@@ -76,9 +77,9 @@ pub(super) struct Copier {
     name: Str,
     /// The source's settings and cluster ID, with which the tasks were started.
     source: (MirrorSource, String),
-    partitions: RefCell<BTreeMap<TopicPartition, Entry>>,
+    partitions: RefCell<SortedMap<TopicPartition, Entry>>,
     /// The lanes that have a link.
-    links: RefCell<BTreeSet<Lane>>,
+    links: RefCell<SortedSet<Lane>>,
     budget: RefCell<TokenBucket>,
     /// Notified when a partition needs a lookup, or the copier has ended.
     lookup_due: Notify,
@@ -427,7 +428,7 @@ impl Copier {
 
     /// The partitions that have stopped or keep failing, by reason, and the lag of those that fetch.
     pub(super) fn conditions(&self) -> Vec<Condition> {
-        let (mut faults, mut records, mut lag_ms) = (BTreeMap::<_, PartitionNames>::new(), 0, 0);
+        let (mut faults, mut records, mut lag_ms) = (SortedMap::<_, PartitionNames>::new(), 0, 0);
         for report in self.reports() {
             let entry = &self.partitions.borrow()[&report.partition];
             if let Some(Problem { is_stop, text }) = report.problem.clone()

@@ -3,7 +3,7 @@
 use super::calls;
 use super::source::{Source, problem_of};
 use ringlog_admin::{CoordinatorType, cluster, groups};
-use ringlog_base::{ErrorCode, TopicId, TopicPartition};
+use ringlog_base::{ErrorCode, Order, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_mirror::call::GroupOffsets;
 use ringlog_mirror::offsets::{CopiedEnds, Stored, explain_refusal, subject};
@@ -11,7 +11,6 @@ use ringlog_mirror::{Findings, Problem, Selection, SourceView};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::Str;
 use ringlog_wire::generated::list_groups_response::ListedGroup;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of groups whose offsets are requested together.
 const GROUPS_AT_ONCE: usize = 64;
@@ -47,7 +46,7 @@ pub(super) async fn list(
     mut stored: Stored,
     findings: &mut Findings,
 ) -> Vec<SourceGroup> {
-    let mut found = BTreeMap::new();
+    let mut found = SortedMap::new();
     for &coordinator in view.brokers.keys() {
         let listed = source.run(Some(coordinator), &groups::list(coordinator)).await;
         let mut listed = listed.map_err(|problem| findings.error("groups", problem.text)).unwrap_or_default();
@@ -91,9 +90,9 @@ pub(super) async fn copy(
     mut all: Vec<SourceGroup>,
     (ends, round): (&CopiedEnds, Round),
     findings: &mut Findings,
-) -> BTreeSet<Str> {
-    let (node, mut copied) = (source.node().clone(), BTreeSet::new());
-    all.sort_by_key(|group| group.coordinator);
+) -> SortedSet<Str> {
+    let (node, mut copied) = (source.node().clone(), SortedSet::new());
+    all.order_by_key(|group| group.coordinator);
     for at_broker in all.chunk_by(|one, other| one.coordinator == other.coordinator) {
         for some in at_broker.chunks(GROUPS_AT_ONCE) {
             let read = read(source, some, (ends, round), findings).await;

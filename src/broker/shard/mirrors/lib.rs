@@ -27,8 +27,8 @@ mod supervisor;
 mod survey;
 
 use copier::Copier;
-use ringlog_base::join_all;
 use ringlog_base::notify::Notify;
+use ringlog_base::{SortedMap, SortedSet, join_all};
 use ringlog_metrics::condition::Condition;
 use ringlog_mirror::call::MirrorReply;
 use ringlog_shard_context::log_access::MirrorLog;
@@ -38,7 +38,6 @@ use ringlog_shard_context::outbox::Outbox;
 use ringlog_storage::AppendRoom;
 use ringlog_wire::Str;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 use supervisor::Supervisor;
@@ -51,10 +50,10 @@ pub struct Mirrors {
     node: Rc<NodeContext>,
     logs: Rc<dyn MirrorLog>,
     append_room: AppendRoom,
-    copiers: RefCell<BTreeMap<Str, Rc<Copier>>>,
-    supervisors: RefCell<BTreeMap<Str, Rc<Supervisor>>>,
+    copiers: RefCell<SortedMap<Str, Rc<Copier>>>,
+    supervisors: RefCell<SortedMap<Str, Rc<Supervisor>>>,
     /// The mirrors that this broker supervises in the place of the first broker.
-    stands_in: RefCell<BTreeSet<Str>>,
+    stands_in: RefCell<SortedSet<Str>>,
     metadata_changed: Notify,
 }
 

@@ -5,14 +5,13 @@ use super::source::{Source, problem_of};
 use ringlog_admin::partitions::{self, EARLIEST, Isolation, LATEST};
 use ringlog_admin::{Place, api};
 use ringlog_base::memory::{Holder, Lease, MEMORY_CHECK_PAUSE, PoolKind, Share};
-use ringlog_base::{Offset, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{Offset, PartitionIndex, SortedMap, TopicId, TopicPartition};
 use ringlog_io::TimeSlice;
 use ringlog_mirror::{Batch, FetchSession, FetchSize, Problem, Step, Wanted};
 use ringlog_shard_context::message::ToMirrors;
 use ringlog_storage::AppendRoom;
 use ringlog_wire::generated::FetchResponse;
 use ringlog_wire::generated::fetch_response::PartitionData;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -182,7 +181,7 @@ impl Link {
     async fn check_topic_ids(
         &mut self,
         answers: &mut Answers,
-        wanted: &BTreeMap<TopicPartition, Wanted>,
+        wanted: &SortedMap<TopicPartition, Wanted>,
     ) -> Result<(), Problem> {
         let mut names: Vec<String> = answers.iter().map(|(key, _)| wanted[key].name.to_string()).collect();
         names.dedup();
@@ -199,11 +198,11 @@ impl Link {
     async fn take_answers(
         &mut self,
         answers: Answers,
-        wanted: &BTreeMap<TopicPartition, Wanted>,
+        wanted: &SortedMap<TopicPartition, Wanted>,
         at_ms: i64,
     ) -> Result<bool, Problem> {
         let world = self.source.node().world().clone();
-        let (slice, mut has_more, mut out_of_range) = (TimeSlice::begin(&world), false, BTreeMap::new());
+        let (slice, mut has_more, mut out_of_range) = (TimeSlice::begin(&world), false, SortedMap::new());
         for (key, data) in answers {
             slice.yield_if_over(&world).await;
             match self.copier.take(key, wanted[&key].position, &data, at_ms) {
@@ -259,9 +258,9 @@ impl Link {
 
     async fn offsets(
         &mut self,
-        wanted: &BTreeMap<Place, TopicPartition>,
+        wanted: &SortedMap<Place, TopicPartition>,
         timestamp: i64,
-    ) -> Result<BTreeMap<Place, Offset>, Problem> {
+    ) -> Result<SortedMap<Place, Offset>, Problem> {
         let places: Vec<Place> = wanted.keys().cloned().collect();
         let operation = partitions::offsets(self.lane.broker, &places, timestamp, Isolation::ReadUncommitted);
         let found = self.source.run(Some(self.lane.broker), &operation).await?;
@@ -270,11 +269,11 @@ impl Link {
 }
 
 /// The answers for the wanted partitions, sorted, and one at most for each.
-fn answers(response: FetchResponse, wanted: &BTreeMap<TopicPartition, Wanted>) -> Answers {
+fn answers(response: FetchResponse, wanted: &SortedMap<TopicPartition, Wanted>) -> Answers {
     let ids = std::cell::LazyCell::new(|| {
-        BTreeMap::<&str, TopicId>::from_iter(wanted.iter().map(|(key, it)| (it.name.as_str(), key.topic)))
+        SortedMap::<&str, TopicId>::from_iter(wanted.iter().map(|(key, it)| (it.name.as_str(), key.topic)))
     });
-    let mut answers = BTreeMap::new();
+    let mut answers = SortedMap::new();
     for topic in response.responses {
         let id = if topic.topic_id.is_zero() {
             ids.get(topic.topic.as_str()).copied().unwrap_or_default()

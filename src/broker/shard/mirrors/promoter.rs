@@ -6,7 +6,7 @@ use super::groups::Round;
 use super::source::Source;
 use super::supervisor::Supervisor;
 use ringlog_admin::transactions;
-use ringlog_base::{ProducerId, TopicId};
+use ringlog_base::{ProducerId, SortedMap, TopicId};
 use ringlog_cluster::{MirrorCommand, Phase};
 use ringlog_mirror::call::Reports;
 use ringlog_mirror::offsets::CopiedEnds;
@@ -14,7 +14,6 @@ use ringlog_mirror::promotion::{self, Evidence, ProducerNames, SourceEnds, Still
 use ringlog_mirror::{Findings, Problem, Selection, SourceView};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -67,12 +66,12 @@ pub(super) struct Promoter {
     selection: Selection,
     /// The observations for each promotion, by its `until_ms` and `quiet_ms`. The topics of one request share these
     /// values, and are promoted together or not at all.
-    promotions: BTreeMap<(i64, i32), Stillness>,
+    promotions: SortedMap<(i64, i32), Stillness>,
 }
 
 impl Promoter {
     pub(super) fn new(supervisor: Rc<Supervisor>, source: Source, selection: Selection) -> Self {
-        Promoter { supervisor, source, selection, promotions: BTreeMap::new() }
+        Promoter { supervisor, source, selection, promotions: SortedMap::new() }
     }
 
     pub(super) async fn run(mut self) {

@@ -3,7 +3,7 @@
 use ringlog_admin::partitions::{self, Isolation, LATEST};
 use ringlog_admin::topology::Addresses;
 use ringlog_admin::{Operation, Place, Reply, Request, api, topics};
-use ringlog_base::{ErrorCode, TopicId, TopicPartition};
+use ringlog_base::{ErrorCode, SortedMap, TopicId, TopicPartition};
 use ringlog_cluster::Mirror;
 use ringlog_connection::{BrokerConnection, BrokerPool, ClientError, ConnectOptions, connect_to_any};
 use ringlog_mirror::promotion::SourceEnds;
@@ -12,7 +12,6 @@ use ringlog_security::sasl::ClientLogin;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::Str;
 use ringlog_wire::generated::MetadataResponse;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -192,7 +191,7 @@ impl Source {
 
     /// The high watermarks of partitions, each given with the name of its topic. Those that can't be found are left out.
     pub(super) async fn ends(&mut self, view: &SourceView, wanted: Vec<(Str, TopicPartition)>) -> SourceEnds {
-        let mut by_leader: BTreeMap<i32, BTreeMap<Place, TopicPartition>> = BTreeMap::new();
+        let mut by_leader: SortedMap<i32, SortedMap<Place, TopicPartition>> = SortedMap::new();
         for (name, key) in wanted {
             if let Ok(leader) = view.leader(&name, key) {
                 by_leader.entry(leader.id).or_default().insert((name.to_string(), key.partition.0), key);

@@ -2,14 +2,13 @@
 
 use super::source::Source;
 use ringlog_admin::settings::{self, Resource};
-use ringlog_base::{PartitionIndex, TopicPartition};
+use ringlog_base::{PartitionIndex, SortedMap, TopicPartition};
 use ringlog_cluster::{Mirror, MirrorCommand, SourceTopic};
 use ringlog_conf::topic::Tiering;
 use ringlog_io::World;
 use ringlog_mirror::topics::{self, Defaults};
 use ringlog_mirror::{Findings, Problem, Selection, SourceView};
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 
 /// The number of topics whose settings are requested together. Each takes some kilobytes.
 const TOPICS_AT_ONCE: usize = 100;
@@ -59,7 +58,7 @@ pub(super) async fn changed_topics(
     let (node, mut changed) = (source.node().clone(), Vec::new());
     let defaults: Defaults = {
         let cluster = node.view().read();
-        let all = ringlog_conf::topic::describe(&BTreeMap::new(), &node.settings(&cluster));
+        let all = ringlog_conf::topic::describe(&SortedMap::new(), &node.settings(&cluster));
         all.into_iter().filter_map(|entry| Some((entry.name, entry.value?))).collect()
     };
     for some in followed.chunks(TOPICS_AT_ONCE) {

@@ -7,7 +7,7 @@ use super::incomplete::report_missing_logs;
 use super::set_aside::{is_replica, set_damaged_aside, set_diverged_aside, set_strays_aside};
 use super::shortage::Shortage;
 use ringlog_base::notify::Notify;
-use ringlog_base::{NodeId, Origin, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{NodeId, Origin, PartitionIndex, SortedSet, TopicId, TopicPartition};
 use ringlog_cluster::{ClusterState, Topic, owner_shard};
 use ringlog_conf::{EffectiveConf, TopicConf};
 use ringlog_io::TimeSlice;
@@ -23,7 +23,7 @@ use ringlog_shard_replicas::roles::is_relied_on;
 use ringlog_shard_replicas::tier::TierConf;
 use ringlog_storage::{LogConf, LogOpening, OpenError, OpenRequest, OpenedLog};
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::path::Path;
 use std::rc::Rc;
 
@@ -74,7 +74,7 @@ impl MetadataApplier {
     }
 
     /// The local partitions that also have a replica on one of these brokers.
-    fn replicas_beside(&self, brokers: &BTreeSet<NodeId>) -> Vec<TopicPartition> {
+    fn replicas_beside(&self, brokers: &SortedSet<NodeId>) -> Vec<TopicPartition> {
         let (view, table) = (self.node.view().read(), self.replicas.all());
         let beside = |key: &&TopicPartition| {
             let entry = view.partition(**key);
@@ -265,7 +265,7 @@ impl MetadataApplier {
 
     async fn drop_topic(&self, id: TopicId) {
         let of_topic = |key: &&TopicPartition| key.topic == id;
-        let mut keys: BTreeSet<_> = self.replicas.all().keys().filter(of_topic).copied().collect();
+        let mut keys: SortedSet<_> = self.replicas.all().keys().filter(of_topic).copied().collect();
         keys.extend(self.replicas.storage().forget_topic(id));
         self.drop_replicas(keys.into_iter().collect()).await;
         self.created.forget(id).await;

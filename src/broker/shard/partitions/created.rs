@@ -7,11 +7,10 @@
 //! count too, so the answer doesn't depend on the number of shards of the next start.
 
 use ringlog_base::ids::owner_shard;
-use ringlog_base::{PartitionIndex, ShardId, TopicId, TopicPartition};
+use ringlog_base::{PartitionIndex, ShardId, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_io::IoError;
 use ringlog_shard_context::node::NodeContext;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::rc::Rc;
 
@@ -21,7 +20,7 @@ const COMPLETE: &str = "complete";
 
 /// The highest marked partition of each topic.
 #[derive(Default)]
-struct Marks(BTreeMap<TopicId, PartitionIndex>);
+struct Marks(SortedMap<TopicId, PartitionIndex>);
 
 impl Marks {
     fn of(keys: impl IntoIterator<Item = TopicPartition>) -> Self {
@@ -120,7 +119,7 @@ impl CreatedLogs {
         let (files, dir) = (self.node.world().files(), self.dir());
         let parent = self.data_dir.join(FOLDER);
         files.create_dir(&dir).await?;
-        let mut others: BTreeSet<String> = files.list(&dir).await?.into_iter().collect();
+        let mut others: SortedSet<String> = files.list(&dir).await?.into_iter().collect();
         for name in wanted {
             if !others.remove(name) {
                 files.create(&dir.join(name)).await?;

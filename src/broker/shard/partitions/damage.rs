@@ -6,7 +6,7 @@
 //! no other replica is complete, this one stays in service, because it may have the only copy of the remaining records.
 
 use super::set_aside::set_damaged_aside;
-use ringlog_base::{BrokerEpoch, ErrorCode, Offset, TopicPartition};
+use ringlog_base::{BrokerEpoch, ErrorCode, Offset, SortedSet, TopicPartition};
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_shard_context::message::ToMetadata;
 use ringlog_shard_context::node::NodeContext;
@@ -15,7 +15,6 @@ use ringlog_shard_replicas::roles::is_last_replica;
 use ringlog_shard_replicas::roles::is_relied_on;
 use ringlog_storage::{DamagedLog, LogState, RepairError, StorageError};
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -42,9 +41,9 @@ pub(super) struct Damage {
     node: Rc<NodeContext>,
     replicas: Rc<Replicas>,
     /// Logs that are damaged beyond repair, and have to be fetched again as a whole.
-    beyond_repair: RefCell<BTreeSet<TopicPartition>>,
+    beyond_repair: RefCell<SortedSet<TopicPartition>>,
     /// Damaged replicas that are being reported to the active controller.
-    reporting: RefCell<BTreeSet<TopicPartition>>,
+    reporting: RefCell<SortedSet<TopicPartition>>,
 }
 
 impl Damage {

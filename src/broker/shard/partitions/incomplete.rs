@@ -1,17 +1,17 @@
 //! Reports the logs that are missing (`docs/adr/0029-incomplete-logs.md`).
 
 use super::created::FoundMarks;
-use ringlog_base::TopicPartition;
+use ringlog_base::{SortedSet, TopicPartition};
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_shard_context::log_format::PartitionList;
 use ringlog_shard_context::node::NodeContext;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 /// Reports the replicas whose directories are missing at start.
 pub(super) fn report_missing_logs(
     node: &NodeContext,
     keys: &VecDeque<TopicPartition>,
-    found: &BTreeSet<TopicPartition>,
+    found: &SortedSet<TopicPartition>,
     marks: &FoundMarks,
 ) {
     let (view, me) = (node.view().read(), node.id());

@@ -5,13 +5,12 @@
 //! that has used up its share still serves known producers. New producers get a retriable error, and idle producers
 //! expire early to make room for them. A follower can't reject batches, so it only expires idle producers.
 
-use ringlog_base::ProducerId;
 use ringlog_base::memory::{Holder, Ledger, Pool};
+use ringlog_base::{ProducerId, SortedMap};
 use ringlog_log::producers::{PRODUCER_BYTES, ProducerStates};
 use ringlog_shard_replicas::Partition;
 use ringlog_wire::Str;
 use ringlog_wire::batch::BatchMeta;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A topic that is short of room forgets producers that were idle for this long. A forgotten producer's retry would be
@@ -32,12 +31,12 @@ pub(super) struct ProducerMemory {
     ledger: Ledger<Str>,
     /// The producer memory of each topic, in bytes: the result of the last `recount`, plus the producers admitted after
     /// it.
-    topics: BTreeMap<Str, usize>,
+    topics: SortedMap<Str, usize>,
 }
 
 impl ProducerMemory {
     pub(super) fn new(pool: Arc<Pool>) -> Self {
-        ProducerMemory { ledger: Ledger::new(pool), topics: BTreeMap::new() }
+        ProducerMemory { ledger: Ledger::new(pool), topics: SortedMap::new() }
     }
 
     /// Whether there is memory for the producer state that a batch would add to its partition. If so, reserves that
@@ -86,7 +85,7 @@ impl ProducerMemory {
 
     /// Expires idle producers in topics that are short of memory, and recomputes the producer memory of all partitions.
     pub(super) fn recount<'a>(&mut self, partitions: impl Iterator<Item = &'a mut Partition>, now_ms: i64) {
-        let mut topics = BTreeMap::new();
+        let mut topics = SortedMap::new();
         for partition in partitions.filter(|partition| partition.producer_bytes() > 0) {
             let is_short = !self.fits(partition.topic());
             partition.forget_producers(now_ms, is_short.then_some(IDLE_MS));

@@ -6,7 +6,7 @@
 use super::reader::{ReadError, Reader};
 use super::set_aside::{DAMAGED_EXTENSION, is_replica};
 use bytes::Bytes;
-use ringlog_base::{LeaderEpoch, NodeId, Offset, Origin, TopicPartition};
+use ringlog_base::{LeaderEpoch, NodeId, Offset, Order, Origin, TopicPartition};
 use ringlog_cluster::sets_compaction;
 use ringlog_io::IoError;
 use ringlog_log::damage::is_placeholder;
@@ -111,7 +111,7 @@ impl OtherCopies {
         let others = entry.replicas.iter().filter(|id| **id != me && view.broker(**id).is_some());
         let mut others: Vec<_> =
             others.map(|id| (*id, entry.isr.contains(id) || entry.elr.contains(id))).collect();
-        others.sort_by_key(|(id, is_complete)| (!view.is_active(*id), !is_complete, *id != entry.leader));
+        others.order_by_key(|(id, is_complete)| (!view.is_active(*id), !is_complete, *id != entry.leader));
         others
     }
 

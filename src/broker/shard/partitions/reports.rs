@@ -1,6 +1,6 @@
 //! What operators and the simulator learn about the replicas: lag, usage and state. Nothing here changes a replica.
 
-use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
+use ringlog_base::{LeaderEpoch, Offset, SortedMap, TopicPartition};
 use ringlog_cluster::PartitionEntry;
 use ringlog_group::lag::WaitingSince;
 use ringlog_metrics::ReplicaCounts;
@@ -10,7 +10,6 @@ use ringlog_peer::query::{ConsumerLag, PartitionUse};
 use ringlog_shard_context::LISTED_MAX;
 use ringlog_shard_replicas::Replicas;
 use ringlog_storage::LogState;
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 /// A last stable offset is reported after it has stood still for this long, which is the default of
@@ -40,8 +39,8 @@ pub struct ReplicaFacts {
 
 /// The followers that are slow or out of sync with leaders on this shard, and the last stable offsets that are stuck.
 pub fn conditions(replicas: &Replicas) -> Vec<Condition> {
-    let (now_ms, mut lags, mut found) = (replicas.node().now().mono_ms, BTreeMap::new(), Vec::new());
-    let (wall_ms, mut slowest) = (replicas.node().world().wall_ms(), BTreeMap::<i32, (i64, i64)>::new());
+    let (now_ms, mut lags, mut found) = (replicas.node().now().mono_ms, SortedMap::new(), Vec::new());
+    let (wall_ms, mut slowest) = (replicas.node().world().wall_ms(), SortedMap::<i32, (i64, i64)>::new());
     for (key, partition) in replicas.all().iter() {
         let replica = partition.replica();
         for (id, slow) in replica.followers().filter_map(|it| Some((it.id.0, it.slow?))) {

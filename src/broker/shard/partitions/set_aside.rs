@@ -1,10 +1,9 @@
 //! Logs that no replica uses any more, but that only the operator may delete. They are renamed: the reason becomes the
 //! extension of the directory's name.
 
-use ringlog_base::{LeaderEpoch, NodeId, TopicPartition};
+use ringlog_base::{LeaderEpoch, NodeId, SortedSet, TopicPartition};
 use ringlog_cluster::{ClusterState, owner_shard};
 use ringlog_shard_replicas::Replicas;
-use std::collections::BTreeSet;
 
 /// The extension that is added to the directory of a damaged log when an empty log replaces it.
 pub(super) const DAMAGED_EXTENSION: &str = "damaged";
@@ -49,7 +48,7 @@ pub(super) async fn set_diverged_aside(replicas: &Replicas, key: TopicPartition,
 ///
 /// Call this only at startup, when the metadata includes the registration of this process and so is newer than all
 /// local logs.
-pub(super) async fn set_strays_aside(replicas: &Replicas, found: BTreeSet<TopicPartition>) {
+pub(super) async fn set_strays_aside(replicas: &Replicas, found: SortedSet<TopicPartition>) {
     let (shards, this, me) = (replicas.node().shards(), replicas.node().shard_id(), replicas.node().id());
     let strays: Vec<_> = {
         let view = replicas.node().view().read();

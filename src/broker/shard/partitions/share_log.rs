@@ -2,13 +2,12 @@
 
 use super::reader::{Found, ReadError, Reader, Wanted};
 use futures_lite::future::BoxedLocal;
-use ringlog_base::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
+use ringlog_base::{ErrorCode, LeaderEpoch, Offset, SortedMap, TopicPartition};
 use ringlog_shard_context::log_access::{LogUsage, ShareLog, ShareRead};
 use ringlog_shard_replicas::Replicas;
 use ringlog_share::{BatchSpan, LogBounds, LogEpochs};
 use ringlog_storage::{Batches, LogState};
 use ringlog_wire::batch::{BatchMeta, Codec};
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -22,7 +21,7 @@ pub(super) struct ShareLogs {
 }
 
 /// The offset of each abort marker, by the producer and the first offset of its transaction.
-type AbortMarkers = BTreeMap<(ringlog_base::ProducerId, Offset), Offset>;
+type AbortMarkers = SortedMap<(ringlog_base::ProducerId, Offset), Offset>;
 
 impl ShareLogs {
     async fn find(

@@ -4,9 +4,9 @@
 //! still become durable. The replica leaves the in-sync replicas, so that the others go on without it. The last in-sync
 //! replica stays (`docs/adr/0030-full-disks.md`).
 
-use ringlog_base::TopicPartition;
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
 use ringlog_base::notify::Notify;
+use ringlog_base::{SortedMap, TopicPartition};
 use ringlog_cluster::Command;
 use ringlog_replica::ReplicaEvent;
 use ringlog_shard_context::log_format::PartitionList;
@@ -14,7 +14,6 @@ use ringlog_shard_context::message::{ToCoordinators, ToReplication};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_replicas::Replicas;
 use ringlog_storage::{RETRY_PAUSE, StorageError};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -108,7 +107,7 @@ impl Shortage {
 }
 
 /// The blocked replicas that are in sync and can leave the ISR, because another replica is in sync too.
-fn leaving(node: &NodeContext, blocked: &BTreeMap<TopicPartition, Duration>) -> Vec<TopicPartition> {
+fn leaving(node: &NodeContext, blocked: &SortedMap<TopicPartition, Duration>) -> Vec<TopicPartition> {
     let (view, me, now) = (node.view().read(), node.id(), node.world().mono());
     let leaves = |(key, since): &(&TopicPartition, &Duration)| {
         let entry = view.partition(**key).filter(|entry| entry.can_leave_isr(me));

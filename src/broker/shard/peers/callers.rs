@@ -1,9 +1,8 @@
 //! Remembers which processes of other nodes send requests. Two processes that do so under one ID at the same time have
 //! the same `node.id`. The second of them never gets registered, so the metadata doesn't show it.
 
-use ringlog_base::NodeId;
+use ringlog_base::{NodeId, SortedMap};
 use ringlog_metrics::condition::Condition;
-use std::collections::BTreeMap;
 
 /// Maximum number of processes. A new process replaces the process that has been silent for longest.
 const PROCESSES_MAX: usize = 256;
@@ -13,7 +12,7 @@ const CURRENT_MS: u64 = 30_000;
 
 /// The processes, by their node and by `Hello::started_ms`.
 #[derive(Debug, Default)]
-pub(super) struct Callers(BTreeMap<(NodeId, i64), Caller>);
+pub(super) struct Callers(SortedMap<(NodeId, i64), Caller>);
 
 #[derive(Debug)]
 struct Caller {

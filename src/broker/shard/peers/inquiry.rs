@@ -5,12 +5,11 @@ use super::Peers;
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_base::limits::INQUIRY_BYTES_MAX;
-use ringlog_base::{NodeId, ShardId, join_all};
+use ringlog_base::{NodeId, ShardId, SortedSet, join_all};
 use ringlog_peer::query::{Answer, EncodedAnswer, Query};
 use ringlog_peer::{OperatorRequest, PeerReply, PeerRequest};
 use ringlog_shard_context::message::{PeerLane, ToPeers, ToRequests};
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -52,7 +51,7 @@ impl Peers {
     /// Returns the answers of all shards of the other brokers. A broker that doesn't reply contributes a single
     /// `NotYet`.
     pub async fn ask_other_brokers(self: &Rc<Self>, query: &Query) -> Vec<EncodedAnswer> {
-        let mut others = BTreeSet::new();
+        let mut others = SortedSet::new();
         {
             // A fenced broker may know why it is fenced, and a voter that isn't a broker has conditions too.
             let (view, asks_all) = (self.node.view().read(), *query == Query::Conditions);

@@ -31,7 +31,7 @@ use link::PeerLink;
 use own_port::Ports;
 use reachability::{Reachability, ReachabilityNews};
 use ringlog_base::notify::Notify;
-use ringlog_base::{NodeId, Origin};
+use ringlog_base::{NodeId, Origin, SortedMap};
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_peer::NodeProfile;
@@ -43,7 +43,7 @@ use ringlog_shard_context::outbox::Outbox;
 use ringlog_shard_context::profile::OwnProfile;
 use round_trips::RoundTrips;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -56,7 +56,7 @@ pub struct Peers {
     member_address: AddressOf,
     profile: Rc<OwnProfile>,
     secrets: Option<Arc<PeerSecrets>>,
-    links: RefCell<BTreeMap<(NodeId, PeerLane), Rc<PeerLink>>>,
+    links: RefCell<SortedMap<(NodeId, PeerLane), Rc<PeerLink>>>,
     inquiries: Inquiries,
     /// Tracks which nodes can't be reached. Only the first shard uses it.
     reachability: RefCell<Reachability>,

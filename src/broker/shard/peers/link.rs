@@ -1,13 +1,14 @@
 //! The calls on one connection to another node: requests to send, and calls that wait for replies.
 
 use bytes::Bytes;
+use ringlog_base::SortedMap;
 use ringlog_base::limits::PEER_CALLS_MAX;
 use ringlog_base::notify::{Notify, OneShot};
 use ringlog_peer::{PeerReply, PeerRequest, PeerRequestKind, read_reply, write_request};
 use ringlog_shard_context::message::PeerError;
 use ringlog_wire::DecodeError;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -33,7 +34,7 @@ impl Call {
 pub(super) struct PeerLink {
     /// Frames to send, each with the number of its call.
     outgoing: RefCell<VecDeque<(i32, Vec<Bytes>)>>,
-    waiting: RefCell<BTreeMap<i32, Rc<Call>>>,
+    waiting: RefCell<SortedMap<i32, Rc<Call>>>,
     next: Cell<i32>,
     /// Until this time calls fail at once with this error, and no connection is attempted.
     failing_until: Cell<Option<(Duration, PeerError)>>,

@@ -9,14 +9,13 @@
 //! address of its predecessor.
 
 use super::Peers;
-use ringlog_base::{NodeId, join_all};
+use ringlog_base::{NodeId, SortedMap, SortedSet, join_all};
 use ringlog_metrics::condition::Condition;
 use ringlog_peer::{PeerReply, PeerRequest};
 use ringlog_shard_context::FIRST_SHARD;
 use ringlog_shard_context::message::{PeerError, PeerLane, ToMetadata, ToPeers};
 use ringlog_shard_context::outbox::Outbox;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -52,7 +51,7 @@ pub(super) struct Ports {
     /// When this shard may next report an incoming request to the first shard.
     report_from: Cell<Duration>,
     /// Brokers that have reported their peer port as unreachable, each with the time of the report.
-    closed: RefCell<BTreeMap<NodeId, Duration>>,
+    closed: RefCell<SortedMap<NodeId, Duration>>,
 }
 
 /// The state of this broker's port.
@@ -204,7 +203,7 @@ impl Peers {
     /// Empty if there are fewer than `least`.
     fn witnesses(&self, turn: usize, least: usize) -> Vec<NodeId> {
         let view = self.node.view().read();
-        let mut all: BTreeSet<NodeId> = view.voters().iter().map(|voter| voter.id).collect();
+        let mut all: SortedSet<NodeId> = view.voters().iter().map(|voter| voter.id).collect();
         if all.is_empty() {
             all.extend(self.node.conf().cluster.voters.iter().map(|voter| voter.id));
         }

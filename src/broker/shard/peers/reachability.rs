@@ -1,10 +1,9 @@
 //! Decides when to report that another node can't be reached. All shards report their connection attempts to the first
 //! shard, which writes one line for all of them.
 
-use ringlog_base::NodeId;
+use ringlog_base::{NodeId, SortedMap};
 use ringlog_metrics::condition::Condition;
 use ringlog_shard_context::log_format::HumanDuration;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Time after which a failure is logged. A node that is restarted comes back sooner.
@@ -19,7 +18,7 @@ const CURRENT: Duration = Duration::from_secs(15);
 
 /// The nodes that can't be reached.
 #[derive(Debug, Default)]
-pub(super) struct Reachability(BTreeMap<NodeId, Failure>);
+pub(super) struct Reachability(SortedMap<NodeId, Failure>);
 
 #[derive(Debug)]
 struct Failure {

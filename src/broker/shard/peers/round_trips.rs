@@ -1,9 +1,9 @@
 //! Measures how long other nodes need to reply to requests that they answer at once. A network that delays, queues or
 //! loses packets causes no errors, and shows only in this time.
 
-use ringlog_base::NodeId;
+use ringlog_base::{NodeId, SortedMap};
 use ringlog_metrics::condition::Condition;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// Replies are averaged over periods of this many ms. The best recent period is reported, so that one pause of either
 /// node doesn't count.
@@ -19,7 +19,7 @@ struct Period {
 
 /// The recent periods with replies of each node, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct RoundTrips(BTreeMap<NodeId, VecDeque<Period>>);
+pub(super) struct RoundTrips(SortedMap<NodeId, VecDeque<Period>>);
 
 impl RoundTrips {
     pub(super) fn observe(&mut self, now_ms: u64, node: NodeId, took_ms: u64) {

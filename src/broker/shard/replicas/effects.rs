@@ -2,7 +2,7 @@
 
 use super::comparison::{name_successors, report_finding};
 use super::verification::VerificationRequest;
-use ringlog_base::{ErrorCode, Offset, ReplyTo, TopicPartition};
+use ringlog_base::{ErrorCode, Offset, ReplyTo, SortedMap, SortedSet, TopicPartition};
 use ringlog_replica::call::{MarkOp, PartitionReply};
 use ringlog_replica::{Awaited, Finding, IsrProposal, ReplicaEffects, Successor, WaitingFetch};
 use ringlog_shard_context::message::{
@@ -11,7 +11,6 @@ use ringlog_shard_context::message::{
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::operation::{Caller, CallingPart, answers};
 use ringlog_shard_context::outbox::Outbox;
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 /// The reply to a call, or its error. `None` means that the reply comes later, from the partition's state machine, a
@@ -23,10 +22,10 @@ pub type CallOutcome = Result<Option<PartitionReply>, ErrorCode>;
 pub struct PendingEffects {
     /// The effects of the current step, which `end_step` moves to the other fields.
     step: ReplicaEffects,
-    replies: BTreeMap<Caller, Vec<(ReplyTo, PartitionReply, Waited)>>,
-    woken_consumers: BTreeSet<WaitingFetch>,
+    replies: SortedMap<Caller, Vec<(ReplyTo, PartitionReply, Waited)>>,
+    woken_consumers: SortedSet<WaitingFetch>,
     /// The sessions of followers, each with the partitions that have woken it.
-    woken_followers: BTreeMap<WaitingFetch, Vec<TopicPartition>>,
+    woken_followers: SortedMap<WaitingFetch, Vec<TopicPartition>>,
     /// Transactions to verify.
     verifications: Vec<VerificationRequest>,
     /// Markers that were appended, each with the log end offset after it.

@@ -5,7 +5,7 @@ use super::flushes::UncommittedFlushes;
 use super::tier::{TierConf, TierState};
 use bytes::Bytes;
 use ringlog_base::memory::tree_bytes;
-use ringlog_base::{ErrorCode, Now, Offset, ProducerEpoch, ProducerId, TopicPartition};
+use ringlog_base::{ErrorCode, Now, Offset, ProducerEpoch, ProducerId, SortedMap, TopicPartition};
 use ringlog_cluster::is_internal_topic;
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_group::lag::EndOffsetHistory;
@@ -17,7 +17,6 @@ use ringlog_shard_context::message::Waited;
 use ringlog_storage::{FlushTimes, LogContents, LogState, LogStatus};
 use ringlog_wire::Str;
 use ringlog_wire::batch::BatchMeta;
-use std::collections::BTreeMap;
 
 /// How long a rejected batch is remembered. By then the producer's later in-flight batches have arrived, and the
 /// producer may have abandoned the rejected batch.
@@ -48,7 +47,7 @@ pub struct Partition {
     /// The error for transaction markers while the group coordinator of this partition can't handle them.
     marker_error: Option<ErrorCode>,
     /// For each producer, the first batch that was rejected lately with a retriable error.
-    rejected: BTreeMap<ProducerId, Rejected>,
+    rejected: SortedMap<ProducerId, Rejected>,
     /// Until this time `rejected` is incomplete, so an unknown producer has to begin with sequence number 0.
     unlisted_until_ms: i64,
     tier: TierState,
@@ -87,7 +86,7 @@ impl Partition {
             holds_coordinator: is_internal_topic(&topic),
             has_share_groups: false,
             topic,
-            rejected: BTreeMap::new(),
+            rejected: SortedMap::new(),
             unlisted_until_ms: i64::MIN,
             tier: TierState::default(),
         }

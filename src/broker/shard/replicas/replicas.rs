@@ -4,14 +4,13 @@
 use super::effects::PendingEffects;
 use super::partition::Partition;
 use ringlog_base::notify::Notify;
-use ringlog_base::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
+use ringlog_base::{ErrorCode, LeaderEpoch, Offset, SortedMap, TopicPartition};
 use ringlog_io::TimeSlice;
 use ringlog_replica::{ReplicaEffects, ReplicaEvent};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_storage::{Appender, LogReader, LogState, LogStorage};
 use std::cell::{Cell, Ref, RefCell, RefMut};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// Number of replicas whose timers are processed before the task checks whether its time slice is used up.
@@ -29,7 +28,7 @@ pub struct Replicas {
 
 /// The replicas during a change. Only this file can add or remove one.
 #[derive(Default)]
-pub struct Table(BTreeMap<TopicPartition, Partition>);
+pub struct Table(SortedMap<TopicPartition, Partition>);
 
 /// What a partition must be able to do for an operation.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -114,7 +113,7 @@ impl Replicas {
         self.storage.appender(key).expect("every replica has an open log")
     }
 
-    pub fn all(&self) -> Ref<'_, BTreeMap<TopicPartition, Partition>> {
+    pub fn all(&self) -> Ref<'_, SortedMap<TopicPartition, Partition>> {
         Ref::map(self.table.borrow(), |table| &table.0)
     }
 

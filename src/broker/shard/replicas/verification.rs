@@ -4,13 +4,15 @@
 
 use super::effects::PendingEffects;
 use ringlog_base::limits::UNVERIFIED_BATCHES_PER_PRODUCER_MAX;
-use ringlog_base::{Call, ErrorCode, ProducerEpoch, ProducerId, ReplyTo, TopicPartition, TransactionGuard};
+use ringlog_base::{
+    Call, ErrorCode, ProducerEpoch, ProducerId, ReplyTo, SortedMap, TopicPartition, TransactionGuard,
+};
 use ringlog_replica::AppendOrigin;
 use ringlog_replica::call::{BatchTransaction, PartitionReply, ProduceOp, Produced};
 use ringlog_shard_context::message::{BrokerCalls, ProducerPartition, ToInterBroker, ToPartitions};
 use ringlog_txn::call::{ProducerIdentity, VerifyOp};
 use ringlog_wire::Str;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// The errors of `for_client` after which a producer sends its batch again.
 pub const RETRIABLE: [ErrorCode; 2] = [ErrorCode::NotEnoughReplicas, ErrorCode::ConcurrentTransactions];
@@ -26,7 +28,7 @@ struct Held {
 
 /// All waiting batches of this shard.
 #[derive(Default)]
-pub struct HeldBatches(BTreeMap<ProducerPartition, Held>);
+pub struct HeldBatches(SortedMap<ProducerPartition, Held>);
 
 /// A partition that a transaction's coordinator has to verify.
 pub struct VerificationRequest {
@@ -104,7 +106,7 @@ impl HeldBatches {
 
 /// Combines the partitions of a transaction into one request to its coordinator.
 pub fn by_transaction(requests: Vec<VerificationRequest>) -> impl Iterator<Item = ToInterBroker> {
-    let mut all: BTreeMap<Transaction, Vec<(ProducerPartition, Str)>> = BTreeMap::new();
+    let mut all: SortedMap<Transaction, Vec<(ProducerPartition, Str)>> = SortedMap::new();
     for VerificationRequest { at, transaction, epoch } in requests {
         let BatchTransaction { transactional_id, coordinator, topic, version } = transaction;
         all.entry((coordinator, transactional_id, at.1, epoch, version)).or_default().push((at, topic));

@@ -2,11 +2,11 @@
 //! flight, and when the next one is sent.
 
 use super::window::{Transfer, Window, WindowLimits};
-use ringlog_base::TopicPartition;
+use ringlog_base::{SortedMap, TopicPartition};
 use ringlog_peer::{FetchSession, ReplicaData, ReplicaFetchReply, SessionReply};
 use ringlog_replica::FetchPosition;
 use ringlog_shard_context::message::{PeerError, PeerLane, ReplicaPosition};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Maximum number of a session's fetches in flight. Each gets an equal share of the window.
@@ -109,9 +109,9 @@ pub(super) struct Received {
 #[derive(Debug)]
 pub(super) struct FollowerSession {
     kind: SessionKind,
-    named: BTreeMap<TopicPartition, Named>,
+    named: SortedMap<TopicPartition, Named>,
     /// What the next fetch names: a position, or `None` for a partition that leaves the session.
-    changes: BTreeMap<TopicPartition, Option<ReplicaPosition>>,
+    changes: SortedMap<TopicPartition, Option<ReplicaPosition>>,
     /// The number of the last fetch; 0 if the next fetch begins a session.
     last: u64,
     /// Whether a response has shown that the leader keeps the session.
@@ -136,8 +136,8 @@ impl FollowerSession {
     pub(super) fn new(kind: SessionKind) -> Self {
         FollowerSession {
             kind,
-            named: BTreeMap::new(),
-            changes: BTreeMap::new(),
+            named: SortedMap::new(),
+            changes: SortedMap::new(),
             last: 0,
             is_confirmed: false,
             calls: VecDeque::new(),

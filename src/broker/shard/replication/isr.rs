@@ -2,12 +2,11 @@
 //! together in the next request.
 
 use super::Replication;
-use ringlog_base::{BrokerEpoch, ErrorCode, TopicPartition};
+use ringlog_base::{BrokerEpoch, ErrorCode, SortedMap, TopicPartition};
 use ringlog_cluster::{Command, CommandError, CommandOutcome, IsrChange};
 use ringlog_replica::IsrProposal;
 use ringlog_shard_context::FIRST_SHARD;
 use ringlog_shard_context::message::{FollowerMove, IsrDecision, ToMetadata, ToPartitions};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 impl Replication {
@@ -31,7 +30,7 @@ impl Replication {
         }
     }
 
-    async fn propose(&self, proposals: BTreeMap<TopicPartition, IsrProposal>) {
+    async fn propose(&self, proposals: SortedMap<TopicPartition, IsrProposal>) {
         let broker = self.node.id();
         let broker_epoch = self.node.broker_epoch().unwrap_or(BrokerEpoch(-1));
         let (mut changes, mut bases) = (Vec::new(), Vec::new());

@@ -5,11 +5,10 @@ use super::review::Review;
 use super::serving_order::{ServingOrder, Turn};
 use bytes::Bytes;
 use ringlog_base::limits::BATCH_HEADER_BYTES;
-use ringlog_base::{BrokerEpoch, NodeId, Offset, TopicPartition};
+use ringlog_base::{BrokerEpoch, NodeId, Offset, SortedMap, SortedSet, TopicPartition};
 use ringlog_peer::{FetchSession, ReplicaData, ReplicaFetch, ReplicaFetchReply, ReplicaRead, SessionReply};
 use ringlog_replica::call::{FollowerRead, ReadOp, ReadReply};
 use ringlog_wire::batch::BatchMeta;
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Maximum number of partitions that catch up at a time. The leader may have to read from the disk for each of them,
@@ -41,14 +40,14 @@ pub(super) struct LeaderSession {
     catches_up: bool,
     /// The number of the last fetch that was applied.
     applied: u64,
-    partitions: BTreeMap<TopicPartition, Served>,
+    partitions: SortedMap<TopicPartition, Served>,
     /// The partitions that have a new report, new records, or their turn in the review.
-    changed: BTreeSet<TopicPartition>,
+    changed: SortedSet<TopicPartition>,
     /// The partitions that have more records than a response had room for.
     queue: ServingOrder,
     review: Review,
     /// The next response, with the follower's log end offset to which each entry applies.
-    response: BTreeMap<TopicPartition, (Offset, ReplicaData)>,
+    response: SortedMap<TopicPartition, (Offset, ReplicaData)>,
     response_bytes: usize,
     /// Whether the response must be sent even if it has fewer records than the follower waits for.
     is_urgent: bool,
@@ -63,11 +62,11 @@ impl LeaderSession {
             broker_epoch: BrokerEpoch(-1),
             catches_up,
             applied: 0,
-            partitions: BTreeMap::new(),
-            changed: BTreeSet::new(),
+            partitions: SortedMap::new(),
+            changed: SortedSet::new(),
             queue: ServingOrder::new(catches_up),
             review: Review::new(now),
-            response: BTreeMap::new(),
+            response: SortedMap::new(),
             response_bytes: 0,
             is_urgent: false,
             removed: Vec::new(),

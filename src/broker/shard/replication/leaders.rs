@@ -5,10 +5,9 @@ use super::follower_session::{FollowerSession, SessionKind};
 use super::review::Review;
 use super::window::WindowLimits;
 use ringlog_base::notify::Notify;
-use ringlog_base::{NodeId, TopicPartition};
+use ringlog_base::{NodeId, SortedMap, SortedSet, TopicPartition};
 use ringlog_shard_context::log_format::{HumanDuration, PartitionList};
 use std::cell::{Cell, Ref, RefCell, RefMut};
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -42,11 +41,11 @@ pub(super) struct Leader {
 
 /// The partitions that are fetched from one leader.
 pub(super) struct Followed {
-    all: BTreeMap<TopicPartition, ()>,
+    all: SortedMap<TopicPartition, ()>,
     /// The partitions whose position or session may have changed.
-    changed: BTreeSet<TopicPartition>,
+    changed: SortedSet<TopicPartition>,
     /// Partitions that are backing off after an error, each with the time at which fetching resumes.
-    paused: BTreeMap<TopicPartition, Duration>,
+    paused: SortedMap<TopicPartition, Duration>,
     review: Review,
 }
 

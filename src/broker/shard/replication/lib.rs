@@ -31,14 +31,13 @@ mod window;
 use leaders::Leader;
 use reply_room::ReplyRoom;
 use ringlog_base::notify::Notify;
-use ringlog_base::{NodeId, TopicPartition};
+use ringlog_base::{NodeId, SortedMap, TopicPartition};
 use ringlog_replica::IsrProposal;
 use ringlog_shard_context::message::ToReplication;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
 use serve::ServedSessions;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use throttle::RateBudgets;
 
@@ -49,7 +48,7 @@ const REPLICA_FETCH_BYTES_MAX: usize = 32 * 1024 * 1024;
 pub struct Replication {
     node: Rc<NodeContext>,
     /// The brokers from which replicas here have fetched.
-    leaders: RefCell<BTreeMap<NodeId, Rc<Leader>>>,
+    leaders: RefCell<SortedMap<NodeId, Rc<Leader>>>,
     /// The number of this shard's last fetch.
     fetches: Cell<u64>,
     served: RefCell<ServedSessions>,
@@ -58,7 +57,7 @@ pub struct Replication {
     room_freed: Notify,
     /// The latest ISR proposal of each partition. Earlier proposals are obsolete, and the active controller rejects a
     /// second change of the same partition in one request.
-    proposals: RefCell<BTreeMap<TopicPartition, IsrProposal>>,
+    proposals: RefCell<SortedMap<TopicPartition, IsrProposal>>,
     proposals_due: Notify,
     budgets: RateBudgets,
 }

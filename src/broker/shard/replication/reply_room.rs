@@ -3,11 +3,11 @@
 //! Each connection has its own limit. So a follower that receives slowly, or not at all, delays only itself, and
 //! replicas that catch up can't use up the memory of in-sync replicas.
 
-use std::collections::BTreeMap;
+use ringlog_base::SortedMap;
 
 /// The bytes that each connection holds, by its number. Connections that hold nothing aren't listed.
 #[derive(Debug, Default)]
-pub(super) struct ReplyRoom(BTreeMap<u64, usize>);
+pub(super) struct ReplyRoom(SortedMap<u64, usize>);
 
 impl ReplyRoom {
     /// Whether a connection whose memory limit is `share` may read `bytes` more.

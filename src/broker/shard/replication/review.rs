@@ -3,8 +3,7 @@
 //! A session names a partition only when it has changed. Both sides therefore look at the other partitions by
 //! themselves, which costs no traffic. A change for which there is no notification is then only late, and never lost.
 
-use ringlog_base::TopicPartition;
-use std::collections::BTreeMap;
+use ringlog_base::{SortedMap, TopicPartition};
 use std::ops::Bound;
 use std::time::Duration;
 
@@ -32,7 +31,7 @@ impl Review {
     /// Returns the partitions whose turn has come.
     pub(super) fn take<T>(
         &mut self,
-        all: &BTreeMap<TopicPartition, T>,
+        all: &SortedMap<TopicPartition, T>,
         now: Duration,
     ) -> Vec<TopicPartition> {
         if now < self.due {
@@ -54,7 +53,7 @@ mod tests {
     #[test]
     fn each_partition_is_visited_once_in_a_period() {
         for count in [1, 512, 2000] {
-            let all: BTreeMap<_, _> = (0..count).map(|index| (key(index), ())).collect();
+            let all: SortedMap<_, _> = (0..count).map(|index| (key(index), ())).collect();
             let (mut review, mut visited) = (Review::new(Duration::ZERO), Vec::new());
             assert!(review.take(&all, PERIOD / 2).is_empty());
             while review.due() < 2 * PERIOD {

@@ -10,14 +10,14 @@ use super::throttle::{Throttle, ThrottledSide};
 use super::{REPLICA_FETCH_BYTES_MAX, Replication};
 use futures_lite::future::or;
 use ringlog_base::notify::Notify;
-use ringlog_base::{NodeId, Origin, TopicPartition};
+use ringlog_base::{NodeId, Origin, SortedMap, TopicPartition};
 use ringlog_peer::{PeerReply, ReplicaFetch, ReplicaFetchReply};
 use ringlog_replica::{Awaited, WaitingFetch};
 use ringlog_shard_context::message::{FetchEvent, ReadBudget, Wake};
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_shard_context::rounds::{FetchRounds, unwatch};
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -33,9 +33,9 @@ const RESPONSE_ENTRIES_MAX: usize = 200_000;
 pub(super) struct ServedSessions {
     /// The ID of the last session.
     last: u64,
-    by_id: BTreeMap<u64, Rc<Inbox>>,
+    by_id: SortedMap<u64, Rc<Inbox>>,
     /// The current session for each connection and `ReplicaFetch::lane`.
-    by_lane: BTreeMap<(u64, i8), Rc<Inbox>>,
+    by_lane: SortedMap<(u64, i8), Rc<Inbox>>,
 }
 
 /// What arrives for a session's task.

@@ -1,7 +1,7 @@
 //! The order in which a leader serves the partitions that have more records than a response had room for.
 
-use ringlog_base::TopicPartition;
-use std::collections::{BTreeSet, VecDeque};
+use ringlog_base::{SortedSet, TopicPartition};
+use std::collections::VecDeque;
 
 /// A partition that catches up keeps its place in the queue for this many bytes. The leader then reads its files
 /// sequentially, and partitions get in sync one after the other instead of all at the end.
@@ -27,7 +27,7 @@ pub(super) struct ServingOrder {
     catches_up: bool,
     queue: VecDeque<TopicPartition>,
     /// The partitions that `end_reads` takes from their places, and those that it puts at the back.
-    leaving: BTreeSet<TopicPartition>,
+    leaving: SortedSet<TopicPartition>,
     back: Vec<TopicPartition>,
 }
 

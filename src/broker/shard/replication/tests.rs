@@ -5,14 +5,14 @@ use super::leader_session::LeaderSession;
 use super::window::WindowLimits;
 use bytes::Bytes;
 use ringlog_base::{
-    ErrorCode, LeaderEpoch, NodeId, Offset, PartitionIndex, ShardId, TopicId, TopicPartition,
+    ErrorCode, LeaderEpoch, NodeId, Offset, PartitionIndex, ShardId, SortedMap, TopicId, TopicPartition,
 };
 use ringlog_peer::{ReplicaFetch, ReplicaFetchReply, ReplicaRead};
 use ringlog_replica::FetchPosition;
 use ringlog_replica::call::{ReadOp, ReadReply};
 use ringlog_shard_context::message::{PeerError, ReplicaPosition};
 use ringlog_wire::batch::{BatchBuilder, Codec};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 const NOW: Duration = Duration::ZERO;
@@ -32,7 +32,7 @@ struct Pair {
     follower: FollowerSession,
     leader: LeaderSession,
     /// The log end offsets on the leader. Other partitions fail.
-    ends: BTreeMap<TopicPartition, Offset>,
+    ends: SortedMap<TopicPartition, Offset>,
     /// The numbers of the fetches that wait at the leader.
     waiting: VecDeque<u64>,
     number: u64,

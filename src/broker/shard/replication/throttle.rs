@@ -11,7 +11,7 @@
 //! an automatic reassignment. The metadata doesn't say who started a reassignment, so the rate applies to all of them.
 
 use super::Replication;
-use ringlog_base::{NodeId, TokenBucket, TopicId, TopicPartition};
+use ringlog_base::{NodeId, SortedMap, SortedSet, TokenBucket, TopicId, TopicPartition};
 use ringlog_conf::{
     AUTO_BALANCE_KEY, AUTO_BALANCE_RATE_KEY, EffectiveConf, FOLLOWER_THROTTLE_KEY, LEADER_THROTTLE_KEY,
 };
@@ -20,7 +20,6 @@ use ringlog_peer::ReplicaData;
 use ringlog_shard_context::message::{RateKind, RateUse, ToReplication};
 use ringlog_shard_context::node::NodeContext;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -49,7 +48,7 @@ impl RateBudgets {
 /// The partitions of a topic whose replicas on one broker are throttled.
 enum Listed {
     All,
-    Some(BTreeSet<i32>),
+    Some(SortedSet<i32>),
 }
 
 impl Listed {
@@ -93,7 +92,7 @@ pub(super) struct Throttle {
     replica: NodeId,
     limits: Vec<RateLimit>,
     /// Each topic's list of throttled replicas, for this broker's side (leader or follower).
-    lists: RefCell<BTreeMap<TopicId, Listed>>,
+    lists: RefCell<SortedMap<TopicId, Listed>>,
 }
 
 impl Throttle {

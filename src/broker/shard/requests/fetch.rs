@@ -5,8 +5,8 @@ use super::quotas::Quotas;
 use super::response_memory::BatchMemory;
 use futures_lite::future::or;
 use ringlog_api::{FetchContinuation, FetchPlan};
-use ringlog_base::TopicPartition;
 use ringlog_base::notify::Notify;
+use ringlog_base::{SortedMap, SortedSet, TopicPartition};
 use ringlog_metrics::Stage;
 use ringlog_replica::call::{Deferral, ReadOp, ReadReply};
 use ringlog_replica::{Awaited, WaitingFetch};
@@ -16,7 +16,6 @@ use ringlog_shard_context::outbox::Outbox;
 use ringlog_shard_context::rounds::{FetchRounds, RoundState, detach_short};
 use ringlog_storage::batches_within;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -120,9 +119,9 @@ pub(super) enum Progress {
 struct Table {
     /// The number of the last fetch.
     last: u64,
-    sets: BTreeMap<u64, Fetch>,
+    sets: SortedMap<u64, Fetch>,
     /// The deadlines of waiting fetches, with their numbers.
-    deadlines: BTreeSet<(Duration, u64)>,
+    deadlines: SortedSet<(Duration, u64)>,
     /// The sum of `Fetch::kept_bytes`.
     kept_bytes: usize,
 }

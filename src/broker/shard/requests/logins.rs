@@ -6,6 +6,7 @@ use super::password_queue::PasswordQueue;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_lite::future::or;
+use ringlog_base::SortedMap;
 use ringlog_base::limits::USER_BYTES_MAX;
 use ringlog_conf::{Listener, SecurityProtocol};
 use ringlog_peer::query::{OperatorProof, OperatorRefusal};
@@ -16,7 +17,6 @@ use ringlog_security::{Principal, SubjectRules};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::Str;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ use std::sync::Arc;
 const TOKEN_DERIVATIONS_MAX: usize = 50;
 
 /// The verifiers of clients' bearer tokens, by listener name. Each is replaced when its authorization server has new keys.
-pub type TokenVerifiers = BTreeMap<String, Arc<ArcSwap<TokenVerifier>>>;
+pub type TokenVerifiers = SortedMap<String, Arc<ArcSwap<TokenVerifier>>>;
 
 pub struct Logins {
     node: Rc<NodeContext>,

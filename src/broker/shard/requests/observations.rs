@@ -3,7 +3,7 @@
 
 use super::connection::{Connection, Ticket};
 use ringlog_api::api_name;
-use ringlog_base::{ErrorCode, ProducerId, TopicId};
+use ringlog_base::{ErrorCode, ProducerId, SortedMap, TopicId};
 use ringlog_conf::topic::TopicConf;
 use ringlog_metrics::DisconnectReason;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
@@ -11,7 +11,7 @@ use ringlog_metrics::layout::TransactionalWriter;
 use ringlog_replica::call::{PartitionCall, PartitionOp};
 use ringlog_shard_context::node::NodeContext;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::{Rc, Weak};
 
 /// A producer begins each of its partitions with the sequence number 0. The shard remembers this many new producers,
@@ -32,7 +32,7 @@ const RETENTION_CHECK_MS: u64 = 200;
 #[derive(Default)]
 pub struct ProducerHabits {
     new_producers: RefCell<VecDeque<ProducerId>>,
-    writers: RefCell<BTreeMap<String, Writer>>,
+    writers: RefCell<SortedMap<String, Writer>>,
     next_retention_check_ms: Cell<u64>,
 }
 

@@ -7,10 +7,9 @@
 //! The queue needs no limit of its own. Each entry belongs to an open connection, and the runtime limits the
 //! connections that haven't authenticated.
 
-use ringlog_base::{Permit, Semaphore, Source};
+use ringlog_base::{Permit, Semaphore, SortedMap, Source};
 use ringlog_wire::Str;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 const LOCKS_PER_LOGIN: usize = 3;
@@ -27,7 +26,7 @@ enum Lock {
 #[derive(Default)]
 pub(super) struct PasswordQueue {
     /// The locks that are held.
-    locks: RefCell<BTreeMap<Lock, Rc<Semaphore>>>,
+    locks: RefCell<SortedMap<Lock, Rc<Semaphore>>>,
     /// Idle semaphores, so that a sole login allocates nothing.
     spare: RefCell<Vec<Rc<Semaphore>>>,
 }

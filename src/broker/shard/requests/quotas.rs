@@ -17,13 +17,13 @@ use super::PRODUCE;
 use super::connection::{Connection, Ticket};
 use super::trace::TracedRequest;
 use ringlog_api::{RequestHeader, Response};
+use ringlog_base::SortedMap;
 use ringlog_metrics::DisconnectReason;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind, Pause};
 use ringlog_security::quota::{Limit, MeterId, Meters, QuotaKey};
 use ringlog_shard_context::message::ToRequests;
 use ringlog_shard_context::node::NodeContext;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +59,7 @@ pub(super) struct Quotas {
     node: Rc<NodeContext>,
     meters: RefCell<Meters>,
     /// The usage that hasn't been reported to the other shards yet.
-    unreported: RefCell<BTreeMap<MeterId, (Limit, f64)>>,
+    unreported: RefCell<SortedMap<MeterId, (Limit, f64)>>,
 }
 
 /// How long a consumer is throttled if its quota is free again in `exceeded_ms`, and its last `withheld` fetches got no

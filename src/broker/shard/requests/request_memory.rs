@@ -12,9 +12,9 @@
 use super::response_memory::ResponseMemory;
 use super::trace::TracedRequest;
 use ringlog_api::{ResponseRoom, Urgency, urgency};
+use ringlog_base::SortedSet;
 use ringlog_base::limits::{SMALL_REQUEST_BYTES_MAX, SMALL_RESPONSE_BYTES_MAX};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 
 /// Lower and upper bound for the size limit of a response that is built in steps. Entries beyond the limit are left
 /// out. The lower bound is enough for the settings of 8,000 topics.
@@ -37,7 +37,7 @@ pub(super) struct LargeRequests {
     /// The part of `listings` in finished responses that clients haven't received yet.
     unsent_listings: Cell<usize>,
     /// The sequence numbers of the large responses that are still being built.
-    growing: RefCell<BTreeSet<u64>>,
+    growing: RefCell<SortedSet<u64>>,
 }
 
 impl LargeRequests {

@@ -16,9 +16,8 @@
 use super::request_memory::LargeRequests;
 use ringlog_base::memory::{Holder, Lease, Pool, Share};
 use ringlog_base::notify::Notify;
-use ringlog_base::{Permit, Semaphore};
+use ringlog_base::{Permit, Semaphore, SortedMap};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -38,7 +37,7 @@ pub(super) struct Budget {
     max: usize,
     large_batches: Arc<Pool>,
     total: Usage,
-    users: RefCell<BTreeMap<Holder, Rc<User>>>,
+    users: RefCell<SortedMap<Holder, Rc<User>>>,
     /// Notified when memory is released.
     released: Notify,
     /// Notified when a large request returns memory. `released` would wake all that wait for it with every response.

@@ -10,7 +10,7 @@ use super::quotas::Quotas;
 use super::response_memory::BatchMemory;
 use ringlog_api::{PlanContinuation, ShareFetchPlan, ShareFetched};
 use ringlog_base::limits::READ_BYTES_MAX;
-use ringlog_base::{Call, Origin, ShardId, TopicPartition};
+use ringlog_base::{Call, Origin, ShardId, SortedMap, TopicPartition};
 use ringlog_metrics::Stage;
 use ringlog_shard_context::message::{ShareAttempt, ShareAttempted, ToShares};
 use ringlog_shard_context::node::NodeContext;
@@ -19,7 +19,6 @@ use ringlog_shard_context::outbox::Outbox;
 use ringlog_share::Demand;
 use ringlog_share::call::{ShareMember, ShareOp, ShareOpReply};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -57,7 +56,7 @@ impl ShareState {
 
 /// The connections that have used share sessions, by their names.
 #[derive(Default)]
-pub(super) struct ShareConnections(RefCell<BTreeMap<u64, Rc<Connection>>>);
+pub(super) struct ShareConnections(RefCell<SortedMap<u64, Rc<Connection>>>);
 
 impl ShareConnections {
     fn name(&self, connection: &Rc<Connection>, node: &NodeContext) -> Origin {

@@ -2,11 +2,11 @@
 //! API.
 
 use ringlog_api::api_name;
+use ringlog_base::SortedMap;
 use ringlog_base::shared_names::SEVERAL_HOSTS;
 use ringlog_peer::query::{ApiUse, ClientUse};
 use ringlog_wire::Str;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::rc::Rc;
 
@@ -51,13 +51,13 @@ impl ClientTraffic {
 /// The counters of one shard.
 #[derive(Debug)]
 pub struct Usage {
-    clients: RefCell<BTreeMap<String, Rc<ClientTraffic>>>,
+    clients: RefCell<SortedMap<String, Rc<ClientTraffic>>>,
     /// When this many clients are known, clients without a connection are forgotten.
     sweep_at: Cell<usize>,
     /// The number of requests, by API key.
     requests: [Cell<u64>; API_KEYS],
     /// The number of errors, by API key and error code.
-    errors: RefCell<BTreeMap<(i16, i16), u64>>,
+    errors: RefCell<SortedMap<(i16, i16), u64>>,
 }
 
 impl Default for Usage {

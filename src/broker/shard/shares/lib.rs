@@ -23,7 +23,7 @@ mod status;
 
 use hosted::{Hosted, NOT_LEADER};
 use ringlog_base::memory::{Holder, PoolKind};
-use ringlog_base::{Call, Origin, ReplyTo, TopicPartition};
+use ringlog_base::{Call, Origin, ReplyTo, SortedMap, TopicPartition};
 use ringlog_metrics::shares::ShareStatus;
 use ringlog_shard_context::log_access::ShareLog;
 use ringlog_shard_context::message::{Calls, ToRequests, ToShares};
@@ -37,18 +37,17 @@ use room::Rooms;
 use site::Site;
 use split::Splits;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// The share partitions of one partition, by their groups.
-type ByGroup = BTreeMap<Str, Rc<Hosted>>;
+type ByGroup = SortedMap<Str, Rc<Hosted>>;
 
 /// The share partitions and share sessions of one shard.
 pub struct Shares {
     node: Rc<NodeContext>,
     log: Rc<dyn ShareLog>,
     sessions: RefCell<ShareSessions>,
-    hosted: RefCell<BTreeMap<TopicPartition, ByGroup>>,
+    hosted: RefCell<SortedMap<TopicPartition, ByGroup>>,
     /// The number of share partitions that were ever opened.
     opened: Cell<u64>,
     rooms: Rc<Rooms>,

@@ -1,6 +1,6 @@
 //! The waiting rooms of this shard, one for each group, and the recalls that they send to other brokers.
 
-use ringlog_base::NodeId;
+use ringlog_base::{NodeId, SortedMap, SortedSet};
 use ringlog_peer::PeerRequest;
 use ringlog_shard_context::message::PeerLane;
 use ringlog_shard_context::node::NodeContext;
@@ -8,7 +8,6 @@ use ringlog_shard_context::outbox::Outbox;
 use ringlog_share::{Calls, MemberKey, WaitingRoom};
 use ringlog_wire::Str;
 use std::cell::{Ref, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
@@ -21,9 +20,9 @@ const RECALLED_MAX: usize = 4096;
 
 pub(super) struct Rooms {
     node: Rc<NodeContext>,
-    by_group: RefCell<BTreeMap<Str, Weak<Room>>>,
+    by_group: RefCell<SortedMap<Str, Weak<Room>>>,
     /// The members for the next recall to each broker. A broker is listed while its `recall_task` runs.
-    recalled: RefCell<BTreeMap<NodeId, BTreeSet<(Str, MemberKey)>>>,
+    recalled: RefCell<SortedMap<NodeId, SortedSet<(Str, MemberKey)>>>,
 }
 
 impl Rooms {
@@ -51,7 +50,7 @@ impl Rooms {
         for (id, _) in others {
             let next = recalled.entry(id).or_insert_with(|| {
                 self.node.world().spawn(self.clone().recall_task(id));
-                BTreeSet::new()
+                SortedSet::new()
             });
             next.extend(
                 members.iter().take(RECALLED_MAX - next.len()).map(|member| (group.clone(), *member)),
@@ -62,7 +61,7 @@ impl Rooms {
     async fn recall_task(self: Rc<Self>, broker: NodeId) {
         loop {
             self.node.world().sleep(RECALL_PAUSE).await;
-            let members = self.recalled.borrow_mut().insert(broker, BTreeSet::new()).unwrap_or_default();
+            let members = self.recalled.borrow_mut().insert(broker, SortedSet::new()).unwrap_or_default();
             if members.is_empty() {
                 self.recalled.borrow_mut().remove(&broker);
                 return;

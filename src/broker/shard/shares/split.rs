@@ -1,15 +1,14 @@
 //! Puts a member's records into its response: whole batches where it has most of their records, and otherwise only its own.
 
 use bytes::Bytes;
-use ringlog_base::Offset;
 use ringlog_base::job::RunningJob;
+use ringlog_base::{Offset, SortedMap};
 use ringlog_io::resize_work_memory;
 use ringlog_shard_context::log_access::ShareRead;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_share::{Acquired, BatchSpan, SplitCache, SplitEntry, SplitJob};
 use ringlog_wire::batch::window_bytes;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -82,8 +81,8 @@ impl Splits {
         &self,
         read: &ShareRead,
         is_wanted: impl Fn(usize, &BatchSpan) -> bool,
-    ) -> BTreeMap<Offset, Rc<SplitEntry>> {
-        let (mut entries, mut here, mut large) = (BTreeMap::new(), Vec::new(), Vec::new());
+    ) -> SortedMap<Offset, Rc<SplitEntry>> {
+        let (mut entries, mut here, mut large) = (SortedMap::new(), Vec::new(), Vec::new());
         let batches = read.batches.headers.iter().zip(&read.spans).enumerate();
         for (_, (header, span)) in batches.filter(|(nth, (_, span))| is_wanted(*nth, span)) {
             // Compaction may have changed the batch since it was split.

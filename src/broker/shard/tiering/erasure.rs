@@ -2,10 +2,9 @@
 //! block that the log start offset has passed. Their next upload replaces those blocks, and a sweep then erases the old ones.
 
 use super::downloads::Downloads;
-use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
+use ringlog_base::{LeaderEpoch, Offset, SortedMap, TopicPartition};
 use ringlog_cluster::Location;
 use ringlog_io::TimeSlice;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 const PAUSE_INTERVALS: u32 = 2;
@@ -21,7 +20,7 @@ enum Seen {
 }
 
 pub(super) async fn erasure_task(downloads: Rc<Downloads>) {
-    let (node, world, mut seen) = (downloads.node(), downloads.node().world(), BTreeMap::new());
+    let (node, world, mut seen) = (downloads.node(), downloads.node().world(), SortedMap::new());
     while !node.is_draining() {
         world.sleep(PAUSE_INTERVALS * node.conf().remote.upload_interval).await;
         let (slice, before) = (TimeSlice::begin(world), std::mem::take(&mut seen));

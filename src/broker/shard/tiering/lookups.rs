@@ -3,7 +3,7 @@
 
 use super::downloads::Downloads;
 use bytes::Bytes;
-use ringlog_base::{ErrorCode, Offset, TopicPartition};
+use ringlog_base::{ErrorCode, Offset, SortedMap, TopicPartition};
 use ringlog_cluster::Location;
 use ringlog_io::{ObjectError, ObjectErrorKind, resize_work_memory};
 use ringlog_replica::call::Patience;
@@ -12,7 +12,7 @@ use ringlog_storage::{TimestampAndOffset, search_batch};
 use ringlog_tier::{Entry, Index};
 use ringlog_wire::batch::window_bytes;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -51,7 +51,7 @@ pub(crate) struct RemoteLookups {
     next_review: Cell<Duration>,
     /// The results by block, first offset and timestamp. A client that repeats its request after a timeout would
     /// otherwise download the same blocks again, and never get further.
-    results: RefCell<BTreeMap<(Location, Offset, i64), Found>>,
+    results: RefCell<SortedMap<(Location, Offset, i64), Found>>,
 }
 
 impl RemoteLookups {

@@ -1,6 +1,7 @@
 //! The object store, as this part uses it: requests are counted, and failures are remembered for a diagnosis.
 
 use bytes::Bytes;
+use ringlog_base::SortedMap;
 use ringlog_cluster::ObjectId;
 use ringlog_io::{Listing, ObjectCall, ObjectError, ObjectErrorKind, ObjectStore};
 use ringlog_metrics::ShardMetrics;
@@ -9,7 +10,6 @@ use ringlog_shard_context::node::NodeContext;
 use ringlog_tier::contents::with_table;
 use ringlog_tier::{Snapshot, names};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::ops::{Deref, Range};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -22,9 +22,9 @@ const FAILURE_MEMORY: Duration = Duration::from_secs(50);
 pub(super) struct Objects {
     store: Option<Box<dyn ObjectStore>>,
     metrics: Arc<ShardMetrics>,
-    failures: RefCell<BTreeMap<StoreWork, (Duration, String)>>,
+    failures: RefCell<SortedMap<StoreWork, (Duration, String)>>,
     /// How often each work has failed in a row since this broker's duty for the cluster has begun; `None` without the duty.
-    duty: RefCell<Option<BTreeMap<StoreWork, u32>>>,
+    duty: RefCell<Option<SortedMap<StoreWork, u32>>>,
     held_epochs: RefCell<Vec<Weak<u64>>>,
 }
 

@@ -2,13 +2,12 @@
 //! download. So a fetch serves its other partitions meanwhile.
 
 use super::downloads::Downloads;
-use ringlog_base::{Offset, TopicPartition};
+use ringlog_base::{Offset, SortedMap, TopicPartition};
 use ringlog_cluster::Location;
 use ringlog_io::ObjectError;
 use ringlog_shard_replicas::remote::{Missing, RemoteRead};
 use ringlog_tier::{Entry, Index};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,10 +21,10 @@ const READERS_MAX: usize = 4096;
 pub(crate) struct RemoteReads {
     downloads: Rc<Downloads>,
     /// The readers, each by the end of its block, with the time when it came to that block and how far it reads ahead.
-    readers: RefCell<BTreeMap<(TopicPartition, Offset), (Duration, usize)>>,
+    readers: RefCell<SortedMap<(TopicPartition, Offset), (Duration, usize)>>,
     /// The blocks that were read to their ends, by the next offset. A fetch may discard what it has read, for its minimum
     /// size, its limit or a quota. So only a read of the next offset shows that a block has arrived.
-    finished: RefCell<BTreeMap<(TopicPartition, Offset), (Duration, Location)>>,
+    finished: RefCell<SortedMap<(TopicPartition, Offset), (Duration, Location)>>,
 }
 
 impl RemoteReads {

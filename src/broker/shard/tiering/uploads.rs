@@ -6,7 +6,7 @@ use super::upload::{Upload, uploadable_end};
 use super::witnesses::Witnesses;
 use ringlog_base::memory::PoolKind;
 use ringlog_base::notify::Notify;
-use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
+use ringlog_base::{LeaderEpoch, Offset, SortedMap, TopicPartition};
 use ringlog_cluster::{Claim, TierHead};
 use ringlog_io::{ObjectErrorKind, ObjectStore, TimeSlice};
 use ringlog_metrics::condition::{Condition, StoreWork};
@@ -17,7 +17,6 @@ use ringlog_tier::names;
 use ringlog_tier::packing::OBJECT_BYTES;
 use ringlog_tier::schedule::{Backlog, Candidate, Progress, ROUNDS_MAX, busy, bytes_between, take_round};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -61,7 +60,7 @@ pub(super) struct Survey {
 pub(super) struct Uploads {
     downloads: Rc<Downloads>,
     witnesses: Witnesses,
-    led: RefCell<BTreeMap<TopicPartition, Led>>,
+    led: RefCell<SortedMap<TopicPartition, Led>>,
     /// The number of the last survey, and its time.
     surveyed: Cell<(u64, i64)>,
     size: Cell<RoundSize>,

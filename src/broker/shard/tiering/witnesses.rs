@@ -2,7 +2,7 @@
 //!
 //! No `metadata.version` tells that version apart, because Apache Kafka has no further level yet. But 0.3.0 doesn't answer.
 
-use ringlog_base::{BrokerEpoch, NodeId, Now, TopicPartition, join_all};
+use ringlog_base::{BrokerEpoch, NodeId, Now, SortedMap, TopicPartition, join_all};
 use ringlog_cluster::ClusterState;
 use ringlog_peer::{PeerReply, PeerRequest};
 use ringlog_shard_context::message::PeerLane;
@@ -10,7 +10,6 @@ use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_replicas::tier::TierConf;
 use ringlog_tier::retention_limits;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 
 /// A broker that has answered is asked again after this many upload intervals.
 const PAUSE_INTERVALS: u64 = 10;
@@ -26,7 +25,7 @@ struct Answer {
 
 #[derive(Default)]
 pub(super) struct Witnesses {
-    answers: RefCell<BTreeMap<NodeId, Answer>>,
+    answers: RefCell<SortedMap<NodeId, Answer>>,
     were_asked: Cell<bool>,
     have_all_answered: Cell<bool>,
 }
@@ -68,7 +67,7 @@ impl Witnesses {
     pub(super) async fn ask_task(&self, node: &NodeContext) {
         node.ready().await;
         for round in (0..).take_while(|_| !node.is_draining()) {
-            let mut others: BTreeMap<_, _> =
+            let mut others: SortedMap<_, _> =
                 node.view().read().brokers().map(|(id, it)| (id, (it.epoch, it.fenced))).collect();
             others.remove(&node.id());
             self.answers.borrow_mut().retain(|id, _| others.contains_key(id));

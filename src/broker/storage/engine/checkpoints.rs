@@ -11,10 +11,9 @@ use super::shared::Engine;
 use crate::StorageError;
 use crate::log::{CheckpointJob, write_checkpoints};
 use crate::status::Work;
-use ringlog_base::TopicPartition;
+use ringlog_base::{Order, SortedSet, TopicPartition};
 use ringlog_io::IoError;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::rc::Rc;
 use std::time::Duration;
@@ -31,7 +30,7 @@ const LAST_GROUP_MAX: usize = 128;
 /// logs of a sorted set would never get theirs.
 #[derive(Default)]
 pub(super) struct DueLogs {
-    due: RefCell<BTreeSet<TopicPartition>>,
+    due: RefCell<SortedSet<TopicPartition>>,
     last: Cell<Option<TopicPartition>>,
 }
 
@@ -53,7 +52,7 @@ impl DueLogs {
         let mut due = self.due.borrow_mut();
         let after = self.last.get().and_then(|last| due.range((Excluded(last), Unbounded)).next());
         self.last.set(after.or(due.first()).copied());
-        due.take(&self.last.get()?)
+        self.last.get().filter(|key| due.remove(key))
     }
 }
 
@@ -151,7 +150,7 @@ impl Engine {
     pub(super) fn request_overdue_checkpoints(&self, now_ms: u64) {
         let age_max = AGE_MAX_MS.max(self.logs.count() as u64 * 1000 / OLD_PER_SECOND as u64);
         let mut old = self.logs.age_checkpoints(now_ms, age_max);
-        old.sort_unstable();
+        old.order();
         let due = old.into_iter().take(OLD_PER_SECOND).map(|(_, key)| key);
         self.checkpoints_due.extend(due);
         if !self.checkpoints_due.is_empty() {

@@ -3,10 +3,9 @@
 use crate::journal::Journal;
 use crate::log::{DetachedLog, PartitionLog};
 use crate::status::{LogStatus, Work};
-use ringlog_base::TopicPartition;
+use ringlog_base::{SortedMap, TopicPartition};
 use ringlog_log::journal::{Address, JournaledLog};
 use std::cell::{Ref, RefCell, RefMut};
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -55,9 +54,9 @@ fn has_work(log: &ClosedLog, now: Duration) -> bool {
 
 pub(super) struct ClosedLogs {
     journal: Rc<Journal>,
-    logs: RefCell<BTreeMap<LogDir, ClosedLog>>,
+    logs: RefCell<SortedMap<LogDir, ClosedLog>>,
     /// Logs that are gone while a restart may still find their pieces, each with the ends of the lanes at that time.
-    removed: RefCell<BTreeMap<TopicPartition, Vec<Address>>>,
+    removed: RefCell<SortedMap<TopicPartition, Vec<Address>>>,
 }
 
 impl ClosedLogs {
@@ -129,7 +128,7 @@ impl ClosedLogs {
     }
 
     /// Takes over the directories and the pieces that the start has found.
-    pub(super) fn adopt(&self, dirs: Vec<LogDir>, journaled: BTreeMap<TopicPartition, JournaledLog>) {
+    pub(super) fn adopt(&self, dirs: Vec<LogDir>, journaled: SortedMap<TopicPartition, JournaledLog>) {
         let mut logs = self.logs.borrow_mut();
         assert!(logs.is_empty(), "no log is opened or closed before the run begins");
         for dir in dirs {

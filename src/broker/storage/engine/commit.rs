@@ -9,7 +9,7 @@ use super::shared::Engine;
 use crate::RETRY_PAUSE;
 use crate::journal::{EntryWrite, Lane};
 use futures_lite::future::or;
-use ringlog_base::{Offset, TopicPartition};
+use ringlog_base::{Offset, Order, TopicPartition};
 use ringlog_log::journal::LANES;
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -84,7 +84,7 @@ impl Committer {
         }
         let (now, mut pause) = (self.engine.world.mono(), None::<Duration>);
         let mut lanes: [usize; LANES] = std::array::from_fn(|lane| lane);
-        lanes.sort_unstable_by_key(|lane| self.waiting_since[*lane].get().unwrap_or(now));
+        lanes.order_by_key(|lane| self.waiting_since[*lane].get().unwrap_or(now));
         for lane in lanes {
             match self.begin_write(lane, now) {
                 Ok(write) => return Ok(write),

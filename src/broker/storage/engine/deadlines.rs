@@ -7,16 +7,16 @@ use super::shared::Engine;
 use crate::files::sealed;
 use crate::status::{LogStatus, Work};
 use ringlog_base::limits::BLOCK_BYTES;
+use ringlog_base::{Order, SortedMap};
 use ringlog_io::IoError;
 use ringlog_log::journal::{FileId, JournalName};
 use ringlog_log::plan::Erasures;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 
 /// The deadlines that one shard stores, by the wall clock in ms.
 #[derive(Default)]
 pub(super) struct Deadlines {
-    files: RefCell<BTreeMap<FileId, i64>>,
+    files: RefCell<SortedMap<FileId, i64>>,
     has_unsaved: Cell<bool>,
     /// One task saves at a time.
     saving: LogStatus,
@@ -54,7 +54,7 @@ impl Engine {
     pub(super) fn add_deadlines(&self) {
         let (mut released, deadline_ms) = (self.journal.released.take(), self.erase_by_ms());
         // The spans of a deleted topic have mostly the same files.
-        released.sort_unstable_by_key(|files| *files.start());
+        released.order_by_key(|files| *files.start());
         let mut next = FileId::default();
         for files in released {
             let first = next.max(*files.start());

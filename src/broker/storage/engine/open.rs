@@ -12,10 +12,9 @@ use crate::log::{
 };
 use crate::status::{Claim, LogState, LogStatus, Work};
 use ringlog_base::limits::CHUNK_BYTES_MAX;
-use ringlog_base::{LeaderEpoch, TopicId, TopicPartition};
+use ringlog_base::{LeaderEpoch, SortedSet, TopicId, TopicPartition};
 use ringlog_io::IoError;
 use ringlog_log::state::RecoveredState;
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 /// A log that is set aside gets its bytes from the journal at once if they are at most this many. A larger log gets
@@ -102,9 +101,9 @@ impl LogStorage {
     ///
     /// # Errors
     /// The log directory can't be listed.
-    pub async fn list(&self) -> Result<BTreeSet<TopicPartition>, IoError> {
+    pub async fn list(&self) -> Result<SortedSet<TopicPartition>, IoError> {
         match self.engine.world.files().list(&self.engine.conf.dir).await {
-            Err(IoError::NotFound(_)) => Ok(BTreeSet::new()),
+            Err(IoError::NotFound(_)) => Ok(SortedSet::new()),
             names => Ok(names?.iter().filter_map(|name| name.parse().ok()).collect()),
         }
     }

@@ -2,10 +2,9 @@
 
 use crate::log::{CheckpointJob, PartitionLog};
 use crate::status::LogState;
-use ringlog_base::TopicPartition;
+use ringlog_base::{SortedMap, TopicPartition};
 use ringlog_log::journal::Part;
 use std::cell::{Ref, RefCell, RefMut};
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 /// An open log, and what the background tasks remember about it.
@@ -18,7 +17,7 @@ struct Slot {
 }
 
 #[derive(Default)]
-pub(super) struct OpenLogs(RefCell<BTreeMap<TopicPartition, Slot>>);
+pub(super) struct OpenLogs(RefCell<SortedMap<TopicPartition, Slot>>);
 
 impl OpenLogs {
     pub(super) fn insert(&self, key: TopicPartition, log: PartitionLog) {

@@ -2,12 +2,11 @@
 
 use crate::StorageError;
 use crate::log::{RepairError, Supplied, Wanted};
-use ringlog_base::{Offset, TopicPartition};
+use ringlog_base::{Offset, SortedMap, TopicPartition};
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::producers::ProducerStates;
 use ringlog_metrics::LogLimiter;
 use std::cell::{OnceCell, Ref, RefCell};
-use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -104,7 +103,7 @@ pub trait LogOwner {
 #[derive(Default)]
 pub(super) struct Reporter {
     owner: OnceCell<Weak<dyn LogOwner>>,
-    logged: RefCell<BTreeMap<&'static str, LogLimiter>>,
+    logged: RefCell<SortedMap<&'static str, LogLimiter>>,
 }
 
 impl Reporter {

@@ -4,7 +4,7 @@
 use super::inherited::InheritedShare;
 use super::shared::Engine;
 use crate::status::{LogState, Work};
-use ringlog_base::{TopicId, TopicPartition};
+use ringlog_base::{SortedMap, TopicId, TopicPartition};
 use ringlog_io::IoError;
 use ringlog_log::journal::{Address, FileId, LANES};
 use ringlog_log::layout::Span;
@@ -12,7 +12,6 @@ use ringlog_log::plan::JournalFile;
 use ringlog_log::plan::{
     CheckpointPlanner, LanePlanner, Pace, Situation, SpacePlan, SpacePlanner, TopicLogs, survey,
 };
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -104,7 +103,7 @@ impl Planning {
 
     fn revise_lanes(&mut self, now: Duration, elapsed: Duration) {
         let (engine, lanes, now_ms) = (&self.engine, &self.engine.journal.lanes, self.engine.world.wall_ms());
-        let mut topics: BTreeMap<TopicId, TopicLogs> = BTreeMap::new();
+        let mut topics: SortedMap<TopicId, TopicLogs> = SortedMap::new();
         engine
             .logs
             .for_each_mut(&mut |key, log| log.end_interval(topics.entry(key.topic).or_default(), now_ms));
@@ -183,7 +182,7 @@ impl Planning {
         let (unwritten, limits) = (&engine.journal.unwritten, engine.journal.limits());
         let (mut aging, mut due, mut inherited, mut oldest) =
             (Vec::new(), Vec::new(), Vec::new(), unwritten.pieces());
-        let mut cover: BTreeMap<_, Address> = BTreeMap::new();
+        let mut cover: SortedMap<_, Address> = SortedMap::new();
         cover.extend(plan.cover.iter().map(|address| (address.chain(), *address)));
         engine.logs.for_each(&mut |key, log| {
             let holds = log.holds();

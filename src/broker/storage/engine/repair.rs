@@ -14,10 +14,9 @@ use crate::log::{
 use crate::status::{LogState, LogStatus, Work};
 use futures_lite::future::or;
 use ringlog_base::notify::Notify;
-use ringlog_base::{Offset, TopicId, TopicPartition};
+use ringlog_base::{Offset, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_io::IoError;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -33,10 +32,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Default)]
 pub(super) struct Repairs {
     /// For each log, the time of its next repair attempt and the number of failed attempts.
-    due: RefCell<BTreeMap<TopicPartition, (Duration, u32)>>,
-    unopened: RefCell<BTreeMap<TopicPartition, Unopened>>,
+    due: RefCell<SortedMap<TopicPartition, (Duration, u32)>>,
+    unopened: RefCell<SortedMap<TopicPartition, Unopened>>,
     /// The logs that may be damaged or have lost records, so that `damaged_logs` needn't scan all logs.
-    watched: RefCell<BTreeSet<TopicPartition>>,
+    watched: RefCell<SortedSet<TopicPartition>>,
     scheduled: Notify,
 }
 
@@ -107,10 +106,10 @@ impl LogStorage {
 
     /// The logs that are damaged or have lost records.
     #[must_use]
-    pub fn damaged_logs(&self) -> BTreeMap<TopicPartition, DamagedLog> {
+    pub fn damaged_logs(&self) -> SortedMap<TopicPartition, DamagedLog> {
         let engine = &self.engine;
         let unopened = engine.repairs.unopened.borrow();
-        let mut all: BTreeMap<_, _> =
+        let mut all: SortedMap<_, _> =
             unopened.keys().map(|key| (*key, DamagedLog { is_damaged: true, lost: Vec::new() })).collect();
         engine.repairs.watched.borrow_mut().retain(|key| {
             let Some(log) = engine.logs.get(*key) else { return engine.repairs.is_scheduled(*key) };

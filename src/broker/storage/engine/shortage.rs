@@ -15,10 +15,9 @@ use super::shared::Engine;
 use crate::journal::Unwritten;
 use crate::status::LogState;
 use crate::{RETRY_PAUSE, StorageError};
-use ringlog_base::{TopicId, TopicPartition};
+use ringlog_base::{SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_io::IoError;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -41,7 +40,7 @@ pub(super) struct Shortage {
     /// A write has run out of space, and the disk hasn't had room since.
     is_disk_full: Cell<bool>,
     /// Logs that are stalled or couldn't be opened, and since when.
-    blocked: RefCell<BTreeMap<TopicPartition, Duration>>,
+    blocked: RefCell<SortedMap<TopicPartition, Duration>>,
 }
 
 impl Shortage {
@@ -90,7 +89,7 @@ impl Engine {
     pub(super) fn stall_appends(&self, lane: usize) {
         let Some(cause) = self.shortage.journal_error() else { return };
         self.journal.unwritten.stall();
-        let waiting: BTreeSet<_> = self.journal.lanes.all()[lane].tail().partitions().collect();
+        let waiting: SortedSet<_> = self.journal.lanes.all()[lane].tail().partitions().collect();
         let (mut logs, mut newly) = (Vec::new(), Vec::new());
         for key in waiting {
             let Some(status) = self.logs.with(key, |log| log.status().clone()) else { continue };
@@ -208,7 +207,7 @@ impl LogStorage {
 
     /// The logs that are stalled or couldn't be opened for lack of room, and since when, by the monotonic clock.
     #[must_use]
-    pub fn blocked_logs(&self) -> BTreeMap<TopicPartition, Duration> {
+    pub fn blocked_logs(&self) -> SortedMap<TopicPartition, Duration> {
         self.engine.shortage.blocked.borrow().clone()
     }
 }

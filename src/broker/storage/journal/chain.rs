@@ -3,11 +3,12 @@
 
 use super::tail::{Appended, Entry, Tail};
 use crate::StorageError;
+use ringlog_base::SortedMap;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::{File, SealedBuf};
 use ringlog_log::journal::{Address, ChainId, ENTRY_BYTES_MAX, FileId, index_chunk};
 use ringlog_log::plan::{FILE_AGE_MAX, FileState, JournalFile};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -116,7 +117,7 @@ pub(crate) struct Chain {
     /// No file is smaller.
     file_bytes: u64,
     /// The files that exist, by their numbers.
-    files: BTreeMap<u32, ChainFile>,
+    files: SortedMap<u32, ChainFile>,
     /// The number of the file that gets the next entry, and whether it has an entry.
     number: u32,
     has_entries: bool,
@@ -145,7 +146,7 @@ impl Chain {
             journal,
             id,
             file_bytes,
-            files: BTreeMap::new(),
+            files: SortedMap::new(),
             number: 0,
             has_entries: false,
             next_number: 0,

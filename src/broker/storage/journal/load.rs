@@ -13,7 +13,7 @@ use crate::log::{open_if_present, read_checkpoint};
 use bytes::Bytes;
 use ringlog_base::ids::owner_shard;
 use ringlog_base::limits::BLOCK_BYTES;
-use ringlog_base::{ShardId, TopicPartition};
+use ringlog_base::{Order, ShardId, SortedMap, SortedSet, TopicPartition};
 use ringlog_io::{File, Files, IoError};
 use ringlog_log::checkpoint::{RECEIPTS_DIR_NAME, Receipt};
 use ringlog_log::journal::{
@@ -21,7 +21,6 @@ use ringlog_log::journal::{
     LostEntries, MANIFEST_FILE_NAMES, Manifest, Survey,
 };
 use ringlog_log::plan::Erasures;
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -40,10 +39,10 @@ const SEARCH_BYTES: u64 = 5 * ENTRY_BYTES_MAX as u64;
 pub struct Replayed {
     pub(crate) inherited: Arc<Inherited>,
     /// The pieces of the shard's logs that checkpoints may not cover.
-    pub(crate) logs: BTreeMap<TopicPartition, JournaledLog>,
+    pub(crate) logs: SortedMap<TopicPartition, JournaledLog>,
     /// The shard's directories of logs, each with the reason for which it was set aside, or with none.
     pub(crate) dirs: Vec<(TopicPartition, String)>,
-    pub(crate) receipts: BTreeMap<TopicPartition, Receipt>,
+    pub(crate) receipts: SortedMap<TopicPartition, Receipt>,
     /// The size of the file system.
     pub(crate) disk_bytes: u64,
     /// The whole file system was flushed, so everything that the previous process has written is durable.
@@ -72,9 +71,9 @@ struct Start<'a> {
     plan: ReplayPlan<'a>,
     names: Vec<String>,
     /// The files with entries, and the files that were prepared for entries.
-    data: BTreeSet<FileId>,
+    data: SortedSet<FileId>,
     journal: Option<u64>,
-    logs: BTreeMap<TopicPartition, JournaledLog>,
+    logs: SortedMap<TopicPartition, JournaledLog>,
     /// The number of damaged chains and missing heads.
     damaged: u64,
 }
@@ -97,7 +96,7 @@ pub(crate) async fn replay(
         _ => None,
     });
     let mut start =
-        Start { files, plan, data: data.collect(), names, journal: None, logs: BTreeMap::new(), damaged: 0 };
+        Start { files, plan, data: data.collect(), names, journal: None, logs: SortedMap::new(), damaged: 0 };
     let (heads, manifest) = (start.read_heads().await?, start.read_manifest().await?);
     let runs = heads.values().filter_map(|(head, _)| Some(head.as_ref()?.run));
     let last_run =
@@ -112,7 +111,7 @@ pub(crate) async fn replay(
     }
     start.remove_unused(&chains).await?;
     chains.retain(|head| head.oldest < head.durable);
-    chains.sort_by_key(ChainHead::chain);
+    chains.order_by_key(ChainHead::chain);
     let is_synced = !was_clean && start.flush_file_system().await?;
     if !start.names.is_empty() {
         // The previous process may have created or removed files and directories without flushing this directory.
@@ -170,7 +169,7 @@ pub(crate) async fn publish(files: &Files, dir: &Path, inherited: &Inherited) ->
 }
 
 /// The heads that exist, each with its deadlines. `None` stands for damage, or for a head that was never written.
-type Heads = BTreeMap<u16, (Option<JournalHead>, Option<Erasures>)>;
+type Heads = SortedMap<u16, (Option<JournalHead>, Option<Erasures>)>;
 
 impl Start<'_> {
     fn path(&self, name: JournalName) -> PathBuf {
@@ -185,8 +184,8 @@ impl Start<'_> {
             .filter_map(|(key, reason)| Some((key.parse().ok()?, reason)))
     }
 
-    async fn read_receipts(&self) -> Result<BTreeMap<TopicPartition, Receipt>, IoError> {
-        let own: BTreeSet<_> =
+    async fn read_receipts(&self) -> Result<SortedMap<TopicPartition, Receipt>, IoError> {
+        let own: SortedSet<_> =
             self.dirs().filter(|(_, reason)| reason.is_empty()).map(|(key, _)| key).collect();
         Receipts::new(self.files, self.plan.dir).load(|key| own.contains(&key)).await
     }
@@ -240,7 +239,7 @@ impl Start<'_> {
         let mut chains: Vec<_> =
             manifest.iter().flat_map(|it| &it.chains).map(|head| (*head, true)).collect();
         let (run, shards) = manifest.map_or((0, 0), |it| (it.run, it.shards));
-        let all: BTreeSet<ChainId> =
+        let all: SortedSet<ChainId> =
             self.data.iter().map(|id| id.chain).filter(|chain| chain.run >= run).collect();
         let mut headless: Vec<ChainId> = all.iter().copied().filter(|_| manifest.is_none()).collect();
         for shard in 0..shards {
@@ -421,7 +420,7 @@ impl Start<'_> {
     /// Removes what interrupted operations have left, the files after the end of each chain, and the indexes that no
     /// restart reads.
     async fn remove_unused(&mut self, chains: &[ChainHead]) -> Result<(), IoError> {
-        let chains: BTreeMap<ChainId, &ChainHead> = chains.iter().map(|head| (head.chain(), head)).collect();
+        let chains: SortedMap<ChainId, &ChainHead> = chains.iter().map(|head| (head.chain(), head)).collect();
         let is_after_end = |id: FileId| chains.get(&id.chain).is_some_and(|head| id.at(0) >= head.durable);
         let is_read = |id: FileId| chains.get(&id.chain).is_some_and(|head| id >= head.oldest.file);
         for name in &self.names {

@@ -13,12 +13,12 @@ use crate::log::{CacheQueue, CachedRange, Rope, open_if_present};
 use bytes::{Bytes, BytesMut};
 use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_base::notify::Notify;
-use ringlog_base::{TopicPartition, join_all};
+use ringlog_base::{SortedMap, SortedSet, TopicPartition, join_all};
 use ringlog_io::{File, IoError};
 use ringlog_log::journal::{Address, FileId, JournalName, LANES};
 use ringlog_log::layout::{Extent, Layout};
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -60,15 +60,15 @@ pub(super) struct Reads {
     /// For each lane, the cached entries that this process has written, in order. They need no verification.
     recent: RefCell<[VecDeque<RecentEntry>; LANES]>,
     /// The open files, and whether each was used since the last `tick`.
-    open: RefCell<BTreeMap<FileId, (File, bool)>>,
-    chunks: RefCell<BTreeMap<Address, Chunk>>,
+    open: RefCell<SortedMap<FileId, (File, bool)>>,
+    chunks: RefCell<SortedMap<Address, Chunk>>,
     /// The keys of `chunks`, oldest first.
     order: RefCell<VecDeque<Address>>,
     /// Of the latest wanted pieces, those whose chunk was remembered and all.
     hits: Cell<(u32, u32)>,
     loaded: Notify,
     /// The logs that were read from the files since the last `tick`, and their number before it.
-    read_logs: RefCell<(BTreeSet<TopicPartition>, usize)>,
+    read_logs: RefCell<(SortedSet<TopicPartition>, usize)>,
 }
 
 /// Chunks that are being read. Other readers wait for them, so a read that is dropped must not leave them so.

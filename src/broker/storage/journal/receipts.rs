@@ -6,18 +6,17 @@
 //! older bound. One flush serves all receipts, before a restart stops reading the entries that their checkpoints cover.
 
 use crate::files::remove_if_exists;
-use ringlog_base::TopicPartition;
+use ringlog_base::{Order, SortedMap, TopicPartition};
 use ringlog_io::{Files, IoError};
 use ringlog_log::checkpoint::{RECEIPTS_DIR_NAME, Receipt};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// The receipts of a shard's logs.
 pub(crate) struct Receipts {
     files: Files,
     dir: PathBuf,
-    known: RefCell<BTreeMap<TopicPartition, Receipt>>,
+    known: RefCell<SortedMap<TopicPartition, Receipt>>,
     needs_flush: Cell<bool>,
     /// An error was logged, and no flush has succeeded since.
     is_failing: Cell<bool>,
@@ -36,7 +35,7 @@ impl Receipts {
     }
 
     /// Takes over the receipts that the start has found for this shard.
-    pub(crate) fn adopt(&self, found: BTreeMap<TopicPartition, Receipt>) {
+    pub(crate) fn adopt(&self, found: SortedMap<TopicPartition, Receipt>) {
         let earlier = self.known.replace(found);
         assert!(earlier.is_empty(), "no checkpoint is written before the run begins");
     }
@@ -50,14 +49,14 @@ impl Receipts {
     pub(super) async fn load(
         &self,
         has_dir: impl Fn(TopicPartition) -> bool,
-    ) -> Result<BTreeMap<TopicPartition, Receipt>, IoError> {
+    ) -> Result<SortedMap<TopicPartition, Receipt>, IoError> {
         let names = match self.files.list(&self.dir).await {
-            Err(IoError::NotFound(_)) => return Ok(BTreeMap::new()),
+            Err(IoError::NotFound(_)) => return Ok(SortedMap::new()),
             names => names?,
         };
         let mut all: Vec<_> = names.iter().filter_map(|name| Receipt::parse(name)).collect();
-        all.sort_unstable();
-        let newest: BTreeMap<_, _> = all.iter().copied().filter(|(key, _)| has_dir(*key)).collect();
+        all.order();
+        let newest: SortedMap<_, _> = all.iter().copied().filter(|(key, _)| has_dir(*key)).collect();
         for (key, receipt) in all.into_iter().filter(|(key, receipt)| newest.get(key) != Some(receipt)) {
             remove_if_exists(&self.files, &self.dir.join(receipt.file_name(key))).await?;
         }

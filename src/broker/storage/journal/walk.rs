@@ -2,12 +2,11 @@
 
 use super::Journal;
 use crate::log::open_if_present;
-use ringlog_base::TopicPartition;
 use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX};
+use ringlog_base::{SortedMap, TopicPartition};
 use ringlog_io::{File, IoError};
 use ringlog_log::journal::{FileId, FoundEntry, JournalName, JournaledLog};
 use ringlog_log::segment::{SegmentHeader, block_floor};
-use std::collections::BTreeMap;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
@@ -143,7 +142,7 @@ impl Journal {
         key: TopicPartition,
         is_wanted: impl Fn(&SegmentHeader, u64) -> bool,
     ) -> Result<JournaledLog, IoError> {
-        let (mut logs, manifest) = (BTreeMap::new(), self.inherited().manifest());
+        let (mut logs, manifest) = (SortedMap::new(), self.inherited().manifest());
         for id in ids {
             let Some(file) = open_if_present(&self.files, &self.path(JournalName::Data(id))).await? else {
                 continue;

@@ -15,9 +15,10 @@ use super::ranges::Ranges;
 use super::rope::Rope;
 use crate::journal::CHUNK_BYTES;
 use bytes::Bytes;
+use ringlog_base::SortedMap;
 use ringlog_base::limits::READ_BYTES_MAX;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 
 /// Ranges that were read only once (on probation) may use this fraction (1/16) of the cache.
@@ -219,7 +220,7 @@ impl TailCache {
 pub(super) struct CachedRanges {
     /// The ranges, by position. Evicted ranges stay listed, so that a second read is
     /// recognized.
-    windows: RefCell<BTreeMap<u64, Rc<CachedRange>>>,
+    windows: RefCell<SortedMap<u64, Rc<CachedRange>>>,
     /// The parts of the ranges in `windows` whose batches were verified.
     verified: RefCell<Ranges>,
     /// A read has met a batch that exceeds a chunk of the journal.

@@ -9,13 +9,12 @@ use crate::StorageError;
 use crate::journal::Journal;
 use bytes::Bytes;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
-use ringlog_base::{Offset, TopicPartition};
+use ringlog_base::{Offset, SortedMap, TopicPartition};
 use ringlog_io::{Files, IoError};
 use ringlog_log::checkpoint::{CHECKPOINTED_FILE_NAME, Checkpoint, Receipt};
 use ringlog_log::journal::{JournaledLog, JournaledPiece, JournaledSegment};
 use ringlog_log::layout::Span;
 use ringlog_log::segment::{CompactionSummary, SegmentHeader, SegmentName};
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::Rc;
 
@@ -136,7 +135,7 @@ impl FoundLog {
             false => place.journaled.map(|log| log.since(&self.checkpoint)).unwrap_or_default(),
         };
         self.durable = journaled.iter().map(|segment| segment.next).fold(self.durable, Offset::max);
-        let mut journaled: BTreeMap<_, _> =
+        let mut journaled: SortedMap<_, _> =
             journaled.into_iter().map(|it| (it.header.base_offset, it)).collect();
         let names = self.checkpoint.segment_names(&self.names, journaled.keys().copied(), self.durable);
         self.leftovers = self.files_outside(&names);

@@ -1,10 +1,10 @@
 //! A set of file positions, stored as disjoint ranges.
 
-use std::collections::BTreeMap;
+use ringlog_base::SortedMap;
 
 /// The end of each range, by its start. Adjacent ranges are merged.
 #[derive(Debug, Default)]
-pub(super) struct Ranges(BTreeMap<u64, u64>);
+pub(super) struct Ranges(SortedMap<u64, u64>);
 
 impl Ranges {
     pub(super) fn add(&mut self, mut from: u64, mut to: u64) {

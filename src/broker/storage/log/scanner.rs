@@ -7,7 +7,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use ringlog_base::limits::{
     BATCH_HEADER_BYTES, BLOCK_BYTES, FRAME_BYTES_MAX, READ_BYTES_MAX, SEGMENT_HEADER_BYTES,
 };
-use ringlog_base::{LeaderEpoch, Offset};
+use ringlog_base::{LeaderEpoch, Offset, SortedSet};
 use ringlog_io::{File, Files, IoError};
 use ringlog_log::damage::{is_torn, plausible_header};
 use ringlog_log::epochs::EpochCache;
@@ -15,7 +15,6 @@ use ringlog_log::layout::OffsetPosition;
 use ringlog_log::scan::{Scan, ScanStop};
 use ringlog_log::segment::{SegmentHeader, block_floor};
 use ringlog_wire::batch::BatchMeta;
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::rc::Rc;
 
@@ -112,7 +111,7 @@ pub(super) struct SegmentScanner {
     step_bytes: usize,
     read_bytes: usize,
     /// Positions of blocks in the buffer that couldn't be read. The buffer has zeros there.
-    unreadable: BTreeSet<u64>,
+    unreadable: SortedSet<u64>,
     /// The position of the last batch, and the state before it.
     previous: Option<(u64, Scan)>,
 }
@@ -134,7 +133,7 @@ impl SegmentScanner {
             buffer: BytesMut::new(),
             step_bytes: READ_BYTES_MAX,
             read_bytes: 0,
-            unreadable: BTreeSet::new(),
+            unreadable: SortedSet::new(),
             previous: None,
         }
     }
@@ -167,7 +166,7 @@ impl SegmentScanner {
         }
         (self.scan.next_offset, self.position) = (offset, position);
         if !self.unreadable.is_empty() {
-            self.unreadable = self.unreadable.split_off(&block_floor(position));
+            self.unreadable.extract_if(..block_floor(position), |_| true).for_each(drop);
         }
     }
 

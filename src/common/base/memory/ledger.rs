@@ -1,9 +1,9 @@
 //! Bills the memory of named entries, such as groups and transactional IDs, to the users who have created them.
 
 use super::{Holder, Pool, change};
+use crate::SortedMap;
 use crate::limits::REQUEST_GROUP_BYTES;
 use std::borrow::Borrow;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -38,7 +38,7 @@ impl Pool {
 #[derive(Debug)]
 pub struct Ledger<K> {
     pool: Arc<Pool>,
-    accounts: BTreeMap<K, Account>,
+    accounts: SortedMap<K, Account>,
     /// This ledger's part of `Pool::naming_bytes`.
     naming_bytes: usize,
 }
@@ -46,7 +46,7 @@ pub struct Ledger<K> {
 impl<K: Borrow<str> + Ord + for<'a> From<&'a str>> Ledger<K> {
     #[must_use]
     pub fn new(pool: Arc<Pool>) -> Self {
-        Ledger { pool, accounts: BTreeMap::new(), naming_bytes: 0 }
+        Ledger { pool, accounts: SortedMap::new(), naming_bytes: 0 }
     }
 
     #[must_use]

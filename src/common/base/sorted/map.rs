@@ -1,7 +1,8 @@
 //! An ordered map as a list of sorted chunks, which is a B+ tree of two levels.
 
 use super::iter::{IntoIter, IntoKeys, IntoValues, Iter, IterMut, Keys, Values, ValuesMut};
-use serde_core::{Serialize, Serializer};
+use serde_core::de::{MapAccess, Visitor};
+use serde_core::{Deserialize, Deserializer, Serialize, Serializer};
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::fmt::{self, Debug};
@@ -298,7 +299,7 @@ impl<K, V> SortedMap<K, V> {
     }
 }
 
-/// A chunk has room for at most twice its entries and this many more. `memory::map_bytes` relies on this bound.
+/// A chunk has room for at most twice its entries and this many more. `memory::tree_bytes` estimates accordingly.
 const SPARE_ENTRIES_MAX: usize = 10;
 
 /// The new capacity of a chunk. It lies between the lengths at which a chunk grows and shrinks.
@@ -337,6 +338,11 @@ impl<K: Ord, V> SortedMap<K, V> {
         }
         left -= start;
         std::iter::from_fn(move || self.extract(&mut place, &mut left, &mut is_taken))
+    }
+
+    /// Takes time in proportion to the entries that it returns.
+    pub fn split_off(&mut self, from: &K) -> Self {
+        self.extract_if(from.., |_, _| true).collect()
     }
 
     /// Inserts an entry, without a search if its key is the greatest.
@@ -404,6 +410,27 @@ impl<K: Serialize, V: Serialize> Serialize for SortedMap<K, V> {
     }
 }
 
+impl<'de, K: Deserialize<'de> + Ord, V: Deserialize<'de>> Deserialize<'de> for SortedMap<K, V> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self::new())
+    }
+}
+
+impl<'de, K: Deserialize<'de> + Ord, V: Deserialize<'de>> Visitor<'de> for SortedMap<K, V> {
+    type Value = Self;
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("a map")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut entries: A) -> Result<Self, A::Error> {
+        while let Some((key, value)) = entries.next_entry()? {
+            self.push(key, value);
+        }
+        Ok(self)
+    }
+}
+
 impl<K: PartialEq, V: PartialEq> PartialEq for SortedMap<K, V> {
     fn eq(&self, other: &Self) -> bool {
         let mut others = other.iter();
@@ -412,6 +439,18 @@ impl<K: PartialEq, V: PartialEq> PartialEq for SortedMap<K, V> {
 }
 
 impl<K: Eq, V: Eq> Eq for SortedMap<K, V> {}
+
+impl<K: PartialOrd, V: PartialOrd> PartialOrd for SortedMap<K, V> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        self.iter().partial_cmp(other)
+    }
+}
+
+impl<K: Ord, V: Ord> Ord for SortedMap<K, V> {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.iter().cmp(other)
+    }
+}
 
 impl<K: Borrow<Q>, Q: Ord + ?Sized, V> Index<&Q> for SortedMap<K, V> {
     type Output = V;

@@ -4,11 +4,10 @@ use super::iter::{IntoKeys, Keys};
 use super::map::SortedMap;
 use serde_core::{Serialize, Serializer};
 use std::borrow::Borrow;
-use std::cmp::Ordering;
 use std::fmt::{self, Debug};
 use std::ops::RangeBounds;
 
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SortedSet<T>(SortedMap<T, ()>);
 
 impl<T> SortedSet<T> {
@@ -125,18 +124,6 @@ impl<T: Debug> Debug for SortedSet<T> {
 impl<T: Serialize> Serialize for SortedSet<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(self)
-    }
-}
-
-impl<T: Ord> Ord for SortedSet<T> {
-    fn cmp(&self, other: &Self) -> Ordering {
-        self.iter().cmp(other)
-    }
-}
-
-impl<T: Ord> PartialOrd for SortedSet<T> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
     }
 }
 

@@ -1,5 +1,5 @@
 //! Compares everything with the standard library.
-#![expect(clippy::disallowed_types, clippy::disallowed_methods, reason = "they are the model")]
+#![expect(clippy::disallowed_methods, reason = "the standard sort is the model")]
 
 use super::*;
 use crate::random::Random;
@@ -58,6 +58,7 @@ fn step((ours, model): &mut Maps, key: u64, random: &mut Random) {
         7 => assert_same(ours.values_mut(), model.values_mut(), random),
         8..10 => assert_same(ours.range(keys), model.range(keys), random),
         10..12 => assert_same(ours.range_mut(keys), model.range_mut(keys), random),
+        12 if divisor == 1 => assert!(ours.split_off(&key).into_iter().eq(model.split_off(&key))),
         12..15 => assert_eq!(ours.pop_first(), model.pop_first()),
         15..18 => assert_eq!(ours.pop_last(), model.pop_last()),
         18..26 => assert_eq!(ours.remove(&key), model.remove(&key)),

@@ -8,8 +8,8 @@ use super::kafka_names::{Counterpart, counterpart};
 use super::keys::{BROKER_KEYS, ConfigKey, ConfigType, key};
 use super::layers::{ConfigLayers, LISTENER_PREFIX, NO_REFERENCES, ValueSource, has_reference, listener_key};
 use super::properties::parse_properties;
+use ringlog_base::{Order, SortedMap};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
@@ -59,11 +59,11 @@ pub fn import_properties(text: &[u8], host: &str) -> Result<Imported, String> {
 }
 
 struct Import<'a> {
-    kafka: &'a BTreeMap<String, String>,
+    kafka: &'a SortedMap<String, String>,
     /// The name of this machine; empty if unknown.
     host: &'a str,
     /// The Ringlog settings that have been generated so far.
-    settings: BTreeMap<String, String>,
+    settings: SortedMap<String, String>,
     /// Kafka's settings that have been imported so far.
     done: Vec<&'a str>,
     /// Settings with another name or value than in Kafka's file.
@@ -79,11 +79,11 @@ struct Import<'a> {
 }
 
 impl<'a> Import<'a> {
-    fn new(kafka: &'a BTreeMap<String, String>, host: &'a str) -> Self {
+    fn new(kafka: &'a SortedMap<String, String>, host: &'a str) -> Self {
         Import {
             kafka,
             host,
-            settings: BTreeMap::new(),
+            settings: SortedMap::new(),
             done: Vec::new(),
             changed: Vec::new(),
             unneeded: Vec::new(),
@@ -230,7 +230,7 @@ impl<'a> Import<'a> {
     fn config(&self) -> String {
         let place = |name: &str| BROKER_KEYS.iter().position(|key| key.name == name).unwrap_or(usize::MAX);
         let mut settings: Vec<_> = self.settings.iter().collect();
-        settings.sort_by_key(|(name, _)| place(name));
+        settings.order_by_key(|(name, _)| place(name));
         let mut out = HEADER.to_owned();
         for (name, value) in settings {
             let kind = known_key(name).map_or(ConfigType::Text, |key| key.kind);

@@ -8,8 +8,8 @@ use crate::dynamic::{
 };
 use crate::kafka_only::{KAFKA_ONLY_SETTINGS, KafkaOnlySetting, KafkaOnlyValue};
 use crate::{BROKER_KEYS, ConfigKey, ConfigType};
+use ringlog_base::SortedMap;
 use ringlog_base::shared_names::MAINTENANCE_KEY;
-use std::collections::BTreeMap;
 
 /// One setting in the response.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ fn kind_number(kind: ConfigType) -> i8 {
 /// A setting's value for a topic with these overrides.
 pub(super) fn effective_value(
     key: &TopicConfigKey,
-    overrides: &BTreeMap<String, String>,
+    overrides: &SortedMap<String, String>,
     broker: &EffectiveConf<'_>,
 ) -> String {
     let own = || key.broker_key.map_or(key.default, |name| broker.value(name)).to_owned();
@@ -65,7 +65,7 @@ pub(super) fn effective_value(
 }
 
 #[must_use]
-pub fn describe(overrides: &BTreeMap<String, String>, broker: &EffectiveConf<'_>) -> Vec<ConfigEntry> {
+pub fn describe(overrides: &SortedMap<String, String>, broker: &EffectiveConf<'_>) -> Vec<ConfigEntry> {
     let one = |key: &TopicConfigKey| {
         let own =
             |value: &String| ConfigSynonym { name: key.name, value: value.clone(), source: TOPIC_CONFIG };
@@ -183,7 +183,7 @@ fn describe_fixed(name: &'static str, kind: i8, value: Option<String>, doc: &'st
 /// Describes only the cluster-wide dynamic settings.
 #[must_use]
 pub fn describe_dynamic_defaults(broker: &EffectiveConf<'_>) -> Vec<ConfigEntry> {
-    let nobody = BTreeMap::new();
+    let nobody = SortedMap::new();
     let all_brokers = EffectiveConf { this_broker: &nobody, ..*broker };
     let known =
         BROKER_KEYS.iter().filter(|key| DYNAMIC_KEYS.contains(&key.name)).copied().chain(runtime_settings());
@@ -213,9 +213,10 @@ fn describe_dynamic(
 mod tests {
     use super::*;
     use crate::BrokerConf;
+    use ringlog_base::Order;
 
     fn with<T>(all_brokers: &[(&str, &str)], look: impl FnOnce(&EffectiveConf<'_>) -> T) -> T {
-        let (start, nobody) = (BrokerConf::defaults(), BTreeMap::new());
+        let (start, nobody) = (BrokerConf::defaults(), SortedMap::new());
         let all_brokers =
             all_brokers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         look(&EffectiveConf { startup: &start, all_brokers: &all_brokers, this_broker: &nobody })
@@ -236,7 +237,7 @@ mod tests {
 
     #[test]
     fn synonyms_name_every_layer_as_kafka_does() {
-        let overrides = BTreeMap::from([("cleanup.policy".to_owned(), "compact".to_owned())]);
+        let overrides = SortedMap::from([("cleanup.policy".to_owned(), "compact".to_owned())]);
         let all = with(&[("log.roll.ms", "5")], |broker| describe(&overrides, broker));
         assert_eq!(all.len(), TOPIC_KEYS.len());
         let policy =
@@ -256,7 +257,7 @@ mod tests {
     fn a_brokers_settings_have_kafkas_names_too() {
         let all = with(&[("message.max.bytes", "5")], describe_broker);
         let mut names: Vec<_> = all.iter().map(|one| one.name).collect();
-        names.sort_unstable();
+        names.order();
         assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "each name once: {names:?}");
         assert_eq!(values_of(&all, "log.retention.ms"), (None, 5, vec![]));
         assert_eq!(values_of(&all, "log.retention.hours").0, text("168"));

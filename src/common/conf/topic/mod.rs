@@ -10,8 +10,8 @@ pub use tiering::Tiering;
 
 use super::dynamic::EffectiveConf;
 use super::keys::{ConfigType, nearest};
+use ringlog_base::SortedMap;
 use ringlog_base::limits::{CONFIG_VALUE_BYTES_MAX, STRING_BYTES_MAX};
-use std::collections::BTreeMap;
 
 /// Maximum number of problems in one error message.
 const PROBLEMS_MAX: usize = 10;
@@ -91,7 +91,7 @@ pub fn normalize(name: &str, value: &str) -> String {
 pub fn list_default(name: &str, broker: &EffectiveConf<'_>) -> Option<String> {
     let key = table::topic_key(name)
         .filter(|key| matches!(key.kind, ConfigType::ListOf(_) | ConfigType::Replicas))?;
-    Some(describe::effective_value(key, &BTreeMap::new(), broker))
+    Some(describe::effective_value(key, &SortedMap::new(), broker))
 }
 
 /// Converts a checked ratio to millionths, because floating-point numbers can't be compared exactly.
@@ -108,7 +108,7 @@ impl TopicConf {
     /// # Errors
     /// The first problems, at most `PROBLEMS_MAX`.
     pub fn check(
-        overrides: &BTreeMap<String, String>,
+        overrides: &SortedMap<String, String>,
         broker: &EffectiveConf<'_>,
     ) -> Result<Self, Vec<String>> {
         let strangers = overrides.keys().filter(|name| table::topic_key(name).is_none());
@@ -151,7 +151,7 @@ impl TopicConf {
     /// The settings for a topic whose overrides `check` refuses, for example because a newer version wrote them. The valid
     /// overrides apply, but no record is deleted or compacted away, because a refused override may be meant to keep it.
     #[must_use]
-    pub fn keeping_all(overrides: &BTreeMap<String, String>, broker: &EffectiveConf<'_>) -> Self {
+    pub fn keeping_all(overrides: &SortedMap<String, String>, broker: &EffectiveConf<'_>) -> Self {
         let mut valid = overrides.clone();
         valid.retain(|name, value| check_value(name, value).is_ok());
         let conf = TopicConf::check(&valid, broker).unwrap_or_else(|_| TopicConf::defaults(broker));
@@ -175,7 +175,7 @@ impl TopicConf {
     /// Never: the broker's settings were checked.
     #[must_use]
     pub fn defaults(broker: &EffectiveConf<'_>) -> Self {
-        TopicConf::check(&BTreeMap::new(), broker).expect("nothing is overridden")
+        TopicConf::check(&SortedMap::new(), broker).expect("nothing is overridden")
     }
 }
 
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
     use crate::BrokerConf;
 
-    fn overrides(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+    fn overrides(pairs: &[(&str, &str)]) -> SortedMap<String, String> {
         pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
     }
 
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn overrides_win_over_the_broker() {
-        let (start, none) = (BrokerConf::defaults(), BTreeMap::new());
+        let (start, none) = (BrokerConf::defaults(), SortedMap::new());
         let changed = overrides(&[("message.max.bytes", "5000"), ("log.retention.ms", "77")]);
         let plain = EffectiveConf { startup: &start, all_brokers: &none, this_broker: &none };
         let later = EffectiveConf { all_brokers: &changed, ..plain };
@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn a_topic_with_an_unknown_setting_keeps_its_records_and_its_other_settings() {
-        let (start, none) = (BrokerConf::defaults(), BTreeMap::new());
+        let (start, none) = (BrokerConf::defaults(), SortedMap::new());
         let broker = EffectiveConf { startup: &start, all_brokers: &none, this_broker: &none };
         let given = overrides(&[
             ("retention.hold", "true"),
@@ -246,7 +246,7 @@ mod tests {
 
     #[test]
     fn only_list_settings_have_a_list_default() {
-        let (start, none) = (BrokerConf::defaults(), BTreeMap::new());
+        let (start, none) = (BrokerConf::defaults(), SortedMap::new());
         let effective = EffectiveConf { startup: &start, all_brokers: &none, this_broker: &none };
         assert_eq!(list_default("cleanup.policy", &effective), Some("delete".to_owned()));
         assert_eq!(list_default("leader.replication.throttled.replicas", &effective), Some(String::new()));

@@ -2,7 +2,7 @@
 
 use super::TopicConf;
 use crate::EffectiveConf;
-use std::collections::BTreeMap;
+use ringlog_base::SortedMap;
 
 const ENABLE: &str = "remote.storage.enable";
 
@@ -21,7 +21,7 @@ pub struct Tiering {
 impl Tiering {
     /// Adds what `remote.storage.new.topics` asks for to the settings of a topic that isn't internal. The topic gets
     /// settings of its own, because a change of an inherited value would delete its records in the store.
-    pub fn add_default(configs: &mut BTreeMap<String, String>, broker: &EffectiveConf<'_>) {
+    pub fn add_default(configs: &mut SortedMap<String, String>, broker: &EffectiveConf<'_>) {
         if !broker.startup.remote.tiers_new_topics || configs.contains_key(ENABLE) {
             return;
         }

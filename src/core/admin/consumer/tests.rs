@@ -23,7 +23,7 @@ fn batch() -> Bytes {
 impl Brokers for Script<'_> {
     type Error = Refusal;
 
-    async fn find_leaders(&mut self, places: &[Place]) -> Result<BTreeMap<i32, Vec<Place>>, Refusal> {
+    async fn find_leaders(&mut self, places: &[Place]) -> Result<SortedMap<i32, Vec<Place>>, Refusal> {
         Ok([(1, places.to_vec())].into())
     }
 

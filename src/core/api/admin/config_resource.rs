@@ -2,13 +2,12 @@
 //! and IncrementalAlterConfigs. The messages are Apache Kafka's (`ConfigAdminManager`, `ConfigHelper`).
 
 use super::{Context, Plan, denied, error_and_message};
-use ringlog_base::{ErrorCode, NodeId, Seen};
+use ringlog_base::{ErrorCode, NodeId, Order, Seen, SortedMap};
 use ringlog_cluster::{Command, CommandError, CommandOutcome, ConfigTarget, check_topic_name};
 use ringlog_conf::TopicConf;
 use ringlog_conf::dynamic::{check_level, find_static_keys, normalize_dynamic_value};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 
 /// Kafka's codes of the resource types.
 pub(super) const TOPIC: i8 = 2;
@@ -101,7 +100,7 @@ pub(super) fn check_names<'a>(
 pub(super) fn check(
     context: &Context<'_>,
     target: &ConfigTarget,
-    configs: &BTreeMap<String, String>,
+    configs: &SortedMap<String, String>,
     validate_only: bool,
 ) -> Result<(), CommandError> {
     check_values(context, target, configs)?;
@@ -118,7 +117,7 @@ pub(super) fn check(
 fn check_values(
     context: &Context<'_>,
     target: &ConfigTarget,
-    configs: &BTreeMap<String, String>,
+    configs: &SortedMap<String, String>,
 ) -> Result<(), CommandError> {
     if let ConfigTarget::Group(_) = target {
         let checked = ringlog_conf::group::check(configs, &context.effective_conf());
@@ -142,7 +141,7 @@ fn check_values(
 /// Checks the settings that a topic would have.
 pub(super) fn check_topic(
     context: &Context<'_>,
-    configs: &BTreeMap<String, String>,
+    configs: &SortedMap<String, String>,
 ) -> Result<(), CommandError> {
     let refused = |problems: Vec<String>| CommandError::new(ErrorCode::InvalidConfig, problems.join("; "));
     let broker = context.effective_conf();
@@ -211,7 +210,7 @@ pub(super) fn commit(
 /// Returns, for each item, whether another item specifies the same resource.
 fn repeated<T>(items: &[(Resource, T)]) -> Vec<bool> {
     let mut order: Vec<usize> = (0..items.len()).collect();
-    order.sort_unstable_by_key(|index| &items[*index].0);
+    order.order_by_key(|index| &items[*index].0);
     let mut repeated = vec![false; items.len()];
     for same in order.chunk_by(|a, b| items[*a].0 == items[*b].0).filter(|same| same.len() > 1) {
         same.iter().for_each(|index| repeated[*index] = true);

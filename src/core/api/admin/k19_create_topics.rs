@@ -6,7 +6,7 @@
 use super::{Api, Context, Plan};
 use crate::steps;
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
-use ringlog_base::{ErrorCode, NodeId, Seen};
+use ringlog_base::{ErrorCode, NodeId, Seen, SortedMap, SortedSet};
 use ringlog_cluster::{
     Command, CommandError, CommandOutcome, NewTopic, Topic, check_topic_name, is_internal_topic,
 };
@@ -16,7 +16,6 @@ use ringlog_wire::generated::create_topics_request::CreatableTopic;
 use ringlog_wire::generated::create_topics_response::{CreatableTopicConfigs, CreatableTopicResult};
 use ringlog_wire::generated::{CreateTopicsRequest, CreateTopicsResponse};
 use ringlog_wire::{DecodeError, Reader, Str};
-use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const API: Api = Api { key: 19, name: "CreateTopics", min: 2, served_min: 2, max: 7, plan };
 
@@ -28,8 +27,8 @@ pub(crate) fn command(topic: NewTopic, validate_only: bool) -> Command {
 pub(crate) fn with_defaults(
     context: &Context<'_>,
     name: &str,
-    mut configs: BTreeMap<String, String>,
-) -> BTreeMap<String, String> {
+    mut configs: SortedMap<String, String>,
+) -> SortedMap<String, String> {
     if !is_internal_topic(name) {
         Tiering::add_default(&mut configs, &context.effective_conf());
     }
@@ -48,7 +47,7 @@ fn plan_decoded(context: &Context<'_>, request: CreateTopicsRequest) -> Plan {
         return answer(context, topics.into_iter().map(|topic| (topic.name, refusal())).collect());
     }
     // The response lists each topic once.
-    let (mut seen, mut repeated) = (Seen::with_capacity(topics.len()), BTreeSet::new());
+    let (mut seen, mut repeated) = (Seen::with_capacity(topics.len()), SortedSet::new());
     topics.retain(|topic| {
         let is_first = seen.is_first(topic.name.clone());
         repeated.extend((!is_first).then(|| topic.name.clone()));
@@ -156,7 +155,7 @@ fn new_topic(context: &Context<'_>, topic: &CreatableTopic) -> Result<NewTopic, 
         let why = format!("Topic '{}' already exists.", topic.name);
         return Err(CommandError::new(ErrorCode::TopicAlreadyExists, why));
     }
-    let mut configs = BTreeMap::new();
+    let mut configs = SortedMap::new();
     for config in &topic.configs {
         let Some(value) = &config.value else {
             let why = format!("Null value not supported for topic configs: {}", config.name);
@@ -166,7 +165,7 @@ fn new_topic(context: &Context<'_>, topic: &CreatableTopic) -> Result<NewTopic, 
     }
     let configs = with_defaults(context, &topic.name, configs);
     super::config_resource::check_topic(context, &configs)?;
-    let mut assignment = BTreeMap::new();
+    let mut assignment = SortedMap::new();
     for manual in &topic.assignments {
         let (index, ids) = (manual.partition_index, manual.broker_ids.iter().map(|id| NodeId(*id)).collect());
         if assignment.insert(index, ids).is_some() {

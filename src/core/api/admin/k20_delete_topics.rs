@@ -4,14 +4,13 @@
 
 use super::{Api, Context, Plan, denial, error_and_message};
 use crate::steps;
-use ringlog_base::{ErrorCode, TopicId};
+use ringlog_base::{ErrorCode, SortedMap, TopicId};
 use ringlog_cluster::{Command, CommandOutcome};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::delete_topics_request::DeleteTopicState;
 use ringlog_wire::generated::delete_topics_response::DeletableTopicResult;
 use ringlog_wire::generated::{DeleteTopicsRequest, DeleteTopicsResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
-use std::collections::BTreeMap;
 
 pub(crate) const API: Api = Api { key: 20, name: "DeleteTopics", min: 1, served_min: 1, max: 6, plan };
 
@@ -124,7 +123,7 @@ fn authorize(context: &Context<'_>, operation: AclOperation, name: &str) -> Resu
 
 /// Returns a function that gives each item its place in the response. The duplicates of a topic get the same place.
 fn placer() -> impl FnMut(TopicToDelete) -> (usize, TopicToDelete) {
-    let (mut seen, mut count) = (BTreeMap::new(), 0);
+    let (mut seen, mut count) = (SortedMap::new(), 0);
     move |item| {
         let is_malformed = item.refusal.is_some_and(|(error, _)| error == ErrorCode::InvalidRequest);
         // An existing topic gets the same key whether the request specifies it by name or by ID.

@@ -11,7 +11,7 @@
 use super::config_resource::{BROKER, GROUP, LOGGER, TOPIC, authorize, invalid};
 use super::{Api, Context, Plan};
 use crate::steps::{self, Entries, RESPONSE_FULL};
-use ringlog_base::{ErrorCode, Seen};
+use ringlog_base::{ErrorCode, Seen, SortedSet};
 use ringlog_cluster::{CommandError, ConfigTarget, check_topic_name};
 use ringlog_conf::ConfigSynonym;
 use ringlog_conf::loggers::LogLevel;
@@ -23,7 +23,6 @@ use ringlog_wire::generated::describe_configs_response::{
 };
 use ringlog_wire::generated::{DescribeConfigsRequest, DescribeConfigsResponse};
 use ringlog_wire::{DecodeError, Reader, Str};
-use std::collections::BTreeSet;
 
 /// Kafka's code for the config source of log levels (`DescribeConfigsResponse.ConfigSource`).
 const DYNAMIC_BROKER_LOGGER_CONFIG: i8 = 6;
@@ -129,7 +128,7 @@ fn described(
     // Like null, an empty list asks for every key, as in Kafka.
     let keys = resource.configuration_keys.as_deref().unwrap_or_default();
     // The list may be very long, so it isn't sorted.
-    let mut unwanted: BTreeSet<&str> = all.iter().filter(|_| !keys.is_empty()).map(|one| one.name).collect();
+    let mut unwanted: SortedSet<&str> = all.iter().filter(|_| !keys.is_empty()).map(|one| one.name).collect();
     keys.iter().for_each(|key| _ = unwanted.remove(key.as_str()));
     let wanted = |one: &ConfigEntry| !unwanted.contains(one.name);
     let config = |one: ConfigEntry| {

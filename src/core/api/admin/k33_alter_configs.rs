@@ -10,13 +10,13 @@ use super::config_resource::{
 use super::k19_create_topics::with_defaults;
 use super::{Api, Context, Plan};
 use crate::steps;
+use ringlog_base::SortedMap;
 use ringlog_cluster::{Command, CommandError, ConfigTarget};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::alter_configs_request::AlterConfigsResource;
 use ringlog_wire::generated::alter_configs_response::AlterConfigsResourceResponse;
 use ringlog_wire::generated::{AlterConfigsRequest, AlterConfigsResponse};
 use ringlog_wire::{Decode, DecodeError, Reader};
-use std::collections::BTreeMap;
 
 pub(crate) const API: Api = Api { key: 33, name: "AlterConfigs", min: 0, served_min: 0, max: 2, plan };
 
@@ -54,7 +54,7 @@ fn replaced(
     check_names(resource.configs.iter().map(|config| (&config.name, config.value.is_none())))?;
     authorize(context, AclOperation::AlterConfigs, resource.resource_type, &resource.resource_name)?;
     let target = resolve_target(context, resource.resource_type, &resource.resource_name)?;
-    let mut configs = BTreeMap::new();
+    let mut configs = SortedMap::new();
     for config in &resource.configs {
         let value = config.value.as_deref().unwrap_or_default();
         configs.insert(config.name.to_string(), normalize(&target, &config.name, value));

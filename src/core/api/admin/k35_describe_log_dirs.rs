@@ -5,7 +5,7 @@
 
 use super::{Api, Context, Plan};
 use crate::has_replica;
-use ringlog_base::{PartitionIndex, TopicPartition};
+use ringlog_base::{PartitionIndex, SortedMap, TopicPartition};
 use ringlog_cluster::PartitionEntry;
 use ringlog_replica::call::{PartitionCall, PartitionOp, PartitionReply};
 use ringlog_security::acl::AclOperation;
@@ -14,7 +14,6 @@ use ringlog_wire::generated::describe_log_dirs_response::{
 };
 use ringlog_wire::generated::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
-use std::collections::BTreeMap;
 
 pub(crate) const API: Api = Api { key: 35, name: "DescribeLogDirs", min: 1, served_min: 1, max: 5, plan };
 
@@ -28,7 +27,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let mut names: Vec<(Str, TopicPartition)> = Vec::new();
     match request.topics {
         Some(topics) => {
-            let mut seen = BTreeMap::new();
+            let mut seen = SortedMap::new();
             for asked in topics {
                 // Like Kafka, leave out partitions that this broker doesn't have.
                 let Some(topic) = context.cluster.topic(&asked.topic) else { continue };

@@ -7,14 +7,13 @@ use super::k19_create_topics::EXCESSIVE;
 use super::{Api, Context, Plan, error_and_message};
 use crate::{Authorized, steps};
 use ringlog_base::limits::{PARTITIONS_PER_TOPIC_MAX, RECORDS_PER_PROPOSAL_MAX};
-use ringlog_base::{ErrorCode, NodeId, Seen};
+use ringlog_base::{ErrorCode, NodeId, Seen, SortedSet};
 use ringlog_cluster::{Command, CommandError, CommandOutcome};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::create_partitions_request::{CreatePartitionsAssignment, CreatePartitionsTopic};
 use ringlog_wire::generated::create_partitions_response::CreatePartitionsTopicResult;
 use ringlog_wire::generated::{CreatePartitionsRequest, CreatePartitionsResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
-use std::collections::BTreeSet;
 
 pub(crate) const API: Api = Api { key: 37, name: "CreatePartitions", min: 0, served_min: 0, max: 3, plan };
 
@@ -42,7 +41,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         |topic| topic.name.len(),
         check,
         move |context, topics| {
-            let again: BTreeSet<Str> = topics
+            let again: SortedSet<Str> = topics
                 .iter()
                 .filter(|(_, is_repeated, _)| *is_repeated)
                 .map(|(topic, ..)| topic.name.clone())
@@ -57,7 +56,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
 fn add(
     context: &Context<'_>,
     topics: Vec<Authorized<CreatePartitionsTopic>>,
-    again: BTreeSet<Str>,
+    again: SortedSet<Str>,
     validate_only: bool,
 ) -> Plan {
     let mut names = Vec::with_capacity(topics.len());

@@ -7,14 +7,13 @@
 
 use super::{Api, Context, Plan, authorize_cluster, error_and_message};
 use crate::steps;
-use ringlog_base::{ErrorCode, PartitionIndex};
+use ringlog_base::{ErrorCode, PartitionIndex, SortedMap};
 use ringlog_cluster::{Command, CommandError, CommandOutcome, ElectionResult};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::elect_leaders_request::TopicPartitions;
 use ringlog_wire::generated::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
 use ringlog_wire::generated::{ElectLeadersRequest, ElectLeadersResponse};
 use ringlog_wire::{DecodeError, Reader, Str};
-use std::collections::BTreeMap;
 
 pub(crate) const API: Api = Api { key: 43, name: "ElectLeaders", min: 0, served_min: 0, max: 2, plan };
 
@@ -135,7 +134,7 @@ fn by_topic(
     topics: Vec<TopicPartitions>,
     all: impl Iterator<Item = (Str, PartitionResult)>,
 ) -> Vec<ReplicaElectionResult> {
-    let mut by_topic: BTreeMap<Str, Vec<PartitionResult>> = BTreeMap::new();
+    let mut by_topic: SortedMap<Str, Vec<PartitionResult>> = SortedMap::new();
     all.for_each(|(topic, result)| by_topic.entry(topic).or_default().push(result));
     let topic = |one: TopicPartitions| {
         let partition_result = by_topic.remove(&one.topic).unwrap_or_default();

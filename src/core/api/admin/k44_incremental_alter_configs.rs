@@ -15,7 +15,7 @@ use super::config_resource::{
 };
 use super::{Api, Context, Plan};
 use crate::steps;
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedSet};
 use ringlog_cluster::{Command, CommandError, ConfigEdit, ConfigTarget, apply_edit};
 use ringlog_conf::loggers::{LogLevel, ROOT_LOGGER, is_logger};
 use ringlog_conf::topic::list_default;
@@ -24,7 +24,6 @@ use ringlog_wire::generated::incremental_alter_configs_request::{AlterConfigsRes
 use ringlog_wire::generated::incremental_alter_configs_response::AlterConfigsResourceResponse;
 use ringlog_wire::generated::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
-use std::collections::BTreeSet;
 
 pub(crate) const API: Api =
     Api { key: 44, name: "IncrementalAlterConfigs", min: 0, served_min: 0, max: 1, plan };
@@ -54,7 +53,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
 /// Sets the log levels that were accepted, and responds.
 fn answer(context: &Context<'_>, loggers: &[AlterConfigsResource], answers: Vec<ConfigResult>) -> Plan {
     let accepted = answers.iter().filter(|answer| answer.kind == LOGGER && answer.error.is_ok());
-    let accepted: BTreeSet<&Str> = accepted.map(|answer| &answer.name).collect();
+    let accepted: SortedSet<&Str> = accepted.map(|answer| &answer.name).collect();
     for resource in loggers.iter().filter(|resource| accepted.contains(&resource.resource_name)) {
         set_levels(context, &resource.configs);
     }
@@ -173,8 +172,7 @@ mod tests {
     use super::*;
     use crate::admin::config_resource::{BROKER, GROUP, LOGGER, TOPIC};
     use crate::testing::Fixture;
-    use ringlog_base::NodeId;
-    use std::collections::BTreeMap;
+    use ringlog_base::{NodeId, SortedMap};
 
     type Change = (&'static str, i8, Option<&'static str>);
 
@@ -198,7 +196,7 @@ mod tests {
         response.responses[0].error_code
     }
 
-    fn set(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+    fn set(pairs: &[(&str, &str)]) -> SortedMap<String, String> {
         pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
     }
 
@@ -331,6 +329,6 @@ mod tests {
         let request = IncrementalAlterConfigsRequest { resources: vec![once("1")], validate_only: true };
         let response: IncrementalAlterConfigsResponse = fixture.ask(44, 1, &request).message();
         assert_eq!(response.responses[0].error_code, 0);
-        assert_eq!(fixture.cluster.configs_of(&target), Some(&BTreeMap::new()));
+        assert_eq!(fixture.cluster.configs_of(&target), Some(&SortedMap::new()));
     }
 }

@@ -6,7 +6,7 @@
 
 use super::{Api, Context, Plan, authorize_cluster, error_and_message};
 use crate::steps;
-use ringlog_base::NodeId;
+use ringlog_base::{NodeId, SortedSet};
 use ringlog_cluster::{PartitionEntry, Topic};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::list_partition_reassignments_request::ListPartitionReassignmentsTopics;
@@ -15,7 +15,6 @@ use ringlog_wire::generated::list_partition_reassignments_response::{
 };
 use ringlog_wire::generated::{ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse};
 use ringlog_wire::{DecodeError, Reader};
-use std::collections::BTreeSet;
 
 pub(crate) const API: Api =
     Api { key: 46, name: "ListPartitionReassignments", min: 0, served_min: 0, max: 0, plan };
@@ -50,7 +49,7 @@ fn ongoing_of(
     asked: &ListPartitionReassignmentsTopics,
 ) -> Option<OngoingTopicReassignment> {
     let topic = context.cluster.topic(&asked.name)?;
-    let indexes: BTreeSet<i32> = asked.partition_indexes.iter().copied().collect();
+    let indexes: SortedSet<i32> = asked.partition_indexes.iter().copied().collect();
     let entry = |index: i32| Some((index, topic.partitions.get(usize::try_from(index).ok()?)?));
     ongoing(topic, indexes.into_iter().filter_map(entry))
 }

@@ -2,7 +2,7 @@
 
 use super::{Api, Context, Plan, authorize_cluster};
 use crate::steps;
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_cluster::CommandError;
 use ringlog_security::acl::AclOperation;
 use ringlog_security::quota::{EntityName, EntityQuotas, EntityType, QuotaEntity};
@@ -10,7 +10,6 @@ use ringlog_wire::generated::describe_client_quotas_request::ComponentData;
 use ringlog_wire::generated::describe_client_quotas_response::{EntityData, EntryData, ValueData};
 use ringlog_wire::generated::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
-use std::collections::BTreeMap;
 
 pub(crate) const API: Api =
     Api { key: 48, name: "DescribeClientQuotas", min: 0, served_min: 0, max: 1, plan };
@@ -20,7 +19,7 @@ const MATCH_DEFAULT: i8 = 1;
 const MATCH_ANY: i8 = 2;
 
 /// The names that an entity must have, by type. `None` allows any name.
-type Filter = BTreeMap<EntityType, Option<EntityName>>;
+type Filter = SortedMap<EntityType, Option<EntityName>>;
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let request = DescribeClientQuotasRequest::decode(body, context.header.version)?;
@@ -109,6 +108,7 @@ fn entry((entity, quotas): (&QuotaEntity, &EntityQuotas)) -> EntryData {
 mod tests {
     use super::*;
     use crate::testing::Fixture;
+    use ringlog_base::Order;
     use ringlog_cluster::Command;
     use ringlog_security::quota::{QuotaChange, QuotaKey, QuotaRate};
 
@@ -155,7 +155,7 @@ mod tests {
             (&[("ip", MATCH_ANY, None)], false, &[]),
         ] {
             let (error, mut entities) = describe(&mut fixture, components, strict);
-            entities.sort();
+            entities.order();
             assert_eq!((error, entities), (0, found.iter().map(|text| (*text).to_owned()).collect()));
         }
     }

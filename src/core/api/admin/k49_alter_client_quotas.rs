@@ -7,7 +7,7 @@
 //! - If an entity occurs twice in a request, none of its quotas is changed.
 
 use super::{Api, Context, Plan, authorize_cluster, error_and_message};
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_cluster::{Command, CommandError, CommandOutcome};
 use ringlog_security::acl::AclOperation;
 use ringlog_security::quota::{
@@ -17,7 +17,6 @@ use ringlog_wire::generated::alter_client_quotas_request::{EntityData, EntryData
 use ringlog_wire::generated::alter_client_quotas_response::{EntityData as AnsweredEntity, EntryData};
 use ringlog_wire::generated::{AlterClientQuotasRequest, AlterClientQuotasResponse};
 use ringlog_wire::{Decode, DecodeError, Reader};
-use std::collections::BTreeMap;
 
 pub(crate) const API: Api = Api { key: 49, name: "AlterClientQuotas", min: 0, served_min: 0, max: 1, plan };
 
@@ -58,7 +57,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
 type CheckedChange = Result<QuotaChange, CommandError>;
 
 fn reject_duplicates(changes: Vec<CheckedChange>) -> Vec<CheckedChange> {
-    let mut times: BTreeMap<QuotaEntity, usize> = BTreeMap::new();
+    let mut times: SortedMap<QuotaEntity, usize> = SortedMap::new();
     changes.iter().flatten().for_each(|change| *times.entry(change.entity.clone()).or_default() += 1);
     let once = |change: QuotaChange| match times.get(&change.entity) {
         Some(1) => Ok(change),

@@ -6,7 +6,7 @@
 
 use super::{Api, Context, Plan};
 use crate::steps;
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, Order};
 use ringlog_security::acl::AclOperation;
 use ringlog_security::sasl::ScramCredential;
 use ringlog_wire::generated::describe_user_scram_credentials_response::{
@@ -30,7 +30,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     if names.is_empty() {
         names = context.cluster.users().keys().cloned().collect();
     }
-    names.sort_unstable();
+    names.order();
     Ok(steps::list(
         context,
         names.chunk_by(Str::eq).map(|same| (same[0].clone(), same.len())).collect(),

@@ -7,8 +7,8 @@
 use super::{Api, Context, Plan, error_and_message};
 use crate::steps;
 use bytes::Bytes;
-use ringlog_base::ErrorCode;
 use ringlog_base::limits::USER_BYTES_MAX;
+use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_cluster::{Command, CommandError, CommandOutcome, CredentialChange};
 use ringlog_security::acl::AclOperation;
 use ringlog_security::sasl::{ITERATIONS_MAX, ITERATIONS_MIN, ScramCredential, ScramMechanism};
@@ -19,7 +19,6 @@ use ringlog_wire::generated::alter_user_scram_credentials_response::AlterUserScr
 use ringlog_wire::generated::{AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::rc::Rc;
 
@@ -29,7 +28,7 @@ pub(crate) const API: Api =
 type Checked = Result<CredentialChange, CommandError>;
 
 /// The changes of a request, by user.
-type Changes = BTreeMap<Str, Checked>;
+type Changes = SortedMap<Str, Checked>;
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let request = AlterUserScramCredentialsRequest::decode(body, context.header.version)?;

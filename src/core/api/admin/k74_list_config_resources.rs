@@ -6,12 +6,11 @@
 use super::config_resource::{BROKER, CLIENT_METRICS, GROUP, LOGGER, TOPIC};
 use super::{Api, Context, Plan};
 use crate::steps;
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedSet};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::list_config_resources_response::ConfigResource;
 use ringlog_wire::generated::{ListConfigResourcesRequest, ListConfigResourcesResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
-use std::collections::BTreeSet;
 
 pub(crate) const API: Api = Api { key: 74, name: "ListConfigResources", min: 0, served_min: 0, max: 1, plan };
 
@@ -23,9 +22,9 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     if let Err(error) = context.authorize_cluster(AclOperation::DescribeConfigs) {
         return Ok(refuse(context, error));
     }
-    let asked: BTreeSet<i8> = match &request.resource_types[..] {
-        _ if version == 0 => BTreeSet::from([CLIENT_METRICS]),
-        [] => BTreeSet::from(ALL),
+    let asked: SortedSet<i8> = match &request.resource_types[..] {
+        _ if version == 0 => SortedSet::from([CLIENT_METRICS]),
+        [] => SortedSet::from(ALL),
         types => types.iter().copied().collect(),
     };
     if asked.iter().any(|kind| !ALL.contains(kind)) {

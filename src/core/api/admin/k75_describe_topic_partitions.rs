@@ -5,7 +5,7 @@ use super::k03_metadata::{offline, shown_leader};
 use super::{Api, Context, OPERATIONS_UNASKED, Plan};
 use crate::authorize_topics;
 use crate::steps;
-use ringlog_base::{ErrorCode, NodeId};
+use ringlog_base::{ErrorCode, NodeId, Order};
 use ringlog_cluster::{Topic, check_topic_name, is_internal_topic};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::describe_topic_partitions_response::{
@@ -32,7 +32,7 @@ fn plan_decoded(context: &Context<'_>, request: DescribeTopicPartitionsRequest) 
         let topics = context.cluster.topics().filter(|topic| context.may_see_topic(&topic.name));
         names = topics.map(|topic| topic.name.clone()).collect();
     }
-    names.sort_unstable();
+    names.order();
     names.dedup();
     if let Some(cursor) = &request.cursor
         && (cursor.partition_index < 0 || named && !names.contains(&cursor.topic_name))

@@ -7,7 +7,7 @@
 
 use super::{Api, Context, Plan, call, call_coordinator, reply_error};
 use crate::steps::{self, WhenFull};
-use ringlog_base::{ErrorCode, TopicId};
+use ringlog_base::{ErrorCode, SortedMap, SortedSet, TopicId};
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
@@ -17,7 +17,6 @@ use ringlog_wire::generated::offset_fetch_response::{
 };
 use ringlog_wire::generated::{OffsetFetchRequest, OffsetFetchResponse};
 use ringlog_wire::{DecodeError, ElementBytes, Reader, Str};
-use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const API: Api = Api { key: 9, name: "OffsetFetch", min: 1, served_min: 1, max: 10, plan };
 
@@ -149,7 +148,7 @@ impl AskedGroup {
 #[derive(Default)]
 struct SeenPartitions {
     group: usize,
-    topics: BTreeMap<(TopicId, Str), BTreeSet<i32>>,
+    topics: SortedMap<(TopicId, Str), SortedSet<i32>>,
 }
 
 impl SeenPartitions {
@@ -161,17 +160,13 @@ impl SeenPartitions {
         let seen = self.topics.entry((topic.topic_id, topic.name.clone())).or_default();
         // Building a set from sorted numbers takes a fraction of the time of inserting them one by one.
         let mut sorted: Vec<(i32, usize)> = topic.partition_indexes.iter().copied().zip(0..).collect();
+        #[expect(clippy::disallowed_methods, reason = "a request may name very many partitions")]
         sorted.sort_unstable();
         sorted.dedup_by_key(|(index, _)| *index);
         sorted.retain(|(index, _)| !seen.contains(index));
         let mut is_new = vec![false; topic.partition_indexes.len()];
         sorted.iter().for_each(|(_, position)| is_new[*position] = true);
-        let new = sorted.into_iter().map(|(index, _)| index);
-        if new.len() > seen.len() {
-            seen.append(&mut new.collect())
-        } else {
-            seen.extend(new)
-        }
+        seen.extend(sorted.into_iter().map(|(index, _)| index));
         let mut is_new = is_new.into_iter();
         topic.partition_indexes.retain(|_| is_new.next() == Some(true));
     }

@@ -9,7 +9,7 @@ use super::{Api, Context, Plan, group_partition};
 use crate::access::denial;
 use crate::admin::k19_create_topics::command;
 use crate::{steps, txn};
-use ringlog_base::{ErrorCode, TopicPartition};
+use ringlog_base::{ErrorCode, SortedMap, TopicPartition};
 use ringlog_cluster::{Command, NewTopic};
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_security::acl::AclOperation;
@@ -17,7 +17,6 @@ use ringlog_txn::TRANSACTIONS_TOPIC;
 use ringlog_wire::generated::find_coordinator_response::Coordinator;
 use ringlog_wire::generated::{FindCoordinatorRequest, FindCoordinatorResponse};
 use ringlog_wire::{DecodeError, Reader, Str};
-use std::collections::BTreeMap;
 
 pub(crate) const API: Api = Api { key: 10, name: "FindCoordinator", min: 0, served_min: 0, max: 6, plan };
 
@@ -75,7 +74,7 @@ pub fn create_group_topic(
     id: ringlog_base::TopicId,
 ) -> Command {
     let conf = &broker.groups;
-    let configs = BTreeMap::from([
+    let configs = SortedMap::from([
         ("cleanup.policy".to_owned(), "compact".to_owned()),
         ("compression.type".to_owned(), "producer".to_owned()),
         ("segment.bytes".to_owned(), conf.topic_segment_bytes.to_string()),
@@ -85,7 +84,7 @@ pub fn create_group_topic(
         id,
         partitions: conf.topic_partitions,
         replication_factor: broker.cluster.internal_replication_factor(conf.topic_replication_factor),
-        assignment: BTreeMap::new(),
+        assignment: SortedMap::new(),
         configs,
     };
     command(topic, false)

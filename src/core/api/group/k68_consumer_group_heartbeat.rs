@@ -64,7 +64,7 @@ fn call(context: &Context<'_>, request: ConsumerGroupHeartbeatRequest) -> Plan {
     let group = request.group_id.clone();
     // A member that comes from a mirror's source finds at most its group's offsets here. Clients take GROUP_ID_NOT_FOUND
     // as fatal, and join again after UNKNOWN_MEMBER_ID.
-    let may_be_moving = request.member_epoch > 0 && context.cluster.mirrors().len() > 0;
+    let may_be_moving = request.member_epoch > 0 && context.cluster.mirrors().next().is_some();
     let uuid = ringlog_base::TopicId(context.new_topic_id().0).to_string().into();
     let op = GroupOp::ConsumerHeartbeat { request, version, client, uuid };
     call_coordinator(context, &group, op, move |context, reply| match reply {

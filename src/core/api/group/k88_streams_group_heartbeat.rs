@@ -67,7 +67,7 @@ fn check_names(names: &[Str]) -> Result<(), String> {
 fn call(context: &Context<'_>, request: StreamsGroupHeartbeatRequest) -> Plan {
     let group = request.group_id.clone();
     // As in ConsumerGroupHeartbeat, a member that comes from a mirror's source must be told to join again.
-    let may_be_moving = request.member_epoch > 0 && context.cluster.mirrors().len() > 0;
+    let may_be_moving = request.member_epoch > 0 && context.cluster.mirrors().next().is_some();
     let op = match StreamsHeartbeat::new(request, context.header.version, client_identity(context)) {
         Ok(heartbeat) => GroupOp::StreamsHeartbeat(Box::new(heartbeat)),
         Err((error, why)) => return refuse(context, error, Some(why)),

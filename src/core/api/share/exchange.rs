@@ -3,13 +3,12 @@
 
 use super::{Context, Failure, GROUP_ID_BYTES_MAX, Plan, settings};
 use crate::{resolve, steps};
-use ringlog_base::{Call, ErrorCode, NodeId, TopicId, TopicPartition};
+use ringlog_base::{Call, ErrorCode, NodeId, SortedMap, TopicId, TopicPartition};
 use ringlog_security::acl::AclOperation;
 use ringlog_share::acknowledgement::Acknowledgements;
 use ringlog_share::call::{Fetched, ShareFetched, ShareMember, ShareOp, ShareOpReply};
 use ringlog_share::{Demand, MemberKey, Refusal, SessionRequest, session_home};
 use ringlog_wire::{DecodeError, Reader, Str};
-use std::collections::BTreeMap;
 
 const MEMBER_ID_BYTES_MAX: usize = i16::MAX as usize;
 
@@ -47,7 +46,7 @@ pub(super) struct Exchange {
     pub(super) group: Option<Str>,
     pub(super) member: Option<Str>,
     pub(super) epoch: i32,
-    pub(super) named: BTreeMap<TopicPartition, Result<Acknowledgements, Refusal>>,
+    pub(super) named: SortedMap<TopicPartition, Result<Acknowledgements, Refusal>>,
     pub(super) forgotten: Vec<TopicPartition>,
     /// `None` for ShareAcknowledge.
     pub(super) fetch: Option<ShareFetchLimits>,
@@ -61,7 +60,7 @@ pub(super) struct PartitionResult {
     pub(super) fetched: Fetched,
 }
 
-pub(super) type Results = BTreeMap<TopicPartition, PartitionResult>;
+pub(super) type Results = SortedMap<TopicPartition, PartitionResult>;
 
 /// Builds the response from the group's lock time and its partitions, or from an error of the whole request.
 pub(super) type Finish = fn(&Context<'_>, u64, Result<Results, Failure>) -> Plan;
@@ -277,7 +276,7 @@ fn has_acknowledgements(named: &Result<Acknowledgements, Refusal>) -> bool {
 
 /// The brokers that a response names as new leaders (KIP-951).
 #[derive(Default)]
-pub(super) struct Leaders(BTreeMap<NodeId, (Str, i32, Option<Str>)>);
+pub(super) struct Leaders(SortedMap<NodeId, (Str, i32, Option<Str>)>);
 
 impl Leaders {
     /// The ID and the epoch of the leader to which a client should go after an error. Without a hint both are -1, because

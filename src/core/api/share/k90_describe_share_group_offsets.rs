@@ -11,7 +11,7 @@ use super::exchange::by_topic;
 use super::{Api, Context, Failure, Plan, call, call_leaders};
 use crate::PlanContinuation;
 use crate::steps::{self, Query, WhenFull};
-use ringlog_base::{Call, ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{Call, ErrorCode, Offset, PartitionIndex, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_security::acl::AclOperation;
 use ringlog_share::call::{
@@ -29,7 +29,6 @@ use ringlog_wire::generated::describe_share_group_offsets_response::{
 };
 use ringlog_wire::generated::{DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse};
 use ringlog_wire::{Decode, DecodeError, ElementBytes, Reader, Str};
-use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const API: Api =
     Api { key: 90, name: "DescribeShareGroupOffsets", min: 0, served_min: 0, max: 1, plan };
@@ -45,7 +44,7 @@ const LISTED_MAX: usize = 10_000;
 const PARTITION_BYTES: usize = 28;
 
 /// The start offset, the lag and the details of each partition.
-type Positions = BTreeMap<TopicPartition, (Offset, i64, Box<ShareDetails>)>;
+type Positions = SortedMap<TopicPartition, (Offset, i64, Box<ShareDetails>)>;
 
 /// Asks a group's coordinator for its partitions, and then their leaders for the positions.
 struct PositionQuery(Wanted, GroupOp);
@@ -55,7 +54,7 @@ struct PositionQuery(Wanted, GroupOp);
 struct Wanted {
     group: Str,
     /// `None` for all that the client may see.
-    partitions: Option<BTreeSet<TopicPartition>>,
+    partitions: Option<SortedSet<TopicPartition>>,
     /// The number of records of each kind to list for a partition.
     listed: usize,
 }

@@ -7,7 +7,7 @@
 
 use super::{Api, Context, Failure, Plan, change_states, with_state_topic};
 use crate::{authorize_topics, resolve_by_name};
-use ringlog_base::{PartitionIndex, TopicId};
+use ringlog_base::{PartitionIndex, SortedMap, TopicId};
 use ringlog_security::acl::AclOperation;
 use ringlog_share::call::GroupAction;
 use ringlog_wire::generated::alter_share_group_offsets_response::{
@@ -16,7 +16,6 @@ use ringlog_wire::generated::alter_share_group_offsets_response::{
 };
 use ringlog_wire::generated::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse};
 use ringlog_wire::{Decode, DecodeError, Reader};
-use std::collections::BTreeMap;
 
 pub(crate) const API: Api =
     Api { key: 91, name: "AlterShareGroupOffsets", min: 0, served_min: 0, max: 0, plan };
@@ -32,7 +31,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
         topics,
         |topic| &topic.topic_name,
         |context, topics| {
-            let (mut offsets, mut responses) = (BTreeMap::new(), Vec::new());
+            let (mut offsets, mut responses) = (SortedMap::new(), Vec::new());
             for (topic, access) in topics {
                 let (topic_name, mut partitions) = (topic.topic_name, Vec::new());
                 for asked in topic.partitions {

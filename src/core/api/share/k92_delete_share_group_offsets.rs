@@ -3,13 +3,12 @@
 
 use super::{Api, Context, Failure, Plan, change_states};
 use crate::authorize_topics;
-use ringlog_base::{ErrorCode, TopicId};
+use ringlog_base::{ErrorCode, SortedSet, TopicId};
 use ringlog_security::acl::AclOperation;
 use ringlog_share::call::{GroupAction, StateSummary};
 use ringlog_wire::generated::delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic as DeletedTopic;
 use ringlog_wire::generated::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
-use std::collections::BTreeSet;
 
 pub(crate) const API: Api =
     Api { key: 92, name: "DeleteShareGroupOffsets", min: 0, served_min: 0, max: 0, plan };
@@ -43,7 +42,7 @@ fn answer(
     deleted: Result<Vec<StateSummary>, Failure>,
 ) -> Plan {
     let mut response = DeleteShareGroupOffsetsResponse::default();
-    match deleted.map(|states| states.iter().map(|state| state.partition.topic).collect::<BTreeSet<_>>()) {
+    match deleted.map(|states| states.iter().map(|state| state.partition.topic).collect::<SortedSet<_>>()) {
         Err(Failure(code, message)) => (response.error_code, response.error_message) = (code, message),
         Ok(deleted) => response.responses.extend(topics.into_iter().map(|(topic_name, id)| {
             let Failure(error_code, error_message) = match id {

@@ -210,11 +210,7 @@ fn every_partition_comes_first_however_many_acknowledgements_lie_between_two_fet
     for (count, step) in [(2, 1), (2, 2), (3, 3), (4, 2), (8, 4)] {
         let firsts =
             (0..4 * count).map(|fetch| super::exchange::first_partition(fetch * step, count as usize));
-        assert_eq!(
-            firsts.collect::<std::collections::BTreeSet<_>>().len(),
-            count as usize,
-            "{count}, {step}"
-        );
+        assert_eq!(firsts.collect::<ringlog_base::SortedSet<_>>().len(), count as usize, "{count}, {step}");
     }
 }
 

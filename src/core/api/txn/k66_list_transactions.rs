@@ -6,7 +6,7 @@
 
 use super::{Api, Context, Plan, reply_error};
 use crate::steps::{self, WhenFull};
-use ringlog_base::{ErrorCode, PartitionIndex, TopicPartition};
+use ringlog_base::{ErrorCode, Order, PartitionIndex, TopicPartition};
 use ringlog_group::pattern::{PatternError, PatternMatch};
 use ringlog_security::acl::{AclOperation, ResourceType};
 use ringlog_txn::TRANSACTIONS_TOPIC;
@@ -29,8 +29,9 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     let known = |name: &Str| STATE_NAMES.contains(&name.as_str());
     let (mut states, unknown): (Vec<Str>, Vec<Str>) = request.state_filters.into_iter().partition(known);
     // Sort and deduplicate the filters, because each coordinator copies them and searches them for every transaction.
-    states.sort_unstable();
+    states.order();
     states.dedup();
+    #[expect(clippy::disallowed_methods, reason = "a request may name very many producers")]
     request.producer_id_filters.sort_unstable();
     // If all states in the filter are unknown, nothing matches.
     let nothing = states.is_empty() && !unknown.is_empty();

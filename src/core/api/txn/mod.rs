@@ -18,11 +18,10 @@ mod tests;
 
 use super::{Api, Context, Plan};
 use crate::admin::k19_create_topics::command;
-use ringlog_base::{ErrorCode, PartitionIndex, ProducerId, TopicPartition, partition_for};
+use ringlog_base::{ErrorCode, PartitionIndex, ProducerId, SortedMap, TopicPartition, partition_for};
 use ringlog_cluster::{Command, CommandOutcome, NewTopic};
 use ringlog_txn::TRANSACTIONS_TOPIC;
 use ringlog_txn::call::{TxnCall, TxnOp, TxnReply};
-use std::collections::BTreeMap;
 
 /// Producer IDs that a shard requests from the active controller at a time (Kafka: 1,000).
 const PRODUCER_ID_BLOCK: i64 = 1000;
@@ -139,7 +138,7 @@ fn with_new_producer_id(
 pub(super) fn create_topic(context: &Context<'_>) -> Command {
     let conf = &context.conf.transactions;
     let replication_factor = context.conf.cluster.internal_replication_factor(conf.topic_replication_factor);
-    let configs = BTreeMap::from([
+    let configs = SortedMap::from([
         ("cleanup.policy".to_owned(), "compact".to_owned()),
         ("min.insync.replicas".to_owned(), conf.topic_min_isr.min(replication_factor).to_string()),
         ("segment.bytes".to_owned(), conf.topic_segment_bytes.to_string()),
@@ -150,7 +149,7 @@ pub(super) fn create_topic(context: &Context<'_>) -> Command {
         id: context.new_topic_id(),
         partitions: conf.topic_partitions,
         replication_factor,
-        assignment: BTreeMap::new(),
+        assignment: SortedMap::new(),
         configs,
     };
     command(topic, false)

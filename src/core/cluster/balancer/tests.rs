@@ -4,8 +4,7 @@ use crate::{
     decide,
 };
 use ringlog_base::shared_names::MAINTENANCE_KEY;
-use ringlog_base::{BrokerEpoch, TopicId};
-use std::collections::BTreeSet;
+use ringlog_base::{BrokerEpoch, SortedSet, TopicId};
 
 const EPOCH: BrokerEpoch = BrokerEpoch(1);
 
@@ -40,8 +39,8 @@ impl Fixture {
             id: TopicId([u8::try_from(self.state.topics().count()).unwrap(); 16]),
             partitions,
             replication_factor,
-            assignment: BTreeMap::new(),
-            configs: BTreeMap::new(),
+            assignment: SortedMap::new(),
+            configs: SortedMap::new(),
         };
         let created = self.run(Command::CreateTopic { topic, validate_only: false });
         assert!(matches!(created, CommandOutcome::Created(_)), "{created:?}");
@@ -124,7 +123,7 @@ fn a_new_broker_gets_its_share_in_small_steps() {
     assert_eq!(it.loads(), [(18, 9); 4]);
     assert!(steps >= 3, "{steps} steps");
     assert_eq!(it.balancer.missing(), 0);
-    let topics: BTreeSet<&str> = it
+    let topics: SortedSet<&str> = it
         .state
         .partitions()
         .filter(|(.., entry)| entry.replicas.contains(&NodeId(4)))

@@ -1,6 +1,7 @@
 //! The layouts of credentials, delegation tokens, ACLs and quotas in records and commands.
 
 use super::{Metadata, Nullable};
+use ringlog_base::SortedMap;
 use ringlog_security::Principal;
 use ringlog_security::acl::{
     AclBinding, AclFilter, AclHost, AclOperation, PatternFilter, PatternType, Permission, ResourceType,
@@ -10,7 +11,6 @@ use ringlog_security::quota::{EntityName, EntityType, QuotaChange, QuotaEntity, 
 use ringlog_security::sasl::{ITERATIONS_MAX, ITERATIONS_MIN, ScramCredential, ScramMechanism};
 use ringlog_wire::layout::Format;
 use ringlog_wire::{DecodeError, Str, structs, values};
-use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 structs! {
@@ -45,7 +45,7 @@ values! {
             let is_accepted = |iterations: &NonZeroU32| (ITERATIONS_MIN..=ITERATIONS_MAX).contains(iterations);
             NonZeroU32::new(r.u32()?).filter(is_accepted).ok_or(DecodeError::Value)
         };
-    BTreeMap<ScramMechanism, ScramCredential>:
+    SortedMap<ScramMechanism, ScramCredential>:
         |w, it| {
             w.array_len(Some(it.len()), true);
             it.values().for_each(|credential| Metadata::put(w, credential));
@@ -53,7 +53,7 @@ values! {
         |r| {
             let list = Metadata::list(r, |r| Metadata::get(r).map(|it: ScramCredential| (it.mechanism, it)))?;
             // `from_iter` would compile a sort for these few entries.
-            let mut map = BTreeMap::new();
+            let mut map = SortedMap::new();
             map.extend(list);
             Ok(map)
         };

@@ -9,8 +9,8 @@ use ringlog_security::quota::{EntityName, EntityType, QuotaEntity, QuotaKey, Quo
 use ringlog_security::sasl::ITERATIONS_MIN;
 use ringlog_wire::{DecodeError, Reader, Writer};
 
-fn configs() -> BTreeMap<String, String> {
-    BTreeMap::from([("a".to_owned(), "1".to_owned()), ("b".to_owned(), String::new())])
+fn configs() -> SortedMap<String, String> {
+    SortedMap::from([("a".to_owned(), "1".to_owned()), ("b".to_owned(), String::new())])
 }
 
 fn new_topic() -> NewTopic {
@@ -19,7 +19,7 @@ fn new_topic() -> NewTopic {
         id: TopicId([7; 16]),
         partitions: 3,
         replication_factor: 2,
-        assignment: BTreeMap::from([(0, vec![NodeId(1), NodeId(2)]), (1, vec![])]),
+        assignment: SortedMap::from([(0, vec![NodeId(1), NodeId(2)]), (1, vec![])]),
         configs: configs(),
     }
 }

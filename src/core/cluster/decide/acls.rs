@@ -4,12 +4,11 @@ use super::{Decided, refuse, refuse_entry};
 use crate::command::CommandOutcome;
 use crate::record::MetadataRecord;
 use crate::state::ClusterState;
-use ringlog_base::ErrorCode;
 use ringlog_base::limits::{
     ACL_BYTES_MAX, ACL_FILTERS_MAX, ACLS_PER_METADATA_ENTRY, RECORDS_PER_PROPOSAL_MAX,
 };
+use ringlog_base::{ErrorCode, SortedSet};
 use ringlog_security::acl::{AclBinding, AclFilter};
-use std::collections::BTreeSet;
 
 pub(super) fn create(state: &ClusterState, acls: Vec<AclBinding>) -> Decided {
     let bytes = |acl: &AclBinding| acl.name.len() + acl.principal.len() + acl.host.text().len();
@@ -18,7 +17,7 @@ pub(super) fn create(state: &ClusterState, acls: Vec<AclBinding>) -> Decided {
         return refuse(ErrorCode::PolicyViolation, why);
     }
     // A request may contain the same ACL twice.
-    let new: BTreeSet<AclBinding> = acls.into_iter().filter(|acl| !state.acls().contains(acl)).collect();
+    let new: SortedSet<AclBinding> = acls.into_iter().filter(|acl| !state.acls().contains(acl)).collect();
     if !new.is_empty() && state.acls().len() + new.len() > state.entries_max() * ACLS_PER_METADATA_ENTRY {
         return refuse_entry(state, "ACLs");
     }
@@ -44,7 +43,7 @@ pub(super) fn delete(state: &ClusterState, filters: &[AclFilter]) -> Decided {
         room = rest;
         selected.push(acls);
     }
-    let deleted: BTreeSet<&AclBinding> = selected.iter().flatten().collect();
+    let deleted: SortedSet<&AclBinding> = selected.iter().flatten().collect();
     let records = deleted.into_iter().map(|acl| MetadataRecord::RemoveAcl { acl: acl.clone() }).collect();
     Ok((records, CommandOutcome::DeletedAcls(selected)))
 }

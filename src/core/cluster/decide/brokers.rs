@@ -7,7 +7,7 @@ use crate::entry::{BrokerEntry, BrokerFlags, PartitionEntry, without};
 use crate::record::MetadataRecord;
 use crate::state::ClusterState;
 use ringlog_base::shared_names::MAINTENANCE_KEY;
-use ringlog_base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionEpoch, TopicPartition};
+use ringlog_base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Order, PartitionEpoch, TopicPartition};
 
 /// Registers a broker. It starts fenced: it is not in any ISR and leads nothing until it has sent heartbeats and caught
 /// up with the metadata. If a process dies and is restarted, the new registration is rejected until the old one is
@@ -163,7 +163,7 @@ pub(super) fn leave_isr(
     mut partitions: Vec<TopicPartition>,
 ) -> Decided {
     find_broker_with_epoch(state, id, epoch)?;
-    partitions.sort_unstable();
+    partitions.order();
     partitions.dedup();
     let leave = |key: TopicPartition| {
         let entry = state.partition(key).filter(|entry| entry.can_leave_isr(id))?;
@@ -234,7 +234,7 @@ fn drop_lossy_replica(state: &ClusterState, id: NodeId, has_kept_disk: bool) -> 
         let mut record = state.partition_change(topic, partition, entry.clone(), &overrides)?;
         if let MetadataRecord::PartitionChange { entry, .. } = &mut record {
             // A replica without its disk is the worst candidate for an unclean election.
-            entry.last_known_elr.sort_by_key(|node| *node == id && !has_kept_disk);
+            entry.last_known_elr.order_by_key(|node| *node == id && !has_kept_disk);
         }
         Some(record)
     };

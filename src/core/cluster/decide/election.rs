@@ -8,9 +8,8 @@ use crate::entry::{PartitionEntry, Topic};
 use crate::record::MetadataRecord;
 use crate::state::ClusterState;
 use ringlog_base::limits::LEADERS_MOVED_AT_ONCE_MAX;
-use ringlog_base::{ErrorCode, PartitionIndex};
+use ringlog_base::{ErrorCode, PartitionIndex, SortedSet};
 use ringlog_wire::Str;
-use std::collections::BTreeSet;
 
 pub(super) fn elect(
     state: &ClusterState,
@@ -23,7 +22,7 @@ pub(super) fn elect(
     });
     let mut records: Vec<MetadataRecord> = Vec::new();
     let mut all = Vec::with_capacity(requested.len());
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     for (topic, partition) in requested {
         let first = seen.insert((topic.clone(), partition));
         let result = if first { elect_one(state, &topic, partition, unclean) } else { election_not_needed() };

@@ -8,8 +8,7 @@ use crate::command::{CommandOutcome, IsrChange};
 use crate::entry::{PartitionEntry, Topic};
 use crate::record::MetadataRecord;
 use crate::state::ClusterState;
-use ringlog_base::{BrokerEpoch, ErrorCode, NodeId, PartitionEpoch};
-use std::collections::BTreeSet;
+use ringlog_base::{BrokerEpoch, ErrorCode, NodeId, PartitionEpoch, SortedSet};
 
 pub(super) fn alter(
     state: &ClusterState,
@@ -25,7 +24,7 @@ pub(super) fn alter(
     }
     let mut records = Vec::new();
     let mut results = Vec::with_capacity(changes.len());
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     for change in changes {
         // A second change of the same partition would be based on an entry that the first change has made obsolete.
         let decided = match seen.insert(change.partition) {
@@ -90,7 +89,7 @@ fn check_members(
     change: &IsrChange,
 ) -> Result<Vec<NodeId>, ErrorCode> {
     let isr: Vec<NodeId> = change.isr.iter().map(|(node, _)| *node).collect();
-    let once = isr.iter().collect::<BTreeSet<_>>().len() == isr.len();
+    let once = isr.iter().collect::<SortedSet<_>>().len() == isr.len();
     let known = isr.iter().all(|node| entry.replicas.contains(node));
     if !once || !known || !isr.contains(&entry.leader) {
         return Err(ErrorCode::InvalidRequest);

@@ -6,10 +6,11 @@ use crate::mirror::{
     is_followed_setting,
 };
 use crate::{ClusterState, CommandError, CommandOutcome, MetadataRecord, NewTopic, PartitionEntry, Topic};
-use ringlog_base::{ErrorCode, LeaderEpoch, Offset, PartitionEpoch, PartitionIndex, TopicId};
+use ringlog_base::{
+    ErrorCode, LeaderEpoch, Offset, PartitionEpoch, PartitionIndex, SortedMap, SortedSet, TopicId,
+};
 use ringlog_security::acl::{AclBinding, AclFilter, PatternType, ResourceType};
 use ringlog_wire::Str;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Each mirror has tasks and connections on every shard.
 const MIRRORS_MAX: usize = 64;
@@ -55,7 +56,7 @@ pub(super) fn decide(state: &ClusterState, command: MirrorCommand) -> Decided {
         }
         MirrorCommand::ForgetDeletedTopics { applied } => {
             let kept: Vec<_> = state.deleted_topics().filter(|(_, at)| *at > applied).collect();
-            let is_fewer = kept.len() < state.deleted_topics().len();
+            let is_fewer = kept.len() < state.deleted_topics().count();
             Vec::from_iter(is_fewer.then_some(MetadataRecord::DeletedTopics(kept)))
         }
     };
@@ -91,7 +92,7 @@ fn create(state: &ClusterState, mirror: Box<Mirror>) -> Records {
         let why = format!("There is a mirror {name} already, with another source or other rules.");
         return refuse(ErrorCode::InvalidRequest, why);
     }
-    if state.mirrors().len() >= MIRRORS_MAX {
+    if state.mirrors().count() >= MIRRORS_MAX {
         return refuse(ErrorCode::PolicyViolation, format!("A cluster may have {MIRRORS_MAX} mirrors."));
     }
     Ok(vec![MetadataRecord::Mirror(mirror)])
@@ -164,7 +165,7 @@ pub fn check_new_mirrored_topic(state: &ClusterState, source: &SourceTopic) -> R
 fn new_topic(source: &SourceTopic) -> NewTopic {
     let SourceTopic { name, id, replication_factor, configs, .. } = source.clone();
     let partitions = i32::try_from(source.partitions.len()).unwrap_or(i32::MAX);
-    NewTopic { name, id, partitions, replication_factor, assignment: BTreeMap::new(), configs }
+    NewTopic { name, id, partitions, replication_factor, assignment: SortedMap::new(), configs }
 }
 
 fn create_topic(state: &ClusterState, mirror: Str, source: SourceTopic, now_ms: i64) -> Records {
@@ -276,14 +277,14 @@ fn follow_acls(state: &ClusterState, mirror: &Mirror, source: Vec<AclBinding>) -
     // Administrators fence the source by changing its ACLs, which must not lock out the clients that have moved here.
     let moved = state.topics_of_mirror(&mirror.name).filter(|(_, it)| !it.phase.follows_source());
     let moved = moved.map(|(topic, _)| &topic.name).chain(mirror.retired.iter().map(|(_, name)| name));
-    let moved: BTreeSet<&str> = moved.map(Str::as_str).collect();
+    let moved: SortedSet<&str> = moved.map(Str::as_str).collect();
     let is_settled = |acl: &AclBinding| match (moved.range(&*acl.name..).next(), acl.pattern) {
         _ if acl.resource != ResourceType::Topic || &*acl.name == "*" => !moved.is_empty(),
         (Some(name), PatternType::Prefixed) => name.starts_with(&*acl.name),
         (name, _) => name == Some(&&*acl.name),
     };
-    let source: BTreeSet<AclBinding> = source.into_iter().filter(|acl| !is_settled(acl)).collect();
-    let existing: BTreeSet<AclBinding> = state.acls().select(&AclFilter::default()).collect();
+    let source: SortedSet<AclBinding> = source.into_iter().filter(|acl| !is_settled(acl)).collect();
+    let existing: SortedSet<AclBinding> = state.acls().select(&AclFilter::default()).collect();
     let (mut acls, gone): (Vec<_>, Vec<_>) = mirror
         .acls
         .iter()

@@ -29,8 +29,7 @@ use super::record::MetadataRecord;
 use super::state::{ClusterState, OWN_PRODUCER_IDS};
 use ringlog_base::memory::name_hash;
 use ringlog_base::shared_names::METADATA_ENTRIES_KEY;
-use ringlog_base::{ErrorCode, PartitionIndex};
-use std::collections::BTreeMap;
+use ringlog_base::{ErrorCode, PartitionIndex, SortedMap};
 
 /// The records that carry out a command and the outcome to report once they are committed, or why the command is
 /// rejected.
@@ -137,7 +136,7 @@ fn allocate_producer_ids(state: &ClusterState, count: i64) -> (Vec<MetadataRecor
 fn configure(
     state: &ClusterState,
     target: ConfigTarget,
-    change: impl FnOnce(&mut BTreeMap<String, String>),
+    change: impl FnOnce(&mut SortedMap<String, String>),
 ) -> Decided {
     let Some(now) = state.configs_of(&target) else {
         return refuse(ErrorCode::UnknownTopicOrPartition, "the topic doesn't exist");
@@ -163,8 +162,8 @@ fn configure(
 pub fn check_config_change(
     state: &ClusterState,
     target: &ConfigTarget,
-    now: &BTreeMap<String, String>,
-    new: &BTreeMap<String, String>,
+    now: &SortedMap<String, String>,
+    new: &SortedMap<String, String>,
 ) -> Result<(), CommandError> {
     let differs = |name: &str| now.get(name) != new.get(name);
     match *target {

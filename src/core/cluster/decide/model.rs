@@ -9,9 +9,8 @@
 
 use super::*;
 use crate::{BrokerEntry, IsrChange, LastRun, NO_LEADER, PartitionEntry, Registration};
-use ringlog_base::{BrokerEpoch, LeaderEpoch, NodeId, PartitionEpoch, TopicId, TopicPartition};
+use ringlog_base::{BrokerEpoch, LeaderEpoch, NodeId, PartitionEpoch, SortedSet, TopicId, TopicPartition};
 use ringlog_wire::Str;
-use std::collections::BTreeSet;
 
 mod key;
 
@@ -156,7 +155,7 @@ impl World {
             };
             state.apply(&MetadataRecord::Broker { id: id(number), entry });
         }
-        let configs = BTreeMap::from([(MIN_ISR.to_owned(), self.min_isr.to_string())]);
+        let configs = SortedMap::from([(MIN_ISR.to_owned(), self.min_isr.to_string())]);
         state.apply(&MetadataRecord::Topic { id: TOPIC, name: Str::from_static("t"), configs });
         state.apply(&MetadataRecord::Partition { topic: TOPIC, entry: self.truth.entry.clone() });
         state.applied = self.applied;
@@ -256,7 +255,7 @@ impl World {
     }
 
     /// The replicas that the leader waits for before it acknowledges a record: the ISR and the proposed ISR.
-    fn maximal_isr(&self, leader: usize) -> BTreeSet<NodeId> {
+    fn maximal_isr(&self, leader: usize) -> SortedSet<NodeId> {
         let node = &self.nodes[leader];
         node.view.entry.isr.iter().chain(&node.proposed).copied().collect()
     }
@@ -466,7 +465,7 @@ impl World {
 
 /// Explores every history of `depth` steps. Returns the number of distinct worlds, or the first violation.
 pub(crate) fn explore(start: &World, depth: usize) -> Result<usize, String> {
-    let mut seen = BTreeSet::from([start.key()]);
+    let mut seen = SortedSet::from([start.key()]);
     let mut edge = vec![(start.clone(), Vec::new())];
     for _ in 0..depth {
         let mut next = Vec::new();

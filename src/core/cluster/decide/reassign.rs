@@ -8,8 +8,7 @@ use crate::entry::{PartitionEntry, Topic, without};
 use crate::placement::assignment_error;
 use crate::record::MetadataRecord;
 use crate::state::ClusterState;
-use ringlog_base::{ErrorCode, NodeId};
-use std::collections::BTreeSet;
+use ringlog_base::{ErrorCode, NodeId, SortedSet};
 
 pub(super) fn reassign(
     state: &ClusterState,
@@ -17,7 +16,7 @@ pub(super) fn reassign(
     factor_may_change: bool,
 ) -> (Vec<MetadataRecord>, CommandOutcome) {
     let mut records = Vec::new();
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     let mut results = Vec::with_capacity(moves.len());
     for request in moves {
         let decided = if seen.insert((&request.topic, request.partition)) {

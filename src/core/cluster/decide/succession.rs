@@ -5,8 +5,7 @@ use crate::command::Succession;
 use crate::entry::{PartitionEntry, without};
 use crate::record::MetadataRecord;
 use crate::state::ClusterState;
-use ringlog_base::{LeaderEpoch, NodeId, PartitionEpoch};
-use std::collections::BTreeSet;
+use ringlog_base::{LeaderEpoch, NodeId, PartitionEpoch, SortedSet};
 
 /// Transfers partitions to the successors that their leader requests. Every request with the current leader epoch ends
 /// that epoch, even if the successor can no longer lead. Otherwise a delayed duplicate could elect the successor after
@@ -16,7 +15,7 @@ pub(super) fn yield_leadership(
     leader: NodeId,
     successions: &[Succession],
 ) -> Vec<MetadataRecord> {
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     let change = |succession: &Succession| {
         let &Succession { partition: key, leader_epoch, successor, successor_epoch } = succession;
         let (topic, was) = state.topic_by_id(key.topic).zip(state.partition(key))?;

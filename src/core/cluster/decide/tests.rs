@@ -41,8 +41,8 @@ fn topic(name: &str) -> NewTopic {
         id: TopicId([u8::try_from(name.len()).unwrap_or(255); 16]),
         partitions: 2,
         replication_factor: 1,
-        assignment: BTreeMap::new(),
-        configs: BTreeMap::new(),
+        assignment: SortedMap::new(),
+        configs: SortedMap::new(),
     }
 }
 
@@ -156,11 +156,11 @@ fn config_changes_accumulate() {
     };
     assert_eq!(run(&mut state, set("a", "1")), CommandOutcome::Done);
     assert_eq!(run(&mut state, set("b", "2")), CommandOutcome::Done);
-    let both = BTreeMap::from([("a".to_owned(), "1".to_owned()), ("b".to_owned(), "2".to_owned())]);
+    let both = SortedMap::from([("a".to_owned(), "1".to_owned()), ("b".to_owned(), "2".to_owned())]);
     assert_eq!(state.topic("t").unwrap().configs, both);
     assert_eq!(decide(&state, set("b", "2")), (vec![], CommandOutcome::Done), "no change, no record");
     let gone = ConfigTarget::Topic(TopicId([9; 16]));
-    let outcome = run(&mut state, Command::SetConfigs { target: gone, configs: BTreeMap::new() });
+    let outcome = run(&mut state, Command::SetConfigs { target: gone, configs: SortedMap::new() });
     assert_eq!(error_of(outcome), ErrorCode::UnknownTopicOrPartition);
 }
 
@@ -169,7 +169,7 @@ fn a_snapshot_contains_the_whole_state() {
     let mut state = cluster();
     create_code(&mut state, topic("t"));
     run(&mut state, Command::AllocateProducerIds { count: 1000 });
-    let configs = BTreeMap::from([("k".to_owned(), "v".to_owned())]);
+    let configs = SortedMap::from([("k".to_owned(), "v".to_owned())]);
     run(&mut state, Command::SetConfigs { target: ConfigTarget::Brokers, configs: configs.clone() });
     run(&mut state, Command::SetConfigs { target: ConfigTarget::Broker(NodeId(1)), configs });
     assert_eq!(ClusterState::decode(state.encode()), Ok(state.clone()));

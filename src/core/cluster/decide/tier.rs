@@ -6,10 +6,9 @@ use crate::{
     Claim, ClusterState, CommandError, CommandOutcome, EPOCH_LEAD, MetadataRecord, NewTopic, TierChange,
     TierCommand, TierHead, TierStatus, Topic, is_internal_topic,
 };
-use ringlog_base::{ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition};
-use std::collections::BTreeMap;
+use ringlog_base::{ErrorCode, LeaderEpoch, PartitionIndex, SortedMap, TopicId, TopicPartition};
 
-type Configs = BTreeMap<String, String>;
+type Configs = SortedMap<String, String>;
 
 pub(super) fn decide(state: &ClusterState, command: TierCommand) -> Decided {
     let status = state.tier().status();
@@ -102,7 +101,7 @@ fn restore_topic(
     let (count, replication_factor) =
         (i32::try_from(partitions.len()).unwrap_or(0), i16::try_from(factor).unwrap_or(1));
     let new =
-        NewTopic { name, id, partitions: count, replication_factor, assignment: BTreeMap::new(), configs };
+        NewTopic { name, id, partitions: count, replication_factor, assignment: SortedMap::new(), configs };
     let (mut records, _) = topics::create(state, new, false)?;
     for (record, old) in records[1..].iter_mut().zip(&partitions) {
         if let MetadataRecord::Partition { entry, .. } = record {

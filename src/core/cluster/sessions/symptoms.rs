@@ -8,9 +8,9 @@ use super::Heartbeat;
 use crate::command::Command;
 use crate::demotion::Demotion;
 use crate::state::ClusterState;
-use ringlog_base::{BrokerEpoch, NodeId};
+use ringlog_base::{BrokerEpoch, NodeId, SortedMap, SortedSet};
 use ringlog_metrics::condition::DemotionReason;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// The times below hold for a `broker.session.timeout.ms` up to this one. A longer timeout delays each verdict.
@@ -68,7 +68,7 @@ struct Record {
     disk_wait: Duration,
     disk_slow_at: Option<Duration>,
     /// Each report with the time at which it first came.
-    stuck: BTreeMap<StuckFetch, Duration>,
+    stuck: SortedMap<StuckFetch, Duration>,
     /// The end and the length of recent gaps between heartbeats.
     gaps: VecDeque<(Duration, Duration)>,
     /// From this time on, reports about the broker count.
@@ -88,7 +88,7 @@ impl Record {
             has_heartbeat: false,
             disk_wait: Duration::ZERO,
             disk_slow_at: None,
-            stuck: BTreeMap::new(),
+            stuck: SortedMap::new(),
             gaps: VecDeque::new(),
             settled_at: now,
             last_symptom: now,
@@ -108,14 +108,14 @@ impl Record {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Examiner {
     session_timeout: Duration,
-    records: BTreeMap<NodeId, Record>,
+    records: SortedMap<NodeId, Record>,
     remove_followers_at: Duration,
 }
 
 impl Examiner {
     pub(super) fn new(session_timeout: Duration) -> Self {
         let session_timeout = session_timeout.max(USUAL_SESSION_TIMEOUT);
-        Examiner { session_timeout, records: BTreeMap::new(), remove_followers_at: Duration::ZERO }
+        Examiner { session_timeout, records: SortedMap::new(), remove_followers_at: Duration::ZERO }
     }
 
     fn record(&mut self, id: NodeId, epoch: BrokerEpoch, now: Duration) -> &mut Record {
@@ -224,11 +224,11 @@ impl Examiner {
 
     /// The links that make producers wait, as (follower, leader), each with the time from which it counts. A demoted broker
     /// is the known cause of its links' trouble, so these links are left out.
-    fn stuck_links(&self, now: Duration, state: &ClusterState) -> BTreeMap<(NodeId, NodeId), Duration> {
+    fn stuck_links(&self, now: Duration, state: &ClusterState) -> SortedMap<(NodeId, NodeId), Duration> {
         let counts = |id: NodeId| {
             state.demotion(id).is_none() && self.records.get(&id).is_some_and(|it| now >= it.settled_at)
         };
-        let mut links = BTreeMap::new();
+        let mut links = SortedMap::new();
         for (&follower, record) in &self.records {
             for (&StuckFetch { leader, is_in_sync }, &since) in &record.stuck {
                 let since = since + self.extra_patience();
@@ -246,7 +246,7 @@ impl Examiner {
         now: Duration,
         state: &ClusterState,
         id: NodeId,
-        links: &BTreeMap<(NodeId, NodeId), Duration>,
+        links: &SortedMap<(NodeId, NodeId), Duration>,
     ) -> Option<DemotionReason> {
         let record = self.records.get(&id).filter(|it| it.has_heartbeat && state.is_active(id))?;
         let is_rare = |has_symptom: &dyn Fn(&Record) -> bool| {
@@ -268,7 +268,7 @@ impl Examiner {
 }
 
 /// The brokers with which a broker has a stuck link, in either direction.
-fn partners(links: &BTreeMap<(NodeId, NodeId), Duration>, id: NodeId) -> BTreeSet<NodeId> {
+fn partners(links: &SortedMap<(NodeId, NodeId), Duration>, id: NodeId) -> SortedSet<NodeId> {
     let other = |&(follower, leader): &(NodeId, NodeId)| match (follower == id, leader == id) {
         (true, _) => Some(leader),
         (_, true) => Some(follower),

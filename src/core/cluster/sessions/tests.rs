@@ -254,7 +254,7 @@ fn leaders_are_balanced_periodically_and_in_steps() {
         partitions: -1,
         replication_factor: -1,
         assignment: lists.collect(),
-        configs: BTreeMap::new(),
+        configs: SortedMap::new(),
     };
     assert!(matches!(
         it.run(Command::CreateTopic { topic, validate_only: false }),
@@ -297,7 +297,7 @@ impl Fixture {
             partitions: -1,
             replication_factor: -1,
             assignment: (0..).zip(replicas.iter().map(nodes)).collect(),
-            configs: BTreeMap::new(),
+            configs: SortedMap::new(),
         };
         let created = self.run(Command::CreateTopic { topic, validate_only: false });
         assert!(matches!(created, CommandOutcome::Created(_)), "{created:?}");

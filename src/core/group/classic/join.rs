@@ -7,8 +7,8 @@ use crate::coordinator::StepContext;
 use crate::rebalance_history::RebalanceReason;
 use crate::timers::Timer;
 use bytes::Bytes;
-use ringlog_base::ErrorCode;
 use ringlog_base::limits::{GROUP_MEMBER_OVERHEAD_BYTES, group_bytes_max, group_members_max};
+use ringlog_base::{ErrorCode, Order};
 use ringlog_wire::Str;
 use ringlog_wire::generated::join_group_response::JoinGroupResponseMember;
 use ringlog_wire::generated::{JoinGroupRequest, JoinGroupResponse};
@@ -313,7 +313,7 @@ impl ClassicGroup {
             if with_members { self.members.iter().map(member).collect() } else { Vec::new() };
         // The protocol allows any order, but kafka-python's assignors omit a member if a dynamic member is listed
         // between static members.
-        members.sort_by_key(|member| member.group_instance_id.is_none());
+        members.order_by_key(|member| member.group_instance_id.is_none());
         JoinGroupResponse {
             generation_id: self.generation,
             protocol_type: self.protocol_type.clone(),

@@ -3,9 +3,9 @@
 use crate::call::ReplyTo;
 use crate::rebalance_history::{RebalanceCause, RebalanceReason};
 use bytes::Bytes;
+use ringlog_base::SortedMap;
 use ringlog_base::limits::GROUP_MEMBER_OVERHEAD_BYTES;
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClassicMember {
@@ -75,15 +75,15 @@ impl ClassicMember {
 /// The members of a classic group, with counts and indexes that are updated on every change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClassicMembers {
-    /// The members are boxed, because a `BTreeMap` node always has room for eleven values, and many groups have one
+    /// The members are boxed, because a `SortedMap` has room for at least four values, and many groups have one
     /// member.
-    list: BTreeMap<Str, Box<ClassicMember>>,
+    list: SortedMap<Str, Box<ClassicMember>>,
     /// The number of members that support each protocol.
-    supported: BTreeMap<Str, usize>,
+    supported: SortedMap<Str, usize>,
     /// The number of members that wait for the response to their JoinGroup.
     joining: usize,
     /// Member IDs by group instance ID.
-    instances: BTreeMap<Str, Str>,
+    instances: SortedMap<Str, Str>,
     /// Approximate memory of all members.
     bytes: usize,
     /// The part of `bytes` that `ClassicMember::spare_bytes` counts.

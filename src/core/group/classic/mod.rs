@@ -21,17 +21,16 @@ use super::timers::Timer;
 pub(super) use join::{Join, KNOWN_MEMBER_ID_FROM, join_error};
 pub(super) use members::protocol_bytes;
 use members::{ClassicMember, ClassicMembers};
-use ringlog_base::ErrorCode;
 use ringlog_base::memory::name_hash;
+use ringlog_base::{ErrorCode, SortedMap, SortedSet};
 use ringlog_wire::Str;
 use ringlog_wire::generated::describe_groups_response::{DescribedGroup, DescribedGroupMember};
-use std::collections::{BTreeMap, BTreeSet};
 pub(super) use sync::sync_error;
 
 /// Approximate memory of a pending member (a member ID that was issued but hasn't joined yet), including its timer.
 const PENDING_MEMBER_BYTES: usize = 448;
 
-/// Approximate memory of the root nodes of a group's B-trees, which stay allocated after the last member has left.
+/// Approximate memory of the last chunks of a group's maps, which stay allocated after the last member has left.
 const TREE_ROOTS_BYTES: usize = 2048;
 
 /// The state of a group.
@@ -73,9 +72,9 @@ pub(super) struct ClassicGroup {
     leader: Option<Str>,
     members: ClassicMembers,
     /// IDs that were given to new members that haven't rejoined with them yet. `group_members_max` limits their number.
-    pending_join: BTreeSet<Str>,
+    pending_join: SortedSet<Str>,
     /// Members of this generation that haven't sent SyncGroup.
-    pending_sync: BTreeSet<Str>,
+    pending_sync: SortedSet<Str>,
     /// The sorted hashes of the subscribed topics' names, if known. A set of the names could take twenty times the
     /// memory of the subscriptions. A hash collision is harmless: it only keeps a topic's offsets from being deleted.
     subscribed: Option<Box<[u32]>>,
@@ -97,8 +96,8 @@ impl ClassicGroup {
             generation: 0,
             leader: None,
             members: ClassicMembers::default(),
-            pending_join: BTreeSet::new(),
-            pending_sync: BTreeSet::new(),
+            pending_join: SortedSet::new(),
+            pending_sync: SortedSet::new(),
             subscribed: None,
             new_member_added: false,
             initial_delay: None,
@@ -344,7 +343,7 @@ impl ClassicGroup {
     /// The protocol that gets most votes. Each member votes for the first of its protocols that all members support. A
     /// tie goes to the first name in alphabetical order.
     fn select_protocol(&self) -> Option<Str> {
-        let mut votes: BTreeMap<&Str, usize> = BTreeMap::new();
+        let mut votes: SortedMap<&Str, usize> = SortedMap::new();
         for member in self.members.iter() {
             let choice = member.protocols.iter().find(|(name, _)| self.members.is_supported_by_all(name));
             *votes.entry(&choice?.0).or_default() += 1;

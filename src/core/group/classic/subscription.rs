@@ -2,8 +2,8 @@
 
 use super::{CONSUMER, ClassicGroup};
 use crate::migration;
+use ringlog_base::SortedSet;
 use ringlog_base::memory::name_hash;
-use std::collections::BTreeSet;
 
 impl ClassicGroup {
     /// The hashes of the topics of this generation's members. `None` if the members aren't consumers or if a member's metadata isn't
@@ -17,7 +17,7 @@ impl ClassicGroup {
             return Some(Box::default());
         }
         let protocol = self.protocol.as_deref()?;
-        let mut topics = BTreeSet::new();
+        let mut topics = SortedSet::new();
         for member in self.members.iter() {
             topics
                 .extend(migration::topics(&member.metadata(protocol))?.iter().map(|topic| name_hash(topic)));

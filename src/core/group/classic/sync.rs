@@ -5,10 +5,9 @@ use crate::call::{GroupReply, ReplyTo};
 use crate::coordinator::StepContext;
 use crate::timers::Timer;
 use bytes::Bytes;
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_wire::Str;
 use ringlog_wire::generated::{SyncGroupRequest, SyncGroupResponse};
-use std::collections::BTreeMap;
 
 pub(crate) fn sync_error(error: ErrorCode) -> SyncGroupResponse {
     SyncGroupResponse { error_code: error.code(), ..Default::default() }
@@ -78,7 +77,7 @@ impl ClassicGroup {
 
     /// Stores the assignments and sends them to the waiting members. The responses are sent once the record is durable.
     fn apply_assignments(&mut self, request: &SyncGroupRequest, context: &mut StepContext<'_>) {
-        let assignments: BTreeMap<&str, &Bytes> = request
+        let assignments: SortedMap<&str, &Bytes> = request
             .assignments
             .iter()
             .map(|assignment| (assignment.member_id.as_str(), &assignment.assignment))

@@ -1,8 +1,7 @@
 //! The partition assignors of the consumer protocol: Kafka's `uniform` and `range`.
 
 use super::MemberAssignment;
-use ringlog_base::TopicId;
-use std::collections::{BTreeMap, BTreeSet};
+use ringlog_base::{Order, SortedMap, SortedSet, TopicId};
 use std::rc::Rc;
 
 /// Names of the assignors. The first is the default.
@@ -24,7 +23,7 @@ pub(super) struct AssignorInput<'a> {
     /// The sort key: static members come first, by instance ID.
     pub(super) name: (bool, &'a str),
     /// The topics that the member subscribes to by name, and by a regular expression. Members share equal sets.
-    pub(super) topics: [Rc<BTreeSet<TopicId>>; 2],
+    pub(super) topics: [Rc<SortedSet<TopicId>>; 2],
     /// The member's previous target assignment.
     pub(super) previous: Option<&'a MemberAssignment>,
 }
@@ -40,7 +39,7 @@ impl AssignorInput<'_> {
 pub(super) fn assign(
     name: &str,
     inputs: &[AssignorInput<'_>],
-    partitions: &BTreeMap<TopicId, i32>,
+    partitions: &SortedMap<TopicId, i32>,
     spend: Spend<'_>,
 ) -> Option<Vec<MemberAssignment>> {
     let count: usize = partitions.values().map(|count| usize::try_from(*count).unwrap_or(0)).sum();
@@ -51,12 +50,12 @@ pub(super) fn assign(
 /// Splits each topic into contiguous ranges, one for each of its subscribers.
 fn range(
     inputs: &[AssignorInput<'_>],
-    partitions: &BTreeMap<TopicId, i32>,
+    partitions: &SortedMap<TopicId, i32>,
     spend: Spend<'_>,
 ) -> Option<Vec<MemberAssignment>> {
     let mut assignments = vec![MemberAssignment::new(); inputs.len()];
     let mut order: Vec<usize> = (0..inputs.len()).collect();
-    order.sort_by_key(|nth| inputs[*nth].name);
+    order.order_by_key(|nth| inputs[*nth].name);
     for (topic, count) in partitions {
         spend(inputs.len())?;
         let readers: Vec<usize> = order.iter().copied().filter(|nth| inputs[*nth].reads(topic)).collect();
@@ -65,7 +64,7 @@ fn range(
         let mut next = 0;
         for (nth, reader) in readers.iter().enumerate() {
             let run = each + usize::from(nth < more);
-            let own: BTreeSet<i32> = (next..next + run).filter_map(|p| i32::try_from(p).ok()).collect();
+            let own: SortedSet<i32> = (next..next + run).filter_map(|p| i32::try_from(p).ok()).collect();
             if !own.is_empty() {
                 assignments[*reader].insert(*topic, own);
             }
@@ -78,7 +77,7 @@ fn range(
 /// Distributes partitions as evenly as the subscriptions allow, and moves as few partitions as possible.
 fn uniform(
     inputs: &[AssignorInput<'_>],
-    partitions: &BTreeMap<TopicId, i32>,
+    partitions: &SortedMap<TopicId, i32>,
     spend: Spend<'_>,
 ) -> Option<Vec<MemberAssignment>> {
     let mut builder = AssignmentBuilder::from_previous(inputs, partitions);
@@ -124,19 +123,19 @@ struct AssignmentBuilder {
     assignments: Vec<MemberAssignment>,
     loads: Vec<usize>,
     /// Members by load: number of partitions, index of the member.
-    by_load: BTreeSet<(usize, usize)>,
-    taken: BTreeSet<(TopicId, i32)>,
+    by_load: SortedSet<(usize, usize)>,
+    taken: SortedSet<(TopicId, i32)>,
 }
 
 impl AssignmentBuilder {
     /// Starts with the previous assignments, without the partitions that a member no longer subscribes to. If two
     /// members had the same partition, the first member keeps it.
-    fn from_previous(inputs: &[AssignorInput<'_>], partitions: &BTreeMap<TopicId, i32>) -> Self {
+    fn from_previous(inputs: &[AssignorInput<'_>], partitions: &SortedMap<TopicId, i32>) -> Self {
         let mut builder = AssignmentBuilder {
             assignments: vec![MemberAssignment::new(); inputs.len()],
             loads: vec![0; inputs.len()],
             by_load: (0..inputs.len()).map(|nth| (0, nth)).collect(),
-            taken: BTreeSet::new(),
+            taken: SortedSet::new(),
         };
         for (nth, input) in inputs.iter().enumerate() {
             let kept = input.previous.into_iter().flatten().filter(|(topic, _)| input.reads(topic));
@@ -210,12 +209,12 @@ mod tests {
     fn assign(
         name: &str,
         inputs: &[AssignorInput<'_>],
-        partitions: &BTreeMap<TopicId, i32>,
+        partitions: &SortedMap<TopicId, i32>,
     ) -> Vec<MemberAssignment> {
         super::assign(name, inputs, partitions, &mut |_| Some(())).unwrap()
     }
 
-    fn named(topics: impl IntoIterator<Item = TopicId>) -> [Rc<BTreeSet<TopicId>>; 2] {
+    fn named(topics: impl IntoIterator<Item = TopicId>) -> [Rc<SortedSet<TopicId>>; 2] {
         [Rc::new(topics.into_iter().collect()), Rc::default()]
     }
 
@@ -233,7 +232,7 @@ mod tests {
                     };
                     let inputs: Vec<AssignorInput<'_>> = (0..members).map(input).collect();
                     let read = |t: &usize| (0..members).any(|member| reads(member, *t));
-                    let partitions: BTreeMap<TopicId, i32> =
+                    let partitions: SortedMap<TopicId, i32> =
                         (0..3).filter(read).map(|t| (topics[t], counts >> (2 * t) & 3)).collect();
                     for name in ASSIGNORS {
                         let assignments = assign(name, &inputs, &partitions);
@@ -260,10 +259,10 @@ mod tests {
 
     fn check(
         inputs: &[AssignorInput<'_>],
-        partitions: &BTreeMap<TopicId, i32>,
+        partitions: &SortedMap<TopicId, i32>,
         assignments: &[MemberAssignment],
     ) {
-        let mut owned = BTreeSet::new();
+        let mut owned = SortedSet::new();
         for (input, assignment) in inputs.iter().zip(assignments) {
             for (topic, own) in assignment {
                 assert!(input.reads(topic));
@@ -277,7 +276,7 @@ mod tests {
     #[test]
     fn uniform_is_even_and_moves_little() {
         let topic = TopicId([1; 16]);
-        let partitions = BTreeMap::from([(topic, 10)]);
+        let partitions = SortedMap::from([(topic, 10)]);
         let assignment = |own: std::ops::Range<i32>| MemberAssignment::from([(topic, own.collect())]);
         let (low, high) = (assignment(0..5), assignment(5..10));
         let input = |previous| AssignorInput { topics: named([topic]), previous, ..AssignorInput::default() };
@@ -290,7 +289,7 @@ mod tests {
             assignments[0][&topic].iter().all(|p| *p < 5) && assignments[1][&topic].iter().all(|p| *p >= 5)
         );
         let assignments = assign("range", &[input(None), input(None), input(None)], &partitions);
-        assert_eq!(assignments[0][&topic], BTreeSet::from([0, 1, 2, 3]));
-        assert_eq!(assignments[2][&topic], BTreeSet::from([7, 8, 9]));
+        assert_eq!(assignments[0][&topic], SortedSet::from([0, 1, 2, 3]));
+        assert_eq!(assignments[2][&topic], SortedSet::from([7, 8, 9]));
     }
 }

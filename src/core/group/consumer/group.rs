@@ -18,7 +18,7 @@ use crate::record::GroupRecord;
 use ringlog_base::limits::{group_bytes_max, group_members_max};
 use ringlog_wire::Str;
 
-/// Approximate memory of the B-tree nodes of a group, and of the map entries, timers and B-tree nodes of each member.
+/// Approximate memory of the maps of a group, and of the map entries, timers and maps of each member.
 /// These bytes are never sent to clients, so they don't count towards `GROUP_BYTES_MAX`.
 const GROUP_TREES_BYTES: usize = 6 * 1024;
 const MEMBER_TREES_BYTES: usize = 2560;

@@ -10,11 +10,10 @@ use crate::call::ClientIdentity;
 use crate::coordinator::StepContext;
 use crate::rebalance_history::RebalanceReason;
 use crate::reconcile::ReportedPartitions;
-use ringlog_base::{ErrorCode, TopicId};
+use ringlog_base::{ErrorCode, SortedMap, TopicId};
 use ringlog_wire::Str;
 use ringlog_wire::generated::consumer_group_heartbeat_response::{Assignment, TopicPartitions};
 use ringlog_wire::generated::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
-use std::collections::BTreeMap;
 
 /// The shortened heartbeat interval of a member that waits for a background job, such as computing the assignment. The
 /// member gets the job's result with its next heartbeat.
@@ -117,7 +116,7 @@ impl ConsumerGroup {
                 && (request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some())
                 && request.topic_partitions.is_some();
         let sends_assignment = full || member.current.assigned != before.current.assigned;
-        let assigned_topic = |(topic, own): (&TopicId, &BTreeMap<i32, i32>)| TopicPartitions {
+        let assigned_topic = |(topic, own): (&TopicId, &SortedMap<i32, i32>)| TopicPartitions {
             topic_id: *topic,
             partitions: own.keys().copied().collect(),
         };

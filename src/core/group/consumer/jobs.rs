@@ -7,10 +7,9 @@ use super::regexes::Regexes;
 use super::{MemberAssignment, Topics};
 use crate::call::ClientIdentity;
 use crate::pattern::{Pattern, TOPIC_PATTERN_BYTES_MAX};
-use ringlog_base::TopicId;
 use ringlog_base::job::JobStep;
+use ringlog_base::{SortedMap, SortedSet, TopicId};
 use ringlog_wire::Str;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::rc::Rc;
 
@@ -27,8 +26,8 @@ pub(crate) struct Matching {
     pub(crate) left: Vec<Str>,
     /// The compiled expression, and the last topic that it was matched with.
     current: Option<(Pattern, Bound<Str>)>,
-    found: BTreeSet<Str>,
-    pub(super) results: Vec<(Str, BTreeSet<Str>)>,
+    found: SortedSet<Str>,
+    pub(super) results: Vec<(Str, SortedSet<Str>)>,
 }
 
 impl Matching {
@@ -87,7 +86,7 @@ pub(crate) struct Assigning {
     assignor: &'static str,
     topics: Topics,
     /// The different sets of topics that members subscribe to.
-    name_sets: Vec<BTreeSet<Str>>,
+    name_sets: Vec<SortedSet<Str>>,
     pub(super) members: Vec<AssignedMember>,
     /// The result, in the order of `members`.
     pub(crate) targets: Option<Vec<MemberAssignment>>,
@@ -98,17 +97,17 @@ impl Assigning {
         epoch: i32,
         members: &Members,
         regexes: &Regexes,
-        previous: &BTreeMap<Str, MemberAssignment>,
+        previous: &SortedMap<Str, MemberAssignment>,
         topics: &Topics,
     ) -> Self {
-        let mut name_sets = vec![BTreeSet::new()];
-        let mut add = |names: &BTreeSet<Str>| {
+        let mut name_sets = vec![SortedSet::new()];
+        let mut add = |names: &SortedSet<Str>| {
             name_sets.push(names.clone());
             name_sets.len() - 1
         };
-        let matched: BTreeMap<&Str, usize> =
+        let matched: SortedMap<&Str, usize> =
             regexes.matches().iter().map(|(regex, names)| (regex, add(names))).collect();
-        let mut named: BTreeMap<&BTreeSet<Str>, usize> = BTreeMap::new();
+        let mut named: SortedMap<&SortedSet<Str>, usize> = SortedMap::new();
         let assignor = super::target_assignment::preferred_assignor(members);
         let members = members.iter().map(|member| AssignedMember {
             id: member.id.clone(),
@@ -129,13 +128,13 @@ impl Assigning {
     }
 
     fn compute(&self, spend: Spend<'_>) -> Option<Vec<MemberAssignment>> {
-        let used: BTreeSet<usize> = self.members.iter().flat_map(|member| member.subscription).collect();
-        let (mut partitions, mut id_sets) = (BTreeMap::new(), BTreeMap::new());
+        let used: SortedSet<usize> = self.members.iter().flat_map(|member| member.subscription).collect();
+        let (mut partitions, mut id_sets) = (SortedMap::new(), SortedMap::new());
         for nth in used {
             spend(3 * self.name_sets[nth].len())?;
             let topics = self.name_sets[nth].iter().filter_map(|name| self.topics.get(name)).copied();
             partitions.extend(topics.clone());
-            id_sets.insert(nth, Rc::new(topics.map(|(id, _)| id).collect::<BTreeSet<TopicId>>()));
+            id_sets.insert(nth, Rc::new(topics.map(|(id, _)| id).collect::<SortedSet<TopicId>>()));
         }
         let inputs = self.members.iter().map(|member| AssignorInput {
             name: (member.instance.is_none(), member.instance.as_ref().unwrap_or(&member.id).as_str()),

@@ -7,9 +7,8 @@ use crate::migration::ClassicMemberSettings;
 use crate::rebalance_history::{RebalanceCause, RebalanceReason};
 use crate::reconcile::{CurrentAssignment, MemberState};
 use crate::timers::Timer;
-use ringlog_base::{ErrorCode, TopicId};
+use ringlog_base::{ErrorCode, SortedMap, SortedSet, TopicId};
 use ringlog_wire::Str;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Approximate memory of a member without its strings and partitions.
@@ -25,7 +24,7 @@ pub(crate) struct ConsumerMember {
     pub(super) client_host: Str,
     /// Topics that the member subscribes to by name. Each heartbeat copies the member several times, so the set is
     /// shared.
-    pub(super) names: Arc<BTreeSet<Str>>,
+    pub(super) names: Arc<SortedSet<Str>>,
     /// The regular expression that the member subscribes with.
     pub(super) regex: Option<Str>,
     pub(super) rebalance_timeout_ms: i32,
@@ -76,14 +75,14 @@ impl ConsumerMember {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Members {
     group: Str,
-    by_id: BTreeMap<Str, ConsumerMember>,
+    by_id: SortedMap<Str, ConsumerMember>,
     /// The member ID of each static member, by its instance ID.
-    instances: BTreeMap<Str, Str>,
+    instances: SortedMap<Str, Str>,
 }
 
 impl Members {
     pub(super) fn new(group: Str, list: Vec<ConsumerMember>) -> Self {
-        let mut members = Members { group, by_id: BTreeMap::new(), instances: BTreeMap::new() };
+        let mut members = Members { group, by_id: SortedMap::new(), instances: SortedMap::new() };
         list.into_iter().for_each(|member| members.insert(member));
         members
     }
@@ -128,7 +127,7 @@ impl Members {
     }
 
     /// The different regular expressions that members subscribe with.
-    pub(super) fn regexes(&self) -> BTreeSet<&Str> {
+    pub(super) fn regexes(&self) -> SortedSet<&Str> {
         self.iter().filter_map(|member| member.regex.as_ref()).collect()
     }
 
@@ -142,8 +141,8 @@ impl Members {
     }
 
     /// The member ID of each partition's current owner.
-    pub(crate) fn owners(&self) -> BTreeMap<(TopicId, i32), Str> {
-        let mut owners = BTreeMap::new();
+    pub(crate) fn owners(&self) -> SortedMap<(TopicId, i32), Str> {
+        let mut owners = SortedMap::new();
         for member in self.iter() {
             for (topic, own) in &member.current.assigned {
                 owners.extend(own.keys().map(|partition| ((*topic, *partition), member.id.clone())));

@@ -5,8 +5,8 @@ use super::members::ConsumerMember;
 use super::{ConsumerGroup, MemberAssignment, Topics};
 use crate::migration::{self, ClassicAssignment, ClassicMemberSettings, MigratingMember};
 use crate::reconcile::CurrentAssignment;
+use ringlog_base::SortedSet;
 use ringlog_wire::Str;
-use std::collections::BTreeSet;
 
 impl ConsumerGroup {
     /// Converts a classic group to a consumer group. Each member keeps its assignment, and the generation becomes the
@@ -19,7 +19,7 @@ impl ConsumerGroup {
     ) -> Option<Self> {
         // The classic group's leader may have assigned a partition to two members, but a consumer group allows only one
         // owner.
-        let (mut members, mut taken) = (Vec::new(), BTreeSet::new());
+        let (mut members, mut taken) = (Vec::new(), SortedSet::new());
         for migrant in migrating_members {
             let subscription = migration::subscription(&migrant.classic.protocols.first()?.1)?;
             let mut assignment = to_topic_ids(&migrant.owned, topics);
@@ -27,7 +27,7 @@ impl ConsumerGroup {
                 own.retain(|partition| taken.insert((*topic, *partition)));
             }
             assignment.retain(|_, own| !own.is_empty());
-            let since = |own: &BTreeSet<i32>| own.iter().map(|partition| (*partition, generation)).collect();
+            let since = |own: &SortedSet<i32>| own.iter().map(|partition| (*partition, generation)).collect();
             let assigned = assignment.iter().map(|(topic, own)| (*topic, since(own))).collect();
             let (epoch, previous_epoch) = (generation, generation);
             members.push(ConsumerMember {

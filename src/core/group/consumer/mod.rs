@@ -24,28 +24,27 @@ pub(super) use heartbeat::ConsumerHeartbeat;
 pub(super) use jobs::{Assigning, Matching};
 pub(super) use offsets::CONSUMERS_COMMIT_FROM;
 pub(super) use records::{ConsumerGroupRecord, decode_consumer_record};
-use ringlog_base::{ErrorCode, TopicId};
+use ringlog_base::{ErrorCode, SortedMap, SortedSet, TopicId};
 use ringlog_wire::Str;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The names of a subscription, copied out of the request or record that has them.
-fn name_set(names: &[Str]) -> Arc<BTreeSet<Str>> {
+fn name_set(names: &[Str]) -> Arc<SortedSet<Str>> {
     Arc::new(names.iter().map(Str::detached).collect())
 }
 
 /// The cluster's topics as groups need them: ID and number of partitions by name, and names by ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicTable {
-    by_name: BTreeMap<Str, (TopicId, i32)>,
-    names: BTreeMap<TopicId, Str>,
+    by_name: SortedMap<Str, (TopicId, i32)>,
+    names: SortedMap<TopicId, Str>,
 }
 
 /// One table is shared by all groups of a shard.
 pub type Topics = Arc<TopicTable>;
 
 impl std::ops::Deref for TopicTable {
-    type Target = BTreeMap<Str, (TopicId, i32)>;
+    type Target = SortedMap<Str, (TopicId, i32)>;
 
     fn deref(&self) -> &Self::Target {
         &self.by_name
@@ -54,7 +53,7 @@ impl std::ops::Deref for TopicTable {
 
 impl FromIterator<(Str, (TopicId, i32))> for TopicTable {
     fn from_iter<T: IntoIterator<Item = (Str, (TopicId, i32))>>(topics: T) -> Self {
-        let by_name: BTreeMap<Str, (TopicId, i32)> = topics.into_iter().collect();
+        let by_name: SortedMap<Str, (TopicId, i32)> = topics.into_iter().collect();
         let names = by_name.iter().map(|(name, (id, _))| (*id, name.clone())).collect();
         TopicTable { by_name, names }
     }

@@ -6,7 +6,7 @@ use crate::migration::ClassicMemberSettings;
 use crate::reconcile::{CurrentAssignment, MemberState};
 use crate::record::{GroupRecord, decode_value, encode_versioned};
 use bytes::Bytes;
-use ringlog_base::TopicId;
+use ringlog_base::{SortedMap, SortedSet, TopicId};
 use ringlog_wire::generated::consumer_group_current_member_assignment_value::TopicPartitions;
 use ringlog_wire::generated::consumer_group_member_metadata_value::{ClassicMemberMetadata, ClassicProtocol};
 use ringlog_wire::generated::consumer_group_target_assignment_member_value::TopicPartition;
@@ -18,7 +18,6 @@ use ringlog_wire::generated::{
     ConsumerGroupTargetAssignmentMetadataKey, ConsumerGroupTargetAssignmentMetadataValue,
 };
 use ringlog_wire::{Decode, DecodeError, Encode, Reader, Str};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The record types. Every record key starts with its type (the schema's `apiKey`).
 const EPOCH: i16 = 3;
@@ -149,7 +148,7 @@ pub(super) fn member(group: &Str, member: &ConsumerMember) -> GroupRecord {
 }
 
 pub(super) fn target(group: &Str, member: &Str, assignment: &MemberAssignment) -> GroupRecord {
-    let topic = |(id, own): (&TopicId, &BTreeSet<i32>)| TopicPartition {
+    let topic = |(id, own): (&TopicId, &SortedSet<i32>)| TopicPartition {
         topic_id: *id,
         partitions: own.iter().copied().collect(),
     };
@@ -160,7 +159,7 @@ pub(super) fn target(group: &Str, member: &Str, assignment: &MemberAssignment) -
 
 pub(super) fn current(group: &Str, member: &Str, current: &CurrentAssignment) -> GroupRecord {
     let assignment = |held: &OwnedPartitions| {
-        let topic = |(id, own): (&TopicId, &BTreeMap<i32, i32>)| TopicPartitions {
+        let topic = |(id, own): (&TopicId, &SortedMap<i32, i32>)| TopicPartitions {
             topic_id: *id,
             partitions: own.keys().copied().collect(),
             assignment_epochs: Some(own.values().copied().collect()),
@@ -177,7 +176,7 @@ pub(super) fn current(group: &Str, member: &Str, current: &CurrentAssignment) ->
     Key::Current(member.clone()).record(group, &kept)
 }
 
-pub(super) fn regex(group: &Str, regex: &Str, topics: &BTreeSet<Str>, wall_ms: i64) -> GroupRecord {
+pub(super) fn regex(group: &Str, regex: &Str, topics: &SortedSet<Str>, wall_ms: i64) -> GroupRecord {
     let topics = topics.iter().cloned().collect();
     let kept = ConsumerGroupRegularExpressionValue { topics, version: 0, timestamp: wall_ms };
     Key::Regex(regex.clone()).record(group, &kept)

@@ -7,17 +7,16 @@ use super::{HeartbeatError, SeenTopics, Topics};
 use crate::call::ClientIdentity;
 use crate::coordinator::StepContext;
 use crate::job::{GroupJob, PendingJob, Work};
-use ringlog_base::ErrorCode;
 use ringlog_base::limits::GROUP_REGEXES_MAX;
+use ringlog_base::{ErrorCode, Order, SortedMap, SortedSet};
 use ringlog_wire::Str;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Every change of the matches writes its record, except while the log is replayed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Regexes {
     group: Str,
     /// Topics that match each regular expression.
-    matches: BTreeMap<Str, BTreeSet<Str>>,
+    matches: SortedMap<Str, SortedSet<Str>>,
     /// The cluster's topics with which all regular expressions were last matched.
     matched_topics: SeenTopics,
     job: PendingJob,
@@ -28,7 +27,7 @@ impl Regexes {
         Regexes { group, ..Regexes::default() }
     }
 
-    pub(super) fn matches(&self) -> &BTreeMap<Str, BTreeSet<Str>> {
+    pub(super) fn matches(&self) -> &SortedMap<Str, SortedSet<Str>> {
         &self.matches
     }
 
@@ -48,7 +47,7 @@ impl Regexes {
             return Ok(());
         };
         let others = members.iter().filter(|other| other.id != member.id);
-        let used: BTreeSet<&Str> = others.filter_map(|other| other.regex.as_ref()).collect();
+        let used: SortedSet<&Str> = others.filter_map(|other| other.regex.as_ref()).collect();
         if used.len() >= GROUP_REGEXES_MAX && !used.contains(regex) {
             let why = "The members of the group have too many different values of SubscribedTopicRegex.";
             return Err((ErrorCode::InvalidRegularExpression, why));
@@ -110,8 +109,8 @@ impl Regexes {
         let (used, mut is_changed) = (members.regexes(), false);
         // An expression that the job didn't get to keeps its previous matches, and is retried when the topics change.
         let unfinished = left.into_iter().filter(|regex| !self.matches.contains_key(regex));
-        let unfinished: Vec<_> = unfinished.map(|regex| (regex, BTreeSet::new())).collect();
-        let mut visible = BTreeMap::new();
+        let unfinished: Vec<_> = unfinished.map(|regex| (regex, SortedSet::new())).collect();
+        let mut visible = SortedMap::new();
         for (regex, mut found) in
             results.into_iter().chain(unfinished).filter(|(regex, _)| used.contains(regex))
         {
@@ -144,11 +143,11 @@ impl Regexes {
     /// it is stored in the log.
     pub(super) fn hash_subscribed_topics(&self, members: &Members, topics: &Topics) -> i64 {
         // Neighbouring members usually have the same subscription, so `dedup` removes most of the work.
-        let mut named: Vec<&BTreeSet<Str>> = members.iter().map(|member| &*member.names).collect();
+        let mut named: Vec<&SortedSet<Str>> = members.iter().map(|member| &*member.names).collect();
         named.dedup();
         let matched = members.regexes().into_iter().filter_map(|regex| self.matches.get(regex));
         let mut read: Vec<&Str> = named.into_iter().chain(matched).flatten().collect();
-        read.sort();
+        read.order();
         read.dedup();
         let mut hash = 0xcbf2_9ce4_8422_2325_u64;
         let mut add = |bytes: &[u8]| {

@@ -7,8 +7,8 @@ use super::regexes::Regexes;
 use super::{MemberAssignment, partitions_bytes, records};
 use crate::coordinator::StepContext;
 use crate::job::{GroupJob, PendingJob, Work};
+use ringlog_base::SortedMap;
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 
 /// The most work, in map lookups (about 2 ms), that the shard spends on an assignment. Larger assignments are computed
 /// by a background job.
@@ -36,7 +36,7 @@ pub(super) struct TargetAssignment {
     /// Wall clock time when the target assignment was last computed. In a group without members: when the last member
     /// left.
     timestamp_ms: i64,
-    by_member: BTreeMap<Str, MemberAssignment>,
+    by_member: SortedMap<Str, MemberAssignment>,
     job: PendingJob,
 }
 
@@ -65,7 +65,7 @@ impl TargetAssignment {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.by_member.values().flat_map(BTreeMap::values).map(|own| partitions_bytes(own.len())).sum()
+        self.by_member.values().flat_map(SortedMap::values).map(|own| partitions_bytes(own.len())).sum()
     }
 
     /// Computes new target assignments if the group epoch has increased, or requests a background job to do so. All

@@ -43,7 +43,7 @@ impl GroupCoordinator {
 
     pub(super) fn list(&mut self, reply_to: ReplyTo, states: &[Str], types: &[Str]) {
         // Cache the filter result for each pair of group state and type, because the filter lists may be long.
-        let mut known = std::collections::BTreeMap::new();
+        let mut known = ringlog_base::SortedMap::new();
         let wanted = |filter: &[Str], name: &str| {
             filter.is_empty() || filter.iter().any(|one| one.eq_ignore_ascii_case(name))
         };

@@ -4,13 +4,12 @@ use super::GroupCoordinator;
 use super::groups::Group;
 use crate::call::{GroupReply, ReplyTo};
 use crate::offsets::OffsetAndMetadata;
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap, SortedSet};
 use ringlog_wire::Str;
 use ringlog_wire::generated::offset_fetch_request::OffsetFetchRequestGroup;
 use ringlog_wire::generated::offset_fetch_response::{
     OffsetFetchResponseGroup, OffsetFetchResponsePartitions, OffsetFetchResponseTopics,
 };
-use std::collections::{BTreeMap, BTreeSet};
 
 impl GroupCoordinator {
     pub(super) fn fetch(&mut self, reply_to: ReplyTo, request: OffsetFetchRequestGroup, stable: bool) {
@@ -38,7 +37,7 @@ impl GroupCoordinator {
         let topics = match request.topics {
             None => {
                 let indexes = self.partitions_with_offsets(group, stable);
-                let topic = |(name, indexes): (Str, BTreeSet<i32>)| OffsetFetchResponseTopics {
+                let topic = |(name, indexes): (Str, SortedSet<i32>)| OffsetFetchResponseTopics {
                     partitions: of_topic(&name, &mut indexes.into_iter()),
                     name,
                     ..Default::default()
@@ -63,8 +62,8 @@ impl GroupCoordinator {
 
     /// The partitions in which this group has a committed offset. If `pending` is true, the result also
     /// includes partitions whose offsets belong to open transactions.
-    fn partitions_with_offsets(&self, group: &Str, pending: bool) -> BTreeMap<Str, BTreeSet<i32>> {
-        let mut all: BTreeMap<Str, BTreeSet<i32>> = BTreeMap::new();
+    fn partitions_with_offsets(&self, group: &Str, pending: bool) -> SortedMap<Str, SortedSet<i32>> {
+        let mut all: SortedMap<Str, SortedSet<i32>> = SortedMap::new();
         for (topic, partitions) in self.offsets.topics(group) {
             all.insert(topic.clone(), partitions.keys().copied().collect());
         }

@@ -10,11 +10,10 @@ use crate::job::GroupJob;
 use crate::rebalance_history::{GroupProgress, PartitionOwners, RebalanceReason};
 use crate::record::{self, GroupRecord};
 use crate::streams::{StreamsGroup, StreamsRecord};
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_share::{ShareGroup, ShareRecord};
 use ringlog_wire::Str;
 use ringlog_wire::generated::list_groups_response::ListedGroup;
-use std::collections::BTreeMap;
 
 /// Kafka's names of the group types.
 const CLASSIC: &str = "classic";
@@ -37,7 +36,7 @@ pub(super) enum Group {
 /// All groups of a coordinator. The kinds share one namespace of IDs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Groups {
-    by_id: BTreeMap<Str, Group>,
+    by_id: SortedMap<Str, Group>,
 }
 
 impl Groups {

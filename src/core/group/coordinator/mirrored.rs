@@ -8,7 +8,7 @@ use crate::call::{GroupReply, ReplyTo};
 use crate::offsets::OffsetKey;
 use crate::record;
 use crate::settings::Now;
-use ringlog_base::{ErrorCode, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{ErrorCode, PartitionIndex, SortedSet, TopicId, TopicPartition};
 use ringlog_wire::Str;
 use ringlog_wire::generated::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -17,7 +17,6 @@ use ringlog_wire::generated::offset_commit_response::{
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
 use ringlog_wire::generated::{OffsetCommitRequest, OffsetCommitResponse};
-use std::collections::BTreeSet;
 
 /// An unchanged offset is written again when this part (1/8) of its retention time has passed. It must not expire before
 /// its topic is promoted, even if the source is gone.
@@ -49,7 +48,7 @@ impl GroupCoordinator {
         self.answer(reply_to, GroupReply::Commit(OffsetCommitResponse { topics, ..Default::default() }));
     }
 
-    pub(super) fn keep_mirrored(&mut self, reply_to: ReplyTo, topics: &BTreeSet<TopicId>, now: Now) {
+    pub(super) fn keep_mirrored(&mut self, reply_to: ReplyTo, topics: &SortedSet<TopicId>, now: Now) {
         let (mut found, mut old) = (Vec::new(), Vec::new());
         let old_ms = now.wall_ms.saturating_sub(self.settings.offsets_retention_ms / REFRESH_SHARE);
         for group in self.offsets.groups() {

@@ -6,8 +6,8 @@ use super::groups::Group;
 use crate::record;
 use crate::settings::Now;
 use crate::timers::Timer;
+use ringlog_base::SortedSet;
 use ringlog_wire::Str;
-use std::collections::BTreeSet;
 
 impl GroupCoordinator {
     /// Removes expired offsets and unused groups, and sets the timer for the next check.
@@ -55,7 +55,7 @@ impl GroupCoordinator {
     /// Removes the offsets of deleted topics. Otherwise a group would continue at an old offset in a new topic of the
     /// same name.
     pub(super) fn delete_topic_offsets(&mut self, topics: &[Str]) {
-        let deleted: BTreeSet<_> =
+        let deleted: SortedSet<_> =
             topics.iter().filter_map(|name| self.topics.get(name)).map(|(id, _)| *id).collect();
         for id in self.groups.ids() {
             self.delete_share_states(&id, &|_, topic| deleted.contains(&topic));

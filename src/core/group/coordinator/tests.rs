@@ -3,8 +3,8 @@
 
 use super::*;
 use crate::call::ClientIdentity;
-use ringlog_base::ShardId;
 use ringlog_base::memory::Holder;
+use ringlog_base::{Order, ShardId, SortedMap};
 use ringlog_wire::generated::join_group_request::JoinGroupRequestProtocol;
 use ringlog_wire::generated::leave_group_request::MemberIdentity;
 use ringlog_wire::generated::offset_commit_request::{
@@ -16,7 +16,6 @@ use ringlog_wire::generated::{
     HeartbeatRequest, JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, OffsetCommitRequest,
     OffsetDeleteRequest, SyncGroupRequest, SyncGroupResponse,
 };
-use std::collections::BTreeMap;
 
 mod classic;
 mod consumer;
@@ -40,7 +39,7 @@ struct Bench {
     log: Vec<GroupRecord>,
     now: Now,
     asked: u64,
-    replies: BTreeMap<u64, GroupReply>,
+    replies: SortedMap<u64, GroupReply>,
     /// Whether records are durable at once.
     flushes: bool,
     /// Background jobs that the coordinator has requested, and that haven't run yet.
@@ -58,7 +57,7 @@ impl Bench {
             log: Vec::new(),
             now: Now { mono_ms: 1000, wall_ms: 1_700_000_000_000 },
             asked: 0,
-            replies: BTreeMap::new(),
+            replies: SortedMap::new(),
             flushes: true,
             jobs: Vec::new(),
         };
@@ -255,7 +254,7 @@ impl Bench {
         self.gather();
         let answers: Vec<_> = joins.into_iter().map(|question| self.joined(question)).collect();
         let (leader, generation) = (answers[0].leader.clone(), answers[0].generation_id);
-        ids.sort_by_key(|id| *id != leader);
+        ids.order_by_key(|id| *id != leader);
         let shares: Vec<(&str, &'static [u8])> = ids.iter().map(|id| (id.as_str(), &b"share"[..])).collect();
         let syncs: Vec<u64> = ids.iter().map(|id| self.sync(id, generation, &shares)).collect();
         for question in syncs {

@@ -11,7 +11,7 @@ use crate::record::{DecodedRecord, decode_record};
 use crate::settings::Now;
 use bytes::Bytes;
 use ringlog_base::limits::TOPIC_NAME_MAX;
-use ringlog_base::{ErrorCode, Offset, ProducerId};
+use ringlog_base::{ErrorCode, Offset, ProducerId, SortedSet};
 use ringlog_wire::generated::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
@@ -20,7 +20,6 @@ use ringlog_wire::generated::txn_offset_commit_response::{
 };
 use ringlog_wire::generated::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
 use ringlog_wire::{DecodeError, Str};
-use std::collections::BTreeSet;
 
 /// The first version whose clients know GROUP_ID_NOT_FOUND and STALE_MEMBER_EPOCH (KIP-1319).
 const PRECISE_FROM: i16 = 6;
@@ -139,7 +138,7 @@ impl GroupCoordinator {
     }
 
     /// Returns the groups for which the transaction had offsets.
-    fn end_transaction(&mut self, producer: ProducerId, committed: bool, wall_ms: i64) -> BTreeSet<Str> {
+    fn end_transaction(&mut self, producer: ProducerId, committed: bool, wall_ms: i64) -> SortedSet<Str> {
         let groups = self.offsets.end_transaction(producer, committed);
         if committed {
             groups.iter().for_each(|group| self.groups.ensure_exists(group, wall_ms));

@@ -1,11 +1,11 @@
 //! One run of the assignor. It has a copy of its input, so a helper thread can do it.
 
 use super::member::StreamsMember;
+use ringlog_base::SortedMap;
 use ringlog_conf::streams::StreamsSettings;
 use ringlog_streams::assign::{Input, Member, assign};
 use ringlog_streams::{LagLimit, Layout, Tasks, Topology};
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 
 /// The most tasks, members and offsets together that the shard assigns itself, in about 2 ms.
 const SHARD_ITEMS_MAX: usize = 1000;
@@ -26,7 +26,7 @@ impl AssigningTasks {
     pub(super) fn new(
         epoch: i32,
         (topology, layout): (&Topology, Option<&Layout>),
-        members: &BTreeMap<Str, StreamsMember>,
+        members: &SortedMap<Str, StreamsMember>,
         settings: &StreamsSettings,
         limit: LagLimit<'_>,
     ) -> Self {

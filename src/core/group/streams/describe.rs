@@ -5,7 +5,7 @@ use super::member::{StreamsMember, without_epochs};
 use super::records::by_role;
 use crate::consumer::CONSUMERS_COMMIT_FROM;
 use crate::rebalance_history::PartitionOwners;
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, Order};
 use ringlog_streams::{Role, Task, Tasks};
 use ringlog_wire::Str;
 use ringlog_wire::generated::streams_group_describe_response::{
@@ -103,7 +103,7 @@ impl StreamsGroup {
     /// The partitions that tasks read. A topic may have fewer partitions than its subtopology has tasks.
     pub(super) fn partitions(&self, mut tasks: Vec<Task>) -> Vec<TopicPartition> {
         let mut found = Vec::new();
-        tasks.sort_unstable();
+        tasks.order();
         for own in tasks.chunk_by(|one, other| one.0 == other.0) {
             for (topic, count) in self.layout().into_iter().flat_map(|layout| layout.inputs(own[0].0)) {
                 let partitions = Vec::from_iter(own.iter().map(|task| task.1).take_while(|it| it < count));
@@ -112,7 +112,7 @@ impl StreamsGroup {
                 );
             }
         }
-        found.sort_by(|one, other| one.topic.cmp(&other.topic));
+        found.order_by(|one, other| one.topic.cmp(&other.topic));
         found
     }
 

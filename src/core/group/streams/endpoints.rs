@@ -6,9 +6,9 @@
 
 use super::StreamsGroup;
 use super::member::of_role;
+use ringlog_base::SortedMap;
 use ringlog_streams::{Role, Task};
 use ringlog_wire::generated::streams_group_heartbeat_response::{Endpoint, EndpointToPartitions};
-use std::collections::BTreeMap;
 
 /// `None` while some tasks wait for an assignment. The members then keep their former list.
 pub(super) fn list(group: &StreamsGroup) -> Option<Vec<EndpointToPartitions>> {
@@ -32,7 +32,7 @@ pub(super) fn list(group: &StreamsGroup) -> Option<Vec<EndpointToPartitions>> {
     if owners.iter().flatten().any(Option::is_some) && owners.iter().flatten().any(Option::is_none) {
         return None;
     }
-    let mut tasks = BTreeMap::<_, [Vec<Task>; 2]>::new();
+    let mut tasks = SortedMap::<_, [Vec<Task>; 2]>::new();
     for (at, it) in members().filter_map(|(at, it)| Some((at?, it))) {
         tasks.entry(at).or_default()[1].extend(it.assigned(Role::Standby).chain(it.assigned(Role::Warmup)));
     }

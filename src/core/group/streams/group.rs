@@ -13,12 +13,12 @@ use crate::rebalance_history::{RebalanceCause, RebalanceReason};
 use crate::reconcile::{CurrentAssignment, MemberState};
 use crate::record::GroupRecord;
 use crate::timers::Timer;
+use ringlog_base::SortedMap;
 use ringlog_conf::streams::StreamsSettings;
 use ringlog_streams::{
     Changelogs, LagLimit, Layout, NotReady, Role, Task, TaskKind, Tasks, Topology, topics_of,
 };
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The memory of a topology and of its layout, for each byte of its record and for each topic that it names.
@@ -48,7 +48,7 @@ struct Resolved {
 }
 
 /// Whether a member reports about its state, and the offsets and the ends of its tasks if they have changed.
-pub(super) type Report = (bool, [Option<BTreeMap<Task, i64>>; 2]);
+pub(super) type Report = (bool, [Option<SortedMap<Task, i64>>; 2]);
 
 /// Why the target assignment isn't computed yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ pub(crate) struct StreamsGroup {
     id: Str,
     header: Header,
     topology: Arc<Topology>,
-    members: BTreeMap<Str, StreamsMember>,
+    members: SortedMap<Str, StreamsMember>,
     /// The group epoch of the members' targets, and the wall clock time at which they were computed. In a group without
     /// members, it is the time at which the last member left.
     assigned: (i32, i64),
@@ -130,7 +130,7 @@ impl StreamsGroup {
         &self.topology
     }
 
-    pub(super) fn members(&self) -> &BTreeMap<Str, StreamsMember> {
+    pub(super) fn members(&self) -> &SortedMap<Str, StreamsMember> {
         &self.members
     }
 
@@ -492,7 +492,7 @@ impl StreamsGroup {
 
     /// Lets a static member leave for a while. It keeps its tasks until its session ends.
     pub(super) fn suspend(&mut self, id: &Str, context: &mut StepContext<'_>) {
-        let (epoch, revoking) = (LEAVE_GROUP_STATIC_MEMBER_EPOCH, BTreeMap::new());
+        let (epoch, revoking) = (LEAVE_GROUP_STATIC_MEMBER_EPOCH, SortedMap::new());
         self.set_current(
             id,
             CurrentAssignment { epoch, revoking, ..self.members[id].current.clone() },

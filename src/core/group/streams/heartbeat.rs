@@ -8,14 +8,13 @@ use super::{Refusal, SHORT_ID_BYTES, StreamsGroup, StreamsHeartbeat, StreamsHear
 use crate::consumer::{LEAVE_GROUP_STATIC_MEMBER_EPOCH, NO_MEMORY};
 use crate::coordinator::StepContext;
 use crate::rebalance_history::RebalanceReason;
-use ringlog_base::ErrorCode;
 use ringlog_base::limits::{group_bytes_max, group_members_max};
+use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_conf::streams::StreamsSettings;
 use ringlog_streams::{Layout, Progress, Role, StatusCode, Tasks};
 use ringlog_wire::Str;
 use ringlog_wire::generated::StreamsGroupHeartbeatResponse;
 use ringlog_wire::generated::streams_group_heartbeat_response::{Status, TaskIds};
-use std::collections::BTreeMap;
 
 /// While tasks move, members send their heartbeats sooner, because a task stands still until its new member has asked. The
 /// interval is this long for each member, and at least the second time.
@@ -186,13 +185,13 @@ impl StreamsGroup {
     ) -> Report {
         let (offsets, old) = (heartbeat.offsets(self.topology()), before.map(|it| &it.progress));
         let lists = offsets.iter().zip([old.map(|it| &it.offsets), old.map(|it| &it.ends)]);
-        let entries = lists.filter_map(|(new, old)| new.as_ref().or(old)).map(BTreeMap::len).sum();
+        let entries = lists.filter_map(|(new, old)| new.as_ref().or(old)).map(SortedMap::len).sum();
         let growth = Progress::bytes_of(entries).saturating_sub(old.map_or(0, Progress::bytes));
         let is_within = self.bytes() + growth <= bytes_max(context.settings.record_bytes_max);
         if growth == 0 || is_within && context.ledger.has_room(self.id(), other_growth + growth) {
             (heartbeat.reports_offsets(), offsets)
         } else {
-            (false, [Some(BTreeMap::new()), Some(BTreeMap::new())])
+            (false, [Some(SortedMap::new()), Some(SortedMap::new())])
         }
     }
 

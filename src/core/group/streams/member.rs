@@ -2,9 +2,9 @@
 
 use crate::rebalance_history::{RebalanceCause, RebalanceReason};
 use crate::reconcile::{CurrentAssignment, OwnedPartitions};
+use ringlog_base::SortedSet;
 use ringlog_streams::{LagLimit, Progress, Role, Task, TaskKind, Tasks};
 use ringlog_wire::Str;
-use std::collections::BTreeSet;
 
 /// What a member has told about itself. `shutdown_by` names the member that has asked it to shut down, or is empty.
 pub(super) type Profile = ringlog_wire::generated::StreamsGroupMemberMetadataValue;
@@ -75,7 +75,7 @@ impl StreamsMember {
     pub(super) fn bytes(&self, id: &str) -> usize {
         let owned = self.current.assigned.values().chain(self.current.revoking.values()).map(|own| own.len());
         let tasks =
-            owned.chain(self.target.values().map(BTreeSet::len)).map(crate::consumer::partitions_bytes);
+            owned.chain(self.target.values().map(SortedSet::len)).map(crate::consumer::partitions_bytes);
         profile_bytes(id, &self.profile) + tasks.sum::<usize>() + self.progress.bytes()
     }
 
@@ -175,8 +175,8 @@ impl StreamsMember {
     }
 
     /// The tasks of the target that must wait: another member runs them, or another thread has their directory locked.
-    fn blocked<'a>(&self, others: impl Iterator<Item = &'a Self>) -> BTreeSet<(TaskKind, i32)> {
-        let mut blocked = BTreeSet::new();
+    fn blocked<'a>(&self, others: impl Iterator<Item = &'a Self>) -> SortedSet<(TaskKind, i32)> {
+        let mut blocked = SortedSet::new();
         for other in others {
             let is_sibling = other.profile.process_id == self.profile.process_id;
             for (&(role, index), own) in other.current.assigned.iter().chain(&other.current.revoking) {

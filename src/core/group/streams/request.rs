@@ -4,14 +4,13 @@ use super::member::Profile;
 use super::{Refusal, short};
 use crate::call::ClientIdentity;
 use crate::consumer::LEAVE_GROUP_STATIC_MEMBER_EPOCH;
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_streams::{Role, Task, Tasks, Topology};
 use ringlog_wire::Str;
 use ringlog_wire::generated::create_topics_request::CreatableTopic;
 use ringlog_wire::generated::streams_group_heartbeat_request::{self as request, TaskIds, TaskOffset};
 use ringlog_wire::generated::streams_group_member_metadata_value::{Endpoint, KeyValue};
 use ringlog_wire::generated::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The first version whose clients report the offsets of their tasks, and know the status for missing tags.
@@ -144,7 +143,7 @@ impl StreamsHeartbeat {
 
     /// The offsets and the end offsets that the member reports. Each is `None` if it hasn't changed. A disk may have the
     /// state of subtopologies that no longer exist.
-    pub(super) fn offsets(&self, topology: &Topology) -> [Option<BTreeMap<Task, i64>>; 2] {
+    pub(super) fn offsets(&self, topology: &Topology) -> [Option<SortedMap<Task, i64>>; 2] {
         let known =
             |it: &TaskOffset| Some(((topology.index_of(&it.subtopology_id)?, it.partition), it.offset));
         [&self.request.task_offsets, &self.request.task_end_offsets]
@@ -157,7 +156,7 @@ impl StreamsHeartbeat {
         let text =
             |new: &Option<Str>, old: &Option<Str>| new.as_ref().map(Str::detached).or_else(|| old.clone());
         let tags = |tags: &Vec<request::KeyValue>| {
-            let sorted = BTreeMap::from_iter(tags.iter().map(|it| (&it.key, &it.value)));
+            let sorted = SortedMap::from_iter(tags.iter().map(|it| (&it.key, &it.value)));
             sorted
                 .into_iter()
                 .map(|(key, value)| KeyValue { key: key.detached(), value: value.detached() })

@@ -2,9 +2,8 @@
 //! `CleanedTransactionMetadata` of Apache Kafka).
 
 use super::offset_map::OffsetMap;
-use ringlog_base::{Offset, ProducerEpoch, ProducerId};
+use ringlog_base::{Offset, ProducerEpoch, ProducerId, SortedMap, SortedSet};
 use ringlog_wire::batch::{BatchMeta, KeyedRecord};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// A producer's last batch. It is kept even without records, because it has the producer's last sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,9 +52,9 @@ pub struct BatchFilter {
     /// The end of the part that is compacted. The last batch before it is kept, even without records, so that the last
     /// offset isn't lost.
     upto: Offset,
-    last_batches: BTreeMap<ProducerId, LastProducerBatch>,
+    last_batches: SortedMap<ProducerId, LastProducerBatch>,
     /// Producers that have written a transactional batch since their last marker.
-    open: BTreeSet<ProducerId>,
+    open: SortedSet<ProducerId>,
     now_ms: i64,
     delete_retention_ms: i64,
     /// State of the batch that is being examined.
@@ -69,7 +68,7 @@ impl BatchFilter {
     pub fn new(
         offset_map: OffsetMap,
         upto: Offset,
-        last_batches: BTreeMap<ProducerId, LastProducerBatch>,
+        last_batches: SortedMap<ProducerId, LastProducerBatch>,
         now_ms: i64,
         delete_retention_ms: i64,
     ) -> Self {
@@ -77,7 +76,7 @@ impl BatchFilter {
             offset_map,
             upto,
             last_batches,
-            open: BTreeSet::new(),
+            open: SortedSet::new(),
             now_ms,
             delete_retention_ms,
             keep: Vec::new(),

@@ -112,8 +112,8 @@ fn halves(digest: u128) -> [u64; 2] {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringlog_base::SortedMap;
     use ringlog_base::random::Random;
-    use std::collections::BTreeMap;
 
     #[test]
     fn it_is_a_map_of_last_offsets_within_its_bound() {
@@ -122,7 +122,7 @@ mod tests {
         let digests: Vec<u128> =
             (0..5000).map(|_| u128::from(random.next_u64()) << 64 | u128::from(random.below(700))).collect();
         let mut map = KeyMap::new(2048 * 36);
-        let mut model: BTreeMap<u128, Offset> = BTreeMap::new();
+        let mut model: SortedMap<u128, Offset> = SortedMap::new();
         let mut refused = 0;
         for offset in 0..20_000 {
             let digest = digests[usize::try_from(random.below(5000)).unwrap()];

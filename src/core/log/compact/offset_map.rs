@@ -4,9 +4,8 @@
 //! compacted, so reading continues until all transactions that began in that part have ended.
 
 use super::keys::KeyMap;
-use ringlog_base::{Offset, ProducerId};
+use ringlog_base::{Offset, ProducerId, SortedMap};
 use ringlog_wire::batch::{BatchMeta, KeyedRecord};
-use std::collections::BTreeMap;
 
 /// Maximum number of aborted transactions that one compaction run remembers. The rest of the log is left to the next
 /// run.
@@ -41,9 +40,9 @@ pub struct OffsetMapBuilder {
     /// All records below this offset have been processed.
     reached: Offset,
     full: bool,
-    open: BTreeMap<ProducerId, Open>,
+    open: SortedMap<ProducerId, Open>,
     open_keys: usize,
-    aborted: BTreeMap<ProducerId, Vec<(Offset, Offset)>>,
+    aborted: SortedMap<ProducerId, Vec<(Offset, Offset)>>,
     aborted_count: usize,
 }
 
@@ -55,7 +54,7 @@ pub struct OffsetMap {
     /// The end of the part that the map covers.
     pub end: Offset,
     /// Aborted transactions by producer: first offset and offset of the marker.
-    pub aborted: BTreeMap<ProducerId, Vec<(Offset, Offset)>>,
+    pub aborted: SortedMap<ProducerId, Vec<(Offset, Offset)>>,
 }
 
 impl OffsetMapBuilder {
@@ -69,9 +68,9 @@ impl OffsetMapBuilder {
             upto,
             reached: from,
             full: false,
-            open: BTreeMap::new(),
+            open: SortedMap::new(),
             open_keys: 0,
-            aborted: BTreeMap::new(),
+            aborted: SortedMap::new(),
             aborted_count: 0,
         }
     }

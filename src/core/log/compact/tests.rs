@@ -6,13 +6,12 @@ use crate::producers::ProducerStates;
 use bytes::Bytes;
 use ringlog_base::digest::DigestKey;
 use ringlog_base::random::Random;
-use ringlog_base::{LeaderEpoch, Offset};
+use ringlog_base::{LeaderEpoch, Offset, Order, SortedMap, SortedSet};
 use ringlog_seeds::Seeds;
 use ringlog_wire::batch::{
     BatchBuilder, BatchMeta, BatchRewriter, CONTROL, Codec, EndMarker, KeyReader, Record, TRANSACTIONAL,
     records, without_records,
 };
-use std::collections::{BTreeMap, BTreeSet};
 
 const RETENTION_MS: i64 = 100;
 const CODECS: [Codec; 5] = [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
@@ -55,11 +54,11 @@ struct History {
     log: Vec<Bytes>,
     written: Vec<Seen>,
     /// First offsets of open transactions, by producer.
-    open: BTreeMap<i64, Offset>,
-    sequences: BTreeMap<i64, i32>,
+    open: SortedMap<i64, Offset>,
+    sequences: SortedMap<i64, i32>,
     /// Base offsets of batches in aborted transactions.
-    aborted: BTreeSet<Offset>,
-    of_open: BTreeMap<i64, Vec<Offset>>,
+    aborted: SortedSet<Offset>,
+    of_open: SortedMap<i64, Vec<Offset>>,
     producers: ProducerStates,
     end: Offset,
     now_ms: i64,
@@ -75,10 +74,10 @@ impl History {
             random,
             log: Vec::new(),
             written: Vec::new(),
-            open: BTreeMap::new(),
-            sequences: BTreeMap::new(),
-            aborted: BTreeSet::new(),
-            of_open: BTreeMap::new(),
+            open: SortedMap::new(),
+            sequences: SortedMap::new(),
+            aborted: SortedSet::new(),
+            of_open: SortedMap::new(),
             producers: ProducerStates::default(),
             end: 0,
             now_ms: 1000,
@@ -153,8 +152,8 @@ impl History {
     }
 
     /// The value of each key for a reader of committed records.
-    fn state(&self, batches: &[Seen], upto: Offset) -> BTreeMap<Vec<u8>, Vec<u8>> {
-        let mut state = BTreeMap::new();
+    fn state(&self, batches: &[Seen], upto: Offset) -> SortedMap<Vec<u8>, Vec<u8>> {
+        let mut state = SortedMap::new();
         let readable = |seen: &&Seen| !seen.control && seen.base < upto && !self.aborted.contains(&seen.base);
         for record in batches.iter().filter(readable).flat_map(|seen| &seen.records) {
             let Some(key) = &record.key else { continue };
@@ -168,9 +167,9 @@ impl History {
 
     /// The batches after a run according to the model. `None` for batches that are removed.
     fn expected(&self, before: &[Seen], upto: Offset) -> Vec<Option<Seen>> {
-        let last_batches: BTreeSet<Offset> =
+        let last_batches: SortedSet<Offset> =
             self.producers.last_batches().values().filter_map(|last| last.base_offset).collect();
-        let mut latest: BTreeMap<&[u8], Offset> = BTreeMap::new();
+        let mut latest: SortedMap<&[u8], Offset> = SortedMap::new();
         for seen in self.written.iter().filter(|seen| !seen.control && !self.aborted.contains(&seen.base)) {
             for record in seen.records.iter().filter(|record| record.offset < upto) {
                 latest.extend(record.key.as_deref().map(|key| (key, record.offset)));
@@ -247,8 +246,8 @@ impl History {
     fn check_aborted(&self, after: &[Seen], stable: Offset) {
         let told = self.producers.transactions().aborted(0, stable);
         let mut told: Vec<(Offset, i64)> = told.map(|one| (one.first_offset, one.producer_id.0)).collect();
-        told.sort_unstable_by(|one, other| other.cmp(one));
-        let mut passed_over = BTreeSet::new();
+        told.order_by(|one, other| other.cmp(one));
+        let mut passed_over = SortedSet::new();
         for batch in after.iter().filter(|batch| batch.base < stable) {
             while let Some((_, producer)) = told.pop_if(|(first, _)| *first <= batch.last) {
                 passed_over.insert(producer);
@@ -264,7 +263,7 @@ impl History {
 
     /// Checks that a tombstone that readers may need is kept until its delete horizon.
     fn check_tombstones(&self, before: &[Seen], after: &[Seen]) {
-        let there: BTreeSet<Offset> =
+        let there: SortedSet<Offset> =
             after.iter().flat_map(|seen| &seen.records).map(|record| record.offset).collect();
         let later = |record: &Record| {
             let readable =
@@ -390,7 +389,7 @@ fn a_map_that_is_full_ends_a_round_in_between() {
         }
         assert!(rounds > 1, "the map can't hold all keys");
         let after: Vec<Seen> = history.log.iter().map(seen).collect();
-        let mut once = BTreeSet::new();
+        let mut once = SortedSet::new();
         let below = after.iter().filter(|seen| !seen.control).flat_map(|seen| &seen.records);
         for record in below.filter(|record| record.offset < upto) {
             assert!(once.insert(record.key.clone()), "a key is there twice");

@@ -5,8 +5,7 @@ use crate::checkpoint::Checkpoint;
 use crate::layout::Extent;
 use crate::segment::SegmentHeader;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
-use ringlog_base::{Offset, TopicPartition};
-use std::collections::BTreeMap;
+use ringlog_base::{Offset, Order, SortedMap, TopicPartition};
 
 /// Tells the batches that a log has now from those that it had before a truncation, and from those of an earlier log
 /// of the same partition. Later generations are greater. A log without a checkpoint has generation 0.
@@ -65,12 +64,12 @@ impl JournaledSegment {
 
 /// The pieces of one partition, by run, generation and segment: the order in which they were written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct JournaledLog(BTreeMap<(u32, Generation, Offset), JournaledSegment>);
+pub struct JournaledLog(SortedMap<(u32, Generation, Offset), JournaledSegment>);
 
 impl JournaledLog {
     /// Adds the pieces of an entry to their logs, as far as `is_wanted` takes their segment and position.
     pub fn add_entry(
-        logs: &mut BTreeMap<TopicPartition, JournaledLog>,
+        logs: &mut SortedMap<TopicPartition, JournaledLog>,
         entry: &FoundEntry,
         is_wanted: impl Fn(&SegmentHeader, u64) -> bool,
     ) {
@@ -114,7 +113,7 @@ impl JournaledLog {
         for segment in self.0.values() {
             let all = segment.pieces.iter().map(|piece| (piece.position, piece.extent));
             let mut later: Vec<_> = all.filter(|(position, extent)| is_wanted(*position, *extent)).collect();
-            later.sort_by_key(|(position, _)| *position);
+            later.order_by_key(|(position, _)| *position);
             wanted.retain(|(position, _)| later.first().is_none_or(|(from, _)| position < from));
             wanted.extend(later);
         }
@@ -129,7 +128,7 @@ impl JournaledLog {
         for ((_, _, base), segment) in self.0.iter().filter(|((_, generation, _), _)| is_valid(*generation)) {
             let mut segment = segment.clone();
             // A log may have changed its lane, and the chains are read one after the other.
-            segment.pieces.sort_by_key(|piece| piece.position);
+            segment.pieces.order_by_key(|piece| piece.position);
             while segment.pieces.pop_if(|last| !last.ends_batch).is_some() {}
             if segment.pieces.is_empty() {
                 continue;

@@ -6,8 +6,8 @@
 //! later entry or the head calls it durable is lost.
 
 use super::{Address, ChainHead, FoundEntry, JournaledLog};
-use ringlog_base::TopicPartition;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use ringlog_base::{SortedMap, SortedSet, TopicPartition};
+use std::collections::VecDeque;
 
 /// The entries that a restart needs and doesn't find.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -15,7 +15,7 @@ pub struct LostEntries {
     /// The address after the last of them. `None` if no entry is lost.
     pub end: Option<Address>,
     /// The partitions known to have had batches in the lost entries.
-    pub partitions: BTreeSet<TopicPartition>,
+    pub partitions: SortedSet<TopicPartition>,
     /// Whether further partitions may have had batches in the lost entries.
     pub others: bool,
 }
@@ -28,7 +28,7 @@ pub struct Survey<'a> {
     has_ended: bool,
     /// Entries that nothing calls durable yet.
     unconfirmed: VecDeque<FoundEntry>,
-    logs: &'a mut BTreeMap<TopicPartition, JournaledLog>,
+    logs: &'a mut SortedMap<TopicPartition, JournaledLog>,
     /// The address after the last entry that belongs to the chain.
     pub end: Address,
     pub lost: LostEntries,
@@ -43,7 +43,7 @@ impl<'a> Survey<'a> {
     pub fn new(
         head: ChainHead,
         has_ended: bool,
-        logs: &'a mut BTreeMap<TopicPartition, JournaledLog>,
+        logs: &'a mut SortedMap<TopicPartition, JournaledLog>,
     ) -> Self {
         let (unconfirmed, lost) = Default::default();
         Survey { head, has_ended, unconfirmed, logs, end: head.oldest, lost, damaged: 0, fingerprint: 0 }

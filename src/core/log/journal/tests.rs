@@ -7,10 +7,9 @@ use crate::segment::SegmentHeader;
 use bytes::Bytes;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_base::random::Random;
-use ringlog_base::{Offset, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{Offset, PartitionIndex, SortedMap, TopicId, TopicPartition};
 use ringlog_seeds::Seeds;
 use ringlog_wire::batch::{BatchBuilder, BatchMeta, Codec};
-use std::collections::BTreeMap;
 
 const ID: u64 = 0xfeed;
 const BLOCK: u64 = BLOCK_BYTES as u64;
@@ -172,7 +171,7 @@ fn only_the_names_that_a_journal_writes_are_its_files() {
 
 /// What a survey has concluded: the end of the chain, the end offsets of both logs, and what is lost.
 fn survey(head: ChainHead, has_ended: bool, entries: &[FoundEntry]) -> (Address, [Offset; 2], LostEntries) {
-    let mut logs = BTreeMap::new();
+    let mut logs = SortedMap::new();
     let mut survey = Survey::new(head, has_ended, &mut logs);
     entries.iter().for_each(|entry| survey.note_entry(entry.clone()));
     survey.finish();
@@ -214,7 +213,7 @@ fn a_missing_entry_that_was_durable_is_lost() {
 #[test]
 fn a_survey_has_all_that_was_durable_or_reports_it_and_raises_no_false_alarm() {
     Seeds::new(500, 50_000).run(|seed| {
-        let (random, mut durable, mut found) = (&mut Random::new(seed), 0, BTreeMap::new());
+        let (random, mut durable, mut found) = (&mut Random::new(seed), 0, SortedMap::new());
         for number in 0..10 {
             durable += random.below((number - durable + 1).into()) as u32;
             let entry = if random.chance(10) { torn(entry(number, durable)) } else { entry(number, durable) };
@@ -242,7 +241,7 @@ fn a_survey_has_all_that_was_durable_or_reports_it_and_raises_no_false_alarm() {
 #[test]
 fn a_loss_has_the_same_fingerprint_at_each_start_and_another_loss_has_another() {
     let fingerprint = |is_indexed, missing: u32| {
-        let mut logs = BTreeMap::new();
+        let mut logs = SortedMap::new();
         let mut survey = Survey::new(head(0, 5), true, &mut logs);
         let note = if is_indexed { Survey::note_indexed } else { Survey::note_entry };
         (0..5).filter(|it| *it != missing).for_each(|number| note(&mut survey, entry(number, number)));
@@ -256,7 +255,7 @@ fn a_loss_has_the_same_fingerprint_at_each_start_and_another_loss_has_another() 
 
 #[test]
 fn a_durable_entry_with_damaged_data_stays_in_the_chain() {
-    let mut logs = BTreeMap::new();
+    let mut logs = SortedMap::new();
     let mut survey = Survey::new(head(0, 1), false, &mut logs);
     survey.note_entry(torn(entry(0, 0)));
     survey.finish();
@@ -268,7 +267,7 @@ fn a_durable_entry_with_damaged_data_stays_in_the_chain() {
 /// A log from pieces of 10 bytes: generation, run, base offset, the piece's index in its segment, and whether it ends a
 /// batch. The CRC of each is its index in this list.
 fn journaled(pieces: &[(u64, u32, Offset, u64, bool)]) -> JournaledLog {
-    let mut logs = BTreeMap::new();
+    let mut logs = SortedMap::new();
     for (&(generation, run, base, index, ends_batch), crc) in pieces.iter().zip(0..) {
         let (mut entry, segment) = (entry(crc, 0), SegmentHeader::plain(key(0), base, 5));
         let (position, next) = (BLOCK + index * 10, ends_batch.then_some(base + index.cast_signed() + 1));

@@ -5,6 +5,7 @@
 //! uncovered piece. Logs that get records together would all become due together, so they take turns before that.
 
 use super::Limits;
+use ringlog_base::Order;
 
 /// Each log gets a checkpoint while the shard appends this share of `Limits::replay_pieces`, in percent.
 const PERIOD_PERCENT: u64 = 70;
@@ -43,7 +44,7 @@ impl CheckpointPlanner {
         if count == 0 {
             return Vec::new();
         }
-        logs.sort_unstable();
+        logs.order();
         logs.into_iter().take(count).map(|(_, key)| key).collect()
     }
 }

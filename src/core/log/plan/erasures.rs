@@ -6,6 +6,7 @@
 use crate::codec::{framed, put_signed, read_signed, unframed};
 use crate::journal::FileId;
 use bytes::Bytes;
+use ringlog_base::Order;
 use ringlog_base::limits::BLOCK_BYTES;
 use std::ops::RangeInclusive;
 
@@ -35,10 +36,10 @@ impl Erasures {
         };
         let mut cuts: Vec<_> =
             (1..deadlines.len()).map(cost).filter(|it| (it.0, it.1, it.2) != (false, 0, 0)).collect();
-        cuts.sort_unstable();
+        cuts.order();
         let mut ends: Vec<usize> = cuts.iter().rev().take(RANGES_MAX - 1).map(|cut| cut.3).collect();
         ends.push(deadlines.len());
-        ends.sort_unstable();
+        ends.order();
         let mut from = 0;
         let range = |end: usize| {
             let files = &deadlines[std::mem::replace(&mut from, end)..end];

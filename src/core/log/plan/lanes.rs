@@ -5,8 +5,7 @@
 
 use super::Limits;
 use crate::journal::LANES;
-use ringlog_base::TopicId;
-use std::collections::BTreeMap;
+use ringlog_base::{Order, SortedMap, TopicId};
 use std::time::Duration;
 
 /// A topic joins a lane if their lifetimes differ by less than the first factor, and stays up to the second. Lifetimes
@@ -82,9 +81,9 @@ struct Lane {
 pub struct LanePlanner {
     /// The lanes that are open. Lane 0 has no entry here.
     lanes: [Option<Lane>; LANES],
-    assigned: BTreeMap<TopicId, u8>,
+    assigned: SortedMap<TopicId, u8>,
     /// The smoothed traffic of each topic, in bytes per second.
-    rates: BTreeMap<TopicId, u64>,
+    rates: SortedMap<TopicId, u64>,
 }
 
 impl LanePlanner {
@@ -105,7 +104,7 @@ impl LanePlanner {
         now: Duration,
         elapsed: Duration,
         limits: &Limits,
-        topics: &BTreeMap<TopicId, TopicLogs>,
+        topics: &SortedMap<TopicId, TopicLogs>,
     ) {
         let traffic = |(topic, logs): (&TopicId, &TopicLogs)| {
             let rate = (logs.appended_bytes as f64 / elapsed.as_secs_f64()) as u64;
@@ -163,7 +162,7 @@ impl LanePlanner {
     fn next_group(&self, topics: &[TopicTraffic], enough: u64) -> Option<f64> {
         let mut left: Vec<_> =
             topics.iter().filter(|it| self.lane_of(it.topic) == 0 && it.bytes_per_second > 0).collect();
-        left.sort_by_key(|it| it.lifetime);
+        left.order_by_key(|it| it.lifetime);
         let (mut from, mut rate, mut groups) = (0, 0, Vec::new());
         for (index, topic) in left.iter().enumerate() {
             rate += topic.bytes_per_second;

@@ -3,10 +3,9 @@
 use super::*;
 use crate::journal::{ChainId, FileId};
 use crate::layout::Span;
-use ringlog_base::TopicId;
 use ringlog_base::random::Random;
+use ringlog_base::{SortedMap, TopicId};
 use ringlog_seeds::Seeds;
-use std::collections::BTreeMap;
 
 const MIB: u64 = 1 << 20;
 const FILE_BYTES: u32 = 32 << 20;
@@ -105,7 +104,7 @@ fn stored_deadlines_are_never_later_and_are_exact_while_they_fit() {
         let percent = [10, 90][seed as usize % 2];
         let deadline = |id| random.chance(percent).then(|| (id, i64::MAX - random.below(5).cast_signed()));
         let deadlines: Vec<(FileId, i64)> = all.clone().filter_map(deadline).collect();
-        let (exact, mut block) = (BTreeMap::from_iter(deadlines.clone()), Erasures::of(&deadlines).encode());
+        let (exact, mut block) = (SortedMap::from_iter(deadlines.clone()), Erasures::of(&deadlines).encode());
         let stored = Erasures::decode(&block.clone().into()).unwrap();
         assert!(
             deadlines.iter().all(|(id, deadline)| stored.deadline(*id).is_some_and(|it| it <= *deadline))

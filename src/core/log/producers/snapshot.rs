@@ -3,9 +3,9 @@
 use super::{Batch, Producer, ProducerStates, UndoRecord};
 use crate::transactions::Transactions;
 use ringlog_base::limits::PRODUCER_BATCHES_KEPT;
-use ringlog_base::{Offset, ProducerEpoch, ProducerId};
+use ringlog_base::{Offset, ProducerEpoch, ProducerId, SortedSet};
 use ringlog_wire::{DecodeError, Reader, Writer};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 impl ProducerStates {
     /// Returns the state without the batches at or after `offset`, which may still be lost. Those batches must not
@@ -146,6 +146,6 @@ fn offset(number: i64) -> Option<Offset> {
     (number >= 0).then_some(number)
 }
 
-fn open(producers: &BTreeMap<ProducerId, Producer>) -> BTreeSet<Offset> {
+fn open(producers: &BTreeMap<ProducerId, Producer>) -> SortedSet<Offset> {
     producers.values().filter_map(|producer| producer.open).collect()
 }

@@ -8,7 +8,7 @@
 use super::*;
 use crate::log_file::{HEAD_BYTES, frame_at};
 use ringlog_base::limits::BLOCK_BYTES;
-use std::collections::{BTreeMap, BTreeSet};
+use ringlog_base::{SortedMap, SortedSet};
 
 /// Rounds in which the nodes must agree once all faults have ended.
 const HEALING_ROUNDS: u64 = 400;
@@ -92,18 +92,18 @@ pub(super) struct Net {
     first: QuorumMembers,
     seed: u64,
     random: Random,
-    nodes: BTreeMap<NodeId, Node>,
+    nodes: SortedMap<NodeId, Node>,
     round: u64,
     count: u64,
     /// Messages by the round in which they arrive.
-    wires: BTreeMap<(u64, u64), (NodeId, NodeId, Bytes)>,
+    wires: SortedMap<(u64, u64), (NodeId, NodeId, Bytes)>,
     /// Pairs of nodes where the first can't reach the second.
-    cut: BTreeSet<(NodeId, NodeId)>,
+    cut: SortedSet<(NodeId, NodeId)>,
     /// Whether `cut` lasts until it is cleared explicitly.
     stays_cut: bool,
-    leaders: BTreeMap<u64, NodeId>,
+    leaders: SortedMap<u64, NodeId>,
     /// The committed entries, each with the state after it.
-    history: BTreeMap<u64, (LogEntry, u64)>,
+    history: SortedMap<u64, (LogEntry, u64)>,
     proposals: u64,
     changed: Option<MembershipChangeResult>,
     trace: u64,
@@ -159,11 +159,11 @@ impl Net {
             nodes,
             round: 0,
             count: 0,
-            wires: BTreeMap::new(),
-            cut: BTreeSet::new(),
+            wires: SortedMap::new(),
+            cut: SortedSet::new(),
             stays_cut: false,
-            leaders: BTreeMap::new(),
-            history: BTreeMap::new(),
+            leaders: SortedMap::new(),
+            history: SortedMap::new(),
             proposals: 0,
             changed: None,
             trace: 0,
@@ -324,8 +324,7 @@ impl Net {
     }
 
     fn deliver(&mut self, plan: &Plan) -> Result<(), String> {
-        let later = self.wires.split_off(&(self.round + 1, 0));
-        let due = std::mem::replace(&mut self.wires, later);
+        let due: Vec<_> = self.wires.extract_if(..(self.round + 1, 0), |_, _| true).collect();
         for ((sent, _), (from, to, bytes)) in due {
             let apart = self.cut.contains(&(from, to)) || self.nodes[&to].quorum.is_none();
             if apart || self.random.chance(plan.lose) {
@@ -430,7 +429,7 @@ impl Net {
         self.stays_cut = id.is_some();
         self.cut = match id {
             Some(id) => self.ids.iter().flat_map(|other| [(id, *other), (*other, id)]).collect(),
-            None => BTreeSet::new(),
+            None => SortedSet::new(),
         };
     }
 

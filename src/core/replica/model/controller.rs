@@ -1,7 +1,7 @@
 //! The active controller of the model. It never fails and follows the rules of KIP-966.
 
 use crate::{AssignedReplica, Assignment, IsrProposal, Successor};
-use ringlog_base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, PartitionEpoch};
+use ringlog_base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Order, PartitionEpoch};
 
 /// All versions of the metadata of one partition.
 pub(super) struct Controller {
@@ -62,7 +62,7 @@ impl Controller {
         }
         let known: Vec<NodeId> = before.into_iter().filter(|id| gone.contains(id) && !lossy).collect();
         self.elr.extend(known);
-        self.elr.sort_unstable();
+        self.elr.order();
         self.elr.dedup();
     }
 

@@ -5,10 +5,9 @@ use crate::{
     AppendOrigin, AssignedReplica, Assignment, Durability, DurableEnd, FetchPosition, IsrProposal,
     RecoveredState, Replica, ReplicaEffects, ReplicaEvent, Rules, Successor,
 };
-use ringlog_base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Offset, ReplyTo, ShardId};
+use ringlog_base::{BrokerEpoch, ErrorCode, LeaderEpoch, NodeId, Offset, ReplyTo, ShardId, SortedMap};
 use ringlog_log::epochs::EpochCache;
 use ringlog_wire::batch::{BatchBuilder, BatchContents, BatchMeta, Codec};
-use std::collections::BTreeMap;
 
 /// The leader epoch and the value of a record.
 pub(super) type Entry = (LeaderEpoch, u64);
@@ -51,7 +50,7 @@ pub(super) struct Node {
     /// The offset up to which the log was verified against the committed records and hasn't changed afterwards.
     pub(super) verified: usize,
     /// Values whose producers wait for an acknowledgement.
-    waiting: BTreeMap<u64, u64>,
+    waiting: SortedMap<u64, u64>,
     waiters: u64,
 }
 
@@ -95,7 +94,7 @@ impl Node {
             truncation: None,
             metadata_seen: 0,
             verified: 0,
-            waiting: BTreeMap::new(),
+            waiting: SortedMap::new(),
             waiters: 0,
         };
         node.start(BrokerEpoch(1), 0);

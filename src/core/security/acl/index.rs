@@ -3,15 +3,15 @@
 use super::binding::{ALL_NAMES, AclBinding, AclFilter};
 use super::host::AclHost;
 use super::types::{AclOperation, PatternType, Permission, ResourceType};
+use ringlog_base::{SortedMap, SortedSet};
 use ringlog_wire::Str;
-use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 /// A set of ACLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AclIndex {
-    by_type: BTreeMap<ResourceType, TypeAcls>,
+    by_type: SortedMap<ResourceType, TypeAcls>,
     len: usize,
 }
 
@@ -19,14 +19,14 @@ pub struct AclIndex {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct TypeAcls {
     /// The rules, by principal. A request needs only the rules for its own principal and for the wildcard.
-    pub(super) by_principal: BTreeMap<Str, Patterns<AclRules>>,
+    pub(super) by_principal: SortedMap<Str, Patterns<AclRules>>,
     /// The number of ACLs with each pattern.
     pub(super) numbers: Patterns<usize>,
 }
 
-/// The rules of one principal for one pattern. They are boxed because each node of a B-tree has room for eleven, and most
+/// The rules of one principal for one pattern. They are boxed because a map has room for at least four, and most
 /// sets have one or two.
-pub(super) type AclRules = BTreeSet<Box<AclRule>>;
+pub(super) type AclRules = SortedSet<Box<AclRule>>;
 
 /// The part of an ACL that remains when its principal and resource pattern are used as index keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -126,7 +126,7 @@ impl AclIndex {
 /// Changes the value of a key. A key whose value becomes the default is removed, so that indexes with the same ACLs are
 /// equal.
 fn update<K: Clone + Ord, V: Default + PartialEq, R>(
-    map: &mut BTreeMap<K, V>,
+    map: &mut SortedMap<K, V>,
     key: &K,
     edit: impl FnOnce(&mut V) -> R,
 ) -> R {
@@ -141,19 +141,19 @@ fn update<K: Clone + Ord, V: Default + PartialEq, R>(
 /// A map from ACL resource patterns, literal or prefixed, to values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Patterns<T> {
-    literal: BTreeMap<Str, T>,
-    prefixed: BTreeMap<Str, T>,
+    literal: SortedMap<Str, T>,
+    prefixed: SortedMap<Str, T>,
 }
 
 impl<T> Patterns<T> {
-    fn of_type(&self, pattern: PatternType) -> &BTreeMap<Str, T> {
+    fn of_type(&self, pattern: PatternType) -> &SortedMap<Str, T> {
         match pattern {
             PatternType::Literal => &self.literal,
             PatternType::Prefixed => &self.prefixed,
         }
     }
 
-    fn of_type_mut(&mut self, pattern: PatternType) -> &mut BTreeMap<Str, T> {
+    fn of_type_mut(&mut self, pattern: PatternType) -> &mut SortedMap<Str, T> {
         match pattern {
             PatternType::Literal => &mut self.literal,
             PatternType::Prefixed => &mut self.prefixed,

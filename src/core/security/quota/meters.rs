@@ -3,10 +3,9 @@
 use super::key::QuotaKey;
 use super::quotas::Limit;
 use super::window::{RateWindow, WINDOW_SECONDS};
-use ringlog_base::TokenBucket;
 use ringlog_base::limits::{MEASURED_CLIENTS_MAX, MEASURED_NAME_BYTES_MAX};
+use ringlog_base::{SortedMap, TokenBucket};
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Time between two searches for meters that aren't used any more.
@@ -78,14 +77,14 @@ impl Meter {
 /// quota anyway. Users and addresses have separate limits, so that client IDs can't displace their meters.
 #[derive(Debug, Default)]
 pub struct Meters {
-    client_ids: BTreeMap<MeterId, Meter>,
-    users: BTreeMap<MeterId, Meter>,
-    addresses: BTreeMap<MeterId, Meter>,
+    client_ids: SortedMap<MeterId, Meter>,
+    users: SortedMap<MeterId, Meter>,
+    addresses: SortedMap<MeterId, Meter>,
     next_cleanup_ms: u64,
 }
 
 impl Meters {
-    fn of_kind(&self, id: &MeterId) -> &BTreeMap<MeterId, Meter> {
+    fn of_kind(&self, id: &MeterId) -> &SortedMap<MeterId, Meter> {
         match id.key {
             QuotaKey::ConnectionCreationRate => &self.addresses,
             _ if id.client_id.is_some() => &self.client_ids,
@@ -93,7 +92,7 @@ impl Meters {
         }
     }
 
-    fn of_kind_mut(&mut self, id: &MeterId) -> &mut BTreeMap<MeterId, Meter> {
+    fn of_kind_mut(&mut self, id: &MeterId) -> &mut SortedMap<MeterId, Meter> {
         match id.key {
             QuotaKey::ConnectionCreationRate => &mut self.addresses,
             _ if id.client_id.is_some() => &mut self.client_ids,

@@ -3,14 +3,14 @@
 use super::entity::{EntityName, EntityType, QuotaEntity, canonical_address};
 use super::key::{QuotaKey, QuotaRate};
 use super::meters::MeterId;
-use std::collections::BTreeMap;
+use ringlog_base::SortedMap;
 
 /// The quotas of one entity.
-pub type EntityQuotas = BTreeMap<QuotaKey, QuotaRate>;
+pub type EntityQuotas = SortedMap<QuotaKey, QuotaRate>;
 
 /// The quotas of a cluster. Entities without quotas are absent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ClientQuotas(BTreeMap<QuotaEntity, EntityQuotas>);
+pub struct ClientQuotas(SortedMap<QuotaEntity, EntityQuotas>);
 
 /// A change of one entity's quotas.
 #[derive(Clone, Debug, PartialEq, Eq)]

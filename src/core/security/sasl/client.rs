@@ -223,8 +223,8 @@ fn verify_signature(expected: &hmac::Tag, message: &[u8]) -> Result<(), ServerFa
 mod tests {
     use super::super::{LoginContext, SaslOutcome, SaslSession, SaslStep, Users};
     use super::*;
+    use ringlog_base::SortedMap;
     use ringlog_conf::SaslSettings;
-    use std::collections::BTreeMap;
     use std::time::Duration;
 
     const USER: &str = "a,b=c";
@@ -241,7 +241,7 @@ mod tests {
         };
         Users::from([(
             USER.into(),
-            BTreeMap::from(ScramMechanism::ALL.map(credential).map(|(key, it)| (key, Box::new(it)))),
+            SortedMap::from(ScramMechanism::ALL.map(credential).map(|(key, it)| (key, Box::new(it)))),
         )])
     }
 

@@ -2,8 +2,8 @@
 
 use aws_lc_rs::{constant_time, digest, hmac, pbkdf2};
 use bytes::Bytes;
+use ringlog_base::SortedMap;
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroU32;
 
@@ -17,8 +17,8 @@ pub const ITERATIONS_MAX: NonZeroU32 = NonZeroU32::new(16384).expect("not zero")
 pub const ITERATIONS_DEFAULT: NonZeroU32 = NonZeroU32::new(8192).expect("not zero");
 
 /// The credentials of all users, by name. A user has one credential for each SCRAM mechanism that the user may use.
-/// A credential is boxed because each node of a B-tree has room for eleven values, and a user has one or two.
-pub type Users = BTreeMap<Str, BTreeMap<ScramMechanism, Box<ScramCredential>>>;
+/// A credential is boxed because a map has room for at least four values, and a user has one or two.
+pub type Users = SortedMap<Str, SortedMap<ScramMechanism, Box<ScramCredential>>>;
 
 /// A variant of SCRAM, with its code in Apache Kafka's protocol (KIP-554).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,9 +1,9 @@
 //! Identifies the user or delegation token behind a SASL session, so that the session can be ended when that credential
 //! is revoked.
 
+use ringlog_base::SortedSet;
 use ringlog_base::limits::USER_BYTES_MAX;
 use ringlog_wire::Str;
-use std::collections::BTreeSet;
 use std::fmt;
 
 /// The user or delegation token that a client names when it logs in by PLAIN or SCRAM. It needn't exist.
@@ -35,9 +35,9 @@ impl fmt::Display for Account {
 /// The users and delegation tokens whose sessions must end.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Revocation {
-    pub users: BTreeSet<Str>,
+    pub users: SortedSet<Str>,
     /// The IDs of delegation tokens.
-    pub tokens: BTreeSet<Str>,
+    pub tokens: SortedSet<Str>,
 }
 
 impl Revocation {

@@ -184,9 +184,9 @@ mod tests {
     use crate::delegation::{DelegationToken, DelegationTokens, IssuedTokens, TokenKeys, token_hmac};
     use crate::sasl::Users;
     use aws_lc_rs::pbkdf2;
+    use ringlog_base::SortedMap;
     use ringlog_conf::Secret;
     use ringlog_wire::Str;
-    use std::collections::BTreeMap;
 
     const FIRST: &str = "n,,n=user,r=rOprNGfwEbeRWgbNEkqO";
     const SERVER_NONCE: &str = "%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
@@ -212,7 +212,7 @@ mod tests {
             |mechanism| (mechanism, ScramCredential::derive(mechanism, b"pencil", salt(), ITERATIONS_MIN));
         Users::from([(
             name.into(),
-            BTreeMap::from(ScramMechanism::ALL.map(credential).map(|(key, it)| (key, Box::new(it)))),
+            SortedMap::from(ScramMechanism::ALL.map(credential).map(|(key, it)| (key, Box::new(it)))),
         )])
     }
 

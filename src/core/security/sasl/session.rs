@@ -399,7 +399,7 @@ impl SaslSession {
 mod tests {
     use super::*;
     use crate::sasl::{ITERATIONS_MIN, ScramCredential};
-    use std::collections::BTreeMap;
+    use ringlog_base::SortedMap;
 
     const METADATA: i16 = 3;
     const LIFETIME: Duration = Duration::from_secs(6);
@@ -414,7 +414,7 @@ mod tests {
             let (mechanism, password) = (ScramMechanism::Sha256, format!("{name}-secret"));
             let salt = Bytes::from_static(b"salt");
             let credential = ScramCredential::derive(mechanism, password.as_bytes(), salt, ITERATIONS_MIN);
-            (name.into(), BTreeMap::from([(mechanism, Box::new(credential))]))
+            (name.into(), SortedMap::from([(mechanism, Box::new(credential))]))
         };
         Users::from(["alice", "bob"].map(user))
     }

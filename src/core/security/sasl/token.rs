@@ -6,10 +6,10 @@
 use super::key_set::{KeySet, UNKNOWN_KEY};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use ringlog_base::SortedSet;
 use ringlog_conf::TokenSettings;
 use ringlog_wire::Str;
 use serde_json::Value;
-use std::collections::BTreeSet;
 use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
@@ -104,7 +104,7 @@ impl TokenVerifier {
             return Err("it isn't for an expected audience (aud)");
         }
         let scopes = texts(claims, scope_claim).unwrap_or_default();
-        let distinct: BTreeSet<&str> = scopes.iter().map(|scope| scope.trim()).collect();
+        let distinct: SortedSet<&str> = scopes.iter().map(|scope| scope.trim()).collect();
         if distinct.contains("") || distinct.len() < scopes.len() {
             return Err("its scopes are empty or repeated");
         }

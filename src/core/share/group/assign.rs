@@ -3,7 +3,7 @@
 //! Every member gets every partition, so that any idle member can take the next record. Only a large group shares less,
 //! because a fetch costs time and memory for each partition of its member.
 
-use ringlog_base::NodeId;
+use ringlog_base::{NodeId, Order};
 
 /// The most pairs of a member and a partition in a group, unless that leaves a partition fewer than `SHARING_MIN` members.
 const PAIRS_MAX: usize = 100_000;
@@ -20,12 +20,12 @@ pub(super) fn sharing(partitions: usize) -> usize {
 /// few brokers, and when another member joins or leaves, only the ends of its arc move.
 pub(super) fn divide(leaders: Vec<NodeId>, members: usize, sharing: usize) -> impl Iterator<Item = Vec<i32>> {
     let mut ring: Vec<(NodeId, i32)> = leaders.into_iter().zip(0..).collect();
-    ring.sort_unstable();
+    ring.order();
     let length = (ring.len() * sharing.min(members)).div_ceil(members.max(1));
     (0..members).map(move |nth| {
         let (before, after) = ring.split_at(nth * ring.len() / members);
         let mut own: Vec<i32> = after.iter().chain(before).take(length).map(|(_, index)| *index).collect();
-        own.sort_unstable();
+        own.order();
         own
     })
 }
@@ -33,7 +33,7 @@ pub(super) fn divide(leaders: Vec<NodeId>, members: usize, sharing: usize) -> im
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeSet;
+    use ringlog_base::SortedSet;
 
     /// The partitions take turns on ten brokers.
     fn assignments(partitions: i32, members: usize) -> Vec<Vec<i32>> {
@@ -54,7 +54,7 @@ mod tests {
         let mut members = vec![0; 10_000];
         for (old, new) in before.iter().zip(&after) {
             old.iter().for_each(|index| members[*index as usize] += 1);
-            assert!(old.iter().map(|index| index % 10).collect::<BTreeSet<_>>().len() <= 2);
+            assert!(old.iter().map(|index| index % 10).collect::<SortedSet<_>>().len() <= 2);
             assert!(old.iter().filter(|index| new.binary_search(index).is_ok()).count() * 10 > old.len() * 8);
         }
         assert!(members.iter().all(|count| *count == 10));

@@ -5,11 +5,10 @@ use crate::call::{Heartbeat, NOT_STARTED, ShareGroupReply};
 use crate::records::{Records, StateRecord};
 use crate::state::STATE_BYTES;
 use ringlog_base::limits::group_bytes_max;
-use ringlog_base::{ErrorCode, PartitionIndex, TopicId, TopicPartition};
+use ringlog_base::{ErrorCode, Order, PartitionIndex, SortedMap, TopicId, TopicPartition};
 use ringlog_wire::Str;
 use ringlog_wire::generated::ShareGroupHeartbeatResponse;
 use ringlog_wire::generated::share_group_heartbeat_response::{Assignment, TopicPartitions};
-use std::collections::BTreeMap;
 
 /// A member that waits for an assignment sends its next heartbeat this long after the assignment is due.
 const ASSIGNMENT_SLACK_MS: u64 = 20;
@@ -49,7 +48,7 @@ impl Heartbeat {
     fn profile(&self, before: Option<&Profile>) -> Profile {
         let named = self.request.subscribed_topic_names.as_ref().map(|names| {
             let mut names: Vec<Str> = names.iter().map(Str::detached).collect();
-            names.sort_unstable();
+            names.order();
             names.dedup();
             names
         });
@@ -169,7 +168,7 @@ impl ShareGroup {
             let new = Member {
                 profile: profile.clone(),
                 epoch: 0,
-                assignment: BTreeMap::new(),
+                assignment: SortedMap::new(),
                 is_informed: false,
             };
             self.members.entry(id.detached()).or_insert(new).profile = profile;
@@ -204,7 +203,7 @@ impl ShareGroup {
         Records { group: &self.id, out }.member(id, None);
         self.write_header(out);
         if self.members.is_empty() {
-            (self.topics, self.assigned) = (BTreeMap::new(), None);
+            (self.topics, self.assigned) = (SortedMap::new(), None);
         }
     }
 
@@ -214,7 +213,7 @@ impl ShareGroup {
     }
 
     fn assign(&mut self, context: &mut GroupContext<'_>) {
-        let mut subscribers: BTreeMap<Str, Vec<usize>> = BTreeMap::new();
+        let mut subscribers: SortedMap<Str, Vec<usize>> = SortedMap::new();
         for (number, member) in self.members.values().enumerate() {
             member
                 .profile
@@ -223,7 +222,7 @@ impl ShareGroup {
                 .for_each(|name| subscribers.entry(name.clone()).or_default().push(number));
         }
         self.topics.retain(|name, _| subscribers.contains_key(name));
-        let (mut assignments, sharing) = (vec![BTreeMap::new(); self.members.len()], self.sharing());
+        let (mut assignments, sharing) = (vec![SortedMap::new(); self.members.len()], self.sharing());
         for (name, topic) in &self.topics {
             let leaders = partitions_of(*topic).map(context.leader).collect();
             let shares = assign::divide(leaders, subscribers[name].len(), sharing);

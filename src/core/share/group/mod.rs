@@ -13,10 +13,9 @@ use crate::call::{GroupAction, NOT_STARTED, ShareGroupReply, ShareReply, StateEp
 use crate::records::{Content, GroupHeader, Records, ShareRecord, StateHeader, StateRecord};
 use crate::state::{STATE_BYTES, StoredState};
 use ringlog_base::limits::GROUP_MEMBER_OVERHEAD_BYTES;
-use ringlog_base::{ErrorCode, NodeId, Offset, TopicId, TopicPartition};
+use ringlog_base::{ErrorCode, NodeId, Offset, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_wire::Str;
 use ringlog_wire::generated::share_group_describe_response as describe;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// What a group can see and do during a step.
 pub struct GroupContext<'a> {
@@ -61,7 +60,7 @@ impl Profile {
 struct Member {
     profile: Profile,
     epoch: i32,
-    assignment: BTreeMap<TopicId, Vec<i32>>,
+    assignment: SortedMap<TopicId, Vec<i32>>,
     /// Whether the member was told its present assignment.
     is_informed: bool,
 }
@@ -71,14 +70,14 @@ struct Member {
 pub struct ShareGroup {
     pub id: Str,
     header: GroupHeader,
-    members: BTreeMap<Str, Member>,
+    members: SortedMap<Str, Member>,
     /// The subscribed topics that have states, as of the last heartbeats.
-    topics: BTreeMap<Str, (TopicId, i32)>,
+    topics: SortedMap<Str, (TopicId, i32)>,
     /// Members or topics have changed since the last assignment.
     is_stale: bool,
     /// When the last assignment was made, and the group's epoch at that time.
     assigned: Option<(u64, i32)>,
-    states: BTreeMap<TopicPartition, StoredState>,
+    states: SortedMap<TopicPartition, StoredState>,
     member_bytes: usize,
     state_bytes: usize,
 }
@@ -105,7 +104,7 @@ impl ShareGroup {
             Content::Member(id, Some(profile)) => {
                 self.members.insert(
                     id,
-                    Member { profile, epoch: 0, assignment: BTreeMap::new(), is_informed: false },
+                    Member { profile, epoch: 0, assignment: SortedMap::new(), is_informed: false },
                 );
             }
             Content::StateHeader(partition, None) => drop(self.states.remove(&partition)),
@@ -177,7 +176,7 @@ impl ShareGroup {
             }
             GroupAction::AlterOffsets(offsets) => self.alter_offsets(offsets, context),
             GroupAction::DeleteOffsets(topics) => {
-                let topics: BTreeSet<_> = topics.iter().collect();
+                let topics: SortedSet<_> = topics.iter().collect();
                 let records = &mut context.records;
                 ShareGroupReply::States(self.delete_states(
                     &|id| topics.contains(&id),
@@ -194,7 +193,7 @@ impl ShareGroup {
     /// The states of all partitions.
     pub fn summaries(&self) -> impl Iterator<Item = StateSummary> {
         let subscribed = self.members.values().flat_map(|member| &member.profile.topics);
-        let subscribed: BTreeSet<TopicId> =
+        let subscribed: SortedSet<TopicId> =
             subscribed.filter_map(|name| Some(self.topics.get(name)?.0)).collect();
         self.states.iter().filter_map(move |(partition, state)| {
             state.header.map(|header| StateSummary {

@@ -229,8 +229,7 @@ fn a_moving_window_uses_the_same_keys_again_and_a_torn_write_keeps_the_old_end()
     it.heartbeat("a", 0).unwrap();
     let epoch = it.load(0);
     it.state(write(epoch, 1, 0, &[(0, "held"), (1, "a"), (2, "b")]));
-    let keys =
-        |it: &Fixture| it.log.iter().map(|(key, _)| key).collect::<std::collections::BTreeSet<_>>().len();
+    let keys = |it: &Fixture| it.log.iter().map(|(key, _)| key).collect::<ringlog_base::SortedSet<_>>().len();
     let before = keys(&it);
     for first in 2..9 {
         it.state(write(epoch, first, first, &[(first - 1, ""), (first, "a"), (first + 1, "b")]));

@@ -6,7 +6,7 @@ use super::holders::{Holder, MemberKey};
 use super::unfinished::{Phase, State, count, overlap};
 use crate::acknowledgement::{Acknowledgements, Outcome};
 use crate::{DeadRecords, Refusal, ShareSettings};
-use ringlog_base::{ErrorCode, Offset};
+use ringlog_base::{ErrorCode, Offset, Order};
 use std::ops::Range;
 
 /// The pause before a released record comes back doubles with each delivery, up to an hour.
@@ -150,7 +150,7 @@ impl SharePartition {
             self.unfinished.deadlines().take_while(|(at_ms, _)| *at_ms <= now_ms).take(CHUNKS_PER_TICK_MAX);
         let mut chunks: Vec<_> = due.map(|(_, offsets)| offsets).collect();
         if !chunks.is_empty() {
-            chunks.sort_unstable_by_key(|offsets| offsets.start);
+            chunks.order_by_key(|offsets| offsets.start);
             self.counts.timed_out += self.end_locks(&chunks, now_ms);
         }
     }

@@ -1,5 +1,7 @@
 //! The unfinished records of each key, for `share.order=key`. Only the first record of a key is ever delivered. If a
 //! member had several, it could release one and accept the next.
+//!
+//! This file uses `BTreeMap`, because each record passes through its maps.
 
 use ringlog_base::Offset;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

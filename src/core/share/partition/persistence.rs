@@ -15,9 +15,8 @@ use super::{LogBounds, SharePartition};
 use crate::ShareSettings;
 use crate::call::{Chunk, LoadedState, NOT_STARTED, StateEpoch, StateWrite};
 use bytes::Bytes;
-use ringlog_base::{LeaderEpoch, Now, Offset};
+use ringlog_base::{LeaderEpoch, Now, Offset, SortedSet};
 use ringlog_wire::{DecodeError, Reader, Writer};
-use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// The number of the chunk that is about the whole state. It is written after the chunks that it speaks of.
@@ -51,10 +50,10 @@ pub(super) struct Storing {
     is_stalled: bool,
     /// The version and the `end` of the last write that has begun.
     written: (i64, Offset),
-    pub(super) changed_chunks: BTreeSet<i64>,
+    pub(super) changed_chunks: SortedSet<i64>,
     /// The chunks with new due times, and those that have due times in the stored state.
-    pub(super) changed_times: BTreeSet<i64>,
-    stored_times: BTreeSet<i64>,
+    pub(super) changed_times: SortedSet<i64>,
+    stored_times: SortedSet<i64>,
 }
 
 impl Storing {
@@ -252,7 +251,7 @@ impl SharePartition {
             _ = if bytes.is_empty() { stored.remove(&chunk) } else { stored.insert(chunk) };
             chunks.push((-1 - chunk, bytes));
         }
-        changed.split_off(&replaces_from);
+        changed.retain(|chunk| *chunk < replaces_from);
         let numbers = changed.into_iter().chain(self.unfinished.chunks_from(replaces_from));
         chunks.extend(numbers.map(|chunk| (chunk, self.encode_runs(chunk))));
         chunks.push((NOTES, self.encode_notes()));

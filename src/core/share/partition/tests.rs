@@ -6,9 +6,8 @@ use crate::acknowledgement::Acknowledgements;
 use crate::call::{LoadedState, StateWrite};
 use crate::scan::{Scanned, ScannedRecord};
 use ringlog_base::random::Random;
-use ringlog_base::{ErrorCode, LeaderEpoch, Now};
+use ringlog_base::{ErrorCode, LeaderEpoch, Now, Order, SortedMap, SortedSet};
 use ringlog_metrics::shares::ShareProgress;
-use std::collections::{BTreeMap, BTreeSet};
 
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
@@ -92,7 +91,7 @@ impl Fixture {
             return;
         };
         assert!(chunks.is_sorted_by_key(|(number, _)| *number));
-        let mut all: BTreeMap<_, _> =
+        let mut all: SortedMap<_, _> =
             self.stored.chunks.drain(..).filter(|(it, _)| *it < replaces_from).collect();
         all.extend(chunks);
         (self.stored.end, self.stored.chunks) =
@@ -215,7 +214,7 @@ fn offsets_that_compaction_has_removed_are_never_acquired() {
             }
             it.store();
         }
-        got.sort_unstable();
+        got.order();
         assert_eq!((got, it.partition.progress().lag), (vec![2, 3, 7, 12, 13, 17], 0));
     }
 }
@@ -526,13 +525,13 @@ fn no_record_is_lost_or_held_twice_or_comes_again_or_overtakes() {
         let base = ShareSettings { locks_max: 300, backoff_ms: seed % 5, ..ShareSettings::default() };
         let mut it = Fixture::new(ShareSettings { is_ordered, has_delays, dead_letter_topic, ..base }, 1200);
         it.record = |offset| (Some(offset.unsigned_abs() % 97), offset % 7 * 9000);
-        let (mut held, mut finished, mut durable) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
+        let (mut held, mut finished, mut durable) = (SortedMap::new(), SortedSet::new(), SortedSet::new());
         while durable.len() < 1200 {
             let member = random.below(4);
             match random.below(40) {
                 0 => {
                     it.change_leader();
-                    (finished, held) = (durable.clone(), BTreeMap::new());
+                    (finished, held) = (durable.clone(), SortedMap::new());
                 }
                 1 => {
                     it.partition.release(MemberKey(member));

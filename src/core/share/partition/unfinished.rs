@@ -3,8 +3,7 @@
 //!
 //! The runs are kept in chunks of 1,024 offsets. A chunk is rebuilt as a whole, and is also the unit that is stored.
 
-use ringlog_base::Offset;
-use std::collections::{BTreeMap, BTreeSet};
+use ringlog_base::{Offset, SortedMap, SortedSet};
 use std::ops::Range;
 
 pub(super) const CHUNK_OFFSETS: i64 = 1024;
@@ -123,11 +122,11 @@ pub(super) type Change<'a> = &'a mut dyn FnMut(usize, Range<Offset>, State) -> O
 
 #[derive(Debug, Default)]
 pub(super) struct Unfinished {
-    chunks: BTreeMap<i64, Box<[Run]>>,
+    chunks: SortedMap<i64, Box<[Run]>>,
     /// The chunks that have records in each phase.
-    by_phase: [BTreeSet<i64>; PHASES],
+    by_phase: [SortedSet<i64>; PHASES],
     /// The earliest deadline of each chunk, with the chunk.
-    deadlines: BTreeSet<(u64, i64)>,
+    deadlines: SortedSet<(u64, i64)>,
     records: [u64; PHASES],
     /// The number of locks of each holder.
     locks: Vec<u64>,
@@ -290,7 +289,7 @@ mod tests {
     #[test]
     fn runs_behave_like_a_map_of_offsets() {
         let (mut random, mut unfinished, mut model) =
-            (Random::new(3), Unfinished::default(), BTreeMap::new());
+            (Random::new(3), Unfinished::default(), SortedMap::new());
         let mut below = |bound: u64| random.below(bound).cast_signed();
         let phases = [Phase::Available, Phase::Delayed, Phase::Acquired, Phase::Dead];
         let mut end: Offset = 0;

@@ -4,8 +4,8 @@
 //! spread so that the totals of the members differ by one at most, and so that processes get them by their threads.
 
 use super::{Placement, Processes, Subtopology};
+use ringlog_base::{Order, SortedMap, SortedSet};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn find_goals(all: &mut [Subtopology], processes: &Processes) {
     for task in all.iter_mut().flat_map(|it| &mut it.tasks) {
@@ -21,8 +21,8 @@ pub(super) fn find_goals(all: &mut [Subtopology], processes: &Processes) {
 }
 
 /// The number of tasks that each member has as its goal.
-fn counts(tasks: &[Placement]) -> BTreeMap<usize, usize> {
-    let mut counts = BTreeMap::new();
+fn counts(tasks: &[Placement]) -> SortedMap<usize, usize> {
+    let mut counts = SortedMap::new();
     tasks.iter().filter_map(|task| task.goal).for_each(|member| *counts.entry(member).or_default() += 1);
     counts
 }
@@ -33,18 +33,18 @@ fn quotas(total: usize, held: &[usize], processes: &Processes) -> Vec<usize> {
     let (mut quotas, rest) = (vec![total / count; count], total % count);
     let (mut chosen, mut next) = (Vec::new(), Vec::new());
     for mut members in processes.members.iter().cloned() {
-        members.sort_by_key(|member| Reverse(held[*member]));
+        members.order_by_key(|member| Reverse(held[*member]));
         let share = rest * members.len();
         chosen.extend_from_slice(&members[..share / count]);
         next.extend((!share.is_multiple_of(count)).then(|| members[share / count]));
     }
-    next.sort_by_key(|member| Reverse(held[*member]));
+    next.order_by_key(|member| Reverse(held[*member]));
     chosen.into_iter().chain(next).take(rest).for_each(|member| quotas[member] += 1);
     quotas
 }
 
 /// Returns for each member the subtopologies in which it gets an extra task.
-fn spread_extras(all: &[Subtopology], processes: &Processes) -> Vec<BTreeSet<usize>> {
+fn spread_extras(all: &[Subtopology], processes: &Processes) -> Vec<SortedSet<usize>> {
     let count = processes.of.len();
     let mut left: Vec<usize> = all.iter().map(|it| it.tasks.len() % count).collect();
     let (mut held, mut surplus) = (vec![0; count], Vec::new());
@@ -55,8 +55,8 @@ fn spread_extras(all: &[Subtopology], processes: &Processes) -> Vec<BTreeSet<usi
         }
     }
     // Tasks without state are the cheaper ones to move.
-    surplus.sort_by_key(|(index, _)| !all[*index].is_stateful);
-    let (quotas, mut extras) = (quotas(left.iter().sum(), &held, processes), vec![BTreeSet::new(); count]);
+    surplus.order_by_key(|(index, _)| !all[*index].is_stateful);
+    let (quotas, mut extras) = (quotas(left.iter().sum(), &held, processes), vec![SortedSet::new(); count]);
     for (index, member) in surplus {
         if left[index] > 0 && extras[member].len() < quotas[member] {
             extras[member].insert(index);
@@ -66,7 +66,7 @@ fn spread_extras(all: &[Subtopology], processes: &Processes) -> Vec<BTreeSet<usi
     // The first threads of all processes come before their second threads, which spreads each subtopology.
     let threads = processes.members.iter().flat_map(|members| members.iter().copied().enumerate());
     let room = threads.map(|(nth, member)| (Reverse(quotas[member] - extras[member].len()), nth, member));
-    let mut open: BTreeSet<_> = room.filter(|(room, ..)| room.0 > 0).collect();
+    let mut open: SortedSet<_> = room.filter(|(room, ..)| room.0 > 0).collect();
     for (index, mut left) in left.into_iter().enumerate() {
         while left > 0 {
             let lacking = open.iter().filter(|(.., member)| !extras[*member].contains(&index));
@@ -84,7 +84,7 @@ fn spread_extras(all: &[Subtopology], processes: &Processes) -> Vec<BTreeSet<usi
 }
 
 /// Gives a member one more extra. If it has the extra of this subtopology already, it trades with a member that is full.
-fn add_extra(extras: &mut [BTreeSet<usize>], member: usize, index: usize) {
+fn add_extra(extras: &mut [SortedSet<usize>], member: usize, index: usize) {
     if !extras[member].insert(index) {
         let other =
             extras.iter().position(|it| !it.contains(&index)).expect("there are fewer extras than members");
@@ -102,7 +102,7 @@ type Choose<'a> = dyn FnMut(&Placement, &dyn Fn(&usize) -> bool) -> Option<usize
 /// Takes the tasks of one subtopology from the members that have too many. `takers` get an extra task.
 fn even_out(tasks: &mut [Placement], takers: &[usize], count: usize) {
     let (each, held) = ((tasks.len() / count).cast_signed(), counts(tasks));
-    let mut room: BTreeMap<usize, isize> =
+    let mut room: SortedMap<usize, isize> =
         (0..count).take_while(|_| each > 0).map(|member| (member, each)).collect();
     takers.iter().for_each(|member| *room.entry(*member).or_default() += 1);
     held.into_iter().for_each(|(member, has)| *room.entry(member).or_default() -= has.cast_signed());

@@ -12,9 +12,9 @@ mod standby;
 mod tests;
 
 use crate::{Role, Task, Tasks};
+use ringlog_base::SortedMap;
 use ringlog_wire::Str;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 /// A thread of an instance of the application.
 #[derive(Clone, Debug, Default)]
@@ -89,7 +89,7 @@ struct Processes {
 
 impl Processes {
     fn new(members: &[Member]) -> Self {
-        let (mut indexes, mut all) = (BTreeMap::new(), Processes { of: Vec::new(), members: Vec::new() });
+        let (mut indexes, mut all) = (SortedMap::new(), Processes { of: Vec::new(), members: Vec::new() });
         for (nth, member) in members.iter().enumerate() {
             let process = *indexes.entry(&member.process).or_insert(all.members.len());
             all.members.resize_with(indexes.len(), Vec::new);
@@ -100,8 +100,8 @@ impl Processes {
     }
 
     /// How far each process is with a task. Its threads report at different times.
-    fn offsets(&self, task: &Placement) -> BTreeMap<usize, i64> {
-        let mut offsets = BTreeMap::new();
+    fn offsets(&self, task: &Placement) -> SortedMap<usize, i64> {
+        let mut offsets = SortedMap::new();
         for (member, offset) in &task.offsets {
             let known = offsets.entry(self.of[*member]).or_insert(0);
             *known = (*offset).max(*known);
@@ -176,7 +176,7 @@ fn previous(input: &Input, processes: &Processes) -> Vec<Subtopology> {
 fn follow_state(all: &mut [Subtopology], processes: &Processes) {
     let mut totals = vec![0_usize; processes.of.len()];
     for subtopology in all.iter_mut().filter(|it| it.is_stateful) {
-        let mut counts = BTreeMap::<usize, usize>::new();
+        let mut counts = SortedMap::<usize, usize>::new();
         for task in subtopology.tasks.iter_mut().filter(|it| it.active.is_none()) {
             let offsets = processes.offsets(task);
             let rank = |member: &usize| {

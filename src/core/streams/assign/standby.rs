@@ -2,15 +2,15 @@
 //! are any. A standby task stays where it is, unless another place is in a better zone or has clearly less load.
 
 use super::{Input, Placement, Processes, Subtopology};
+use ringlog_base::{Order, SortedMap, SortedSet};
 use ringlog_wire::Str;
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The most zones that are tried for one standby task, in the order of their load. A tag may differ in every process.
 const ZONES_TRIED_MAX: usize = 64;
 
 /// Pairs of a load and an index.
-type ByLoad = BTreeSet<(usize, usize)>;
+type ByLoad = SortedSet<(usize, usize)>;
 
 /// The standby tasks of each process, ordered for finding the one with the least load.
 struct Loads<'a> {
@@ -29,11 +29,11 @@ impl<'a> Loads<'a> {
     fn new(input: &'a Input, processes: &'a Processes, counts: Vec<usize>) -> Self {
         let (zone_of, zones, order) = Default::default();
         let mut loads = Loads { processes, turns: counts.clone(), counts, zone_of, zones, order };
-        let mut indexes = BTreeMap::new();
+        let mut indexes = SortedMap::new();
         for (process, members) in processes.members.iter().enumerate() {
             let (tags, load) = (&input.members[members[0]].zone[..], loads.load(process, 1));
             let zone = *indexes.entry(tags).or_insert(loads.zones.len());
-            loads.zones.resize_with(indexes.len(), || (tags, BTreeSet::new()));
+            loads.zones.resize_with(indexes.len(), || (tags, SortedSet::new()));
             loads.zones[zone].1.insert((load, process));
             loads.zone_of.push(zone);
         }
@@ -108,7 +108,7 @@ pub(super) fn place(all: &mut [Subtopology], input: &Input, processes: &Processe
             if !*is_stateful || input.standbys == 0 {
                 continue;
             }
-            candidates.sort_by_key(|member| Reverse(task.caught_up.contains(&processes.of[*member])));
+            candidates.order_by_key(|member| Reverse(task.caught_up.contains(&processes.of[*member])));
             for member in candidates {
                 find_used(task, processes, &mut used);
                 if task.standbys.len() < input.standbys && !used.contains(&processes.of[member]) {

@@ -1,7 +1,7 @@
 use super::*;
+use ringlog_base::SortedSet;
 use ringlog_base::random::Random;
 use ringlog_seeds::Seeds;
-use std::collections::BTreeSet;
 
 fn member(process: usize) -> Member {
     let zone = vec![format!("zone-{}", process % 3).into()];
@@ -26,7 +26,7 @@ fn tasks_of(member: &Member, role: Role) -> impl Iterator<Item = Task> {
 }
 
 /// The process of each active task.
-fn places(input: &Input) -> BTreeMap<Task, Str> {
+fn places(input: &Input) -> SortedMap<Task, Str> {
     let all =
         input.members.iter().flat_map(|it| tasks_of(it, Role::Active).map(|task| (task, it.process.clone())));
     all.collect()
@@ -44,7 +44,7 @@ fn step(input: &mut Input) {
     }
     let total: usize = input.subtopologies.iter().map(|it| it.0.unsigned_abs() as usize).sum();
     assert_eq!((places(input).len(), count(input, Role::Active).iter().sum()), (total, total));
-    let mut copies = BTreeSet::new();
+    let mut copies = SortedSet::new();
     for (member, role) in input.members.iter().flat_map(|it| Role::ALL.map(|role| (it, role))) {
         for task in tasks_of(member, role) {
             assert!(copies.insert((task, &member.process)), "a process has {task:?} twice");
@@ -124,17 +124,17 @@ fn after_a_restart_each_task_returns_to_its_disk() {
 fn check_rest(input: &mut Input) {
     let is_even = |counts: Vec<usize>| counts.iter().max().unwrap() - counts.iter().min().unwrap() <= 1;
     assert!(is_even(count(input, Role::Active)), "{input:?}");
-    let processes = BTreeSet::from_iter(input.members.iter().map(|it| &it.process)).len();
-    let zones = BTreeSet::from_iter(input.members.iter().map(|it| &it.zone)).len();
+    let processes = SortedSet::from_iter(input.members.iter().map(|it| &it.process)).len();
+    let zones = SortedSet::from_iter(input.members.iter().map(|it| &it.zone)).len();
     for (index, (tasks, is_stateful)) in input.subtopologies.iter().enumerate() {
-        let own = |it: &Member| it.tasks.get(&(Role::Active, index)).map_or(0, BTreeSet::len);
+        let own = |it: &Member| it.tasks.get(&(Role::Active, index)).map_or(0, SortedSet::len);
         assert!(is_even(input.members.iter().map(own).collect()), "subtopology {index}: {input:?}");
         for partition in (0..*tasks).filter(|_| *is_stateful) {
             let has =
                 |it: &&Member| it.tasks.iter().any(|(kind, own)| kind.1 == index && own.contains(&partition));
             let copies = Vec::from_iter(input.members.iter().filter(has).map(|it| &it.zone));
             assert_eq!(copies.len(), processes.min(1 + input.standbys));
-            assert_eq!(BTreeSet::from_iter(&copies).len(), copies.len().min(zones), "{input:?}");
+            assert_eq!(SortedSet::from_iter(&copies).len(), copies.len().min(zones), "{input:?}");
         }
     }
     let before = places(input);

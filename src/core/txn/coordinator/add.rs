@@ -5,9 +5,8 @@ use super::{NamedPartition, Timer, TxnCoordinator};
 use crate::call::{ProducerIdentity, Protocol, TxnReply};
 use crate::state::{State, active_memory_bytes, partition_memory_bytes};
 use ringlog_base::limits::WAITING_PER_TRANSACTION_MAX;
-use ringlog_base::{ErrorCode, Now, ReplyTo};
+use ringlog_base::{ErrorCode, Now, ReplyTo, SortedSet};
 use ringlog_wire::Str;
-use std::collections::BTreeSet;
 
 /// A request to add partitions to a transaction.
 #[derive(Clone, Debug)]
@@ -54,7 +53,7 @@ impl TxnCoordinator {
     fn add_now(&mut self, addition: AddPartitions, now: Now) -> Result<(), ErrorCode> {
         let Some(txn) = self.txns.get(addition.id.as_str()) else { return Ok(()) };
         let is_new = |partition: &&NamedPartition| !txn.partitions.contains(*partition);
-        let new: BTreeSet<&NamedPartition> = addition.partitions.iter().filter(is_new).collect();
+        let new: SortedSet<&NamedPartition> = addition.partitions.iter().filter(is_new).collect();
         if txn.state == State::Ongoing && new.is_empty() {
             return Ok(());
         }

@@ -6,7 +6,7 @@ use crate::call::{Filter, TxnReply};
 use crate::state::{State, Txn};
 use crate::table::{Owner, idle_memory_bytes};
 use ringlog_base::memory::Holder;
-use ringlog_base::{ErrorCode, Now};
+use ringlog_base::{ErrorCode, Now, Order};
 use ringlog_metrics::condition::{Condition, PartitionNames};
 use ringlog_wire::Str;
 use ringlog_wire::generated::describe_transactions_response::{TopicData, TransactionState as Described};
@@ -77,7 +77,7 @@ impl TxnCoordinator {
     #[must_use]
     pub fn oldest_open(&self, now: Now, most: usize) -> Vec<Condition> {
         let mut open: Vec<&Txn> = self.txns.all_active().filter(|txn| txn.state == State::Ongoing).collect();
-        open.sort_unstable_by_key(|txn| txn.started_ms);
+        open.order_by_key(|txn| txn.started_ms);
         let condition = |txn: &Txn| {
             let mut partitions = PartitionNames::default();
             txn.partitions.iter().for_each(|(topic, index)| partitions.add(topic, *index));

@@ -5,9 +5,8 @@ use super::{NamedPartition, PendingOutput, Timer, TxnCoordinator};
 use crate::call::Protocol;
 use crate::state::State;
 use ringlog_base::limits::MARKER_RETRIES_OF_UNKNOWN_MAX;
-use ringlog_base::{ErrorCode, Now, ProducerEpoch, ProducerId};
+use ringlog_base::{ErrorCode, Now, ProducerEpoch, ProducerId, SortedSet};
 use ringlog_wire::Str;
-use std::collections::BTreeSet;
 
 /// Delay before missing markers are tried again.
 const RETRY_MS: u64 = 20;
@@ -32,7 +31,7 @@ pub struct MarkerOrder {
 #[derive(Debug, Default)]
 pub(super) struct MarkerProgress {
     /// Partitions that have their marker.
-    done: BTreeSet<NamedPartition>,
+    done: SortedSet<NamedPartition>,
     /// The number of attempts to write the markers that failed with UNKNOWN_TOPIC_OR_PARTITION.
     unknown: u32,
 }

@@ -23,11 +23,11 @@ use init::InitProducer;
 use markers::MarkerProgress;
 use ringlog_base::memory::Holder;
 use ringlog_base::{
-    CoordinatorEffects, CoordinatorEvent, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, Timers,
+    CoordinatorEffects, CoordinatorEvent, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, SortedMap, Timers,
 };
 use ringlog_wire::{DecodeError, Str};
 use std::borrow::Cow;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// The result of writing the markers of a `MarkerOrder`.
 #[derive(Clone, Debug)]
@@ -78,7 +78,7 @@ pub struct TxnCoordinator {
     /// The partition's leader epoch. Markers carry it as the coordinator epoch.
     epoch: LeaderEpoch,
     txns: TxnTable,
-    volatile_states: BTreeMap<Str, VolatileState>,
+    volatile_states: SortedMap<Str, VolatileState>,
     /// When `expire_early` may search again, after it has found nothing.
     next_search_ms: u64,
     /// An ID whose transaction was refused partitions that a higher `TxnSettings::record_bytes_max` would allow.
@@ -106,7 +106,7 @@ impl TxnCoordinator {
             epoch,
             next_search_ms: 0,
             oversized: None,
-            volatile_states: BTreeMap::new(),
+            volatile_states: SortedMap::new(),
             timers: Timers::default(),
             records: Vec::new(),
             output: Vec::new(),

@@ -17,7 +17,7 @@ struct Bench {
     now: Now,
     asked: u64,
     fresh: i64,
-    replies: BTreeMap<u64, TxnReply>,
+    replies: SortedMap<u64, TxnReply>,
     /// Marker orders that are not carried out yet.
     orders: Vec<MarkerOrder>,
     /// Whether records become durable at once, and whether orders are carried out at once.
@@ -33,7 +33,7 @@ impl Bench {
             now: Now { mono_ms: 1000, wall_ms: 1_700_000_000_000 },
             asked: 0,
             fresh: 100,
-            replies: BTreeMap::new(),
+            replies: SortedMap::new(),
             orders: Vec::new(),
             flushes: true,
             marks: true,

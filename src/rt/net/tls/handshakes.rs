@@ -8,10 +8,9 @@
 use crate::local::Latch;
 use crate::net::deadlines::Deadlines;
 use futures_lite::future::or;
-use ringlog_base::WaitQueue;
+use ringlog_base::{SortedMap, WaitQueue};
 use ringlog_io::TIME_SLICE;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::rc::Rc;
 use std::time::Duration;
@@ -34,7 +33,7 @@ const TURNS_PER_ROUND: u32 = 4;
 /// A shard's unfinished handshakes, either with clients or with other nodes.
 #[derive(Default)]
 pub(crate) struct Handshakes {
-    sources: RefCell<BTreeMap<IpAddr, Source>>,
+    sources: RefCell<SortedMap<IpAddr, Source>>,
     open: Cell<usize>,
     open_max: usize,
     next_number: Cell<u64>,
@@ -52,7 +51,7 @@ pub(crate) struct Handshakes {
 #[derive(Default)]
 struct Source {
     /// The handshakes, keyed by a sequence number, so the oldest comes first.
-    open: BTreeMap<u64, Rc<Handshake>>,
+    open: SortedMap<u64, Rc<Handshake>>,
     /// The queue round of this address's most recently queued handshake.
     round: u64,
 }

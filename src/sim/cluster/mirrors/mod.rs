@@ -19,12 +19,11 @@ use crate::exec::Exec;
 use crate::net::Host;
 use ringlog_admin::mirrors::{self, Action};
 use ringlog_admin::{Place, topics};
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_conf::{BrokerConf, ConfigLayers, ValueSource};
 use ringlog_wire::generated::AlterMirrorRequest;
 use ringlog_wire::generated::describe_mirrors_response::DescribedMirror;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 const MIRROR: &str = "old";
@@ -39,7 +38,7 @@ struct Pair {
     /// The partitions of the source.
     places: RefCell<Vec<Place>>,
     /// What consumers have read from the copy while it grew.
-    seen: RefCell<BTreeMap<Place, Log>>,
+    seen: RefCell<SortedMap<Place, Log>>,
 }
 
 pub(super) fn set(layers: &mut ConfigLayers, key: &str, value: impl ToString) {

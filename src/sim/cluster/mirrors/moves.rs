@@ -11,10 +11,9 @@ use futures_lite::future::zip;
 use ringlog_admin::mirrors::{self, Action};
 use ringlog_admin::partitions::Isolation;
 use ringlog_admin::{Place, topics};
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap, SortedSet};
 use ringlog_seeds::Seeds;
 use ringlog_wire::generated::AlterMirrorRequest;
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -99,7 +98,7 @@ async fn take_over(pair: &Rc<Pair>, request: AlterMirrorRequest, phase: &str) {
 }
 
 /// The value of each key that a consumer with `read_committed` ends with.
-fn table(log: &Log) -> BTreeMap<&Option<Vec<u8>>, &Option<Vec<u8>>> {
+fn table(log: &Log) -> SortedMap<&Option<Vec<u8>>, &Option<Vec<u8>>> {
     log.records.values().filter(|it| !it.is_marker && !it.is_aborted).map(|it| (&it.key, &it.value)).collect()
 }
 
@@ -116,7 +115,7 @@ fn check_agree(place: &Place, one: &Log, other: &Log) {
 
 /// Checks what clients need that come from the source: the topics' IDs, higher leader epochs, and producer IDs of their
 /// own.
-async fn check_identities(pair: &Pair, of_source: &BTreeSet<i64>) {
+async fn check_identities(pair: &Pair, of_source: &SortedSet<i64>) {
     let (mut here, mut there) = (Caller::new(&pair.copy), Caller::new(&pair.source));
     for name in [EVENTS, TABLE, LATE] {
         let (copy, source) = (here.topic(name).await, there.topic(name).await);
@@ -184,7 +183,7 @@ async fn promote(pair: Rc<Pair>) -> usize {
     let offset = producer.deliver(&mut there, &first(), &last).await;
     commit(&mut there, STAYING, &first(), offset + 1).await;
     take_over(&pair, promotion(5000), "promoted").await;
-    let (mut count, mut of_source) = (0, BTreeSet::new());
+    let (mut count, mut of_source) = (0, SortedSet::new());
     for place in &pair.places.take() {
         let (copy, source) = (
             here.read(place, Isolation::ReadCommitted).await,
@@ -230,7 +229,7 @@ async fn fail_over(pair: Rc<Pair>) -> usize {
     pair.source.finish().await;
     open.end_transaction(&mut there, true).await;
     take_over(&pair, Action::Failover.request(MIRROR), "failed-over").await;
-    let (mut count, mut of_source) = (0, BTreeSet::new());
+    let (mut count, mut of_source) = (0, SortedSet::new());
     for place in &pair.places.take() {
         let (mut copy, source) = (
             here.read(place, Isolation::ReadUncommitted).await,

@@ -3,7 +3,7 @@
 use super::{App, GROUP, SESSION, SOURCES, Task, topology};
 use crate::cluster::caller::{Caller, To};
 use ringlog_admin::{SupportedApi, api};
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap, SortedSet};
 use ringlog_wire::generated::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
@@ -11,7 +11,6 @@ use ringlog_wire::generated::streams_group_heartbeat_request::{TaskIds, TaskOffs
 use ringlog_wire::generated::{
     OffsetCommitRequest, OffsetCommitResponse, StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse,
 };
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -25,9 +24,9 @@ const CHANGELOG_END: i64 = 1_500_000;
 pub(super) struct Holding {
     pub(super) process: u64,
     /// The active, standby and warm-up tasks.
-    pub(super) tasks: [BTreeSet<Task>; 3],
+    pub(super) tasks: [SortedSet<Task>; 3],
     /// When the thread began to restore each standby and warm-up task.
-    pub(super) restoring_since: BTreeMap<Task, Duration>,
+    pub(super) restoring_since: SortedMap<Task, Duration>,
     /// The coordinator can't end the thread's session before this time. Afterwards the thread may be a zombie.
     pub(super) lease: Duration,
 }
@@ -75,7 +74,7 @@ impl Member {
 
     fn request(&self, member_epoch: i32) -> StreamsGroupHeartbeatRequest {
         let now = self.app.cluster.exec.now();
-        let list = |tasks: &BTreeSet<Task>| {
+        let list = |tasks: &SortedSet<Task>| {
             let entry =
                 |task: &Task| TaskIds { subtopology_id: task.0.to_string().into(), partitions: vec![task.1] };
             (!self.has_reported).then(|| tasks.iter().map(entry).collect())
@@ -111,10 +110,10 @@ impl Member {
         self.caller.connection(&To::Group(GROUP)).await?.call(HEARTBEAT, &request).await.ok()
     }
 
-    fn hold(&mut self, tasks: [BTreeSet<Task>; 3]) {
+    fn hold(&mut self, tasks: [SortedSet<Task>; 3]) {
         let (now, since) = (self.app.cluster.exec.now(), &self.holding.restoring_since);
         let restoring_since =
-            tasks[1].union(&tasks[2]).map(|it| (*it, since.get(it).copied().unwrap_or(now))).collect();
+            tasks[1].iter().chain(&tasks[2]).map(|it| (*it, since.get(it).copied().unwrap_or(now))).collect();
         self.closed_at = None;
         self.has_reported &= tasks == self.holding.tasks;
         self.holding = Holding { tasks, restoring_since, ..self.holding };

@@ -9,11 +9,10 @@ use super::{Cluster, ClusterLayout, faults, run_with_settings};
 use crate::exec::Exec;
 use member::{Holding, Member};
 use ringlog_admin::topics;
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap, SortedSet};
 use ringlog_seeds::Seeds;
 use ringlog_wire::generated::streams_group_heartbeat_request::{Subtopology, TopicInfo, Topology};
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -48,7 +47,7 @@ fn topology() -> Topology {
 
 struct App {
     cluster: Rc<Cluster>,
-    members: RefCell<BTreeMap<String, Holding>>,
+    members: RefCell<SortedMap<String, Holding>>,
     /// Whether no member is lost any more, so that a task with state may only move to a warm member.
     is_calm: Cell<bool>,
     /// The number of tasks that members have begun to run.
@@ -88,7 +87,7 @@ impl App {
         let is_balanced = async |_: &mut Caller| {
             let (members, now) = (self.members.borrow(), self.cluster.exec.now());
             let alive = Vec::from_iter(members.values().filter(|it| it.lease > now));
-            let counts = BTreeSet::from_iter(alive.iter().map(|it| it.tasks[0].len()));
+            let counts = SortedSet::from_iter(alive.iter().map(|it| it.tasks[0].len()));
             let is_whole = alive.iter().map(|it| it.tasks[0].len()).sum::<usize>() == 2 * PARTITIONS as usize;
             let is_even =
                 counts.last()? - counts.first()? <= 1 && alive.iter().all(|it| it.tasks[2].is_empty());

@@ -2,9 +2,8 @@
 
 use super::Settings;
 use crate::cluster::caller::{Log, Record};
-use ringlog_base::{Offset, TopicPartition};
+use ringlog_base::{Offset, SortedMap, SortedSet, TopicPartition};
 use ringlog_wire::batch::visit_records;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,14 +37,14 @@ pub(super) struct Ledger {
     retention_bytes: Option<usize>,
     /// Includes the batches that aren't acknowledged yet, which a leader counts too.
     pub(super) sent_bytes: usize,
-    batches: BTreeMap<Offset, Batch>,
-    written: BTreeMap<Offset, Content>,
+    batches: SortedMap<Offset, Batch>,
+    written: SortedMap<Offset, Content>,
     /// A reader may be quicker than the acknowledgement, so its records are judged at the end.
-    seen: BTreeMap<Offset, Record>,
+    seen: SortedMap<Offset, Record>,
     /// The highest offset that DeleteRecords was given.
     pub(super) deleted: Offset,
     /// The offsets that a restore has named as lost.
-    lost: BTreeSet<Offset>,
+    lost: SortedSet<Offset>,
     /// The rising offsets that the group has committed, each with the time of the response.
     pub(super) commits: Vec<(i64, Offset)>,
 }
@@ -58,11 +57,11 @@ impl Ledger {
             is_compacted: value("cleanup.policy") == Some("compact"),
             retention_bytes: value("retention.bytes").map(|it| it.parse().expect("a number")),
             sent_bytes: 0,
-            batches: BTreeMap::new(),
-            written: BTreeMap::new(),
-            seen: BTreeMap::new(),
+            batches: SortedMap::new(),
+            written: SortedMap::new(),
+            seen: SortedMap::new(),
             deleted: 0,
-            lost: BTreeSet::new(),
+            lost: SortedSet::new(),
             commits: Vec::new(),
         }
     }
@@ -137,11 +136,11 @@ impl Ledger {
             assert_eq!(Content::of(record).as_ref(), written, "{key} at offset {offset}");
         }
         // A key whose last record is lost may have any older value.
-        let mut last = BTreeMap::new();
+        let mut last = SortedMap::new();
         last.extend(self.written.iter().filter(|(_, it)| !it.is_aborted).map(|(at, it)| (&it.key, at)));
         let counts = |it: &Content| !it.is_aborted && !self.lost.contains(last[&it.key]);
         let table = |is_read: &dyn Fn(&Offset) -> bool| {
-            let mut latest = BTreeMap::new();
+            let mut latest = SortedMap::new();
             let records = self.written.range(start..).filter(|(at, it)| counts(it) && is_read(at));
             latest.extend(records.map(|(at, it)| (&it.key, it.value.as_ref().map(|_| *at))));
             latest.into_values().flatten().collect::<Vec<_>>()

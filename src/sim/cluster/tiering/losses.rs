@@ -15,11 +15,10 @@ use ringlog_admin::settings::Resource;
 use ringlog_backup::rebuild::Remains;
 use ringlog_backup::restore::{Options, Undo};
 use ringlog_backup::verify;
-use ringlog_base::{Offset, TopicPartition};
+use ringlog_base::{Offset, SortedSet, TopicPartition};
 use ringlog_cluster::TierHead;
 use ringlog_seeds::Seeds;
 use ringlog_tier::{Block, names};
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -54,9 +53,9 @@ async fn check_restore(site: &Site, objects: Objects, blocks: &[(&str, Block)], 
     let restored = prepare(site, bucket, Options { suspects, ..skipping_gaps() }).await;
     for (key, planned) in restored.plan.partitions.iter().filter(|(_, it)| !it.is_compacted) {
         let is_restored = |at: &Offset| !planned.lost.iter().any(|(offsets, _)| offsets.contains(at));
-        let stored: BTreeSet<_> = offsets_of(*key).filter(|at| *at >= planned.offsets().start).collect();
+        let stored: SortedSet<_> = offsets_of(*key).filter(|at| *at >= planned.offsets().start).collect();
         assert_eq!(
-            planned.offsets().filter(is_restored).collect::<BTreeSet<_>>(),
+            planned.offsets().filter(is_restored).collect::<SortedSet<_>>(),
             stored,
             "{key}: {:?}",
             planned.lost

@@ -38,13 +38,12 @@ use ledger::Ledger;
 use ringlog_admin::settings::{self, Resource};
 use ringlog_admin::{Place, topics};
 use ringlog_backup::{Verified, verify};
-use ringlog_base::{ErrorCode, Offset, PartitionIndex, TopicPartition};
+use ringlog_base::{ErrorCode, Offset, PartitionIndex, SortedMap, TopicPartition};
 use ringlog_conf::BrokerConf;
 use ringlog_io::FlushScope;
 use ringlog_shard::ReplicaFacts;
 use ringlog_tier::Snapshot;
 use std::cell::{RefCell, RefMut};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -88,7 +87,7 @@ struct Site {
     bucket: Bucket,
     /// The tasks that end with the cluster.
     tasks: TaskGroup,
-    ledgers: RefCell<BTreeMap<SimPartition, Ledger>>,
+    ledgers: RefCell<SortedMap<SimPartition, Ledger>>,
     work: RefCell<Work>,
 }
 

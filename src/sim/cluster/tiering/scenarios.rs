@@ -14,6 +14,7 @@ use ringlog_admin::partitions::{self, Isolation};
 use ringlog_admin::settings::Resource;
 use ringlog_admin::topics;
 use ringlog_backup::read_blob;
+use ringlog_base::SortedSet;
 use ringlog_cluster::TierHead;
 use ringlog_io::ObjectStore;
 use ringlog_metrics::condition::Condition;
@@ -23,7 +24,6 @@ use ringlog_wire::generated::share_fetch_request::{FetchPartition, FetchTopic};
 use ringlog_wire::generated::{
     ShareFetchRequest, ShareFetchResponse, ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse,
 };
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -406,9 +406,9 @@ fn a_share_group_gets_the_committed_records_of_the_store() {
             }
             site.until_cold(PLACE).await;
             let client = Client::for_cluster(&site.exec, leader(site).connect().expect("it serves"));
-            let (mut request, mut acquired) = (join_share_group(site, &client).await, BTreeSet::new());
+            let (mut request, mut acquired) = (join_share_group(site, &client).await, SortedSet::new());
             site.bucket.go_away(Duration::from_secs(2));
-            let wanted: BTreeSet<_> = site.ledger(PLACE).committed().iter().map(|it| it.0).collect();
+            let wanted: SortedSet<_> = site.ledger(PLACE).committed().iter().map(|it| it.0).collect();
             let fetch = async |_: &mut Caller| {
                 let answer: ShareFetchResponse = client.call(SHARE_FETCH, &request).await?;
                 request.share_session_epoch += 1;

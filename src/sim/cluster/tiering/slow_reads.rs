@@ -11,11 +11,10 @@ use crate::workload::{SimPartition, fetch_request, topic_name};
 use ringlog_admin::consumer::{Brokers, Consumer, ConsumerConf, Found};
 use ringlog_admin::partitions::{self, FoundOffsets, Isolation};
 use ringlog_admin::{Operation, Place, Refusal, quotas};
-use ringlog_base::join_all;
+use ringlog_base::{SortedMap, join_all};
 use ringlog_seeds::Seeds;
 use ringlog_wire::generated::fetch_response::PartitionData;
 use ringlog_wire::generated::{FetchRequest, FetchResponse};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 const STORED: SimPartition = (0, 0);
@@ -104,7 +103,7 @@ struct Broker(Caller);
 impl Brokers for Broker {
     type Error = Refusal;
 
-    async fn find_leaders(&mut self, places: &[Place]) -> Result<BTreeMap<i32, Vec<Place>>, Refusal> {
+    async fn find_leaders(&mut self, places: &[Place]) -> Result<SortedMap<i32, Vec<Place>>, Refusal> {
         Ok([(1, places.to_vec())].into())
     }
 

@@ -10,15 +10,14 @@ use crate::workload::{SimPartition, topic_name};
 use ringlog_admin::settings::Resource;
 use ringlog_admin::topics;
 use ringlog_backup::Place;
-use ringlog_base::{Offset, TopicPartition};
+use ringlog_base::{Offset, SortedSet, TopicPartition};
 use ringlog_seeds::Seeds;
 use ringlog_wire::batch::visit_records;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The offsets of a partition's records in any object.
-fn stored(site: &Site, key: TopicPartition) -> BTreeSet<Offset> {
-    let mut offsets = BTreeSet::new();
+fn stored(site: &Site, key: TopicPartition) -> SortedSet<Offset> {
+    let mut offsets = SortedSet::new();
     for (_, block) in blocks_in(&site.bucket.objects()).iter().filter(|it| it.1.partition == key) {
         for (_, batch) in block.batches_from(0) {
             visit_records(batch, |it| _ = offsets.insert(it.offset)).expect("a batch can be read");

@@ -2,10 +2,10 @@
 
 use super::Site;
 use ringlog_backup::{Place, read_blob, verify};
+use ringlog_base::SortedMap;
 use ringlog_cluster::TierHead;
 use ringlog_shard::ReplicaFacts;
 use ringlog_tier::{Entry, Manifest};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ pub(super) async fn store(site: Rc<Site>) {
 
 /// Compares each replica with what it was a moment ago, in the same process.
 pub(super) async fn replicas(site: Rc<Site>) {
-    let mut known = BTreeMap::new();
+    let mut known = SortedMap::new();
     loop {
         site.exec.sleep(PAUSE).await;
         let earlier = std::mem::take(&mut known);

@@ -97,6 +97,7 @@ fn run_measurement(conf: &BrokerConf, effort: Effort) -> Result<DiskSpeed, Strin
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringlog_base::Order;
     use ringlog_conf::ValueSource;
 
     #[test]
@@ -125,7 +126,7 @@ mod tests {
         assert_eq!((speed.writes.len(), speed.reads.len()), (3, 5));
         let mut names: Vec<_> =
             std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-        names.sort_unstable();
+        names.order();
         assert_eq!(names, [FILE_NAME, "lock"]);
         assert_eq!(derive_settings(&mut layers).map(|derived| derived.len()), Ok(1));
         assert!(settings_text(&speed, &layers).contains("(measured, see "));

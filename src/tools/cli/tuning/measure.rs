@@ -2,9 +2,9 @@
 //! blocks were written before.
 
 use super::disk_speed::{DiskSpeed, Rate};
-use ringlog_base::join_all;
 use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, READ_BYTES_MAX};
 use ringlog_base::random::Random;
+use ringlog_base::{Order, join_all};
 use ringlog_io::{File, Files, IoError, SealedBuf, World};
 use std::cell::Cell;
 use std::path::Path;
@@ -135,7 +135,7 @@ impl TestFile<'_> {
             times.push(ended - now);
             now = ended;
         }
-        times.sort_unstable();
+        times.order();
         let percentile = |percent: usize| {
             let time = times[(times.len() - 1) * percent / 100];
             u64::try_from(time.as_micros()).unwrap_or(u64::MAX).max(1)

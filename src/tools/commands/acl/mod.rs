@@ -9,6 +9,7 @@ use super::session::{BrokerFlags, Session};
 use clap::Subcommand;
 use ringlog_admin::acls::{self, Acl};
 use ringlog_admin::{Operation, Outcome};
+use ringlog_base::Order;
 use ringlog_client::ClientError;
 use selection::AclFlags;
 
@@ -75,7 +76,7 @@ fn table(acls: &[Acl]) -> Table {
 /// All ACLs of the cluster, in order.
 async fn all(session: &mut Session) -> Result<Vec<Acl>, ClientError> {
     let mut acls = session.run(acls::list(None)).await?;
-    acls.sort();
+    acls.order();
     Ok(acls)
 }
 

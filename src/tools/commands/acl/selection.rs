@@ -2,6 +2,7 @@
 
 use clap::Args;
 use ringlog_admin::acls::{Acl, Pattern};
+use ringlog_base::Order;
 use ringlog_security::acl::{AclOperation, CLUSTER_NAME, PatternType, Permission, ResourceType};
 
 /// The name of an ACL that applies to all resources of its type, and the host that stands for all hosts.
@@ -175,7 +176,7 @@ impl AclFlags {
                 }));
             }
         }
-        acls.sort();
+        acls.order();
         acls.dedup();
         Ok(acls)
     }

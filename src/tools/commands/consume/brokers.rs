@@ -5,10 +5,10 @@ use crate::session::Session;
 use ringlog_admin::Operation;
 use ringlog_admin::consumer::{Brokers, ConsumerConf};
 use ringlog_admin::partitions::FoundOffsets;
+use ringlog_base::SortedMap;
 use ringlog_client::{ClientError, api};
 use ringlog_io::Runtime as _;
 use ringlog_wire::generated::{FetchRequest, FetchResponse};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The settings of a command that reads up to the ends of its partitions.
@@ -27,7 +27,7 @@ pub(crate) fn consumer_conf(isolation: Isolation) -> ConsumerConf {
 impl Brokers for Session {
     type Error = ClientError;
 
-    async fn find_leaders(&mut self, places: &[Place]) -> Result<BTreeMap<i32, Vec<Place>>, ClientError> {
+    async fn find_leaders(&mut self, places: &[Place]) -> Result<SortedMap<i32, Vec<Place>>, ClientError> {
         self.leaders(places).await
     }
 

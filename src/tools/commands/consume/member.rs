@@ -7,15 +7,14 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ringlog_admin::groups;
 use ringlog_admin::retry::is_coordinator_moving;
 use ringlog_admin::routing::Transport as _;
-use ringlog_base::ErrorCode;
 use ringlog_base::TopicId;
+use ringlog_base::{ErrorCode, Order, SortedMap};
 use ringlog_client::{BrokerConnection, ClientError, CoordinatorType, api};
 use ringlog_io::Runtime as _;
 use ringlog_wire::generated::ConsumerGroupHeartbeatResponse;
 use ringlog_wire::generated::consumer_group_heartbeat_request::{
     ConsumerGroupHeartbeatRequest, TopicPartitions,
 };
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long the group waits for this member to give up partitions, in ms.
@@ -28,7 +27,7 @@ const LEAVE: i32 = -1;
 pub(super) struct Member {
     group: String,
     /// The names of the subscribed topics.
-    topics: BTreeMap<TopicId, String>,
+    topics: SortedMap<TopicId, String>,
     id: String,
     epoch: i32,
     coordinator: BrokerConnection,
@@ -43,7 +42,7 @@ impl Member {
     pub(super) async fn new(
         session: &mut Session,
         group: &str,
-        topics: BTreeMap<TopicId, String>,
+        topics: SortedMap<TopicId, String>,
     ) -> Result<Member, ClientError> {
         let secret = session.world.secret();
         let coordinator = session.coordinator(CoordinatorType::Group, group).await?;
@@ -100,7 +99,7 @@ impl Member {
                 partitions.extend(topic.partitions.iter().map(|partition| (name.clone(), *partition)));
             }
         }
-        partitions.sort_unstable();
+        partitions.order();
         if partitions == self.owned {
             return Ok(None);
         }
@@ -152,7 +151,7 @@ impl Member {
     pub(super) async fn commit(
         &mut self,
         session: &mut Session,
-        offsets: &BTreeMap<Place, i64>,
+        offsets: &SortedMap<Place, i64>,
     ) -> Result<bool, ClientError> {
         if offsets.is_empty() {
             return Ok(true);

@@ -27,12 +27,12 @@ use ringlog_admin::AbortedTransactions;
 use ringlog_admin::consumer::{Consumer, ConsumerConf, Found};
 use ringlog_admin::groups::committed_offsets;
 use ringlog_admin::routing::Transport as _;
+use ringlog_base::{Order, SortedMap};
 use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
 use ringlog_rt::output_is_closed;
 use ringlog_schemas::SchemaRegistry;
 use schemas::Schemas;
-use std::collections::BTreeMap;
 use std::io::{ErrorKind, IsTerminal, Write as _};
 use std::time::Duration;
 
@@ -138,20 +138,20 @@ struct Printer<'a> {
     schemas: Schemas<'a>,
     consumer: Consumer,
     /// The next offset of each partition that is being read.
-    positions: BTreeMap<Place, i64>,
+    positions: SortedMap<Place, i64>,
     /// The offset at which reading stops, by partition.
-    ends: BTreeMap<Place, i64>,
+    ends: SortedMap<Place, i64>,
     /// The number of records that may still be printed.
     left: u64,
     /// For each partition, the offset after the last printed record, if that offset hasn't been committed yet.
-    uncommitted: BTreeMap<Place, i64>,
+    uncommitted: SortedMap<Place, i64>,
 }
 
 /// Prints records until `--count` or the end position ends the command, or it is interrupted.
 pub(crate) async fn run(session: &mut Session, flags: &Consume) -> Result<(), ClientError> {
     let mut registry = flags.registry()?;
     let schemas = Schemas::new(registry.as_mut().map(SchemaRegistry::decoder));
-    let (mut names, mut places) = (BTreeMap::new(), Vec::new());
+    let (mut names, mut places) = (SortedMap::new(), Vec::new());
     for name in &flags.topics {
         let topic = session.topic(name).await?;
         let all: Vec<i32> = topic.partitions.iter().map(|partition| partition.partition_index).collect();
@@ -166,7 +166,7 @@ pub(crate) async fn run(session: &mut Session, flags: &Consume) -> Result<(), Cl
     if let Some(group) = &flags.share {
         return share::run(session, flags, group, schemas).await;
     }
-    places.sort_unstable();
+    places.order();
     places.dedup();
     if let Some(hint) = flags.hint().filter(|_| std::io::stderr().is_terminal()) {
         eprintln!("ringlog: {hint}");
@@ -179,13 +179,13 @@ pub(crate) async fn run(session: &mut Session, flags: &Consume) -> Result<(), Cl
             follows: flags.end().is_none(),
             ..consumer_conf(flags.isolation())
         }),
-        positions: BTreeMap::new(),
-        ends: BTreeMap::new(),
+        positions: SortedMap::new(),
+        ends: SortedMap::new(),
         left: flags.count.unwrap_or(u64::MAX),
-        uncommitted: BTreeMap::new(),
+        uncommitted: SortedMap::new(),
     };
     let Some(group) = &flags.group else {
-        printer.assign(session, &places, &BTreeMap::new()).await?;
+        printer.assign(session, &places, &SortedMap::new()).await?;
         while printer.goes_on() && !output_is_closed() && printer.print_next(session).await? {}
         return Ok(());
     };
@@ -264,12 +264,12 @@ impl Printer<'_> {
         &mut self,
         session: &mut Session,
         places: &[Place],
-        committed: &BTreeMap<Place, i64>,
+        committed: &SortedMap<Place, i64>,
     ) -> Result<(), ClientError> {
         let isolation = self.flags.isolation();
         let starts = session.resolve(places, self.flags.start(), isolation).await?;
         let start = |place: &Place| committed.get(place).or(starts.get(place)).copied().unwrap_or(0);
-        let mut positions: BTreeMap<Place, i64> =
+        let mut positions: SortedMap<Place, i64> =
             places.iter().map(|place| (place.clone(), start(place))).collect();
         if self.flags.group.is_some() {
             // Commit the start position of partitions that have no committed offset. Otherwise tools would show no lag

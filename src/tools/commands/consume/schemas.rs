@@ -1,9 +1,9 @@
 //! Decodes the keys and values that have a schema in a registry.
 
+use ringlog_base::SortedSet;
 use ringlog_base::escape::printable;
 use ringlog_schemas::{Framed, Reading, RecordDecoder, RecordPart, SchemaId};
 use ringlog_wire::batch::RecordView;
-use std::collections::BTreeSet;
 
 /// Each note is printed once, and only this many are: a topic may have millions of records that can't be decoded.
 const NOTES_MAX: usize = 20;
@@ -18,12 +18,12 @@ pub(crate) struct Readings {
 pub(super) struct Schemas<'a> {
     /// `None` without a registry.
     decoder: Option<RecordDecoder<'a>>,
-    printed_notes: BTreeSet<String>,
+    printed_notes: SortedSet<String>,
 }
 
 impl<'a> Schemas<'a> {
     pub(super) fn new(decoder: Option<RecordDecoder<'a>>) -> Self {
-        Schemas { decoder, printed_notes: BTreeSet::new() }
+        Schemas { decoder, printed_notes: SortedSet::new() }
     }
 
     /// Decodes those parts of a record that `is_printed` chooses, and prints new notes on standard error.

@@ -8,7 +8,7 @@ use crate::txn::{all_open_transactions, hanging_transactions};
 use ringlog_admin::cluster;
 use ringlog_admin::quorum::{self, Quorum};
 use ringlog_admin::settings::{self, Resource, value_of};
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap, SortedSet};
 use ringlog_client::{BrokerConnection, ClientError};
 use ringlog_diagnosis::{Facts, names};
 use ringlog_io::{NetError, Runtime as _};
@@ -16,7 +16,6 @@ use ringlog_metrics::condition::{Condition, PartitionNames, RACK_SETTING};
 use ringlog_metrics::layout::{Broker, Cleanup, Partition, Topic};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::metadata_response::{MetadataResponse, MetadataResponseTopic};
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Maximum number of topics in one DescribeConfigs request.
@@ -76,7 +75,7 @@ pub(crate) async fn layout(session: &mut Session, answer: &MetadataResponse, fac
         facts.unreachable.insert(id, why);
     }
     // The metadata leaves fenced brokers out.
-    let with_replicas: BTreeSet<i32> = facts.partitions().flat_map(|(_, it)| it.replicas.clone()).collect();
+    let with_replicas: SortedSet<i32> = facts.partitions().flat_map(|(_, it)| it.replicas.clone()).collect();
     let fenced = with_replicas.into_iter().filter(|id| !facts.nodes.contains_key(id));
     facts.layout.brokers.extend(fenced.map(|id| Broker { id, ..Broker::default() }));
 }
@@ -179,7 +178,7 @@ pub(crate) async fn settings(
     wanted: &[&MetadataResponseTopic],
     facts: &mut Facts,
 ) -> Result<(), ClientError> {
-    let wanted: BTreeSet<&str> = wanted.iter().filter_map(|topic| topic.name.as_deref()).collect();
+    let wanted: SortedSet<&str> = wanted.iter().filter_map(|topic| topic.name.as_deref()).collect();
     let mut all: Vec<&mut Topic> =
         facts.layout.topics.iter_mut().filter(|it| wanted.contains(it.name.as_str())).collect();
     let keys = [&Cleanup::KEYS[..], &[MIN_IN_SYNC]].concat();
@@ -187,7 +186,7 @@ pub(crate) async fn settings(
         let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
         let operation = settings::describe_topics(&Resource::Broker(Some(id)), &names, &keys, false);
         let outcomes = session.run(operation).await?;
-        let values: BTreeMap<_, _> = outcomes.iter().flatten().map(|(name, it)| (name, it)).collect();
+        let values: SortedMap<_, _> = outcomes.iter().flatten().map(|(name, it)| (name, it)).collect();
         for topic in topics {
             let value = |key| value_of(values.get(&topic.name)?, key);
             topic.min_in_sync = value(MIN_IN_SYNC).and_then(|value| value.parse().ok()).unwrap_or(0);
@@ -205,7 +204,7 @@ pub(crate) async fn settings(
 /// Requests a broker's disk space, and the sizes of its partitions.
 async fn disks(session: &mut Session, id: i32, facts: &mut Facts) -> Result<(), ClientError> {
     let disks = session.run(cluster::disks(id, None)).await?;
-    let sizes: BTreeMap<_, _> =
+    let sizes: SortedMap<_, _> =
         disks.replicas().map(|(topic, partition, bytes)| ((topic, partition), bytes)).collect();
     for dir in &disks.0 {
         if dir.error_code == ErrorCode::KafkaStorageError.code() {

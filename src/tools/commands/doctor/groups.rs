@@ -15,13 +15,13 @@ use ringlog_admin::consumer::{Consumer, ConsumerConf, Found};
 use ringlog_admin::groups::{committed_offsets, list};
 use ringlog_admin::retry::is_coordinator_loading;
 use ringlog_admin::{partitions, place_text};
+use ringlog_base::{Order, SortedMap, SortedSet};
 use ringlog_client::ClientError;
 use ringlog_diagnosis::{ABANDONED_MS, Facts, Reading, SMALL_LAG, STANDING_MS};
 use ringlog_io::{NetError, Runtime as _};
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::layout::{LogPosition, ReadProgress};
 use ringlog_security::acl::AclOperation;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -52,9 +52,9 @@ struct Watched {
     /// The time of the last look at which the group wasn't rebalancing, and of the last look at which it was.
     stable_ms: Option<u64>,
     rebalancing_ms: u64,
-    offsets: BTreeMap<Place, Offset>,
+    offsets: SortedMap<Place, Offset>,
     /// The member that reads each partition. Only requested for groups that are slow to commit.
-    readers: BTreeMap<Place, String>,
+    readers: SortedMap<Place, String>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -69,14 +69,14 @@ impl Watched {
     /// The offsets that haven't reached the end that their partition had at the first look.
     fn waiting<'a>(
         &'a self,
-        ends: &'a BTreeMap<Place, i64>,
+        ends: &'a SortedMap<Place, i64>,
     ) -> impl Iterator<Item = (&'a Place, &'a Offset)> {
         self.offsets
             .iter()
             .filter(|(place, it)| ends.get(*place).is_some_and(|end| end - it.last > SMALL_LAG))
     }
 
-    fn needs_watching(&self, ends: &BTreeMap<Place, i64>, now_ms: u64) -> bool {
+    fn needs_watching(&self, ends: &SortedMap<Place, i64>, now_ms: u64) -> bool {
         let patience = if self.has_members { STANDING_MS } else { ABANDONED_MS };
         self.stable_ms.is_none() && now_ms < REBALANCING_MS
             || now_ms < patience && self.waiting(ends).next().is_some()
@@ -84,14 +84,14 @@ impl Watched {
 }
 
 pub(super) async fn gather(session: &mut Session, rights: &Rights, facts: &mut Facts, until: Duration) {
-    let (mut groups, mut coordinators) = (BTreeMap::new(), up(facts));
+    let (mut groups, mut coordinators) = (SortedMap::new(), up(facts));
     look(session, facts, &mut coordinators, &mut groups, None).await;
-    let places: BTreeSet<Place> = groups.values().flat_map(|group| group.offsets.keys().cloned()).collect();
+    let places: SortedSet<Place> = groups.values().flat_map(|group| group.offsets.keys().cloned()).collect();
     let first_ends = offsets(session, facts, &places, LATEST, Isolation::ReadCommitted).await;
     let (begun, mut now_ms) = (session.world.mono(), 0);
     loop {
         let open = groups.iter().filter(|(_, group)| group.needs_watching(&first_ends, now_ms));
-        let open: BTreeSet<String> = open.map(|(name, _)| name.clone()).collect();
+        let open: SortedSet<String> = open.map(|(name, _)| name.clone()).collect();
         let Some(name) = open.first() else { break };
         if session.world.mono() > until {
             facts.unknown.push(format!("there was no time to see whether group {name} makes progress"));
@@ -195,7 +195,7 @@ async fn is_all_aborted(
         if !session.is_before(until) {
             return Err(unread("they haven't arrived in time"));
         }
-        let positions = BTreeMap::from([(place.clone(), offsets.start)]);
+        let positions = SortedMap::from([(place.clone(), offsets.start)]);
         let Some((_, found)) = consumer.poll(session, &positions).await.pop() else { continue };
         let Found::Batches(bytes, aborted) = found? else { break };
         let next = batches::read(
@@ -218,8 +218,8 @@ async fn look(
     session: &mut Session,
     facts: &mut Facts,
     coordinators: &mut Vec<i32>,
-    groups: &mut BTreeMap<String, Watched>,
-    only: Option<(&BTreeSet<String>, u64)>,
+    groups: &mut SortedMap<String, Watched>,
+    only: Option<(&SortedSet<String>, u64)>,
 ) {
     for id in coordinators.clone() {
         if let Err(error) = look_at_coordinator(session, id, groups, only).await {
@@ -236,8 +236,8 @@ async fn look(
 async fn look_at_coordinator(
     session: &mut Session,
     id: i32,
-    groups: &mut BTreeMap<String, Watched>,
-    only: Option<(&BTreeSet<String>, u64)>,
+    groups: &mut SortedMap<String, Watched>,
+    only: Option<(&SortedSet<String>, u64)>,
 ) -> Result<(), ClientError> {
     let now_ms = only.map_or(0, |(_, now_ms)| now_ms);
     for it in session
@@ -273,11 +273,11 @@ async fn look_at_coordinator(
 async fn offsets(
     session: &mut Session,
     facts: &mut Facts,
-    places: &BTreeSet<Place>,
+    places: &SortedSet<Place>,
     timestamp: i64,
     isolation: Isolation,
-) -> BTreeMap<Place, i64> {
-    let (up, mut wanted) = (up(facts), BTreeMap::<i32, Vec<Place>>::new());
+) -> SortedMap<Place, i64> {
+    let (up, mut wanted) = (up(facts), SortedMap::<i32, Vec<Place>>::new());
     for (topic, partition) in facts.partitions() {
         let place = (topic.name.clone(), partition.index);
         if let Some(leader) = partition.leader.filter(|leader| up.contains(leader) && places.contains(&place))
@@ -285,9 +285,9 @@ async fn offsets(
             wanted.entry(leader).or_default().push(place);
         }
     }
-    let mut found = BTreeMap::new();
+    let mut found = SortedMap::new();
     for (leader, mut places) in wanted {
-        places.sort_unstable();
+        places.order();
         let answer = session.run(partitions::offsets(leader, &places, timestamp, isolation)).await;
         let offsets = answer.map_err(|error| note(facts, &error)).into_iter().flatten();
         found.extend(offsets.filter_map(|(place, offset)| Some((place, offset.ok()??))));

@@ -22,6 +22,7 @@ use crate::activity::{AdminFlags, likely_addresses};
 use crate::advice::explain;
 use crate::report::pretty_json;
 use clap::Args;
+use ringlog_base::SortedMap;
 use ringlog_base::escape::printable;
 use ringlog_client::ClientError;
 use ringlog_diagnosis::{
@@ -31,7 +32,6 @@ use ringlog_diagnosis::{
 use ringlog_io::Runtime as _;
 use ringlog_rt::{PageLogin, get_page};
 use ringlog_wire::generated::metadata_response::MetadataResponse;
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -130,7 +130,7 @@ pub(super) async fn run(session: &mut Session, flags: &Doctor) -> Result<Diagnos
         bundle = Some((path, bundle::collect(session, &facts, &findings, pages).await));
     }
     let text = match flags.brokers.json {
-        true => pretty_json(&BTreeMap::from([("findings", &findings)])),
+        true => pretty_json(&SortedMap::from([("findings", &findings)])),
         false => text(&findings),
     };
     Ok(Diagnosis { bundle, text, status: status(&findings) })

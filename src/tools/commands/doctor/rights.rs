@@ -3,8 +3,8 @@
 
 use crate::session::Session;
 use ringlog_admin::{cluster, topics};
+use ringlog_base::SortedMap;
 use ringlog_security::acl::AclOperation;
-use std::collections::BTreeMap;
 
 /// The set of operations of a broker that doesn't tell them.
 const UNKNOWN: i32 = i32::MIN;
@@ -17,14 +17,14 @@ pub(super) fn allows(operations: i32, operation: AclOperation) -> bool {
 /// The sets of operations that the user may perform.
 pub(super) struct Rights {
     cluster: i32,
-    topics: BTreeMap<String, i32>,
+    topics: SortedMap<String, i32>,
 }
 
 impl Rights {
     /// Asks a broker. What the broker doesn't tell counts as allowed.
     pub(super) async fn ask(session: &mut Session, id: i32) -> Self {
         let Ok(described) = session.run(cluster::describe(false).at(id)).await else {
-            return Rights { cluster: UNKNOWN, topics: BTreeMap::new() };
+            return Rights { cluster: UNKNOWN, topics: SortedMap::new() };
         };
         let topics = session.run(topics::authorized_operations().at(id)).await.unwrap_or_default();
         Rights { cluster: described.cluster_authorized_operations, topics }

@@ -9,8 +9,8 @@ use crate::report::Report;
 use crate::session::{BrokerFlags, Session};
 use clap::Args;
 use ringlog_admin::groups;
+use ringlog_base::SortedSet;
 use ringlog_client::ClientError;
-use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, Args)]
 pub struct DeleteGroups {
@@ -44,7 +44,7 @@ fn loss(group: &str, places: &[Place]) -> String {
 
 pub(super) async fn groups(session: &mut Session, flags: &DeleteGroups) -> Result<Report, ClientError> {
     let (mut names, mut losses, mut problems) = (Vec::new(), Vec::new(), Vec::new());
-    let mut seen = BTreeSet::new();
+    let mut seen = SortedSet::new();
     for name in flags.groups.iter().filter(|name| seen.insert(*name)) {
         let offsets = match members::describe(session, name).await {
             Ok(info) => GroupKind::of(&info).offsets(session, name).await,

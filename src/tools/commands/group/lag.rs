@@ -4,8 +4,8 @@ use crate::offsets::{Isolation, LATEST, Place};
 use crate::report::Table;
 use crate::session::Session;
 use ringlog_admin::groups::{Group, committed_offsets};
+use ringlog_base::{SortedMap, SortedSet};
 use ringlog_client::ClientError;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The sum of the lag, and a table with a row for each partition that the group has read or is reading. The sum is
 /// unknown while a partition with a committed offset has no leader.
@@ -15,11 +15,11 @@ pub(super) async fn lag_table(
     info: &Group,
 ) -> Result<(Option<i64>, Table), ClientError> {
     let committed = session.run(committed_offsets(group, None)).await?;
-    let mut readers: BTreeMap<Place, &str> = BTreeMap::new();
+    let mut readers: SortedMap<Place, &str> = SortedMap::new();
     for member in &info.members {
         readers.extend(member.places().map(|place| (place, member.client.as_str())));
     }
-    let places: BTreeSet<&Place> = committed.keys().chain(readers.keys()).collect();
+    let places: SortedSet<&Place> = committed.keys().chain(readers.keys()).collect();
     let places: Vec<Place> = places.into_iter().cloned().collect();
     let ends = ends(session, &places).await?;
     let stable = stable_offsets(session, &ends).await?;
@@ -54,8 +54,8 @@ pub(super) async fn lag_table(
 /// The last stable offsets that are below these end offsets, because a transaction is open.
 async fn stable_offsets(
     session: &mut Session,
-    ends: &BTreeMap<Place, Option<i64>>,
-) -> Result<BTreeMap<Place, i64>, ClientError> {
+    ends: &SortedMap<Place, Option<i64>>,
+) -> Result<SortedMap<Place, i64>, ClientError> {
     let places: Vec<Place> =
         ends.iter().filter(|(_, end)| end.is_some()).map(|(place, _)| place.clone()).collect();
     let stable = session.list_offsets(&places, LATEST, Isolation::ReadCommitted).await?;
@@ -71,11 +71,11 @@ async fn stable_offsets(
 pub(super) async fn ends(
     session: &mut Session,
     places: &[Place],
-) -> Result<BTreeMap<Place, Option<i64>>, ClientError> {
-    let names: BTreeSet<&String> = places.iter().map(|(topic, _)| topic).collect();
+) -> Result<SortedMap<Place, Option<i64>>, ClientError> {
+    let names: SortedSet<&String> = places.iter().map(|(topic, _)| topic).collect();
     let names: Vec<String> = names.into_iter().cloned().collect();
     let answer = session.metadata(Some(&names)).await?;
-    let mut has_leader = BTreeMap::new();
+    let mut has_leader = SortedMap::new();
     for topic in &answer.topics {
         let name = topic.name.as_deref().unwrap_or_default();
         has_leader.extend(topic.partitions.iter().map(|it| ((name, it.partition_index), it.leader_id >= 0)));

@@ -5,9 +5,8 @@ use crate::report::Table;
 use crate::session::Session;
 use ringlog_admin::groups::{self, Group, GroupType, Member};
 use ringlog_admin::{Refusal, api, streams};
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_client::ClientError;
-use std::collections::BTreeMap;
 
 pub(super) fn table(group: &Group) -> Table {
     const COLUMNS: &[&str] =
@@ -26,8 +25,8 @@ pub(super) fn table(group: &Group) -> Table {
 pub(crate) async fn readers(
     session: &mut Session,
     name: &str,
-) -> Result<BTreeMap<Place, String>, ClientError> {
-    let mut readers = BTreeMap::new();
+) -> Result<SortedMap<Place, String>, ClientError> {
+    let mut readers = SortedMap::new();
     for member in describe(session, name).await?.members {
         readers.extend(member.places().map(|place| (place, member.id.clone())));
     }

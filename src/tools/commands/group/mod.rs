@@ -28,9 +28,8 @@ pub use reset::ResetGroup;
 use ringlog_admin::groups::{self, Group, GroupType};
 use ringlog_admin::retry::is_coordinator_loading;
 use ringlog_admin::shares;
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, Order, SortedMap, SortedSet};
 use ringlog_client::ClientError;
-use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum GroupCommand {
@@ -86,7 +85,7 @@ impl GroupKind {
         if group.kind == GroupType::Share { GroupKind::Share } else { GroupKind::Consumer }
     }
 
-    async fn offsets(self, session: &mut Session, group: &str) -> Result<BTreeMap<Place, i64>, ClientError> {
+    async fn offsets(self, session: &mut Session, group: &str) -> Result<SortedMap<Place, i64>, ClientError> {
         match self {
             GroupKind::Consumer => session.run(groups::committed_offsets(group, None)).await,
             GroupKind::Share => {
@@ -100,7 +99,7 @@ impl GroupKind {
         self,
         session: &mut Session,
         group: &str,
-        offsets: &BTreeMap<Place, i64>,
+        offsets: &SortedMap<Place, i64>,
     ) -> Result<(), ClientError> {
         match self {
             GroupKind::Consumer => session.run(groups::commit(group, offsets, None)).await,
@@ -176,7 +175,7 @@ async fn list(session: &mut Session) -> Result<Report, ClientError> {
         let mut is_answering = true;
         // The requests reuse the connection to the coordinator, because a cluster may have thousands of groups.
         for group in listed.map_err(|error| problems.push(explain(&error))).unwrap_or_default() {
-            let (mut offsets, mut lags) = (BTreeMap::new(), Vec::new());
+            let (mut offsets, mut lags) = (SortedMap::new(), Vec::new());
             let read = if !is_answering {
                 Ok(())
             } else if group.group_type.eq_ignore_ascii_case(GroupType::Share.name()) {
@@ -200,11 +199,11 @@ async fn list(session: &mut Session) -> Result<Report, ClientError> {
             groups.push((group, id, offsets, lags));
         }
     }
-    let places: BTreeSet<&Place> = groups.iter().flat_map(|(_, _, offsets, _)| offsets.keys()).collect();
+    let places: SortedSet<&Place> = groups.iter().flat_map(|(_, _, offsets, _)| offsets.keys()).collect();
     let ends =
         lag::ends(session, &places.into_iter().cloned().collect::<Vec<_>>()).await.unwrap_or_else(|error| {
             problems.push(explain(&error));
-            BTreeMap::new()
+            SortedMap::new()
         });
     let mut table = Table::new("groups", &["group", "type", "state", "coordinator", "lag"]);
     for (group, coordinator, offsets, mut lags) in groups {
@@ -241,7 +240,7 @@ async fn find(session: &mut Session, name: &str) -> Result<Option<Group>, Client
 async fn stored_offsets(
     session: &mut Session,
     name: &str,
-) -> Result<(GroupKind, BTreeMap<Place, i64>), ClientError> {
+) -> Result<(GroupKind, SortedMap<Place, i64>), ClientError> {
     let kind = find(session, name).await?.map_or(GroupKind::Consumer, |info| GroupKind::of(&info));
     Ok((kind, kind.offsets(session, name).await?))
 }

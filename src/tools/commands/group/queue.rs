@@ -19,11 +19,11 @@ use ringlog_admin::routing::Transport as _;
 use ringlog_admin::settings::value_of;
 use ringlog_admin::shares::{LETTERS_TOPIC, PAUSED, Position, known};
 use ringlog_base::limits::FRAME_BYTES_MAX;
+use ringlog_base::{SortedMap, SortedSet};
 use ringlog_client::ClientError;
 use ringlog_io::Runtime;
 use ringlog_share::replay::{Replay, ReplayClient, Stored, position_group};
 use ringlog_share::{MemberKey, RecordState};
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// The most records that a replay names as gone.
@@ -89,7 +89,7 @@ pub(super) async fn records(session: &mut Session, flags: &ListRecords) -> Resul
         &["topic", "partition", "offset", "state", "deliveries", "for", "waits for offset", "member"];
     let info = share_group(session, &flags.group).await?;
     session.select(&flags.topic).await?;
-    let members: BTreeMap<MemberKey, String> =
+    let members: SortedMap<MemberKey, String> =
         info.members.iter().map(|it| (MemberKey::of(&it.id), it.text())).collect();
     let mut positions = share::positions(session, &flags.group, flags.limit).await?;
     positions.retain(|place, _| flags.topic.is_empty() || flags.topic.iter().any(|it| it.matches(place)));
@@ -156,7 +156,7 @@ pub(super) async fn set_paused(
 async fn unread_letters(
     session: &mut Session,
     group: &str,
-) -> Result<BTreeMap<Place, Range<i64>>, ClientError> {
+) -> Result<SortedMap<Place, Range<i64>>, ClientError> {
     let settings = session.settings(&Resource::Group(group.to_owned())).await?;
     let Some(topic) = value_of(&settings, LETTERS_TOPIC).filter(|name| !name.is_empty()) else {
         let why = format!("group {group} has no {LETTERS_TOPIC}, so it has no letters");
@@ -177,7 +177,7 @@ async fn unread_letters(
 pub(super) async fn replay(session: &mut Session, flags: &ReplayLetters) -> Result<Report, ClientError> {
     let group = &flags.group;
     share_group(session, group).await?;
-    let topics: BTreeSet<String> =
+    let topics: SortedSet<String> =
         share::positions(session, group, 0).await?.into_keys().map(|(topic, _)| topic).collect();
     let target = match &flags.to {
         Some(name) => {
@@ -200,7 +200,7 @@ pub(super) async fn replay(session: &mut Session, flags: &ReplayLetters) -> Resu
             ..Replay::default()
         };
         let consumer = Consumer::new(consumer_conf(Isolation::ReadUncommitted));
-        let mut client = Client { session, consumer, leaders: BTreeMap::new() };
+        let mut client = Client { session, consumer, leaders: SortedMap::new() };
         for (place, offsets) in &unread {
             replay.run(&mut client, place, offsets.clone()).await?;
         }
@@ -235,7 +235,7 @@ struct Client<'a> {
     session: &'a mut Session,
     consumer: Consumer,
     /// The leaders of the partitions that get records.
-    leaders: BTreeMap<Place, i32>,
+    leaders: SortedMap<Place, i32>,
 }
 
 impl ReplayClient for Client<'_> {
@@ -267,6 +267,6 @@ impl ReplayClient for Client<'_> {
     }
 
     async fn commit(&mut self, group: &str, place: &Place, offset: i64) -> Result<(), ClientError> {
-        self.session.run(groups::commit(group, &BTreeMap::from([(place.clone(), offset)]), None)).await
+        self.session.run(groups::commit(group, &SortedMap::from([(place.clone(), offset)]), None)).await
     }
 }

@@ -9,8 +9,8 @@ use crate::report::{Report, Table};
 use crate::session::{BrokerFlags, Session};
 use clap::Args;
 use ringlog_admin::groups::Group;
+use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
-use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Args)]
 pub struct ResetGroup {
@@ -75,7 +75,7 @@ pub(super) async fn run(session: &mut Session, flags: &ResetGroup) -> Result<Rep
 }
 
 /// Says which committed offsets are replaced, and what that does to the group.
-fn loss(group: &str, before: &BTreeMap<Place, i64>, after: &BTreeMap<Place, i64>) -> Option<String> {
+fn loss(group: &str, before: &SortedMap<Place, i64>, after: &SortedMap<Place, i64>) -> Option<String> {
     let steps = after.iter().filter_map(|(place, offset)| Some(offset - before.get(place)?));
     let steps: Vec<i64> = steps.filter(|step| *step != 0).collect();
     let skipped = counted(steps.iter().filter(|step| **step > 0).sum::<i64>(), "record");

@@ -6,15 +6,15 @@ use crate::report::{Cell, Table};
 use crate::session::Session;
 use crate::units::millis_text;
 use ringlog_admin::shares::{self, Position, known};
+use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
-use std::collections::BTreeMap;
 
 /// The partitions for which a group has a state. Each position lists `listed_records` of each state.
 pub(super) async fn positions(
     session: &mut Session,
     group: &str,
     listed_records: i32,
-) -> Result<BTreeMap<Place, Position>, ClientError> {
+) -> Result<SortedMap<Place, Position>, ClientError> {
     Ok(session.run(shares::positions(group, listed_records)).await?.into_iter().collect())
 }
 

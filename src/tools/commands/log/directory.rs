@@ -3,11 +3,10 @@
 use super::journal::Journal;
 use super::partition::{Each, LogFacts, LogReader};
 use bytes::Bytes;
-use ringlog_base::{NodeId, Offset, TopicPartition};
+use ringlog_base::{NodeId, Offset, Order, SortedSet, TopicPartition};
 use ringlog_cluster::{ClusterState, MetadataRecord};
 use ringlog_quorum::{LogContent, read_copies};
 use ringlog_wire::{DecodeError, Reader};
-use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
@@ -46,7 +45,7 @@ pub(super) struct DataDir {
 pub(super) fn list_folder(path: &Path) -> io::Result<Vec<String>> {
     let entries = std::fs::read_dir(path)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
     let mut names = entries.collect::<io::Result<Vec<_>>>()?;
-    names.sort_unstable();
+    names.order();
     Ok(names)
 }
 
@@ -131,7 +130,7 @@ impl DataDir {
         let (mut problems, mut notes) =
             (std::mem::take(&mut journal.problems), std::mem::take(&mut journal.notes));
         let own = read_metadata(path, node, &mut problems);
-        let mut keys: BTreeSet<TopicPartition> = names.iter().filter_map(|name| name.parse().ok()).collect();
+        let mut keys: SortedSet<TopicPartition> = names.iter().filter_map(|name| name.parse().ok()).collect();
         // A crash may come before the folder of a new partition is created, but not after its first record.
         for (topic, partition, entry) in own.iter().flat_map(ClusterState::partitions) {
             let key = TopicPartition { topic: topic.id, partition };
@@ -158,7 +157,7 @@ impl DataDir {
             }
         };
         let mut logs: Vec<NamedLog> = keys.into_iter().map(named).collect();
-        logs.sort_by(|a, b| (&a.topic, a.key.partition).cmp(&(&b.topic, b.key.partition)));
+        logs.order_by(|a, b| (&a.topic, a.key.partition).cmp(&(&b.topic, b.key.partition)));
         Ok(DataDir { log_dir, was_clean, logs, journal, problems, notes })
     }
 

@@ -3,8 +3,8 @@
 
 use super::directory::list_folder;
 use bytes::Bytes;
-use ringlog_base::TopicPartition;
 use ringlog_base::limits::BLOCK_BYTES;
+use ringlog_base::{SortedMap, SortedSet, TopicPartition};
 use ringlog_log::checkpoint::{RECEIPTS_DIR_NAME, Receipt};
 use ringlog_log::journal::{
     Address, ChainHead, ChainId, ENTRY_BYTES_MAX, FileId, FileIndex, FoundEntry, JournalHead, JournalName,
@@ -12,7 +12,6 @@ use ringlog_log::journal::{
 };
 use ringlog_log::layout::Extent;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
@@ -27,12 +26,12 @@ pub(super) struct Journal {
     dir: PathBuf,
     /// `None` if neither a manifest nor a head tells it.
     id: Option<u64>,
-    data: BTreeSet<FileId>,
-    logs: BTreeMap<TopicPartition, JournaledLog>,
+    data: SortedSet<FileId>,
+    logs: SortedMap<TopicPartition, JournaledLog>,
     /// The partitions that had batches in lost entries, each with the address after these entries.
     losses: Vec<(TopicPartition, Address)>,
     /// The newest receipt of each log.
-    pub(super) receipts: BTreeMap<TopicPartition, Receipt>,
+    pub(super) receipts: SortedMap<TopicPartition, Receipt>,
     /// The file that was read last.
     open: RefCell<Option<(FileId, File)>>,
     pub(super) problems: Vec<String>,
@@ -49,7 +48,7 @@ impl Journal {
     /// `names` are the names in the log directory.
     pub(super) fn read(dir: &Path, names: &[String], was_clean: bool) -> Self {
         let (mut journal, mut heads) =
-            (Journal { dir: dir.to_owned(), ..Journal::default() }, BTreeMap::new());
+            (Journal { dir: dir.to_owned(), ..Journal::default() }, SortedMap::new());
         for name in names.iter().filter_map(|name| JournalName::parse(name)) {
             match name {
                 JournalName::Head(shard) => {
@@ -62,12 +61,12 @@ impl Journal {
         }
         let has_logs = names.iter().any(|name| name.parse::<TopicPartition>().is_ok());
         let manifest = journal.read_manifest(&heads, has_logs, was_clean);
-        let mut logs = BTreeMap::new();
+        let mut logs = SortedMap::new();
         for (head, has_ended) in journal.chains(manifest.as_ref(), &heads) {
             journal.survey(head, has_ended, &mut logs);
         }
         let receipts = list_folder(&dir.join(RECEIPTS_DIR_NAME)).unwrap_or_default();
-        let receipts: BTreeSet<_> = receipts.iter().filter_map(|name| Receipt::parse(name)).collect();
+        let receipts: SortedSet<_> = receipts.iter().filter_map(|name| Receipt::parse(name)).collect();
         Journal { logs, receipts: receipts.into_iter().collect(), ..journal }
     }
 
@@ -88,7 +87,7 @@ impl Journal {
     /// The manifest of the newest run. `None` if it is lost, or no run has begun.
     fn read_manifest(
         &mut self,
-        heads: &BTreeMap<u16, Option<JournalHead>>,
+        heads: &SortedMap<u16, Option<JournalHead>>,
         has_logs: bool,
         was_clean: bool,
     ) -> Option<Manifest> {
@@ -119,9 +118,9 @@ impl Journal {
     fn chains(
         &mut self,
         manifest: Option<&Manifest>,
-        heads: &BTreeMap<u16, Option<JournalHead>>,
+        heads: &SortedMap<u16, Option<JournalHead>>,
     ) -> Vec<(ChainHead, bool)> {
-        let found: BTreeSet<ChainId> = self.data.iter().map(|file| file.chain).collect();
+        let found: SortedSet<ChainId> = self.data.iter().map(|file| file.chain).collect();
         let Some(manifest) = manifest else {
             return found.into_iter().map(|chain| (self.guess_head(chain), false)).collect();
         };
@@ -173,7 +172,7 @@ impl Journal {
         &mut self,
         head: ChainHead,
         has_ended: bool,
-        logs: &mut BTreeMap<TopicPartition, JournaledLog>,
+        logs: &mut SortedMap<TopicPartition, JournaledLog>,
     ) {
         let mut survey = Survey::new(head, has_ended, logs);
         let last = if has_ended { head.durable.file } else { head.chain().file(u32::MAX) };

@@ -2,10 +2,11 @@
 //! time, so memory doesn't depend on the size of the segment.
 
 use super::journal::{Journal, read_at};
+use ringlog_base::SortedMap;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_log::journal::{FileId, JournalName, JournaledPiece};
 use ringlog_log::layout::{Extent, IndexEntry, PAGE_BYTES, Page, PageId, StoredLayout};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
@@ -134,7 +135,7 @@ pub(super) struct Source<'a> {
     /// The bytes from position `start` on.
     window: Vec<u8>,
     start: u64,
-    faults: BTreeMap<FileId, Faults>,
+    faults: SortedMap<FileId, Faults>,
     /// The faults below this position are counted. Windows overlap.
     counted_end: u64,
 }

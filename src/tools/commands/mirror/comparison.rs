@@ -5,9 +5,8 @@
 
 use crate::consume::batches::{check, unreadable};
 use ringlog_admin::AbortedTransactions;
-use ringlog_base::Offset;
+use ringlog_base::{Offset, SortedMap};
 use ringlog_wire::batch::{iter_batches, visit_records};
-use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 /// The most keys of one partition that may wait for the record that has replaced them.
@@ -68,7 +67,7 @@ pub(super) struct Comparison {
     end: Offset,
     is_compacted: bool,
     /// The records that only one side has, and that no record has replaced so far, by key.
-    unreplaced: BTreeMap<u64, (Offset, Side)>,
+    unreplaced: SortedMap<u64, (Offset, Side)>,
     /// The number of equal records and markers.
     pub(super) equal: i64,
     difference: Option<String>,

@@ -9,11 +9,11 @@ use clap::Args;
 use ringlog_admin::mirrors::{self, Action};
 use ringlog_admin::settings::{self, Resource};
 use ringlog_base::escape::printable;
+use ringlog_base::{Order, SortedSet};
 use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
 use ringlog_wire::Str;
 use ringlog_wire::generated::{AlterMirrorRequest, AlterMirrorResponse};
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long the command watches topics whose copy has ended. They may wait for a broker or for a new leader.
@@ -87,7 +87,7 @@ pub(super) async fn promote(session: &mut Session, flags: &Promote) -> Result<Re
     let mut topics = response.topics;
     // An earlier command may have left topics that are closing.
     topics.extend(open);
-    topics.sort();
+    topics.order();
     topics.dedup();
     let (is_promoted, mut findings) = watch(session, name, &topics, until).await?;
     if is_promoted {
@@ -172,7 +172,7 @@ pub(super) async fn failover(session: &mut Session, flags: &Failover) -> Result<
 async fn remove_limits(
     session: &mut Session,
     mirror: &Topics,
-    names: BTreeSet<&String>,
+    names: SortedSet<&String>,
 ) -> Result<(), ClientError> {
     let topics = Topics { topic: names.into_iter().cloned().collect(), ..mirror.clone() };
     session.run(mirrors::alter(topics.request(Action::Pause))).await?;

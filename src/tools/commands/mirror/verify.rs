@@ -15,10 +15,9 @@ use ringlog_admin::AbortedTransactions;
 use ringlog_admin::consumer::{Consumer, Found};
 use ringlog_admin::place_text;
 use ringlog_admin::settings::value_of;
-use ringlog_base::Offset;
+use ringlog_base::{Offset, SortedMap, SortedSet};
 use ringlog_client::{ClientError, ClientSecurity};
 use ringlog_wire::generated::describe_mirrors_response::{DescribedMirror, DescribedTopic};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// The partitions that are read together. Each gets its share of every fetch response.
 const PARTITIONS_AT_ONCE: usize = 16;
@@ -92,7 +91,7 @@ async fn connect(
         );
         return Err(missing("--source-config", why));
     }
-    let security = ClientSecurity::new(flags.source_config.as_deref(), &BTreeMap::new());
+    let security = ClientSecurity::new(flags.source_config.as_deref(), &SortedMap::new());
     let security = security.map_err(|why| missing("--source-config", why))?;
     let own = mirror.bootstrap.iter().map(ToString::to_string).collect();
     let bootstrap = if flags.source.is_empty() { own } else { flags.source.clone() };
@@ -154,7 +153,7 @@ async fn verify_topic(
     let (mut equal, mut all) =
         (0, all.into_iter().filter(|(_, it)| !it.comparison.is_done(it.offset)).peekable());
     while all.peek().is_some() {
-        let mut some: BTreeMap<Place, Progress> = all.by_ref().take(PARTITIONS_AT_ONCE).collect();
+        let mut some: SortedMap<Place, Progress> = all.by_ref().take(PARTITIONS_AT_ONCE).collect();
         compare([Reader::new(copy), Reader::new(source)], &mut some).await?;
         for (place, Progress { comparison, .. }) in some {
             equal += comparison.equal;
@@ -180,11 +179,12 @@ async fn offsets(
 /// Fetches the same offsets from both sides, and compares as far as both have answered.
 async fn compare(
     mut readers: [Reader<'_>; 2],
-    all: &mut BTreeMap<Place, Progress>,
+    all: &mut SortedMap<Place, Progress>,
 ) -> Result<(), ClientError> {
     loop {
         let open = all.iter().filter(|(_, it)| it.offset < Offset::MAX && !it.comparison.is_done(it.offset));
-        let positions: BTreeMap<Place, Offset> = open.map(|(place, it)| (place.clone(), it.offset)).collect();
+        let positions: SortedMap<Place, Offset> =
+            open.map(|(place, it)| (place.clone(), it.offset)).collect();
         if positions.is_empty() {
             return Ok(());
         }
@@ -214,21 +214,21 @@ struct Reader<'a> {
     session: &'a mut Session,
     consumer: Consumer,
     /// The partitions that were read to their ends.
-    ended: BTreeSet<Place>,
+    ended: SortedSet<Place>,
 }
 
 impl<'a> Reader<'a> {
     fn new(session: &'a mut Session) -> Self {
-        Reader { session, consumer: Consumer::new(consumer_conf(ISOLATION)), ended: BTreeSet::new() }
+        Reader { session, consumer: Consumer::new(consumer_conf(ISOLATION)), ended: SortedSet::new() }
     }
 
     async fn read(
         &mut self,
-        positions: &BTreeMap<Place, Offset>,
-    ) -> Result<BTreeMap<Place, Read>, ClientError> {
+        positions: &SortedMap<Place, Offset>,
+    ) -> Result<SortedMap<Place, Read>, ClientError> {
         let mut open = positions.clone();
         open.retain(|place, _| !self.ended.contains(place));
-        let mut found = BTreeMap::new();
+        let mut found = SortedMap::new();
         for (place, result) in self.consumer.poll(self.session, &open).await {
             match result? {
                 Found::Batches(bytes, aborted) => {

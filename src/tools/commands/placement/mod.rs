@@ -24,9 +24,9 @@ use moves::carry_out;
 use places::{Places, table_of};
 use ringlog_admin::cluster::unregister;
 use ringlog_admin::moves::Factor;
+use ringlog_base::SortedSet;
 use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Default number of partitions that move at the same time.
@@ -75,7 +75,7 @@ pub struct Forget {
 
 /// Moves all replicas away from brokers. The brokers stay in maintenance afterwards, so that they get no new replicas.
 pub(crate) async fn drain(session: &mut Session, command: &Drain) -> Result<Report, ClientError> {
-    let leaving: BTreeSet<i32> = command.ids.iter().copied().collect();
+    let leaving: SortedSet<i32> = command.ids.iter().copied().collect();
     let mut report = Report::default();
     // Check first that enough other brokers exist, so that a drain that can't succeed doesn't move leadership.
     let places = Places::gather(session).await?;

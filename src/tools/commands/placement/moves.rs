@@ -5,10 +5,9 @@ use super::throttle;
 use crate::session::Session;
 use ringlog_admin::moves::{self, Factor, Moving};
 use ringlog_admin::{Place, Refusal};
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Timeout of the request that starts partition reassignments, in ms.
@@ -52,7 +51,7 @@ async fn move_in_turn(
     let (count, bytes) = (changes.len(), changes.iter().map(Change::bytes_to_copy).sum::<i64>());
     let mut progress = Progress { begun: session.world.mono(), told: session.world.mono(), count, bytes };
     let mut waiting = changes.into_iter().peekable();
-    let mut moving: BTreeMap<(String, i32), i64> = BTreeMap::new();
+    let mut moving: SortedMap<(String, i32), i64> = SortedMap::new();
     let (mut done, mut done_bytes) = (0, 0);
     while waiting.peek().is_some() || !moving.is_empty() {
         let room = usize::from(at_once).saturating_sub(moving.len());
@@ -111,7 +110,7 @@ async fn reassign(
 }
 
 /// Lists the partition reassignments in progress.
-pub(super) async fn under_way(session: &mut Session) -> Result<BTreeMap<Place, Moving>, ClientError> {
+pub(super) async fn under_way(session: &mut Session) -> Result<SortedMap<Place, Moving>, ClientError> {
     Ok(session.run(moves::list(TIMEOUT_MS)).await?.into_iter().collect())
 }
 

@@ -6,8 +6,8 @@ use crate::report::{Cell, Table};
 use crate::session::Session;
 use ringlog_admin::place_text;
 use ringlog_balance::{Broker, Partition, Placements};
+use ringlog_base::SortedSet;
 use ringlog_client::ClientError;
-use std::collections::BTreeSet;
 
 /// A planned reassignment of one partition's replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,9 +36,9 @@ pub(super) struct Places {
     /// The in-sync replicas of each partition.
     in_sync: Vec<Vec<i32>>,
     /// The partitions without a leader.
-    offline: BTreeSet<usize>,
+    offline: SortedSet<usize>,
     /// The brokers from which reassignments in progress are removing replicas.
-    removing: BTreeSet<i32>,
+    removing: SortedSet<i32>,
 }
 
 impl Places {
@@ -57,7 +57,7 @@ impl Places {
         };
         let brokers = answer.brokers.iter().map(|it| broker(it.node_id, it.rack.as_deref())).collect();
         let (mut names, mut partitions, mut in_sync) = (Vec::new(), Vec::new(), Vec::new());
-        let mut offline = BTreeSet::new();
+        let mut offline = SortedSet::new();
         for topic in &answer.topics {
             let Some(name) = topic.name.as_deref() else { continue };
             for partition in &topic.partitions {
@@ -75,7 +75,7 @@ impl Places {
 
     /// Whether reassignments are still removing replicas from one of these brokers. Until they finish, the broker may
     /// have the only copy of a partition.
-    pub(super) fn is_leaving(&self, brokers: &BTreeSet<i32>) -> bool {
+    pub(super) fn is_leaving(&self, brokers: &SortedSet<i32>) -> bool {
         !self.removing.is_disjoint(brokers)
     }
 

@@ -10,8 +10,8 @@ use ringlog_admin::moves::{
     THROTTLE_LISTS as LISTS, THROTTLE_RATES as RATES, ThrottleLists, throttle_lists, throttle_resets,
 };
 use ringlog_admin::settings::value_of;
+use ringlog_base::{SortedMap, SortedSet};
 use ringlog_client::ClientError;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Whether the lists have a replica of this partition.
 pub(super) fn has_partition(lists: &ThrottleLists, partition: i32) -> bool {
@@ -23,13 +23,13 @@ pub(super) fn has_partition(lists: &ThrottleLists, partition: i32) -> bool {
 pub(super) async fn lists(
     session: &mut Session,
     topics: &[String],
-) -> Result<BTreeMap<String, ThrottleLists>, ClientError> {
+) -> Result<SortedMap<String, ThrottleLists>, ClientError> {
     let described = session.topic_settings(&Resource::Broker(None), topics, &LISTS).await?.into_iter();
     Ok(described.filter_map(|(topic, settings)| Some((topic, throttle_lists(&settings)?))).collect())
 }
 
 pub(super) fn topics_of(changes: &[Change]) -> Vec<String> {
-    let topics: BTreeSet<&String> = changes.iter().map(|change| &change.topic).collect();
+    let topics: SortedSet<&String> = changes.iter().map(|change| &change.topic).collect();
     topics.into_iter().cloned().collect()
 }
 
@@ -48,7 +48,7 @@ pub(super) async fn set(session: &mut Session, changes: &[Change], rate: i64) ->
         receivers.extend(to.iter().filter(|broker| !from.contains(broker)).map(entry));
     }
     for (topic, lists) in lists {
-        let text = |list: BTreeSet<String>| match list.contains("*") {
+        let text = |list: SortedSet<String>| match list.contains("*") {
             true => "*".to_owned(),
             false => Vec::from_iter(list).join(","),
         };

@@ -9,14 +9,13 @@ use bytes::Bytes;
 use ringlog_admin::retry::is_retriable;
 use ringlog_admin::routing::Transport as _;
 use ringlog_admin::transactions::start_producer;
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap, SortedSet};
 use ringlog_client::{ClientError, api, partition_of};
 use ringlog_io::Runtime as _;
 use ringlog_wire::Records;
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use ringlog_wire::generated::produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use ringlog_wire::generated::{MetadataRequest, MetadataResponse, ProduceResponse};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// How long the leader waits for its followers, in ms.
 const TIMEOUT_MS: i32 = 30_000;
@@ -54,13 +53,13 @@ pub(super) struct TopicWriter {
     options: WriteOptions,
     partitions: usize,
     /// The cached leader of each partition. Cleared when a request fails.
-    leaders: BTreeMap<i32, i32>,
+    leaders: SortedMap<i32, i32>,
     /// ID and epoch of an idempotent producer.
     producer: Option<(i64, i16)>,
-    sequences: BTreeMap<i32, i32>,
+    sequences: SortedMap<i32, i32>,
     /// A round-robin counter that chooses the partition for each batch of records without keys.
     turn: usize,
-    written: BTreeMap<i32, Written>,
+    written: SortedMap<i32, Written>,
 }
 
 impl TopicWriter {
@@ -79,11 +78,11 @@ impl TopicWriter {
             topic: topic.to_owned(),
             options,
             partitions,
-            leaders: BTreeMap::new(),
+            leaders: SortedMap::new(),
             producer,
-            sequences: BTreeMap::new(),
+            sequences: SortedMap::new(),
             turn,
-            written: BTreeMap::new(),
+            written: SortedMap::new(),
         })
     }
 
@@ -91,7 +90,7 @@ impl TopicWriter {
         self.partitions
     }
 
-    pub(super) fn written(&self) -> &BTreeMap<i32, Written> {
+    pub(super) fn written(&self) -> &SortedMap<i32, Written> {
         &self.written
     }
 
@@ -135,9 +134,9 @@ impl TopicWriter {
     }
 
     /// Makes one batch for each partition.
-    fn batches(&mut self, records: &[NewRecord], now_ms: i64) -> BTreeMap<i32, Batch> {
+    fn batches(&mut self, records: &[NewRecord], now_ms: i64) -> SortedMap<i32, Batch> {
         self.turn = self.turn.wrapping_add(1);
-        let mut groups: BTreeMap<i32, Vec<&NewRecord>> = BTreeMap::new();
+        let mut groups: SortedMap<i32, Vec<&NewRecord>> = SortedMap::new();
         for record in records {
             let chosen = match &record.key {
                 Some(key) => partition_of(key, self.partitions),
@@ -147,7 +146,7 @@ impl TopicWriter {
             groups.entry(partition).or_default().push(record);
         }
         let timestamp = |record: &NewRecord| record.timestamp.unwrap_or(now_ms);
-        let mut batches = BTreeMap::new();
+        let mut batches = SortedMap::new();
         for (partition, records) in groups {
             let mut builder = BatchBuilder::new(self.options.codec, timestamp(records[0]));
             if let Some((id, epoch)) = self.producer {
@@ -171,7 +170,7 @@ impl TopicWriter {
     async fn send(
         &mut self,
         session: &mut Session,
-        pending: &mut BTreeMap<i32, Batch>,
+        pending: &mut SortedMap<i32, Batch>,
     ) -> Result<(), ClientError> {
         for (leader, partitions) in self.leaders(session, pending.keys().copied().collect()).await? {
             let data = partitions.iter().map(|partition| PartitionProduceData {
@@ -224,7 +223,7 @@ impl TopicWriter {
         &mut self,
         session: &mut Session,
         partitions: Vec<i32>,
-    ) -> Result<BTreeMap<i32, Vec<i32>>, ClientError> {
+    ) -> Result<SortedMap<i32, Vec<i32>>, ClientError> {
         let unknown = partitions.iter().filter(|partition| !self.leaders.contains_key(partition));
         let unknown: Vec<Place> = unknown.map(|partition| (self.topic.clone(), *partition)).collect();
         if !unknown.is_empty() {
@@ -232,14 +231,14 @@ impl TopicWriter {
                 self.leaders.extend(places.iter().map(|(_, partition)| (*partition, leader)));
             }
         }
-        let mut by_leader: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
+        let mut by_leader: SortedMap<i32, Vec<i32>> = SortedMap::new();
         for partition in partitions {
             by_leader.entry(self.leaders[&partition]).or_default().push(partition);
         }
         Ok(by_leader)
     }
 
-    fn confirm(&mut self, pending: &mut BTreeMap<i32, Batch>, partition: i32, offset: Option<i64>) {
+    fn confirm(&mut self, pending: &mut SortedMap<i32, Batch>, partition: i32, offset: Option<i64>) {
         let Some((_, count)) = pending.remove(&partition) else { return };
         let written = self.written.entry(partition).or_default();
         written.records += count;
@@ -252,7 +251,7 @@ impl TopicWriter {
     pub(super) async fn finish(&self, session: &mut Session) -> Result<(), ClientError> {
         if self.options.acks == Acks::None {
             let request = MetadataRequest { topics: Some(Vec::new()), ..MetadataRequest::default() };
-            for leader in self.leaders.values().collect::<BTreeSet<_>>() {
+            for leader in self.leaders.values().collect::<SortedSet<_>>() {
                 session.broker(*leader).await?.call::<MetadataResponse>(api::METADATA, &request).await?;
             }
         }

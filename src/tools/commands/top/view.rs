@@ -2,6 +2,7 @@
 
 use crate::top::screen::Key;
 use clap::ValueEnum;
+use ringlog_base::Order;
 use ringlog_base::escape::printable;
 use ringlog_metrics::activity::{
     ApiActivity, ClientActivity, ClusterActivity, ShardActivity, StageActivity, TopicActivity,
@@ -176,7 +177,7 @@ fn precise(number: f64) -> String {
 }
 
 fn sorted<T>(mut list: Vec<T>, by: impl Fn(&T) -> f64) -> Vec<T> {
-    list.sort_by(|one, other| by(other).total_cmp(&by(one)));
+    list.order_by(|one, other| by(other).total_cmp(&by(one)));
     list
 }
 

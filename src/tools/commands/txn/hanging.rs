@@ -8,10 +8,10 @@ use crate::position::time_text;
 use crate::report::{Report, Table};
 use crate::session::Session;
 use ringlog_admin::transactions::{self, ProducerState};
+use ringlog_base::SortedSet;
 use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
 use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Finds the hanging transactions of one topic, or of all topics.
@@ -76,8 +76,8 @@ async fn open_transactions(
 async fn known_transactions(
     session: &mut Session,
     open: &[(Place, ProducerState)],
-) -> Result<(BTreeSet<(i64, Place)>, Vec<String>), ClientError> {
-    let mut known = BTreeSet::new();
+) -> Result<(SortedSet<(i64, Place)>, Vec<String>), ClientError> {
+    let mut known = SortedSet::new();
     if open.is_empty() {
         return Ok((known, Vec::new()));
     }
@@ -85,7 +85,7 @@ async fn known_transactions(
     if let Some(problem) = problems.first() {
         return Err(ClientError::Missing { what: "coordinators", why: problem.clone() });
     }
-    let producers: BTreeSet<i64> = open.iter().map(|(_, producer)| producer.producer_id).collect();
+    let producers: SortedSet<i64> = open.iter().map(|(_, producer)| producer.producer_id).collect();
     for (it, _) in listed.iter().filter(|(it, _)| producers.contains(&it.producer_id)) {
         match session.run(transactions::describe(&it.transactional_id)).await {
             Ok((state, _)) => {

@@ -10,10 +10,10 @@ use super::session::{BrokerFlags, Session};
 use clap::{Args, Subcommand};
 pub(crate) use hanging::hanging_transactions;
 use ringlog_admin::transactions::{self, ListedTransaction, ONGOING, TransactionState};
+use ringlog_base::{Order, SortedMap};
 use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
 use ringlog_wire::Str;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The transaction timeout of the producer that takes over a transactional ID, in ms. It never begins a transaction.
@@ -107,7 +107,7 @@ async fn list_transactions(
             Err(error) => problems.push(explain(&error)),
         }
     }
-    found.sort_by(|a, b| a.0.transactional_id.cmp(&b.0.transactional_id));
+    found.order_by(|a, b| a.0.transactional_id.cmp(&b.0.transactional_id));
     Ok((found, problems))
 }
 
@@ -127,7 +127,7 @@ async fn list(session: &mut Session) -> Result<Report, ClientError> {
 /// The open transactions of all coordinators that answer, by transactional ID.
 pub(crate) async fn all_open_transactions(
     session: &mut Session,
-) -> Result<BTreeMap<String, TransactionState>, ClientError> {
+) -> Result<SortedMap<String, TransactionState>, ClientError> {
     let (listed, _) = list_transactions(session).await?;
     Ok(open_transactions(session, &listed).await)
 }
@@ -136,8 +136,8 @@ pub(crate) async fn all_open_transactions(
 async fn open_transactions(
     session: &mut Session,
     listed: &[(ListedTransaction, i32)],
-) -> BTreeMap<String, TransactionState> {
-    let (mut ongoing, mut open) = (BTreeMap::<i32, Vec<Str>>::new(), BTreeMap::new());
+) -> SortedMap<String, TransactionState> {
+    let (mut ongoing, mut open) = (SortedMap::<i32, Vec<Str>>::new(), SortedMap::new());
     for (it, coordinator) in listed.iter().filter(|(it, _)| &*it.transaction_state == ONGOING) {
         ongoing.entry(*coordinator).or_default().push(it.transactional_id.clone());
     }

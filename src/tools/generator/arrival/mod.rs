@@ -170,6 +170,7 @@ impl Schedule {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringlog_base::Order;
 
     /// All arrivals of `producers` producers before `until`, in order.
     fn arrivals(rate: &Rate, producers: u32, until: u64) -> Vec<u64> {
@@ -181,7 +182,7 @@ mod tests {
                 schedule.advance();
             }
         }
-        all.sort_unstable();
+        all.order();
         all
     }
 

@@ -5,6 +5,7 @@ use crate::job::{Load, Stamps};
 use crate::shape::{KeyDistribution, fill_payload, write_key};
 use crate::verify::{RecordStamp, STAMP_BYTES};
 use bytes::{Bytes, BytesMut};
+use ringlog_base::SortedMap;
 use ringlog_base::random::Random;
 use ringlog_wire::batch::{
     BatchHeaderFields, BatchTemplate, Codec, CompressedRecords, RecordShape, replace_producer,
@@ -12,7 +13,6 @@ use ringlog_wire::batch::{
 };
 use ringlog_wire::compress::compress;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// Number of prebuilt template batches: enough for record sizes to follow their distribution, and few enough to fit the
@@ -31,7 +31,7 @@ struct Variant {
     /// Checksums of the payloads.
     payload_checksums: Vec<u32>,
     /// Compressed batches by number of records, if batches are compressed in advance.
-    compressed: RefCell<BTreeMap<usize, Rc<CompressedRecords>>>,
+    compressed: RefCell<SortedMap<usize, Rc<CompressedRecords>>>,
     free: RefCell<Vec<BytesMut>>,
 }
 
@@ -335,7 +335,7 @@ mod tests {
     #[test]
     fn buffers_are_used_again() {
         let pool = BatchPool::new(&load("size = 1000\nbatch = \"16KiB\""));
-        let mut seen = std::collections::BTreeSet::new();
+        let mut seen = ringlog_base::SortedSet::new();
         for _ in 0..5 * VARIANTS {
             let mut open = pool.open(0);
             pool.push(&mut open, &new_record(0));

@@ -6,7 +6,7 @@ use super::phase_state::NEVER;
 use crate::job::{Check, StopAt};
 use crate::verify::RecordStamp;
 use bytes::Bytes;
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, Order, SortedMap, SortedSet};
 use ringlog_client::{
     BrokerConnection, ClientError, FetchLimits, PartitionKey, PartitionToFetch, api, fetch_request,
     start_offsets,
@@ -15,7 +15,6 @@ use ringlog_io::Runtime as _;
 use ringlog_wire::batch::{BatchMeta, iter_batches, visit_records};
 use ringlog_wire::generated::FetchResponse;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -47,9 +46,9 @@ pub(super) struct LoadConsumer {
     ctx: Rc<ThreadContext>,
     positions: RefCell<Vec<PartitionPosition>>,
     /// Index into `positions` by partition.
-    index: BTreeMap<PartitionKey, usize>,
+    index: SortedMap<PartitionKey, usize>,
     /// The node IDs of the brokers for which this consumer has a fetch task.
-    brokers: RefCell<BTreeSet<i32>>,
+    brokers: RefCell<SortedSet<i32>>,
     /// Rotates the order of the partitions in requests, so that no partition is always first.
     rotation: Cell<usize>,
     is_done: Cell<bool>,
@@ -75,7 +74,7 @@ impl LoadConsumer {
 
     /// Starts a task for each broker that leads one of the partitions and has no task yet.
     pub(super) fn start_fetching(self: &Rc<Self>) {
-        let leaders: BTreeSet<i32> =
+        let leaders: SortedSet<i32> =
             self.positions.borrow().iter().map(|position| self.ctx.leaders.of(position.part)).collect();
         for broker in leaders.into_iter().filter(|broker| *broker >= 0) {
             if self.brokers.borrow_mut().insert(broker) {
@@ -188,7 +187,7 @@ impl LoadConsumer {
         let at = turn % asked.len();
         asked.rotate_left(at);
         if ctx.topics.len() > 1 {
-            asked.sort_by_key(|wanted| wanted.partition.0);
+            asked.order_by_key(|wanted| wanted.partition.0);
         }
         let request = fetch_request(limits, &ctx.topics, asked);
         connection.send_request(api::FETCH, &request).await?;

@@ -6,11 +6,11 @@ use super::phase_state::{NEVER, PhaseState};
 use crate::job::Load;
 use crate::measure::Measures;
 use crate::verify::RecordLedger;
+use ringlog_base::SortedMap;
 use ringlog_client::{ClusterClient, ConnectOptions, PartitionKey};
 use ringlog_io::Runtime as _;
 use ringlog_rt::RtWorld;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ pub(super) struct ThreadContext {
     /// The run ID that is written into the verification stamp of each record.
     pub(super) run: u32,
     /// Indexes of the topics by name.
-    pub(super) topic_indexes: BTreeMap<Vec<u8>, u32>,
+    pub(super) topic_indexes: SortedMap<Vec<u8>, u32>,
     /// The number of connections being opened. In a churn phase, the number of open connections.
     pub(super) connecting: Cell<u32>,
     /// The work that must finish before the phase ends: batches, churn connections and the tasks of `spawn_pending`.

@@ -42,10 +42,10 @@ use crate::verify::RecordLedger;
 use conductor::Conductor;
 use phase_state::PhaseState;
 use ringlog_admin::partitions::LATEST;
+use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
 use ringlog_rt::{RtConf, RtWorld};
-use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
@@ -204,7 +204,7 @@ impl Engine {
     }
 
     fn next_sequences(&self, load: &Load) -> NextSequences {
-        let mut next = BTreeMap::new();
+        let mut next = SortedMap::new();
         for ((part, producer), sequence) in self.ledger.next_sequences() {
             if producer < load.producers {
                 next.insert((part as usize, producer), sequence);

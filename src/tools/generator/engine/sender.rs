@@ -6,6 +6,7 @@ use super::producer::{LoadProducer, nanos};
 use crate::job::Acks;
 use bytes::Bytes;
 use ringlog_admin::retry::RETRY_PAUSE;
+use ringlog_base::Order;
 use ringlog_base::limits::FRAME_BYTES_MAX;
 use ringlog_client::{
     BrokerConnection, ClientError, ConnectionParts, ProduceEncoder, ProduceResult, api,
@@ -416,7 +417,7 @@ fn write_request(
     pieces: &mut Vec<Bytes>,
 ) {
     if ctx.topics.len() > 1 {
-        batches.sort_by_key(|batch| ctx.partitions[batch.part]);
+        batches.order_by_key(|batch| ctx.partitions[batch.part]);
     }
     let list = batches.iter().map(|batch| {
         let (topic, partition) = ctx.partitions[batch.part];

@@ -4,13 +4,13 @@ use crate::job::Load;
 use ringlog_admin::partitions::{EARLIEST, Isolation, LATEST};
 use ringlog_admin::topics::new_topic;
 use ringlog_admin::topology::{TopicView, Topology};
+use ringlog_base::SortedMap;
 use ringlog_client::{
     BrokerConnection, ClientError, ClusterClient, ClusterInfo, ConnectOptions, PartitionKey, connect_to_any,
     create_topic, delete_topic, describe_cluster, request_metadata,
 };
 use ringlog_io::Runtime as _;
 use ringlog_rt::RtWorld;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long to wait for the partitions' leaders.
@@ -145,7 +145,7 @@ pub(super) async fn request_offsets(
 ) -> Result<Vec<i64>, ClientError> {
     let (mut client, until) = (client(world, load, &target.topology), world.mono() + LEADERS_WAIT_MAX);
     let place = |&(topic, partition): &PartitionKey| (target.topics[topic as usize].clone(), partition);
-    let (places, mut found) = (Vec::from_iter(target.partitions.iter().map(place)), BTreeMap::new());
+    let (places, mut found) = (Vec::from_iter(target.partitions.iter().map(place)), SortedMap::new());
     loop {
         let asked =
             client.list_offsets_once(&places, timestamp, Isolation::ReadUncommitted, &mut found).await;

@@ -16,11 +16,11 @@ use crate::measure::ThreadInterval;
 use crate::verify::RecordLedger;
 use futures_lite::future::or;
 use ringlog_admin::retry::{is_coordinator_moving, is_retriable};
+use ringlog_base::{Order, SortedMap};
 use ringlog_client::{ClientError, connect_to_any, init_producer_id};
 use ringlog_io::Runtime as _;
 use ringlog_rt::RtWorld;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -201,7 +201,7 @@ async fn connect_producers(
     producers: &[Rc<LoadProducer>],
 ) -> Result<(), ClientError> {
     let mut brokers: Vec<i32> = (0..ctx.partitions.len()).map(|part| ctx.leaders.of(part)).collect();
-    brokers.sort_unstable();
+    brokers.order();
     brokers.dedup();
     let senders: Vec<_> = producers
         .iter()
@@ -327,4 +327,4 @@ impl CurrentInterval {
 }
 
 /// The sequence number with which the verification stamps continue in a new phase, by partition and producer.
-pub(super) type NextSequences = BTreeMap<(usize, u32), u64>;
+pub(super) type NextSequences = SortedMap<(usize, u32), u64>;

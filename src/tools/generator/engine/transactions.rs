@@ -9,7 +9,7 @@ use super::producer::{add_sequence, nanos};
 use crate::measure::Counts;
 use crate::verify::RecordStamp;
 use ringlog_admin::retry::{is_coordinator_unready, is_retriable};
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_client::{BrokerConnection, ClientError, CoordinatorType, api, init_producer_id};
 use ringlog_io::Runtime as _;
 use ringlog_wire::batch::BatchHeaderFields;
@@ -19,7 +19,6 @@ use ringlog_wire::generated::add_partitions_to_txn_request::{
 use ringlog_wire::generated::produce_request::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use ringlog_wire::generated::{AddPartitionsToTxnResponse, EndTxnRequest, EndTxnResponse, ProduceResponse};
 use ringlog_wire::{Records, Str};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -77,7 +76,7 @@ async fn run_producer(ctx: &ThreadContext, nth: u32) -> Result<(), ClientError> 
         name,
         producer_id,
         coordinator,
-        connections: BTreeMap::new(),
+        connections: SortedMap::new(),
         sequences: vec![0; ctx.partitions.len()],
         last_partition: nth as usize,
         transactions: 0,
@@ -117,7 +116,7 @@ struct TransactionalProducer<'a> {
     producer_id: (i64, i16),
     coordinator: BrokerConnection,
     /// Connections to partition leaders, by address.
-    connections: BTreeMap<String, BrokerConnection>,
+    connections: SortedMap<String, BrokerConnection>,
     /// The next sequence number of each partition under the current epoch.
     sequences: Vec<i32>,
     /// The partition of the last batch. The next batch goes to the following partition.

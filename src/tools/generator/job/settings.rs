@@ -2,13 +2,13 @@
 //! a mistyped key.
 
 use super::keys::{KEYS, key};
+use ringlog_base::SortedMap;
 use ringlog_conf::nearest;
-use std::collections::BTreeMap;
 
 /// Checked values by key, and the problems found so far.
 #[derive(Clone, Debug, Default)]
 pub struct JobSettings {
-    values: BTreeMap<&'static str, String>,
+    values: SortedMap<&'static str, String>,
     problems: Vec<String>,
 }
 

@@ -1,7 +1,7 @@
 //! The histograms and counters that one thread fills during one interval.
 
 use hdrhistogram::Histogram;
-use std::collections::BTreeMap;
+use ringlog_base::SortedMap;
 
 /// A histogram of nanoseconds.
 pub type Hist = Histogram<u64>;
@@ -56,7 +56,7 @@ pub struct Counts {
     /// Records that consumers have read.
     pub received: Flow,
     /// Number of batches that got an error response, by error code.
-    pub errors: BTreeMap<i16, u64>,
+    pub errors: SortedMap<i16, u64>,
     /// Batches that were sent again.
     pub retries: u64,
     /// Connections that were lost or couldn't be established.

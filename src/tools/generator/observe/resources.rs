@@ -2,7 +2,7 @@
 #![expect(clippy::disallowed_methods, reason = "/proc is read by the generator's own thread, not by a shard")]
 
 use super::stages::{StageReader, StageTimes, merge};
-use std::collections::BTreeMap;
+use ringlog_base::SortedMap;
 
 /// Clock ticks per second in /proc/PID/stat (`USER_HZ`), which Linux reports as 100 on every machine.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -61,7 +61,7 @@ struct Process {
 pub struct ResourceMonitor {
     pids: Vec<u32>,
     disk: String,
-    cpu_before: BTreeMap<u32, f64>,
+    cpu_before: SortedMap<u32, f64>,
     disk_before: Option<Disk>,
     stage_readers: Vec<StageReader>,
 }
@@ -77,7 +77,7 @@ impl ResourceMonitor {
         let mut monitor = ResourceMonitor {
             pids: pids.to_vec(),
             disk: disk.to_owned(),
-            cpu_before: BTreeMap::new(),
+            cpu_before: SortedMap::new(),
             disk_before: None,
             stage_readers: metrics.iter().map(|source| StageReader::new(source)).collect(),
         };

@@ -1,7 +1,7 @@
 //! Finds out how long requests spend in each stage of a Ringlog broker, by reading its metrics page periodically.
 
+use ringlog_base::SortedMap;
 use ringlog_rt::get_page;
-use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
@@ -21,11 +21,11 @@ pub struct StageTime {
     /// Their total time in the stage, in ns.
     pub sum_ns: u64,
     /// Cumulative buckets: the number of requests that took at most a given time, keyed by that time in ns.
-    pub cumulative_buckets: BTreeMap<u64, u64>,
+    pub cumulative_buckets: SortedMap<u64, u64>,
 }
 
 /// Times by API and index in `STAGE_NAMES`.
-pub type StageTimes = BTreeMap<(String, usize), StageTime>;
+pub type StageTimes = SortedMap<(String, usize), StageTime>;
 
 /// Names of the stages, in the order in which requests pass them. `total` is the time in the whole broker.
 pub const STAGE_NAMES: [&str; 12] = [
@@ -146,7 +146,7 @@ fn parse(text: &str) -> StageTimes {
     for line in text.lines().filter_map(|line| line.strip_prefix(FAMILY)) {
         let Some((name, rest)) = line.split_once('{') else { continue };
         let Some((labels, value)) = rest.split_once('}') else { continue };
-        let labels: BTreeMap<&str, &str> =
+        let labels: SortedMap<&str, &str> =
             labels.split(',').filter_map(|label| label.split_once('=')).collect();
         let label = |name: &str| labels.get(name).map(|value| value.trim_matches('"'));
         let index = label("stage").and_then(|stage| STAGE_NAMES.iter().position(|known| *known == stage));

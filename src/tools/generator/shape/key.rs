@@ -144,12 +144,13 @@ pub fn write_key(mut number: u64, into: &mut [u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringlog_base::Order;
 
     fn counts(keys: KeyDistribution, count: usize) -> Vec<usize> {
         let (shape, mut random) = (KeySampler::new(keys), Random::new(9));
         let mut counts = vec![0; count];
         (0..200_000).for_each(|_| counts[shape.draw(&mut random) as usize] += 1);
-        counts.sort_unstable_by(|a, b| b.cmp(a));
+        counts.order_by(|a, b| b.cmp(a));
         counts
     }
 

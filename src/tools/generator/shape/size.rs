@@ -98,11 +98,12 @@ fn normal(random: &mut Random) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use ringlog_base::Order;
 
     fn draws(sizes: &SizeDistribution) -> Vec<usize> {
         let mut random = Random::new(5);
         let mut all: Vec<usize> = (0..20_000).map(|_| sizes.draw(&mut random, 28)).collect();
-        all.sort_unstable();
+        all.order();
         all
     }
 

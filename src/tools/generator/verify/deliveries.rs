@@ -1,6 +1,6 @@
 //! The ledger of a share group: follows each record from its deliveries to its acceptance.
 
-use std::collections::BTreeMap;
+use ringlog_base::SortedMap;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -19,7 +19,7 @@ pub struct DeliveryLedger {
     /// The states by partition and offset.
     states: Vec<Vec<State>>,
     /// The highest delivered offset of each key, by partition; empty if the order isn't checked.
-    latest: Vec<BTreeMap<Vec<u8>, usize>>,
+    latest: Vec<SortedMap<Vec<u8>, usize>>,
     /// Records whose acceptance wasn't answered yet.
     pub unfinished: u64,
     /// Records whose acceptance has failed, and that didn't come again.
@@ -39,7 +39,7 @@ impl DeliveryLedger {
     pub fn new(ends: &[i64], is_ordered: bool) -> Self {
         DeliveryLedger {
             states: ends.iter().map(|end| vec![State::Waiting; *end as usize]).collect(),
-            latest: ends.iter().filter(|_| is_ordered).map(|_| BTreeMap::new()).collect(),
+            latest: ends.iter().filter(|_| is_ordered).map(|_| SortedMap::new()).collect(),
             unfinished: ends.iter().sum::<i64>().unsigned_abs(),
             ..DeliveryLedger::default()
         }

@@ -5,8 +5,8 @@
 //! ledgers of several threads can be merged.
 
 use super::ranges::SequenceRanges;
+use ringlog_base::SortedMap;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 
 /// Maximum number of problems that are kept as text.
 const EXAMPLES_MAX: usize = 20;
@@ -27,7 +27,7 @@ struct ProducedRecords {
 /// The acknowledged and received records of one run.
 #[derive(Clone, Debug, Default)]
 pub struct RecordLedger {
-    records: BTreeMap<(u32, u32), ProducedRecords>,
+    records: SortedMap<(u32, u32), ProducedRecords>,
     corrupt: u64,
     foreign: u64,
     examples: Vec<String>,

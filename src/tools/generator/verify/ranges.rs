@@ -1,4 +1,6 @@
 //! A set of sequence numbers that has few gaps.
+//!
+//! This file uses `BTreeMap`, because a broker may lose millions of scattered records.
 
 use std::collections::BTreeMap;
 

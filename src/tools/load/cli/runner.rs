@@ -6,7 +6,7 @@ use crate::report::{
     ClusterOutcome, Exit, PhaseInput, PhaseOutcome, RunOutcome, Verification, format_utc, page, summary,
 };
 use crate::sink::{Progress, Sinks, hgrm, write};
-use ringlog_base::plural;
+use ringlog_base::{Order, plural};
 use ringlog_client::ClientSecurity;
 use ringlog_generator::engine::{Engine, LedgerOptions, PhaseRun, TargetTopics};
 use ringlog_generator::interval_log::IntervalLog;
@@ -46,7 +46,7 @@ pub(super) fn run(job: &Job, line: &[String]) -> Result<RunOutcome, Failure> {
 /// Parses a job's gates: the conditions that the run must meet.
 pub(super) fn gates_of(job: &Job) -> Result<Vec<Gate>, Failure> {
     let mut texts: Vec<String> = job.phases.iter().flat_map(|phase| phase.load.gates.clone()).collect();
-    texts.sort();
+    texts.order();
     texts.dedup();
     Gate::parse_all(&texts).map_err(|problems| Failure::usage(&problems))
 }

@@ -6,8 +6,8 @@ mod rank;
 pub use rank::p_value;
 
 use crate::report::{PhaseOutcome, RunOutcome, TableRow, format_bytes, format_count, format_ms};
+use ringlog_base::{Order, SortedSet};
 use ringlog_generator::job::{JobKey, KEYS};
-use std::collections::BTreeSet;
 
 /// The runs of one of the two clusters or configurations that are compared.
 #[derive(Clone, Debug, Default)]
@@ -86,7 +86,7 @@ const METRICS: &[ComparedMetric] = &[
 /// The minimum, median and maximum.
 fn spread(values: &[f64]) -> (f64, f64, f64) {
     let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
+    sorted.order_by(f64::total_cmp);
     let middle = sorted.len() / 2;
     let median = if sorted.len() % 2 == 1 {
         sorted[middle]
@@ -136,7 +136,7 @@ fn differences(a: &ComparedSide, b: &ComparedSide, phase: &str) -> Vec<String> {
             let value = |own: &PhaseOutcome| {
                 own.settings.get(key.name).map_or(key.default, String::as_str).to_owned()
             };
-            phases_of(side, phase).map(value).collect::<BTreeSet<_>>().into_iter().collect()
+            phases_of(side, phase).map(value).collect::<SortedSet<_>>().into_iter().collect()
         };
         let (a, b) = (values(a), values(b));
         (a != b || a.len() > 1)

@@ -4,6 +4,7 @@ use super::outcome::{Exit, PhaseOutcome, RunOutcome};
 use super::summary::{is_churn, is_transacting};
 use super::units::{format_bytes, format_count, format_ms};
 use crate::gate::{GateResult, escape};
+use ringlog_base::Order;
 use std::fmt::Write as _;
 
 /// The result of the run in words; empty if there is nothing to say.
@@ -23,7 +24,7 @@ pub(super) fn verdict(outcome: &RunOutcome) -> String {
 /// Lists the gates with what was measured, the failed gates first.
 pub(super) fn gates(outcome: &RunOutcome) -> String {
     let mut gates: Vec<&GateResult> = outcome.gates.iter().collect();
-    gates.sort_by_key(|gate| gate.holds);
+    gates.order_by_key(|gate| gate.holds);
     let mut html = String::new();
     for gate in gates {
         let (class, word) = if gate.holds { ("held", "holds") } else { ("failed", "fails") };

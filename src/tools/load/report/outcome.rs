@@ -2,6 +2,7 @@
 
 use super::latency::Latency;
 use crate::gate::GateResult;
+use ringlog_base::SortedMap;
 use ringlog_client::{ClusterInfo, code_name};
 use ringlog_generator::engine::PhaseRun;
 use ringlog_generator::job::Phase;
@@ -9,7 +10,6 @@ use ringlog_generator::measure::{Flow, GeneratorLoad, RunInterval, RunPart, satu
 use ringlog_generator::observe::{MachineInfo, ResourceUsage, STAGE_NAMES, StageTime, StageTimes};
 pub use ringlog_generator::verify::Verification;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::fmt;
 
 /// How a run ended. The values are the program's exit codes.
@@ -47,7 +47,7 @@ pub struct GeneratorHost {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ClusterOutcome {
     pub id: String,
-    pub brokers: BTreeMap<String, String>,
+    pub brokers: SortedMap<String, String>,
     pub versions: Vec<(i16, i16, i16)>,
     pub config: Vec<(String, String)>,
     pub notes: Vec<String>,
@@ -133,7 +133,7 @@ pub struct PhaseOutcome {
     /// Whether the phase counts for gates, comparisons and the exit code.
     pub judged: bool,
     /// The settings that were set explicitly.
-    pub settings: BTreeMap<String, String>,
+    pub settings: SortedMap<String, String>,
     pub warmup_seconds: f64,
     /// Whether the warm-up ended because throughput and latency were steady.
     pub steady: bool,
@@ -152,7 +152,7 @@ pub struct PhaseOutcome {
     pub acked_wire_bytes: u64,
     pub received: FlowOutcome,
     /// Number of batches that got an error response, by the name of the error.
-    pub errors: BTreeMap<String, u64>,
+    pub errors: SortedMap<String, u64>,
     /// The number of failures: error responses, lost connections and records given up.
     pub failures: u64,
     /// Batches that were sent again.
@@ -179,7 +179,7 @@ pub struct PhaseOutcome {
     /// Why the generator was the bottleneck, if it was.
     pub saturated: Option<String>,
     /// Latency histograms by name, see `LATENCIES`.
-    pub latencies: BTreeMap<String, Latency>,
+    pub latencies: SortedMap<String, Latency>,
     /// Resource usage of the brokers, if `--broker-pid` or `--disk` was given.
     pub broker: Option<BrokerUsage>,
     /// Time that requests spent in each stage of the brokers, if `--broker-metrics` was given.
@@ -308,7 +308,7 @@ impl PhaseOutcome {
         };
         let hists = totals.measures.hists();
         let latencies = hists.iter().filter(|(_, hist)| !hist.is_empty());
-        let latencies: BTreeMap<String, Latency> =
+        let latencies: SortedMap<String, Latency> =
             latencies.map(|(name, hist)| ((*name).to_owned(), Latency::of(hist))).collect();
         let value = |name: &str| latencies.get(name).map_or(0, |latency| latency.p99_ns);
         let latency_p99 = value("ack").max(value("e2e")).max(value("service"));

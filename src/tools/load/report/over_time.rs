@@ -3,6 +3,7 @@
 use super::outcome::IntervalOutcome;
 use super::svg::{Axis, Chart, Line, Mark, Tip, failed_limits};
 use super::units::{format_bytes, format_count, format_decimal, format_ms};
+use ringlog_base::Order;
 use ringlog_generator::measure::heat_floor_ns;
 
 /// The intervals of a phase.
@@ -21,7 +22,7 @@ pub(super) fn tips_of(lines: &[Line], text: &dyn Fn(f64) -> String) -> Vec<Tip> 
         .enumerate()
         .flat_map(|(nth, line)| line.points.iter().map(move |(x, y)| (*x, nth, *y)))
         .collect();
-    points.sort_by(|a, b| a.0.total_cmp(&b.0));
+    points.order_by(|a, b| a.0.total_cmp(&b.0));
     let tip = |same: &[(f64, usize, f64)]| Tip {
         x: same[0].0,
         title: format!("at {:.2} s", same[0].0),

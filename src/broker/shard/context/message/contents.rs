@@ -2,7 +2,7 @@
 
 use super::ShardMessage;
 use ringlog_base::{
-    Call, ErrorCode, NodeId, Offset, Origin, PartitionEpoch, ProducerId, TopicId, TopicPartition,
+    Call, ErrorCode, NodeId, Offset, Origin, PartitionEpoch, ProducerId, SortedSet, TopicId, TopicPartition,
 };
 use ringlog_metrics::FlushTimes;
 use ringlog_replica::FetchPosition;
@@ -10,7 +10,6 @@ use ringlog_replica::call::ReadReply;
 use ringlog_share::Demand;
 use ringlog_share::call::{ShareFetched, ShareMember};
 use ringlog_txn::MarkerOrder;
-use std::collections::BTreeSet;
 use std::fmt;
 
 /// What the reply of a partition has waited for.
@@ -132,9 +131,9 @@ pub enum ChangeScope {
     Start,
     Changed {
         topics: Vec<TopicId>,
-        partitions: BTreeSet<TopicPartition>,
+        partitions: SortedSet<TopicPartition>,
         /// Brokers whose registration changed, which concerns the partitions that they have replicas of.
-        brokers: BTreeSet<NodeId>,
+        brokers: SortedSet<NodeId>,
     },
 }
 

@@ -1,11 +1,10 @@
 //! A broker's log messages about its own state, and about the followers of the partitions that it leads.
 
 use super::LogLine;
-use ringlog_base::{NodeId, PartitionIndex, TopicPartition};
+use ringlog_base::{NodeId, PartitionIndex, SortedMap, TopicPartition};
 use ringlog_cluster::{ClusterState, PartitionEntry, Topic};
 use ringlog_shard_context::log_format::{HumanDuration, PartitionList};
 use ringlog_shard_context::message::{ChangeScope, FollowerMove};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// ISR changes are combined into one log message until no change has happened for this long.
@@ -24,11 +23,11 @@ pub(crate) struct BrokerLogger {
     /// When other brokers took over this broker's partitions although it is running.
     ousted_since: Option<Duration>,
     /// Followers that have left or joined the in-sync replicas since the last log message about ISR changes.
-    followers: BTreeMap<NodeId, FollowerMoves>,
+    followers: SortedMap<NodeId, FollowerMoves>,
     /// The times of the first and the last ISR change that aren't logged yet.
     followers_moved: Option<(Duration, Duration)>,
     /// Partitions that this broker leads and that have too few in-sync replicas for acks=all.
-    rejecting: BTreeMap<TopicPartition, Rejection>,
+    rejecting: SortedMap<TopicPartition, Rejection>,
 }
 
 #[derive(Debug, Default)]
@@ -51,9 +50,9 @@ impl BrokerLogger {
             id,
             in_service: false,
             ousted_since: None,
-            followers: BTreeMap::new(),
+            followers: SortedMap::new(),
             followers_moved: None,
-            rejecting: BTreeMap::new(),
+            rejecting: SortedMap::new(),
         }
     }
 

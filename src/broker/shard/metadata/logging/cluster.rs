@@ -2,11 +2,10 @@
 //! leaders move.
 
 use super::{LogLine, list};
-use ringlog_base::{NodeId, TopicPartition};
+use ringlog_base::{NodeId, SortedMap, TopicPartition};
 use ringlog_cluster::{ClusterState, FenceReason, MetadataRecord, NO_LEADER, PartitionEntry};
 use ringlog_metrics::condition::DemotionReason;
 use ringlog_shard_context::log_format::{HumanDuration, PartitionList};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A broker's status in the cluster.
@@ -33,11 +32,11 @@ impl Standing {
 /// The part of the earlier metadata that is needed to describe a change.
 #[derive(Debug, Default)]
 pub(crate) struct EarlierState {
-    brokers: BTreeMap<NodeId, Standing>,
+    brokers: SortedMap<NodeId, Standing>,
     /// For each broker whose settings have changed, whether it was in maintenance before, and whether it was demoted.
-    maintenance: BTreeMap<NodeId, bool>,
-    demoted: BTreeMap<NodeId, bool>,
-    leaders: BTreeMap<TopicPartition, NodeId>,
+    maintenance: SortedMap<NodeId, bool>,
+    demoted: SortedMap<NodeId, bool>,
+    leaders: SortedMap<TopicPartition, NodeId>,
 }
 
 impl EarlierState {
@@ -60,9 +59,9 @@ impl EarlierState {
 #[derive(Debug, Default)]
 struct Moves {
     /// Partitions by the leader that they had before.
-    lost: BTreeMap<NodeId, LostLeaders>,
+    lost: SortedMap<NodeId, LostLeaders>,
     /// Partitions that had no leader, grouped by their new leader.
-    regained: BTreeMap<NodeId, PartitionList>,
+    regained: SortedMap<NodeId, PartitionList>,
 }
 
 /// The partitions whose leadership one broker has lost.
@@ -141,7 +140,7 @@ pub(crate) struct ClusterLogger {
     /// Whether the whole cluster is starting. If so, brokers that are missing aren't reported as failed.
     is_start: bool,
     /// When each broker went out of service; `None` if that happened before this node became the active controller.
-    out_since: BTreeMap<NodeId, Option<Duration>>,
+    out_since: SortedMap<NodeId, Option<Duration>>,
 }
 
 impl ClusterLogger {
@@ -151,7 +150,7 @@ impl ClusterLogger {
         let mut text = format!("this node is the active controller (term {term})");
         let (active, missing): (Vec<_>, Vec<_>) =
             state.brokers().map(|(id, _)| id).partition(|id| state.is_active(*id));
-        let mut out_since = BTreeMap::new();
+        let mut out_since = SortedMap::new();
         if !is_start && !active.is_empty() {
             out_since.extend(missing.iter().map(|id| (*id, None)));
             if !missing.is_empty() {

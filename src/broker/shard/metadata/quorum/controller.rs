@@ -62,6 +62,10 @@ impl Controller {
         self.proposals.push_front(Proposal { from: Proposer::Controller, commands });
     }
 
+    pub(super) fn is_founding(&self) -> bool {
+        self.proposals.front().is_some_and(|it| matches!(it.commands[..], [Command::FoundCluster { .. }]))
+    }
+
     /// Removes the first voter change from the queued commands.
     pub(super) fn take_voter_change(&mut self) -> Option<Proposal> {
         let changes_voters =
@@ -318,8 +322,8 @@ impl MetadataQuorum {
                 let (cluster, sessions) = (&state.cluster, state.controller.sessions.as_ref());
                 let applied =
                     sessions.and_then(Sessions::applied_by_all).unwrap_or_else(|| self.records_applied());
-                let is_worth_it =
-                    cluster.mirrors().len() > 0 || cluster.deleted_topics().len() >= FORGET_TOPICS_MIN;
+                let is_worth_it = cluster.mirrors().next().is_some()
+                    || cluster.deleted_topics().nth(FORGET_TOPICS_MIN - 1).is_some();
                 (state.role.acting && is_worth_it && cluster.deleted_topics().any(|(_, at)| at <= applied))
                     .then_some(applied)
             };

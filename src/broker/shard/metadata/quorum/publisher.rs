@@ -1,11 +1,10 @@
 //! Sends the committed metadata to every shard, and answers a command once every shard has applied its entry.
 
 use bytes::Bytes;
-use ringlog_base::{Origin, ShardId};
+use ringlog_base::{Origin, ShardId, SortedMap};
 use ringlog_cluster::{CommandOutcome, MetadataRecord};
 use ringlog_shard_context::message::ToMetadata;
 use ringlog_shard_context::outbox::Outbox;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// How much of the metadata a shard has applied.
@@ -24,7 +23,7 @@ pub(super) struct Publisher {
     published: u64,
     /// The progress of each shard. Empty until the shards were sent the full metadata; they get no incremental changes
     /// before that.
-    applied: BTreeMap<ShardId, AppliedEntry>,
+    applied: SortedMap<ShardId, AppliedEntry>,
     /// Answers that wait until all shards have applied an entry.
     awaited: Vec<(u64, Origin, Vec<CommandOutcome>)>,
 }

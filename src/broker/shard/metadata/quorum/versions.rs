@@ -1,13 +1,12 @@
 //! Tracks the metadata versions that other nodes support, and refuses commands that some node couldn't apply
 //! (`docs/adr/0028-upgrades.md`).
 
-use super::{MetadataQuorum, Proposal, Proposer, State, decode_records};
+use super::{MetadataQuorum, State, decode_records};
 use crate::random_id;
-use ringlog_base::{ErrorCode, NodeId};
+use ringlog_base::{ErrorCode, NodeId, SortedMap, SortedSet};
 use ringlog_cluster::{ClusterState, Command, CommandError, HistoryId, MetadataVersion, VersionRange};
 use ringlog_peer::NodeProfile;
 use ringlog_quorum::LogContent;
-use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of nodes whose handshake profile is kept. This is far more than a cluster has.
 const PROFILES_MAX: usize = 4096;
@@ -15,7 +14,7 @@ const PROFILES_MAX: usize = 4096;
 /// The profile (supported versions and history ID) that each node sent in its last handshake with this node. Includes
 /// this node's own profile.
 #[derive(Default)]
-pub(super) struct NodeProfiles(BTreeMap<NodeId, NodeProfile>);
+pub(super) struct NodeProfiles(SortedMap<NodeId, NodeProfile>);
 
 impl NodeProfiles {
     pub(super) fn insert(&mut self, node: NodeId, profile: NodeProfile) {
@@ -55,8 +54,7 @@ impl MetadataQuorum {
     /// Initializes the metadata of a new cluster, before any other command is executed.
     pub(super) fn found_cluster(&self) {
         let mut state = self.state.borrow_mut();
-        let founds = |it: &Proposal| matches!(it.commands[..], [Command::FoundCluster { .. }]);
-        if state.cluster.history().is_none() && !state.controller.proposals.front().is_some_and(founds) {
+        if state.cluster.history().is_none() && !state.controller.is_founding() {
             let commands = vec![Command::FoundCluster { history: HistoryId(random_id(&self.node)) }];
             state.controller.propose_first(commands);
         }
@@ -94,7 +92,7 @@ impl State {
     }
 
     /// All brokers, fenced or not, and all members of the quorum.
-    fn nodes(&self) -> BTreeSet<NodeId> {
+    fn nodes(&self) -> SortedSet<NodeId> {
         let members = self.voter.iter().flat_map(|voter| &voter.machine().members().all);
         self.cluster.brokers().map(|(id, _)| id).chain(members.map(|member| member.id)).collect()
     }

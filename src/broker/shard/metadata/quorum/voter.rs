@@ -6,9 +6,9 @@ use super::{MetadataQuorum, State, decode_records};
 use crate::voter_address;
 use bytes::Bytes;
 use futures_lite::future::or;
-use ringlog_base::NodeId;
 use ringlog_base::limits::VOTER_CATCH_UP_MS;
 use ringlog_base::notify::{Notify, OneShot};
+use ringlog_base::{NodeId, SortedMap};
 use ringlog_cluster::ClusterState;
 use ringlog_peer::PeerRequest;
 use ringlog_quorum::{
@@ -18,7 +18,6 @@ use ringlog_shard_context::message::PeerLane;
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_wire::Str;
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -39,9 +38,9 @@ pub(super) struct Voter {
     log: Rc<MetadataLog>,
     /// The next pending write to the metadata log.
     write: Option<LogWrite>,
-    outgoing: BTreeMap<NodeId, Rc<Outgoing>>,
+    outgoing: SortedMap<NodeId, Rc<Outgoing>>,
     /// The time by the wall clock, in ms, at which something was last received from each node.
-    heard: BTreeMap<NodeId, i64>,
+    heard: SortedMap<NodeId, i64>,
 }
 
 /// Messages to one node.
@@ -84,8 +83,8 @@ impl MetadataQuorum {
             log,
             write: None,
 
-            outgoing: BTreeMap::new(),
-            heard: BTreeMap::new(),
+            outgoing: SortedMap::new(),
+            heard: SortedMap::new(),
         })
     }
 

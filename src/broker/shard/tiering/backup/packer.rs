@@ -3,10 +3,9 @@
 
 use crate::objects::TierContext;
 use bytes::Bytes;
-use ringlog_base::Origin;
+use ringlog_base::{Origin, SortedMap};
 use ringlog_tier::packing::{Lifetime, OBJECT_BYTES};
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -23,7 +22,7 @@ struct OpenObject {
 
 pub(super) struct Packer {
     node: Rc<TierContext>,
-    open: RefCell<BTreeMap<Lifetime, OpenObject>>,
+    open: RefCell<SortedMap<Lifetime, OpenObject>>,
 }
 
 impl Packer {

@@ -5,6 +5,7 @@
 
 use super::{Api, Context, FilterCodes, Plan, check_access, read_filter};
 use crate::steps;
+use ringlog_base::Order;
 use ringlog_cluster::CommandError;
 use ringlog_security::acl::{AclBinding, AclFilter, AclOperation, PatternType, ResourceType};
 use ringlog_wire::generated::describe_acls_response::{AclDescription, DescribeAclsResource};
@@ -52,7 +53,7 @@ fn by_resource(acls: Vec<AclBinding>) -> Vec<DescribeAclsResource> {
         (acl.resource, &acl.name, acl.pattern)
     }
     let mut sorted: Vec<&AclBinding> = acls.iter().collect();
-    sorted.sort_by_key(|acl| key(acl));
+    sorted.order_by_key(|acl| key(acl));
     let description = |acl: &&AclBinding| AclDescription {
         principal: acl.principal.clone(),
         host: acl.host.text().clone(),

@@ -7,6 +7,7 @@
 use super::{Api, Context, Plan, USER, check_client, issued};
 use crate::steps::{self, Entries};
 use bytes::Bytes;
+use ringlog_base::SortedSet;
 use ringlog_security::Principal;
 use ringlog_security::acl::{AclOperation, ResourceType};
 use ringlog_security::delegation::DelegationToken;
@@ -15,7 +16,6 @@ use ringlog_wire::generated::describe_delegation_token_response::{
 };
 use ringlog_wire::generated::{DescribeDelegationTokenRequest, DescribeDelegationTokenResponse};
 use ringlog_wire::{Decode, DecodeError, Reader, Str};
-use std::collections::BTreeSet;
 
 pub(crate) const API: Api =
     Api { key: 41, name: "DescribeDelegationToken", min: 1, served_min: 1, max: 3, plan };
@@ -28,7 +28,7 @@ fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     }
     let users = request.owners.map(|users| {
         let users = users.iter().filter(|user| user.principal_type == USER);
-        users.map(|user| Principal::user(&user.principal_name)).collect::<BTreeSet<_>>()
+        users.map(|user| Principal::user(&user.principal_name)).collect::<SortedSet<_>>()
     });
     let add = move |context: &Context<'_>, id: &Str, entries: &mut Entries| {
         let is_asked = |token: &DelegationToken| {

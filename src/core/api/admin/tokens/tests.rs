@@ -5,6 +5,7 @@ use ringlog_base::ErrorCode::{
     DelegationTokenNotFound, DelegationTokenOwnerMismatch, DelegationTokenRequestNotAllowed,
     InvalidPrincipalType,
 };
+use ringlog_base::Order;
 use ringlog_cluster::{Command, CredentialChange};
 use ringlog_conf::Secret;
 use ringlog_security::acl::{AclOperation, ResourceType};
@@ -74,7 +75,7 @@ fn describe(fixture: &mut Fixture, users: Option<&[&str]>) -> Result<Vec<String>
     let response: DescribeDelegationTokenResponse = fixture.ask(41, 3, &request).message();
     let mut owners: Vec<String> =
         response.tokens.iter().map(|token| token.principal_name.to_string()).collect();
-    owners.sort();
+    owners.order();
     if response.error_code == 0 { Ok(owners) } else { Err(response.error_code) }
 }
 

@@ -2,13 +2,14 @@
 //! values.
 
 use super::*;
+use ringlog_base::Order;
 
 /// Maps numbers to their rank among all numbers that occur.
 struct Ranks(Vec<i64>);
 
 impl Ranks {
     fn of(mut numbers: Vec<i64>) -> Self {
-        numbers.sort_unstable();
+        numbers.order();
         numbers.dedup();
         Ranks(numbers)
     }

@@ -34,8 +34,8 @@ impl Cluster {
             id: TOPIC,
             partitions: -1,
             replication_factor: -1,
-            assignment: BTreeMap::from([(0, nodes(replicas))]),
-            configs: BTreeMap::from([(MIN_ISR.to_owned(), min_isr.to_string())]),
+            assignment: SortedMap::from([(0, nodes(replicas))]),
+            configs: SortedMap::from([(MIN_ISR.to_owned(), min_isr.to_string())]),
         };
         it.run(Command::CreateTopic { topic, validate_only: false });
         it
@@ -542,7 +542,7 @@ fn topics_can_be_created_while_some_brokers_are_fenced() {
         partitions: -1,
         replication_factor: -1,
         assignment: (0..).zip(lists.iter().map(|list| nodes(list))).collect(),
-        configs: BTreeMap::new(),
+        configs: SortedMap::new(),
     };
     let create = |topic| Command::CreateTopic { topic, validate_only: false };
     let CommandOutcome::Created(topic) = it.run(create(new("manual", &[&[1, 2]]))) else {
@@ -557,7 +557,7 @@ fn topics_can_be_created_while_some_brokers_are_fenced() {
     let chosen = NewTopic {
         partitions: 4,
         replication_factor: 2,
-        assignment: BTreeMap::new(),
+        assignment: SortedMap::new(),
         ..new("chosenone", &[])
     };
     let CommandOutcome::Created(topic) = it.run(create(chosen)) else { panic!("two brokers are active") };
@@ -567,7 +567,7 @@ fn topics_can_be_created_while_some_brokers_are_fenced() {
     let all = NewTopic {
         partitions: 4,
         replication_factor: 3,
-        assignment: BTreeMap::new(),
+        assignment: SortedMap::new(),
         ..new("everywhere", &[])
     };
     let CommandOutcome::Created(topic) = it.run(create(all)) else {

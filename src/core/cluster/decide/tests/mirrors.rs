@@ -2,13 +2,12 @@
 
 use super::*;
 use crate::{EPOCH_LEAD, Mirror, MirrorCommand, MirrorRules, MirrorSource, Phase, SourceLogin, SourceTopic};
-use ringlog_base::ClientTls;
+use ringlog_base::{ClientTls, SortedSet};
 use ringlog_conf::Secret;
 use ringlog_security::acl::{
     AclBinding, AclFilter, AclHost, AclOperation, PatternType, Permission, ResourceType,
 };
 use ringlog_wire::{Reader, Writer};
-use std::collections::BTreeSet;
 
 const ID: TopicId = TopicId([9; 16]);
 
@@ -55,7 +54,7 @@ fn create() -> MirrorCommand {
 
 fn follow(epochs: &[i32]) -> MirrorCommand {
     let partitions = epochs.iter().map(|epoch| (LeaderEpoch(*epoch), 0)).collect();
-    let configs = BTreeMap::new();
+    let configs = SortedMap::new();
     let topic = SourceTopic {
         name: "t".into(),
         id: ID,
@@ -142,7 +141,7 @@ fn the_acls_of_a_promoted_topic_no_longer_follow_the_source() {
             state,
             MirrorCommand::FollowAcls { mirror: "m".into(), acls: source.iter().map(acl).collect() },
         );
-        BTreeSet::from_iter(state.acls().select(&AclFilter::default()).map(|it| it.name.to_string()))
+        SortedSet::from_iter(state.acls().select(&AclFilter::default()).map(|it| it.name.to_string()))
     };
     let (mut state, literal) = (copying(), PatternType::Literal);
     assert_eq!(follow(&mut state, &[("t", literal), ("u", literal)]), ["t", "u"].map(String::from).into());

@@ -2,13 +2,12 @@
 
 use super::*;
 use crate::{OwnSettings, TopicAccess};
-use ringlog_base::TopicId;
 use ringlog_base::random::Random;
+use ringlog_base::{SortedMap, SortedSet, TopicId};
 use ringlog_seeds::Seeds;
 use ringlog_wire::generated::consumer_group_heartbeat_request::TopicPartitions;
 use ringlog_wire::generated::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -40,9 +39,9 @@ pub(super) fn first(member: &str) -> ConsumerGroupHeartbeatRequest {
 pub(super) fn next(
     member: &str,
     epoch: i32,
-    owned: &BTreeSet<(TopicId, i32)>,
+    owned: &SortedSet<(TopicId, i32)>,
 ) -> ConsumerGroupHeartbeatRequest {
-    let mut list: BTreeMap<TopicId, Vec<i32>> = BTreeMap::new();
+    let mut list: SortedMap<TopicId, Vec<i32>> = SortedMap::new();
     owned.iter().for_each(|(topic, partition)| list.entry(*topic).or_default().push(*partition));
     let own = |(topic_id, partitions)| TopicPartitions { topic_id, partitions };
     ConsumerGroupHeartbeatRequest {
@@ -83,7 +82,7 @@ impl Bench {
         let waits = self.consumer_heartbeat(request);
         assert_eq!((self.jobs.len(), waits.heartbeat_interval_ms), (1, 200));
         self.run_jobs();
-        self.consumer_heartbeat(next(&member, waits.member_epoch, &BTreeSet::new()))
+        self.consumer_heartbeat(next(&member, waits.member_epoch, &SortedSet::new()))
     }
 
     pub(super) fn heartbeat_error(&mut self, request: ConsumerGroupHeartbeatRequest) -> ErrorCode {
@@ -91,7 +90,7 @@ impl Bench {
     }
 }
 
-pub(super) fn share(response: &ConsumerGroupHeartbeatResponse) -> Option<BTreeSet<(TopicId, i32)>> {
+pub(super) fn share(response: &ConsumerGroupHeartbeatResponse) -> Option<SortedSet<(TopicId, i32)>> {
     let list = &response.assignment.as_ref()?.topic_partitions;
     Some(list.iter().flat_map(|own| own.partitions.iter().map(|p| (own.topic_id, *p))).collect())
 }
@@ -111,9 +110,9 @@ fn partitions_move_once_they_are_given_up() {
         (2, 3),
         "it stays in its epoch until it has given up the rest"
     );
-    assert_eq!(share(&bench.consumer_heartbeat(next("b", 3, &BTreeSet::new()))), None);
+    assert_eq!(share(&bench.consumer_heartbeat(next("b", 3, &SortedSet::new()))), None);
     assert_eq!(bench.consumer_heartbeat(next("a", 2, &kept)).member_epoch, 3);
-    let got = share(&bench.consumer_heartbeat(next("b", 3, &BTreeSet::new()))).expect("a share");
+    let got = share(&bench.consumer_heartbeat(next("b", 3, &SortedSet::new()))).expect("a share");
     assert_eq!(got.len(), 3);
     assert!(got.is_disjoint(&kept));
     let before = bench.coordinator.groups.clone();
@@ -140,11 +139,11 @@ fn who_does_not_give_up_in_time_is_fenced() {
     bench.consumer_heartbeat(first("b"));
     for _ in 0..5 {
         bench.consumer_heartbeat(next("a", 2, &all));
-        bench.consumer_heartbeat(next("b", 3, &BTreeSet::new()));
+        bench.consumer_heartbeat(next("b", 3, &SortedSet::new()));
         bench.pass(13_000);
     }
     assert_eq!(bench.heartbeat_error(next("a", 2, &all)), ErrorCode::UnknownMemberId);
-    let got = share(&bench.consumer_heartbeat(next("b", 3, &BTreeSet::new()))).expect("a share");
+    let got = share(&bench.consumer_heartbeat(next("b", 3, &SortedSet::new()))).expect("a share");
     assert_eq!(got.len(), 6);
     bench.pass(45_000);
     assert_eq!(
@@ -169,13 +168,13 @@ fn requests_are_checked() {
             ConsumerGroupHeartbeatRequest { server_assignor: Some("sticky".into()), ..first("a") },
             ErrorCode::UnsupportedAssignor,
         ),
-        (next("a", 1, &BTreeSet::new()), ErrorCode::GroupIdNotFound),
+        (next("a", 1, &SortedSet::new()), ErrorCode::GroupIdNotFound),
     ] {
         assert_eq!(bench.heartbeat_error(request), expected);
     }
     assert!(bench.group_types().is_empty() && bench.log.is_empty(), "nothing is left behind");
     bench.consumer_heartbeat(first("a"));
-    let owned = BTreeSet::new();
+    let owned = SortedSet::new();
     assert_eq!(bench.heartbeat_error(next("a", 7, &owned)), ErrorCode::FencedMemberEpoch);
     assert_eq!(bench.heartbeat_error(next("b", 1, &owned)), ErrorCode::UnknownMemberId);
 }
@@ -333,7 +332,7 @@ fn a_leaving_member_begins_one_epoch() {
     let before = bench.consumer_group().epoch();
     bench.consumer_heartbeat(ConsumerGroupHeartbeatRequest { member_epoch: -1, ..first("b") });
     assert_eq!(bench.consumer_group().epoch(), before + 1);
-    bench.consumer_heartbeat(next("a", 2, &BTreeSet::new()));
+    bench.consumer_heartbeat(next("a", 2, &SortedSet::new()));
     assert_eq!(bench.consumer_group().epoch(), before + 1, "topics that only it subscribed to don't matter");
 }
 
@@ -374,7 +373,7 @@ fn heartbeats_that_say_nothing_write_nothing() {
 #[derive(Clone, Debug, Default)]
 struct ClientMember {
     epoch: i32,
-    owned: BTreeSet<(TopicId, i32)>,
+    owned: SortedSet<(TopicId, i32)>,
     lives: bool,
 }
 
@@ -425,7 +424,7 @@ fn no_partition_has_two_owners_at_any_time() {
             }
             (member.epoch, member.lives) = (response.member_epoch, true);
             if let Some(share) = share(&response) {
-                moves += share.symmetric_difference(&member.owned).count();
+                moves += share.difference(&member.owned).count() + member.owned.difference(&share).count();
                 member.owned = share;
             }
             // A client whose session timed out may not know yet that it was fenced. It is not checked.
@@ -434,7 +433,7 @@ fn no_partition_has_two_owners_at_any_time() {
             };
             let owned: Vec<_> =
                 (0..4).filter(|nth| known(*nth)).flat_map(|nth| members[nth].owned.clone()).collect();
-            let distinct: BTreeSet<_> = owned.iter().collect();
+            let distinct: SortedSet<_> = owned.iter().collect();
             assert_eq!(owned.len(), distinct.len(), "seed {seed}: {members:?}");
         }
         let recount = |mut group: ConsumerGroup| {
@@ -475,7 +474,7 @@ fn a_group_in_use_never_loses_its_place() {
 #[test]
 fn a_group_may_have_times_of_its_own() {
     let own = OwnSettings { session_ms: Some(60_000), heartbeat_ms: Some(9000), is_paused: false };
-    let group_overrides = Arc::new(BTreeMap::from([(GROUP.into(), own)]));
+    let group_overrides = Arc::new(SortedMap::from([(GROUP.into(), own)]));
     let mut bench = Bench::with_topics(&["t"]);
     bench.coordinator.set_settings(GroupSettings { group_overrides, ..GroupSettings::default() });
     assert_eq!(bench.consumer_heartbeat(first("a")).heartbeat_interval_ms, 9000);
@@ -594,7 +593,7 @@ fn a_new_regular_expression_begins_one_epoch() {
     bench.restart();
     assert_eq!(bench.coordinator.groups, before, "the log holds a group that is in its first epoch");
     bench.step(GroupEvent::Specific(TopicChange::Updated(topics(&["t"]))));
-    let matched = bench.heartbeat_after_job(next("a", 1, &BTreeSet::new()));
+    let matched = bench.heartbeat_after_job(next("a", 1, &SortedSet::new()));
     assert_eq!((matched.member_epoch, share(&matched).expect("a share").len()), (2, 6));
     assert_eq!(bench.consumer_heartbeat(request("b")).member_epoch, 3, "its topics are known");
 }

@@ -2,9 +2,9 @@
 
 use super::consumer::{first, id, next, share, topics};
 use super::*;
+use ringlog_base::SortedSet;
 use ringlog_base::limits::GROUP_REGEXES_MAX;
 use ringlog_wire::generated::ConsumerGroupHeartbeatRequest;
-use std::collections::BTreeSet;
 
 /// A partition count so large that the assignment is computed by a background job.
 const PARTITIONS: i32 = 5000;
@@ -23,7 +23,7 @@ fn with_regex(member: &str, regex: &str) -> ConsumerGroupHeartbeatRequest {
 
 /// Sends a heartbeat for a member that owns no partitions. Returns its new epoch and the number of assigned partitions.
 fn beat(bench: &mut Bench, member: &str, epoch: i32) -> (i32, usize) {
-    let response = bench.consumer_heartbeat(next(member, epoch, &BTreeSet::new()));
+    let response = bench.consumer_heartbeat(next(member, epoch, &SortedSet::new()));
     assert_eq!(response.error_code, 0);
     (response.member_epoch, share(&response).map_or(0, |share| share.len()))
 }
@@ -33,7 +33,7 @@ fn one_job_assigns_for_all_members_that_have_joined_during_the_job_before() {
     let mut bench = with_large_topic();
     for member in ["a", "b", "c", "d"] {
         let joined = bench.consumer_heartbeat(first(member));
-        assert_eq!((joined.member_epoch, share(&joined), bench.jobs.len()), (1, Some(BTreeSet::new()), 1));
+        assert_eq!((joined.member_epoch, share(&joined), bench.jobs.len()), (1, Some(SortedSet::new()), 1));
     }
     bench.run_jobs();
     assert_eq!(beat(&mut bench, "b", 1), (2, 0), "the first job knows only one member");
@@ -104,7 +104,7 @@ fn a_member_gets_no_topic_from_which_it_has_unsubscribed_during_the_job() {
     let subscribed_topic_names = Some(vec!["u".into()]);
     bench.consumer_heartbeat(ConsumerGroupHeartbeatRequest {
         subscribed_topic_names,
-        ..next("a", 1, &BTreeSet::new())
+        ..next("a", 1, &SortedSet::new())
     });
     bench.run_jobs();
     assert_eq!(beat(&mut bench, "a", 1).1, 0);

@@ -4,13 +4,12 @@ use super::consumer::{first, id, next, share, topics};
 use super::*;
 use crate::migration;
 use crate::settings::MigrationPolicy;
-use ringlog_base::TopicId;
+use ringlog_base::{SortedSet, TopicId};
 use ringlog_wire::generated::consumer_protocol_subscription::TopicPartition;
 use ringlog_wire::generated::{ConsumerGroupHeartbeatRequest, ConsumerProtocolSubscription};
 use ringlog_wire::{Encode, Writer};
-use std::collections::BTreeSet;
 
-type Owned = BTreeSet<(TopicId, i32)>;
+type Owned = SortedSet<(TopicId, i32)>;
 
 /// The subscription of a consumer of `t` that owns these partitions.
 fn subscription_owning(owned: &Owned) -> Bytes {

@@ -195,8 +195,7 @@ fn mirrored_offsets_never_replace_those_of_a_group_that_has_moved() {
     assert_eq!(mirror(&mut bench, 5), (ErrorCode::None, 5));
     bench.restart();
     assert_eq!(mirror(&mut bench, 3), (ErrorCode::None, 3), "the source's group may seek back");
-    let topics =
-        std::collections::BTreeSet::from([bench.coordinator.topic_id(&"t".into(), Default::default())]);
+    let topics = ringlog_base::SortedSet::from([bench.coordinator.topic_id(&"t".into(), Default::default())]);
     for _ in 0..3 {
         bench.pass(bench.coordinator.settings.offsets_retention_ms.unsigned_abs() / 2);
         let question = bench.ask(GroupOp::KeepMirrored(topics.clone()));

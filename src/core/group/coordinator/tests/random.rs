@@ -26,7 +26,7 @@ struct Run {
     acknowledged: i64,
     next: i64,
     /// The member that holds each assignment, by generation.
-    shares: BTreeMap<i32, BTreeMap<Bytes, Str>>,
+    shares: SortedMap<i32, SortedMap<Bytes, Str>>,
     crashes: usize,
     generations: usize,
 }
@@ -43,7 +43,7 @@ impl Run {
             commits: Vec::new(),
             acknowledged: -1,
             next: 0,
-            shares: BTreeMap::new(),
+            shares: SortedMap::new(),
             crashes: 0,
             generations: 0,
         }

@@ -3,8 +3,8 @@
 use super::consumer::{first, next, share, topics};
 use super::*;
 use crate::rebalance_history::{Rebalance, RebalanceReason};
+use ringlog_base::SortedSet;
 use ringlog_wire::generated::ConsumerGroupHeartbeatRequest;
-use std::collections::BTreeSet;
 
 impl Bench {
     fn rebalances(&self) -> Vec<Rebalance> {
@@ -41,7 +41,7 @@ fn a_consumer_rebalance_tells_what_moved_and_how_long_it_stood_still() {
     bench.pass(700);
     bench.consumer_heartbeat(next("a", 2, &kept));
     bench.pass(300);
-    bench.consumer_heartbeat(next("b", 3, &BTreeSet::new()));
+    bench.consumer_heartbeat(next("b", 3, &SortedSet::new()));
     let rebalances = bench.rebalances();
     assert_eq!(rebalances.len(), 2, "{rebalances:?}");
     assert_eq!(

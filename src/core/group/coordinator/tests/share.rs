@@ -3,13 +3,12 @@
 use super::consumer::{first, id, next, topics};
 use super::transactional::in_transaction;
 use super::*;
-use ringlog_base::{LeaderEpoch, PartitionIndex, TopicPartition};
+use ringlog_base::{LeaderEpoch, PartitionIndex, SortedSet, TopicPartition};
 use ringlog_share::ShareSettings;
 use ringlog_share::call::{
     GroupAction, Heartbeat, ShareGroupOp, ShareGroupReply, ShareReply, StateOp, StateWrite,
 };
 use ringlog_wire::generated::ShareGroupHeartbeatRequest;
-use std::collections::BTreeSet;
 
 impl Bench {
     fn share(&mut self, action: GroupAction) -> ShareGroupReply {
@@ -66,7 +65,7 @@ impl Bench {
     fn shared_topics(&self) -> String {
         let letters =
             self.coordinator.share_states().map(|(_, state)| char::from(state.partition.topic.0[0]));
-        letters.collect::<BTreeSet<_>>().into_iter().collect()
+        letters.collect::<SortedSet<_>>().into_iter().collect()
     }
 
     fn commit_alone(&mut self) -> ErrorCode {
@@ -186,7 +185,7 @@ fn a_reused_name_survives_every_compaction() {
         |bench| assert_eq!(bench.commit_alone(), ErrorCode::None),
         |bench| {
             bench.consumer_heartbeat(first("a"));
-            bench.consumer_heartbeat(next("a", -1, &BTreeSet::new()));
+            bench.consumer_heartbeat(next("a", -1, &SortedSet::new()));
         },
     ];
     let facts = |bench: &Bench| {

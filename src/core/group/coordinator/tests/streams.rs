@@ -3,6 +3,7 @@
 use super::consumer::id;
 use super::*;
 use crate::{StreamsHeartbeat, StreamsSettingsTable};
+use ringlog_base::SortedSet;
 use ringlog_base::memory::Pool;
 use ringlog_conf::streams::StreamsSettings;
 use ringlog_streams::StatusCode;
@@ -13,7 +14,6 @@ use ringlog_wire::generated::streams_group_heartbeat_request::{
 use ringlog_wire::generated::{
     StreamsGroupHeartbeatRequest as Request, StreamsGroupHeartbeatResponse as Response,
 };
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The end offset of a changelog that is too long for a move without a warm-up.
@@ -123,7 +123,7 @@ impl Bench {
 
     /// Compacts the log, and lets a new coordinator load it.
     fn change_coordinator(&mut self) {
-        let (topics, mut keys) = (self.coordinator.topics.clone(), BTreeSet::new());
+        let (topics, mut keys) = (self.coordinator.topics.clone(), SortedSet::new());
         self.log.reverse();
         self.log.retain(|record| keys.insert(record.key.to_vec()));
         self.log.reverse();

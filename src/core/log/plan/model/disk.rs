@@ -3,7 +3,8 @@
 use super::logs::Piece;
 use crate::journal::{Address, ChainId, FileId, LANES};
 use crate::plan::{Erasures, FILE_AGE_MAX, FileState, JournalFile, Limits};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use ringlog_base::{SortedMap, SortedSet};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ struct File {
     since: Duration,
     erase_by_ms: Option<i64>,
     /// The truth: the positions of the pieces that a log or a checkpoint needs, and when the first record was deleted.
-    needed: BTreeSet<u32>,
+    needed: SortedSet<u32>,
     deleted_at: Option<Duration>,
 }
 
@@ -38,7 +39,7 @@ pub(super) struct Disk {
     erasure_max: Duration,
     run: u32,
     lanes: [Lane; LANES],
-    files: BTreeMap<FileId, File>,
+    files: SortedMap<FileId, File>,
     /// The sizes of freed files that wait to be used again, and since when.
     spare: VecDeque<(u32, Duration)>,
 }
@@ -158,7 +159,7 @@ impl Disk {
     pub(super) fn describe(
         &mut self,
         now: Duration,
-        oldest: &BTreeMap<ChainId, Address>,
+        oldest: &SortedMap<ChainId, Address>,
     ) -> Vec<JournalFile> {
         let open = [0, 1, 2, 3].map(|lane| self.open_file(lane));
         let describe = |(&id, file): (&FileId, &mut File)| {

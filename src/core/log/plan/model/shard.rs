@@ -6,8 +6,7 @@ use super::logs::{Keep, Log, Topic};
 use crate::journal::{Address, ChainId, LANES};
 use crate::layout::{Layout, PAGE_BYTES, Span};
 use crate::plan::*;
-use ringlog_base::TopicId;
-use std::collections::BTreeMap;
+use ringlog_base::{SortedMap, TopicId};
 use std::time::Duration;
 
 /// The speed of the disk, in bytes per second.
@@ -207,7 +206,7 @@ impl Shard {
     }
 
     fn revise_lanes(&mut self, seconds: u64) {
-        let (mut topics, now_ms) = (BTreeMap::<TopicId, TopicLogs>::new(), self.now_ms());
+        let (mut topics, now_ms) = (SortedMap::<TopicId, TopicLogs>::new(), self.now_ms());
         for log in &mut self.logs {
             let it = topics.entry(TopicId([log.topic_number; 16])).or_default();
             match log.topic.keep {
@@ -285,7 +284,7 @@ impl Shard {
 
     /// Plans once, and performs all but the round. Also returns whether the next pass may decide otherwise.
     fn pass(&mut self) -> (SpacePlan, bool) {
-        let (mut oldest, mut spans) = (BTreeMap::<ChainId, Address>::new(), Vec::new());
+        let (mut oldest, mut spans) = (SortedMap::<ChainId, Address>::new(), Vec::new());
         for log in &self.logs {
             log.describe(&mut spans);
             for &(from, _) in &log.uncovered {

@@ -55,11 +55,11 @@ struct History {
     durable: usize,
     producers: Vec<ProducerIdentity>,
     /// Pending EndTxn requests: the producer, and whether it commits.
-    ends: BTreeMap<u64, (ProducerIdentity, bool)>,
+    ends: SortedMap<u64, (ProducerIdentity, bool)>,
     inits: Vec<u64>,
     /// Whether the transaction that ended with this producer ID and epoch was committed, according to a response or a
     /// marker.
-    fates: BTreeMap<(i64, i16), bool>,
+    fates: SortedMap<(i64, i16), bool>,
 }
 
 impl History {
@@ -68,7 +68,7 @@ impl History {
         let first = bench.init_new_producer();
         (bench.flushes, bench.marks) = (false, false);
         let durable = bench.log.len();
-        let (ends, inits, fates) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
+        let (ends, inits, fates) = (SortedMap::new(), Vec::new(), SortedMap::new());
         History { bench, durable, producers: vec![first, first], ends, inits, fates }
     }
 
@@ -119,7 +119,7 @@ impl History {
             Step::Crash => {
                 self.bench.log.truncate(self.durable);
                 self.bench.restart();
-                (self.ends, self.inits) = (BTreeMap::new(), Vec::new());
+                (self.ends, self.inits) = (SortedMap::new(), Vec::new());
             }
         }
         self.listen();

@@ -9,13 +9,13 @@ use super::sender::BrokerSender;
 use crate::arrival::Schedule;
 use crate::shape::{KeyDistribution, KeySampler, write_key};
 use crate::verify::RecordStamp;
-use ringlog_base::ErrorCode;
 use ringlog_base::random::Random;
+use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_client::partition_of;
 use ringlog_rt::AutoResetEvent;
 use ringlog_wire::batch::BatchHeaderFields;
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -82,7 +82,7 @@ pub(super) struct LoadProducer {
     pub(super) ctx: Rc<ThreadContext>,
     pub(super) id: u32,
     state: RefCell<ProducerState>,
-    senders: RefCell<BTreeMap<i32, Rc<BrokerSender>>>,
+    senders: RefCell<SortedMap<i32, Rc<BrokerSender>>>,
     /// Producer ID and epoch; -1 each if the producer isn't idempotent.
     pub(super) producer_id: Cell<(i64, i16)>,
     /// Whether the producer needs a new producer ID before it sends anything else.

@@ -4,7 +4,7 @@
 use super::{LoadProducer, ProducerPartition, ProducerState, SEQUENCE_GAP_ATTEMPTS_MAX, add_sequence, nanos};
 use crate::engine::batch_pool::SealedBatch;
 use ringlog_admin::retry::{RETRY_PAUSE, is_retriable};
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, Order};
 use ringlog_io::Runtime as _;
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -83,7 +83,7 @@ impl LoadProducer {
         slot.muted = false;
         let mut again = std::mem::take(&mut slot.retry);
         state.muted -= 1;
-        again.sort_by_key(|batch| batch.first_number);
+        again.order_by_key(|batch| batch.first_number);
         let leader = self.ctx.leaders.of(part);
         if leader < 0 {
             state.leaderless.extend(again);
@@ -114,7 +114,7 @@ impl LoadProducer {
         }
         // Restore the order: a moved batch may be older than batches that were already in the queue.
         for sender in self.senders() {
-            sender.queue.borrow_mut().make_contiguous().sort_by_key(|batch| batch.first_number);
+            sender.queue.borrow_mut().make_contiguous().order_by_key(|batch| batch.first_number);
         }
         drop(state);
         self.wake_senders();
@@ -136,7 +136,7 @@ impl LoadProducer {
         // Within a partition, failed batches come first, then batches that wait for a leader, and then queued batches.
         for part in 0..state.partitions.len() {
             let mut again = std::mem::take(&mut state.partitions[part].retry);
-            again.sort_by_key(|batch| batch.first_number);
+            again.order_by_key(|batch| batch.first_number);
             again.iter_mut().for_each(|batch| restamp(batch, &mut state.partitions));
             state.partitions[part].retry = again;
         }

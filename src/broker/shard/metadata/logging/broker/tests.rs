@@ -19,7 +19,7 @@ fn nodes(ids: &[i32]) -> Vec<NodeId> {
 /// A cluster with one topic, whose partitions broker 1 leads. Two replicas must be in sync.
 fn cluster(partitions: i32) -> ClusterState {
     let mut state = ClusterState::new("c");
-    let configs = BTreeMap::from([("min.insync.replicas".to_owned(), "2".to_owned())]);
+    let configs = SortedMap::from([("min.insync.replicas".to_owned(), "2".to_owned())]);
     state.apply(&MetadataRecord::Topic { id: ORDERS, name: "orders".into(), configs });
     for _ in 0..partitions {
         let entry = PartitionEntry::new(nodes(&[1, 2, 3]), nodes(&[1, 2, 3]));

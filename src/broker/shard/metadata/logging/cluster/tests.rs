@@ -78,7 +78,7 @@ impl Fixture {
             partitions: -1,
             replication_factor: -1,
             assignment: (0..partitions).map(|index| (index, replicas.clone())).collect(),
-            configs: BTreeMap::new(),
+            configs: SortedMap::new(),
         };
         assert_eq!(self.run(Command::CreateTopic { topic, validate_only: false }, None), []);
         assert!(self.state.topic(name).is_some());
