@@ -123,7 +123,7 @@ fn retention_moves_the_start_durably_and_a_clean_stop_keeps_the_rest() {
         machine.start().await;
         let storage = machine.storage(key(0));
         (0..6).for_each(|_| machine.append(key(0), 30_000));
-        machine.order().await;
+        machine.sort().await;
         storage.configure(key(0), LogConf { retention_bytes: Some(60_000), ..CONF });
         machine.exec.sleep(MOMENT).await;
         let start = machine.look(key(0), |log| log.batches[4].0.base_offset);

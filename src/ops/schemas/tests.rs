@@ -6,7 +6,7 @@ mod decoders;
 
 use crate::process::Launcher;
 use crate::registry::{Registry, Servers};
-use crate::{Framed, Reading, RecordPart, SchemaId, SchemaRegistry, SchemaType};
+use crate::{Framed, Reading, SchemaId, SchemaRegistry, SchemaType};
 use ringlog_base::SortedMap;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};

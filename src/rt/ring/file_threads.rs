@@ -156,6 +156,7 @@ mod tests {
     use super::*;
     use crate::ring::call::Buffer;
     use crate::testing::{Scratch, forbid};
+    use ringlog_base::Order;
     use std::os::fd::AsRawFd;
 
     fn wait(threads: &mut FileThreads) -> Completion {

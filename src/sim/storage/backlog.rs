@@ -130,7 +130,7 @@ fn a_batch_that_lacks_its_last_entry_is_no_damage_once_it_is_sorted() {
             machine.exec.sleep(MOMENT).await;
             machine.crash(true);
             machine.start().await;
-            machine.order().await;
+            machine.sort().await;
             machine.cut_power_and_recover().await;
         });
     }

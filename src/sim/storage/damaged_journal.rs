@@ -397,7 +397,7 @@ fn an_emptied_directory_of_a_sorted_log_is_a_loss_of_known_offsets() {
     Machine::run(6, async |machine| {
         machine.start().await;
         machine.append_to_all(24).await;
-        machine.order().await;
+        machine.sort().await;
         machine.stop().await;
         for path in machine.files("").iter().filter(|it| it.parent().unwrap().ends_with(key(0).to_string())) {
             machine.disk.remove(path).await.unwrap();

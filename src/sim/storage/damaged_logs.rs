@@ -58,7 +58,7 @@ async fn run(machine: &Machine) -> Option<Damage> {
     }
     machine.append_durably(key, 3_000).await;
     if exec.chance(50) {
-        machine.order().await;
+        machine.sort().await;
     }
     machine.crash(true);
     assert_eq!(machine.start_and_repair(true).await, lost_bytes, "after a restart");
@@ -75,7 +75,7 @@ fn the_scrubber_finds_damage_in_a_running_log_and_a_copy_repairs_it() {
     Machine::run(5, async |machine| {
         machine.start().await;
         (0..4).for_each(|_| machine.append(key(0), 30_000));
-        machine.order().await;
+        machine.sort().await;
         machine.exec.sleep(Duration::from_secs(65)).await;
         machine.disk.make_unreadable(&machine.files(".seg")[0], 8192..12288);
         machine.scrub(key(0)).await;
@@ -92,7 +92,7 @@ fn damage_in_the_last_sorted_batch_is_no_torn_write() {
         // The batch contains sectors of zeros, so it looks like a torn write.
         let batch = BatchBuilder::new(Codec::None, 1).record(1, None, Some(&[0; 2 * SECTOR_BYTES]));
         machine.append_batch(key(0), 0, batch);
-        machine.order().await;
+        machine.sort().await;
         let path = &machine.files(".seg")[0];
         let mut content = machine.content(path).await;
         content[SEGMENT_HEADER_BYTES + BATCH_HEADER_BYTES + 2] ^= 1;
@@ -109,7 +109,7 @@ fn a_batch_after_the_end_of_a_log_does_not_return_when_the_log_reaches_it() {
         let batch = || BatchBuilder::new(Codec::None, 1).record(1, None, Some(&[7; 5000]));
         machine.start().await;
         machine.append_batch(key(0), 0, batch());
-        machine.order().await;
+        machine.sort().await;
         machine.crash(true);
         // The file gets zeros in place of the second batch, and then a valid third batch.
         let (path, third) = (&machine.files(".seg")[0], batch().build_at(2, LeaderEpoch(0)));
@@ -129,7 +129,7 @@ fn two_readers_of_a_large_batch_with_a_flipped_bit_cause_one_repair() {
         machine.conf.borrow_mut().scrub_bytes_per_second = 0;
         machine.start().await;
         machine.append(key(0), 200_000);
-        machine.order().await;
+        machine.sort().await;
         let path = &machine.files(".seg")[0];
         let mut content = machine.content(path).await;
         content[150_000] ^= 1;

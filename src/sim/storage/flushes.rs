@@ -19,7 +19,7 @@ impl Machine {
     async fn start_with_segments(&self) {
         self.start().await;
         (0..9).for_each(|_| self.append(key(0), 12_000));
-        self.order().await;
+        self.sort().await;
         self.disk.record_steps();
     }
 
@@ -66,7 +66,7 @@ fn a_start_flushes_the_batches_that_only_a_segment_file_has() {
         let batch = || BatchBuilder::new(Codec::None, 1).record(1, None, Some(&[7; 5000]));
         machine.start().await;
         machine.append_batch(key(0), 0, batch());
-        machine.order().await;
+        machine.sort().await;
         machine.crash(true);
         let (path, second) = (&machine.files(".seg")[0], batch().build_at(1, LeaderEpoch(0)));
         let first = &machine.content(path).await[..SEGMENT_HEADER_BYTES + second.len()];
@@ -132,7 +132,7 @@ fn a_checkpoint_gives_up_sorted_batches_only_when_their_segment_is_durable() {
         machine.append_durably(key(0), 1_000).await;
         machine.disk.record_steps();
         machine.begin_sorting();
-        machine.order().await;
+        machine.sort().await;
         assert_eq!(machine.files(".seg").len(), 1);
         machine.disk.before_each("create *checkpoint.new").last().unwrap().assert_lacks("*.seg");
     });
@@ -226,7 +226,7 @@ fn compaction_removes_the_old_segments_only_after_the_new_one_has_its_name() {
             let batch = BatchBuilder::new(Codec::None, 1).record(1, Some(b"key"), Some(&[7; 12_000]));
             machine.append_batch(key(0), 0, batch);
         }
-        machine.order().await;
+        machine.sort().await;
         machine.disk.record_steps();
         let policy = CompactionPolicy {
             min_dirty_millionths: 0,
@@ -326,7 +326,7 @@ fn the_manifest_gives_up_an_earlier_run_only_when_the_receipts_are_durable() {
         machine.start_without_sorting().await;
         machine.disk.record_steps();
         machine.begin_sorting();
-        machine.order().await;
+        machine.sort().await;
         machine.disk.before("* ./log/receipts/*");
         machine.disk.before("rename *manifest.new").assert_lacks("name of ./log/receipts/*");
     });
@@ -342,7 +342,7 @@ fn a_receipt_is_lowered_durably_before_its_checkpoint() {
         machine.storage(key(0)).appender(key(0)).unwrap().start_at(50, machine.wall_ms());
         machine.change(key(0), |log| log.restart_at(50));
         machine.append_durably(key(0), 100).await;
-        machine.order().await;
+        machine.sort().await;
         machine.disk.before("rename *checkpoint.new").assert_lacks("name of ./log/receipts/*");
         machine.cut_power_and_recover().await;
     });

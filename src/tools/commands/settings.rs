@@ -5,7 +5,7 @@ use super::session::Session;
 use super::units::setting_text;
 pub(crate) use ringlog_admin::settings::Resource;
 use ringlog_admin::settings::{self, DEFAULT_SOURCE, REQUEST_TOPICS_MAX, Setting};
-use ringlog_base::{Order, SortedMap, SortedSet};
+use ringlog_base::{SortedMap, SortedSet};
 use ringlog_client::ClientError;
 use std::str::FromStr;
 

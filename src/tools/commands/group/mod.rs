@@ -28,7 +28,7 @@ pub use reset::ResetGroup;
 use ringlog_admin::groups::{self, Group, GroupType};
 use ringlog_admin::retry::is_coordinator_loading;
 use ringlog_admin::shares;
-use ringlog_base::{ErrorCode, Order, SortedMap, SortedSet};
+use ringlog_base::{ErrorCode, SortedMap, SortedSet};
 use ringlog_client::ClientError;
 
 #[derive(Clone, Debug, Subcommand)]
