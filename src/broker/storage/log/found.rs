@@ -199,13 +199,14 @@ impl FoundLog {
 
     /// The files of segments other than `names`, which must be in order.
     fn files_outside(&self, names: &[SegmentName]) -> Vec<String> {
-        let is_used = |name: &str| match (SegmentName::parse(name), SegmentName::parse_index(name)) {
-            (Some(name), _) => names
+        let has = |name: SegmentName| {
+            names
                 .binary_search_by_key(&name.base_offset, |it| it.base_offset)
-                .is_ok_and(|at| names[at] == name),
-            (_, Some(base)) => {
-                self.checkpoint.segment(base).is_some() && names.contains(&SegmentName::plain(base))
-            }
+                .is_ok_and(|at| names[at] == name)
+        };
+        let is_used = |name: &str| match (SegmentName::parse(name), SegmentName::parse_index(name)) {
+            (Some(name), _) => has(name),
+            (_, Some(base)) => self.checkpoint.segment(base).is_some() && has(SegmentName::plain(base)),
             _ => true,
         };
         self.names.iter().filter(|name| !is_used(name)).cloned().collect()
