@@ -317,7 +317,10 @@ impl ClusterState {
                 if let Some(mirror) = ended.and_then(|it| self.mirrors.get_mut(&it.mirror)) {
                     mirror.retired.push((*topic, name));
                 }
-                self.deleted_topics.insert(*topic, self.applied);
+                // A log may begin before its version was raised, and nodes of 0.3.0 must reach the same state.
+                if self.version >= MetadataVersion::OLDEST {
+                    self.deleted_topics.insert(*topic, self.applied);
+                }
             }
             MetadataRecord::ProducerIds { next } => {
                 assert!(*next >= self.next_producer_id, "a producer ID is never allocated twice");
