@@ -6,7 +6,7 @@
 
 use super::{Api, Context, Plan, authorize_cluster, error_and_message};
 use crate::steps;
-use ringlog_base::{NodeId, SortedSet};
+use ringlog_base::{NodeId, SortedMap};
 use ringlog_cluster::{PartitionEntry, Topic};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::list_partition_reassignments_request::ListPartitionReassignmentsTopics;
@@ -49,9 +49,8 @@ fn ongoing_of(
     asked: &ListPartitionReassignmentsTopics,
 ) -> Option<OngoingTopicReassignment> {
     let topic = context.cluster.topic(&asked.name)?;
-    let indexes: SortedSet<i32> = asked.partition_indexes.iter().copied().collect();
-    let entry = |index: i32| Some((index, topic.partitions.get(usize::try_from(index).ok()?)?));
-    ongoing(topic, indexes.into_iter().filter_map(entry))
+    let entry = |index: &i32| Some((*index, topic.partitions.get(usize::try_from(*index).ok()?)?));
+    ongoing(topic, SortedMap::from_iter(asked.partition_indexes.iter().filter_map(entry)).into_iter())
 }
 
 /// Selects the given partitions that are being reassigned; `None` if no partition is.
