@@ -257,8 +257,8 @@ impl TruncationPlan {
             false => reader.find(&|it| it.offset <= to).await?,
         });
         let (mut offset, mut position) = cursor.place;
-        // A stale copy of the index may point beyond the last batch. Only compaction can leave a segment empty.
-        if position >= reader.end().max(1) {
+        // A stale copy of the index may point beyond the last batch.
+        if position >= reader.end() {
             return Err(reader.corrupt(0));
         }
         // If there is an offset gap before the first removed batch, the log ends where the gap begins. A restart couldn't
