@@ -239,6 +239,8 @@ class Field:
             if nullable:
                 return (f"w.array_len({value}.as_ref().map(Vec::len), {self.flexible()}); "
                         f"for item in {value}.iter().flatten() {{ {one} }}")
+            if one.startswith("item.encode("):
+                return f"w.array(&{value}, {self.flexible()}, version)?;"
             return f"w.array_len(Some({value}.len()), {self.flexible()}); for item in &{value} {{ {one} }}"
         return self.write_one(value, nullable)
 

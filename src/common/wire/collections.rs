@@ -3,6 +3,7 @@
 use super::{DecodeError, Reader};
 use bytes::Bytes;
 use ringlog_base::limits::DECODED_BYTES_MAX;
+use std::any::TypeId;
 
 /// The count of an array can't be trusted. The whole array is allocated in advance only if it takes at most this much
 /// memory for each byte that is left to decode. Any other array grows as its elements are decoded.
@@ -14,18 +15,30 @@ pub fn nullable_array<T: 'static>(
     flexible: bool,
     mut element: impl FnMut(&mut Reader) -> Result<T, DecodeError>,
 ) -> Result<Option<Vec<T>>, DecodeError> {
-    let Some(count) = reader.array_len(flexible)? else { return Ok(None) };
-    // The elements are counted first, so a long array is either refused at once or, as a rule, allocated once.
-    reader.count(count.saturating_mul(reader.element_bytes::<T>()))?;
-    let reserved = reader.remaining().saturating_mul(RESERVED_PER_BYTE).min(DECODED_BYTES_MAX);
-    let is_plausible = count.saturating_mul(size_of::<T>()) <= reserved;
-    let mut list = Vec::with_capacity(if is_plausible { count } else { 0 });
+    let Some((count, capacity)) = begin_array(reader, flexible, TypeId::of::<T>(), size_of::<T>())? else {
+        return Ok(None);
+    };
+    let mut list = Vec::with_capacity(capacity);
     let enclosing_text = reader.enclosing_text;
     for _ in 0..count {
         list.push(element(reader)?);
         reader.enclosing_text = enclosing_text;
     }
     Ok(Some(list))
+}
+
+/// Returns the number of elements, and the capacity to allocate. This part is compiled once for all types of elements.
+fn begin_array(
+    reader: &mut Reader,
+    flexible: bool,
+    element: TypeId,
+    size: usize,
+) -> Result<Option<(usize, usize)>, DecodeError> {
+    let Some(count) = reader.array_len(flexible)? else { return Ok(None) };
+    // The elements are counted first, so a long array is either refused at once or, as a rule, allocated once.
+    reader.count(count.saturating_mul(reader.element_bytes(element, size)))?;
+    let reserved = reader.remaining().saturating_mul(RESERVED_PER_BYTE).min(DECODED_BYTES_MAX);
+    Ok(Some((count, if count.saturating_mul(size) <= reserved { count } else { 0 })))
 }
 
 /// Decodes an array that can't be null.

@@ -151,9 +151,9 @@ impl Reader {
 
     /// What each element of an array counts, if the array begins here.
     #[inline]
-    pub(crate) fn element_bytes<T: 'static>(&self) -> usize {
-        let Some(text) = self.enclosing_text else { return size_of::<T>() };
-        let bytes = match TypeId::of::<T>() {
+    pub(crate) fn element_bytes(&self, element: TypeId, size: usize) -> usize {
+        let Some(text) = self.enclosing_text else { return size };
+        let bytes = match element {
             id if id == TypeId::of::<i8>() => return INT8_BYTES,
             id if id == TypeId::of::<i32>() || id == TypeId::of::<Str>() => self.element_bytes.value,
             _ => self.element_bytes.structure,

@@ -234,6 +234,26 @@ impl Writer {
         self.length(count, flexible);
     }
 
+    /// Encodes an array of structures.
+    ///
+    /// # Errors
+    /// As `Encode::encode`.
+    #[inline]
+    pub fn array<T: crate::Encode>(
+        &mut self,
+        mut items: &[T],
+        flexible: bool,
+        version: i16,
+    ) -> Result<(), EncodeError> {
+        self.array_len(Some(items.len()), flexible);
+        // An iterator would be compiled for each of several hundred types.
+        while let [item, rest @ ..] = items {
+            item.encode(self, version)?;
+            items = rest;
+        }
+        Ok(())
+    }
+
     /// Inserts `count` encoded elements into the array that was written last, which must have been written as empty.
     ///
     /// # Panics

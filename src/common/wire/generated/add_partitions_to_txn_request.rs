@@ -48,10 +48,7 @@ impl Encode for AddPartitionsToTxnRequest {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         if version >= 4 {
-            w.array_len(Some(self.transactions.len()), flexible);
-            for item in &self.transactions {
-                item.encode(w, version)?;
-            }
+            w.array(&self.transactions, flexible, version)?;
         } else if !self.transactions.is_empty() {
             return Err(EncodeError { field: "AddPartitionsToTxnRequest.Transactions", version });
         }
@@ -74,10 +71,7 @@ impl Encode for AddPartitionsToTxnRequest {
             return Err(EncodeError { field: "AddPartitionsToTxnRequest.V3AndBelowProducerEpoch", version });
         }
         if version <= 3 {
-            w.array_len(Some(self.v3_and_below_topics.len()), flexible);
-            for item in &self.v3_and_below_topics {
-                item.encode(w, version)?;
-            }
+            w.array(&self.v3_and_below_topics, flexible, version)?;
         } else if !self.v3_and_below_topics.is_empty() {
             return Err(EncodeError { field: "AddPartitionsToTxnRequest.V3AndBelowTopics", version });
         }
@@ -120,10 +114,7 @@ impl Encode for AddPartitionsToTxnTransaction {
         w.i64(self.producer_id);
         w.i16(self.producer_epoch);
         w.bool(self.verify_only);
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

@@ -46,18 +46,12 @@ impl Encode for AddPartitionsToTxnResponse {
             w.error_code(self.error_code);
         }
         if version >= 4 {
-            w.array_len(Some(self.results_by_transaction.len()), flexible);
-            for item in &self.results_by_transaction {
-                item.encode(w, version)?;
-            }
+            w.array(&self.results_by_transaction, flexible, version)?;
         } else if !self.results_by_transaction.is_empty() {
             return Err(EncodeError { field: "AddPartitionsToTxnResponse.ResultsByTransaction", version });
         }
         if version <= 3 {
-            w.array_len(Some(self.results_by_topic_v3_and_below.len()), flexible);
-            for item in &self.results_by_topic_v3_and_below {
-                item.encode(w, version)?;
-            }
+            w.array(&self.results_by_topic_v3_and_below, flexible, version)?;
         } else if !self.results_by_topic_v3_and_below.is_empty() {
             return Err(EncodeError {
                 field: "AddPartitionsToTxnResponse.ResultsByTopicV3AndBelow",
@@ -94,10 +88,7 @@ impl Encode for AddPartitionsToTxnResult {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.transactional_id, flexible);
-        w.array_len(Some(self.topic_results.len()), flexible);
-        for item in &self.topic_results {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topic_results, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -129,10 +120,7 @@ impl Encode for AddPartitionsToTxnTopicResult {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         w.string(&self.name, flexible);
-        w.array_len(Some(self.results_by_partition.len()), flexible);
-        for item in &self.results_by_partition {
-            item.encode(w, version)?;
-        }
+        w.array(&self.results_by_partition, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

@@ -55,10 +55,7 @@ impl Encode for AddRaftVoterRequest {
         w.i32(self.timeout_ms);
         w.i32(self.voter_id);
         w.uuid(&self.voter_directory_id.0);
-        w.array_len(Some(self.listeners.len()), flexible);
-        for item in &self.listeners {
-            item.encode(w, version)?;
-        }
+        w.array(&self.listeners, flexible, version)?;
         if version >= 1 {
             w.bool(self.ack_when_committed);
         } else if !self.ack_when_committed {

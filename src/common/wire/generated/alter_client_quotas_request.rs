@@ -29,10 +29,7 @@ impl Encode for AlterClientQuotasRequest {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
-        w.array_len(Some(self.entries.len()), flexible);
-        for item in &self.entries {
-            item.encode(w, version)?;
-        }
+        w.array(&self.entries, flexible, version)?;
         w.bool(self.validate_only);
         if flexible {
             w.no_tagged_fields();
@@ -65,14 +62,8 @@ impl Encode for EntryData {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
-        w.array_len(Some(self.entity.len()), flexible);
-        for item in &self.entity {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.ops.len()), flexible);
-        for item in &self.ops {
-            item.encode(w, version)?;
-        }
+        w.array(&self.entity, flexible, version)?;
+        w.array(&self.ops, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

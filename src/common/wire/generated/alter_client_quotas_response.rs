@@ -30,10 +30,7 @@ impl Encode for AlterClientQuotasResponse {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
         w.throttle_time(self.throttle_time_ms);
-        w.array_len(Some(self.entries.len()), flexible);
-        for item in &self.entries {
-            item.encode(w, version)?;
-        }
+        w.array(&self.entries, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }
@@ -75,10 +72,7 @@ impl Encode for EntryData {
         let flexible = version >= 1;
         w.error_code(self.error_code);
         w.nullable_string(self.error_message.as_deref(), flexible);
-        w.array_len(Some(self.entity.len()), flexible);
-        for item in &self.entity {
-            item.encode(w, version)?;
-        }
+        w.array(&self.entity, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

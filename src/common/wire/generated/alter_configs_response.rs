@@ -30,10 +30,7 @@ impl Encode for AlterConfigsResponse {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.throttle_time(self.throttle_time_ms);
-        w.array_len(Some(self.responses.len()), flexible);
-        for item in &self.responses {
-            item.encode(w, version)?;
-        }
+        w.array(&self.responses, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

@@ -46,10 +46,7 @@ impl Encode for AlterMirrorResponse {
         for item in &self.groups {
             w.string(item, flexible);
         }
-        w.array_len(Some(self.findings.len()), flexible);
-        for item in &self.findings {
-            item.encode(w, version)?;
-        }
+        w.array(&self.findings, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

@@ -53,10 +53,7 @@ impl Encode for AlterPartitionReassignmentsResponse {
         }
         w.error_code(self.error_code);
         w.nullable_string(self.error_message.as_deref(), flexible);
-        w.array_len(Some(self.responses.len()), flexible);
-        for item in &self.responses {
-            item.encode(w, version)?;
-        }
+        w.array(&self.responses, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -85,10 +82,7 @@ impl Encode for ReassignableTopicResponse {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

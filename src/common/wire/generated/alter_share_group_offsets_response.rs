@@ -35,10 +35,7 @@ impl Encode for AlterShareGroupOffsetsResponse {
         w.throttle_time(self.throttle_time_ms);
         w.error_code(self.error_code);
         w.nullable_string(self.error_message.as_deref(), flexible);
-        w.array_len(Some(self.responses.len()), flexible);
-        for item in &self.responses {
-            item.encode(w, version)?;
-        }
+        w.array(&self.responses, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -71,10 +68,7 @@ impl Encode for AlterShareGroupOffsetsResponseTopic {
         let flexible = true;
         w.string(&self.topic_name, flexible);
         w.uuid(&self.topic_id.0);
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

@@ -28,14 +28,8 @@ impl Encode for AlterUserScramCredentialsRequest {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
-        w.array_len(Some(self.deletions.len()), flexible);
-        for item in &self.deletions {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.upsertions.len()), flexible);
-        for item in &self.upsertions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.deletions, flexible, version)?;
+        w.array(&self.upsertions, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

@@ -28,10 +28,7 @@ impl Encode for AlterUserScramCredentialsResponse {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
-        w.array_len(Some(self.results.len()), flexible);
-        for item in &self.results {
-            item.encode(w, version)?;
-        }
+        w.array(&self.results, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

@@ -67,10 +67,7 @@ impl Encode for ApiVersionsResponse {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 3;
         w.error_code(self.error_code);
-        w.array_len(Some(self.api_keys.len()), flexible);
-        for item in &self.api_keys {
-            item.encode(w, version)?;
-        }
+        w.array(&self.api_keys, flexible, version)?;
         if version >= 1 {
             w.throttle_time(self.throttle_time_ms);
         }
@@ -83,10 +80,7 @@ impl Encode for ApiVersionsResponse {
             );
             if version >= 3 && !self.supported_features.is_empty() {
                 w.tagged_field(0, |w| {
-                    w.array_len(Some(self.supported_features.len()), flexible);
-                    for item in &self.supported_features {
-                        item.encode(w, version)?;
-                    }
+                    w.array(&self.supported_features, flexible, version)?;
                     Ok(())
                 })?;
             }
@@ -98,10 +92,7 @@ impl Encode for ApiVersionsResponse {
             }
             if version >= 3 && !self.finalized_features.is_empty() {
                 w.tagged_field(2, |w| {
-                    w.array_len(Some(self.finalized_features.len()), flexible);
-                    for item in &self.finalized_features {
-                        item.encode(w, version)?;
-                    }
+                    w.array(&self.finalized_features, flexible, version)?;
                     Ok(())
                 })?;
             }

@@ -37,14 +37,8 @@ impl Encode for ConsumerGroupCurrentMemberAssignmentValue {
         w.i32(self.member_epoch);
         w.i32(self.previous_member_epoch);
         w.i8(self.state);
-        w.array_len(Some(self.assigned_partitions.len()), flexible);
-        for item in &self.assigned_partitions {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.partitions_pending_revocation.len()), flexible);
-        for item in &self.partitions_pending_revocation {
-            item.encode(w, version)?;
-        }
+        w.array(&self.assigned_partitions, flexible, version)?;
+        w.array(&self.partitions_pending_revocation, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

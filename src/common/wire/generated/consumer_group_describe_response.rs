@@ -29,10 +29,7 @@ impl Encode for ConsumerGroupDescribeResponse {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
-        w.array_len(Some(self.groups.len()), flexible);
-        for item in &self.groups {
-            item.encode(w, version)?;
-        }
+        w.array(&self.groups, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -97,10 +94,7 @@ impl Encode for DescribedGroup {
         w.i32(self.group_epoch);
         w.i32(self.assignment_epoch);
         w.string(&self.assignor_name, flexible);
-        w.array_len(Some(self.members.len()), flexible);
-        for item in &self.members {
-            item.encode(w, version)?;
-        }
+        w.array(&self.members, flexible, version)?;
         w.i32(self.authorized_operations);
         w.no_tagged_fields();
         Ok(())
@@ -243,10 +237,7 @@ impl Encode for Assignment {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
-        w.array_len(Some(self.topic_partitions.len()), flexible);
-        for item in &self.topic_partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topic_partitions, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

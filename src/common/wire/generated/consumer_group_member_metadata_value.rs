@@ -117,10 +117,7 @@ impl Encode for ClassicMemberMetadata {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.session_timeout_ms);
-        w.array_len(Some(self.supported_protocols.len()), flexible);
-        for item in &self.supported_protocols {
-            item.encode(w, version)?;
-        }
+        w.array(&self.supported_protocols, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

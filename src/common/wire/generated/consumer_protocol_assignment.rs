@@ -27,10 +27,7 @@ impl Encode for ConsumerProtocolAssignment {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = false;
-        w.array_len(Some(self.assigned_partitions.len()), flexible);
-        for item in &self.assigned_partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.assigned_partitions, flexible, version)?;
         w.nullable_bytes(self.user_data.as_deref(), flexible);
         Ok(())
     }

@@ -57,10 +57,7 @@ impl Encode for ConsumerProtocolSubscription {
         }
         w.nullable_bytes(self.user_data.as_deref(), flexible);
         if version >= 1 {
-            w.array_len(Some(self.owned_partitions.len()), flexible);
-            for item in &self.owned_partitions {
-                item.encode(w, version)?;
-            }
+            w.array(&self.owned_partitions, flexible, version)?;
         }
         if version >= 2 {
             w.i32(self.generation_id);

@@ -27,10 +27,7 @@ impl Encode for CreateAclsRequest {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
-        w.array_len(Some(self.creations.len()), flexible);
-        for item in &self.creations {
-            item.encode(w, version)?;
-        }
+        w.array(&self.creations, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

@@ -58,10 +58,7 @@ impl Encode for CreateDelegationTokenRequest {
         } else if !self.owner_principal_name.as_ref().is_some_and(|value| value.is_empty()) {
             return Err(EncodeError { field: "CreateDelegationTokenRequest.OwnerPrincipalName", version });
         }
-        w.array_len(Some(self.renewers.len()), flexible);
-        for item in &self.renewers {
-            item.encode(w, version)?;
-        }
+        w.array(&self.renewers, flexible, version)?;
         w.i64(self.max_lifetime_ms);
         if flexible {
             w.no_tagged_fields();

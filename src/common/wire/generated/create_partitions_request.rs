@@ -31,10 +31,7 @@ impl Encode for CreatePartitionsRequest {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         w.i32(self.timeout_ms);
         w.bool(self.validate_only);
         if flexible {

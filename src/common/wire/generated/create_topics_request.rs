@@ -37,10 +37,7 @@ impl Encode for CreateTopicsRequest {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 5;
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         w.i32(self.timeout_ms);
         w.bool(self.validate_only);
         if flexible {
@@ -83,14 +80,8 @@ impl Encode for CreatableTopic {
         w.string(&self.name, flexible);
         w.i32(self.num_partitions);
         w.i16(self.replication_factor);
-        w.array_len(Some(self.assignments.len()), flexible);
-        for item in &self.assignments {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.configs.len()), flexible);
-        for item in &self.configs {
-            item.encode(w, version)?;
-        }
+        w.array(&self.assignments, flexible, version)?;
+        w.array(&self.configs, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

@@ -31,10 +31,7 @@ impl Encode for CreateTopicsResponse {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 5;
         w.throttle_time(self.throttle_time_ms);
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

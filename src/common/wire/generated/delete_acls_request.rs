@@ -27,10 +27,7 @@ impl Encode for DeleteAclsRequest {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
-        w.array_len(Some(self.filters.len()), flexible);
-        for item in &self.filters {
-            item.encode(w, version)?;
-        }
+        w.array(&self.filters, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

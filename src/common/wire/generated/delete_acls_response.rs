@@ -30,10 +30,7 @@ impl Encode for DeleteAclsResponse {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.throttle_time(self.throttle_time_ms);
-        w.array_len(Some(self.filter_results.len()), flexible);
-        for item in &self.filter_results {
-            item.encode(w, version)?;
-        }
+        w.array(&self.filter_results, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }
@@ -75,10 +72,7 @@ impl Encode for DeleteAclsFilterResult {
         let flexible = version >= 2;
         w.error_code(self.error_code);
         w.nullable_string(self.error_message.as_deref(), flexible);
-        w.array_len(Some(self.matching_acls.len()), flexible);
-        for item in &self.matching_acls {
-            item.encode(w, version)?;
-        }
+        w.array(&self.matching_acls, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

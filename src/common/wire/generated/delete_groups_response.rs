@@ -30,10 +30,7 @@ impl Encode for DeleteGroupsResponse {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.throttle_time(self.throttle_time_ms);
-        w.array_len(Some(self.results.len()), flexible);
-        for item in &self.results {
-            item.encode(w, version)?;
-        }
+        w.array(&self.results, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

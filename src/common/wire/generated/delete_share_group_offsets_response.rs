@@ -36,10 +36,7 @@ impl Encode for DeleteShareGroupOffsetsResponse {
         w.throttle_time(self.throttle_time_ms);
         w.error_code(self.error_code);
         w.nullable_string(self.error_message.as_deref(), flexible);
-        w.array_len(Some(self.responses.len()), flexible);
-        for item in &self.responses {
-            item.encode(w, version)?;
-        }
+        w.array(&self.responses, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

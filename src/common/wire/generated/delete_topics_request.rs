@@ -37,10 +37,7 @@ impl Encode for DeleteTopicsRequest {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         if version >= 6 {
-            w.array_len(Some(self.topics.len()), flexible);
-            for item in &self.topics {
-                item.encode(w, version)?;
-            }
+            w.array(&self.topics, flexible, version)?;
         } else if !self.topics.is_empty() {
             return Err(EncodeError { field: "DeleteTopicsRequest.Topics", version });
         }

@@ -47,10 +47,7 @@ impl Encode for DescribeAclsResponse {
         w.throttle_time(self.throttle_time_ms);
         w.error_code(self.error_code);
         w.nullable_string(self.error_message.as_deref(), flexible);
-        w.array_len(Some(self.resources.len()), flexible);
-        for item in &self.resources {
-            item.encode(w, version)?;
-        }
+        w.array(&self.resources, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }
@@ -100,10 +97,7 @@ impl Encode for DescribeAclsResource {
         w.i8(self.resource_type);
         w.string(&self.resource_name, flexible);
         w.i8(self.pattern_type);
-        w.array_len(Some(self.acls.len()), flexible);
-        for item in &self.acls {
-            item.encode(w, version)?;
-        }
+        w.array(&self.acls, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

@@ -29,10 +29,7 @@ impl Encode for DescribeClientQuotasRequest {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
-        w.array_len(Some(self.components.len()), flexible);
-        for item in &self.components {
-            item.encode(w, version)?;
-        }
+        w.array(&self.components, flexible, version)?;
         w.bool(self.strict);
         if flexible {
             w.no_tagged_fields();

@@ -82,14 +82,8 @@ impl Encode for EntryData {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
-        w.array_len(Some(self.entity.len()), flexible);
-        for item in &self.entity {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.values.len()), flexible);
-        for item in &self.values {
-            item.encode(w, version)?;
-        }
+        w.array(&self.entity, flexible, version)?;
+        w.array(&self.values, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

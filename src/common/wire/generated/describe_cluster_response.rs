@@ -66,10 +66,7 @@ impl Encode for DescribeClusterResponse {
         }
         w.string(&self.cluster_id, flexible);
         w.i32(self.controller_id);
-        w.array_len(Some(self.brokers.len()), flexible);
-        for item in &self.brokers {
-            item.encode(w, version)?;
-        }
+        w.array(&self.brokers, flexible, version)?;
         w.i32(self.cluster_authorized_operations);
         w.no_tagged_fields();
         Ok(())

@@ -33,10 +33,7 @@ impl Encode for DescribeConfigsRequest {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
-        w.array_len(Some(self.resources.len()), flexible);
-        for item in &self.resources {
-            item.encode(w, version)?;
-        }
+        w.array(&self.resources, flexible, version)?;
         w.bool(self.include_synonyms);
         if version >= 3 {
             w.bool(self.include_documentation);

@@ -30,10 +30,7 @@ impl Encode for DescribeConfigsResponse {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 4;
         w.throttle_time(self.throttle_time_ms);
-        w.array_len(Some(self.results.len()), flexible);
-        for item in &self.results {
-            item.encode(w, version)?;
-        }
+        w.array(&self.results, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }
@@ -87,10 +84,7 @@ impl Encode for DescribeConfigsResult {
         w.nullable_string(self.error_message.as_deref(), flexible);
         w.i8(self.resource_type);
         w.string(&self.resource_name, flexible);
-        w.array_len(Some(self.configs.len()), flexible);
-        for item in &self.configs {
-            item.encode(w, version)?;
-        }
+        w.array(&self.configs, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }
@@ -158,10 +152,7 @@ impl Encode for DescribeConfigsResourceResult {
         w.bool(self.read_only);
         w.i8(self.config_source);
         w.bool(self.is_sensitive);
-        w.array_len(Some(self.synonyms.len()), flexible);
-        for item in &self.synonyms {
-            item.encode(w, version)?;
-        }
+        w.array(&self.synonyms, flexible, version)?;
         if version >= 3 {
             w.i8(self.config_type);
         }

@@ -33,10 +33,7 @@ impl Encode for DescribeDelegationTokenResponse {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.error_code(self.error_code);
-        w.array_len(Some(self.tokens.len()), flexible);
-        for item in &self.tokens {
-            item.encode(w, version)?;
-        }
+        w.array(&self.tokens, flexible, version)?;
         w.throttle_time(self.throttle_time_ms);
         if flexible {
             w.no_tagged_fields();
@@ -112,10 +109,7 @@ impl Encode for DescribedDelegationToken {
         w.i64(self.max_timestamp);
         w.string(&self.token_id, flexible);
         w.nullable_bytes(Some(&self.hmac), flexible);
-        w.array_len(Some(self.renewers.len()), flexible);
-        for item in &self.renewers {
-            item.encode(w, version)?;
-        }
+        w.array(&self.renewers, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

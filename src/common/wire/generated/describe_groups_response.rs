@@ -35,10 +35,7 @@ impl Encode for DescribeGroupsResponse {
         if version >= 1 {
             w.throttle_time(self.throttle_time_ms);
         }
-        w.array_len(Some(self.groups.len()), flexible);
-        for item in &self.groups {
-            item.encode(w, version)?;
-        }
+        w.array(&self.groups, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }
@@ -111,10 +108,7 @@ impl Encode for DescribedGroup {
         w.string(&self.group_state, flexible);
         w.string(&self.protocol_type, flexible);
         w.string(&self.protocol_data, flexible);
-        w.array_len(Some(self.members.len()), flexible);
-        for item in &self.members {
-            item.encode(w, version)?;
-        }
+        w.array(&self.members, flexible, version)?;
         if version >= 3 {
             w.i32(self.authorized_operations);
         } else if self.authorized_operations != -2147483648 {

@@ -37,10 +37,7 @@ impl Encode for DescribeLogDirsResponse {
         if version >= 3 {
             w.error_code(self.error_code);
         }
-        w.array_len(Some(self.results.len()), flexible);
-        for item in &self.results {
-            item.encode(w, version)?;
-        }
+        w.array(&self.results, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }
@@ -101,10 +98,7 @@ impl Encode for DescribeLogDirsResult {
         let flexible = version >= 2;
         w.error_code(self.error_code);
         w.string(&self.log_dir, flexible);
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         if version >= 4 {
             w.i64(self.total_bytes);
         }
@@ -146,10 +140,7 @@ impl Encode for DescribeLogDirsTopic {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.string(&self.name, flexible);
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

@@ -34,10 +34,7 @@ impl Encode for DescribeMirrorsResponse {
         w.throttle_time(self.throttle_time_ms);
         w.error_code(self.error_code);
         w.nullable_string(self.error_message.as_deref(), flexible);
-        w.array_len(Some(self.mirrors.len()), flexible);
-        for item in &self.mirrors {
-            item.encode(w, version)?;
-        }
+        w.array(&self.mirrors, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -104,14 +101,8 @@ impl Encode for DescribedMirror {
         w.bool(self.copies_acls);
         w.i64(self.bytes_per_second);
         w.i16(self.replication_factor);
-        w.array_len(Some(self.findings.len()), flexible);
-        for item in &self.findings {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.findings, flexible, version)?;
+        w.array(&self.topics, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -187,10 +178,7 @@ impl Encode for DescribedTopic {
         w.i32(self.stopped_count);
         w.i64(self.lag);
         w.i64(self.lag_ms);
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

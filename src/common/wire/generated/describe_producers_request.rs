@@ -25,10 +25,7 @@ impl Encode for DescribeProducersRequest {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

@@ -51,15 +51,9 @@ impl Encode for DescribeQuorumResponse {
         if version >= 2 {
             w.nullable_string(self.error_message.as_deref(), flexible);
         }
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         if version >= 2 {
-            w.array_len(Some(self.nodes.len()), flexible);
-            for item in &self.nodes {
-                item.encode(w, version)?;
-            }
+            w.array(&self.nodes, flexible, version)?;
         } else if !self.nodes.is_empty() {
             return Err(EncodeError { field: "DescribeQuorumResponse.Nodes", version });
         }
@@ -91,10 +85,7 @@ impl Encode for TopicData {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.topic_name, flexible);
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -159,14 +150,8 @@ impl Encode for PartitionData {
         w.i32(self.leader_id);
         w.i32(self.leader_epoch);
         w.i64(self.high_watermark);
-        w.array_len(Some(self.current_voters.len()), flexible);
-        for item in &self.current_voters {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.observers.len()), flexible);
-        for item in &self.observers {
-            item.encode(w, version)?;
-        }
+        w.array(&self.current_voters, flexible, version)?;
+        w.array(&self.observers, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -195,10 +180,7 @@ impl Encode for Node {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.node_id);
-        w.array_len(Some(self.listeners.len()), flexible);
-        for item in &self.listeners {
-            item.encode(w, version)?;
-        }
+        w.array(&self.listeners, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

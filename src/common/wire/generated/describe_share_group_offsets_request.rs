@@ -34,10 +34,7 @@ impl Encode for DescribeShareGroupOffsetsRequest {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
-        w.array_len(Some(self.groups.len()), flexible);
-        for item in &self.groups {
-            item.encode(w, version)?;
-        }
+        w.array(&self.groups, flexible, version)?;
         w.uvarint(u32::from(self.include_details) + u32::from(self.listed_records != 0));
         if self.include_details {
             w.tagged_field(10000, |w| {

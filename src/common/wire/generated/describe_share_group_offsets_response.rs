@@ -29,10 +29,7 @@ impl Encode for DescribeShareGroupOffsetsResponse {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
-        w.array_len(Some(self.groups.len()), flexible);
-        for item in &self.groups {
-            item.encode(w, version)?;
-        }
+        w.array(&self.groups, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -65,10 +62,7 @@ impl Encode for DescribeShareGroupOffsetsResponseGroup {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.group_id, flexible);
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         w.error_code(self.error_code);
         w.nullable_string(self.error_message.as_deref(), flexible);
         w.no_tagged_fields();
@@ -103,10 +97,7 @@ impl Encode for DescribeShareGroupOffsetsResponseTopic {
         let flexible = true;
         w.string(&self.topic_name, flexible);
         w.uuid(&self.topic_id.0);
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -248,10 +239,7 @@ impl Encode for ShareDetails {
         w.uvarint(u32::from(!self.records.is_empty()));
         if !self.records.is_empty() {
             w.tagged_field(10000, |w| {
-                w.array_len(Some(self.records.len()), flexible);
-                for item in &self.records {
-                    item.encode(w, version)?;
-                }
+                w.array(&self.records, flexible, version)?;
                 Ok(())
             })?;
         }

@@ -35,10 +35,7 @@ impl Encode for DescribeTopicPartitionsRequest {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         w.i32(self.response_partition_limit);
         match &self.cursor {
             None => w.i8(-1),

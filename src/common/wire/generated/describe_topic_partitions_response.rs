@@ -31,10 +31,7 @@ impl Encode for DescribeTopicPartitionsResponse {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         match &self.next_cursor {
             None => w.i8(-1),
             Some(value) => {
@@ -95,10 +92,7 @@ impl Encode for DescribeTopicPartitionsResponseTopic {
         w.nullable_string(self.name.as_deref(), flexible);
         w.uuid(&self.topic_id.0);
         w.bool(self.is_internal);
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         w.i32(self.topic_authorized_operations);
         w.no_tagged_fields();
         Ok(())

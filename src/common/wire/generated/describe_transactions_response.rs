@@ -28,10 +28,7 @@ impl Encode for DescribeTransactionsResponse {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
-        w.array_len(Some(self.transaction_states.len()), flexible);
-        for item in &self.transaction_states {
-            item.encode(w, version)?;
-        }
+        w.array(&self.transaction_states, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -78,10 +75,7 @@ impl Encode for TransactionState {
         w.i64(self.transaction_start_time_ms);
         w.i64(self.producer_id);
         w.i16(self.producer_epoch);
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

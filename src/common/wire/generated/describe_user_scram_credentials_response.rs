@@ -45,10 +45,7 @@ impl Encode for DescribeUserScramCredentialsResponse {
         w.throttle_time(self.throttle_time_ms);
         w.error_code(self.error_code);
         w.nullable_string(self.error_message.as_deref(), flexible);
-        w.array_len(Some(self.results.len()), flexible);
-        for item in &self.results {
-            item.encode(w, version)?;
-        }
+        w.array(&self.results, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -94,10 +91,7 @@ impl Encode for DescribeUserScramCredentialsResult {
         w.string(&self.user, flexible);
         w.error_code(self.error_code);
         w.nullable_string(self.error_message.as_deref(), flexible);
-        w.array_len(Some(self.credential_infos.len()), flexible);
-        for item in &self.credential_infos {
-            item.encode(w, version)?;
-        }
+        w.array(&self.credential_infos, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

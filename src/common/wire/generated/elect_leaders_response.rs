@@ -40,10 +40,7 @@ impl Encode for ElectLeadersResponse {
         } else if self.error_code != 0 {
             return Err(EncodeError { field: "ElectLeadersResponse.ErrorCode", version });
         }
-        w.array_len(Some(self.replica_election_results.len()), flexible);
-        for item in &self.replica_election_results {
-            item.encode(w, version)?;
-        }
+        w.array(&self.replica_election_results, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }
@@ -76,10 +73,7 @@ impl Encode for ReplicaElectionResult {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 2;
         w.string(&self.topic, flexible);
-        w.array_len(Some(self.partition_result.len()), flexible);
-        for item in &self.partition_result {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partition_result, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

@@ -102,15 +102,9 @@ impl Encode for FetchRequest {
         if version >= 7 {
             w.i32(self.session_epoch);
         }
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         if version >= 7 {
-            w.array_len(Some(self.forgotten_topics_data.len()), flexible);
-            for item in &self.forgotten_topics_data {
-                item.encode(w, version)?;
-            }
+            w.array(&self.forgotten_topics_data, flexible, version)?;
         } else if !self.forgotten_topics_data.is_empty() {
             return Err(EncodeError { field: "FetchRequest.ForgottenTopicsData", version });
         }
@@ -208,10 +202,7 @@ impl Encode for FetchTopic {
         if version >= 13 {
             w.uuid(&self.topic_id.0);
         }
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

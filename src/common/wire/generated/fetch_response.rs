@@ -56,10 +56,7 @@ impl Encode for FetchResponse {
         } else if self.session_id != 0 {
             return Err(EncodeError { field: "FetchResponse.SessionId", version });
         }
-        w.array_len(Some(self.responses.len()), flexible);
-        for item in &self.responses {
-            item.encode(w, version)?;
-        }
+        w.array(&self.responses, flexible, version)?;
         if version < 16 && !self.node_endpoints.is_empty() {
             return Err(EncodeError { field: "FetchResponse.NodeEndpoints", version });
         }
@@ -67,10 +64,7 @@ impl Encode for FetchResponse {
             w.uvarint(u32::from(version >= 16 && !self.node_endpoints.is_empty()));
             if version >= 16 && !self.node_endpoints.is_empty() {
                 w.tagged_field(0, |w| {
-                    w.array_len(Some(self.node_endpoints.len()), flexible);
-                    for item in &self.node_endpoints {
-                        item.encode(w, version)?;
-                    }
+                    w.array(&self.node_endpoints, flexible, version)?;
                     Ok(())
                 })?;
             }
@@ -115,10 +109,7 @@ impl Encode for FetchableTopicResponse {
         if version >= 13 {
             w.uuid(&self.topic_id.0);
         }
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

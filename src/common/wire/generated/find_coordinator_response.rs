@@ -94,10 +94,7 @@ impl Encode for FindCoordinatorResponse {
             return Err(EncodeError { field: "FindCoordinatorResponse.Port", version });
         }
         if version >= 4 {
-            w.array_len(Some(self.coordinators.len()), flexible);
-            for item in &self.coordinators {
-                item.encode(w, version)?;
-            }
+            w.array(&self.coordinators, flexible, version)?;
         } else if !self.coordinators.is_empty() {
             return Err(EncodeError { field: "FindCoordinatorResponse.Coordinators", version });
         }

@@ -60,10 +60,7 @@ impl Encode for GroupMetadataValue {
         if version >= 2 {
             w.i64(self.current_state_timestamp);
         }
-        w.array_len(Some(self.members.len()), flexible);
-        for item in &self.members {
-            item.encode(w, version)?;
-        }
+        w.array(&self.members, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

@@ -29,10 +29,7 @@ impl Encode for IncrementalAlterConfigsRequest {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 1;
-        w.array_len(Some(self.resources.len()), flexible);
-        for item in &self.resources {
-            item.encode(w, version)?;
-        }
+        w.array(&self.resources, flexible, version)?;
         w.bool(self.validate_only);
         if flexible {
             w.no_tagged_fields();
@@ -69,10 +66,7 @@ impl Encode for AlterConfigsResource {
         let flexible = version >= 1;
         w.i8(self.resource_type);
         w.string(&self.resource_name, flexible);
-        w.array_len(Some(self.configs.len()), flexible);
-        for item in &self.configs {
-            item.encode(w, version)?;
-        }
+        w.array(&self.configs, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

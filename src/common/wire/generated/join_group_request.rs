@@ -75,10 +75,7 @@ impl Encode for JoinGroupRequest {
             return Err(EncodeError { field: "JoinGroupRequest.GroupInstanceId", version });
         }
         w.string(&self.protocol_type, flexible);
-        w.array_len(Some(self.protocols.len()), flexible);
-        for item in &self.protocols {
-            item.encode(w, version)?;
-        }
+        w.array(&self.protocols, flexible, version)?;
         if version >= 8 {
             w.nullable_string(self.reason.as_deref(), flexible);
         }

@@ -91,10 +91,7 @@ impl Encode for JoinGroupResponse {
             return Err(EncodeError { field: "JoinGroupResponse.SkipAssignment", version });
         }
         w.string(&self.member_id, flexible);
-        w.array_len(Some(self.members.len()), flexible);
-        for item in &self.members {
-            item.encode(w, version)?;
-        }
+        w.array(&self.members, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

@@ -42,10 +42,7 @@ impl Encode for LeaveGroupRequest {
             return Err(EncodeError { field: "LeaveGroupRequest.MemberId", version });
         }
         if version >= 3 {
-            w.array_len(Some(self.members.len()), flexible);
-            for item in &self.members {
-                item.encode(w, version)?;
-            }
+            w.array(&self.members, flexible, version)?;
         } else if !self.members.is_empty() {
             return Err(EncodeError { field: "LeaveGroupRequest.Members", version });
         }

@@ -40,10 +40,7 @@ impl Encode for LeaveGroupResponse {
         }
         w.error_code(self.error_code);
         if version >= 3 {
-            w.array_len(Some(self.members.len()), flexible);
-            for item in &self.members {
-                item.encode(w, version)?;
-            }
+            w.array(&self.members, flexible, version)?;
         } else if !self.members.is_empty() {
             return Err(EncodeError { field: "LeaveGroupResponse.Members", version });
         }

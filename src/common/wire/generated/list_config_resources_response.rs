@@ -31,10 +31,7 @@ impl Encode for ListConfigResourcesResponse {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
         w.error_code(self.error_code);
-        w.array_len(Some(self.config_resources.len()), flexible);
-        for item in &self.config_resources {
-            item.encode(w, version)?;
-        }
+        w.array(&self.config_resources, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

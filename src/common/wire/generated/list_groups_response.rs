@@ -37,10 +37,7 @@ impl Encode for ListGroupsResponse {
             w.throttle_time(self.throttle_time_ms);
         }
         w.error_code(self.error_code);
-        w.array_len(Some(self.groups.len()), flexible);
-        for item in &self.groups {
-            item.encode(w, version)?;
-        }
+        w.array(&self.groups, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

@@ -43,10 +43,7 @@ impl Encode for ListOffsetsRequest {
         } else if self.isolation_level != 0 {
             return Err(EncodeError { field: "ListOffsetsRequest.IsolationLevel", version });
         }
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         if version >= 10 {
             w.i32(self.timeout_ms);
         }
@@ -82,10 +79,7 @@ impl Encode for ListOffsetsTopic {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         w.string(&self.name, flexible);
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

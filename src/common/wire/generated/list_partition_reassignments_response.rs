@@ -45,10 +45,7 @@ impl Encode for ListPartitionReassignmentsResponse {
         w.throttle_time(self.throttle_time_ms);
         w.error_code(self.error_code);
         w.nullable_string(self.error_message.as_deref(), flexible);
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -77,10 +74,7 @@ impl Encode for OngoingTopicReassignment {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

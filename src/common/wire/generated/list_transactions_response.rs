@@ -37,10 +37,7 @@ impl Encode for ListTransactionsResponse {
         for item in &self.unknown_state_filters {
             w.string(item, flexible);
         }
-        w.array_len(Some(self.transaction_states.len()), flexible);
-        for item in &self.transaction_states {
-            item.encode(w, version)?;
-        }
+        w.array(&self.transaction_states, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

@@ -63,10 +63,7 @@ impl Encode for MetadataRequest {
         } else {
             let list =
                 self.topics.as_ref().ok_or(EncodeError { field: "MetadataRequest.Topics", version })?;
-            w.array_len(Some(list.len()), flexible);
-            for item in list {
-                item.encode(w, version)?;
-            }
+            w.array(list, flexible, version)?;
         }
         if version >= 4 {
             w.bool(self.allow_auto_topic_creation);

@@ -67,20 +67,14 @@ impl Encode for MetadataResponse {
         if version >= 3 {
             w.throttle_time(self.throttle_time_ms);
         }
-        w.array_len(Some(self.brokers.len()), flexible);
-        for item in &self.brokers {
-            item.encode(w, version)?;
-        }
+        w.array(&self.brokers, flexible, version)?;
         if version >= 2 {
             w.nullable_string(self.cluster_id.as_deref(), flexible);
         }
         if version >= 1 {
             w.i32(self.controller_id);
         }
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         if (8..=10).contains(&version) {
             w.i32(self.cluster_authorized_operations);
         } else if self.cluster_authorized_operations != -2147483648 {
@@ -203,10 +197,7 @@ impl Encode for MetadataResponseTopic {
         if version >= 1 {
             w.bool(self.is_internal);
         }
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         if version >= 8 {
             w.i32(self.topic_authorized_operations);
         } else if self.topic_authorized_operations != -2147483648 {

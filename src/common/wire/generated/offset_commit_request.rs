@@ -66,10 +66,7 @@ impl Encode for OffsetCommitRequest {
         if version <= 4 {
             w.i64(self.retention_time_ms);
         }
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }
@@ -113,10 +110,7 @@ impl Encode for OffsetCommitRequestTopic {
         if version >= 10 {
             w.uuid(&self.topic_id.0);
         }
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

@@ -35,10 +35,7 @@ impl Encode for OffsetCommitResponse {
         if version >= 3 {
             w.throttle_time(self.throttle_time_ms);
         }
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }
@@ -82,10 +79,7 @@ impl Encode for OffsetCommitResponseTopic {
         if version >= 10 {
             w.uuid(&self.topic_id.0);
         }
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

@@ -27,10 +27,7 @@ impl Encode for OffsetDeleteRequest {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = false;
         w.string(&self.group_id, flexible);
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         Ok(())
     }
 }
@@ -57,10 +54,7 @@ impl Encode for OffsetDeleteRequestTopic {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = false;
         w.string(&self.name, flexible);
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         Ok(())
     }
 }

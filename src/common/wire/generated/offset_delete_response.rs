@@ -30,10 +30,7 @@ impl Encode for OffsetDeleteResponse {
         let flexible = false;
         w.error_code(self.error_code);
         w.throttle_time(self.throttle_time_ms);
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         Ok(())
     }
 }
@@ -60,10 +57,7 @@ impl Encode for OffsetDeleteResponseTopic {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = false;
         w.string(&self.name, flexible);
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         Ok(())
     }
 }

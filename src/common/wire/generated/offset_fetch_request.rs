@@ -73,19 +73,13 @@ impl Encode for OffsetFetchRequest {
                     .topics
                     .as_ref()
                     .ok_or(EncodeError { field: "OffsetFetchRequest.Topics", version })?;
-                w.array_len(Some(list.len()), flexible);
-                for item in list {
-                    item.encode(w, version)?;
-                }
+                w.array(list, flexible, version)?;
             }
         } else if !self.topics.as_ref().is_some_and(|value| value.is_empty()) {
             return Err(EncodeError { field: "OffsetFetchRequest.Topics", version });
         }
         if version >= 8 {
-            w.array_len(Some(self.groups.len()), flexible);
-            for item in &self.groups {
-                item.encode(w, version)?;
-            }
+            w.array(&self.groups, flexible, version)?;
         } else if !self.groups.is_empty() {
             return Err(EncodeError { field: "OffsetFetchRequest.Groups", version });
         }

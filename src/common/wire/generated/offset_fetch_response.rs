@@ -46,10 +46,7 @@ impl Encode for OffsetFetchResponse {
             w.throttle_time(self.throttle_time_ms);
         }
         if version <= 7 {
-            w.array_len(Some(self.topics.len()), flexible);
-            for item in &self.topics {
-                item.encode(w, version)?;
-            }
+            w.array(&self.topics, flexible, version)?;
         } else if !self.topics.is_empty() {
             return Err(EncodeError { field: "OffsetFetchResponse.Topics", version });
         }
@@ -57,10 +54,7 @@ impl Encode for OffsetFetchResponse {
             w.error_code(self.error_code);
         }
         if version >= 8 {
-            w.array_len(Some(self.groups.len()), flexible);
-            for item in &self.groups {
-                item.encode(w, version)?;
-            }
+            w.array(&self.groups, flexible, version)?;
         } else if !self.groups.is_empty() {
             return Err(EncodeError { field: "OffsetFetchResponse.Groups", version });
         }
@@ -96,10 +90,7 @@ impl Encode for OffsetFetchResponseTopic {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 6;
         w.string(&self.name, flexible);
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }
@@ -190,10 +181,7 @@ impl Encode for OffsetFetchResponseGroup {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.group_id, flexible);
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         w.error_code(self.error_code);
         w.no_tagged_fields();
         Ok(())
@@ -234,10 +222,7 @@ impl Encode for OffsetFetchResponseTopics {
         if version >= 10 {
             w.uuid(&self.topic_id.0);
         }
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

@@ -37,10 +37,7 @@ impl Encode for ProduceRequest {
         w.nullable_string(self.transactional_id.as_deref(), flexible);
         w.i16(self.acks);
         w.i32(self.timeout_ms);
-        w.array_len(Some(self.topic_data.len()), flexible);
-        for item in &self.topic_data {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topic_data, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }
@@ -84,10 +81,7 @@ impl Encode for TopicProduceData {
         if version >= 13 {
             w.uuid(&self.topic_id.0);
         }
-        w.array_len(Some(self.partition_data.len()), flexible);
-        for item in &self.partition_data {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partition_data, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

@@ -39,10 +39,7 @@ impl Encode for ProduceResponse {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = version >= 9;
-        w.array_len(Some(self.responses.len()), flexible);
-        for item in &self.responses {
-            item.encode(w, version)?;
-        }
+        w.array(&self.responses, flexible, version)?;
         w.throttle_time(self.throttle_time_ms);
         if version < 10 && !self.node_endpoints.is_empty() {
             return Err(EncodeError { field: "ProduceResponse.NodeEndpoints", version });
@@ -51,10 +48,7 @@ impl Encode for ProduceResponse {
             w.uvarint(u32::from(version >= 10 && !self.node_endpoints.is_empty()));
             if version >= 10 && !self.node_endpoints.is_empty() {
                 w.tagged_field(0, |w| {
-                    w.array_len(Some(self.node_endpoints.len()), flexible);
-                    for item in &self.node_endpoints {
-                        item.encode(w, version)?;
-                    }
+                    w.array(&self.node_endpoints, flexible, version)?;
                     Ok(())
                 })?;
             }
@@ -99,10 +93,7 @@ impl Encode for TopicProduceResponse {
         if version >= 13 {
             w.uuid(&self.topic_id.0);
         }
-        w.array_len(Some(self.partition_responses.len()), flexible);
-        for item in &self.partition_responses {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partition_responses, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }
@@ -180,10 +171,7 @@ impl Encode for PartitionProduceResponse {
             w.i64(self.log_start_offset);
         }
         if version >= 8 {
-            w.array_len(Some(self.record_errors.len()), flexible);
-            for item in &self.record_errors {
-                item.encode(w, version)?;
-            }
+            w.array(&self.record_errors, flexible, version)?;
         }
         if version >= 8 {
             w.nullable_string(self.error_message.as_deref(), flexible);

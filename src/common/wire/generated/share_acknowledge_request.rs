@@ -56,10 +56,7 @@ impl Encode for ShareAcknowledgeRequest {
         } else if self.is_renew_ack {
             return Err(EncodeError { field: "ShareAcknowledgeRequest.IsRenewAck", version });
         }
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -88,10 +85,7 @@ impl Encode for AcknowledgeTopic {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -120,10 +114,7 @@ impl Encode for AcknowledgePartition {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition_index);
-        w.array_len(Some(self.acknowledgement_batches.len()), flexible);
-        for item in &self.acknowledgement_batches {
-            item.encode(w, version)?;
-        }
+        w.array(&self.acknowledgement_batches, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

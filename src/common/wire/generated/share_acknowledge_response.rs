@@ -44,14 +44,8 @@ impl Encode for ShareAcknowledgeResponse {
         if version >= 2 {
             w.i32(self.acquisition_lock_timeout_ms);
         }
-        w.array_len(Some(self.responses.len()), flexible);
-        for item in &self.responses {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.node_endpoints.len()), flexible);
-        for item in &self.node_endpoints {
-            item.encode(w, version)?;
-        }
+        w.array(&self.responses, flexible, version)?;
+        w.array(&self.node_endpoints, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -80,10 +74,7 @@ impl Encode for ShareAcknowledgeTopicResponse {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

@@ -87,14 +87,8 @@ impl Encode for ShareFetchRequest {
         } else if self.is_renew_ack {
             return Err(EncodeError { field: "ShareFetchRequest.IsRenewAck", version });
         }
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.forgotten_topics_data.len()), flexible);
-        for item in &self.forgotten_topics_data {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
+        w.array(&self.forgotten_topics_data, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -123,10 +117,7 @@ impl Encode for FetchTopic {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -155,10 +146,7 @@ impl Encode for FetchPartition {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.partition_index);
-        w.array_len(Some(self.acknowledgement_batches.len()), flexible);
-        for item in &self.acknowledgement_batches {
-            item.encode(w, version)?;
-        }
+        w.array(&self.acknowledgement_batches, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

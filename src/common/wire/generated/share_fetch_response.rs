@@ -40,14 +40,8 @@ impl Encode for ShareFetchResponse {
         w.error_code(self.error_code);
         w.nullable_string(self.error_message.as_deref(), flexible);
         w.i32(self.acquisition_lock_timeout_ms);
-        w.array_len(Some(self.responses.len()), flexible);
-        for item in &self.responses {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.node_endpoints.len()), flexible);
-        for item in &self.node_endpoints {
-            item.encode(w, version)?;
-        }
+        w.array(&self.responses, flexible, version)?;
+        w.array(&self.node_endpoints, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -76,10 +70,7 @@ impl Encode for ShareFetchableTopicResponse {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.uuid(&self.topic_id.0);
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -130,10 +121,7 @@ impl Encode for PartitionData {
                 self.records.as_ref().ok_or(EncodeError { field: "ShareFetchResponse.Records", version })?;
             w.records(Some(value.0.as_slice()), flexible);
         }
-        w.array_len(Some(self.acquired_records.len()), flexible);
-        for item in &self.acquired_records {
-            item.encode(w, version)?;
-        }
+        w.array(&self.acquired_records, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

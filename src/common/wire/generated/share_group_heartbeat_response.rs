@@ -76,10 +76,7 @@ impl Encode for Assignment {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
-        w.array_len(Some(self.topic_partitions.len()), flexible);
-        for item in &self.topic_partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topic_partitions, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

@@ -44,30 +44,12 @@ impl Encode for StreamsGroupCurrentMemberAssignmentValue {
         w.i32(self.member_epoch);
         w.i32(self.previous_member_epoch);
         w.i8(self.state);
-        w.array_len(Some(self.active_tasks.len()), flexible);
-        for item in &self.active_tasks {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.standby_tasks.len()), flexible);
-        for item in &self.standby_tasks {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.warmup_tasks.len()), flexible);
-        for item in &self.warmup_tasks {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.active_tasks_pending_revocation.len()), flexible);
-        for item in &self.active_tasks_pending_revocation {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.standby_tasks_pending_revocation.len()), flexible);
-        for item in &self.standby_tasks_pending_revocation {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.warmup_tasks_pending_revocation.len()), flexible);
-        for item in &self.warmup_tasks_pending_revocation {
-            item.encode(w, version)?;
-        }
+        w.array(&self.active_tasks, flexible, version)?;
+        w.array(&self.standby_tasks, flexible, version)?;
+        w.array(&self.warmup_tasks, flexible, version)?;
+        w.array(&self.active_tasks_pending_revocation, flexible, version)?;
+        w.array(&self.standby_tasks_pending_revocation, flexible, version)?;
+        w.array(&self.warmup_tasks_pending_revocation, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

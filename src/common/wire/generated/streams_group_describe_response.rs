@@ -28,10 +28,7 @@ impl Encode for StreamsGroupDescribeResponse {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.throttle_time(self.throttle_time_ms);
-        w.array_len(Some(self.groups.len()), flexible);
-        for item in &self.groups {
-            item.encode(w, version)?;
-        }
+        w.array(&self.groups, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -118,10 +115,7 @@ impl Encode for DescribedGroup {
                 value.encode(w, version)?;
             }
         }
-        w.array_len(Some(self.members.len()), flexible);
-        for item in &self.members {
-            item.encode(w, version)?;
-        }
+        w.array(&self.members, flexible, version)?;
         w.i32(self.authorized_operations);
         if version >= 1 {
             match &self.topology_description {
@@ -219,14 +213,8 @@ impl Encode for Subtopology {
         for item in &self.repartition_sink_topics {
             w.string(item, flexible);
         }
-        w.array_len(Some(self.state_changelog_topics.len()), flexible);
-        for item in &self.state_changelog_topics {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.repartition_source_topics.len()), flexible);
-        for item in &self.repartition_source_topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.state_changelog_topics, flexible, version)?;
+        w.array(&self.repartition_source_topics, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -295,18 +283,9 @@ impl Encode for Member {
                 value.encode(w, version)?;
             }
         }
-        w.array_len(Some(self.client_tags.len()), flexible);
-        for item in &self.client_tags {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.task_offsets.len()), flexible);
-        for item in &self.task_offsets {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.task_end_offsets.len()), flexible);
-        for item in &self.task_end_offsets {
-            item.encode(w, version)?;
-        }
+        w.array(&self.client_tags, flexible, version)?;
+        w.array(&self.task_offsets, flexible, version)?;
+        w.array(&self.task_end_offsets, flexible, version)?;
         self.assignment.encode(w, version)?;
         self.target_assignment.encode(w, version)?;
         w.bool(self.is_classic);
@@ -400,18 +379,9 @@ impl Encode for Assignment {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
-        w.array_len(Some(self.active_tasks.len()), flexible);
-        for item in &self.active_tasks {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.standby_tasks.len()), flexible);
-        for item in &self.standby_tasks {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.warmup_tasks.len()), flexible);
-        for item in &self.warmup_tasks {
-            item.encode(w, version)?;
-        }
+        w.array(&self.active_tasks, flexible, version)?;
+        w.array(&self.standby_tasks, flexible, version)?;
+        w.array(&self.warmup_tasks, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -507,10 +477,7 @@ impl Encode for TopicInfo {
         w.string(&self.name, flexible);
         w.i32(self.partitions);
         w.i16(self.replication_factor);
-        w.array_len(Some(self.topic_configs.len()), flexible);
-        for item in &self.topic_configs {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topic_configs, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -545,18 +512,12 @@ impl Encode for TopologyDescription {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         if version >= 1 {
-            w.array_len(Some(self.subtopologies.len()), flexible);
-            for item in &self.subtopologies {
-                item.encode(w, version)?;
-            }
+            w.array(&self.subtopologies, flexible, version)?;
         } else if !self.subtopologies.is_empty() {
             return Err(EncodeError { field: "StreamsGroupDescribeResponse.Subtopologies", version });
         }
         if version >= 1 {
-            w.array_len(Some(self.global_stores.len()), flexible);
-            for item in &self.global_stores {
-                item.encode(w, version)?;
-            }
+            w.array(&self.global_stores, flexible, version)?;
         } else if !self.global_stores.is_empty() {
             return Err(EncodeError { field: "StreamsGroupDescribeResponse.GlobalStores", version });
         }
@@ -597,10 +558,7 @@ impl Encode for TopologyDescriptionSubtopology {
             return Err(EncodeError { field: "StreamsGroupDescribeResponse.SubtopologyId", version });
         }
         if version >= 1 {
-            w.array_len(Some(self.nodes.len()), flexible);
-            for item in &self.nodes {
-                item.encode(w, version)?;
-            }
+            w.array(&self.nodes, flexible, version)?;
         } else if !self.nodes.is_empty() {
             return Err(EncodeError { field: "StreamsGroupDescribeResponse.Nodes", version });
         }

@@ -156,10 +156,7 @@ impl Encode for Topology {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.epoch);
-        w.array_len(Some(self.subtopologies.len()), flexible);
-        for item in &self.subtopologies {
-            item.encode(w, version)?;
-        }
+        w.array(&self.subtopologies, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -206,22 +203,13 @@ impl Encode for Subtopology {
         for item in &self.source_topic_regex {
             w.string(item, flexible);
         }
-        w.array_len(Some(self.state_changelog_topics.len()), flexible);
-        for item in &self.state_changelog_topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.state_changelog_topics, flexible, version)?;
         w.array_len(Some(self.repartition_sink_topics.len()), flexible);
         for item in &self.repartition_sink_topics {
             w.string(item, flexible);
         }
-        w.array_len(Some(self.repartition_source_topics.len()), flexible);
-        for item in &self.repartition_source_topics {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.copartition_groups.len()), flexible);
-        for item in &self.copartition_groups {
-            item.encode(w, version)?;
-        }
+        w.array(&self.repartition_source_topics, flexible, version)?;
+        w.array(&self.copartition_groups, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -326,10 +314,7 @@ impl Encode for TopicInfo {
         w.string(&self.name, flexible);
         w.i32(self.partitions);
         w.i16(self.replication_factor);
-        w.array_len(Some(self.topic_configs.len()), flexible);
-        for item in &self.topic_configs {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topic_configs, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

@@ -162,14 +162,8 @@ impl Encode for EndpointToPartitions {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         self.user_endpoint.encode(w, version)?;
-        w.array_len(Some(self.active_partitions.len()), flexible);
-        for item in &self.active_partitions {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.standby_partitions.len()), flexible);
-        for item in &self.standby_partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.active_partitions, flexible, version)?;
+        w.array(&self.standby_partitions, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

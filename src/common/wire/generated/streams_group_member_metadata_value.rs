@@ -79,10 +79,7 @@ impl Encode for StreamsGroupMemberMetadataValue {
                 value.encode(w, version)?;
             }
         }
-        w.array_len(Some(self.client_tags.len()), flexible);
-        for item in &self.client_tags {
-            item.encode(w, version)?;
-        }
+        w.array(&self.client_tags, flexible, version)?;
         w.uvarint(u32::from(!self.shutdown_by.is_empty()));
         if !self.shutdown_by.is_empty() {
             w.tagged_field(10000, |w| {

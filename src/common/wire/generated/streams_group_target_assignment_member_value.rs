@@ -29,18 +29,9 @@ impl Encode for StreamsGroupTargetAssignmentMemberValue {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
-        w.array_len(Some(self.active_tasks.len()), flexible);
-        for item in &self.active_tasks {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.standby_tasks.len()), flexible);
-        for item in &self.standby_tasks {
-            item.encode(w, version)?;
-        }
-        w.array_len(Some(self.warmup_tasks.len()), flexible);
-        for item in &self.warmup_tasks {
-            item.encode(w, version)?;
-        }
+        w.array(&self.active_tasks, flexible, version)?;
+        w.array(&self.standby_tasks, flexible, version)?;
+        w.array(&self.warmup_tasks, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }

@@ -60,10 +60,7 @@ impl Encode for SyncGroupRequest {
         if version >= 5 {
             w.nullable_string(self.protocol_name.as_deref(), flexible);
         }
-        w.array_len(Some(self.assignments.len()), flexible);
-        for item in &self.assignments {
-            item.encode(w, version)?;
-        }
+        w.array(&self.assignments, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

@@ -82,10 +82,7 @@ impl Encode for TxnOffsetCommitRequest {
         } else if !self.group_instance_id.is_none() {
             return Err(EncodeError { field: "TxnOffsetCommitRequest.GroupInstanceId", version });
         }
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }
@@ -129,10 +126,7 @@ impl Encode for TxnOffsetCommitRequestTopic {
         if version >= 6 {
             w.uuid(&self.topic_id.0);
         }
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         if flexible {
             w.no_tagged_fields();
         }

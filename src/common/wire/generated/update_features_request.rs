@@ -38,10 +38,7 @@ impl Encode for UpdateFeaturesRequest {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i32(self.timeout_ms);
-        w.array_len(Some(self.feature_updates.len()), flexible);
-        for item in &self.feature_updates {
-            item.encode(w, version)?;
-        }
+        w.array(&self.feature_updates, flexible, version)?;
         if version >= 1 {
             w.bool(self.validate_only);
         } else if self.validate_only {

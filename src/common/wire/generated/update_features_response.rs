@@ -48,10 +48,7 @@ impl Encode for UpdateFeaturesResponse {
         w.error_code(self.error_code);
         w.nullable_string(self.error_message.as_deref(), flexible);
         if version <= 1 {
-            w.array_len(Some(self.results.len()), flexible);
-            for item in &self.results {
-                item.encode(w, version)?;
-            }
+            w.array(&self.results, flexible, version)?;
         }
         w.no_tagged_fields();
         Ok(())

@@ -25,10 +25,7 @@ impl Encode for WriteTxnMarkersRequest {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
-        w.array_len(Some(self.markers.len()), flexible);
-        for item in &self.markers {
-            item.encode(w, version)?;
-        }
+        w.array(&self.markers, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -69,10 +66,7 @@ impl Encode for WritableTxnMarker {
         w.i64(self.producer_id);
         w.i16(self.producer_epoch);
         w.bool(self.transaction_result);
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         w.i32(self.coordinator_epoch);
         if version >= 2 {
             w.i8(self.transaction_version);

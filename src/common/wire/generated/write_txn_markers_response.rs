@@ -25,10 +25,7 @@ impl Encode for WriteTxnMarkersResponse {
     #[inline]
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
-        w.array_len(Some(self.markers.len()), flexible);
-        for item in &self.markers {
-            item.encode(w, version)?;
-        }
+        w.array(&self.markers, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -57,10 +54,7 @@ impl Encode for WritableTxnMarkerResult {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.i64(self.producer_id);
-        w.array_len(Some(self.topics.len()), flexible);
-        for item in &self.topics {
-            item.encode(w, version)?;
-        }
+        w.array(&self.topics, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
@@ -89,10 +83,7 @@ impl Encode for WritableTxnMarkerTopicResult {
     fn encode(&self, w: &mut Writer, version: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.name, flexible);
-        w.array_len(Some(self.partitions.len()), flexible);
-        for item in &self.partitions {
-            item.encode(w, version)?;
-        }
+        w.array(&self.partitions, flexible, version)?;
         w.no_tagged_fields();
         Ok(())
     }
