@@ -403,7 +403,7 @@ async fn serve(
     if let Some(peers) = &ctx.peers {
         // Accept peers right away, because the shard needs other nodes to become ready.
         let (shard, spawning) = (shard.clone(), world.clone());
-        let on_stream = move |stream| spawning.spawn(shard.clone().serve_peer(Box::new(stream)));
+        let on_stream = move |stream| spawning.spawn_boxed(shard.clone().serve_peer(Box::new(stream)));
         world.spawn(accept(ctx.clone(), peers.clone(), world.clone(), (|| (), on_stream), failure.clone()));
     }
     // Startup may wait for disk space, and must still stop on a signal. The next start repeats the unfinished work.
@@ -534,7 +534,7 @@ fn serve_clients(
             }
         };
         let (serving, spawning) = (shard.clone(), world.clone());
-        let on_stream = move |stream| spawning.spawn(serving.clone().serve(Box::new(stream), number));
+        let on_stream = move |stream| spawning.spawn_boxed(serving.clone().serve(Box::new(stream), number));
         let callbacks = (on_open, on_stream);
         world.spawn(accept(ctx.clone(), clients.clone(), world.clone(), callbacks, failure.clone()));
     }

@@ -5,7 +5,7 @@ use super::{Parts, Shard};
 use crate::ShardSetup;
 use ringlog_base::notify::Notify;
 use ringlog_base::{BrokerEpoch, ShardId, SortedSet};
-use ringlog_io::{Stream, TimeSlice};
+use ringlog_io::{LocalBoxFuture, Stream, Task, TimeSlice};
 use ringlog_metrics::shares::ShareStatus;
 use ringlog_shard_context::mesh::BufferedMesh;
 use ringlog_shard_context::message::ShardMessage;
@@ -110,24 +110,26 @@ impl Shard {
     ///
     /// # Errors
     /// The metadata can't be read. The text is for the operator.
-    pub async fn start(&self) -> Result<(), String> {
-        let world = self.0.node.world();
-        world.spawn(self.clone().inbox_task());
-        world.spawn(self.clone().overflow_task());
-        self.0.partitions.start();
-        self.0.coordinators.start();
-        self.0.replication.start();
-        self.0.mirrors.start();
-        self.0.peers.start();
-        self.0.requests.start();
-        world.spawn(self.clone().backlog_task());
-        if self.is_first() {
-            // The journals are replayed first. The other shards open their logs only when this shard sends them the
-            // metadata.
-            let replayed = self.0.partitions.replay_journals().await;
-            replayed.map_err(|error| format!("the journal can't be replayed: {error}"))?;
-        }
-        self.0.metadata.start().await
+    pub fn start(&self) -> LocalBoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let world = self.0.node.world();
+            world.spawn(self.clone().inbox_task());
+            world.spawn(self.clone().overflow_task());
+            self.0.partitions.start();
+            self.0.coordinators.start();
+            self.0.replication.start();
+            self.0.mirrors.start();
+            self.0.peers.start();
+            self.0.requests.start();
+            world.spawn(self.clone().backlog_task());
+            if self.is_first() {
+                // The journals are replayed first. The other shards open their logs only when this shard sends them the
+                // metadata.
+                let replayed = self.0.partitions.replay_journals().await;
+                replayed.map_err(|error| format!("the journal can't be replayed: {error}"))?;
+            }
+            self.0.metadata.start().await
+        })
     }
 
     /// Delivers the messages of other shards until the shard ends. This task keeps the parts alive: the context has
@@ -171,13 +173,13 @@ impl Shard {
 
     /// Serves a client's connection until either side ends it. `listener` is the number of the listener that accepted
     /// it, in the order of the configuration.
-    pub async fn serve(self, stream: Box<dyn Stream>, listener: usize) {
-        self.0.requests.clone().serve(stream, listener).await;
+    pub fn serve(self, stream: Box<dyn Stream>, listener: usize) -> Task {
+        self.0.requests.clone().serve(stream, listener)
     }
 
     /// Serves another node's connection until either side ends it.
-    pub async fn serve_peer(self, stream: Box<dyn Stream>) {
-        self.0.peers.clone().serve(stream).await;
+    pub fn serve_peer(self, stream: Box<dyn Stream>) -> Task {
+        self.0.peers.clone().serve(stream)
     }
 
     /// Lets other brokers take over the partitions that this broker leads, and waits up to about `timeout` for the

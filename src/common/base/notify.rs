@@ -78,7 +78,7 @@ impl<T> OneShot<T> {
 
     pub async fn receive(&self) -> T {
         loop {
-            if let Some(value) = self.0.0.borrow_mut().take() {
+            if let Some(value) = self.0.0.take() {
                 return value;
             }
             self.0.1.notified().await;

@@ -19,4 +19,4 @@ pub use net::{Encryption, FrameReader, FrameWriter, Halves, NetError, PeerWatch,
 pub use objects::{Listing, ObjectCall, ObjectError, ObjectErrorKind, ObjectStore};
 pub use time_slice::{TIME_SLICE, TimeSlice, take_turn};
 pub use work_memory::resize_work_memory;
-pub use world::{CheckedTls, Runtime, Task, World};
+pub use world::{CheckedTls, LocalBoxFuture, Runtime, Task, World};

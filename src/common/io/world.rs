@@ -12,7 +12,11 @@ use std::time::Duration;
 /// A handle to the runtime of one shard.
 pub type World = Rc<dyn Runtime>;
 
-pub type Task = Pin<Box<dyn Future<Output = ()>>>;
+pub type Task = LocalBoxFuture<'static, ()>;
+
+/// An `async fn` is compiled in each package that awaits it, at that package's level of optimization. A large function that
+/// other packages await returns this type instead.
+pub type LocalBoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// A checked configuration for TLS with the brokers of any cluster. Only the runtime knows its type.
 pub type CheckedTls = Rc<dyn Any>;

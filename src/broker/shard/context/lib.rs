@@ -1,6 +1,7 @@
 //! What all parts of a shard share: the messages by which they communicate, the runtime, the configuration, and read access
 //! to the metadata. The parts depend on this package, and never the reverse.
 
+mod drop_here;
 pub mod log_access;
 pub mod log_format;
 pub mod mesh;

@@ -439,6 +439,13 @@ into_message!(
     Metadata: ToMetadata, Peers: ToPeers
 );
 
+/// The content of one kind of `TaskAnswer`.
+pub trait FromAnswer {
+    /// # Panics
+    /// The answer is of another kind.
+    fn from_answer(answer: TaskAnswer) -> Self;
+}
+
 macro_rules! answers {
     ($($kind:ident($content:ty)),*) => {
         /// The answers that tasks can wait for.
@@ -453,13 +460,13 @@ macro_rules! answers {
             }
         }
 
-        impl TryFrom<TaskAnswer> for $content {
-            type Error = TaskAnswer;
-
-            fn try_from(answer: TaskAnswer) -> Result<Self, TaskAnswer> {
+        impl FromAnswer for $content {
+            // Inlined, the code that drops all answers would be compiled in each part.
+            #[inline(never)]
+            fn from_answer(answer: TaskAnswer) -> Self {
                 match answer {
-                    TaskAnswer::$kind(content) => Ok(content),
-                    other => Err(other),
+                    TaskAnswer::$kind(content) => content,
+                    _ => unreachable!("an answer has the type that its request expects"),
                 }
             }
         })*

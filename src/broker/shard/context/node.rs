@@ -2,6 +2,7 @@
 //! parts, shards and nodes.
 
 use super::FIRST_SHARD;
+use super::drop_here::DropHere;
 use super::outbox::{Messages, Outbox};
 use super::tasks::PendingAnswers;
 use super::view::MetadataView;
@@ -60,11 +61,11 @@ pub struct NodeSetup {
 /// The context of one shard. A dependency of only one or two parts belongs in their constructors instead.
 pub struct NodeContext {
     setup: NodeSetup,
-    view: Rc<MetadataView>,
+    view: DropHere<Rc<MetadataView>>,
     router: OnceCell<Weak<dyn Route>>,
     /// Empty buffers for outboxes.
-    buffers: RefCell<Vec<Messages>>,
-    pending_answers: PendingAnswers,
+    buffers: DropHere<RefCell<Vec<Messages>>>,
+    pending_answers: DropHere<PendingAnswers>,
     /// The epoch under which this process is registered.
     broker_epoch: Cell<Option<BrokerEpoch>>,
     /// Limits log lines that clients can cause, by kind.
@@ -79,10 +80,10 @@ impl NodeContext {
     pub fn new(setup: NodeSetup, view: Rc<MetadataView>) -> Rc<Self> {
         Rc::new(NodeContext {
             setup,
-            view,
+            view: DropHere::new(view),
             router: OnceCell::new(),
-            buffers: RefCell::default(),
-            pending_answers: PendingAnswers::default(),
+            buffers: DropHere::new(RefCell::default()),
+            pending_answers: DropHere::new(PendingAnswers::default()),
             broker_epoch: Cell::default(),
             logged: RefCell::default(),
             incidents: RefCell::default(),
@@ -153,6 +154,7 @@ impl NodeContext {
     }
 
     /// The cluster's metadata.
+    #[inline]
     pub fn view(&self) -> &Rc<MetadataView> {
         &self.view
     }

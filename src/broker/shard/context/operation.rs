@@ -105,7 +105,7 @@ impl NodeContext {
     /// Makes one call to a partition or a coordinator of this broker, and waits for the reply.
     pub async fn call_here<O: Operation>(&self, call: Call<O>) -> O::Reply
     where
-        Box<O::Reply>: TryFrom<TaskAnswer, Error = TaskAnswer>,
+        Box<O::Reply>: crate::message::FromAnswer,
     {
         let (owner, seen) = (owner_shard(call.partition, self.shards()), self.view().read().applied());
         let reply: Box<O::Reply> =

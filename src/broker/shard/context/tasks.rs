@@ -1,7 +1,10 @@
 //! Requests of tasks to other parts, to other shards and, through `peers`, to other nodes.
 
 use super::FIRST_SHARD;
-use super::message::{PeerError, PeerLane, ShardMessage, TaskAnswer, ToInterBroker, ToMetadata, ToPeers};
+use super::drop_here::DropHere;
+use super::message::{
+    FromAnswer, PeerError, PeerLane, ShardMessage, TaskAnswer, ToInterBroker, ToMetadata, ToPeers,
+};
 use super::node::NodeContext;
 use super::operation::TASK_SETS_FROM;
 use ringlog_base::job::{Job, RunningJob};
@@ -30,11 +33,11 @@ impl PendingAnswers {
 }
 
 /// The answer to a message that was sent.
-pub struct PendingAnswer(OneShot<TaskAnswer>);
+pub struct PendingAnswer(DropHere<OneShot<TaskAnswer>>);
 
 impl PendingAnswer {
-    pub async fn receive<T: TryFrom<TaskAnswer, Error = TaskAnswer>>(self) -> T {
-        self.0.receive().await.try_into().expect("an answer has the type that its request expects")
+    pub async fn receive<T: FromAnswer>(self) -> T {
+        T::from_answer(self.0.receive().await)
     }
 }
 
@@ -56,7 +59,7 @@ impl NodeContext {
     /// Sends a message with a return address, and waits for the answer (`Outbox::answer`).
     pub async fn ask<T, M>(&self, to: ShardId, message: impl FnOnce(Origin) -> M) -> T
     where
-        T: TryFrom<TaskAnswer, Error = TaskAnswer>,
+        T: FromAnswer,
         M: Into<ShardMessage>,
     {
         self.ask_now(to, |from| message(from).into()).receive().await
@@ -66,7 +69,7 @@ impl NodeContext {
     pub fn ask_now(&self, to: ShardId, message: impl FnOnce(Origin) -> ShardMessage) -> PendingAnswer {
         let (from, answer) = self.expect_answer();
         self.with_outbox(|out| out.send(to, message(from)));
-        PendingAnswer(answer)
+        PendingAnswer(DropHere::new(answer))
     }
 
     /// Passes an answer to the task that waits for it.

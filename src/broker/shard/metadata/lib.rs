@@ -22,6 +22,7 @@ use registration::BrokerLifecycle;
 use ringlog_base::NodeId;
 use ringlog_base::notify::Notify;
 use ringlog_cluster::ClusterState;
+use ringlog_io::LocalBoxFuture;
 use ringlog_metrics::NodeMetrics;
 use ringlog_metrics::condition::Condition;
 use ringlog_shard_context::message::{ToMetadata, ToPartitions};
@@ -105,18 +106,20 @@ impl Metadata {
     ///
     /// # Errors
     /// The log can't be used. The text is for the operator.
-    pub async fn start(self: &Rc<Self>) -> Result<(), String> {
-        self.node.world().spawn(self.clone().apply_task());
-        if self.logger.is_some() {
-            self.node.world().spawn(self.clone().logging_task());
-        }
-        let (Some(quorum), Some(lifecycle)) = (&self.quorum, &self.lifecycle) else { return Ok(()) };
-        quorum.start().await?;
-        self.node.world().spawn(lifecycle.clone().registration_task());
-        if self.logger.is_some() && self.node.conf().cluster.roles.broker {
-            self.node.world().spawn(self.clone().contact_task());
-        }
-        quorum.settled().await
+    pub fn start(self: &Rc<Self>) -> LocalBoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            self.node.world().spawn(self.clone().apply_task());
+            if self.logger.is_some() {
+                self.node.world().spawn(self.clone().logging_task());
+            }
+            let (Some(quorum), Some(lifecycle)) = (&self.quorum, &self.lifecycle) else { return Ok(()) };
+            quorum.start().await?;
+            self.node.world().spawn(lifecycle.clone().registration_task());
+            if self.logger.is_some() && self.node.conf().cluster.roles.broker {
+                self.node.world().spawn(self.clone().contact_task());
+            }
+            quorum.settled().await
+        })
     }
 
     /// What keeps this node from its part in the cluster. Only the first shard knows all of it.

@@ -3,6 +3,7 @@
 
 use super::Metadata;
 use ringlog_base::notify::Notify;
+use ringlog_io::LocalBoxFuture;
 use ringlog_shard_context::message::ToMetadata;
 use std::cell::Cell;
 use std::time::Duration;
@@ -51,18 +52,20 @@ impl Metadata {
     /// Lets other brokers take over what this broker leads, and waits for that, at most for `timeout`. Every shard of a
     /// stopping broker calls this function before it closes. Clients are still served meanwhile. A standalone broker
     /// has nothing to hand over.
-    pub async fn hand_over(&self, timeout: Duration) {
-        let cluster = &self.node.conf().cluster;
-        if !cluster.has_peers() || !cluster.roles.broker || !cluster.controlled_shutdown {
-            return;
-        }
-        self.shutdown.request();
-        let timeout = if self.node.is_first() { timeout } else { timeout + MARGIN };
-        self.node.within(timeout, self.shutdown.completed()).await;
-        if self.node.is_first() {
-            self.node.with_outbox(|out| {
-                self.node.every_shard().for_each(|shard| out.send(shard, ToMetadata::HandedOver))
-            });
-        }
+    pub fn hand_over(&self, timeout: Duration) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async move {
+            let cluster = &self.node.conf().cluster;
+            if !cluster.has_peers() || !cluster.roles.broker || !cluster.controlled_shutdown {
+                return;
+            }
+            self.shutdown.request();
+            let timeout = if self.node.is_first() { timeout } else { timeout + MARGIN };
+            self.node.within(timeout, self.shutdown.completed()).await;
+            if self.node.is_first() {
+                self.node.with_outbox(|out| {
+                    self.node.every_shard().for_each(|shard| out.send(shard, ToMetadata::HandedOver))
+                });
+            }
+        })
     }
 }

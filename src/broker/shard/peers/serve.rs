@@ -8,7 +8,7 @@ use ringlog_base::NodeId;
 use ringlog_base::limits::{FRAME_BYTES_MAX, PEER_PIPELINE_MAX};
 use ringlog_base::notify::Notify;
 use ringlog_cluster::owner_shard;
-use ringlog_io::{FrameReader, FrameWriter, NetError, Stream};
+use ringlog_io::{FrameReader, FrameWriter, NetError, Stream, Task};
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
 use ringlog_peer::{Hello, HelloReply, NodeProfile, PeerReply, PeerRequest, read_request, write_reply};
 use ringlog_shard_context::FIRST_SHARD;
@@ -88,51 +88,54 @@ impl Connection {
 
 impl Peers {
     /// Serves another node's connection until either side ends it.
-    pub async fn serve(self: Rc<Self>, stream: Box<dyn Stream>) {
-        let address = stream.peer();
-        let (mut reader, mut writer) = stream.split();
-        let number = self.connections.replace(self.connections.get() + 1);
-        let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host).to_owned();
-        let connection = Rc::new(Connection { number, host, ..Connection::default() });
-        // Unauthenticated peers can cause any number of log messages, which must not suppress those about the cluster's
-        // nodes.
-        let report = |kind: &'static str, why: &dyn Display| {
-            if let Some(suppressed) = self.node.may_log(kind) {
-                let why = why.to_string();
-                tracing::info!(peer = address, why, suppressed, "closing another node's connection");
+    pub fn serve(self: Rc<Self>, stream: Box<dyn Stream>) -> Task {
+        Box::pin(async move {
+            let address = stream.peer();
+            let (mut reader, mut writer) = stream.split();
+            let number = self.connections.replace(self.connections.get() + 1);
+            let host = address.rsplit_once(':').map_or(&*address, |(host, _)| host).to_owned();
+            let connection = Rc::new(Connection { number, host, ..Connection::default() });
+            // Unauthenticated peers can cause any number of log messages, which must not suppress those about the cluster's
+            // nodes.
+            let report = |kind: &'static str, why: &dyn Display| {
+                if let Some(suppressed) = self.node.may_log(kind) {
+                    let why = why.to_string();
+                    tracing::info!(peer = address, why, suppressed, "closing another node's connection");
+                }
+            };
+            let stranger = self.admit_stranger();
+            let sent_away = async {
+                stranger.notified().await;
+                Err("too many others connect and say nothing".to_owned())
+            };
+            let welcome = or(self.welcome(&mut *reader, &mut *writer, &connection), sent_away).await;
+            self.strangers.borrow_mut().retain(|other| !Rc::ptr_eq(other, &stranger));
+            if let Ok(Some(why)) | Err(why) = &welcome {
+                self.note_refusal(&connection, why);
             }
-        };
-        let stranger = self.admit_stranger();
-        let sent_away = async {
-            stranger.notified().await;
-            Err("too many others connect and say nothing".to_owned())
-        };
-        let welcome = or(self.welcome(&mut *reader, &mut *writer, &connection), sent_away).await;
-        self.strangers.borrow_mut().retain(|other| !Rc::ptr_eq(other, &stranger));
-        if let Ok(Some(why)) | Err(why) = &welcome {
-            self.note_refusal(&connection, why);
-        }
-        match welcome {
-            Ok(None) => {
-                let received = async {
-                    if let Err(why) = self.receive_requests(&connection, &mut *reader).await {
-                        report("peer", &why);
-                    }
-                };
-                or(received, send_replies(&connection, &mut *writer)).await;
-                connection.outgoing.take();
-                connection.note_sent(u64::MAX);
-                self.node
-                    .with_outbox(|out| out.send_local(ToReplication::Disconnected { connection: number }));
+            match welcome {
+                Ok(None) => {
+                    let received = async {
+                        if let Err(why) = self.receive_requests(&connection, &mut *reader).await {
+                            report("peer", &why);
+                        }
+                    };
+                    or(received, send_replies(&connection, &mut *writer)).await;
+                    connection.outgoing.take();
+                    connection.note_sent(u64::MAX);
+                    self.node.with_outbox(|out| {
+                        out.send_local(ToReplication::Disconnected { connection: number })
+                    });
+                }
+                Ok(Some(objection)) => {
+                    report("stranger", &objection);
+                    // It doesn't matter whether the other node receives the reason.
+                    let _ = writer.send(&mut connection.outgoing.take()).await;
+                }
+                Err(why) => report("stranger", &why),
             }
-            Ok(Some(objection)) => {
-                report("stranger", &objection);
-                // It doesn't matter whether the other node receives the reason.
-                let _ = writer.send(&mut connection.outgoing.take()).await;
-            }
-            Err(why) => report("stranger", &why),
-        }
-        writer.close();
+            writer.close();
+        })
     }
 
     /// Remembers a failed handshake for a diagnosis, unless the caller has only tested the port.

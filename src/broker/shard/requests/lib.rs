@@ -49,7 +49,7 @@ use ringlog_io::TimeSlice;
 use ringlog_metrics::{DisconnectReason, RequestHistograms, Stage};
 use ringlog_replica::call::PartitionCall;
 use ringlog_shard_context::mesh::BufferedMesh;
-use ringlog_shard_context::message::{TaskAnswer, ToMirrors, ToRequests};
+use ringlog_shard_context::message::{FromAnswer, ToMirrors, ToRequests};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_storage::AppendRoom;
@@ -323,7 +323,7 @@ impl Requests {
     }
 
     /// The connection reads no further request meanwhile, because these requests keep other brokers or a source busy.
-    fn ask_mirrors<T: TryFrom<TaskAnswer, Error = TaskAnswer> + 'static>(
+    fn ask_mirrors<T: FromAnswer + 'static>(
         self: &Rc<Self>,
         ticket: Ticket,
         message: impl FnOnce(Origin) -> ToMirrors + 'static,

@@ -12,7 +12,7 @@ use futures_lite::future::or;
 use ringlog_api::{Client, RequestHeader, plan_bare_message};
 use ringlog_base::limits::FRAME_BYTES_MAX;
 use ringlog_base::{Origin, Permit};
-use ringlog_io::{FrameReader, FrameWriter, NetError, PeerWatch, Stream, World};
+use ringlog_io::{FrameReader, FrameWriter, NetError, PeerWatch, Stream, Task, World};
 use ringlog_metrics::condition::DemotionReason;
 use ringlog_metrics::{DisconnectReason, RequestTiming, Stage};
 use ringlog_peer::OperatorRequest;
@@ -207,57 +207,61 @@ impl Receiver<'_> {
 
 impl Requests {
     /// Serves one connection until either side ends it.
-    pub async fn serve(self: Rc<Self>, stream: Box<dyn Stream>, listener: usize) {
-        let peer = stream.peer();
-        let identity = self.logins.new_identity(host_of(&peer), listener);
-        let connection = Connection::new(peer, identity, &self.memory);
-        let has_sasl = self.node.conf().net.listeners[listener].sasl.is_some();
-        let _listed = has_sasl.then(|| self.sasl_connections.add(&connection));
-        let watch = stream.watch();
-        let (mut reader, writer) = stream.split();
-        if !connection.identity().is_known() {
-            reader.set_login_pending(true);
-        }
-        self.node.world().spawn(self.clone().send_responses(connection.clone(), writer));
-        let end = match self.quotas.admits(&connection) {
-            true => {
-                let (frame, runs_alone, has_turn, place, billed, sent) = Default::default();
-                let (requests, connection) = (&self, &connection);
-                let receiver = Receiver {
-                    requests,
-                    connection,
-                    reader,
-                    frame,
-                    runs_alone,
-                    has_turn,
-                    place,
-                    billed,
-                    sent,
-                };
-                or(receiver.run(), self.watch_client(connection, watch)).await
+    pub fn serve(self: Rc<Self>, stream: Box<dyn Stream>, listener: usize) -> Task {
+        Box::pin(async move {
+            let peer = stream.peer();
+            let identity = self.logins.new_identity(host_of(&peer), listener);
+            let connection = Connection::new(peer, identity, &self.memory);
+            let has_sasl = self.node.conf().net.listeners[listener].sasl.is_some();
+            let _listed = has_sasl.then(|| self.sasl_connections.add(&connection));
+            let watch = stream.watch();
+            let (mut reader, writer) = stream.split();
+            if !connection.identity().is_known() {
+                reader.set_login_pending(true);
             }
-            false => None,
-        };
-        self.node.metrics().count_closed_connection();
-        if let Some(error) = end {
-            let cause = match error {
-                NetError::Closed | NetError::Unreachable(_) | NetError::Refused(_) => None,
-                NetError::FrameLength(_) => Some(DisconnectReason::InvalidFrameLength),
-                NetError::TimedOut => Some(DisconnectReason::IdleOrSlow),
-                NetError::Budget => Some(DisconnectReason::NoReceiveMemory),
-                NetError::Evicted => {
-                    (!connection.identity().is_known()).then_some(DisconnectReason::Unauthenticated)
+            self.node.world().spawn(self.clone().send_responses(connection.clone(), writer));
+            let end = match self.quotas.admits(&connection) {
+                true => {
+                    let (frame, runs_alone, has_turn, place, billed, sent) = Default::default();
+                    let (requests, connection) = (&self, &connection);
+                    let receiver = Receiver {
+                        requests,
+                        connection,
+                        reader,
+                        frame,
+                        runs_alone,
+                        has_turn,
+                        place,
+                        billed,
+                        sent,
+                    };
+                    or(receiver.run(), self.watch_client(connection, watch)).await
                 }
-                NetError::Tls(_) => Some(DisconnectReason::FailedTls),
+                false => None,
             };
-            cause.into_iter().for_each(|cause| connection.report_end(&self.node, cause, &error.to_string()));
-        }
-        connection.close();
-        self.node.with_outbox(|out| self.share_connections.end(&connection, &self.node, out));
-        if connection.has_orphans() {
-            self.fetches.stop_waiting(&connection);
-            self.calls.forget(&connection);
-        }
+            self.node.metrics().count_closed_connection();
+            if let Some(error) = end {
+                let cause = match error {
+                    NetError::Closed | NetError::Unreachable(_) | NetError::Refused(_) => None,
+                    NetError::FrameLength(_) => Some(DisconnectReason::InvalidFrameLength),
+                    NetError::TimedOut => Some(DisconnectReason::IdleOrSlow),
+                    NetError::Budget => Some(DisconnectReason::NoReceiveMemory),
+                    NetError::Evicted => {
+                        (!connection.identity().is_known()).then_some(DisconnectReason::Unauthenticated)
+                    }
+                    NetError::Tls(_) => Some(DisconnectReason::FailedTls),
+                };
+                cause
+                    .into_iter()
+                    .for_each(|cause| connection.report_end(&self.node, cause, &error.to_string()));
+            }
+            connection.close();
+            self.node.with_outbox(|out| self.share_connections.end(&connection, &self.node, out));
+            if connection.has_orphans() {
+                self.fetches.stop_waiting(&connection);
+                self.calls.forget(&connection);
+            }
+        })
     }
 
     /// Watches for a client's hang-up, and then ends the waits of its requests. The reading task can't notice a hang-up

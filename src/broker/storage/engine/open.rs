@@ -13,7 +13,7 @@ use crate::log::{
 use crate::status::{Claim, LogState, LogStatus, Work};
 use ringlog_base::limits::CHUNK_BYTES_MAX;
 use ringlog_base::{LeaderEpoch, SortedSet, TopicId, TopicPartition};
-use ringlog_io::IoError;
+use ringlog_io::{IoError, LocalBoxFuture};
 use ringlog_log::state::RecoveredState;
 use std::path::PathBuf;
 
@@ -139,57 +139,59 @@ impl LogStorage {
     ///
     /// # Errors
     /// The log isn't open.
-    pub async fn open(&self, mut request: OpenRequest) -> Result<OpenedLog, OpenError> {
-        let (engine, key) = (&self.engine, request.key);
-        let _claim = engine.claim_closed(&own_dir(key)).await;
-        if engine.life.has_failed() {
-            return Err(OpenError::Failed);
-        }
-        request.opening = match engine.repairs.has_job(key) {
-            None if engine.closed.has_log(key) => LogOpening::Recover,
-            None => request.opening,
-            Some(true) => return Err(OpenError::Repairing),
-            Some(false) => LogOpening::Recover,
-        };
-        let recovers = request.opening == LogOpening::Recover;
-        let mut opened = self.open_files(&request).await;
-        // Recovery may use the reserved disk space, because a log that isn't open can't free space through retention.
-        while recovers
-            && matches!(opened, Err(NotRecovered::Failed(StorageError::Io(IoError::NoSpace(_)))))
-            && engine.reserve.shorten().await
-        {
-            opened = self.open_files(&request).await;
-        }
-        let was_damaged = engine.repairs.remove_unopened(key).is_some();
-        let error = match opened {
-            Ok(recovered) => return Ok(self.take_log(key, recovered)),
-            Err(error) => error,
-        };
-        let status = engine.closed.note_unopened(key, recovers);
-        match error {
-            NotRecovered::Failed(error) if error.is_damage() => {
-                engine.repairs.add_unopened(key, None, status);
-                if !was_damaged {
-                    engine.metrics.count_damage();
+    pub fn open(&self, mut request: OpenRequest) -> LocalBoxFuture<'_, Result<OpenedLog, OpenError>> {
+        Box::pin(async move {
+            let (engine, key) = (&self.engine, request.key);
+            let _claim = engine.claim_closed(&own_dir(key)).await;
+            if engine.life.has_failed() {
+                return Err(OpenError::Failed);
+            }
+            request.opening = match engine.repairs.has_job(key) {
+                None if engine.closed.has_log(key) => LogOpening::Recover,
+                None => request.opening,
+                Some(true) => return Err(OpenError::Repairing),
+                Some(false) => LogOpening::Recover,
+            };
+            let recovers = request.opening == LogOpening::Recover;
+            let mut opened = self.open_files(&request).await;
+            // Recovery may use the reserved disk space, because a log that isn't open can't free space through retention.
+            while recovers
+                && matches!(opened, Err(NotRecovered::Failed(StorageError::Io(IoError::NoSpace(_)))))
+                && engine.reserve.shorten().await
+            {
+                opened = self.open_files(&request).await;
+            }
+            let was_damaged = engine.repairs.remove_unopened(key).is_some();
+            let error = match opened {
+                Ok(recovered) => return Ok(self.take_log(key, recovered)),
+                Err(error) => error,
+            };
+            let status = engine.closed.note_unopened(key, recovers);
+            match error {
+                NotRecovered::Failed(error) if error.is_damage() => {
+                    engine.repairs.add_unopened(key, None, status);
+                    if !was_damaged {
+                        engine.metrics.count_damage();
+                    }
+                    Err(OpenError::Damaged(error))
                 }
-                Err(OpenError::Damaged(error))
-            }
-            NotRecovered::NeedsRepair(job) => {
-                engine.begin_repair(key, &job.damage());
-                engine.repairs.add_unopened(key, Some(job), status);
-                Err(OpenError::Repairing)
-            }
-            NotRecovered::Failed(error) => {
-                let name = engine.name_of(key);
-                tracing::error!(partition = %name, %error, "can't open the partition: it is offline");
-                if !error.is_shortage() {
-                    return Err(OpenError::Failed);
+                NotRecovered::NeedsRepair(job) => {
+                    engine.begin_repair(key, &job.damage());
+                    engine.repairs.add_unopened(key, Some(job), status);
+                    Err(OpenError::Repairing)
                 }
-                engine.shortage.note_error(&error);
-                engine.shortage.block(key, engine.world.mono());
-                Err(OpenError::Shortage)
+                NotRecovered::Failed(error) => {
+                    let name = engine.name_of(key);
+                    tracing::error!(partition = %name, %error, "can't open the partition: it is offline");
+                    if !error.is_shortage() {
+                        return Err(OpenError::Failed);
+                    }
+                    engine.shortage.note_error(&error);
+                    engine.shortage.block(key, engine.world.mono());
+                    Err(OpenError::Shortage)
+                }
             }
-        }
+        })
     }
 
     async fn open_files(&self, request: &OpenRequest) -> Result<RecoveredLog, NotRecovered> {
@@ -330,34 +332,40 @@ impl LogStorage {
     ///
     /// # Errors
     /// The directory can't be renamed, or can't take the log's newest batches from the journal.
-    pub async fn set_aside(&self, key: TopicPartition, reason: &str) -> Result<PathBuf, StorageError> {
-        let (engine, files, own, aside) =
-            (&self.engine, self.engine.world.files(), own_dir(key), (key, reason.to_owned()));
-        let _claims = (engine.claim_closed(&own).await, engine.claim_closed(&aside).await);
-        let log = closed::examine(engine, &own, closed::is_quick_to_search(engine)).await?;
-        if let Some(log) = &log {
-            closed::sort_uncovered(engine, &own, log).await?;
-        }
-        let (dir, path) = (engine.dir_of(key), engine.dir_of(key).with_extension(reason));
-        remove_dir_if_exists(files, &path).await?;
-        files.rename(&dir, &path).await?;
-        files.sync_dir(&engine.conf.dir).await?;
-        engine.journal.receipts.remove(key).await;
-        closed::forget(engine, &aside);
-        let (is_small, status) = (
-            log.as_ref().is_some_and(|it| it.unsorted_bytes() <= SORTED_AT_ONCE_BYTES),
-            LogStatus::default(),
-        );
-        let _claim = status.claim(Work::Sort);
-        engine.closed.set_aside(aside.clone(), log.map(|it| it.moved_to(&path)), status.clone());
-        engine.repairs.remove_unopened(key);
-        let write = async |job: &mut SortJob| {
-            while job.write_step(CHUNK_BYTES_MAX).await?.is_some() {}
-            Ok(())
-        };
-        // After an error, the sorter tries again.
-        while is_small && closed::advance(engine, &aside, &status, write).await == Ok(true) {}
-        engine.signals.plan_due.notify();
-        Ok(path)
+    pub fn set_aside<'a>(
+        &'a self,
+        key: TopicPartition,
+        reason: &'a str,
+    ) -> LocalBoxFuture<'a, Result<PathBuf, StorageError>> {
+        Box::pin(async move {
+            let (engine, files, own, aside) =
+                (&self.engine, self.engine.world.files(), own_dir(key), (key, reason.to_owned()));
+            let _claims = (engine.claim_closed(&own).await, engine.claim_closed(&aside).await);
+            let log = closed::examine(engine, &own, closed::is_quick_to_search(engine)).await?;
+            if let Some(log) = &log {
+                closed::sort_uncovered(engine, &own, log).await?;
+            }
+            let (dir, path) = (engine.dir_of(key), engine.dir_of(key).with_extension(reason));
+            remove_dir_if_exists(files, &path).await?;
+            files.rename(&dir, &path).await?;
+            files.sync_dir(&engine.conf.dir).await?;
+            engine.journal.receipts.remove(key).await;
+            closed::forget(engine, &aside);
+            let (is_small, status) = (
+                log.as_ref().is_some_and(|it| it.unsorted_bytes() <= SORTED_AT_ONCE_BYTES),
+                LogStatus::default(),
+            );
+            let _claim = status.claim(Work::Sort);
+            engine.closed.set_aside(aside.clone(), log.map(|it| it.moved_to(&path)), status.clone());
+            engine.repairs.remove_unopened(key);
+            let write = async |job: &mut SortJob| {
+                while job.write_step(CHUNK_BYTES_MAX).await?.is_some() {}
+                Ok(())
+            };
+            // After an error, the sorter tries again.
+            while is_small && closed::advance(engine, &aside, &status, write).await == Ok(true) {}
+            engine.signals.plan_due.notify();
+            Ok(path)
+        })
     }
 }

@@ -15,7 +15,7 @@ use crate::status::{LogState, LogStatus, Work};
 use futures_lite::future::or;
 use ringlog_base::notify::Notify;
 use ringlog_base::{Offset, SortedMap, SortedSet, TopicId, TopicPartition};
-use ringlog_io::IoError;
+use ringlog_io::{IoError, LocalBoxFuture};
 use std::cell::RefCell;
 use std::ops::Range;
 use std::rc::Rc;
@@ -138,22 +138,24 @@ impl LogStorage {
     ///
     /// # Errors
     /// The directory can't be listed, or a file operation fails for another reason than damage.
-    pub async fn salvage(
-        &self,
+    pub fn salvage<'a>(
+        &'a self,
         key: TopicPartition,
-        set_aside_for: Option<&str>,
+        set_aside_for: Option<&'a str>,
         from: Offset,
-    ) -> Result<Salvaged, StorageError> {
-        let (engine, dir) = (&self.engine, (key, set_aside_for.unwrap_or_default().to_owned()));
-        let open = engine.logs.get(key).filter(|_| set_aside_for.is_none()).map(|it| it.salvage(from));
-        if let Some(salvage) = open {
-            return salvage.await;
-        }
-        let _claim = engine.claim_closed(&dir).await;
-        match closed::examine(engine, &dir, true).await? {
-            Some(log) => log.salvage(from).await,
-            None => Err(IoError::NotFound(engine.dir_of(key).with_extension(dir.1)).into()),
-        }
+    ) -> LocalBoxFuture<'a, Result<Salvaged, StorageError>> {
+        Box::pin(async move {
+            let (engine, dir) = (&self.engine, (key, set_aside_for.unwrap_or_default().to_owned()));
+            let open = engine.logs.get(key).filter(|_| set_aside_for.is_none()).map(|it| it.salvage(from));
+            if let Some(salvage) = open {
+                return salvage.await;
+            }
+            let _claim = engine.claim_closed(&dir).await;
+            match closed::examine(engine, &dir, true).await? {
+                Some(log) => log.salvage(from).await,
+                None => Err(IoError::NotFound(engine.dir_of(key).with_extension(dir.1)).into()),
+            }
+        })
     }
 }
 

@@ -15,7 +15,7 @@ use super::sorter::Sorter;
 use crate::StorageError;
 use crate::journal::{ReplayPlan, Replayed, Run, publish, replay};
 use crate::status::Work;
-use ringlog_io::IoError;
+use ringlog_io::{IoError, LocalBoxFuture};
 use ringlog_log::journal::LANES;
 use ringlog_log::plan::Limits;
 use std::rc::{Rc, Weak};
@@ -44,31 +44,35 @@ impl LogStorage {
     ///
     /// # Errors
     /// A file can't be read or written.
-    pub async fn replay_journals(&self) -> Result<Vec<Replayed>, StorageError> {
-        let (engine, conf, files) = (&self.engine, &self.engine.conf, self.engine.world.files());
-        let new_id = u64::from_le_bytes(engine.world.secret().as_chunks().0[0]);
-        let plan = ReplayPlan {
-            dir: &conf.dir,
-            was_clean: conf.was_clean,
-            shards: conf.shards,
-            new_id,
-            erase_by_ms: engine.erase_by_ms(),
-        };
-        let (replayed, damaged) = loop {
-            match replay(files, plan).await {
-                Err(error) if error.is_shortage() => engine.reserve.wait_for_room("the start", &error).await,
-                outcome => break outcome?,
+    pub fn replay_journals(&self) -> LocalBoxFuture<'_, Result<Vec<Replayed>, StorageError>> {
+        Box::pin(async move {
+            let (engine, conf, files) = (&self.engine, &self.engine.conf, self.engine.world.files());
+            let new_id = u64::from_le_bytes(engine.world.secret().as_chunks().0[0]);
+            let plan = ReplayPlan {
+                dir: &conf.dir,
+                was_clean: conf.was_clean,
+                shards: conf.shards,
+                new_id,
+                erase_by_ms: engine.erase_by_ms(),
+            };
+            let (replayed, damaged) = loop {
+                match replay(files, plan).await {
+                    Err(error) if error.is_shortage() => {
+                        engine.reserve.wait_for_room("the start", &error).await
+                    }
+                    outcome => break outcome?,
+                }
+            };
+            engine.metrics.journals_damaged_total.add(damaged);
+            loop {
+                match publish(files, &conf.dir, &replayed[0].inherited).await {
+                    Err(IoError::NoSpace(_)) if engine.reserve.shorten().await => {}
+                    Err(error) if !error.is_shortage() => return Err(error.into()),
+                    // Reads and deletions need no new run, and appends wait for it.
+                    _ => return Ok(replayed),
+                }
             }
-        };
-        engine.metrics.journals_damaged_total.add(damaged);
-        loop {
-            match publish(files, &conf.dir, &replayed[0].inherited).await {
-                Err(IoError::NoSpace(_)) if engine.reserve.shorten().await => {}
-                Err(error) if !error.is_shortage() => return Err(error.into()),
-                // Reads and deletions need no new run, and appends wait for it.
-                _ => return Ok(replayed),
-            }
-        }
+        })
     }
 
     /// Lets the engine open logs.
@@ -98,47 +102,54 @@ impl LogStorage {
 
     /// Makes everything durable, writes all checkpoints and closes the journal. A small journal is sorted first. Returns
     /// false if a step fails or takes longer than `timeout`. Nothing may be appended any more.
-    pub async fn close(&self, timeout: Duration) -> bool {
-        let engine = &self.engine;
-        self.begin_stop();
-        if !engine.journal.lanes.has_begun() {
-            return false;
-        }
-        let mut statuses = engine.repairs.unopened_statuses();
-        engine.logs.for_each(&mut |_, log| statuses.push(log.status().clone()));
-        for work in [Work::Compaction, Work::Repair, Work::Truncation] {
-            let ended = async {
-                for status in &statuses {
-                    status.wait_for(work).await;
+    pub fn close(&self, timeout: Duration) -> LocalBoxFuture<'_, bool> {
+        Box::pin(async move {
+            let engine = &self.engine;
+            self.begin_stop();
+            if !engine.journal.lanes.has_begun() {
+                return false;
+            }
+            let mut statuses = engine.repairs.unopened_statuses();
+            engine.logs.for_each(&mut |_, log| statuses.push(log.status().clone()));
+            for work in [Work::Compaction, Work::Repair, Work::Truncation] {
+                let ended = async {
+                    for status in &statuses {
+                        status.wait_for(work).await;
+                    }
+                };
+                engine.within(timeout, ended).await;
+            }
+            let is_flushed = || engine.journal.lanes.is_durable();
+            engine
+                .within(timeout, engine.signals.flushed.until(|| is_flushed() || engine.life.has_failed()))
+                .await;
+            let (flushed, checkpointer) = (is_flushed(), Checkpointer { engine: engine.clone() });
+            if flushed {
+                (0..LANES).for_each(|lane| engine.journal.lanes.chain_mut(lane).set_open(false));
+                engine.within(timeout, self.sort_last()).await;
+            }
+            engine.sorting.end();
+            let mut clean = flushed
+                && engine
+                    .within(timeout, engine.signals.planned.until(|| !engine.sorting.is_running()))
+                    .await;
+            clean = clean && checkpointer.checkpoint_all(timeout).await && !engine.life.has_failed();
+            clean &= engine.logs.all(|log| log.is_checkpointed());
+            let close = async {
+                if let Err(error) = self.close_journal(clean).await {
+                    tracing::warn!(%error, "the journal can't be closed: the next start reads it");
+                    clean = false;
                 }
             };
-            engine.within(timeout, ended).await;
-        }
-        let is_flushed = || engine.journal.lanes.is_durable();
-        engine
-            .within(timeout, engine.signals.flushed.until(|| is_flushed() || engine.life.has_failed()))
-            .await;
-        let (flushed, checkpointer) = (is_flushed(), Checkpointer { engine: engine.clone() });
-        if flushed {
-            (0..LANES).for_each(|lane| engine.journal.lanes.chain_mut(lane).set_open(false));
-            engine.within(timeout, self.sort_last()).await;
-        }
-        engine.sorting.end();
-        let mut clean = flushed
-            && engine.within(timeout, engine.signals.planned.until(|| !engine.sorting.is_running())).await;
-        clean = clean && checkpointer.checkpoint_all(timeout).await && !engine.life.has_failed();
-        clean &= engine.logs.all(|log| log.is_checkpointed());
-        let close = async {
-            if let Err(error) = self.close_journal(clean).await {
-                tracing::warn!(%error, "the journal can't be closed: the next start reads it");
-                clean = false;
+            let clean = engine.within(timeout, close).await && clean && !engine.life.has_failed();
+            if !clean {
+                tracing::warn!(
+                    flushed,
+                    "not everything could be written in time: the next start takes longer"
+                );
             }
-        };
-        let clean = engine.within(timeout, close).await && clean && !engine.life.has_failed();
-        if !clean {
-            tracing::warn!(flushed, "not everything could be written in time: the next start takes longer");
-        }
-        clean
+            clean
+        })
     }
 
     /// Waits until the planner proposes no more rounds, or they get nowhere.

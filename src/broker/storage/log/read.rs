@@ -11,7 +11,7 @@ use crate::source::{ByteSource, IsBefore};
 use bytes::Bytes;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, BLOCK_BYTES, READ_BYTES_MAX, READS_AT_ONCE_MAX};
 use ringlog_base::{Offset, join_all};
-use ringlog_io::IoError;
+use ringlog_io::{IoError, LocalBoxFuture};
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::journal::PIECE_BYTES_MAX;
 use ringlog_log::layout::{IndexEntry, Layout, OffsetPosition};
@@ -335,6 +335,14 @@ impl SegmentReader {
         Ok(ReadOutcome::Read(cursor.rope.slices(first.unwrap_or(end), end)))
     }
 
+    fn read_boxed(
+        self,
+        range: ReadRange,
+        first_bytes_max: usize,
+    ) -> LocalBoxFuture<'static, Result<ReadOutcome, StorageError>> {
+        Box::pin(self.read(range, first_bytes_max))
+    }
+
     /// Appends the segment's bytes up to the position `to` to `rope`. Bytes that aren't cached are read from the file.
     async fn extend(&self, rope: &mut Rope, to: u64) -> Result<(), StorageError> {
         let to = to.min(self.end);
@@ -476,7 +484,7 @@ impl ReadPlan {
     pub async fn run_within(self, first_bytes_max: usize) -> Result<ReadOutcome, StorageError> {
         match self.0 {
             PlannedRead::Cached { slices, .. } => Ok(ReadOutcome::Read(slices)),
-            PlannedRead::Cold { reader, range, .. } => reader.read(range, first_bytes_max).await,
+            PlannedRead::Cold { reader, range, .. } => reader.read_boxed(range, first_bytes_max).await,
         }
     }
 }
