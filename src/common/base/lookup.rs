@@ -8,11 +8,37 @@
 
 use std::borrow::Borrow;
 use std::collections::{HashMap, HashSet};
-use std::hash::Hash;
+use std::hash::{BuildHasher, DefaultHasher, Hash, Hasher, RandomState};
+
+/// The standard library's keyed hash, compiled here. A package that is optimized for size would otherwise link an
+/// unoptimized copy from one of its dependencies.
+#[derive(Clone, Default)]
+struct Keyed<T>(T);
+
+impl BuildHasher for Keyed<RandomState> {
+    type Hasher = Keyed<DefaultHasher>;
+
+    #[inline]
+    fn build_hasher(&self) -> Self::Hasher {
+        Keyed(self.0.build_hasher())
+    }
+}
+
+impl Hasher for Keyed<DefaultHasher> {
+    #[inline(never)]
+    fn write(&mut self, bytes: &[u8]) {
+        self.0.write(bytes);
+    }
+
+    #[inline(never)]
+    fn finish(&self) -> u64 {
+        self.0.finish()
+    }
+}
 
 /// A map whose entries can be found only by their keys.
 #[derive(Clone)]
-pub struct LookupMap<K, V>(HashMap<K, V>);
+pub struct LookupMap<K, V>(HashMap<K, V, Keyed<RandomState>>);
 
 impl<K: Hash + Eq, V> LookupMap<K, V> {
     pub fn get<Q: Hash + Eq + ?Sized>(&self, key: &Q) -> Option<&V>
@@ -37,7 +63,7 @@ impl<K: Hash + Eq, V> LookupMap<K, V> {
 
 impl<K, V> Default for LookupMap<K, V> {
     fn default() -> Self {
-        LookupMap(HashMap::new())
+        LookupMap(HashMap::default())
     }
 }
 
@@ -50,13 +76,13 @@ impl<K: Hash + Eq, V: PartialEq> PartialEq for LookupMap<K, V> {
 impl<K: Hash + Eq, V: Eq> Eq for LookupMap<K, V> {}
 
 /// Finds the duplicates in a list.
-pub struct Seen<T>(HashSet<T>);
+pub struct Seen<T>(HashSet<T, Keyed<RandomState>>);
 
 impl<T: Hash + Eq> Seen<T> {
     /// With room for all `count` values, no value is hashed twice.
     #[must_use]
     pub fn with_capacity(count: usize) -> Self {
-        Seen(HashSet::with_capacity(count))
+        Seen(HashSet::with_capacity_and_hasher(count, Keyed::default()))
     }
 
     /// Remembers a value. Returns false if it has been seen before.

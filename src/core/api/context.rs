@@ -58,9 +58,8 @@ pub struct RequestHeader {
 
 /// First flexible version of an API; `i16::MAX` if the API is unknown.
 fn flexible_from(key: i16) -> i16 {
-    SCHEMAS
-        .binary_search_by_key(&key, |schema| schema.key)
-        .map_or(i16::MAX, |index| SCHEMAS[index].flexible_from)
+    // Produce and Fetch come first.
+    SCHEMAS.iter().find(|schema| schema.key == key).map_or(i16::MAX, |schema| schema.flexible_from)
 }
 
 impl RequestHeader {

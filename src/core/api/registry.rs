@@ -152,7 +152,7 @@ pub fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeErro
 }
 
 fn find(key: i16) -> Option<&'static Api> {
-    API_TABLE.binary_search_by_key(&key, |api| api.key).ok().map(|index| &API_TABLE[index])
+    API_TABLE.iter().find(|api| api.key == key)
 }
 
 /// Whether requests with this key and version are served.
@@ -164,7 +164,7 @@ pub fn is_served(key: i16, version: i16) -> bool {
 /// Name of a served API for log lines; `?` for any other key.
 #[must_use]
 pub fn api_name(key: i16) -> &'static str {
-    API_TABLE.iter().find(|api| api.key == key).map_or("?", |api| api.name)
+    find(key).map_or("?", |api| api.name)
 }
 
 #[cfg(test)]

@@ -107,16 +107,19 @@ impl ClusterState {
     }
 
     #[must_use]
+    #[inline]
     pub fn topic(&self, name: &str) -> Option<&Topic> {
         self.topics.by_name(name)
     }
 
     #[must_use]
+    #[inline]
     pub fn topic_by_id(&self, id: TopicId) -> Option<&Topic> {
         self.topics.by_id(id)
     }
 
     #[must_use]
+    #[inline]
     pub fn partition(&self, key: TopicPartition) -> Option<&PartitionEntry> {
         self.topic_by_id(key.topic)?.partitions.get(usize::try_from(key.partition.0).ok()?)
     }

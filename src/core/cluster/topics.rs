@@ -25,6 +25,7 @@ impl Topics {
         self.sorted.len()
     }
 
+    #[inline]
     pub(super) fn by_name(&self, name: &str) -> Option<&Topic> {
         // A client may send names of 32 KiB, which aren't worth hashing.
         if name.len() > TOPIC_NAME_MAX {
@@ -33,6 +34,7 @@ impl Topics {
         self.by_id(*self.ids.get(name)?)
     }
 
+    #[inline]
     pub(super) fn by_id(&self, id: TopicId) -> Option<&Topic> {
         self.by_id.get(&id)
     }

@@ -41,6 +41,7 @@ impl BufferedMesh {
     }
 
     /// Whether no message is buffered.
+    #[inline]
     pub fn has_room(&self) -> bool {
         self.overflow.borrow().is_empty()
     }

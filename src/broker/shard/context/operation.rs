@@ -7,12 +7,13 @@
 use crate::message::{Calls, ShardMessage, TaskAnswer, ToCoordinators, ToPartitions, ToShares};
 use crate::node::NodeContext;
 use crate::outbox::Outbox;
-use ringlog_base::{Call, ErrorCode, Origin, ReplyTo, ShardId, SortedMap, TopicPartition};
+use ringlog_base::{Call, ErrorCode, Origin, ReplyTo, ShardId, TopicPartition};
 use ringlog_cluster::owner_shard;
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_replica::call::{PartitionOp, PartitionReply};
 use ringlog_share::call::{PersistCall, ShareOp, ShareOpReply, ShareReply};
 use ringlog_txn::call::{TxnOp, TxnReply};
+use std::collections::BTreeMap;
 
 /// An operation on a partition or coordinator.
 pub trait Operation: Sized + 'static {
@@ -67,12 +68,20 @@ pub fn by_owner<T>(
     items: impl IntoIterator<Item = T>,
     partition: impl Fn(&T) -> TopicPartition,
     shards: u16,
-) -> SortedMap<ShardId, Vec<T>> {
-    let mut groups: SortedMap<ShardId, Vec<T>> = SortedMap::new();
-    items
-        .into_iter()
-        .for_each(|item| groups.entry(owner_shard(partition(&item), shards)).or_default().push(item));
+) -> Vec<(ShardId, Vec<T>)> {
+    let mut groups = Vec::new();
+    for item in items {
+        add_to_group(&mut groups, owner_shard(partition(&item), shards), item);
+    }
     groups
+}
+
+/// Adds an item to a few groups that are sorted by their keys. A map would cost each request another allocation.
+pub fn add_to_group<K: Ord, T>(groups: &mut Vec<(K, Vec<T>)>, key: K, item: T) {
+    match groups.binary_search_by(|group| group.0.cmp(&key)) {
+        Ok(at) => groups[at].1.push(item),
+        Err(at) => groups.insert(at, (key, vec![item])),
+    }
 }
 
 /// The outcome of `PartitionOp::Mark`.
@@ -95,7 +104,7 @@ impl NodeContext {
         let by_owner = by_owner(calls, |(_, call)| call.partition, self.shards());
         let from = Origin { shard: self.shard_id(), set };
         let seen = self.view().read().applied();
-        let here = by_owner.contains_key(&from.shard);
+        let here = by_owner.iter().any(|(shard, _)| *shard == from.shard);
         for (shard, calls) in by_owner {
             out.send(shard, O::message(Calls { from, seen, calls }));
         }
@@ -161,7 +170,8 @@ impl Caller {
 pub struct CallSets<R, T> {
     /// The ID of the most recent group.
     last: u64,
-    waiting: SortedMap<u64, CallSet<R, T>>,
+    /// Each request passes through this map, and a B-tree moves fewer bytes when the oldest leaves.
+    waiting: BTreeMap<u64, CallSet<R, T>>,
 }
 
 struct CallSet<R, T> {
@@ -177,7 +187,7 @@ impl<R, T> CallSets<R, T> {
             CallingPart::Task => TASK_SETS_FROM,
             CallingPart::InterBroker => INTER_BROKER_SETS_FROM,
         };
-        CallSets { last, waiting: SortedMap::new() }
+        CallSets { last, waiting: BTreeMap::new() }
     }
 
     pub fn is_empty(&self) -> bool {

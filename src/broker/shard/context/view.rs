@@ -20,6 +20,7 @@ pub struct MetadataView {
 }
 
 impl MetadataView {
+    #[inline]
     pub fn read(&self) -> Ref<'_, ClusterState> {
         self.state.borrow()
     }

@@ -9,9 +9,11 @@ use ringlog_shard_context::message::{
     FetchEvent, ShardMessage, ToCoordinators, ToInterBroker, ToReplication, ToRequests, ToShares, Waited,
 };
 use ringlog_shard_context::node::NodeContext;
-use ringlog_shard_context::operation::{Caller, CallingPart, answers};
+use ringlog_shard_context::operation::{Caller, CallingPart, add_to_group, answers};
 use ringlog_shard_context::outbox::Outbox;
 use std::rc::Rc;
+
+type Reply = (ReplyTo, PartitionReply, Waited);
 
 /// The reply to a call, or its error. `None` means that the reply comes later, from the partition's state machine, a
 /// held batch or a task.
@@ -22,7 +24,7 @@ pub type CallOutcome = Result<Option<PartitionReply>, ErrorCode>;
 pub struct PendingEffects {
     /// The effects of the current step, which `end_step` moves to the other fields.
     step: ReplicaEffects,
-    replies: SortedMap<Caller, Vec<(ReplyTo, PartitionReply, Waited)>>,
+    replies: Vec<(Caller, Vec<Reply>)>,
     woken_consumers: SortedSet<WaitingFetch>,
     /// The sessions of followers, each with the partitions that have woken it.
     woken_followers: SortedMap<WaitingFetch, Vec<TopicPartition>>,
@@ -74,7 +76,7 @@ impl PendingEffects {
     }
 
     pub fn reply(&mut self, to: ReplyTo, reply: PartitionReply) {
-        self.replies.entry(Caller::of(to)).or_default().push((to, reply, Waited::default()));
+        add_to_group(&mut self.replies, Caller::of(to), (to, reply, Waited::default()));
     }
 
     /// Sends the reply if the call has already been answered. `failed` makes the reply for an error.
@@ -90,7 +92,7 @@ impl PendingEffects {
         for (to, produced) in effects.replies.drain(..) {
             let waited = waited(produced.base_offset);
             let reply = (to, PartitionReply::Produced(produced), waited);
-            self.replies.entry(Caller::of(to)).or_default().push(reply);
+            add_to_group(&mut self.replies, Caller::of(to), reply);
         }
         for fetch in effects.wakes.drain(..) {
             match fetch.awaited {
@@ -117,8 +119,8 @@ impl PendingEffects {
         if !self.markers.is_empty() {
             out.send_local(ToCoordinators::MarkersAppended(self.markers));
         }
-        for verification in super::verification::by_transaction(self.verifications) {
-            out.send_local(verification);
+        if !self.verifications.is_empty() {
+            super::verification::by_transaction(self.verifications).for_each(|it| out.send_local(it));
         }
         for (Caller { shard, part }, replies) in self.replies {
             match part {

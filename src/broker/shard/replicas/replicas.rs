@@ -1,16 +1,19 @@
 //! The open replicas of this shard. `Replicas::change` sends the effects of a change. The caller of
 //! `Partition::step_alone` must handle them itself.
+//!
+//! This file uses `BTreeMap`, because each batch looks up a large value, and a B-tree keeps its keys together.
 
 use super::effects::PendingEffects;
 use super::partition::Partition;
 use ringlog_base::notify::Notify;
-use ringlog_base::{ErrorCode, LeaderEpoch, Offset, SortedMap, TopicPartition};
+use ringlog_base::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use ringlog_io::TimeSlice;
 use ringlog_replica::{ReplicaEffects, ReplicaEvent};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_storage::{Appender, LogReader, LogState, LogStorage};
 use std::cell::{Cell, Ref, RefCell, RefMut};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// Number of replicas whose timers are processed before the task checks whether its time slice is used up.
@@ -28,7 +31,7 @@ pub struct Replicas {
 
 /// The replicas during a change. Only this file can add or remove one.
 #[derive(Default)]
-pub struct Table(SortedMap<TopicPartition, Partition>);
+pub struct Table(BTreeMap<TopicPartition, Partition>);
 
 /// What a partition must be able to do for an operation.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -113,7 +116,7 @@ impl Replicas {
         self.storage.appender(key).expect("every replica has an open log")
     }
 
-    pub fn all(&self) -> Ref<'_, SortedMap<TopicPartition, Partition>> {
+    pub fn all(&self) -> Ref<'_, BTreeMap<TopicPartition, Partition>> {
         Ref::map(self.table.borrow(), |table| &table.0)
     }
 

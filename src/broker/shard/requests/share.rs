@@ -134,7 +134,7 @@ impl ShareFetch<'_> {
             (self.node, &self.ticket.connection, &member, partitions.first().copied());
         let wait = Duration::from_millis(max_wait_ms.into()).min(node.conf().net.idle_max);
         let (deadline, mut by_shard) =
-            (node.world().mono() + wait, Vec::from_iter(by_owner(partitions, |key| *key, node.shards())));
+            (node.world().mono() + wait, by_owner(partitions, |key| *key, node.shards()));
         let turn = by_shard.iter().position(|(_, partitions)| partitions.first() == first.as_ref());
         by_shard.rotate_left(turn.unwrap_or(0));
         self.quotas.limit_fetch(&self.ticket.request, &mut demand.bytes, &mut demand.bytes_min);

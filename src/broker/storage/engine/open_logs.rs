@@ -1,10 +1,13 @@
 //! The open logs of a shard. A task borrows a log only between two waits, because the log may be closed meanwhile.
+//!
+//! This file uses `BTreeMap`, because each batch looks up a large value, and a B-tree keeps its keys together.
 
 use crate::log::{CheckpointJob, PartitionLog};
 use crate::status::LogState;
-use ringlog_base::{SortedMap, TopicPartition};
+use ringlog_base::TopicPartition;
 use ringlog_log::journal::Part;
 use std::cell::{Ref, RefCell, RefMut};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 /// An open log, and what the background tasks remember about it.
@@ -17,7 +20,7 @@ struct Slot {
 }
 
 #[derive(Default)]
-pub(super) struct OpenLogs(RefCell<SortedMap<TopicPartition, Slot>>);
+pub(super) struct OpenLogs(RefCell<BTreeMap<TopicPartition, Slot>>);
 
 impl OpenLogs {
     pub(super) fn insert(&self, key: TopicPartition, log: PartitionLog) {
