@@ -20,7 +20,7 @@ mod model;
 use super::disk::DiskFault;
 use futures_lite::future::or;
 use machine::{CONF, MOMENT, Machine, PATIENCE, key, keys};
-use ringlog_base::{Order, join_all};
+use ringlog_base::join_all;
 use ringlog_storage::{LogConf, LogOpening, LogState};
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use std::time::Duration;

@@ -3,7 +3,6 @@
 use super::machine::{CONF, MOMENT, Machine, PATIENCE, key, keys, split};
 use crate::disk::DiskFault;
 use futures_lite::future::or;
-use ringlog_base::Order;
 use ringlog_base::limits::SECTOR_BYTES;
 use ringlog_seeds::Seeds;
 use ringlog_storage::{LogConf, LogOpening, StorageConf, Truncation};

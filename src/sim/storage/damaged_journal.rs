@@ -4,7 +4,6 @@
 use super::machine::{MOMENT, Machine, PATIENCE, key, keys};
 use crate::disk::DiskFault;
 use futures_lite::future::or;
-use ringlog_base::Order;
 use ringlog_base::ids::owner_shard;
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::FileSystem;

@@ -5,7 +5,7 @@ use super::machine::{Machine, PATIENCE, key};
 use crate::disk::Damage;
 use futures_lite::future::zip;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, SECTOR_BYTES, SEGMENT_HEADER_BYTES};
-use ringlog_base::{LeaderEpoch, Order, TopicPartition};
+use ringlog_base::{LeaderEpoch, TopicPartition};
 use ringlog_seeds::Seeds;
 use ringlog_storage::LogOpening;
 use ringlog_wire::batch::{BatchBuilder, Codec};
