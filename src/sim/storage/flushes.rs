@@ -3,8 +3,8 @@
 use super::machine::{CONF, MOMENT, Machine, PATIENCE, key, keys};
 use crate::disk::DiskFault;
 use futures_lite::future::or;
-use ringlog_base::limits::{BLOCK_BYTES, SECTOR_BYTES, SEGMENT_HEADER_BYTES};
 use ringlog_base::LeaderEpoch;
+use ringlog_base::limits::{BLOCK_BYTES, SECTOR_BYTES, SEGMENT_HEADER_BYTES};
 use ringlog_io::{FileSystem, FlushScope};
 use ringlog_log::compact::CompactionPolicy;
 use ringlog_log::segment::SegmentName;
