@@ -69,6 +69,7 @@ fn follow(epochs: &[i32]) -> MirrorCommand {
 /// A cluster that mirrors a topic with one partition, which is in leader epoch 7 at the source.
 fn copying() -> ClusterState {
     let mut state = cluster();
+    state.apply(&MetadataRecord::Version(crate::MetadataVersion::OLDEST));
     assert_eq!([create(), follow(&[7])].map(|command| mirror(&mut state, command)), [ErrorCode::None; 2]);
     state
 }
