@@ -288,17 +288,20 @@ impl Fixture {
         let body = &mut Reader::new(writer.into_pieces().concat().into());
         self.held.take();
         let plan = self.with_context(&header, |context| super::plan(context, body)).expect("a valid request");
-        self.perform(header, plan)
+        match self.perform(header.clone(), plan) {
+            Plan::Respond(response) => FixtureResponse::Message(read(&header, &response.frame)),
+            Plan::Refuse(frame) => FixtureResponse::Message(read(&header, &frame)),
+            Plan::NoResponse => FixtureResponse::NoResponse,
+            _ => FixtureResponse::Closed,
+        }
     }
 
-    fn perform<T: Decode>(&mut self, header: RequestHeader, mut plan: Plan) -> FixtureResponse<T> {
+    /// Follows a plan to its last step.
+    fn perform(&mut self, header: RequestHeader, mut plan: Plan) -> Plan {
         let version = header.version;
         loop {
             plan = match plan {
-                Plan::Respond(response) => return FixtureResponse::Message(read(&header, &response.frame)),
-                Plan::Refuse(frame) => return FixtureResponse::Message(read(&header, &frame)),
-                Plan::NoResponse => return FixtureResponse::NoResponse,
-                Plan::Close(_) => return FixtureResponse::Closed,
+                Plan::Respond(_) | Plan::Refuse(_) | Plan::NoResponse | Plan::Close(_) => return plan,
                 Plan::Pause { needs_memory, then } => {
                     self.has_memory |= needs_memory;
                     self.with_context(&header, |context| then(context, ()))
