@@ -3,13 +3,13 @@
 use crate::broker::client::{FETCH, LIST_OFFSETS, TestClient, fetch_request, one_record_batch};
 use crate::broker::{Launch, TestDir, wait_for};
 use ringlog_base::limits::{DECODED_BYTES_MAX, REQUEST_ELEMENT_BYTES};
+use ringlog_wire::Records;
 use ringlog_wire::generated::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use ringlog_wire::generated::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
 use ringlog_wire::generated::share_acknowledge_request::{
     AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch,
 };
 use ringlog_wire::generated::*;
-use ringlog_wire::{Records, Str};
 
 const GROUPS: usize = 50_000;
 
@@ -20,11 +20,14 @@ fn with_client(name: &str, run: impl FnOnce(&dyn Fn() -> TestClient)) {
     broker.stop();
 }
 
+#[cfg(feature = "slow-tests")]
 #[test]
 fn tools_can_name_all_groups_in_one_request() {
     with_client("all-groups", |connect| {
-        let (mut client, ids) =
-            (connect(), (0..GROUPS).map(|nth| format!("{nth:080}").into()).collect::<Vec<Str>>());
+        let (mut client, ids) = (
+            connect(),
+            (0..GROUPS).map(|nth| format!("{nth:080}").into()).collect::<Vec<ringlog_wire::Str>>(),
+        );
         let find = FindCoordinatorRequest { coordinator_keys: ids.clone(), ..Default::default() };
         let found: FindCoordinatorResponse = client.call((10, 4), &find).expect("an answer");
         assert_eq!(found.coordinators.len(), GROUPS);

@@ -1,5 +1,5 @@
 //! End-to-end tests: each starts the real program, and uses it as a client or an operator does.
-#![cfg_attr(not(feature = "slow-tests"), expect(dead_code, reason = "only the attacks use some helpers"))]
+#![cfg_attr(not(feature = "slow-tests"), expect(dead_code, reason = "only the slow tests use some helpers"))]
 
 #[cfg(feature = "slow-tests")]
 mod attacks;
