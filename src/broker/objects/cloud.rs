@@ -1,5 +1,4 @@
 //! The clients of Amazon S3, Google Cloud Storage and Azure Blob Storage.
-#![expect(clippy::disallowed_methods, reason = "no shard runs on the client's threads")]
 
 mod http;
 

@@ -1,6 +1,7 @@
 //! Avro and Protobuf, through the child process.
 
 use super::*;
+use crate::RecordPart;
 
 fn avro(schema: &Value, payload: &[u8]) -> String {
     let [text] = read(with_schemas("AVRO", &[&schema.to_string()], &[]), [payload]);
