@@ -19,12 +19,6 @@ fn main() -> ExitCode {
     if words.get(1).is_some_and(|word| word == ringlog_cli::DECODER_ARGUMENT) {
         return ringlog_cli::run_decoder().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
-    if words.get(1).is_some_and(|word| word == "tune") {
-        eprintln!(
-            "ringlog: `ringlog tune` no longer exists; `ringlog check` prints the commands that tune this machine"
-        );
-        return ExitCode::from(2);
-    }
     if let Err(problem) = ringlog_cli::check_client_settings(&words) {
         Cli::command().error(ErrorKind::InvalidValue, problem).exit();
     }
