@@ -29,7 +29,7 @@ impl BrokerPool {
         &self.brokers
     }
 
-    /// Takes the brokers of new metadata. A broker may have left, or have come back with another address.
+    /// Replaces the list of brokers, and drops the connections to brokers that have left or changed their address.
     pub fn learn(&mut self, brokers: Addresses) {
         self.open.retain(|id, it| id.is_none_or(|id| brokers.get(&id).is_some_and(|new| new == it.broker())));
         self.brokers = brokers;

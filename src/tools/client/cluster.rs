@@ -100,7 +100,7 @@ impl ClusterClient {
         ask_and_close(Box::pin(self.find_contact(&addresses)).await?, request).await
     }
 
-    /// Whether the error is that of a broker that hangs. The cluster will soon give its partitions to other brokers.
+    /// Whether the error comes from a hung broker, whose partitions will soon get new leaders.
     pub fn is_hanging(&self, error: &ClientError) -> bool {
         self.silent.values().any(|silence| silence.error == *error)
     }

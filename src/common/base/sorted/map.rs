@@ -299,7 +299,7 @@ impl<K, V> SortedMap<K, V> {
     }
 }
 
-/// A chunk has room for at most twice its entries and this many more. `memory::tree_bytes` estimates accordingly.
+/// The capacity of a chunk is at most twice its length plus this number. `memory::tree_bytes` estimates accordingly.
 const SPARE_ENTRIES_MAX: usize = 10;
 
 /// The new capacity of a chunk. It lies between the lengths at which a chunk grows and shrinks.
