@@ -411,14 +411,14 @@ impl Copier {
     /// How long fetches must pause for the throttle.
     pub(super) fn pause(&self) -> Duration {
         self.rate().map_or(Duration::ZERO, |rate| {
-            self.budget.borrow_mut().pause(rate.max(1) as f64, self.node.world().mono())
+            self.budget.borrow_mut().pause(rate as f64, self.node.world().mono())
         })
     }
 
     /// Counts bytes that any shard of this broker has fetched.
     pub(super) fn spend(&self, bytes: usize) {
         if let Some(rate) = self.rate() {
-            self.budget.borrow_mut().take(bytes as f64, rate.max(1) as f64, self.node.world().mono());
+            self.budget.borrow_mut().take(bytes as f64, rate as f64, self.node.world().mono());
         }
     }
 

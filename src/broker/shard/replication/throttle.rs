@@ -202,7 +202,14 @@ fn balance_rate(settings: &EffectiveConf<'_>) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::Listed;
+    use super::*;
+
+    #[test]
+    fn a_rate_of_zero_counts_as_one_byte_a_second() {
+        let (budgets, kind) = (RateBudgets::default(), RateKind::Leader);
+        budgets.spend(RateUse { kind, rate: 0, bytes: 500 }, Duration::ZERO);
+        assert_eq!(budgets.wait(kind, 0, Duration::ZERO), Duration::from_secs(500));
+    }
 
     #[test]
     fn a_setting_names_all_replicas_or_some() {
