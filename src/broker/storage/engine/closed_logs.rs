@@ -104,7 +104,7 @@ impl ClosedLogs {
         self.get(dir).is_some_and(|it| it.is_unknown)
     }
 
-    /// Whether a directory has spans that nobody knows yet.
+    /// Whether a directory still has to be examined. Its log may need any file of the earlier runs.
     pub(super) fn has_unknown(&self) -> bool {
         self.logs.borrow().values().any(|log| log.is_unknown)
     }

@@ -165,7 +165,7 @@ impl FoundLog {
         Ok(self)
     }
 
-    /// The segments that a search has found, without the deleted segments.
+    /// The segments that a log still has, of all whose pieces a search of the journal has found.
     fn remaining_segments(&self, log: &JournaledLog) -> Vec<JournaledSegment> {
         let mut segments = log.segments(|_| true);
         // Segments that were deleted have left some of their pieces, among the pieces of other logs.

@@ -1,4 +1,4 @@
-//! One shard of the model. It asks the planners and performs their answers, as `store/planning.rs` and `store/sorter.rs`
+//! One shard of the model. It asks the planners and performs their answers, as `engine/planning.rs` and `engine/sorter.rs`
 //! do. The disk's time is counted in bytes. Of its operations, only the reads of single batches count.
 
 use super::disk::Disk;
