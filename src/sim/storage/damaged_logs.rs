@@ -7,7 +7,7 @@ use futures_lite::future::zip;
 use ringlog_base::limits::{BATCH_HEADER_BYTES, SECTOR_BYTES, SEGMENT_HEADER_BYTES};
 use ringlog_base::{LeaderEpoch, TopicPartition};
 use ringlog_seeds::Seeds;
-use ringlog_storage::LogOpening;
+use ringlog_storage::{LogOpening, Truncation};
 use ringlog_wire::batch::{BatchBuilder, Codec};
 use std::time::Duration;
 
@@ -141,5 +141,33 @@ fn two_readers_of_a_large_batch_with_a_flipped_bit_cause_one_repair() {
         machine.exec.sleep(PATIENCE).await;
         assert_eq!(machine.metrics().repaired_segments_total.get(), 1);
         assert_eq!(machine.check_batches(key(0)).await, 0);
+    });
+}
+
+#[test]
+fn a_stale_index_lets_no_truncation_end_beyond_the_last_batch() {
+    Machine::run(9, async |machine| {
+        let write_log = async |value: &[u8]| {
+            machine.start_without_sorting().await;
+            machine.truncate(key(0), Truncation::To(0));
+            machine.storage(key(0)).wait_for_truncation(key(0)).await;
+            for _ in 0..10 {
+                machine.append_batch(
+                    key(0),
+                    0,
+                    BatchBuilder::new(Codec::None, 1).record(1, None, Some(value)),
+                );
+            }
+            machine.stop().await;
+            machine.indexes(false).remove(0)
+        };
+        let stale = machine.content(&write_log(&[7; 3000]).await).await;
+        machine.overwrite(&write_log(b"short").await, 0, &stale).await;
+        machine.start_engines().await;
+        machine.open(key(0), LogOpening::Recover, false).await.unwrap();
+        machine.model.expects_offline.set(true);
+        machine.truncate(key(0), Truncation::To(5));
+        machine.storage(key(0)).wait_for_truncation(key(0)).await;
+        assert_eq!(machine.take_trouble(), ["offline"]);
     });
 }

@@ -127,6 +127,8 @@ pub(super) struct Model {
     pub(super) logs: RefCell<SortedMap<TopicPartition, ExpectedLog>>,
     /// The events that reported errors or damage, in order.
     pub(super) trouble: RefCell<Vec<&'static str>>,
+    /// A log may fail without failing the test.
+    pub(super) expects_offline: Cell<bool>,
     /// There is no other replica.
     pub(super) is_alone: Cell<bool>,
     /// The bytes that repairs have fetched.
@@ -156,6 +158,7 @@ impl LogOwner for Model {
                         log.cut(end);
                     }
                     (Some(Truncation::Restart(at)), _) if done == log.truncation => log.restart_at(at),
+                    (_, None) if trouble.last() == Some(&"offline") => {}
                     (wanted, _) => assert!(log.is_removed, "{done:?} instead of {wanted:?}"),
                 }
                 // The next batches come from a later leader.
@@ -164,6 +167,7 @@ impl LogOwner for Model {
             StorageEvent::StartMoved { log, start } => logs.get_mut(&log).unwrap().start = start,
             StorageEvent::Stalled { newly, .. } => trouble.extend(newly.iter().map(|_| "stalled")),
             StorageEvent::Resumed(_) => trouble.push("resumed"),
+            StorageEvent::Failed { .. } if self.expects_offline.get() => trouble.push("offline"),
             StorageEvent::DirFailed => trouble.push("failed"),
             StorageEvent::DiskWaits(wait) => match (wait.as_millis(), trouble.last()) {
                 (2000, _) => trouble.push("hangs"),
