@@ -231,10 +231,11 @@ impl ClusterClient {
         for (leader, places) in self.leaders(&missing).await? {
             let offsets = self.run(partitions::offsets(leader, &places, timestamp, isolation)).await;
             outcome = outcome.and(offsets.and_then(|offsets| {
+                let mut outcome = Ok(());
                 for (place, offset) in offsets {
-                    found.insert(place, offset?);
+                    outcome = outcome.and(offset.map(|offset| _ = found.insert(place, offset)));
                 }
-                Ok(())
+                Ok(outcome?)
             }));
         }
         outcome
