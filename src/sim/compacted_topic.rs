@@ -6,14 +6,13 @@
 //! of every key that was committed before it started. It must never see an aborted record. At the end of a run each key
 //! must be left only once.
 
-use super::admin;
 use super::broker::ProcessEnd;
 use super::client::{Client, END_TXN_V2, INIT_PRODUCER_ID, PRODUCE, init_request};
 use super::committed::committed_records;
 use super::producer::request_for;
 use super::progress::Work;
-use super::txns;
 use super::workload::SimRun;
+use super::{admin, txns};
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, Offset, Order, SortedMap, SortedSet};
 use ringlog_wire::Str;

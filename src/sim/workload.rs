@@ -1,19 +1,16 @@
 //! One simulation run of a single broker: clients produce and consume while the broker is killed, loses power and
 //! restarts.
 
-use super::admin;
 use super::broker::{ProcessEnd, SimNode};
 use super::client::{Client, FETCH, LIST_OFFSETS};
-use super::compacted_topic;
 use super::exec::{Exec, TaskGroup};
 use super::groups::{self, GroupHistory};
 use super::history::PartitionHistory;
-use super::mixed;
 use super::net::Network;
 use super::producer::Producer;
 use super::progress::{Progress, Work};
 use super::txn_history::{self, TxnHistory};
-use super::txns;
+use super::{admin, compacted_topic, mixed, txns};
 use ringlog_base::{Offset, SortedMap};
 use ringlog_conf::{BrokerConf, ConfigLayers, DurabilityLevel, ValueSource};
 use ringlog_wire::generated::fetch_request::{FetchPartition, FetchRequest, FetchTopic};

@@ -3,7 +3,7 @@
 use super::activity::Recorder;
 use super::data_dir::{DataDir, LOG_DIR};
 use super::sockets::{bind_clients, bind_peers, limits_task};
-use super::token_keys::{self, TokenVerifiers};
+use super::token_keys;
 use crate::answers::answer;
 use crate::certificates::{self, CertificateEnds, Certificates};
 use crate::dir_watch::DirWatch;
@@ -29,7 +29,7 @@ use ringlog_rt::{
     SocketStream, Stop, TlsConfig, print_line, read_private_file,
 };
 use ringlog_security::peers::PeerSecrets;
-use ringlog_shard::{Shard, ShardMessage, ShardSetup, SharedDisk};
+use ringlog_shard::{Shard, ShardMessage, ShardSetup, SharedDisk, TokenVerifiers};
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;

@@ -10,13 +10,10 @@
 
 use super::{file_checks, key_server};
 use arc_swap::ArcSwap;
-use ringlog_base::SortedMap;
 use ringlog_conf::{KeySource, Listener, TokenSettings};
 use ringlog_security::sasl::TokenVerifier;
+use ringlog_shard::TokenVerifiers;
 use std::sync::Arc;
-
-/// The token verifiers, by the name of the listener.
-pub(super) type TokenVerifiers = SortedMap<String, Arc<ArcSwap<TokenVerifier>>>;
 
 /// The key file of one listener.
 struct KeyFile {

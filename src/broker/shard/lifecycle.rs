@@ -208,9 +208,7 @@ impl Shard {
         let timeout = timeout.max(FLUSH_TIMEOUT);
         // Until all shards have drained, their clients' requests may still append here.
         node.within(timeout, self.0.drained.reach(node.shards())).await;
-        let clean = partitions.storage().close(timeout).await;
-        node.set_stage(ShardStage::Closed);
-        clean
+        partitions.storage().close(timeout).await
     }
 
     /// Waits until this broker's log directory has failed and other brokers have had time to take over. Completes only

@@ -11,14 +11,13 @@ use crate::log::{CacheQueue, CachedRange, Rope, open_if_present};
 use bytes::Bytes;
 use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX};
 use ringlog_base::{Order, TopicPartition};
-use ringlog_io::{File, Files, IoError};
+use ringlog_io::{File, Files, IoError, LocalBoxFuture};
 use ringlog_log::journal::FileId;
 use ringlog_log::layout::{Extent, IndexEntry, Layout, PAGE_BYTES, Page, PageId, PageSearch, Span};
 use ringlog_log::segment::SegmentName;
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::rc::Rc;
 
 /// The error number with which Linux reports a failed checksum.
@@ -28,7 +27,7 @@ const EBADMSG: i32 = 74;
 const PAGES_KEPT: usize = 4;
 
 /// An operation of a source. It is boxed so that one log can have sources of several types.
-pub(crate) type Reading<'a, T> = Pin<Box<dyn Future<Output = Result<T, IoError>> + 'a>>;
+pub(crate) type Reading<'a, T> = LocalBoxFuture<'a, Result<T, IoError>>;
 
 /// A condition that holds for all entries of an index up to some point.
 pub(crate) type IsBefore<'a> = &'a dyn Fn(&IndexEntry) -> bool;

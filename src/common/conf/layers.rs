@@ -1,11 +1,10 @@
 //! The layers of the configuration. Later ones win: defaults, measurements of this machine, the profile, the file,
 //! environment variables, flags.
 
-use super::address;
-use super::kafka_names;
 use super::keys::{BROKER_KEYS, ConfigKey, ConfigType, key, nearest};
 use super::listeners::LISTENER_KEYS;
 use super::tokens::OAUTHBEARER;
+use super::{address, kafka_names};
 use ringlog_base::SortedMap;
 use std::fmt;
 

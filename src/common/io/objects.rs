@@ -1,13 +1,13 @@
 //! An object store, such as Amazon S3.
 
+use crate::LocalBoxFuture;
 use bytes::Bytes;
 use std::fmt;
 use std::ops::Range;
-use std::pin::Pin;
 
 /// A call to a store. It takes as long as its bytes keep moving, and fails if they stall.
 /// A call that has failed may still take effect, also later.
-pub type ObjectCall<'a, T> = Pin<Box<dyn Future<Output = Result<T, ObjectError>> + 'a>>;
+pub type ObjectCall<'a, T> = LocalBoxFuture<'a, Result<T, ObjectError>>;
 
 /// One place in an object store. Names are relative to the place, and have the form `FOLDER/NAME`.
 ///

@@ -10,8 +10,7 @@ use super::node::QuorumConf;
 use super::writes::Writes;
 use super::{node_id, raft_id};
 use bytes::Bytes;
-use raft::eraftpb;
-use raft::{Config, RawNode, StateRole};
+use raft::{Config, RawNode, StateRole, eraftpb};
 use ringlog_base::NodeId;
 use std::collections::VecDeque;
 

@@ -1,9 +1,8 @@
 //! Serves the admin pages, and maps paths to pages.
 
-use crate::console;
 use crate::logins::ListenerLogins;
 use crate::scrape::Scrape;
-use crate::{activity, findings, health, lag, rebalances, shares, slow};
+use crate::{activity, console, findings, health, lag, rebalances, shares, slow};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use ringlog_conf::{AdminListen, BrokerConf, LocalClients, NetSettings};
 use ringlog_diagnosis::{CONDITIONS_PAGE, FINDINGS_PAGE, WARNINGS_PAGE};

@@ -13,14 +13,9 @@ use std::rc::Rc;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
-/// An open file of one shard. Dropping the last clone closes the file on the blocking thread, because closing a deleted
+/// An open file of one shard. Dropping it closes the file on the blocking thread, because closing a deleted
 /// file may free its disk blocks, which takes long.
-#[derive(Clone)]
 pub(super) struct DirectFile {
-    inner: Rc<Inner>,
-}
-
-struct Inner {
     files: DirectFiles,
     /// `None` only while dropping. Operations in flight hold references of their own.
     file: Option<Rc<OwnedFd>>,
@@ -48,11 +43,11 @@ impl BlockSpan {
 
 impl DirectFile {
     pub(super) fn new(files: DirectFiles, file: OwnedFd, path: PathBuf) -> Self {
-        DirectFile { inner: Rc::new(Inner { files, file: Some(Rc::new(file)), path }) }
+        DirectFile { files, file: Some(Rc::new(file)), path }
     }
 
     fn fd(&self) -> &Rc<OwnedFd> {
-        self.inner.file.as_ref().expect("only drop takes the descriptor")
+        self.file.as_ref().expect("only drop takes the descriptor")
     }
 
     /// Runs an operation on a duplicate of the descriptor on the blocking thread.
@@ -62,14 +57,14 @@ impl DirectFile {
         work: impl FnOnce(OwnedFd) -> std::io::Result<()> + Send + 'static,
     ) -> Result<(), IoError> {
         let done = match self.fd().try_clone() {
-            Ok(file) => self.inner.files.blocking().run(move || work(file)).await,
+            Ok(file) => self.files.blocking().run(move || work(file)).await,
             Err(error) => Err(error),
         };
-        done.map_err(|error| from_std(&error, operation, &self.inner.path))
+        done.map_err(|error| from_std(&error, operation, &self.path))
     }
 
     fn error(&self, operation: FileOperation, code: i32) -> IoError {
-        from_code(code, operation, &self.inner.path)
+        from_code(code, operation, &self.path)
     }
 
     /// Converts the result of a ring operation to a number of bytes or an error.
@@ -81,7 +76,7 @@ impl DirectFile {
         assert!(position.is_multiple_of(BLOCK), "a direct write begins at a block, not at {position}");
         let mut done = 0;
         while done < block.len() {
-            let (ring, at) = (self.inner.files.ring(), position + done as u64);
+            let (ring, at) = (self.files.ring(), position + done as u64);
             let result = if durable {
                 ring.write_durable(self.fd(), at, block, done).await
             } else {
@@ -107,7 +102,7 @@ impl DirectFile {
     async fn read_block(&self, position: u64, block: &Rc<Block>) -> Result<usize, IoError> {
         let mut done = 0;
         while done < block.len() {
-            let result = self.inner.files.ring().read(self.fd(), position + done as u64, block, done).await;
+            let result = self.files.ring().read(self.fd(), position + done as u64, block, done).await;
             if result == -libc::EINTR || result == -libc::EAGAIN {
                 continue;
             }
@@ -143,7 +138,7 @@ impl OpenFile for DirectFile {
         while at < range.end {
             let len =
                 usize::try_from(range.end - at).map_or(CHUNK_BYTES_MAX, |rest| rest.min(CHUNK_BYTES_MAX));
-            let zeros = self.inner.files.zeros(len);
+            let zeros = self.files.zeros(len);
             self.write_block(at, &zeros, false).await?;
             at += len as u64;
         }
@@ -163,17 +158,17 @@ impl OpenFile for DirectFile {
             return Ok(Bytes::new());
         }
         let span = BlockSpan::around(position, len);
-        let block = Rc::new(self.inner.files.allocate(span.bytes));
+        let block = Rc::new(self.files.allocate(span.bytes));
         let got = self.read_block(span.first, &block).await?;
         if got <= span.skip {
             return Ok(Bytes::new());
         }
-        let loan = self.inner.files.loans().lend(block);
+        let loan = self.files.loans().lend(block);
         Ok(loan.slice(span.skip..got.min(span.skip + len)))
     }
 
     async fn sync(&self) -> Result<(), IoError> {
-        let result = self.inner.files.ring().sync(self.fd()).await;
+        let result = self.files.ring().sync(self.fd()).await;
         self.bytes_or_error(result, FileOperation::Sync).map(drop)
     }
 
@@ -186,11 +181,11 @@ impl OpenFile for DirectFile {
     }
 
     async fn size(&self) -> Result<u64, IoError> {
-        names::size(self.fd()).map_err(|error| from_std(&error, FileOperation::Size, &self.inner.path))
+        names::size(self.fd()).map_err(|error| from_std(&error, FileOperation::Size, &self.path))
     }
 }
 
-impl Drop for Inner {
+impl Drop for DirectFile {
     fn drop(&mut self) {
         // An operation in flight keeps the file open. In that case the file is closed when the operation ends.
         if let Some(file) = self.file.take().and_then(Rc::into_inner) {

@@ -347,9 +347,7 @@ impl SocketStream {
     pub(super) fn descriptor(&self) -> &OwnedFd {
         &self.socket.socket
     }
-}
 
-impl SocketStream {
     /// Like `Stream::split`, but with the concrete types.
     #[must_use]
     pub fn split(self) -> (SocketReader, SocketWriter) {

@@ -1,10 +1,9 @@
 //! One broker is half broken while producers never pause. Every partition must make progress within seconds, and the
 //! healthy brokers must keep their places (`docs/adr/0050-half-broken-brokers.md`).
 
-use super::Cluster;
-use super::health;
 use super::links::{LARGE, SECOND, is_in_sync, is_ready, run, write};
 use super::router::{Router, describe, metadata};
+use super::{Cluster, health};
 use crate::broker::{ProcessEnd, SimNode};
 use crate::client::{Client, PRODUCE};
 use crate::producer::request;

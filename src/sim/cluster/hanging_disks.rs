@@ -1,9 +1,8 @@
 //! Makes one broker's disk hang at a time. The broker must redirect its clients to other brokers, and every partition
 //! must keep working.
 
-use super::Cluster;
-use super::health;
 use super::producer::Producer;
+use super::{Cluster, health};
 use crate::workload::SimPartition;
 use std::cell::RefCell;
 use std::rc::Rc;

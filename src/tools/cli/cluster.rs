@@ -6,8 +6,7 @@
 use super::memory;
 use crate::args::ClusterFlags;
 use ringlog_commands::activity::ADMIN_PORT_OFFSET;
-use ringlog_rt::print_line;
-use ringlog_rt::{ChildProcesses, random_secret, write_private_file};
+use ringlog_rt::{ChildProcesses, print_line, random_secret, write_private_file};
 use std::fmt::Write;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

@@ -10,8 +10,7 @@ use bytes::Bytes;
 use ringlog_base::{
     BrokerEpoch, Call, ErrorCode, LeaderEpoch, NodeId, Offset, Origin, ReplyTo, ShardId, TopicPartition,
 };
-use ringlog_cluster::ObjectId;
-use ringlog_cluster::{Command, CommandOutcome, HistoryId, MetadataRecord, StuckFetch, Withdrawal};
+use ringlog_cluster::{Command, CommandOutcome, HistoryId, MetadataRecord, ObjectId, StuckFetch, Withdrawal};
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_io::ObjectError;
 use ringlog_mirror::call::{GroupOffsets, MirrorCall, MirrorReply};

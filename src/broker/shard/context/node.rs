@@ -41,8 +41,6 @@ pub enum ShardStage {
     Serving,
     /// No new requests are read. Requests in progress still get their responses.
     Draining,
-    /// Everything is durable and closed.
-    Closed,
 }
 
 /// The contents of a `NodeContext` that are known when the shard is created.

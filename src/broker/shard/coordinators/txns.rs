@@ -61,10 +61,6 @@ impl CoordinatorMachine for TxnCoordinator {
         }
     }
 
-    fn initial_event(_: &NodeContext) -> Option<MarkerResult> {
-        None
-    }
-
     fn replay(&mut self, key: TopicPartition, meta: &BatchMeta, batch: &[u8]) {
         if !meta.is_control() {
             replay_records(key, batch, |key, value| self.replay(key, value));

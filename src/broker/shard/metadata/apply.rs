@@ -147,9 +147,7 @@ impl Metadata {
         }
         changed(topics, partitions, brokers)
     }
-}
 
-impl Metadata {
     /// Logs whether this broker was taken out of service or is back. `standings` says whether it was in service after
     /// each change.
     fn log_standing(&self, standings: impl IntoIterator<Item = bool>) {

@@ -7,10 +7,9 @@ use ringlog_replica::call::{PartitionOp, PartitionReply};
 use ringlog_replica::{AnsweredBy, AppendOrigin};
 use ringlog_shard_context::message::Calls;
 use ringlog_shard_context::outbox::Outbox;
-use ringlog_shard_replicas::Partition;
 use ringlog_shard_replicas::effects::{CallOutcome, PendingEffects};
 use ringlog_shard_replicas::remote::RemoteLog;
-use ringlog_shard_replicas::{Needs, Replicas};
+use ringlog_shard_replicas::{Needs, Partition, Replicas};
 use std::cell::RefCell;
 use std::rc::Rc;
 

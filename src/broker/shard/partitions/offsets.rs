@@ -5,13 +5,10 @@ use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ReplyTo, TopicPartition, Work
 use ringlog_io::TimeSlice;
 use ringlog_replica::call::{PartitionReply, Patience};
 use ringlog_replica::{AnsweredBy, Writer};
-use ringlog_shard_replicas::Replicas;
 use ringlog_shard_replicas::effects::{CallOutcome, PendingEffects};
 use ringlog_shard_replicas::remote::RemoteLog;
-use ringlog_shard_replicas::tier;
-use ringlog_shard_replicas::{Partition, move_log_start};
-use ringlog_storage::StorageError;
-use ringlog_storage::{TimestampAndOffset, TimestampPlan};
+use ringlog_shard_replicas::{Partition, Replicas, move_log_start, tier};
+use ringlog_storage::{StorageError, TimestampAndOffset, TimestampPlan};
 use std::rc::Rc;
 use std::time::Duration;
 

@@ -203,10 +203,7 @@ impl Peers {
     /// Empty if there are fewer than `least`.
     fn witnesses(&self, turn: usize, least: usize) -> Vec<NodeId> {
         let view = self.node.view().read();
-        let mut all: SortedSet<NodeId> = view.voters().iter().map(|voter| voter.id).collect();
-        if all.is_empty() {
-            all.extend(self.node.conf().cluster.voters.iter().map(|voter| voter.id));
-        }
+        let mut all = SortedSet::from_iter(self.node.view().voters(self.node.conf()));
         all.extend(view.brokers().filter(|(_, broker)| broker.is_active()).map(|(id, _)| id));
         all.remove(&self.node.id());
         if all.len() < least {

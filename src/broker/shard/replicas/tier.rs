@@ -6,8 +6,7 @@
 use super::bootstrap::Bootstrap;
 use crate::effects::PendingEffects;
 use crate::partition::Partition;
-use crate::replicas::Replicas;
-use crate::replicas::move_log_start;
+use crate::replicas::{Replicas, move_log_start};
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use ringlog_cluster::{TierCommand, TierHead};
 use ringlog_replica::ReplicaEvent;

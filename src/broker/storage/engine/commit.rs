@@ -10,10 +10,10 @@ use crate::RETRY_PAUSE;
 use crate::journal::{EntryWrite, Lane};
 use futures_lite::future::or;
 use ringlog_base::{Offset, Order, TopicPartition};
+use ringlog_io::LocalBoxFuture;
 use ringlog_log::journal::LANES;
 use std::cell::Cell;
 use std::future::poll_fn;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
@@ -44,7 +44,7 @@ impl Committer {
     /// Writes the appended batches, until the shard ends.
     pub(super) async fn commit_task(self) {
         let (engine, world) = (&self.engine, &self.engine.world);
-        let mut writes: Vec<Pin<Box<dyn Future<Output = ()> + '_>>> = Vec::with_capacity(WRITES_MAX);
+        let mut writes: Vec<LocalBoxFuture<'_, ()>> = Vec::with_capacity(WRITES_MAX);
         loop {
             let pause = loop {
                 match self.begin_any_write() {

@@ -1,9 +1,8 @@
 //! Opens, closes and removes logs.
 
-use super::LogStorage;
-use super::closed;
 use super::closed_logs::{LogDir, own_dir};
 use super::shared::Engine;
+use super::{LogStorage, closed};
 use crate::StorageError;
 use crate::files::remove_dir_if_exists;
 use crate::journal::UNFINISHED_EXTENSION;

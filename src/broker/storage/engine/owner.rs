@@ -3,11 +3,11 @@
 use crate::StorageError;
 use crate::log::{RepairError, Supplied, Wanted};
 use ringlog_base::{Offset, SortedMap, TopicPartition};
+use ringlog_io::LocalBoxFuture;
 use ringlog_log::epochs::EpochCache;
 use ringlog_log::producers::ProducerStates;
 use ringlog_metrics::LogLimiter;
 use std::cell::{OnceCell, Ref, RefCell};
-use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
@@ -122,7 +122,7 @@ impl Reporter {
 }
 
 /// A request for the batches that a repair needs.
-pub type Fetching<'a> = Pin<Box<dyn Future<Output = Result<Supplied, RepairError>> + 'a>>;
+pub type Fetching<'a> = LocalBoxFuture<'a, Result<Supplied, RepairError>>;
 
 /// Other copies of the logs, from which damaged batches are restored.
 pub trait RepairSource {

@@ -3,10 +3,9 @@
 //! A log can be read during a repair, except for the damaged batches. Only damage in the part that recovery scans keeps
 //! a log closed until it is repaired, because the state of producers and transactions depends on those batches.
 
-use super::LogStorage;
-use super::closed;
 use super::owner::{RepairSource, StorageEvent};
 use super::shared::Engine;
+use super::{LogStorage, closed};
 use crate::StorageError;
 use crate::log::{
     BatchSource, RepairError, RepairJob, RepairedSegment, Salvaged, Supplied, Wanted, create_durable_dir,

@@ -3,8 +3,7 @@
 
 use super::k03_metadata::{offline, shown_leader};
 use super::{Api, Context, OPERATIONS_UNASKED, Plan};
-use crate::authorize_topics;
-use crate::steps;
+use crate::{authorize_topics, steps};
 use ringlog_base::{ErrorCode, NodeId, Order};
 use ringlog_cluster::{Topic, check_topic_name, is_internal_topic};
 use ringlog_security::acl::AclOperation;

@@ -3,8 +3,7 @@
 //! behaviour is described in `docs/kafka-behaviour.md`, rows 63, 65, 67. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan, call_coordinator, call_coordinators, error_for_version, reply_error};
-use crate::resolve_by_name;
-use crate::steps;
+use crate::{resolve_by_name, steps};
 use ringlog_base::{ErrorCode, PartitionIndex, ProducerEpoch, ProducerId};
 use ringlog_cluster::is_internal_topic;
 use ringlog_security::acl::AclOperation;

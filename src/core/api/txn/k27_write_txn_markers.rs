@@ -3,8 +3,7 @@
 //! described in `docs/kafka-behaviour.md`, rows 68, 69, 77. There are no deviations from Apache Kafka.
 
 use super::{Api, Context, Plan};
-use crate::resolve_led_by_name;
-use crate::steps;
+use crate::{resolve_led_by_name, steps};
 use ringlog_base::{ErrorCode, PartitionIndex, ProducerEpoch, ProducerId};
 use ringlog_replica::call::{MarkOp, PartitionCall, PartitionOp, PartitionReply};
 use ringlog_security::acl::AclOperation;

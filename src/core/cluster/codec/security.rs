@@ -52,10 +52,7 @@ values! {
         },
         |r| {
             let list = Metadata::list(r, |r| Metadata::get(r).map(|it: ScramCredential| (it.mechanism, it)))?;
-            // `from_iter` would compile a sort for these few entries.
-            let mut map = SortedMap::new();
-            map.extend(list);
-            Ok(map)
+            Ok(SortedMap::from_iter(list))
         };
     QuotaKey: |w, it| w.string(it.name(), true), |r| QuotaKey::from_name(&r.string(true)?).ok_or(DecodeError::Value);
     QuotaRate: |w, it| w.f64(it.get()), |r| QuotaRate::new(r.f64()?).ok_or(DecodeError::Value);

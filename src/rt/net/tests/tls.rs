@@ -1,8 +1,7 @@
 //! Tests of TLS listeners, with clients that use rustls or break the protocol.
 
 use super::*;
-use crate::net::CLIENT_HANDSHAKES_MAX;
-use crate::net::{KeyStore, TlsSources};
+use crate::net::{CLIENT_HANDSHAKES_MAX, KeyStore, TlsSources};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;

@@ -5,9 +5,8 @@
 
 use super::handshakes::{Handshake, HandshakeGuard};
 use super::session::{RECORD_BYTES, RECORD_OVERHEAD_MAX, TlsError, TlsSession};
-use crate::net::NetLimits;
 use crate::net::stream::Socket;
-use crate::net::sys;
+use crate::net::{NetLimits, sys};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::cell::RefCell;
 use std::io;

@@ -1,7 +1,6 @@
 //! Runs in which a cluster copies a busy source under faults, and then takes its topics over.
 
-use super::workload;
-use super::{EVENTS, MIRROR, Pair, run_pair};
+use super::{EVENTS, MIRROR, Pair, run_pair, workload};
 use crate::broker::ProcessEnd;
 use crate::cluster::caller::{Caller, Log, To};
 use crate::cluster::writer::{Producer, commit, committed, delete_records};

@@ -1,16 +1,14 @@
 //! One thread of a phase. It creates its clients, starts them at the same time as the other threads' clients, and ends
 //! when all requests are answered.
 
-use super::PhasePlan;
 use super::batch_pool::BatchPool;
-use super::churn;
 use super::consumer::{LoadConsumer, PartitionPosition};
 use super::context::ThreadContext;
 use super::leaders::Leaders;
 use super::phase_state::NEVER;
 use super::producer::{LoadProducer, WaitFor, nanos};
 use super::setup::connect_options;
-use super::transactions;
+use super::{PhasePlan, churn, transactions};
 use crate::job::{Load, StartAt, StopAt};
 use crate::measure::ThreadInterval;
 use crate::verify::RecordLedger;

@@ -7,4 +7,4 @@ mod stages;
 
 pub use machine::MachineInfo;
 pub use resources::{ResourceMonitor, ResourceUsage};
-pub use stages::{STAGE_NAMES, StageTime, StageTimes, TOTAL, check_metrics_page};
+pub use stages::{STAGE_NAMES, StageTime, StageTimes, check_metrics_page};

@@ -43,9 +43,6 @@ pub const STAGE_NAMES: [&str; 12] = [
     "total",
 ];
 
-/// The index of `total` in `STAGE_NAMES`.
-pub const TOTAL: usize = STAGE_NAMES.len() - 1;
-
 impl StageTime {
     fn add(&mut self, other: &StageTime) {
         self.count += other.count;
@@ -196,7 +193,7 @@ mod tests {
         let flush = &stages[&("produce".to_owned(), Stage::Flush as usize)];
         assert_eq!((flush.count, flush.sum_ns), (3, 2_400_000));
         assert!((524_288..=1_048_576).contains(&flush.quantile(0.5)), "{}", flush.quantile(0.5));
-        assert_eq!(stages[&("produce".to_owned(), TOTAL)].count, 3);
+        assert_eq!(stages[&("produce".to_owned(), STAGE_NAMES.len() - 1)].count, 3);
         assert!(parse("# EOF\nup 1\nringlog_request_seconds_count{api=\"produce\"} x\n").is_empty());
     }
 

@@ -11,8 +11,7 @@ mod reader;
 mod writer;
 
 pub(crate) use reader::{CompactionReader, CompactionSource};
-pub(crate) use writer::remove_unfinished;
-pub(crate) use writer::{CompactedSegment, CompactionWriter};
+pub(crate) use writer::{CompactedSegment, CompactionWriter, remove_unfinished};
 
 use super::PartitionLog;
 use super::segment::Segment;
