@@ -1,4 +1,4 @@
-//! Times the assignor of streams groups with 10,000 tasks and 500 members: `cargo bench --bench assignor`.
+//! Times the assignor of streams groups with 10,000 tasks and 500 members: `cargo bench --profile dist --bench assignor`.
 #![expect(
     clippy::disallowed_methods,
     clippy::print_stdout,

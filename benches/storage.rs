@@ -1,4 +1,4 @@
-//! Benchmarks of the storage engine on a real disk, without a broker: `cargo bench --bench storage`. The files are in
+//! Benchmarks of the storage engine on a real disk, without a broker: `cargo bench --profile dist --bench storage`. The files are in
 //! Cargo's target directory.
 //!
 //! Each round appends a batch to every log, and waits until all are durable. Then a new engine reads the logs back:

@@ -1,4 +1,4 @@
-//! Benchmarks of the Kafka wire format: `cargo bench --bench wire`. `tests/counted/benches.rs` runs the same benches once, with
+//! Benchmarks of the Kafka wire format: `cargo bench --profile dist --bench wire`. `tests/counted/benches.rs` runs the same benches once, with
 //! small inputs and without timing.
 
 #[path = "../../tests/counted/counting/mod.rs"]

@@ -44,7 +44,7 @@ struct Inner {
     /// Resolves host names.
     resolver: BlockingThread,
     names: super::net::KnownNames,
-    /// The helper thread for CPU-heavy work (`World::compute`).
+    /// The helper thread for CPU-heavy work (`Runtime::compute`).
     computing: BlockingThread,
     /// The helper thread for short jobs (`ringlog_base::job`). Ordinary producers wait for these jobs, so the thread
     /// has the same priority as the shard.

@@ -1,6 +1,6 @@
 //! One node of a cluster: its data directory, its sockets, and its shards on the real runtime.
 //!
-//! Whatever doesn't need a shard belongs into `pages` or `cli`.
+//! Whatever doesn't need a shard belongs in `pages` or `cli`.
 //!
 //! | file | duty |
 //! |---|---|

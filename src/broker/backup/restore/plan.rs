@@ -18,7 +18,7 @@ use ringlog_tier::{Entry, generation_of};
 use ringlog_wire::Str;
 use std::ops::Range;
 
-/// A slow copy of a store can have blocks that were erased after its snapshot. Without a verification, a plan looks for
+/// A slow copy of a store can lack blocks that were erased after its snapshot. Without a verification, a plan looks for
 /// them in this many objects, which takes about a minute. It takes the oldest objects, because their records go first.
 const TABLES_MAX: usize = 50_000;
 

@@ -224,7 +224,7 @@ impl Background {
 }
 
 impl Site {
-    /// Doctor knows by this module's path that the problem also has a condition.
+    /// Logs a problem that also has a condition. `diagnosis/evidence.rs` lists this module, so doctor reports the problem once.
     pub(super) fn warn(&self, kind: &'static str, what: &str, detail: &dyn Display) {
         if let Some(suppressed) = self.node.may_log(kind) {
             let (group, partition) = (self.group.as_str(), self.node.name_of(self.key));

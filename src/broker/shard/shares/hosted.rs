@@ -43,7 +43,7 @@ pub(super) struct Hosted {
     splits: Splits,
     background: Rc<Background>,
     observer: Rc<Observer>,
-    /// `None` while the state is loaded, and after the end.
+    /// `None` until the state is loaded, and after the end.
     machine: RefCell<Option<SharePartition>>,
     /// Why this share partition has ended. The next request loads another.
     error: Cell<Option<Refusal>>,
@@ -102,7 +102,7 @@ impl Hosted {
         &self.splits
     }
 
-    /// `None` while the state is loaded, and after the end.
+    /// `None` until the state is loaded, and after the end.
     pub(super) fn status(&self) -> Option<ShareStatus> {
         self.observer.status(self, self.background.problems())
     }
@@ -224,7 +224,7 @@ impl Hosted {
         _ = self.prepare(out);
     }
 
-    /// Notes which state is being loaded, so that the share partition ends when the state is replaced or moved.
+    /// Notes which state is being loaded, so that the share partition ends when the state is replaced.
     pub(super) fn begin_load(&self, generation: StateEpoch) {
         self.generation.set(generation);
     }

@@ -97,7 +97,7 @@ impl Sorting {
         self.is_stuck.set(false);
     }
 
-    /// Whether a round has ended since the last call.
+    /// Whether a round has ended since the last call, so that the free space has to be measured again.
     pub(super) fn take_used_space(&self) -> bool {
         self.has_used_space.take()
     }

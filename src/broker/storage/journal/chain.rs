@@ -358,7 +358,7 @@ impl Chain {
             && !std::mem::replace(&mut self.wants_close, true)
     }
 
-    /// Closes the open file on request, or if small entries would be flushed faster in the next file. Returns whether it did.
+    /// Closes the open file on request, with its lane, or if the next file flushes small entries faster. Returns whether it did.
     pub(crate) fn close_if_due(&mut self, is_busy: bool, lacks_space: bool) -> bool {
         let Some(open) = self.used_file() else { return false };
         let next = self.ready().next().map(|(_, next)| next);

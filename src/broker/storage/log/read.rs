@@ -515,8 +515,7 @@ impl PartitionLog {
         })
     }
 
-    /// The end of the absent offsets, after a read from `from` has found no batch. A read from the disk stops at the
-    /// segment's durable end, but a batch ends there if later batches exist.
+    /// The end of the absent offsets, after a read from `from` has found no batch.
     pub(crate) fn gap_end(&self, from: Offset) -> Offset {
         let segment = self.segment_for(from);
         let may_have_gaps = segment.may_have_offset_gaps() && segment.damaged_at.is_none();

@@ -12,7 +12,7 @@ use std::ops::{Bound, Index, Range, RangeBounds};
 const CHUNK_BYTES: usize = 2048;
 
 /// A lookup is two binary searches. Splitting or joining a chunk moves a part of the list of chunks, so a map that may
-/// get millions of entries must be a `BTreeMap`.
+/// get millions of entries in random order must be a `BTreeMap`.
 #[derive(Clone)]
 pub struct SortedMap<K, V> {
     /// Only an empty map may have an empty chunk, which saves the next insertion an allocation.
