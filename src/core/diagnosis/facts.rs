@@ -13,8 +13,6 @@ pub struct Facts {
     pub layout: Layout,
     /// The conditions of each node that has answered.
     pub nodes: SortedMap<i32, Vec<Condition>>,
-    /// Some nodes run a version that can't report conditions.
-    pub has_older_nodes: bool,
     /// The wall clock of `layout.node` before and after it asked for the conditions, in ms.
     pub asked_ms: (i64, i64),
     pub readings: Vec<Reading>,

@@ -48,7 +48,7 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
 /// A node that hears none of several running brokers is more likely to be the cause than all of them are.
 fn isolated(facts: &Facts) -> Option<Finding> {
     let (own, unheard) = (facts.layout.node, facts.unheard());
-    let is_alone = facts.nodes.keys().eq([&own]) && !facts.has_older_nodes;
+    let is_alone = facts.nodes.keys().eq([&own]);
     (is_alone && unheard.len() > 1).then(|| {
         let finding = Kind::PeerUnreachable.warning(
             format!("{} gets no answer from any other node over the network.", capitalized(&facts.name(own))),
@@ -148,14 +148,6 @@ fn silent_node(facts: &Facts, id: i32) -> Finding {
         _ => None,
     });
     let last_error = peers::last_error(facts, id);
-    if facts.is_active(id) && failure.is_none() && last_error.is_none() && facts.has_older_nodes {
-        let finding = Kind::Versions.warning(
-            format!("{} runs an older version than node {}.", capitalized(&name), facts.layout.node),
-            "The older version doesn't report its conditions, so problems there may be missing here.",
-            "Finish the upgrade. `ringlog cluster version` shows what each broker supports.",
-        );
-        return finding.on(id);
-    }
     if facts.is_active(id) {
         let why = failure.map(|(ms, why)| format!(" for {}: {why}", time(ms)));
         let why = why.or(last_error.map(|why| format!(": {why}"))).unwrap_or_default();

@@ -146,12 +146,6 @@ fn a_silent_broker_that_is_not_fenced_is_not_called_down() {
     let mut facts = healthy();
     facts.nodes.remove(&2);
     only(&facts, Kind::PeerUnreachable, Level::Warning, &["isn't known yet"]);
-    only(
-        &Facts { has_older_nodes: true, ..facts },
-        Kind::Versions,
-        Level::Warning,
-        &["Broker 2 runs an older"],
-    );
 }
 
 #[test]

@@ -123,10 +123,8 @@ pub(crate) fn conditions(ask: Ask<'_>) -> Facts {
     let answers = ask(&Query::Conditions);
     let mut facts = Facts { asked_ms: (before, wall_ms()), ..Facts::default() };
     for answer in answers {
-        match answer {
-            Answer::Conditions(shard) => facts.nodes.entry(shard.node).or_default().extend(shard.list),
-            Answer::Unknown => facts.has_older_nodes = true,
-            _ => {}
+        if let Answer::Conditions(shard) = answer {
+            facts.nodes.entry(shard.node).or_default().extend(shard.list);
         }
     }
     facts

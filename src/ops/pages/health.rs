@@ -50,9 +50,7 @@ fn stop_verdict(node: &dyn NodeHandle, shows_names: bool) -> Result<StopVerdict,
     if own.iter().any(|it| matches!(it, Condition::NoController { .. })) {
         return Err("it can't reach an active controller");
     }
-    // A node of an older version answers without its ID, so the metadata has to do.
-    let works =
-        |other: &i32| facts.nodes.get(other).map_or(facts.has_older_nodes, |all| !all.iter().any(is_out));
+    let works = |other: &i32| facts.nodes.get(other).is_some_and(|all| !all.iter().any(is_out));
     // A broker that has just failed is still in sync according to the metadata.
     for partition in layout.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
         partition.in_sync.retain(|other| *other == id || works(other));
