@@ -49,15 +49,6 @@ pub const PROFILES: &[(&str, &str)] = &[
 /// A short name of the environment variable for `log.level`.
 const LOG_LEVEL_VARIABLE: &str = "RINGLOG_LOG";
 
-/// Settings of earlier builds, each with what has replaced it. They cause only a hint, so that a file can serve both
-/// builds during an upgrade.
-const REMOVED_KEYS: &[(&str, &str)] = &[
-    ("flush.overlap.bytes", "the sizes of writes follow the disk"),
-    ("spin.lone.us", "shards spin only with spin.us"),
-    ("ssl.kernel.enable", "the broker always encrypts by itself"),
-    ("write.behind.bytes", "the sizes of writes follow the disk"),
-];
-
 /// Values with their sources. A later layer replaces the values of an earlier one.
 #[derive(Clone, Default)]
 pub struct ConfigLayers {
@@ -125,11 +116,6 @@ impl ConfigLayers {
             let why = "this mode has a new name: write durability = \"replicated\"";
             return self.problems.push(format!("{name} = {value} ({source}): {why}"));
         }
-        let unscoped = name.strip_prefix("listener.name.").and_then(|rest| rest.split_once('.'));
-        let unscoped = unscoped.map_or(name, |(_, setting)| setting);
-        if let Some((_, why)) = REMOVED_KEYS.iter().find(|(removed, _)| *removed == unscoped) {
-            return self.hints.push(format!("{name} ({source}) was removed and is ignored: {why}"));
-        }
         if let Some((listener, key)) = listener_key(name) {
             return match key.kind.check(value) {
                 Ok(()) => {
@@ -171,8 +157,7 @@ impl ConfigLayers {
                 format!("RINGLOG_{}", name.to_uppercase().replace('.', "_")) == variable
                     || *name == "log.level" && variable == LOG_LEVEL_VARIABLE
             };
-            let removed = REMOVED_KEYS.iter().map(|(name, _)| *name);
-            if let Some(name) = BROKER_KEYS.iter().map(|key| key.name).chain(removed).find(spelled) {
+            if let Some(name) = BROKER_KEYS.iter().map(|key| key.name).find(spelled) {
                 self.set(name, &value, ValueSource::Environment(variable));
             } else if let Some(name) = override_in_variable(&variable) {
                 self.set(&name, &value, ValueSource::Environment(variable));
@@ -366,21 +351,6 @@ mod tests {
         assert_eq!(layers.value("log.level").0, "debug");
         let expected = ["environment variable RINGLOG_LISTN sets nothing; did you mean RINGLOG_LISTEN?"];
         assert_eq!((layers.hints(), layers.problems().len()), (&expected.map(str::to_owned)[..], 0));
-    }
-
-    #[test]
-    fn a_removed_setting_causes_only_a_hint() {
-        let mut layers = ConfigLayers::default();
-        layers.add_toml("spin.lone.us = 0", &ValueSource::File("f".into()));
-        layers.add_environment([("RINGLOG_WRITE_BEHIND_BYTES".to_owned(), "1".to_owned())].into_iter());
-        let [in_file, in_variable] = layers.hints() else { panic!("{:?}", layers.hints()) };
-        assert_eq!(
-            in_file,
-            "spin.lone.us (file f) was removed and is ignored: shards spin only with spin.us"
-        );
-        assert!(in_variable.starts_with("write.behind.bytes (environment variable"), "{in_variable}");
-        layers.add_toml("listener.name.outside.ssl.kernel.enable = true", &ValueSource::File("f".into()));
-        assert!(layers.problems().is_empty() && REMOVED_KEYS.iter().all(|(name, _)| key(name).is_none()));
     }
 
     #[test]
