@@ -26,30 +26,34 @@ struct Answer {
 #[derive(Default)]
 pub(super) struct Witnesses {
     answers: RefCell<SortedMap<NodeId, Answer>>,
-    were_asked: Cell<bool>,
+    /// The running brokers that have never answered. `None` before the first round of questions.
+    silent: RefCell<Option<Vec<NodeId>>>,
     have_all_answered: Cell<bool>,
 }
 
 impl Witnesses {
-    /// The time by which records expire. The store has their only copy, so a second broker's clock has to confirm it.
+    /// The time by which records expire. The store has their only copy, so a second broker's clock has to confirm it,
+    /// if any other broker has answered.
     pub(super) fn confirmed_ms(&self, now: Now) -> i64 {
         let latest = self.answers.borrow().values().map(|it| it.clock_offset_ms).max().unwrap_or(i64::MAX);
         latest.saturating_add_unsigned(now.mono_ms).saturating_add(SKEW_MS).min(now.wall_ms)
     }
 
     /// The `retention.ms` and `retention.bytes` of the most generous replica. The replicas share one copy in the store, which a
-    /// mistake in one broker's file must not delete.
+    /// mistake in one broker's file must not delete. Nothing expires while a running replica's limits are unknown. A fenced
+    /// replica isn't waited for, because it may never return.
     pub(super) fn confirmed_limits(
         &self,
         view: &ClusterState,
         key: TopicPartition,
         own: TierConf,
     ) -> (Option<i64>, Option<u64>) {
-        let Some((topic, entry)) =
-            view.topic_by_id(key.topic).zip(view.partition(key)).filter(|_| self.were_asked.get())
-        else {
+        let Some((topic, entry)) = view.topic_by_id(key.topic).zip(view.partition(key)) else {
             return (None, None);
         };
+        if self.silent.borrow().as_ref().is_none_or(|ids| ids.iter().any(|id| entry.replicas.contains(id))) {
+            return (None, None);
+        }
         let (mut ms, mut bytes) = (own.retention_ms, own.retention_bytes);
         for (id, answer) in self.answers.borrow().iter().filter(|(id, _)| entry.replicas.contains(id)) {
             let [other_ms, other_bytes] = retention_limits(view, topic, Some(*id), &answer.defaults);
@@ -89,7 +93,8 @@ impl Witnesses {
             let new = join_all(due.map(|(id, _)| ask(id))).await;
             self.answers.borrow_mut().extend(new.into_iter().flatten());
             self.have_all_answered.set(others.keys().all(is_known));
-            self.were_asked.set(true);
+            others.retain(|id, (_, fenced)| !*fenced && !self.answers.borrow().contains_key(id));
+            self.silent.replace(Some(others.keys().copied().collect()));
             node.world().sleep(node.conf().remote.upload_interval).await;
         }
     }

@@ -128,6 +128,17 @@ fn records_expire_in_the_store_only_by_the_retention_of_all_replicas() {
             site.until_cold(PLACE).await;
             assert_eq!(start(), Some(0));
             site.exec.kill(site.tasks);
+            // The leader restarts, and its follower doesn't answer.
+            let (leader, network) = (leader(site), &site.cluster.network);
+            let follower = site.cluster.nodes.iter().find(|it| it.id() != leader.id()).unwrap();
+            follower.end(ProcessEnd::Stop).await;
+            leader.end(ProcessEnd::Stop).await;
+            network.cut(follower.host(), leader.host());
+            follower.launch();
+            leader.launch();
+            site.exec.sleep(Duration::from_secs(40)).await;
+            assert_eq!(start(), Some(0));
+            network.repair_all();
             site.alter(Resource::Broker(None), &short).await;
             site.until("the records expire", || start() > Some(0)).await;
         });
