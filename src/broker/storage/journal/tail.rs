@@ -45,6 +45,7 @@ pub(crate) struct Appended<'a> {
     /// The batch's header, and the rest.
     pub(crate) batch: [&'a [u8]; 2],
     pub(crate) end: BatchEnd,
+    pub(crate) begins_span: bool,
     /// The log's last entry, if that is in another lane and isn't durable.
     pub(crate) after: Option<Address>,
 }
@@ -156,6 +157,8 @@ pub(crate) struct Tail {
     settled: Address,
     /// The last entry that became durable, with its size. Its lists are used again.
     last: Option<(Directory, Vec<Option<BatchEnd>>, usize)>,
+    /// The size of all entries before the last entry.
+    passed_bytes: u64,
     unwritten: Rc<Unwritten>,
 }
 
@@ -168,7 +171,17 @@ impl Tail {
     ) -> Self {
         let (files, entries) = (files.clone(), VecDeque::new());
         let (durable, settled) = (chain.start(), chain.start());
-        Tail { files, entry_bytes_max, entries, sealed: 0, durable, settled, last: None, unwritten }
+        Tail {
+            files,
+            entry_bytes_max,
+            entries,
+            sealed: 0,
+            durable,
+            settled,
+            last: None,
+            passed_bytes: 0,
+            unwritten,
+        }
     }
 
     pub(crate) fn durable(&self) -> Address {
@@ -177,6 +190,11 @@ impl Tail {
 
     pub(crate) fn settled(&self) -> Address {
         self.settled
+    }
+
+    /// How far the lane has come in this run, to within an entry.
+    pub(crate) fn passed_bytes(&self) -> u64 {
+        self.passed_bytes
     }
 
     /// Whether everything is durable.
@@ -246,7 +264,8 @@ impl Tail {
                 crc: 0,
             };
             let extent = entry.push(&self.files, piece, &mut rest);
-            it.layout.push_beyond(extent, |files| chain.keeps_files_after(files.start().number));
+            let continues = !(it.begins_span && begins_batch);
+            it.layout.push_beyond(extent, |files| continues && chain.keeps_files_after(files.start().number));
             if ends_batch {
                 entry.directory.parts[usize::from(part)].next = Some(it.end.next);
                 entry.ends[usize::from(part)] = Some(it.end);
@@ -264,6 +283,7 @@ impl Tail {
         let (mut previous, follows) = (std::mem::take(&mut directory.previous), self.end());
         let before = self.entries.back().inspect(|before| previous_size = before.size());
         let before = before.map_or(&directory, |before| &before.directory);
+        self.passed_bytes += previous_size as u64;
         let is_listed = previous_size > 0 && before.parts.len() * BYTES_PER_PREVIOUS <= self.entry_bytes_max;
         previous.clear();
         previous.extend(before.parts.iter().filter(|_| is_listed).map(|part| part.segment.partition));

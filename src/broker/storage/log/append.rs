@@ -5,7 +5,7 @@ use crate::journal::{Appended, BatchEnd, Lane};
 use ringlog_base::Offset;
 use ringlog_base::limits::BATCH_HEADER_BYTES;
 use ringlog_log::journal::{Address, FileId};
-use ringlog_log::plan::TopicLogs;
+use ringlog_log::plan::{Density, TopicLogs};
 use ringlog_log::retention::rolling_time_ms;
 use ringlog_log::state::Append;
 use ringlog_wire::batch::{BatchMeta, patch_offsets, rewrite_timestamps};
@@ -17,6 +17,7 @@ pub(super) struct LogWriter {
     wanted_lane: u8,
     /// The entry that has the log's newest piece. Its lane is the log's lane.
     last_entry: Option<Address>,
+    density: Density,
     /// The missing file of the journal for which the log has last begun a segment.
     rolled_for: Option<FileId>,
     /// The bytes that were appended since the planner last took the number.
@@ -104,6 +105,16 @@ impl PartitionLog {
         let layout = &mut *segment.files.layout_mut();
         let largest_timestamp =
             layout.largest_timestamp().max(if placed.count > 0 { placed.max_timestamp } else { i64::MIN });
+        if self.writer.last_entry.is_some_and(|last| usize::from(last.chain().lane) != lane) {
+            self.writer.density = Density::default();
+        }
+        let (mut lane, file_bytes) = (self.journal.lanes.lane_mut(lane), self.journal.limits().file_bytes);
+        let begins_span = self.writer.density.has_changed(
+            layout,
+            batch.len() as u64,
+            lane.tail().passed_bytes(),
+            file_bytes,
+        );
         let appended = Appended {
             segment: header_of_segment,
             generation: self.generation,
@@ -111,9 +122,10 @@ impl PartitionLog {
             slot: &mut segment.slot,
             batch: [&header, &batch[BATCH_HEADER_BYTES..]],
             end: BatchEnd { end: segment.end, next: segment.next, largest_timestamp },
+            begins_span,
             after,
         };
-        self.journal.lanes.lane_mut(lane).append(appended);
+        lane.append(appended);
         layout.note_batch(placed, position);
         self.writer.last_entry = segment.slot.map(|(address, _)| address);
         self.writer.appended_bytes += batch.len() as u64;

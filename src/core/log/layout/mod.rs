@@ -259,9 +259,9 @@ impl Layout {
         self.push_beyond(extent, |_| true);
     }
 
-    /// Appends a piece, and begins a new span unless `exist` confirms the files from the last piece to this one. A
-    /// restart takes a missing file within a span for damage.
-    pub fn push_beyond(&mut self, extent: Extent, exist: impl FnOnce(RangeInclusive<FileId>) -> bool) {
+    /// Appends a piece, and begins a new span unless `may_span` accepts the files from the last piece to this one. They
+    /// must all exist, because a restart takes a missing file within a span for damage.
+    pub fn push_beyond(&mut self, extent: Extent, may_span: impl FnOnce(RangeInclusive<FileId>) -> bool) {
         assert!(self.is_stored, "only a stored index can keep extents");
         let (position, before) = (self.end, self.entries.back().copied());
         self.end += u64::from(extent.len);
@@ -269,7 +269,7 @@ impl Layout {
             last.positions.end == position
                 && last.addresses.end.chain() == extent.address.chain()
                 && last.addresses.end <= extent.address
-                && exist(*last.files().end()..=extent.address.file)
+                && may_span(*last.files().end()..=extent.address.file)
         };
         match self.spans.last_mut().filter(continues) {
             Some(it) => {

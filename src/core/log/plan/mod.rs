@@ -24,7 +24,7 @@ pub use checkpoints::CheckpointPlanner;
 pub use erasures::Erasures;
 pub use lanes::{LanePlanner, TopicLogs};
 pub use space::{Pace, Round, Situation, Space, SpacePlan, SpacePlanner, Traffic};
-pub use usage::{FileState, FileUse, JournalFile, survey};
+pub use usage::{Density, FileState, FileUse, JournalFile, survey};
 
 use crate::journal::ENTRY_BYTES_MAX;
 use crate::layout::Layout;

@@ -198,6 +198,10 @@ impl SpacePlanner {
         };
         let (lasting, sparse, leaving) =
             (sum(|it| it.is_live()), sum(|it| it.is_sparse()), sum(|it| !it.is_live()));
+        // Bytes that the survey places beyond the size of one file are in other files, and aren't dead there.
+        let misplaced = all.iter().map(|it| it.used.bytes.saturating_sub(it.bytes())).sum();
+        let lasting = lasting.saturating_sub(misplaced);
+        let sparse = sparse.min(lasting);
         let live_bytes = uses.iter().map(|used| used.bytes).sum();
         let space = Space { live_bytes, dead_bytes: lasting + leaving, reclaimable_bytes: sparse + leaving };
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::journal::{ChainId, FileId};
-use crate::layout::Span;
+use crate::layout::{Extent, Layout, Span};
 use ringlog_base::random::Random;
 use ringlog_base::{SortedMap, TopicId};
 use ringlog_seeds::Seeds;
@@ -91,6 +91,47 @@ fn a_survey_agrees_with_looking_at_each_span_for_each_file() {
             assert!(found.bytes.abs_diff(expected.bytes) <= 1 && found.pieces.abs_diff(expected.pieces) <= 1);
         }
     });
+}
+
+/// Fills 64 files with batches of 32 KiB, of which one segment gets this percentage at each batch. Returns the number of its
+/// spans, and the percentage of its bytes that a survey places in wrong files.
+fn survey_traffic(random: &mut Random, percent: impl Fn(u32) -> u64) -> (usize, u64) {
+    let (mut layout, mut density, mut truth, len) =
+        (Layout::new(0), Density::default(), [0; 64], FILE_BYTES / 1024);
+    for batch in (0..64 * 1024).filter(|batch| random.chance(percent(*batch))) {
+        let is_new = density.has_changed(&layout, len.into(), (batch * len).into(), FILE_BYTES.into());
+        layout
+            .push_beyond(Extent { address: id(0, batch / 1024).at(batch % 1024 * len), len, crc: 0 }, |_| {
+                !is_new
+            });
+        truth[batch as usize / 1024] += u64::from(len);
+    }
+    let files = Vec::from_iter((0..64).map(|number| file(id(0, number), FILE_BYTES)));
+    let uses = survey(&files, layout.spans().iter().map(|span| (span, true)));
+    let misplaced: u64 = uses.iter().zip(truth).map(|(used, bytes)| used.bytes.saturating_sub(bytes)).sum();
+    (layout.spans().len(), misplaced * 100 / layout.end())
+}
+
+#[test]
+fn spans_follow_changes_of_the_traffic_and_stay_few() {
+    Seeds::new(2, 100).run(|seed| {
+        let random = &mut Random::new(seed);
+        for shares in [[50, 50, 50, 50], [100, 100, 1, 1], [1, 1, 1, 100], [90, 0, 0, 90], [10, 80, 5, 40]] {
+            let (spans, misplaced) = survey_traffic(random, |batch| shares[batch as usize >> 14]);
+            println!("{shares:?}: {spans} spans, {misplaced} %");
+            assert!(spans <= 10 && misplaced <= 10, "{shares:?}: {spans} spans, {misplaced} % misplaced");
+        }
+        for period in [50, 200, 1000, 3000] {
+            let (spans, _) = survey_traffic(random, |batch| [100, 1][(batch / period % 2) as usize]);
+            assert!(spans <= 30, "bursts of {period} batches cause {spans} spans");
+        }
+    });
+}
+
+#[test]
+fn an_uneven_span_causes_no_dead_bytes() {
+    let found = plan(busy(100 * MIB), &files_with(&[[50; 20], [150; 20]].concat()));
+    assert_eq!((found.space.dead_bytes, found.round), (0, None));
 }
 
 #[test]

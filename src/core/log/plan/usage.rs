@@ -1,11 +1,11 @@
 //! Finds out how much of each file of the journal the logs still need.
 //!
 //! Nothing counts references. The answer follows from the spans of the logs, which their checkpoints have too, so it is
-//! right after any crash. Whether a file is needed is exact. How many of its bytes are needed is an estimate, because a
-//! span doesn't say how its bytes are spread over its files.
+//! right after any crash. Whether a file is needed is exact. So is the sum of the needed bytes. Their share in each
+//! file is an estimate, which spreads a span evenly over its files. `Density` keeps spans even.
 
 use crate::journal::FileId;
-use crate::layout::Span;
+use crate::layout::{Layout, Span};
 use std::time::Duration;
 
 /// How far a file has got.
@@ -47,6 +47,49 @@ pub struct FileUse {
     pub first: u32,
     /// The lowest position that the logs or their checkpoints need. `None` if the file isn't needed.
     pub pinned_from: Option<u32>,
+}
+
+/// Watches a log's share of the bytes in its lane, so that the log begins a new span when the share changes. It is a
+/// cumulative sum test (Page, Biometrika 1954).
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Density {
+    /// The bytes that the lane had got at the start of the observation, and at the last comparison.
+    lane_bytes: Option<(u64, u64)>,
+    /// The log's bytes up to the last comparison, and since then.
+    compared: u64,
+    added: u64,
+    /// How many bytes the log is ahead of its mean share.
+    drift: f64,
+}
+
+impl Density {
+    /// Counts `len` bytes that a segment is about to get, after its lane has got `lane_bytes` in all. Returns whether they
+    /// should begin a span. `file_bytes` is `Limits::file_bytes`.
+    #[inline]
+    pub fn has_changed(&mut self, layout: &Layout, len: u64, lane_bytes: u64, file_bytes: u64) -> bool {
+        let (start, last) = *self.lane_bytes.get_or_insert((lane_bytes, lane_bytes));
+        let mut has_changed = false;
+        if lane_bytes >= last + file_bytes / 32 {
+            if last > start {
+                self.drift += self.added as f64
+                    - self.compared as f64 * (lane_bytes - last) as f64 / (last - start) as f64;
+            }
+            // Each span widens the tolerance, so that no traffic gives a segment more than a few dozen.
+            let tolerance = (layout.end() / 64 + file_bytes / 128 + len) * layout.spans().len() as u64;
+            has_changed = self.drift.abs() > tolerance as f64;
+            *self = match has_changed {
+                true => Density { lane_bytes: Some((lane_bytes, lane_bytes)), ..Density::default() },
+                false => Density {
+                    lane_bytes: Some((start, lane_bytes)),
+                    compared: self.compared + self.added,
+                    added: 0,
+                    ..*self
+                },
+            };
+        }
+        self.added += len;
+        has_changed
+    }
 }
 
 /// What begins or ends at a file, for all files from there on.
