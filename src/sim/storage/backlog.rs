@@ -383,6 +383,30 @@ fn a_full_disk_gets_back_the_space_of_records_that_were_only_in_the_journal() {
 }
 
 #[test]
+fn a_full_disk_gets_back_the_space_of_a_log_that_has_a_tenth_of_each_file() {
+    Machine::run(6, async |machine| {
+        machine.conf.borrow_mut().journal_bytes = 2 << 20;
+        machine.start().await;
+        machine.exec.saturate();
+        let storage = machine.storage(key(0));
+        storage.configure(key(1), LogConf { segment_bytes: 1 << 30, ..CONF });
+        machine.disk.leave_free(Some(16 << 20));
+        while machine.is_durable(key(1)) {
+            machine.append(key(0), 10_000);
+            machine.append(key(1), 90_000);
+            machine.exec.sleep(MOMENT).await;
+        }
+        machine.exec.sleep(PATIENCE).await;
+        assert!(!machine.is_durable(key(1)), "the disk is full");
+        machine.close_log(key(0)).await;
+        storage.delete(key(0)).await;
+        machine.exec.sleep(2 * PATIENCE).await;
+        assert!(machine.is_durable(key(1)), "{:?}", machine.take_trouble());
+        machine.cut_power_and_recover().await;
+    });
+}
+
+#[test]
 fn deleted_records_leave_the_disk_within_a_minute() {
     const SECRET: u8 = b'S';
     for way in 0..6 {

@@ -156,7 +156,7 @@ impl Committer {
         while !engine.life.has_failed() && self.end_entry(lane, now) {}
         engine.signals.flushed.notify();
         let pieces = engine.journal.unwritten.pieces();
-        if pieces >= self.plan_at.get() {
+        if pieces >= self.plan_at.get() || engine.journal.unwritten.waits_for_space() {
             self.plan_at.set(pieces + engine.journal.limits().replay_pieces / 16);
             engine.signals.plan_due.notify();
         }

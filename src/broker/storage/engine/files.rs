@@ -6,7 +6,6 @@
 //! - A file that isn't used again soon is removed, or overwritten with zeros, so that deleted records leave the disk.
 
 use super::shared::Engine;
-use super::shortage::ROOM_BYTES_MIN;
 use crate::files::{remove_if_exists, write_at};
 use crate::journal::{Chain, ChainFile, Lane, Zeroing};
 use crate::log::open_if_present;
@@ -14,7 +13,7 @@ use crate::{RETRY_PAUSE, StorageError};
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::IoError;
 use ringlog_log::journal::{Address, FileId, JournalName, LANES};
-use ringlog_log::plan::FILE_AGE_MAX;
+use ringlog_log::plan::{FILE_AGE_MAX, ROOM_BYTES_MIN};
 use ringlog_log::scheduler::{Background, DiskLoad};
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::VecDeque;
@@ -75,6 +74,9 @@ impl FileKeeper {
     async fn remove(&self, id: FileId) -> Result<(), IoError> {
         let journal = &self.engine.journal;
         remove_if_exists(&journal.files, &self.data_path(id)).await?;
+        if journal.unwritten.waits_for_space() {
+            self.engine.signals.plan_due.notify();
+        }
         journal.files.sync_dir(&journal.dir).await
     }
 
@@ -201,7 +203,7 @@ impl FileKeeper {
             (&self.engine, &self.engine.journal.files, self.engine.journal.limits());
         let (path, (_, usable)) = (self.data_path(id), files.space().await?);
         // Checkpoints and sorting need space before they free any.
-        if usable < ROOM_BYTES_MIN.unsigned_abs() + limits.file_bytes {
+        if usable < ROOM_BYTES_MIN + limits.file_bytes {
             return Err(IoError::NoSpace(path));
         }
         // A small entry is flushed faster in a file that was zeroed, and only a small file is zeroed in time.

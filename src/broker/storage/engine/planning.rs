@@ -48,7 +48,7 @@ impl Planning {
     pub(super) async fn planning_task(mut self) {
         let engine = self.engine.clone();
         while let Some(claim) = engine.life.claim_journal() {
-            if engine.sorting.take_used_space() {
+            if engine.sorting.take_used_space() || engine.sorting.is_short() {
                 engine.update_disk_space().await;
             }
             let began = engine.world.mono();
@@ -88,12 +88,13 @@ impl Planning {
         free.iter().for_each(|id| lanes.chain_mut(id.chain.lane.into()).give_up(id.number));
         let deallocate = plan.deallocate.extract_if(.., |it| it.start.chain().run == run).collect();
         let is_urgent = plan.round.as_ref().is_some_and(|round| round.pace == Pace::Urgent);
-        let saves_space = is_urgent && (plan.holds_appends || engine.saves_space());
+        let saves_space = plan.needs_spare_files || (is_urgent && engine.saves_space());
         engine.file_orders.replace(free, deallocate, plan.space.live_bytes, saves_space);
         for chain in &plan.close {
             lanes.chain_mut(chain.lane.into()).request_close();
         }
         engine.update_journal_room();
+        engine.limit_appends(plan.append_bytes_max);
         engine.sorting.propose(plan.round.take(), plan.is_short);
         for signal in [&engine.signals.files_due, &engine.signals.sort_due, &*engine.signals.flushed] {
             signal.notify();
@@ -151,6 +152,10 @@ impl Planning {
             traffic: engine.traffic(),
             free_bytes: u64::try_from(engine.disk.usable_bytes()).unwrap_or(u64::MAX)
                 / u64::from(engine.conf.shards),
+            shards: engine.conf.shards,
+            room: engine.journal.lanes.room(),
+            is_nearly_full: engine.is_disk_nearly_full(),
+            has_stalled_logs: engine.shortage.is_acute(),
             may_sort: engine.life.is_recovered() && (!knows_inherited || self.inherited.is_measured()),
             is_sorting: engine.sorting.is_running(),
             is_last: engine.life.is_stopping(),
@@ -218,13 +223,7 @@ impl Planning {
             engine.signals.checkpoint_due.notify();
         }
         // On a full disk the appends stall when their file is full, and producers get an error instead of waiting.
-        unwritten.limit_pieces(
-            match (engine.saves_space(), plan.holds_appends && !engine.sorting.is_stuck()) {
-                (true, _) => None,
-                (false, true) => Some(0),
-                (false, false) => Some(oldest + CheckpointPlanner::age_max(limits)),
-            },
-        );
+        unwritten.limit_pieces((!engine.saves_space()).then(|| oldest + CheckpointPlanner::age_max(limits)));
     }
 
     /// Finds the address from which a restart has to read each lane, and forgets the removed logs before it.

@@ -17,13 +17,10 @@ use crate::status::LogState;
 use crate::{RETRY_PAUSE, StorageError};
 use ringlog_base::{SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_io::IoError;
+use ringlog_log::plan::ROOM_BYTES_MIN;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
-
-/// A disk that was full counts as full until it has this much free space. The value exceeds one step of shrinking the
-/// reserve file, so that step alone doesn't end the state.
-pub(super) const ROOM_BYTES_MIN: i64 = 4 << 20;
 
 /// A stalled log that isn't urgent resumes when a twentieth of the disk is free, clamped to these limits, and not
 /// before `RETURN_PAUSE` has passed. With less space it would soon stall again.
@@ -69,7 +66,7 @@ impl Shortage {
         }
     }
 
-    fn is_acute(&self) -> bool {
+    pub(super) fn is_acute(&self) -> bool {
         self.is_disk_full.get() || !self.blocked.borrow().is_empty()
     }
 
@@ -110,7 +107,7 @@ impl Engine {
 
     /// Tells the logs whether the journal's next file may find no space.
     pub(super) fn update_journal_room(&self) {
-        let needed = ROOM_BYTES_MIN + 2 * self.journal.limits().file_bytes.cast_signed();
+        let needed = self.journal.limits().reserved_bytes(1).cast_signed();
         let is_tight = (0..needed).contains(&self.disk.usable_bytes());
         self.journal.unwritten.set_lacks_room(is_tight || self.shortage.journal_error.borrow().is_some());
     }
@@ -123,6 +120,23 @@ impl Engine {
     /// Whether the disk lacks ample room.
     pub(super) fn is_disk_nearly_full(&self) -> bool {
         (0..self.ample_bytes()).contains(&self.disk.usable_bytes())
+    }
+
+    /// Sets the bytes that may be appended before the next plan. Producers get an error instead of waiting if the disk is
+    /// full already, or sorting gets nowhere.
+    pub(super) fn limit_appends(&self, bytes: Option<u64>) {
+        let unwritten = &self.journal.unwritten;
+        unwritten.limit_bytes(bytes.filter(|_| !self.saves_space() && !self.sorting.is_stuck()));
+        if unwritten.waits_for_space()
+            && let Some(suppressed) = self.may_log("held appends")
+        {
+            let free_bytes = self.disk.usable_bytes();
+            tracing::warn!(
+                free_bytes,
+                suppressed,
+                "the disk is almost full: producers wait while dead bytes are freed"
+            );
+        }
     }
 
     /// Whether the disk is full, so that writes are suspended. A broker that is stopping writes anyway.
@@ -138,7 +152,8 @@ impl Engine {
                 continue;
             }
             self.update_disk_space().await;
-            if self.disk.usable_bytes() >= ROOM_BYTES_MIN {
+            // One step of shrinking the reserve file frees less, so that step alone doesn't end the state.
+            if self.disk.usable_bytes() >= ROOM_BYTES_MIN.cast_signed() {
                 self.shortage.is_disk_full.set(false);
             }
             self.signals.plan_due.notify();

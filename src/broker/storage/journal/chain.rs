@@ -525,14 +525,17 @@ impl Lane {
         Some(chain.wants_close || !open.is_written() || u64::from(tail.end().position) >= open.size / 4)
     }
 
-    /// The next file, if it doesn't exist and a batch of this size might have to wait for it.
-    pub(crate) fn missing_file(&self, bytes: usize) -> Option<FileId> {
+    /// The bytes that the existing files can still take.
+    pub(crate) fn room(&self) -> u64 {
         let Lane { tail, chain } = self;
         let used = if chain.has_entries { tail.end().position.into() } else { 0 };
-        let room =
-            chain.files.range(chain.number..).map(|(_, file)| file.size).sum::<u64>().saturating_sub(used);
-        let overhead = chain.file_bytes.min(ENTRY_BYTES_MAX as u64) / 2;
-        (room < bytes as u64 + overhead).then(|| chain.next_file())
+        chain.files.range(chain.number..).map(|(_, file)| file.size).sum::<u64>().saturating_sub(used)
+    }
+
+    /// The next file, if it doesn't exist and a batch of this size might have to wait for it.
+    pub(crate) fn missing_file(&self, bytes: usize) -> Option<FileId> {
+        let overhead = self.chain.file_bytes.min(ENTRY_BYTES_MAX as u64) / 2;
+        (self.room() < bytes as u64 + overhead).then(|| self.chain.next_file())
     }
 
     /// The files below this number have all their entries.

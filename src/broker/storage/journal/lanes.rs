@@ -4,7 +4,7 @@ use super::tail::Tail;
 use super::{Chain, Inherited, Lane, Unwritten};
 use ringlog_io::Files;
 use ringlog_log::journal::{Address, ChainId, Generation, LANES};
-use ringlog_log::plan::Limits;
+use ringlog_log::plan::{Limits, Room};
 use std::cell::{Cell, OnceCell, Ref, RefCell, RefMut};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -77,6 +77,10 @@ impl Lanes {
     /// For each lane, the address below which a checkpoint that begins now covers its log.
     pub(crate) fn settled(&self) -> Vec<Address> {
         self.all().iter().map(|lane| lane.tail().settled()).collect()
+    }
+
+    pub(crate) fn room(&self) -> Room {
+        Room::of(&self.run().limits, self.all().iter().filter(|lane| lane.chain().is_open()).map(Lane::room))
     }
 
     /// Whether everything that was appended is durable.

@@ -8,9 +8,11 @@ pub(crate) struct Unwritten {
     bytes: Cell<usize>,
     is_stuck: Cell<bool>,
     lacks_room: Cell<bool>,
-    /// The pieces that were appended in this run, and the number at which appends wait for checkpoints or for space.
+    /// The pieces that were appended in this run, and the number at which appends wait for checkpoints.
     pieces: Cell<u64>,
     pieces_max: Cell<Option<u64>>,
+    /// The bytes that may still be appended while sorting needs the rest of the disk.
+    bytes_left: Cell<Option<u64>>,
 }
 
 impl Unwritten {
@@ -26,6 +28,7 @@ impl Unwritten {
         assert!(len > 0, "a piece has bytes");
         self.bytes.update(|bytes| bytes + len);
         self.pieces.update(|pieces| pieces + 1);
+        self.bytes_left.update(|left| Some(left?.saturating_sub(len as u64)));
     }
 
     pub(super) fn note_durable(&self, len: usize) {
@@ -35,8 +38,18 @@ impl Unwritten {
 
     /// Whether an append may go on without waiting.
     pub(crate) fn admits(&self, bytes_max: usize) -> bool {
-        (self.bytes() < bytes_max && self.pieces_max.get().is_none_or(|max| self.pieces() < max))
+        (self.bytes() < bytes_max
+            && !self.waits_for_space()
+            && self.pieces_max.get().is_none_or(|max| self.pieces() < max))
             || self.is_stuck()
+    }
+
+    pub(crate) fn waits_for_space(&self) -> bool {
+        self.bytes_left.get() == Some(0)
+    }
+
+    pub(crate) fn limit_bytes(&self, left: Option<u64>) {
+        self.bytes_left.set(left);
     }
 
     pub(crate) fn limit_pieces(&self, max: Option<u64>) {

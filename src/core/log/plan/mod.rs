@@ -23,7 +23,7 @@ mod usage;
 pub use checkpoints::CheckpointPlanner;
 pub use erasures::Erasures;
 pub use lanes::{LanePlanner, TopicLogs};
-pub use space::{Pace, Round, Situation, Space, SpacePlan, SpacePlanner, Traffic};
+pub use space::{Pace, Room, Round, Situation, Space, SpacePlan, SpacePlanner, Traffic};
 pub use usage::{Density, FileState, FileUse, JournalFile, survey};
 
 use crate::journal::ENTRY_BYTES_MAX;
@@ -34,6 +34,9 @@ use std::time::Duration;
 /// A file that may have deleted records takes entries for at most this long on a lightly used disk. A file that waits
 /// to be used again keeps its old records for as long.
 pub const FILE_AGE_MAX: Duration = Duration::from_secs(30);
+
+/// The journal gets no new file unless this much stays free beside it, for checkpoints and sorting.
+pub const ROOM_BYTES_MIN: u64 = 4 << 20;
 
 /// The limits of one shard, which follow from the settings and from the size of the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +73,12 @@ impl Limits {
     #[must_use]
     pub fn index_bytes(cache_bytes: usize) -> usize {
         (cache_bytes / 4).min(Self::REPLAY_PIECES_MAX * Layout::ENTRY_BYTES)
+    }
+
+    /// The free space that the next files of some lanes and a round of sorting need.
+    #[must_use]
+    pub fn reserved_bytes(&self, lanes: u64) -> u64 {
+        ROOM_BYTES_MIN + (lanes + 1) * self.file_bytes
     }
 
     /// The size of the largest entry.

@@ -171,6 +171,27 @@ fn a_disk_that_topics_fill_to_80_percent_never_fills() {
     });
 }
 
+/// Equal topics fill 98 % of the disk, and one of them is deleted. A topic has too little of each file to make it sparse, or
+/// has half.
+#[test]
+fn deleting_a_topic_on_a_nearly_full_disk_frees_its_space_and_stops_no_producer() {
+    for (topics, rate) in [(2, 20_000_000), (10, 2_000_000)] {
+        let mut shard = Shard::new(UNLIMITED, 16 * GIB, &vec![Topic::new(Keep::Always, 1); topics]);
+        while shard.disk.free_bytes() > 16 * GIB / 50 {
+            shard.step(1, DISK_RATE);
+        }
+        let deleted = shard.logs[0].bytes;
+        shard.delete_topic(1);
+        let it = run(&format!("one of {topics} topics deleted"), &mut shard, rate, [0, 300], |_| {});
+        assert!(it.held == 0 && it.appended >= rate * 300 * 97 / 100, "{it:?}");
+        assert!(
+            shard.disk.dead_bytes() < deleted / 2,
+            "{} of {deleted} bytes are left",
+            shard.disk.dead_bytes()
+        );
+    }
+}
+
 /// The slack is the time in a spare file, and the time to sort what becomes due at once. That takes long only with many
 /// more lifetimes than lanes.
 #[test]

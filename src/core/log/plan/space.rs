@@ -5,7 +5,7 @@
 //! | reason | files | pace |
 //! |---|---|---|
 //! | the broker stops, and the journal is small | all | `Urgent` |
-//! | dead bytes exceed the free space | those with the fewest live bytes | `Urgent` |
+//! | dead bytes exceed the free space, or the disk is nearly full | those with the fewest live bytes | `Urgent` if the disk is about to be full, or else `Needed` |
 //! | deleted records have reached their deadline | the earliest deadline | `Needed` |
 //! | dead bytes exceed their allowance, `journal.bytes`, or half of the free space | the fewest live bytes | `Needed` |
 //! | the disk has time to spare, and the files are hard to read or cheap to sort | the oldest | `Spare` |
@@ -16,8 +16,8 @@ use ringlog_base::limits::BLOCK_BYTES;
 use std::ops::Range;
 use std::time::Duration;
 
-/// Sorting frees space only if at most this share of a file is live, in percent. Otherwise it copies too much for each
-/// freed byte. Dead bytes beyond the allowance imply that such a file exists.
+/// A file is sparse if at most this share of it is live, in percent. Sorting a fuller file copies so much for each freed
+/// byte that only a lack of space justifies it. Dead bytes beyond the allowance imply that such a file exists.
 const LIVE_PERCENT_MAX: u64 = 84;
 
 /// Pieces below the first size are slow to read one by one from any disk, and those below the second from a volume
@@ -44,6 +44,17 @@ const CALM_AFTER: Duration = Duration::from_secs(2);
 /// A broker that stops sorts its journal if that has at most this many live bytes.
 const LAST_BYTES_MAX: u64 = 256 << 20;
 
+/// The disk is about to be full if the commits would fill it in this time. Sorting then stays urgent for a while, because
+/// each change of the pace interrupts a round.
+const FILL_SECONDS: u64 = 60;
+const URGENT_MIN: Duration = Duration::from_secs(10);
+
+/// A file of which more than this share is live, in percent, frees too little to take the disk from readers.
+const URGENT_LIVE_PERCENT_MAX: u64 = 97;
+
+/// Appends wait for space at most this long. Other shards or programs may be taking all that sorting frees.
+const HOLD_MAX: Duration = Duration::from_secs(10);
+
 /// The length of a round on a full disk.
 const ROUND_BYTES_MIN: u64 = 256 << 10;
 
@@ -65,6 +76,12 @@ pub struct Situation {
     pub traffic: Traffic,
     /// This shard's share of the disk's free space.
     pub free_bytes: u64,
+    pub shards: u16,
+    pub room: Room,
+    /// The disk has too little space for stalled replicas to return.
+    pub is_nearly_full: bool,
+    /// Logs of this shard wait for space or for file descriptors.
+    pub has_stalled_logs: bool,
     /// Whether sorting may begin at all, and whether a round is in progress.
     pub may_sort: bool,
     pub is_sorting: bool,
@@ -72,6 +89,23 @@ pub struct Situation {
     pub is_last: bool,
     /// The live bytes of the logs that an object store gets. Those aren't worth a second write just because the disk is idle.
     pub tiered_bytes: u64,
+}
+
+/// The open lanes, and the bytes that their files can still take.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Room {
+    lanes: u64,
+    bytes: u64,
+}
+
+impl Room {
+    /// Adds up the unused bytes of each open lane. A lane counts with at most one file, because its room serves no other lane.
+    pub fn of(limits: &Limits, lanes: impl IntoIterator<Item = u64>) -> Self {
+        lanes.into_iter().fold(Room::default(), |sum, bytes| Room {
+            lanes: sum.lanes + 1,
+            bytes: sum.bytes + bytes.min(limits.file_bytes),
+        })
+    }
 }
 
 /// How much of the disk a round may take.
@@ -101,8 +135,6 @@ pub struct Space {
     pub live_bytes: u64,
     /// The rest of the entries: deleted and sorted batches, directories and padding.
     pub dead_bytes: u64,
-    /// The dead bytes that sorting would free at a fair cost, and those that are about to be freed.
-    pub reclaimable_bytes: u64,
 }
 
 /// What to do next.
@@ -117,10 +149,12 @@ pub struct SpacePlan {
     /// The logs need a checkpoint if a restart would replay their pieces from below one of these addresses, in its chain.
     pub cover: Vec<Address>,
     pub round: Option<Round>,
-    /// The disk is about to be full, and more can be freed than is free now.
+    /// More can be freed than is free now, or the disk is nearly full and has dead bytes.
     pub is_short: bool,
-    /// Appends have to wait, or they would take the space that sorting needs to free much more.
-    pub holds_appends: bool,
+    /// The bytes that may be appended before the next plan. More would take the space that sorting needs to free much more.
+    pub append_bytes_max: Option<u64>,
+    /// Sorting needs the space of the files that wait for entries.
+    pub needs_spare_files: bool,
     pub space: Space,
 }
 
@@ -159,12 +193,47 @@ impl Used<'_> {
         self.is_live() && self.live_percent() <= LIVE_PERCENT_MAX
     }
 
+    /// Whether sorting frees space when space is short. A file without deleted records has only directories to free. A file
+    /// that other shards need can't shrink step by step, and a copy of all of it may not fit.
+    fn is_reclaimable(self) -> bool {
+        let has_deleted = self.file.erase_by_ms.is_some() && self.dead_bytes() > 0;
+        self.is_sparse() || (self.is_live() && has_deleted && self.file.others_bytes == 0)
+    }
+
     fn is_open(self) -> bool {
         matches!(self.file.state, FileState::Open(_))
     }
 
     fn has_pieces_below(self, bytes: u64) -> bool {
         self.used.bytes < self.used.pieces * bytes
+    }
+}
+
+/// The dead bytes of a shard.
+#[derive(Clone, Copy)]
+struct Dead {
+    /// Those in files that have no live bytes, and are about to be freed.
+    leaving: u64,
+    /// Those in the other files, and their parts in reclaimable files and in sparse files.
+    lasting: u64,
+    reclaimable: u64,
+    sparse: u64,
+}
+
+impl Dead {
+    fn of(all: &[Used<'_>]) -> Self {
+        let sum = |is_counted: fn(&Used<'_>) -> bool| {
+            all.iter().filter(|it| is_counted(it)).map(|it| it.dead_bytes()).sum::<u64>()
+        };
+        // Bytes that the survey places beyond the size of one file are in other files, and aren't dead there.
+        let misplaced = all.iter().map(|it| it.used.bytes.saturating_sub(it.bytes())).sum();
+        let lasting = sum(|it| it.is_live()).saturating_sub(misplaced);
+        Dead {
+            leaving: sum(|it| !it.is_live()),
+            lasting,
+            reclaimable: sum(|it| it.is_reclaimable()).min(lasting),
+            sparse: sum(|it| it.is_sparse()).min(lasting),
+        }
     }
 }
 
@@ -179,6 +248,11 @@ pub struct SpacePlanner {
     next_idle_round: Duration,
     /// The dead bytes have exceeded a limit, and aren't well below it yet.
     is_over: bool,
+    /// Until then the disk counts as about to be full.
+    urgent_until: Duration,
+    /// Since then no space has been left for appends.
+    held_since: Option<Duration>,
+    needs_spare_files: bool,
 }
 
 impl SpacePlanner {
@@ -193,28 +267,25 @@ impl SpacePlanner {
         assert_eq!(files.len(), uses.len(), "each file has its use");
         let all: Vec<Used<'_>> = files.iter().zip(uses).map(|(file, used)| Used { file, used }).collect();
         self.note_traffic(limits, now);
-        let sum = |is_counted: fn(&Used<'_>) -> bool| {
-            all.iter().filter(|it| is_counted(it)).map(|it| it.dead_bytes()).sum::<u64>()
-        };
-        let (lasting, sparse, leaving) =
-            (sum(|it| it.is_live()), sum(|it| it.is_sparse()), sum(|it| !it.is_live()));
-        // Bytes that the survey places beyond the size of one file are in other files, and aren't dead there.
-        let misplaced = all.iter().map(|it| it.used.bytes.saturating_sub(it.bytes())).sum();
-        let lasting = lasting.saturating_sub(misplaced);
-        let sparse = sparse.min(lasting);
-        let live_bytes = uses.iter().map(|used| used.bytes).sum();
-        let space = Space { live_bytes, dead_bytes: lasting + leaving, reclaimable_bytes: sparse + leaving };
+        self.note_space(limits, now);
+        let (dead, live_bytes) = (Dead::of(&all), uses.iter().map(|used| used.bytes).sum());
+        let space = Space { live_bytes, dead_bytes: dead.lasting + dead.leaving };
 
         // Less than a quarter of a file is never worth the trouble, and that much space is too little for a new file.
-        let is_short =
-            now.free_bytes < space.reclaimable_bytes && space.reclaimable_bytes > limits.file_bytes / 4;
+        let (gain, gain_min) = (dead.reclaimable + dead.leaving, limits.file_bytes / 4);
+        let is_short = (now.is_nearly_full || now.free_bytes < gain) && gain > gain_min;
         let mut plan = SpacePlan { space, is_short, ..SpacePlan::default() };
-        let is_over = self.exceeds_limits(limits, now, live_bytes, lasting, sparse);
+        let is_over = self.exceeds_limits(limits, now, live_bytes, dead);
+        // A trickle of records makes each open file sparse, and closing it costs the space of another file.
+        let is_new = |it: &Used<'_>| it.is_open() && it.dead_bytes() <= gain_min;
         let sparsest = || {
             all.iter()
                 .enumerate()
-                .filter(|(_, it)| it.is_sparse())
-                .min_by_key(|(_, it)| it.live_percent() / 8)
+                .filter(|(_, it)| it.is_reclaimable())
+                .min_by_key(|(_, it)| (is_new(it), it.live_percent() / if it.is_sparse() { 8 } else { 1 }))
+        };
+        let is_urgent = |it: &Used<'_>| {
+            is_short && now.now < self.urgent_until && it.live_percent() <= URGENT_LIVE_PERCENT_MAX
         };
         let is_overdue = |it: &Used<'_>| it.file.erase_by_ms.is_some_and(|deadline| deadline <= now.now_ms);
         let overdue = (0..all.len())
@@ -231,18 +302,27 @@ impl SpacePlanner {
             all.iter()
                 .position(|it| it.is_live() && is_quick)
                 .map(|first| round(first, Pace::Urgent, &|_| true))
-        } else if let Some((first, it)) = sparsest().filter(|_| is_short || (is_over && overdue.is_none())) {
-            let pace = if is_short { Pace::Urgent } else { Pace::Needed };
+        } else if let Some((first, it)) =
+            sparsest().filter(|(_, it)| is_urgent(it) || ((is_short || is_over) && overdue.is_none()))
+        {
+            let pace = if is_urgent(it) { Pace::Urgent } else { Pace::Needed };
             Some(round(first, pace, &|other| {
-                other.is_sparse() && other.live_percent() <= it.live_percent() + 16
+                other.is_reclaimable()
+                    && other.is_sparse() == it.is_sparse()
+                    && other.live_percent() <= it.live_percent() + 16
             }))
         } else if let Some(first) = overdue {
             Some(round(first, Pace::Needed, &is_overdue))
         } else {
             self.spare_round(limits, now, &all, live_bytes)
         };
-        plan.holds_appends =
-            is_short && plan.round.is_some() && now.free_bytes < sparse / 4 && sparse > limits.file_bytes;
+        // Only sparse files give space soon enough for a waiting producer. Otherwise an error serves it better.
+        if is_short && plan.round.is_some() && dead.sparse > limits.file_bytes {
+            self.limit_appends(limits, now, &mut plan);
+        } else {
+            self.held_since = None;
+        }
+        self.needs_spare_files = plan.needs_spare_files;
 
         for it in &all {
             let is_wanted = plan
@@ -251,7 +331,8 @@ impl SpacePlanner {
                 .is_some_and(|round| round.pace > Pace::Spare && round.addresses.start.file == it.file.id);
             let is_old = matches!(it.file.state, FileState::Open(age) if age >= FILE_AGE_MAX)
                 && it.file.erase_by_ms.is_some();
-            let is_in_the_way = is_short && it.live_percent() <= LIVE_PERCENT_MAX;
+            let is_in_the_way =
+                is_short && it.live_percent() <= LIVE_PERCENT_MAX && !(is_new(it) && plan.round.is_some());
             if it.is_open()
                 && (is_wanted || is_overdue(it) || is_in_the_way || (is_old && now.now >= self.light_from))
             {
@@ -262,20 +343,35 @@ impl SpacePlanner {
         plan
     }
 
-    /// Whether the dead bytes call for sorting: those in all live files, or those in the sparse files. Sorting goes on
-    /// until they are well below their limits. Right at a limit, the sparsest file is the one that is dying anyway.
-    fn exceeds_limits(
-        &mut self,
-        limits: &Limits,
-        now: &Situation,
-        live: u64,
-        dead: u64,
-        sparse: u64,
-    ) -> bool {
-        let bounds =
-            [limits.allowance(live), limits.dead_bytes.min(now.free_bytes / 2).max(limits.file_bytes)];
-        let [dead_max, sparse_max] = bounds.map(|max| if self.is_over { max - max / 4 } else { max });
-        self.is_over = dead > dead_max || sparse > sparse_max;
+    /// Keeps appends from taking the space that sorting needs.
+    fn limit_appends(&mut self, limits: &Limits, now: &Situation, plan: &mut SpacePlan) {
+        let left = (now.free_bytes + now.room.bytes).saturating_sub(limits.reserved_bytes(now.room.lanes));
+        // A lane prepares up to two files ahead. They have to fit twice before that begins again, or they would come and go.
+        let ahead = 2 * now.room.lanes * limits.file_bytes;
+        plan.needs_spare_files = left <= ahead * if self.needs_spare_files { 2 } else { 1 };
+        self.held_since = (left == 0).then(|| self.held_since.unwrap_or(now.now));
+        let may_wait = self.held_since.is_none_or(|since| now.now < since + HOLD_MAX);
+        plan.append_bytes_max =
+            may_wait.then(|| if plan.needs_spare_files { left } else { left - ahead / 2 });
+    }
+
+    fn note_space(&mut self, limits: &Limits, now: &Situation) {
+        let written = FILL_SECONDS * now.traffic.written_bytes_per_second / u64::from(now.shards.max(1));
+        if now.has_stalled_logs || now.free_bytes < limits.reserved_bytes(now.room.lanes) + written {
+            self.urgent_until = now.now + URGENT_MIN;
+        }
+    }
+
+    /// Whether the dead bytes call for sorting. Sorting goes on until they are well below their limits. Right at a limit,
+    /// the sparsest file is the one that is dying anyway.
+    fn exceeds_limits(&mut self, limits: &Limits, now: &Situation, live: u64, dead: Dead) -> bool {
+        let bounds = [
+            (dead.lasting, limits.allowance(live)),
+            (dead.sparse, limits.dead_bytes.max(limits.file_bytes)),
+            (dead.reclaimable, (now.free_bytes / 2).max(limits.file_bytes)),
+        ];
+        self.is_over =
+            bounds.into_iter().any(|(bytes, max)| bytes > if self.is_over { max - max / 4 } else { max });
         self.is_over
     }
 

@@ -223,8 +223,15 @@ fn files_with(percents: &[u64]) -> (Vec<JournalFile>, Vec<FileUse>) {
 }
 
 fn busy(free_bytes: u64) -> Situation {
-    let traffic = Traffic { is_busy: true, ..Traffic::default() };
-    Situation { now_ms: 1000, traffic, free_bytes, may_sort: true, ..Situation::default() }
+    let traffic = Traffic { is_busy: true, written_bytes_per_second: 100 * MIB, ..Traffic::default() };
+    Situation {
+        now_ms: 1000,
+        traffic,
+        free_bytes,
+        room: Room::of(&limits(), [0]),
+        may_sort: true,
+        ..Situation::default()
+    }
 }
 
 fn plan(now: Situation, (files, uses): &(Vec<JournalFile>, Vec<FileUse>)) -> SpacePlan {
@@ -269,8 +276,37 @@ fn a_busy_disk_sorts_only_for_space_and_for_deadlines() {
     let tiered = Situation { now: Duration::from_secs(4), tiered_bytes: uses[0].bytes + 1, ..idle };
     assert_eq!(round(planner.plan(&limits(), &tiered, &files, &uses)), None);
     let [short, full] = [100, 10].map(|mib| plan(busy(mib * MIB), &sparse));
-    assert_eq!([short.holds_appends, full.holds_appends], [false, true]);
+    assert_eq!([short.append_bytes_max, full.append_bytes_max], [Some(32 * MIB), Some(0)]);
     assert_eq!(round(short), Some((2, Pace::Urgent)));
+}
+
+#[test]
+fn a_full_disk_frees_deleted_records_from_any_file_and_copies_no_other_file() {
+    let (mut it, full) = (files_with(&[97; 40]), Situation { is_nearly_full: true, ..busy(200 * MIB) });
+    assert_eq!(round(plan(full, &it)), None);
+    it.0[20..].iter_mut().for_each(|file| file.erase_by_ms = Some(i64::MAX));
+    assert_eq!(round(plan(full, &it)), Some((20, Pace::Urgent)));
+    assert_eq!(round(plan(busy(200 * MIB), &it)), None);
+}
+
+#[test]
+fn appends_leave_a_file_for_each_lane_and_wait_only_for_a_while() {
+    let (mut planner, (files, uses)) = (SpacePlanner::default(), files_with(&[50; 100]));
+    let admitted = [(0, 140), (1, 120), (10, 120), (11, 120), (12, 140), (13, 120)].map(|(second, free)| {
+        let (now, room) = (Duration::from_secs(second), Room::of(&limits(), [MIB, 0, MIB]));
+        planner.plan(&limits(), &Situation { now, room, ..busy(free * MIB) }, &files, &uses).append_bytes_max
+    });
+    assert_eq!(admitted, [Some(10 * MIB), Some(0), Some(0), None, Some(10 * MIB), Some(0)]);
+}
+
+#[test]
+fn sorting_takes_the_whole_disk_only_if_the_producers_are_about_to_fill_it() {
+    let (it, fast) = (files_with(&[50; 1000]), busy(1000 * MIB));
+    let slow = Situation { traffic: Traffic { written_bytes_per_second: MIB, ..Traffic::default() }, ..fast };
+    assert_eq!(
+        [slow, fast].map(|now| round(plan(now, &it))),
+        [Some((0, Pace::Needed)), Some((0, Pace::Urgent))]
+    );
 }
 
 #[test]

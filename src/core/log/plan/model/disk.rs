@@ -42,6 +42,8 @@ pub(super) struct Disk {
     files: SortedMap<FileId, File>,
     /// The sizes of freed files that wait to be used again, and since when.
     spare: VecDeque<(u32, Duration)>,
+    /// No file is prepared before an entry needs it.
+    needs_space: bool,
 }
 
 impl Disk {
@@ -58,11 +60,22 @@ impl Disk {
             lanes,
             files,
             spare,
+            needs_space: false,
         }
     }
 
     pub(super) fn free_bytes(&self) -> u64 {
         self.size - self.used_bytes
+    }
+
+    pub(super) fn is_nearly_full(&self) -> bool {
+        self.free_bytes() < self.size / 20
+    }
+
+    /// The bytes that a lane can take without a new file.
+    pub(super) fn room(&self, lane: u8) -> u64 {
+        let open = self.files.get(&self.open_file(lane)).map_or(0, |file| file.size - file.end);
+        (open + self.lanes[usize::from(lane)].ready.unwrap_or(0)).into()
     }
 
     /// The position after a file's last entry.
@@ -108,7 +121,7 @@ impl Disk {
         if !self.files.contains_key(&id) {
             let size = self.lanes[index].ready.take().or_else(|| self.allocate(is_light))?;
             self.files.insert(id, File { size, since: now, ..File::default() });
-            self.lanes[index].ready = self.allocate(is_light);
+            self.lanes[index].ready = if self.needs_space { None } else { self.allocate(is_light) };
         }
         let file = self.files.get_mut(&id).unwrap();
         file.needed.insert(file.end);
@@ -201,8 +214,10 @@ impl Disk {
 
     /// Removes spare files, as `FileKeeper::remove_surplus` does.
     pub(super) fn remove_surplus(&mut self, now: Duration, needs_space: bool) {
+        self.needs_space = needs_space;
+        (0..LANES as u8).filter(|_| needs_space).for_each(|lane| self.drop_ready(lane));
         let most = (2 * self.limits.file_bytes + self.live_bytes / 16).min(self.limits.dead_bytes);
-        let most = if needs_space || self.free_bytes() < self.size / 20 { 0 } else { most };
+        let most = if needs_space || self.is_nearly_full() { 0 } else { most };
         while let Some(&(size, since)) = self.spare.front()
             && (now >= since + FILE_AGE_MAX || self.spare_bytes() > most)
         {
@@ -233,7 +248,7 @@ impl Disk {
     /// Begins new chains. Of the deadlines, only what their block has survives.
     pub(super) fn restart(&mut self, now: Duration) {
         self.remove_surplus(now, true);
-        (0..LANES as u8).for_each(|lane| self.drop_ready(lane));
+
         (self.run, self.lanes) = (self.run + 1, Default::default());
         let all: Vec<_> = self.files.iter().filter_map(|(id, file)| Some((*id, file.erase_by_ms?))).collect();
         let stored = Erasures::decode(&Erasures::of(&all).encode().into()).unwrap();

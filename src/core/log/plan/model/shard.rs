@@ -132,13 +132,13 @@ impl Shard {
             self.delete_segments(index, count);
         }
         self.revise_lanes(seconds);
-        let (spent, holds_appends) = self.work(time, offered);
+        let (spent, admitted) = self.work(time, offered);
         let oldest = self.logs.iter().filter_map(|log| Some(log.uncovered.first()?.1)).min();
-        let is_held = holds_appends
+        let is_held = admitted == 0
             || oldest.is_some_and(|it| self.batches >= it + CheckpointPlanner::age_max(&self.limits));
         let before = self.figures.appended;
         if !is_held {
-            self.append(offered.min(time - spent), rate < 1 << 20);
+            self.append(offered.min(time - spent).min(admitted), rate < 1 << 20);
         }
         let written_bytes_per_second = (self.figures.appended - before) / seconds;
         let is_busy = written_bytes_per_second >= DISK_RATE / 2;
@@ -229,20 +229,20 @@ impl Shard {
     }
 
     /// Plans and performs until nothing is left to do, or sorting has had its share of `time`. Returns the time that it
-    /// has taken, and whether appends have to wait.
-    fn work(&mut self, time: u64, offered: u64) -> (u64, bool) {
+    /// has taken, and the bytes that may be appended.
+    fn work(&mut self, time: u64, offered: u64) -> (u64, u64) {
         let (mut spent, mut allowed) = (self.debt, 0);
         for _ in 0..10_000 {
             let (plan, mut has_worked) = self.pass();
             self.running.take_if(|(it, _)| Some(it.pace) != plan.round.as_ref().map(|round| round.pace));
+            let admitted = plan.append_bytes_max.unwrap_or(u64::MAX);
             if let Some(round) = plan.round {
                 // The shares follow `Scheduler::pause_after`. Urgent sorting competes with the commits as an equal.
                 allowed = allowed.max(match round.pace {
                     Pace::Spare => time.saturating_sub(offered) / 2,
                     Pace::Needed if self.traffic.is_busy => time / 3,
                     Pace::Needed => time / 2,
-                    Pace::Urgent if plan.holds_appends => time,
-                    Pace::Urgent => time.saturating_sub(offered).max(time / 2),
+                    Pace::Urgent => time.saturating_sub(offered.min(admitted)).max(time / 2),
                 });
                 if spent < allowed {
                     spent += self.sort(round, allowed - spent);
@@ -252,7 +252,7 @@ impl Shard {
             if !has_worked {
                 let taken = spent.min(if allowed == 0 { time } else { allowed });
                 self.debt = spent - taken;
-                return (taken, plan.holds_appends);
+                return (taken, admitted);
             }
         }
         panic!("the plans never come to an end");
@@ -293,11 +293,16 @@ impl Shard {
         }
         let files = self.disk.describe(self.now, &oldest);
         let uses = survey(&files, spans.iter().map(|(span, is_live)| (span, *is_live)));
+        let open = (0..LANES as u8).filter(|lane| self.planners.lanes.is_open((*lane).into()));
         let situation = Situation {
             now: self.now,
             now_ms: self.now_ms(),
             traffic: self.traffic,
             free_bytes: self.disk.free_bytes(),
+            shards: 1,
+            room: Room::of(&self.limits, open.map(|lane| self.disk.room(lane))),
+            is_nearly_full: self.disk.is_nearly_full(),
+            has_stalled_logs: false,
             may_sort: true,
             is_sorting: self.running.is_some(),
             is_last: false,
@@ -310,7 +315,7 @@ impl Shard {
         plan.free.iter().for_each(|id| self.disk.free(*id, self.now));
         plan.deallocate.iter().for_each(|blocks| self.disk.deallocate(blocks.clone()));
         plan.close.iter().for_each(|chain| self.disk.close(chain.lane));
-        self.disk.remove_surplus(self.now, plan.holds_appends);
+        self.disk.remove_surplus(self.now, plan.needs_spare_files);
         self.figures.freed_files += plan.free.len() as u64;
         self.figures.deallocations += plan.deallocate.len() as u64;
         let has_freed_for_more = plan.is_short && !(plan.free.is_empty() && plan.deallocate.is_empty());
