@@ -165,9 +165,12 @@ impl PartitionLog {
             (self.journal.lanes.generation_after(self.generation), self.journal.lanes.durable());
         let removed = self.segments.range(kept + usize::from(tail.is_some())..).flat_map(Segment::paths);
         // The deadline for the truncated pieces should be durable before they are void.
-        self.segments.range(kept..).for_each(|it| {
-            it.layout().spans().last().into_iter().for_each(|span| self.journal.released.add(span))
-        });
+        for segment in self.segments.range(kept..) {
+            let end = tail.as_ref().filter(|tail| tail.base == segment.base).map_or(0, |tail| tail.end);
+            for span in segment.layout().spans().iter().filter(|span| span.positions.end > end) {
+                self.journal.released.add(span);
+            }
+        }
         TruncationJob {
             journal: self.journal.clone(),
             dir: self.dir.clone(),
