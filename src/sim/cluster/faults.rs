@@ -78,9 +78,13 @@ fn degrade(cluster: &Cluster, node: &SimNode, other: Host) {
 pub(super) fn cut(cluster: &Rc<Cluster>, lines: Vec<(Host, Host)>) {
     tracing::info!(at = ?cluster.exec.now(), ?lines, "network links are cut");
     lines.iter().for_each(|(from, to)| cluster.network.cut(*from, *to));
-    let cluster = cluster.clone();
+    let (cluster, were_over) = (cluster.clone(), cluster.faults_over.get());
     cluster.exec.clone().spawn(super::CLIENTS, async move {
         cluster.exec.sleep(cluster.exec.micros(10_000, 5_000_000)).await;
+        // `stop` has repaired the lines, and a test may have cut them again.
+        if cluster.faults_over.get() && !were_over {
+            return;
+        }
         tracing::info!(at = ?cluster.exec.now(), ?lines, "lines are repaired");
         lines.iter().for_each(|(from, to)| cluster.network.repair(*from, *to));
     });
