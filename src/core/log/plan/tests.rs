@@ -118,7 +118,6 @@ fn spans_follow_changes_of_the_traffic_and_stay_few() {
         let random = &mut Random::new(seed);
         for shares in [[50, 50, 50, 50], [100, 100, 1, 1], [1, 1, 1, 100], [90, 0, 0, 90], [10, 80, 5, 40]] {
             let (spans, misplaced) = survey_traffic(random, |batch| shares[batch as usize >> 14]);
-            println!("{shares:?}: {spans} spans, {misplaced} %");
             assert!(spans <= 10 && misplaced <= 10, "{shares:?}: {spans} spans, {misplaced} % misplaced");
         }
         for period in [50, 200, 1000, 3000] {

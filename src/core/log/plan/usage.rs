@@ -75,7 +75,7 @@ impl Density {
                     - self.compared as f64 * (lane_bytes - last) as f64 / (last - start) as f64;
             }
             // Each span widens the tolerance, so that no traffic gives a segment more than a few dozen.
-            let tolerance = (layout.end() / 64 + file_bytes / 128 + len) * layout.spans().len() as u64;
+            let tolerance = (layout.end() / 96 + file_bytes / 128 + len) * layout.spans().len() as u64;
             has_changed = self.drift.abs() > tolerance as f64;
             *self = match has_changed {
                 true => Density { lane_bytes: Some((lane_bytes, lane_bytes)), ..Density::default() },
