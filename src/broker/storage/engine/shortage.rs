@@ -126,7 +126,7 @@ impl Engine {
     /// full already, or sorting gets nowhere.
     pub(super) fn limit_appends(&self, bytes: Option<u64>) {
         let unwritten = &self.journal.unwritten;
-        unwritten.limit_bytes(bytes.filter(|_| !self.saves_space() && !self.sorting.is_stuck()));
+
         if unwritten.waits_for_space()
             && let Some(suppressed) = self.may_log("held appends")
         {
@@ -137,6 +137,7 @@ impl Engine {
                 "the disk is almost full: producers wait while dead bytes are freed"
             );
         }
+        unwritten.limit_bytes(bytes.filter(|_| !self.saves_space() && !self.sorting.is_stuck()));
     }
 
     /// Whether the disk is full, so that writes are suspended. A broker that is stopping writes anyway.
