@@ -126,7 +126,6 @@ impl Engine {
     /// full already, or sorting gets nowhere.
     pub(super) fn limit_appends(&self, bytes: Option<u64>) {
         let unwritten = &self.journal.unwritten;
-
         if unwritten.waits_for_space()
             && let Some(suppressed) = self.may_log("held appends")
         {

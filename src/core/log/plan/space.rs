@@ -316,13 +316,7 @@ impl SpacePlanner {
         } else {
             self.spare_round(limits, now, &all, live_bytes)
         };
-        // Only sparse files give space soon enough for a waiting producer. Otherwise an error serves it better.
-        if is_short && plan.round.is_some() && dead.sparse > limits.file_bytes {
-            self.limit_appends(limits, now, &mut plan);
-        } else {
-            self.held_since = None;
-        }
-        self.needs_spare_files = plan.needs_spare_files;
+        self.limit_appends(limits, now, dead, &mut plan);
 
         for it in &all {
             let is_wanted = plan
@@ -344,11 +338,17 @@ impl SpacePlanner {
     }
 
     /// Keeps appends from taking the space that sorting needs.
-    fn limit_appends(&mut self, limits: &Limits, now: &Situation, plan: &mut SpacePlan) {
+    fn limit_appends(&mut self, limits: &Limits, now: &Situation, dead: Dead, plan: &mut SpacePlan) {
+        // Only sparse files give space soon enough for a waiting producer. Otherwise an error serves it better.
+        if !plan.is_short || plan.round.is_none() || dead.sparse <= limits.file_bytes {
+            (self.held_since, self.needs_spare_files) = (None, false);
+            return;
+        }
         let left = (now.free_bytes + now.room.bytes).saturating_sub(limits.reserved_bytes(now.room.lanes));
         // A lane prepares up to two files ahead. They have to fit twice before that begins again, or they would come and go.
         let ahead = 2 * now.room.lanes * limits.file_bytes;
         plan.needs_spare_files = left <= ahead * if self.needs_spare_files { 2 } else { 1 };
+        self.needs_spare_files = plan.needs_spare_files;
         self.held_since = (left == 0).then(|| self.held_since.unwrap_or(now.now));
         let may_wait = self.held_since.is_none_or(|since| now.now < since + HOLD_MAX);
         plan.append_bytes_max =
