@@ -168,7 +168,8 @@ pub fn assignment_error(state: &ClusterState, replicas: &[NodeId], factor: usize
     if replicas.is_empty() {
         return broken("an empty replica list.".to_owned());
     }
-    let mut sorted = replicas.to_vec();
+    // Sorting a million IDs would stall the shard. Any part that exceeds the brokers has an unknown or a repeated ID.
+    let mut sorted = replicas[..replicas.len().min(state.brokers.len() + 1000)].to_vec();
     sorted.order();
     if let Some(pair) = sorted.windows(2).find(|pair| pair[0] == pair[1]) {
         return broken(format!("the broker {} more than once.", pair[0]));
