@@ -193,8 +193,8 @@ impl Used<'_> {
         self.is_live() && self.live_percent() <= LIVE_PERCENT_MAX
     }
 
-    /// Whether sorting frees space when space is short. A file without deleted records has only directories to free. A file
-    /// that other shards need can't shrink step by step, and a copy of all of it may not fit.
+    /// Whether the file is worth sorting when the disk runs short: it is sparse, or has deleted records. A file that other
+    /// shards share must be sparse, because it is freed only after a complete copy, which may not fit.
     fn is_reclaimable(self) -> bool {
         let has_deleted = self.file.erase_by_ms.is_some() && self.dead_bytes() > 0;
         self.is_sparse() || (self.is_live() && has_deleted && self.file.others_bytes == 0)
@@ -212,9 +212,9 @@ impl Used<'_> {
 /// The dead bytes of a shard.
 #[derive(Clone, Copy)]
 struct Dead {
-    /// Those in files that have no live bytes, and are about to be freed.
+    /// The dead bytes of files without live bytes. These files are about to be freed.
     leaving: u64,
-    /// Those in the other files, and their parts in reclaimable files and in sparse files.
+    /// The dead bytes of all other files, of the reclaimable files among them, and of the sparse files.
     lasting: u64,
     reclaimable: u64,
     sparse: u64,
@@ -225,7 +225,7 @@ impl Dead {
         let sum = |is_counted: fn(&Used<'_>) -> bool| {
             all.iter().filter(|it| is_counted(it)).map(|it| it.dead_bytes()).sum::<u64>()
         };
-        // Bytes that the survey places beyond the size of one file are in other files, and aren't dead there.
+        // If the survey overestimates one file, it underestimates others by as much. The excess isn't dead.
         let misplaced = all.iter().map(|it| it.used.bytes.saturating_sub(it.bytes())).sum();
         let lasting = sum(|it| it.is_live()).saturating_sub(misplaced);
         Dead {
@@ -339,7 +339,7 @@ impl SpacePlanner {
 
     /// Keeps appends from taking the space that sorting needs.
     fn limit_appends(&mut self, limits: &Limits, now: &Situation, dead: Dead, plan: &mut SpacePlan) {
-        // Only sparse files give space soon enough for a waiting producer. Otherwise an error serves it better.
+        // Only sparse files free space fast enough to let producers wait. Without them, a full disk returns errors.
         if !plan.is_short || plan.round.is_none() || dead.sparse <= limits.file_bytes {
             (self.held_since, self.needs_spare_files) = (None, false);
             return;

@@ -93,8 +93,8 @@ fn a_survey_agrees_with_looking_at_each_span_for_each_file() {
     });
 }
 
-/// Fills 64 files with batches of 32 KiB, of which one segment gets this percentage at each batch. Returns the number of its
-/// spans, and the percentage of its bytes that a survey places in wrong files.
+/// Fills 64 files with batches of 32 KiB. `percent` gives the chance that a batch belongs to the observed segment. Returns
+/// the segment's number of spans, and the percentage of its bytes that a survey assigns to wrong files.
 fn survey_traffic(random: &mut Random, percent: impl Fn(u32) -> u64) -> (usize, u64) {
     let (mut layout, mut density, mut truth, len) =
         (Layout::new(0), Density::default(), [0; 64], FILE_BYTES / 1024);

@@ -74,7 +74,7 @@ impl Density {
                 self.drift += self.added as f64
                     - self.compared as f64 * (lane_bytes - last) as f64 / (last - start) as f64;
             }
-            // Each span widens the tolerance, so that no traffic gives a segment more than a few dozen.
+            // The tolerance grows with the number of spans, which limits a segment to a few dozen spans.
             let tolerance = (layout.end() / 96 + file_bytes / 128 + len) * layout.spans().len() as u64;
             has_changed = self.drift.abs() > tolerance as f64;
             *self = match has_changed {
