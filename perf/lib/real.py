@@ -11,7 +11,7 @@ from lib.peers import drop_caches
 MIB = 1 << 20
 # A broker has settled when the free space changes by less than this in a pause.
 SETTLED_BYTES, PAUSE = 16 * MIB, 0.25
-SETTLE_MAX, SORT_MAX = 10, 300
+SETTLE_MAX, SORT_MAX, SORT_PAUSE = 10, 300, 5
 VOLUME_MAX = 14_000_000_000
 
 
@@ -33,7 +33,13 @@ def settle(peer):
         time.sleep(PAUSE)
         return abs(shutil.disk_usage(peer.work).free - before) < SETTLED_BYTES
 
-    wait_for(f"{peer.side} to sort its journal", lambda: not peer.unsorted_bytes(), SORT_MAX)
+    def has_sorted():
+        """Batches whose copy doesn't pay stay in the journal."""
+        before = peer.unsorted_bytes()
+        time.sleep(SORT_PAUSE if before else 0)
+        return peer.unsorted_bytes() == before
+
+    wait_for(f"{peer.side} to sort its journal", has_sorted, SORT_MAX)
     os.sync()
     wait_for("a quiet disk", is_still, SETTLE_MAX)
 

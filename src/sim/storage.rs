@@ -5,11 +5,13 @@
 //! | `machine`, `model` | the engines, and what their logs must contain |
 //! | `crashes` | random changes, with crashes at any disk operation |
 //! | `backlog` | the life of the journal's files, and starts and stops with unsorted batches |
+//! | `copies` | sorting for readers |
 //! | `damaged_logs`, `damaged_journal` | damage to segments, and to the files of the journal |
 //! | `flushes` | what must be flushed before which step |
 //! | this file | full, failing and hanging disks; retention |
 
 mod backlog;
+mod copies;
 mod crashes;
 mod damaged_journal;
 mod damaged_logs;

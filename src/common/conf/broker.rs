@@ -177,6 +177,8 @@ pub struct BrokerConf {
     pub journal_bytes: u64,
     /// How long a busy broker's journal may keep deleted records.
     pub journal_erase_within: Duration,
+    /// Whether the disk's spare time is used to sort small batches.
+    pub journal_sorts_for_reads: bool,
     /// Time that an idle shard polls before it sleeps.
     pub spin: Duration,
     pub io_backend: IoBackend,
@@ -254,6 +256,7 @@ impl BrokerConf {
                 .filter(|bytes| *bytes > 0)
                 .unwrap_or(u64::MAX),
             journal_erase_within: Duration::from_millis(int("journal.erase.ms").unsigned_abs()),
+            journal_sorts_for_reads: layers.value("journal.sort.for.reads").0 == "true",
             spin: Duration::from_micros(int("spin.us").unsigned_abs()),
             io_backend: IoBackend::named(layers.value("io.backend").0).expect("checked"),
             drain_timeout: ms("drain.timeout.ms"),

@@ -6,13 +6,19 @@
 //! |---|---|---|
 //! | commits | at once, or at the rate that a limit on operations allows | all that the others leave |
 //! | reads for consumers, followers and moves | few at a time beside commits | few at a time |
-//! | sorting that can wait | half of the time, at a rate that even a small volume doesn't notice | none |
+//! | sorting that can wait | what commits and readers leave (`spare`), up to half of the time | none |
+//! | sorting of compacted logs | the same | a sixteenth of the bytes |
 //! | sorting that frees space or erases records | half of the time | a third of the time |
 //! | compaction | half of the time | a tenth of the time |
 //! | scrubbing | a twentieth of the time | a hundredth of the time |
 
+mod spare;
+#[cfg(test)]
+mod tests;
+
 use ringlog_base::Order;
 use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, READ_BYTES_MAX};
+use spare::SpareTime;
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -49,10 +55,15 @@ const COMMITS_PER_SECOND_MIN: u64 = 400;
 /// Sorting takes a saturated shard so little time that it goes on, if commits write less than this each second.
 const CHEAP_BYTES_PER_SECOND: u64 = 100_000_000;
 
-/// The limits of all shards together on work that can wait. They are a quarter and a sixth of the smallest common cloud
-/// volume, because a volume seems fast until its ration is used up, and then all commits stall.
-const SPARE_BYTES_PER_SECOND: u64 = 32 << 20;
-const SPARE_OPERATIONS_PER_SECOND: u32 = 500;
+/// The smallest common cloud volume: its speed, and the bytes that take as long as one of its 3,000 operations a second.
+const VOLUME_BYTES_PER_SECOND: u64 = 125_000_000;
+pub const OPERATION_BYTES: u64 = VOLUME_BYTES_PER_SECOND / 3000;
+
+/// Commits of this mean size on a busy disk show that appends pile up. Smaller commits would just grow beside other work.
+const PILED_UP_BYTES: u64 = 256 << 10;
+
+/// Commits make room for at most this many earlier operations of background work.
+const OWED_OPERATIONS_MAX: u32 = 128;
 
 /// The totals of one shard's commits since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -67,6 +78,20 @@ pub struct CommitTotals {
     pub limit: u64,
     /// The bytes that the shard's readers have needed from the disk.
     pub read_bytes: u64,
+    /// The bytes that the shard has read and written in the disk's spare time.
+    pub spare_bytes: u64,
+    /// The commits that the shard has left out, to make room for the operations of background work.
+    pub yielded: u64,
+}
+
+/// What the commits and the readers of all shards have lately needed of the disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Traffic {
+    pub written_bytes_per_second: u64,
+    pub read_bytes_per_second: u64,
+    /// The rate of work that can wait. Without spare time, only `Pace::Steady` may use it.
+    pub spare_bytes_per_second: u64,
+    pub has_spare_time: bool,
 }
 
 /// How much of the disk the commits need.
@@ -96,6 +121,10 @@ struct Window {
     commits_per_second: u64,
     bytes_per_second: u64,
     read_bytes_per_second: u64,
+    /// The bytes of work that can wait, and the number of shards that have done any.
+    spare_bytes_per_second: u64,
+    spare_shards: u32,
+    yielded_per_second: u64,
     /// The highest shares of any shard.
     busy_percent: u64,
     stalled_percent: u64,
@@ -122,6 +151,8 @@ pub struct DiskScheduler {
     load: DiskLoad,
     limit: CommitLimit,
     next_commit: Duration,
+    owed_operations: u32,
+    spare: SpareTime,
 }
 
 impl DiskScheduler {
@@ -167,6 +198,10 @@ impl DiskScheduler {
             window.bytes_per_second += (totals.bytes - before.bytes) * 1_000 / length.div_ceil(1_000);
             window.read_bytes_per_second +=
                 (totals.read_bytes - before.read_bytes) * 1_000 / length.div_ceil(1_000);
+            window.spare_bytes_per_second +=
+                (totals.spare_bytes - before.spare_bytes) * 1_000 / length.div_ceil(1_000);
+            window.spare_shards += u32::from(totals.spare_bytes > before.spare_bytes);
+            window.yielded_per_second += (totals.yielded - before.yielded) * 1_000_000 / length;
             window.busy_percent = window.busy_percent.max((totals.busy_us - before.busy_us) * 100 / length);
             window.stalled_percent =
                 window.stalled_percent.max((totals.stalled_us - before.stalled_us) * 100 / length);
@@ -187,7 +222,10 @@ impl DiskScheduler {
             (quartile(&self.small_times, 1), quartile(&self.large_rates, 3));
 
         let is_cheap = (1..CHEAP_BYTES_PER_SECOND).contains(&window.bytes_per_second);
-        self.load = if window.busy_percent >= BUSY_PERCENT || (is_saturated && !is_cheap) {
+        let (is_busy, lacks_processor) = (window.busy_percent >= BUSY_PERCENT, is_saturated && !is_cheap);
+        let have_piled_up = window.bytes_per_second >= window.commits_per_second * PILED_UP_BYTES;
+        self.spare.update(&window, (is_busy && have_piled_up) || lacks_processor);
+        self.load = if is_busy || lacks_processor {
             DiskLoad::Busy
         } else if window.shards > 0 || window.read_bytes_per_second > 0 {
             DiskLoad::Light
@@ -196,10 +234,15 @@ impl DiskScheduler {
         };
     }
 
-    /// The bytes that the commits and the readers of all shards have needed in each second of the last window.
+    /// What the commits and the readers of all shards have needed in the last window, and what they leave.
     #[must_use]
-    pub fn traffic(&self) -> (u64, u64) {
-        (self.last.bytes_per_second, self.last.read_bytes_per_second)
+    pub fn traffic(&self) -> Traffic {
+        Traffic {
+            written_bytes_per_second: self.last.bytes_per_second,
+            read_bytes_per_second: self.last.read_bytes_per_second,
+            spare_bytes_per_second: self.spare.bytes_per_second(),
+            has_spare_time: self.spare.exists(),
+        }
     }
 
     #[must_use]
@@ -245,6 +288,18 @@ impl DiskScheduler {
     pub fn begin_commit(&mut self, now: Duration) {
         let interval = self.commit_interval();
         self.next_commit = self.next_commit.clamp(now.saturating_sub(interval / 2), now) + interval;
+        // Background work uses the same ration. A commit is a write and a flush.
+        if self.owed_operations >= 2 && self.own.commits.is_multiple_of(2) {
+            self.owed_operations -= 2;
+            self.own.yielded += u64::from(!interval.is_zero());
+            self.next_commit += interval;
+        }
+    }
+
+    /// Records operations of background work. Under a limit, up to a third of the next commits make room for them, and
+    /// the others become larger.
+    pub fn note_operations(&mut self, operations: u32) {
+        self.owed_operations = self.owed_operations.saturating_add(operations).min(OWED_OPERATIONS_MAX);
     }
 
     /// The bytes that the disk transfers while two small commits become durable. A commit hardly notices them.
@@ -257,7 +312,10 @@ impl DiskScheduler {
     /// The size of one write in the background. A commit may begin at any time, also on an idle disk.
     #[must_use]
     pub fn step_bytes(&self) -> usize {
-        self.unnoticed_bytes().clamp(LARGE_BYTES_MIN, CHUNK_BYTES_MAX)
+        // On a volume that rations its operations, small writes would take them from the commits.
+        let is_rationed = self.last.limit.is_some() || self.load == DiskLoad::Busy;
+        self.unnoticed_bytes()
+            .clamp(if is_rationed { READ_BYTES_MAX } else { LARGE_BYTES_MIN }, CHUNK_BYTES_MAX)
     }
 
     /// The bytes that this shard's readers may be reading from the disk at a time. `None` if no commits have to be
@@ -269,24 +327,31 @@ impl DiskScheduler {
     }
 
     /// The pause after a step of background work that has transferred `bytes` in `operations` operations.
-    #[must_use]
-    pub fn pause_after(&self, work: Background, bytes: usize, operations: u32, took: Duration) -> Duration {
+    pub fn pause_after(
+        &mut self,
+        work: Background,
+        bytes: usize,
+        operations: u32,
+        began: Duration,
+        now: Duration,
+    ) -> Duration {
+        let took = now - began;
+        self.note_operations(operations);
         let factor = match (work, self.load == DiskLoad::Busy) {
-            (Background::Spare, _) | (Background::Reclaiming | Background::Compaction, false) => 1,
+            (Background::Spare, is_busy) => {
+                self.own.spare_bytes += bytes as u64;
+                // On a busy disk a step mostly waits in the queue, so its time says nothing about its share.
+                let pause = if is_busy { Duration::ZERO } else { took };
+                return self.spare.spend(bytes, operations, began).saturating_sub(now).max(pause);
+            }
+            (Background::Reclaiming | Background::Compaction, false) => 1,
             (Background::Reclaiming, true) => 2,
             (Background::Compaction, true) => 9,
             (Background::Scrubbing, false) => 19,
             (Background::Scrubbing, true) => 99,
         };
-        let mut pause = took * factor;
-        if work == Background::Spare {
-            let shards = u32::try_from(self.at_window_start.len().max(1)).unwrap_or(u32::MAX);
-            let for_operations = Duration::from_secs(1) * operations / SPARE_OPERATIONS_PER_SECOND;
-            let at_limits = transfer_time(bytes, SPARE_BYTES_PER_SECOND).max(for_operations) * shards;
-            pause = pause.max(at_limits.saturating_sub(took));
-        }
         // Background work gets half of the tenth that a limit leaves free. A commit is a write and a flush.
-        pause.max(self.commit_interval() * 10 * operations)
+        (took * factor).max(self.commit_interval() * 10 * operations)
     }
 }
 
@@ -315,7 +380,7 @@ impl CommitLimit {
     const REST_WINDOWS_MAX: u32 = 120;
 
     fn update(&mut self, window: &Window) {
-        let rate = window.commits_per_second;
+        let rate = window.commits_per_second + window.yielded_per_second;
         // Large commits stall because of their bytes, and fewer of them wouldn't help.
         let are_small = window.bytes_per_second <= rate * SMALL_BYTES_MAX as u64 * 2;
         let has_stalled = window.stalled_percent >= THROTTLED_PERCENT && are_small;
@@ -376,136 +441,4 @@ fn quartile<T: Copy + Ord>(samples: &VecDeque<T>, nth: usize) -> Option<T> {
     let mut sorted: Vec<T> = samples.iter().copied().collect();
     sorted.order();
     (sorted.len() >= SAMPLES_MIN).then(|| sorted[sorted.len() * nth / 4])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const FLUSH: Duration = Duration::from_micros(200);
-    const SLICE: Duration = Duration::from_millis(100);
-
-    /// A shard that commits as often as its scheduler and its disk allow.
-    #[derive(Default)]
-    struct Shard {
-        scheduler: DiskScheduler,
-        now: Duration,
-        /// The current slice of the disk's time, and the commits in it.
-        slice: (u128, u64),
-    }
-
-    impl Shard {
-        /// Simulates commits of `bytes` each. The disk allows `ration` commits per time slice, and hangs for `noise` at
-        /// the start of each slice. Returns the commits per second, and the percentage of the time spent in stalls.
-        fn run(&mut self, seconds: u64, bytes: usize, ration: u64, noise: Duration) -> (u64, u64) {
-            let (end, before) = (self.now + Duration::from_secs(seconds), self.scheduler.own);
-            while self.now < end {
-                let began = self.now.max(self.scheduler.next_commit());
-                self.scheduler.begin_commit(began);
-                self.now = began;
-                if self.slice == (began.as_micros() / SLICE.as_micros(), ration) {
-                    self.now = SLICE * u32::try_from(self.slice.0 + 1).unwrap();
-                }
-                let slice = self.now.as_micros() / SLICE.as_micros();
-                if slice != self.slice.0 {
-                    (self.slice, self.now) = ((slice, 0), self.now + noise);
-                }
-                self.slice.1 += 1;
-                self.now += FLUSH + transfer_time(bytes, 1 << 30);
-                let totals = self.scheduler.note_commit(bytes, began, self.now);
-                if self.scheduler.is_window_over(self.now) {
-                    self.scheduler.end_window(self.now, vec![totals], false);
-                }
-            }
-            let own = self.scheduler.own;
-            (
-                (own.commits - before.commits) / seconds,
-                (own.stalled_us - before.stalled_us) / seconds / 10_000,
-            )
-        }
-    }
-
-    #[test]
-    fn commits_stay_just_below_a_ration_of_operations_until_it_is_lifted() {
-        let mut shard = Shard::default();
-        assert!(shard.run(1, 4096, 150, Duration::ZERO).1 > 20, "the first commits run into the limit");
-        let (rate, stalled_percent) = shard.run(20, 4096, 150, Duration::ZERO);
-        assert!(
-            (1300..=1500).contains(&rate) && stalled_percent <= 2,
-            "{rate} a second, {stalled_percent} %"
-        );
-        shard.run(20, 4096, u64::MAX, Duration::ZERO);
-        assert_eq!(shard.scheduler.commits_per_second_max(), None);
-    }
-
-    #[test]
-    fn stalls_with_another_cause_cost_few_commits() {
-        let (rate, _) = Shard::default().run(20, 4096, u64::MAX, SLICE / 4);
-        let undisturbed = Shard::default().run(1, 4096, u64::MAX, Duration::ZERO).0;
-        assert!(rate * 100 > undisturbed * 75 * 9 / 10, "{rate} of {undisturbed} a second");
-    }
-
-    #[test]
-    fn only_large_commits_keep_the_disk_busy() {
-        for (bytes, load) in [(4096, DiskLoad::Light), (1 << 20, DiskLoad::Busy)] {
-            let mut shard = Shard::default();
-            shard.run(1, bytes, u64::MAX, Duration::ZERO);
-            assert_eq!(shard.scheduler.load(), load);
-            assert!(shard.scheduler.read_bytes_max().is_some());
-            for window in 1..=2 {
-                shard.scheduler.end_window(shard.now + WINDOW * window, vec![shard.scheduler.own], false);
-            }
-            assert_eq!((shard.scheduler.load(), shard.scheduler.read_bytes_max()), (DiskLoad::Idle, None));
-        }
-    }
-
-    #[test]
-    fn reads_are_smaller_beside_small_commits() {
-        let [small, large] = [4096, 1 << 20].map(|bytes| {
-            let mut shard = Shard::default();
-            shard.run(1, bytes, u64::MAX, Duration::ZERO);
-            shard.scheduler.read_bytes_max().unwrap()
-        });
-        assert!(small < READ_BYTES_MAX && large >= READ_BYTES_MAX, "{small} and {large}");
-    }
-
-    #[test]
-    fn the_readers_of_all_shards_count_as_traffic() {
-        let mut scheduler = DiskScheduler::default();
-        let totals = scheduler.note_read(1000);
-        scheduler.end_window(WINDOW, vec![totals, totals], false);
-        assert_eq!((scheduler.traffic(), scheduler.load()), ((0, 8000), DiskLoad::Light));
-    }
-
-    #[test]
-    fn the_commits_of_other_shards_count_too() {
-        let (mut scheduler, own) = (DiskScheduler::default(), CommitTotals::default());
-        let other = CommitTotals { commits: 100, bytes: 100 << 20, busy_us: micros(WINDOW), ..own };
-        scheduler.end_window(WINDOW, vec![own, other], false);
-        assert_eq!(scheduler.load(), DiskLoad::Busy);
-        assert_eq!(scheduler.pause_after(Background::Compaction, 0, 1, FLUSH), FLUSH * 9);
-    }
-
-    #[test]
-    fn all_shards_divide_the_limit_of_the_first() {
-        let (mut scheduler, first) =
-            (DiskScheduler::default(), CommitTotals { limit: 1000, ..CommitTotals::default() });
-        scheduler.end_window(WINDOW, vec![first, scheduler.own], false);
-        let own = scheduler.note_commit(4096, WINDOW, WINDOW + FLUSH);
-        scheduler.end_window(WINDOW * 2, vec![CommitTotals { commits: 100, ..first }, own], false);
-        assert_eq!(scheduler.commit_interval(), Duration::from_millis(2));
-    }
-
-    #[test]
-    fn work_that_can_wait_keeps_to_its_limits_on_an_idle_disk() {
-        let mut scheduler = DiskScheduler::default();
-        scheduler.end_window(WINDOW, vec![scheduler.own; 2], false);
-        let pause =
-            |bytes, operations| scheduler.pause_after(Background::Spare, bytes, operations, Duration::ZERO);
-        assert_eq!(
-            [pause(16 << 20, 1), pause(0, 250)],
-            [Duration::from_secs(1); 2],
-            "two shards divide the limits"
-        );
-    }
 }

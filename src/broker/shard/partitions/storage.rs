@@ -36,6 +36,7 @@ pub fn new_storage(
         tail_cache_bytes: broker.memory.tail_cache_bytes,
         append_bytes: broker.memory.append_bytes,
         erase_within: broker.journal_erase_within,
+        sorts_for_reads: broker.journal_sorts_for_reads,
         commit_delay: broker.durability.commit_delay(),
         retention_check_interval: broker.log.retention_check_interval,
         cleaner_backoff: broker.log.cleaner_backoff,

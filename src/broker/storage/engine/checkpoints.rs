@@ -13,6 +13,7 @@ use crate::log::{CheckpointJob, write_checkpoints};
 use crate::status::Work;
 use ringlog_base::{Order, SortedSet, TopicPartition};
 use ringlog_io::IoError;
+use ringlog_log::plan::CHECKPOINT_OPERATIONS;
 use std::cell::{Cell, RefCell};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::rc::Rc;
@@ -71,6 +72,7 @@ impl Checkpointer {
                 if keys.is_empty() {
                     break;
                 }
+                self.engine.disk.note_operations(CHECKPOINT_OPERATIONS * jobs.len() as u32);
                 self.engine.save_deadlines().await;
                 let outcomes = write_checkpoints(self.engine.world.files(), &mut jobs).await;
                 let mut shortages = Vec::new();

@@ -2,8 +2,8 @@
 
 use super::owner::StorageEvent;
 use super::shared::Engine;
-use ringlog_log::plan::Traffic;
-use ringlog_log::scheduler::{Background, CommitTotals, DiskLoad, DiskScheduler};
+
+use ringlog_log::scheduler::{Background, CommitTotals, DiskLoad, DiskScheduler, Traffic};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ struct Window {
 /// The totals of one shard, in a cache line of their own. Only that shard writes them.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-struct Published([AtomicU64; 6]);
+struct Published([AtomicU64; 8]);
 
 /// What the shards of a broker know about each other's use of their disk. Clones share it.
 #[derive(Clone, Debug)]
@@ -41,20 +41,27 @@ impl SharedDisk {
     fn publish(
         &self,
         shard: u16,
-        CommitTotals { commits, bytes, busy_us, stalled_us, limit, read_bytes }: CommitTotals,
+        CommitTotals { commits, bytes, busy_us, stalled_us, limit, read_bytes, spare_bytes, yielded }: CommitTotals,
     ) {
-        for (field, value) in
-            self.0[usize::from(shard)].0.iter().zip([commits, bytes, busy_us, stalled_us, limit, read_bytes])
-        {
+        for (field, value) in self.0[usize::from(shard)].0.iter().zip([
+            commits,
+            bytes,
+            busy_us,
+            stalled_us,
+            limit,
+            read_bytes,
+            spare_bytes,
+            yielded,
+        ]) {
             field.store(value, Ordering::Relaxed);
         }
     }
 
     fn totals(&self) -> Vec<CommitTotals> {
         let read = |shard: &Published| {
-            let [commits, bytes, busy_us, stalled_us, limit, read_bytes] =
+            let [commits, bytes, busy_us, stalled_us, limit, read_bytes, spare_bytes, yielded] =
                 shard.0.each_ref().map(|field| field.load(Ordering::Relaxed));
-            CommitTotals { commits, bytes, busy_us, stalled_us, limit, read_bytes }
+            CommitTotals { commits, bytes, busy_us, stalled_us, limit, read_bytes, spare_bytes, yielded }
         };
         self.0.iter().map(read).collect()
     }
@@ -99,6 +106,11 @@ impl DiskState {
         self.scheduler.borrow().next_commit()
     }
 
+    /// Records operations of background work that makes no pauses.
+    pub(super) fn note_operations(&self, operations: u32) {
+        self.scheduler.borrow_mut().note_operations(operations);
+    }
+
     pub(super) fn begin_commit(&self, now: Duration) {
         self.scheduler.borrow_mut().begin_commit(now);
     }
@@ -121,9 +133,8 @@ impl Engine {
 
     /// What the commits and the readers of all shards have lately needed.
     pub(super) fn traffic(&self) -> Traffic {
-        let is_busy = self.disk_load() == DiskLoad::Busy;
-        let (written_bytes_per_second, read_bytes_per_second) = self.disk.scheduler.borrow().traffic();
-        Traffic { written_bytes_per_second, read_bytes_per_second, is_busy }
+        self.update_schedule(self.world.mono());
+        self.disk.scheduler.borrow().traffic()
     }
 
     /// Lets the scheduler draw its conclusions, if its window is over.
@@ -156,7 +167,7 @@ impl Engine {
     ) -> Duration {
         let now = self.world.mono();
         self.update_schedule(now);
-        self.disk.scheduler.borrow().pause_after(work, bytes, operations, now - began)
+        self.disk.scheduler.borrow_mut().pause_after(work, bytes, operations, began, now)
     }
 
     /// Reports for how long records have waited without any commit ending, until the shard ends. The time is counted in

@@ -325,7 +325,9 @@ impl FileKeeper {
     /// Returns the number of bytes that were written.
     async fn zeroing_step(&self) -> Result<usize, IoError> {
         let (engine, now) = (&self.engine, self.engine.world.mono());
-        let is_busy = engine.disk_load() == DiskLoad::Busy || engine.life.is_stopping();
+        // Copies need the spare time more, and they free files that need no zeros.
+        let is_busy =
+            engine.disk_load() == DiskLoad::Busy || engine.life.is_stopping() || engine.sorting.is_copying();
         let zeroing = Zeroing { now, step: engine.disk.step_bytes() as u64, is_busy };
         let Some((id, file, range)) = (0..LANES).find_map(|lane| self.chain(lane).begin_zeroing(zeroing))
         else {

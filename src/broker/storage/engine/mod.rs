@@ -73,6 +73,8 @@ pub struct StorageConf {
     pub journal_bytes: u64,
     /// A file of the journal is sorted and freed, at any load, when it has had deleted records for this long.
     pub erase_within: Duration,
+    /// Batches are sorted where that pays for their readers, and not only to free or to erase files.
+    pub sorts_for_reads: bool,
     /// How long appends may wait for others, so that the writes are larger.
     pub commit_delay: Duration,
     pub tail_cache_bytes: usize,
@@ -99,6 +101,7 @@ impl StorageConf {
             was_clean: false,
             journal_bytes: u64::MAX,
             erase_within: Duration::from_hours(7 * 24),
+            sorts_for_reads: true,
             commit_delay: Duration::ZERO,
             tail_cache_bytes: 64 << 20,
             append_bytes: 32 << 20,

@@ -4,13 +4,15 @@
 use super::inherited::InheritedShare;
 use super::shared::Engine;
 use crate::status::{LogState, Work};
+use futures_lite::future::or;
 use ringlog_base::{SortedMap, TopicId, TopicPartition};
 use ringlog_io::IoError;
 use ringlog_log::journal::{Address, FileId, LANES};
 use ringlog_log::layout::Span;
 use ringlog_log::plan::JournalFile;
 use ringlog_log::plan::{
-    CheckpointPlanner, LanePlanner, Pace, Situation, SpacePlan, SpacePlanner, TopicLogs, survey,
+    Budget, CheckpointPlanner, CopyPlanner, LanePlanner, Pace, Situation, SpacePlan, SpacePlanner, TopicLogs,
+    survey,
 };
 use std::rc::Rc;
 use std::time::Duration;
@@ -33,6 +35,9 @@ pub(super) struct Planning {
     lanes: LanePlanner,
     checkpoints: CheckpointPlanner,
     space: SpacePlanner,
+    copies: CopyPlanner,
+    /// When cached batches become due for a copy.
+    copy_due_at: Option<Duration>,
     inherited: InheritedShare,
     /// The start of the current interval.
     interval_start: Duration,
@@ -40,8 +45,18 @@ pub(super) struct Planning {
 
 impl Planning {
     pub(super) fn new(engine: Rc<Engine>) -> Self {
-        let ((lanes, checkpoints, space), inherited) = (Default::default(), InheritedShare::new(&engine));
-        Planning { interval_start: engine.world.mono(), engine, lanes, checkpoints, space, inherited }
+        let ((lanes, checkpoints, space, copies, copy_due_at), inherited) =
+            (Default::default(), InheritedShare::new(&engine));
+        Planning {
+            interval_start: engine.world.mono(),
+            engine,
+            lanes,
+            checkpoints,
+            space,
+            copies,
+            copy_due_at,
+            inherited,
+        }
     }
 
     /// Plans whenever something has changed, until the journal is closed.
@@ -64,7 +79,11 @@ impl Planning {
             engine.life.end_pass();
             engine.signals.planned.notify();
             engine.world.sleep(if engine.life.is_stopping() { PAUSE_MIN / 10 } else { pause }).await;
-            engine.signals.plan_due.notified().await;
+            let changed = engine.signals.plan_due.notified();
+            match self.copy_due_at.take() {
+                Some(at) => or(changed, engine.world.sleep(at.saturating_sub(engine.world.mono()))).await,
+                None => changed.await,
+            }
         }
     }
 
@@ -79,8 +98,9 @@ impl Planning {
         }
         engine.add_deadlines();
         let knows_inherited = engine.life.is_recovered() && !engine.closed.has_unknown();
-        let mut plan = self.plan_space(now, knows_inherited);
-        self.plan_checkpoints(&plan, is_new_interval);
+        let (mut plan, files) = self.plan_space(now, knows_inherited);
+        self.plan_copy(now, &plan, &files);
+        self.plan_checkpoints(now, &plan, is_new_interval);
         self.update_needed_from();
 
         let (run, lanes) = (engine.journal.inherited().manifest().run, &engine.journal.lanes);
@@ -124,18 +144,42 @@ impl Planning {
         spans
     }
 
-    /// The bytes that tiered logs have in the journal.
-    fn tiered_bytes(&self) -> u64 {
-        let mut bytes = 0;
+    /// The size of all open logs, and the bytes that tiered logs have in the journal.
+    fn sizes(&self) -> (u64, u64) {
+        let (mut all, mut tiered) = (0, 0);
         self.engine.logs.for_each(&mut |_, log| {
+            all += log.size_bytes();
             if log.conf().is_tiered {
-                log.for_each_span(|span, _| bytes += span.bytes());
+                log.for_each_span(|span, _| tiered += span.bytes());
             }
         });
-        bytes
+        (all, tiered)
     }
 
-    fn plan_space(&mut self, now: Duration, knows_inherited: bool) -> SpacePlan {
+    fn plan_copy(&mut self, now: Duration, space: &SpacePlan, files: &[JournalFile]) {
+        let (engine, journal, traffic) = (&self.engine, &self.engine.journal, self.engine.traffic());
+        if engine.sorting.is_copying() || space.copy_bytes_max.steady == 0 {
+            return;
+        }
+        let (mut keys, mut spans) = (Vec::new(), Vec::new());
+        engine.logs.for_each(&mut |key, log| {
+            if traffic.has_spare_time || log.conf().compaction.is_some() {
+                log.add_scattered(keys.len(), self.lanes.is_short_lived(key.topic), &mut spans);
+                keys.push(key);
+            }
+        });
+        let (cache_bytes, cached) = (journal.cache.limit_bytes() as u64, &journal.cached_lanes());
+        let budget = Budget { traffic, cache_bytes, cached, bytes_max: space.copy_bytes_max };
+        let plan = self.copies.plan(journal.limits(), &budget, files, &spans);
+        self.copy_due_at = plan.due_in.map(|wait| now + wait);
+        if let Some((round, logs)) = plan.copy {
+            engine.sorting.begin_copy(round, logs.into_iter().map(|log| keys[log]).collect());
+            engine.signals.copy_due.notify();
+        }
+    }
+
+    /// Also returns the files that the plan is about.
+    fn plan_space(&mut self, now: Duration, knows_inherited: bool) -> (SpacePlan, Vec<JournalFile>) {
         let engine = &self.engine;
         let mut files = if knows_inherited { self.inherited.describe(engine) } else { Vec::new() };
         let inherited_count = files.len();
@@ -146,6 +190,7 @@ impl Planning {
         let spans = self.spans();
         let uses = survey(&files, spans.iter().map(|(span, is_live)| (span, *is_live)));
         self.inherited.exchange(engine, &mut files[..inherited_count], &uses);
+        let (record_bytes, tiered_bytes) = self.sizes();
         let situation = Situation {
             now,
             now_ms: engine.world.wall_ms(),
@@ -159,7 +204,10 @@ impl Planning {
             may_sort: engine.life.is_recovered() && (!knows_inherited || self.inherited.is_measured()),
             is_sorting: engine.sorting.is_running(),
             is_last: engine.life.is_stopping(),
-            tiered_bytes: self.tiered_bytes(),
+            tiered_bytes,
+            record_bytes,
+            is_copying: engine.sorting.is_copying(),
+            sorts_for_reads: engine.conf.sorts_for_reads,
         };
         let plan = self.space.plan(engine.journal.limits(), &situation, &files, &uses);
         for ids in spans.iter().map(|(span, _)| span.files()) {
@@ -178,16 +226,16 @@ impl Planning {
             lanes.iter().any(|it| it.chain().id() == id.chain && it.chain().has_or_gets(id.number))
         };
         engine.deadlines.retain(|id| is_own(id) || self.inherited.is_concerned(engine, id));
-        plan
+        (plan, files)
     }
 
     /// Requests the checkpoints that are due, and sets how far appends may run ahead of them.
-    fn plan_checkpoints(&mut self, plan: &SpacePlan, is_new_interval: bool) {
+    fn plan_checkpoints(&mut self, now: Duration, plan: &SpacePlan, is_new_interval: bool) {
         let engine = &self.engine;
         let (unwritten, limits) = (&engine.journal.unwritten, engine.journal.limits());
         let (mut aging, mut due, mut inherited, mut oldest) =
             (Vec::new(), Vec::new(), Vec::new(), unwritten.pieces());
-        let mut cover: SortedMap<_, Address> = SortedMap::new();
+        let (mut cover, mut freeing) = (SortedMap::<_, Address>::new(), Vec::new());
         cover.extend(plan.cover.iter().map(|address| (address.chain(), *address)));
         engine.logs.for_each(&mut |key, log| {
             let holds = log.holds();
@@ -199,16 +247,16 @@ impl Planning {
             if log.status().has(Work::Checkpoint) || engine.checkpoints_due.contains(key) {
                 return;
             }
-            if holds
+            if let Some(since) = holds.released_since() {
+                // A log in the middle of a round would need another checkpoint right away.
+                freeing.extend((plan.is_short || !log.status().has(Work::Sort)).then_some((since, key)));
+            } else if holds
                 .uncovered()
                 .iter()
                 .any(|it| cover.get(&it.from.chain()).is_some_and(|end| it.from < *end))
             {
                 due.push(key);
             }
-            // A round that was interrupted has left sorted bytes, which only a checkpoint frees.
-            let frees_now = plan.is_short || (is_new_interval && !engine.sorting.is_running());
-            due.extend((frees_now && !holds.released().is_empty()).then_some(key));
             inherited.extend(holds.has_inherited().then_some(key));
             aging.extend(if holds.has_inherited() { Some(0) } else { since }.map(|since| (since, key)));
         });
@@ -216,6 +264,7 @@ impl Planning {
             true => usize::MAX,
             false => usize::from(is_new_interval) * INHERITED_AT_ONCE.max(engine.logs.count() / 100),
         };
+        due.extend(self.checkpoints.due_to_free::<TopicPartition>(now, plan.free_pause, freeing));
         due.extend(inherited.into_iter().take(at_once));
         due.extend(self.checkpoints.due::<TopicPartition>(limits, unwritten.pieces(), aging));
         if !due.is_empty() {

@@ -29,6 +29,7 @@ impl LogStorage {
         let maintenance = || Maintenance { engine: engine.clone(), tasks: self.tasks.clone() };
         world.spawn(Committer::new(engine.clone()).commit_task());
         world.spawn(Sorter { engine: engine.clone() }.sort_task());
+        world.spawn(Sorter { engine: engine.clone() }.copy_task());
         world.spawn(maintenance().tick_task());
         world.spawn(engine.clone().watch_disk_task());
         world.spawn(maintenance().retention_task());
@@ -131,7 +132,13 @@ impl LogStorage {
             engine.sorting.end();
             let mut clean = flushed
                 && engine
-                    .within(timeout, engine.signals.planned.until(|| !engine.sorting.is_running()))
+                    .within(
+                        timeout,
+                        engine
+                            .signals
+                            .planned
+                            .until(|| !engine.sorting.is_running() && !engine.sorting.is_copying()),
+                    )
                     .await;
             clean = clean && checkpointer.checkpoint_all(timeout).await && !engine.life.has_failed();
             clean &= engine.logs.all(|log| log.is_checkpointed());

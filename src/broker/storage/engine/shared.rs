@@ -64,6 +64,7 @@ pub(super) struct Signals {
     pub(super) files_due: Notify,
     pub(super) zeroing_due: Notify,
     pub(super) sort_due: Notify,
+    pub(super) copy_due: Notify,
     pub(super) retention_due: Notify,
     pub(super) checkpoint_due: Notify,
     pub(super) checkpointed: Notify,

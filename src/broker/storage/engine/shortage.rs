@@ -22,10 +22,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-/// A stalled log that isn't urgent resumes when a twentieth of the disk is free, clamped to these limits, and not
-/// before `RETURN_PAUSE` has passed. With less space it would soon stall again.
-const RETURN_BYTES_MIN: i64 = 8 << 20;
-const RETURN_BYTES_MAX: i64 = 4 << 30;
+/// A stalled log that isn't urgent resumes when the disk has ample room, and not before this time has passed.
 const RETURN_PAUSE: Duration = Duration::from_secs(2);
 
 /// What a shard knows about a lack of space or file descriptors.
@@ -114,7 +111,7 @@ impl Engine {
 
     /// The free space that counts as ample.
     fn ample_bytes(&self) -> i64 {
-        (self.disk.total_bytes() / 20).clamp(RETURN_BYTES_MIN, RETURN_BYTES_MAX)
+        ringlog_log::plan::ample_bytes(self.disk.total_bytes().max(0).cast_unsigned()).cast_signed()
     }
 
     /// Whether the disk lacks ample room.

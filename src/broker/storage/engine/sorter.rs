@@ -1,4 +1,5 @@
-//! Performs the rounds of sorting that the planner proposes, and sorts the logs that aren't open.
+//! Performs the rounds of sorting that the planners propose, and sorts the logs that aren't open. Copies for readers have a
+//! task of their own, because cached batches can't wait for a long round that frees space.
 //!
 //! A round visits each log that has a span in its stretch of the journal. The log's next checkpoint then lets the
 //! journal free that stretch.
@@ -6,19 +7,18 @@
 use super::closed::{self, ClosedWork};
 use super::shared::Engine;
 use crate::log::SortJob;
+use crate::status::Work;
 use crate::{RETRY_PAUSE, StorageError, files::shares_flush};
 use ringlog_base::limits::{CHUNK_BYTES_MAX, READ_BYTES_MAX};
 use ringlog_base::{TopicPartition, join_all};
 use ringlog_io::IoError;
-use ringlog_log::plan::{Pace, Round};
+use ringlog_log::journal::Address;
+use ringlog_log::plan::{CHECKPOINT_OPERATIONS, OPERATIONS_PER_LOG, Pace, Round, Source};
 use ringlog_log::scheduler::Background;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
-
-/// The flush of a log's file and the log's checkpoint take about this many operations.
-const OPERATIONS_PER_LOG: u32 = 10;
 
 /// A pause ends after this time at the latest, because a truncation or a removal may wait for the job.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -27,13 +27,13 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 #[derive(Clone, Copy)]
 struct GroupSize {
     logs: usize,
-    /// The bytes of each log.
+    /// The bytes of each log. A paced group also ends at this sum.
     bytes: u64,
     /// The number of writes at a time.
     writes: usize,
 }
 
-const PACED_GROUP: GroupSize = GroupSize { logs: 2, bytes: 4 << 20, writes: 1 };
+const PACED_GROUP: GroupSize = GroupSize { logs: 8, bytes: 4 << 20, writes: 1 };
 const FAST_GROUP: GroupSize = GroupSize { logs: 32, bytes: 16 << 20, writes: 8 };
 
 /// What the planner and the sorter tell each other.
@@ -45,6 +45,8 @@ pub(super) struct Sorting {
     awaits_proposal: Cell<bool>,
     /// The pace of the round in progress.
     running: Cell<Option<Pace>>,
+    /// The copy for readers that is in progress, and its logs.
+    copy: RefCell<Option<(Round, Vec<TopicPartition>)>>,
     /// The disk is about to be full, and much of it can be freed. Only then may sorting use the reserve.
     is_short: Cell<bool>,
     /// The free space has to be measured again.
@@ -66,6 +68,15 @@ impl Sorting {
     pub(super) fn end(&self) {
         self.has_ended.set(true);
         self.proposed.take();
+    }
+
+    pub(super) fn begin_copy(&self, round: Round, logs: Vec<TopicPartition>) {
+        assert!(!self.has_ended.get(), "no copy follows the last checkpoints");
+        assert!(self.copy.replace(Some((round, logs))).is_none(), "one copy runs at a time");
+    }
+
+    pub(super) fn is_copying(&self) -> bool {
+        self.copy.borrow().is_some()
     }
 
     fn begin_round(&self, pace: Pace) {
@@ -111,9 +122,12 @@ impl Sorting {
         !self.is_running() && !self.awaits_proposal.get() && self.proposed.borrow().is_none()
     }
 
-    /// A round goes on as long as the planner would begin a round at the same pace.
+    /// A round goes on as long as the planner would begin a round at the same pace. A round in spare time only gives way to
+    /// a faster round.
     fn goes_on(&self) -> bool {
-        self.proposed.borrow().as_ref().map(|round| round.pace) == self.running.get()
+        !self.has_ended.get()
+            && Some(self.proposed.borrow().as_ref().map_or(Pace::Spare, |round| round.pace))
+                == self.running.get()
     }
 }
 
@@ -150,63 +164,134 @@ impl Sorter {
         }
     }
 
+    /// Copies batches for their readers until the journal is closed.
+    pub(super) async fn copy_task(self) {
+        let (engine, sorting) = (&self.engine, &self.engine.sorting);
+        loop {
+            engine.signals.copy_due.notified().await;
+            let Some((round, logs)) = sorting.copy.borrow().clone() else { continue };
+            let is_wanted = || !sorting.is_short() && !engine.life.is_stopping();
+            let claim = engine.life.claim_journal();
+            let has_sorted = claim.is_some() && self.sort_logs(&round, logs.into(), &is_wanted).await;
+            drop(claim);
+            if !has_sorted && is_wanted() {
+                engine.world.sleep(PAUSE_MAX).await;
+            }
+            sorting.copy.take();
+            sorting.has_used_space.set(true);
+            engine.signals.plan_due.notify();
+        }
+    }
+
     /// Returns whether the round has changed a span.
     async fn run_round(&self, round: &Round) -> bool {
         let (engine, sorting) = (&self.engine, &self.engine.sorting);
-        tracing::debug!(?round, "sorting");
         sorting.begin_round(round.pace);
-        let goes_on = || sorting.goes_on() && !engine.life.is_closing() && !engine.life.has_failed();
         engine.closed.request_sort(&round.addresses);
-        let mut keys = VecDeque::from(engine.logs.keys_where(&|log| log.has_durable_at(&round.addresses)));
-        let mut at = round.addresses.start;
-        while round.is_dense && !keys.is_empty() && at < round.addresses.end && goes_on() {
-            let (began, upto) = (engine.world.mono(), at.plus(READ_BYTES_MAX).min(round.addresses.end));
-            let Ok(Some(operations)) = engine.journal.preload(at..upto).await else { break };
-            self.pace(round.pace, READ_BYTES_MAX * operations as usize, operations, began).await;
-            at = upto;
-        }
-        let (size, mut has_changed) =
-            (if round.pace == Pace::Urgent { FAST_GROUP } else { PACED_GROUP }, false);
-        while !keys.is_empty() && goes_on() {
-            let begin = |key| Some((key, engine.logs.get(key)?.begin_sort(&round.addresses, size.bytes)?));
-            let jobs = keys.drain(..size.logs.min(keys.len())).filter_map(begin).collect();
-            let Some(changed) = self.run_group(jobs, round.pace, size).await else { break };
+        let keys = engine.logs.keys_where(&|log| log.has_durable_at(&round.addresses));
+        self.sort_logs(round, keys.into(), &|| sorting.goes_on()).await
+    }
+
+    /// Sorts what some logs have in the stretch of a round, for as long as that is wanted. Returns whether a span has changed.
+    async fn sort_logs(
+        &self,
+        round: &Round,
+        mut keys: VecDeque<TopicPartition>,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> bool {
+        let engine = &self.engine;
+        tracing::debug!(?round, logs = keys.len(), traffic = ?engine.traffic(), "sorting");
+        let goes_on = || {
+            is_wanted()
+                && !engine.life.is_closing()
+                && !engine.life.has_failed()
+                && (round.pace > Pace::Spare
+                    || (engine.traffic().has_spare_time && !engine.life.is_stopping()))
+                && (round.source != Source::Cache || engine.journal.cached()(round.addresses.start))
+        };
+        let is_pass = round.source == Source::Pass && !keys.is_empty();
+        let (loaded, mut has_changed) = (self.preload(round, &|| is_pass && goes_on()).await, false);
+        let has_more = |key| engine.logs.get(key).is_some_and(|it| it.has_durable_at(&round.addresses));
+        while let Some(&first) = keys.front()
+            && goes_on()
+        {
+            // The other task may be sorting the log. This task has no claim now, so they can't wait for each other.
+            if let Some(status) = engine.logs.get(first).map(|log| log.status().clone()) {
+                status.wait_for(Work::Sort).await;
+                has_changed |= !has_more(first);
+            }
+            let Some(changed) = self.run_group(round, &mut keys, &goes_on).await else { break };
             has_changed |= !changed.is_empty();
             for key in changed {
-                let has_more = engine.logs.get(key).is_some_and(|it| it.has_durable_at(&round.addresses));
-                if has_more && goes_on() { keys.push_front(key) } else { engine.request_checkpoint(key) }
+                if has_more(key) && goes_on() {
+                    keys.push_front(key);
+                } else if round.frees_at_once {
+                    engine.request_checkpoint(key);
+                }
             }
         }
-        engine.journal.drop_chunks(round.addresses.start..at);
+        engine.journal.drop_chunks(round.addresses.start..loaded);
         has_changed
+    }
+
+    /// Reads the stretch of a round into the cache. Returns how far it has come.
+    async fn preload(&self, round: &Round, goes_on: &dyn Fn() -> bool) -> Address {
+        let (engine, mut at) = (&self.engine, round.addresses.start);
+        while at < round.addresses.end && goes_on() {
+            let (began, upto) = (engine.world.mono(), at.plus(READ_BYTES_MAX).min(round.addresses.end));
+            at = match engine.journal.preload(at..upto).await {
+                Ok(Some(operations)) => {
+                    self.pace(round.pace, READ_BYTES_MAX * operations as usize, operations, began).await;
+                    upto
+                }
+                Ok(None) => at.file.next().at(0).min(round.addresses.end),
+                Err(_) => break,
+            };
+        }
+        at
     }
 
     /// Pauses after a step.
     async fn pace(&self, pace: Pace, bytes: usize, operations: u32, began: Duration) {
         let engine = &self.engine;
         let work = match pace {
-            Pace::Spare if !engine.life.is_stopping() => Background::Spare,
+            Pace::Spare | Pace::Steady if !engine.life.is_stopping() => Background::Spare,
             Pace::Needed if !engine.life.is_stopping() => Background::Reclaiming,
             _ => return engine.world.yield_now().await,
         };
         engine.world.sleep(engine.pause_after(work, bytes, operations, began).min(PAUSE_MAX)).await;
     }
 
-    /// Writes and flushes a group of jobs. Returns the logs whose spans have changed, or `None` if a job has failed.
+    /// Writes the next logs of a round, and flushes them together. Returns the logs whose spans have changed, or `None` if a
+    /// job has failed.
     async fn run_group(
         &self,
-        jobs: Vec<(TopicPartition, SortJob)>,
-        pace: Pace,
-        size: GroupSize,
+        round: &Round,
+        keys: &mut VecDeque<TopicPartition>,
+        goes_on: &dyn Fn() -> bool,
     ) -> Option<Vec<TopicPartition>> {
-        let engine = &self.engine;
-        let (waiting, written, failed) =
-            (RefCell::new(jobs.into_iter()), RefCell::new(Vec::new()), RefCell::new(Vec::new()));
-        let next = || waiting.borrow_mut().next();
+        let (engine, is_urgent) = (&self.engine, round.pace == Pace::Urgent);
+        let size = if is_urgent { FAST_GROUP } else { PACED_GROUP };
+        let (last, bytes) = (keys.len().saturating_sub(size.logs), Cell::new(0));
+        let (keys, written, failed) =
+            (RefCell::new(keys), RefCell::new(Vec::new()), RefCell::new(Vec::new()));
+        let next = || {
+            let has_room = keys.borrow().len() > last && (is_urgent || bytes.get() < size.bytes) && goes_on();
+            let is_taken = |key| engine.logs.get(key).is_some_and(|log| log.status().has(Work::Sort));
+            keys.borrow_mut().pop_front_if(|key| has_room && !is_taken(*key))
+        };
         let write_some = |_| async {
-            while let Some((key, mut job)) = next() {
-                match self.write_job(&mut job, pace).await {
-                    Ok(()) => written.borrow_mut().push((key, job)),
+            while let Some(key) = next() {
+                let Some(mut job) =
+                    engine.logs.get(key).and_then(|log| log.begin_sort(&round.addresses, size.bytes))
+                else {
+                    continue;
+                };
+                match self.write_job(&mut job, round.pace).await {
+                    Ok(()) => {
+                        bytes.update(|sum| sum + size.bytes - job.bytes_left());
+                        written.borrow_mut().push((key, job));
+                    }
                     Err(error) => failed.borrow_mut().push((key, error)),
                 }
             }
@@ -214,7 +299,9 @@ impl Sorter {
         join_all((0..size.writes).map(write_some)).await;
         let (written, mut failed, began) = (written.into_inner(), failed.into_inner(), engine.world.mono());
         let (outcomes, mut changed) = (self.flush_group(&written).await, Vec::new());
-        let operations = OPERATIONS_PER_LOG * u32::try_from(written.len()).unwrap_or(0);
+        // The writes were counted, and the checkpoints of a group share half of their operations.
+        let each = OPERATIONS_PER_LOG as u32 - 1 + u32::from(round.frees_at_once) * CHECKPOINT_OPERATIONS / 2;
+        let operations = each * written.len() as u32;
         for ((key, job), outcome) in written.into_iter().zip(outcomes) {
             match outcome {
                 Ok(()) => changed.extend(self.end_job(key, job).then_some(key)),
@@ -229,7 +316,7 @@ impl Sorter {
             changed.into_iter().for_each(|key| engine.request_checkpoint(key));
             return None;
         }
-        self.pace(pace, 0, operations, began).await;
+        self.pace(round.pace, 0, operations, began).await;
         Some(changed)
     }
 

@@ -26,6 +26,8 @@ pub(crate) struct Holds {
     has_inherited: bool,
     /// The spans that the log has given up, and that its checkpoint may still have.
     released: Vec<Span>,
+    /// The value of `Unwritten::pieces` when the first of them was given up.
+    released_since: u64,
 }
 
 /// The holds that a checkpoint ends.
@@ -48,6 +50,10 @@ impl Holds {
         &self.released
     }
 
+    pub(crate) fn released_since(&self) -> Option<u64> {
+        (!self.released.is_empty()).then_some(self.released_since)
+    }
+
     pub(crate) fn has_inherited(&self) -> bool {
         self.has_inherited
     }
@@ -68,6 +74,7 @@ impl Holds {
     }
 
     pub(crate) fn release(&mut self, journal: &Journal, spans: impl IntoIterator<Item = Span>) {
+        self.released_since = self.released_since().unwrap_or(journal.unwritten.pieces());
         self.released.extend(spans.into_iter().inspect(|span| journal.released.add(span)));
     }
 

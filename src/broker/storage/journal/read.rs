@@ -17,6 +17,7 @@ use ringlog_base::{SortedMap, SortedSet, TopicPartition, join_all};
 use ringlog_io::{File, IoError};
 use ringlog_log::journal::{Address, FileId, JournalName, LANES};
 use ringlog_log::layout::{Extent, Layout};
+use ringlog_log::plan::CachedLane;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -122,10 +123,23 @@ impl Journal {
         let Some((bytes, _)) = entry.sealed() else { return };
         let held_bytes = bytes.len() + entry.pieces() * Layout::ENTRY_BYTES;
         self.cache.allow_growth(self.files.has_spare_memory());
-        let range = self.cache.insert(0, bytes.clone(), held_bytes, CacheQueue::Main);
+
         let recent = &mut self.reads.recent.borrow_mut()[usize::from(entry.address().chain().lane)];
         while recent.pop_front_if(|(_, oldest)| oldest.is_evicted()).is_some() {}
-        recent.push_back((entry.address(), range));
+        let position = recent.back().map_or(0, |(_, last)| last.end());
+        recent.push_back((
+            entry.address(),
+            self.cache.insert(position, bytes.clone(), held_bytes, CacheQueue::Main),
+        ));
+    }
+
+    /// The cached entries of each lane that has any.
+    pub(crate) fn cached_lanes(&self) -> Vec<CachedLane> {
+        let lane = |(recent, end): (&VecDeque<RecentEntry>, Address)| {
+            let (start, first) = recent.iter().find(|(_, range)| !range.is_evicted())?;
+            Some(CachedLane { addresses: *start..end, bytes: recent.back()?.1.end() - first.position() })
+        };
+        self.reads.recent.borrow().iter().zip(self.lanes.durable()).filter_map(lane).collect()
     }
 
     /// Returns a test of whether an address may be in an entry that is in memory.

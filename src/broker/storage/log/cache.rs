@@ -52,7 +52,7 @@ pub(crate) enum CacheQueue {
 /// A cached range of a segment or of the journal.
 #[derive(Debug)]
 pub(crate) struct CachedRange {
-    /// The position in the segment; 0 for a range of the journal or of an index.
+    /// The position in the segment, or among the cached entries of a lane; 0 for other ranges.
     position: u64,
     len: usize,
     /// The memory that the range uses, rounded up to whole blocks.
@@ -89,7 +89,11 @@ impl CachedRange {
         self.data.borrow().is_none()
     }
 
-    fn end(&self) -> u64 {
+    pub(crate) fn position(&self) -> u64 {
+        self.position
+    }
+
+    pub(crate) fn end(&self) -> u64 {
         self.position + self.len as u64
     }
 }
@@ -126,6 +130,11 @@ impl TailCache {
     pub(crate) fn allow_growth(&self, is_allowed: bool) {
         let Shared { budget, limit, reached_bytes, .. } = &*self.0;
         limit.set(if is_allowed { *budget } else { reached_bytes.get().max(LIMIT_BYTES_MIN).min(*budget) });
+    }
+
+    /// The size to which the cache may grow now.
+    pub(crate) fn limit_bytes(&self) -> usize {
+        self.0.limit.get()
     }
 
     pub(crate) fn cached_bytes(&self) -> usize {

@@ -9,7 +9,7 @@ use ringlog_io::{File, Files, IoError};
 use ringlog_log::checkpoint::{SegmentInfo, StoredSegment};
 use ringlog_log::layout::{Layout, StoredLayout};
 use ringlog_log::segment::{CompactionSummary, SegmentHeader, SegmentName};
-use std::cell::{Ref, RefMut};
+use std::cell::{Cell, Ref, RefMut};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -44,6 +44,8 @@ pub(super) struct Segment {
     pub(super) durable: BatchEnd,
     /// The segment's place in the last journal entry that has bytes of it.
     pub(super) slot: PartSlot,
+    /// The end of the durable batches when a reader last had to gather batches from the journal's files.
+    pub(super) gathered_end: Cell<u64>,
     pub(super) files: Rc<SegmentFiles>,
     /// The segment's cached bytes. They are shared with reads in progress, which add what they read.
     pub(super) cached_ranges: Rc<CachedRanges>,
@@ -75,6 +77,7 @@ impl Segment {
             end,
             durable: BatchEnd { end, next: next_offset, largest_timestamp },
             slot: None,
+            gathered_end: Cell::new(0),
             files: SegmentFiles::new(dir, header.partition, name, layout),
             cached_ranges: Rc::default(),
         }

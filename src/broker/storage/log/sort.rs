@@ -12,6 +12,7 @@ use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::{File, Files, IoError};
 use ringlog_log::journal::Address;
 use ringlog_log::layout::{IndexEntry, Sorted, Span};
+use ringlog_log::plan::{Demand, Scattered};
 use ringlog_log::segment::{SegmentHeader, block_ceil, block_floor};
 use std::ops::Range;
 use std::rc::Rc;
@@ -241,6 +242,11 @@ impl SortJob {
         Ok(None)
     }
 
+    /// The part of `bytes_max` that the job hasn't used.
+    pub(crate) fn bytes_left(&self) -> u64 {
+        self.bytes_left
+    }
+
     /// Whether the job has found the stretches of all its spans.
     pub(super) fn is_complete(&self) -> bool {
         self.spans.iter().all(|it| it.stretch.is_some() || it.damaged_at.is_none())
@@ -300,6 +306,26 @@ impl SortJob {
 }
 
 impl PartitionLog {
+    /// Adds the spans that could be sorted for their readers, under the number `log`.
+    pub(crate) fn add_scattered(&self, log: usize, is_short_lived: bool, spans: &mut Vec<Scattered>) {
+        let (log_bytes, is_ready) =
+            (self.size_bytes(), !self.status.has(Work::Exclusive) && !self.status.has(Work::Repair));
+        for segment in self.segments.iter().filter(|it| is_ready && it.damaged_at.is_none()) {
+            for span in segment.layout().spans() {
+                let demand = if self.conf.compaction.is_some() {
+                    Demand::Certain
+                } else if self.conf.is_tiered || is_short_lived {
+                    Demand::Unlikely
+                } else if span.positions.start < segment.gathered_end.get() {
+                    Demand::Proven
+                } else {
+                    Demand::Possible
+                };
+                spans.push(Scattered { log, log_bytes, span: span.clone(), demand });
+            }
+        }
+    }
+
     /// Whether a span with durable bytes reaches some addresses.
     pub(crate) fn has_durable_at(&self, addresses: &Range<Address>) -> bool {
         let has_it = |it: &Segment| {

@@ -6,6 +6,7 @@
 
 use super::Limits;
 use ringlog_base::Order;
+use std::time::Duration;
 
 /// Each log gets a checkpoint while the shard appends this share of `Limits::replay_pieces`, in percent.
 const PERIOD_PERCENT: u64 = 70;
@@ -21,6 +22,8 @@ pub struct CheckpointPlanner {
     appended: u64,
     /// The checkpoints that are owed, in units of one for each period.
     owed: u64,
+    /// When a log last got a checkpoint for its sorted bytes.
+    freed_at: Duration,
 }
 
 impl CheckpointPlanner {
@@ -28,6 +31,22 @@ impl CheckpointPlanner {
     #[must_use]
     pub fn age_max(limits: &Limits) -> u64 {
         limits.replay_pieces * 5 / 4
+    }
+
+    /// Returns the logs whose turn it is to free their sorted bytes, one for each `SpacePlan::free_pause`. `logs` has the
+    /// logs with sorted bytes, each with the shard's count of pieces when the first were sorted.
+    pub fn due_to_free<K: Ord>(&mut self, now: Duration, pause: Duration, mut logs: Vec<(u64, K)>) -> Vec<K> {
+        // An idle shard plans once a second.
+        self.freed_at = self.freed_at.max(now.saturating_sub(if logs.is_empty() {
+            pause
+        } else {
+            Duration::from_secs(1)
+        }));
+        let turns = (now - self.freed_at).as_nanos().checked_div(pause.as_nanos()).unwrap_or(u128::MAX);
+        let count = turns.min(logs.len() as u128) as u32;
+        self.freed_at += pause * count;
+        logs.order();
+        logs.into_iter().take(count as usize).map(|(_, key)| key).collect()
     }
 
     /// Returns the logs that are due, oldest first. `appended` counts the shard's pieces. `logs` has each log with

@@ -2,6 +2,8 @@
 //!
 //! A lane costs a write and a flush of its own in each commit. So only topics that together bring much traffic get one,
 //! and all others share lane 0, whose survivors are cheap to copy.
+//!
+//! Compacted topics are read whole, so they never join the lane of other topics, between whose batches they would be lost.
 
 use super::Limits;
 use crate::journal::LANES;
@@ -15,6 +17,12 @@ const STAY_FACTOR: f64 = 1.9;
 
 /// Records that live for longer than this count as living for ever.
 const LIFETIME_MAX: Duration = Duration::from_hours(24 * 3650);
+
+/// The level of a compacted topic is lower by this much, which exceeds any difference between lifetimes.
+const COMPACTED_LEVELS: f64 = 100.0;
+
+/// Few readers come back for records that live for less than this time.
+const SHORT_LIFETIME: Duration = Duration::from_mins(10);
 
 /// A lane is opened if it would fill a file in this many seconds.
 const OPEN_FILE_SECONDS: u64 = 16;
@@ -59,12 +67,14 @@ struct TopicTraffic {
     topic: TopicId,
     bytes_per_second: u64,
     lifetime: Duration,
+    is_compacted: bool,
 }
 
 impl TopicTraffic {
     /// The logarithm of the lifetime, whose differences are factors.
     fn level(&self) -> f64 {
         self.lifetime.clamp(Duration::from_secs(1), LIFETIME_MAX).as_secs_f64().ln()
+            - if self.is_compacted { COMPACTED_LEVELS } else { 0.0 }
     }
 }
 
@@ -82,14 +92,20 @@ pub struct LanePlanner {
     /// The lanes that are open. Lane 0 has no entry here.
     lanes: [Option<Lane>; LANES],
     assigned: SortedMap<TopicId, u8>,
-    /// The smoothed traffic of each topic, in bytes per second.
-    rates: SortedMap<TopicId, u64>,
+    /// The smoothed traffic of each topic.
+    topics: SortedMap<TopicId, TopicTraffic>,
 }
 
 impl LanePlanner {
     #[must_use]
     pub fn lane_of(&self, topic: TopicId) -> u8 {
         self.assigned.get(&topic).copied().unwrap_or(0)
+    }
+
+    /// Whether the records of a topic go too soon to be worth a copy.
+    #[must_use]
+    pub fn is_short_lived(&self, topic: TopicId) -> bool {
+        self.topics.get(&topic).is_some_and(|it| it.lifetime < SHORT_LIFETIME)
     }
 
     /// Whether a lane needs files.
@@ -109,12 +125,21 @@ impl LanePlanner {
         let traffic = |(topic, logs): (&TopicId, &TopicLogs)| {
             let rate = (logs.appended_bytes as f64 / elapsed.as_secs_f64()) as u64;
             // A topic that begins has no past to smooth with.
-            let bytes_per_second =
-                self.rates.get(topic).filter(|it| **it > rate / 8).map_or(rate, |it| (it * 3 + rate) / 4);
-            TopicTraffic { topic: *topic, bytes_per_second, lifetime: logs.lifetime(bytes_per_second) }
+            let bytes_per_second = self
+                .topics
+                .get(topic)
+                .map(|it| it.bytes_per_second)
+                .filter(|it| *it > rate / 8)
+                .map_or(rate, |it| (it * 3 + rate) / 4);
+            TopicTraffic {
+                topic: *topic,
+                bytes_per_second,
+                lifetime: logs.lifetime(bytes_per_second),
+                is_compacted: logs.compacted_segment.is_some(),
+            }
         };
         let topics: Vec<TopicTraffic> = topics.iter().map(traffic).collect();
-        self.rates = topics.iter().map(|it| (it.topic, it.bytes_per_second)).collect();
+        self.topics = topics.iter().map(|it| (it.topic, *it)).collect();
         self.update(now, limits, &topics);
     }
 
@@ -162,7 +187,7 @@ impl LanePlanner {
     fn next_group(&self, topics: &[TopicTraffic], enough: u64) -> Option<f64> {
         let mut left: Vec<_> =
             topics.iter().filter(|it| self.lane_of(it.topic) == 0 && it.bytes_per_second > 0).collect();
-        left.order_by_key(|it| it.lifetime);
+        left.order_by_key(|it| (!it.is_compacted, it.lifetime));
         let (mut from, mut rate, mut groups) = (0, 0, Vec::new());
         for (index, topic) in left.iter().enumerate() {
             rate += topic.bytes_per_second;

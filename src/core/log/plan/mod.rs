@@ -6,28 +6,34 @@
 //! | `lanes` | Which lane of the journal gets the batches of a topic? |
 //! | `checkpoints` | Which logs need a checkpoint, so that a restart reads little and the memory stays bounded? |
 //! | `usage` | How much of each file do the logs still need? |
-//! | `space` | Which files are freed, and which bytes are sorted into segment files? |
+//! | `space` | Which files are freed, and which bytes are sorted for that? |
+//! | `copies` | Which bytes are sorted for their readers? |
 //! | `erasures` | By when must a file be gone, because it has deleted records? |
 //! | `model` | Do these answers keep their promises for weeks? |
 
 mod checkpoints;
+mod copies;
 mod erasures;
 mod lanes;
 #[cfg(test)]
 mod model;
+mod round;
 mod space;
 #[cfg(test)]
 mod tests;
 mod usage;
 
 pub use checkpoints::CheckpointPlanner;
+pub use copies::{Budget, CachedLane, CopyPlan, CopyPlanner, CopyRoom, Demand, Scattered};
 pub use erasures::Erasures;
 pub use lanes::{LanePlanner, TopicLogs};
-pub use space::{Pace, Room, Round, Situation, Space, SpacePlan, SpacePlanner, Traffic};
+pub use round::{OPERATIONS_PER_LOG, Pace, Round, Source};
+pub use space::{CHECKPOINT_OPERATIONS, Room, Situation, Space, SpacePlan, SpacePlanner};
 pub use usage::{Density, FileState, FileUse, JournalFile, survey};
 
 use crate::journal::ENTRY_BYTES_MAX;
 use crate::layout::Layout;
+use crate::scheduler::Traffic;
 use crate::segment::block_floor;
 use std::time::Duration;
 
@@ -37,6 +43,12 @@ pub const FILE_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// The journal gets no new file unless this much stays free beside it, for checkpoints and sorting.
 pub const ROOM_BYTES_MIN: u64 = 4 << 20;
+
+/// A disk of this size is nearly full with less free space. A stalled replica would soon stall again there.
+#[must_use]
+pub fn ample_bytes(disk_bytes: u64) -> u64 {
+    (disk_bytes / 20).clamp(8 << 20, 4 << 30)
+}
 
 /// The limits of one shard, which follow from the settings and from the size of the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,9 +113,16 @@ impl Limits {
         usize::try_from(self.replay_pieces / 1024).unwrap_or(usize::MAX).clamp(2, 32)
     }
 
-    /// The dead bytes that are tolerated beside this many bytes of records.
+    /// The length of the longest stretch that a round reads in one pass.
     #[must_use]
-    pub fn allowance(&self, live_bytes: u64) -> u64 {
-        4 * self.file_bytes + live_bytes / 5
+    pub fn pass_bytes(&self) -> u64 {
+        (self.read_around_bytes / 2).max(self.entry_bytes()) as u64
+    }
+
+    /// The dead bytes that are tolerated beside this many bytes of records, if this many logs share a file. Freeing a file
+    /// takes a write and a checkpoint for each of its logs, which cost as much as a MiB.
+    #[must_use]
+    pub fn allowance(&self, record_bytes: u64, logs: u64) -> u64 {
+        (4 * self.file_bytes).max(logs * self.file_bytes / 32) + record_bytes / 5
     }
 }

@@ -6,10 +6,12 @@
 //! | `logs` | topics and their logs, with the exact place of each piece |
 //! | `disk` | the files, their space, and the check that nothing needed is freed |
 //! | `shard` | asks the planners, and performs their answers |
+//! | `readers` | what copies buy for readers, and what they cost |
 //! | `scale` | the memory and the start of a shard that has 10 TB |
 
 mod disk;
 mod logs;
+mod readers;
 mod scale;
 mod shard;
 
@@ -29,7 +31,7 @@ const UNLIMITED: u64 = u64::MAX;
 /// The space that doesn't grow with the records: the fixed part of the allowance, and for each lane the open file and
 /// the next one. That is at most 2.125 GiB.
 fn fixed_bytes(limits: &Limits, live_bytes: u64) -> u64 {
-    limits.allowance(0) + 2 * LANES as u64 * limits.new_file_bytes(live_bytes)
+    limits.allowance(0, 0) + 2 * LANES as u64 * limits.new_file_bytes(live_bytes)
 }
 
 /// Offers `rate` bytes per second for some seconds that let the logs fill, and then for some with a check after each.
@@ -47,8 +49,7 @@ fn run(
     for _ in 0..checked {
         shard.step(1, rate);
         used = used.max(shard.disk.used_bytes as f64 / shard.retained_bytes() as f64);
-        dead =
-            dead.max(shard.disk.dead_bytes() as f64 / shard.limits.allowance(shard.disk.live_bytes) as f64);
+        dead = dead.max(shard.disk.dead_bytes() as f64 / shard.allowance() as f64);
         check(shard);
     }
     let it = shard.figures;
@@ -114,7 +115,7 @@ fn lifetimes(count: u32, shortest: i64, factor: f64) -> Vec<Topic> {
 /// The planner acts once the allowance is exceeded, and by then each log may have lost another segment.
 fn assert_within_allowance(shard: &Shard) {
     let segments: u64 = shard.logs.iter().map(|log| log.topic.segment_bytes).sum();
-    let (dead, most) = (shard.disk.dead_bytes(), shard.limits.allowance(shard.disk.live_bytes) + segments);
+    let (dead, most) = (shard.disk.dead_bytes(), shard.allowance() + segments);
     assert!(dead <= most, "{dead} bytes are dead, and {most} are allowed");
 }
 

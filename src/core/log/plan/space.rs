@@ -1,17 +1,18 @@
-//! Decides which files of the journal are freed, and which of their bytes are sorted: copied to the segment files.
+//! Decides which files of the journal are freed, and which of their bytes are sorted for that: copied to the segment files.
+//! `copies` decides what is sorted for readers. A file is emptied for the first of these reasons that applies:
 //!
-//! Sorting is never owed. It happens for these reasons, the first that applies:
-//!
-//! | reason | files | pace |
-//! |---|---|---|
-//! | the broker stops, and the journal is small | all | `Urgent` |
-//! | dead bytes exceed the free space, or the disk is nearly full | those with the fewest live bytes | `Urgent` if the disk is about to be full, or else `Needed` |
-//! | deleted records have reached their deadline | the earliest deadline | `Needed` |
-//! | dead bytes exceed their allowance, `journal.bytes`, or half of the free space | the fewest live bytes | `Needed` |
-//! | the disk has time to spare, and the files are hard to read or cheap to sort | the oldest | `Spare` |
+//! | reason | files | at any load | in spare time |
+//! |---|---|---|---|
+//! | space | those with the fewest live bytes | dead bytes exceed a limit; `Urgent` if the disk is about to be full | they reach half of a limit |
+//! | erasure | those with deleted records | at their deadline | the traffic is light |
+//! | the journal is small | all | the broker stops | the broker is idle |
 
-use super::{FILE_AGE_MAX, FileState, FileUse, JournalFile, Limits};
+use super::{
+    CopyRoom, FILE_AGE_MAX, FileState, FileUse, JournalFile, Limits, OPERATIONS_PER_LOG, Pace, Round, Source,
+    Traffic,
+};
 use crate::journal::{Address, ChainId, FileId};
+use crate::scheduler::OPERATION_BYTES;
 use ringlog_base::limits::BLOCK_BYTES;
 use std::ops::Range;
 use std::time::Duration;
@@ -20,25 +21,24 @@ use std::time::Duration;
 /// byte that only a lack of space justifies it. Dead bytes beyond the allowance imply that such a file exists.
 const LIVE_PERCENT_MAX: u64 = 84;
 
-/// Pieces below the first size are slow to read one by one from any disk, and those below the second from a volume
-/// that limits its operations.
-const TINY_PIECE_BYTES: u64 = 4 << 10;
-const SMALL_PIECE_BYTES: u64 = 64 << 10;
-
-/// A journal of up to this many of the smallest files is cheap to sort.
+/// A journal of up to this many of the smallest files, and of this many logs, is cheap to sort.
 const SMALL_JOURNAL_FILES: u64 = 32;
+const SMALL_JOURNAL_LOGS: u32 = 256;
 
 /// A round is worth its flushes and checkpoints once the logs have this many bytes each.
 const BYTES_PER_LOG: u64 = 512 << 10;
 
-/// A round costs about this many operations for each log.
-const OPERATIONS_PER_LOG: u64 = 10;
+/// A checkpoint costs about this many operations.
+pub const CHECKPOINT_OPERATIONS: u32 = 16;
+
+/// Checkpoints that nothing waits for follow each other at this interval, however many logs a shard has.
+const CHECKPOINT_PAUSE: Duration = Duration::from_millis(250);
 
 /// The pause after a round that only an idle disk has made worthwhile. It limits the flushes for a trickle of records.
 const IDLE_PAUSE_PER_LOG: Duration = Duration::from_millis(100);
 const IDLE_PAUSE_MIN: Duration = Duration::from_secs(2);
 
-/// The disk has time to spare only this long after commits or readers have needed much of it.
+/// Traffic counts as light only this long after commits or readers have needed much of the disk.
 const CALM_AFTER: Duration = Duration::from_secs(2);
 
 /// A broker that stops sorts its journal if that has at most this many live bytes.
@@ -58,15 +58,6 @@ const HOLD_MAX: Duration = Duration::from_secs(10);
 /// The length of a round on a full disk.
 const ROUND_BYTES_MIN: u64 = 256 << 10;
 
-/// What the commits and the readers of all shards have lately needed of the disk.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Traffic {
-    pub written_bytes_per_second: u64,
-    pub read_bytes_per_second: u64,
-    /// The commits keep the disk or the processor busy.
-    pub is_busy: bool,
-}
-
 /// The state of a shard besides its files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Situation {
@@ -82,9 +73,14 @@ pub struct Situation {
     pub is_nearly_full: bool,
     /// Logs of this shard wait for space or for file descriptors.
     pub has_stalled_logs: bool,
-    /// Whether sorting may begin at all, and whether a round is in progress.
+    /// Whether sorting may begin at all, and whether `journal.sort.for.reads` is on.
     pub may_sort: bool,
+    pub sorts_for_reads: bool,
+    /// Whether a round of this planner is in progress, and a round of `CopyPlanner`.
     pub is_sorting: bool,
+    pub is_copying: bool,
+    /// The size of the shard's logs, in the journal and in segment files.
+    pub record_bytes: u64,
     /// The broker stops, and takes no more appends.
     pub is_last: bool,
     /// The live bytes of the logs that an object store gets. Those aren't worth a second write just because the disk is idle.
@@ -108,26 +104,6 @@ impl Room {
     }
 }
 
-/// How much of the disk a round may take.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Pace {
-    /// Only what commits and readers don't notice.
-    Spare,
-    /// A share of the disk's time, at any load.
-    Needed,
-    /// All that it can get, because the disk is about to be full.
-    Urgent,
-}
-
-/// A stretch of one chain whose live bytes are sorted.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Round {
-    pub addresses: Range<Address>,
-    pub pace: Pace,
-    /// One pass over the stretch takes fewer operations than a read for each piece. The stretch is in one file then.
-    pub is_dense: bool,
-}
-
 /// What a shard's part of the journal takes on the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Space {
@@ -149,6 +125,9 @@ pub struct SpacePlan {
     /// The logs need a checkpoint if a restart would replay their pieces from below one of these addresses, in its chain.
     pub cover: Vec<Address>,
     pub round: Option<Round>,
+    /// The time between two checkpoints that only free sorted bytes.
+    pub free_pause: Duration,
+    pub copy_bytes_max: CopyRoom,
     /// More can be freed than is free now, or the disk is nearly full and has dead bytes.
     pub is_short: bool,
     /// The bytes that may be appended before the next plan. More would take the space that sorting needs to free much more.
@@ -200,12 +179,15 @@ impl Used<'_> {
         self.is_sparse() || (self.is_live() && has_deleted && self.file.others_bytes == 0)
     }
 
-    fn is_open(self) -> bool {
-        matches!(self.file.state, FileState::Open(_))
+    /// Whether a round that reclaims another file should go on through this file.
+    fn is_like(self, other: Used<'_>) -> bool {
+        self.is_reclaimable()
+            && self.is_sparse() == other.is_sparse()
+            && self.live_percent() <= other.live_percent() + 16
     }
 
-    fn has_pieces_below(self, bytes: u64) -> bool {
-        self.used.bytes < self.used.pieces * bytes
+    fn is_open(self) -> bool {
+        matches!(self.file.state, FileState::Open(_))
     }
 }
 
@@ -218,6 +200,8 @@ struct Dead {
     lasting: u64,
     reclaimable: u64,
     sparse: u64,
+    /// The most spans in one file, which stands for the number of logs that a round visits.
+    logs: u32,
 }
 
 impl Dead {
@@ -233,21 +217,49 @@ impl Dead {
             lasting,
             reclaimable: sum(|it| it.is_reclaimable()).min(lasting),
             sparse: sum(|it| it.is_sparse()).min(lasting),
+            logs: all.iter().map(|it| it.used.spans).max().unwrap_or(0),
         }
+    }
+
+    /// Each kind of dead bytes with its limit.
+    fn bounds(self, limits: &Limits, now: &Situation, live_bytes: u64) -> Bounds {
+        Bounds([
+            (self.lasting, limits.allowance(now.record_bytes.max(live_bytes), self.logs.into())),
+            (self.sparse, limits.dead_bytes.max(limits.file_bytes)),
+            (self.reclaimable, (now.free_bytes / 2).max(limits.file_bytes)),
+        ])
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Bounds([(u64, u64); 3]);
+
+impl Bounds {
+    fn exceed(self, quarters: u64) -> bool {
+        self.0.iter().any(|(bytes, max)| *bytes > max / 4 * quarters)
+    }
+
+    /// The dead bytes that can be added without exceeding a limit.
+    fn room(self) -> u64 {
+        self.0.iter().map(|(bytes, max)| max.saturating_sub(*bytes)).min().unwrap_or(0)
     }
 }
 
 /// Plans the space of one shard.
 #[derive(Debug, Default)]
 pub struct SpacePlanner {
-    /// From then on the disk has time to spare.
-    calm_from: Duration,
     /// From then on the traffic counts as light.
     light_from: Duration,
     /// The earliest time for a round that only an idle disk makes worthwhile.
     next_idle_round: Duration,
     /// The dead bytes have exceeded a limit, and aren't well below it yet.
     is_over: bool,
+    /// The same for half of a limit, if spare time should make room.
+    is_crowded: bool,
+    /// Until then the dead bytes count as left by copies.
+    copied_until: Duration,
+    /// Light traffic erases the files with deadlines up to the first time, in ms. Later deadlines wait for the second time.
+    erasing: (i64, Duration),
     /// Until then the disk counts as about to be full.
     urgent_until: Duration,
     /// Since then no space has been left for appends.
@@ -275,7 +287,8 @@ impl SpacePlanner {
         let (gain, gain_min) = (dead.reclaimable + dead.leaving, limits.file_bytes / 4);
         let is_short = (now.is_nearly_full || now.free_bytes < gain) && gain > gain_min;
         let mut plan = SpacePlan { space, is_short, ..SpacePlan::default() };
-        let is_over = self.exceeds_limits(limits, now, live_bytes, dead);
+        let bounds = dead.bounds(limits, now, live_bytes);
+        self.note_dead_bytes(now, bounds);
         // A trickle of records makes each open file sparse, and closing it costs the space of another file.
         let is_new = |it: &Used<'_>| it.is_open() && it.dead_bytes() <= gain_min;
         let sparsest = || {
@@ -292,7 +305,10 @@ impl SpacePlanner {
             .filter(|index| all[*index].is_live() && is_overdue(&all[*index]))
             .min_by_key(|index| all[*index].file.erase_by_ms);
         let round = |first: usize, pace, belongs: &dyn Fn(&Used<'_>) -> bool| {
-            round_from(limits, now, &all[first..], pace, belongs)
+            round_from(limits, now, &all[first..], pace, true, belongs)
+        };
+        let reclaim = |(first, it): (usize, &Used<'_>), pace| {
+            round_from(limits, now, &all[first..], pace, pace > Pace::Spare, &|other| other.is_like(*it))
         };
         plan.round = if !now.may_sort {
             None
@@ -302,20 +318,26 @@ impl SpacePlanner {
             all.iter()
                 .position(|it| it.is_live() && is_quick)
                 .map(|first| round(first, Pace::Urgent, &|_| true))
-        } else if let Some((first, it)) =
-            sparsest().filter(|(_, it)| is_urgent(it) || ((is_short || is_over) && overdue.is_none()))
+        } else if let Some(found) =
+            sparsest().filter(|(_, it)| is_urgent(it) || ((is_short || self.is_over) && overdue.is_none()))
         {
-            let pace = if is_urgent(it) { Pace::Urgent } else { Pace::Needed };
-            Some(round(first, pace, &|other| {
-                other.is_reclaimable()
-                    && other.is_sparse() == it.is_sparse()
-                    && other.live_percent() <= it.live_percent() + 16
-            }))
+            Some(reclaim(found, if is_urgent(found.1) { Pace::Urgent } else { Pace::Needed }))
         } else if let Some(first) = overdue {
             Some(round(first, Pace::Needed, &is_overdue))
+        } else if now.traffic.has_spare_time && now.free_bytes >= 2 * limits.file_bytes {
+            let closed = all
+                .iter()
+                .enumerate()
+                .filter(|(_, it)| self.is_crowded && it.is_reclaimable() && !it.is_open());
+            let crowded = closed.min_by_key(|(_, it)| it.live_percent() / 8);
+            self.light_round(limits, now, &all, live_bytes, dead.logs)
+                .or_else(|| crowded.map(|found| reclaim(found, Pace::Spare)))
         } else {
-            self.spare_round(limits, now, &all, live_bytes)
+            None
         };
+        if !is_short && !now.is_last {
+            plan.allow_copies(limits, now, bounds, dead, all.iter().any(is_overdue));
+        }
         self.limit_appends(limits, now, dead, &mut plan);
 
         for it in &all {
@@ -362,73 +384,86 @@ impl SpacePlanner {
         }
     }
 
-    /// Whether the dead bytes call for sorting. Sorting goes on until they are well below their limits. Right at a limit,
-    /// the sparsest file is the one that is dying anyway.
-    fn exceeds_limits(&mut self, limits: &Limits, now: &Situation, live: u64, dead: Dead) -> bool {
-        let bounds = [
-            (dead.lasting, limits.allowance(live)),
-            (dead.sparse, limits.dead_bytes.max(limits.file_bytes)),
-            (dead.reclaimable, (now.free_bytes / 2).max(limits.file_bytes)),
-        ];
-        self.is_over =
-            bounds.into_iter().any(|(bytes, max)| bytes > if self.is_over { max - max / 4 } else { max });
-        self.is_over
+    /// Sorting goes on until the dead bytes are well below their limits. Right at a limit, the sparsest file is the one that
+    /// is dying anyway. For the same reason spare time makes room only for copies, and for the padding of light traffic.
+    fn note_dead_bytes(&mut self, now: &Situation, bounds: Bounds) {
+        self.is_over = bounds.exceed(if self.is_over { 3 } else { 4 });
+        if now.is_copying {
+            self.copied_until = now.now + FILE_AGE_MAX;
+        }
+        // A copy in progress has emptied its files only in part.
+        let may_begin = !now.is_copying && (now.now < self.copied_until || now.now >= self.light_from);
+        self.is_crowded = if self.is_crowded { bounds.exceed(1) } else { may_begin && bounds.exceed(2) };
     }
 
     fn note_traffic(&mut self, limits: &Limits, Situation { now, traffic, .. }: &Situation) {
-        // The clients are about to return to a broker that has just started.
-        let has_started = self.calm_from.is_zero();
-        if has_started
-            || traffic.is_busy
+        // The clients are about to return to a broker that has just started. Writes are light if the smallest file lasts for
+        // two seconds.
+        if self.light_from.is_zero()
+            || !traffic.has_spare_time
+            || traffic.written_bytes_per_second > limits.file_bytes / 2
             || traffic.read_bytes_per_second > limits.file_bytes.max(32 << 20) / 8
         {
-            self.calm_from = *now + CALM_AFTER;
-        }
-        // Traffic is light if the smallest file lasts for two seconds.
-        if traffic.is_busy || traffic.written_bytes_per_second > limits.file_bytes / 2 {
             self.light_from = *now + CALM_AFTER;
         }
     }
 
-    /// A round that can wait, if the disk has time to spare and one pays.
-    fn spare_round(
+    /// A round that erases deleted records before their deadline, or that empties the small journal of an idle broker.
+    fn light_round(
         &mut self,
         limits: &Limits,
         now: &Situation,
         all: &[Used<'_>],
         live_bytes: u64,
+        logs: u32,
     ) -> Option<Round> {
-        let is_light = now.now >= self.light_from && now.tiered_bytes <= live_bytes / 2;
-        let is_small = live_bytes <= SMALL_JOURNAL_FILES * limits.file_bytes;
-        let pays = |it: &Used<'_>| {
-            let if_light = is_small || it.has_pieces_below(SMALL_PIECE_BYTES) || it.live_percent() < 50;
-            it.is_live() && (it.has_pieces_below(TINY_PIECE_BYTES) || (is_light && if_light))
-        };
-        // Deleted records go first. A full disk has no room for a copy that frees nothing.
-        let has_deleted =
-            |it: &Used<'_>| is_light && it.is_live() && it.file.erase_by_ms.is_some() && !it.is_open();
-        let first = all.iter().position(has_deleted).or_else(|| all.iter().position(pays))?;
-        if now.now < self.calm_from || now.free_bytes < 2 * limits.file_bytes {
+        if now.now < self.light_from || now.tiered_bytes > live_bytes / 2 {
             return None;
         }
-        let round = round_from(limits, now, &all[first..], Pace::Spare, &|it| pays(it) || has_deleted(it));
-        let (it, logs) = (all[first], all[first].used.spans);
-        let is_worth_it = it.used.bytes >= (u64::from(logs) * BYTES_PER_LOG).max(limits.file_bytes / 2);
-        match it.file.state {
-            FileState::Open(age) if age < FILE_AGE_MAX && !is_worth_it && !now.is_sorting => {
-                let is_idle = now.traffic == Traffic::default() && now.now >= self.next_idle_round;
-                is_idle.then(|| {
-                    self.next_idle_round =
-                        now.now + (IDLE_PAUSE_PER_LOG * logs).clamp(IDLE_PAUSE_MIN, FILE_AGE_MAX);
-                    round
-                })
-            }
-            _ => Some(round),
+        let deadline = |it: &Used<'_>| it.file.erase_by_ms.filter(|_| it.is_live() && !it.is_open());
+        if let Some(latest) = all.iter().filter_map(deadline).max().filter(|_| now.now >= self.erasing.1) {
+            self.erasing = (latest, now.now + CHECKPOINT_PAUSE * logs);
         }
+        let has_deleted = |it: &Used<'_>| deadline(it).is_some_and(|ms| ms <= self.erasing.0);
+        if let Some(first) = all.iter().position(has_deleted) {
+            return Some(round_from(limits, now, &all[first..], Pace::Spare, true, &has_deleted));
+        }
+        let is_small = live_bytes <= SMALL_JOURNAL_FILES * limits.file_bytes && logs <= SMALL_JOURNAL_LOGS;
+        let is_idle = now.traffic.written_bytes_per_second + now.traffic.read_bytes_per_second == 0;
+        let may_begin = is_small && is_idle && now.sorts_for_reads && !now.is_sorting && !now.is_copying;
+        let first = all.iter().position(|it| it.is_live() && may_begin)?;
+        if all[first].is_open() {
+            if now.now < self.next_idle_round {
+                return None;
+            }
+            self.next_idle_round = now.now + (IDLE_PAUSE_PER_LOG * logs).max(IDLE_PAUSE_MIN);
+        }
+        Some(round_from(limits, now, &all[first..], Pace::Spare, true, &|it| it.is_live()))
     }
 }
 
 impl SpacePlan {
+    /// Sets how much may be copied for readers, and how long the old copies may wait for their checkpoints.
+    fn allow_copies(
+        &mut self,
+        limits: &Limits,
+        now: &Situation,
+        bounds: Bounds,
+        dead: Dead,
+        has_overdue: bool,
+    ) {
+        if now.may_sort && now.sorts_for_reads && !now.is_nearly_full {
+            let steady =
+                now.free_bytes.saturating_sub(limits.reserved_bytes(now.room.lanes) + dead.leaving) / 4;
+            self.copy_bytes_max = CopyRoom {
+                steady,
+                spare: if bounds.exceed(3) { 0 } else { steady.min(bounds.room() / 4 * 3) },
+            };
+        }
+        let unused = bounds.room().saturating_sub(dead.leaving) as f64 / bounds.room().max(1) as f64;
+        self.free_pause = if has_overdue { Duration::ZERO } else { CHECKPOINT_PAUSE.mul_f64(unused) };
+    }
+
     /// Frees what no log needs of a file, or takes the next step towards that.
     fn release(&mut self, it: Used<'_>, is_short: bool) {
         let Used { file, used } = it;
@@ -461,6 +496,7 @@ fn round_from(
     now: &Situation,
     files: &[Used<'_>],
     pace: Pace,
+    frees_at_once: bool,
     belongs: &dyn Fn(&Used<'_>) -> bool,
 ) -> Round {
     let Used { file, used } = files[0];
@@ -476,24 +512,29 @@ fn round_from(
         _ if files[0].is_open() => file.id.at(file.end.max(used.first + 1)),
         _ => file.id.end(),
     };
-    let in_one_pass = fitting.min((limits.read_around_bytes / 2).max(limits.entry_bytes()) as u64);
-    // A pass also reads the dead bytes. Reading `SMALL_PIECE_BYTES` takes about as long as another operation.
-    let for_one_pass = length.div_ceil(SMALL_PIECE_BYTES)
-        + 2 * (length.div_ceil(in_one_pass) - 1) * logs * OPERATIONS_PER_LOG;
-    if for_one_pass < used.pieces {
-        return Round { addresses: start..upto(in_one_pass), pace, is_dense: true };
-    }
-    let bytes_max = if now.is_last { LAST_BYTES_MAX } else { logs * BYTES_PER_LOG };
-    let (mut end, mut sum) = (upto(fitting), bytes);
+    // A pass also reads the dead bytes, and visits each log more often, because its stretch has to fit into the cache.
+    let visits = logs * (OPERATIONS_PER_LOG + u64::from(frees_at_once) * u64::from(CHECKPOINT_OPERATIONS));
+    let for_passes = length.div_ceil(OPERATION_BYTES) + length * visits / limits.pass_bytes();
+    let for_pieces = used.pieces + visits.min(visits * bytes / (logs * BYTES_PER_LOG));
+    let (source, length_max, bytes_max) = match for_passes < for_pieces {
+        true => (Source::Pass, limits.pass_bytes(), room),
+        false => (
+            Source::Pieces,
+            u64::MAX,
+            room.min(if now.is_last { LAST_BYTES_MAX } else { logs * BYTES_PER_LOG }),
+        ),
+    };
+    let (mut end, mut sums) = (upto(fitting.min(length_max)), (length, bytes));
     for next in files[1..].iter().take_while(|next| belongs(next) && !next.is_open()) {
-        sum += next.used.bytes;
+        sums = (sums.0 + u64::from(next.file.end), sums.1 + next.used.bytes);
         if end != next.file.id.chain.file(next.file.id.number.wrapping_sub(1)).end()
-            || sum > room.min(bytes_max)
+            || sums.0 > length_max
+            || sums.1 > bytes_max
         {
             break;
         }
         end = next.file.id.end();
     }
     assert!(start < end && start.chain() == end.chain(), "a round is a stretch of one chain");
-    Round { addresses: start..end, pace, is_dense: false }
+    Round { addresses: start..end, pace, source, frees_at_once }
 }

@@ -209,6 +209,58 @@ fn the_longest_lives_get_the_lanes_unless_others_have_much_more_traffic() {
     assert_eq!(lanes([50, 50, 3, 3, 3]), [2, 1, 0, 0, 3]);
 }
 
+#[test]
+fn a_compacted_topic_never_joins_the_lane_of_other_topics() {
+    for (bytes, lanes) in [(1000, [1, 0]), (10 * MIB, [1, 2])] {
+        let bulk = TopicLogs {
+            logs: 1,
+            appended_bytes: 50 * MIB,
+            retention_ms: Some(60_000),
+            ..TopicLogs::default()
+        };
+        let compacted =
+            TopicLogs { appended_bytes: bytes, compacted_segment: Some((1 << 40, 60_000)), ..bulk };
+        let (mut planner, ids, second) =
+            (LanePlanner::default(), [0, 1].map(|it| TopicId([it; 16])), Duration::from_secs(1));
+        planner.observe(second, second, &limits(), &ids.into_iter().zip([bulk, compacted]).collect());
+        assert_eq!(ids.map(|id| planner.lane_of(id)), lanes);
+    }
+}
+
+#[test]
+fn sorted_logs_take_turns_for_their_checkpoints_unless_space_is_needed() {
+    let mut planner = CheckpointPlanner::default();
+    let due = [(250, 250), (400, 250), (750, 250), (750, 0)].map(|(now, pause)| {
+        planner.due_to_free(
+            Duration::from_millis(now),
+            Duration::from_millis(pause),
+            vec![(9, 1), (5, 2), (7, 3)],
+        )
+    });
+    assert_eq!(due, [vec![2], vec![], vec![2, 3], vec![2, 3, 1]]);
+}
+
+/// A trickle of records fills a quarter of each entry, and a round would visit every log.
+#[test]
+fn light_traffic_to_thousands_of_logs_causes_few_rounds() {
+    let traffic = Traffic { has_spare_time: true, ..Traffic::default() };
+    let (mut planner, (mut files, mut uses)) = (SpacePlanner::default(), files_with(&[25; 40]));
+    uses.iter_mut().for_each(|used| used.spans = 3000);
+    let rounds = [(0, None), (10, None), (20, Some(5000)), (700, Some(6000)), (800, Some(6000))].map(
+        |(second, deadline)| {
+            files[7].erase_by_ms = deadline;
+            round(planner.plan(
+                &limits(),
+                &Situation { now: Duration::from_secs(second), traffic, ..busy(1 << 40) },
+                &files,
+                &uses,
+            ))
+            .is_some()
+        },
+    );
+    assert_eq!(rounds, [false, false, true, false, true]);
+}
+
 /// Files of one chain, of which these percentages are live, in batches of 16 KiB.
 fn files_with(percents: &[u64]) -> (Vec<JournalFile>, Vec<FileUse>) {
     let used = |percent: &u64| match u64::from(FILE_BYTES) * percent / 100 {
@@ -222,13 +274,14 @@ fn files_with(percents: &[u64]) -> (Vec<JournalFile>, Vec<FileUse>) {
 }
 
 fn busy(free_bytes: u64) -> Situation {
-    let traffic = Traffic { is_busy: true, written_bytes_per_second: 100 * MIB, ..Traffic::default() };
+    let traffic = Traffic { written_bytes_per_second: 100 * MIB, ..Traffic::default() };
     Situation {
         now_ms: 1000,
         traffic,
         free_bytes,
         room: Room::of(&limits(), [0]),
         may_sort: true,
+        sorts_for_reads: true,
         ..Situation::default()
     }
 }
@@ -262,7 +315,7 @@ fn a_busy_disk_sorts_only_for_space_and_for_deadlines() {
         Some((2, Pace::Needed))
     );
     assert_eq!(round(plan(Situation { may_sort: false, ..busy(1 << 40) }, &sparse)), None);
-    let idle = Situation { traffic: Traffic::default(), ..busy(1 << 40) };
+    let idle = Situation { traffic: Traffic { has_spare_time: true, ..Traffic::default() }, ..busy(1 << 40) };
     let (mut planner, (files, uses)) = (SpacePlanner::default(), files_with(&[100, 100]));
     let rounds = [0, 2]
         .map(Duration::from_secs)
@@ -321,7 +374,7 @@ fn a_file_is_read_in_one_pass_only_if_enough_of_it_is_wanted() {
     let is_dense = |percent| {
         let mut it = files_with(&[percent]);
         it.0[0].erase_by_ms = Some(0);
-        plan(busy(1 << 40), &it).round.unwrap().is_dense
+        plan(busy(1 << 40), &it).round.unwrap().source == Source::Pass
     };
     assert_eq!([15, 50].map(is_dense), [false, true]);
 }

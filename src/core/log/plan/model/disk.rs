@@ -2,7 +2,7 @@
 
 use super::logs::Piece;
 use crate::journal::{Address, ChainId, FileId, LANES};
-use crate::plan::{Erasures, FILE_AGE_MAX, FileState, JournalFile, Limits};
+use crate::plan::{CachedLane, Erasures, FILE_AGE_MAX, FileState, JournalFile, Limits, ample_bytes};
 use ringlog_base::{SortedMap, SortedSet};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -44,6 +44,9 @@ pub(super) struct Disk {
     spare: VecDeque<(u32, Duration)>,
     /// No file is prepared before an entry needs it.
     needs_space: bool,
+    /// The newest pieces with their room, latest first.
+    recent: VecDeque<(Address, u32)>,
+    passed_bytes: [u64; LANES],
 }
 
 impl Disk {
@@ -61,6 +64,8 @@ impl Disk {
             files,
             spare,
             needs_space: false,
+            recent: VecDeque::new(),
+            passed_bytes: [0; LANES],
         }
     }
 
@@ -69,7 +74,7 @@ impl Disk {
     }
 
     pub(super) fn is_nearly_full(&self) -> bool {
-        self.free_bytes() < self.size / 20
+        self.free_bytes() < ample_bytes(self.size)
     }
 
     /// The bytes that a lane can take without a new file.
@@ -78,9 +83,34 @@ impl Disk {
         (open + self.lanes[usize::from(lane)].ready.unwrap_or(0)).into()
     }
 
-    /// The position after a file's last entry.
-    pub(super) fn end_of(&self, id: FileId) -> u32 {
-        self.files[&id].end
+    /// The bytes of the entries in a stretch.
+    pub(super) fn length_of(&self, Range { start, end }: &Range<Address>) -> u64 {
+        let within = |(id, file): (&FileId, &File)| {
+            u64::from(id.at(file.end).min(*end).position.saturating_sub(id.at(0).max(*start).position))
+        };
+        self.files.range(start.file..=end.file).map(within).sum()
+    }
+
+    /// The lanes' shares of a cache that has the newest pieces.
+    pub(super) fn cached(&mut self, cache_bytes: u64) -> Vec<CachedLane> {
+        let (mut lanes, mut sum) = (SortedMap::<ChainId, CachedLane>::new(), 0);
+        let kept = self.recent.iter().position(|&(address, room)| {
+            sum += u64::from(room);
+            if sum <= cache_bytes {
+                let lane = lanes
+                    .entry(address.chain())
+                    .or_insert(CachedLane { addresses: address..address.plus(room as usize), bytes: 0 });
+                (lane.addresses.start, lane.bytes) = (address, lane.bytes + u64::from(room));
+            }
+            sum > cache_bytes
+        });
+        self.recent.truncate(kept.unwrap_or(1000).min(1000));
+        lanes.values().cloned().collect()
+    }
+
+    /// The bytes that a lane has got since the model began.
+    pub(super) fn passed_bytes(&self, lane: u8) -> u64 {
+        self.passed_bytes[usize::from(lane)]
     }
 
     fn open_file(&self, lane: u8) -> FileId {
@@ -125,6 +155,8 @@ impl Disk {
         }
         let file = self.files.get_mut(&id).unwrap();
         file.needed.insert(file.end);
+        self.recent.push_front((id.at(file.end), room));
+        self.passed_bytes[index] += u64::from(room);
         (file.end, self.live_bytes) = (file.end + room, self.live_bytes + u64::from(len));
         Some(id.at(file.end - room))
     }
@@ -248,7 +280,7 @@ impl Disk {
     /// Begins new chains. Of the deadlines, only what their block has survives.
     pub(super) fn restart(&mut self, now: Duration) {
         self.remove_surplus(now, true);
-
+        self.recent.clear();
         (self.run, self.lanes) = (self.run + 1, Default::default());
         let all: Vec<_> = self.files.iter().filter_map(|(id, file)| Some((*id, file.erase_by_ms?))).collect();
         let stored = Erasures::decode(&Erasures::of(&all).encode().into()).unwrap();

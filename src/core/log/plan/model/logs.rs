@@ -1,8 +1,11 @@
 //! The topics and logs of the model. A log has real layouts, and beside them the exact place of each piece.
 
+use super::disk::Disk;
 use crate::journal::{Address, Directory};
 use crate::layout::{Extent, Layout, Sorted, Span};
+use crate::plan::{Density, Limits};
 use crate::retention::{RetentionCandidate, RetentionLimits, count_deletable};
+use crate::scheduler::OPERATION_BYTES;
 use std::ops::Range;
 
 /// Why the records of a topic go.
@@ -98,6 +101,9 @@ pub(super) struct Log {
     pub(super) released: Vec<Span>,
     pub(super) given_up: Vec<Address>,
     pub(super) is_due: bool,
+    pub(super) was_read: bool,
+    /// The lane of the last piece, and the log's share of it.
+    density: (u8, Density),
     pub(super) checkpointed_ms: i64,
 }
 
@@ -118,11 +124,20 @@ impl Log {
             released,
             given_up,
             is_due: false,
+            was_read: false,
+            density: Default::default(),
             checkpointed_ms: 0,
         }
     }
 
-    pub(super) fn append(&mut self, address: Address, len: u32, now_ms: i64) {
+    pub(super) fn append(
+        &mut self,
+        address: Address,
+        len: u32,
+        now_ms: i64,
+        lane_bytes: u64,
+        limits: &Limits,
+    ) {
         let (Topic { segment_bytes, segment_ms, .. }, bytes) = (self.topic, u64::from(len));
         let is_full =
             |it: &Segment| it.bytes + bytes > self.roll_bytes || now_ms > it.created_ms + segment_ms;
@@ -133,7 +148,11 @@ impl Log {
         }
         let segment = self.segments.last_mut().unwrap();
         segment.pieces.push(Piece { position: segment.layout.end(), address, len, is_sorted: false });
-        segment.layout.push(Extent { address, len, crc: 0 });
+        if self.density.0 != address.chain().lane {
+            self.density = (address.chain().lane, Density::default());
+        }
+        let begins_span = self.density.1.has_changed(&segment.layout, bytes, lane_bytes, limits.file_bytes);
+        segment.layout.push_beyond(Extent { address, len, crc: 0 }, |_| !begins_span);
         (segment.bytes, segment.newest_ms) = (segment.bytes + bytes, now_ms);
         (self.bytes, self.appended_bytes) = (self.bytes + bytes, self.appended_bytes + bytes);
     }
@@ -160,6 +179,16 @@ impl Log {
             released.extend(spans.iter().map(|span| segment.sort(span, wanted, &mut pieces)));
         }
         (pieces, released)
+    }
+
+    /// The disk's time for reading the whole log, in bytes.
+    pub(super) fn read_time(&self, disk: &Disk) -> u64 {
+        let extra = |span: &Span| {
+            (span.bytes() * OPERATION_BYTES / self.topic.batch_bytes)
+                .min(disk.length_of(&span.addresses))
+                .saturating_sub(span.bytes())
+        };
+        self.bytes + self.segments.iter().flat_map(|it| it.layout.spans()).map(extra).sum::<u64>()
     }
 
     /// The number of oldest segments that are to go.

@@ -164,8 +164,8 @@ impl LargeShard {
         };
         let files: Vec<JournalFile> = (0..=last.file.number).map(file).collect();
         let spans = self.spans.iter().chain(self.active.iter().flat_map(|(layout, _)| layout.spans()));
-        let traffic = Traffic { is_busy: true, ..Traffic::default() };
-        let situation = Situation { traffic, free_bytes: 1000 * GIB, may_sort: true, ..Situation::default() };
+
+        let situation = Situation { free_bytes: 1000 * GIB, may_sort: true, ..Situation::default() };
         #[expect(clippy::disallowed_methods, reason = "the time is only shown")]
         let began = std::time::Instant::now();
         let uses = survey(&files, spans.map(|span| (span, true)));
@@ -182,7 +182,11 @@ fn measure(bytes: u64, logs: u64) -> Measured {
         shard.step(&mut planner, run_start);
     }
     let plan = shard.plan();
-    assert_eq!(plan, SpacePlan { space: plan.space, ..SpacePlan::default() }, "there is nothing to do");
+    assert_eq!(
+        plan,
+        SpacePlan { space: plan.space, free_pause: plan.free_pause, ..SpacePlan::default() },
+        "there is nothing to do"
+    );
     assert!(plan.space.live_bytes.abs_diff(shard.batches * BATCH_BYTES) < MIB, "{plan:?}");
     let it = shard.measured;
     println!(

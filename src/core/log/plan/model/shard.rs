@@ -1,19 +1,17 @@
 //! One shard of the model. It asks the planners and performs their answers, as `engine/planning.rs` and `engine/sorter.rs`
-//! do. The disk's time is counted in bytes. Of its operations, only the reads of single batches count.
+//! do. The disk's time is counted in bytes. Of its operations, only the reads of single batches and the visits of copies count.
 
 use super::disk::Disk;
 use super::logs::{Keep, Log, Topic};
 use crate::journal::{Address, ChainId, LANES};
 use crate::layout::{Layout, PAGE_BYTES, Span};
 use crate::plan::*;
+use crate::scheduler::OPERATION_BYTES;
 use ringlog_base::{SortedMap, TopicId};
 use std::time::Duration;
 
 /// The speed of the disk, in bytes per second.
 pub(super) const DISK_RATE: u64 = 125_000_000;
-
-/// The disk makes 3,000 operations per second, so a read takes at least the time of this many bytes.
-const READ_BYTES_MIN: u64 = DISK_RATE / 3000;
 
 /// What a batch takes in the index of its journal file, and in a page. `scale` checks both against the formats.
 pub(super) const RECORD_BYTES: u64 = 156;
@@ -30,6 +28,9 @@ pub(super) struct Figures {
     /// All writes: entries, indexes, checkpoints and copies.
     pub(super) written: u64,
     pub(super) copied: u64,
+    /// The part of `copied` for which producers may have waited, and the part that was read from the disk.
+    pub(super) forced: u64,
+    pub(super) read_again: u64,
     /// The steps in which appends have waited, and those in which the disk was full.
     pub(super) held: u64,
     pub(super) full: u64,
@@ -42,6 +43,7 @@ struct Planners {
     lanes: LanePlanner,
     checkpoints: CheckpointPlanner,
     space: SpacePlanner,
+    copies: CopyPlanner,
 }
 
 pub(super) struct Shard {
@@ -51,6 +53,11 @@ pub(super) struct Shard {
     pub(super) now: Duration,
     pub(super) erase_within: Duration,
     pub(super) figures: Figures,
+    pub(super) sorts_for_reads: bool,
+    /// The cache for copies. It has to outlast a few steps to be of any use.
+    pub(super) cache_bytes: u64,
+    /// The next plan of the space learns of a copy.
+    has_copied: bool,
     planners: Planners,
     traffic: Traffic,
     /// The number of appended batches.
@@ -77,6 +84,9 @@ impl Shard {
             batches: 0,
             running: None,
             debt: 0,
+            sorts_for_reads: true,
+            cache_bytes: CACHE_BYTES as u64,
+            has_copied: false,
             topics: 0,
         };
         topics.iter().for_each(|topic| _ = shard.create_topic(*topic));
@@ -89,6 +99,18 @@ impl Shard {
 
     pub(super) fn retained_bytes(&self) -> u64 {
         self.disk.live_bytes + self.disk.sorted_bytes
+    }
+
+    pub(super) fn allowance(&self) -> u64 {
+        self.limits.allowance(self.retained_bytes(), self.logs.len() as u64)
+    }
+
+    /// The speed at which the logs of a topic can be read from the disk, in MB/s.
+    pub(super) fn replay_rate(&self, topic: u8) -> u64 {
+        let sum = |of: &dyn Fn(&Log) -> u64| {
+            self.logs.iter().filter(|log| log.topic_number == topic).map(of).sum::<u64>()
+        };
+        DISK_RATE / 1_000_000 * sum(&|log| log.bytes) / sum(&|log| log.read_time(&self.disk))
     }
 
     /// Returns the topic's number.
@@ -141,8 +163,15 @@ impl Shard {
             self.append(offered.min(time - spent).min(admitted), rate < 1 << 20);
         }
         let written_bytes_per_second = (self.figures.appended - before) / seconds;
-        let is_busy = written_bytes_per_second >= DISK_RATE / 2;
-        self.traffic = Traffic { written_bytes_per_second, read_bytes_per_second: 0, is_busy };
+        // The rates follow `SpareTime`.
+        let ceiling = DISK_RATE * 88 / 100;
+        let spare_bytes_per_second = ceiling.saturating_sub(rate).max(ceiling / 16);
+        self.traffic = Traffic {
+            written_bytes_per_second,
+            read_bytes_per_second: 0,
+            spare_bytes_per_second,
+            has_spare_time: spare_bytes_per_second > ceiling / 16,
+        };
         self.figures.seconds += seconds;
         self.figures.held += u64::from(is_held && rate > 0);
     }
@@ -166,7 +195,13 @@ impl Shard {
                         self.figures.full += 1;
                         return;
                     };
-                    log.append(address, len as u32, now_ms);
+                    log.append(
+                        address,
+                        len as u32,
+                        now_ms,
+                        self.disk.passed_bytes(lane) - room,
+                        &self.limits,
+                    );
                     if log.uncovered.iter().all(|(from, _)| from.chain() != address.chain()) {
                         log.uncovered.push((address, self.batches));
                     }
@@ -184,15 +219,15 @@ impl Shard {
             segment.pieces.iter().for_each(|piece| self.disk.note_deleted(piece, self.now));
             let unsorted = segment.pieces.iter().filter(|piece| !piece.is_sorted);
             self.logs[index].given_up.extend(unsorted.map(|piece| piece.address));
-            self.release(index, segment.layout.spans());
+            self.release(index, segment.layout.spans(), true);
         }
     }
 
-    fn release(&mut self, index: usize, spans: &[Span]) {
+    fn release(&mut self, index: usize, spans: &[Span], frees_at_once: bool) {
         let deadline_ms = (self.now + self.erase_within).as_millis().try_into().unwrap();
         spans.iter().for_each(|span| self.disk.add_deadline(span.files(), deadline_ms));
         self.logs[index].released.extend_from_slice(spans);
-        self.logs[index].is_due |= !spans.is_empty();
+        self.logs[index].is_due |= frees_at_once && !spans.is_empty();
     }
 
     fn checkpoint(&mut self, index: usize) {
@@ -233,14 +268,26 @@ impl Shard {
     fn work(&mut self, time: u64, offered: u64) -> (u64, u64) {
         let (mut spent, mut allowed) = (self.debt, 0);
         for _ in 0..10_000 {
-            let (plan, mut has_worked) = self.pass();
-            self.running.take_if(|(it, _)| Some(it.pace) != plan.round.as_ref().map(|round| round.pace));
+            let (plan, files, mut has_worked) = self.pass();
+            let proposed = plan
+                .round
+                .as_ref()
+                .map(|round| round.pace)
+                .or(self.traffic.has_spare_time.then_some(Pace::Spare));
+            self.running.take_if(|(it, _)| Some(it.pace) != proposed);
+            let spare = time / DISK_RATE * self.traffic.spare_bytes_per_second;
+            if !has_worked
+                && spent < spare
+                && let Some(took) = self.copy(&plan, &files)
+            {
+                (spent, allowed, has_worked) = (spent + took, allowed.max(spare), true);
+            }
             let admitted = plan.append_bytes_max.unwrap_or(u64::MAX);
-            if let Some(round) = plan.round {
+            if let Some(round) = plan.round.or(self.running.as_ref().map(|(round, _)| round.clone())) {
                 // The shares follow `Scheduler::pause_after`. Urgent sorting competes with the commits as an equal.
                 allowed = allowed.max(match round.pace {
-                    Pace::Spare => time.saturating_sub(offered) / 2,
-                    Pace::Needed if self.traffic.is_busy => time / 3,
+                    Pace::Spare | Pace::Steady => spare,
+                    Pace::Needed if self.traffic.written_bytes_per_second >= DISK_RATE / 2 => time / 3,
                     Pace::Needed => time / 2,
                     Pace::Urgent => time.saturating_sub(offered.min(admitted)).max(time / 2),
                 });
@@ -250,7 +297,7 @@ impl Shard {
                 }
             }
             if !has_worked {
-                let taken = spent.min(if allowed == 0 { time } else { allowed });
+                let taken = spent.min(if allowed == 0 { spare } else { allowed });
                 self.debt = spent - taken;
                 return (taken, admitted);
             }
@@ -261,29 +308,69 @@ impl Shard {
     /// Goes on with the round in progress, or begins the proposed one. Returns the time that it has taken.
     fn sort(&mut self, proposed: Round, time: u64) -> u64 {
         let ((round, mut next), mut spent) = (self.running.take().unwrap_or((proposed, 0)), 0);
-        if next == 0 && round.is_dense {
-            let end = round.addresses.end.position.min(self.disk.end_of(round.addresses.start.file));
-            spent += u64::from(end.saturating_sub(round.addresses.start.position));
+        if next == 0 && round.source == Source::Pass {
+            spent += self.disk.length_of(&round.addresses);
         }
         while next < self.logs.len() && (next == 0 || spent < time) {
-            let (pieces, released) = self.logs[next].sort(&round.addresses);
-            pieces.iter().for_each(|piece| self.disk.note_sorted(piece));
-            self.logs[next].given_up.extend(pieces.iter().map(|piece| piece.address));
-            self.release(next, &released);
-            let bytes: u64 = pieces.iter().map(|piece| u64::from(piece.len)).sum();
-            self.figures.copied += bytes;
-            self.figures.written += bytes;
-            let batch_bytes = self.logs[next].topic.batch_bytes;
-            let reads =
-                if round.is_dense { 0 } else { bytes * batch_bytes.max(READ_BYTES_MIN) / batch_bytes };
-            (next, spent) = (next + 1, spent + reads + bytes);
+            (next, spent) = (next + 1, spent + self.sort_log(next, &round));
         }
         self.running = (next < self.logs.len()).then_some((round, next));
         spent
     }
 
+    /// Returns the time for the writes, and for the reads of single pieces.
+    fn sort_log(&mut self, index: usize, round: &Round) -> u64 {
+        let (pieces, released) = self.logs[index].sort(&round.addresses);
+        pieces.iter().for_each(|piece| self.disk.note_sorted(piece));
+        self.logs[index].given_up.extend(pieces.iter().map(|piece| piece.address));
+        self.release(index, &released, round.frees_at_once);
+        let bytes: u64 = pieces.iter().map(|piece| u64::from(piece.len)).sum();
+        self.figures.copied += bytes;
+        self.figures.written += bytes;
+        self.figures.forced += if round.pace >= Pace::Needed { bytes } else { 0 };
+        self.figures.read_again += if round.source == Source::Cache { 0 } else { bytes };
+        let batch_bytes = self.logs[index].topic.batch_bytes;
+        bytes
+            + if round.source == Source::Pieces {
+                bytes * batch_bytes.max(OPERATION_BYTES) / batch_bytes
+            } else {
+                0
+            }
+    }
+
+    /// Makes the next copy for readers. Returns the time that it has taken, or `None` if no copy pays.
+    fn copy(&mut self, space: &SpacePlan, files: &[JournalFile]) -> Option<u64> {
+        let (mut all, mut spans) = (Vec::new(), Vec::new());
+        for (index, log) in self.logs.iter().enumerate() {
+            let demand = match log.topic.keep {
+                Keep::Compacted => Demand::Certain,
+                _ if self.planners.lanes.is_short_lived(TopicId([log.topic_number; 16])) => Demand::Unlikely,
+                _ if log.was_read => Demand::Proven,
+                _ => Demand::Possible,
+            };
+            log.describe(&mut spans);
+            all.extend(spans.drain(..).filter(|(_, is_live)| *is_live).map(|(span, _)| Scattered {
+                log: index,
+                log_bytes: log.bytes,
+                span,
+                demand,
+            }));
+        }
+        let (cache_bytes, cached) = (self.cache_bytes, &self.disk.cached(self.cache_bytes));
+        let budget = Budget { traffic: self.traffic, cache_bytes, cached, bytes_max: space.copy_bytes_max };
+        let (round, logs) = self.planners.copies.plan(&self.limits, &budget, files, &all).copy?;
+        assert!(
+            round.source != Source::Cache
+                || cached.iter().any(|it| it.addresses.contains(&round.addresses.start))
+        );
+        self.has_copied = true;
+        let reading = if round.source == Source::Pass { self.disk.length_of(&round.addresses) } else { 0 };
+        let visits = logs.len() as u64 * OPERATIONS_PER_LOG * OPERATION_BYTES;
+        Some(visits.max(reading + logs.into_iter().map(|log| self.sort_log(log, &round)).sum::<u64>()))
+    }
+
     /// Plans once, and performs all but the round. Also returns whether the next pass may decide otherwise.
-    fn pass(&mut self) -> (SpacePlan, bool) {
+    fn pass(&mut self) -> (SpacePlan, Vec<JournalFile>, bool) {
         let (mut oldest, mut spans) = (SortedMap::<ChainId, Address>::new(), Vec::new());
         for log in &self.logs {
             log.describe(&mut spans);
@@ -307,6 +394,9 @@ impl Shard {
             is_sorting: self.running.is_some(),
             is_last: false,
             tiered_bytes: 0,
+            sorts_for_reads: self.sorts_for_reads,
+            is_copying: std::mem::take(&mut self.has_copied),
+            record_bytes: self.retained_bytes(),
         };
         let plan = self.planners.space.plan(&self.limits, &situation, &files, &uses);
         let (estimate, truth) = (plan.space.live_bytes, self.disk.live_bytes);
@@ -319,25 +409,30 @@ impl Shard {
         self.figures.freed_files += plan.free.len() as u64;
         self.figures.deallocations += plan.deallocate.len() as u64;
         let has_freed_for_more = plan.is_short && !(plan.free.is_empty() && plan.deallocate.is_empty());
-        let has_worked = self.write_checkpoints(&plan.cover) || !plan.close.is_empty() || has_freed_for_more;
-        (plan, has_worked)
+        let has_worked = self.write_checkpoints(&plan) || !plan.close.is_empty() || has_freed_for_more;
+        (plan, files, has_worked)
     }
 
     /// Returns whether a checkpoint was due.
-    fn write_checkpoints(&mut self, cover: &[Address]) -> bool {
-        let (mut aging, mut due) = (Vec::new(), Vec::new());
+    fn write_checkpoints(&mut self, plan: &SpacePlan) -> bool {
+        let (mut aging, mut freeing, mut due) = (Vec::new(), Vec::new(), Vec::new());
         for (index, log) in self.logs.iter().enumerate() {
             let is_wanted = |(from, _): &(Address, u64)| {
-                cover.iter().any(|end| end.chain() == from.chain() && from < end)
+                log.released.is_empty()
+                    && plan.cover.iter().any(|end| end.chain() == from.chain() && from < end)
             };
             let is_old = !log.uncovered.is_empty() && self.now_ms() > log.checkpointed_ms + 60_000;
             if log.is_due || is_old || log.uncovered.iter().any(is_wanted) {
                 due.push(index);
             } else {
+                freeing.extend(
+                    (!log.released.is_empty()).then_some((log.checkpointed_ms.cast_unsigned(), index)),
+                );
                 aging.extend(log.uncovered.first().map(|(_, since)| (*since, index)));
             }
         }
         due.extend(self.planners.checkpoints.due(&self.limits, self.batches, aging));
+        due.extend(self.planners.checkpoints.due_to_free(self.now, plan.free_pause, freeing));
         due.iter().for_each(|index| self.checkpoint(*index));
         !due.is_empty()
     }

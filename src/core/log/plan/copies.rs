@@ -1,0 +1,405 @@
+//! Decides which batches are sorted for their readers. A copy is worth the disk time that it saves readers, and costs its
+//! own bytes and operations. The spare time of the disk goes to the copy with the best ratio, if that exceeds 1.
+//!
+//! Time is counted in bytes, and an operation takes as long as `OPERATION_BYTES`.
+//!
+//! | source | stretch | logs | cost besides the writes |
+//! |---|---|---|---|
+//! | `Cache` | the end of a lane, before it leaves the cache | all with enough for a write | nothing |
+//! | `Pass` | as much as the cache can hold | the same | reading the stretch |
+//! | `Pieces` | the start of one span | one that is sure to be read | a read for each piece |
+
+use super::{JournalFile, Limits, OPERATIONS_PER_LOG, Pace, Round, Source, Traffic};
+use crate::journal::Address;
+use crate::layout::Span;
+use crate::scheduler::OPERATION_BYTES;
+use ringlog_base::Order;
+use std::cmp::Reverse;
+use std::ops::Range;
+use std::time::Duration;
+
+/// A log that is sure to be read is copied if that saves the first number of reads. A compacted log keeps growing, so it
+/// gets a round of its own only for the second number. A round gathers about twice as many pieces.
+const SAVED_READS_MIN: u64 = 16;
+const SAVED_READS_PER_ROUND: u64 = 64;
+
+/// This many logs with too few bytes for a write are copied with their neighbours anyway, so that the files are freed.
+const SMALL_LOGS_MIN: usize = 8;
+
+/// A copy may divide a span while the log has fewer spans than this, plus one for each `Limits::file_bytes` of its size.
+const SPANS_MIN: u64 = 16;
+
+/// A plan prices copies for this many of the most scattered spans, and for as many others in turn.
+const SPANS_TRIED: usize = 3;
+
+/// Whether readers will want the batches of a span from the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Demand {
+    /// The batches expire soon, or move to an object store.
+    Unlikely,
+    Possible,
+    /// A reader has had to gather batches of the span.
+    Proven,
+    /// The log is compacted, so it is read whole: by compaction, by a coordinator, or to restore a table.
+    Certain,
+}
+
+impl Demand {
+    /// How much spare time a reader's time is worth. At 3, batches below 31 KB are copied from the cache. Larger batches
+    /// are read at three quarters of the volume's speed or more without a copy.
+    fn weight(self) -> u64 {
+        match self {
+            Demand::Unlikely => 0,
+            Demand::Possible => 3,
+            Demand::Proven | Demand::Certain => 12,
+        }
+    }
+}
+
+/// A span that can be sorted.
+#[derive(Clone, Debug)]
+pub struct Scattered {
+    /// The caller's number for the log, and the log's size.
+    pub log: usize,
+    pub log_bytes: u64,
+    pub span: Span,
+    pub demand: Demand,
+}
+
+/// The durable entries of a lane that are in the cache.
+#[derive(Clone, Debug)]
+pub struct CachedLane {
+    pub addresses: Range<Address>,
+    pub bytes: u64,
+}
+
+/// What a shard can spend on copies.
+#[derive(Clone, Copy, Debug)]
+pub struct Budget<'a> {
+    pub traffic: Traffic,
+    /// The size of the cache, and its entries.
+    pub cache_bytes: u64,
+    pub cached: &'a [CachedLane],
+    /// `SpacePlan::copy_bytes_max`.
+    pub bytes_max: CopyRoom,
+}
+
+/// The bytes that one copy may write. They are dead in the journal afterwards.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CopyRoom {
+    /// The limit that the free space sets.
+    pub steady: u64,
+    /// The lower limit below which the dead bytes force no sorting, which producers would pay for.
+    pub spare: u64,
+}
+
+/// What to copy next.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CopyPlan {
+    /// A round, and the numbers of its logs.
+    pub copy: Option<(Round, Vec<usize>)>,
+    /// Cached batches will be due after this time.
+    pub due_in: Option<Duration>,
+}
+
+/// Plans the copies of one shard.
+#[derive(Debug, Default)]
+pub struct CopyPlanner {
+    /// The most scattered spans may not pay, because of their neighbours. The other spans take turns from this rank on.
+    turn: usize,
+}
+
+impl CopyPlanner {
+    /// `files` must be in order, and the spans of each log must follow each other.
+    pub fn plan(
+        &mut self,
+        limits: &Limits,
+        budget: &Budget<'_>,
+        files: &[JournalFile],
+        spans: &[Scattered],
+    ) -> CopyPlan {
+        let (ruler, mut due_in) = (Ruler::of(files), None);
+        let spare = if budget.traffic.has_spare_time { budget.bytes_max.spare } else { 0 };
+        for (pace, least, bytes_max) in
+            [(Pace::Steady, Demand::Certain, budget.bytes_max.steady), (Pace::Spare, Demand::Unlikely, spare)]
+        {
+            if bytes_max == 0 {
+                continue;
+            }
+            let spans = ruler.place(limits, spans, least);
+            let pricing = Pricing { limits, budget, ruler: &ruler, spans, bytes_max };
+            // A cached batch goes first, because its copy costs twice as much later.
+            let windows = pricing.cache_windows();
+            let offer = pricing
+                .best_cached(&windows, &mut due_in)
+                .or_else(|| pricing.best_stored(&windows, self.turn));
+            if let Some(Offer { stretch, source, logs, .. }) = offer {
+                let round =
+                    Round { addresses: ruler.addresses(&stretch), pace, source, frees_at_once: false };
+                return CopyPlan { copy: Some((round, logs)), due_in: None };
+            }
+        }
+        self.turn = self.turn.wrapping_add(SPANS_TRIED);
+        CopyPlan { copy: None, due_in }
+    }
+}
+
+/// Numbers the bytes of all files in order, so that stretches can be measured.
+struct Ruler<'a> {
+    files: &'a [JournalFile],
+    /// The number of each file's first byte, and the total.
+    starts: Vec<u64>,
+}
+
+impl<'a> Ruler<'a> {
+    fn of(files: &'a [JournalFile]) -> Self {
+        let mut starts = vec![0];
+        files.iter().for_each(|file| starts.push(starts[starts.len() - 1] + u64::from(file.end)));
+        Ruler { files, starts }
+    }
+
+    fn at(&self, address: Address) -> u64 {
+        let index = self.files.partition_point(|file| file.id < address.file);
+        let file = self.files.get(index).filter(|file| file.id == address.file);
+        self.starts[index] + file.map_or(0, |file| address.position.min(file.end).into())
+    }
+
+    fn address(&self, byte: u64) -> Address {
+        let index = self.starts.partition_point(|start| *start <= byte) - 1;
+        self.files[index].id.at((byte - self.starts[index]) as u32)
+    }
+
+    fn addresses(&self, stretch: &Range<u64>) -> Range<Address> {
+        let (start, end) = (self.address(stretch.start), self.address(stretch.end - 1).plus(1));
+        assert!(start < end && start.chain() == end.chain(), "a round is a stretch of one chain");
+        start..end
+    }
+
+    /// The spans with durable bytes and at least some demand.
+    fn place<'s>(&self, limits: &Limits, spans: &'s [Scattered], least: Demand) -> Vec<Placed<'s>> {
+        let mut placed = Vec::new();
+        for log in spans.chunk_by(|a, b| a.log == b.log) {
+            let may_divide = (log.len() as u64) < SPANS_MIN + log[0].log_bytes / limits.file_bytes;
+            for it in log.iter().filter(|it| it.demand >= least) {
+                let stretch = self.at(it.span.addresses.start)..self.at(it.span.addresses.end);
+                placed.extend((!stretch.is_empty()).then_some(Placed { it, stretch, may_divide }));
+            }
+        }
+        placed
+    }
+}
+
+/// A span on the ruler.
+struct Placed<'a> {
+    it: &'a Scattered,
+    stretch: Range<u64>,
+    may_divide: bool,
+}
+
+impl Placed<'_> {
+    /// The estimated part of the span in a stretch.
+    fn part(&self, stretch: &Range<u64>) -> Option<Part> {
+        let (start, end) = (self.stretch.start.max(stretch.start), self.stretch.end.min(stretch.end));
+        let length = end.checked_sub(start).filter(|length| *length > 0)?;
+        let share = length as f64 / (self.stretch.end - self.stretch.start) as f64;
+        let [bytes, reads] = [self.it.span.bytes(), self.it.span.pieces * OPERATION_BYTES]
+            .map(|all| (all as f64 * share).ceil() as u64);
+        // A reader takes each piece alone, or reads the whole stretch.
+        let saved = reads.min(length).saturating_sub(bytes);
+        let is_movable = self.may_divide || start == self.stretch.start;
+        Some(Part { log: self.it.log, start, bytes, saved, demand: self.it.demand, is_movable })
+    }
+}
+
+/// What a span has in a stretch.
+#[derive(Clone, Copy)]
+struct Part {
+    log: usize,
+    start: u64,
+    bytes: u64,
+    /// The time that a copy saves one reader.
+    saved: u64,
+    demand: Demand,
+    is_movable: bool,
+}
+
+impl Part {
+    fn value(&self) -> u64 {
+        self.saved * self.demand.weight()
+    }
+
+    /// Whether a write of the part pays for its operations. A smaller part may still grow.
+    fn is_large(&self, limits: &Limits) -> bool {
+        self.bytes >= limits.file_bytes / 256
+            || (self.demand >= Demand::Proven && self.saved >= SAVED_READS_MIN * OPERATION_BYTES)
+    }
+}
+
+/// A copy that pays.
+struct Offer {
+    stretch: Range<u64>,
+    source: Source,
+    logs: Vec<usize>,
+    bytes: u64,
+    /// The value in percent of the cost.
+    percent: u64,
+}
+
+/// The end of a lane that can be copied before it leaves the cache.
+struct CacheWindow {
+    stretch: Range<u64>,
+    /// A copy is due when its stretch is this long.
+    due_bytes: u64,
+}
+
+/// Finds and prices the copies of some spans.
+struct Pricing<'a> {
+    limits: &'a Limits,
+    budget: &'a Budget<'a>,
+    ruler: &'a Ruler<'a>,
+    spans: Vec<Placed<'a>>,
+    bytes_max: u64,
+}
+
+impl Pricing<'_> {
+    /// The rule. Returns the copy of some spans in a stretch, if its value exceeds its cost.
+    fn offer(&self, spans: &[Placed<'_>], mut stretch: Range<u64>, source: Source) -> Option<Offer> {
+        let mut parts: Vec<Part> = spans.iter().filter_map(|it| it.part(&stretch)).collect();
+        parts.dedup_by(|next, it| {
+            let is_same = next.log == it.log;
+            if is_same {
+                (it.bytes, it.saved) = (it.bytes + next.bytes, it.saved + next.saved);
+            }
+            is_same
+        });
+        let large = parts.iter().filter(|it| it.is_movable && it.is_large(self.limits)).count();
+        let takes_all = large > 0 && parts.len() - large <= large.max(SMALL_LOGS_MIN);
+        let (mut value, mut cost, mut bytes, mut logs) = (0, 0, 0, Vec::new());
+        stretch.start = stretch.end;
+        for it in parts {
+            if it.is_movable && (takes_all || it.is_large(self.limits)) {
+                let reading = if source == Source::Pieces { it.bytes + it.saved } else { 0 };
+                cost += reading + it.bytes + OPERATIONS_PER_LOG * OPERATION_BYTES;
+                (value, bytes, stretch.start) =
+                    (value + it.value(), bytes + it.bytes, stretch.start.min(it.start));
+                logs.push(it.log);
+            } else {
+                // The neighbours that stay have to be read and written later, to free the space of the old copies.
+                cost += 2 * it.bytes;
+            }
+        }
+        cost += if source == Source::Pass { stretch.end - stretch.start } else { 0 };
+        (value > cost && bytes <= self.bytes_max).then(|| Offer {
+            stretch,
+            source,
+            logs,
+            bytes,
+            percent: value * 100 / cost,
+        })
+    }
+
+    /// How many bytes producers write while one byte is copied.
+    fn load(&self) -> f64 {
+        let traffic = self.budget.traffic;
+        traffic.written_bytes_per_second as f64 / traffic.spare_bytes_per_second.max(1) as f64
+    }
+
+    /// The windows of the lanes with which copies can keep up. In other lanes they would only chop up the spans.
+    fn cache_windows(&self) -> Vec<CacheWindow> {
+        let total: u64 = self.budget.cached.iter().map(|lane| lane.bytes).sum();
+        let window = |CachedLane { addresses, bytes }: &CachedLane| {
+            let load = self.load() * *bytes as f64 / total.max(1) as f64;
+            let has_evicted = addresses.start > addresses.start.chain().start();
+            let capacity = if has_evicted { *bytes } else { self.budget.cache_bytes };
+            // The last log of a round needs the oldest entry, after all that has arrived during the round.
+            let length = ((0.9 * capacity as f64 / (1.0 + load)) as u64).min(self.bytes_max);
+            let end = self.ruler.at(addresses.end);
+            let stretch = end.saturating_sub(length).max(self.ruler.at(addresses.start))..end;
+            (load <= 1.0).then_some(CacheWindow { stretch, due_bytes: length / 2 })
+        };
+        self.budget.cached.iter().filter_map(window).collect()
+    }
+
+    /// Cached batches wait for more, until their writes are large, their window is half full, or no more come.
+    fn best_cached(&self, windows: &[CacheWindow], due_in: &mut Option<Duration>) -> Option<Offer> {
+        let rate = self.budget.traffic.written_bytes_per_second;
+        let due = |window: &CacheWindow| {
+            let it = self.offer(&self.spans, window.stretch.clone(), Source::Cache)?;
+            let missing = window.due_bytes.saturating_sub(it.stretch.end - it.stretch.start);
+            if missing == 0 || rate == 0 || it.bytes >= it.logs.len() as u64 * self.limits.file_bytes / 8 {
+                return Some(it);
+            }
+            let wait = Duration::from_micros(missing * 1_000_000 / rate);
+            *due_in = Some(due_in.map_or(wait, |other| other.min(wait)));
+            None
+        };
+        windows.iter().filter_map(due).max_by_key(|it| it.percent)
+    }
+
+    /// The best copy of batches that have to be read from the disk.
+    fn best_stored(&self, windows: &[CacheWindow], turn: usize) -> Option<Offer> {
+        let mut length = self.limits.pass_bytes().min(self.bytes_max);
+        if self.load() <= 1.0 {
+            // The next cached batches become due meanwhile, and must still be there afterwards.
+            length = length.min((self.budget.cache_bytes as f64 / 10.0 / self.load().max(0.1)) as u64);
+        }
+        let mut ranked = Vec::new();
+        for (index, it) in self.spans.iter().enumerate() {
+            let start = it.stretch.start;
+            let first = it.part(&(start..start + length)).filter(|first| first.value() > first.bytes);
+            let is_due = |first: &Part| {
+                self.by_pieces(it).is_some()
+                    || (first.demand < Demand::Certain && first.is_large(self.limits))
+            };
+            if let Some(first) = first.filter(is_due)
+                && !windows.iter().any(|window| window.stretch.contains(&start))
+            {
+                ranked.push((Reverse((first.value() / first.bytes).ilog2()), start, index));
+            }
+        }
+        ranked.order();
+        let (best, others) = ranked.split_at(SPANS_TRIED.min(ranked.len()));
+        let in_turn = others.iter().cycle().skip(turn % others.len().max(1)).take(SPANS_TRIED);
+        let offers = |&(_, _, index): &(_, _, usize)| {
+            let alone = |stretch| self.offer(&self.spans[index..=index], stretch, Source::Pieces);
+            let it = &self.spans[index];
+            [
+                self.offer(&self.spans, self.in_one_pass(it, length), Source::Pass),
+                self.by_pieces(it).and_then(alone),
+            ]
+        };
+        best.iter().chain(in_turn).flat_map(offers).flatten().min_by_key(|it| Reverse(it.percent))
+    }
+
+    /// The stretch for a pass over the start of a span. It also has the ends of the spans nearby, and leaves no slivers.
+    fn in_one_pass(&self, it: &Placed<'_>, length: u64) -> Range<u64> {
+        let chain = it.it.span.addresses.start.chain();
+        let others = || {
+            self.spans
+                .iter()
+                .filter(|other| other.it.span.addresses.start.chain() == chain)
+                .map(|other| &other.stretch)
+        };
+        let near = it.stretch.start.saturating_sub(length / 4)..it.stretch.start;
+        let start =
+            others().map(|other| other.start).filter(|start| near.contains(start)).min().unwrap_or(near.end);
+        let near = it.stretch.end..it.stretch.end + length / 4;
+        let end =
+            others().map(|other| other.end).filter(|end| near.contains(end)).max().unwrap_or(near.start);
+        start..start + (end - start).div_ceil((end - start).div_ceil(length))
+    }
+
+    /// The stretch for a copy of one span alone. Gathering the pieces costs as much as it saves one reader, so the demand
+    /// must be known.
+    fn by_pieces(&self, it: &Placed<'_>) -> Option<Range<u64>> {
+        let (Range { start, end }, all) = (it.stretch.clone(), it.part(&it.stretch)?);
+        let least = match all.demand {
+            Demand::Unlikely | Demand::Possible => return None,
+            Demand::Proven => SAVED_READS_MIN,
+            Demand::Certain => SAVED_READS_PER_ROUND,
+        };
+        let reads = Some(all.saved / OPERATION_BYTES).filter(|reads| *reads >= least)?;
+        let rounds = (reads / SAVED_READS_PER_ROUND / 2).max(all.bytes / self.bytes_max + 1);
+        Some(start..start + (end - start).div_ceil(rounds))
+    }
+}

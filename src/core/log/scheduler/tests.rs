@@ -1,0 +1,176 @@
+//! Runs the scheduler against disks that ration their operations or their bytes.
+
+use super::*;
+
+const FLUSH: Duration = Duration::from_micros(200);
+const SLICE: Duration = Duration::from_millis(100);
+
+/// A shard that commits as often as its scheduler and its disk allow.
+#[derive(Default)]
+struct Shard {
+    scheduler: DiskScheduler,
+    now: Duration,
+    /// The current slice of the disk's time, and the commits in it.
+    slice: (u128, u64),
+}
+
+impl Shard {
+    /// Simulates commits of `bytes` each. The disk allows `ration` commits per time slice, and hangs for `noise` at
+    /// the start of each slice. Returns the commits per second, and the percentage of the time spent in stalls.
+    fn run(&mut self, seconds: u64, bytes: usize, ration: u64, noise: Duration) -> (u64, u64) {
+        let (end, before) = (self.now + Duration::from_secs(seconds), self.scheduler.own);
+        while self.now < end {
+            let began = self.now.max(self.scheduler.next_commit());
+            self.scheduler.begin_commit(began);
+            self.now = began;
+            if self.slice == (began.as_micros() / SLICE.as_micros(), ration) {
+                self.now = SLICE * u32::try_from(self.slice.0 + 1).unwrap();
+            }
+            let slice = self.now.as_micros() / SLICE.as_micros();
+            if slice != self.slice.0 {
+                (self.slice, self.now) = ((slice, 0), self.now + noise);
+            }
+            self.slice.1 += 1;
+            self.now += FLUSH + transfer_time(bytes, 1 << 30);
+            let totals = self.scheduler.note_commit(bytes, began, self.now);
+            if self.scheduler.is_window_over(self.now) {
+                self.scheduler.end_window(self.now, vec![totals], false);
+            }
+        }
+        let own = self.scheduler.own;
+        ((own.commits - before.commits) / seconds, (own.stalled_us - before.stalled_us) / seconds / 10_000)
+    }
+}
+
+#[test]
+fn commits_stay_just_below_a_ration_of_operations_until_it_is_lifted() {
+    let mut shard = Shard::default();
+    assert!(shard.run(1, 4096, 150, Duration::ZERO).1 > 20, "the first commits run into the limit");
+    let (rate, stalled_percent) = shard.run(20, 4096, 150, Duration::ZERO);
+    assert!((1300..=1500).contains(&rate) && stalled_percent <= 2, "{rate} a second, {stalled_percent} %");
+    shard.run(20, 4096, u64::MAX, Duration::ZERO);
+    assert_eq!(shard.scheduler.commits_per_second_max(), None);
+}
+
+#[test]
+fn stalls_with_another_cause_cost_few_commits() {
+    let (rate, _) = Shard::default().run(20, 4096, u64::MAX, SLICE / 4);
+    let undisturbed = Shard::default().run(1, 4096, u64::MAX, Duration::ZERO).0;
+    assert!(rate * 100 > undisturbed * 75 * 9 / 10, "{rate} of {undisturbed} a second");
+}
+
+#[test]
+fn only_large_commits_keep_the_disk_busy() {
+    for (bytes, load) in [(4096, DiskLoad::Light), (1 << 20, DiskLoad::Busy)] {
+        let mut shard = Shard::default();
+        shard.run(1, bytes, u64::MAX, Duration::ZERO);
+        assert_eq!(shard.scheduler.load(), load);
+        assert!(shard.scheduler.read_bytes_max().is_some());
+        for window in 1..=2 {
+            shard.scheduler.end_window(shard.now + WINDOW * window, vec![shard.scheduler.own], false);
+        }
+        assert_eq!((shard.scheduler.load(), shard.scheduler.read_bytes_max()), (DiskLoad::Idle, None));
+    }
+}
+
+#[test]
+fn reads_are_smaller_beside_small_commits() {
+    let [small, large] = [4096, 1 << 20].map(|bytes| {
+        let mut shard = Shard::default();
+        shard.run(1, bytes, u64::MAX, Duration::ZERO);
+        shard.scheduler.read_bytes_max().unwrap()
+    });
+    assert!(small < READ_BYTES_MAX && large >= READ_BYTES_MAX, "{small} and {large}");
+}
+
+#[test]
+fn the_readers_of_all_shards_count_as_traffic() {
+    let mut scheduler = DiskScheduler::default();
+    let totals = scheduler.note_read(1000);
+    scheduler.end_window(WINDOW, vec![totals, totals], false);
+    assert_eq!((scheduler.traffic().read_bytes_per_second, scheduler.load()), (8000, DiskLoad::Light));
+}
+
+#[test]
+fn the_commits_of_other_shards_count_too() {
+    let (mut scheduler, own) = (DiskScheduler::default(), CommitTotals::default());
+    let other = CommitTotals { commits: 100, bytes: 100 << 20, busy_us: micros(WINDOW), ..own };
+    scheduler.end_window(WINDOW, vec![own, other], false);
+    assert_eq!(scheduler.load(), DiskLoad::Busy);
+    assert_eq!(scheduler.pause_after(Background::Compaction, 0, 1, WINDOW, WINDOW + FLUSH), FLUSH * 9);
+}
+
+#[test]
+fn all_shards_divide_the_limit_of_the_first() {
+    let (mut scheduler, first) =
+        (DiskScheduler::default(), CommitTotals { limit: 1000, ..CommitTotals::default() });
+    scheduler.end_window(WINDOW, vec![first, scheduler.own], false);
+    let own = scheduler.note_commit(4096, WINDOW, WINDOW + FLUSH);
+    scheduler.end_window(WINDOW * 2, vec![CommitTotals { commits: 100, ..first }, own], false);
+    assert_eq!(scheduler.commit_interval(), Duration::from_millis(2));
+}
+
+#[test]
+fn work_that_can_wait_keeps_to_its_limits_on_an_idle_disk() {
+    let mut scheduler = DiskScheduler::default();
+    scheduler.end_window(WINDOW, vec![CommitTotals { spare_bytes: 1, ..scheduler.own }; 2], false);
+    let pauses = [(55_000_000, 0), (0, 330), (55_000_000, 0)].map(|(bytes, operations)| {
+        let pause =
+            scheduler.pause_after(Background::Spare, bytes, operations, Duration::ZERO, Duration::ZERO);
+        pause.as_secs_f32().round()
+    });
+    assert_eq!(pauses, [1.0, 1.0, 2.0], "two shards divide the bytes and the operations");
+}
+
+/// A volume with one ration of bytes for reads and writes. Producers write 40 MB/s, optional work takes all that it may, and
+/// a reader, if there is one, gets the rest. Returns the MB/s of optional work and of the reader, and the share of the
+/// windows in which optional work has exceeded the ration, in percent. The first half of an hour doesn't count.
+fn share_ration(ration: u64, has_reader: bool) -> [u64; 3] {
+    let (mut spare, written, mut sums) = (SpareTime::default(), 40_000_000, [0; 3]);
+    for index in 0..14_400 {
+        let wanted = if spare.exists() { spare.bytes_per_second() } else { 0 };
+        let spare_bytes_per_second = wanted.min(ration - written);
+        let read_bytes_per_second = u64::from(has_reader) * (ration - written - spare_bytes_per_second);
+        let stalled_percent = 100 - (ration * 100).div_ceil(written + wanted).min(100);
+        spare.update(
+            &Window {
+                bytes_per_second: written,
+                read_bytes_per_second,
+                spare_bytes_per_second,
+                stalled_percent,
+                shards: 1,
+                ..Window::default()
+            },
+            false,
+        );
+        let figures = [
+            spare_bytes_per_second / 1_000_000,
+            read_bytes_per_second / 1_000_000,
+            100 * u64::from(stalled_percent > 0),
+        ];
+        sums = std::array::from_fn(|nth| if index < 7200 { 0 } else { sums[nth] + figures[nth] });
+    }
+    sums.map(|sum| sum / 7200)
+}
+
+#[test]
+fn optional_work_finds_the_spare_time_of_any_volume_and_leaves_it_to_readers() {
+    for ration in [70, 125, 500] {
+        let [spare, _, stalled_percent] = share_ration(ration * 1_000_000, false);
+        assert!(
+            spare >= ration * 85 / 100 - 40 && stalled_percent <= 1,
+            "{ration}: {spare} MB/s, {stalled_percent} %"
+        );
+        let [_, read, _] = share_ration(ration * 1_000_000, true);
+        assert!(read * 10 >= (ration - 40) * 8, "{ration}: {read} MB/s");
+    }
+}
+
+#[test]
+fn commits_make_room_for_background_work_within_a_ration_of_operations() {
+    let mut shard = Shard::default();
+    shard.run(5, 4096, 150, Duration::ZERO);
+    shard.scheduler.note_operations(100);
+    shard.run(1, 4096, 150, Duration::ZERO);
+    assert_eq!(shard.scheduler.own.yielded, 50);
+}
