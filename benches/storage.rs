@@ -118,8 +118,15 @@ async fn start(
     let opening = if was_clean { LogOpening::Recover } else { LogOpening::Create };
     for &key in keys {
         let epoch_max = LeaderEpoch(0);
-        let request =
-            OpenRequest { key, opening, conf: CONF, epoch_max, is_last_copy: true, is_relied_on: true };
+        let request = OpenRequest {
+            key,
+            opening,
+            conf: CONF,
+            epoch_max,
+            is_last_copy: true,
+            is_only_copy: true,
+            is_relied_on: true,
+        };
         storage.open(request).await.expect("the log can be opened");
     }
     storage

@@ -7,6 +7,7 @@
 //! | `backlog` | the life of the journal's files, and starts and stops with unsorted batches |
 //! | `copies` | sorting for readers |
 //! | `damaged_logs`, `damaged_journal` | damage to segments, and to the files of the journal |
+//! | `missing_files`, `erasure` | files that vanish and return, and the requests of an operator |
 //! | `flushes` | what must be flushed before which step |
 //! | this file | full, failing and hanging disks; retention |
 
@@ -15,8 +16,10 @@ mod copies;
 mod crashes;
 mod damaged_journal;
 mod damaged_logs;
+mod erasure;
 mod flushes;
 mod machine;
+mod missing_files;
 mod model;
 
 use super::disk::DiskFault;

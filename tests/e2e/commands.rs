@@ -32,6 +32,12 @@ impl Cluster {
         Cluster { broker: launch.set("admin.listen", "127.0.0.1:0").start(), scratch }
     }
 
+    /// Stops the broker, and returns its folder for another start.
+    pub(crate) fn stop(self) -> TestDir {
+        self.broker.stop();
+        self.scratch
+    }
+
     /// Runs a command with this standard input.
     pub(crate) fn run(&self, arguments: &str, input: &str) -> Output {
         let mut command = Command::new(crate::broker::binary());

@@ -15,5 +15,6 @@ mod mirrors;
 mod profiles;
 mod retention;
 mod settings;
+mod storage;
 mod tiering;
 mod versions;

@@ -92,6 +92,7 @@ impl Shard {
             }
             found.extend(is_damaged.then_some(Condition::LogDamaged { partition }));
         }
+        found.extend(parts.partitions.storage_conditions());
         let logs = metrics.compaction_uncompactable.get();
         found.extend((logs > 0).then_some(Condition::CompactionStopped { logs }));
         found.extend(parts.peers.conditions());

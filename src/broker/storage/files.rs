@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, READ_BYTES_MAX};
 use ringlog_io::{File, Files, FlushScope, IoError, SealedBuf};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 /// Maximum memory to reserve for a file before it is read. A damaged file may claim any size.
@@ -11,6 +11,33 @@ const RESERVED_BYTES_MAX: usize = 64 << 20;
 
 /// A broker that starts or stops flushes the whole file system instead of more files than this.
 const SYNCS_MAX: usize = 16;
+
+/// A file with records that is absent or too short, as in an unfinished copy. Unlike a damaged sector, it may return.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct MissingFile {
+    pub(crate) path: PathBuf,
+    /// The file's path if compaction wrote it. A checkpoint doesn't say which name a segment has.
+    pub(crate) compacted_path: Option<PathBuf>,
+    pub(crate) size_min: u64,
+}
+
+impl std::fmt::Display for MissingFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.path.display().fmt(f)?;
+        match self.compacted_path.as_deref().and_then(Path::file_name) {
+            Some(name) => write!(f, " (or {})", name.display()),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The size of the file that has this path now; 0 if the file is missing or unreadable.
+pub(crate) async fn size_at(files: &Files, path: &Path) -> Result<u64, IoError> {
+    match crate::log::open_if_present(files, path).await? {
+        Some(file) => file.size().await,
+        None => Ok(0),
+    }
+}
 
 /// Reads a whole file into memory.
 pub async fn read_whole(file: &File) -> Result<Bytes, IoError> {

@@ -22,9 +22,9 @@ mod source;
 mod status;
 
 pub use engine::{
-    AppendRoom, Appender, ClosingLogs, DamagedLog, Demand, Fetching, FlushTimes, LogContents, LogOpening,
-    LogOwner, LogReader, LogStorage, OpenError, OpenRequest, OpenedLog, RepairSource, SharedDisk,
-    StorageConf, StorageEvent, StorageMemory, StorageSetup, Truncation,
+    AppendRoom, Appender, ClosingLogs, DamagedLog, Demand, EraseProgress, Fetching, FlushTimes, LogContents,
+    LogOpening, LogOwner, LogReader, LogStorage, MissingFiles, OpenError, OpenRequest, OpenedLog,
+    RepairSource, SharedDisk, StorageConf, StorageEvent, StorageMemory, StorageSetup, Truncation,
 };
 pub use error::StorageError;
 pub use files::read_whole;

@@ -131,6 +131,25 @@ pub enum Condition {
     LogDamaged {
         partition: String,
     },
+    /// `logs` logs of a shard wait for files, which have `offsets` offsets that no other replica has. `offline` of these
+    /// logs are closed, and don't know what they lack. The lists may be shortened. `token` lets an operator give up the files.
+    FilesMissing {
+        token: u64,
+        files: Vec<String>,
+        losses: Vec<String>,
+        logs: u64,
+        offline: u64,
+        offsets: u64,
+    },
+    /// One of a broker's `shards` shards has opened its logs, and has come this far with a request to erase deleted
+    /// records. `request` is 0 if there is no request. `kept` names places that the shard can't erase.
+    Erasure {
+        shards: u16,
+        request: u64,
+        is_done: bool,
+        bytes_left: u64,
+        kept: Vec<String>,
+    },
     /// No replica had the records from offset `from` up to, but not including, `upto`. If both are equal, the log may
     /// have lost any number of records from there on, and has given their offsets to new records.
     RecordsLost {

@@ -82,6 +82,7 @@ table! {
     Gauge compaction_uncompactable = "Logs that are no longer compacted because a batch can't be decoded.";
     Counter damage_found_total = "Times that a file of a log was found damaged or missing.";
     Gauge logs_damaged = "Logs that wait for a repair.";
+    Gauge logs_missing_files = "Logs that wait for a missing file, because no other replica has its records.";
     Counter repaired_segments_total = "Damaged segments that were written anew.";
     Counter repair_copied_bytes_total = "Record bytes that repairs fetched from other replicas.";
     Gauge offsets_lost = "Offsets whose records were damaged and on no other replica. A lost end of unknown length counts as 1. It survives restarts.";

@@ -58,6 +58,7 @@ kinds! {
     SlowDisk "slow_disk",
     SlowLink "slow_link",
     RecordsLost "records_lost",
+    FilesMissing "files_missing",
     Damage "damage",
     Memory "memory",
     ReplicationThrottled "replication_throttled",

@@ -15,6 +15,7 @@
 //! | `partitions` | adds the state of the partitions to the findings that explain it |
 //! | `clients`, `producers`, `transactions`, `groups`, `shares`, `load` | problems of clients |
 //! | `mirrors` | mirrors that have stopped, fail or are behind |
+//! | `storage_work` | missing files, and the progress of erasing |
 //! | `store` | an object store that refuses, and uploads that are behind |
 //! | `design` | problems of the cluster's layout |
 //! | `readiness` | which conditions keep a node from being ready |
@@ -47,6 +48,7 @@ mod shares;
 mod silence;
 mod stopping;
 mod storage;
+mod storage_work;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -61,6 +63,7 @@ pub use readiness::unready_reason;
 pub use report::{CONDITIONS_PAGE, FINDINGS_PAGE, NodeWarnings, Report, WARNINGS_PAGE};
 pub use silence::{Silence, silence};
 pub use stopping::{StopVerdict, judge_stop};
+pub use storage_work::StorageWork;
 pub use store::StoreUse;
 pub use transactions::OPEN_MIN_MS;
 

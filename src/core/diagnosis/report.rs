@@ -4,6 +4,7 @@ use crate::clocks::{self, Clocks};
 use crate::disk_use::DiskUse;
 use crate::facts::Facts;
 use crate::finding::{Finding, Kind};
+use crate::storage_work::StorageWork;
 use crate::{addresses, in_order, judge, nodes};
 use ringlog_base::SortedMap;
 use ringlog_metrics::condition::Condition;
@@ -38,6 +39,9 @@ pub struct Report {
     pub addresses: Vec<String>,
     /// The disks of the nodes that have answered.
     pub disks: Vec<DiskUse>,
+    /// An entry for each registered broker, whether it has answered or not. A report of 0.3.0 has no entries.
+    #[serde(default)]
+    pub storage: SortedMap<i32, StorageWork>,
     /// The brokers that haven't answered, each with the addresses that it advertises.
     pub silent: SortedMap<i32, Vec<String>>,
     /// The setting `doctor.silence`.
@@ -57,6 +61,8 @@ impl Report {
         let addresses = facts.layout.brokers.iter().flat_map(|broker| broker.addresses.clone()).collect();
         let cluster = facts.layout.cluster.clone();
         let disks = facts.nodes.keys().filter_map(|id| DiskUse::of(facts, *id)).collect();
+        let work = |id| StorageWork::of(facts.nodes.get(&id).map_or(&[], Vec::as_slice));
+        let storage = facts.layout.brokers.iter().map(|broker| (broker.id, work(broker.id))).collect();
         let silent = facts.layout.brokers.iter().filter(|broker| !facts.nodes.contains_key(&broker.id));
         let silent = silent.map(|broker| (broker.id, broker.addresses.clone())).collect();
         let (silence, clocks) = (facts.silence_setting().to_owned(), Clocks::of(facts));
@@ -69,6 +75,7 @@ impl Report {
             cluster,
             addresses,
             disks,
+            storage,
             silent,
             silence,
             clocks,

@@ -4,6 +4,7 @@ use crate::disk_use::{DiskUse, bytes_on};
 use crate::evidence::last_logged_error;
 use crate::facts::{Facts, is_internal};
 use crate::finding::{Finding, Kind, Level, names, size, time};
+use crate::storage_work::StorageWork;
 use ringlog_base::{Order, plural};
 use ringlog_metrics::condition::{Condition, StoreWork};
 use ringlog_metrics::incidents::{Incident, IncidentKind};
@@ -30,6 +31,7 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
     let mut found = Vec::new();
     for (id, conditions) in &facts.nodes {
         found.extend(space(facts, *id, conditions).map(|finding| finding.on(*id)));
+        found.extend(StorageWork::of(conditions).finding(*id).map(|finding| finding.on(*id)));
         found.extend(damage(*id, conditions).into_iter().map(|finding| finding.on(*id)));
         let mut of_node: Vec<Finding> = conditions.iter().filter_map(|it| of_condition(*id, it)).collect();
         // Several shards report the same disk.

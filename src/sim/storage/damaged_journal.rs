@@ -34,7 +34,7 @@ impl Machine {
             let (marker, batches) = (format!("{key}/lost-records"), self.look(key, |log| log.batches.len()));
             // The journal is loaded when a log can be opened.
             self.storage(key).create_dirs(std::iter::empty()).await;
-            let is_told = self.disk.has_file(&marker);
+            let is_told = self.files("").iter().any(|path| path.to_string_lossy().contains(&marker));
             match self.open(key, LogOpening::Recover, is_told).await {
                 Err(OpenError::Damaged(_)) if is_told && !self.model.is_alone.get() => *fate = Fate::Refused,
                 Err(error) => panic!("{key}: {error:?}"),
@@ -164,6 +164,8 @@ fn each_log_knows_what_the_journal_has_lost() {
             machine.model.is_alone.set(true);
             assert_eq!(machine.start_damaged().await, expected);
             assert_eq!(machine.metrics().journals_damaged_total.get(), u64::from(expected != [Whole; 3]));
+            let may_return = matches!(harm, Harm::Removed | Harm::Truncated { blocks: ..9 });
+            assert_eq!(machine.has_given_up.get(), may_return, "only a file is waited for");
             machine.go_on().await;
         });
     }

@@ -16,10 +16,13 @@ use std::time::Duration;
 const LOST_BYTES_MAX: usize = 35_000;
 
 impl Machine {
-    /// Waits until the scrubber has read all logs, and everything that it has found is repaired.
+    /// Waits until the scrubber has read all logs, and everything that it has found is repaired or given up.
     pub(super) async fn scrub(&self, key: TopicPartition) {
         self.begin_sorting();
         self.exec.sleep(PATIENCE + Duration::from_secs(2)).await;
+        if self.give_up() {
+            self.exec.sleep(PATIENCE).await;
+        }
         let storage = self.storage(key);
         let damaged = storage.damaged_logs();
         assert!(damaged.iter().all(|(key, log)| !log.is_damaged || storage.is_unopened(*key)), "{damaged:?}");
@@ -52,7 +55,9 @@ async fn run(machine: &Machine) -> Option<Damage> {
     let lost_bytes = machine.start_and_repair(is_alone).await;
     let is_repaired = machine.metrics().repaired_segments_total.get() > 0;
     assert!(is_alone || machine.lost(key).is_empty(), "the other replica has everything");
-    if ![Damage::Truncated, Damage::Missing].contains(&damage) {
+    let may_return = [Damage::Truncated, Damage::Missing].contains(&damage);
+    assert_eq!(machine.has_given_up.get(), may_return && lost_bytes > 0, "only a file is waited for");
+    if !may_return {
         let concerned = lost_bytes + machine.model.supplied_bytes.get();
         assert!(concerned <= LOST_BYTES_MAX, "only the damaged batches are concerned");
     }

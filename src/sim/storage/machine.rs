@@ -65,6 +65,8 @@ pub(super) struct Machine {
     metrics: RefCell<Arc<ShardMetrics>>,
     storages: RefCell<Vec<Rc<LogStorage>>>,
     process: Cell<u32>,
+    /// Whether the operator has had to give up files.
+    pub(super) has_given_up: Cell<bool>,
 }
 
 impl Machine {
@@ -86,6 +88,7 @@ impl Machine {
             metrics: RefCell::default(),
             storages: RefCell::default(),
             process: Cell::new(0),
+            has_given_up: Cell::new(false),
         };
         let _end = EndTasksOnDrop(exec.clone());
         exec.run(test(&machine), STEPS_MAX)
@@ -212,10 +215,34 @@ impl Machine {
     pub(super) fn request(&self, key: TopicPartition, opening: LogOpening) -> OpenRequest {
         let (epoch_max, is_last_copy) =
             (self.look(key, |log| LeaderEpoch(log.epoch)), self.model.is_alone.get());
-        OpenRequest { key, opening, conf: CONF, epoch_max, is_last_copy, is_relied_on: true }
+        OpenRequest {
+            key,
+            opening,
+            conf: CONF,
+            epoch_max,
+            is_last_copy,
+            is_only_copy: is_last_copy,
+            is_relied_on: true,
+        }
     }
 
-    /// Opens a log, after a repair if that is necessary, and checks its offsets.
+    /// Gives up the files that logs wait for. Returns false if no log waits.
+    pub(super) fn give_up(&self) -> bool {
+        let mut is_waiting = false;
+        for storage in self.storages.borrow().iter() {
+            let missing = storage.missing_files();
+            storage.give_up(missing.token);
+            is_waiting |= !missing.logs.is_empty();
+        }
+        assert!(
+            !is_waiting || self.model.is_alone.get(),
+            "no log waits for records that another replica has"
+        );
+        self.has_given_up.update(|before| before || is_waiting);
+        is_waiting
+    }
+
+    /// Opens a log, after a repair if that is necessary, and checks its offsets. Gives up missing files.
     pub(super) async fn open(
         &self,
         key: TopicPartition,
@@ -225,7 +252,10 @@ impl Machine {
         let request = self.request(key, opening);
         let opened = loop {
             match self.storage(key).open(request.clone()).await {
-                Err(OpenError::Repairing) => self.exec.sleep(Duration::from_millis(10)).await,
+                Err(OpenError::Repairing) => {
+                    self.give_up();
+                    self.exec.sleep(Duration::from_millis(10)).await;
+                }
                 opened => break opened?,
             }
         };

@@ -11,6 +11,7 @@ use super::position::time_text;
 use super::report::{Cell, Report, Table};
 use super::session::{BrokerFlags, Session};
 use super::stopping::{self, SafeToStop};
+use super::storage::{self, Erase, GiveUp};
 use super::version::{self, Version};
 use super::voters::{self, Voters};
 use clap::Subcommand;
@@ -40,6 +41,15 @@ pub enum ClusterCommand {
         #[command(flatten)]
         admin: AdminFlags,
     },
+    /// Remove deleted records from the brokers' disks now, and free their space.
+    ///
+    /// The brokers copy the records that share files with deleted records, which takes up to half of the disks' time. The
+    /// exit status is 0 only if every broker has finished, and knows of no deleted records that remain.
+    Erase(Erase),
+    /// Give up the records of a broker's missing files, which no other replica has.
+    ///
+    /// The command first says which records are lost. It never applies to files that go missing later.
+    GiveUp(GiveUp),
     /// Show the quorum that keeps the metadata: its leader, and how far the others are behind.
     Quorum(BrokerFlags),
     /// List the voters of the quorum, or add or remove one.
@@ -79,6 +89,8 @@ impl ClusterCommand {
             | ClusterCommand::Brokers(flags)
             | ClusterCommand::Disks { brokers: flags, .. }
             | ClusterCommand::Quorum(flags) => flags,
+            ClusterCommand::Erase(command) => &command.brokers,
+            ClusterCommand::GiveUp(command) => &command.brokers,
             ClusterCommand::Version(command) => &command.brokers,
             ClusterCommand::SafeToStop(command) => &command.brokers,
             ClusterCommand::Maintenance(command) => &command.brokers,
@@ -98,6 +110,8 @@ pub(crate) async fn run(session: &mut Session, command: &ClusterCommand) -> Resu
         ClusterCommand::Health(_) => health(session).await,
         ClusterCommand::Brokers(_) => brokers(session).await,
         ClusterCommand::Disks { admin, .. } => disks(session, admin).await,
+        ClusterCommand::Erase(command) => storage::erase(session, command).await,
+        ClusterCommand::GiveUp(command) => storage::give_up(session, command).await,
         ClusterCommand::Quorum(_) => quorum(session).await,
         ClusterCommand::Version(command) => version::run(session, command).await,
         ClusterCommand::SafeToStop(command) => stopping::run(session, command).await,
@@ -217,8 +231,8 @@ async fn disks(session: &mut Session, flags: &AdminFlags) -> Result<Report, Clie
     let (answer, admin) =
         (session.metadata(None).await?, flags.admin.clone().or_else(|| session.admin.clone()));
     let brokers: Vec<i32> = answer.brokers.iter().map(|broker| broker.node_id).collect();
-    Ok(match doctor::disk_uses(session, &answer, admin.as_deref()).await {
-        Ok(disks) => disks_report(&brokers, &disks),
+    Ok(match doctor::broker_report(session, &answer, admin.as_deref()).await {
+        Ok(report) => disks_report(&brokers, &report.disks),
         Err(why) => {
             let problem = format!("no Ringlog broker answers ({why}); name its admin.listen with --admin");
             Report { problems: vec![problem], ..Report::default() }

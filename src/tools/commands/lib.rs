@@ -53,6 +53,7 @@ mod retention;
 mod session;
 mod settings;
 mod stopping;
+mod storage;
 mod target;
 pub mod top;
 pub mod topic;

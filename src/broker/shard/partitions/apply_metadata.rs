@@ -15,7 +15,7 @@ use ringlog_log::compact::CompactionPolicy;
 use ringlog_replica::{Durability, Replica, ReplicaEvent, Rules};
 use ringlog_shard_context::message::{ChangeScope, ToCoordinators, ToReplication, ToShares};
 use ringlog_shard_context::node::NodeContext;
-use ringlog_shard_replicas::roles::{assign, is_last_replica, is_relied_on};
+use ringlog_shard_replicas::roles::{assign, is_last_replica, is_only_replica, is_relied_on};
 use ringlog_shard_replicas::tier::TierConf;
 use ringlog_shard_replicas::{Partition, Replicas};
 use ringlog_storage::{LogConf, LogOpening, OpenError, OpenRequest, OpenedLog};
@@ -67,6 +67,7 @@ impl MetadataApplier {
                 }
             }
         }
+        super::storage_requests::apply(&self.replicas);
         self.node.with_outbox(|out| out.answer(from, ()));
     }
 
@@ -237,6 +238,7 @@ impl MetadataApplier {
             conf: conf.clone(),
             epoch_max,
             is_last_copy: is_last_replica(&self.node, key),
+            is_only_copy: is_only_replica(&self.node, key),
             is_relied_on: is_relied_on(&self.node, key),
         };
         let mut opened = self.replicas.storage().open(request(opening)).await;

@@ -81,6 +81,7 @@ impl Damage {
         let ranges = logs.iter().flat_map(|log| &log.lost);
         let lost = ranges.map(|offsets| (offsets.end - offsets.start).max(1)).sum::<i64>();
         let damaged = logs.iter().filter(|log| log.is_damaged).count();
+        self.node.metrics().logs_missing_files.set(self.replicas.storage().missing_files().logs.len());
         self.node.metrics().set_damage_state(damaged, usize::try_from(lost).unwrap_or(usize::MAX));
     }
 
@@ -91,7 +92,7 @@ impl Damage {
         failed: u32,
     ) {
         let why = match error {
-            RepairError::Stopped => return,
+            RepairError::Stopped | RepairError::AwaitsFiles => return,
             RepairError::NeedsWholeLog if !is_last_replica(&self.node, key) => return self.replace_log(key),
             RepairError::NeedsWholeLog => "no other replica is in sync yet".to_owned(),
             RepairError::Unanswered => "a replica that may have the records doesn't answer".to_owned(),

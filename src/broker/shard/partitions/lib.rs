@@ -39,6 +39,7 @@ mod set_aside;
 mod share_log;
 mod shortage;
 mod storage;
+mod storage_requests;
 mod truncation;
 
 pub use damage::LogDamage;
@@ -52,6 +53,7 @@ use produce::Appends;
 use reader::Reader;
 use reads::{ReadRound, Reads};
 use ringlog_metrics::NodeMetrics;
+use ringlog_metrics::condition::Condition;
 use ringlog_shard_context::log_access::{CoordinatorLog, MirrorLog, ShareLog};
 use ringlog_shard_context::message::ToPartitions;
 use ringlog_shard_context::node::NodeContext;
@@ -129,6 +131,11 @@ impl Partitions {
 
     pub fn damaged_logs(&self) -> Vec<LogDamage> {
         self.damage.logs()
+    }
+
+    /// The missing files, and the progress of erasing.
+    pub fn storage_conditions(&self) -> Vec<Condition> {
+        storage_requests::conditions(&self.replicas)
     }
 
     pub fn coordinator_log(&self) -> Rc<dyn CoordinatorLog> {

@@ -116,6 +116,15 @@ pub fn is_last_replica(node: &NodeContext, key: TopicPartition) -> bool {
     !view.partition(key).is_some_and(others)
 }
 
+/// Whether no other replica can have the records. A replica that is being added would get them from this replica.
+pub fn is_only_replica(node: &NodeContext, key: TopicPartition) -> bool {
+    let (view, me) = (node.view().read(), node.id());
+    let others = |entry: &PartitionEntry| {
+        entry.replicas.iter().any(|id| *id != me && view.broker(*id).is_some() && !entry.adding.contains(id))
+    };
+    is_last_replica(node, key) && !view.partition(key).is_some_and(others)
+}
+
 /// Whether this replica leads, or is in the ISR or ELR, as far as this shard knows.
 pub fn is_relied_on(node: &NodeContext, key: TopicPartition) -> bool {
     let (view, me) = (node.view().read(), node.id());

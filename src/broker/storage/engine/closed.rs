@@ -38,7 +38,12 @@ pub(super) async fn step(
     let is_left_to_owner = |(key, reason): &LogDir| {
         reason.is_empty() && engine.repairs.has_job(*key) == Some(false) && !is_quick_to_search(engine)
     };
-    let due = engine.closed.next_due(now, &is_left_to_owner);
+    // A log that waits for a file must stay as it is. While it is unexamined, the manifest keeps the chains that it needs.
+    let is_waiting = |(key, reason): &LogDir| {
+        let is_resuming = engine.waits.was_replayed_again(*key) && engine.repairs.has_job(*key).is_some();
+        reason.is_empty() && (engine.waits.has_log(*key) || is_resuming)
+    };
+    let due = engine.closed.next_due(now, &|dir| is_left_to_owner(dir) || is_waiting(dir));
     let Some((dir, status)) = due.filter(|_| !engine.life.is_stopping()) else { return ClosedWork::None };
     let _claim = status.claim(Work::Sort);
     match advance(engine, &dir, &status, write).await {
@@ -80,6 +85,9 @@ pub(super) async fn advance(
         if let Some(mut job) = log.begin_sort(JOB_BYTES, status.claim(Work::Sort)) {
             write(&mut job).await?;
             job.flush(&engine.journal.files).await?;
+            if dir.1.is_empty() {
+                job.keep_damaged_spans();
+            }
             if log.end_sort(job) {
                 return Ok(true);
             }

@@ -143,6 +143,13 @@ impl ClosedLogs {
         }
     }
 
+    /// Replaces what the start has found of a log in the journal, after a missing file has returned.
+    pub(super) fn note_replayed_again(&self, key: TopicPartition, journaled: Option<JournaledLog>) {
+        if let Some(it) = self.get_mut(&own_dir(key)).as_deref_mut() {
+            (it.journaled, it.is_unknown) = (journaled.map(Rc::new), true);
+        }
+    }
+
     pub(super) fn note_opened(&self, key: TopicPartition) {
         self.logs.borrow_mut().remove(&own_dir(key));
     }

@@ -35,6 +35,16 @@ impl Deadlines {
         });
     }
 
+    /// Brings the deadline of a file forward.
+    pub(super) fn advance(&self, id: FileId, deadline_ms: i64) {
+        self.add(id, deadline_ms);
+        self.files.borrow_mut().entry(id).and_modify(|it| *it = deadline_ms.min(*it));
+    }
+
+    pub(super) fn files(&self) -> Vec<FileId> {
+        self.files.borrow().keys().copied().collect()
+    }
+
     /// Forgets the deadlines of files that are gone, or that are another shard's concern.
     pub(super) fn retain(&self, mut is_kept: impl FnMut(FileId) -> bool) {
         self.files.borrow_mut().retain(|id, _| is_kept(*id));

@@ -174,6 +174,9 @@ impl FileKeeper {
     /// Gives a freed file its new name. `None` if there is none, or its space is better used otherwise.
     async fn reuse(&self, id: FileId) -> Result<Option<ChainFile>, IoError> {
         let (engine, files) = (&self.engine, &self.engine.journal.files);
+        if engine.erasure.is_running() {
+            return Ok(None);
+        }
         let Some((old_id, old)) = self.freed.borrow_mut().pop_front_if(|_| !engine.saves_space()) else {
             return Ok(None);
         };
@@ -267,7 +270,8 @@ impl FileKeeper {
         let (engine, limits, now) = (&self.engine, self.engine.journal.limits(), self.engine.world.mono());
         let needs_space = engine.file_orders.saves_space.get() || engine.life.is_closing();
         let freed_bytes: u64 = self.freed.borrow().iter().map(|(_, file)| file.size).sum();
-        let bytes_max = match needs_space || engine.is_disk_nearly_full() || engine.saves_space() {
+        let keeps_none = needs_space || engine.erasure.is_running();
+        let bytes_max = match keeps_none || engine.is_disk_nearly_full() || engine.saves_space() {
             true => 0,
             false => {
                 (2 * limits.file_bytes + engine.file_orders.live_bytes.get() / 16).min(limits.dead_bytes)
@@ -328,7 +332,12 @@ impl FileKeeper {
         // Copies need the spare time more, and they free files that need no zeros.
         let is_busy =
             engine.disk_load() == DiskLoad::Busy || engine.life.is_stopping() || engine.sorting.is_copying();
-        let zeroing = Zeroing { now, step: engine.disk.step_bytes() as u64, is_busy };
+        let zeroing = Zeroing {
+            now,
+            step: engine.disk.step_bytes() as u64,
+            is_busy,
+            is_erasing: engine.erasure.is_running(),
+        };
         let Some((id, file, range)) = (0..LANES).find_map(|lane| self.chain(lane).begin_zeroing(zeroing))
         else {
             return Ok(0);

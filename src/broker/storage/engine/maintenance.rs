@@ -56,22 +56,28 @@ impl Maintenance {
         let interval = self.engine.conf.retention_check_interval;
         loop {
             or(self.engine.world.sleep(interval), self.engine.signals.retention_due.notified()).await;
-            let keys = self.engine.logs.keys();
-            let slice = TimeSlice::begin(&self.engine.world);
-            for key in keys {
-                self.apply_retention(key);
-                slice.yield_if_over(&self.engine.world).await;
-            }
+            self.engine.apply_all_retention().await;
+        }
+    }
+}
+
+impl Engine {
+    pub(super) async fn apply_all_retention(&self) {
+        let keys = self.logs.keys();
+        let slice = TimeSlice::begin(&self.world);
+        for key in keys {
+            self.apply_retention(key);
+            slice.yield_if_over(&self.world).await;
         }
     }
 
     fn apply_retention(&self, key: TopicPartition) {
-        let now_ms = self.engine.world.wall_ms();
-        let Some(end) = self.engine.with_contents(key, |it| it.deletable_end()) else { return };
-        let start = self.engine.logs.get_mut(key).and_then(|mut log| log.apply_retention(now_ms, end));
+        let now_ms = self.world.wall_ms();
+        let Some(end) = self.with_contents(key, |it| it.deletable_end()) else { return };
+        let start = self.logs.get_mut(key).and_then(|mut log| log.apply_retention(now_ms, end));
         if let Some(start) = start {
-            self.engine.report(StorageEvent::StartMoved { log: key, start });
-            self.engine.request_checkpoint(key);
+            self.report(StorageEvent::StartMoved { log: key, start });
+            self.request_checkpoint(key);
         }
     }
 }

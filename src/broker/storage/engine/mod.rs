@@ -12,7 +12,8 @@
 //! | `disk` | the shares of the disk |
 //! | `shortage` | what happens when space runs out |
 //! | `checkpoints`, `maintenance`, `compaction`, `truncation` | the other work on files |
-//! | `scrubber`, `repair` | find and repair damage |
+//! | `scrubber`, `repair`, `missing` | find and repair damage, and wait for missing files |
+//! | `erasure` | erases deleted records at once, on request |
 
 mod access;
 mod checkpoints;
@@ -22,11 +23,13 @@ mod commit;
 mod compaction;
 mod deadlines;
 mod disk;
+mod erasure;
 mod files;
 mod head;
 mod inherited;
 mod life;
 mod maintenance;
+mod missing;
 mod open;
 mod open_logs;
 mod owner;
@@ -41,6 +44,8 @@ mod truncation;
 
 pub use access::{AppendRoom, Appender, LogReader, StorageMemory};
 pub use disk::SharedDisk;
+pub use erasure::EraseProgress;
+pub use missing::MissingFiles;
 pub use open::{ClosingLogs, LogOpening, OpenError, OpenRequest, OpenedLog};
 pub use owner::{
     Demand, Fetching, FlushTimes, LogContents, LogOwner, RepairSource, StorageEvent, Truncation,

@@ -5,9 +5,9 @@ use super::shared::Engine;
 use super::{LogStorage, closed};
 use crate::StorageError;
 use crate::files::remove_dir_if_exists;
-use crate::journal::UNFINISHED_EXTENSION;
+use crate::journal::{LOST_FILE_NAME, UNFINISHED_EXTENSION};
 use crate::log::{
-    LogConf, LogPlace, NotRecovered, OpenLog, PartitionLog, RecoveredLog, SortJob, create_log_dirs,
+    LogConf, LogPlace, Loss, NotRecovered, OpenLog, PartitionLog, RecoveredLog, SortJob, create_log_dirs,
 };
 use crate::status::{Claim, LogState, LogStatus, Work};
 use ringlog_base::limits::CHUNK_BYTES_MAX;
@@ -42,6 +42,8 @@ pub struct OpenRequest {
     /// Whether no other replica is known to have all acknowledged records. If so, a damaged log is opened rather than
     /// discarded.
     pub is_last_copy: bool,
+    /// The partition has no other replica, not even a replica that may be incomplete.
+    pub is_only_copy: bool,
     /// The log is expected to have all acknowledged records.
     pub is_relied_on: bool,
 }
@@ -55,7 +57,7 @@ pub struct OpenedLog {
 /// Why a log isn't open.
 #[derive(Debug, PartialEq, Eq)]
 pub enum OpenError {
-    /// A segment is being repaired. `StorageEvent::MayOpen` follows.
+    /// A segment is being repaired, or a file is missing. `StorageEvent::MayOpen` follows.
     Repairing,
     /// Space or file descriptors ran out. `StorageEvent::MayOpen` follows.
     Shortage,
@@ -114,6 +116,12 @@ impl LogStorage {
         self.engine.signals.plan_due.notify();
     }
 
+    /// Whether `end_recovery` was called.
+    #[must_use]
+    pub fn is_recovered(&self) -> bool {
+        self.engine.life.is_recovered()
+    }
+
     /// Creates the directories of new logs with a single flush. Returns how to open the logs, or `None` if the log
     /// directory has failed.
     pub async fn create_dirs(&self, keys: impl Iterator<Item = TopicPartition>) -> Option<LogOpening> {
@@ -149,6 +157,7 @@ impl LogStorage {
                 None if engine.closed.has_log(key) => LogOpening::Recover,
                 None => request.opening,
                 Some(true) => return Err(OpenError::Repairing),
+                Some(false) if engine.waits.has_log(key) => return Err(OpenError::Repairing),
                 Some(false) => LogOpening::Recover,
             };
             let recovers = request.opening == LogOpening::Recover;
@@ -177,6 +186,15 @@ impl LogStorage {
                 NotRecovered::NeedsRepair(job) => {
                     engine.begin_repair(key, &job.damage());
                     engine.repairs.add_unopened(key, Some(job), status);
+                    Err(OpenError::Repairing)
+                }
+                NotRecovered::AwaitsFiles => {
+                    engine.repairs.add_unopened(key, None, status);
+                    engine.wait_for_files(
+                        key,
+                        None,
+                        Loss { files: engine.waits.unreplayed(key), offsets: Vec::new() },
+                    );
                     Err(OpenError::Repairing)
                 }
                 NotRecovered::Failed(error) => {
@@ -214,6 +232,8 @@ impl LogStorage {
             conf: request.conf.clone(),
             epoch_max: request.epoch_max,
             is_last_replica: request.is_last_copy,
+            awaits_files: request.is_only_copy
+                && !engine.waits.is_given_up(key, &engine.waits.unreplayed(key)),
             is_relied_on: request.is_relied_on,
             is_synced: recover && engine.life.is_synced(),
             has_dir: request.opening == LogOpening::CreateInDir,
@@ -223,6 +243,11 @@ impl LogStorage {
             return PartitionLog::create(&engine.journal, open).await;
         }
         let mut recovered = PartitionLog::recover(&engine.journal, open).await?;
+        // A missing file may still return, and its pieces must not be mixed with the batches that get their positions.
+        let has_lost_end = matches!(&recovered.tolerated, Some(StorageError::Corrupt { path, .. }) if path.ends_with(LOST_FILE_NAME));
+        if has_lost_end && detached.is_none() {
+            recovered.log.begin_generation(&recovered.state).await?;
+        }
         if detached.is_some() {
             // The journal has the batches that were dropped when the log was closed, or is still writing them.
             recovered.log.begin_generation(&recovered.state).await?;
@@ -263,6 +288,7 @@ impl LogStorage {
                 engine.closed.close(key, log, engine.world.mono());
             }
             statuses.extend(engine.repairs.remove_unopened(key));
+            engine.waits.forget(key);
         }
         // Tasks may wait for batches or checkpoints of these logs that nobody writes any more.
         self.engine.signals.flushed.notify();

@@ -7,8 +7,10 @@ use super::owner::{RepairSource, StorageEvent};
 use super::shared::Engine;
 use super::{LogStorage, closed};
 use crate::StorageError;
+use crate::files::MissingFile;
 use crate::log::{
-    BatchSource, RepairError, RepairJob, RepairedSegment, Salvaged, Supplied, Wanted, create_durable_dir,
+    BatchSource, Loss, RepairError, RepairJob, RepairedSegment, Salvaged, Supplied, Wanted,
+    create_durable_dir,
 };
 use crate::status::{LogState, LogStatus, Work};
 use futures_lite::future::or;
@@ -17,6 +19,7 @@ use ringlog_base::{Offset, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_io::{IoError, LocalBoxFuture};
 use std::cell::RefCell;
 use std::ops::Range;
+use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -91,7 +94,7 @@ impl Repairs {
 /// What is wrong with a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DamagedLog {
-    /// The log waits for a repair, or can't be opened.
+    /// The log waits for a repair, or can't be opened. A wait for missing files doesn't count (`missing_files`).
     pub is_damaged: bool,
     /// The offsets that no copy had when they were found damaged.
     pub lost: Vec<Range<Offset>>,
@@ -108,8 +111,11 @@ impl LogStorage {
     pub fn damaged_logs(&self) -> SortedMap<TopicPartition, DamagedLog> {
         let engine = &self.engine;
         let unopened = engine.repairs.unopened.borrow();
-        let mut all: SortedMap<_, _> =
-            unopened.keys().map(|key| (*key, DamagedLog { is_damaged: true, lost: Vec::new() })).collect();
+        let mut all: SortedMap<_, _> = unopened
+            .keys()
+            .filter(|key| !engine.waits.has_log(**key))
+            .map(|key| (*key, DamagedLog { is_damaged: true, lost: Vec::new() }))
+            .collect();
         engine.repairs.watched.borrow_mut().retain(|key| {
             let Some(log) = engine.logs.get(*key) else { return engine.repairs.is_scheduled(*key) };
             let log = DamagedLog { is_damaged: engine.awaits_repair(*key), lost: log.lost().to_vec() };
@@ -201,7 +207,7 @@ impl Repair<'_> {
         if let Some((job, status)) = due {
             let _claim = status.claim(Work::Repair);
             status.wait_for(Work::Sort).await;
-            let repaired = job.run(self).await?;
+            let Some(repaired) = self.run_job(&job).await? else { return Ok(()) };
             engine.closed.invalidate(key);
             repaired.segment.rename_into_place().await?;
             self.report(&job, &repaired.lost, repaired.copied_bytes);
@@ -212,27 +218,43 @@ impl Repair<'_> {
             create_durable_dir(files, &engine.dir_of(key)).await?;
             engine.request_checkpoint(key);
             while let Some(job) = self.next_job().await? {
-                let repaired = job.run(self).await?;
-                self.replace_segment(&job, repaired).await?;
+                if let Some(header) = job.returned_header().await?
+                    && engine.logs.with(key, |log| log.adopt_compacted(&header)) == Some(true)
+                {
+                    continue;
+                }
+                if let Some(repaired) = self.run_job(&job).await? {
+                    self.replace_segment(&job, repaired).await?;
+                }
             }
         }
         Ok(())
+    }
+
+    /// Returns `None` if the segment waits for files. The end of the wait schedules the log again.
+    async fn run_job(&self, job: &RepairJob) -> Result<Option<RepairedSegment>, RepairError> {
+        match job.run(self).await {
+            Err(RepairError::AwaitsFiles) => Ok(None),
+            outcome => outcome.map(Some),
+        }
     }
 
     /// Waits until the next damaged segment is closed and durable, and neither compaction nor sorting works on the log. `None` if no damaged
     /// segment is left.
     async fn next_job(&self) -> Result<Option<RepairJob>, RepairError> {
         let (engine, key) = (self.engine, self.key);
+        let is_waiting = |path: &Path| engine.waits.has_segment(key, path);
         loop {
             {
-                let Some(mut log) = engine.logs.get_mut(key).filter(|log| log.damage().is_some()) else {
+                let Some(mut log) = engine.logs.get_mut(key).filter(|log| log.needs_repair(&is_waiting))
+                else {
                     return Ok(None);
                 };
                 if log.state() != LogState::Online {
                     return Err(RepairError::Stopped);
                 }
                 log.close_damaged_segment(engine.world.wall_ms());
-                if let Some(job) = log.repair_job()
+                if let Some(job) = log.repair_job(&is_waiting)
                     && ![Work::Compaction, Work::Sort, Work::Checkpoint]
                         .into_iter()
                         .any(|work| log.status().has(work))
@@ -288,6 +310,20 @@ impl BatchSource for Repair<'_> {
             Err(RepairError::Stopped)
         };
         or(self.copies.fetch(self.key, wanted), stopped).await
+    }
+
+    fn note_missing(&self, file: &MissingFile) {
+        if self.engine.waits.is_news(&file.path) {
+            tracing::error!(%file, "a file is missing or too short");
+        }
+    }
+
+    fn accept_or_wait(&self, job: &RepairJob, loss: Loss) -> bool {
+        let is_accepted = self.engine.waits.is_given_up(self.key, &loss.files);
+        if !is_accepted {
+            self.engine.wait_for_files(self.key, Some(job.clone()), loss);
+        }
+        is_accepted
     }
 
     fn is_stopped(&self) -> bool {

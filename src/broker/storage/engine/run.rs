@@ -7,6 +7,7 @@ use super::compaction::Compactor;
 use super::files::FileKeeper;
 use super::head::{head_task, write_last_head};
 use super::maintenance::Maintenance;
+use super::missing::FileWatcher;
 use super::owner::{LogOwner, RepairSource};
 use super::planning::Planning;
 use super::repair::repair_task;
@@ -36,6 +37,7 @@ impl LogStorage {
         world.spawn(Compactor { engine: engine.clone(), tasks: self.tasks.clone() }.compaction_task());
         world.spawn(engine.clone().shortage_task());
         world.spawn(Checkpointer { engine: engine.clone() }.checkpoint_task());
+        world.spawn(FileWatcher::watch_task(engine.clone(), copies.clone()));
         world.spawn(repair_task(engine.clone(), copies));
         Scrubber::start(engine);
     }
@@ -79,7 +81,7 @@ impl LogStorage {
     /// Lets the engine open logs.
     pub fn note_replayed(
         &self,
-        Replayed { inherited, logs, dirs, receipts, disk_bytes, is_synced, was_clean }: Replayed,
+        Replayed { inherited, logs, dirs, receipts, missing, disk_bytes, is_synced, was_clean }: Replayed,
     ) {
         let (engine, conf) = (&self.engine, &self.engine.conf);
         let (cache_bytes, disk_bytes) =
@@ -88,6 +90,7 @@ impl LogStorage {
         engine.journal.lanes.begin_run(conf.shard.0, run, &engine.journal.files, &engine.journal.unwritten);
         engine.journal.receipts.adopt(receipts);
         engine.life.note_replayed(was_clean, is_synced);
+        engine.waits.note_replayed(missing);
         engine.closed.adopt(dirs, logs);
         engine.world.spawn(head_task(engine.clone()));
         engine.world.spawn(Planning::new(engine.clone()).planning_task());

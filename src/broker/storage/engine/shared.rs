@@ -4,8 +4,10 @@ use super::checkpoints::DueLogs;
 use super::closed_logs::ClosedLogs;
 use super::deadlines::Deadlines;
 use super::disk::DiskState;
+use super::erasure::Erasure;
 use super::files::FileOrders;
 use super::life::Life;
+use super::missing::Waits;
 use super::open_logs::OpenLogs;
 use super::owner::{LogContents, Reporter, StorageEvent};
 use super::repair::Repairs;
@@ -41,7 +43,9 @@ pub(super) struct Engine {
     pub(super) disk: DiskState,
     pub(super) shortage: Shortage,
     pub(super) repairs: Repairs,
+    pub(super) waits: Waits,
     pub(super) deadlines: Deadlines,
+    pub(super) erasure: Erasure,
     /// What the planner has decided, for the tasks that perform it.
     pub(super) file_orders: FileOrders,
     pub(super) sorting: Sorting,
@@ -90,7 +94,9 @@ impl Engine {
             disk,
             shortage,
             repairs: Repairs::default(),
+            waits: Waits::default(),
             deadlines: Deadlines::default(),
+            erasure: Erasure::default(),
             file_orders: FileOrders::default(),
             sorting: Sorting::default(),
             life: Life::default(),

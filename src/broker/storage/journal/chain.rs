@@ -108,6 +108,8 @@ pub(crate) struct Zeroing {
     pub(crate) step: u64,
     /// Only old records are worth the disk's time.
     pub(crate) is_busy: bool,
+    /// Old records don't wait for entries to overwrite them.
+    pub(crate) is_erasing: bool,
 }
 
 pub(crate) struct Chain {
@@ -295,9 +297,15 @@ impl Chain {
     }
 
     /// The next blocks of a file to overwrite: its old records, or blocks that were never written.
-    fn next_zeros(&self, it: &ChainFile, Zeroing { now, step, is_busy }: Zeroing) -> Option<Range<u64>> {
+    fn next_zeros(
+        &self,
+        it: &ChainFile,
+        Zeroing { now, step, is_busy, is_erasing }: Zeroing,
+    ) -> Option<Range<u64>> {
         match it.stale {
-            1.. if now >= it.since + FILE_AGE_MAX => Some(it.stale.saturating_sub(step)..it.stale),
+            1.. if is_erasing || now >= it.since + FILE_AGE_MAX => {
+                Some(it.stale.saturating_sub(step)..it.stale)
+            }
             _ if is_busy || it.is_written() || !self.has_small_entries() => None,
             _ => (it.size <= self.file_bytes).then(|| it.written..it.size.min(it.written + step)),
         }
@@ -383,6 +391,16 @@ impl Chain {
     /// The files that wait for their first entry.
     fn ready(&self) -> impl DoubleEndedIterator<Item = (&u32, &ChainFile)> {
         self.files.range(self.number + u32::from(self.has_entries)..)
+    }
+
+    pub(crate) fn has(&self, number: u32) -> bool {
+        self.files.contains_key(&number)
+    }
+
+    /// The files that may still have records of their earlier uses.
+    pub(crate) fn stale_files(&self) -> impl Iterator<Item = (FileId, &ChainFile)> {
+        let stale = self.files.iter().filter(|(_, it)| it.stale > u64::from(it.end));
+        stale.map(|(number, it)| (self.id.file(*number), it))
     }
 
     /// Whether a file with this number exists, or will.

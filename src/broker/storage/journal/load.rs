@@ -4,11 +4,14 @@
 //!
 //! A crash meanwhile does no harm, because the next start comes to the same conclusions.
 
+use super::Journal;
 use super::inherited::{Inherited, InheritedFile, write_manifest};
 use super::receipts::Receipts;
 use super::walk::Walk;
 use crate::StorageError;
-use crate::files::{read_whole, remove_dir_if_exists, remove_if_exists, shares_flush, write_whole};
+use crate::files::{
+    MissingFile, read_whole, remove_dir_if_exists, remove_if_exists, shares_flush, write_whole,
+};
 use crate::log::{open_if_present, read_checkpoint};
 use bytes::Bytes;
 use ringlog_base::ids::owner_shard;
@@ -27,6 +30,11 @@ use std::sync::Arc;
 /// This empty file in a partition's directory marks that a damaged journal may have had the partition's newest records.
 pub(crate) const LOST_FILE_NAME: &str = "lost-records";
 
+/// The name of the same marker while the cause is a missing file of a chain. The file's return removes this marker.
+fn provisional_marker(ChainId { run, shard, lane }: ChainId) -> String {
+    format!("{LOST_FILE_NAME}.{shard}.{run}-{lane}")
+}
+
 /// The extension of a file or a directory while it is being created or removed.
 pub(crate) const UNFINISHED_EXTENSION: &str = "new";
 
@@ -43,6 +51,8 @@ pub struct Replayed {
     /// The shard's directories of logs, each with the reason for which it was set aside, or with none.
     pub(crate) dirs: Vec<(TopicPartition, String)>,
     pub(crate) receipts: SortedMap<TopicPartition, Receipt>,
+    /// The files that the start had to read, and that are missing.
+    pub(crate) missing: Vec<MissingFile>,
     /// The size of the file system.
     pub(crate) disk_bytes: u64,
     /// The whole file system was flushed, so everything that the previous process has written is durable.
@@ -76,6 +86,7 @@ struct Start<'a> {
     logs: SortedMap<TopicPartition, JournaledLog>,
     /// The number of damaged chains and missing heads.
     damaged: u64,
+    missing: Vec<MissingFile>,
 }
 
 /// Reads the journal. Returns what each shard has to know, and the number of damaged parts. The manifest of the new run
@@ -91,12 +102,7 @@ pub(crate) async fn replay(
         Err(IoError::NotFound(_)) => Vec::new(),
         names => names?,
     };
-    let data = names.iter().filter_map(|name| match JournalName::parse(name) {
-        Some(JournalName::Data(id)) => Some(id),
-        _ => None,
-    });
-    let mut start =
-        Start { files, plan, data: data.collect(), names, journal: None, logs: SortedMap::new(), damaged: 0 };
+    let mut start = Start::new(files, plan, names);
     let (heads, manifest) = (start.read_heads().await?, start.read_manifest().await?);
     let runs = heads.values().filter_map(|(head, _)| Some(head.as_ref()?.run));
     let last_run =
@@ -131,7 +137,8 @@ pub(crate) async fn replay(
     let disk_bytes = files.space().await.map_or(u64::MAX, |(total, _)| total);
     let for_shard = |_| {
         let (logs, dirs, receipts) = Default::default();
-        Replayed { inherited: inherited.clone(), logs, dirs, receipts, disk_bytes, is_synced, was_clean }
+        let (inherited, missing) = (inherited.clone(), start.missing.clone());
+        Replayed { inherited, logs, dirs, receipts, missing, disk_bytes, is_synced, was_clean }
     };
     let mut replayed: Vec<Replayed> = (0..plan.shards).map(for_shard).collect();
     let owner = |key| usize::from(owner_shard(key, plan.shards).0);
@@ -141,6 +148,26 @@ pub(crate) async fn replay(
     }
     start.logs.into_iter().for_each(|(key, log)| drop(replayed[owner(key)].logs.insert(key, log)));
     Ok((replayed, start.damaged))
+}
+
+/// Reads the chains of earlier runs once more, for logs that have stayed closed until a missing file has returned.
+/// Returns the pieces of all logs, and the files that are still missing. Only the markers of `closed` change.
+///
+/// # Errors
+/// A file operation failed.
+pub(crate) async fn replay_again(
+    journal: &Journal,
+    closed: &SortedSet<TopicPartition>,
+) -> Result<(SortedMap<TopicPartition, JournaledLog>, Vec<MissingFile>), StorageError> {
+    let (manifest, mut names) = (journal.inherited().manifest(), journal.files.list(&journal.dir).await?);
+    names.retain(|name| name.parse().ok().is_none_or(|key| closed.contains(&key)));
+    let (dir, shards, new_id) = (&journal.dir, manifest.shards, manifest.journal);
+    let plan = ReplayPlan { dir, was_clean: false, shards, new_id, erase_by_ms: i64::MAX };
+    let mut start = Start { journal: Some(manifest.journal), ..Start::new(&journal.files, plan, names) };
+    for head in &manifest.chains {
+        start.read_chain(*head, !head.lacks_files()).await?;
+    }
+    Ok((start.logs, start.missing))
 }
 
 /// Lets a run begin: creates the heads that it lacks, and then writes its manifest.
@@ -171,7 +198,16 @@ pub(crate) async fn publish(files: &Files, dir: &Path, inherited: &Inherited) ->
 /// The heads that exist, each with its deadlines. `None` stands for damage, or for a head that was never written.
 type Heads = SortedMap<u16, (Option<JournalHead>, Option<Erasures>)>;
 
-impl Start<'_> {
+impl<'a> Start<'a> {
+    fn new(files: &'a Files, plan: ReplayPlan<'a>, names: Vec<String>) -> Self {
+        let data = names.iter().filter_map(|name| match JournalName::parse(name) {
+            Some(JournalName::Data(id)) => Some(id),
+            _ => None,
+        });
+        let (logs, missing) = Default::default();
+        Start { files, plan, data: data.collect(), names, journal: None, logs, damaged: 0, missing }
+    }
+
     fn path(&self, name: JournalName) -> PathBuf {
         self.plan.dir.join(name.to_string())
     }
@@ -237,7 +273,7 @@ impl Start<'_> {
         was_clean: &mut bool,
     ) -> Result<Vec<(ChainHead, bool)>, StorageError> {
         let mut chains: Vec<_> =
-            manifest.iter().flat_map(|it| &it.chains).map(|head| (*head, true)).collect();
+            manifest.iter().flat_map(|it| &it.chains).map(|head| (*head, !head.lacks_files())).collect();
         let (run, shards) = manifest.map_or((0, 0), |it| (it.run, it.shards));
         let all: SortedSet<ChainId> =
             self.data.iter().map(|id| id.chain).filter(|chain| chain.run >= run).collect();
@@ -280,7 +316,8 @@ impl Start<'_> {
         tracing::error!(journal = %path.display(), "a journal is missing, and with it the newest records of its partitions");
         self.damaged += 1;
         let end = Some(head.chain().file(u32::MAX).end());
-        self.mark_logs(&head, &LostEntries { end, others: true, ..LostEntries::default() }).await
+        self.mark_logs(&head, &LostEntries { end, others: true, ..LostEntries::default() }, LOST_FILE_NAME)
+            .await
     }
 
     /// Takes the start of a chain's uncovered entries from its newest entry. The files before it may have been freed
@@ -317,21 +354,33 @@ impl Start<'_> {
     async fn read_chain(&mut self, head: ChainHead, has_ended: bool) -> Result<ChainHead, StorageError> {
         let (mut logs, mut walked) = (std::mem::take(&mut self.logs), Vec::new());
         let mut survey = Survey::new(head, has_ended, &mut logs);
+        let mut sizes = SortedMap::new();
         let last = if has_ended { head.durable.file } else { head.chain().file(u32::MAX) };
         for &id in self.data.range(head.oldest.file..=last.max(head.oldest.file)) {
-            walked.extend(self.read_file(id, &head, &mut survey).await?.map(|walk| (id, walk)));
+            walked.extend(self.read_file(id, &head, &mut survey, &mut sizes).await?.map(|walk| (id, walk)));
         }
         survey.finish();
-        let Survey { end, mut lost, damaged, fingerprint, .. } = survey;
+        let missing = survey.missing_files(&sizes);
+        let Survey { end, mut lost, damaged, mut fingerprint, .. } = survey;
         self.logs = logs;
+        let mut marker = LOST_FILE_NAME.to_owned();
+        if !missing.is_empty() {
+            (marker, fingerprint) = (provisional_marker(head.chain()), fingerprint | ChainHead::LACKS_FILES);
+        }
         for (id, Walked { unreadable, .. }) in walked.iter().filter(|_| !has_ended) {
             // A bad sector may hide an entry after the newest entry that was found.
             let next = if *id == end.file { end } else { id.at(0) };
             if next >= end && unreadable.contains(&next.position.into()) && !self.plan.was_clean {
                 (lost.end, lost.others) = (Some(id.end()), true);
+                LOST_FILE_NAME.clone_into(&mut marker);
             }
         }
-        let is_new_loss = lost.end.is_some() && (!has_ended || fingerprint != head.reported);
+        if missing.contains_key(&end.file) && !has_ended {
+            // The head lags behind the commits, so the file may have later entries of any log.
+            (lost.end, lost.others) = (Some(last.end()), true);
+        }
+        let is_first_reading = !has_ended && !head.lacks_files();
+        let is_new_loss = lost.end.is_some() && (is_first_reading || fingerprint != head.reported);
         if is_new_loss || (damaged > 0 && !has_ended) {
             let (journal, partitions, others) =
                 (self.path(JournalName::Data(end.file)), lost.partitions.len(), lost.others);
@@ -340,11 +389,13 @@ impl Start<'_> {
             self.damaged += 1;
         }
         if is_new_loss {
-            self.mark_logs(&head, &lost).await?;
+            self.mark_logs(&head, &lost, &marker).await?;
         }
+        self.note_missing(&head, missing).await?;
         // The logs are marked first, because the truncation removes a bad sector, and with it the sign of the loss.
         for (id, Walked { file, .. }) in walked.iter().filter(|(id, _)| !has_ended && *id <= end.file) {
-            if *id == end.file {
+            // A short file must not get its full size, or its missing end would look like damage.
+            if *id == end.file && sizes[id] >= end.position.into() {
                 // Valid entries may follow an incomplete entry, and no search must find them. Old records may follow too.
                 file.truncate(end.position.into()).await?;
             }
@@ -354,6 +405,28 @@ impl Start<'_> {
         Ok(ChainHead { durable: end, reported: fingerprint, ..head })
     }
 
+    /// Names the missing files of a chain, or removes the chain's provisional markers if all its files have returned.
+    async fn note_missing(
+        &mut self,
+        head: &ChainHead,
+        missing: SortedMap<FileId, u64>,
+    ) -> Result<(), IoError> {
+        for (key, _) in self.dirs().filter(|_| head.lacks_files() && missing.is_empty()) {
+            let dir = self.plan.dir.join(key.to_string());
+            match self.files.remove(&dir.join(provisional_marker(head.chain()))).await {
+                Ok(()) => self.files.sync_dir(&dir).await?,
+                Err(IoError::NotFound(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        for (id, size_min) in missing {
+            let file = MissingFile { path: self.path(JournalName::Data(id)), compacted_path: None, size_min };
+            tracing::error!(%file, "a file is missing or too short");
+            self.missing.push(file);
+        }
+        Ok(())
+    }
+
     /// Passes the entries of a file to the survey: from its index, and after that from the file itself. Returns the
     /// file if it had to be read.
     async fn read_file(
@@ -361,11 +434,13 @@ impl Start<'_> {
         id: FileId,
         head: &ChainHead,
         survey: &mut Survey<'_>,
+        sizes: &mut SortedMap<FileId, u64>,
     ) -> Result<Option<Walked>, IoError> {
         let Some(file) = open_if_present(self.files, &self.path(JournalName::Data(id))).await? else {
             return Ok(None);
         };
         let mut walk = Walk::new(file.clone(), self.journal, id).await?;
+        sizes.insert(id, walk.size());
         let mut index = FileIndex::new(self.read_small(&self.path(JournalName::Index(id))).await?);
         let mut is_sound = true;
         for entry in index.by_ref().flatten() {
@@ -395,7 +470,12 @@ impl Start<'_> {
 
     /// Creates a marker file in each log that may have lost its newest records with some entries. A log that has later
     /// batches shows a loss by a hole, and a log whose checkpoint covers the entries doesn't need them to know its end.
-    async fn mark_logs(&self, head: &ChainHead, lost: &LostEntries) -> Result<(), StorageError> {
+    async fn mark_logs(
+        &self,
+        head: &ChainHead,
+        lost: &LostEntries,
+        marker: &str,
+    ) -> Result<(), StorageError> {
         let Some(end) = lost.end else { return Ok(()) };
         let used_chain =
             |key| head.shards == 0 || owner_shard(key, head.shards) == ShardId(head.chain().shard);
@@ -409,7 +489,7 @@ impl Start<'_> {
                 Ok(Some(checkpoint)) if checkpoint.covers(end) => {}
                 Err(error) if !error.is_damage() => return Err(error),
                 _ => {
-                    self.files.create(&dir.join(LOST_FILE_NAME)).await?;
+                    self.files.create(&dir.join(marker)).await?;
                     self.files.sync_dir(&dir).await?;
                 }
             }
@@ -421,7 +501,9 @@ impl Start<'_> {
     /// restart reads.
     async fn remove_unused(&mut self, chains: &[ChainHead]) -> Result<(), IoError> {
         let chains: SortedMap<ChainId, &ChainHead> = chains.iter().map(|head| (head.chain(), head)).collect();
-        let is_after_end = |id: FileId| chains.get(&id.chain).is_some_and(|head| id.at(0) >= head.durable);
+        let is_after_end = |id: FileId| {
+            chains.get(&id.chain).is_some_and(|head| id.at(0) >= head.durable && !head.lacks_files())
+        };
         let is_read = |id: FileId| chains.get(&id.chain).is_some_and(|head| id >= head.oldest.file);
         for name in &self.names {
             let path = self.plan.dir.join(name);

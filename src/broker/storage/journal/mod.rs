@@ -28,7 +28,7 @@ pub(crate) use holds::{Covering, Holds};
 pub(crate) use inherited::{Inherited, write_manifest};
 pub(crate) use lanes::Run;
 pub use load::Replayed;
-pub(crate) use load::{LOST_FILE_NAME, ReplayPlan, UNFINISHED_EXTENSION, publish, replay};
+pub(crate) use load::{LOST_FILE_NAME, ReplayPlan, UNFINISHED_EXTENSION, publish, replay, replay_again};
 pub(crate) use read::CHUNK_BYTES;
 pub(crate) use tail::{Appended, BatchEnd, PartSlot};
 pub(crate) use unwritten::Unwritten;

@@ -5,11 +5,12 @@
 //! takes the form of a compacted segment, to which neither an older checkpoint nor the journal refers.
 
 use super::compact::{CompactedSegment, CompactionWriter};
+use super::missing::{Gap, find_gaps};
 use super::read::SegmentReader;
-use super::scanner::{Expected, Hole, SegmentScanner, is_unreadable, read_header};
+use super::scanner::{Expected, Hole, SegmentScanner, is_unreadable, open_if_present, read_header};
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
-use crate::files::write_whole;
+use crate::files::{MissingFile, write_whole};
 use crate::journal::Journal;
 use crate::source::{ByteSource, SegmentSource};
 use bytes::Bytes;
@@ -19,10 +20,10 @@ use ringlog_io::{Files, IoError};
 use ringlog_log::damage::{is_dense, is_placeholder, loss_file_name, placeholder};
 use ringlog_log::layout::IndexEntry;
 use ringlog_log::scan::Scan;
-use ringlog_log::segment::SegmentHeader;
+use ringlog_log::segment::{SegmentHeader, SegmentName};
 use ringlog_wire::batch::BatchMeta;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 /// The name of a repaired segment until it is complete.
@@ -44,6 +45,8 @@ pub(super) struct DamagedSegment {
     pub(super) durable: Offset,
     /// File position after the last batch, if it is known.
     pub(super) end: Option<u64>,
+    /// The segment had all bytes below this position.
+    pub(super) known_end: u64,
     pub(super) expected: Expected,
     /// The log start offset. Records below it needn't be repaired.
     pub(super) log_start: Offset,
@@ -68,6 +71,8 @@ pub enum RepairError {
     /// The other replicas can't replace just the damaged batches: their logs have diverged from this one, or they have
     /// compacted the range in another way. A mixture could bring back deleted or aborted records.
     NeedsWholeLog,
+    /// Only a missing file has some of the batches.
+    AwaitsFiles,
 }
 
 impl<E: Into<StorageError>> From<E> for RepairError {
@@ -112,9 +117,23 @@ pub enum Supplied {
     Lost(Offset),
 }
 
+/// What a repair would give up, although files may return.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Loss {
+    pub files: Vec<MissingFile>,
+    /// Empty if it is unknown which records the files have.
+    pub offsets: Vec<Range<Offset>>,
+}
+
 /// The other replicas of a partition.
 pub(crate) trait BatchSource {
     fn fetch(&self, wanted: &Wanted<'_>) -> impl Future<Output = Result<Supplied, RepairError>>;
+
+    /// Names a missing file to the operator.
+    fn note_missing(&self, file: &MissingFile);
+
+    /// Whether the operator has accepted a loss. If not, the job waits for the files from now on.
+    fn accept_or_wait(&self, job: &RepairJob, loss: Loss) -> bool;
 
     /// Whether the repair has to end.
     fn is_stopped(&self) -> bool;
@@ -151,6 +170,9 @@ struct Rewrite<'a, S> {
     copied_bytes: u64,
     /// The lost ranges of offsets, each with its damaged bytes.
     lost: Vec<(Range<Offset>, Bytes)>,
+    /// The positions of the lost batches.
+    holes: Vec<Range<u64>>,
+    gaps: Vec<Gap>,
 }
 
 impl RepairJob {
@@ -176,15 +198,56 @@ impl RepairJob {
         self.source.files().dir()
     }
 
+    /// The path that the segment's file has if compaction wrote it, and it was missing at the start.
+    fn compacted_path(&self) -> Option<PathBuf> {
+        let DamagedSegment { header, durable, compacted_next, end, .. } = self.segment;
+        let name = SegmentName { base_offset: header.base_offset, next_offset: Some(durable) };
+        let layout = self.source.files().layout();
+        let is_possible =
+            compacted_next.is_none() && end.is_some() && layout.spans().is_empty() && layout.pages() == 0;
+        is_possible.then(|| self.dir().join(name.file_name()))
+    }
+
+    /// The header of the file at `compacted_path`, if that file has returned.
+    pub(crate) async fn returned_header(&self) -> Result<Option<SegmentHeader>, IoError> {
+        let Some(path) = self.compacted_path() else { return Ok(None) };
+        let Some(file) = open_if_present(self.files(), &path).await? else { return Ok(None) };
+        read_header(&file).await
+    }
+
+    async fn gaps(&self) -> Result<Vec<Gap>, IoError> {
+        find_gaps(&self.source, self.segment.known_end, self.compacted_path().as_deref()).await
+    }
+
+    /// A request that only shows whether another copy has some offsets by now.
+    pub(crate) fn probe(&self, offsets: Range<Offset>) -> Wanted<'_> {
+        let expected = &self.segment.expected;
+        let scan = Scan { has_offset_gaps: true, ..expected.scan_from(offsets.start) };
+        Wanted { offsets, anchor: None, scan, expected }
+    }
+
     /// Writes the repaired segment.
     ///
     /// # Errors
     /// The repair isn't possible now. The old file is unchanged.
     pub(crate) async fn run(&self, source: &impl BatchSource) -> Result<RepairedSegment, RepairError> {
         let writer = CompactionWriter::new(self.files(), self.dir(), self.segment.header, REPAIRED_FILE_NAME);
+        // The files are measured first, because a copy in progress may pass a hole after the scanner has met it.
+        let gaps = self.gaps().await?;
+        gaps.iter().for_each(|(file, _)| source.note_missing(file));
         let scanner = self.scanner().await?;
-        let rewrite =
-            Rewrite { job: self, source, scanner, writer, is_exact: true, copied_bytes: 0, lost: Vec::new() };
+        let (lost, holes) = Default::default();
+        let rewrite = Rewrite {
+            job: self,
+            source,
+            scanner,
+            writer,
+            is_exact: true,
+            copied_bytes: 0,
+            lost,
+            holes,
+            gaps,
+        };
         let outcome = rewrite.run().await;
         if outcome.is_err() {
             // Errors don't matter, because recovery removes the file too.
@@ -252,6 +315,9 @@ impl<S: BatchSource> Rewrite<'_, S> {
                 break;
             }
         }
+        if !self.lost.is_empty() && !self.may_lose().await? {
+            return Err(RepairError::AwaitsFiles);
+        }
         for (offsets, damaged) in &self.lost {
             record_loss(self.job.files(), self.job.dir(), offsets, damaged).await?;
         }
@@ -263,6 +329,17 @@ impl<S: BatchSource> Rewrite<'_, S> {
         };
         let lost = self.lost.into_iter().map(|(offsets, _)| offsets).collect();
         Ok(RepairedSegment { segment: finished, copied_bytes: self.copied_bytes, lost })
+    }
+
+    /// Whether the lost batches may be given up: they are damaged, or the operator has given up their files.
+    async fn may_lose(&mut self) -> Result<bool, IoError> {
+        // A file may also have vanished during the scan.
+        self.gaps.extend(self.job.gaps().await?);
+        let has_hole =
+            |(_, it): &Gap| self.holes.iter().any(|hole| hole.start < it.end && it.start < hole.end);
+        let files: Vec<_> = self.gaps.drain(..).filter(has_hole).map(|(file, _)| file).collect();
+        let offsets = self.lost.iter().map(|(offsets, _)| offsets.clone()).collect();
+        Ok(files.is_empty() || self.source.accept_or_wait(self.job, Loss { files, offsets }))
     }
 
     /// Copies batches, and stops at the first invalid batch. Each batch is held back until the batch after it was
@@ -319,6 +396,7 @@ impl<S: BatchSource> Rewrite<'_, S> {
                     let upto = upto.clamp(next + 1, hole.upto);
                     let bytes = hole_end.map_or(u64::MAX, |end| end - hole.from.1).min(READ_BYTES_MAX as u64);
                     let bytes = usize::try_from(bytes).expect("limited above");
+                    self.holes.push(hole.from.1..hole_end.unwrap_or(u64::MAX));
                     self.lost.push((next..upto, self.scanner.read_raw(hole.from.1, bytes).await?));
                     upto
                 }
@@ -402,6 +480,11 @@ impl PartitionLog {
         })
     }
 
+    /// Whether a segment needs a repair, other than the segments that wait for files.
+    pub(crate) fn needs_repair(&self, is_waiting: &dyn Fn(&Path) -> bool) -> bool {
+        self.segments.iter().any(|segment| segment.damaged_at.is_some() && !is_waiting(segment.path()))
+    }
+
     /// Begins a new segment if the active segment is damaged, because only closed segments can be replaced.
     pub(crate) fn close_damaged_segment(&mut self, now_ms: i64) {
         if !self.is_truncating() && self.active().damaged_at.is_some() {
@@ -410,10 +493,11 @@ impl PartitionLog {
         }
     }
 
-    /// The repair of the oldest damaged segment. `None` while it is active, or some of its batches aren't durable.
+    /// The repair of the oldest damaged segment that waits for no file. `None` while it is active, or some of its batches
+    /// aren't durable.
     #[must_use]
-    pub(crate) fn repair_job(&self) -> Option<RepairJob> {
-        let segment = self.closed_segments().find(|segment| segment.damaged_at.is_some())?;
+    pub(crate) fn repair_job(&self, is_waiting: &dyn Fn(&Path) -> bool) -> Option<RepairJob> {
+        let segment = self.closed_segments().find(|it| it.damaged_at.is_some() && !is_waiting(it.path()))?;
         let reader = SegmentReader::of(segment, self);
         let damaged = DamagedSegment {
             position: segment.damaged_at?,
@@ -421,6 +505,7 @@ impl PartitionLog {
             compacted_next: segment.compacted.map(|_| segment.next),
             durable: segment.read_end(),
             end: Some(segment.end),
+            known_end: segment.end,
             expected: reader.expected(),
             log_start: self.log_start,
             may_have_holes: false,

@@ -12,6 +12,24 @@ impl PartitionLog {
         self.segments.len() > 1 && self.segments[0].next <= self.log_start
     }
 
+    /// Whether records below the log start offset share a segment with records that are kept.
+    pub(crate) fn keeps_deleted_records(&self) -> bool {
+        self.segments.front().is_some_and(|first| first.base < self.log_start && !first.is_empty())
+    }
+
+    /// Begins a new segment if all records of the active segment are deleted, because only a closed segment is removed for that.
+    pub(crate) fn close_deleted_segment(&mut self, now_ms: i64) {
+        let next = self.active().next;
+        if !self.is_truncating() && !self.active().is_empty() && next <= self.log_start {
+            self.push_segment(next, now_ms);
+        }
+    }
+
+    /// Whether the files of removed segments may still exist.
+    pub(crate) fn may_have_obsolete_files(&self) -> bool {
+        !self.obsolete_files.is_empty() || self.status.has(Work::Checkpoint)
+    }
+
     /// The segments that end after an offset, each with its base offset.
     pub(crate) fn segments_after(
         &self,

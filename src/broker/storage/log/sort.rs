@@ -1,6 +1,7 @@
 //! Sorting: copies stretches of a log's spans from the journal to its segment files, at their positions. A piece that the
 //! journal has lost is zeros in the file too, and a repair mends it.
 
+use super::missing::is_file_short;
 use super::scanner::{is_unreadable, read_header};
 use super::segment::{Segment, write_header};
 use super::{PartitionLog, StorageError};
@@ -83,8 +84,7 @@ impl SpanSort {
         Ok(Sorted { positions: from..position(next).max(from), addresses: addresses.start..after })
     }
 
-    /// Opens the file, or creates it. A file that has gone missing is created again, so that sorting never gets stuck.
-    /// Returns whether its name may not be durable.
+    /// Opens the file, or creates it. Returns whether its name may not be durable.
     async fn prepare_file(&self) -> Result<bool, IoError> {
         let (files, own) = (&self.source.journal().files, self.source.files());
         if own.layout().needs_file() && self.source.file().await?.is_some() {
@@ -204,6 +204,13 @@ impl SortJob {
         while let Some(it) = self.spans.get_mut(self.current) {
             let outcome = match it.stretch.clone() {
                 None if self.bytes_left == 0 => break,
+                // A write would give a missing file its full size, and a repair would take the zeros for damage.
+                None if matches!(it.wanted, Wanted::Addresses(_))
+                    && is_file_short(&it.source, it.durable).await? =>
+                {
+                    it.damaged_at = Some(0);
+                    Ok(None)
+                }
                 None => match it.find_stretch(self.bytes_left).await {
                     // The wanted pieces aren't durable, and the span must not be divided within their batch.
                     Ok(stretch)
@@ -285,6 +292,11 @@ impl SortJob {
         }
     }
 
+    /// Leaves the stretches with unreadable pieces in the journal, because their file may only be missing.
+    pub(crate) fn keep_damaged_spans(&mut self) {
+        self.spans.iter_mut().filter(|it| it.damaged_at.is_some()).for_each(|it| it.stretch = None);
+    }
+
     /// Records in the layouts that the job is durable. Returns the stretches that they have given up, and the damage
     /// that the job has come across.
     pub(super) fn end(self) -> (Vec<Span>, Vec<StorageError>) {
@@ -349,8 +361,9 @@ impl PartitionLog {
     }
 
     /// Records that a job is durable. Returns whether it has changed a span, and the damage that it has come across.
-    pub(crate) fn end_sort(&mut self, job: SortJob) -> (bool, Vec<StorageError>) {
+    pub(crate) fn end_sort(&mut self, mut job: SortJob) -> (bool, Vec<StorageError>) {
         assert!(self.status.has(Work::Sort), "a sort ends in the log that began it");
+        job.keep_damaged_spans();
         let (sorted, damage) = job.end();
         let has_changed = !sorted.is_empty();
         self.holds.release(&self.journal, sorted);

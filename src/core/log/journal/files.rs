@@ -75,6 +75,16 @@ pub struct ChainHead {
 }
 
 impl ChainHead {
+    /// These bits of `reported` say that files of the chain were missing. A start of 0.3.0 takes the value for another
+    /// fingerprint, and so reports the loss in its own way.
+    pub const LACKS_FILES: u32 = 0xffff_0000;
+
+    /// Whether the chain's end is still unknown, because a file that returns may have entries after `durable`.
+    #[must_use]
+    pub fn lacks_files(&self) -> bool {
+        self.reported >= Self::LACKS_FILES
+    }
+
     /// The head of a chain without entries.
     #[must_use]
     pub fn empty(chain: ChainId, shards: u16) -> Self {

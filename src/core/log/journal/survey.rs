@@ -5,9 +5,10 @@
 //! from the incomplete entry on was acknowledged, and the chain ends before it. An entry that is missing although a
 //! later entry or the head calls it durable is lost.
 
-use super::{Address, ChainHead, FoundEntry, JournaledLog};
+use super::{Address, ChainHead, FileId, FoundEntry, JournaledLog};
 use ringlog_base::{SortedMap, SortedSet, TopicPartition};
 use std::collections::VecDeque;
+use std::ops::Range;
 
 /// The entries that a restart needs and doesn't find.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,6 +37,8 @@ pub struct Survey<'a> {
     pub damaged: u64,
     /// Identifies the lost entries, so that a later start doesn't report them again; 0 if none is lost.
     pub fingerprint: u32,
+    /// The addresses of the lost entries.
+    gaps: Vec<Range<Address>>,
 }
 
 impl<'a> Survey<'a> {
@@ -45,8 +48,18 @@ impl<'a> Survey<'a> {
         has_ended: bool,
         logs: &'a mut SortedMap<TopicPartition, JournaledLog>,
     ) -> Self {
-        let (unconfirmed, lost) = Default::default();
-        Survey { head, has_ended, unconfirmed, logs, end: head.oldest, lost, damaged: 0, fingerprint: 0 }
+        let (unconfirmed, lost, gaps) = Default::default();
+        Survey {
+            head,
+            has_ended,
+            unconfirmed,
+            logs,
+            end: head.oldest,
+            lost,
+            damaged: 0,
+            fingerprint: 0,
+            gaps,
+        }
     }
 
     /// Processes the next entry. Entries must come in the order of their addresses.
@@ -81,6 +94,21 @@ impl<'a> Survey<'a> {
         }
     }
 
+    /// The files that are absent, or end before their lost entries, each with the least size that it must have.
+    /// `sizes` has the files that exist. Entries that are lost within a file's size are damaged, and don't return.
+    #[must_use]
+    pub fn missing_files(&self, sizes: &SortedMap<FileId, u64>) -> SortedMap<FileId, u64> {
+        let mut needed = SortedMap::new();
+        for Range { start, end } in &self.gaps {
+            // A gap may begin at the end of a file that was freed.
+            let whole = start.file.number + u32::from(start.position > 0)..end.file.number;
+            needed.extend(whole.map(|number| (start.chain().file(number), 1)));
+            needed.insert(end.file, u64::from(end.position));
+        }
+        needed.retain(|id, size| sizes.get(id).copied().unwrap_or(0) < *size);
+        needed
+    }
+
     fn accept_below(&mut self, durable: Address) {
         while let Some(entry) = self.unconfirmed.pop_front_if(|first| first.end() <= durable) {
             self.accept(&entry);
@@ -99,6 +127,7 @@ impl<'a> Survey<'a> {
             let named = next.map(|next| &next.directory).filter(|it| it.previous_follows == self.end);
             self.lost.partitions.extend(named.iter().flat_map(|directory| &directory.previous));
             self.lost.others |= named.is_none();
+            self.gaps.push(self.end..upto);
             let mut gap = Vec::new();
             [self.end, upto].into_iter().for_each(|it| it.encode_in_chain(&mut gap));
             self.fingerprint = crc32c::crc32c_append(self.fingerprint, &gap).max(1);

@@ -227,6 +227,8 @@ enums! {
         58 UploadBehind { partition, lag_ms, open_offset },
         59 Restoring { brokers },
         60 StoreUse { local_bytes, remote_bytes, lag_ms, requests, errors },
+        61 FilesMissing { token, files, losses, logs, offline, offsets },
+        62 Erasure { shards, request, is_done, bytes_left, kept },
     }
     StoreWork {
         0 Upload,

@@ -26,8 +26,7 @@ use ringlog_base::SortedMap;
 use ringlog_base::escape::printable;
 use ringlog_client::ClientError;
 use ringlog_diagnosis::{
-    DiskUse, FINDINGS_PAGE, Facts, Finding, Kind, Level, NodeWarnings, Report, Silence, WARNINGS_PAGE, judge,
-    silence,
+    FINDINGS_PAGE, Facts, Finding, Kind, Level, NodeWarnings, Report, Silence, WARNINGS_PAGE, judge, silence,
 };
 use ringlog_io::Runtime as _;
 use ringlog_rt::{PageLogin, get_page};
@@ -159,16 +158,16 @@ fn node_pages(
     })
 }
 
-/// What fills the brokers' disks, according to a broker's report, or why no broker has answered.
-pub(super) async fn disk_uses(
+/// A broker's report about the cluster, or why no broker has answered.
+pub(super) async fn broker_report(
     session: &mut Session,
     metadata: &MetadataResponse,
     admin: Option<&str>,
-) -> Result<Vec<DiskUse>, String> {
+) -> Result<Report, String> {
     let until = session.world.mono() + ASKING_MAX;
     let mut facts = Facts { bootstrap: session.bootstrap().to_vec(), ..Facts::default() };
     gather::layout(session, metadata, &mut facts).await;
-    ask_for_report(session, &facts, admin, until).map(|(report, ..)| report.disks)
+    ask_for_report(session, &facts, admin, until).map(|(report, ..)| report)
 }
 
 /// Requests a broker's report. Returns it with this machine's wall clock before and after the request, and with

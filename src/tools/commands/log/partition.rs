@@ -71,7 +71,9 @@ impl<'a> LogReader<'a> {
             }
             stored => stored.unwrap_or_default(),
         };
-        if has("lost-records") || journal.losses_of(key).any(|end| !checkpoint.covers(end)) {
+        if names.iter().any(|name| name.starts_with("lost-records"))
+            || journal.losses_of(key).any(|end| !checkpoint.covers(end))
+        {
             facts.problems.push("the journal has lost records of this partition".to_owned());
         }
         for lost in names.iter().filter_map(|name| parse_loss_file_name(name)) {

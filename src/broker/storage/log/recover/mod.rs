@@ -42,6 +42,8 @@ pub(crate) struct OpenLog<'a> {
     pub epoch_max: LeaderEpoch,
     /// Whether no other replica is known to have all acknowledged records.
     pub is_last_replica: bool,
+    /// A file that the start had to read is missing, and the log stays closed if it may have records there.
+    pub awaits_files: bool,
     /// The cluster counts on this replica to have all acknowledged records.
     pub is_relied_on: bool,
     /// The whole file system was flushed since the previous process ended.
@@ -64,6 +66,8 @@ pub(crate) struct RecoveredLog {
 pub(crate) enum NotRecovered {
     /// A segment has to be repaired first.
     NeedsRepair(Box<RepairJob>),
+    /// A missing file of the journal may have records that the checkpoint doesn't cover.
+    AwaitsFiles,
     /// `Corrupt` means that it is unknown what the log lacks, and another replica is complete. Otherwise a file can't be
     /// read or written.
     Failed(StorageError),
@@ -99,7 +103,10 @@ impl PartitionLog {
         let (files, place) = (&journal.files, open.place);
         let found = FoundLog::begin(journal, place, list_log_dir(files, &open).await?).await?;
         let corrupt = |name| StorageError::Corrupt { path: place.dir.join(name), position: 0 };
-        let has_lost_records = found.names.iter().any(|name| name == LOST_FILE_NAME);
+        let has_lost_records = found.names.iter().any(|name| name.starts_with(LOST_FILE_NAME));
+        if open.awaits_files && (has_lost_records || found.has_lost_checkpoint) {
+            return Err(NotRecovered::AwaitsFiles);
+        }
         if found.has_lost_checkpoint && !open.is_last_replica {
             // Only the checkpoint knows which records were deleted, and which pieces of the journal were truncated.
             return Err(corrupt(CHECKPOINT_FILE_NAME).into());
@@ -142,6 +149,9 @@ impl Recovery<'_> {
         let dir = self.open.place.dir;
         self.remove_leftovers().await?;
         let segments = match self.recover_segments().await {
+            Err(NotRecovered::NeedsRepair(_)) if self.open.awaits_files => {
+                return Err(NotRecovered::AwaitsFiles);
+            }
             Err(error @ NotRecovered::NeedsRepair(_)) => {
                 // The repair can go on without the note.
                 let _ = write_durable_note(self.files, dir, self.found.durable).await;
@@ -159,7 +169,7 @@ impl Recovery<'_> {
             self.found.names.push(name);
         }
         for name in self.found.names.clone() {
-            if parse_durable_note(&name).is_some() || name == LOST_FILE_NAME {
+            if parse_durable_note(&name).is_some() || name.starts_with(LOST_FILE_NAME) {
                 self.remove(&name).await?;
             }
         }
@@ -270,6 +280,7 @@ impl Recovery<'_> {
             compacted_next: segment.compacted.map(|_| segment.next),
             durable,
             end: segment.compacted.map(|_| segment.end).filter(|end| *end > SEGMENT_HEADER_BYTES as u64),
+            known_end: segment.end,
             expected: self.expected(segment, limit),
             log_start: self.state.log_start,
             may_have_holes: self.has_lost_records || !segment.layout().spans().is_empty(),

@@ -1,0 +1,48 @@
+//! Passes an operator's requests on to the storage engine, and reports what the commands wait for.
+//!
+//! The requests are dynamic settings of one broker. So they are authorized like other changes of the cluster, outlast a
+//! restart, and reach a shard after all earlier deletions of topics.
+
+use ringlog_base::shared_names::{ERASE_KEY, GIVE_UP_KEY};
+use ringlog_metrics::condition::Condition;
+use ringlog_shard_context::LISTED_MAX;
+use ringlog_shard_replicas::Replicas;
+use ringlog_storage::{EraseProgress, MissingFiles};
+
+/// Call this when the replicas have applied the metadata.
+pub(super) fn apply(replicas: &Replicas) {
+    let (view, storage) = (replicas.node().view().read(), replicas.storage());
+    let settings = view.node_configs(replicas.node().id());
+    storage.erase(settings.get(ERASE_KEY).and_then(|text| text.parse().ok()));
+    let tokens = settings.get(GIVE_UP_KEY).into_iter().flat_map(|text| text.split(','));
+    tokens.filter_map(|text| text.parse().ok()).for_each(|token| storage.give_up(token));
+}
+
+pub(super) fn conditions(replicas: &Replicas) -> Vec<Condition> {
+    let (node, storage) = (replicas.node(), replicas.storage());
+    if !storage.is_recovered() {
+        return Vec::new();
+    }
+    let EraseProgress { request, is_done, bytes_left, mut kept } =
+        storage.erase_progress().unwrap_or_default();
+    kept.truncate(LISTED_MAX);
+    let mut found = vec![Condition::Erasure { shards: node.shards(), request, is_done, bytes_left, kept }];
+    let MissingFiles { token, files, logs } = storage.missing_files();
+    let losses = logs.iter().flat_map(|(key, ranges)| {
+        let name = node.name_of(*key);
+        let unknown = ranges.is_empty().then(|| format!("an unknown number of records of {name}"));
+        ranges
+            .iter()
+            .map(move |it| format!("offsets {} to {} of {name}", it.start, it.end - 1))
+            .chain(unknown)
+    });
+    found.extend((!logs.is_empty()).then(|| Condition::FilesMissing {
+        token,
+        files: files.into_iter().take(LISTED_MAX).collect(),
+        losses: losses.take(LISTED_MAX).collect(),
+        logs: logs.len() as u64,
+        offline: logs.values().filter(|ranges| ranges.is_empty()).count() as u64,
+        offsets: logs.values().flatten().map(|it| it.end.abs_diff(it.start)).sum(),
+    }));
+    found
+}

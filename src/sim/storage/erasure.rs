@@ -1,0 +1,75 @@
+//! A request to erase is done only when no file has the records that were deleted before it.
+
+use super::machine::{MOMENT, Machine, key, keys};
+use ringlog_base::limits::SECTOR_BYTES;
+use ringlog_seeds::Seeds;
+use ringlog_wire::batch::{BatchBuilder, Codec};
+
+const SECRET: u8 = b'S';
+
+impl Machine {
+    /// Repeats a request, as a broker does. Returns whether all shards have finished it.
+    fn erase(&self) -> bool {
+        let storages = keys().map(|key| self.storage(key));
+        storages.iter().for_each(|it| it.erase(Some(1)));
+        storages.iter().all(|it| it.erase_progress().unwrap().is_done)
+    }
+}
+
+async fn run(machine: &Machine) {
+    let exec = &machine.exec;
+    machine.conf.borrow_mut().shards = 1 + exec.below(2) as u16;
+    machine.start().await;
+    if exec.chance(70) {
+        exec.saturate();
+    }
+    let delete_all = || machine.delete_records(key(0), machine.look(key(0), |log| log.end));
+    // Files without other records are freed and used again, and then have old bytes beside their entries.
+    let (others_percent, deletes_early) = ([0, 20, 100][exec.below(3) as usize], exec.chance(50));
+    for _ in 0..1 + exec.below(40) {
+        if deletes_early {
+            delete_all();
+        }
+        machine.append_batch(
+            key(0),
+            0,
+            BatchBuilder::new(Codec::None, 1).record(1, None, Some(&[SECRET; 30_000])),
+        );
+        machine.wait_until_durable(key(0)).await;
+        if exec.chance(others_percent) {
+            machine.append_durably(key(1), 20_000).await;
+        }
+        exec.sleep(MOMENT).await;
+    }
+    assert!(!machine.disk.files_with(&[SECRET; SECTOR_BYTES]).is_empty());
+    if exec.chance(50) {
+        delete_all();
+    } else {
+        machine.close_log(key(0)).await;
+        machine.storage(key(0)).delete(key(0)).await;
+    }
+    let (crash_at, load_percent, mut steps) = (1 + exec.below(16), [0, 100][exec.below(2) as usize], 0);
+    while !machine.erase() {
+        exec.sleep(MOMENT).await;
+        steps += 1;
+        assert!(steps < 125, "the request doesn't wait until spare files are old");
+        if exec.chance(load_percent) {
+            machine.append_durably(key(2), 5_000).await;
+        }
+        if steps == crash_at {
+            machine.crash(true);
+            machine.conf.borrow_mut().shards = 1 + exec.below(2) as u16;
+            machine.start().await;
+        }
+    }
+    let files = machine.disk.files_with(&[SECRET; SECTOR_BYTES]);
+    assert!(files.is_empty(), "{files:?}");
+    machine.cut_power_and_recover().await;
+    let files = machine.disk.files_with(&[SECRET; SECTOR_BYTES]);
+    assert!(files.is_empty(), "after a power cut: {files:?}");
+}
+
+#[test]
+fn no_file_has_deleted_records_when_a_request_is_done() {
+    Seeds::new(20, 600).run(|seed| Machine::run(seed, run));
+}

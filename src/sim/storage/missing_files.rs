@@ -1,0 +1,218 @@
+//! A file of the only replica is absent or short for a while. Its return must heal everything.
+
+use super::machine::{MOMENT, Machine, PATIENCE, key, keys};
+use ringlog_base::limits::BLOCK_BYTES;
+use ringlog_io::FileSystem;
+use ringlog_seeds::Seeds;
+use ringlog_storage::{LogOpening, OpenError};
+use std::path::Path;
+
+impl Machine {
+    /// Opens the logs that are closed, except those that wait.
+    async fn try_to_open(&self) {
+        for key in keys().into_iter().filter(|key| self.storage(*key).reader(*key).is_none()) {
+            match self.storage(key).open(self.request(key, LogOpening::Recover)).await {
+                Ok(opened) => self.change(key, |log| {
+                    log.note_recovered(&opened.state, false, &self.lost(key));
+                    log.status = opened.status;
+                }),
+                Err(error) => assert_eq!(error, OpenError::Repairing),
+            }
+        }
+    }
+
+    /// Starts the engines, and gives the scrubber the time for a pass.
+    async fn start_alone(&self) {
+        self.model.is_alone.set(true);
+        self.start_engines().await;
+        self.try_to_open().await;
+        self.begin_sorting();
+        self.exec.sleep(2 * PATIENCE).await;
+    }
+
+    fn waits_for(&self, path: &Path) -> bool {
+        let name = path.file_name().unwrap().to_str().unwrap();
+        keys().into_iter().flat_map(|key| self.storage(key).missing_files().files).any(|it| it.contains(name))
+    }
+
+    async fn take_away(&self, path: &Path) -> Vec<u8> {
+        let content = self.content(path).await;
+        self.disk.remove(path).await.unwrap();
+        self.disk.sync_dir(path.parent().unwrap()).await.unwrap();
+        content
+    }
+
+    async fn assert_whole(&self) {
+        for key in keys() {
+            assert_eq!((self.check_batches(key).await, self.lost(key)), (0, Vec::new()));
+            assert!(self.storage(key).missing_files().logs.is_empty());
+        }
+    }
+
+    /// Leaves all batches in segment files.
+    async fn write_and_stop(&self) {
+        self.start().await;
+        self.append_to_all(24).await;
+        self.stop().await;
+    }
+}
+
+/// Returns `None` if no log has needed the missing bytes.
+async fn run(machine: &Machine, kind: &str) -> Option<()> {
+    let exec = &machine.exec;
+    machine.conf.borrow_mut().shards = 1 + exec.below(2) as u16;
+    if kind == "segment" {
+        machine.write_and_stop().await;
+    }
+    machine.start_without_sorting().await;
+    machine.append_to_all(3 + exec.below(40) as usize).await;
+    match kind {
+        "replayed" => machine.crash(false),
+        "running" => {}
+        _ => machine.stop().await,
+    }
+    let files = machine.files(if kind == "segment" { ".seg" } else { ".data" });
+    // A running engine still writes to the newest files of its chains.
+    let path = &files[if kind == "running" { 0 } else { exec.below(files.len() as u64) as usize }];
+    let is_second_next = |it: &Path| it.with_extension("").file_stem() == path.with_extension("").file_stem();
+    if kind == "running" && !files.get(2).is_some_and(|it| is_second_next(it)) {
+        return None;
+    }
+    let content = machine.take_away(path).await;
+    let copied =
+        exec.chance(50).then(|| (1 + exec.below(4) as usize) * BLOCK_BYTES).filter(|it| *it < content.len());
+    println!("{kind}: {} has {copied:?} bytes", path.display());
+    if let Some(copied) = copied {
+        machine.overwrite(path, 0, &content[..copied]).await;
+    }
+    if kind == "running" {
+        machine.model.is_alone.set(true);
+        machine.begin_sorting();
+    } else {
+        machine.start_alone().await;
+    }
+    // Erasing makes the sorter copy all that it can.
+    keys().into_iter().for_each(|key| machine.storage(key).erase(Some(1)));
+    exec.sleep(4 * PATIENCE).await;
+    if !machine.waits_for(path) {
+        machine.assert_whole().await;
+        return None;
+    }
+    for key in keys().into_iter().filter(|key| machine.storage(*key).reader(*key).is_some()) {
+        machine.append_durably(key, 3_000).await;
+    }
+    for _ in 0..exec.below(3) {
+        if exec.chance(50) {
+            machine.stop().await
+        } else {
+            machine.crash(true)
+        }
+        machine.start_alone().await;
+        assert!(machine.waits_for(path), "a restart goes on waiting");
+    }
+    let restarts = exec.chance(50);
+    if restarts {
+        machine.crash(true);
+    }
+    match copied {
+        Some(from) if exec.chance(50) => machine.overwrite(path, from as u64, &content[from..]).await,
+        _ => {
+            machine.overwrite(&path.with_extension("part"), 0, &content).await;
+            machine.disk.rename(&path.with_extension("part"), path).await.unwrap();
+            machine.disk.sync_dir(path.parent().unwrap()).await.unwrap();
+        }
+    }
+    if restarts {
+        machine.start_alone().await
+    } else {
+        exec.sleep(PATIENCE).await
+    }
+    machine.try_to_open().await;
+    exec.sleep(MOMENT).await;
+    machine.assert_whole().await;
+    machine.append_to_all(3).await;
+    machine.crash(true);
+    machine.start_alone().await;
+    machine.assert_whole().await;
+    Some(())
+}
+
+#[test]
+fn a_file_that_returns_heals_everything() {
+    let kinds = ["covered", "replayed", "segment", "running"];
+    Seeds::new(24, 800).run(|seed| {
+        Machine::run_until_harmed(seed, async |machine| {
+            run(machine, kinds[seed as usize % kinds.len()]).await
+        });
+    });
+}
+
+#[test]
+fn a_consent_covers_only_the_losses_that_were_shown() {
+    Machine::run(1, async |machine| {
+        machine.write_and_stop().await;
+        let (files, storage) = (machine.files(".seg"), || machine.storage(key(0)));
+        machine.take_away(&files[0]).await;
+        machine.start_alone().await;
+        let outdated = storage().missing_files();
+        machine.exec.sleep(8 * PATIENCE).await;
+        machine.take_away(&files[1]).await;
+        machine.exec.sleep(PATIENCE).await;
+        storage().give_up(outdated.token);
+        machine.exec.sleep(PATIENCE).await;
+        let shown = storage().missing_files();
+        assert_eq!((shown.files.len(), machine.lost(key(0))), (2, Vec::new()));
+        storage().give_up(shown.token);
+        machine.exec.sleep(PATIENCE).await;
+        assert_eq!(machine.lost(key(0)), shown.logs[&key(0)]);
+
+        // A segment with placeholders has the name of a compacted segment, which the checkpoint doesn't know.
+        machine.stop().await;
+        let path = &machine.files(".seg")[0];
+        let content = machine.take_away(path).await;
+        machine.start_alone().await;
+        storage().give_up(shown.token);
+        machine.exec.sleep(PATIENCE).await;
+        assert!(*path != files[0] && machine.waits_for(path));
+        machine.overwrite(path, 0, &content).await;
+        machine.exec.sleep(PATIENCE).await;
+        assert!(!machine.waits_for(path));
+        machine.check_batches(key(0)).await;
+    });
+}
+
+#[test]
+fn a_replica_that_gets_the_records_back_ends_the_wait() {
+    Machine::run(2, async |machine| {
+        machine.write_and_stop().await;
+        let path = &machine.files(".seg")[0];
+        machine.take_away(path).await;
+        machine.start_alone().await;
+        assert!(machine.waits_for(path));
+        machine.model.is_alone.set(false);
+        machine.exec.sleep(PATIENCE).await;
+        machine.assert_whole().await;
+    });
+}
+
+#[test]
+fn a_file_that_returns_too_late_adds_nothing_to_a_log_that_has_gone_on() {
+    Machine::run(3, async |machine| {
+        machine.start_without_sorting().await;
+        machine.append_to_all(6).await;
+        machine.crash(false);
+        let path = &machine.files(".data")[0];
+        let content = machine.take_away(path).await;
+        machine.model.is_alone.set(true);
+        machine.start_engines().await;
+        machine.open(key(0), LogOpening::Recover, true).await.unwrap();
+        machine.append_durably(key(0), 500).await;
+        machine.crash(true);
+        machine.overwrite(path, 0, &content).await;
+        machine.start_alone().await;
+        for key in keys() {
+            machine.check_batches(key).await;
+        }
+        assert_eq!(keys().map(|key| machine.lost(key).len()), [1, 0, 0]);
+    });
+}
