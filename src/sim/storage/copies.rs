@@ -66,7 +66,9 @@ fn a_small_log_among_large_batches_is_copied_if_it_is_compacted_or_was_read() {
             delete_retention_ms: 0,
         };
         machine.storage(key(2)).configure(key(2), LogConf { compaction: Some(policy), ..ONE_SEGMENT });
-        machine.storage(key(1)).configure(key(1), ONE_SEGMENT);
+        for key in [key(0), key(1)] {
+            machine.storage(key).configure(key, LogConf { retention_ms: Some(3_600_000), ..ONE_SEGMENT });
+        }
         let append = async |times| {
             for _ in 0..times {
                 [(0, 50_000), (1, 100), (2, 100)]

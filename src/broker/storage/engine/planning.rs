@@ -38,6 +38,7 @@ pub(super) struct Planning {
     copies: CopyPlanner,
     /// When cached batches become due for a copy.
     copy_due_at: Option<Duration>,
+    wants_room: bool,
     inherited: InheritedShare,
     /// The start of the current interval.
     interval_start: Duration,
@@ -55,6 +56,7 @@ impl Planning {
             space,
             copies,
             copy_due_at,
+            wants_room: false,
             inherited,
         }
     }
@@ -164,14 +166,19 @@ impl Planning {
         let (mut keys, mut spans) = (Vec::new(), Vec::new());
         engine.logs.for_each(&mut |key, log| {
             if traffic.has_spare_time || log.conf().compaction.is_some() {
-                log.add_scattered(keys.len(), self.lanes.is_short_lived(key.topic), &mut spans);
+                log.add_scattered(
+                    keys.len(),
+                    self.lanes.lifetime_of(key.topic),
+                    engine.conf.erase_within,
+                    &mut spans,
+                );
                 keys.push(key);
             }
         });
         let (cache_bytes, cached) = (journal.cache.limit_bytes() as u64, &journal.cached_lanes());
-        let budget = Budget { traffic, cache_bytes, cached, bytes_max: space.copy_bytes_max };
+        let budget = Budget { now, traffic, cache_bytes, cached, bytes_max: space.copy_bytes_max };
         let plan = self.copies.plan(journal.limits(), &budget, files, &spans);
-        self.copy_due_at = plan.due_in.map(|wait| now + wait);
+        (self.copy_due_at, self.wants_room) = (plan.due_in.map(|wait| now + wait), plan.wants_room);
         if let Some((round, logs)) = plan.copy {
             engine.sorting.begin_copy(round, logs.into_iter().map(|log| keys[log]).collect());
             engine.signals.copy_due.notify();
@@ -207,6 +214,7 @@ impl Planning {
             tiered_bytes,
             record_bytes,
             is_copying: engine.sorting.is_copying(),
+            wants_room: std::mem::take(&mut self.wants_room),
             sorts_for_reads: engine.conf.sorts_for_reads,
         };
         let plan = self.space.plan(engine.journal.limits(), &situation, &files, &uses);

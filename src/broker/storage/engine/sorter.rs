@@ -23,6 +23,9 @@ use std::time::Duration;
 /// A pause ends after this time at the latest, because a truncation or a removal may wait for the job.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
+/// A round in spare time outlasts a burst of this length at a slow pace, because it would lose what it has read.
+const BURST_MAX: Duration = Duration::from_secs(2);
+
 /// The logs that are written and then flushed together.
 #[derive(Clone, Copy)]
 struct GroupSize {
@@ -88,7 +91,7 @@ impl Sorting {
     /// Ends the round and drops the proposal, which doesn't take the round's last changes into account.
     fn end_round(&self, has_progressed: bool) {
         assert!(self.is_running(), "a round ends once");
-        self.is_stuck.set(!has_progressed && self.goes_on());
+        self.is_stuck.set(!has_progressed && self.goes_on() && self.running.get() > Some(Pace::Spare));
         self.running.take();
         self.proposed.take();
         self.awaits_proposal.set(true);
@@ -142,7 +145,7 @@ impl Sorter {
         let (engine, sorting) = (&self.engine, &self.engine.sorting);
         engine.recovered().await;
         while let Some(claim) = engine.life.claim_journal() {
-            let closed = closed::step(engine, async |job| self.write_job(job, Pace::Needed).await).await;
+            let closed = closed::step(engine, async |job| self.write_job(job, &|| Pace::Needed).await).await;
             let round = sorting.proposed.borrow().clone();
             let has_sorted = match &round {
                 Some(round) => self.run_round(round).await,
@@ -156,7 +159,12 @@ impl Sorter {
             match closed {
                 ClosedWork::Done => engine.signals.plan_due.notify(),
                 ClosedWork::Failed => engine.world.sleep(RETRY_PAUSE).await,
-                ClosedWork::None if round.is_some() && sorting.is_stuck() => {
+                ClosedWork::None
+                    if round.is_some_and(|it| {
+                        sorting.is_stuck()
+                            || (it.pace == Pace::Spare && !has_sorted && !engine.life.is_stopping())
+                    }) =>
+                {
                     engine.world.sleep(PAUSE_MAX).await
                 }
                 ClosedWork::None => engine.signals.sort_due.notified().await,
@@ -201,12 +209,16 @@ impl Sorter {
     ) -> bool {
         let engine = &self.engine;
         tracing::debug!(?round, logs = keys.len(), traffic = ?engine.traffic(), "sorting");
+        let spare_at = Cell::new(engine.world.mono());
+        let has_time = || {
+            spare_at.update(|at| if engine.traffic().has_spare_time { engine.world.mono() } else { at });
+            engine.world.mono() < spare_at.get() + BURST_MAX && !engine.life.is_stopping()
+        };
         let goes_on = || {
             is_wanted()
                 && !engine.life.is_closing()
                 && !engine.life.has_failed()
-                && (round.pace > Pace::Spare
-                    || (engine.traffic().has_spare_time && !engine.life.is_stopping()))
+                && (round.pace > Pace::Spare || has_time())
                 && (round.source != Source::Cache || engine.journal.cached()(round.addresses.start))
         };
         let is_pass = round.source == Source::Pass && !keys.is_empty();
@@ -251,15 +263,20 @@ impl Sorter {
         at
     }
 
-    /// Pauses after a step.
-    async fn pace(&self, pace: Pace, bytes: usize, operations: u32, began: Duration) {
+    /// Pauses after a step. Returns false if the pause was cut short.
+    async fn pace(&self, pace: Pace, bytes: usize, operations: u32, began: Duration) -> bool {
         let engine = &self.engine;
         let work = match pace {
             Pace::Spare | Pace::Steady if !engine.life.is_stopping() => Background::Spare,
             Pace::Needed if !engine.life.is_stopping() => Background::Reclaiming,
-            _ => return engine.world.yield_now().await,
+            _ => {
+                engine.world.yield_now().await;
+                return true;
+            }
         };
-        engine.world.sleep(engine.pause_after(work, bytes, operations, began).min(PAUSE_MAX)).await;
+        let pause = engine.pause_after(work, bytes, operations, began);
+        engine.world.sleep(pause.min(PAUSE_MAX)).await;
+        pause <= PAUSE_MAX
     }
 
     /// Writes the next logs of a round, and flushes them together. Returns the logs whose spans have changed, or `None` if a
@@ -280,6 +297,14 @@ impl Sorter {
             let is_taken = |key| engine.logs.get(key).is_some_and(|log| log.status().has(Work::Sort));
             keys.borrow_mut().pop_front_if(|key| has_room && !is_taken(*key))
         };
+        // A truncation, or a round that frees space, must not wait for the pauses of optional work.
+        let pace = |key| {
+            let is_awaited = |key| engine.logs.get(key).is_none_or(|log| log.status().has(Work::Truncation));
+            let is_in_the_way = engine.sorting.is_short()
+                || is_awaited(key)
+                || written.borrow().iter().any(|(key, _)| is_awaited(*key));
+            if round.pace < Pace::Needed && is_in_the_way { Pace::Urgent } else { round.pace }
+        };
         let write_some = |_| async {
             while let Some(key) = next() {
                 let Some(mut job) =
@@ -287,7 +312,7 @@ impl Sorter {
                 else {
                     continue;
                 };
-                match self.write_job(&mut job, round.pace).await {
+                match self.write_job(&mut job, &|| pace(key)).await {
                     Ok(()) => {
                         bytes.update(|sum| sum + size.bytes - job.bytes_left());
                         written.borrow_mut().push((key, job));
@@ -316,7 +341,11 @@ impl Sorter {
             changed.into_iter().for_each(|key| engine.request_checkpoint(key));
             return None;
         }
-        self.pace(round.pace, 0, operations, began).await;
+        // No log is claimed now, so this pause makes up for those that were cut short.
+        let mut is_over = self.pace(round.pace, 0, operations, began).await;
+        while !is_over && goes_on() {
+            is_over = self.pace(round.pace, 0, 0, engine.world.mono()).await;
+        }
         Some(changed)
     }
 
@@ -331,14 +360,14 @@ impl Sorter {
         join_all(written.iter().map(|(_, job)| job.flush(files))).await
     }
 
-    async fn write_job(&self, job: &mut SortJob, pace: Pace) -> Result<(), StorageError> {
+    async fn write_job(&self, job: &mut SortJob, pace: &dyn Fn() -> Pace) -> Result<(), StorageError> {
         let engine = &self.engine;
         loop {
-            let step_bytes = if pace == Pace::Urgent { CHUNK_BYTES_MAX } else { engine.disk.step_bytes() };
+            let step_bytes = if pace() == Pace::Urgent { CHUNK_BYTES_MAX } else { engine.disk.step_bytes() };
             let began = engine.world.mono();
             let Some(step) = job.write_step(step_bytes).await? else { return Ok(()) };
             engine.metrics.journal_sorted_bytes_total.add(step.bytes as u64);
-            self.pace(pace, step.bytes, step.operations, began).await;
+            self.pace(pace(), step.bytes, step.operations, began).await;
         }
     }
 

@@ -504,7 +504,7 @@ impl PartitionLog {
         ReadPlan(match self.read_from_memory(segment, range) {
             Some((slices, next)) => PlannedRead::Cached { slices, next },
             None => {
-                segment.gathered_end.set(segment.durable.end);
+                segment.note_gathered(max_bytes);
                 let share = self.expect_read(from).unwrap_or(usize::MAX);
                 let range = ReadRange { max_bytes: max_bytes.min(share), ..range };
                 PlannedRead::Cold {

@@ -20,6 +20,15 @@ pub(crate) async fn write_header(files: &Files, file: &File, header: &SegmentHea
     file.write(0, &block.seal(SEGMENT_HEADER_BYTES)).await
 }
 
+/// What readers have needed of a segment from the disk.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Gathered {
+    /// The spans below this position count as read.
+    pub(super) end: u64,
+    /// The bytes that were read since `end` has moved.
+    bytes: u64,
+}
+
 /// One segment of a log.
 #[derive(Clone)]
 pub(super) struct Segment {
@@ -44,8 +53,7 @@ pub(super) struct Segment {
     pub(super) durable: BatchEnd,
     /// The segment's place in the last journal entry that has bytes of it.
     pub(super) slot: PartSlot,
-    /// The end of the durable batches when a reader last had to gather batches from the journal's files.
-    pub(super) gathered_end: Cell<u64>,
+    pub(super) gathered: Cell<Gathered>,
     pub(super) files: Rc<SegmentFiles>,
     /// The segment's cached bytes. They are shared with reads in progress, which add what they read.
     pub(super) cached_ranges: Rc<CachedRanges>,
@@ -77,7 +85,7 @@ impl Segment {
             end,
             durable: BatchEnd { end, next: next_offset, largest_timestamp },
             slot: None,
-            gathered_end: Cell::new(0),
+            gathered: Cell::default(),
             files: SegmentFiles::new(dir, header.partition, name, layout),
             cached_ranges: Rc::default(),
         }
@@ -152,6 +160,15 @@ impl Segment {
     pub(super) fn header(&self) -> SegmentHeader {
         let plain = SegmentHeader::plain(self.files.id().partition, self.base, self.created_ms);
         SegmentHeader { has_offset_gaps: self.has_offset_gaps, ..plain }
+    }
+
+    /// Records a read from the disk. A reader that is only a few batches behind says nothing about the rest of the segment.
+    pub(super) fn note_gathered(&self, bytes: usize) {
+        let Gathered { end, bytes: before } = self.gathered.get();
+        self.gathered.set(match before + bytes as u64 {
+            bytes if bytes < self.durable.end.saturating_sub(end) / 4 => Gathered { end, bytes },
+            _ => Gathered { end: self.durable.end, bytes: 0 },
+        });
     }
 
     /// Whether any batch is durable.

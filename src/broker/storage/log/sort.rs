@@ -17,6 +17,7 @@ use ringlog_log::plan::{Demand, Scattered};
 use ringlog_log::segment::{SegmentHeader, block_ceil, block_floor};
 use std::ops::Range;
 use std::rc::Rc;
+use std::time::Duration;
 
 /// What a job sorts of the spans that it gets.
 #[derive(Clone, Debug)]
@@ -319,21 +320,30 @@ impl SortJob {
 
 impl PartitionLog {
     /// Adds the spans that could be sorted for their readers, under the number `log`.
-    pub(crate) fn add_scattered(&self, log: usize, is_short_lived: bool, spans: &mut Vec<Scattered>) {
+    pub(crate) fn add_scattered(
+        &self,
+        log: usize,
+        lifetime: Duration,
+        erase_within: Duration,
+        spans: &mut Vec<Scattered>,
+    ) {
         let (log_bytes, is_ready) =
             (self.size_bytes(), !self.status.has(Work::Exclusive) && !self.status.has(Work::Repair));
+        let served = if self.conf.is_tiered { Duration::ZERO } else { lifetime };
         for segment in self.segments.iter().filter(|it| is_ready && it.damaged_at.is_none()) {
             for span in segment.layout().spans() {
-                let demand = if self.conf.compaction.is_some() {
-                    Demand::Certain
-                } else if self.conf.is_tiered || is_short_lived {
-                    Demand::Unlikely
-                } else if span.positions.start < segment.gathered_end.get() {
-                    Demand::Proven
-                } else {
-                    Demand::Possible
-                };
-                spans.push(Scattered { log, log_bytes, span: span.clone(), demand });
+                let demand = Demand::of(
+                    self.conf.compaction.is_some(),
+                    served,
+                    span.positions.start < segment.gathered.get().end,
+                );
+                spans.push(Scattered {
+                    log,
+                    log_bytes,
+                    span: span.clone(),
+                    demand,
+                    outlives_erasure: lifetime > erase_within,
+                });
             }
         }
     }

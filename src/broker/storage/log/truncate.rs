@@ -242,7 +242,7 @@ impl Segment {
             slot: None,
             files: self.files.reopened(self.files.dir(), layout),
             cached_ranges: Rc::default(),
-            gathered_end: self.gathered_end.clone(),
+            gathered: self.gathered.clone(),
             ..*self
         }
     }

@@ -32,6 +32,15 @@ const SPANS_MIN: u64 = 16;
 /// A plan prices copies for this many of the most scattered spans, and for as many others in turn.
 const SPANS_TRIED: usize = 3;
 
+/// Few readers come back for records that live for less than this time.
+const SHORT_LIFETIME: Duration = Duration::from_mins(10);
+
+/// The stored batches are searched at this interval while no copy of them pays.
+const SEARCH_PAUSE: Duration = Duration::from_secs(1);
+
+/// The shortest wait for cached batches. It is only an estimate, because the traffic is that of all lanes and shards.
+const WAIT_MIN: Duration = Duration::from_millis(40);
+
 /// Whether readers will want the batches of a span from the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Demand {
@@ -45,6 +54,17 @@ pub enum Demand {
 }
 
 impl Demand {
+    /// `lifetime` is how long readers get the records from the disk.
+    #[must_use]
+    pub fn of(is_compacted: bool, lifetime: Duration, was_gathered: bool) -> Self {
+        match (is_compacted, was_gathered) {
+            (true, _) => Demand::Certain,
+            _ if lifetime < SHORT_LIFETIME => Demand::Unlikely,
+            (_, true) => Demand::Proven,
+            (_, false) => Demand::Possible,
+        }
+    }
+
     /// How much spare time a reader's time is worth. At 3, batches below 31 KB are copied from the cache. Larger batches
     /// are read at three quarters of the volume's speed or more without a copy.
     fn weight(self) -> u64 {
@@ -64,6 +84,8 @@ pub struct Scattered {
     pub log_bytes: u64,
     pub span: Span,
     pub demand: Demand,
+    /// The log keeps its records for longer than `journal.erase.ms`. So it has to be sorted when a neighbour was.
+    pub outlives_erasure: bool,
 }
 
 /// The durable entries of a lane that are in the cache.
@@ -76,6 +98,7 @@ pub struct CachedLane {
 /// What a shard can spend on copies.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget<'a> {
+    pub now: Duration,
     pub traffic: Traffic,
     /// The size of the cache, and its entries.
     pub cache_bytes: u64,
@@ -100,6 +123,8 @@ pub struct CopyPlan {
     pub copy: Option<(Round, Vec<usize>)>,
     /// Cached batches will be due after this time.
     pub due_in: Option<Duration>,
+    /// A copy in spare time pays, even if there is no room for its dead bytes.
+    pub wants_room: bool,
 }
 
 /// Plans the copies of one shard.
@@ -107,6 +132,9 @@ pub struct CopyPlan {
 pub struct CopyPlanner {
     /// The most scattered spans may not pay, because of their neighbours. The other spans take turns from this rank on.
     turn: usize,
+    /// When the stored batches are searched again, and when compacted logs next go before cached batches.
+    search_at: Duration,
+    steady_at: Duration,
 }
 
 impl CopyPlanner {
@@ -119,28 +147,39 @@ impl CopyPlanner {
         spans: &[Scattered],
     ) -> CopyPlan {
         let (ruler, mut due_in) = (Ruler::of(files), None);
-        let spare = if budget.traffic.has_spare_time { budget.bytes_max.spare } else { 0 };
-        for (pace, least, bytes_max) in
-            [(Pace::Steady, Demand::Certain, budget.bytes_max.steady), (Pace::Spare, Demand::Unlikely, spare)]
-        {
-            if bytes_max == 0 {
-                continue;
-            }
-            let spans = ruler.place(limits, spans, least);
-            let pricing = Pricing { limits, budget, ruler: &ruler, spans, bytes_max };
-            // A cached batch goes first, because its copy costs twice as much later.
-            let windows = pricing.cache_windows();
-            let offer = pricing
-                .best_cached(&windows, &mut due_in)
-                .or_else(|| pricing.best_stored(&windows, self.turn));
-            if let Some(Offer { stretch, source, logs, .. }) = offer {
-                let round =
-                    Round { addresses: ruler.addresses(&stretch), pace, source, frees_at_once: false };
-                return CopyPlan { copy: Some((round, logs)), due_in: None };
+        let CopyRoom { steady, spare } = budget.bytes_max;
+        let pricing = |pace, least, bytes_max: u64| {
+            let may_copy = bytes_max > 0 && (pace == Pace::Steady || budget.traffic.has_spare_time);
+            let spans = ruler.place(limits, if may_copy { spans } else { &[] }, least);
+            Pricing { limits, budget, ruler: &ruler, spans, pace, bytes_max }
+        };
+        let both = [
+            pricing(Pace::Steady, Demand::Certain, steady),
+            pricing(Pace::Spare, Demand::Unlikely, if spare > 0 { spare } else { steady }),
+        ];
+        let (mut wants_room, may_search) = (false, budget.now >= self.search_at);
+        let mut has_room = |it: &Offer| {
+            wants_room |= it.pace == Pace::Spare;
+            it.pace == Pace::Steady || spare > 0
+        };
+        let mut offer = None;
+        if budget.now >= self.steady_at {
+            (offer, self.steady_at) = (both[0].best_stored(self.turn), budget.now + SEARCH_PAUSE);
+        }
+        // A cached batch goes first, because its copy costs twice as much later.
+        offer =
+            offer.or_else(|| both.iter().filter_map(|it| it.best_cached(&mut due_in)).find(&mut has_room));
+        if offer.is_none() && may_search {
+            offer = both.iter().filter_map(|it| it.best_stored(self.turn)).find(&mut has_room);
+            if offer.is_none() {
+                (self.turn, self.search_at) =
+                    (self.turn.wrapping_add(SPANS_TRIED), budget.now + SEARCH_PAUSE);
             }
         }
-        self.turn = self.turn.wrapping_add(SPANS_TRIED);
-        CopyPlan { copy: None, due_in }
+        let copy = offer.map(|Offer { stretch, pace, source, logs, .. }| {
+            (Round { addresses: ruler.addresses(&stretch), pace, source, frees_at_once: false }, logs)
+        });
+        CopyPlan { copy, due_in, wants_room }
     }
 }
 
@@ -164,9 +203,13 @@ impl<'a> Ruler<'a> {
         self.starts[index] + file.map_or(0, |file| address.position.min(file.end).into())
     }
 
+    fn file_at(&self, byte: u64) -> &JournalFile {
+        &self.files[self.starts.partition_point(|start| *start <= byte) - 1]
+    }
+
     fn address(&self, byte: u64) -> Address {
-        let index = self.starts.partition_point(|start| *start <= byte) - 1;
-        self.files[index].id.at((byte - self.starts[index]) as u32)
+        let id = self.file_at(byte).id;
+        id.at((byte - self.at(id.at(0))) as u32)
     }
 
     fn addresses(&self, stretch: &Range<u64>) -> Range<Address> {
@@ -228,16 +271,18 @@ impl Part {
         self.saved * self.demand.weight()
     }
 
-    /// Whether a write of the part pays for its operations. A smaller part may still grow.
-    fn is_large(&self, limits: &Limits) -> bool {
+    /// Whether a write of the part pays for its operations. A smaller part may still grow. `least` is the lowest demand
+    /// in the copy: a few bytes that are sure to be read justify their own copy, but not that of their neighbours.
+    fn is_large(&self, limits: &Limits, least: Demand) -> bool {
         self.bytes >= limits.file_bytes / 256
-            || (self.demand >= Demand::Proven && self.saved >= SAVED_READS_MIN * OPERATION_BYTES)
+            || (least >= Demand::Proven && self.saved >= SAVED_READS_MIN * OPERATION_BYTES)
     }
 }
 
 /// A copy that pays.
 struct Offer {
     stretch: Range<u64>,
+    pace: Pace,
     source: Source,
     logs: Vec<usize>,
     bytes: u64,
@@ -258,6 +303,7 @@ struct Pricing<'a> {
     budget: &'a Budget<'a>,
     ruler: &'a Ruler<'a>,
     spans: Vec<Placed<'a>>,
+    pace: Pace,
     bytes_max: u64,
 }
 
@@ -272,30 +318,54 @@ impl Pricing<'_> {
             }
             is_same
         });
-        let large = parts.iter().filter(|it| it.is_movable && it.is_large(self.limits)).count();
+        let least = parts.iter().map(|it| it.demand).min()?;
+        let is_large = |it: &Part| it.is_large(self.limits, least);
+        let large = parts.iter().filter(|it| it.is_movable && is_large(it)).count();
         let takes_all = large > 0 && parts.len() - large <= large.max(SMALL_LOGS_MIN);
         let (mut value, mut cost, mut bytes, mut logs) = (0, 0, 0, Vec::new());
         stretch.start = stretch.end;
         for it in parts {
-            if it.is_movable && (takes_all || it.is_large(self.limits)) {
+            if it.is_movable && (takes_all || is_large(&it)) {
                 let reading = if source == Source::Pieces { it.bytes + it.saved } else { 0 };
                 cost += reading + it.bytes + OPERATIONS_PER_LOG * OPERATION_BYTES;
-                (value, bytes, stretch.start) =
-                    (value + it.value(), bytes + it.bytes, stretch.start.min(it.start));
+                value += if is_large(&it) { it.value() } else { 0 };
+                (bytes, stretch.start) = (bytes + it.bytes, stretch.start.min(it.start));
                 logs.push(it.log);
             } else {
                 // The neighbours that stay have to be read and written later, to free the space of the old copies.
                 cost += 2 * it.bytes;
             }
         }
-        cost += if source == Source::Pass { stretch.end - stretch.start } else { 0 };
+        cost += match source {
+            Source::Cache => 0,
+            Source::Pass => stretch.end - stretch.start,
+            Source::Pieces => self.cost_of_erasure(&stretch),
+        };
         (value > cost && bytes <= self.bytes_max).then(|| Offer {
             stretch,
+            pace: self.pace,
             source,
             logs,
             bytes,
             percent: value * 100 / cost,
         })
+    }
+
+    /// The old copy of a log's pieces has to be erased in time, so long-lived neighbours get a copy that they may not need.
+    /// The logs that were read share that loss.
+    fn cost_of_erasure(&self, stretch: &Range<u64>) -> u64 {
+        if stretch.is_empty()
+            || self.pace == Pace::Steady
+            || self.ruler.file_at(stretch.end - 1).erase_by_ms.is_some()
+        {
+            return 0;
+        }
+        let (mut loss, mut sharers) = (0, 0);
+        for (span, part) in self.spans.iter().filter_map(|span| Some((span.it, span.part(stretch)?))) {
+            loss += u64::from(span.outlives_erasure) * (2 * part.bytes).saturating_sub(part.value());
+            sharers += u64::from(part.demand >= Demand::Proven);
+        }
+        loss / sharers.max(1)
     }
 
     /// How many bytes producers write while one byte is copied.
@@ -321,7 +391,7 @@ impl Pricing<'_> {
     }
 
     /// Cached batches wait for more, until their writes are large, their window is half full, or no more come.
-    fn best_cached(&self, windows: &[CacheWindow], due_in: &mut Option<Duration>) -> Option<Offer> {
+    fn best_cached(&self, due_in: &mut Option<Duration>) -> Option<Offer> {
         let rate = self.budget.traffic.written_bytes_per_second;
         let due = |window: &CacheWindow| {
             let it = self.offer(&self.spans, window.stretch.clone(), Source::Cache)?;
@@ -329,27 +399,27 @@ impl Pricing<'_> {
             if missing == 0 || rate == 0 || it.bytes >= it.logs.len() as u64 * self.limits.file_bytes / 8 {
                 return Some(it);
             }
-            let wait = Duration::from_micros(missing * 1_000_000 / rate);
+            let wait = Duration::from_micros(missing * 1_000_000 / rate).max(WAIT_MIN);
             *due_in = Some(due_in.map_or(wait, |other| other.min(wait)));
             None
         };
-        windows.iter().filter_map(due).max_by_key(|it| it.percent)
+        self.cache_windows().iter().filter_map(due).max_by_key(|it| it.percent)
     }
 
     /// The best copy of batches that have to be read from the disk.
-    fn best_stored(&self, windows: &[CacheWindow], turn: usize) -> Option<Offer> {
+    fn best_stored(&self, turn: usize) -> Option<Offer> {
         let mut length = self.limits.pass_bytes().min(self.bytes_max);
         if self.load() <= 1.0 {
             // The next cached batches become due meanwhile, and must still be there afterwards.
             length = length.min((self.budget.cache_bytes as f64 / 10.0 / self.load().max(0.1)) as u64);
         }
-        let mut ranked = Vec::new();
+        let (mut ranked, windows) = (Vec::new(), self.cache_windows());
         for (index, it) in self.spans.iter().enumerate() {
             let start = it.stretch.start;
             let first = it.part(&(start..start + length)).filter(|first| first.value() > first.bytes);
             let is_due = |first: &Part| {
                 self.by_pieces(it).is_some()
-                    || (first.demand < Demand::Certain && first.is_large(self.limits))
+                    || (first.demand < Demand::Certain && first.is_large(self.limits, Demand::Possible))
             };
             if let Some(first) = first.filter(is_due)
                 && !windows.iter().any(|window| window.stretch.contains(&start))

@@ -21,9 +21,6 @@ const LIFETIME_MAX: Duration = Duration::from_hours(24 * 3650);
 /// The level of a compacted topic is lower by this much, which exceeds any difference between lifetimes.
 const COMPACTED_LEVELS: f64 = 100.0;
 
-/// Few readers come back for records that live for less than this time.
-const SHORT_LIFETIME: Duration = Duration::from_mins(10);
-
 /// A lane is opened if it would fill a file in this many seconds.
 const OPEN_FILE_SECONDS: u64 = 16;
 
@@ -102,10 +99,10 @@ impl LanePlanner {
         self.assigned.get(&topic).copied().unwrap_or(0)
     }
 
-    /// Whether the records of a topic go too soon to be worth a copy.
+    /// How long the records of a topic will probably stay where they are written.
     #[must_use]
-    pub fn is_short_lived(&self, topic: TopicId) -> bool {
-        self.topics.get(&topic).is_some_and(|it| it.lifetime < SHORT_LIFETIME)
+    pub fn lifetime_of(&self, topic: TopicId) -> Duration {
+        self.topics.get(&topic).map_or(LIFETIME_MAX, |it| it.lifetime)
     }
 
     /// Whether a lane needs files.

@@ -79,6 +79,8 @@ pub struct Situation {
     /// Whether a round of this planner is in progress, and a round of `CopyPlanner`.
     pub is_sorting: bool,
     pub is_copying: bool,
+    /// `CopyPlan::wants_room` of the last plan.
+    pub wants_room: bool,
     /// The size of the shard's logs, in the journal and in segment files.
     pub record_bytes: u64,
     /// The broker stops, and takes no more appends.
@@ -256,7 +258,7 @@ pub struct SpacePlanner {
     is_over: bool,
     /// The same for half of a limit, if spare time should make room.
     is_crowded: bool,
-    /// Until then the dead bytes count as left by copies.
+    /// Until then copies want room for their dead bytes.
     copied_until: Duration,
     /// Light traffic erases the files with deadlines up to the first time, in ms. Later deadlines wait for the second time.
     erasing: (i64, Duration),
@@ -388,7 +390,7 @@ impl SpacePlanner {
     /// is dying anyway. For the same reason spare time makes room only for copies, and for the padding of light traffic.
     fn note_dead_bytes(&mut self, now: &Situation, bounds: Bounds) {
         self.is_over = bounds.exceed(if self.is_over { 3 } else { 4 });
-        if now.is_copying {
+        if now.wants_room {
             self.copied_until = now.now + FILE_AGE_MAX;
         }
         // A copy in progress has emptied its files only in part.

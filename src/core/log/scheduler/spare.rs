@@ -30,6 +30,9 @@ const REST_WINDOWS_MAX: u32 = 2400;
 /// Work may make up for this much time that it has left unused.
 const CREDIT: Duration = Duration::from_millis(20);
 
+/// Work that was in a hurry makes up for at most this much time.
+const DEBT_MAX: Duration = Duration::from_secs(10);
+
 /// The spare time of a disk, and one shard's use of it.
 #[derive(Debug)]
 pub(super) struct SpareTime {
@@ -108,7 +111,7 @@ impl SpareTime {
             transfer_time(OPERATION_BYTES as usize, rate.min(self.ceiling / OPERATIONS_SHARE)) * operations,
         ];
         for (until, time) in self.used_until.iter_mut().zip(times) {
-            *until = began.saturating_sub(CREDIT).max(*until) + time * self.shards;
+            *until = (began.saturating_sub(CREDIT).max(*until) + time * self.shards).min(began + DEBT_MAX);
         }
         self.used_until[0].max(self.used_until[1])
     }

@@ -86,3 +86,16 @@ fn the_commits_of_a_coordinator_lie_together_at_full_load() {
     assert!(shard.logs[0].bytes > 100 * MIB && it.copied <= shard.logs[0].bytes, "{it:?}");
     assert!(shard.replay_rate(1) * 2 * 1_000_000 >= DISK_RATE, "{} MB/s", shard.replay_rate(1));
 }
+
+#[test]
+fn a_small_topic_that_was_read_causes_no_copy_of_large_batches() {
+    for (keep, is_copied) in [(Keep::Always, false), (Keep::Seconds(86_400), true)] {
+        let mut shard = shard_with(&[
+            Topic { keep, ..topic(1 << 10, 1) },
+            Topic { keep, weight: 2000, ..topic(256 << 10, 2) },
+        ]);
+        shard.logs[0].was_read = true;
+        let it = run(&format!("a small topic, {keep:?}"), &mut shard, LOAD, [0, 60], |_| {});
+        assert!(it.copied <= shard.logs[0].bytes && (it.copied > 0) == is_copied, "{it:?}");
+    }
+}

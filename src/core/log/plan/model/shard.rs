@@ -56,8 +56,7 @@ pub(super) struct Shard {
     pub(super) sorts_for_reads: bool,
     /// The cache for copies. It has to outlast a few steps to be of any use.
     pub(super) cache_bytes: u64,
-    /// The next plan of the space learns of a copy.
-    has_copied: bool,
+    wants_room: bool,
     planners: Planners,
     traffic: Traffic,
     /// The number of appended batches.
@@ -86,7 +85,7 @@ impl Shard {
             debt: 0,
             sorts_for_reads: true,
             cache_bytes: CACHE_BYTES as u64,
-            has_copied: false,
+            wants_room: false,
             topics: 0,
         };
         topics.iter().for_each(|topic| _ = shard.create_topic(*topic));
@@ -342,28 +341,33 @@ impl Shard {
     fn copy(&mut self, space: &SpacePlan, files: &[JournalFile]) -> Option<u64> {
         let (mut all, mut spans) = (Vec::new(), Vec::new());
         for (index, log) in self.logs.iter().enumerate() {
-            let demand = match log.topic.keep {
-                Keep::Compacted => Demand::Certain,
-                _ if self.planners.lanes.is_short_lived(TopicId([log.topic_number; 16])) => Demand::Unlikely,
-                _ if log.was_read => Demand::Proven,
-                _ => Demand::Possible,
-            };
+            let lifetime = self.planners.lanes.lifetime_of(TopicId([log.topic_number; 16]));
+            let demand = Demand::of(log.topic.keep == Keep::Compacted, lifetime, log.was_read);
             log.describe(&mut spans);
             all.extend(spans.drain(..).filter(|(_, is_live)| *is_live).map(|(span, _)| Scattered {
                 log: index,
                 log_bytes: log.bytes,
                 span,
                 demand,
+                outlives_erasure: lifetime > self.erase_within,
             }));
         }
         let (cache_bytes, cached) = (self.cache_bytes, &self.disk.cached(self.cache_bytes));
-        let budget = Budget { traffic: self.traffic, cache_bytes, cached, bytes_max: space.copy_bytes_max };
-        let (round, logs) = self.planners.copies.plan(&self.limits, &budget, files, &all).copy?;
+        let budget = Budget {
+            now: self.now,
+            traffic: self.traffic,
+            cache_bytes,
+            cached,
+            bytes_max: space.copy_bytes_max,
+        };
+        let plan = self.planners.copies.plan(&self.limits, &budget, files, &all);
+        self.wants_room = plan.wants_room;
+        let (round, logs) = plan.copy?;
         assert!(
             round.source != Source::Cache
                 || cached.iter().any(|it| it.addresses.contains(&round.addresses.start))
         );
-        self.has_copied = true;
+
         let reading = if round.source == Source::Pass { self.disk.length_of(&round.addresses) } else { 0 };
         let visits = logs.len() as u64 * OPERATIONS_PER_LOG * OPERATION_BYTES;
         Some(visits.max(reading + logs.into_iter().map(|log| self.sort_log(log, &round)).sum::<u64>()))
@@ -395,7 +399,8 @@ impl Shard {
             is_last: false,
             tiered_bytes: 0,
             sorts_for_reads: self.sorts_for_reads,
-            is_copying: std::mem::take(&mut self.has_copied),
+            is_copying: false,
+            wants_room: std::mem::take(&mut self.wants_room),
             record_bytes: self.retained_bytes(),
         };
         let plan = self.planners.space.plan(&self.limits, &situation, &files, &uses);
