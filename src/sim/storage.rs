@@ -9,6 +9,7 @@
 //! | `damaged_logs`, `damaged_journal` | damage to segments, and to the files of the journal |
 //! | `missing_files`, `erasure` | files that vanish and return, and the requests of an operator |
 //! | `flushes` | what must be flushed before which step |
+//! | `passes` | the bytes and operations that readers and rebuilds cost |
 //! | this file | full, failing and hanging disks; retention |
 
 mod backlog;
@@ -21,6 +22,7 @@ mod flushes;
 mod machine;
 mod missing_files;
 mod model;
+mod passes;
 
 use super::disk::DiskFault;
 use futures_lite::future::or;

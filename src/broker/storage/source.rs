@@ -26,6 +26,9 @@ const EBADMSG: i32 = 74;
 /// The number of pages that a segment keeps in the cache, for as many readers at different places.
 const PAGES_KEPT: usize = 4;
 
+/// The most pages that one read gets.
+const PAGES_AT_ONCE: u64 = 16;
+
 /// An operation of a source. It is boxed so that one log can have sources of several types.
 pub(crate) type Reading<'a, T> = LocalBoxFuture<'a, Result<T, IoError>>;
 
@@ -218,18 +221,23 @@ impl SegmentSource {
 
     /// Reads a page of the index. A page that is missing or damaged counts as a bad sector.
     pub(crate) async fn page(&self, number: u32) -> Result<Page, IoError> {
+        self.page_from(number, None).await
+    }
+
+    /// Like `page`, for a caller that may have read the page's bytes.
+    async fn page_from(&self, number: u32, read: Option<&[u8]>) -> Result<Page, IoError> {
         let (files, id) = (&self.files, PageId { number, ..self.files.id });
         files.idle_ticks.set(0);
         let kept = files.pages.borrow_mut().extract_if(.., |(kept, _)| *kept == number).last();
-        let (range, bytes) = match kept
-            .and_then(|(_, range)| range.slice(0, PAGE_BYTES).map(|bytes| (range, bytes)))
-        {
-            Some((range, bytes)) => (Some(range), bytes),
-            None => {
-                let file = files.index.get(&self.journal.files).await?.ok_or_else(|| self.damaged_index())?;
-                (None, file.read(u64::from(number) * PAGE_BYTES as u64, PAGE_BYTES).await?)
-            }
-        };
+        let (range, bytes) =
+            match kept.and_then(|(_, range)| range.slice(0, PAGE_BYTES).map(|bytes| (range, bytes))) {
+                Some((range, bytes)) => (Some(range), bytes),
+                None => match read {
+                    // A slice would keep the other pages in memory.
+                    Some(bytes) => (None, Bytes::copy_from_slice(bytes)),
+                    None => (None, self.read_pages(number, 1).await?),
+                },
+            };
         let page = Page::decode(&bytes, id).map_err(|_| self.damaged_index())?;
         let (cache, mut pages) = (&self.journal.cache, files.pages.borrow_mut());
         pages.push((number, range.unwrap_or_else(|| cache.insert(0, bytes, PAGE_BYTES, CacheQueue::Main))));
@@ -237,6 +245,32 @@ impl SegmentSource {
             cache.evict(&pages.remove(0).1);
         }
         Ok(page)
+    }
+
+    async fn read_pages(&self, first: u32, count: u64) -> Result<Bytes, IoError> {
+        let file = self.files.index.get(&self.journal.files).await?.ok_or_else(|| self.damaged_index())?;
+        file.read(u64::from(first) * PAGE_BYTES as u64, index(count) * PAGE_BYTES).await
+    }
+
+    /// Reads with one operation the pages after a page that probably have the entries up to a position. The result ends
+    /// before a damaged page, which the caller may not need.
+    async fn pages_after(&self, number: u32, page: &Page, to: u64) -> Vec<Page> {
+        let wanted = to.saturating_sub(page.end).div_ceil(page.end - page.entries[0].position);
+        let left = self.files.layout().pages().saturating_sub(number + 1);
+        let (count, mut pages) = (wanted.min(left.into()).min(PAGES_AT_ONCE), Vec::<Page>::new());
+        let is_kept =
+            self.files.pages.borrow().iter().any(|(kept, it)| *kept == number + 1 && !it.is_evicted());
+        if count > 1 && !is_kept {
+            let bytes = self.read_pages(number + 1, count).await.unwrap_or_default();
+            for (bytes, number) in bytes.chunks(PAGE_BYTES).zip(number + 1..) {
+                if pages.last().is_some_and(|last| last.end >= to) {
+                    break;
+                }
+                let Ok(page) = self.page_from(number, Some(bytes)).await else { break };
+                pages.push(page);
+            }
+        }
+        pages
     }
 
     /// The last page whose first entry meets a condition, with its number.
@@ -312,9 +346,10 @@ impl SegmentSource {
                 return Ok(pieces);
             }
             let page = self.find_page(&|it| it.position <= at).await?.filter(|(_, page)| page.end > at);
-            let (_, page) = page.ok_or_else(|| self.damaged_index())?;
-            pieces.extend(page.entries.iter().filter(is_wanted));
-            at = page.end;
+            let (number, page) = page.ok_or_else(|| self.damaged_index())?;
+            let later = self.pages_after(number, &page, end).await;
+            pieces.extend([&page].into_iter().chain(&later).flat_map(|it| &it.entries).filter(is_wanted));
+            at = later.last().unwrap_or(&page).end;
         }
     }
 

@@ -16,4 +16,5 @@ pub mod scan;
 pub mod scheduler;
 pub mod segment;
 pub mod state;
+pub mod sweep;
 pub mod transactions;

@@ -48,6 +48,8 @@ struct Shared {
     read_bytes: Cell<u64>,
     journal_reads: Cell<u64>,
     journal_files: Cell<u64>,
+    /// The number of reads, and the size of the blocks that they have touched.
+    device_reads: Cell<(u64, u64)>,
     /// What was unflushed before each operation, if a test has asked for that.
     steps: RefCell<Option<Vec<flushes::Unflushed>>>,
 }
@@ -90,6 +92,7 @@ impl Disk {
             read_bytes: Cell::new(0),
             journal_reads: Cell::new(0),
             journal_files: Cell::new(0),
+            device_reads: Cell::default(),
             steps: RefCell::default(),
         }))
     }
@@ -128,6 +131,11 @@ impl Disk {
     /// The bytes that were read so far.
     pub fn read_bytes(&self) -> u64 {
         self.0.read_bytes.get()
+    }
+
+    /// Returns the operations and the bytes that a device would have counted for reads since the last call.
+    pub fn take_device_reads(&self) -> (u64, u64) {
+        self.0.device_reads.take()
     }
 
     /// Returns the number of reads of journal entries since the last call.
@@ -372,6 +380,8 @@ impl OpenFile for DiskFile {
         }
         let bytes = &data[from..(from + len).min(data.len())];
         self.disk.0.read_bytes.update(|total| total + bytes.len() as u64);
+        let touched = (blocks.end - blocks.start) * BLOCK_BYTES as u64;
+        self.disk.0.device_reads.update(|(count, total)| (count + 1, total + touched));
         self.disk.0.journal_reads.update(|count| count + u64::from(has_entries(&self.path)));
         Ok(Bytes::copy_from_slice(bytes))
     }

@@ -82,6 +82,8 @@ pub(super) struct Plan {
     pub(super) bytes: usize,
     pub(super) next: Offset,
     pub(super) aborted: Vec<Aborted>,
+    /// See `ReadPlan::is_shortened`.
+    pub(super) is_shortened: bool,
 }
 
 impl Plan {
@@ -92,16 +94,11 @@ impl Plan {
                 (bytes.len(), interpret(vec![bytes], None), next, aborted)
             }
         };
-        Plan { source: Source::Memory(found), bytes, next, aborted }
+        Plan { source: Source::Memory(found), bytes, next, aborted, is_shortened: false }
     }
 
     pub(super) fn needs_disk(&self) -> bool {
         matches!(self.source, Source::Disk(..))
-    }
-
-    /// See `ReadPlan::is_shortened`.
-    pub(super) fn is_shortened(&self) -> bool {
-        matches!(&self.source, Source::Disk(plan, _) if plan.is_shortened())
     }
 
     /// The result, unless the disk is needed.
@@ -200,16 +197,17 @@ impl Reader {
         let searched = (wanted.first_whole && (bytes == 0 || plan.is_cold()))
             .then(|| wanted.offsets.start..log.gap_end(from).min(wanted.offsets.end))
             .filter(|gap| !gap.is_empty());
+        let is_shortened = plan.is_shortened();
         let source = match plan.is_cold() {
             true => Source::Disk(plan, searched),
             false => Source::Memory(interpret(plan.into_cached(), searched)),
         };
-        Plan { source, bytes, next, aborted }
+        Plan { source, bytes, next, aborted, is_shortened }
     }
 
-    /// Announces a read. The length of a read from the journal depends on how many logs are being read.
-    pub(super) fn expect_read(&self, key: TopicPartition, from: Offset) {
-        self.replicas.storage().reader(key).inspect(|log| log.expect_read(from));
+    /// See `LogStorage::expect_reads`.
+    pub(super) fn expect_reads(&self, reads: &mut dyn Iterator<Item = (TopicPartition, Offset, usize)>) {
+        self.replicas.storage().expect_reads(reads);
     }
 
     /// Performs a plan. A first batch that exceeds both the plan's limit and `first_bytes_max` isn't read from the disk.

@@ -337,7 +337,7 @@ struct LogPlanner<'a> {
 }
 
 impl LogPlanner<'_> {
-    /// The length of a read from the journal depends on how many logs are being read. So the first read from the disk
+    /// The logs of a fetch share their reads of the journal. So the first read from the disk
     /// announces all others, also those for which this fetch will have no room.
     fn plan(
         &mut self,
@@ -348,14 +348,13 @@ impl LogPlanner<'_> {
         let ReadOp { max_bytes, first_whole, read_committed, .. } = *op;
         let wanted = Wanted { offsets, max_bytes, first_whole, read_committed };
         let first = self.reader.plan(partition, &wanted)?;
-        if !first.needs_disk() || self.unannounced.len() < 2 {
+        if !(first.needs_disk() || first.is_shortened) || self.unannounced.len() < 2 {
             return Ok(first);
         }
-        for (_, key, op) in std::mem::take(&mut self.unannounced) {
-            if op.follower.is_none() || op.max_bytes > 0 {
-                self.reader.expect_read(*key, op.first_offset());
-            }
-        }
+        let all = std::mem::take(&mut self.unannounced).iter();
+        let unthrottled = all.filter(|(.., op)| op.follower.is_none() || op.max_bytes > 0);
+        self.reader
+            .expect_reads(&mut unthrottled.map(|(_, key, op)| (*key, op.first_offset(), op.max_bytes)));
         self.reader.plan(partition, &wanted)
     }
 }
@@ -398,7 +397,7 @@ fn plan_read(
         return Planned::nothing(reply, end);
     };
     let bytes = plan.bytes;
-    reply.takes_turns = plan.is_shortened();
+    reply.takes_turns = plan.is_shortened;
     reply.is_size_limited =
         plan.next < bounds.upto || reply.takes_turns || op.follower.is_some() && plan.needs_disk();
     if op.read_committed {

@@ -59,11 +59,6 @@ impl LogReader<'_> {
         self.0.gap_end(from)
     }
 
-    /// Records that a reader wants the batches from an offset on, now or with a later fetch.
-    pub fn expect_read(&self, from: Offset) {
-        self.0.expect_read(from);
-    }
-
     /// Whether a read from an offset would need small pieces of the journal's files, which lie between those of other logs.
     #[must_use]
     pub fn is_scattered(&self, from: Offset) -> bool {
@@ -206,7 +201,7 @@ impl LogStorage {
         let (engine, conf) = (&self.engine, &self.engine.conf);
         let map_bytes = conf.cleaner_map_bytes / usize::from(conf.shards);
         StorageMemory {
-            cache_bytes: engine.journal.cache.cached_bytes() + self.tasks.index_bytes.get(),
+            cache_bytes: engine.journal.cache.memory_bytes() + self.tasks.index_bytes.get(),
             append_bytes: engine.journal.unwritten.bytes(),
             compaction_bytes: if self.tasks.is_compacting.get() { map_bytes } else { 0 },
         }
@@ -226,6 +221,17 @@ impl LogStorage {
     #[must_use]
     pub fn reader(&self, key: TopicPartition) -> Option<LogReader<'_>> {
         self.engine.logs.get(key).map(LogReader)
+    }
+
+    /// Records that one reader wants the batches of some logs, now or with a later fetch. Each log comes with an offset and
+    /// a limit in bytes. The logs then share their reads of the journal.
+    pub fn expect_reads(&self, reads: &mut dyn Iterator<Item = (TopicPartition, Offset, usize)>) {
+        let fetch = self.engine.journal.begin_fetch();
+        for (key, from, max_bytes) in reads {
+            if let Some(log) = self.engine.logs.get(key) {
+                log.expect_read(from, max_bytes, Some(fetch));
+            }
+        }
     }
 
     /// Changes the settings of a log. Retention and compaction apply them at once.

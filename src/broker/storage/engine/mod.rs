@@ -12,7 +12,7 @@
 //! | `disk` | the shares of the disk |
 //! | `shortage` | what happens when space runs out |
 //! | `checkpoints`, `maintenance`, `compaction`, `truncation` | the other work on files |
-//! | `scrubber`, `repair`, `missing` | find and repair damage, and wait for missing files |
+//! | `scrubber`, `repair`, `reindex`, `missing` | find and repair damage, and wait for missing files |
 //! | `erasure` | erases deleted records at once, on request |
 
 mod access;
@@ -34,6 +34,7 @@ mod open;
 mod open_logs;
 mod owner;
 mod planning;
+mod reindex;
 mod repair;
 mod run;
 mod scrubber;

@@ -4,6 +4,7 @@
 //! a log closed until it is repaired, because the state of producers and transactions depends on those batches.
 
 use super::owner::{RepairSource, StorageEvent};
+use super::reindex::rebuild_indexes;
 use super::shared::Engine;
 use super::{LogStorage, closed};
 use crate::StorageError;
@@ -61,6 +62,10 @@ impl Repairs {
 
     pub(super) fn is_scheduled(&self, key: TopicPartition) -> bool {
         self.due.borrow().contains_key(&key)
+    }
+
+    pub(super) fn scheduled_logs(&self) -> Vec<TopicPartition> {
+        self.due.borrow().keys().copied().collect()
     }
 
     pub(super) fn add_unopened(
@@ -167,7 +172,9 @@ impl LogStorage {
 /// Repairs logs until the engine stops.
 pub(super) async fn repair_task(engine: Rc<Engine>, copies: Rc<dyn RepairSource>) {
     let (repairs, world) = (&engine.repairs, &engine.world);
+    let mut reindexed = SortedSet::new();
     while !engine.life.is_stopping() {
+        rebuild_indexes(&engine, &mut reindexed).await;
         let next = repairs.due.borrow().iter().map(|(key, (at, failed))| (*at, *key, *failed)).min();
         let Some((at, key, failed)) = next else {
             repairs.scheduled.notified().await;

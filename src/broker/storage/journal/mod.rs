@@ -29,11 +29,10 @@ pub(crate) use inherited::{Inherited, write_manifest};
 pub(crate) use lanes::Run;
 pub use load::Replayed;
 pub(crate) use load::{LOST_FILE_NAME, ReplayPlan, UNFINISHED_EXTENSION, publish, replay, replay_again};
-pub(crate) use read::CHUNK_BYTES;
 pub(crate) use tail::{Appended, BatchEnd, PartSlot};
 pub(crate) use unwritten::Unwritten;
 
-use crate::log::{TailCache, open_if_present};
+use crate::log::{Searches, Sweeps, TailCache, open_if_present};
 use holds::ReleasedFiles;
 use lanes::Lanes;
 use read::Reads;
@@ -57,6 +56,8 @@ pub(crate) struct Journal {
     pub(crate) released: ReleasedFiles,
     pub(crate) receipts: Receipts,
     reads: Reads,
+    pub(crate) sweeps: Sweeps,
+    pub(crate) searches: Searches,
     pub(crate) read_gate: Rc<ReadGate>,
 }
 
@@ -72,6 +73,8 @@ impl Journal {
             released: ReleasedFiles::default(),
             receipts: Receipts::new(files, dir),
             reads: Reads::default(),
+            sweeps: Sweeps::default(),
+            searches: Searches::default(),
             read_gate: Rc::default(),
         })
     }

@@ -44,6 +44,10 @@ impl Receipts {
         self.known.borrow().get(&key).copied()
     }
 
+    pub(crate) fn all(&self) -> SortedMap<TopicPartition, Receipt> {
+        self.known.borrow().clone()
+    }
+
     /// Reads the receipts of all shards. Durably removes those of logs without a directory, which a new log of the
     /// partition would contradict.
     pub(super) async fn load(

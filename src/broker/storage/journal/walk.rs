@@ -6,6 +6,7 @@ use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX};
 use ringlog_base::{SortedMap, TopicPartition};
 use ringlog_io::{File, IoError};
 use ringlog_log::journal::{FileId, FoundEntry, JournalName, JournaledLog};
+use ringlog_log::layout::Extent;
 use ringlog_log::segment::{SegmentHeader, block_floor};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
@@ -14,7 +15,7 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 const HOP_BYTES: usize = 64 << 10;
 
 /// A position in a file, and the bytes that were read from there on.
-pub(super) struct Walk {
+pub(crate) struct Walk {
     file: File,
     /// The journal's ID, if it is known.
     journal: Option<u64>,
@@ -52,7 +53,7 @@ impl Walk {
     }
 
     /// The next entry that begins below the position `limit`. With `reads_data` its pieces are verified.
-    pub(super) async fn next(&mut self, limit: u64, reads_data: bool) -> Option<FoundEntry> {
+    pub(crate) async fn next(&mut self, limit: u64, reads_data: bool) -> Option<FoundEntry> {
         let mut step = if reads_data { READ_BYTES_MAX } else { HOP_BYTES };
         while self.at < self.size.min(limit) {
             let (at, block) = (self.at, self.bytes(self.at, BLOCK_BYTES, step).await.to_vec());
@@ -80,6 +81,12 @@ impl Walk {
             step = READ_BYTES_MAX;
         }
         None
+    }
+
+    /// The bytes of a piece of the last entry; none unless its data was read.
+    pub(crate) fn bytes_of(&self, extent: Extent) -> &[u8] {
+        let from = u64::from(extent.address.position).checked_sub(self.start).map(index);
+        from.and_then(|from| self.window.get(from..from + extent.len as usize)).unwrap_or_default()
     }
 
     /// The `len` bytes at a position, or fewer at the end of the file. Reads have `step` bytes.
@@ -130,9 +137,21 @@ fn index(position: u64) -> usize {
 }
 
 impl Journal {
+    /// Begins a walk through a file, and returns it with the limit for `Walk::next`. `None` if the file is missing.
+    pub(crate) async fn walk(&self, id: FileId) -> Result<Option<(Walk, u64)>, IoError> {
+        let Some(file) = open_if_present(&self.files, &self.path(JournalName::Data(id))).await? else {
+            return Ok(None);
+        };
+        let manifest = self.inherited().manifest();
+        let walk = Walk::new(file, Some(manifest.journal), id).await?;
+        // Entries after the end of a chain were never acknowledged.
+        let mut ends =
+            self.lanes.durable().into_iter().chain(manifest.chains.iter().map(|head| head.durable));
+        Ok(Some((walk, ends.find(|end| end.file == id).map_or(u64::MAX, |end| end.position.into()))))
+    }
+
     /// Searches the directories of all entries in some files for pieces of a partition, as far as `is_wanted` takes their
-    /// segment and position. That takes a read for each entry, so it is only for a log that has lost its checkpoint or
-    /// an index.
+    /// segment and position. That takes a read for each entry, so it is only for a segment that has lost its index.
     ///
     /// # Errors
     /// There are no file descriptors left.
@@ -142,17 +161,10 @@ impl Journal {
         key: TopicPartition,
         is_wanted: impl Fn(&SegmentHeader, u64) -> bool,
     ) -> Result<JournaledLog, IoError> {
-        let (mut logs, manifest) = (SortedMap::new(), self.inherited().manifest());
+        let mut logs = SortedMap::new();
         for id in ids {
-            let Some(file) = open_if_present(&self.files, &self.path(JournalName::Data(id))).await? else {
-                continue;
-            };
-            let mut walk = Walk::new(file, Some(manifest.journal), id).await?;
-            // Entries after the end of a chain were never acknowledged.
-            let ends =
-                self.lanes.durable().into_iter().chain(manifest.chains.iter().map(|head| head.durable));
-            let limit = ends.filter(|end| end.file == id).map(|end| end.position.into()).next();
-            while let Some(entry) = walk.next(limit.unwrap_or(u64::MAX), false).await {
+            let Some((mut walk, limit)) = self.walk(id).await? else { continue };
+            while let Some(entry) = walk.next(limit, false).await {
                 JournaledLog::add_entry(&mut logs, &entry, |it, position| {
                     it.partition == key && is_wanted(it, position)
                 });

@@ -13,10 +13,10 @@
 
 use super::ranges::Ranges;
 use super::rope::Rope;
-use crate::journal::CHUNK_BYTES;
 use bytes::Bytes;
 use ringlog_base::SortedMap;
-use ringlog_base::limits::READ_BYTES_MAX;
+use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX};
+use ringlog_log::sweep::LARGE_PIECE_BYTES;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -25,7 +25,7 @@ use std::rc::Rc;
 const PROBATION_SHARE: usize = 16;
 
 /// Ranges that were read only once may use enough of the cache for this many reads, up to a third of it. The rest is
-/// needed for the journal's chunks.
+/// needed for sweeps and for sorting.
 const PROBATION_READS_MIN: usize = 16;
 
 /// Ranges that were read only once never use more than this, so that a reader of old records keeps reusing its pages.
@@ -104,6 +104,8 @@ struct Shared {
     /// The part of the budget that may be used now.
     limit: Cell<usize>,
     cached_bytes: Cell<usize>,
+    /// The part of the limit that sweeps use.
+    lent_bytes: Cell<usize>,
     /// The highest value of `cached_bytes` so far. Memory of this size is mapped.
     reached_bytes: Cell<usize>,
     cached_ranges: Cell<usize>,
@@ -137,8 +139,19 @@ impl TailCache {
         self.0.limit.get()
     }
 
-    pub(crate) fn cached_bytes(&self) -> usize {
+    fn cached_bytes(&self) -> usize {
         self.0.cached_bytes.get()
+    }
+
+    /// The cached bytes and the lent bytes.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.cached_bytes() + self.0.lent_bytes.get()
+    }
+
+    /// Sets the part of the budget that is used outside the cache, and evicts ranges to make room for it.
+    pub(crate) fn lend(&self, bytes: usize) {
+        self.0.lent_bytes.set(bytes);
+        self.make_room();
     }
 
     /// Adds a range, and evicts the oldest ranges if the cache is full.
@@ -155,7 +168,6 @@ impl TailCache {
         let used_at = Cell::new(0);
         let range = Rc::new(CachedRange { position, len, held_bytes, queue, data, used_at, clock });
         let Shared { cached_bytes, cached_ranges, probation_bytes, .. } = &*self.0;
-        let limit = self.0.limit.get();
         let (mut main, mut probation) = (self.0.main.borrow_mut(), self.0.probation.borrow_mut());
         // Ranges of deleted segments stay listed until their turn, which never comes in a cache that doesn't fill up.
         if main.len() + probation.len() > 2 * cached_ranges.get() + EVICTED_LISTED_MAX {
@@ -171,6 +183,15 @@ impl TailCache {
                 probation.push_back(range.clone());
             }
         }
+        drop((main, probation));
+        self.make_room();
+        range
+    }
+
+    fn make_room(&self) {
+        let Shared { cached_bytes, probation_bytes, .. } = &*self.0;
+        let limit = self.0.limit.get().saturating_sub(self.0.lent_bytes.get());
+        let (mut main, mut probation) = (self.0.main.borrow_mut(), self.0.probation.borrow_mut());
         let probation_max = self.probation_max();
         while probation_bytes.get() > probation_max || cached_bytes.get() > limit {
             let oldest = if probation_bytes.get() > probation_max { None } else { main.pop_front() };
@@ -179,7 +200,6 @@ impl TailCache {
         }
         assert!(cached_bytes.get() <= limit, "every cached byte is in a queue, and can be evicted");
         self.0.reached_bytes.update(|reached| reached.max(cached_bytes.get()));
-        range
     }
 
     fn probation_max(&self) -> usize {
@@ -192,7 +212,7 @@ impl TailCache {
     /// Chooses the queue for an evicted range that is read again. If the range isn't promoted to the main queue, the
     /// oldest range there moves to the back, so that the next candidate is compared with a different range.
     fn queue_for(&self, evicted: &CachedRange) -> CacheQueue {
-        let main_bytes = self.0.cached_bytes.get() - self.0.probation_bytes.get();
+        let main_bytes = self.memory_bytes() - self.0.probation_bytes.get();
         if main_bytes + evicted.held_bytes + self.probation_max() <= self.0.limit.get() {
             return CacheQueue::Main;
         }
@@ -232,7 +252,7 @@ pub(super) struct CachedRanges {
     windows: RefCell<SortedMap<u64, Rc<CachedRange>>>,
     /// The parts of the ranges in `windows` whose batches were verified.
     verified: RefCell<Ranges>,
-    /// A read has met a batch that exceeds a chunk of the journal.
+    /// A read has met a batch that might not fit into a shortened read.
     has_large_batches: Cell<bool>,
 }
 
@@ -242,13 +262,13 @@ impl CachedRanges {
     }
 
     pub(super) fn note_batch(&self, bytes: usize) {
-        self.has_large_batches.update(|has| has || bytes > CHUNK_BYTES as usize);
+        self.has_large_batches.update(|has| has || bytes > LARGE_PIECE_BYTES as usize);
     }
 
     /// Caches a range that was read from the file, in place of the ranges that it overlaps. The range may be promoted to
     /// the main queue if a reader has had most of it before. Bytes that were only read ahead don't count.
     pub(super) fn keep_window(&self, position: u64, bytes: Bytes, cache: &TailCache) {
-        let (held_bytes, end) = (bytes.len(), position + bytes.len() as u64);
+        let (held_bytes, end) = (bytes.len().next_multiple_of(BLOCK_BYTES), position + bytes.len() as u64);
         let was_read = self.verified_until(position) > position.midpoint(end);
         let (mut windows, mut before) = (self.windows.borrow_mut(), None);
         while let Some((&start, range)) = windows.range(..end).next_back()

@@ -31,6 +31,8 @@ pub(crate) struct Checkpointed {
     pub(crate) first_dirty: Offset,
     /// The directory has the file that says that it must have a checkpoint.
     pub(super) has_marker: bool,
+    /// An index was rebuilt, and the checkpoint still counts the pages of the lost index.
+    pub(super) has_old_pages: bool,
 }
 
 /// The pages that a checkpoint adds to the index of a segment.
@@ -153,6 +155,7 @@ impl PartitionLog {
         self.holds.is_empty()
             && self.obsolete_files.is_empty()
             && self.checkpointed.log_start == self.log_start
+&& !self.checkpointed.has_old_pages
             && self.is_first_dirty_checkpointed()
             // This offset can lag even without new appends, because recovery after a crash finds durable records that
             // no checkpoint covers.
@@ -174,7 +177,7 @@ impl CheckpointJob {
             dir: dir.to_owned(),
             content: checkpoint.encode(key),
             pages: Vec::new(),
-            outcome: Checkpointed { log_start, durable, first_dirty, has_marker: false },
+            outcome: Checkpointed { log_start, durable, first_dirty, ..Checkpointed::default() },
             covering: Covering::default(),
             obsolete_files: Vec::new(),
             is_durable: false,

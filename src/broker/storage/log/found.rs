@@ -4,12 +4,13 @@
 
 use super::checkpoint::read_checkpoint;
 use super::scanner::read_header;
+use super::search::search;
 use super::segment::Segment;
 use crate::StorageError;
 use crate::journal::Journal;
 use bytes::Bytes;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
-use ringlog_base::{Offset, SortedMap, TopicPartition};
+use ringlog_base::{Offset, Permit, SortedMap, TopicPartition};
 use ringlog_io::{Files, IoError};
 use ringlog_log::checkpoint::{CHECKPOINTED_FILE_NAME, Checkpoint, Receipt};
 use ringlog_log::journal::{JournaledLog, JournaledPiece, JournaledSegment};
@@ -68,6 +69,8 @@ pub(super) struct FoundLog {
     pub(super) leftovers: Vec<String>,
     /// Everything below this offset was durable. The checkpoint's offset may be lower.
     pub(super) durable: Offset,
+    /// The next log that has lost its checkpoint waits until this log's pieces have left the memory.
+    search_turn: Option<Permit>,
 }
 
 /// The log to find.
@@ -114,6 +117,7 @@ impl FoundLog {
             segments: Vec::new(),
             leftovers: Vec::new(),
             durable,
+            search_turn: None,
         })
     }
 
@@ -124,7 +128,8 @@ impl FoundLog {
     ) -> Result<Self, StorageError> {
         let journaled = match self.has_lost_checkpoint {
             true => {
-                let log = search(journal, place).await?;
+                let (log, turn) = search(journal, place).await?;
+                self.search_turn = Some(turn);
                 self.checkpoint.generation = log.newest_generation().unwrap_or_default();
                 if let Some(receipt) = self.receipt.filter(|it| it.generation >= self.checkpoint.generation) {
                     (self.checkpoint.generation, self.durable) =
@@ -294,13 +299,6 @@ impl FoundLog {
             None => Ok(false),
         }
     }
-}
-
-/// Searches the whole journal for the pieces of a log whose checkpoint is lost.
-async fn search(journal: &Journal, place: LogPlace<'_>) -> Result<JournaledLog, IoError> {
-    tracing::warn!(dir = %place.dir.display(), "a log has lost its checkpoint: searching the journal for its batches");
-    let inherited = journal.inherited().files().iter().filter(|file| !file.is_freed());
-    journal.search(inherited.map(|file| file.id()).collect(), place.key, |_, _| true).await
 }
 
 /// Drops the pieces for which a segment's file has other bytes. They were truncated, and their successors were sorted.

@@ -6,7 +6,7 @@
 
 use super::compact::{CompactedSegment, CompactionWriter};
 use super::missing::{Gap, find_gaps};
-use super::read::SegmentReader;
+use super::reader::SegmentReader;
 use super::scanner::{Expected, Hole, SegmentScanner, is_unreadable, open_if_present, read_header};
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};

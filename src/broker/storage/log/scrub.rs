@@ -2,7 +2,7 @@
 //! open file stays readable after it was removed or replaced.
 
 use super::checkpoint::read_checkpoint;
-use super::read::SegmentReader;
+use super::reader::SegmentReader;
 use super::scanner::{SegmentScanner, is_unreadable, read_header};
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};

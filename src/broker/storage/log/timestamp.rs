@@ -1,6 +1,6 @@
 //! Searches the log for the first record with at least a given timestamp (rows 95 and 96 of `docs/kafka-behaviour.md`).
 
-use super::read::{BatchCursor, SegmentReader};
+use super::reader::{BatchCursor, SegmentReader};
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
 use bytes::Bytes;

@@ -11,7 +11,7 @@
 //!
 //! After a crash in between, recovery completes the steps.
 
-use super::read::{BatchCursor, SegmentReader};
+use super::reader::{BatchCursor, SegmentReader};
 use super::segment::Segment;
 use super::{PartitionLog, StorageError};
 use crate::files::{remove_if_exists, sealed};

@@ -213,13 +213,13 @@ pub struct BatchHead {
 
 impl BatchHead {
     /// The header at the start of a piece. A control batch is short, and its record is needed too.
-    fn bytes_of(piece: &[u8]) -> &[u8] {
+    pub(super) fn bytes_of(piece: &[u8]) -> &[u8] {
         let is_control = BatchMeta::read(piece).is_some_and(|meta| meta.is_control());
         &piece[..piece.len().min(if is_control { HEAD_BYTES_MAX } else { BATCH_HEADER_BYTES })]
     }
 
     /// `None` if the bytes don't suffice, so that the batch has to be read.
-    fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let meta = BatchMeta::read(bytes).filter(|meta| !meta.is_control() || meta.bytes == bytes.len())?;
         Some(BatchHead { meta, marker: EndMarker::read(bytes) })
     }

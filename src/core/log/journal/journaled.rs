@@ -1,6 +1,6 @@
 //! What a restart has found of one log in the journal.
 
-use super::{Address, BatchHead, ENTRY_HEADER_BYTES, FoundEntry};
+use super::{Address, BatchHead, ENTRY_HEADER_BYTES, FoundEntry, Part};
 use crate::checkpoint::Checkpoint;
 use crate::layout::Extent;
 use crate::segment::SegmentHeader;
@@ -40,6 +40,24 @@ impl JournaledPiece {
     }
 }
 
+impl FoundEntry {
+    /// The pieces in the order of their addresses, each with its part.
+    pub fn pieces(&self) -> impl Iterator<Item = (&Part, JournaledPiece)> {
+        let FoundEntry { header, directory, heads, damaged, .. } = self;
+        let mut positions: Vec<u64> = directory.parts.iter().map(|part| part.position).collect();
+        let mut address = header.address.plus(ENTRY_HEADER_BYTES);
+        directory.pieces.iter().zip(heads).enumerate().map(move |(index, (piece, head))| {
+            let part = &directory.parts[usize::from(piece.part)];
+            let (position, extent) =
+                (positions[usize::from(piece.part)], Extent { address, len: piece.len, crc: piece.crc });
+            positions[usize::from(piece.part)] += u64::from(piece.len);
+            address = address.plus(piece.len as usize);
+            let (ends_batch, is_damaged) = (piece.ends_batch, damaged.binary_search(&index).is_ok());
+            (part, JournaledPiece { position, extent, ends_batch, is_damaged, head: *head })
+        })
+    }
+}
+
 /// The pieces of one segment, in the order of their positions. Lost entries leave holes between them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JournaledSegment {
@@ -73,24 +91,17 @@ impl JournaledLog {
         entry: &FoundEntry,
         is_wanted: impl Fn(&SegmentHeader, u64) -> bool,
     ) {
-        let FoundEntry { header, directory, heads, damaged, .. } = entry;
-        let mut positions: Vec<u64> = directory.parts.iter().map(|part| part.position).collect();
-        let mut address = header.address.plus(ENTRY_HEADER_BYTES);
-        for (index, (piece, head)) in directory.pieces.iter().zip(heads).enumerate() {
-            let part = &directory.parts[usize::from(piece.part)];
-            let (position, extent) =
-                (positions[usize::from(piece.part)], Extent { address, len: piece.len, crc: piece.crc });
-            positions[usize::from(piece.part)] += u64::from(piece.len);
-            address = address.plus(piece.len as usize);
-            if is_wanted(&part.segment, position) {
-                let (log, base) = (logs.entry(part.segment.partition).or_default(), part.segment.base_offset);
-                let empty = || JournaledSegment { header: part.segment, pieces: Vec::new(), next: base };
-                let segment = log.0.entry((address.chain().run, part.generation, base)).or_insert_with(empty);
-                let (ends_batch, is_damaged) = (piece.ends_batch, damaged.binary_search(&index).is_ok());
-                segment.pieces.push(JournaledPiece { position, extent, ends_batch, is_damaged, head: *head });
-                segment.next = segment.next.max(part.next.unwrap_or(base));
-            }
+        for (part, piece) in entry.pieces().filter(|(part, piece)| is_wanted(&part.segment, piece.position)) {
+            logs.entry(part.segment.partition).or_default().add(part, piece);
         }
+    }
+
+    pub fn add(&mut self, part: &Part, piece: JournaledPiece) {
+        let (run, base) = (piece.extent.address.chain().run, part.segment.base_offset);
+        let empty = || JournaledSegment { header: part.segment, pieces: Vec::new(), next: base };
+        let segment = self.0.entry((run, part.generation, base)).or_insert_with(empty);
+        segment.pieces.push(piece);
+        segment.next = segment.next.max(part.next.unwrap_or(base));
     }
 
     /// The generation of the newest piece.

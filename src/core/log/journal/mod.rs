@@ -11,11 +11,13 @@
 //! | `files` | the names of the files, and the formats of the manifest and the heads |
 //! | `survey` | what a restart finds in the entries of a chain |
 //! | `journaled` | what a restart has found of one log |
+//! | `notes` | what a search has found of one log, in a temporary file |
 
 mod address;
 mod entry;
 mod files;
 mod journaled;
+mod notes;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -27,4 +29,5 @@ pub use entry::{
 };
 pub use files::{ChainHead, JournalHead, JournalName, MANIFEST_FILE_NAMES, Manifest};
 pub use journaled::{Generation, JournaledLog, JournaledPiece, JournaledSegment};
+pub use notes::PieceNotes;
 pub use survey::{LostEntries, Survey};

@@ -7,11 +7,13 @@
 //! the pages of a file, so the memory of a segment doesn't depend on its size.
 
 mod page;
+mod rebuild;
 #[cfg(test)]
 mod tests;
 
 pub use page::{PAGE_BYTES, Page, PageId, PageSearch};
 pub(crate) use page::{decode_entries, encode_entries};
+pub use rebuild::{IndexRebuild, Needed};
 
 use crate::journal::{Address, FileId};
 use ringlog_base::Offset;

@@ -3,7 +3,7 @@
 
 use crate::StorageError;
 use crate::log::PartitionLog;
-use crate::log::read::SegmentReader;
+use crate::log::reader::SegmentReader;
 use crate::log::scanner::SegmentScanner;
 use crate::log::segment::Segment;
 use bytes::Bytes;

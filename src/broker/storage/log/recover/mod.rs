@@ -13,6 +13,7 @@ mod one_segment;
 use super::checkpoint::{CheckpointJob, Checkpointed};
 use super::create::{create_durable_dir, create_whole_dir};
 use super::found::{FoundLog, FoundSegment, LogPlace, parse_durable_note, write_durable_note};
+use super::reindex::REBUILT_EXTENSION;
 use super::repair::{DamagedSegment, REPAIRED_FILE_NAME, RepairJob, record_loss};
 use super::scanner::Expected;
 use super::segment::Segment;
@@ -182,8 +183,10 @@ impl Recovery<'_> {
     /// Removes the files that an interrupted deletion, compaction, repair or truncation has left.
     async fn remove_leftovers(&mut self) -> Result<(), StorageError> {
         let (dir, mut leftovers) = (self.open.place.dir, std::mem::take(&mut self.found.leftovers));
-        let is_unfinished =
-            |name: &&String| [UNFINISHED_FILE_NAME, REPAIRED_FILE_NAME].contains(&name.as_str());
+        let is_unfinished = |name: &&String| {
+            [UNFINISHED_FILE_NAME, REPAIRED_FILE_NAME].contains(&name.as_str())
+                || name.ends_with(REBUILT_EXTENSION)
+        };
         leftovers.extend(self.found.names.iter().filter(is_unfinished).cloned());
         if !leftovers.is_empty() || self.found.checkpoint.is_truncating {
             // The checkpoint or the rename that has made them obsolete must be durable first.
@@ -333,6 +336,7 @@ impl Recovery<'_> {
                 durable: checkpoint.durable,
                 first_dirty,
                 has_marker: names.iter().any(|name| name == CHECKPOINTED_FILE_NAME),
+                has_old_pages: false,
             },
             obsolete_files: Vec::new(),
         };

@@ -1,0 +1,166 @@
+//! Rebuilds the lost indexes of a shard in one pass over the journal (`docs/adr/0014-damage.md`). A segment for which that
+//! fails stays damaged, and its repair reports the cause.
+
+use super::shared::Engine;
+use crate::log::IndexJob;
+use crate::status::Work;
+use ringlog_base::limits::READ_BYTES_MAX;
+use ringlog_base::{Offset, SortedMap, SortedSet, TopicPartition};
+use ringlog_io::IoError;
+use ringlog_log::journal::FileId;
+use ringlog_log::layout::Needed;
+use std::time::Duration;
+
+/// While a start opens logs at least this often, the pass waits for them.
+const OPENING_PAUSE: Duration = Duration::from_millis(500);
+
+/// The pass begins without the logs whose checkpoints are late, once no log has become ready for this many intervals.
+const POLLS_MAX: u32 = 250;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A partition, and the base offset of a segment.
+pub(super) type SegmentId = (TopicPartition, Offset);
+
+/// One pass.
+struct Reindexing<'a> {
+    engine: &'a Engine,
+    jobs: SortedMap<SegmentId, IndexJob>,
+}
+
+/// Makes a pass if several segments of the logs that wait for a repair have lost their indexes. `tried` has the segments
+/// that earlier calls have examined.
+pub(super) async fn rebuild_indexes(engine: &Engine, tried: &mut SortedSet<SegmentId>) {
+    tried.retain(|(key, _)| engine.repairs.is_scheduled(*key));
+    let mut opened = 0;
+    while !engine.life.is_recovered()
+        && opened < engine.logs.count()
+        && !Reindexing::of(engine, &|id| !tried.contains(id)).jobs.is_empty()
+    {
+        opened = engine.logs.count();
+        engine.within(OPENING_PAUSE, engine.recovered()).await;
+    }
+    let mut lost = SortedSet::new();
+    for (id, job) in Reindexing::of(engine, &|id| !tried.contains(id)).jobs {
+        tried.insert(id);
+        lost.extend((!engine.life.is_stopping() && job.is_useful().await).then_some(id));
+    }
+    // The repair of a single segment reads less: the directories of the entries, and its own batches.
+    if lost.len() > 1 {
+        let mut first = Reindexing::of(engine, &|id| lost.contains(id));
+        first.settle().await;
+        // Checkpoints may have added pages meanwhile.
+        let pass = Reindexing::of(engine, &|id| first.jobs.contains_key(id));
+        drop(first);
+        pass.run().await;
+    }
+}
+
+impl<'a> Reindexing<'a> {
+    fn of(engine: &'a Engine, is_wanted: &dyn Fn(&SegmentId) -> bool) -> Self {
+        let mut jobs = SortedMap::new();
+        for key in engine.repairs.scheduled_logs() {
+            let of_log = engine.logs.with(key, |log| log.index_jobs()).unwrap_or_default();
+            jobs.extend(
+                of_log.into_iter().map(|it| ((key, it.base_offset()), it)).filter(|(id, _)| is_wanted(id)),
+            );
+        }
+        Reindexing { engine, jobs }
+    }
+
+    /// `None` if the job has to end.
+    fn is_settled(&self, id: &SegmentId) -> Option<bool> {
+        let log = self.engine.logs.get(id.0).filter(|_| !self.engine.life.is_stopping())?;
+        log.is_settled_for(self.jobs.get(id)?)
+    }
+
+    /// Closes the segments, and waits until checkpoints have written their last pages.
+    async fn settle(&mut self) {
+        let (engine, mut waiting, mut polls) = (self.engine, Vec::from_iter(self.jobs.keys().copied()), 0);
+        for (key, _) in &waiting {
+            engine.logs.with(*key, |log| log.close_damaged_segment(engine.world.wall_ms()));
+        }
+        while !waiting.is_empty() && polls < POLLS_MAX {
+            waiting.iter().for_each(|(key, _)| engine.request_checkpoint(*key));
+            engine.world.sleep(POLL_INTERVAL).await;
+            self.drop_stopped().await;
+            let ready = waiting.extract_if(.., |id| self.is_settled(id) != Some(false)).count();
+            polls = if ready > 0 { 0 } else { polls + 1 };
+        }
+        waiting.iter().for_each(|id| drop(self.jobs.remove(id)));
+    }
+
+    async fn give_up(&mut self, id: SegmentId) {
+        if let Some(job) = self.jobs.remove(&id) {
+            job.give_up().await;
+        }
+    }
+
+    /// Ends the jobs that are of no use any more, because the removal of a log and the stop wait for their claims.
+    async fn drop_stopped(&mut self) {
+        for id in Vec::from_iter(self.jobs.keys().copied().filter(|id| self.is_settled(id).is_none())) {
+            self.give_up(id).await;
+        }
+    }
+
+    async fn run(mut self) {
+        while let Some(file) = self.advance().await {
+            // After an error, the jobs notice that they lack pieces.
+            let _ = self.read_file(file).await;
+            self.jobs.values_mut().for_each(|job| job.end_file(file));
+        }
+    }
+
+    /// Does all that needs no file of the journal. Returns the first file that a job needs.
+    async fn advance(&mut self) -> Option<FileId> {
+        let mut files = Vec::new();
+        for id in Vec::from_iter(self.jobs.keys().copied()) {
+            let goes_on = self.is_settled(&id).is_some();
+            let job = self.jobs.get_mut(&id)?;
+            match (goes_on && job.advance().await.is_ok()).then(|| job.needed()) {
+                Some(Needed::Pieces(file)) => files.push(file),
+                Some(Needed::Nothing) if self.install(id).await.is_some() => drop(self.jobs.remove(&id)),
+                _ => self.give_up(id).await,
+            }
+        }
+        files.into_iter().min()
+    }
+
+    async fn read_file(&mut self, file: FileId) -> Result<(), IoError> {
+        let Some((mut walk, limit)) = self.engine.journal.walk(file).await? else { return Ok(()) };
+        let mut unchecked_bytes = 0;
+        while let Some(entry) = walk.next(limit, true).await.filter(|_| !self.jobs.is_empty()) {
+            for (part, piece) in entry.pieces() {
+                let id = (part.segment.partition, part.segment.base_offset);
+                if let Some(job) = self.jobs.get_mut(&id)
+                    && job.note_piece(&piece).await.is_err()
+                {
+                    self.give_up(id).await;
+                }
+            }
+            unchecked_bytes += entry.size;
+            if unchecked_bytes >= 16 * READ_BYTES_MAX {
+                unchecked_bytes = 0;
+                self.drop_stopped().await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn install(&self, id @ (key, base_offset): SegmentId) -> Option<()> {
+        let (engine, job) = (self.engine, self.jobs.get(&id)?);
+        let (claim, status) =
+            engine.logs.with(key, |log| Some((log.begin_replacing_index(job)?, log.status().clone())))??;
+        if let Err(error) = job.rename_into_place().await {
+            if matches!(error, IoError::Failed { .. }) {
+                engine.fail_log_dir(&error.into());
+            }
+            return None;
+        }
+        status.wait_for(Work::Checkpoint).await;
+        engine.logs.with(key, |log| log.end_replacing_index(claim, job))??;
+        tracing::warn!(partition = %engine.name_of(key), base_offset, "a segment's lost index was rebuilt");
+        engine.metrics.count_repair(0);
+        engine.request_checkpoint(key);
+        Some(())
+    }
+}

@@ -1,0 +1,160 @@
+//! Writes a new index file for a segment that has lost nothing else. No batch is copied.
+
+use super::PartitionLog;
+use super::scanner::{is_unreadable, read_header};
+use super::segment::Segment;
+use crate::files::write_at;
+use crate::source::SegmentSource;
+use crate::status::{Claim, LogState, Work};
+use ringlog_base::Offset;
+use ringlog_base::limits::{BATCH_HEADER_BYTES, READ_BYTES_MAX};
+use ringlog_io::{Files, IoError};
+use ringlog_log::journal::{FileId, JournaledPiece};
+use ringlog_log::layout::{IndexRebuild, Needed};
+use ringlog_wire::batch::BatchMeta;
+use std::path::PathBuf;
+use std::rc::Rc;
+
+/// The extension of a new index file until it is complete.
+pub(super) const REBUILT_EXTENSION: &str = "index.new";
+
+/// The rebuild of one segment's index.
+pub(crate) struct IndexJob {
+    source: SegmentSource,
+    rebuild: IndexRebuild,
+    /// The claim keeps sorting from freeing the segment's pieces.
+    _claim: Claim,
+}
+
+impl IndexJob {
+    pub(crate) fn base_offset(&self) -> Offset {
+        self.source.files().id().base_offset
+    }
+
+    pub(crate) fn needed(&self) -> Needed {
+        self.rebuild.needed()
+    }
+
+    fn files(&self) -> &Files {
+        &self.source.journal().files
+    }
+
+    fn path(&self) -> PathBuf {
+        self.source.files().index().path().with_extension(REBUILT_EXTENSION)
+    }
+
+    /// Whether the index is damaged, and the segment has its own file if it needs one.
+    pub(crate) async fn is_useful(&self) -> bool {
+        let (id, needs_file) = (self.source.files().id(), self.source.files().layout().needs_file());
+        let header = async { read_header(&self.source.file().await.ok()??).await.ok()? };
+        self.source.check_index().await.is_err_and(|error| is_unreadable(&error))
+            && (!needs_file
+                || header
+                    .await
+                    .is_some_and(|it| (it.partition, it.base_offset) == (id.partition, id.base_offset)))
+    }
+
+    pub(crate) async fn note_piece(&mut self, piece: &JournaledPiece) -> Result<(), IoError> {
+        self.rebuild.move_to(piece);
+        self.advance().await?;
+        self.rebuild.note_piece(piece);
+        Ok(())
+    }
+
+    pub(crate) fn end_file(&mut self, id: FileId) {
+        self.rebuild.end_file(id);
+    }
+
+    /// Reads the headers that are needed from the segment's file, and writes the pages that are due.
+    pub(crate) async fn advance(&mut self) -> Result<(), IoError> {
+        loop {
+            if let Some((position, pages)) = self.rebuild.take_pages() {
+                // Thousands of jobs may run at a time, so none keeps its new file open.
+                let (files, path) = (self.files(), self.path());
+                let file = if position == 0 { files.create(&path).await? } else { files.open(&path).await? };
+                write_at(files, &file, position, &pages).await?;
+            }
+            let Needed::Header(from) = self.needed() else { return Ok(()) };
+            let next_span = self
+                .source
+                .files()
+                .layout()
+                .spans()
+                .iter()
+                .map(|it| it.positions.start)
+                .find(|it| *it > from);
+            let len = next_span.and_then(|it| usize::try_from(it - from).ok()).unwrap_or(usize::MAX);
+            let missing = || IoError::NotFound(self.source.files().data().path().to_owned());
+            let bytes =
+                self.source.file().await?.ok_or_else(missing)?.read(from, len.min(READ_BYTES_MAX)).await?;
+            self.rebuild.note_header(BatchMeta::read(&bytes));
+            while let Needed::Header(at) = self.needed()
+                && let Some(rest) = usize::try_from(at - from).ok().and_then(|at| bytes.get(at..))
+                && rest.len() >= BATCH_HEADER_BYTES
+            {
+                self.rebuild.note_header(BatchMeta::read(rest));
+            }
+        }
+    }
+
+    /// Durably replaces the old index file.
+    pub(crate) async fn rename_into_place(&self) -> Result<(), IoError> {
+        self.files().open(&self.path()).await?.sync().await?;
+        self.files().rename(&self.path(), self.source.files().index().path()).await?;
+        self.files().sync_dir(self.source.files().dir()).await
+    }
+
+    pub(crate) async fn give_up(self) {
+        // Errors don't matter, because recovery removes the file too.
+        let _ = self.files().remove(&self.path()).await;
+    }
+}
+
+impl PartitionLog {
+    /// A job for each damaged segment whose index has pages, and whose spans have all their files.
+    pub(crate) fn index_jobs(&self) -> Vec<IndexJob> {
+        let may_help = |it: &&Segment| {
+            let layout = it.layout();
+            it.damaged_at.is_some()
+                && layout.pages() > 0
+                && layout.spans().iter().all(|span| self.journal.has_files(span.files()))
+        };
+        let job = |it: &Segment| IndexJob {
+            source: it.source(&self.journal),
+            rebuild: IndexRebuild::new(it.files.id(), &it.layout()),
+            _claim: self.status.claim(Work::Repair),
+        };
+        self.segments.iter().filter(may_help).map(job).collect()
+    }
+
+    /// The index of a job's segment, unless the segment was replaced or is about to change.
+    fn segment_of(&self, job: &IndexJob) -> Option<usize> {
+        let index = self.segments.binary_search_by_key(&job.base_offset(), |it| it.base).ok()?;
+        let is_same = Rc::ptr_eq(&self.segments[index].files, job.source.files());
+        (is_same && self.state() == LogState::Online && !self.is_truncating()).then_some(index)
+    }
+
+    /// Whether the job's segment gets no further pages, and no other task works on it. `None` if the job has to end.
+    pub(crate) fn is_settled_for(&self, job: &IndexJob) -> Option<bool> {
+        let index = self.segment_of(job).filter(|index| index + 1 < self.segments.len())?;
+        let is_busy =
+            [Work::Compaction, Work::Sort, Work::Checkpoint].into_iter().any(|it| self.status.has(it));
+        Some(!is_busy && self.checkpointed.durable >= self.segments[index].next)
+    }
+
+    /// Keeps the segment in the log while its index is replaced. `None` if the new index doesn't fit.
+    pub(crate) fn begin_replacing_index(&self, job: &IndexJob) -> Option<Claim> {
+        job.rebuild.apply_to(&self.segments[self.segment_of(job)?].layout())?;
+        Some(self.status.claim(Work::Replacement))
+    }
+
+    /// Lets readers use the new index. Reads in progress keep their own view of the old pages.
+    pub(crate) fn end_replacing_index(&mut self, _claim: Claim, job: &IndexJob) -> Option<()> {
+        assert!(!self.status.has(Work::Checkpoint), "the next checkpoint that ends counts the new pages");
+        let segment = self.segments.iter_mut().find(|it| Rc::ptr_eq(&it.files, job.source.files()))?;
+        let layout = job.rebuild.apply_to(&segment.layout())?;
+        (segment.files, segment.damaged_at) = (segment.files.reopened(&self.dir, layout), None);
+        self.checkpointed.has_old_pages = true;
+        Some(())
+    }
+}
