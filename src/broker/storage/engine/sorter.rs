@@ -9,10 +9,10 @@ use super::shared::Engine;
 use crate::log::SortJob;
 use crate::status::Work;
 use crate::{RETRY_PAUSE, StorageError, files::shares_flush};
-use ringlog_base::limits::{CHUNK_BYTES_MAX, READ_BYTES_MAX};
+use ringlog_base::limits::CHUNK_BYTES_MAX;
 use ringlog_base::{TopicPartition, join_all};
 use ringlog_io::IoError;
-use ringlog_log::journal::Address;
+
 use ringlog_log::plan::{CHECKPOINT_OPERATIONS, OPERATIONS_PER_LOG, Pace, Round, Source};
 use ringlog_log::scheduler::Background;
 use std::cell::{Cell, RefCell};
@@ -219,10 +219,13 @@ impl Sorter {
                 && !engine.life.is_closing()
                 && !engine.life.has_failed()
                 && (round.pace > Pace::Spare || has_time())
-                && (round.source != Source::Cache || engine.journal.cached()(round.addresses.start))
         };
-        let is_pass = round.source == Source::Pass && !keys.is_empty();
-        let (loaded, mut has_changed) = (self.preload(round, &|| is_pass && goes_on()).await, false);
+        let (mut preload, mut has_changed) = (engine.journal.preload(round.addresses.clone()), false);
+        while round.source != Source::Pieces && !keys.is_empty() && goes_on() {
+            let began = engine.world.mono();
+            let Some(bytes) = preload.step().await else { break };
+            self.pace(round.pace, bytes, 1, began).await;
+        }
         let has_more = |key| engine.logs.get(key).is_some_and(|it| it.has_durable_at(&round.addresses));
         while let Some(&first) = keys.front()
             && goes_on()
@@ -242,25 +245,8 @@ impl Sorter {
                 }
             }
         }
-        engine.journal.drop_chunks(round.addresses.start..loaded);
-        has_changed
-    }
 
-    /// Reads the stretch of a round into the cache. Returns how far it has come.
-    async fn preload(&self, round: &Round, goes_on: &dyn Fn() -> bool) -> Address {
-        let (engine, mut at) = (&self.engine, round.addresses.start);
-        while at < round.addresses.end && goes_on() {
-            let (began, upto) = (engine.world.mono(), at.plus(READ_BYTES_MAX).min(round.addresses.end));
-            at = match engine.journal.preload(at..upto).await {
-                Ok(Some(operations)) => {
-                    self.pace(round.pace, READ_BYTES_MAX * operations as usize, operations, began).await;
-                    upto
-                }
-                Ok(None) => at.file.next().at(0).min(round.addresses.end),
-                Err(_) => break,
-            };
-        }
-        at
+        has_changed
     }
 
     /// Pauses after a step. Returns false if the pause was cut short.

@@ -403,6 +403,11 @@ impl Chain {
         stale.map(|(number, it)| (self.id.file(*number), it))
     }
 
+    /// The address after the last durable entry of a file. `None` if the chain doesn't have the file.
+    pub(super) fn end_of(&self, id: FileId) -> Option<Address> {
+        self.files.get(&id.number).filter(|_| id.chain == self.id).map(|file| id.at(file.end))
+    }
+
     /// Whether a file with this number exists, or will.
     pub(crate) fn has_or_gets(&self, number: u32) -> bool {
         number >= self.next_number || self.files.contains_key(&number)

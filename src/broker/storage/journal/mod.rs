@@ -8,6 +8,7 @@
 //! | `inherited` | the files of earlier runs, which all shards share |
 //! | `holds` | what a log needs of the journal until its next checkpoint |
 //! | `read`, `gate` | verified reads of pieces, from memory or from the files |
+//! | `preload` | the stretches that are being sorted |
 //! | `load`, `walk` | what a start finds in the files |
 
 mod chain;
@@ -16,6 +17,7 @@ mod holds;
 mod inherited;
 mod lanes;
 mod load;
+mod preload;
 mod read;
 mod receipts;
 mod tail;
@@ -35,6 +37,7 @@ pub(crate) use unwritten::Unwritten;
 use crate::log::{Searches, Sweeps, TailCache, open_if_present};
 use holds::ReleasedFiles;
 use lanes::Lanes;
+use preload::Preloads;
 use read::Reads;
 use receipts::Receipts;
 use ringlog_base::limits::BLOCK_BYTES;
@@ -56,6 +59,7 @@ pub(crate) struct Journal {
     pub(crate) released: ReleasedFiles,
     pub(crate) receipts: Receipts,
     reads: Reads,
+    preloads: Preloads,
     pub(crate) sweeps: Sweeps,
     pub(crate) searches: Searches,
     pub(crate) read_gate: Rc<ReadGate>,
@@ -73,6 +77,7 @@ impl Journal {
             released: ReleasedFiles::default(),
             receipts: Receipts::new(files, dir),
             reads: Reads::default(),
+            preloads: Preloads::default(),
             sweeps: Sweeps::default(),
             searches: Searches::default(),
             read_gate: Rc::default(),

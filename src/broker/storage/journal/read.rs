@@ -1,8 +1,5 @@
 //! Reads pieces of the journal by their addresses, from memory or from the files. Each piece from a file is checked
 //! against the CRC that its log has for it.
-//!
-//! A round of sorting wants most pieces of a stretch, log by log. So it preloads that stretch into the cache, in chunks.
-//! Fetches share their reads in another way (`ringlog_log::sweep`).
 
 use super::Journal;
 use super::tail::Entry;
@@ -27,9 +24,6 @@ const GAP_BYTES_MAX: u32 = 16 << 10;
 /// The number of reads that one call has in progress at a time.
 const READS_AT_ONCE: usize = 32;
 
-/// The size and alignment of a chunk.
-const CHUNK_BYTES: u32 = 64 << 10;
-
 /// Smaller pieces are copied together for a reader, because a response of thousands of slices is slow to send.
 const SHARED_BYTES_MIN: usize = 1024;
 
@@ -45,14 +39,6 @@ pub(super) struct Reads {
     recent: RefCell<[VecDeque<RecentEntry>; LANES]>,
     /// The open files, and whether each was used since the last `tick`.
     open: RefCell<SortedMap<FileId, (File, bool)>>,
-    chunks: RefCell<SortedMap<Address, Rc<CachedRange>>>,
-}
-
-/// The chunks that have some of these addresses, which are in one file.
-fn chunks_of(addresses: Range<Address>) -> impl Iterator<Item = Address> {
-    let Range { start, end } = addresses;
-    (start.position / CHUNK_BYTES..end.position.div_ceil(CHUNK_BYTES))
-        .map(move |nth| start.file.at(nth * CHUNK_BYTES))
 }
 
 impl Journal {
@@ -60,6 +46,7 @@ impl Journal {
     pub(crate) fn cache_entry(&self, entry: &Entry) {
         let Some((bytes, _)) = entry.sealed() else { return };
         let held_bytes = bytes.len() + entry.pieces() * Layout::ENTRY_BYTES;
+        self.lend_to_preloads();
         self.cache.allow_growth(self.files.has_spare_memory());
 
         let recent = &mut self.reads.recent.borrow_mut()[usize::from(entry.address().chain().lane)];
@@ -143,7 +130,7 @@ impl Journal {
         };
         let mut reads = 0;
         for index in missing(&found) {
-            found[index] = self.find_in_chunks(extents[index]).filter(|bytes| extents[index].matches(bytes));
+            found[index] = self.preloads.find(extents[index]).filter(|bytes| extents[index].matches(bytes));
         }
         // A bad sector between two pieces fails their common read, so the second attempt reads each piece alone.
         for gap in [Some(GAP_BYTES_MAX), None] {
@@ -207,7 +194,7 @@ impl Journal {
     /// its space after it was removed.
     pub(crate) fn tick(&self) {
         self.reads.open.borrow_mut().retain(|_, (_, is_used)| std::mem::take(is_used));
-        self.reads.chunks.borrow_mut().retain(|_, chunk| !chunk.is_evicted());
+
         self.tick_sweeps();
         self.searches.tick();
     }
@@ -217,56 +204,13 @@ impl Journal {
         self.reads.open.borrow_mut().remove(&id);
     }
 
-    /// Reads the chunks of some addresses in one file into the cache, unless they are in memory. Returns the number of
-    /// reads, or `None` if the rest of the file needs none.
-    ///
-    /// # Errors
-    /// There are no file descriptors left.
-    pub(crate) async fn preload(&self, addresses: Range<Address>) -> Result<Option<u32>, IoError> {
-        let Some(file) = self.open_for_reads(addresses.start.file).await? else { return Ok(None) };
-        if self.cached()(addresses.start) || file.size().await? <= addresses.start.position.into() {
-            return Ok(None);
+    /// The cached entries that have some of these addresses, if the cache has the first address.
+    pub(super) fn cached_entries(&self, Range { start, end }: Range<Address>) -> Vec<(Address, Bytes)> {
+        if !self.cached()(start) {
+            return Vec::new();
         }
-        let is_missing = |it: &Address| self.reads.chunks.borrow().get(it).is_none_or(|it| it.is_evicted());
-        let missing: Vec<Address> = chunks_of(addresses).filter(is_missing).collect();
-        // The bytes after a lane's durable entries will change.
-        let durable = self.lanes.durable();
-        let range_of = |(index, start): (usize, &Address)| {
-            let limit = durable.iter().find(|it| it.file == start.file).copied().unwrap_or(start.file.end());
-            (index, *start..start.plus(CHUNK_BYTES as usize).min(limit).max(*start))
-        };
-        let ranges = &mut missing.iter().enumerate().map(range_of).filter(|(_, it)| !it.is_empty());
-        let planned = merge_reads(ranges, 0, READ_BYTES_MAX);
-        for some in planned.chunks(READS_AT_ONCE) {
-            let outcomes = self.read_ranges(some.iter().map(|(range, _)| range.clone())).await?;
-            for ((_, indexes), mut bytes) in some.iter().zip(outcomes) {
-                for index in indexes {
-                    let bytes = bytes.split_to(bytes.len().min(CHUNK_BYTES as usize));
-                    let chunk = self.cache.insert(0, bytes, CHUNK_BYTES as usize, CacheQueue::Main);
-                    self.reads.chunks.borrow_mut().insert(missing[*index], chunk);
-                }
-            }
-        }
-        Ok(Some(planned.len() as u32))
-    }
-
-    /// The bytes of a piece, if its chunks are cached.
-    fn find_in_chunks(&self, extent: Extent) -> Option<Bytes> {
-        let (chunks, mut slices) = (self.reads.chunks.borrow(), Vec::new());
-        for start in chunks_of(extent.address..extent.end()) {
-            let range = chunks.get(&start)?;
-            let from = extent.address.max(start).position;
-            slices.push(
-                range.slice((from - start.position) as usize, (extent.end().position - from) as usize)?,
-            );
-        }
-        Some(if slices.len() == 1 { slices.swap_remove(0) } else { slices.concat().into() })
-    }
-
-    /// Frees the memory of the chunks of some addresses.
-    pub(crate) fn drop_chunks(&self, addresses: Range<Address>) {
-        for (_, chunk) in self.reads.chunks.borrow().range(addresses) {
-            self.cache.evict(chunk);
-        }
+        let recent = &self.reads.recent.borrow()[usize::from(start.chain().lane)];
+        let entries = recent.range(recent.partition_point(|(at, _)| *at <= start).saturating_sub(1)..);
+        entries.take_while(|(at, _)| *at < end).filter_map(|(at, range)| Some((*at, range.peek()?))).collect()
     }
 }

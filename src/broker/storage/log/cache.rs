@@ -49,6 +49,13 @@ pub(crate) enum CacheQueue {
     Probation,
 }
 
+/// Work that keeps bytes outside the cache, within its budget.
+#[derive(Clone, Copy)]
+pub(crate) enum Borrower {
+    Sweeps,
+    Sorting,
+}
+
 /// A cached range of a segment or of the journal.
 #[derive(Debug)]
 pub(crate) struct CachedRange {
@@ -72,6 +79,11 @@ impl CachedRange {
 
     fn bytes(&self) -> Option<Bytes> {
         self.note_read();
+        self.peek()
+    }
+
+    /// The bytes, for a use that doesn't count as a read.
+    pub(crate) fn peek(&self) -> Option<Bytes> {
         self.data.borrow().clone()
     }
 
@@ -104,8 +116,8 @@ struct Shared {
     /// The part of the budget that may be used now.
     limit: Cell<usize>,
     cached_bytes: Cell<usize>,
-    /// The part of the limit that sweeps use.
-    lent_bytes: Cell<usize>,
+    /// The part of the limit that each `Borrower` uses.
+    lent_bytes: [Cell<usize>; 2],
     /// The highest value of `cached_bytes` so far. Memory of this size is mapped.
     reached_bytes: Cell<usize>,
     cached_ranges: Cell<usize>,
@@ -145,13 +157,18 @@ impl TailCache {
 
     /// The cached bytes and the lent bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.cached_bytes() + self.0.lent_bytes.get()
+        self.cached_bytes() + self.lent_bytes()
+    }
+
+    fn lent_bytes(&self) -> usize {
+        self.0.lent_bytes.iter().map(Cell::get).sum()
     }
 
     /// Sets the part of the budget that is used outside the cache, and evicts ranges to make room for it.
-    pub(crate) fn lend(&self, bytes: usize) {
-        self.0.lent_bytes.set(bytes);
-        self.make_room();
+    pub(crate) fn lend(&self, to: Borrower, bytes: usize) {
+        if self.0.lent_bytes[to as usize].replace(bytes) < bytes {
+            self.make_room();
+        }
     }
 
     /// Adds a range, and evicts the oldest ranges if the cache is full.
@@ -190,7 +207,7 @@ impl TailCache {
 
     fn make_room(&self) {
         let Shared { cached_bytes, probation_bytes, .. } = &*self.0;
-        let limit = self.0.limit.get().saturating_sub(self.0.lent_bytes.get());
+        let limit = self.0.limit.get().saturating_sub(self.lent_bytes());
         let (mut main, mut probation) = (self.0.main.borrow_mut(), self.0.probation.borrow_mut());
         let probation_max = self.probation_max();
         while probation_bytes.get() > probation_max || cached_bytes.get() > limit {

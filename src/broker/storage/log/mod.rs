@@ -29,7 +29,7 @@ mod sweeps;
 mod timestamp;
 mod truncate;
 
-pub(crate) use cache::{CacheQueue, CachedRange, TailCache};
+pub(crate) use cache::{Borrower, CacheQueue, CachedRange, TailCache};
 pub(crate) use checkpoint::{CheckpointJob, read_checkpoint, write_checkpoints};
 pub(crate) use compact::remove_unfinished;
 pub(crate) use compact::{CompactedSegment, CompactionReader, CompactionSource, CompactionWriter};

@@ -2,7 +2,7 @@
 //! couldn't gather, and then finds the damage.
 
 use super::PartitionLog;
-use super::cache::CachedRanges;
+use super::cache::{Borrower, CachedRanges};
 use super::segment::Segment;
 use crate::journal::Journal;
 use crate::source::{ByteSource, SegmentFiles, SegmentSource};
@@ -60,7 +60,7 @@ impl Journal {
     pub(crate) fn tick_sweeps(&self) {
         if let Some(cursors) = self.sweeps.cursors.get() {
             cursors.borrow_mut().tick();
-            self.cache.lend(cursors.borrow().memory_bytes());
+            self.cache.lend(Borrower::Sweeps, cursors.borrow().memory_bytes());
         }
     }
 }
@@ -159,7 +159,7 @@ impl SweptRead {
                     let _working = Working(journal, members.iter().map(|it| it.id).collect());
                     // The sum visits all cursors, so single batches count only from the next sweep or tick on.
                     if members.len() > 1 || members[0].pieces.len() > 1 {
-                        journal.cache.lend(journal.cursors().memory_bytes());
+                        journal.cache.lend(Borrower::Sweeps, journal.cursors().memory_bytes());
                     }
                     self.sweep(&members).await;
                 }

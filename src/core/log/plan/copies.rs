@@ -381,8 +381,8 @@ impl Pricing<'_> {
             let load = self.load() * *bytes as f64 / total.max(1) as f64;
             let has_evicted = addresses.start > addresses.start.chain().start();
             let capacity = if has_evicted { *bytes } else { self.budget.cache_bytes };
-            // The last log of a round needs the oldest entry, after all that has arrived during the round.
-            let length = ((0.9 * capacity as f64 / (1.0 + load)) as u64).min(self.bytes_max);
+            // The cache must have room for the round, and for all that arrives meanwhile.
+            let length = ((0.9 * capacity as f64 / (1.0 + load.max(0.8))) as u64).min(self.bytes_max);
             let end = self.ruler.at(addresses.end);
             let stretch = end.saturating_sub(length).max(self.ruler.at(addresses.start))..end;
             (load <= 1.0).then_some(CacheWindow { stretch, due_bytes: length / 2 })

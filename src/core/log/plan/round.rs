@@ -22,7 +22,7 @@ pub enum Pace {
 /// Where a round gets its bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// The entries are in the cache. The round ends if they leave it.
+    /// The entries are in the cache.
     Cache,
     /// The whole stretch is read first.
     Pass,
