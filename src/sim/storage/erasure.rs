@@ -73,3 +73,60 @@ async fn run(machine: &Machine) {
 fn no_file_has_deleted_records_when_a_request_is_done() {
     Seeds::new(20, 600).run(|seed| Machine::run(seed, run));
 }
+
+#[test]
+fn a_restart_knows_that_a_reused_file_has_old_records_after_its_entries() {
+    let run = async |machine: &Machine| {
+        machine.start().await;
+        machine.exec.saturate();
+        for _ in 0..40 {
+            let batch = BatchBuilder::new(Codec::None, 1).record(1, None, Some(&[SECRET; 10_000]));
+            machine.append_batch(key(0), 0, batch);
+            machine.wait_until_durable(key(0)).await;
+        }
+        let first_names = machine.disk.files_with(&[SECRET; SECTOR_BYTES]);
+        machine.close_log(key(0)).await;
+        machine.storage(key(0)).delete(key(0)).await;
+        for _ in 0..4 + machine.exec.below(20) {
+            machine.append_durably(key(1), 20_000 + machine.exec.below(20_000)).await;
+            machine.exec.sleep(MOMENT).await;
+        }
+        machine.cut_power_and_recover().await;
+        let files = machine.disk.files_with(&[SECRET; SECTOR_BYTES]);
+        files.iter().find(|it| !first_names.contains(it))?;
+        machine.begin_sorting();
+        while !machine.erase() {
+            // The load keeps the engine from sorting for other reasons.
+            machine.append_durably(key(2), 20_000).await;
+        }
+        let files = machine.disk.files_with(&[SECRET; SECTOR_BYTES]);
+        assert!(files.is_empty(), "{files:?}");
+        Some(())
+    };
+    Seeds::new(2, 20).run(|seed| Machine::run_until_harmed(seed, run));
+}
+
+#[test]
+fn a_file_that_was_absent_for_one_start_is_still_erased() {
+    Machine::run(1, async |machine| {
+        machine.start_without_sorting().await;
+        machine.exec.saturate();
+        let batch = BatchBuilder::new(Codec::None, 1).record(1, None, Some(&[SECRET; 2_000]));
+        machine.append_batch(key(0), 0, batch);
+        machine.append_to_all(24).await;
+        machine.close_log(key(0)).await;
+        machine.storage(key(0)).delete(key(0)).await;
+        machine.create(key(0)).await;
+        machine.stop().await;
+        let path = &machine.disk.files_with(&[SECRET; SECTOR_BYTES])[0];
+        let content = machine.take_away(path).await;
+        machine.start_alone().await;
+        machine.crash(true);
+        machine.overwrite(path, 0, &content).await;
+        machine.start().await;
+        while !machine.erase() {
+            machine.append_durably(key(2), 20_000).await;
+        }
+        assert!(machine.disk.files_with(&[SECRET; SECTOR_BYTES]).is_empty());
+    });
+}

@@ -22,7 +22,7 @@ impl Machine {
     }
 
     /// Starts the engines, and gives the scrubber the time for a pass.
-    async fn start_alone(&self) {
+    pub(super) async fn start_alone(&self) {
         self.model.is_alone.set(true);
         self.start_engines().await;
         self.try_to_open().await;
@@ -35,7 +35,7 @@ impl Machine {
         keys().into_iter().flat_map(|key| self.storage(key).missing_files().files).any(|it| it.contains(name))
     }
 
-    async fn take_away(&self, path: &Path) -> Vec<u8> {
+    pub(super) async fn take_away(&self, path: &Path) -> Vec<u8> {
         let content = self.content(path).await;
         self.disk.remove(path).await.unwrap();
         self.disk.sync_dir(path.parent().unwrap()).await.unwrap();

@@ -12,12 +12,17 @@ use ringlog_io::IoError;
 use ringlog_log::journal::{FileId, JournalName};
 use ringlog_log::plan::Erasures;
 use std::cell::{Cell, RefCell};
+use std::ops::RangeInclusive;
 
 /// The deadlines that one shard stores, by the wall clock in ms.
 #[derive(Default)]
 pub(super) struct Deadlines {
     files: RefCell<SortedMap<FileId, i64>>,
+    /// The files that are used again, and may have old records after their last entries. This run cuts the records off,
+    /// so these deadlines are stored only for the next run.
+    reused: RefCell<SortedMap<FileId, i64>>,
     has_unsaved: Cell<bool>,
+    has_save_failed: Cell<bool>,
     /// One task saves at a time.
     saving: LogStatus,
 }
@@ -48,6 +53,24 @@ impl Deadlines {
     /// Forgets the deadlines of files that are gone, or that are another shard's concern.
     pub(super) fn retain(&self, mut is_kept: impl FnMut(FileId) -> bool) {
         self.files.borrow_mut().retain(|id, _| is_kept(*id));
+        self.reused.borrow_mut().retain(|id, _| is_kept(*id));
+    }
+
+    /// Ends the attempt to cut off a file's old records. After a failure, the whole file has to go.
+    pub(super) fn end_trim(&self, id: FileId, has_failed: bool) {
+        if let Some(deadline_ms) = self.reused.borrow_mut().remove(&id).filter(|_| has_failed) {
+            self.advance(id, deadline_ms);
+        }
+    }
+
+    /// The earliest deadline of each file, in the order of the files.
+    fn to_store(&self) -> Vec<(FileId, i64)> {
+        let (files, reused) = (self.files.borrow(), self.reused.borrow());
+        let mut all: Vec<_> =
+            files.iter().chain(reused.iter()).map(|(id, deadline)| (*id, *deadline)).collect();
+        all.order();
+        all.dedup_by_key(|(id, _)| *id);
+        all
     }
 }
 
@@ -76,6 +99,22 @@ impl Engine {
         }
     }
 
+    /// Gives deadlines to the files of earlier runs in a range that the start hasn't found. The start has dropped their
+    /// deadlines, and the files may return with deleted records.
+    pub(super) fn add_deadlines_if_absent(&self, ids: &RangeInclusive<FileId>) {
+        for id in self.journal.inherited().absent(ids) {
+            self.deadlines.add(id, self.erase_by_ms());
+        }
+    }
+
+    /// Stores the deadline of a freed file under the file's next name. Returns whether the deadline is durable.
+    pub(super) async fn save_deadline_of_reused(&self, id: FileId, deadline_ms: i64) -> bool {
+        self.deadlines.reused.borrow_mut().insert(id, deadline_ms);
+        self.deadlines.has_unsaved.set(true);
+        self.save_deadlines().await;
+        !self.deadlines.has_save_failed.get()
+    }
+
     /// Makes the deadlines durable. If that fails for lack of space, the caller goes on, and a later call tries again.
     pub(super) async fn save_deadlines(&self) {
         let (journal, deadlines) = (&self.journal, &self.deadlines);
@@ -85,13 +124,14 @@ impl Engine {
             return;
         }
         let _claim = deadlines.saving.claim(Work::Checkpoint);
-        let all: Vec<_> = deadlines.files.borrow().iter().map(|(id, deadline)| (*id, *deadline)).collect();
         let (block, path) = (
-            sealed(&journal.files, &Erasures::of(&all).encode()),
+            sealed(&journal.files, &Erasures::of(&deadlines.to_store()).encode()),
             journal.path(JournalName::Head(self.conf.shard.0)),
         );
-        match async { journal.files.open(&path).await?.write_durable(BLOCK_BYTES as u64, &block).await }.await
-        {
+        let outcome =
+            async { journal.files.open(&path).await?.write_durable(BLOCK_BYTES as u64, &block).await }.await;
+        deadlines.has_save_failed.set(outcome.is_err());
+        match outcome {
             Ok(()) => {}
             Err(error @ IoError::Failed { .. }) => self.fail_log_dir(&error.into()),
             Err(_) => deadlines.has_unsaved.set(true),

@@ -120,9 +120,7 @@ impl<'a> Eraser<'a> {
             Some(JournalName::Data(id)) => Some(id),
             _ => None,
         });
-        let (returned, listed): (Vec<_>, Vec<_>) = listed.partition(|id| {
-            id.chain.run < journal.inherited().manifest().run && journal.inherited().file(*id).is_none()
-        });
+        let (returned, listed): (Vec<_>, Vec<_>) = listed.partition(|id| journal.inherited().is_absent(*id));
         let listed: SortedSet<_> = listed.into_iter().collect();
         self.files.retain(|id, _| listed.contains(id));
         let mut bytes_left = stale_bytes;

@@ -51,8 +51,8 @@ impl FileOrders {
 /// The tasks that work on the files.
 pub(super) struct FileKeeper {
     engine: Rc<Engine>,
-    /// The freed files that may be used again, oldest first. They still have their old names.
-    freed: RefCell<VecDeque<(FileId, ChainFile)>>,
+    /// The freed files that may be used again, oldest first, with their deadlines. They still have their old names.
+    freed: RefCell<VecDeque<(FileId, ChainFile, i64)>>,
 }
 
 impl FileKeeper {
@@ -117,6 +117,7 @@ impl FileKeeper {
             let Some(mut file) = self.chain(id.chain.lane.into()).take_file(id.number) else {
                 continue;
             };
+            let deadline_ms = engine.deadlines.of(id).unwrap_or_else(|| engine.erase_by_ms());
             journal.close_for_reads(id);
             if file.index_bytes > 0 {
                 remove_if_exists(&journal.files, &journal.path(JournalName::Index(id))).await?;
@@ -126,7 +127,7 @@ impl FileKeeper {
                 self.remove(id).await?;
             } else {
                 file.since = engine.world.mono();
-                self.freed.borrow_mut().push_back((id, file));
+                self.freed.borrow_mut().push_back((id, file, deadline_ms));
             }
         }
         Ok(!ids.is_empty())
@@ -177,9 +178,14 @@ impl FileKeeper {
         if engine.erasure.is_running() {
             return Ok(None);
         }
-        let Some((old_id, old)) = self.freed.borrow_mut().pop_front_if(|_| !engine.saves_space()) else {
+        let Some((old_id, old, deadline_ms)) =
+            self.freed.borrow_mut().pop_front_if(|_| !engine.saves_space())
+        else {
             return Ok(None);
         };
+        if !engine.save_deadline_of_reused(id, deadline_ms).await {
+            return remove_if_exists(files, &self.data_path(old_id)).await.map(|()| None);
+        }
         let (path, end, size) =
             (self.data_path(old_id), u64::from(old.end), old.size.max(engine.journal.limits().file_bytes));
         let renamed = async {
@@ -253,23 +259,28 @@ impl FileKeeper {
         let (journal, now) = (&self.engine.journal, self.engine.world.mono());
         let has_room = !self.engine.is_disk_nearly_full() && !self.engine.sorting.is_short();
         let Some((id, has_index, end)) = self.chain(lane).trim_next(has_room, now) else { return Ok(false) };
-        if has_index {
-            remove_if_exists(&journal.files, &journal.path(JournalName::Index(id))).await?;
-        }
-        if let Some(end) = end
-            && let Some(file) = open_if_present(&journal.files, &self.data_path(id)).await?
-        {
-            file.truncate(end).await?;
-            file.sync().await?;
-        }
-        Ok(true)
+        let trimmed = async {
+            if has_index {
+                remove_if_exists(&journal.files, &journal.path(JournalName::Index(id))).await?;
+            }
+            if let Some(end) = end
+                && let Some(file) = open_if_present(&journal.files, &self.data_path(id)).await?
+            {
+                file.truncate(end).await?;
+                file.sync().await?;
+            }
+            Ok(true)
+        };
+        let outcome = trimmed.await;
+        self.engine.deadlines.end_trim(id, outcome.is_err());
+        outcome
     }
 
     /// Removes a file without entries that isn't needed, or whose space is. Returns false if there is none.
     async fn remove_surplus(&self) -> Result<bool, IoError> {
         let (engine, limits, now) = (&self.engine, self.engine.journal.limits(), self.engine.world.mono());
         let needs_space = engine.file_orders.saves_space.get() || engine.life.is_closing();
-        let freed_bytes: u64 = self.freed.borrow().iter().map(|(_, file)| file.size).sum();
+        let freed_bytes: u64 = self.freed.borrow().iter().map(|(_, file, _)| file.size).sum();
         let keeps_none = needs_space || engine.erasure.is_running();
         let bytes_max = match keeps_none || engine.is_disk_nearly_full() || engine.saves_space() {
             true => 0,
@@ -277,9 +288,10 @@ impl FileKeeper {
                 (2 * limits.file_bytes + engine.file_orders.live_bytes.get() / 16).min(limits.dead_bytes)
             }
         };
-        let is_surplus =
-            |(_, file): &mut (_, ChainFile)| freed_bytes > bytes_max || now >= file.since + FILE_AGE_MAX;
-        let freed = self.freed.borrow_mut().pop_front_if(is_surplus).map(|(id, _)| id);
+        let is_surplus = |(_, file, _): &mut (_, ChainFile, _)| {
+            freed_bytes > bytes_max || now >= file.since + FILE_AGE_MAX
+        };
+        let freed = self.freed.borrow_mut().pop_front_if(is_surplus).map(|(id, ..)| id);
         let is_busy = engine.disk_load() == DiskLoad::Busy && !needs_space;
         let ready = || {
             (0..LANES)
@@ -303,7 +315,7 @@ impl FileKeeper {
     }
 
     fn update_metric(&self) {
-        let freed: u64 = self.freed.borrow().iter().map(|(_, file)| file.size).sum();
+        let freed: u64 = self.freed.borrow().iter().map(|(_, file, _)| file.size).sum();
         let unused = |lane: &Lane| lane.chain().spare_bytes();
         let bytes = freed + self.engine.journal.lanes.all().iter().map(unused).sum::<u64>();
         self.engine.metrics.journal_spare_bytes.set(usize::try_from(bytes).unwrap_or(usize::MAX));

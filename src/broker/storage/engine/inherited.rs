@@ -38,6 +38,9 @@ impl InheritedShare {
         for file in files {
             file.erase_by_ms().inspect(|deadline| engine.deadlines.add(file.id(), *deadline));
         }
+        for head in engine.journal.inherited().manifest().chains.iter().filter(|it| it.lacks_files()) {
+            engine.add_deadlines_if_absent(&(head.oldest.file..=head.durable.file.next()));
+        }
         let held = (0..files.len()).map(|index| Held { index, size: None, freed: 0, published: 0 }).collect();
         InheritedShare { held, is_covered: false, must_publish: false }
     }
@@ -86,8 +89,9 @@ impl InheritedShare {
         // deadline may have let go of the file.
         let is_held =
             || self.held.binary_search_by_key(&id, |held| inherited.files()[held.index].id()).is_ok();
-        inherited.file(id).is_some_and(|file| !file.is_freed())
-            && (id.chain.shard % conf.shards == conf.shard.0 || is_held())
+        inherited.is_absent(id)
+            || (inherited.file(id).is_some_and(|file| !file.is_freed())
+                && (id.chain.shard % conf.shards == conf.shard.0 || is_held()))
     }
 
     /// Lets go of files, and removes those that no other shard holds. `ids` must be in order.

@@ -269,6 +269,7 @@ impl LogStorage {
         if !log.lost().is_empty() {
             engine.repairs.watch(key);
         }
+        log.for_each_span(|span, _| engine.add_deadlines_if_absent(&span.files()));
         let status = log.status().clone();
         if engine.life.has_failed() {
             status.set_state(LogState::Offline);

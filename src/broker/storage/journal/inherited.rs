@@ -7,6 +7,7 @@ use crate::files::{remove_if_exists, write_whole};
 use ringlog_io::{Files, IoError};
 use ringlog_log::journal::{FileId, MANIFEST_FILE_NAMES, Manifest};
 use ringlog_log::plan::FileState;
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
@@ -101,6 +102,25 @@ impl Inherited {
 
     pub(crate) fn file(&self, id: FileId) -> Option<&InheritedFile> {
         self.files.binary_search_by_key(&id, |file| file.id).ok().map(|index| &self.files[index])
+    }
+
+    /// Whether a file belongs to an earlier run, and the start hasn't found it.
+    pub(crate) fn is_absent(&self, id: FileId) -> bool {
+        id.chain.run < self.manifest.run && self.file(id).is_none()
+    }
+
+    /// The absent files in a range of one chain. A complete range costs only two searches.
+    pub(crate) fn absent(&self, ids: &RangeInclusive<FileId>) -> Vec<FileId> {
+        let (first, last) = (*ids.start(), *ids.end());
+        let found =
+            self.files.partition_point(|it| it.id <= last) - self.files.partition_point(|it| it.id < first);
+        if found > (last.number - first.number) as usize {
+            return Vec::new();
+        }
+        (first.number..=last.number)
+            .map(|number| first.chain.file(number))
+            .filter(|id| self.is_absent(*id))
+            .collect()
     }
 
     /// Whether a restart would read entries of a file.
