@@ -1,6 +1,6 @@
 //! A file of the only replica is absent or short for a while. Its return must heal everything.
 
-use super::machine::{MOMENT, Machine, PATIENCE, key, keys};
+use super::machine::{LOG_DIR, MOMENT, Machine, PATIENCE, key, keys};
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::FileSystem;
 use ringlog_seeds::Seeds;
@@ -215,4 +215,34 @@ fn a_file_that_returns_too_late_adds_nothing_to_a_log_that_has_gone_on() {
         }
         assert_eq!(keys().map(|key| machine.lost(key).len()), [1, 0, 0]);
     });
+}
+
+#[test]
+fn a_file_is_waited_for_although_the_head_knows_none_of_its_entries() {
+    let run = async |machine: &Machine| {
+        machine.start_without_sorting().await;
+        machine.append_to_all(machine.exec.below(12) as usize).await;
+        let head_path = Path::new(LOG_DIR).join("journal-0");
+        let (head, indexes) = (machine.content(&head_path).await, machine.indexes(true));
+        while machine.indexes(true).last() <= indexes.last() {
+            machine.append_to_all(1).await;
+        }
+        machine.crash(false);
+        machine.overwrite(&head_path, 0, &head).await;
+        let path = &machine.indexes(true).last().unwrap().with_extension("data");
+        let content = machine.take_away(path).await;
+        machine.start_alone().await;
+        assert!(machine.waits_for(path));
+        machine.stop().await;
+        machine.start_alone().await;
+        assert!(machine.waits_for(path), "a restart goes on waiting");
+        machine.overwrite(path, 0, &content).await;
+        machine.exec.sleep(PATIENCE).await;
+        machine.try_to_open().await;
+        machine.assert_whole().await;
+        machine.crash(true);
+        machine.start_alone().await;
+        machine.assert_whole().await;
+    };
+    Seeds::new(8, 200).run(|seed| Machine::run(seed, run));
 }

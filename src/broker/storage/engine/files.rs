@@ -80,6 +80,15 @@ impl FileKeeper {
         journal.files.sync_dir(&journal.dir).await
     }
 
+    /// Removes an index. A restart takes the index of a chain's last file for proof that the file must exist, so that
+    /// index is removed durably.
+    async fn remove_index(&self, id: FileId) -> Result<(), IoError> {
+        let journal = &self.engine.journal;
+        remove_if_exists(&journal.files, &journal.path(JournalName::Index(id))).await?;
+        let may_be_last = id >= self.chain(id.chain.lane.into()).oldest().file;
+        if may_be_last { journal.files.sync_dir(&journal.dir).await } else { Ok(()) }
+    }
+
     /// Works until the journal is closed, and then removes the files that have no entries.
     async fn file_task(self: Rc<Self>) {
         let engine = &self.engine;
@@ -120,7 +129,7 @@ impl FileKeeper {
             let deadline_ms = engine.deadlines.of(id).unwrap_or_else(|| engine.erase_by_ms());
             journal.close_for_reads(id);
             if file.index_bytes > 0 {
-                remove_if_exists(&journal.files, &journal.path(JournalName::Index(id))).await?;
+                self.remove_index(id).await?;
             }
             // Old records after the last entry could stay for ever if each later use ended before them, too.
             if file.stale > u64::from(file.end) + journal.limits().entry_bytes() as u64 || file.freed > 0 {
@@ -261,7 +270,7 @@ impl FileKeeper {
         let Some((id, has_index, end)) = self.chain(lane).trim_next(has_room, now) else { return Ok(false) };
         let trimmed = async {
             if has_index {
-                remove_if_exists(&journal.files, &journal.path(JournalName::Index(id))).await?;
+                self.remove_index(id).await?;
             }
             if let Some(end) = end
                 && let Some(file) = open_if_present(&journal.files, &self.data_path(id)).await?

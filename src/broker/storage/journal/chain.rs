@@ -499,6 +499,10 @@ impl Lane {
         if chain.chunk.end.is_some_and(|end| end.file != address.file) {
             chain.end_chunk(true);
         }
+        if address.position == 0 {
+            // The index shows a restart that the file had entries, long before the head does.
+            chain.due_chunks.push_back(DueChunk { end, bytes: index_chunk(&[], false) });
+        }
         let sealed = tail.seal(chain.journal, &mut chain.chunk.records, now);
         chain.entry_bytes = (chain.entry_bytes * 7 + sealed.len()) / 8;
         (chain.chunk.entry_bytes, chain.chunk.end) =

@@ -116,7 +116,7 @@ pub(crate) async fn replay(
         chains.push(start.read_chain(head, has_ended).await?);
     }
     start.remove_unused(&chains).await?;
-    chains.retain(|head| head.oldest < head.durable);
+    chains.retain(ChainHead::needs_replay);
     chains.order_by_key(ChainHead::chain);
     let is_synced = !was_clean && start.flush_file_system().await?;
     if !start.names.is_empty() {
@@ -218,6 +218,15 @@ impl<'a> Start<'a> {
         named
             .filter(|(_, reason)| *reason != UNFINISHED_EXTENSION)
             .filter_map(|(key, reason)| Some((key.parse().ok()?, reason)))
+    }
+
+    /// The files that have an index.
+    fn indexed(&self) -> Vec<FileId> {
+        let ids = self.names.iter().filter_map(|name| match JournalName::parse(name) {
+            Some(JournalName::Index(id)) => Some(id),
+            _ => None,
+        });
+        ids.collect()
     }
 
     async fn read_receipts(&self) -> Result<SortedMap<TopicPartition, Receipt>, IoError> {
@@ -360,7 +369,10 @@ impl<'a> Start<'a> {
             walked.extend(self.read_file(id, &head, &mut survey, &mut sizes).await?.map(|walk| (id, walk)));
         }
         survey.finish();
-        let missing = survey.missing_files(&sizes);
+        let mut missing = survey.missing_files(&sizes);
+        if head.lacks_files() || !(has_ended || self.plan.was_clean) {
+            missing.extend(survey.missing_last_files(&self.indexed(), &sizes));
+        }
         let Survey { end, mut lost, damaged, mut fingerprint, .. } = survey;
         self.logs = logs;
         let mut marker = LOST_FILE_NAME.to_owned();
@@ -375,7 +387,7 @@ impl<'a> Start<'a> {
                 LOST_FILE_NAME.clone_into(&mut marker);
             }
         }
-        if missing.contains_key(&end.file) && !has_ended {
+        if missing.keys().any(|id| *id >= end.file) && !has_ended {
             // The head lags behind the commits, so the file may have later entries of any log.
             (lost.end, lost.others) = (Some(last.end()), true);
         }
@@ -504,7 +516,9 @@ impl<'a> Start<'a> {
         let is_after_end = |id: FileId| {
             chains.get(&id.chain).is_some_and(|head| id.at(0) >= head.durable && !head.lacks_files())
         };
-        let is_read = |id: FileId| chains.get(&id.chain).is_some_and(|head| id >= head.oldest.file);
+        let is_read = |id: FileId| {
+            chains.get(&id.chain).is_some_and(|head| head.needs_replay() && id >= head.oldest.file)
+        };
         for name in &self.names {
             let path = self.plan.dir.join(name);
             let is_unfinished = path.extension().is_some_and(|extension| extension == UNFINISHED_EXTENSION);

@@ -85,6 +85,12 @@ impl ChainHead {
         self.reported >= Self::LACKS_FILES
     }
 
+    /// Whether the chain may have entries that no checkpoint covers.
+    #[must_use]
+    pub fn needs_replay(&self) -> bool {
+        self.oldest < self.durable || self.lacks_files()
+    }
+
     /// The head of a chain without entries.
     #[must_use]
     pub fn empty(chain: ChainId, shards: u16) -> Self {

@@ -109,6 +109,20 @@ impl<'a> Survey<'a> {
         needed
     }
 
+    /// Like `missing_files`, for the files that may have entries after the known end of the chain. A file gets its index
+    /// with its first entry and loses the index before it is freed, so each of the `indexed` files must exist.
+    #[must_use]
+    pub fn missing_last_files(
+        &self,
+        indexed: &[FileId],
+        sizes: &SortedMap<FileId, u64>,
+    ) -> Vec<(FileId, u64)> {
+        let Address { file, position } = self.end;
+        let last = indexed.iter().filter(|id| id.chain == file.chain && **id >= file);
+        let needed = last.map(|id| (*id, if *id == file { position.max(1).into() } else { 1 }));
+        needed.filter(|(id, size)| sizes.get(id).copied().unwrap_or(0) < *size).collect()
+    }
+
     fn accept_below(&mut self, durable: Address) {
         while let Some(entry) = self.unconfirmed.pop_front_if(|first| first.end() <= durable) {
             self.accept(&entry);
