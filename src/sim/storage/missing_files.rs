@@ -148,6 +148,29 @@ fn a_file_that_returns_heals_everything() {
 }
 
 #[test]
+fn logs_without_checkpoints_find_their_batches_in_a_file_that_returns() {
+    Machine::run(4, async |machine| {
+        machine.write_and_stop().await;
+        let earlier = machine.files(".data");
+        machine.start_without_sorting().await;
+        machine.append_to_all(6).await;
+        machine.crash(false);
+        let path = machine.files(".data").into_iter().find(|it| !earlier.contains(it)).unwrap();
+        let content = machine.take_away(&path).await;
+        for checkpoint in &machine.files("/checkpoint")[..2] {
+            machine.take_away(checkpoint).await;
+        }
+        machine.start_alone().await;
+        assert!(machine.waits_for(&path));
+        machine.overwrite(&path, 0, &content).await;
+        machine.exec.sleep(PATIENCE).await;
+        machine.try_to_open().await;
+        machine.exec.sleep(PATIENCE).await;
+        machine.assert_whole().await;
+    });
+}
+
+#[test]
 fn a_consent_covers_only_the_losses_that_were_shown() {
     Machine::run(1, async |machine| {
         machine.write_and_stop().await;

@@ -226,6 +226,7 @@ impl FileWatcher {
         let engine = &self.engine;
         let Some(_claim) = engine.life.claim_journal() else { return Ok(()) };
         let (mut logs, missing) = replay_again(&engine.journal, keys).await?;
+        engine.journal.searches.invalidate();
         for &key in keys {
             if engine.waits.waits.borrow_mut().remove(&(key, None)).is_some() {
                 engine.waits.still_unreplayed.borrow_mut().insert(key, missing.clone());

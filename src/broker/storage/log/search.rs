@@ -8,9 +8,9 @@ use super::found::LogPlace;
 use crate::files::write_at;
 use crate::journal::Journal;
 use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX};
-use ringlog_base::{Permit, Semaphore, SortedMap, TopicPartition};
+use ringlog_base::{Permit, Semaphore, SortedMap, SortedSet, TopicPartition};
 use ringlog_io::{File, Files, IoError};
-use ringlog_log::journal::{JournaledLog, PieceNotes};
+use ringlog_log::journal::{FileId, JournalName, JournaledLog, PieceNotes};
 use ringlog_log::segment::UNFINISHED_FILE_NAME;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -26,10 +26,16 @@ const IDLE_TICKS_MAX: u32 = 60;
 pub(crate) struct Searches {
     turns: Rc<Semaphore>,
     notes: RefCell<Option<Notes>>,
+    has_stale_notes: Cell<bool>,
     idle_ticks: Cell<u32>,
 }
 
 impl Searches {
+    /// Makes the next search ignore the notes, also the notes of a pass in progress, because a file has returned.
+    pub(crate) fn invalidate(&self) {
+        self.has_stale_notes.set(true);
+    }
+
     pub(crate) fn tick(&self) {
         self.idle_ticks.update(|ticks| if self.turns.is_idle() { ticks.saturating_add(1) } else { 0 });
         self.notes.borrow_mut().take_if(|_| self.idle_ticks.get() > IDLE_TICKS_MAX);
@@ -77,13 +83,19 @@ impl Notes {
 
     async fn take(&mut self, journal: &Journal, key: TopicPartition) -> Option<JournaledLog> {
         let (mut noted, mut log) = (self.logs.remove(&key)?, JournaledLog::default());
-        let exists = |id| journal.inherited().file(id).is_some_and(|file| !file.is_freed());
+        let exists = |id| is_searched(journal, id);
         for (position, len) in noted.written {
             PieceNotes::decode(&self.file.read(position, len).await.ok()?, (key, &mut log), &exists).ok()?;
         }
         PieceNotes::decode(&noted.newest.take().into(), (key, &mut log), &exists).ok()?;
         Some(log)
     }
+}
+
+/// Whether a file is from an earlier run, and isn't freed. `Inherited` lacks the files that have returned since the start.
+fn is_searched(journal: &Journal, id: FileId) -> bool {
+    let inherited = journal.inherited();
+    id.chain.run < inherited.manifest().run && inherited.file(id).is_none_or(|file| !file.is_freed())
 }
 
 /// Finds a log's pieces in the files of earlier runs. The next log waits until the permit is dropped.
@@ -94,7 +106,8 @@ pub(super) async fn search(
     tracing::warn!(dir = %place.dir.display(), "a log has lost its checkpoint: searching the journal for its batches");
     let searches = &journal.searches;
     let turn = searches.turns.acquire(1).await;
-    let mut notes = searches.notes.take();
+    let is_stale = searches.has_stale_notes.take();
+    let mut notes = searches.notes.take().filter(|_| !is_stale);
     let noted = match &mut notes {
         Some(notes) => notes.take(journal, place.key).await,
         None => None,
@@ -121,8 +134,14 @@ async fn pass(
     let reads_data = lost * LOGS_PER_LOST_MAX >= journal.receipts.all().len();
     let kept_max = (journal.limits().read_around_bytes / 4 / lost).clamp(BLOCK_BYTES, READ_BYTES_MAX / 2);
     let mut log = JournaledLog::default();
-    for file in journal.inherited().files().iter().filter(|file| !file.is_freed()) {
-        let Some((mut walk, limit)) = journal.walk(file.id()).await? else { continue };
+    let mut ids = SortedSet::new();
+    for name in journal.files.list(&journal.dir).await? {
+        if let Some(JournalName::Data(id)) = JournalName::parse(&name) {
+            ids.insert(id);
+        }
+    }
+    for id in ids.iter().copied().filter(|id| is_searched(journal, *id)) {
+        let Some((mut walk, limit)) = journal.walk(id).await? else { continue };
         while let Some(entry) = walk.next(limit, reads_data).await {
             for (part, piece) in entry.pieces() {
                 let owner = part.segment.partition;
