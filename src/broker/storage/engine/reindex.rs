@@ -7,8 +7,9 @@ use crate::status::Work;
 use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_base::{Offset, SortedMap, SortedSet, TopicPartition};
 use ringlog_io::IoError;
-use ringlog_log::journal::FileId;
-use ringlog_log::layout::Needed;
+use ringlog_log::journal::{FileId, JournaledPiece};
+use ringlog_log::layout::{Needed, Span};
+use std::path::Path;
 use std::time::Duration;
 
 /// While a start opens logs at least this often, the pass waits for them.
@@ -18,6 +19,9 @@ const OPENING_PAUSE: Duration = Duration::from_millis(500);
 const POLLS_MAX: u32 = 250;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The pass looks for jobs that have to end whenever it has read this many bytes.
+const UNCHECKED_BYTES_MAX: usize = 16 * READ_BYTES_MAX;
+
 /// A partition, and the base offset of a segment.
 pub(super) type SegmentId = (TopicPartition, Offset);
 
@@ -25,6 +29,7 @@ pub(super) type SegmentId = (TopicPartition, Offset);
 struct Reindexing<'a> {
     engine: &'a Engine,
     jobs: SortedMap<SegmentId, IndexJob>,
+    unchecked_bytes: usize,
 }
 
 /// Makes a pass if several segments of the logs that wait for a repair have lost their indexes. `tried` has the segments
@@ -59,12 +64,13 @@ impl<'a> Reindexing<'a> {
     fn of(engine: &'a Engine, is_wanted: &dyn Fn(&SegmentId) -> bool) -> Self {
         let mut jobs = SortedMap::new();
         for key in engine.repairs.scheduled_logs() {
-            let of_log = engine.logs.with(key, |log| log.index_jobs()).unwrap_or_default();
-            jobs.extend(
-                of_log.into_iter().map(|it| ((key, it.base_offset()), it)).filter(|(id, _)| is_wanted(id)),
-            );
+            // A segment that waits for a file has lost more than its index, and must stay damaged.
+            let needs_job =
+                |base: Offset, path: &Path| is_wanted(&(key, base)) && !engine.waits.has_segment(key, path);
+            let of_log = engine.logs.with(key, |log| log.index_jobs(&needs_job)).unwrap_or_default();
+            jobs.extend(of_log.into_iter().map(|it| ((key, it.base_offset()), it)));
         }
-        Reindexing { engine, jobs }
+        Reindexing { engine, jobs, unchecked_bytes: 0 }
     }
 
     /// `None` if the job has to end.
@@ -102,48 +108,91 @@ impl<'a> Reindexing<'a> {
         }
     }
 
-    async fn run(mut self) {
-        while let Some(file) = self.advance().await {
-            // After an error, the jobs notice that they lack pieces.
-            let _ = self.read_file(file).await;
-            self.jobs.values_mut().for_each(|job| job.end_file(file));
+    async fn count_read(&mut self, bytes: usize) {
+        self.unchecked_bytes += bytes;
+        if self.unchecked_bytes >= UNCHECKED_BYTES_MAX {
+            self.unchecked_bytes = 0;
+            self.drop_stopped().await;
         }
     }
 
-    /// Does all that needs no file of the journal. Returns the first file that a job needs.
-    async fn advance(&mut self) -> Option<FileId> {
+    /// Ends the jobs with a span that can't be read completely. The unread pieces may replace truncated pieces, which a
+    /// job would then take for valid.
+    async fn drop_incomplete(&mut self, is_incomplete: &dyn Fn(&Span) -> bool) {
+        let ids = Vec::from_iter(
+            self.jobs.iter().filter(|(_, job)| job.has_span(is_incomplete)).map(|(id, _)| *id),
+        );
+        for id in ids {
+            self.give_up(id).await;
+        }
+    }
+
+    async fn run(mut self) {
+        let mut last: Option<(FileId, u64)> = None;
+        while let Some(file) = self.advance(last.map(|(file, _)| file)).await {
+            let size = self.read_file(file, last).await.unwrap_or(0);
+            let is_incomplete = |span: &Span| {
+                let end = span.addresses.end;
+                span.files().contains(&file)
+                    && (size == 0 || end.file == file && u64::from(end.position) > size)
+            };
+            self.drop_incomplete(&is_incomplete).await;
+            self.jobs.values_mut().for_each(|job| job.end_file(file));
+            last = Some((file, size));
+        }
+    }
+
+    /// Does all that needs no file of the journal. Returns the next needed file after `last`, or else the first needed
+    /// file. A job that changes to an earlier lane thus waits for the other jobs.
+    async fn advance(&mut self, last: Option<FileId>) -> Option<FileId> {
         let mut files = Vec::new();
         for id in Vec::from_iter(self.jobs.keys().copied()) {
-            let goes_on = self.is_settled(&id).is_some();
-            let job = self.jobs.get_mut(&id)?;
-            match (goes_on && job.advance().await.is_ok()).then(|| job.needed()) {
+            let needed = if self.is_settled(&id).is_some() { self.advance_job(id).await } else { None };
+            match needed {
                 Some(Needed::Pieces(file)) => files.push(file),
                 Some(Needed::Nothing) if self.install(id).await.is_some() => drop(self.jobs.remove(&id)),
                 _ => self.give_up(id).await,
             }
         }
-        files.into_iter().min()
+        files.into_iter().min_by_key(|file| (Some(*file) <= last, *file))
     }
 
-    async fn read_file(&mut self, file: FileId) -> Result<(), IoError> {
-        let Some((mut walk, limit)) = self.engine.journal.walk(file).await? else { return Ok(()) };
-        let mut unchecked_bytes = 0;
+    /// Takes a job through a sorted stretch of its segment. `None` if the job has failed or ended.
+    async fn advance_job(&mut self, id: SegmentId) -> Option<Needed> {
+        loop {
+            let job = self.jobs.get_mut(&id)?;
+            let Some(bytes) = job.advance().await.ok()? else { return Some(job.needed()) };
+            self.count_read(bytes).await;
+        }
+    }
+
+    /// `None` if the segment has no job, or its job has failed.
+    async fn note_piece(&mut self, id: SegmentId, piece: &JournaledPiece) -> Option<()> {
+        self.jobs.get_mut(&id)?.move_to(piece);
+        self.advance_job(id).await?;
+        self.jobs.get_mut(&id)?.note_piece(piece);
+        Some(())
+    }
+
+    /// Returns the file's size, or `None` if it can't be opened. `last` is the file that was read before, with its size.
+    async fn read_file(&mut self, file: FileId, last: Option<(FileId, u64)>) -> Option<u64> {
+        let (mut walk, limit) = self.engine.journal.walk(file).await.ok()??;
+        walk.set_gate(self.engine.journal.read_gate.clone());
         while let Some(entry) = walk.next(limit, true).await.filter(|_| !self.jobs.is_empty()) {
+            // Only the next file tells whether a file in the middle of a span is short.
+            let follows = entry.directory.follows;
+            if last.is_some_and(|(id, size)| follows.file == id && u64::from(follows.position) > size) {
+                self.drop_incomplete(&|span: &Span| span.files().contains(&follows.file)).await;
+            }
             for (part, piece) in entry.pieces() {
                 let id = (part.segment.partition, part.segment.base_offset);
-                if let Some(job) = self.jobs.get_mut(&id)
-                    && job.note_piece(&piece).await.is_err()
-                {
+                if self.note_piece(id, &piece).await.is_none() {
                     self.give_up(id).await;
                 }
             }
-            unchecked_bytes += entry.size;
-            if unchecked_bytes >= 16 * READ_BYTES_MAX {
-                unchecked_bytes = 0;
-                self.drop_stopped().await;
-            }
+            self.count_read(entry.size).await;
         }
-        Ok(())
+        Some(walk.size())
     }
 
     async fn install(&self, id @ (key, base_offset): SegmentId) -> Option<()> {

@@ -1,6 +1,6 @@
 //! Finds the entries of a journal's file without its index, and steps over what is damaged or unreadable.
 
-use super::Journal;
+use super::{Journal, ReadGate};
 use crate::log::open_if_present;
 use ringlog_base::limits::{BLOCK_BYTES, READ_BYTES_MAX};
 use ringlog_base::{SortedMap, TopicPartition};
@@ -8,6 +8,7 @@ use ringlog_io::{File, IoError};
 use ringlog_log::journal::{FileId, FoundEntry, JournalName, JournaledLog};
 use ringlog_log::layout::Extent;
 use ringlog_log::segment::{SegmentHeader, block_floor};
+use std::rc::Rc;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 
@@ -28,12 +29,19 @@ pub(crate) struct Walk {
     start: u64,
     /// The positions of the unreadable blocks so far, and of the entries that have one.
     unreadable: Vec<u64>,
+    gate: Rc<ReadGate>,
 }
 
 impl Walk {
     pub(super) async fn new(file: File, journal: Option<u64>, id: FileId) -> Result<Self, IoError> {
         let size = block_floor(file.size().await?);
-        Ok(Walk { file, journal, id, at: 0, size, window: Vec::new(), start: 0, unreadable: Vec::new() })
+        let (window, unreadable, gate) = Default::default();
+        Ok(Walk { file, journal, id, at: 0, size, window, start: 0, unreadable, gate })
+    }
+
+    /// Makes the reads pass a shard's gate. They have no limit otherwise.
+    pub(crate) fn set_gate(&mut self, gate: Rc<ReadGate>) {
+        self.gate = gate;
     }
 
     pub(super) fn at(&self) -> u64 {
@@ -48,7 +56,7 @@ impl Walk {
         self.unreadable
     }
 
-    pub(super) fn size(&self) -> u64 {
+    pub(crate) fn size(&self) -> u64 {
         self.size
     }
 
@@ -112,7 +120,9 @@ impl Walk {
 
     async fn read_more(&mut self, step: usize) {
         let from = self.window_end();
-        let to = self.size.min(from + step as u64);
+        let step = block_floor(step.min(self.gate.bytes_max()) as u64).max(BLOCK);
+        let to = self.size.min(from + step);
+        let _admitted = self.gate.admit(index(to - from)).await;
         if self.append(from, to - from).await {
             return;
         }

@@ -7,12 +7,12 @@ use crate::files::write_at;
 use crate::source::SegmentSource;
 use crate::status::{Claim, LogState, Work};
 use ringlog_base::Offset;
-use ringlog_base::limits::{BATCH_HEADER_BYTES, READ_BYTES_MAX};
+use ringlog_base::limits::{BATCH_HEADER_BYTES, BLOCK_BYTES, READ_BYTES_MAX};
 use ringlog_io::{Files, IoError};
 use ringlog_log::journal::{FileId, JournaledPiece};
-use ringlog_log::layout::{IndexRebuild, Needed};
+use ringlog_log::layout::{IndexRebuild, Needed, Span};
 use ringlog_wire::batch::BatchMeta;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 /// The extension of a new index file until it is complete.
@@ -54,47 +54,50 @@ impl IndexJob {
                     .is_some_and(|it| (it.partition, it.base_offset) == (id.partition, id.base_offset)))
     }
 
-    pub(crate) async fn note_piece(&mut self, piece: &JournaledPiece) -> Result<(), IoError> {
+    pub(crate) fn has_span(&self, is_wanted: &dyn Fn(&Span) -> bool) -> bool {
+        self.source.files().layout().spans().iter().any(is_wanted)
+    }
+
+    /// The job has to advance between this call and `note_piece`.
+    pub(crate) fn move_to(&mut self, piece: &JournaledPiece) {
         self.rebuild.move_to(piece);
-        self.advance().await?;
+    }
+
+    pub(crate) fn note_piece(&mut self, piece: &JournaledPiece) {
         self.rebuild.note_piece(piece);
-        Ok(())
     }
 
     pub(crate) fn end_file(&mut self, id: FileId) {
         self.rebuild.end_file(id);
     }
 
-    /// Reads the headers that are needed from the segment's file, and writes the pages that are due.
-    pub(crate) async fn advance(&mut self) -> Result<(), IoError> {
-        loop {
-            if let Some((position, pages)) = self.rebuild.take_pages() {
-                // Thousands of jobs may run at a time, so none keeps its new file open.
-                let (files, path) = (self.files(), self.path());
-                let file = if position == 0 { files.create(&path).await? } else { files.open(&path).await? };
-                write_at(files, &file, position, &pages).await?;
-            }
-            let Needed::Header(from) = self.needed() else { return Ok(()) };
-            let next_span = self
-                .source
-                .files()
-                .layout()
-                .spans()
-                .iter()
-                .map(|it| it.positions.start)
-                .find(|it| *it > from);
-            let len = next_span.and_then(|it| usize::try_from(it - from).ok()).unwrap_or(usize::MAX);
-            let missing = || IoError::NotFound(self.source.files().data().path().to_owned());
-            let bytes =
-                self.source.file().await?.ok_or_else(missing)?.read(from, len.min(READ_BYTES_MAX)).await?;
-            self.rebuild.note_header(BatchMeta::read(&bytes));
-            while let Needed::Header(at) = self.needed()
-                && let Some(rest) = usize::try_from(at - from).ok().and_then(|at| bytes.get(at..))
-                && rest.len() >= BATCH_HEADER_BYTES
-            {
-                self.rebuild.note_header(BatchMeta::read(rest));
-            }
+    /// Writes the pages that are due, and makes one read for the headers that are needed from the segment's file. Returns
+    /// the size of the read, or `None` if no header is needed.
+    pub(crate) async fn advance(&mut self) -> Result<Option<usize>, IoError> {
+        if let Some((position, pages)) = self.rebuild.take_pages() {
+            // Thousands of jobs may run at a time, so none keeps its new file open.
+            let (files, path) = (self.files(), self.path());
+            let file = if position == 0 { files.create(&path).await? } else { files.open(&path).await? };
+            write_at(files, &file, position, &pages).await?;
         }
+        let Needed::Header(from) = self.needed() else { return Ok(None) };
+        let next_span =
+            self.source.files().layout().spans().iter().map(|it| it.positions.start).find(|it| *it > from);
+        let len = next_span.and_then(|it| usize::try_from(it - from).ok()).unwrap_or(usize::MAX);
+        let missing = || IoError::NotFound(self.source.files().data().path().to_owned());
+        let file = self.source.file().await?.ok_or_else(missing)?;
+        let gate = self.source.journal().read_gate.clone();
+        let len = len.min(gate.bytes_max().clamp(BLOCK_BYTES, READ_BYTES_MAX));
+        let _admitted = gate.admit(len).await;
+        let bytes = file.read(from, len).await?;
+        self.rebuild.note_header(BatchMeta::read(&bytes));
+        while let Needed::Header(at) = self.needed()
+            && let Some(rest) = usize::try_from(at - from).ok().and_then(|at| bytes.get(at..))
+            && rest.len() >= BATCH_HEADER_BYTES
+        {
+            self.rebuild.note_header(BatchMeta::read(rest));
+        }
+        Ok(Some(len))
     }
 
     /// Durably replaces the old index file.
@@ -111,11 +114,13 @@ impl IndexJob {
 }
 
 impl PartitionLog {
-    /// A job for each damaged segment whose index has pages, and whose spans have all their files.
-    pub(crate) fn index_jobs(&self) -> Vec<IndexJob> {
+    /// A job for each damaged segment whose index has pages, and whose spans have all their files. `is_wanted` chooses
+    /// among the segments by their base offsets and paths.
+    pub(crate) fn index_jobs(&self, is_wanted: &dyn Fn(Offset, &Path) -> bool) -> Vec<IndexJob> {
         let may_help = |it: &&Segment| {
             let layout = it.layout();
             it.damaged_at.is_some()
+                && is_wanted(it.base, it.path())
                 && layout.pages() > 0
                 && layout.spans().iter().all(|span| self.journal.has_files(span.files()))
         };
