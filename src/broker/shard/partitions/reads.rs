@@ -174,9 +174,20 @@ impl Reads {
         for &(index, key, mut op) in reads {
             op.first_whole = *is_first;
             op.max_bytes = op.max_bytes.min(*room);
-            let Planned { mut reply, plan, bytes, end } = match table.find(&self.node, key, Needs::Replica) {
-                Ok(partition) => plan_read(planner, partition, &op, now_ms, pending),
-                Err(error) => Planned::failed(error),
+            let mut is_repeated = false;
+            let Planned { mut reply, plan, bytes, end } = loop {
+                let partition = match table.find(&self.node, key, Needs::Replica) {
+                    Ok(partition) => partition,
+                    Err(error) => break Planned::failed(error),
+                };
+                if !is_repeated && let Some(event) = partition.replica().comparison_event(&op, now_ms) {
+                    partition.step_for_follower(event, pending);
+                }
+                if let Some(read) = plan_read(planner, partition, &op, now_ms, pending) {
+                    break read;
+                }
+                planner.announce(table);
+                is_repeated = true;
             };
             *is_first &= bytes == 0;
             *room = room.saturating_sub(bytes);
@@ -337,42 +348,42 @@ struct LogPlanner<'a> {
 }
 
 impl LogPlanner<'_> {
+    fn plan(&self, partition: &Partition, offsets: Range<Offset>, op: &ReadOp) -> Result<Plan, ReadError> {
+        let ReadOp { max_bytes, first_whole, read_committed, .. } = *op;
+        self.reader.plan(partition, &Wanted { offsets, max_bytes, first_whole, read_committed })
+    }
+
     /// The logs of a fetch share their reads of the journal. So the first read from the disk
     /// announces all others, also those for which this fetch will have no room.
-    fn plan(
-        &mut self,
-        partition: &Partition,
-        offsets: Range<Offset>,
-        op: &ReadOp,
-    ) -> Result<Plan, ReadError> {
-        let ReadOp { max_bytes, first_whole, read_committed, .. } = *op;
-        let wanted = Wanted { offsets, max_bytes, first_whole, read_committed };
-        let first = self.reader.plan(partition, &wanted)?;
-        if !(first.needs_disk() || first.is_shortened) || self.unannounced.len() < 2 {
-            return Ok(first);
-        }
+    fn must_announce(&self, plan: &Plan) -> bool {
+        (plan.needs_disk() || plan.is_shortened) && self.unannounced.len() > 1
+    }
+
+    /// Leaves out the partitions that have nothing to return, because sweeps would wait for their cursors.
+    fn announce(&mut self, table: &mut Table) {
         let all = std::mem::take(&mut self.unannounced).iter();
         let unthrottled = all.filter(|(.., op)| op.follower.is_none() || op.max_bytes > 0);
-        self.reader
-            .expect_reads(&mut unthrottled.map(|(_, key, op)| (*key, op.first_offset(), op.max_bytes)));
-        self.reader.plan(partition, &wanted)
+        let mut readable = unthrottled.filter_map(|(_, key, op)| {
+            let partition = table.get_mut(*key).filter(|it| it.state() != LogState::Offline)?;
+            let bounds = partition.replica().read_bounds(op).ok()?;
+            (bounds.from < bounds.upto).then_some((*key, bounds.from, op.max_bytes))
+        });
+        self.reader.expect_reads(&mut readable);
     }
 }
 
 /// Plans one read. The position that a follower reports counts only if its log hasn't diverged from the leader's log.
+/// Returns `None`, and leaves the partition unchanged, if the reads of the fetch have to be announced first.
 fn plan_read(
-    planner: &mut LogPlanner<'_>,
+    planner: &LogPlanner<'_>,
     partition: &mut Partition,
     op: &ReadOp,
     now_ms: i64,
     pending: &mut PendingEffects,
-) -> Planned {
-    if let Some(event) = partition.replica().comparison_event(op, now_ms) {
-        partition.step_for_follower(event, pending);
-    }
+) -> Option<Planned> {
     let bounds = match partition.replica().read_bounds(op) {
         Ok(bounds) => bounds,
-        Err(reply) => return Planned::nothing(reply, -1),
+        Err(reply) => return Some(Planned::nothing(reply, -1)),
     };
     // A limit of 0 bytes means that the follower is throttled. It then doesn't get a first batch either.
     let whole = op.first_whole && op.follower.is_none();
@@ -380,9 +391,10 @@ fn plan_read(
     let plan = (has_records && (op.max_bytes > 0 || whole))
         .then(|| planner.plan(partition, bounds.from..bounds.upto, op));
     let (plan, deferral) = match plan.transpose() {
+        Ok(Some(plan)) if planner.must_announce(&plan) => return None,
         Ok(plan) => (plan, None),
         Err(ReadError::Downloading) => (None, Some(Deferral::Download)),
-        Err(error) => return Planned::failed(error.code()),
+        Err(error) => return Some(Planned::failed(error.code())),
     };
     if let Some(mut read) = op.follower {
         // Where a read from the disk ends is known only afterwards.
@@ -394,7 +406,7 @@ fn plan_read(
     let end = if op.follower.is_some() { bounds.upto } else { reply.high_watermark };
     let Some(plan) = plan else {
         reply.is_size_limited = op.follower.is_some() && has_records;
-        return Planned::nothing(reply, end);
+        return Some(Planned::nothing(reply, end));
     };
     let bytes = plan.bytes;
     reply.takes_turns = plan.is_shortened;
@@ -403,5 +415,5 @@ fn plan_read(
     if op.read_committed {
         reply.aborted = Some(plan.aborted.iter().map(|it| (it.producer.0, it.first_offset)).collect());
     }
-    Planned { reply, plan: Some(plan), bytes, end }
+    Some(Planned { reply, plan: Some(plan), bytes, end })
 }

@@ -88,7 +88,8 @@ impl ReadPlan {
     pub fn is_shortened(&self) -> bool {
         matches!(
             self.0,
-            PlannedRead::Cold { swept: Some(_), .. } | PlannedRead::Cached { is_swept: true, .. }
+            PlannedRead::Cold { swept: Some(SweptRead { is_sorted: false, .. }), .. }
+                | PlannedRead::Cached { is_swept: true, .. }
         )
     }
 
@@ -168,7 +169,7 @@ impl PartitionLog {
             segment.note_gathered(slices.iter().map(Bytes::len).sum());
             return ReadPlan(PlannedRead::Cached { slices, next, is_swept: true });
         }
-        let expected = swept.as_ref().and_then(|it| it.expected_bytes(segment));
+        let expected = swept.as_ref().and_then(SweptRead::expected_bytes);
         let share = expected.filter(|_| !segment.cached_ranges.has_large_batches()).unwrap_or(usize::MAX);
         segment.note_gathered(expected.map_or(0, |_| max_bytes.min(share)));
         ReadPlan(PlannedRead::Cold {

@@ -216,6 +216,7 @@ impl SegmentReader {
         swept: Option<&SweptRead>,
     ) -> Result<BatchCursor, StorageError> {
         if let Some(swept) = swept
+            && !swept.is_sorted
             && let Some(gathered) = swept.take(range.from, range.max_bytes).await
         {
             let cursor = self.cursor_in(gathered, range);

@@ -73,7 +73,8 @@ impl PartitionLog {
         max_bytes: usize,
         fetch: Option<FetchId>,
     ) -> Option<SweptRead> {
-        if !self.is_scattered(from) || self.is_truncating() {
+        // Only the object store has the offsets below the first segment.
+        if from < self.segments[0].base || !self.is_scattered(from) || self.is_truncating() {
             self.journal.cursors().leave(self.key, from);
             return None;
         }
@@ -95,7 +96,8 @@ impl PartitionLog {
         if ends_soon && own.next < self.durable && self.is_scattered(own.next) {
             cursors.want_next(id, want(self.segment_for(own.next), own.next));
         }
-        Some(SweptRead { journal: self.journal.clone(), id })
+        let is_sorted = cursors.position(id).is_some_and(|it| own.layout().span_at(it).is_none());
+        Some(SweptRead { journal: self.journal.clone(), id, is_sorted })
     }
 }
 
@@ -114,14 +116,14 @@ impl Drop for Working<'_> {
 pub(crate) struct SweptRead {
     journal: Rc<Journal>,
     id: CursorId,
+    /// The read begins in the segment's file. It needs no sweep, and only moves its cursor.
+    pub(super) is_sorted: bool,
 }
 
 impl SweptRead {
     /// The bytes that a fetch should reserve for the read. `None` if the read begins in the segment's file.
-    pub(super) fn expected_bytes(&self, segment: &Segment) -> Option<usize> {
-        let cursors = self.journal.cursors();
-        let is_sorted = cursors.position(self.id).is_some_and(|it| segment.layout().span_at(it).is_none());
-        (!is_sorted).then(|| cursors.expected_bytes())
+    pub(super) fn expected_bytes(&self) -> Option<usize> {
+        (!self.is_sorted).then(|| self.journal.cursors().expected_bytes())
     }
 
     pub(super) fn gathered(&self) -> Option<(OffsetPosition, Vec<Bytes>)> {

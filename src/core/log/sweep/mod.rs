@@ -21,8 +21,8 @@ pub use cursors::{CursorId, Cursors, FetchId, Member, Step, Want};
 use crate::journal::Address;
 use std::ops::Range;
 
-/// One operation costs a common volume as much as this many bytes: it has 125 MB/s and 3,000 operations/s.
-pub const OPERATION_BYTES: u32 = 40 << 10;
+/// The scheduler's cost of one operation, rounded down to whole KiB.
+pub const OPERATION_BYTES: u32 = (crate::scheduler::OPERATION_BYTES & 0xffff_fc00) as u32;
 
 /// Pieces of this size gain little from sharing a read with their neighbours.
 pub const LARGE_PIECE_BYTES: u32 = 64 << 10;
