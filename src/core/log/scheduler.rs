@@ -59,8 +59,10 @@ const CHEAP_BYTES_PER_SECOND: u64 = 100_000_000;
 const VOLUME_BYTES_PER_SECOND: u64 = 125_000_000;
 pub const OPERATION_BYTES: u64 = VOLUME_BYTES_PER_SECOND / 3000;
 
-/// Commits of this mean size on a busy disk show that appends pile up. Smaller commits would just grow beside other work.
-const PILED_UP_BYTES: u64 = 256 << 10;
+/// A shard is saturated if its work takes the first share of its time, in percent. At the second share, requests wait for
+/// any other work, however cheap.
+const SATURATED_PERCENT: u32 = 85;
+const EXHAUSTED_PERCENT: u32 = 95;
 
 /// Commits make room for at most this many earlier operations of background work.
 const OWED_OPERATIONS_MAX: u32 = 128;
@@ -187,9 +189,9 @@ impl DiskScheduler {
         now >= self.window_start + WINDOW
     }
 
-    /// Evaluates the time since the last call. `shards` has the totals of all shards, and `is_saturated` tells whether
-    /// this shard needs nearly all of its processor.
-    pub fn end_window(&mut self, now: Duration, shards: Vec<CommitTotals>, is_saturated: bool) {
+    /// Evaluates the time since the last call. `shards` has the totals of all shards, and `cpu_percent` is the share of
+    /// the time that this shard's work has taken.
+    pub fn end_window(&mut self, now: Duration, shards: Vec<CommitTotals>, cpu_percent: u32) {
         let length = micros(now - std::mem::replace(&mut self.window_start, now)).max(1);
         let mut window = Window::default();
         for (index, totals) in shards.iter().enumerate() {
@@ -222,10 +224,9 @@ impl DiskScheduler {
             (quartile(&self.small_times, 1), quartile(&self.large_rates, 3));
 
         let is_cheap = (1..CHEAP_BYTES_PER_SECOND).contains(&window.bytes_per_second);
-        let (is_busy, lacks_processor) = (window.busy_percent >= BUSY_PERCENT, is_saturated && !is_cheap);
-        let have_piled_up = window.bytes_per_second >= window.commits_per_second * PILED_UP_BYTES;
-        self.spare.update(&window, (is_busy && have_piled_up) || lacks_processor);
-        self.load = if is_busy || lacks_processor {
+        let is_busy = window.busy_percent >= BUSY_PERCENT || (cpu_percent >= SATURATED_PERCENT && !is_cheap);
+        self.spare.update(&window, is_busy || cpu_percent >= EXHAUSTED_PERCENT);
+        self.load = if is_busy {
             DiskLoad::Busy
         } else if window.shards > 0 || window.read_bytes_per_second > 0 {
             DiskLoad::Light

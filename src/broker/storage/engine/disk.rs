@@ -10,9 +10,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// A shard is saturated if its work takes this share of its time, in percent.
-const SATURATED_PERCENT: u32 = 85;
-
 /// Time between two checks whether the disk makes progress.
 const WATCH_TICK: Duration = Duration::from_millis(250);
 
@@ -147,7 +144,7 @@ impl Engine {
         let before = self.disk.window.replace(Window { start: now, cpu });
         let cpu_percent = (cpu.saturating_sub(before.cpu) * 100).div_duration_f32(now - before.start) as u32;
         self.disk.shared.publish(self.conf.shard.0, disk.note_read(gate.take_read_bytes()));
-        disk.end_window(now, self.disk.shared.totals(), cpu_percent >= SATURATED_PERCENT);
+        disk.end_window(now, self.disk.shared.totals(), cpu_percent);
         gate.set_bytes_max(disk.read_bytes_max());
         self.metrics.set_disk_speed(
             disk.flush_time(),

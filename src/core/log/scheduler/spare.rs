@@ -27,6 +27,9 @@ const STALLED_WINDOWS_BELOW: u32 = 10;
 const REST_WINDOWS_MIN: u32 = 16;
 const REST_WINDOWS_MAX: u32 = 2400;
 
+/// A disk that was full for a while has no spare time for this many windows.
+const FULL_WINDOWS_MAX: u32 = 8;
+
 /// Work may make up for this much time that it has left unused.
 const CREDIT: Duration = Duration::from_millis(20);
 
@@ -41,7 +44,8 @@ pub(super) struct SpareTime {
     needed: u64,
     /// The number of shards that divide the spare time.
     shards: u32,
-    is_full: bool,
+    /// The disk counts as full for this many more windows. The number doubles while it is.
+    full_windows: u32,
     stalled_windows: u32,
     rest: u32,
     next_rest: u32,
@@ -55,7 +59,7 @@ impl Default for SpareTime {
             ceiling: FIRST_CEILING,
             needed: 0,
             shards: 1,
-            is_full: false,
+            full_windows: 0,
             stalled_windows: 0,
             rest: REST_WINDOWS_MIN,
             next_rest: REST_WINDOWS_MIN,
@@ -67,9 +71,15 @@ impl Default for SpareTime {
 impl SpareTime {
     /// `is_full` says that the commits wait for the disk or for the processor.
     pub(super) fn update(&mut self, window: &Window, is_full: bool) {
-        let needed = window.bytes_per_second + window.read_bytes_per_second;
-        let total = needed + window.spare_bytes_per_second;
-        (self.needed, self.is_full) = (if needed == 0 { 0 } else { needed.midpoint(self.needed) }, is_full);
+        let total = window.bytes_per_second + window.read_bytes_per_second + window.spare_bytes_per_second;
+        // Readers count twice, because they take what they get, and would take more.
+        let needed = window.bytes_per_second + 2 * window.read_bytes_per_second;
+        self.needed = if needed == 0 { 0 } else { needed.midpoint(self.needed) };
+        self.full_windows = if is_full {
+            (2 * self.full_windows + 1).min(FULL_WINDOWS_MAX)
+        } else {
+            self.full_windows.saturating_sub(1)
+        };
         (self.shards, self.rest) = (window.spare_shards.max(1), self.rest.saturating_sub(1));
         let has_stalled = window.stalled_percent >= THROTTLED_PERCENT || is_full;
         let is_to_blame = has_stalled && window.spare_bytes_per_second > total / STEADY_SHARE;
@@ -85,6 +95,7 @@ impl SpareTime {
             (self.rest, self.next_rest) = (self.next_rest, (self.next_rest * 2).min(REST_WINDOWS_MAX));
             self.stalled_windows = 0;
         } else if !has_stalled
+            && self.full_windows == 0
             && self.rest == 0
             && (self.ceiling < FIRST_CEILING || (is_watched && total >= self.ceiling * CEILING_PERCENT / 100))
         {
@@ -99,7 +110,7 @@ impl SpareTime {
 
     /// The bytes that the optional work of all shards may read and write.
     pub(super) fn bytes_per_second(&self) -> u64 {
-        let left = if self.is_full { 0 } else { self.ceiling.saturating_sub(self.needed) };
+        let left = if self.full_windows > 0 { 0 } else { self.ceiling.saturating_sub(self.needed) };
         left.max(self.ceiling / STEADY_SHARE)
     }
 

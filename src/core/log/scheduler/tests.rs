@@ -34,7 +34,7 @@ impl Shard {
             self.now += FLUSH + transfer_time(bytes, 1 << 30);
             let totals = self.scheduler.note_commit(bytes, began, self.now);
             if self.scheduler.is_window_over(self.now) {
-                self.scheduler.end_window(self.now, vec![totals], false);
+                self.scheduler.end_window(self.now, vec![totals], 0);
             }
         }
         let own = self.scheduler.own;
@@ -67,7 +67,7 @@ fn only_large_commits_keep_the_disk_busy() {
         assert_eq!(shard.scheduler.load(), load);
         assert!(shard.scheduler.read_bytes_max().is_some());
         for window in 1..=2 {
-            shard.scheduler.end_window(shard.now + WINDOW * window, vec![shard.scheduler.own], false);
+            shard.scheduler.end_window(shard.now + WINDOW * window, vec![shard.scheduler.own], 0);
         }
         assert_eq!((shard.scheduler.load(), shard.scheduler.read_bytes_max()), (DiskLoad::Idle, None));
     }
@@ -87,7 +87,7 @@ fn reads_are_smaller_beside_small_commits() {
 fn the_readers_of_all_shards_count_as_traffic() {
     let mut scheduler = DiskScheduler::default();
     let totals = scheduler.note_read(1000);
-    scheduler.end_window(WINDOW, vec![totals, totals], false);
+    scheduler.end_window(WINDOW, vec![totals, totals], 0);
     assert_eq!((scheduler.traffic().read_bytes_per_second, scheduler.load()), (8000, DiskLoad::Light));
 }
 
@@ -95,7 +95,7 @@ fn the_readers_of_all_shards_count_as_traffic() {
 fn the_commits_of_other_shards_count_too() {
     let (mut scheduler, own) = (DiskScheduler::default(), CommitTotals::default());
     let other = CommitTotals { commits: 100, bytes: 100 << 20, busy_us: micros(WINDOW), ..own };
-    scheduler.end_window(WINDOW, vec![own, other], false);
+    scheduler.end_window(WINDOW, vec![own, other], 0);
     assert_eq!(scheduler.load(), DiskLoad::Busy);
     assert_eq!(scheduler.pause_after(Background::Compaction, 0, 1, WINDOW, WINDOW + FLUSH), FLUSH * 9);
 }
@@ -104,16 +104,16 @@ fn the_commits_of_other_shards_count_too() {
 fn all_shards_divide_the_limit_of_the_first() {
     let (mut scheduler, first) =
         (DiskScheduler::default(), CommitTotals { limit: 1000, ..CommitTotals::default() });
-    scheduler.end_window(WINDOW, vec![first, scheduler.own], false);
+    scheduler.end_window(WINDOW, vec![first, scheduler.own], 0);
     let own = scheduler.note_commit(4096, WINDOW, WINDOW + FLUSH);
-    scheduler.end_window(WINDOW * 2, vec![CommitTotals { commits: 100, ..first }, own], false);
+    scheduler.end_window(WINDOW * 2, vec![CommitTotals { commits: 100, ..first }, own], 0);
     assert_eq!(scheduler.commit_interval(), Duration::from_millis(2));
 }
 
 #[test]
 fn work_that_can_wait_keeps_to_its_limits_on_an_idle_disk() {
     let mut scheduler = DiskScheduler::default();
-    scheduler.end_window(WINDOW, vec![CommitTotals { spare_bytes: 1, ..scheduler.own }; 2], false);
+    scheduler.end_window(WINDOW, vec![CommitTotals { spare_bytes: 1, ..scheduler.own }; 2], 0);
     let pauses = [(55_000_000, 0), (0, 330), (55_000_000, 0)].map(|(bytes, operations)| {
         let pause =
             scheduler.pause_after(Background::Spare, bytes, operations, Duration::ZERO, Duration::ZERO);
@@ -173,4 +173,15 @@ fn commits_make_room_for_background_work_within_a_ration_of_operations() {
     shard.scheduler.note_operations(100);
     shard.run(1, 4096, 150, Duration::ZERO);
     assert_eq!(shard.scheduler.own.yielded, 50);
+}
+
+/// Producers that wait for their responses slow down beside optional work, which would then seem to have even more time.
+#[test]
+fn a_lull_in_full_load_is_no_spare_time_but_a_single_hiccup_is_soon_forgotten() {
+    let mut spare = SpareTime::default();
+    let exists = [1, 0, 1, 1, 1, 0, 0, 1, 0].map(|is_full| {
+        spare.update(&Window::default(), is_full == 1);
+        u8::from(spare.exists())
+    });
+    assert_eq!(exists, [0, 1, 0, 0, 0, 0, 0, 0, 0]);
 }
