@@ -72,7 +72,7 @@ impl fmt::Display for ReadError {
 enum Source {
     Memory(Found),
     /// With the offsets that are absent if the read finds nothing.
-    Disk(ReadPlan, Option<Range<Offset>>),
+    Disk(Box<ReadPlan>, Option<Range<Offset>>),
 }
 
 /// A read whose batches are in memory or on the disk.
@@ -199,7 +199,7 @@ impl Reader {
             .filter(|gap| !gap.is_empty());
         let is_shortened = plan.is_shortened();
         let source = match plan.is_cold() {
-            true => Source::Disk(plan, searched),
+            true => Source::Disk(Box::new(plan), searched),
             false => Source::Memory(interpret(plan.into_cached(), searched)),
         };
         Plan { source, bytes, next, aborted, is_shortened }

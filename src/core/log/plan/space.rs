@@ -327,19 +327,12 @@ impl SpacePlanner {
         } else if let Some(first) = overdue {
             Some(round(first, Pace::Needed, &is_overdue))
         } else if now.traffic.has_spare_time && now.free_bytes >= 2 * limits.file_bytes {
-            let closed = all
-                .iter()
-                .enumerate()
-                .filter(|(_, it)| self.is_crowded && it.is_reclaimable() && !it.is_open());
-            let crowded = closed.min_by_key(|(_, it)| it.live_percent() / 8);
             self.light_round(limits, now, &all, live_bytes, dead.logs)
-                .or_else(|| crowded.map(|found| reclaim(found, Pace::Spare)))
+                .or_else(|| self.crowded_file(&all).map(|found| reclaim(found, Pace::Spare)))
         } else {
             None
         };
-        if !is_short && !now.is_last {
-            plan.allow_copies(limits, now, bounds, dead, all.iter().any(is_overdue));
-        }
+        plan.allow_copies(limits, now, bounds, dead, all.iter().any(is_overdue));
         self.limit_appends(limits, now, dead, &mut plan);
 
         for it in &all {
@@ -410,6 +403,13 @@ impl SpacePlanner {
         }
     }
 
+    /// The file with which spare time should make room, and its index.
+    fn crowded_file<'a>(&self, all: &'a [Used<'a>]) -> Option<(usize, &'a Used<'a>)> {
+        let closed =
+            all.iter().enumerate().filter(|(_, it)| self.is_crowded && it.is_reclaimable() && !it.is_open());
+        closed.min_by_key(|(_, it)| it.live_percent() / 8)
+    }
+
     /// A round that erases deleted records before their deadline, or that empties the small journal of an idle broker.
     fn light_round(
         &mut self,
@@ -454,6 +454,9 @@ impl SpacePlan {
         dead: Dead,
         has_overdue: bool,
     ) {
+        if self.is_short || now.is_last {
+            return;
+        }
         if now.may_sort && now.sorts_for_reads && !now.is_nearly_full {
             let steady =
                 now.free_bytes.saturating_sub(limits.reserved_bytes(now.room.lanes) + dead.leaving) / 4;
