@@ -51,6 +51,7 @@ fn only_the_operator_gives_up_the_records_of_a_missing_file() {
     assert!(cluster.refused(&with_admin(&cluster, "cluster give-up 1")).contains("no missing file"));
     let scratch = cluster.stop();
     let file = files_with_marker(&dir).remove(0);
+    #[expect(clippy::disallowed_methods, reason = "the test takes a file from a stopped broker")]
     fs::remove_file(&file).expect("the file exists");
     let cluster = Cluster::start_in(scratch, &|launch| launch);
     let doctor =

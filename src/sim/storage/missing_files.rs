@@ -110,6 +110,13 @@ async fn run(machine: &Machine, kind: &str) -> Option<()> {
         machine.start_alone().await;
         assert!(machine.waits_for(path), "a restart goes on waiting");
     }
+    return_file(machine, path, &content, copied).await;
+    Some(())
+}
+
+/// Puts a file back, of which `copied` bytes may be there, and checks that all logs are whole.
+async fn return_file(machine: &Machine, path: &Path, content: &[u8], copied: Option<usize>) {
+    let exec = &machine.exec;
     let restarts = exec.chance(50);
     if restarts {
         machine.crash(true);
@@ -117,7 +124,7 @@ async fn run(machine: &Machine, kind: &str) -> Option<()> {
     match copied {
         Some(from) if exec.chance(50) => machine.overwrite(path, from as u64, &content[from..]).await,
         _ => {
-            machine.overwrite(&path.with_extension("part"), 0, &content).await;
+            machine.overwrite(&path.with_extension("part"), 0, content).await;
             machine.disk.rename(&path.with_extension("part"), path).await.unwrap();
             machine.disk.sync_dir(path.parent().unwrap()).await.unwrap();
         }
@@ -134,7 +141,6 @@ async fn run(machine: &Machine, kind: &str) -> Option<()> {
     machine.crash(true);
     machine.start_alone().await;
     machine.assert_whole().await;
-    Some(())
 }
 
 #[test]

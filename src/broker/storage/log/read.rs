@@ -166,12 +166,12 @@ impl PartitionLog {
         }
         let (reader, swept) = (SegmentReader::of(segment, self), self.expect_read(from, max_bytes, None));
         if let Some((slices, next)) = swept.as_ref().and_then(|swept| reader.read_gathered(range, swept)) {
-            segment.note_gathered(slices.iter().map(Bytes::len).sum());
+            segment.gathered.add(slices.iter().map(Bytes::len).sum(), segment.durable.end);
             return ReadPlan(PlannedRead::Cached { slices, next, is_swept: true });
         }
         let expected = swept.as_ref().and_then(SweptRead::expected_bytes);
         let share = expected.filter(|_| !segment.cached_ranges.has_large_batches()).unwrap_or(usize::MAX);
-        segment.note_gathered(expected.map_or(0, |_| max_bytes.min(share)));
+        segment.gathered.add(expected.map_or(0, |_| max_bytes.min(share)), segment.durable.end);
         ReadPlan(PlannedRead::Cold {
             reader,
             range: ReadRange { max_bytes: max_bytes.min(share), ..range },

@@ -21,12 +21,27 @@ pub(crate) async fn write_header(files: &Files, file: &File, header: &SegmentHea
 }
 
 /// What readers have needed of a segment from the disk.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub(super) struct Gathered {
     /// The spans below this position count as read.
-    pub(super) end: u64,
+    end: Cell<u64>,
     /// The bytes that were read since `end` has moved.
-    bytes: u64,
+    bytes: Cell<u64>,
+}
+
+impl Gathered {
+    pub(super) fn covers(&self, position: u64) -> bool {
+        position < self.end.get()
+    }
+
+    /// Records a read. A reader that is only a few batches behind says nothing about the rest of the segment.
+    pub(super) fn add(&self, bytes: usize, segment_end: u64) {
+        self.bytes.update(|sum| sum + bytes as u64);
+        if self.bytes.get() > segment_end.saturating_sub(self.end.get()) / 4 {
+            self.end.set(segment_end);
+            self.bytes.set(0);
+        }
+    }
 }
 
 /// One segment of a log.
@@ -53,7 +68,7 @@ pub(super) struct Segment {
     pub(super) durable: BatchEnd,
     /// The segment's place in the last journal entry that has bytes of it.
     pub(super) slot: PartSlot,
-    pub(super) gathered: Cell<Gathered>,
+    pub(super) gathered: Gathered,
     pub(super) files: Rc<SegmentFiles>,
     /// The segment's cached bytes. They are shared with reads in progress, which add what they read.
     pub(super) cached_ranges: Rc<CachedRanges>,
@@ -85,7 +100,7 @@ impl Segment {
             end,
             durable: BatchEnd { end, next: next_offset, largest_timestamp },
             slot: None,
-            gathered: Cell::default(),
+            gathered: Gathered::default(),
             files: SegmentFiles::new(dir, header.partition, name, layout),
             cached_ranges: Rc::default(),
         }
@@ -160,15 +175,6 @@ impl Segment {
     pub(super) fn header(&self) -> SegmentHeader {
         let plain = SegmentHeader::plain(self.files.id().partition, self.base, self.created_ms);
         SegmentHeader { has_offset_gaps: self.has_offset_gaps, ..plain }
-    }
-
-    /// Records a read from the disk. A reader that is only a few batches behind says nothing about the rest of the segment.
-    pub(super) fn note_gathered(&self, bytes: usize) {
-        let Gathered { end, bytes: before } = self.gathered.get();
-        self.gathered.set(match before + bytes as u64 {
-            bytes if bytes < self.durable.end.saturating_sub(end) / 4 => Gathered { end, bytes },
-            _ => Gathered { end: self.durable.end, bytes: 0 },
-        });
     }
 
     /// Whether any batch is durable.

@@ -335,7 +335,7 @@ impl PartitionLog {
                 let demand = Demand::of(
                     self.conf.compaction.is_some(),
                     served,
-                    span.positions.start < segment.gathered.get().end,
+                    segment.gathered.covers(span.positions.start),
                 );
                 spans.push(Scattered {
                     log,
