@@ -1,21 +1,19 @@
 //! Hosts the coordinators of one kind, which are pure state machines: loads their logs, feeds them requests and timers,
 //! appends their records, and sends their replies.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_lite::future::or;
-use futures_lite::future::zip;
 use ringlog_base::notify::Notify;
 use ringlog_base::{
     Call, CoordinatorEffects, CoordinatorEvent, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, Semaphore,
     SortedMap, TopicPartition,
 };
-
 use ringlog_shard_context::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
 use ringlog_shard_context::message::{Calls, ShardMessage};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::operation::{Caller, CallingPart};
 use ringlog_shard_context::outbox::Outbox;
-use ringlog_wire::batch::{BatchMeta, RecordView, visit_records};
+use ringlog_wire::batch::{BatchMeta, records};
 use std::cell::RefCell;
 use std::fmt::Display;
 use std::rc::Rc;
@@ -225,26 +223,23 @@ impl<M: CoordinatorMachine> CoordinatorHost<M> {
 
     async fn load(self: Rc<Self>, key: TopicPartition, epoch: LeaderEpoch) {
         let mut machine = M::begin(&self.node, epoch, self.log.record_bytes_max(key));
-        let (mut from, mut reported, mut batches) = (None, false, Bytes::new());
+        let (mut from, mut reported) = (None, false);
         loop {
-            // The disk reads the next batches while these are applied.
-            let (read, has_batches) = (self.log.clone().read(key, epoch, from), !batches.is_empty());
-            let error = match zip(read, self.replay(key, std::mem::take(&mut batches), &mut machine)).await.0
-            {
+            let applied = match self.log.clone().read(key, epoch, from).await {
                 LogPart::Batches(bytes) => {
-                    match split_batches(&bytes).last().map(|(meta, _)| meta.last_offset()) {
-                        Some(last) => {
-                            (from, batches) = (Some(last + 1), bytes);
-                            continue;
-                        }
-                        None => "a batch is damaged".to_owned(),
-                    }
+                    replay(key, &bytes, &mut machine).ok_or_else(|| "a batch is damaged".to_owned())
                 }
-                // The leadership may have changed while the last batches were applied, so the end is read again.
-                LogPart::End(_) if has_batches => continue,
                 LogPart::End(end) => return self.take_into_service(key, machine, end),
                 LogPart::NotLeader => return,
-                LogPart::Unreadable(error) => error,
+                LogPart::Unreadable(error) => Err(error),
+            };
+            let error = match applied {
+                Ok(next) => {
+                    from = Some(next);
+                    self.node.world().yield_now().await;
+                    continue;
+                }
+                Err(error) => error,
             };
             if !std::mem::replace(&mut reported, true) {
                 let keeps = M::KEEPS;
@@ -256,14 +251,6 @@ impl<M: CoordinatorMachine> CoordinatorHost<M> {
             }
             self.node.world().sleep(LOAD_RETRY_PAUSE).await;
         }
-    }
-
-    /// Applies some batches of a log to a coordinator, after other work has had its turn.
-    async fn replay(&self, key: TopicPartition, bytes: Bytes, machine: &mut M) {
-        if !bytes.is_empty() {
-            self.node.world().yield_now().await;
-        }
-        split_batches(&bytes).for_each(|(meta, batch)| machine.replay(key, &meta, batch));
     }
 
     fn take_into_service(&self, key: TopicPartition, mut machine: M, end: Offset) {
@@ -521,11 +508,16 @@ fn due_timers(
     (due, wait)
 }
 
-fn split_batches(mut bytes: &[u8]) -> impl Iterator<Item = (BatchMeta, &[u8])> {
-    std::iter::from_fn(move || {
-        let meta = BatchMeta::read(bytes)?;
-        Some((meta, bytes.split_off(..meta.bytes.min(bytes.len()))?))
-    })
+/// Applies some batches of a log to a coordinator. Returns the offset after them, or `None` if there was no batch.
+fn replay<M: CoordinatorMachine>(key: TopicPartition, bytes: &Bytes, machine: &mut M) -> Option<Offset> {
+    let (mut at, mut next) = (0, None);
+    while let Some(meta) = bytes.get(at..).and_then(BatchMeta::read) {
+        let end = (at + meta.bytes).min(bytes.len());
+        machine.replay(key, &meta, &bytes[at..end]);
+        next = Some(meta.last_offset() + 1);
+        at += meta.bytes;
+    }
+    next
 }
 
 /// Applies the records of one batch. Records that can't be decoded are logged and skipped.
@@ -534,26 +526,19 @@ pub(super) fn replay_records<E: Display>(
     batch: &[u8],
     mut replay: impl FnMut(Bytes, Option<Bytes>) -> Result<(), E>,
 ) {
-    // A log has millions of tiny records, and few of them are kept. So they use one buffer again and again.
-    let mut buffer = BytesMut::new();
-    let apply = |RecordView { offset, key: record_key, value, .. }: RecordView<'_>| {
-        let Some(record_key) = record_key else { return };
-        let len = record_key.len() + value.map_or(0, <[u8]>::len);
-        if !buffer.try_reclaim(len) || buffer.capacity() > 2 * len {
-            buffer = BytesMut::with_capacity(len);
+    let list = match records(batch) {
+        Ok(list) => list,
+        Err(error) => {
+            tracing::error!(partition = %key, %error, "skipped a batch of a coordinator's log that can't be decoded");
+            return;
         }
-        let mut copy = |bytes: &[u8]| {
-            buffer.extend_from_slice(bytes);
-            buffer.split().freeze()
-        };
-        if let Err(error) = replay(copy(record_key), value.map(copy)) {
+    };
+    for record in list {
+        let (offset, value) = (record.offset, record.value.map(Bytes::from));
+        if let Some(Err(error)) = record.key.map(|key| replay(key.into(), value)) {
             let what = "skipped a record of a coordinator's log that can't be decoded";
             tracing::error!(partition = %key, offset, %error, "{what}");
         }
-    };
-    // A batch is applied as a whole or not at all.
-    if let Err(error) = visit_records(batch, |_| {}).and_then(|()| visit_records(batch, apply)) {
-        tracing::error!(partition = %key, %error, "skipped a batch of a coordinator's log that can't be decoded");
     }
 }
 
