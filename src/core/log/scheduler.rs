@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | commits | at once, or at the rate that a limit on operations allows | all that the others leave |
 //! | reads for consumers, followers and moves | few at a time beside commits | few at a time |
-//! | sorting that can wait | what commits and readers leave (`spare`), up to half of the time | none |
+//! | sorting that can wait | what commits and readers leave (`spare`) | none |
 //! | sorting of compacted logs | the same | a sixteenth of the bytes |
 //! | sorting that frees space or erases records | half of the time | a third of the time |
 //! | compaction | half of the time | a tenth of the time |
@@ -63,6 +63,12 @@ pub const OPERATION_BYTES: u64 = VOLUME_BYTES_PER_SECOND / 3000;
 /// any other work, however cheap.
 const SATURATED_PERCENT: u32 = 85;
 const EXHAUSTED_PERCENT: u32 = 95;
+
+/// Commits of this mean size show that appends pile up.
+const PILED_UP_BYTES: u64 = 256 << 10;
+
+/// From this rate on, commits take turns with background work anyway, and aren't single records that wait for an idle disk.
+const STREAM_BYTES_PER_SECOND: u64 = 16 << 20;
 
 /// Commits make room for at most this many earlier operations of background work.
 const OWED_OPERATIONS_MAX: u32 = 128;
@@ -224,9 +230,13 @@ impl DiskScheduler {
             (quartile(&self.small_times, 1), quartile(&self.large_rates, 3));
 
         let is_cheap = (1..CHEAP_BYTES_PER_SECOND).contains(&window.bytes_per_second);
-        let is_busy = window.busy_percent >= BUSY_PERCENT || (cpu_percent >= SATURATED_PERCENT && !is_cheap);
-        self.spare.update(&window, is_busy || cpu_percent >= EXHAUSTED_PERCENT);
-        self.load = if is_busy {
+        let (is_busy, is_saturated) =
+            (window.busy_percent >= BUSY_PERCENT, cpu_percent >= SATURATED_PERCENT && !is_cheap);
+        // Commits follow each other without a pause on any disk with slow flushes. That alone doesn't use up its bytes.
+        let is_heavy = window.bytes_per_second
+            >= (window.commits_per_second * PILED_UP_BYTES).min(VOLUME_BYTES_PER_SECOND * 3 / 5);
+        self.spare.update(&window, (is_busy && is_heavy) || is_saturated || cpu_percent >= EXHAUSTED_PERCENT);
+        self.load = if is_busy || is_saturated {
             DiskLoad::Busy
         } else if window.shards > 0 || window.read_bytes_per_second > 0 {
             DiskLoad::Light
@@ -310,11 +320,15 @@ impl DiskScheduler {
         usize::try_from(bytes).unwrap_or(usize::MAX) / BLOCK_BYTES * BLOCK_BYTES
     }
 
+    fn is_streaming(&self) -> bool {
+        self.load == DiskLoad::Busy || self.last.bytes_per_second >= STREAM_BYTES_PER_SECOND
+    }
+
     /// The size of one write in the background. A commit may begin at any time, also on an idle disk.
     #[must_use]
     pub fn step_bytes(&self) -> usize {
         // On a volume that rations its operations, small writes would take them from the commits.
-        let is_rationed = self.last.limit.is_some() || self.load == DiskLoad::Busy;
+        let is_rationed = self.last.limit.is_some() || self.is_streaming();
         self.unnoticed_bytes()
             .clamp(if is_rationed { READ_BYTES_MAX } else { LARGE_BYTES_MIN }, CHUNK_BYTES_MAX)
     }
@@ -339,10 +353,10 @@ impl DiskScheduler {
         let took = now - began;
         self.note_operations(operations);
         let factor = match (work, self.load == DiskLoad::Busy) {
-            (Background::Spare, is_busy) => {
+            (Background::Spare, _) => {
                 self.own.spare_bytes += bytes as u64;
-                // On a busy disk a step mostly waits in the queue, so its time says nothing about its share.
-                let pause = if is_busy { Duration::ZERO } else { took };
+                // Beside a stream of commits a step mostly waits in queues, so its time says nothing about its share.
+                let pause = if self.is_streaming() { Duration::ZERO } else { took };
                 return self.spare.spend(bytes, operations, began).saturating_sub(now).max(pause);
             }
             (Background::Reclaiming | Background::Compaction, false) => 1,

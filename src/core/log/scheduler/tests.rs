@@ -185,3 +185,20 @@ fn a_lull_in_full_load_is_no_spare_time_but_a_single_hiccup_is_soon_forgotten() 
     });
     assert_eq!(exists, [0, 1, 0, 0, 0, 0, 0, 0, 0]);
 }
+
+#[test]
+fn slow_flushes_leave_spare_time_unless_appends_pile_up_or_take_most_bytes() {
+    for (commits, megabytes, cpu_percent, has_spare_time) in
+        [(120, 10, 70, true), (120, 10, 99, false), (20, 10, 70, false), (200, 22, 70, false)]
+    {
+        let mut scheduler = DiskScheduler::default();
+        let totals = CommitTotals {
+            commits,
+            bytes: megabytes << 20,
+            busy_us: micros(WINDOW),
+            ..CommitTotals::default()
+        };
+        scheduler.end_window(WINDOW, vec![totals], cpu_percent);
+        assert_eq!(scheduler.traffic().has_spare_time, has_spare_time, "{totals:?}");
+    }
+}
