@@ -237,8 +237,11 @@ impl CheckpointJob {
     async fn finish(&mut self, files: &Files) -> Result<(), StorageError> {
         self.is_durable = true;
         if !self.outcome.has_marker {
-            // The next checkpoint tries again, so an error doesn't matter.
-            self.outcome.has_marker = files.create(&self.dir.join(CHECKPOINTED_FILE_NAME)).await.is_ok();
+            // The next checkpoint tries again, so only a failing disk matters.
+            match files.create(&self.dir.join(CHECKPOINTED_FILE_NAME)).await {
+                Err(error @ IoError::Failed { .. }) => return Err(error.into()),
+                created => self.outcome.has_marker = created.is_ok(),
+            }
         }
         if let Some((journal, key, receipt)) = &self.receipt {
             journal.receipts.write(*key, *receipt).await;
