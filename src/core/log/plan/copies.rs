@@ -23,6 +23,9 @@ use std::time::Duration;
 const SAVED_READS_MIN: u64 = 16;
 const SAVED_READS_PER_ROUND: u64 = 64;
 
+/// A reader has to look up, verify and copy each piece, even if the pieces touch. That is estimated at 4 µs, or this many bytes.
+const PIECE_BYTES: u64 = 512;
+
 /// This many logs with too few bytes for a write are copied with their neighbours anyway, so that the files are freed.
 const SMALL_LOGS_MIN: usize = 8;
 
@@ -248,7 +251,11 @@ impl Placed<'_> {
         let [bytes, reads] = [self.it.span.bytes(), self.it.span.pieces * OPERATION_BYTES]
             .map(|all| (all as f64 * share).ceil() as u64);
         // A reader takes each piece alone, or reads the whole stretch.
-        let saved = reads.min(length).saturating_sub(bytes);
+        let mut saved = reads.min(length).saturating_sub(bytes);
+        // Only spare time pays for this saving, and compacted logs are copied at any load.
+        if self.it.demand < Demand::Certain {
+            saved += reads / OPERATION_BYTES * PIECE_BYTES;
+        }
         let is_movable = self.may_divide || start == self.stretch.start;
         Some(Part { log: self.it.log, start, bytes, saved, demand: self.it.demand, is_movable })
     }

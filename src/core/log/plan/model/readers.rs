@@ -99,3 +99,11 @@ fn a_small_topic_that_was_read_causes_no_copy_of_large_batches() {
         assert!(it.copied <= shard.logs[0].bytes && (it.copied > 0) == is_copied, "{it:?}");
     }
 }
+
+#[test]
+fn a_log_that_has_its_lane_to_itself_is_copied_only_if_its_batches_are_tiny() {
+    let is_copied = |batch_bytes| {
+        run("one log", &mut shard_with(&[topic(batch_bytes, 1)]), LOAD, [0, 10], |_| {}).copied > 0
+    };
+    assert_eq!([1 << 10, 4 << 10].map(is_copied), [true, false]);
+}
