@@ -243,7 +243,7 @@ impl LogStorage {
             return PartitionLog::create(&engine.journal, open).await;
         }
         let mut recovered = PartitionLog::recover(&engine.journal, open).await?;
-        // A missing file may still return, and its pieces must not be mixed with the batches that get their positions.
+        // New batches will reuse the positions of the lost pieces. A new generation keeps those pieces void if their file returns.
         let has_lost_end = matches!(&recovered.tolerated, Some(StorageError::Corrupt { path, .. }) if path.ends_with(LOST_FILE_NAME));
         if has_lost_end && detached.is_none() {
             recovered.log.begin_generation(&recovered.state).await?;

@@ -73,7 +73,7 @@ impl<'a> Reindexing<'a> {
         Reindexing { engine, jobs, unchecked_bytes: 0 }
     }
 
-    /// `None` if the job has to end.
+    /// Whether a segment is ready for its new index. `None` if its job must be abandoned, as when the broker stops.
     fn is_settled(&self, id: &SegmentId) -> Option<bool> {
         let log = self.engine.logs.get(id.0).filter(|_| !self.engine.life.is_stopping())?;
         log.is_settled_for(self.jobs.get(id)?)

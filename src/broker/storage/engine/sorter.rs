@@ -23,7 +23,7 @@ use std::time::Duration;
 /// A pause ends after this time at the latest, because a truncation or a removal may wait for the job.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// A round in spare time outlasts a burst of this length at a slow pace, because it would lose what it has read.
+/// An optional round continues slowly for this long after the disk has become busy. Stopping would waste its reads.
 const BURST_MAX: Duration = Duration::from_secs(2);
 
 /// The logs that are written and then flushed together.
@@ -172,7 +172,7 @@ impl Sorter {
         }
     }
 
-    /// Copies batches for their readers until the journal is closed.
+    /// Copies batches for their readers until the shard ends.
     pub(super) async fn copy_task(self) {
         let (engine, sorting) = (&self.engine, &self.engine.sorting);
         loop {

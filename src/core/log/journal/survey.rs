@@ -100,7 +100,7 @@ impl<'a> Survey<'a> {
     pub fn missing_files(&self, sizes: &SortedMap<FileId, u64>) -> SortedMap<FileId, u64> {
         let mut needed = SortedMap::new();
         for Range { start, end } in &self.gaps {
-            // A gap may begin at the end of a file that was freed.
+            // The gap's first file is required only if the gap covers it from its start. Otherwise the file may have been freed.
             let whole = start.file.number + u32::from(start.position > 0)..end.file.number;
             needed.extend(whole.map(|number| (start.chain().file(number), 1)));
             needed.insert(end.file, u64::from(end.position));

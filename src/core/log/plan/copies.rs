@@ -133,10 +133,12 @@ pub struct CopyPlan {
 /// Plans the copies of one shard.
 #[derive(Debug, Default)]
 pub struct CopyPlanner {
-    /// The most scattered spans may not pay, because of their neighbours. The other spans take turns from this rank on.
+    /// The position at which the next search samples the lower-ranked spans. It rotates, so that top-ranked spans whose
+    /// copies cost too much hide no better candidate.
     turn: usize,
-    /// When the stored batches are searched again, and when compacted logs next go before cached batches.
+    /// The earliest time for the next search among the batches on the disk.
     search_at: Duration,
+    /// When compacted logs next get priority over cached batches.
     steady_at: Duration,
 }
 

@@ -36,7 +36,7 @@ const CREDIT: Duration = Duration::from_millis(20);
 /// Work that was in a hurry makes up for at most this much time.
 const DEBT_MAX: Duration = Duration::from_secs(10);
 
-/// The spare time of a disk, and one shard's use of it.
+/// Estimates the disk's unused bandwidth, and limits one shard's optional work to its share.
 #[derive(Debug)]
 pub(super) struct SpareTime {
     /// Bytes per second: the ceiling, and the smoothed need of commits and readers.

@@ -159,7 +159,7 @@ impl<S: PartialEq> Cursors<S> {
         FetchId(self.serial)
     }
 
-    /// The cursor of the reader that goes on at an offset.
+    /// Finds the cursor that a read from `from` continues.
     fn find(&self, log: TopicPartition, from: Offset) -> Option<CursorId> {
         let of_log = self.slots.range(CursorId::all_of(log));
         let fitting = of_log.filter(|(_, it)| (it.want.from..=it.served).contains(&from));
