@@ -3,7 +3,7 @@
 use crate::journal::Journal;
 use crate::log::{DetachedLog, PartitionLog};
 use crate::status::{LogStatus, Work};
-use ringlog_base::{SortedMap, TopicPartition};
+use ringlog_base::{Order, SortedMap, TopicPartition};
 use ringlog_log::journal::{Address, JournaledLog};
 use std::cell::{Ref, RefCell, RefMut};
 use std::ops::Range;
@@ -16,6 +16,9 @@ const CLOSED_PAUSE: Duration = Duration::from_secs(10);
 /// Up to this many removed logs are remembered although no restart replays their pieces, because the search for a log
 /// that has lost its checkpoint would find them too.
 const REMOVED_KEPT: usize = 16 << 10;
+
+/// The due logs are listed anew after this time, so that a log which has become unknown doesn't wait for long sorts.
+const LIST_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The directory of a log: its partition, and the reason for which it was set aside, or none.
 pub(super) type LogDir = (TopicPartition, String);
@@ -52,16 +55,48 @@ fn has_work(log: &ClosedLog, now: Duration) -> bool {
         && (log.is_unknown || has_uncovered || (log.is_wanted && !log.is_sorted && log.detached.is_some()))
 }
 
+/// The logs that had work at the last scan. A scan for each step would take quadratic time.
+#[derive(Default)]
+struct DueLogs {
+    /// Whether the log was unknown, and its directory. The last log is next.
+    listed: Vec<(bool, LogDir)>,
+    listed_at: Duration,
+}
+
+impl DueLogs {
+    fn choose(
+        &mut self,
+        logs: &SortedMap<LogDir, ClosedLog>,
+        now: Duration,
+        is_skipped: &dyn Fn(&LogDir) -> bool,
+    ) -> Option<LogDir> {
+        let is_due = |dir: &LogDir, log: &ClosedLog| has_work(log, now) && !is_skipped(dir);
+        while self.listed.last().is_some_and(|(was_unknown, dir)| {
+            logs.get(dir).is_none_or(|log| log.is_unknown != *was_unknown || !is_due(dir, log))
+        }) {
+            self.listed.pop();
+        }
+        if self.listed.is_empty() || now >= self.listed_at + LIST_AGE_MAX {
+            let due = logs.iter().filter(|(dir, log)| is_due(dir, log));
+            self.listed = due.map(|(dir, log)| (log.is_unknown, dir.clone())).collect();
+            self.listed.order();
+            self.listed_at = now;
+        }
+        self.listed.last().map(|(_, dir)| dir.clone())
+    }
+}
+
 pub(super) struct ClosedLogs {
     journal: Rc<Journal>,
     logs: RefCell<SortedMap<LogDir, ClosedLog>>,
+    due: RefCell<DueLogs>,
     /// Logs that are gone while a restart may still find their pieces, each with the ends of the lanes at that time.
     removed: RefCell<SortedMap<TopicPartition, Vec<Address>>>,
 }
 
 impl ClosedLogs {
     pub(super) fn new(journal: Rc<Journal>) -> Self {
-        ClosedLogs { journal, logs: RefCell::default(), removed: RefCell::default() }
+        ClosedLogs { journal, logs: RefCell::default(), due: RefCell::default(), removed: RefCell::default() }
     }
 
     fn get(&self, dir: &LogDir) -> Option<Ref<'_, ClosedLog>> {
@@ -122,9 +157,8 @@ impl ClosedLogs {
         now: Duration,
         is_skipped: &dyn Fn(&LogDir) -> bool,
     ) -> Option<(LogDir, LogStatus)> {
-        let logs = self.logs.borrow();
-        let due = logs.iter().filter(|(dir, it)| has_work(it, now) && !is_skipped(dir));
-        due.max_by_key(|(_, it)| it.is_unknown).map(|(dir, it)| (dir.clone(), it.status.clone()))
+        let dir = self.due.borrow_mut().choose(&self.logs.borrow(), now, is_skipped)?;
+        self.status(&dir).map(|status| (dir, status))
     }
 
     /// Takes over the directories and the pieces that the start has found.
@@ -244,5 +278,30 @@ impl ClosedLogs {
         self.logs.borrow_mut().retain(|_, it| {
             it.has_log || it.detached.is_some() || it.is_unknown || it.status.has(Work::Sort)
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringlog_base::{PartitionIndex, TopicId};
+    use std::cell::Cell;
+
+    #[test]
+    fn examining_all_logs_takes_two_checks_for_each() {
+        let dir =
+            |index| own_dir(TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(index) });
+        let unknown = || ClosedLog { is_unknown: true, ..ClosedLog::default() };
+        let mut logs: SortedMap<_, _> = (0..1_000).map(|index| (dir(index), unknown())).collect();
+        let (mut due, checks) = (DueLogs::default(), Cell::new(0));
+        let is_skipped = |_: &LogDir| {
+            checks.set(checks.get() + 1);
+            false
+        };
+        while let Some(next) = due.choose(&logs, Duration::ZERO, &is_skipped) {
+            logs.get_mut(&next).unwrap().is_unknown = false;
+        }
+        assert!(logs.values().all(|log| !log.is_unknown));
+        assert!(checks.get() <= 2_000);
     }
 }
