@@ -2,9 +2,11 @@
 
 use super::machine::{CONF, MOMENT, Machine, PATIENCE, key, keys, split};
 use crate::disk::DiskFault;
+use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_base::{Offset, TopicPartition, join_all};
 use ringlog_io::FileSystem;
-use ringlog_storage::{LogConf, LogOpening, StorageConf};
+use ringlog_storage::{LogConf, LogOpening, StorageConf, Truncation};
+use ringlog_wire::batch::{BatchBuilder, Codec};
 
 const LOGS: i32 = 64;
 const FETCH_BYTES: usize = 1 << 20;
@@ -203,4 +205,46 @@ fn a_power_cut_during_the_rebuild_of_indexes_loses_nothing() {
             assert!(!is_complete || sorted_bytes > 0 && machine.size_of(".seg").await == sorted_bytes);
         });
     }
+}
+
+#[test]
+fn a_rebuilt_index_has_no_truncated_batch_in_place_of_an_unreadable_entry() {
+    Machine::run(3, async |machine| {
+        let append = async |key: TopicPartition, value: &[u8]| {
+            machine.append_batch(key, 0, BatchBuilder::new(Codec::None, 1).record(1, None, Some(value)));
+            machine.wait_until_durable(key).await;
+        };
+        machine.start_without_sorting().await;
+        for key in keys().into_iter().cycle().take(30) {
+            append(key, b"old value").await;
+        }
+        machine.truncate(key(0), Truncation::To(9));
+        machine.storage(key(0)).wait_for_truncation(key(0)).await;
+        machine.change(key(0), |log| log.epoch += 1);
+        append(key(0), b"new value").await;
+        for _ in 0..10 {
+            append(key(0), b"later").await;
+        }
+        machine.stop().await;
+        let mut zeroed = 0;
+        for path in machine.files(".data") {
+            if let Some(at) = machine.content(&path).await.windows(9).position(|it| it == b"new value") {
+                machine.overwrite(&path, (at - at % BLOCK_BYTES) as u64, &[0; BLOCK_BYTES]).await;
+                zeroed += 1;
+            }
+        }
+        assert_eq!((zeroed, machine.indexes(false).len()), (1, 3));
+        for path in machine.indexes(false) {
+            machine.take_away(&path).await;
+        }
+        machine.start_engines().await;
+        for key in keys() {
+            machine.open(key, LogOpening::Recover, false).await.unwrap();
+        }
+        machine.exec.sleep(PATIENCE).await;
+        assert_eq!(machine.metrics().damage_found_total.get(), 3, "no new index is found damaged");
+        for key in keys() {
+            assert_eq!(machine.check_batches(key).await, 0);
+        }
+    });
 }

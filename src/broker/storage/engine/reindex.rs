@@ -7,7 +7,7 @@ use crate::status::Work;
 use ringlog_base::limits::READ_BYTES_MAX;
 use ringlog_base::{Offset, SortedMap, SortedSet, TopicPartition};
 use ringlog_io::IoError;
-use ringlog_log::journal::{FileId, JournaledPiece};
+use ringlog_log::journal::{Address, FileId, JournaledPiece};
 use ringlog_log::layout::{Needed, Span};
 use std::path::Path;
 use std::time::Duration;
@@ -128,17 +128,16 @@ impl<'a> Reindexing<'a> {
     }
 
     async fn run(mut self) {
-        let mut last: Option<(FileId, u64)> = None;
-        while let Some(file) = self.advance(last.map(|(file, _)| file)).await {
-            let size = self.read_file(file, last).await.unwrap_or(0);
+        let mut last: Option<Address> = None;
+        while let Some(file) = self.advance(last.map(|it| it.file)).await {
+            let read = self.read_file(file, last).await.unwrap_or(file.at(0));
             let is_incomplete = |span: &Span| {
                 let end = span.addresses.end;
-                span.files().contains(&file)
-                    && (size == 0 || end.file == file && u64::from(end.position) > size)
+                span.files().contains(&file) && (read.position == 0 || end.file == file && end > read)
             };
             self.drop_incomplete(&is_incomplete).await;
             self.jobs.values_mut().for_each(|job| job.end_file(file));
-            last = Some((file, size));
+            last = Some(read);
         }
     }
 
@@ -174,16 +173,21 @@ impl<'a> Reindexing<'a> {
         Some(())
     }
 
-    /// Returns the file's size, or `None` if it can't be opened. `last` is the file that was read before, with its size.
-    async fn read_file(&mut self, file: FileId, last: Option<(FileId, u64)>) -> Option<u64> {
+    /// Returns the address after the last valid entry, or `None` if the file can't be opened. `last` is the result for the
+    /// file that was read before.
+    async fn read_file(&mut self, file: FileId, last: Option<Address>) -> Option<Address> {
         let (mut walk, limit) = self.engine.journal.walk(file).await.ok()??;
         walk.set_gate(self.engine.journal.read_gate.clone());
+        let mut read = file.at(0);
         while let Some(entry) = walk.next(limit, true).await.filter(|_| !self.jobs.is_empty()) {
-            // Only the next file tells whether a file in the middle of a span is short.
+            // Only the next file tells whether a file in the middle of a span lacks its last entries.
             let follows = entry.directory.follows;
-            if last.is_some_and(|(id, size)| follows.file == id && u64::from(follows.position) > size) {
-                self.drop_incomplete(&|span: &Span| span.files().contains(&follows.file)).await;
+            let from = last.filter(|it| it.file == follows.file && it.file != file).unwrap_or(read);
+            let skipped = from..follows;
+            if !skipped.is_empty() {
+                self.drop_incomplete(&|span: &Span| span.overlaps(&skipped)).await;
             }
+            read = entry.end();
             for (part, piece) in entry.pieces() {
                 let id = (part.segment.partition, part.segment.base_offset);
                 if self.note_piece(id, &piece).await.is_none() {
@@ -192,7 +196,7 @@ impl<'a> Reindexing<'a> {
             }
             self.count_read(entry.size).await;
         }
-        Some(walk.size())
+        Some(read)
     }
 
     async fn install(&self, id @ (key, base_offset): SegmentId) -> Option<()> {

@@ -56,7 +56,7 @@ impl Walk {
         self.unreadable
     }
 
-    pub(crate) fn size(&self) -> u64 {
+    pub(super) fn size(&self) -> u64 {
         self.size
     }
 
