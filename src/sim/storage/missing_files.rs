@@ -3,6 +3,7 @@
 use super::machine::{LOG_DIR, MOMENT, Machine, PATIENCE, key, keys};
 use ringlog_base::limits::BLOCK_BYTES;
 use ringlog_io::FileSystem;
+use ringlog_log::journal::FileIndex;
 use ringlog_seeds::Seeds;
 use ringlog_storage::{LogOpening, OpenError};
 use std::path::Path;
@@ -272,6 +273,37 @@ fn a_file_is_waited_for_although_the_head_knows_none_of_its_entries() {
         machine.crash(true);
         machine.start_alone().await;
         machine.assert_whole().await;
+    };
+    Seeds::new(8, 200).run(|seed| Machine::run(seed, run));
+}
+
+#[test]
+fn a_stalled_copy_is_waited_for_if_only_the_index_knows_its_entries() {
+    let run = async |machine: &Machine| {
+        machine.start_without_sorting().await;
+        let head_path = Path::new(LOG_DIR).join("journal-0");
+        let head = machine.content(&head_path).await;
+        let path = &loop {
+            machine.append_durably(key(0), 3_000).await;
+            if let Some(index) = machine.indexes(true).pop()
+                && FileIndex::new(machine.content(&index).await.into()).flatten().count() > 2
+            {
+                break index.with_extension("data");
+            }
+        };
+        machine.crash(false);
+        machine.overwrite(&head_path, 0, &head).await;
+        let content = machine.take_away(path).await;
+        if machine.exec.chance(50) {
+            machine.overwrite(path, 0, &content[..BLOCK_BYTES]).await;
+        }
+        machine.start_alone().await;
+        assert!(machine.waits_for(path));
+        machine.overwrite(path, 0, &content[..2 * BLOCK_BYTES]).await;
+        machine.exec.sleep(PATIENCE).await;
+        machine.try_to_open().await;
+        assert!(machine.waits_for(path), "a part of the file doesn't end the wait");
+        return_file(machine, path, &content, Some(2 * BLOCK_BYTES)).await;
     };
     Seeds::new(8, 200).run(|seed| Machine::run(seed, run));
 }

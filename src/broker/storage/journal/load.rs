@@ -454,18 +454,22 @@ impl<'a> Start<'a> {
         let mut walk = Walk::new(file.clone(), self.journal, id).await?;
         sizes.insert(id, walk.size());
         let mut index = FileIndex::new(self.read_small(&self.path(JournalName::Index(id))).await?);
-        let mut is_sound = true;
+        let (mut is_sound, mut listed) = (true, id.at(0));
         for entry in index.by_ref().flatten() {
-            is_sound = Some(entry.header.journal) == self.journal
-                && (entry.header.address.file, u64::from(entry.header.address.position)) == (id, walk.at())
-                && u64::from(entry.end().position) <= walk.size();
+            is_sound = Some(entry.header.journal) == self.journal && entry.header.address == listed;
             if !is_sound {
                 break;
             }
-            walk.skip_to(entry.end().position);
-            survey.note_indexed(entry);
+            listed = entry.end();
+            if u64::from(listed.position) <= walk.size() {
+                walk.skip_to(listed.position);
+                survey.note_indexed(entry);
+            }
         }
-        if is_sound && index.is_complete {
+        if u64::from(listed.position) > walk.size() {
+            // An index lists only durable entries, so no crash has made the file short.
+            survey.note_durable(listed);
+        } else if is_sound && index.is_complete {
             return Ok(None);
         }
         walk.skip_to(if head.oldest.file == id { head.oldest.position } else { 0 });

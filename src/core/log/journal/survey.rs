@@ -78,6 +78,13 @@ impl<'a> Survey<'a> {
         self.accept_below(if self.has_ended { end.min(self.head.durable) } else { end });
     }
 
+    /// Records that an index lists entries up to an address, although their file ends earlier.
+    pub fn note_durable(&mut self, end: Address) {
+        if !self.has_ended {
+            self.head.durable = self.head.durable.max(end);
+        }
+    }
+
     /// The address below which the head or an entry so far promises entries.
     #[must_use]
     pub fn promised(&self) -> Address {
