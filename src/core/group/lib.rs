@@ -30,7 +30,7 @@ pub use consumer::Topics;
 pub use coordinator::{CommittedOffset, GroupCoordinator, GroupEffects, GroupEvent, TopicChange};
 pub use job::GroupJob;
 pub use partition::{OFFSETS_TOPIC, partition_of};
-pub use record::{GroupRecord, lower_commit};
+pub use record::{GroupRecord, is_offset_key, lower_commit};
 pub use ringlog_streams::Lookup;
 pub use settings::{
     GroupSettings, Leaders, MigrationPolicy, Now, OwnSettings, StreamsSettingsTable, TopicAccess,

@@ -122,6 +122,12 @@ pub(super) fn group_tombstone(group: &Str) -> GroupRecord {
     GroupRecord { key: group_key(group), value: None }
 }
 
+/// Whether a record with this key has a committed offset, in the current format.
+#[must_use]
+pub fn is_offset_key(key: &[u8]) -> bool {
+    key.starts_with(&OFFSET.to_be_bytes())
+}
+
 /// Decodes a value in the version that it starts with.
 pub(super) fn decode_value<T: Decode>(value: Option<Bytes>) -> Result<Option<T>, DecodeError> {
     let Some(bytes) = value else { return Ok(None) };

@@ -1,6 +1,8 @@
 //! Runs group coordinators: their settings, the topics that groups can consume, and transactions that commit offsets.
 
-use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event, replay_records};
+use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event};
+use super::replay::Replay;
+use bytes::Bytes;
 use ringlog_base::memory::PoolKind;
 use ringlog_base::{
     ErrorCode, LeaderEpoch, Now, Offset, ProducerEpoch, ProducerId, ReplyTo, SortedMap, TopicPartition,
@@ -25,14 +27,36 @@ use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::operation::{CallingPart, answers};
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_shard_context::view::MetadataView;
-use ringlog_wire::Str;
 use ringlog_wire::batch::{BatchMeta, EndMarker};
+use ringlog_wire::{DecodeError, Str};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Time between two calls to the leader of each share partition.
 const REFRESH_PAUSE: Duration = Duration::from_secs(10);
+
+impl Replay for GroupCoordinator {
+    fn apply(
+        &mut self,
+        transaction: Option<ProducerId>,
+        key: Bytes,
+        value: Option<Bytes>,
+    ) -> Result<(), DecodeError> {
+        match transaction {
+            Some(producer) => self.replay_in_transaction(producer, key, value),
+            None => self.replay(key, value),
+        }
+    }
+
+    fn apply_marker(&mut self, meta: &BatchMeta, marker: EndMarker) {
+        self.replay_marker(meta.producer_id, marker.committed, meta.max_timestamp);
+    }
+
+    fn is_replaceable(key: &[u8]) -> bool {
+        ringlog_group::is_offset_key(key)
+    }
+}
 
 impl CoordinatorMachine for GroupCoordinator {
     type Op = GroupOp;
@@ -79,19 +103,6 @@ impl CoordinatorMachine for GroupCoordinator {
 
     fn initial_event(node: &NodeContext) -> Option<TopicChange> {
         Some(TopicChange::Updated(topics(node)))
-    }
-
-    fn replay(&mut self, key: TopicPartition, meta: &BatchMeta, batch: &[u8]) {
-        if meta.is_control() {
-            if let Some(marker) = EndMarker::read(batch) {
-                self.replay_marker(meta.producer_id, marker.committed, meta.max_timestamp);
-            }
-            return;
-        }
-        replay_records(key, batch, |key, value| match meta.is_transactional() {
-            true => self.replay_in_transaction(meta.producer_id, key, value),
-            false => self.replay(key, value),
-        });
     }
 
     fn loaded(&mut self, end: Offset, now: Now, effects: &mut Effects<Self>) {

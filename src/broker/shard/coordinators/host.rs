@@ -1,7 +1,7 @@
 //! Hosts the coordinators of one kind, which are pure state machines: loads their logs, feeds them requests and timers,
 //! appends their records, and sends their replies.
 
-use bytes::Bytes;
+use super::replay::{Loader, Replay};
 use futures_lite::future::or;
 use ringlog_base::notify::Notify;
 use ringlog_base::{
@@ -13,9 +13,7 @@ use ringlog_shard_context::message::{Calls, ShardMessage};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::operation::{Caller, CallingPart};
 use ringlog_shard_context::outbox::Outbox;
-use ringlog_wire::batch::{BatchMeta, records};
 use std::cell::RefCell;
-use std::fmt::Display;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -29,7 +27,7 @@ const LOAD_RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The interface of a hosted coordinator. The coordinators of groups, transactions and share states implement it.
-pub(super) trait CoordinatorMachine: Sized + 'static {
+pub(super) trait CoordinatorMachine: Replay + Sized + 'static {
     type Op: 'static;
     type Reply: 'static;
     /// Events that only this kind of coordinator has.
@@ -60,9 +58,6 @@ pub(super) trait CoordinatorMachine: Sized + 'static {
     fn initial_event(_node: &NodeContext) -> Option<Self::Specific> {
         None
     }
-
-    /// Applies one batch of the log. Called in order.
-    fn replay(&mut self, key: TopicPartition, meta: &BatchMeta, batch: &[u8]);
 
     fn loaded(&mut self, end: Offset, now: Now, effects: &mut Effects<Self>);
 
@@ -222,14 +217,12 @@ impl<M: CoordinatorMachine> CoordinatorHost<M> {
     }
 
     async fn load(self: Rc<Self>, key: TopicPartition, epoch: LeaderEpoch) {
-        let mut machine = M::begin(&self.node, epoch, self.log.record_bytes_max(key));
+        let mut loader = Loader::new(key, M::begin(&self.node, epoch, self.log.record_bytes_max(key)));
         let (mut from, mut reported) = (None, false);
         loop {
             let applied = match self.log.clone().read(key, epoch, from).await {
-                LogPart::Batches(bytes) => {
-                    replay(key, &bytes, &mut machine).ok_or_else(|| "a batch is damaged".to_owned())
-                }
-                LogPart::End(end) => return self.take_into_service(key, machine, end),
+                LogPart::Batches(bytes) => loader.take(&bytes).ok_or_else(|| "a batch is damaged".to_owned()),
+                LogPart::End(end) => return self.take_into_service(key, loader.finish(), end),
                 LogPart::NotLeader => return,
                 LogPart::Unreadable(error) => Err(error),
             };
@@ -506,40 +499,6 @@ fn due_timers(
         wait = Some(wait.map_or(until, |wait| wait.min(until)));
     }
     (due, wait)
-}
-
-/// Applies some batches of a log to a coordinator. Returns the offset after them, or `None` if there was no batch.
-fn replay<M: CoordinatorMachine>(key: TopicPartition, bytes: &Bytes, machine: &mut M) -> Option<Offset> {
-    let (mut at, mut next) = (0, None);
-    while let Some(meta) = bytes.get(at..).and_then(BatchMeta::read) {
-        let end = (at + meta.bytes).min(bytes.len());
-        machine.replay(key, &meta, &bytes[at..end]);
-        next = Some(meta.last_offset() + 1);
-        at += meta.bytes;
-    }
-    next
-}
-
-/// Applies the records of one batch. Records that can't be decoded are logged and skipped.
-pub(super) fn replay_records<E: Display>(
-    key: TopicPartition,
-    batch: &[u8],
-    mut replay: impl FnMut(Bytes, Option<Bytes>) -> Result<(), E>,
-) {
-    let list = match records(batch) {
-        Ok(list) => list,
-        Err(error) => {
-            tracing::error!(partition = %key, %error, "skipped a batch of a coordinator's log that can't be decoded");
-            return;
-        }
-    };
-    for record in list {
-        let (offset, value) = (record.offset, record.value.map(Bytes::from));
-        if let Some(Err(error)) = record.key.map(|key| replay(key.into(), value)) {
-            let what = "skipped a record of a coordinator's log that can't be decoded";
-            tracing::error!(partition = %key, offset, %error, "{what}");
-        }
-    }
 }
 
 #[cfg(test)]

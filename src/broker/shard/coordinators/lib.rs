@@ -7,6 +7,7 @@
 
 mod groups;
 mod host;
+mod replay;
 mod shares;
 mod txns;
 

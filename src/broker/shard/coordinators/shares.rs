@@ -1,8 +1,10 @@
 //! Runs share coordinators, and deletes the states that their groups no longer have.
 
-use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event, replay_records};
+use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event};
+use super::replay::Replay;
+use bytes::Bytes;
 use ringlog_base::memory::PoolKind;
-use ringlog_base::{Call, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, TopicPartition};
+use ringlog_base::{Call, ErrorCode, LeaderEpoch, Now, Offset, ProducerId, ReplyTo, TopicPartition};
 use ringlog_shard_context::log_access::LogRecord;
 use ringlog_shard_context::message::ShardMessage;
 use ringlog_shard_context::node::NodeContext;
@@ -10,13 +12,19 @@ use ringlog_shard_context::operation::{CallingPart, answers};
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_share::call::{PersistCall, PersistOp, ShareReply, ShareRequest, StateOp};
 use ringlog_share::{STATE_TOPIC, ShareCoordinator, StateRecord};
-use ringlog_wire::batch::BatchMeta;
+use ringlog_wire::DecodeError;
 use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 
 /// Time between two searches for the states of deleted groups, offsets and topics.
 const CLEANUP_PAUSE: Duration = Duration::from_secs(30);
+
+impl Replay for ShareCoordinator {
+    fn apply(&mut self, _: Option<ProducerId>, key: Bytes, value: Option<Bytes>) -> Result<(), DecodeError> {
+        self.replay(key, value)
+    }
+}
 
 impl CoordinatorMachine for ShareCoordinator {
     type Op = PersistCall;
@@ -34,10 +42,6 @@ impl CoordinatorMachine for ShareCoordinator {
 
     fn begin(node: &NodeContext, _: LeaderEpoch, _: usize) -> Self {
         ShareCoordinator::new(node.pool(PoolKind::Queues).clone())
-    }
-
-    fn replay(&mut self, key: TopicPartition, _: &BatchMeta, batch: &[u8]) {
-        replay_records(key, batch, |key, value| self.replay(key, value));
     }
 
     fn loaded(&mut self, end: Offset, _: Now, _: &mut Effects<Self>) {

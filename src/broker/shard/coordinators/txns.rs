@@ -1,8 +1,10 @@
 //! Runs transaction coordinators, and sends the markers that end their transactions.
 
-use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event, replay_records};
+use super::host::{CoordinatorHost, CoordinatorMachine, Effects, Event};
+use super::replay::Replay;
+use bytes::Bytes;
 use ringlog_base::memory::PoolKind;
-use ringlog_base::{Call, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, TopicPartition};
+use ringlog_base::{Call, ErrorCode, LeaderEpoch, Now, Offset, ProducerId, ReplyTo, TopicPartition};
 use ringlog_replica::call::MarkOp;
 use ringlog_shard_context::log_access::{Author, LogRecord};
 use ringlog_shard_context::message::{
@@ -13,8 +15,15 @@ use ringlog_shard_context::operation::{CallingPart, marker_error};
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_txn::call::{TxnOp, TxnReply};
 use ringlog_txn::{MarkerOrder, MarkerResult, TRANSACTIONS_TOPIC, TxnCoordinator, TxnRecord, TxnSettings};
-use ringlog_wire::batch::{BatchMeta, EndMarker};
+use ringlog_wire::DecodeError;
+use ringlog_wire::batch::EndMarker;
 use std::time::Duration;
+
+impl Replay for TxnCoordinator {
+    fn apply(&mut self, _: Option<ProducerId>, key: Bytes, value: Option<Bytes>) -> Result<(), DecodeError> {
+        self.replay(key, value)
+    }
+}
 
 impl CoordinatorMachine for TxnCoordinator {
     type Op = TxnOp;
@@ -58,12 +67,6 @@ impl CoordinatorMachine for TxnCoordinator {
                 suppressed,
                 "a transaction is refused further partitions; raise max.message.bytes of __transaction_state"
             );
-        }
-    }
-
-    fn replay(&mut self, key: TopicPartition, meta: &BatchMeta, batch: &[u8]) {
-        if !meta.is_control() {
-            replay_records(key, batch, |key, value| self.replay(key, value));
         }
     }
 
