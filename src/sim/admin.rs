@@ -41,9 +41,8 @@ pub(super) async fn create_with(run: &SimRun, name: &str, partitions: i32, setti
         // TOPIC_ALREADY_EXISTS (36): an earlier attempt has created the topic, but its response was lost.
         match answer.map(|answer| answer.topics[0].error_code) {
             Some(0 | 36) => return,
-            // REQUEST_TIMED_OUT, NOT_CONTROLLER: no controller is active, or it lost that role before the outcome was
-            // known.
-            Some(7 | 41) => run.exec.sleep(run.exec.micros(0, 20_000)).await,
+            // REQUEST_TIMED_OUT: no controller is active.
+            Some(7) => run.exec.sleep(run.exec.micros(0, 20_000)).await,
             Some(error) => panic!("the topic isn't created: error {error}"),
             None => {}
         }
@@ -142,7 +141,7 @@ pub(super) async fn delete_topic(run: &SimRun, name: &str) {
         match answer.map(|answer| answer.responses[0].error_code) {
             Some(0 | 3) => return,
             // The active controller's disk has failed, or the controller is about to end.
-            Some(7 | 41) => run.exec.sleep(run.exec.micros(1000, 5000)).await,
+            Some(7) => run.exec.sleep(run.exec.micros(1000, 5000)).await,
             Some(error) => panic!("the topic isn't deleted: error {error}"),
             None => {}
         }

@@ -112,7 +112,7 @@ impl Folder {
             let name = name.clone();
             match self.shard.command(command).await {
                 CommandOutcome::Refused(refusal) => match refusal.error {
-                    ErrorCode::NotController | ErrorCode::RequestTimedOut => return Outcome::Later,
+                    ErrorCode::RequestTimedOut => return Outcome::Later,
                     // Removing a user deletes the credentials of all SCRAM mechanisms, and the user may not have all of
                     // them.
                     ErrorCode::ResourceNotFound => {}

@@ -37,9 +37,7 @@ pub(super) async fn begin(shard: &Shard, world: &RtWorld) -> Result<(), String> 
             .await;
     for command in commands.map_err(failed)? {
         while let CommandOutcome::Refused(refusal) = shard.command(command.clone()).await {
-            if !matches!(refusal.error, ErrorCode::NotController | ErrorCode::RequestTimedOut)
-                || poll_once(world.stopping()).await.is_some()
-            {
+            if refusal.error != ErrorCode::RequestTimedOut || poll_once(world.stopping()).await.is_some() {
                 return Err(failed(refusal.message));
             }
         }

@@ -299,9 +299,8 @@ impl Cluster {
             match answer.map(|answer| answer.topics[0].error_code) {
                 // TOPIC_ALREADY_EXISTS (36): an earlier attempt has created the topic, but its response was lost.
                 Some(0 | 36) => return,
-                // Errors 7 and 41 mean that no controller is active yet, and error 38 that there aren't enough brokers
-                // yet.
-                Some(7 | 38 | 41) | None => {}
+                // Error 7 means that no controller is active yet, and error 38 that there aren't enough brokers yet.
+                Some(7 | 38) | None => {}
                 Some(error) => panic!("the topic isn't created: error {error}"),
             }
             router.disconnect_all();

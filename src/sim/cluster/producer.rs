@@ -127,11 +127,7 @@ impl Producer {
         let Some(answer) = answer else { return false };
         self.identity = (answer.error_code == 0).then_some((answer.producer_id, answer.producer_epoch));
         // Producer IDs come from the active controller, and no controller may be active at the moment.
-        assert!(
-            matches!(answer.error_code, 0 | 7 | 14 | 15 | 41),
-            "no producer id: error {}",
-            answer.error_code
-        );
+        assert!(matches!(answer.error_code, 0 | 7 | 14 | 15), "no producer id: error {}", answer.error_code);
         self.identity.is_some()
     }
 

@@ -84,7 +84,7 @@ pub(super) async fn reassign_named(
     let code = answer.responses.first().map_or(answer.error_code, |topic| topic.partitions[0].error_code);
     // Allowed errors: no active controller, timeout, unknown topic, unavailable brokers, nothing to cancel.
     assert!(
-        matches!(code, 0 | 3 | 7 | 14 | 15 | 39 | 41 | 85),
+        matches!(code, 0 | 3 | 7 | 14 | 15 | 39 | 85),
         "{name}-{partition_index} can't be moved: error {code}"
     );
     Some(code)

@@ -37,9 +37,9 @@ pub(super) async fn change(cluster: Rc<Cluster>) {
         match answer {
             Some(0) if cluster.faults_over.get() => return,
             Some(0) => cluster.voter_changes.set(cluster.voter_changes.get() + 1),
-            // 7: another change is in progress, the node is down, or there is no active controller. 41: the active
-            // controller has changed. 42: this is the last voter. 126, 127: the node is already a voter, or isn't one.
-            Some(7 | 41 | 42 | 126 | 127) => {}
+            // 7: another change is in progress, the node is down, or there is no active controller.
+            // 42: this is the last voter. 126, 127: the node is already a voter, or isn't one.
+            Some(7 | 42 | 126 | 127) => {}
             None => router.disconnect_all(),
             Some(error) => panic!("voters can't be changed: error {error}"),
         }

@@ -173,7 +173,7 @@ impl Metadata {
             }
             ToMetadata::Propose { from, commands } => self.quorum().propose(from, commands),
             ToMetadata::Applied { shard, index, records } => {
-                self.quorum().shard_applied(shard, index, records, out);
+                self.quorum().shard_applied(shard, index, records);
             }
             ToMetadata::Raft { from, messages } => self.quorum().take_raft(from, messages, out),
             ToMetadata::Greeted { node, profile } => self.quorum().take_profile(node, profile),

@@ -205,7 +205,7 @@ impl BrokerLifecycle {
         }
         *taken_since = None;
         // Without an active controller, `obstacle` gives a better explanation than these errors.
-        let is_unreachable = matches!(code, Some(ErrorCode::NotController | ErrorCode::RequestTimedOut));
+        let is_unreachable = code == Some(ErrorCode::RequestTimedOut);
         self.rejection.replace(rejection.filter(|_| !is_unreachable).map(|rejection| rejection.message));
     }
 

@@ -41,9 +41,9 @@ impl MetadataQuorum {
         self.log_changes();
         let index = self.index();
         self.state.borrow_mut().publisher.publish(index, records, out);
-        self.answer_committed(decisions, out);
+        self.answer_committed(decisions);
         if members_changed {
-            self.end_voter_changes(out);
+            self.end_voter_changes();
         }
         self.signals.committed.notify();
         self.signals.applied.notify();
@@ -90,11 +90,9 @@ impl MetadataQuorum {
     }
 
     /// Notes that the replicas of a shard have applied the metadata up to an entry.
-    pub(crate) fn shard_applied(&self, shard: ShardId, index: u64, records: u64, out: &mut Outbox) {
-        let state = &mut *self.state.borrow_mut();
-        state.publisher.note_applied(shard, index, records);
+    pub(crate) fn shard_applied(&self, shard: ShardId, index: u64, records: u64) {
+        self.state.borrow_mut().publisher.note_applied(shard, index, records);
         self.signals.applied.notify();
-        state.publisher.answer_applied(state.index, out);
     }
 
     /// Waits until all shards have applied an entry.
@@ -108,19 +106,13 @@ impl MetadataQuorum {
         self.state.borrow().publisher.records_applied()
     }
 
-    /// Answers commands whose records are committed. Other nodes get the answer at once. Tasks of this node get it when
-    /// all shards have applied the records.
-    pub(super) fn answer_committed(&self, decisions: Vec<Decision>, out: &mut Outbox) {
-        let State { publisher, index, .. } = &mut *self.state.borrow_mut();
-        let index = *index;
+    /// Answers commands whose records are committed.
+    pub(super) fn answer_committed(&self, decisions: Vec<Decision>) {
         for (from, outcomes) in decisions {
-            match from {
-                Proposer::Shard(origin) => publisher.answer_after(index, origin, outcomes),
-                Proposer::Node(slot) => slot.send(Ok(ProposeReply { outcomes, index })),
-                Proposer::Controller => {}
+            if let Proposer::Node(slot) = from {
+                slot.send(Ok(ProposeReply { outcomes, index: self.index() }));
             }
         }
-        publisher.answer_applied(index, out);
     }
 }
 

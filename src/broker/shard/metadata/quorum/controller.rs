@@ -5,11 +5,11 @@ use super::commit::Decision;
 use super::{MetadataQuorum, Proposal, Proposer, State, encode_records};
 use crate::logging::{self, ClusterLogger, EarlierState, LogLine};
 use futures_lite::future::or;
+use ringlog_base::NodeId;
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
-use ringlog_base::{ErrorCode, NodeId, Origin};
 use ringlog_cluster::{
-    BalanceStep, Balancer, Command, CommandError, CommandOutcome, Heartbeat, HeartbeatReply, MetadataRecord,
-    MirrorCommand, QuorumInfo, Reassignment, SessionRules, Sessions, decide,
+    BalanceStep, Balancer, Command, CommandOutcome, Heartbeat, HeartbeatReply, MetadataRecord, MirrorCommand,
+    QuorumInfo, Reassignment, SessionRules, Sessions, decide,
 };
 use ringlog_conf::AUTO_BALANCE_KEY;
 use ringlog_metrics::incidents::{IncidentKey, IncidentKind};
@@ -37,7 +37,7 @@ struct PendingEntry {
 
 #[derive(Default)]
 pub(super) struct Controller {
-    /// Commands that aren't executed yet. If another node is the active controller, they are sent there.
+    /// Commands that aren't executed yet.
     proposals: VecDeque<Proposal>,
     pending: Option<PendingEntry>,
     /// The brokers' sessions. Only the active controller of a cluster with peers tracks them.
@@ -94,17 +94,12 @@ impl Proposal {
 }
 
 impl MetadataQuorum {
-    /// Queues commands of a task of this node.
-    pub(crate) fn propose(&self, from: Origin, commands: Vec<Command>) {
-        self.queue_proposal(Proposer::Shard(from), commands);
-    }
-
     pub(super) fn queue_proposal(&self, from: Proposer, commands: Vec<Command>) {
         self.state.borrow_mut().controller.proposals.push_back(Proposal { from, commands });
         self.signals.proposals.notify();
     }
 
-    /// Executes queued commands, or sends them to the active controller.
+    /// Executes queued commands, or rejects them if this node isn't the active controller.
     pub(super) async fn controller_task(self: Rc<Self>) {
         loop {
             self.signals.proposals.notified().await;
@@ -112,7 +107,7 @@ impl MetadataQuorum {
             self.begin_voter_changes(&mut out);
             while self.decide_waiting(&mut out) {}
             self.node.route(out);
-            self.forward_waiting();
+            self.reject_waiting();
         }
     }
 
@@ -129,7 +124,7 @@ impl MetadataQuorum {
         let decided = self.state.borrow_mut().decide_waiting(facts.as_ref());
         let Some(Executed { records, decisions, earlier }) = decided else { return false };
         if records.is_empty() {
-            self.answer_committed(decisions, out);
+            self.answer_committed(decisions);
             return true;
         }
         match self.step(QuorumInput::Propose(encode_records(&records)), out).proposed {
@@ -145,24 +140,16 @@ impl MetadataQuorum {
             }
             _ => {
                 self.roll_back(out);
-                self.reject(decisions, out);
+                decisions.into_iter().for_each(|(from, _)| self.reject(from));
             }
         }
         true
     }
 
-    /// Sends the queued commands to the active controller, if that is another node.
-    fn forward_waiting(self: &Rc<Self>) {
-        if self.is_active_controller() {
-            return;
-        }
-        let waiting = std::mem::take(&mut self.state.borrow_mut().controller.proposals);
-        for Proposal { from, commands } in waiting {
-            match from {
-                Proposer::Shard(origin) => self.node.world().spawn(self.clone().forward(origin, commands)),
-                Proposer::Node(slot) => slot.send(Err(self.locator.not_controller())),
-                Proposer::Controller => {}
-            }
+    fn reject_waiting(&self) {
+        if !self.is_active_controller() {
+            let waiting = std::mem::take(&mut self.state.borrow_mut().controller.proposals);
+            waiting.into_iter().for_each(|it| self.reject(it.from));
         }
     }
 
@@ -213,9 +200,9 @@ impl MetadataQuorum {
         let pending = self.state.borrow_mut().controller.pending.take();
         if let Some(pending) = pending {
             self.roll_back(out);
-            self.reject(pending.decisions, out);
+            pending.decisions.into_iter().for_each(|(from, _)| self.reject(from));
         }
-        self.reject_voter_changes(out);
+        self.reject_voter_changes();
     }
 
     /// Rolls the metadata back to the last committed entry.
@@ -231,15 +218,9 @@ impl MetadataQuorum {
     }
 
     /// Rejects commands because this node isn't the active controller, or is no longer.
-    pub(super) fn reject(&self, decisions: Vec<Decision>, out: &mut Outbox) {
-        for (from, outcomes) in decisions {
-            match from {
-                Proposer::Shard(origin) => {
-                    reject_proposal(origin, outcomes.len(), ErrorCode::NotController, out);
-                }
-                Proposer::Node(slot) => slot.send(Err(self.locator.not_controller())),
-                Proposer::Controller => {}
-            }
+    pub(super) fn reject(&self, from: Proposer) {
+        if let Proposer::Node(slot) = from {
+            slot.send(Err(self.locator.not_controller()));
         }
     }
 
@@ -346,15 +327,6 @@ impl MetadataQuorum {
         self.signals.sessions.notify();
         reply
     }
-}
-
-/// Answers a task of this node whose commands weren't executed, or whose records may be lost.
-pub(super) fn reject_proposal(from: Origin, commands: usize, code: ErrorCode, out: &mut Outbox) {
-    let why = match code {
-        ErrorCode::NotController => "The active controller has changed meanwhile.",
-        _ => "The active controller could not be reached in time.",
-    };
-    out.answer(from, vec![CommandOutcome::Refused(CommandError::new(code, why)); commands]);
 }
 
 /// The number of partitions that got a leader which may lack acknowledged records.

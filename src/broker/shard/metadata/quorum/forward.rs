@@ -1,13 +1,11 @@
-//! Sends commands to the active controller if that is another node, and handles other nodes' requests that concern the
-//! metadata.
+//! Sends commands to the active controller, and handles other nodes' requests that concern the metadata.
 
-use super::controller::reject_proposal;
 use super::{MetadataQuorum, Proposer};
 use futures_lite::future::or;
 use ringlog_base::notify::OneShot;
 use ringlog_base::{ErrorCode, NodeId, Origin};
-use ringlog_cluster::{Command, Heartbeat, HeartbeatReply};
-use ringlog_peer::{PeerReply, PeerRequest, ProposeReply};
+use ringlog_cluster::{Command, CommandError, CommandOutcome, Heartbeat, HeartbeatReply};
+use ringlog_peer::{NotController, PeerReply, PeerRequest, ProposeReply};
 use ringlog_shard_context::message::PeerLane;
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,38 +16,62 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(30);
 
 impl MetadataQuorum {
-    /// Forwards the commands of a local task to the active controller. Answers when all shards of this node have
-    /// applied the result.
-    pub(super) async fn forward(self: Rc<Self>, from: Origin, commands: Vec<Command>) {
+    /// Has the active controller execute the commands of a local task. Answers when all shards of this node have applied
+    /// the result.
+    pub(crate) fn propose(self: &Rc<Self>, from: Origin, commands: Vec<Command>) {
+        let this = self.clone();
+        self.node.world().spawn(async move {
+            let outcomes = this.forward(commands).await;
+            this.node.with_outbox(|out| out.answer(from, outcomes));
+        });
+    }
+
+    /// Repeats the commands if the controller changes, even if this node was the controller. Apache Kafka's brokers do
+    /// that too, so clients don't expect NOT_CONTROLLER for most requests.
+    async fn forward(&self, commands: Vec<Command>) -> Vec<CommandOutcome> {
         let until = self.node.world().mono() + TIMEOUT;
         let mut turn = 0;
         loop {
-            if self.is_active_controller() {
-                return self.propose(from, commands);
-            }
-            if let Some(to) = self.node_to_ask(turn) {
-                let request = PeerRequest::Propose { commands: commands.clone() };
-                match self.node.call(to, PeerLane::Metadata, request).await {
-                    Ok(PeerReply::Propose(Ok(ProposeReply { outcomes, index }))) => {
-                        self.wait_until_applied(index).await;
-                        let mut out = self.node.outbox();
-                        out.answer(from, outcomes);
-                        return self.node.route(out);
-                    }
-                    Ok(PeerReply::Propose(Err(not_controller))) => {
-                        self.locator.note_reported(not_controller.leader)
-                    }
-                    _ => self.locator.note_reported(None),
-                }
+            if let Some(ProposeReply { outcomes, index }) = self.propose_once(commands.clone(), turn).await {
+                self.wait_until_applied(index).await;
+                return outcomes;
             }
             if self.node.world().mono() >= until {
-                let mut out = self.node.outbox();
-                reject_proposal(from, commands.len(), ErrorCode::RequestTimedOut, &mut out);
-                return self.node.route(out);
+                let why = "The active controller could not be reached in time.";
+                return vec![
+                    CommandOutcome::Refused(CommandError::new(ErrorCode::RequestTimedOut, why));
+                    commands.len()
+                ];
             }
             turn += 1;
             self.wait_for_role_change(PAUSE).await;
         }
+    }
+
+    async fn propose_once(&self, commands: Vec<Command>, turn: usize) -> Option<ProposeReply> {
+        if self.is_active_controller() {
+            return self.execute(commands).await.ok();
+        }
+        match self
+            .node
+            .call(self.node_to_ask(turn)?, PeerLane::Metadata, PeerRequest::Propose { commands })
+            .await
+        {
+            Ok(PeerReply::Propose(Ok(reply))) => return Some(reply),
+            Ok(PeerReply::Propose(Err(not_controller))) => self.locator.note_reported(not_controller.leader),
+            _ => self.locator.note_reported(None),
+        }
+        None
+    }
+
+    /// Executes commands on this node, and waits until their records are committed.
+    async fn execute(&self, commands: Vec<Command>) -> Result<ProposeReply, NotController> {
+        if !self.is_active_controller() {
+            return Err(self.locator.not_controller());
+        }
+        let slot = OneShot::default();
+        self.queue_proposal(Proposer::Node(slot.clone()), commands);
+        slot.receive().await
     }
 
     /// Sends a broker's heartbeat to the active controller. `None` if it wasn't reached, or if the reply `is_overtaken`
@@ -120,14 +142,7 @@ impl MetadataQuorum {
 
     async fn reply_to(&self, request: PeerRequest) -> PeerReply {
         match request {
-            PeerRequest::Propose { commands } => {
-                if !self.is_active_controller() {
-                    return PeerReply::Propose(Err(self.locator.not_controller()));
-                }
-                let slot = OneShot::default();
-                self.queue_proposal(Proposer::Node(slot.clone()), commands);
-                PeerReply::Propose(slot.receive().await)
-            }
+            PeerRequest::Propose { commands } => PeerReply::Propose(self.execute(commands).await),
             PeerRequest::Heartbeat(heartbeat) => PeerReply::Heartbeat(
                 self.take_heartbeat(&heartbeat).ok_or_else(|| self.locator.not_controller()),
             ),

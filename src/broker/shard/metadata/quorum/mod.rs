@@ -44,8 +44,8 @@ use bytes::Bytes;
 use controller::Controller;
 use locator::ControllerLocator;
 use publisher::Publisher;
+use ringlog_base::NodeId;
 use ringlog_base::notify::{Notify, OneShot};
-use ringlog_base::{NodeId, Origin};
 use ringlog_cluster::{ClusterState, Command, MetadataRecord};
 use ringlog_metrics::NodeMetrics;
 use ringlog_peer::{NotController, ProposeReply};
@@ -114,9 +114,7 @@ struct Signals {
 
 /// The sender of commands, which gets their outcomes.
 enum Proposer {
-    /// A task of some shard of this node.
-    Shard(Origin),
-    /// The proposal comes from another node.
+    /// The proposal comes from a task of this node or of another node.
     Node(OneShot<Result<ProposeReply, NotController>>),
     /// The proposal comes from the active controller itself, which needs no answer.
     Controller,

@@ -1,8 +1,8 @@
-//! Sends the committed metadata to every shard, and answers a command once every shard has applied its entry.
+//! Sends the committed metadata to every shard, and tracks what the shards have applied.
 
 use bytes::Bytes;
-use ringlog_base::{Origin, ShardId, SortedMap};
-use ringlog_cluster::{CommandOutcome, MetadataRecord};
+use ringlog_base::{ShardId, SortedMap};
+use ringlog_cluster::MetadataRecord;
 use ringlog_shard_context::message::ToMetadata;
 use ringlog_shard_context::outbox::Outbox;
 use std::sync::Arc;
@@ -24,8 +24,6 @@ pub(super) struct Publisher {
     /// The progress of each shard. Empty until the shards were sent the full metadata; they get no incremental changes
     /// before that.
     applied: SortedMap<ShardId, AppliedEntry>,
-    /// Answers that wait until all shards have applied an entry.
-    awaited: Vec<(u64, Origin, Vec<CommandOutcome>)>,
 }
 
 impl Publisher {
@@ -80,19 +78,6 @@ impl Publisher {
     pub(super) fn records_applied(&self) -> u64 {
         self.applied.values().map(|applied| applied.records).min().unwrap_or(0)
     }
-
-    /// Holds the answer for a task of this node until all shards have applied an entry.
-    pub(super) fn answer_after(&mut self, index: u64, origin: Origin, outcomes: Vec<CommandOutcome>) {
-        self.awaited.push((index, origin, outcomes));
-    }
-
-    /// Answers the tasks whose entry all shards have applied.
-    pub(super) fn answer_applied(&mut self, committed: u64, out: &mut Outbox) {
-        let applied = self.applied_index(committed);
-        for (_, origin, outcomes) in self.awaited.extract_if(.., |(index, ..)| *index <= applied) {
-            out.answer(origin, outcomes);
-        }
-    }
 }
 
 #[cfg(test)]
@@ -100,16 +85,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_is_answered_when_the_slowest_shard_has_applied_its_entry() {
+    fn an_entry_is_applied_when_the_slowest_shard_has_applied_it() {
         let (mut publisher, mut out) = (Publisher::default(), Outbox::new(ShardId(0), Vec::new()));
         publisher.install([0, 1].map(ShardId).into_iter(), 5, &Bytes::new(), &mut out);
         assert_eq!(out.drain().count(), 2);
         // Entry 6 has no records, so the shards never report it.
-        publisher.answer_after(6, Origin { shard: ShardId(1), set: 1 }, Vec::new());
-        for (shard, answers) in [(0, 0), (1, 1)] {
+        for (shard, applied) in [(0, 0), (1, 6)] {
             publisher.note_applied(ShardId(shard), 5, 40);
-            publisher.answer_applied(6, &mut out);
-            assert_eq!(out.drain().count(), answers);
+            assert_eq!(publisher.applied_index(6), applied);
         }
     }
 }

@@ -56,15 +56,15 @@ impl MetadataQuorum {
     fn begin_voter_change(self: &Rc<Self>, from: Proposer, command: Command, out: &mut Outbox) {
         let refusal = self.state.borrow().check_versions(&command);
         if let Some(refusal) = refusal {
-            return self.answer_committed(vec![(from, vec![CommandOutcome::Refused(refusal)])], out);
+            return self.answer_committed(vec![(from, vec![CommandOutcome::Refused(refusal)])]);
         }
         let (id, joins, waits, change) = match command {
             // This node has no peer port, so a second voter couldn't connect to it.
             Command::AddVoter { id, .. } if !self.node.conf().cluster.has_peers() => {
-                return self.answer_committed(
-                    vec![(from, vec![membership_rejection(MembershipChangeError::MissingAddress, id)])],
-                    out,
-                );
+                return self.answer_committed(vec![(
+                    from,
+                    vec![membership_rejection(MembershipChangeError::MissingAddress, id)],
+                )]);
             }
             Command::AddVoter { id, peer, directory, waits } => {
                 (id, true, waits, MembershipChange::Add { id, address: peer, directory })
@@ -78,22 +78,22 @@ impl MetadataQuorum {
             Some(MembershipChangeResult::Started { index, .. }) if waits => {
                 let change = VoterChange { from, index, id, joins };
                 self.state.borrow_mut().voter_changes.0.push(change);
-                self.end_voter_changes(out);
+                self.end_voter_changes();
             }
             Some(MembershipChangeResult::Started { .. }) => {
-                self.answer_committed(vec![(from, vec![CommandOutcome::Done])], out)
+                self.answer_committed(vec![(from, vec![CommandOutcome::Done])])
             }
             Some(MembershipChangeResult::Rejected(MembershipChangeError::NotLeader)) | None => {
-                self.reject(vec![(from, vec![CommandOutcome::Done])], out);
+                self.reject(from)
             }
             Some(MembershipChangeResult::Rejected(why)) => {
-                self.answer_committed(vec![(from, vec![membership_rejection(why, id)])], out);
+                self.answer_committed(vec![(from, vec![membership_rejection(why, id)])]);
             }
         }
     }
 
     /// Answers the requests whose change is complete.
-    pub(super) fn end_voter_changes(&self, out: &mut Outbox) {
+    pub(super) fn end_voter_changes(&self) {
         let mut decisions = Vec::new();
         {
             let state = &mut *self.state.borrow_mut();
@@ -106,17 +106,14 @@ impl MetadataQuorum {
                 }
             }
         }
-        self.answer_committed(decisions, out);
+        self.answer_committed(decisions);
     }
 
-    /// Rejects the pending voter changes, because this node is no longer the active controller. The clients have to
-    /// repeat their requests at the new controller, which completes the changes.
-    pub(super) fn reject_voter_changes(&self, out: &mut Outbox) {
+    /// Rejects the pending voter changes, because this node is no longer the active controller. The proposers
+    /// repeat them at the new controller, which completes the changes.
+    pub(super) fn reject_voter_changes(&self) {
         let changes = std::mem::take(&mut self.state.borrow_mut().voter_changes.0);
-        self.reject(
-            changes.into_iter().map(|change| (change.from, vec![CommandOutcome::Done])).collect(),
-            out,
-        );
+        changes.into_iter().for_each(|change| self.reject(change.from));
     }
 }
 
