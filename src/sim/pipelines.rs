@@ -49,6 +49,39 @@ fn no_batch_overtakes_one_that_waits_for_its_new_partition() {
 }
 
 #[test]
+fn small_requests_get_a_deep_pipeline_within_a_limit_for_the_shard() {
+    let exec = Exec::new(0);
+    let run = SimRun::new(&exec, ConfigLayers::default());
+    let batch = BatchBuilder::new(Codec::None, 1).record(1_767_225_600_000, None, Some(b"x")).build();
+    let end = || run.node.replicas().iter().map(|it| it.end).sum::<i64>();
+    // Returns the number of requests that the broker takes without a flush.
+    let flood = async |connections: usize| {
+        let (before, mut clients) = (end(), Vec::new());
+        run.node.stall_disk();
+        for _ in 0..connections {
+            let client = run.client().await;
+            (0..600).for_each(|_| client.send(PRODUCE, &request((0, 0), &batch, -1)));
+            clients.push(client);
+        }
+        exec.sleep(Duration::from_secs(1)).await;
+        let taken = usize::try_from(end() - before).unwrap();
+        run.node.clear_disk_fault();
+        for client in clients.iter().cycle().take(connections * 600) {
+            client.answer::<ProduceResponse>(PRODUCE).await.unwrap();
+        }
+        taken
+    };
+    run.run_to_end(async {
+        run.node.start().await;
+        create_with(&run, &topic_name(0), 1, &[]).await;
+        // Each connection may be reading one more request when the limit is reached.
+        let (taken, limit) = (flood(16).await, 16 * (64 + 1) + 1024 * run.node.shards().len());
+        assert!((1024..=limit).contains(&taken), "{taken} requests");
+        assert_eq!(flood(1).await, 512, "the earlier connections have returned their shares");
+    });
+}
+
+#[test]
 fn a_simulated_client_takes_no_late_response_for_the_next() {
     let exec = Exec::new(0);
     let run = SimRun::new(&exec, ConfigLayers::default());

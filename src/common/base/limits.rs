@@ -96,8 +96,8 @@ pub const METADATA_FETCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Maximum number of shards in one process.
 pub const SHARDS_MAX: u16 = 256;
 
-/// Maximum number of requests in progress on one client connection. At the limit, the shard stops reading from the
-/// connection.
+/// The number of requests that each client connection may have in progress. Beyond it, the shard stops reading from the
+/// connection, unless the requests are small and few connections have so many.
 pub const PIPELINE_MAX: usize = 64;
 
 /// Maximum number of in-flight calls on one connection to another node. Further calls are rejected.

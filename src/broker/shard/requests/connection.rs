@@ -19,7 +19,9 @@ use super::usage::{ClientTraffic, Usage};
 use bytes::Bytes;
 use futures_lite::future::or;
 use ringlog_api::RequestHeader;
-use ringlog_base::limits::{COPIED_FRAME_BYTES_MAX, MEASURED_NAME_BYTES_MAX, SMALL_RESPONSE_BYTES_MAX};
+use ringlog_base::limits::{
+    COPIED_FRAME_BYTES_MAX, MEASURED_NAME_BYTES_MAX, PIPELINE_MAX, SMALL_RESPONSE_BYTES_MAX,
+};
 use ringlog_base::notify::Notify;
 use ringlog_io::World;
 use ringlog_metrics::DisconnectReason;
@@ -70,6 +72,10 @@ pub(super) struct Connection {
     slots: RefCell<VecDeque<ResponseSlot>>,
     /// The number of the first request in `slots`.
     first: Cell<u64>,
+    /// The size of the last request.
+    request_bytes: Cell<usize>,
+    /// The slots beyond `PIPELINE_MAX` on all connections of the shard.
+    extra_requests: Rc<Cell<usize>>,
     closing: Cell<bool>,
     /// The client no longer receives responses, so new requests get no response slot.
     abandoned: Cell<bool>,
@@ -110,10 +116,17 @@ pub(super) struct Ticket {
 }
 
 impl Connection {
-    pub(super) fn new(peer: String, identity: Identity, budget: &Rc<Budget>) -> Rc<Self> {
+    pub(super) fn new(
+        peer: String,
+        identity: Identity,
+        budget: &Rc<Budget>,
+        extra_requests: &Rc<Cell<usize>>,
+    ) -> Rc<Self> {
         Rc::new(Connection {
             slots: RefCell::default(),
             first: Cell::new(0),
+            request_bytes: Cell::new(0),
+            extra_requests: extra_requests.clone(),
             closing: Cell::new(false),
             abandoned: Cell::new(false),
             has_orphans: Cell::new(false),
@@ -181,6 +194,8 @@ impl Connection {
             true => self.has_orphans.set(true),
             false => slots.push_back(ResponseSlot::Pending),
         }
+        self.extra_requests.update(|all| all + usize::from(slots.len() > PIPELINE_MAX));
+        self.request_bytes.set(request.bytes);
         Ticket { connection: self.clone(), number, request }
     }
 
@@ -202,7 +217,11 @@ impl Connection {
                 out.pieces.append(&mut answer);
             }
             self.first.set(self.first.get() + 1);
+            self.extra_requests.update(|all| all - usize::from(slots.len() >= PIPELINE_MAX));
             any = true;
+        }
+        if slots.is_empty() {
+            slots.shrink_to(PIPELINE_MAX);
         }
         any.then_some(bytes)
     }
@@ -274,6 +293,8 @@ impl Connection {
             is_ending: self.sends_last.get(),
             is_abandoned: self.is_abandoned(),
             in_flight,
+            request_bytes: self.request_bytes.get(),
+            extra_requests: self.extra_requests.get(),
             is_occupied: self.jobs.get() > 0 || runs_alone && in_flight > 0,
             is_throttled: self.throttled_until.get().is_some(),
             has_unsent_responses: self.has_unsent_responses(),
@@ -300,6 +321,7 @@ impl Connection {
     pub(super) fn abandon(&self) {
         self.abandoned.set(true);
         let slots = self.slots.take();
+        self.extra_requests.update(|all| all - slots.len().saturating_sub(PIPELINE_MAX));
         if slots.iter().any(|slot| matches!(slot, ResponseSlot::Pending)) {
             self.has_orphans.set(true);
         }

@@ -5,6 +5,14 @@
 
 use ringlog_base::limits::PIPELINE_MAX;
 
+/// A connection with small requests may exceed `PIPELINE_MAX`, up to these bytes and this number. A producer with batches
+/// of 1 KiB would otherwise get 64 KiB for each flush.
+const DEEP_PIPELINE_BYTES_MAX: usize = 1 << 20;
+const DEEP_PIPELINE_MAX: usize = 512;
+
+/// The requests beyond `PIPELINE_MAX` on all connections of a shard. No pool counts the memory of small requests.
+const EXTRA_REQUESTS_MAX: usize = 1024;
+
 /// What the decision depends on.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Conditions {
@@ -15,6 +23,10 @@ pub(super) struct Conditions {
     pub(super) is_abandoned: bool,
     /// The number of requests that have started and whose responses aren't being sent yet.
     pub(super) in_flight: usize,
+    /// The size of the last request.
+    pub(super) request_bytes: usize,
+    /// The requests beyond `PIPELINE_MAX` on all connections of the shard.
+    pub(super) extra_requests: usize,
     /// A request that is in progress must end before the next frame is read: it isn't a Produce request, or it runs as a
     /// job.
     pub(super) is_occupied: bool,
@@ -66,11 +78,18 @@ pub(super) enum Wait {
     Turn,
 }
 
+fn is_pipeline_full(now: &Conditions) -> bool {
+    now.in_flight >= PIPELINE_MAX
+        && (now.in_flight >= DEEP_PIPELINE_MAX
+            || now.in_flight * now.request_bytes >= DEEP_PIPELINE_BYTES_MAX
+            || now.extra_requests >= EXTRA_REQUESTS_MAX)
+}
+
 pub(super) fn next_step(now: &Conditions) -> Step {
     let wait = match now.frame {
         _ if now.is_closing || now.is_ending && now.in_flight == 0 => return Step::Close,
         _ if now.is_ending => Wait::Earlier,
-        None if now.is_occupied || now.in_flight >= PIPELINE_MAX => Wait::Earlier,
+        None if now.is_occupied || is_pipeline_full(now) => Wait::Earlier,
         None if now.is_throttled => Wait::Throttle,
         None if !now.has_write_room => Wait::WriteRoom,
         None => return Step::Read,
@@ -104,6 +123,8 @@ mod tests {
                 has_unsent_responses: flag(6),
                 has_turn: flag(7),
                 in_flight: [0, 1, PIPELINE_MAX][digit(0)],
+                request_bytes: 1000,
+                extra_requests: EXTRA_REQUESTS_MAX,
                 frame: [None, Some(Frame::Produce), Some(Frame::Other)][digit(1)],
                 memory: [Memory::Plenty, Memory::Little, Memory::Nothing][digit(2)],
             }

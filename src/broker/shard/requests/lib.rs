@@ -54,6 +54,7 @@ use ringlog_shard_context::node::NodeContext;
 use ringlog_shard_context::outbox::Outbox;
 use ringlog_storage::AppendRoom;
 use ringlog_wire::{DecodeError, Reader};
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,6 +72,8 @@ pub struct Requests {
     append_room: AppendRoom,
     mesh: Rc<BufferedMesh>,
     memory: Rc<response_memory::Budget>,
+    /// The requests beyond `PIPELINE_MAX` on all connections.
+    extra_requests: Rc<Cell<usize>>,
     planner: planner::Planner,
     calls: calls::PendingCalls,
     fetches: Fetches,
@@ -102,6 +105,7 @@ impl Requests {
             mesh,
             memory,
             planner: planner::Planner::new(node.clone(), quotas.clone()),
+            extra_requests: Rc::default(),
             calls: Default::default(),
             fetches: Fetches::new(node.clone(), quotas.clone()),
             tasks: Default::default(),

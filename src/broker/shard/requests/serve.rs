@@ -211,7 +211,7 @@ impl Requests {
         Box::pin(async move {
             let peer = stream.peer();
             let identity = self.logins.new_identity(host_of(&peer), listener);
-            let connection = Connection::new(peer, identity, &self.memory);
+            let connection = Connection::new(peer, identity, &self.memory, &self.extra_requests);
             let has_sasl = self.node.conf().net.listeners[listener].sasl.is_some();
             let _listed = has_sasl.then(|| self.sasl_connections.add(&connection));
             let watch = stream.watch();
@@ -303,7 +303,8 @@ impl Requests {
             return out.answer(from, Bytes::new());
         }
         let identity = Identity::console(principal, host, listeners);
-        let (this, connection) = (self.clone(), Connection::new(CONSOLE.to_owned(), identity, &self.memory));
+        let (this, connection) =
+            (self.clone(), Connection::new(CONSOLE.to_owned(), identity, &self.memory, &self.extra_requests));
         self.node.world().spawn(async move {
             let (world, mut sent) = (this.node.world(), Outgoing::default());
             if !this.node.is_draining() {
