@@ -17,7 +17,7 @@ mod spare;
 mod tests;
 
 use ringlog_base::Order;
-use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, READ_BYTES_MAX};
+use ringlog_base::limits::{BLOCK_BYTES, CHUNK_BYTES_MAX, READ_BYTES_MAX, READS_AT_ONCE_MAX};
 use spare::SpareTime;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -63,6 +63,9 @@ pub const OPERATION_BYTES: u64 = VOLUME_BYTES_PER_SECOND / 3000;
 /// any other work, however cheap.
 const SATURATED_PERCENT: u32 = 85;
 const EXHAUSTED_PERCENT: u32 = 95;
+
+/// From this share of a shard's time on, in percent, an iteration of its event loop takes longer than a read.
+const SLOW_LOOP_PERCENT: u32 = 75;
 
 /// Commits of this mean size show that appends pile up.
 const PILED_UP_BYTES: u64 = 256 << 10;
@@ -157,6 +160,8 @@ pub struct DiskScheduler {
     at_window_start: Vec<CommitTotals>,
     last: Window,
     load: DiskLoad,
+    /// A stream of small requests keeps the core busy, but leaves the disk time.
+    has_slow_loop: bool,
     limit: CommitLimit,
     next_commit: Duration,
     owed_operations: u32,
@@ -236,6 +241,9 @@ impl DiskScheduler {
         let is_heavy = window.bytes_per_second
             >= (window.commits_per_second * PILED_UP_BYTES).min(VOLUME_BYTES_PER_SECOND * 3 / 5);
         self.spare.update(&window, (is_busy && is_heavy) || is_saturated || cpu_percent >= EXHAUSTED_PERCENT);
+        self.has_slow_loop = cpu_percent >= SLOW_LOOP_PERCENT
+            && window.bytes_per_second >= STREAM_BYTES_PER_SECOND
+            && !is_heavy;
         self.load = if is_busy || is_saturated {
             DiskLoad::Busy
         } else if window.shards > 0 || window.read_bytes_per_second > 0 {
@@ -337,7 +345,12 @@ impl DiskScheduler {
     /// protected.
     #[must_use]
     pub fn read_bytes_max(&self) -> Option<usize> {
-        let least = if self.load == DiskLoad::Busy { READ_BYTES_MAX } else { LARGE_BYTES_MIN };
+        let least = match self.load {
+            // Reads that follow each other would each wait for an iteration.
+            _ if self.has_slow_loop => READS_AT_ONCE_MAX * READ_BYTES_MAX,
+            DiskLoad::Busy => READ_BYTES_MAX,
+            DiskLoad::Light | DiskLoad::Idle => LARGE_BYTES_MIN,
+        };
         (self.last.shards > 0).then(|| self.unnoticed_bytes().max(least))
     }
 

@@ -84,6 +84,18 @@ fn reads_are_smaller_beside_small_commits() {
 }
 
 #[test]
+fn reads_overlap_only_if_producers_keep_the_core_busy_and_leave_the_disk_time() {
+    for (megabytes, cpu_percent, overlaps) in
+        [(40, 80, true), (40, 50, false), (1, 90, false), (120, 80, false)]
+    {
+        let mut scheduler = DiskScheduler::default();
+        let totals = CommitTotals { commits: 500, bytes: megabytes * 1_000_000, ..CommitTotals::default() };
+        scheduler.end_window(Duration::from_secs(1), vec![totals], cpu_percent);
+        assert_eq!(scheduler.read_bytes_max() > Some(READ_BYTES_MAX), overlaps, "{megabytes} MB/s");
+    }
+}
+
+#[test]
 fn the_readers_of_all_shards_count_as_traffic() {
     let mut scheduler = DiskScheduler::default();
     let totals = scheduler.note_read(1000);
