@@ -100,6 +100,9 @@ pub const SHARDS_MAX: u16 = 256;
 /// connection, unless the requests are small and few connections have so many.
 pub const PIPELINE_MAX: usize = 64;
 
+/// Maximum number of small requests in progress on one client connection.
+pub const DEEP_PIPELINE_MAX: usize = 512;
+
 /// Maximum number of in-flight calls on one connection to another node. Further calls are rejected.
 pub const PEER_CALLS_MAX: usize = 256;
 
@@ -214,7 +217,7 @@ pub const MARKER_RETRIES_OF_UNKNOWN_MAX: u32 = 20;
 
 /// Maximum number of one producer's batches that may wait in a partition for verification by the transaction
 /// coordinator.
-pub const UNVERIFIED_BATCHES_PER_PRODUCER_MAX: usize = PIPELINE_MAX;
+pub const UNVERIFIED_BATCHES_PER_PRODUCER_MAX: usize = DEEP_PIPELINE_MAX;
 
 const _: () = assert!(BLOCK_BYTES.is_power_of_two());
 const _: () = assert!(CHUNK_BYTES_MAX.is_multiple_of(BLOCK_BYTES));

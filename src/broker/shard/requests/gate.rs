@@ -3,12 +3,11 @@
 //! The task asks again after every wait, so a request starts only if all conditions hold at the same moment. Whatever can
 //! be checked without a frame is checked before the frame is read, because a frame takes memory.
 
-use ringlog_base::limits::PIPELINE_MAX;
+use ringlog_base::limits::{DEEP_PIPELINE_MAX, PIPELINE_MAX};
 
-/// A connection with small requests may exceed `PIPELINE_MAX`, up to these bytes and this number. A producer with batches
+/// A connection with small requests may exceed `PIPELINE_MAX`, up to this many bytes. A producer with batches
 /// of 1 KiB would otherwise get 64 KiB for each flush.
 const DEEP_PIPELINE_BYTES_MAX: usize = 1 << 20;
-const DEEP_PIPELINE_MAX: usize = 512;
 
 /// The requests beyond `PIPELINE_MAX` on all connections of a shard. No pool counts the memory of small requests.
 const EXTRA_REQUESTS_MAX: usize = 1024;
