@@ -6,7 +6,7 @@ use ringlog_io::FileSystem;
 use ringlog_log::journal::FileIndex;
 use ringlog_seeds::Seeds;
 use ringlog_storage::{LogOpening, OpenError};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 impl Machine {
     /// Opens the logs that are closed, except those that wait.
@@ -306,4 +306,68 @@ fn a_stalled_copy_is_waited_for_if_only_the_index_knows_its_entries() {
         return_file(machine, path, &content, Some(2 * BLOCK_BYTES)).await;
     };
     Seeds::new(8, 200).run(|seed| Machine::run(seed, run));
+}
+
+/// Writes records to segment files, to the journal or to both, and starts without the first log's directory. Returns the
+/// directory's path, and its path meanwhile.
+async fn start_without_dir(machine: &Machine) -> (PathBuf, PathBuf) {
+    let (exec, dir) = (&machine.exec, Path::new(LOG_DIR).join(key(0).to_string()));
+    let end = async || if exec.chance(50) { machine.stop().await } else { machine.crash(true) };
+    if exec.chance(50) {
+        machine.write_and_stop().await;
+    }
+    machine.start_without_sorting().await;
+    machine.append_to_all(6).await;
+    end().await;
+    let away = dir.with_file_name("away");
+    move_dir(machine, &dir, &away).await;
+    for restarts in (0..=exec.below(3)).rev() {
+        machine.start_alone().await;
+        machine.storage(key(0)).erase(Some(1));
+        exec.sleep(PATIENCE).await;
+        assert!(machine.waits_for(&dir));
+        machine.append_durably(key(1), 3_000).await;
+        if restarts > 0 {
+            end().await;
+        }
+    }
+    (dir, away)
+}
+
+async fn move_dir(machine: &Machine, from: &Path, to: &Path) {
+    machine.disk.rename(from, to).await.unwrap();
+    machine.disk.sync_dir(Path::new(LOG_DIR)).await.unwrap();
+}
+
+#[test]
+fn a_directory_that_returns_heals_its_log() {
+    let run = async |machine: &Machine| {
+        let (dir, away) = start_without_dir(machine).await;
+        move_dir(machine, &away, &dir).await;
+        if machine.exec.chance(50) {
+            machine.exec.sleep(PATIENCE).await;
+            machine.try_to_open().await;
+            machine.append_to_all(3).await;
+        }
+        machine.crash(true);
+        machine.start_alone().await;
+        machine.assert_whole().await;
+    };
+    Seeds::new(12, 300).run(|seed| Machine::run(seed, run));
+}
+
+#[test]
+fn a_directory_that_is_given_up_is_a_recorded_loss() {
+    let run = async |machine: &Machine| {
+        start_without_dir(machine).await;
+        assert!(machine.give_up());
+        machine.exec.sleep(PATIENCE).await;
+        for _ in 0..2 {
+            assert!(machine.storage(key(0)).open(machine.request(key(0), LogOpening::Recover)).await.is_ok());
+            assert_eq!(machine.lost(key(0)).len(), 1);
+            machine.crash(true);
+            machine.start_engines().await;
+        }
+    };
+    Seeds::new(4, 100).run(|seed| Machine::run(seed, run));
 }

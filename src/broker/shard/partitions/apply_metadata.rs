@@ -96,9 +96,11 @@ impl MetadataApplier {
         // Only a crash excuses a missing log. A backup of a stopped broker lacks newer logs together with their marks.
         let marks = self.created.read().await.ok().filter(|_| self.node.clean_epoch().is_none());
         let marks = marks.unwrap_or_default();
-        // If the directory can't be listed, opening the logs reports the error.
-        found.iter().for_each(|found| report_missing_logs(&self.node, &here, found, &marks));
         self.open_all(here.clone(), LogOpening::Recover).await;
+        // A log that waits for its directory isn't lost. If nothing can be listed, opening has reported the error.
+        let waiting = self.replicas.storage().missing_files().logs;
+        let others = here.iter().copied().filter(|key| !waiting.contains_key(key)).collect();
+        found.iter().for_each(|found| report_missing_logs(&self.node, &others, found, &marks));
         self.created.begin(here).await;
         match found {
             Ok(found) => set_strays_aside(&self.replicas, found).await,

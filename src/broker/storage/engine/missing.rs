@@ -13,6 +13,7 @@ use crate::log::{Loss, RepairJob, Supplied};
 use ringlog_base::notify::Notify;
 use ringlog_base::{Offset, SortedMap, SortedSet, TopicPartition};
 use ringlog_io::IoError;
+use ringlog_log::checkpoint::CHECKPOINT_FILE_NAME;
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -25,7 +26,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The most files that are remembered as named in the log.
 const NAMED_MAX: usize = 1024;
 
-/// A log, and the file of its waiting segment. Without a segment, the log waits for files that the start had to read.
+/// An awaited directory counts as this size, plus the size of its checkpoint.
+const EMPTY_DIR_SIZE: u64 = 1;
+
+/// A log, and the file of its waiting segment. Without a segment, the log is closed.
 type Waiter = (TopicPartition, Option<PathBuf>);
 
 struct Wait {
@@ -127,6 +131,28 @@ impl LogStorage {
 }
 
 impl Engine {
+    /// A log's directory as an awaited file. It is back when it has the checkpoint, which names the other files.
+    pub(super) fn missing_dir(&self, key: TopicPartition) -> MissingFile {
+        let checkpoint_bytes_min = u64::from(self.journal.receipts.of(key).is_some());
+        MissingFile {
+            path: self.dir_of(key),
+            compacted_path: None,
+            size_min: EMPTY_DIR_SIZE + checkpoint_bytes_min,
+        }
+    }
+
+    async fn size_of_awaited(&self, key: TopicPartition, path: &Path) -> Result<u64, IoError> {
+        let files = self.world.files();
+        if path != self.dir_of(key) {
+            return size_at(files, path).await;
+        }
+        match files.list(path).await {
+            Ok(_) => Ok(EMPTY_DIR_SIZE + size_at(files, &path.join(CHECKPOINT_FILE_NAME)).await?),
+            Err(IoError::NotFound(_)) => Ok(0),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Lets the segment of a job wait for files. Without a job, the whole log waits.
     pub(super) fn wait_for_files(&self, key: TopicPartition, job: Option<RepairJob>, loss: Loss) {
         let (partition, file, offsets) = (self.name_of(key), &loss.files[0], &loss.offsets);
@@ -179,7 +205,7 @@ impl FileWatcher {
             if is_given_up {
                 tracing::warn!(partition = %engine.name_of(key), "the operator has given up the records of missing files");
             }
-            let is_over = is_given_up || self.has_any_returned(&wait.loss.files).await?;
+            let is_over = is_given_up || self.has_any_returned(key, &wait.loss.files).await?;
             match &wait.job {
                 Some(job) if is_over || self.is_needless(key, job, &wait.loss).await => {
                     engine.waits.waits.borrow_mut().remove(&waiter);
@@ -193,12 +219,16 @@ impl FileWatcher {
     }
 
     /// A file counts only when it has stopped growing, because the size of a chain's last file isn't known exactly.
-    async fn has_any_returned(&mut self, files: &[MissingFile]) -> Result<bool, IoError> {
+    async fn has_any_returned(
+        &mut self,
+        key: TopicPartition,
+        files: &[MissingFile],
+    ) -> Result<bool, IoError> {
         let mut has_returned = false;
         for file in files {
             for path in [&file.path].into_iter().chain(&file.compacted_path) {
                 if !self.sizes.contains_key(path) {
-                    self.sizes.insert(path.clone(), size_at(self.engine.world.files(), path).await?);
+                    self.sizes.insert(path.clone(), self.engine.size_of_awaited(key, path).await?);
                 }
                 let size = self.sizes[path];
                 has_returned |= size >= file.size_min && self.sizes_before.get(path) == Some(&size);

@@ -111,6 +111,12 @@ impl LogStorage {
 
     /// Signals that all existing logs were opened. Sorting and scrubbing start only now.
     pub fn end_recovery(&self) {
+        let engine = self.engine.clone();
+        self.engine.world.spawn(async move {
+            let Some(_claim) = engine.life.claim_journal() else { return };
+            let has_log = |key| engine.logs.get(key).is_some() || engine.closed.has_log(key);
+            engine.journal.receipts.remove_orphans(has_log).await;
+        });
         self.engine.life.end_recovery();
         self.engine.signals.recovered.notify();
         self.engine.signals.plan_due.notify();
@@ -188,13 +194,12 @@ impl LogStorage {
                     engine.repairs.add_unopened(key, Some(job), status);
                     Err(OpenError::Repairing)
                 }
-                NotRecovered::AwaitsFiles => {
+                NotRecovered::AwaitsFiles | NotRecovered::AwaitsDir => {
+                    let is_dir = matches!(error, NotRecovered::AwaitsDir);
+                    let files =
+                        if is_dir { vec![engine.missing_dir(key)] } else { engine.waits.unreplayed(key) };
                     engine.repairs.add_unopened(key, None, status);
-                    engine.wait_for_files(
-                        key,
-                        None,
-                        Loss { files: engine.waits.unreplayed(key), offsets: Vec::new() },
-                    );
+                    engine.wait_for_files(key, None, Loss { files, offsets: Vec::new() });
                     Err(OpenError::Repairing)
                 }
                 NotRecovered::Failed(error) => {
@@ -234,6 +239,9 @@ impl LogStorage {
             is_last_replica: request.is_last_copy,
             awaits_files: request.is_only_copy
                 && !engine.waits.is_given_up(key, &engine.waits.unreplayed(key)),
+            awaits_dir: recover
+                && request.is_only_copy
+                && !engine.waits.is_given_up(key, &[engine.missing_dir(key)]),
             is_relied_on: request.is_relied_on,
             is_synced: recover && engine.life.is_synced(),
             has_dir: request.opening == LogOpening::CreateInDir,

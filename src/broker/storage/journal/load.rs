@@ -143,7 +143,7 @@ pub(crate) async fn replay(
     let mut replayed: Vec<Replayed> = (0..plan.shards).map(for_shard).collect();
     let owner = |key| usize::from(owner_shard(key, plan.shards).0);
     start.dirs().for_each(|(key, reason)| replayed[owner(key)].dirs.push((key, reason.to_owned())));
-    for (key, receipt) in start.read_receipts().await? {
+    for (key, receipt) in Receipts::new(files, plan.dir).load().await? {
         replayed[owner(key)].receipts.insert(key, receipt);
     }
     start.logs.into_iter().for_each(|(key, log)| drop(replayed[owner(key)].logs.insert(key, log)));
@@ -165,7 +165,13 @@ pub(crate) async fn replay_again(
     let plan = ReplayPlan { dir, was_clean: false, shards, new_id, erase_by_ms: i64::MAX };
     let mut start = Start { journal: Some(manifest.journal), ..Start::new(&journal.files, plan, names) };
     for head in &manifest.chains {
-        start.read_chain(*head, !head.lacks_files()).await?;
+        // Losses count as new, because a directory that has returned has no markers.
+        start
+            .read_chain(
+                ChainHead { reported: head.reported & ChainHead::LACKS_FILES, ..*head },
+                !head.lacks_files(),
+            )
+            .await?;
     }
     Ok((start.logs, start.missing))
 }
@@ -227,12 +233,6 @@ impl<'a> Start<'a> {
             _ => None,
         });
         ids.collect()
-    }
-
-    async fn read_receipts(&self) -> Result<SortedMap<TopicPartition, Receipt>, IoError> {
-        let own: SortedSet<_> =
-            self.dirs().filter(|(_, reason)| reason.is_empty()).map(|(key, _)| key).collect();
-        Receipts::new(self.files, self.plan.dir).load(|key| own.contains(&key)).await
     }
 
     /// Reads a small file. It has no bytes if it is missing or unreadable.

@@ -1,6 +1,6 @@
 //! Keeps a receipt for the last checkpoint of each log, outside the log's directory. Only the checkpoint knows which
 //! bytes of the journal a log has. Without a receipt, an older checkpoint or an emptied directory would look like a
-//! shorter log, and its offsets would be given out again.
+//! shorter log, and its offsets would be given out again. A receipt without a directory shows that the directory is missing.
 //!
 //! A receipt is an empty file, which is renamed after each checkpoint. It is a lower bound, so an error only leaves an
 //! older bound. One flush serves all receipts, before a restart stops reading the entries that their checkpoints cover.
@@ -48,19 +48,15 @@ impl Receipts {
         self.known.borrow().clone()
     }
 
-    /// Reads the receipts of all shards. Durably removes those of logs without a directory, which a new log of the
-    /// partition would contradict.
-    pub(super) async fn load(
-        &self,
-        has_dir: impl Fn(TopicPartition) -> bool,
-    ) -> Result<SortedMap<TopicPartition, Receipt>, IoError> {
+    /// Reads the receipts of all shards, and durably removes the outdated receipts.
+    pub(super) async fn load(&self) -> Result<SortedMap<TopicPartition, Receipt>, IoError> {
         let names = match self.files.list(&self.dir).await {
             Err(IoError::NotFound(_)) => return Ok(SortedMap::new()),
             names => names?,
         };
         let mut all: Vec<_> = names.iter().filter_map(|name| Receipt::parse(name)).collect();
         all.order();
-        let newest: SortedMap<_, _> = all.iter().copied().filter(|(key, _)| has_dir(*key)).collect();
+        let newest: SortedMap<_, _> = all.iter().copied().collect();
         for (key, receipt) in all.into_iter().filter(|(key, receipt)| newest.get(key) != Some(receipt)) {
             remove_if_exists(&self.files, &self.dir.join(receipt.file_name(key))).await?;
         }
@@ -106,6 +102,22 @@ impl Receipts {
     fn report(&self, error: &IoError) {
         if !self.is_failing.replace(true) {
             tracing::warn!(%error, "the receipt of a checkpoint can't be stored: a restart may not notice a stale checkpoint");
+        }
+    }
+
+    /// Removes the receipts that interrupted deletions have left. They count until that is durable, because a new log of
+    /// the partition would contradict a receipt that returns.
+    pub(crate) async fn remove_orphans(&self, has_log: impl Fn(TopicPartition) -> bool) {
+        let mut removed = self.all();
+        removed.retain(|key, _| !has_log(*key));
+        let removal = async {
+            for (key, receipt) in &removed {
+                remove_if_exists(&self.files, &self.dir.join(receipt.file_name(*key))).await?;
+            }
+            self.files.sync_dir(&self.dir).await
+        };
+        if !removed.is_empty() && removal.await.is_ok() {
+            self.known.borrow_mut().retain(|key, receipt| removed.get(key) != Some(receipt));
         }
     }
 

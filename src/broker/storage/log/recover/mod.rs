@@ -45,6 +45,8 @@ pub(crate) struct OpenLog<'a> {
     pub is_last_replica: bool,
     /// A file that the start had to read is missing, and the log stays closed if it may have records there.
     pub awaits_files: bool,
+    /// No other replica exists, and the operator hasn't given up the log's directory.
+    pub(crate) awaits_dir: bool,
     /// The cluster counts on this replica to have all acknowledged records.
     pub is_relied_on: bool,
     /// The whole file system was flushed since the previous process ended.
@@ -69,6 +71,8 @@ pub(crate) enum NotRecovered {
     NeedsRepair(Box<RepairJob>),
     /// A missing file of the journal may have records that the checkpoint doesn't cover.
     AwaitsFiles,
+    /// The directory is missing, although the log has had records.
+    AwaitsDir,
     /// `Corrupt` means that it is unknown what the log lacks, and another replica is complete. Otherwise a file can't be
     /// read or written.
     Failed(StorageError),
@@ -102,7 +106,7 @@ impl PartitionLog {
         open: OpenLog<'_>,
     ) -> Result<RecoveredLog, NotRecovered> {
         let (files, place) = (&journal.files, open.place);
-        let found = FoundLog::begin(journal, place, list_log_dir(files, &open).await?).await?;
+        let found = FoundLog::begin(journal, place, list_log_dir(journal, &open).await?).await?;
         let corrupt = |name| StorageError::Corrupt { path: place.dir.join(name), position: 0 };
         let has_lost_records = found.names.iter().any(|name| name.starts_with(LOST_FILE_NAME));
         if open.awaits_files && (has_lost_records || found.has_lost_checkpoint) {
@@ -130,14 +134,18 @@ impl PartitionLog {
 }
 
 /// Lists a partition's directory, which is created if it is missing.
-async fn list_log_dir(files: &Files, open: &OpenLog<'_>) -> Result<Vec<String>, StorageError> {
-    let LogPlace { dir, journaled, was_clean, .. } = open.place;
+async fn list_log_dir(journal: &Journal, open: &OpenLog<'_>) -> Result<Vec<String>, NotRecovered> {
+    let (files, LogPlace { dir, key, journaled, was_clean, .. }) = (&journal.files, open.place);
     match files.list(dir).await {
         Err(IoError::NotFound(_)) => {}
         listed => return Ok(listed?),
     }
+    let had_records = journaled.is_some() || journal.receipts.of(key).is_some();
+    if had_records && open.awaits_dir {
+        return Err(NotRecovered::AwaitsDir);
+    }
     // A missing directory is normal if the partition was created just before a crash, or while this broker was down.
-    let marker = (open.is_relied_on && (was_clean || journaled.is_some())).then_some(LOST_FILE_NAME);
+    let marker = (open.is_relied_on && (was_clean || had_records)).then_some(LOST_FILE_NAME);
     match marker.is_some() || open.generation.is_some() {
         true => create_whole_dir(files, open.place, open.generation.unwrap_or_default(), marker).await?,
         false => create_durable_dir(files, dir).await?,
