@@ -3,6 +3,7 @@
 use super::machine::{CONF, MOMENT, Machine, PATIENCE, key, keys, split};
 use crate::disk::DiskFault;
 use futures_lite::future::or;
+use ringlog_base::ids::owner_shard;
 use ringlog_base::limits::SECTOR_BYTES;
 use ringlog_seeds::Seeds;
 use ringlog_storage::{LogConf, LogOpening, StorageConf, Truncation};
@@ -404,6 +405,42 @@ fn a_full_disk_gets_back_the_space_of_a_log_that_has_a_tenth_of_each_file() {
         assert!(machine.is_durable(key(1)), "{:?}", machine.take_trouble());
         machine.cut_power_and_recover().await;
     });
+}
+
+/// The free space is less than one file, and one shard owns nothing that is deleted.
+#[test]
+fn a_full_disk_gets_back_a_tenth_of_each_file_that_shards_share() {
+    assert_ne!(owner_shard(key(0), 2), owner_shard(key(1), 2));
+    for sizes in [[45_000, 45_000], [88_000, 2_000], [2_000, 88_000]] {
+        Machine::run(6, async |machine| {
+            machine.conf.borrow_mut().journal_bytes = 8 << 20;
+            machine.start_without_sorting().await;
+            for key in keys() {
+                machine.storage(key).configure(key, LogConf { segment_bytes: 1 << 30, ..CONF });
+            }
+            for _ in 0..160 {
+                machine.append(key(0), sizes[0]);
+                machine.append(key(1), sizes[1]);
+                machine.append_durably(key(2), 10_000).await;
+            }
+            machine.crash(false);
+            machine.conf.borrow_mut().shards = 2;
+            machine.start_without_sorting().await;
+            machine.exec.saturate();
+            machine.exec.sleep(PATIENCE).await;
+            machine.begin_sorting();
+            machine.exec.sleep(PATIENCE).await;
+            let shared = machine.files(".data")[..6].to_vec();
+            machine.disk.leave_free(Some(3 << 19));
+            machine.close_log(key(2)).await;
+            machine.storage(key(2)).delete(key(2)).await;
+            machine.exec.sleep(12 * PATIENCE).await;
+            let left = machine.files(".data");
+            assert!(shared.iter().filter(|it| left.contains(it)).count() <= 2, "{sizes:?}: {left:?}");
+            machine.disk.leave_free(None);
+            machine.cut_power_and_recover().await;
+        });
+    }
 }
 
 #[test]

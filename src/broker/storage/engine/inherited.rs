@@ -7,7 +7,7 @@ use crate::journal::write_manifest;
 use crate::log::open_if_present;
 use ringlog_io::IoError;
 use ringlog_log::journal::{Address, FileId, JournalName, Manifest};
-use ringlog_log::plan::{FileUse, JournalFile};
+use ringlog_log::plan::{FileUse, JournalFile, Others};
 use std::ops::Range;
 
 /// The most files whose sizes one call asks for.
@@ -19,7 +19,6 @@ struct Held {
     index: usize,
     /// `None` until it is measured.
     size: Option<u32>,
-    freed: u32,
     /// The live bytes that the other shards know of.
     published: u64,
 }
@@ -41,7 +40,7 @@ impl InheritedShare {
         for head in engine.journal.inherited().manifest().chains.iter().filter(|it| it.lacks_files()) {
             engine.add_deadlines_if_absent(&(head.oldest.file..=head.durable.file.next()));
         }
-        let held = (0..files.len()).map(|index| Held { index, size: None, freed: 0, published: 0 }).collect();
+        let held = (0..files.len()).map(|index| Held { index, size: None, published: 0 }).collect();
         InheritedShare { held, is_covered: false, must_publish: false }
     }
 
@@ -52,17 +51,18 @@ impl InheritedShare {
     /// The files that this shard holds, for the planner.
     pub(super) fn describe(&self, engine: &Engine) -> Vec<JournalFile> {
         let inherited = engine.journal.inherited();
-        let describe = |Held { index, size, freed, .. }: &Held| {
+        let describe = |Held { index, size, .. }: &Held| {
             let (file, end) = (&inherited.files()[*index], size.unwrap_or(0));
-            let (state, bytes) = (inherited.state_of(file.id()), end.saturating_sub(*freed).into());
+            let freed = file.freed_upto();
+            let (state, bytes) = (inherited.state_of(file.id()), end.saturating_sub(freed).into());
             JournalFile {
                 id: file.id(),
                 state,
                 end,
-                freed: *freed,
+                freed,
                 bytes,
                 erase_by_ms: file.erase_by_ms(),
-                others_bytes: 0,
+                others: None,
             }
         };
         self.held.iter().map(describe).collect()
@@ -73,12 +73,17 @@ impl InheritedShare {
         for ((held, file), used) in self.held.iter_mut().zip(files).zip(uses) {
             let shared = &engine.journal.inherited().files()[held.index];
             shared.publish_live_bytes(std::mem::replace(&mut held.published, used.bytes), used.bytes);
-            file.others_bytes = match shared.live_bytes().saturating_sub(used.bytes) {
-                _ if !shared.is_shared() => 0,
+            shared.publish_progress(engine.conf.shard.0, used.pinned_from, used.turn());
+            if !shared.is_shared() {
+                continue;
+            }
+            let bytes = match shared.live_bytes().saturating_sub(used.bytes) {
                 // A shard that hasn't looked yet may need all the rest.
                 0 => file.bytes.saturating_sub(used.bytes).max(1),
                 others => others,
             };
+            let (pinned_from, turn) = shared.progress_of_others(engine.conf.shard.0);
+            file.others = Some(Others { bytes, pinned_from, turn });
         }
     }
 
@@ -103,6 +108,7 @@ impl InheritedShare {
         for Held { index, published, .. } in released {
             let file = &files[index];
             file.publish_live_bytes(published, 0);
+            file.publish_progress(engine.conf.shard.0, None, u64::MAX);
             journal.close_for_reads(file.id());
             if file.release() {
                 remove_if_exists(&journal.files, &journal.path(JournalName::Data(file.id()))).await?;
@@ -112,16 +118,13 @@ impl InheritedShare {
         if has_removed { journal.files.sync_dir(&journal.dir).await } else { Ok(()) }
     }
 
-    /// Frees blocks at the start of a file that only this shard holds.
-    pub(super) async fn deallocate(
-        &mut self,
-        engine: &Engine,
-        addresses: Range<Address>,
-    ) -> Result<(), IoError> {
+    /// Frees blocks at the start of a file, which no shard needs.
+    pub(super) async fn deallocate(&self, engine: &Engine, addresses: Range<Address>) -> Result<(), IoError> {
         let files = engine.journal.inherited().files();
-        if let Some(held) = self.held.iter_mut().find(|held| files[held.index].id() == addresses.start.file) {
-            assert!(!files[held.index].is_shared(), "no other shard needs the blocks");
-            held.freed = addresses.end.position;
+        if let Some(held) = self.held.iter().find(|held| files[held.index].id() == addresses.start.file) {
+            let (pinned_from, _) = files[held.index].progress_of_others(engine.conf.shard.0);
+            assert!(addresses.end.position <= pinned_from, "no other shard needs the blocks");
+            files[held.index].note_freed_upto(addresses.end.position);
             engine.journal.deallocate(addresses).await?;
         }
         Ok(())

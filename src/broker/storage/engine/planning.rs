@@ -71,6 +71,10 @@ impl Planning {
             let began = engine.world.mono();
             let (plan, knows_inherited) = self.decide(began);
             let pause = ((engine.world.mono() - began) * PAUSE_FACTOR).clamp(PAUSE_MIN, INTERVAL);
+            if plan.awaits_turn {
+                // Shards don't wake each other.
+                engine.signals.plan_due.notify();
+            }
             engine.save_deadlines().await;
             match self.tend_inherited(plan, knows_inherited).await {
                 Err(error @ IoError::Failed { .. }) => engine.fail_log_dir(&error.into()),

@@ -591,7 +591,7 @@ impl Lane {
             };
             let (end, freed) = (file.end, file.freed);
             let bytes = file.size - file.spare_bytes() - u64::from(freed);
-            JournalFile { id, state, end, freed, bytes, erase_by_ms: None, others_bytes: 0 }
+            JournalFile { id, state, end, freed, bytes, erase_by_ms: None, others: None }
         })
     }
 }

@@ -12,6 +12,13 @@ use std::path::Path;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
 
+/// What one shard has published about a file. Zeros make the other shards wait.
+#[derive(Debug, Default)]
+struct Progress {
+    pinned_from: AtomicU32,
+    turn: AtomicU64,
+}
+
 /// A file of an earlier run.
 #[derive(Debug)]
 pub(crate) struct InheritedFile {
@@ -20,6 +27,10 @@ pub(crate) struct InheritedFile {
     holders: AtomicU32,
     /// The sum of the bytes that the shards have published for their logs.
     live_bytes: AtomicU64,
+    /// The progress of each shard.
+    progress: Box<[Progress]>,
+    /// The blocks below this position were freed.
+    freed: AtomicU32,
     /// `i64::MAX` if the file has no deadline.
     erase_by_ms: AtomicI64,
 }
@@ -27,7 +38,8 @@ pub(crate) struct InheritedFile {
 impl InheritedFile {
     pub(super) fn new(id: FileId, shards: u16, erase_by_ms: Option<i64>) -> Self {
         let (holders, erase_by_ms) = (u32::from(shards).into(), erase_by_ms.unwrap_or(i64::MAX).into());
-        InheritedFile { id, holders, live_bytes: 0.into(), erase_by_ms }
+        let progress = (0..shards).map(|_| Progress::default()).collect();
+        InheritedFile { id, holders, live_bytes: 0.into(), progress, freed: 0.into(), erase_by_ms }
     }
 
     pub(crate) fn id(&self) -> FileId {
@@ -59,6 +71,28 @@ impl InheritedFile {
 
     pub(crate) fn live_bytes(&self) -> u64 {
         self.live_bytes.load(Relaxed)
+    }
+
+    pub(crate) fn publish_progress(&self, shard: u16, pinned_from: Option<u32>, turn: u64) {
+        let progress = &self.progress[usize::from(shard)];
+        progress.pinned_from.store(pinned_from.unwrap_or(u32::MAX), Release);
+        progress.turn.store(turn, Release);
+    }
+
+    /// The lowest pinned position and the lowest turn of all other shards.
+    pub(crate) fn progress_of_others(&self, shard: u16) -> (u32, u64) {
+        let others = self.progress.iter().enumerate().filter(|(index, _)| *index != usize::from(shard));
+        others.fold((u32::MAX, u64::MAX), |(from, turn), (_, it)| {
+            (from.min(it.pinned_from.load(Acquire)), turn.min(it.turn.load(Acquire)))
+        })
+    }
+
+    pub(crate) fn freed_upto(&self) -> u32 {
+        self.freed.load(Relaxed)
+    }
+
+    pub(crate) fn note_freed_upto(&self, position: u32) {
+        self.freed.fetch_max(position, Relaxed);
     }
 
     pub(crate) fn erase_by_ms(&self) -> Option<i64> {

@@ -29,7 +29,7 @@ pub use erasures::Erasures;
 pub use lanes::{LanePlanner, TopicLogs};
 pub use round::{OPERATIONS_PER_LOG, Pace, Round, Source};
 pub use space::{CHECKPOINT_OPERATIONS, Room, Situation, Space, SpacePlan, SpacePlanner};
-pub use usage::{Density, FileState, FileUse, JournalFile, survey};
+pub use usage::{Density, FileState, FileUse, JournalFile, Others, survey};
 
 use crate::journal::ENTRY_BYTES_MAX;
 use crate::layout::Layout;

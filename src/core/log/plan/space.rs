@@ -136,6 +136,8 @@ pub struct SpacePlan {
     pub append_bytes_max: Option<u64>,
     /// Sorting needs the space of the files that wait for entries.
     pub needs_spare_files: bool,
+    /// Another shard has the turn in a shared file, so the next plan is due soon.
+    pub awaits_turn: bool,
     pub space: Space,
 }
 
@@ -155,15 +157,20 @@ impl Used<'_> {
         }
     }
 
+    /// The live bytes of all shards.
+    fn live_bytes(self) -> u64 {
+        self.used.bytes + self.file.others.map_or(0, |others| others.bytes)
+    }
+
     fn live_percent(self) -> u64 {
-        (self.used.bytes + self.file.others_bytes) * 100 / self.bytes().max(1)
+        self.live_bytes() * 100 / self.bytes().max(1)
     }
 
     /// This shard's share of the dead bytes.
     fn dead_bytes(self) -> u64 {
-        let live = self.used.bytes + self.file.others_bytes;
+        let live = self.live_bytes();
         let dead = self.bytes().saturating_sub(live);
-        if self.file.others_bytes == 0 { dead } else { dead * self.used.bytes / live }
+        if self.file.others.is_none() { dead } else { (dead * self.used.bytes.max(1)).div_ceil(live) }
     }
 
     fn is_live(self) -> bool {
@@ -174,11 +181,10 @@ impl Used<'_> {
         self.is_live() && self.live_percent() <= LIVE_PERCENT_MAX
     }
 
-    /// Whether the file is worth sorting when the disk runs short: it is sparse, or has deleted records. A file that other
-    /// shards share must be sparse, because it is freed only after a complete copy, which may not fit.
+    /// Whether the file is worth sorting when the disk runs short: it is sparse, or has deleted records.
     fn is_reclaimable(self) -> bool {
         let has_deleted = self.file.erase_by_ms.is_some() && self.dead_bytes() > 0;
-        self.is_sparse() || (self.is_live() && has_deleted && self.file.others_bytes == 0)
+        self.is_sparse() || (self.is_live() && has_deleted)
     }
 
     /// Whether a round that reclaims another file should go on through this file.
@@ -186,6 +192,16 @@ impl Used<'_> {
         self.is_reclaimable()
             && self.is_sparse() == other.is_sparse()
             && self.live_percent() <= other.live_percent() + 16
+    }
+
+    /// Whether another shard has to sort its part of the file first.
+    fn is_ahead(self) -> bool {
+        self.file.others.is_some_and(|others| others.turn < self.used.turn())
+    }
+
+    /// Whether this shard may sort the file while the shards take turns in the file `shared`.
+    fn has_turn(self, shared: Option<Used<'_>>) -> bool {
+        self.file.others.is_none() || shared.is_none_or(|it| it.file.id == self.file.id && !it.is_ahead())
     }
 
     fn is_open(self) -> bool {
@@ -287,8 +303,10 @@ impl SpacePlanner {
 
         // Less than a quarter of a file is never worth the trouble, and that much space is too little for a new file.
         let (gain, gain_min) = (dead.reclaimable + dead.leaving, limits.file_bytes / 4);
-        let is_short = (now.is_nearly_full || now.free_bytes < gain) && gain > gain_min;
-        let mut plan = SpacePlan { space, is_short, ..SpacePlan::default() };
+        let shared = next_shared(&all).filter(|_| now.is_nearly_full);
+        let is_short = shared.is_some() || ((now.is_nearly_full || now.free_bytes < gain) && gain > gain_min);
+        let awaits_turn = shared.is_some_and(Used::is_ahead);
+        let mut plan = SpacePlan { space, is_short, awaits_turn, ..SpacePlan::default() };
         let bounds = dead.bounds(limits, now, live_bytes);
         self.note_dead_bytes(now, bounds);
         // A trickle of records makes each open file sparse, and closing it costs the space of another file.
@@ -296,16 +314,14 @@ impl SpacePlanner {
         let sparsest = || {
             all.iter()
                 .enumerate()
-                .filter(|(_, it)| it.is_reclaimable())
+                .filter(|(_, it)| it.is_reclaimable() && it.has_turn(shared))
                 .min_by_key(|(_, it)| (is_new(it), it.live_percent() / if it.is_sparse() { 8 } else { 1 }))
         };
         let is_urgent = |it: &Used<'_>| {
             is_short && now.now < self.urgent_until && it.live_percent() <= URGENT_LIVE_PERCENT_MAX
         };
         let is_overdue = |it: &Used<'_>| it.file.erase_by_ms.is_some_and(|deadline| deadline <= now.now_ms);
-        let overdue = (0..all.len())
-            .filter(|index| all[*index].is_live() && is_overdue(&all[*index]))
-            .min_by_key(|index| all[*index].file.erase_by_ms);
+        let overdue = earliest_deadline(&all, shared).filter(|index| is_overdue(&all[*index]));
         let round = |first: usize, pace, belongs: &dyn Fn(&Used<'_>) -> bool| {
             round_from(limits, now, &all[first..], pace, true, belongs)
         };
@@ -326,7 +342,7 @@ impl SpacePlanner {
             Some(reclaim(found, if is_urgent(found.1) { Pace::Urgent } else { Pace::Needed }))
         } else if let Some(first) = overdue {
             Some(round(first, Pace::Needed, &is_overdue))
-        } else if now.traffic.has_spare_time && now.free_bytes >= 2 * limits.file_bytes {
+        } else if now.traffic.has_spare_time && !awaits_turn && now.free_bytes >= 2 * limits.file_bytes {
             self.light_round(limits, now, &all, live_bytes, dead.logs)
                 .or_else(|| self.crowded_file(&all).map(|found| reclaim(found, Pace::Spare)))
         } else {
@@ -357,7 +373,7 @@ impl SpacePlanner {
     /// Keeps appends from taking the space that sorting needs.
     fn limit_appends(&mut self, limits: &Limits, now: &Situation, dead: Dead, plan: &mut SpacePlan) {
         // Only sparse files free space fast enough to let producers wait. Without them, a full disk returns errors.
-        if !plan.is_short || plan.round.is_none() || dead.sparse <= limits.file_bytes {
+        if !plan.is_short || (plan.round.is_none() && !plan.awaits_turn) || dead.sparse <= limits.file_bytes {
             (self.held_since, self.needs_spare_files) = (None, false);
             return;
         }
@@ -488,11 +504,26 @@ impl SpacePlan {
             FileState::Replayed(from) => Some(from.min(used.pinned_from.unwrap_or(from))),
             FileState::Covered => used.pinned_from,
         };
-        let upto = needed_from.map_or(0, |from| from - from % BLOCK_BYTES as u32);
-        if is_short && upto > file.freed && file.others_bytes == 0 {
+        let from = needed_from.unwrap_or(0).min(file.others.map_or(u32::MAX, |others| others.pinned_from));
+        let upto = from - from % BLOCK_BYTES as u32;
+        if is_short && upto > file.freed {
             self.deallocate.push(file.id.at(file.freed)..file.id.at(upto));
         }
     }
+}
+
+/// The shared file to sort on a nearly full disk, however little this shard gains. Its blocks are freed only when all shards
+/// have sorted them, so the order depends only on what all shards see alike.
+fn next_shared<'a>(all: &[Used<'a>]) -> Option<Used<'a>> {
+    let shared = all.iter().copied().filter(|it| it.file.others.is_some() && it.is_reclaimable());
+    shared.min_by_key(|it| (it.file.freed == 0, it.live_percent() / 8, it.file.id))
+}
+
+/// The index of the file with the earliest deadline that this shard may sort.
+fn earliest_deadline(all: &[Used<'_>], shared: Option<Used<'_>>) -> Option<usize> {
+    (0..all.len())
+        .filter(|index| all[*index].is_live() && all[*index].has_turn(shared))
+        .min_by_key(|index| all[*index].file.erase_by_ms.unwrap_or(i64::MAX))
 }
 
 /// The round that begins in the first of `files`, and goes on through its neighbours as far as they belong to it.

@@ -26,7 +26,7 @@ fn file(id: FileId, end: u32) -> JournalFile {
         freed: 0,
         bytes: end.into(),
         erase_by_ms: None,
-        others_bytes: 0,
+        others: None,
     }
 }
 
@@ -383,10 +383,28 @@ fn a_file_is_read_in_one_pass_only_if_enough_of_it_is_wanted() {
 fn a_full_disk_frees_whole_blocks_below_all_that_is_needed() {
     let mut it = files_with(&[10, 10, 10]);
     it.1.iter_mut().for_each(|used| (used.first, used.pinned_from) = (30_000, Some(20_000)));
-    (it.0[0].freed, it.0[1].state, it.0[2].others_bytes) = (4096, FileState::Replayed(9000), 1);
+    (it.0[0].freed, it.0[1].state) = (4096, FileState::Replayed(9000));
+    it.0[2].others = Some(Others { bytes: 1, pinned_from: 0, turn: 0 });
     assert_eq!(
         plan(busy(MIB), &it).deallocate,
         [id(0, 0).at(4096)..id(0, 0).at(16_384), id(0, 1).at(0)..id(0, 1).at(8192)]
     );
     assert_eq!(plan(busy(1 << 40), &it).deallocate, []);
+}
+
+#[test]
+fn shards_take_turns_in_one_shared_file_of_a_full_disk() {
+    let [behind, ahead] = [40_000, 10_000].map(|first| {
+        let mut it = files_with(&[1, 1]);
+        it.1.iter_mut().for_each(|used| (used.first, used.pinned_from) = (20_000, Some(20_000)));
+        for (file, first) in it.0.iter_mut().zip([first, 40_000]) {
+            let turn = FileUse { first, ..FileUse::default() }.turn();
+            file.others = Some(Others { bytes: 29 * MIB, pinned_from: first, turn });
+            file.erase_by_ms = Some(i64::MAX);
+        }
+        plan(Situation { is_nearly_full: true, ..busy(MIB) }, &it)
+    });
+    assert_eq!([&behind, &ahead].map(|it| it.deallocate[0].end.position), [16_384, 8192]);
+    assert_eq!(behind.round.unwrap().addresses.start, id(0, 0).at(20_000));
+    assert!(ahead.awaits_turn && ahead.round.is_none());
 }

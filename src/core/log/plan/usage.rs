@@ -32,8 +32,18 @@ pub struct JournalFile {
     pub bytes: u64,
     /// The file has deleted records, and must be gone by this time of the wall clock, in ms.
     pub erase_by_ms: Option<i64>,
-    /// The bytes that the logs of other shards have in the file. That takes a change of the number of shards.
-    pub others_bytes: u64,
+    /// Other shards hold the file too. That takes a change of the number of shards.
+    pub others: Option<Others>,
+}
+
+/// What the other shards have in a shared file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Others {
+    /// The live bytes, at least 1.
+    pub bytes: u64,
+    /// The lowest `FileUse::pinned_from`, and the lowest `FileUse::turn`.
+    pub pinned_from: u32,
+    pub turn: u64,
 }
 
 /// What the logs of one shard have in a file.
@@ -47,6 +57,15 @@ pub struct FileUse {
     pub first: u32,
     /// The lowest position that the logs or their checkpoints need. `None` if the file isn't needed.
     pub pinned_from: Option<u32>,
+}
+
+impl FileUse {
+    /// The shard with the lowest value sorts a shared file next: the hindmost shard, and then the shard with the most bytes.
+    /// A shard with few bytes in each file would otherwise run through all files and free nothing.
+    #[must_use]
+    pub fn turn(&self) -> u64 {
+        (u64::from(self.first) << 32) | u64::from(u32::MAX).saturating_sub(self.bytes)
+    }
 }
 
 /// Watches a log's share of the bytes in its lane, so that the log begins a new span when the share changes. It is a

@@ -219,7 +219,7 @@ impl Disk {
                 self.used_bytes -= u64::from(std::mem::replace(&mut file.size, file.end) - file.end);
             }
             let File { size, end, freed, erase_by_ms, .. } = *file;
-            JournalFile { id, state, end, freed, bytes: (size - freed).into(), erase_by_ms, others_bytes: 0 }
+            JournalFile { id, state, end, freed, bytes: (size - freed).into(), erase_by_ms, others: None }
         };
         self.files.iter_mut().map(describe).collect()
     }

@@ -160,7 +160,7 @@ impl LargeShard {
                 _ if id >= oldest.file => (FileState::Replayed(0), FILE_BYTES as u32),
                 _ => (FileState::Covered, FILE_BYTES as u32),
             };
-            JournalFile { id, state, end, freed: 0, bytes: FILE_BYTES, erase_by_ms: None, others_bytes: 0 }
+            JournalFile { id, state, end, freed: 0, bytes: FILE_BYTES, erase_by_ms: None, others: None }
         };
         let files: Vec<JournalFile> = (0..=last.file.number).map(file).collect();
         let spans = self.spans.iter().chain(self.active.iter().flat_map(|(layout, _)| layout.spans()));
