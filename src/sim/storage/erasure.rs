@@ -1,9 +1,12 @@
 //! A request to erase is done only when no file has the records that were deleted before it.
 
-use super::machine::{MOMENT, Machine, key, keys};
+use super::machine::{CONF, LOG_DIR, MOMENT, Machine, PATIENCE, key, keys};
 use ringlog_base::limits::SECTOR_BYTES;
+use ringlog_io::FileSystem;
 use ringlog_seeds::Seeds;
+use ringlog_storage::{LogConf, LogOpening};
 use ringlog_wire::batch::{BatchBuilder, Codec};
+use std::path::Path;
 
 const SECRET: u8 = b'S';
 
@@ -128,5 +131,66 @@ fn a_file_that_was_absent_for_one_start_is_still_erased() {
             machine.append_durably(key(2), 20_000).await;
         }
         assert!(machine.disk.files_with(&[SECRET; SECTOR_BYTES]).is_empty());
+    });
+}
+
+/// No log has spans for the batches of a segment that a repair has replaced, or of a directory that is gone.
+#[test]
+fn records_are_erased_although_their_log_has_lost_track_of_them() {
+    for loses_dir in [false, true] {
+        Machine::run(1, async |machine| {
+            machine.start_without_sorting().await;
+            machine.exec.saturate();
+            machine.storage(key(0)).configure(key(0), LogConf { segment_bytes: 1 << 30, ..CONF });
+            let (secret, dir) = ([SECRET; 3 * SECTOR_BYTES], Path::new(LOG_DIR).join(key(0).to_string()));
+            for _ in 0..30 {
+                machine.append_batch(
+                    key(0),
+                    0,
+                    BatchBuilder::new(Codec::None, 1).record(1, None, Some(&secret)),
+                );
+                machine.append_durably(key(1), 30_000).await;
+            }
+            machine.crash(false);
+            if loses_dir {
+                machine.disk.remove_dir(&dir).await.unwrap();
+            } else {
+                machine.take_away(&machine.files(".data")[3]).await;
+            }
+            machine.model.is_alone.set(true);
+            machine.start_engines().await;
+            for key in keys() {
+                while machine.storage(key).open(machine.request(key, LogOpening::Recover)).await.is_err() {
+                    machine.give_up();
+                    machine.exec.sleep(MOMENT).await;
+                }
+            }
+            machine.begin_sorting();
+            machine.close_log(key(0)).await;
+            machine.storage(key(0)).delete(key(0)).await;
+            while !machine.erase() {
+                machine.exec.sleep(MOMENT).await;
+            }
+            let files = machine.disk.files_with(&[SECRET; SECTOR_BYTES]);
+            assert!(files.is_empty(), "{loses_dir}: {files:?}");
+        });
+    }
+}
+
+#[test]
+fn a_segment_that_returns_after_it_was_given_up_is_named() {
+    Machine::run(1, async |machine| {
+        machine.write_and_stop().await;
+        let path = &machine.files(".seg")[0];
+        let content = machine.take_away(path).await;
+        machine.start_alone().await;
+        assert!(machine.give_up());
+        machine.exec.sleep(PATIENCE).await;
+        machine.overwrite(path, 0, &content).await;
+        while !machine.erase() {
+            machine.exec.sleep(MOMENT).await;
+        }
+        let kept = machine.storage(key(0)).erase_progress().unwrap().kept;
+        assert_eq!(kept, [format!("{} (until a restart)", path.display())]);
     });
 }

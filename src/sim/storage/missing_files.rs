@@ -51,7 +51,7 @@ impl Machine {
     }
 
     /// Leaves all batches in segment files.
-    async fn write_and_stop(&self) {
+    pub(super) async fn write_and_stop(&self) {
         self.start().await;
         self.append_to_all(24).await;
         self.stop().await;

@@ -145,7 +145,11 @@ impl<'a> Eraser<'a> {
             return Ok(EraseProgress { request, is_done, bytes_left, kept: Vec::new() });
         }
         journal.files.sync_dir(&journal.dir).await?;
-        Ok(EraseProgress { request, is_done, bytes_left, kept: self.kept(&names, &returned) })
+        let mut kept = self.kept(&names, &returned);
+        kept.extend(
+            engine.late_segments().await?.iter().map(|it| format!("{} (until a restart)", it.display())),
+        );
+        Ok(EraseProgress { request, is_done, bytes_left, kept })
     }
 
     /// Requests the work that is left. Returns the old bytes in the files that wait for entries.

@@ -141,6 +141,21 @@ impl Engine {
         }
     }
 
+    /// The segment files that have returned after their logs have gone on without them. The next start removes them.
+    pub(super) async fn late_segments(&self) -> Result<Vec<PathBuf>, IoError> {
+        let is_unused = |path: &Path| {
+            let key = path.parent()?.file_name()?.to_str()?.parse().ok()?;
+            Some(!self.logs.get(key)?.has_segment_at(path))
+        };
+        let (named, mut late) = (self.waits.named.borrow().clone(), Vec::new());
+        for path in named {
+            if is_unused(&path) == Some(true) && size_at(self.world.files(), &path).await? > 0 {
+                late.push(path);
+            }
+        }
+        Ok(late)
+    }
+
     async fn size_of_awaited(&self, key: TopicPartition, path: &Path) -> Result<u64, IoError> {
         let files = self.world.files();
         if path != self.dir_of(key) {

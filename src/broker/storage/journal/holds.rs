@@ -107,6 +107,17 @@ impl ReleasedFiles {
         self.0.borrow_mut().extend((span.bytes() > 0).then(|| span.files()));
     }
 
+    pub(crate) fn add_files(&self, ids: impl Iterator<Item = FileId>) {
+        let mut released = self.0.borrow_mut();
+        for id in ids {
+            match released.last_mut() {
+                Some(last) if last.contains(&id) => {}
+                Some(last) if last.end().next() == id => *last = *last.start()..=id,
+                _ => released.push(id..=id),
+            }
+        }
+    }
+
     pub(crate) fn take(&self) -> Vec<RangeInclusive<FileId>> {
         self.0.take()
     }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
 use ringlog_base::{Offset, Permit, SortedMap, TopicPartition};
 use ringlog_io::{Files, IoError};
-use ringlog_log::checkpoint::{CHECKPOINTED_FILE_NAME, Checkpoint, Receipt};
+use ringlog_log::checkpoint::{CHECKPOINTED_FILE_NAME, Checkpoint, Receipt, StoredSegment};
 use ringlog_log::journal::{JournaledLog, JournaledPiece, JournaledSegment};
 use ringlog_log::layout::Span;
 use ringlog_log::segment::{CompactionSummary, SegmentHeader, SegmentName};
@@ -167,7 +167,24 @@ impl FoundLog {
             };
             self.segments.push(found);
         }
+        self.release_replaced(journal, &names, &journaled);
         Ok(self)
+    }
+
+    /// Has the old batches of segments erased that a compaction or a repair has replaced since the checkpoint. No span
+    /// names these batches any more. `unused` has the pieces that no segment has taken.
+    fn release_replaced(
+        &self,
+        journal: &Journal,
+        names: &[SegmentName],
+        unused: &SortedMap<Offset, JournaledSegment>,
+    ) {
+        let is_kept = |stored: &&StoredSegment| has_name(names, SegmentName::plain(stored.info.base_offset));
+        let replaced = self.checkpoint.segments.iter().filter(|it| !is_kept(it));
+        replaced.flat_map(|it| &it.layout.spans).for_each(|span| journal.released.add(span));
+        journal
+            .released
+            .add_files(unused.values().flat_map(|it| &it.pieces).map(|it| it.extent.address.file));
     }
 
     /// The segments that a log still has, of all whose pieces a search of the journal has found.
@@ -204,11 +221,7 @@ impl FoundLog {
 
     /// The files of segments other than `names`, which must be in order.
     fn files_outside(&self, names: &[SegmentName]) -> Vec<String> {
-        let has = |name: SegmentName| {
-            names
-                .binary_search_by_key(&name.base_offset, |it| it.base_offset)
-                .is_ok_and(|at| names[at] == name)
-        };
+        let has = |name| has_name(names, name);
         let is_used = |name: &str| match (SegmentName::parse(name), SegmentName::parse_index(name)) {
             (Some(name), _) => has(name),
             (_, Some(base)) => self.checkpoint.segment(base).is_some() && has(SegmentName::plain(base)),
@@ -299,6 +312,11 @@ impl FoundLog {
             None => Ok(false),
         }
     }
+}
+
+/// `names` must be in order.
+fn has_name(names: &[SegmentName], name: SegmentName) -> bool {
+    names.binary_search_by_key(&name.base_offset, |it| it.base_offset).is_ok_and(|at| names[at] == name)
 }
 
 /// Drops the pieces for which a segment's file has other bytes. They were truncated, and their successors were sorted.

@@ -99,6 +99,10 @@ impl PartitionLog {
         self.segments.iter().any(|it| it.damaged_at.is_some() && it.path() == path)
     }
 
+    pub(crate) fn has_segment_at(&self, path: &Path) -> bool {
+        self.segments.iter().any(|it| it.path() == path)
+    }
+
     /// Lets a damaged segment use the compacted file that was missing at the start. Returns false if the header is
     /// another segment's. The segment stays damaged until a repair has verified the file.
     pub(crate) fn adopt_compacted(&mut self, header: &SegmentHeader) -> bool {

@@ -144,6 +144,10 @@ async fn list_log_dir(journal: &Journal, open: &OpenLog<'_>) -> Result<Vec<Strin
     if had_records && open.awaits_dir {
         return Err(NotRecovered::AwaitsDir);
     }
+    if had_records {
+        // Only the checkpoint knew which files have the log's batches, and these have to be erased.
+        journal.released.add_files(journal.inherited().files().iter().map(|it| it.id()));
+    }
     // A missing directory is normal if the partition was created just before a crash, or while this broker was down.
     let marker = (open.is_relied_on && (was_clean || had_records)).then_some(LOST_FILE_NAME);
     match marker.is_some() || open.generation.is_some() {
