@@ -118,6 +118,9 @@ pub(crate) async fn erase(session: &mut Session, command: &Erase) -> Result<Repo
             asked.insert(id, StorageWork::default());
         }
     }
+    if asked.is_empty() {
+        return Ok(Report { problems, ..Report::default() });
+    }
     let is_done = |it: &StorageWork| it.erased == Some(request);
     follow(session, &command.admin, &mut asked, &is_done, |it| {
         format!("{} of journal files left", bytes_left(it))
@@ -128,9 +131,11 @@ pub(crate) async fn erase(session: &mut Session, command: &Erase) -> Result<Repo
         let left = if work.is_complete { bytes_left(&work) } else { Cell::Missing };
         table.row([id.into(), (is_done(&work) && work.kept.is_empty()).into(), left]);
         if !is_done(&work) {
-            problems.push(format!(
-                "broker {id} makes no progress, and keeps trying; `ringlog doctor` may say why"
-            ));
+            let why = match work.files.is_empty() {
+                true => "`ringlog doctor` may say why".to_owned(),
+                false => format!("it waits for {}", names(&work.files)),
+            };
+            problems.push(format!("broker {id} makes no progress, and keeps trying; {why}"));
             continue;
         }
         if !work.kept.is_empty() {
@@ -182,5 +187,7 @@ fn losses(work: &StorageWork) -> Vec<String> {
         lines
             .push(format!("any number of records of {logs}, whose last offsets may be given to new records"));
     }
+    lines.push("any transaction markers among them: an aborted transaction may then count as committed, or stay open \
+         (see `ringlog txn hanging`)".to_owned());
     [lines, work.losses.clone()].concat()
 }
