@@ -75,9 +75,9 @@ fn small_requests_get_a_deep_pipeline_within_a_limit_for_the_shard() {
         run.node.start().await;
         create_with(&run, &topic_name(0), 1, &[]).await;
         // Each connection may be reading one more request when the limit is reached.
-        let (taken, limit) = (flood(16).await, 16 * (64 + 1) + 1024 * run.node.shards().len());
-        assert!((1024..=limit).contains(&taken), "{taken} requests");
-        assert_eq!(flood(1).await, 512, "the earlier connections have returned their shares");
+        let (taken, limit) = (flood(16).await, 16 * (64 + 1) + 256 * run.node.shards().len());
+        assert!((16 * 64 + 1..=limit).contains(&taken), "{taken} requests");
+        assert_eq!(flood(1).await, 256, "the earlier connections have returned their shares");
     });
 }
 

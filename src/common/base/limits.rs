@@ -101,7 +101,7 @@ pub const SHARDS_MAX: u16 = 256;
 pub const PIPELINE_MAX: usize = 64;
 
 /// Maximum number of small requests in progress on one client connection.
-pub const DEEP_PIPELINE_MAX: usize = 512;
+pub const DEEP_PIPELINE_MAX: usize = 256;
 
 /// Maximum number of in-flight calls on one connection to another node. Further calls are rejected.
 pub const PEER_CALLS_MAX: usize = 256;

@@ -9,8 +9,9 @@ use ringlog_base::limits::{DEEP_PIPELINE_MAX, PIPELINE_MAX};
 /// of 1 KiB would otherwise get 64 KiB for each flush.
 const DEEP_PIPELINE_BYTES_MAX: usize = 1 << 20;
 
-/// The requests beyond `PIPELINE_MAX` on all connections of a shard. No pool counts the memory of small requests.
-const EXTRA_REQUESTS_MAX: usize = 1024;
+/// The requests beyond `PIPELINE_MAX` on all connections of a shard. No pool counts the memory of small requests, and
+/// with 1,024 a saturated shard needed a third more time for each request.
+const EXTRA_REQUESTS_MAX: usize = 256;
 
 /// What the decision depends on.
 #[derive(Clone, Copy, Debug, Default)]
