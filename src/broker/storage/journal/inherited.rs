@@ -27,7 +27,7 @@ pub(crate) struct InheritedFile {
     holders: AtomicU32,
     /// The sum of the bytes that the shards have published for their logs.
     live_bytes: AtomicU64,
-    /// The progress of each shard.
+    /// How far each shard has sorted the file, indexed by shard.
     progress: Box<[Progress]>,
     /// The blocks below this position were freed.
     freed: AtomicU32,

@@ -36,7 +36,7 @@ pub struct JournalFile {
     pub others: Option<Others>,
 }
 
-/// What the other shards have in a shared file.
+/// The other shards' live bytes and sorting progress in a shared file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Others {
     /// The live bytes, at least 1.

@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(30);
 
 impl MetadataQuorum {
-    /// Has the active controller execute the commands of a local task. Answers when all shards of this node have applied
+    /// Sends a local task's commands to the active controller. Answers when all shards of this node have applied
     /// the result.
     pub(crate) fn propose(self: &Rc<Self>, from: Origin, commands: Vec<Command>) {
         let this = self.clone();
@@ -26,8 +26,8 @@ impl MetadataQuorum {
         });
     }
 
-    /// Repeats the commands if the controller changes, even if this node was the controller. Apache Kafka's brokers do
-    /// that too, so clients don't expect NOT_CONTROLLER for most requests.
+    /// Repeats the commands if the controller changes, even if this node was the controller. Apache Kafka's brokers also
+    /// retry, so clients don't expect NOT_CONTROLLER for most requests.
     async fn forward(&self, commands: Vec<Command>) -> Vec<CommandOutcome> {
         let until = self.node.world().mono() + TIMEOUT;
         let mut turn = 0;
