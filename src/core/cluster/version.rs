@@ -20,8 +20,11 @@ impl MetadataVersion {
     /// The version of 0.3.0.
     pub const OLDEST: MetadataVersion = MetadataVersion(34);
 
+    /// The version of 0.4.0. `docs/operations.md` lists the features that need it.
+    pub const V0_4: MetadataVersion = MetadataVersion(35);
+
     /// The version with which new clusters begin.
-    pub const NEWEST: MetadataVersion = MetadataVersion::OLDEST;
+    pub const NEWEST: MetadataVersion = MetadataVersion::V0_4;
 
     #[must_use]
     pub const fn level(self) -> i16 {
@@ -111,6 +114,6 @@ mod tests {
         assert_eq!(agreed(32, 33), None);
         assert_eq!(agreed(33, 34), Some(MetadataVersion::OLDEST));
         assert_eq!(agreed(33, 40), Some(MetadataVersion::NEWEST));
-        assert_eq!((agreed(35, 40), agreed(7, 31)), (None, None));
+        assert_eq!((agreed(36, 40), agreed(7, 31)), (None, None));
     }
 }
