@@ -18,6 +18,7 @@ fn pair(name: &str) -> (Cluster, Cluster) {
         plan["copies"],
         json!([{"would_copy": "topic", "name": "t"}, {"would_copy": "group", "name": "g"}])
     );
+    assert!(plan["size"].as_i64() > Some(0) && plan["topics"][0]["replicas"] == 1, "{plan}");
     assert_eq!(copy.json("mirror status")["mirrors"], json!([]));
     copy.expect(&format!("mirror create {definition}"), "");
     wait_for("the copy", || (status(&copy)["partitions"][0]["copied_end"] == 2).then_some(()));
@@ -51,6 +52,34 @@ fn a_promoted_topic_takes_writes_and_late_records_of_the_source_are_reported() {
     wait_for("the late record is reported", || is_reported().then_some(()));
     copy.expect("mirror delete m", "");
     assert!(copy.expect("topic describe t", "").contains("30d"));
+}
+
+#[test]
+fn no_command_succeeds_over_an_incomplete_copy() {
+    let (source, copy) = pair("mirror-incomplete");
+    assert_eq!(copy.json("mirror verify m --timeout 4m")["equal_groups"], 1);
+    copy.expect("mirror pause m", "");
+    wait_for("the pause", || status(&copy)["lag"].is_null().then_some(()));
+    source.expect("produce t", "three\n");
+    assert!(copy.refused("mirror verify m").contains("only the source has the offsets 2 to 2"));
+    copy.expect("mirror resume m", "");
+    copy.expect("topic create other --partitions 1", "");
+    copy.expect("mirror alter m --exclude-topics none", "");
+    wait_for("the omission", || {
+        status(&copy)["other_subjects"].to_string().contains("left out").then_some(())
+    });
+    assert!(status(&copy)["lag"].is_null());
+    copy.refused("mirror verify m");
+    for command in ["status m", "failover m", "promote m --quiet 10ms --timeout 1s"] {
+        assert!(copy.refused(&format!("mirror {command}")).contains("--accept 'topic other'"), "{command}");
+    }
+    copy.expect("mirror alter m --exclude-topics other", "");
+    copy.expect("mirror promote m --quiet 10ms --timeout 4m", "");
+
+    let again = format!("mirror create m --source {} --exclude-topics other", source.broker.address);
+    copy.refused(&again);
+    assert_eq!(copy.json("mirror delete m --delete-topics")["promoted_topics_that_stay"], json!(["t"]));
+    assert!(copy.refused(&again).contains("--accept 'topic t'"));
 }
 
 #[test]

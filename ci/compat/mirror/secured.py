@@ -73,6 +73,7 @@ def check(folder, kafka, copy):
     ringlog(kafka.address, "user", "add", "mirror", "--password-file", private_file(folder / "password", PASSWORD))
     refuses("certificate", has_certificate=False)
     refuses("SASL_AUTHENTICATION_FAILED", password="wrong")
+    refuses("hidden names")
     allow("mirror", "--topic", "*", "--operation", "describe")
     refuses("lacks Read")
     allow("mirror", "--topic", "*", "--operation", "read")
@@ -84,6 +85,11 @@ def check(folder, kafka, copy):
     allow("mirror", "--group", "*", "--operation", "describe")
     wait_for("the mirror is created", lambda: mirror("create", "old", "--acls")[0] == 0, 20, 0.3)
     wait_until_copied(copy.address, 1)
+    hide = ["--user", "mirror", "--topic", "secret", "--operation", "all", "--deny"]
+    ringlog(kafka.address, "acl", "add", *hide)
+    create_topics(kafka.address, {"secret": (1, {})})
+    refuses("--accept 'topic secret'")
+    assert mirror("alter", "old", "--accept", "topic secret", has_source=False)[0] == 0
     allow("shop", "--topic", "orders", "--operation", "write")
     wait_for("the ACL is copied", lambda: "User:shop" in ringlog(copy.address, "acl", "list").stdout)
     for words in [("verify", "old"), ("status", "old", "--json"), ("promote", "old")]:

@@ -37,6 +37,8 @@ table! {
     Counter mirrored_bytes_total = "Record bytes that leaders here copied from the sources of mirrors.";
     Gauge mirror_lag_records = "Offsets that the mirrored partitions led here lack, by the sources' last answers.";
     Millis mirror_lag_seconds = "The longest time that a mirrored partition led here is behind its source.";
+    Gauge mirror_subjects_left_out = "Topics, groups and ACLs that the mirrors supervised here select but don't copy, unless that is accepted.";
+    Gauge mirror_subjects_unknown = "Topics, groups and sources for which the mirrors supervised here don't know what the copy lacks.";
     Gauge mirror_partitions_stopped = "Mirrored partitions led here whose source has changed its history.";
     Gauge mirror_partitions_failing = "Other mirrored partitions led here that can't fetch from their source now.";
     Gauge remote_log_bytes = "Record bytes that the partitions led here have in the object store.";

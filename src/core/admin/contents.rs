@@ -204,6 +204,23 @@ impl Contents {
         }
     }
 
+    /// The size of a topic, in which each record counts once. Apache Kafka doesn't report sizes in its object store, so the
+    /// records there are assumed to be as large as those on the disk.
+    #[must_use]
+    pub fn bytes(&self, topic: &String) -> Option<i64> {
+        let bytes = |place: &Place| {
+            let Extent { offsets: Range { start, end }, bytes } = self.on_disk(place)?;
+            let only_stored = match (self.in_store(place), start - self.offset(place, EARLIEST)?) {
+                (Some(store), _) => store.bytes_before(start),
+                (None, 1..) if start == end => return None,
+                (None, count) => scale(bytes, count.max(0), end - start),
+            };
+            Some(bytes.saturating_add(only_stored))
+        };
+        self.places(std::slice::from_ref(topic))
+            .try_fold(0, |sum: i64, place| Some(sum.saturating_add(bytes(place)?)))
+    }
+
     /// The number of offsets before a cut in each partition. An unknown cut counts as the partition's end.
     #[must_use]
     pub fn counts(&self, topics: &[String], cut: Cut<'_>) -> Vec<Option<i64>> {

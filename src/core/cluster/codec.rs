@@ -85,6 +85,7 @@ enums! {
         61 RemoveMirror { name },
         62 MirroredTopic { topic, entry },
         63 DeletedTopics(topics),
+        64 MirrorScope { name, scope },
         70 TierStatus(status),
         71 TierHead { partition, head },
     }
@@ -165,6 +166,8 @@ enums! {
         8 Retry { topic },
         9 NoteTombstones { topic, after_ms },
         10 ForgetDeletedTopics { applied },
+        20 Accept { mirror, subjects: Long },
+        21 NoteOmissions { mirror, omissions },
     }
     Phase {
         1 Copying,
@@ -210,6 +213,8 @@ structs! {
     QuorumReplicaInfo { id, host, port, end, heard_ms, caught_up_ms, directory }
 
     Mirror { name, source_cluster: Long, source, rules, acls, retired }
+    MirrorScope { omissions, accepted: Long, expects_topics }
+    Omission { subject: Long, why: Long }
     MirrorSource { bootstrap: Long, tls, login }
     ClientTls { trusted: Long, identity: Long, verifies_host }
     SourceLogin { mechanism: Long, user: Long, password: Long }

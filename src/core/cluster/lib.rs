@@ -35,8 +35,8 @@ pub use decide::{acls_removed_by, check_config_change, check_new_mirrored_topic,
 pub use demotion::{DEMOTED_KEY, Demotion, Withdrawal};
 pub use entry::{BrokerEntry, Endpoint, NO_LEADER, PartitionEntry, Topic, VoterEntry};
 pub use mirror::{
-    EPOCH_LEAD, Mirror, MirrorCommand, MirrorRules, MirrorSource, MirroredPartition, MirroredTopic, Phase,
-    SourceLogin, SourceTopic, is_followed_setting,
+    EPOCH_LEAD, Mirror, MirrorCommand, MirrorRules, MirrorScope, MirrorSource, MirroredPartition,
+    MirroredTopic, OMISSIONS_MAX, Omission, Phase, SourceLogin, SourceTopic, is_followed_setting,
 };
 pub use names::{check_topic_name, is_internal_topic};
 pub use node_info::NodeInfo;

@@ -82,6 +82,28 @@ impl Mirror {
     }
 }
 
+/// The most omissions of a mirror, and the most subjects that it may accept.
+pub const OMISSIONS_MAX: usize = 1000;
+
+/// Something that a mirror selects, and won't copy until an operator acts.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Omission {
+    /// Such as `topic orders` or `group billing`.
+    pub subject: String,
+    pub why: String,
+}
+
+/// What a mirror answers for, beyond the topics that it copies. It needs `MetadataVersion::V0_4`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MirrorScope {
+    pub omissions: Vec<Omission>,
+    /// The subjects whose omission an operator has accepted.
+    pub accepted: Vec<String>,
+    /// Whether the mirror takes new topics even if all its present topics are promoted. That holds after a promotion of
+    /// only some topics, and after a change of the topics' pattern.
+    pub expects_topics: bool,
+}
+
 /// The stages of a mirrored topic. It is writable only in the last one, and never returns from the last two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
@@ -179,6 +201,16 @@ pub enum MirrorCommand {
         name: Str,
         source: Option<Box<MirrorSource>>,
         rules: Box<MirrorRules>,
+    },
+    /// Add to `MirrorScope::accepted`. An empty subject removes all subjects before it.
+    Accept {
+        mirror: Str,
+        subjects: Vec<String>,
+    },
+    /// Replace `MirrorScope::omissions`.
+    NoteOmissions {
+        mirror: Str,
+        omissions: Vec<Omission>,
     },
     /// Topics that aren't promoted are deleted with `deletes_topics`, and prevent the deletion without it.
     Delete {

@@ -1,7 +1,7 @@
 //! The records of the metadata log: committed changes of the cluster state. `codec` has their layouts.
 
 use super::entry::{BrokerEntry, PartitionEntry, VoterEntry};
-use super::mirror::{Mirror, MirroredTopic};
+use super::mirror::{Mirror, MirrorScope, MirroredTopic};
 use super::version::{HistoryId, MetadataVersion};
 use crate::{TierHead, TierStatus};
 use ringlog_base::{NodeId, PartitionIndex, SortedMap, TopicId, TopicPartition};
@@ -74,6 +74,8 @@ pub enum MetadataRecord {
     RemoveAcl { acl: AclBinding },
     /// A mirror was created or changed.
     Mirror(Box<Mirror>),
+    /// Replaces a mirror's scope.
+    MirrorScope { name: Str, scope: Box<MirrorScope> },
     /// A mirror was deleted. Its promoted topics are ordinary topics from now on.
     RemoveMirror { name: Str },
     /// Replaces what a mirror knows of a topic.
@@ -114,6 +116,7 @@ impl MetadataRecord {
             | MetadataRecord::Acl { .. }
             | MetadataRecord::RemoveAcl { .. }
             | MetadataRecord::Mirror(_)
+            | MetadataRecord::MirrorScope { .. }
             | MetadataRecord::RemoveMirror { .. }
             | MetadataRecord::DeletedTopics(_)
             | MetadataRecord::TierStatus(_)

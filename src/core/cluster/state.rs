@@ -1,7 +1,7 @@
 //! The cluster's metadata, built from committed records.
 
 use super::entry::{BrokerEntry, PartitionEntry, Topic, VoterEntry};
-use super::mirror::{Mirror, MirroredTopic};
+use super::mirror::{Mirror, MirrorScope, MirroredTopic};
 use super::names::collision_key;
 use super::record::MetadataRecord;
 use super::topics::Topics;
@@ -42,6 +42,7 @@ pub struct ClusterState {
     delegation_tokens: DelegationTokens,
     quotas: ClientQuotas,
     mirrors: SortedMap<Str, Mirror>,
+    mirror_scopes: SortedMap<Str, MirrorScope>,
     mirrored: SortedMap<TopicId, MirroredTopic>,
     deleted_topics: SortedMap<TopicId, u64>,
     tier: Tier,
@@ -202,6 +203,23 @@ impl ClusterState {
         self.mirrors.get(name)
     }
 
+    #[must_use]
+    pub fn mirror_scope(&self, name: &str) -> &MirrorScope {
+        static EMPTY: MirrorScope =
+            MirrorScope { omissions: Vec::new(), accepted: Vec::new(), expects_topics: false };
+        self.mirror_scopes.get(name).unwrap_or(&EMPTY)
+    }
+
+    /// Whether a mirror was promoted as a whole. It then only watches its source, which may be this cluster's standby by now.
+    #[must_use]
+    pub fn has_mirror_ended(&self, name: &str) -> bool {
+        let mut topics = self.topics_of_mirror(name).peekable();
+        let has_begun = topics.peek().is_some() || self.mirror(name).is_some_and(|it| !it.retired.is_empty());
+        has_begun
+            && !self.mirror_scope(name).expects_topics
+            && topics.all(|(_, it)| !it.phase.follows_source())
+    }
+
     /// What a mirror knows of a topic that it copies or has copied.
     #[must_use]
     pub fn mirrored(&self, topic: TopicId) -> Option<&MirroredTopic> {
@@ -349,7 +367,11 @@ impl ClusterState {
             MetadataRecord::Mirror(mirror) => {
                 self.mirrors.insert(mirror.name.clone(), (**mirror).clone());
             }
+            MetadataRecord::MirrorScope { name, scope } => {
+                self.mirror_scopes.insert(name.clone(), (**scope).clone());
+            }
             MetadataRecord::RemoveMirror { name } => {
+                self.mirror_scopes.remove(name);
                 self.mirrors.remove(name).expect("a record names an existing mirror");
                 self.mirrored.retain(|_, topic| topic.mirror != *name);
             }
@@ -412,6 +434,9 @@ impl ClusterState {
         }
         records.extend(self.acls.select(&AclFilter::default()).map(|acl| MetadataRecord::Acl { acl }));
         records.extend(self.mirrors().map(|mirror| MetadataRecord::Mirror(Box::new(mirror.clone()))));
+        for (name, scope) in &self.mirror_scopes {
+            records.push(MetadataRecord::MirrorScope { name: name.clone(), scope: Box::new(scope.clone()) });
+        }
         for (&topic, entry) in &self.mirrored {
             records.push(MetadataRecord::MirroredTopic { topic, entry: entry.clone() });
         }
@@ -437,7 +462,10 @@ impl ClusterState {
         records.retain(|it| {
             !matches!(
                 it,
-                MetadataRecord::Mirror(_) | MetadataRecord::MirroredTopic { .. } | MetadataRecord::Token(_)
+                MetadataRecord::Mirror(_)
+                    | MetadataRecord::MirrorScope { .. }
+                    | MetadataRecord::MirroredTopic { .. }
+                    | MetadataRecord::Token(_)
             )
         });
         self.encode_records(&records)

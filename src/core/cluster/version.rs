@@ -7,8 +7,8 @@ use std::fmt;
 /// Decides which records, commands and requests the nodes of a cluster may use. A node must not write or send anything
 /// that belongs to a higher version than `ClusterState::metadata_version`.
 ///
-/// The numbers are the levels of the feature `metadata.version`. Kafka's tools look them up in a list of their own, so
-/// each must be a level that Apache Kafka has too.
+/// The numbers are the levels of the feature `metadata.version`. They continue those of Apache Kafka, whose tools
+/// compare them with their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MetadataVersion(pub(crate) i16);
 

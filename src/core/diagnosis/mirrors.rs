@@ -28,8 +28,8 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
             (names(subjects), format!("`ringlog mirror status {mirror}` lists all problems."));
         found.push(match is_stop {
             true => Kind::MirrorFault.error(
-                format!("The mirror {mirror} has stopped for {subjects}: {why}."),
-                "The copy keeps its records, gets no new ones, and can't be promoted.",
+                format!("The mirror {mirror} doesn't copy {subjects}: {why}."),
+                "The copy stays incomplete, and can't be promoted, until you act.",
                 status,
             ),
             false => Kind::MirrorFault.warning(

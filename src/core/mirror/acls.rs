@@ -25,11 +25,11 @@ pub fn convert(source: &[Acl], findings: &mut Findings) -> Option<Vec<AclBinding
             ),
             Some(Some(binding)) => acls.push(binding),
             Some(None) if acl.permission == Permission::Allow.code() => {
-                findings.note("ACLs", format!("\"{}\" isn't valid here", acl.text()));
+                findings.left_out(format!("ACL {}", acl.text()), "it isn't valid here");
             }
             Some(None) => {
                 findings
-                    .error("ACLs", format!("none is copied, because \"{}\" isn't valid here", acl.text()));
+                    .left_out("ACLs", format!("none is copied, because \"{}\" isn't valid here", acl.text()));
                 is_safe = false;
             }
         }
@@ -57,7 +57,7 @@ pub fn may_remove(
         plural(count, "ACL"),
         missing.name
     );
-    findings.error("ACLs", text);
+    findings.error("revoked ACLs", text);
     false
 }
 

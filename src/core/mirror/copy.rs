@@ -299,6 +299,12 @@ fn skip_to(begin: Offset, log: &LocalLog, rules: CopyRules) -> Step {
     ))
 }
 
+/// Why a copy would stop at the first of these records.
+#[must_use]
+pub fn why_not_copyable(records: &Bytes) -> Option<String> {
+    if let Err(Step::Stop(why)) = whole_batches(records) { Some(why) } else { None }
+}
+
 /// The batches of an answer up to the first that is incomplete or invalid. An invalid batch is an error only if it
 /// comes first, so that the copy stops exactly there.
 fn whole_batches(records: &Bytes) -> Result<Vec<Batch>, Step> {

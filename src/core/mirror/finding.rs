@@ -1,7 +1,9 @@
 //! What a mirror tells the operator.
 
+use crate::coverage::UNLISTED;
 use ringlog_admin::Refusal;
-use ringlog_base::{ErrorCode, Order, SortedMap};
+use ringlog_base::{ErrorCode, Order, SortedMap, SortedSet};
+use ringlog_cluster::Omission;
 use std::fmt::Display;
 
 /// The most findings in one list. A source can have any number of topics and groups.
@@ -11,7 +13,9 @@ const FINDINGS_MAX: usize = 1000;
 const PARTITIONS_MAX: usize = 8;
 
 /// The longest text. It may quote names and messages of the source.
-const TEXT_BYTES_MAX: usize = 1024;
+pub(crate) const TEXT_BYTES_MAX: usize = 1024;
+
+pub(crate) const MORE_ERRORS: &str = "more topics, groups or ACLs have errors than can be listed";
 
 fn shortened(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
@@ -72,13 +76,37 @@ pub struct Finding {
 pub struct Findings {
     /// Each finding with the partitions that it concerns.
     all: SortedMap<Finding, Vec<i32>>,
-    omitted: usize,
+    /// The errors that last until an operator acts.
+    omissions: SortedSet<Omission>,
+    /// The number of findings without room in the list, and whether an error is among them.
+    unlisted: usize,
+    has_unlisted_error: bool,
     has_error: bool,
 }
 
 impl Findings {
     pub fn error(&mut self, subject: impl Display, text: impl Into<String>) {
         self.add(Finding { is_error: true, subject: subject.to_string(), text: text.into() }, None);
+    }
+
+    /// Adds an error about something that won't be copied until an operator acts.
+    pub fn left_out(&mut self, subject: impl Display, text: impl Into<String>) {
+        let (subject, why) = (shortened(subject.to_string()), shortened(text.into()));
+        self.error(&subject, &why);
+        let omission = match self.has_unlisted_error {
+            true => Omission { subject: UNLISTED.to_owned(), why: MORE_ERRORS.to_owned() },
+            false => Omission { subject, why },
+        };
+        self.omissions.insert(omission);
+    }
+
+    pub(crate) fn has_error_about(&self, subject: &str) -> bool {
+        let first = Finding { is_error: true, subject: subject.to_owned(), text: String::new() };
+        self.all.range(first..).next().is_some_and(|(it, _)| it.subject == subject)
+    }
+
+    pub(crate) fn omissions(&self) -> &SortedSet<Omission> {
+        &self.omissions
     }
 
     pub fn note(&mut self, subject: impl Display, text: impl Into<String>) {
@@ -94,9 +122,10 @@ impl Findings {
             Finding { subject: shortened(finding.subject), text: shortened(finding.text), ..finding };
         self.has_error |= finding.is_error;
         if self.all.len() >= FINDINGS_MAX && !self.all.contains_key(&finding) {
-            self.omitted += 1;
+            self.unlisted += 1;
             // Notes sort first, and make room for errors.
             if !finding.is_error || self.all.first_key_value().is_some_and(|(first, _)| first.is_error) {
+                self.has_unlisted_error |= finding.is_error;
                 return;
             }
             self.all.pop_first();
@@ -124,9 +153,11 @@ impl Findings {
             list.push(finding);
         }
         list.order_by_key(|finding| !finding.is_error);
-        if self.omitted > 0 {
-            let text = format!("{} more findings are left out", self.omitted);
-            list.push(Finding { is_error: false, subject: "mirror".to_owned(), text });
+        if self.unlisted > 0 {
+            let is_error = self.has_unlisted_error;
+            let text =
+                if is_error { MORE_ERRORS.to_owned() } else { format!("{} more notes", self.unlisted) };
+            list.push(Finding { is_error, subject: UNLISTED.to_owned(), text });
         }
         list
     }

@@ -8,6 +8,7 @@
 //! | `session`, `lanes` | the fetch requests to one broker of the source, and the connections that they use |
 //! | `selection`, `topics`, `acls` | which topics, groups and ACLs are copied, and with which settings |
 //! | `offsets` | which offsets of groups may be stored here |
+//! | `coverage`, `omissions` | whether all that is selected is copied, and the lasting list of what is left out |
 //! | `promotion` | what stands in the way of a promotion, and what a failover may lose |
 //! | `call` | what brokers ask each other about a mirror |
 //! | `request`, `status`, `finding` | what administrators ask for, and what they are told |
@@ -15,9 +16,11 @@
 pub mod acls;
 pub mod call;
 mod copy;
+pub mod coverage;
 mod finding;
 mod lanes;
 pub mod offsets;
+pub mod omissions;
 pub mod promotion;
 pub mod request;
 mod selection;
@@ -26,7 +29,7 @@ mod source;
 pub mod status;
 pub mod topics;
 
-pub use copy::{Batch, CopyRules, LocalLog, PartitionCopy, Position, Step};
+pub use copy::{Batch, CopyRules, LocalLog, PartitionCopy, Position, Step, why_not_copyable};
 pub use finding::{Finding, Findings, Problem};
 pub use lanes::LaneLoads;
 pub use selection::Selection;

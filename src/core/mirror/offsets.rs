@@ -113,11 +113,14 @@ pub fn is_accepted(phase: Phase, is_final: bool) -> bool {
 /// Describes why a coordinator here hasn't stored a group's offsets in a topic.
 pub fn explain_refusal(group: &str, topic: &str, error: ErrorCode, findings: &mut Findings) {
     match error {
-        ErrorCode::NonEmptyGroup => findings.note(
+        ErrorCode::NonEmptyGroup => findings.left_out(
             subject(group),
-            format!("it consumes {topic} in this cluster, so the source's offsets are no longer copied"),
+            format!(
+                "it has consumed {topic} in this cluster, so the source's offsets aren't copied; if that was a trial, \
+                 stop it and delete its offsets here"
+            ),
         ),
-        ErrorCode::GroupIdNotFound => findings.error(subject(group), "a share group has this name here"),
+        ErrorCode::GroupIdNotFound => findings.left_out(subject(group), "a share group has this name here"),
         error => {
             findings.error(subject(group), format!("its offsets can't be stored here now: {}", error.name()))
         }

@@ -13,7 +13,7 @@ use ringlog_cluster::{ClusterState, MirroredPartition, MirroredTopic, Topic};
 use ringlog_wire::Str;
 use std::time::Duration;
 
-/// The source's high watermarks.
+/// End offsets of the source's partitions.
 pub type SourceEnds = SortedMap<TopicPartition, Offset>;
 
 /// The source's transactional IDs, as far as the mirror's user may see them.
@@ -83,6 +83,9 @@ fn producer(id: ProducerId, names: &ProducerNames) -> String {
     }
 }
 
+const WITHHELD: &str =
+    "the source doesn't let consumers read its last records, as when too few of its replicas are in sync";
+
 const NO_REPORT: &str = "its leader here doesn't answer, or too few of its replicas are in sync";
 
 /// Finds the reasons why a promotion of these topics wouldn't be exact now.
@@ -134,7 +137,9 @@ fn obstacles(report: &PartitionReport, source_end: Offset, evidence: &Evidence<'
         found.extend(report.open_transactions.iter().map(open));
     }
     if (report.replicated_end, end) != (source_end, source_end) && (!is_written || report.problem.is_some()) {
-        let why = report.problem.as_ref().map(|problem| format!(": {}", problem.text)).unwrap_or_default();
+        let is_withheld = report.lag() == Some(0) && end < source_end;
+        let why = report.problem.as_ref().map(|it| it.text.as_str()).or(is_withheld.then_some(WITHHELD));
+        let why = why.map(|text| format!(": {text}")).unwrap_or_default();
         let copied = if end > source_end { end } else { report.replicated_end };
         found.push(format!("the copy ends at offset {copied}, and the source at {source_end}{why}"));
     }
@@ -144,8 +149,13 @@ fn obstacles(report: &PartitionReport, source_end: Offset, evidence: &Evidence<'
 /// Describes what these topics may lack if they fail over now.
 pub fn find_losses(cluster: &ClusterState, topics: &[TopicId], reports: &Reports, findings: &mut Findings) {
     for (topic, key, partition) in partitions(cluster, topics) {
+        if let Some(reason) = &partition.stop {
+            findings.left_out(
+                subject(&topic.name),
+                format!("partition {} had stopped: {reason}", key.partition.0),
+            );
+        }
         let mut note = |text: String| findings.of_partition(false, (&topic.name, key.partition.0), text);
-        partition.stop.iter().for_each(|reason| note(format!("the copy had stopped: {reason}")));
         let Some(report) = reports.get(&key) else {
             note(format!("what it lacks is unknown, and the topic stays read-only for now: {NO_REPORT}"));
             continue;
@@ -170,6 +180,21 @@ pub fn find_losses(cluster: &ClusterState, topics: &[TopicId], reports: &Reports
             note(format!(
                 "the open transaction of {who} is aborted here, even if other partitions have it committed"
             ));
+        }
+    }
+}
+
+/// Reports the partitions whose high watermark is still below an earlier log end offset. The source may have acknowledged
+/// these records with `acks=1`, while the copy shows no lag.
+pub fn find_withheld(
+    cluster: &ClusterState,
+    earlier_ends: &SourceEnds,
+    watermarks: &SourceEnds,
+    findings: &mut Findings,
+) {
+    for (key, _) in watermarks.iter().filter(|(key, at)| earlier_ends.get(key) > Some(at)) {
+        if let Some(topic) = cluster.topic_by_id(key.topic) {
+            findings.of_partition(true, (&topic.name, key.partition.0), WITHHELD);
         }
     }
 }

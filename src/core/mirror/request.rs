@@ -1,10 +1,12 @@
 //! Reads an administrator's AlterMirror request.
 
+use crate::coverage::{ACLS, GROUPS, HIDDEN, Subject, UNLISTED};
+use crate::finding::TEXT_BYTES_MAX;
 use ringlog_admin::mirrors::Action;
 use ringlog_base::{ClientTls, ErrorCode, Order, TopicId};
 use ringlog_cluster::{
-    ClusterState, CommandError, Mirror, MirrorRules, MirrorSource, Phase, SourceLogin, check_topic_name,
-    find_mirror,
+    ClusterState, CommandError, Mirror, MirrorRules, MirrorSource, OMISSIONS_MAX, Phase, SourceLogin,
+    check_topic_name, find_mirror,
 };
 use ringlog_conf::Secret;
 use ringlog_wire::Str;
@@ -53,6 +55,24 @@ pub fn definition(
         acls: Vec::new(),
         retired: Vec::new(),
     })
+}
+
+/// The subjects that a request accepts.
+///
+/// # Errors
+/// They are too many, or one can't be the subject of an omission.
+pub fn accepted(request: &AlterMirrorRequest) -> Result<Vec<String>, CommandError> {
+    let is_valid = |it: &Str| {
+        let is_known = Subject::of(it) != Subject::General
+            || ["", GROUPS, ACLS, HIDDEN, UNLISTED].contains(&it.as_str());
+        is_known && it.len() <= TEXT_BYTES_MAX
+    };
+    if request.accepted.len() > OMISSIONS_MAX || !request.accepted.iter().all(is_valid) {
+        return invalid(format!(
+            "Up to {OMISSIONS_MAX} subjects of findings can be accepted, such as 'topic orders' or 'group billing'."
+        ));
+    }
+    Ok(request.accepted.iter().map(ToString::to_string).collect())
 }
 
 fn rules(now: MirrorRules, changes: &RuleChanges) -> MirrorRules {

@@ -1,6 +1,7 @@
 //! Which topics and groups a mirror copies. Compiling and matching the patterns can be slow, so a shard leaves both to a
 //! helper thread.
 
+use crate::coverage::{ACLS, GROUPS, Subject};
 use regex::bytes::{Regex, RegexBuilder};
 use ringlog_admin::topology::TopicView;
 use ringlog_cluster::{MirrorRules, is_internal_topic};
@@ -8,8 +9,8 @@ use ringlog_cluster::{MirrorRules, is_internal_topic};
 /// The size limit of a compiled pattern, in bytes.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
-/// Apache Kafka keeps the state of tiered storage in this topic, and doesn't mark it as internal.
-const TIER_TOPIC: &str = "__remote_log_metadata";
+/// Apache Kafka keeps its metadata and the state of tiered storage under these names, and doesn't mark them as internal.
+const UNMARKED: [&str; 2] = ["__cluster_metadata", "__remote_log_metadata"];
 
 #[derive(Clone, Debug)]
 pub struct Selection {
@@ -18,6 +19,7 @@ pub struct Selection {
     groups: Pattern,
     exclude_groups: Pattern,
     skip_deleted: Pattern,
+    has_acls: bool,
 }
 
 /// `None` matches no name, not even an empty one.
@@ -50,19 +52,37 @@ impl Selection {
             groups: Pattern::new(&rules.groups)?,
             exclude_groups: Pattern::new(&rules.exclude_groups)?,
             skip_deleted: Pattern::new(&rules.skip_deleted)?,
+            has_acls: rules.copies_acls,
         })
     }
 
     /// The state of coordinators is never copied: it names the source's brokers, members and transactions.
     #[must_use]
     pub fn has_topic(&self, name: &str, topic: &TopicView) -> bool {
-        let is_internal = topic.is_internal || is_internal_topic(name) || name == TIER_TOPIC;
+        !topic.is_internal && self.has_topic_name(name)
+    }
+
+    #[must_use]
+    pub fn has_topic_name(&self, name: &str) -> bool {
+        let is_internal = is_internal_topic(name) || UNMARKED.contains(&name);
         !is_internal && self.topics.matches(name) && !self.exclude_topics.matches(name)
     }
 
     #[must_use]
     pub fn has_group(&self, name: &str) -> bool {
         self.groups.matches(name) && !self.exclude_groups.matches(name)
+    }
+
+    /// Whether the subject of a finding is selected.
+    #[must_use]
+    pub fn has_subject(&self, subject: &str) -> bool {
+        match (Subject::of(subject), subject) {
+            (Subject::Topic(name), _) => self.has_topic_name(name),
+            (Subject::Group(name), _) => self.has_group(name),
+            (Subject::Acl, _) | (_, ACLS) => self.has_acls,
+            (_, GROUPS) => self.groups.0.is_some(),
+            _ => true,
+        }
     }
 
     #[must_use]

@@ -1,11 +1,12 @@
 //! Describes a mirror for DescribeMirrors.
 
 use crate::call::{PartitionReport, Reports};
+use crate::coverage::{self, Coverage, Facts};
 use crate::{Finding, Findings};
 use ringlog_base::{Order, PartitionIndex, TopicPartition};
 use ringlog_cluster::{ClusterState, Mirror, MirroredTopic, Topic};
 use ringlog_wire::generated::describe_mirrors_response::{
-    DescribedMirror, DescribedPartition, DescribedTopic, MirrorFinding,
+    CoveredSubject, DescribedMirror, DescribedPartition, DescribedTopic, MirrorFinding,
 };
 
 /// `found` has the findings of the mirror's supervisor. The description has no credentials.
@@ -18,8 +19,14 @@ pub fn describe(
 ) -> DescribedMirror {
     let mut findings = Findings::default();
     findings.extend(found);
+    coverage::recall(cluster, &mirror.name, |_| true, &mut findings);
+    let facts = Facts { found: findings, reports: Some(reports), accepted: &[] };
+    let Coverage { states, findings, .. } = coverage::assess(cluster, &mirror.name, facts);
+    let states = states
+        .into_iter()
+        .map(|(subject, it)| CoveredSubject { subject: subject.into(), state: it.name().into() });
     let describe = |(topic, mirrored)| {
-        let mut described = describe_topic(topic, mirrored, reports, &mut findings);
+        let mut described = describe_topic(topic, mirrored, reports);
         described.partitions.retain(|_| includes_partitions);
         described
     };
@@ -50,17 +57,13 @@ pub fn describe(
         copies_acls: rules.copies_acls,
         bytes_per_second: rules.bytes_per_second.cast_signed(),
         replication_factor: rules.replication_factor,
+        coverage: states.collect(),
         findings: findings.into_list().into_iter().map(finding).collect(),
         topics,
     }
 }
 
-fn describe_topic(
-    topic: &Topic,
-    mirrored: &MirroredTopic,
-    reports: &Reports,
-    findings: &mut Findings,
-) -> DescribedTopic {
+fn describe_topic(topic: &Topic, mirrored: &MirroredTopic, reports: &Reports) -> DescribedTopic {
     let (mut partitions, mut lags) = (Vec::new(), Vec::new());
     for (index, partition) in (0..).zip(&mirrored.partitions) {
         if mirrored.phase.is_promoted() {
@@ -75,10 +78,6 @@ fn describe_topic(
         }
         let report = reports.get(&TopicPartition { topic: topic.id, partition: PartitionIndex(index) });
         let problem = report.and_then(|report| report.problem.as_ref());
-        let text = partition.stop.as_deref().or(problem.map(|problem| problem.text.as_str()));
-        if let Some(text) = text.or(report.is_none().then_some("it has no leader here that answers")) {
-            findings.of_partition(true, (&topic.name, index), text);
-        }
         let number = |field: fn(&PartitionReport) -> i64| report.map_or(-1, field);
         partitions.push(DescribedPartition {
             copied_end: number(|it| it.replicated_end),

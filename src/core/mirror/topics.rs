@@ -8,6 +8,9 @@ use ringlog_cluster::{ClusterState, Mirror, SourceTopic, is_followed_setting};
 use ringlog_conf::topic::{check_value, normalize};
 use ringlog_wire::Str;
 
+pub const ENDED: &str = "the mirror was promoted as a whole, and copies nothing more; delete it when its source is out of use, \
+                         or to begin again";
+
 const MIN_ISR: &str = "min.insync.replicas";
 
 /// These settings decide which records are kept. They are set even if they equal this cluster's defaults, which may
@@ -25,12 +28,12 @@ const TOMBSTONE_MS_MIN: i64 = 3_600_000;
 pub type Defaults = SortedMap<&'static str, String>;
 
 /// Whether a mirror follows a topic of the source. `is_selected` says whether its patterns name the topic; a topic that
-/// it copies already is followed whatever they say.
+/// it copies already is followed whatever they say. A selected topic that isn't followed is an omission.
 pub fn is_followed(
     cluster: &ClusterState,
     mirror: &Mirror,
     (name, topic): (&str, &TopicView),
-    is_selected: bool,
+    (is_selected, has_ended): (bool, bool),
     findings: &mut Findings,
 ) -> bool {
     let mirrored = cluster.topic(name).and_then(|local| Some((local, cluster.mirrored(local.id)?)));
@@ -39,29 +42,29 @@ pub fn is_followed(
     }
     let local = cluster.topic(name).or(cluster.topic_by_id(topic.id));
     let is_retired = cluster.mirror(&mirror.name).is_some_and(|it| it.has_retired(topic.id));
-    let (is_error, obstacle) = match local {
-        _ if !is_selected || is_retired => return false,
-        _ if topic.error != 0 => {
-            findings.error(subject(name), crate::Problem::of_code(topic.error).text);
-            return false;
-        }
+    let other_mirror = local.and_then(|it| cluster.read_only(it.id)).map(|it| &it.mirror);
+    let why = match (local, other_mirror) {
+        _ if !is_selected => return false,
+        // The source has copied the topic from here.
+        (Some(local), _) if has_ended && local.id == topic.id => return false,
+        _ if has_ended => ENDED,
+        _ if is_retired => "it was promoted and then deleted here; only a new mirror copies it again",
+        _ if topic.error != 0 => &crate::Problem::of_code(topic.error).text,
         _ if topic.id.is_zero() => {
-            (true, "it has no ID; the source needs inter.broker.protocol.version 2.8 or later")
+            "it has no ID; the source needs inter.broker.protocol.version 2.8 or later"
         }
-        Some(local) if local.id == topic.id => {
-            (false, "an earlier or another mirror has brought it here, so it is left alone")
+        (_, Some(other)) => &format!("the mirror {other} copies a topic of that name"),
+        (Some(local), _) if local.id == topic.id => {
+            "this cluster has the topic already, and it doesn't follow the source; delete it here to copy it again, or \
+             use `ringlog mirror reverse` if the source has taken it over"
         }
-        Some(_) => (
-            true,
-            "this cluster has another topic of that name; exclude the name, or see with `ringlog topic delete --dry-run` what that topic holds",
-        ),
-        None => return true,
+        (Some(_), _) => {
+            "this cluster has another topic of that name; exclude the name, or see with `ringlog topic delete --dry-run` \
+             what that topic holds"
+        }
+        (None, _) => return true,
     };
-    if is_error {
-        findings.error(subject(name), obstacle)
-    } else {
-        findings.note(subject(name), obstacle)
-    }
+    findings.left_out(subject(name), why);
     false
 }
 
@@ -129,15 +132,16 @@ pub fn settings(
     configs
 }
 
-/// Notes that a new topic gets fewer replicas than it has at the source.
-pub fn check_replicas(name: &str, topic: &TopicView, replication_factor: i16, findings: &mut Findings) {
-    if usize::from(replication_factor.unsigned_abs()) < topic.replication_factor {
-        let text = format!(
-            "it gets {} instead of {}",
-            plural(replication_factor, "replica"),
-            topic.replication_factor
+/// Notes that a new topic gets fewer replicas than it has at the source, or than this cluster's default.
+pub fn check_replicas(name: &str, topic: &TopicView, (factor, default): (i16, i16), findings: &mut Findings) {
+    let gets = plural(factor, "replica");
+    if usize::from(factor.unsigned_abs()) < topic.replication_factor {
+        findings.note(subject(name), format!("it gets {gets} instead of {}", topic.replication_factor));
+    } else if factor < default {
+        findings.note(
+            subject(name),
+            format!("it gets {gets}, although the default here is {default}; see --replicas"),
         );
-        findings.note(subject(name), text);
     }
 }
 

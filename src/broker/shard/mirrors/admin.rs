@@ -1,11 +1,17 @@
 //! Performs the requests of administrators, on the shard that has received them.
 
 use super::groups::{self, Round};
+use super::hidden::HiddenTopics;
 use super::source::Source;
-use super::{calls, plan, promoter, survey};
+use super::survey::Among;
+use super::{calls, inspection, plan, promoter, survey};
 use ringlog_admin::mirrors::Action;
 use ringlog_base::{ErrorCode, TopicId};
-use ringlog_cluster::{Command, CommandError, CommandOutcome, Mirror, MirrorCommand, Phase, decide};
+use ringlog_cluster::{
+    Command, CommandError, CommandOutcome, MetadataVersion, Mirror, MirrorCommand, Phase, decide,
+};
+use ringlog_mirror::call::Reports;
+use ringlog_mirror::coverage::{self, Facts, State, Subject};
 use ringlog_mirror::offsets::{CopiedEnds, Stored};
 use ringlog_mirror::promotion::{self, Stillness};
 use ringlog_mirror::{Finding, Findings, Problem, request, status, topics};
@@ -57,7 +63,8 @@ impl Job<'_> {
     async fn run(&mut self) -> Result<(), CommandError> {
         let action =
             Action::from_code(self.request.action).ok_or_else(|| invalid("The action is unknown."))?;
-        let commands = match action {
+        let accepted = request::accepted(self.request)?;
+        let mut commands = match action {
             Action::Create | Action::Update => vec![self.define(action).await?],
             Action::Delete => {
                 let (name, cluster) = (self.request.name.detached(), self.node.view().read());
@@ -73,6 +80,7 @@ impl Job<'_> {
                 self.change_phase(action).await?
             }
         };
+        commands.extend(self.assess(action, accepted)?);
         let commands: Vec<Command> = commands.into_iter().map(Command::Mirror).collect();
         let outcomes = match self.request.validate_only || self.findings.has_error() {
             true => commands.into_iter().map(|command| decide(&self.node.view().read(), command).1).collect(),
@@ -83,6 +91,32 @@ impl Job<'_> {
             .try_for_each(|it| if let CommandOutcome::Refused(error) = it { Err(error) } else { Ok(()) })
     }
 
+    /// Turns the accepted omissions into notes. Returns the command that stores the acceptance, if the request goes ahead.
+    fn assess(
+        &mut self,
+        action: Action,
+        subjects: Vec<String>,
+    ) -> Result<Option<MirrorCommand>, CommandError> {
+        let (cluster, mirror) = (self.node.view().read(), self.request.name.detached());
+        // A failover of named topics accepts them.
+        let named =
+            self.request.topics.iter().filter(|_| action == Action::Failover).map(|it| topics::subject(it));
+        let accepted = &Vec::from_iter(named.chain(subjects.clone()));
+        let facts = Facts { found: std::mem::take(&mut self.findings), reports: None, accepted };
+        let coverage = coverage::assess(&cluster, &mirror, facts);
+        self.response.left_out = coverage.subjects(State::LeftOut).map(Into::into).collect();
+        self.findings = coverage.findings;
+        let can_store = cluster.metadata_version() >= MetadataVersion::V0_4;
+        if !subjects.is_empty() && !can_store && action != Action::Failover {
+            return Err(invalid(
+                "Accepting needs `ringlog cluster version --raise`. Until then, exclude the name.",
+            ));
+        }
+        let goes_ahead = !self.request.validate_only && !self.findings.has_error();
+        Ok((goes_ahead && can_store && !subjects.is_empty())
+            .then_some(MirrorCommand::Accept { mirror, subjects }))
+    }
+
     /// Checks a new or changed mirror against its source. A change that keeps the source needs no answer of it, so that a
     /// throttle can be changed at any time.
     async fn define(&mut self, action: Action) -> Result<MirrorCommand, CommandError> {
@@ -90,6 +124,9 @@ impl Job<'_> {
         let selection = survey::selection(self.node.world(), &mirror).await.map_err(invalid)?;
         let (has_source, mut source) =
             (!self.request.source.bootstrap.is_empty(), Source::new(self.node, &mirror));
+        if action == Action::Create && self.node.view().read().has_mirror_ended(&mirror.name) {
+            self.findings.error(coverage::MIRROR, topics::ENDED);
+        }
         let checked = if action == Action::Create || self.request.validate_only {
             let planned = plan::make(&mut source, (&mirror, &selection), &mut self.findings).await;
             planned.map(|plan| (self.response.topics, self.response.groups) = (plan.topics, plan.groups))
@@ -97,6 +134,15 @@ impl Job<'_> {
             source.connection(None).await.map(drop)
         } else {
             Ok(())
+        };
+        let checked = match checked {
+            Ok(()) if self.request.validate_only => {
+                let sized =
+                    inspection::inspect(&mut source, &mirror, &self.response.topics, &mut self.findings)
+                        .await;
+                sized.map(|planned| self.response.planned = planned)
+            }
+            other => other,
         };
         checked.unwrap_or_else(|problem| self.findings.error("source", problem.text));
         mirror.source_cluster = source.cluster_id().to_owned();
@@ -120,6 +166,11 @@ impl Job<'_> {
             let listed = request::topics(&cluster, action, self.request)?;
             self.response.topics =
                 listed.iter().filter_map(|(id, _)| Some(cluster.topic_by_id(*id)?.name.clone())).collect();
+            if matches!(action, Action::Promote | Action::Failover)
+                && cluster.topics_of_mirror(name).next().is_none()
+            {
+                self.findings.error(coverage::MIRROR, "it has no topic");
+            }
             (ringlog_cluster::find_mirror(&cluster, name)?.clone(), listed)
         };
         let ids: Vec<TopicId> = listed.iter().map(|(id, _)| *id).collect();
@@ -146,13 +197,7 @@ impl Job<'_> {
                 }
             }
             Action::Failover => {
-                let ((reports, found), cluster) =
-                    (calls::gather(self.node, name).await, self.node.view().read());
-                // The supervisor knows of topics and offsets that were never copied.
-                self.findings.extend(
-                    found.into_iter().filter(|it| it.is_error).map(|it| Finding { is_error: false, ..it }),
-                );
-                promotion::find_losses(&cluster, &ids, &reports, &mut self.findings);
+                let (reports, cluster) = (self.find_losses(&ids).await, self.node.view().read());
                 for (id, _, ends) in &mut topics {
                     let partitions = promotion::partitions(&cluster, std::slice::from_ref(id));
                     ends.extend(
@@ -172,18 +217,37 @@ impl Job<'_> {
         Ok(commands)
     }
 
+    /// Finds what a failover of these topics would lack. Only omissions are errors, because the source is expected to fail.
+    async fn find_losses(&mut self, topics: &[TopicId]) -> Reports {
+        let AlterMirrorRequest { name, topics: named, .. } = self.request;
+        let ((reports, found), cluster) = (calls::gather(self.node, name).await, self.node.view().read());
+        let is_wanted = |subject: Subject<'_>| {
+            !topics.is_empty() && (named.is_empty() || !matches!(subject, Subject::Topic(_)))
+        };
+        coverage::recall(&cluster, name, is_wanted, &mut self.findings);
+        let stored = &cluster.mirror_scope(name).omissions;
+        let others = found
+            .into_iter()
+            .filter(|it| it.is_error && !stored.iter().any(|known| known.subject == it.subject));
+        self.findings.extend(others.map(|it| Finding { is_error: false, ..it }));
+        promotion::find_losses(&cluster, topics, &reports, &mut self.findings);
+        reports
+    }
+
     /// Finds the selected topics that a promotion of the whole mirror would leave behind.
     async fn find_missing_copies(&mut self, mirror: &Mirror) -> Result<(), Problem> {
         let selection = survey::selection(self.node.world(), mirror).await.map_err(Problem::passing)?;
         let mut source = Source::new(self.node, mirror);
-        let (_, followed) =
-            survey::followed(&mut source, (mirror, &selection), None, &mut self.findings).await?;
+        let (_, followed) = survey::followed(
+            &mut source,
+            (mirror, &selection),
+            Among::All(&mut HiddenTopics::default()),
+            &mut self.findings,
+        )
+        .await?;
         for (name, _) in followed.iter().filter(|(name, _)| self.response.topics.binary_search(name).is_err())
         {
-            self.findings.error(
-                topics::subject(name),
-                "it has no copy yet; `ringlog mirror status` names a lasting reason",
-            );
+            self.findings.left_out(topics::subject(name), coverage::NO_COPY);
         }
         Ok(())
     }
@@ -194,7 +258,7 @@ impl Job<'_> {
             (self.node.world(), Source::new(self.node, mirror), Stillness::default());
         let quiet = Duration::from_millis(self.request.quiet_ms.unsigned_abs().into());
         let view = source.view_of(topics).await?;
-        stillness.observe(&source.ends_of(&view, topics).await, world.mono());
+        stillness.observe(&source.log_ends_of(&view, topics).await, world.mono());
         world.sleep(quiet).await;
         let seen = promoter::observe(
             &mut source,
@@ -207,15 +271,18 @@ impl Job<'_> {
             let selection = survey::selection(world, mirror).await.map_err(Problem::passing)?;
             let listed =
                 groups::list(&mut source, (&seen.view, &selection), Stored::new(), &mut self.findings).await;
-            // Only the coordinators know which groups have moved, and a dry run doesn't ask them.
-            let (_, found) = calls::gather(self.node, &mirror.name).await;
-            self.findings
-                .extend(found.into_iter().filter(|it| !it.is_error && it.subject.starts_with("group ")));
             let ends = CopiedEnds::new(&self.node.view().read(), topics, &seen.view, &seen.reports);
             self.response.groups = Vec::from_iter(
                 groups::copy(&mut source, listed, (&ends, Round::DryRun), &mut self.findings).await,
             );
         }
+        // Only the coordinators know which groups have moved, and a dry run doesn't ask them.
+        let is_wanted = |subject: Subject<'_>| match subject {
+            Subject::Topic(_) => false,
+            Subject::Group(name) => self.response.groups.binary_search(&name.into()).is_ok(),
+            Subject::Acl | Subject::General => true,
+        };
+        coverage::recall(&self.node.view().read(), &mirror.name, is_wanted, &mut self.findings);
         Ok(())
     }
 }

@@ -9,6 +9,7 @@ use ringlog_group::OFFSETS_TOPIC;
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_mirror::Finding;
 use ringlog_mirror::call::{GroupOffsets, MirrorCall, MirrorReply, Reports};
+use ringlog_mirror::coverage::MIRROR;
 use ringlog_mirror::offsets::{Stored, is_accepted};
 use ringlog_peer::{PeerReply, PeerRequest};
 use ringlog_shard_context::message::{PeerLane, ToMirrors};
@@ -43,13 +44,17 @@ pub(super) async fn call(node: &NodeContext, broker: NodeId, call: MirrorCall) -
     }
 }
 
-/// Calls all brokers that are in service, and merges the replies that come.
+/// Calls all brokers that are in service, and merges the replies that come. A silent supervisor is a finding.
 async fn call_all(node: &NodeContext, request: MirrorCall) -> MirrorReply {
     let brokers: Vec<NodeId> =
         node.view().read().brokers().filter(|(_, it)| !it.fenced).map(|(id, _)| id).collect();
-    let ask = |broker| call(node, broker, request.clone());
-    let mut all = MirrorReply::default();
-    join_all(brokers.into_iter().map(ask)).await.into_iter().flatten().for_each(|reply| all.merge(reply));
+    let replies = join_all(brokers.iter().map(|broker| call(node, *broker, request.clone()))).await;
+    let (first, mut all) = (node.view().read().first_active_broker(), MirrorReply::default());
+    if !brokers.iter().zip(&replies).any(|(broker, reply)| Some(*broker) == first && reply.is_some()) {
+        let text = "the broker that compares it with its source doesn't answer".to_owned();
+        all.findings.push(Finding { is_error: true, subject: MIRROR.to_owned(), text });
+    }
+    replies.into_iter().flatten().for_each(|reply| all.merge(reply));
     all
 }
 

@@ -7,10 +7,10 @@
 //! | `copier`, `link` | the partitions of one mirror that this shard leads, and the fetches from one of its brokers |
 //! | `supervisor` | follows the source's topics, settings, ACLs and groups; one broker does that for the cluster |
 //! | `standby` | another broker supervises while that broker can't reach the source |
-//! | `survey`, `groups` | one round of that work |
+//! | `survey`, `hidden`, `groups` | one round of that work |
 //! | `promoter` | takes topics from `promoting` to `promoted`; it runs beside the supervisor |
 //! | `calls` | gathers reports from all brokers, and stores offsets at their coordinators |
-//! | `admin`, `plan` | the requests of administrators, and the check before a mirror is created |
+//! | `admin`, `plan`, `inspection` | the requests of administrators, and the check before a mirror is created |
 //!
 //! All that must survive a crash is in the metadata or in the logs. The tasks here can end and begin again at any time.
 
@@ -18,6 +18,8 @@ mod admin;
 mod calls;
 mod copier;
 mod groups;
+mod hidden;
+mod inspection;
 mod link;
 mod plan;
 mod promoter;
@@ -31,6 +33,7 @@ use ringlog_base::notify::Notify;
 use ringlog_base::{SortedMap, SortedSet, join_all};
 use ringlog_metrics::condition::Condition;
 use ringlog_mirror::call::MirrorReply;
+use ringlog_mirror::coverage::State;
 use ringlog_shard_context::log_access::MirrorLog;
 use ringlog_shard_context::message::ToMirrors;
 use ringlog_shard_context::node::NodeContext;
@@ -93,8 +96,10 @@ impl Mirrors {
             ToMirrors::Report { from, mirror } => {
                 let partitions =
                     self.copiers.borrow().get(&mirror).map(|it| it.reports()).unwrap_or_default();
+                let is_due = node.is_first() && node.view().read().first_active_broker() == Some(node.id());
+                let found = self.supervisors.borrow().get(&mirror).map(|it| it.findings());
                 let mut findings =
-                    self.supervisors.borrow().get(&mirror).map(|it| it.findings()).unwrap_or_default();
+                    found.unwrap_or_else(|| Vec::from_iter(is_due.then(supervisor::not_compared)));
                 findings.extend(self.stands_in.borrow().contains(&mirror).then(|| standby::note(node.id())));
                 out.answer(from, Box::new(MirrorReply { partitions, findings, ..MirrorReply::default() }));
             }
@@ -179,6 +184,10 @@ impl Mirrors {
         metrics
             .mirror_lag_seconds
             .set(usize::try_from(reports.iter().map(|it| it.lag_ms).max().unwrap_or(0)).unwrap_or(0));
+        let count =
+            |states: &[State]| self.supervisors.borrow().values().map(|it| it.count(states)).sum::<usize>();
+        metrics.mirror_subjects_left_out.set(count(&[State::LeftOut]));
+        metrics.mirror_subjects_unknown.set(count(&[State::Starting, State::Unknown]));
         metrics.mirror_partitions_stopped.set(problems(true));
         metrics.mirror_partitions_failing.set(problems(false));
     }

@@ -1,9 +1,11 @@
 //! The check before a mirror is created or changed: what it would copy, what it can't carry over, and which permissions
 //! its user lacks at the source.
 
+use super::hidden::HiddenTopics;
 use super::source::Source;
+use super::survey::Among;
 use super::{groups, survey};
-use ringlog_admin::{api, cluster};
+use ringlog_admin::api;
 use ringlog_cluster::Mirror;
 use ringlog_mirror::offsets::Stored;
 use ringlog_mirror::topics::subject;
@@ -26,9 +28,11 @@ pub(super) async fn make(
     if !source.connection(None).await?.versions().has(api::FETCH_WITH_EPOCH) {
         return Err(Problem::passing("it is older than Apache Kafka 2.8"));
     }
-    let (view, followed) = survey::followed(source, (mirror, selection), None, findings).await?;
+    let (view, followed) =
+        survey::followed(source, (mirror, selection), Among::All(&mut HiddenTopics::default()), findings)
+            .await?;
     if followed.is_empty() {
-        findings.note("source", "no topic matches, among those on which the mirror's user has Describe");
+        findings.note("source", "it has no topic to copy");
     }
     let operations = source.run(None, &ringlog_admin::topics::authorized_operations()).await?;
     for (name, _) in followed
@@ -47,11 +51,7 @@ pub(super) async fn make(
         }
     }
     let mut plan = Plan { topics: followed.into_iter().map(|(name, _)| name).collect(), groups: Vec::new() };
-    let on_cluster = source.run(None, &cluster::describe(false)).await?.cluster_authorized_operations;
     if !mirror.rules.groups.is_empty() {
-        if !AclOperation::Describe.is_in(on_cluster) {
-            findings.note("groups", "the mirror's user lacks Describe on the cluster, and sees only the groups on which it has Describe");
-        }
         let listed = groups::list(source, (&view, selection), Stored::new(), findings).await;
         plan.groups = listed.iter().map(|group| group.name.clone()).collect();
         // Without topics, this only shows whether the offsets can be read.

@@ -5,6 +5,7 @@ use super::calls;
 use super::groups::Round;
 use super::source::Source;
 use super::supervisor::Supervisor;
+use super::survey::Among;
 use ringlog_admin::transactions;
 use ringlog_base::{ProducerId, SortedMap, TopicId};
 use ringlog_cluster::{MirrorCommand, Phase};
@@ -40,7 +41,7 @@ pub(super) async fn observe(
     let node = source.node().clone();
     let view = source.view_of(topics).await?;
     let quiet_from = node.world().mono().saturating_sub(quiet);
-    let ends = source.ends_of(&view, topics).await;
+    let ends = source.log_ends_of(&view, topics).await;
     stillness.observe(&ends, node.world().mono());
     let (reports, _) = calls::gather(&node, mirror).await;
     let mut names = ProducerNames::new();
@@ -129,7 +130,7 @@ impl Promoter {
             return Ok(());
         }
         let names: Vec<String> = seen.view.topics.keys().map(ToString::to_string).collect();
-        supervisor.follow_topics(&mut self.source, &self.selection, Some(&names), findings).await?;
+        supervisor.follow_topics(&mut self.source, &self.selection, Among::Named(&names), findings).await?;
         supervisor.follow_acls(&mut self.source, findings).await;
         let ends = CopiedEnds::new(&node.view().read(), &topics, &seen.view, &seen.reports);
         supervisor
@@ -137,7 +138,7 @@ impl Promoter {
             .await;
         // The steps above have taken time, in which the source must not have changed either.
         let last = observe(&mut self.source, (mirror, &topics), (stillness, quiet), findings).await?;
-        if !findings.has_error() && last.ends == seen.ends && node.world().wall_ms() < until_ms {
+        if supervisor.permits(findings) && last.ends == seen.ends && node.world().wall_ms() < until_ms {
             let ends = |id: TopicId| {
                 last.ends.iter().filter(|(key, _)| key.topic == id).map(|(_, end)| *end).collect()
             };
@@ -175,7 +176,7 @@ impl Promoter {
         supervisor
             .copy_groups(&mut self.source, (&view, &self.selection), (&ends, Round::Last), findings)
             .await;
-        if !findings.has_error() {
+        if supervisor.permits(findings) {
             open(supervisor, topics, false).await;
         }
         Ok(())

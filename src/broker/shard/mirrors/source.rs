@@ -208,6 +208,36 @@ impl Source {
         ends
     }
 
+    /// Raises high watermarks to the leaders' log end offsets. Below `min.insync.replicas`, a leader acknowledges records with
+    /// `acks=1`, but doesn't let consumers read them. The partitions of a leader that doesn't answer are left out.
+    pub(super) async fn log_ends(&mut self, view: &SourceView, watermarks: SourceEnds) -> SourceEnds {
+        let mut by_leader = SortedMap::<i32, SortedMap<Place, _>>::new();
+        for &key in watermarks.keys() {
+            let name = self.node.view().read().topic_by_id(key.topic).map(|it| it.name.to_string());
+            if let Some(name) = name
+                && let Ok(leader) = view.leader(&name, key)
+            {
+                by_leader.entry(leader.id).or_default().insert((name, key.partition.0), (key, leader.epoch));
+            }
+        }
+        let mut ends = SourceEnds::new();
+        for (leader, keys) in by_leader {
+            let asked = Vec::from_iter(keys.iter().map(|(place, &(_, epoch))| (place.clone(), epoch, epoch)));
+            let found = self.run(Some(leader), &partitions::epoch_ends(leader, &asked)).await;
+            // A source that is a copy itself doesn't have its own epoch in the log, and may answer with -1.
+            for (place, (_, end)) in found.unwrap_or_default() {
+                ends.extend(keys.get(&place).map(|(key, _)| (*key, end.max(watermarks[key]))));
+            }
+        }
+        ends
+    }
+
+    /// The log end offsets of all partitions of mirrored topics.
+    pub(super) async fn log_ends_of(&mut self, view: &SourceView, topics: &[TopicId]) -> SourceEnds {
+        let watermarks = self.ends_of(view, topics).await;
+        self.log_ends(view, watermarks).await
+    }
+
     /// Like `ends`, for all partitions of mirrored topics.
     pub(super) async fn ends_of(&mut self, view: &SourceView, topics: &[TopicId]) -> SourceEnds {
         let wanted = {

@@ -3,15 +3,20 @@
 //! relies on.
 
 use super::groups::{self, Round};
+use super::hidden::HiddenTopics;
 use super::promoter::Promoter;
 use super::source::Source;
+use super::survey::Among;
 use super::{calls, standby, survey};
-use ringlog_base::TopicId;
 use ringlog_base::notify::Notify;
-use ringlog_cluster::{Command, CommandOutcome, Mirror, MirrorCommand, Phase, SourceTopic};
+use ringlog_base::{SortedMap, TopicId};
+use ringlog_cluster::{Command, CommandOutcome, MetadataVersion, Mirror, MirrorCommand, Phase, SourceTopic};
 use ringlog_metrics::condition::Condition;
 use ringlog_mirror::call::Reports;
-use ringlog_mirror::offsets::CopiedEnds;
+use ringlog_mirror::coverage::{self, Coverage, Facts, State};
+use ringlog_mirror::offsets::{self, CopiedEnds};
+use ringlog_mirror::omissions::{self, FailingSince, RoundEvidence};
+use ringlog_mirror::promotion::SourceEnds;
 use ringlog_mirror::{Finding, Findings, Problem, Selection, SourceView, promotion, topics};
 use ringlog_shard_context::LISTED_MAX;
 use ringlog_shard_context::node::NodeContext;
@@ -34,6 +39,18 @@ const TOMBSTONE_STEP_MS_MIN: i64 = 10_000;
 /// The topics that one proposal creates or changes have about this many partitions at most.
 const PARTITIONS_AT_ONCE: usize = 2000;
 
+/// The finding until a supervisor has finished its first round.
+pub(super) fn not_compared() -> Finding {
+    Finding { is_error: true, subject: coverage::MIRROR.into(), text: coverage::NOT_COMPARED.into() }
+}
+
+/// What a round leaves for the next one.
+#[derive(Default)]
+struct Earlier {
+    hidden: HiddenTopics,
+    log_ends: SourceEnds,
+}
+
 pub(super) struct Supervisor {
     node: Rc<NodeContext>,
     /// The mirror as it was when the tasks were started.
@@ -43,6 +60,8 @@ pub(super) struct Supervisor {
     promotion_findings: RefCell<Vec<Finding>>,
     /// The first errors that both of the last two rounds have found.
     lasting_errors: RefCell<Vec<Finding>>,
+    /// The subjects that had an error after the last round.
+    states: RefCell<SortedMap<String, State>>,
     /// Notified when the metadata may have changed.
     changed: Notify,
     is_ended: Cell<bool>,
@@ -50,12 +69,13 @@ pub(super) struct Supervisor {
 
 impl Supervisor {
     pub(super) fn start(node: &Rc<NodeContext>, mirror: &Mirror) -> Rc<Self> {
-        let (round_findings, promotion_findings, lasting_errors, changed, is_ended) = Default::default();
+        let (states, promotion_findings, lasting_errors, changed, is_ended) = Default::default();
         let (node, mirror) = (node.clone(), mirror.clone());
         let supervisor = Rc::new(Supervisor {
             node,
             mirror,
-            round_findings,
+            round_findings: RefCell::new(vec![not_compared()]),
+            states,
             promotion_findings,
             lasting_errors,
             changed,
@@ -100,11 +120,26 @@ impl Supervisor {
     pub(super) fn conditions(&self) -> Vec<Condition> {
         let fault = |Finding { subject, text, .. }: Finding| Condition::MirrorFault {
             mirror: self.mirror.name.to_string(),
+            is_stop: self.states.borrow().get(&subject) == Some(&State::LeftOut),
             subject,
             why: text,
-            is_stop: false,
         };
         self.lasting_errors.borrow().iter().cloned().map(fault).collect()
+    }
+
+    /// The number of subjects in these states.
+    pub(super) fn count(&self, states: &[State]) -> usize {
+        self.states.borrow().values().filter(|it| states.contains(it)).count()
+    }
+
+    fn assess(&self, found: Findings, reports: Option<&Reports>) -> Coverage {
+        coverage::assess(&self.node.view().read(), &self.mirror.name, Facts { found, reports, accepted: &[] })
+    }
+
+    /// Whether the findings have no error but accepted omissions, which become notes.
+    pub(super) fn permits(&self, findings: &mut Findings) -> bool {
+        *findings = self.assess(std::mem::take(findings), None).findings;
+        !findings.has_error()
     }
 
     pub(super) fn set_promotion_findings(&self, findings: Findings) {
@@ -139,29 +174,57 @@ impl Supervisor {
             }
         };
         world.spawn(Promoter::new(self.clone(), source.fork(), selection.clone()).run());
-        let mut was_cut_off = false;
+        let (mut was_cut_off, mut earlier, mut failing) =
+            (false, Earlier::default(), FailingSince::default());
         while !self.is_ended() {
             let (began, mut findings) = (world.mono(), Findings::default());
-            let result = self.round(&mut source, &selection, &mut findings).await;
+            let result = self.round(&mut source, (&selection, &mut earlier), &mut findings).await;
             let is_cut_off = result.is_err() && !source.is_connected();
-            let is_complete = result.map_err(|problem| findings.error("source", problem.text)).is_ok()
-                && !findings.has_error();
+            let evidence =
+                result.map_err(|problem| findings.error("source", problem.text)).unwrap_or_default();
+            failing.mark(&mut findings, world.mono());
+            let round = self.assess(findings.clone(), None);
+            let is_complete = round.subjects(State::Unknown).next().is_none();
+            self.store_omissions(&round, &selection, evidence).await;
             if std::mem::replace(&mut was_cut_off, is_cut_off)
                 && is_cut_off
                 && self.node.view().read().brokers().count() > 1
             {
                 findings.extend(vec![standby::request(self.node.id())]);
             }
-            self.report(findings.into_list());
+            self.report(findings, &calls::gather(&self.node, &self.mirror.name).await.0);
             // A round that has waited for a broker that is down says nothing about the size of the source.
             let took = if is_complete { world.mono().saturating_sub(began) } else { Duration::ZERO };
             self.node.within((took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX), self.until(|| false)).await;
         }
     }
 
+    async fn store_omissions(&self, round: &Coverage, selection: &Selection, mut evidence: RoundEvidence) {
+        let (mirror, selection) = (self.mirror.name.clone(), selection.clone());
+        let known = self.node.view().read().mirror_scope(&mirror).omissions.clone();
+        let mut subjects = Vec::from_iter(known.iter().map(|it| it.subject.clone()));
+        if !subjects.is_empty() {
+            let unselected = move || {
+                subjects.retain(|it| !selection.has_subject(it));
+                subjects
+            };
+            evidence.settled.extend(self.node.world().compute(unselected).await);
+        }
+        let mut omissions = omissions::revise(&known, round, &evidence);
+        omissions.retain(|it| !coverage::is_mended(&self.node.view().read(), &mirror, it));
+        if omissions != known && self.node.view().read().metadata_version() >= MetadataVersion::V0_4 {
+            self.command(vec![MirrorCommand::NoteOmissions { mirror, omissions }]).await;
+        }
+    }
+
     /// Keeps the findings for `ringlog mirror status`, and logs an error that has lasted for two rounds.
-    fn report(&self, findings: Vec<Finding>) {
-        let mut lasting = self.round_findings.replace(findings);
+    fn report(&self, mut found: Findings, reports: &Reports) {
+        coverage::recall(&self.node.view().read(), &self.mirror.name, |_| true, &mut found);
+        let mut states = self.assess(found.clone(), Some(reports)).states;
+        states.retain(|_, state| *state > State::Accepted);
+        self.states.replace(states);
+        // The leaders report the problems of their partitions themselves.
+        let mut lasting = self.round_findings.replace(self.assess(found, None).findings.into_list());
         lasting.retain(|it| it.is_error && self.round_findings.borrow().contains(it));
         lasting.truncate(LISTED_MAX);
         self.lasting_errors.replace(lasting);
@@ -182,19 +245,25 @@ impl Supervisor {
     async fn round(
         &self,
         source: &mut Source,
-        selection: &Selection,
+        (selection, earlier): (&Selection, &mut Earlier),
         findings: &mut Findings,
-    ) -> Result<(), Problem> {
+    ) -> Result<RoundEvidence, Problem> {
         let (stored, _) = calls::keep(&self.node, &self.mirror.name).await;
-        let view = self.follow_topics(source, selection, None, findings).await?;
+        let view = self.follow_topics(source, selection, Among::All(&mut earlier.hidden), findings).await?;
         let (reports, _) = calls::gather(&self.node, &self.mirror.name).await;
         let fetching = self.topics(Phase::is_fetching);
         self.note_tombstones(&fetching, &reports).await;
         let ends = CopiedEnds::new(&self.node.view().read(), &fetching, &view, &reports);
+        let is_conclusive = ends.cover(&self.topics(Phase::follows_source));
+        let mut evidence = RoundEvidence { is_conclusive, ..RoundEvidence::default() };
         if !ends.is_empty() && !self.mirror.rules.groups.is_empty() {
             let listed = groups::list(source, (&view, selection), stored, findings).await;
-            groups::copy(source, listed, (&ends, Round::Regular), findings).await;
+            let copied = groups::copy(source, listed, (&ends, Round::Regular), findings).await;
+            evidence.settled.extend(copied.iter().map(|name| offsets::subject(name)));
         }
+        let watermarks = source.ends_of(&view, &fetching).await;
+        promotion::find_withheld(&self.node.view().read(), &earlier.log_ends, &watermarks, findings);
+        earlier.log_ends = source.log_ends(&view, watermarks).await;
         // Once all topics have moved, this cluster's administrators decide who may use them.
         if !fetching.is_empty() {
             self.follow_acls(source, findings).await;
@@ -202,22 +271,32 @@ impl Supervisor {
         let promoted = self.topics(|phase| !phase.follows_source());
         let ends = source.ends_of(&view, &promoted).await;
         promotion::find_late_records(&self.node.view().read(), &promoted, &ends, findings);
-        Ok(())
+        Ok(evidence)
     }
 
-    /// Lets this cluster follow these topics of the source or, with `None`, all.
+    /// Lets this cluster follow topics of the source.
     pub(super) async fn follow_topics(
         &self,
         source: &mut Source,
         selection: &Selection,
-        names: Option<&[String]>,
+        among: Among<'_>,
         findings: &mut Findings,
     ) -> Result<SourceView, Problem> {
-        let (view, followed) = survey::followed(source, (&self.mirror, selection), names, findings).await?;
-        let mut changed = survey::changed_topics(source, &self.mirror, (&view, &followed), findings)
-            .await?
-            .into_iter()
-            .peekable();
+        let (view, followed) = survey::followed(source, (&self.mirror, selection), among, findings).await?;
+        let result = self.apply_changes(source, (&view, &followed), findings).await;
+        let names = followed.iter().map(|(name, _)| name.as_str());
+        coverage::require_copies(&self.node.view().read(), &self.mirror.name, names, findings);
+        result.map(|()| view)
+    }
+
+    async fn apply_changes(
+        &self,
+        source: &mut Source,
+        found: (&SourceView, &survey::Followed),
+        findings: &mut Findings,
+    ) -> Result<(), Problem> {
+        let mut changed =
+            survey::changed_topics(source, &self.mirror, found, findings).await?.into_iter().peekable();
         while changed.peek().is_some() {
             let mut count = 0;
             let mut fits = |topic: &SourceTopic| {
@@ -231,7 +310,7 @@ impl Supervisor {
                 refusal.into_iter().for_each(|why| findings.error(topics::subject(name), why));
             }
         }
-        Ok(view)
+        Ok(())
     }
 
     pub(super) async fn follow_acls(&self, source: &mut Source, findings: &mut Findings) {

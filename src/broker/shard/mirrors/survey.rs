@@ -1,5 +1,6 @@
 //! Reads the source's topics, settings and ACLs, and returns the commands that let this cluster follow them.
 
+use super::hidden::HiddenTopics;
 use super::source::Source;
 use ringlog_admin::settings::{self, Resource};
 use ringlog_base::{PartitionIndex, SortedMap, TopicPartition};
@@ -22,14 +23,28 @@ pub(super) async fn selection(world: &World, mirror: &Mirror) -> Result<Selectio
 /// The topics of the source that a mirror follows, each with whether it may skip deleted records.
 pub(super) type Followed = Vec<(Str, bool)>;
 
-/// Asks for these topics of the source or, with `None`, for all, and finds those that the mirror follows.
+/// The topics that a survey looks at.
+pub(super) enum Among<'a> {
+    All(&'a mut HiddenTopics),
+    Named(&'a [String]),
+}
+
+/// Asks for topics of the source, and finds those that the mirror follows.
 pub(super) async fn followed(
     source: &mut Source,
     (mirror, selection): (&Mirror, &Selection),
-    names: Option<&[String]>,
+    among: Among<'_>,
     findings: &mut Findings,
 ) -> Result<(SourceView, Followed), Problem> {
-    let (view, selection) = (source.view(None, names).await?, selection.clone());
+    let view = match among {
+        Among::Named(names) => source.view(None, Some(names)).await?,
+        Among::All(hidden) => {
+            let mut view = source.view(None, None).await?;
+            hidden.add_to(source, (&mut view, selection), findings).await?;
+            view
+        }
+    };
+    let selection = selection.clone();
     let matching = move || {
         let matches = view
             .topics
@@ -39,9 +54,12 @@ pub(super) async fn followed(
     };
     let (matches, view) = source.node().world().compute(matching).await;
     let cluster = source.node().view().read();
+    // A request that changes the pattern lets a mirror take topics again.
+    let has_ended = cluster.has_mirror_ended(&mirror.name)
+        && cluster.mirror(&mirror.name).is_some_and(|it| it.rules.topics == mirror.rules.topics);
     let mut followed = Followed::new();
     for ((name, topic), (is_selected, skips_deleted)) in view.topics.iter().zip(matches) {
-        if topics::is_followed(&cluster, mirror, (name, topic), is_selected, findings) {
+        if topics::is_followed(&cluster, mirror, (name, topic), (is_selected, has_ended), findings) {
             followed.push((name.clone(), skips_deleted));
         }
     }
@@ -77,7 +95,12 @@ pub(super) async fn changed_topics(
             let factor = topics::replication_factor(&cluster, mirror, topic);
             let mut configs = topics::settings(name, &settings, (&defaults, factor), findings);
             if cluster.topic_by_id(topic.id).is_none() {
-                topics::check_replicas(name, topic, factor, findings);
+                topics::check_replicas(
+                    name,
+                    topic,
+                    (factor, node.conf().topics.replication_factor),
+                    findings,
+                );
                 Tiering::add_default(&mut configs, &node.settings(&cluster));
             }
             let described = topics::describe((name, topic), factor, configs, *skips_deleted);

@@ -8,6 +8,7 @@ pub struct AlterMirrorRequest {
     pub name: Str,
     pub action: i8,
     pub validate_only: bool,
+    pub accepted: Vec<Str>,
     pub source: SourceSettings,
     pub rules: RuleChanges,
     pub topics: Vec<Str>,
@@ -33,7 +34,13 @@ impl Decode for AlterMirrorRequest {
         out.timeout_ms = r.i32()?;
         out.quiet_ms = r.i32()?;
         out.deletes_topics = r.bool()?;
-        r.skip_tagged_fields()?;
+        r.tagged_fields(|tag, r| {
+            match tag {
+                0 => out.accepted = array(r, flexible, |r| Ok(r.string(flexible)?))?,
+                _ => return Ok(false),
+            }
+            Ok(true)
+        })?;
         Ok(out)
     }
 }
@@ -54,7 +61,16 @@ impl Encode for AlterMirrorRequest {
         w.i32(self.timeout_ms);
         w.i32(self.quiet_ms);
         w.bool(self.deletes_topics);
-        w.no_tagged_fields();
+        w.uvarint(u32::from(!self.accepted.is_empty()));
+        if !self.accepted.is_empty() {
+            w.tagged_field(0, |w| {
+                w.array_len(Some(self.accepted.len()), flexible);
+                for item in &self.accepted {
+                    w.string(item, flexible);
+                }
+                Ok(())
+            })?;
+        }
         Ok(())
     }
 }

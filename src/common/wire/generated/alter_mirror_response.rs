@@ -7,6 +7,8 @@ pub struct AlterMirrorResponse {
     pub throttle_time_ms: i32,
     pub error_code: i16,
     pub error_message: Option<Str>,
+    pub left_out: Vec<Str>,
+    pub planned: Vec<PlannedTopic>,
     pub topics: Vec<Str>,
     pub groups: Vec<Str>,
     pub findings: Vec<ActionFinding>,
@@ -26,7 +28,14 @@ impl Decode for AlterMirrorResponse {
         out.topics = array(r, flexible, |r| Ok(r.string(flexible)?))?;
         out.groups = array(r, flexible, |r| Ok(r.string(flexible)?))?;
         out.findings = array(r, flexible, |r| Ok(ActionFinding::decode(r, version)?))?;
-        r.skip_tagged_fields()?;
+        r.tagged_fields(|tag, r| {
+            match tag {
+                0 => out.left_out = array(r, flexible, |r| Ok(r.string(flexible)?))?,
+                1 => out.planned = array(r, flexible, |r| Ok(PlannedTopic::decode(r, version)?))?,
+                _ => return Ok(false),
+            }
+            Ok(true)
+        })?;
         Ok(out)
     }
 }
@@ -47,6 +56,56 @@ impl Encode for AlterMirrorResponse {
             w.string(item, flexible);
         }
         w.array(&self.findings, flexible, version)?;
+        w.uvarint(u32::from(!self.left_out.is_empty()) + u32::from(!self.planned.is_empty()));
+        if !self.left_out.is_empty() {
+            w.tagged_field(0, |w| {
+                w.array_len(Some(self.left_out.len()), flexible);
+                for item in &self.left_out {
+                    w.string(item, flexible);
+                }
+                Ok(())
+            })?;
+        }
+        if !self.planned.is_empty() {
+            w.tagged_field(1, |w| {
+                w.array(&self.planned, flexible, version)?;
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Default)]
+pub struct PlannedTopic {
+    pub name: Str,
+    pub partition_count: i32,
+    pub replication_factor: i16,
+    pub size_bytes: i64,
+}
+
+impl Decode for PlannedTopic {
+    #[inline]
+    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
+        let flexible = true;
+        let mut out = PlannedTopic::default();
+        out.name = r.string(flexible)?;
+        out.partition_count = r.i32()?;
+        out.replication_factor = r.i16()?;
+        out.size_bytes = r.i64()?;
+        r.skip_tagged_fields()?;
+        Ok(out)
+    }
+}
+
+impl Encode for PlannedTopic {
+    #[inline]
+    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
+        let flexible = true;
+        w.string(&self.name, flexible);
+        w.i32(self.partition_count);
+        w.i16(self.replication_factor);
+        w.i64(self.size_bytes);
         w.no_tagged_fields();
         Ok(())
     }

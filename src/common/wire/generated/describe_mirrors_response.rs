@@ -54,6 +54,7 @@ pub struct DescribedMirror {
     pub copies_acls: bool,
     pub bytes_per_second: i64,
     pub replication_factor: i16,
+    pub coverage: Vec<CoveredSubject>,
     pub findings: Vec<MirrorFinding>,
     pub topics: Vec<DescribedTopic>,
 }
@@ -77,7 +78,13 @@ impl Decode for DescribedMirror {
         out.replication_factor = r.i16()?;
         out.findings = array(r, flexible, |r| Ok(MirrorFinding::decode(r, version)?))?;
         out.topics = array(r, flexible, |r| Ok(DescribedTopic::decode(r, version)?))?;
-        r.skip_tagged_fields()?;
+        r.tagged_fields(|tag, r| {
+            match tag {
+                0 => out.coverage = array(r, flexible, |r| Ok(CoveredSubject::decode(r, version)?))?,
+                _ => return Ok(false),
+            }
+            Ok(true)
+        })?;
         Ok(out)
     }
 }
@@ -103,6 +110,41 @@ impl Encode for DescribedMirror {
         w.i16(self.replication_factor);
         w.array(&self.findings, flexible, version)?;
         w.array(&self.topics, flexible, version)?;
+        w.uvarint(u32::from(!self.coverage.is_empty()));
+        if !self.coverage.is_empty() {
+            w.tagged_field(0, |w| {
+                w.array(&self.coverage, flexible, version)?;
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Default)]
+pub struct CoveredSubject {
+    pub subject: Str,
+    pub state: Str,
+}
+
+impl Decode for CoveredSubject {
+    #[inline]
+    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
+        let flexible = true;
+        let mut out = CoveredSubject::default();
+        out.subject = r.string(flexible)?;
+        out.state = r.string(flexible)?;
+        r.skip_tagged_fields()?;
+        Ok(out)
+    }
+}
+
+impl Encode for CoveredSubject {
+    #[inline]
+    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
+        let flexible = true;
+        w.string(&self.subject, flexible);
+        w.string(&self.state, flexible);
         w.no_tagged_fields();
         Ok(())
     }

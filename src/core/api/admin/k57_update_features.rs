@@ -105,7 +105,7 @@ mod tests {
         assert_eq!(update(&[(METADATA_VERSION, 34), ("share.version", 1)], false), (invalid, 33));
         assert_eq!(update(&[(METADATA_VERSION, 34)], false), (0, 34));
         assert_eq!(update(&[(METADATA_VERSION, 34), ("group.version", 1)], false), (0, 34));
-        for wrong in [(METADATA_VERSION, 33), (METADATA_VERSION, 35), ("group.version", 0)] {
+        for wrong in [(METADATA_VERSION, 33), (METADATA_VERSION, 36), ("group.version", 0)] {
             assert_eq!(update(&[wrong], false), (invalid, 34));
         }
     }

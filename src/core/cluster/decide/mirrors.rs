@@ -2,10 +2,13 @@
 
 use super::{Decided, refuse, topics};
 use crate::mirror::{
-    EPOCH_LEAD, Mirror, MirrorCommand, MirroredPartition, MirroredTopic, Phase, SourceTopic,
-    is_followed_setting,
+    EPOCH_LEAD, Mirror, MirrorCommand, MirrorScope, MirroredPartition, MirroredTopic, OMISSIONS_MAX, Phase,
+    SourceTopic, is_followed_setting,
 };
-use crate::{ClusterState, CommandError, CommandOutcome, MetadataRecord, NewTopic, PartitionEntry, Topic};
+use crate::{
+    ClusterState, CommandError, CommandOutcome, MetadataRecord, MetadataVersion, NewTopic, PartitionEntry,
+    Topic,
+};
 use ringlog_base::{
     ErrorCode, LeaderEpoch, Offset, PartitionEpoch, PartitionIndex, SortedMap, SortedSet, TopicId,
 };
@@ -23,13 +26,20 @@ pub(super) fn decide(state: &ClusterState, command: MirrorCommand) -> Decided {
         MirrorCommand::Update { name, source, rules } => {
             let now = find_mirror(state, &name)?;
             let source = source.map_or_else(|| now.source.clone(), |source| *source);
-            vec![MetadataRecord::Mirror(Box::new(Mirror { source, rules: *rules, ..now.clone() }))]
+            let mut records =
+                change_scope(state, &name, |it| it.expects_topics |= rules.topics != now.rules.topics);
+            records.push(MetadataRecord::Mirror(Box::new(Mirror { source, rules: *rules, ..now.clone() })));
+            records
+        }
+        MirrorCommand::Accept { mirror, subjects } => accept(state, &mirror, &subjects)?,
+        MirrorCommand::NoteOmissions { mirror, omissions } => {
+            change_scope(state, &find_mirror(state, &mirror)?.name, |it| it.omissions = omissions)
         }
         MirrorCommand::Delete { name, deletes_topics } => delete(state, name, deletes_topics)?,
         MirrorCommand::Follow { mirror, topic, now_ms } => {
             let is_retired = find_mirror(state, &mirror)?.has_retired(topic.id);
             match state.topic_by_id(topic.id) {
-                None if is_retired => Vec::new(),
+                None if is_retired || state.has_mirror_ended(&mirror) => Vec::new(),
                 Some(local) => follow(state, &mirror, local, *topic)?,
                 None => create_topic(state, mirror, *topic, now_ms)?,
             }
@@ -38,7 +48,8 @@ pub(super) fn decide(state: &ClusterState, command: MirrorCommand) -> Decided {
         MirrorCommand::SetPhase { topics, phase } => {
             let all: Result<Vec<_>, _> =
                 topics.iter().map(|(id, from, ends)| set_phase(state, *id, (*from, phase), ends)).collect();
-            all?.concat()
+            let ended = topics.iter().filter(|(_, from, _)| from.follows_source() && !phase.follows_source());
+            [all?.concat(), note_ends(state, &ended.map(|it| it.0).collect())].concat()
         }
         MirrorCommand::Stop { partition, leader_epoch, reason } => {
             if state.partition(partition).is_none_or(|entry| entry.leader_epoch != leader_epoch) {
@@ -113,6 +124,38 @@ fn delete(state: &ClusterState, name: Str, deletes_topics: bool) -> Records {
     }
     records.push(MetadataRecord::RemoveMirror { name });
     Ok(records)
+}
+
+/// The record that changes a mirror's scope, if the change has an effect and all nodes can read it.
+pub(super) fn change_scope(
+    state: &ClusterState,
+    name: &Str,
+    change: impl FnOnce(&mut MirrorScope),
+) -> Vec<MetadataRecord> {
+    let mut scope = Box::new(state.mirror_scope(name).clone());
+    change(&mut scope);
+    let is_due = *scope != *state.mirror_scope(name) && state.metadata_version() >= MetadataVersion::V0_4;
+    Vec::from_iter(is_due.then(|| MetadataRecord::MirrorScope { name: name.clone(), scope }))
+}
+
+fn accept(state: &ClusterState, mirror: &Str, subjects: &[String]) -> Records {
+    find_mirror(state, mirror)?;
+    let all = state.mirror_scope(mirror).accepted.iter().chain(subjects);
+    let accepted: SortedSet<String> = all.rev().take_while(|it| !it.is_empty()).cloned().collect();
+    if accepted.len() > OMISSIONS_MAX {
+        let why = format!("A mirror may accept {OMISSIONS_MAX} subjects. Exclude others with a pattern.");
+        return refuse(ErrorCode::PolicyViolation, why);
+    }
+    Ok(change_scope(state, mirror, |it| it.accepted = Vec::from_iter(accepted)))
+}
+
+/// Notes whether a mirror goes on after the copy of these topics has ended.
+fn note_ends(state: &ClusterState, ended: &SortedSet<TopicId>) -> Vec<MetadataRecord> {
+    let Some(MirroredTopic { mirror, .. }) = ended.first().and_then(|id| state.mirrored(*id)) else {
+        return Vec::new();
+    };
+    let mut others = state.topics_of_mirror(mirror).filter(|(topic, _)| !ended.contains(&topic.id));
+    change_scope(state, mirror, |it| it.expects_topics = others.any(|(_, it)| it.phase.follows_source()))
 }
 
 /// The record that changes a topic which follows its source, if the change has an effect.

@@ -19,7 +19,7 @@ use std::time::Duration;
 const LAYOUT: ClusterLayout =
     ClusterLayout { brokers: 2, coordinators: 1, factor: 2, min_isr: 1, fault_plan: FaultPlan::Usual };
 
-fn place() -> Place {
+pub(super) fn place() -> Place {
     (EVENTS.to_owned(), 0)
 }
 
@@ -36,7 +36,7 @@ async fn read(pair: &Pair) -> Log {
 }
 
 /// Runs a scenario with a topic of one partition that is copied.
-fn run(seed: u64, settings: &[(&str, &str)], scenario: impl AsyncFnOnce(&Rc<Pair>)) {
+pub(super) fn run(seed: u64, settings: &[(&str, &str)], scenario: impl AsyncFnOnce(&Rc<Pair>)) {
     run_pair(&Exec::new(seed), [LAYOUT; 2], async |pair| {
         pair.create_topic(EVENTS, 1, settings).await;
         write(&pair, 3).await;

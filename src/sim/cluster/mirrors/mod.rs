@@ -4,9 +4,11 @@
 //! |---|---|
 //! | `workload` | the clients of both clusters |
 //! | `moves` | runs that end with a promotion or a failover |
+//! | `coverage` | topics and groups that are left out |
 //! | `histories` | sources that change their history |
 //! | `distant` | a source behind a slow link |
 
+mod coverage;
 mod distant;
 mod histories;
 mod moves;

@@ -142,11 +142,15 @@ fn promotion(timeout_ms: i32) -> AlterMirrorRequest {
     AlterMirrorRequest { timeout_ms, quiet_ms: 300, ..Action::Promote.request(MIRROR) }
 }
 
+fn accepting(request: AlterMirrorRequest) -> AlterMirrorRequest {
+    AlterMirrorRequest { accepted: vec![format!("group {MOVED}").into()], ..request }
+}
+
 async fn check_refusals(pair: &Pair, producer: &mut Producer) {
     let (mut here, mut there) = (Caller::new(&pair.copy), Caller::new(&pair.source));
     let mut open = Producer::start(&mut there, Some("slow")).await;
     open.write(&mut there, &first()).await;
-    pair.alter(promotion(3000)).await;
+    pair.alter(accepting(promotion(3000))).await;
     pair.copy.exec.sleep(Duration::from_secs(4)).await;
     pair.until("a promotion is refused", |it| {
         it.topics.iter().all(|topic| topic.phase.as_str() == "copying")
@@ -181,7 +185,7 @@ async fn promote(pair: Rc<Pair>) -> usize {
     let last = producer.batch(&there, &first());
     let offset = producer.deliver(&mut there, &first(), &last).await;
     commit(&mut there, STAYING, &first(), offset + 1).await;
-    take_over(&pair, promotion(5000), "promoted").await;
+    take_over(&pair, accepting(promotion(5000)), "promoted").await;
     let (mut count, mut of_source) = (0, SortedSet::new());
     for place in &pair.places.take() {
         let (copy, source) = (
@@ -227,7 +231,7 @@ async fn fail_over(pair: Rc<Pair>) -> usize {
     }
     pair.source.finish().await;
     open.end_transaction(&mut there, true).await;
-    take_over(&pair, Action::Failover.request(MIRROR), "failed-over").await;
+    take_over(&pair, accepting(Action::Failover.request(MIRROR)), "failed-over").await;
     let (mut count, mut of_source) = (0, SortedSet::new());
     for place in &pair.places.take() {
         let (mut copy, source) = (

@@ -1,16 +1,17 @@
 //! `ringlog mirror plan`, `create` and `alter`.
 
-use super::{Findings, texts};
-use crate::report::{Report, Table};
+use super::{Acceptance, outcome, texts};
+use crate::report::{Cell, Report, Table};
 use crate::session::{BrokerFlags, Session};
 use crate::target::broker_address;
-use crate::units::parse_rate;
+use crate::units::{parse_rate, size_text};
 use clap::Args;
 use ringlog_admin::mirrors::{self, Action};
 use ringlog_client::{ClientError, ClientSecurity};
 use ringlog_wire::Str;
 use ringlog_wire::generated::AlterMirrorRequest;
 use ringlog_wire::generated::alter_mirror_request::{RuleChanges, SourceSettings};
+use ringlog_wire::generated::alter_mirror_response::PlannedTopic;
 
 #[derive(Clone, Debug, Args)]
 #[command(mut_arg("source", |source| source.required(true)))]
@@ -70,6 +71,8 @@ struct Settings {
     /// Number of replicas of new topics. 0 takes the source's, as far as this cluster has brokers.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i16).range(0..))]
     replicas: Option<i16>,
+    #[command(flatten)]
+    acceptance: Acceptance,
 }
 
 fn parse_throttle(text: &str) -> Result<i64, String> {
@@ -108,7 +111,13 @@ impl Settings {
             bytes_per_second: self.throttle.unwrap_or(-1),
             replication_factor: self.replicas.unwrap_or(-1),
         };
-        Ok(AlterMirrorRequest { validate_only, source, rules, ..action.request(name) })
+        Ok(AlterMirrorRequest {
+            validate_only,
+            source,
+            rules,
+            accepted: self.acceptance.subjects(),
+            ..action.request(name)
+        })
     }
 }
 
@@ -132,19 +141,40 @@ async fn send(
     let (name, is_plan, is_new) =
         (request.name.clone(), request.validate_only, request.action == Action::Create as i8);
     let response = session.run(mirrors::alter(request)).await?;
-    let (findings, mut report) = (Findings::from(&response), Report::default());
+    let mut report = Report::default();
     if is_plan {
         let mut table = Table::new("copies", &["would copy", "name"]);
         for (kind, names) in [("topic", &response.topics), ("group", &response.groups)] {
             texts(names).into_iter().for_each(|name| table.row([kind.into(), name.into()]));
         }
-        return Ok(findings.add_to(report.table(table), "the mirror would be refused"));
+        return Ok(outcome(
+            &response,
+            sizes(report.table(table), &response.planned),
+            "the mirror wouldn't copy all that it selects",
+        ));
     }
-    if findings.errors().next().is_none() {
+    if response.findings.iter().all(|it| !it.is_error) {
         report = report.fact(done, name.as_str());
         if is_new {
             report = report.fact("topics", response.topics.len()).fact("groups", response.groups.len());
         }
     }
-    Ok(findings.add_to(report, "nothing was changed"))
+    Ok(outcome(&response, report, "nothing was changed"))
+}
+
+/// Adds the sizes of the topics. A sum with an unknown part is unknown.
+fn sizes(report: Report, topics: &[PlannedTopic]) -> Report {
+    let cell = |bytes: Option<i64>| Cell::from(bytes.map(|it| Cell::Formatted(size_text(it), it.into())));
+    let mut table = Table::new("topics", &["topic", "partitions", "replicas", "size"]);
+    let mut sums = (!topics.is_empty()).then_some((0_i64, 0_i64));
+    for it in topics {
+        let (bytes, replicas) =
+            (Some(it.size_bytes).filter(|bytes| *bytes >= 0), i64::from(it.replication_factor));
+        table.row([it.name.as_str().into(), it.partition_count.into(), replicas.into(), cell(bytes)]);
+        sums = sums.zip(bytes).map(|((once, all), bytes)| {
+            (once.saturating_add(bytes), all.saturating_add(bytes.saturating_mul(replicas)))
+        });
+    }
+    let (once, all) = sums.unzip();
+    report.fact("size", cell(once)).fact("size with replicas", cell(all)).table(table)
 }

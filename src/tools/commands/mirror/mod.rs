@@ -6,9 +6,10 @@
 //! | `define` | `plan`, `create` and `alter` |
 //! | `status` | lag and findings |
 //! | `take_over` | `promote` and `failover` |
-//! | `verify`, `comparison` | compare the records of both clusters |
+//! | `verify`, `completeness`, `comparison` | compare both clusters |
 
 mod comparison;
+mod completeness;
 mod define;
 mod status;
 mod take_over;
@@ -21,9 +22,18 @@ use clap::{Args, Subcommand};
 use ringlog_admin::contents::Cut;
 use ringlog_admin::mirrors::{self, Action};
 use ringlog_client::ClientError;
+use ringlog_io::Runtime as _;
+use ringlog_mirror::coverage::State;
 use ringlog_wire::Str;
 use ringlog_wire::generated::describe_mirrors_response::{DescribedMirror, DescribedTopic};
 use ringlog_wire::generated::{AlterMirrorRequest, AlterMirrorResponse};
+use std::time::Duration;
+
+/// The most subjects in a hint.
+const HINTS_MAX: usize = 20;
+
+/// How long `status` and `verify` wait for the source's first answers to a mirror that has just begun.
+const START_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum MirrorCommand {
@@ -35,7 +45,7 @@ pub enum MirrorCommand {
     Alter(define::Change),
     /// List the mirrors, or show the lag and the problems of one. The exit status is 1 if it has an error.
     Status(status::Status),
-    /// Read both clusters, and compare their records.
+    /// Read both clusters, and compare their topics, records and groups.
     Verify(verify::Verify),
     /// Stop fetching, until `resume`.
     Pause(Topics),
@@ -69,6 +79,40 @@ impl Topics {
         let topics = self.topic.iter().map(|name| name.as_str().into()).collect();
         AlterMirrorRequest { topics, ..action.request(&self.name) }
     }
+}
+
+#[derive(Clone, Debug, Args)]
+struct Acceptance {
+    /// Go on without something that is left out, such as 'topic orders' or 'group billing'. Can be repeated. The mirror
+    /// remembers the subjects; '' makes it forget them.
+    #[arg(long, value_name = "SUBJECT")]
+    accept: Vec<String>,
+}
+
+impl Acceptance {
+    fn subjects(&self) -> Vec<Str> {
+        self.accept.iter().map(|it| it.as_str().into()).collect()
+    }
+}
+
+/// Says how to accept the first subjects that are left out.
+fn with_hint<'a>(mut report: Report, left_out: impl IntoIterator<Item = &'a str>, how: &str) -> Report {
+    let flags = Vec::from_iter(
+        left_out.into_iter().take(HINTS_MAX).map(|it| format!("--accept '{}'", it.replace('\'', "'\\''"))),
+    );
+    if !flags.is_empty() {
+        report.problems.push(format!("to go on without what is left out, {how} {}", flags.join(" ")));
+    }
+    report
+}
+
+/// The report of a request whose errors have this effect.
+fn outcome(response: &AlterMirrorResponse, report: Report, effect: &str) -> Report {
+    with_hint(Findings::from(response).add_to(report, effect), texts(&response.left_out), "add")
+}
+
+fn subjects(mirror: &DescribedMirror, state: State) -> impl Iterator<Item = &str> {
+    mirror.coverage.iter().filter(move |it| it.state.as_str() == state.name()).map(|it| it.subject.as_str())
 }
 
 #[derive(Clone, Debug, Args)]
@@ -139,10 +183,13 @@ async fn delete(session: &mut Session, flags: &Delete) -> Result<Report, ClientE
     if let Some(preview) = flags.confirm.review(session, &format!("mirror {}", flags.name), &losses).await? {
         return Ok(preview);
     }
+    let all = describe(session, &flags.name, false).await?.topics;
+    let kept = Vec::from_iter(all.iter().filter(|it| is_taken_over(it)).map(|it| it.name.as_str()));
     let response = session.run(mirrors::alter(request(false))).await?;
     Ok(Report::default()
         .fact("deleted", flags.name.as_str())
-        .list("deleted topics", &texts(&response.topics)))
+        .list("deleted topics", &texts(&response.topics))
+        .list("promoted topics that stay", &kept))
 }
 
 async fn describe(
@@ -152,6 +199,22 @@ async fn describe(
 ) -> Result<DescribedMirror, ClientError> {
     let found = session.run(mirrors::describe(Some(name), partitions)).await?.pop();
     found.ok_or_else(|| ClientError::Missing { what: "mirror", why: format!("{name} was deleted meanwhile") })
+}
+
+/// Like `describe`, but waits a little for a mirror that is starting.
+async fn describe_started(
+    session: &mut Session,
+    name: &str,
+    partitions: bool,
+) -> Result<DescribedMirror, ClientError> {
+    let until = session.world.mono() + START_MAX;
+    loop {
+        let mirror = describe(session, name, partitions).await?;
+        if subjects(&mirror, State::Starting).next().is_none() || !session.is_before(until) {
+            return Ok(mirror);
+        }
+        session.pause().await;
+    }
 }
 
 fn is_taken_over(topic: &DescribedTopic) -> bool {

@@ -1,13 +1,14 @@
 //! `ringlog mirror status`.
 
-use super::{Findings, describe, is_taken_over, texts};
+use super::{Findings, describe_started, is_taken_over, subjects, texts, with_hint};
 use crate::report::{Cell, Report, Table};
 use crate::session::{BrokerFlags, Session};
 use crate::units::size_text;
 use clap::Args;
 use ringlog_admin::mirrors;
-use ringlog_base::HumanDuration;
+use ringlog_base::{HumanDuration, SortedMap};
 use ringlog_client::ClientError;
+use ringlog_mirror::coverage::{State, Subject};
 use ringlog_wire::generated::describe_mirrors_response::{DescribedMirror, DescribedTopic};
 use std::time::Duration;
 
@@ -36,8 +37,14 @@ fn seconds(ms: i64) -> Cell {
     )
 }
 
-/// The lag of the topics that follow the source, in records and in ms.
+/// The lag of the topics that follow the source, in records and in ms. It is unknown if the mirror lacks a selected
+/// topic, and if no topic follows.
 fn lag(mirror: &DescribedMirror) -> (i64, i64) {
+    let mut open = subjects(mirror, State::LeftOut);
+    if mirror.topics.iter().all(is_taken_over) || open.any(|it| matches!(Subject::of(it), Subject::Topic(_)))
+    {
+        return (-1, -1);
+    }
     let add = |(records, ms): (i64, i64), topic: &DescribedTopic| {
         let records = if records.min(topic.lag) < 0 { -1 } else { records.saturating_add(topic.lag) };
         (records, if ms.min(topic.lag_ms) < 0 { -1 } else { ms.max(topic.lag_ms) })
@@ -47,7 +54,7 @@ fn lag(mirror: &DescribedMirror) -> (i64, i64) {
 
 pub(super) async fn run(session: &mut Session, flags: &Status) -> Result<Report, ClientError> {
     let Some(name) = &flags.name else { return list(session).await };
-    let mirror = describe(session, name, flags.partitions).await?;
+    let mirror = describe_started(session, name, flags.partitions).await?;
     let (records, ms) = lag(&mirror);
     let rate = Some(mirror.bytes_per_second).filter(|rate| *rate > 0);
     let mut report = Report::default()
@@ -64,7 +71,10 @@ pub(super) async fn run(session: &mut Session, flags: &Status) -> Result<Report,
         .fact("throttle", rate.map(|rate| Cell::Formatted(size_text(rate) + "/s", rate.into())))
         .fact("lag", known(records))
         .fact("behind", seconds(ms));
-    let mut topics = Table::new("topics", &["topic", "state", "partitions", "stopped", "lag", "behind"]);
+    let mut topics =
+        Table::new("topics", &["topic", "state", "partitions", "stopped", "lag", "behind", "copy"]);
+    let mut states =
+        SortedMap::from_iter(mirror.coverage.iter().map(|it| (it.subject.as_str(), it.state.as_str())));
     let mut partitions =
         Table::new("partitions", &["topic", "partition", "copied end", "source end", "behind", "stopped"]);
     for topic in &mirror.topics {
@@ -77,15 +87,19 @@ pub(super) async fn run(session: &mut Session, flags: &Status) -> Result<Report,
             topic.stopped_count.into(),
             known(topic.lag),
             seconds(topic.lag_ms),
+            states.remove(ringlog_mirror::topics::subject(&topic.name).as_str()).into(),
         ]);
         for (index, it) in topic.partitions.iter().enumerate() {
             let (copied, source) = (known(it.copied_end), known(it.source_end));
             partitions.row([name(), index.into(), copied, source, seconds(it.lag_ms), it.is_stopped.into()]);
         }
     }
-    report = report.table(topics);
+    let mut others = Table::new("other subjects", &["subject", "copy"]);
+    states.into_iter().for_each(|(subject, state)| others.row([subject.into(), state.into()]));
+    report = report.table(topics).table(others);
     report.tables.extend(flags.partitions.then_some(partitions));
-    Ok(Findings::from(&mirror).add_to(report, "the mirror doesn't follow its source in everything"))
+    let report = Findings::from(&mirror).add_to(report, "the mirror doesn't follow its source in everything");
+    Ok(with_hint(report, subjects(&mirror, State::LeftOut), &format!("run: ringlog mirror alter {name}")))
 }
 
 async fn list(session: &mut Session) -> Result<Report, ClientError> {

@@ -1,6 +1,6 @@
 //! `ringlog mirror promote` and `failover`. The brokers go on by themselves, so these commands only begin and watch.
 
-use super::{Findings, Topics, describe, is_taken_over, texts};
+use super::{Acceptance, Findings, Topics, describe, is_taken_over, outcome, subjects, texts, with_hint};
 use crate::confirm::{ConfirmFlags, named};
 use crate::report::Report;
 use crate::retention;
@@ -12,6 +12,7 @@ use ringlog_base::escape::printable;
 use ringlog_base::{Order, SortedSet};
 use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
+use ringlog_mirror::coverage::{State, Subject};
 use ringlog_wire::Str;
 use ringlog_wire::generated::{AlterMirrorRequest, AlterMirrorResponse};
 use std::time::Duration;
@@ -25,6 +26,8 @@ const BEGIN_PAUSE: Duration = Duration::from_secs(1);
 /// The least time between two lines about what the command waits for.
 const PROGRESS_PAUSE: Duration = Duration::from_secs(5);
 
+const REFUSED: &str = "the failover is refused";
+
 #[derive(Clone, Debug, Args)]
 pub struct Promote {
     #[command(flatten)]
@@ -35,6 +38,8 @@ pub struct Promote {
     /// The source must get no record for this long, at most 30s.
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_ms)]
     quiet: i32,
+    #[command(flatten)]
+    acceptance: Acceptance,
     #[command(flatten)]
     confirm: ConfirmFlags,
 }
@@ -47,10 +52,12 @@ pub struct Failover {
     #[arg(long)]
     keep_expired: bool,
     #[command(flatten)]
+    acceptance: Acceptance,
+    #[command(flatten)]
     confirm: ConfirmFlags,
 }
 
-fn parse_ms(text: &str) -> Result<i32, String> {
+pub(super) fn parse_ms(text: &str) -> Result<i32, String> {
     let time = humantime::parse_duration(text).ok().and_then(|time| time.as_millis().try_into().ok());
     time.ok_or_else(|| "must be a duration such as 500ms, 30s or 5m".to_owned())
 }
@@ -65,13 +72,14 @@ pub(super) async fn promote(session: &mut Session, flags: &Promote) -> Result<Re
         validate_only: flags.confirm.is_dry_run(),
         timeout_ms: flags.timeout,
         quiet_ms: flags.quiet,
+        accepted: flags.acceptance.subjects(),
         ..flags.topics.request(Action::Promote)
     };
     if request.validate_only {
         let response = session.run(mirrors::alter(request)).await?;
         let (topics, groups) = (texts(&response.topics), texts(&response.groups));
         let report = Report::default().fact("would promote", &topics[..]).fact("groups", &groups[..]);
-        return Ok(Findings::from(&response).add_to(report, "the promotion would have to wait"));
+        return Ok(outcome(&response, report, "the promotion would have to wait"));
     }
     let open = open_topics(session, name, wanted).await?;
     let effects = Vec::from_iter(
@@ -80,9 +88,9 @@ pub(super) async fn promote(session: &mut Session, flags: &Promote) -> Result<Re
     flags.confirm.without_loss().review(session, name, &effects).await?;
     let timeout = Duration::from_millis(flags.timeout.unsigned_abs().into());
     let until = session.world.mono() + timeout;
-    let response = begin(session, request, until).await?;
+    let response = begin(session, request.clone(), until).await?;
     if response.findings.iter().any(|it| it.is_error) {
-        return Ok(Findings::from(&response).add_to(Report::default(), "nothing was promoted"));
+        return Ok(outcome(&response, Report::default(), "nothing was promoted"));
     }
     let mut topics = response.topics;
     // An earlier command may have left topics that are closing.
@@ -92,16 +100,25 @@ pub(super) async fn promote(session: &mut Session, flags: &Promote) -> Result<Re
     let (is_promoted, mut findings) = watch(session, name, &topics, until).await?;
     if is_promoted {
         findings.0.retain(|(is_error, ..)| !is_error);
-        let new = open_topics(session, name, wanted).await.unwrap_or_default().into_iter();
-        findings
-            .0
-            .extend(new.map(|name| (true, format!("topic {name}"), "it has appeared meanwhile".to_owned())));
+        if wanted.is_empty() {
+            // A topic may have appeared at the source since the promotion began.
+            let again = session
+                .run(mirrors::alter(AlterMirrorRequest { validate_only: true, quiet_ms: 0, ..request }))
+                .await?;
+            let new = again.topics.iter().map(|name| format!("topic {name}"));
+            let lacking =
+                texts(&again.left_out).into_iter().filter(|it| matches!(Subject::of(it), Subject::Topic(_)));
+            findings.0.extend(
+                new.chain(lacking.map(str::to_owned))
+                    .map(|it| (true, it, "it has appeared meanwhile".to_owned())),
+            );
+        }
         let report = Report::default().fact("promoted", &texts(&topics)[..]);
-        return Ok(findings.add_to(report, "promote again, for the new topics"));
+        return Ok(findings.add_to(report, "new topics are left; see `ringlog mirror status`"));
     }
     let mut report = findings.add_to(Report::default(), "");
     report.problems = vec!["the copy couldn't be made exact in time, so nothing was promoted".to_owned()];
-    Ok(report)
+    Ok(with_hint(report, subjects(&describe(session, name, false).await?, State::LeftOut), "add"))
 }
 
 /// Repeats the request while it is refused, for example because a new topic has no copy yet.
@@ -110,11 +127,13 @@ async fn begin(
     mut request: AlterMirrorRequest,
     until: Duration,
 ) -> Result<AlterMirrorResponse, ClientError> {
+    let mut told_at = session.world.mono();
     loop {
         let response = session.run(mirrors::alter(request.clone())).await?;
         if response.findings.iter().all(|it| !it.is_error) {
             return Ok(response);
         }
+        tell_progress(session, &Findings::from(&response), &mut told_at);
         session.world.sleep(BEGIN_PAUSE).await;
         request.timeout_ms = until.saturating_sub(session.world.mono()).as_millis().try_into().unwrap_or(0);
         if request.timeout_ms <= request.quiet_ms {
@@ -123,10 +142,20 @@ async fn begin(
     }
 }
 
+fn tell_progress(session: &Session, findings: &Findings, told_at: &mut Duration) {
+    if let Some(error) = findings.errors().next().filter(|_| !session.is_before(*told_at + PROGRESS_PAUSE)) {
+        eprintln!("ringlog: waiting, because {}", printable(&error));
+        *told_at = session.world.mono();
+    }
+}
+
 pub(super) async fn failover(session: &mut Session, flags: &Failover) -> Result<Report, ClientError> {
     let Topics { name, topic: wanted, .. } = &flags.topics;
-    let request =
-        |validate_only| AlterMirrorRequest { validate_only, ..flags.topics.request(Action::Failover) };
+    let request = |validate_only| AlterMirrorRequest {
+        validate_only,
+        accepted: flags.acceptance.subjects(),
+        ..flags.topics.request(Action::Failover)
+    };
     let preview = session.run(mirrors::alter(request(true))).await?;
     // A copy keeps its records while the source is gone, so they may be far beyond their retention.
     let names = Vec::from_iter(preview.topics.iter().map(ToString::to_string));
@@ -143,9 +172,9 @@ pub(super) async fn failover(session: &mut Session, flags: &Failover) -> Result<
         Findings(overdue.iter().map(note).chain(Findings::from(response).0).collect())
     };
     let findings = with_losses(&preview);
-    if flags.confirm.is_dry_run() {
+    if flags.confirm.is_dry_run() || findings.errors().next().is_some() {
         let report = Report::default().fact("would fail over", &texts(&preview.topics)[..]);
-        return Ok(findings.add_to(report, "the failover would be refused"));
+        return Ok(with_hint(findings.add_to(report, REFUSED), texts(&preview.left_out), "add"));
     }
     let topics = open_topics(session, name, wanted).await?;
     let mut effects = Vec::from_iter(
@@ -157,6 +186,9 @@ pub(super) async fn failover(session: &mut Session, flags: &Failover) -> Result<
         remove_limits(session, &flags.topics, overdue.iter().flat_map(|it| &it.topics).collect()).await?;
     }
     let response = session.run(mirrors::alter(request(false))).await?;
+    if response.findings.iter().any(|it| it.is_error) {
+        return Ok(outcome(&response, Report::default(), REFUSED));
+    }
     let report =
         with_losses(&response).add_to(Report::default().fact("failed over", &texts(&topics)[..]), "");
     let until = session.world.mono() + CLOSING_MAX;
@@ -223,9 +255,7 @@ async fn watch(
                 if !follows && !described.findings.is_empty() {
                     findings = Findings::from(&described);
                     findings.0.retain(|(_, subject, _)| {
-                        let topic = subject.strip_prefix("topic ").and_then(|rest| rest.split(',').next());
-                        topic.is_none_or(|name| topics.binary_search(&name.into()).is_ok())
-                    });
+                        !matches!(Subject::of(subject), Subject::Topic(name) if topics.binary_search(&name.into()).is_err())});
                 }
                 if own().all(is_taken_over) || follows && is_late {
                     return Ok((!follows, findings));
@@ -233,11 +263,7 @@ async fn watch(
                 last_error = None;
             }
         }
-        if let Some(error) = findings.errors().next().filter(|_| !session.is_before(told_at + PROGRESS_PAUSE))
-        {
-            eprintln!("ringlog: waiting, because {}", printable(&error));
-            told_at = session.world.mono();
-        }
+        tell_progress(session, &findings, &mut told_at);
         session.pause().await;
     }
     let reason = last_error.map(|error| error.to_string()).or_else(|| findings.errors().next());

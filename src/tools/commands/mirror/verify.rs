@@ -1,7 +1,9 @@
 //! `ringlog mirror verify`: reads both clusters as a consumer, so that it relies on nothing that the mirror has done.
 
 use super::comparison::{self, Comparison, Entry};
-use super::{Topics, describe, is_taken_over};
+use super::completeness::{self, Completeness};
+use super::take_over::parse_ms;
+use super::{Findings, Topics, describe_started, is_taken_over};
 use crate::confirm::counted;
 use crate::consume::brokers::consumer_conf;
 use crate::offsets::{EARLIEST, Isolation, LATEST, Place};
@@ -16,7 +18,10 @@ use ringlog_admin::settings::value_of;
 use ringlog_admin::{AbortedTransactions, place_text};
 use ringlog_base::{Offset, SortedMap, SortedSet};
 use ringlog_client::{ClientError, ClientSecurity};
+use ringlog_io::Runtime as _;
+use ringlog_mirror::coverage::Subject;
 use ringlog_wire::generated::describe_mirrors_response::{DescribedMirror, DescribedTopic};
+use std::time::Duration;
 
 /// The partitions that are read together. Each gets its share of every fetch response.
 const PARTITIONS_AT_ONCE: usize = 16;
@@ -40,6 +45,9 @@ pub struct Verify {
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true, default_value = "earliest")]
     #[arg(help = format!("Where to begin in each partition: {POSITION_HELP}"))]
     from: Position,
+    /// How long the copy may take to reach the source's present end offsets, and the present offsets of its groups.
+    #[arg(long, value_name = "TIME", default_value = "20s", value_parser = parse_ms)]
+    timeout: i32,
 }
 
 fn missing(what: &'static str, why: String) -> ClientError {
@@ -53,17 +61,37 @@ struct Progress {
 }
 
 pub(super) async fn run(session: &mut Session, flags: &Verify) -> Result<Report, ClientError> {
-    let mirror = describe(session, &flags.topics.name, true).await?;
+    let mut mirror = describe_started(session, &flags.topics.name, true).await?;
     let wanted = &flags.topics.topic;
     if let Some(name) = wanted.iter().find(|name| mirror.topics.iter().all(|it| it.name.as_str() != *name)) {
         return Err(missing("topic", format!("the mirror {} has no topic {name}", mirror.name)));
     }
     let mut source = connect(session, &mirror, flags).await?;
     let mut table = Table::new("topics", &["topic", "partitions", "equal records", "result"]);
-    let mut problems = Vec::new();
-    for topic in mirror.topics.iter().filter(|it| wanted.is_empty() || wanted.contains(&it.name.to_string()))
-    {
-        let (equal, differences) = verify_topic([session, &mut source], topic, flags.from).await?;
+    let until = session.world.mono() + Duration::from_millis(flags.timeout.unsigned_abs().into());
+    let mut check = Completeness {
+        copy: session,
+        source: &mut source,
+        selection: completeness::selection(&mirror)?,
+        until,
+    };
+    let mut problems = if wanted.is_empty() { check.topics(&mut mirror).await? } else { Vec::new() };
+    problems.extend(mirror.topics.is_empty().then(|| "the mirror has no topic".to_owned()));
+    let is_wanted = |name: &str| wanted.is_empty() || wanted.iter().any(|it| it == name);
+    let topics = Vec::from_iter(mirror.topics.iter().filter(|it| is_wanted(&it.name)));
+    let following = Vec::from_iter(topics.iter().copied().filter(|it| !is_taken_over(it)));
+    let mut lacking = check.records(&following).await?;
+    // The offsets of groups are clamped where records are lacking.
+    let mut complete = SortedSet::from_iter(following.iter().map(|it| it.name.as_str()));
+    for ((name, _), _) in &lacking {
+        complete.remove(name.as_str());
+    }
+    let (equal_groups, of_groups) = check.groups(&mirror, &complete).await?;
+    problems.extend(of_groups);
+    for topic in topics {
+        let (equal, mut differences) = verify_topic([session, &mut source], topic, flags.from).await?;
+        differences
+            .extend(lacking.extract_if(.., |((name, _), _)| name == topic.name.as_str()).map(|it| it.1));
         let result = match differences.len() {
             0 => "equal".to_owned(),
             count => counted(count, "difference"),
@@ -72,7 +100,12 @@ pub(super) async fn run(session: &mut Session, flags: &Verify) -> Result<Report,
         problems.extend(differences);
     }
     source.disconnect();
-    Ok(Report { problems, ..Report::default().table(table) })
+    let mut findings = Findings::from(&describe_started(session, &mirror.name, false).await?);
+    findings
+        .0
+        .retain(|(_, subject, _)| !matches!(Subject::of(subject), Subject::Topic(name) if !is_wanted(name)));
+    let report = Report { problems, ..Report::default().fact("equal groups", equal_groups).table(table) };
+    Ok(findings.add_to(report, "the mirror doesn't follow its source in everything"))
 }
 
 async fn connect(

@@ -1,0 +1,125 @@
+//! Keeps the list of a mirror's omissions from round to round. An entry leaves only on evidence, because the list
+//! matters most when the source is failing.
+
+use crate::coverage::{ACLS, Coverage, GROUPS, State, Subject, UNLISTED};
+use crate::finding::MORE_ERRORS;
+use crate::{Finding, Findings};
+use ringlog_base::{SortedMap, SortedSet};
+use ringlog_cluster::{OMISSIONS_MAX, Omission};
+use std::time::Duration;
+
+/// An error about groups or ACLs counts as an omission after this time.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// What a round has shown, apart from its findings.
+#[derive(Debug, Default)]
+pub struct RoundEvidence {
+    /// Whether the round was complete, and the source had all copied topics. A source that has lost its metadata lacks
+    /// the omitted topics and groups too.
+    pub is_conclusive: bool,
+    /// The subjects that were copied, or aren't selected any more.
+    pub settled: SortedSet<String>,
+}
+
+/// The next list, which has one entry for each subject.
+#[must_use]
+pub fn revise(known: &[Omission], round: &Coverage, evidence: &RoundEvidence) -> Vec<Omission> {
+    let has_failed = |subject: &str| round.states.get(subject).is_some_and(|it| *it > State::Accepted);
+    let stays = |Omission { subject, .. }: &&Omission| {
+        let is_seen = evidence.is_conclusive && !has_failed(Subject::of(subject).class());
+        has_failed(subject) || !is_seen && !evidence.settled.contains(subject)
+    };
+    let mut all = SortedMap::new();
+    for omission in round.omissions.iter().chain(known.iter().filter(stays)) {
+        all.entry(&omission.subject).or_insert(omission);
+    }
+    let mut all = Vec::from_iter(all.into_values().cloned());
+    if all.len() > OMISSIONS_MAX {
+        all.truncate(OMISSIONS_MAX - 1);
+        all.push(Omission { subject: UNLISTED.to_owned(), why: MORE_ERRORS.to_owned() });
+    }
+    all
+}
+
+/// Since when each subject has had an error in every round.
+#[derive(Debug, Default)]
+pub struct FailingSince(SortedMap<String, Duration>);
+
+impl FailingSince {
+    /// Marks the lasting errors of a round as omissions.
+    pub fn mark(&mut self, found: &mut Findings, now: Duration) {
+        let earlier = std::mem::take(&mut self.0);
+        for Finding { is_error, subject, text } in found.clone().into_list() {
+            let is_group = matches!(Subject::of(&subject), Subject::Group(_));
+            if is_error && (is_group || [GROUPS, ACLS].contains(&subject.as_str())) {
+                let since = earlier.get(&subject).copied().unwrap_or(now);
+                if now >= since + PATIENCE {
+                    found.left_out(&subject, text);
+                }
+                self.0.insert(subject, since);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::coverage::{Facts, assess};
+    use ringlog_cluster::ClusterState;
+
+    fn round(accepted: &[&str], find: impl FnOnce(&mut Findings)) -> Coverage {
+        let mut found = Findings::default();
+        find(&mut found);
+        let accepted = &Vec::from_iter(accepted.iter().map(ToString::to_string));
+        assess(&ClusterState::new("c"), "m", Facts { found, accepted, reports: None })
+    }
+
+    #[test]
+    fn only_an_omission_can_be_accepted_and_only_by_its_name() {
+        let left_out = |found: &mut Findings| found.left_out("group g", "it has moved");
+        assert!(round(&["group h", GROUPS], left_out).findings.has_error());
+        assert!(!round(&["group g"], left_out).findings.has_error());
+        assert!(round(&["group g"], |found| found.error("group g", "no coordinator")).findings.has_error());
+        let without_copy = round(&[], |found| found.of_partition(true, ("t", 3), "old format"));
+        assert_eq!(without_copy.states["topic t"], State::LeftOut);
+    }
+
+    #[test]
+    fn an_omission_leaves_only_on_evidence() {
+        let known = round(&[], |found| found.left_out("group g", "it has moved")).omissions;
+        let stays = |failing: &[&str], is_conclusive, settled: &[&str]| {
+            let round = round(&[], |found| failing.iter().for_each(|it| found.error(it, "no answer")));
+            let settled = settled.iter().map(ToString::to_string).collect();
+            revise(&known, &round, &RoundEvidence { is_conclusive, settled }) == known
+        };
+        assert!(
+            stays(&[], false, &[]) && stays(&[GROUPS], true, &[]) && stays(&["group g"], true, &["group g"])
+        );
+        assert!(!stays(&[], true, &[]) && !stays(&[GROUPS], false, &["group g"]));
+    }
+
+    #[test]
+    fn errors_beyond_the_limit_are_not_accepted_with_the_listed_ones() {
+        let names = Vec::from_iter((0..1500).map(|nth| format!("group {nth}")));
+        let accepted = Vec::from_iter(names.iter().map(String::as_str));
+        let all = round(&accepted[..1000], |found| names.iter().for_each(|it| found.left_out(it, "moved")));
+        assert!(all.findings.has_error());
+        assert_eq!(revise(&[], &all, &RoundEvidence::default()).pop().unwrap().subject, UNLISTED);
+    }
+
+    #[test]
+    fn a_lasting_error_becomes_an_omission() {
+        let mut since = FailingSince::default();
+        let counts = [(0, true), (59, true), (60, true), (61, false), (62, true)].map(|(seconds, fails)| {
+            let find = |found: &mut Findings| {
+                if fails {
+                    found.error("group g", "no memory");
+                }
+                since.mark(found, Duration::from_secs(seconds));
+            };
+            round(&[], find).omissions.len()
+        });
+        assert_eq!(counts, [0, 0, 1, 0, 0]);
+    }
+}
