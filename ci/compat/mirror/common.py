@@ -2,12 +2,14 @@
 
 import contextlib
 import json
+import re
+import shlex
 import subprocess
 import sys
 import time
 
 from cluster import RINGLOG, ROOT, wait_for
-from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 import languages
@@ -26,6 +28,12 @@ def status(bootstrap, *words):
     return json.loads(ringlog(bootstrap, "mirror", "status", "old", "--json", *words, check=False).stdout or "{}")
 
 
+def positions(bootstrap, group):
+    """The committed offsets of a group, or the start offsets of a share group."""
+    found = json.loads(ringlog(bootstrap, "group", "describe", group, "--json", check=False).stdout or "{}")
+    return {(it["topic"], it["partition"]): it.get("committed", it.get("start_offset")) for it in found.get("offsets", ())}
+
+
 def wait_until_copied(bootstrap, topics, seconds=120):
     def has_all():
         found = status(bootstrap)
@@ -37,12 +45,33 @@ def wait_until_copied(bootstrap, topics, seconds=120):
         raise
 
 
+def follow(section, source, copy, topics):
+    """Runs the commands of a section of docs/from-kafka.md."""
+    text = re.search(rf"^## {section}\..*?(?=^## |\Z)", (ROOT / "docs/from-kafka.md").read_text(), re.M | re.S)[0]
+    lines = [line.strip() for block in re.findall(r"```sh\n(.*?)```", text, re.S) for line in block.strip().splitlines()]
+    assert lines, f"section {section} has no commands"
+    for line in lines:
+        print("$", line, flush=True)
+        words = shlex.split(line.replace("kafka:9092", source).replace("ringlog:9092", copy), comments=True)
+        if words[1:3] == ["mirror", "status"]:
+            wait_until_copied(copy, topics)
+        subprocess.run([RINGLOG, *words[1:]], check=True, stdin=subprocess.DEVNULL)
+
+
 def create_topics(bootstrap, topics, replicas=1, client=None):
     """`topics` has the number of partitions and the settings by name."""
     admin = AdminClient({"bootstrap.servers": bootstrap, **QUIET, **(client or {})})
     wanted = [NewTopic(name, count, replicas, config=settings) for name, (count, settings) in topics.items()]
     for result in admin.create_topics(wanted, request_timeout=120, operation_timeout=100).values():
         result.result()
+
+
+def write_numbers(bootstrap, topic, numbers):
+    """Writes to three partitions in turn."""
+    producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, **QUIET})
+    for number in numbers:
+        producer.produce(topic, str(number), partition=number % 3)
+    assert producer.flush(60) == 0
 
 
 def read_topic(bootstrap, topic, isolation="read_uncommitted"):

@@ -6,13 +6,10 @@ application, which has exactly-once and a state store, must book each transfer o
 
 import argparse
 import contextlib
-import re
-import shlex
 import subprocess
 
-from cluster import RINGLOG, ROOT, Broker, Cluster, wait_for
-from common import QUIET, Client, create_topics, member_command, read_topic, ringlog, wait_until_copied
-from confluent_kafka import Producer
+from cluster import Broker, Cluster, wait_for
+from common import Client, create_topics, follow, member_command, read_topic, ringlog, write_numbers
 
 import languages
 
@@ -20,24 +17,8 @@ CLIENTS = "java,java-848,confluent-kafka,confluent-kafka-848,franz-go,franz-go-8
 STEP, TRANSFERS = 3000, 40_000
 
 
-def follow(section, source, copy):
-    """Runs the commands of a section of the page."""
-    text = re.search(rf"^## {section}\..*?(?=^## |\Z)", (ROOT / "docs/from-kafka.md").read_text(), re.M | re.S)[0]
-    lines = [line.strip() for block in re.findall(r"```sh\n(.*?)```", text, re.S) for line in block.strip().splitlines()]
-    assert lines, f"section {section} has no commands"
-    for line in lines:
-        print("$", line, flush=True)
-        words = shlex.split(line.replace("kafka:9092", source).replace("ringlog:9092", copy), comments=True)
-        if words[1:3] == ["mirror", "status"]:
-            wait_until_copied(copy, 5)
-        subprocess.run([RINGLOG, *words[1:]], check=True, stdin=subprocess.DEVNULL)
-
-
 def write(bootstrap, step):
-    producer = Producer({"bootstrap.servers": bootstrap, "enable.idempotence": True, **QUIET})
-    for number in range(step * STEP, (step + 1) * STEP):
-        producer.produce("orders", str(number), partition=number % 3)
-    assert producer.flush(60) == 0
+    write_numbers(bootstrap, "orders", range(step * STEP, (step + 1) * STEP))
 
 
 def consume(stack, folder, clients, bootstrap, steps):
@@ -70,13 +51,13 @@ def main():
         application = Client(stack, balances("app", source, folder, options.protocol), folder / "application")
         feed = Client(stack, balances("feed", source, folder), folder / "feed")
         wait_for("the application books", lambda: read_topic(source, "balances", "read_committed"), 120, 0.5)
-        follow(3, source, copy.bootstrap)
+        follow(3, source, copy.bootstrap, topics=5)
         application.stop()
         latest = {it[0]: it[1] for _, it in sorted(read_topic(source, "balances", "read_committed").items())}
         booked = sum(int(value.split(b":")[1]) for value in latest.values())
         assert feed.process.wait(120) == 0 and 0 < booked < 2 * TRANSFERS, f"the move must be in the middle: {booked}"
-        follow(4, source, copy.bootstrap)
-        follow(5, source, copy.bootstrap)
+        follow(4, source, copy.bootstrap, topics=5)
+        follow(5, source, copy.bootstrap, topics=5)
         kafka.kill()
         write(copy.bootstrap, 2)
         consume(stack, folder, clients, copy.node(1).address, 3)

@@ -28,6 +28,7 @@ from confluent_kafka.schema_registry.json_schema import JSONSerializer
 from confluent_kafka.schema_registry.protobuf import ProtobufSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 from credentials import Authority
+from registries import karapace_variables
 
 HERE = Path(__file__).parent
 PORT = reserve_ports()
@@ -71,9 +72,7 @@ def serve_front(certificate):
 
 @contextlib.contextmanager
 def running_registry(broker):
-    settings = {"bootstrap_uri": broker.address, "port": PORT + 2, "advertised_hostname": "127.0.0.1",
-                "karapace_registry": "true", "log_level": "WARNING", "waiting_time_before_acting_as_master_ms": 500}
-    environment = {**os.environ, **{f"KARAPACE_{name.upper()}": str(value) for name, value in settings.items()}}
+    environment = {**os.environ, **karapace_variables(broker.address, PORT + 2)}
     command = [KARAPACE] if KARAPACE else [Path(sys.executable).with_name("registry"), REGISTRY]
     log = broker.folder / "registry.log"
     process = subprocess.Popen(command, env=environment, stdout=log.open("w"), stderr=subprocess.STDOUT)
