@@ -6,7 +6,7 @@
 use crate::Problem;
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, HumanDuration, LeaderEpoch, Offset, ProducerId};
-use ringlog_wire::batch::{BatchMeta, iter_batches};
+use ringlog_wire::batch::{BatchMeta, iter_batches, patch_offsets};
 use ringlog_wire::generated::fetch_response::PartitionData;
 use std::time::Duration;
 
@@ -182,7 +182,7 @@ impl PartitionCopy {
         }
         let records =
             data.records.as_ref().and_then(|records| records.0.first()).cloned().unwrap_or_default();
-        let batches = match whole_batches(&records) {
+        let mut batches = match whole_batches(&records) {
             Ok(batches) => batches,
             Err(step) => return step,
         };
@@ -197,6 +197,7 @@ impl PartitionCopy {
                 None => return Step::Append(Vec::new()),
             }
         }
+        fill_in_epochs(&mut batches, log.last_epoch);
         match self.check_sequence(&batches, log, rules, at_ms) {
             Ok(()) => self.accept(batches, data.log_start_offset, log, at_ms),
             Err(step) => step,
@@ -239,9 +240,7 @@ impl PartitionCopy {
         let has_missed = |kept_ms| log.start < log.end && unseen_ms >= kept_ms && !rules.skips_deleted;
         for Batch { meta, .. } in batches {
             let at = meta.base_offset;
-            if meta.leader_epoch.0 < 0 {
-                return Err(Step::Stop(format!("the source's batch at offset {at} has no leader epoch")));
-            } else if at < end || meta.leader_epoch < epoch {
+            if at < end || meta.leader_epoch < epoch {
                 return Err(Step::Stop(changed_history(at.min(end - 1), log)));
             } else if meta.leader_epoch >= log.leader_epoch {
                 return Err(Step::Retry(Problem::passing(
@@ -275,6 +274,22 @@ impl PartitionCopy {
                 log.end, log.last_epoch.0
             )))
         }
+    }
+}
+
+/// Gives each batch without a leader epoch the epoch before it, or 0. Apache Kafka's cleaner makes these batches from
+/// messages of the formats before 0.11. Replicas would take a log that ends in the epoch -1 for an empty log.
+///
+/// The source still confirms the copy's position, because an epoch lasts there until the next epoch begins.
+fn fill_in_epochs(batches: &mut [Batch], mut before: LeaderEpoch) {
+    for Batch { meta, bytes } in batches {
+        if meta.leader_epoch.0 < 0 {
+            meta.leader_epoch = before.max(LeaderEpoch(0));
+            let mut patched = bytes.to_vec();
+            patch_offsets(&mut patched, meta.base_offset, meta.leader_epoch);
+            *bytes = patched.into();
+        }
+        before = meta.leader_epoch;
     }
 }
 

@@ -56,8 +56,18 @@ fn offsets_and_epochs_only_go_forward() {
     check(&answer(&[(10, 5), (20, 7)]), &LOG, "append [10, 20]");
     check(&answer(&[(9, 5)]), &LOG, "stop: the source has lost or replaced records from about offset 9");
     check(&answer(&[(10, 6), (13, 5)]), &LOG, "stop: the source has lost");
-    check(&answer(&[(10, -1)]), &LOG, "stop: the source's batch at offset 10 has no leader epoch");
+    check(&answer(&[(10, -1), (13, 4)]), &LOG, "stop: the source has lost");
     check(&answer(&[(10, 100)]), &LOG, "retry: the partition waits for a leader epoch");
+}
+
+#[test]
+fn a_batch_without_a_leader_epoch_gets_the_epoch_before_it() {
+    let take = |batches: &[_], log: LocalLog| {
+        PartitionCopy::default().take(&answer(batches), &log, CopyRules::default(), NOW)
+    };
+    let empty = LocalLog { start: 10, last_epoch: LeaderEpoch(-1), ..LOG };
+    assert_eq!(take(&[(10, -1), (13, 3), (16, -1)], empty), take(&[(10, 0), (13, 3), (16, 3)], empty));
+    assert_eq!(take(&[(10, -1)], LOG), take(&[(10, 5)], LOG));
 }
 
 #[test]

@@ -24,9 +24,18 @@ pub(super) struct Entry {
     offset: Offset,
     /// A hash of all that a consumer can see in either isolation level.
     content: u64,
+    /// `None` for a record from before Apache Kafka 0.11, to which a mirror gives an epoch.
+    leader_epoch: Option<i32>,
     /// A hash of the key. `None` for a marker or an aborted record, which replace nothing.
     key: Option<u64>,
     is_tombstone: bool,
+}
+
+impl Entry {
+    fn equals(&self, other: &Entry) -> bool {
+        self.content == other.content
+            && self.leader_epoch.zip(other.leader_epoch).is_none_or(|(one, other)| one == other)
+    }
 }
 
 fn hash(value: impl Hash) -> u64 {
@@ -46,13 +55,14 @@ pub(super) fn read(
         let batch = &bytes[at..at + meta.bytes];
         check(&meta, batch)?;
         let is_aborted = aborted.has(&meta, batch);
-        let origin =
-            (meta.leader_epoch.0, meta.producer_id.0, meta.producer_epoch.0, meta.is_control(), is_aborted);
+        let origin = (meta.producer_id.0, meta.producer_epoch.0, meta.is_control(), is_aborted);
+        let leader_epoch = Some(meta.leader_epoch.0).filter(|epoch| *epoch >= 0);
         let visited = visit_records(batch, |it| {
             let headers = it.headers.fold(0, |before, header| hash((before, header)));
             let content = hash((origin, it.timestamp, it.key, it.value, headers));
             let key = (!is_aborted && !meta.is_control()).then(|| hash(it.key));
-            let entry = Entry { offset: it.offset, content, key, is_tombstone: it.value.is_none() };
+            let entry =
+                Entry { offset: it.offset, content, leader_epoch, key, is_tombstone: it.value.is_none() };
             entries.extend((it.offset >= from).then_some(entry));
         });
         visited.map_err(|error| unreadable(&meta, error))?;
@@ -97,7 +107,7 @@ impl Comparison {
             }
             match (here, there) {
                 _ if offset >= self.end => {}
-                (Some(here), Some(there)) if here == there => self.equal += 1,
+                (Some(here), Some(there)) if here.equals(there) => self.equal += 1,
                 (Some(entry), None) => self.take_single(entry, Side::Copy),
                 (None, Some(entry)) => self.take_single(entry, Side::Source),
                 _ => self.difference = Some(format!("the records at offset {offset} differ")),
@@ -179,5 +189,14 @@ mod tests {
         let mut comparison = Comparison::new(1, false);
         comparison.take(&entries(&[]), &entries(&[(7, 0)]), 1);
         assert!(comparison.difference().is_some());
+    }
+
+    #[test]
+    fn leader_epochs_must_be_equal_unless_one_is_missing() {
+        let batch = BatchBuilder::new(Codec::None, 1).record(1, None, Some(b"v"));
+        let entry = |epoch| {
+            read(&batch.build_at(0, LeaderEpoch(epoch)), 0, AbortedTransactions::default()).unwrap().0[0]
+        };
+        assert_eq!([-1, 2, 3].map(|epoch| entry(3).equals(&entry(epoch))), [true, false, true]);
     }
 }
