@@ -38,6 +38,7 @@ const CONF: LogConf = LogConf {
     retention_bytes: None,
     compaction: None,
     is_tiered: false,
+    copy: None,
 };
 
 /// The per-log state for the bench: no producers and no leader epochs.

@@ -6,6 +6,7 @@ mod codec;
 pub mod compact;
 pub mod damage;
 pub mod epochs;
+pub mod history;
 pub mod journal;
 pub mod layout;
 pub mod plan;

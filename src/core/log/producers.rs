@@ -5,6 +5,7 @@
 //! This file uses `BTreeMap`, because each batch looks up its producer, among up to millions.
 
 use super::compact::LastProducerBatch;
+use super::history::Eviction;
 use super::transactions::Transactions;
 use ringlog_base::limits::PRODUCER_BATCHES_KEPT;
 use ringlog_base::{ErrorCode, Offset, ProducerEpoch, ProducerId, SortedMap, SortedSet, TransactionGuard};
@@ -82,6 +83,11 @@ impl Producer {
         self.batches.len() == PRODUCER_BATCHES_KEPT
             && self.batches[0].base_offset >= self.saved_below
             && self.batches[1].base_offset >= finalized
+    }
+
+    /// The offset of the last batch or marker.
+    fn last_offset(&self) -> Option<Offset> {
+        self.batches.back().map(|batch| batch.base_offset).max(self.marker)
     }
 
     /// Moves to a new producer epoch. Batches of older epochs are no longer needed.
@@ -264,7 +270,8 @@ impl ProducerStates {
     }
 
     /// Records a batch that was appended at `base_offset`. `now_ms` is the broker's clock. Record timestamps can't be
-    /// used for expiry: a producer of old timestamps would be forgotten while it still retries.
+    /// used for expiry: a producer of old timestamps would be forgotten while it still retries. A mirror's copy
+    /// passes `history::written_ms`.
     pub fn apply(&mut self, meta: &BatchMeta, base_offset: Offset, now_ms: i64) {
         if !meta.is_idempotent() || meta.is_control() {
             return;
@@ -409,7 +416,23 @@ impl ProducerStates {
     pub fn expire(&mut self, now_ms: i64, expiry_ms: i64) {
         let recent = |producer: &Producer| now_ms.saturating_sub(producer.last_write_ms) < expiry_ms;
         self.producers.retain(|_, producer| producer.open.is_some() || recent(producer));
-        // Shrink the undo log, which stays oversized after a burst of new producers or a recovery.
+        self.shrink_undo_log();
+    }
+
+    /// Removes producers to free memory. Producers with an open transaction are kept.
+    pub fn evict(&mut self, Eviction { kept, active_after_ms }: Eviction) {
+        if self.producers.len() > kept {
+            let mut offsets: Vec<_> = self.producers.values().map(Producer::last_offset).collect();
+            let last_evicted = *offsets.select_nth_unstable(self.producers.len() - kept - 1).1;
+            self.producers.retain(|_, it| {
+                it.open.is_some() || it.last_offset() > last_evicted || it.last_write_ms > active_after_ms
+            });
+        }
+        self.shrink_undo_log();
+    }
+
+    /// The undo log stays oversized after a burst of new producers or a recovery.
+    fn shrink_undo_log(&mut self) {
         if self.undo_log.capacity() > 4 * self.undo_log.len().max(16) {
             self.undo_log.shrink_to_fit();
         }

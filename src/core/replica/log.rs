@@ -6,6 +6,7 @@ use crate::rules::{AppendRejection, Durability, Rules};
 use crate::transactions::AppendOrigin;
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset};
 use ringlog_log::epochs::EpochCache;
+use ringlog_log::history::{Eviction, written_ms};
 use ringlog_log::producers::{AppendDecision, ProducerStates};
 use ringlog_log::state::{Append, PriorState, RecoveredState};
 use ringlog_wire::batch::{BatchContents, BatchMeta, EndMarker};
@@ -329,9 +330,13 @@ impl ReplicaLog {
             && (self.last_epoch()..=self.epoch).contains(&leader_epoch);
         self.end = meta.last_offset().checked_add(1).filter(|_| follows)?;
         self.epochs.assign(leader_epoch, base_offset);
+        let at_ms = match self.writer {
+            Writer::Clients => now_ms,
+            _ => written_ms(meta.max_timestamp, self.rules.producer_expiry_ms, now_ms),
+        };
         match marker {
-            Some(marker) => self.producers.apply_marker(meta, marker, base_offset, now_ms),
-            None => self.producers.apply(meta, base_offset, now_ms),
+            Some(marker) => self.producers.apply_marker(meta, marker, base_offset, at_ms),
+            None => self.producers.apply(meta, base_offset, at_ms),
         }
         Some(Append { base_offset, leader_epoch, timestamps: None })
     }
@@ -405,6 +410,10 @@ impl ReplicaLog {
 
     pub(crate) fn forget_idle_producers(&mut self, now_ms: i64, idle_ms: i64) {
         self.producers.expire(now_ms, idle_ms);
+    }
+
+    pub(crate) fn evict_producers(&mut self, eviction: Eviction) {
+        self.producers.evict(eviction);
     }
 
     pub(crate) fn forget_aborted(&mut self, below: Offset) {

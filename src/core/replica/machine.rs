@@ -12,6 +12,7 @@ use crate::rules::{AppendRejection, Rules};
 use crate::standing::Standing;
 use crate::waiting::{AckRequest, WaitingAcks, WaitingFetches};
 use ringlog_base::{ErrorCode, NodeId, Offset};
+use ringlog_log::history::Eviction;
 use ringlog_log::state::RecoveredState;
 
 const WHY_WITHDRAWN: &str = "this broker gets no metadata, and another one has probably taken over";
@@ -182,6 +183,10 @@ impl Replica {
     /// Forgets the producers that have no open transaction and haven't written for `idle_ms`.
     pub fn forget_idle_producers(&mut self, now_ms: i64, idle_ms: i64) {
         self.log.forget_idle_producers(now_ms, idle_ms);
+    }
+
+    pub fn evict_producers(&mut self, eviction: Eviction) {
+        self.log.evict_producers(eviction);
     }
 
     /// Forgets aborted transactions whose markers lie below an offset. Compaction has removed all their records.

@@ -42,6 +42,7 @@ pub(super) const CONF: LogConf = LogConf {
     retention_bytes: None,
     compaction: None,
     is_tiered: false,
+    copy: None,
 };
 
 /// The last log is of another topic, so that it may get another lane.

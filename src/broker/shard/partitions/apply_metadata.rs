@@ -1,6 +1,7 @@
 //! Applies metadata changes to the replicas: opens the replicas that this node must have, updates their settings and
 //! roles, and removes replicas that were deleted or moved to other brokers.
 
+use super::copied_producers::CopiedProducers;
 use super::created::CreatedLogs;
 use super::damage::Damage;
 use super::incomplete::report_missing_logs;
@@ -12,6 +13,7 @@ use ringlog_cluster::{ClusterState, Topic, owner_shard};
 use ringlog_conf::{EffectiveConf, TopicConf};
 use ringlog_io::TimeSlice;
 use ringlog_log::compact::CompactionPolicy;
+use ringlog_log::history::Aging;
 use ringlog_replica::{Durability, Replica, ReplicaEvent, Rules};
 use ringlog_shard_context::message::{ChangeScope, ToCoordinators, ToReplication, ToShares};
 use ringlog_shard_context::node::NodeContext;
@@ -33,6 +35,7 @@ pub(super) struct MetadataApplier {
     replicas: Rc<Replicas>,
     damage: Rc<Damage>,
     shortage: Rc<Shortage>,
+    producers: Rc<CopiedProducers>,
     created: CreatedLogs,
 }
 
@@ -41,11 +44,12 @@ impl MetadataApplier {
         replicas: &Rc<Replicas>,
         damage: Rc<Damage>,
         shortage: Rc<Shortage>,
+        producers: Rc<CopiedProducers>,
         data_dir: &Path,
     ) -> Rc<Self> {
         let (node, replicas) = (replicas.node().clone(), replicas.clone());
         let created = CreatedLogs::new(node.clone(), data_dir.to_owned());
-        Rc::new(MetadataApplier { created, node, replicas, damage, shortage })
+        Rc::new(MetadataApplier { created, node, replicas, damage, shortage, producers })
     }
 
     /// Applies a change of the metadata to all replicas that it concerns, and answers when that is done.
@@ -199,6 +203,14 @@ impl MetadataApplier {
             tracing::error!(topic = %topic.name, ?problems, "invalid topic settings; keeping all records of the topic");
             TopicConf::keeping_all(&topic.configs, &in_force)
         });
+        let copy = view.read_only(topic.id).map(|_| {
+            let LogConf { retention_ms, retention_bytes, .. } = log_conf(&conf);
+            Aging {
+                retention_ms,
+                retention_bytes,
+                producer_expiry_ms: rules(&conf, &in_force).producer_expiry_ms,
+            }
+        });
         // A mirrored log starts where its source does. It keeps its records if the source is gone.
         let conf =
             TopicConf { cleanup_delete: conf.cleanup_delete && view.read_only(topic.id).is_none(), ..conf };
@@ -207,7 +219,7 @@ impl MetadataApplier {
             || topic.configs.contains_key("cleanup.policy")
             || conf.tiering.is_none();
         let conf = TopicConf { cleanup_compact: conf.cleanup_compact && may_compact, ..conf };
-        let mut log = log_conf(&conf);
+        let mut log = LogConf { copy, ..log_conf(&conf) };
         let (tiering, LogConf { retention_ms, retention_bytes, .. }) =
             (conf.tiering.filter(|_| view.is_tiered(topic.id)), log.clone());
         let tier = tiering.map(|it| TierConf {
@@ -256,8 +268,10 @@ impl MetadataApplier {
                 partition.set_rules(rules, tier);
                 let head = self.node.view().read().tier().head(key);
                 partition.step_alone(ReplicaEvent::Tiered { offsets: head.map(|it| it.start..it.end()) });
-                self.replicas.insert(partition);
-                assign(&self.replicas, key);
+                self.producers.watch(key, || {
+                    self.replicas.insert(partition);
+                    assign(&self.replicas, key);
+                });
             }
             Err(OpenError::Shortage) => self.shortage.note_blocked(),
             Err(OpenError::Repairing | OpenError::Damaged(_) | OpenError::Failed) => {}
@@ -362,5 +376,6 @@ fn log_conf(topic: &TopicConf) -> LogConf {
             delete_retention_ms: topic.delete_retention_ms,
         }),
         is_tiered: false,
+        copy: None,
     }
 }

@@ -1,5 +1,6 @@
 //! Applies a leader's responses to fetches: appends records unchanged, and truncates logs that have diverged.
 
+use super::copied_producers::CopiedProducers;
 use super::truncation::{reconcile, recopy};
 use bytes::Bytes;
 use ringlog_base::{ErrorCode, NodeId, Offset, Origin, TopicPartition, join_all};
@@ -22,6 +23,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Applies a leader's response for several partitions.
 pub(super) fn copy(
     replicas: &Replicas,
+    producers: &CopiedProducers,
     leader: NodeId,
     data: Vec<(FetchPosition, ReplicaData)>,
     out: &mut Outbox,
@@ -29,7 +31,7 @@ pub(super) fn copy(
     let mut copied = CopyResult::default();
     for (position, data) in data {
         let (key, sent, is_refusal) = (data.partition, data.bytes(), !data.error.is_ok());
-        let outcome = copy_one(replicas, leader, position, data, out);
+        let outcome = producers.watch(key, || copy_one(replicas, leader, position, data, out));
         if outcome.is_ok_and(|bytes| bytes > 0) {
             copied.ends.extend(replicas.with(key, |partition| (key, partition.replica().log().log_end())));
         }

@@ -7,7 +7,7 @@
 //! | `calls`, `produce`, `reads`, `offsets` | requests to partitions |
 //! | `reader` | finds batches in the cache, on the disk or in the object store, for all who read |
 //! | `disk_reads` | limits the memory of consumers' reads from the disk |
-//! | `producer_memory` | keeps the state of producers within its pool |
+//! | `producer_memory`, `copied_producers` | keep the state of producers within its pool |
 //! | `storage` | starts the engine, handles its events and answers its questions |
 //! | `shortage` | replicas that can't append leave the in-sync replicas |
 //! | `reports` | lag, usage and state of the replicas, for operators |
@@ -21,6 +21,7 @@
 mod apply_metadata;
 mod calls;
 mod coordinator_log;
+mod copied_producers;
 mod copy;
 mod created;
 mod damage;
@@ -48,6 +49,7 @@ pub use storage::new_storage;
 
 use apply_metadata::MetadataApplier;
 use calls::PartitionCalls;
+use copied_producers::CopiedProducers;
 use damage::Damage;
 use produce::Appends;
 use reader::Reader;
@@ -76,6 +78,7 @@ pub struct Partitions {
     replicas: Rc<Replicas>,
     calls: PartitionCalls,
     appends: Rc<Appends>,
+    copied_producers: Rc<CopiedProducers>,
     reader: Rc<Reader>,
     reads: Rc<Reads>,
     damage: Rc<Damage>,
@@ -95,12 +98,20 @@ impl Partitions {
         let (appends, reads) = (Appends::new(&replicas), Reads::new(&replicas, reader.clone()));
         let (damage, shortage) = (Damage::new(&replicas), Shortage::new(&replicas));
         let calls = PartitionCalls::new(&replicas, appends.clone(), remote);
-        let applier = MetadataApplier::new(&replicas, damage.clone(), shortage.clone(), data_dir);
+        let copied_producers = CopiedProducers::new(&replicas);
+        let applier = MetadataApplier::new(
+            &replicas,
+            damage.clone(),
+            shortage.clone(),
+            copied_producers.clone(),
+            data_dir,
+        );
         Rc::new(Partitions {
             node,
             replicas,
             calls,
             appends,
+            copied_producers,
             reader,
             reads,
             damage,
@@ -150,7 +161,10 @@ impl Partitions {
     }
 
     pub fn mirror_log(&self) -> Rc<dyn MirrorLog> {
-        Rc::new(mirror_log::MirrorLogs { replicas: self.replicas.clone() })
+        Rc::new(mirror_log::MirrorLogs {
+            replicas: self.replicas.clone(),
+            producers: self.copied_producers.clone(),
+        })
     }
 
     pub fn handle(&self, message: ToPartitions, out: &mut Outbox) {
@@ -174,7 +188,7 @@ impl Partitions {
                 out.answer(from, copy::fetch_positions(replicas, &partitions));
             }
             ToPartitions::Copy { from, leader, data } => {
-                let copied = copy::copy(replicas, leader, data, out);
+                let copied = copy::copy(replicas, &self.copied_producers, leader, data, out);
                 world.spawn(copy::answer_when_flushed(replicas.clone(), from, copied));
             }
             ToPartitions::ReadRange { from, read } => {
@@ -189,7 +203,9 @@ impl Partitions {
         loop {
             self.node.world().sleep(TICK).await;
             self.replicas.tick().await;
+            self.copied_producers.fit();
             self.appends.recount_producers();
+            self.copied_producers.note_billed();
             reports::update_metrics(&self.replicas);
             self.damage.update_metrics();
             node_metrics::update(&self.node, &self.node_metrics);

@@ -1,6 +1,7 @@
 //! Appends the batches that a mirror has fetched from another cluster. The leader appends them as a follower would, and
 //! replicates them like any others.
 
+use super::copied_producers::CopiedProducers;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_log::producers::ProducerInfo;
 use ringlog_mirror::{Batch, LocalLog};
@@ -14,6 +15,7 @@ use std::rc::Rc;
 /// The partitions of a shard, as its mirrors use them.
 pub(super) struct MirrorLogs {
     pub(super) replicas: Rc<Replicas>,
+    pub(super) producers: Rc<CopiedProducers>,
 }
 
 impl MirrorLog for MirrorLogs {
@@ -58,16 +60,18 @@ impl MirrorLog for MirrorLogs {
     fn append(&self, key: TopicPartition, batches: &[Batch]) {
         let node = self.replicas.node();
         let now_ms = node.world().wall_ms();
-        self.replicas.change_in_task(|table, pending| {
-            let partition = table.get_mut(key).expect("the caller has found the log");
-            for Batch { meta, bytes } in batches {
-                let event = ReplicaEvent::Copied { meta: *meta, marker: EndMarker::read(bytes), now_ms };
-                partition.offer(event, bytes, pending).expect("the caller has checked the batches");
-                self.replicas.appender(key).append_copy(bytes, meta, now_ms);
-                partition.count_produced(meta);
-                node.metrics().mirrored_bytes_total.add(bytes.len() as u64);
-            }
-            self.replicas.storage().commit();
+        self.producers.watch(key, || {
+            self.replicas.change_in_task(|table, pending| {
+                let partition = table.get_mut(key).expect("the caller has found the log");
+                for Batch { meta, bytes } in batches {
+                    let event = ReplicaEvent::Copied { meta: *meta, marker: EndMarker::read(bytes), now_ms };
+                    partition.offer(event, bytes, pending).expect("the caller has checked the batches");
+                    self.replicas.appender(key).append_copy(bytes, meta, now_ms);
+                    partition.count_produced(meta);
+                    node.metrics().mirrored_bytes_total.add(bytes.len() as u64);
+                }
+                self.replicas.storage().commit();
+            })
         });
     }
 

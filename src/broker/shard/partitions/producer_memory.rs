@@ -7,15 +7,12 @@
 
 use ringlog_base::memory::{Holder, Ledger, Pool};
 use ringlog_base::{ProducerId, SortedMap};
+use ringlog_log::history::RETRY_MS;
 use ringlog_log::producers::{PRODUCER_BYTES, ProducerStates};
 use ringlog_shard_replicas::Partition;
 use ringlog_wire::Str;
 use ringlog_wire::batch::BatchMeta;
 use std::sync::Arc;
-
-/// A topic that is short of room forgets producers that were idle for this long. A forgotten producer's retry would be
-/// appended twice, so the time is well above the clients' default `delivery.timeout.ms` of two to five minutes.
-const IDLE_MS: i64 = 600_000;
 
 /// A topic with less than this fraction (1/256) of the pool on a shard may use all free memory.
 const SMALL_SHARE: usize = 256;
@@ -87,8 +84,9 @@ impl ProducerMemory {
     pub(super) fn recount<'a>(&mut self, partitions: impl Iterator<Item = &'a mut Partition>, now_ms: i64) {
         let mut topics = SortedMap::new();
         for partition in partitions.filter(|partition| partition.producer_bytes() > 0) {
-            let is_short = !self.fits(partition.topic());
-            partition.forget_producers(now_ms, is_short.then_some(IDLE_MS));
+            // A copy's live producers may look idle, so `copied_producers` makes room there.
+            let is_short = !partition.is_copy() && !self.fits(partition.topic());
+            partition.forget_producers(now_ms, is_short.then_some(RETRY_MS));
             *topics.entry(partition.topic().clone()).or_default() += partition.producer_bytes();
         }
         self.topics

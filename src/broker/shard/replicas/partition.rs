@@ -10,9 +10,10 @@ use ringlog_cluster::is_internal_topic;
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_group::lag::EndOffsetHistory;
 use ringlog_log::epochs::EpochCache;
+use ringlog_log::history::Eviction;
 use ringlog_log::producers::{AppendDecision, ProducerStates};
 use ringlog_peer::query::PartitionUse;
-use ringlog_replica::{Append, DurableEnd, Replica, ReplicaEffects, ReplicaEvent, Rules};
+use ringlog_replica::{Append, DurableEnd, Replica, ReplicaEffects, ReplicaEvent, Rules, Writer};
 use ringlog_shard_context::message::Waited;
 use ringlog_storage::{FlushTimes, LogContents, LogState, LogStatus};
 use ringlog_wire::Str;
@@ -315,6 +316,15 @@ impl Partition {
     pub fn producer_bytes(&self) -> usize {
         let rejected = tree_bytes(self.rejected.len(), size_of::<(ProducerId, Rejected)>());
         self.replica.log().producers().bytes() + rejected
+    }
+
+    /// Whether the partition belongs to a mirrored topic that isn't promoted yet.
+    pub fn is_copy(&self) -> bool {
+        self.replica.log().writer() != Writer::Clients
+    }
+
+    pub fn evict_producers(&mut self, eviction: Eviction) {
+        self.replica.evict_producers(eviction);
     }
 
     /// Forgets old rejections. With `idle_ms`, also forgets the producers that haven't written for so long.

@@ -174,7 +174,8 @@ impl PartitionLog {
     /// the batch.
     fn roll_if_due(&mut self, bytes: usize, base: Offset, timestamp: i64, now_ms: i64) -> i64 {
         self.appended_ms = now_ms;
-        let time_ms = rolling_time_ms(timestamp, self.conf.retention_ms, now_ms);
+        let retention_ms = self.conf.retention_ms.or(self.conf.copy.and_then(|it| it.retention_ms));
+        let time_ms = rolling_time_ms(timestamp, retention_ms, now_ms);
         let segment_bytes = self.conf.segment_bytes;
         // Only closed segments can be compacted, and `max.compaction.lag.ms` limits how long that may take (KIP-354).
         let max_lag_ms = self.conf.compaction.map_or(i64::MAX, |policy| policy.max_lag_ms);

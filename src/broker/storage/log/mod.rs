@@ -60,6 +60,7 @@ use checkpoint::Checkpointed;
 use ringlog_base::{Offset, TopicPartition};
 use ringlog_log::compact::CompactionPolicy;
 use ringlog_log::epochs::EpochCache;
+use ringlog_log::history::Aging;
 use ringlog_log::journal::{Address, Generation};
 use ringlog_log::layout::Span;
 use ringlog_log::segment::SegmentHeader;
@@ -89,6 +90,8 @@ pub struct LogConf {
     pub compaction: Option<CompactionPolicy>,
     /// Whether the log hands its records over to an object store. The retention above is then the local one.
     pub is_tiered: bool,
+    /// `Some` while the log is a mirror's copy.
+    pub copy: Option<Aging>,
 }
 
 /// The log of one partition, on the shard that owns it.

@@ -16,14 +16,14 @@ use ringlog_wire::generated::AlterMirrorRequest;
 use std::rc::Rc;
 use std::time::Duration;
 
-const LAYOUT: ClusterLayout =
+pub(super) const LAYOUT: ClusterLayout =
     ClusterLayout { brokers: 2, coordinators: 1, factor: 2, min_isr: 1, fault_plan: FaultPlan::Usual };
 
-fn place() -> Place {
+pub(super) fn place() -> Place {
     (EVENTS.to_owned(), 0)
 }
 
-async fn write(pair: &Pair, batches: u64) {
+pub(super) async fn write(pair: &Pair, batches: u64) {
     let mut there = Caller::new(&pair.source);
     let mut producer = Producer::start(&mut there, None).await;
     for _ in 0..batches {

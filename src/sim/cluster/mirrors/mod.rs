@@ -5,8 +5,10 @@
 //! | `workload` | the clients of both clusters |
 //! | `moves` | runs that end with a promotion or a failover |
 //! | `histories` | sources that change their history |
+//! | `backlogs` | old records, which must not count as new |
 //! | `distant` | a source behind a slow link |
 
+mod backlogs;
 mod distant;
 mod histories;
 mod moves;
@@ -80,6 +82,7 @@ fn run_pair<T>(
         set(&mut layers, "authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
         set(&mut layers, "super.users", "User:ANONYMOUS");
         set(&mut layers, "peer.secret.required", false);
+        set(&mut layers, "log.retention.check.interval.ms", 1000);
         layers
     };
     run_with_settings(exec, copy, &with_acls(copy), async |copy| {

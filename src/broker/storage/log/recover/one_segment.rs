@@ -9,6 +9,7 @@ use crate::log::segment::{Segment, write_header};
 use crate::log::truncate::truncate_file;
 use ringlog_base::Offset;
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
+use ringlog_log::history::written_ms;
 use ringlog_log::journal::{BatchHead, JournaledPiece};
 use ringlog_log::scan::ScanStop;
 use ringlog_log::segment::block_ceil;
@@ -161,9 +162,14 @@ impl Recovery<'_> {
             return;
         }
         let (producers, now_ms) = (&mut self.state.producers, self.open.place.now_ms);
+        let at_ms = self
+            .open
+            .conf
+            .copy
+            .map_or(now_ms, |it| written_ms(meta.max_timestamp, it.producer_expiry_ms, now_ms));
         match marker {
-            Some(marker) => producers.apply_marker(meta, *marker, meta.base_offset, now_ms),
-            None => producers.apply(meta, meta.base_offset, now_ms),
+            Some(marker) => producers.apply_marker(meta, *marker, meta.base_offset, at_ms),
+            None => producers.apply(meta, meta.base_offset, at_ms),
         }
     }
 }
