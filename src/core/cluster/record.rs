@@ -144,10 +144,16 @@ impl MetadataRecord {
         }
     }
 
-    /// Whether the record may change the effective settings of topics that don't override them.
+    /// Whether the record may change the effective settings of topics that don't override them. The version decides
+    /// whether mirrored topics are tiered.
     #[must_use]
     pub fn changes_defaults(&self) -> bool {
-        matches!(self, MetadataRecord::BrokerConfigs { .. } | MetadataRecord::NodeConfigs { .. })
+        matches!(
+            self,
+            MetadataRecord::Version(_)
+                | MetadataRecord::BrokerConfigs { .. }
+                | MetadataRecord::NodeConfigs { .. }
+        )
     }
 }
 

@@ -1,7 +1,7 @@
 //! What the metadata knows of the object store (`docs/adr/0055-tiered-storage.md`). Each partition has an entry of a fixed
 //! size, however long its log is. The index of its records is in the store.
 
-use crate::{ClusterState, MetadataRecord, Topic, is_internal_topic};
+use crate::{ClusterState, MetadataRecord, MetadataVersion, Topic, is_internal_topic};
 use ringlog_base::{LeaderEpoch, Offset, SortedMap, SortedSet, TopicId, TopicPartition};
 
 pub(crate) const ENABLE_KEY: &str = "remote.storage.enable";
@@ -216,6 +216,11 @@ impl Tier {
         self.heads.iter().map(|(key, head)| (*key, head))
     }
 
+    /// Whether the store has records of a topic.
+    pub(crate) fn has_records(&self, topic: TopicId) -> bool {
+        self.heads().any(|(key, head)| key.topic == topic && head.manifest.is_some())
+    }
+
     /// Whether the cluster has, or has had, a tiered topic.
     #[must_use]
     pub fn is_used(&self) -> bool {
@@ -287,12 +292,12 @@ impl Topic {
 }
 
 impl ClusterState {
-    /// Whether a topic's partitions may have heads. A mirrored topic is tiered from its promotion on.
+    /// Whether a topic's partitions may have heads. Version 0.3.0 tiers a mirrored topic only from its promotion on.
     #[must_use]
     pub fn is_tiered(&self, topic: TopicId) -> bool {
         let tier = self.tier();
         match tier.enabled.contains(&topic) {
-            true => self.read_only(topic).is_none(),
+            true => self.metadata_version() >= MetadataVersion::V0_4 || self.read_only(topic).is_none(),
             false => {
                 tier.has_topics()
                     && tier.status.saved_epoch > 0

@@ -23,6 +23,7 @@ const COPY_AGAIN: &str = "delete the topic here to copy it again";
 pub struct LocalLog {
     /// The leader's own epoch.
     pub leader_epoch: LeaderEpoch,
+    /// The first offset on the disk or in the object store.
     pub start: Offset,
     pub end: Offset,
     /// The source's leader epoch of the last record; -1 if the log is empty.

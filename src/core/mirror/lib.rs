@@ -7,6 +7,7 @@
 //! | `copy` | one partition: what its leader fetches, and whether the answer continues its log |
 //! | `session`, `lanes` | the fetch requests to one broker of the source, and the connections that they use |
 //! | `selection`, `topics`, `acls` | which topics, groups and ACLs are copied, and with which settings |
+//! | `tiering` | whether a copy is tiered |
 //! | `offsets` | which offsets of groups may be stored here |
 //! | `promotion` | what stands in the way of a promotion, and what a failover may lose |
 //! | `call` | what brokers ask each other about a mirror |
@@ -24,6 +25,7 @@ mod selection;
 mod session;
 mod source;
 pub mod status;
+pub mod tiering;
 pub mod topics;
 
 pub use copy::{Batch, CopyRules, LocalLog, PartitionCopy, Position, Step};

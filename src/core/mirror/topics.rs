@@ -100,9 +100,7 @@ pub fn settings(
         }
         let why = match check_value(key, value) {
             _ if !defaults.contains_key(key) => "Ringlog doesn't have this setting".to_owned(),
-            _ if key == "remote.storage.enable" && differs => {
-                "all records will be on the brokers' disks while the topic is copied".to_owned()
-            }
+            _ if crate::tiering::is_adopted(key) => continue,
             _ if key != MIN_ISR && !is_followed_setting(key) => match is_explicit && differs {
                 true => "it concerns only the source's replicas".to_owned(),
                 false => continue,

@@ -1,8 +1,8 @@
 //! Chooses the blocks of a rebuilt index from all that a store has of a partition.
 //!
-//! A store also has blocks that no index has counted. Most are repeated uploads of the same records. Two kinds are dangerous:
-//! the last uploads of a leader whose successor has written other records at their offsets, and the blocks of another copy
-//! of a compacted log.
+//! A store also has blocks that no index has counted. Most are repeated uploads of the same records. Three kinds are dangerous:
+//! the last uploads of a leader whose successor has written other records at their offsets, the blocks of another copy
+//! of a compacted log, and the blocks of a deleted topic that a mirror has created again with the same ID.
 
 use crate::Entry;
 use crate::contents::Label;
@@ -87,6 +87,28 @@ impl Evidence<'_> {
         best.map_or_else(|| self.cover_with(0, &labels), |(cover, _)| cover)
     }
 
+    /// Leaves out the blocks of earlier copies at whose offsets an upload has begun with an empty tier. Leader epochs
+    /// can't order these copies, because a topic that is created again begins its epochs anew.
+    fn current(&self) -> Vec<&Label> {
+        let (epoch, mut newest) = (|it: &Label| it.entry.location.object.epoch, SortedMap::<u64, u64>::new());
+        for label in self.labels {
+            let known = newest.entry(label.copy).or_default();
+            *known = epoch(label).max(*known);
+        }
+        let age = |copy, epoch: u64| (epoch, Some(copy) == self.copy);
+        let beginning =
+            |it: &Label| Some((age(it.copy, epoch(it)), it.tier.clone().filter(Range::is_empty)?.start));
+        let beginnings: SortedSet<_> = self.labels.iter().filter_map(beginning).collect();
+        let is_replaced = |it: &Label| {
+            let own = age(it.copy, newest[&it.copy]);
+            beginnings.iter().any(|(begun, start)| *begun > own && *start < it.entry.summary.end)
+        };
+        self.labels
+            .iter()
+            .filter(|it| it.tier.is_none() || Some(it.copy) == self.copy || !is_replaced(it))
+            .collect()
+    }
+
     /// Leaves out the blocks that reach beyond the offset from which a later leader has gone on.
     fn unfenced(&self) -> Vec<&Label> {
         let (mut by_upload, mut by_batch) = (SortedMap::new(), SortedMap::new());
@@ -94,7 +116,8 @@ impl Evidence<'_> {
             by_batch.entry(epoch).and_modify(|it| *it = offset.min(*it)).or_insert(offset);
         };
         self.epochs.iter().for_each(|(epoch, offset)| note_batch(*epoch, *offset));
-        for label in self.labels {
+        let labels = self.current();
+        for label in &labels {
             match &label.tier {
                 Some(tier) => {
                     _ = by_upload
@@ -117,7 +140,7 @@ impl Evidence<'_> {
         };
         // These blocks have no records, or are copies of committed ones.
         let is_neutral = |it: &Label| it.entry.is_given_up() || it.leader_epoch < LeaderEpoch(0);
-        self.labels.iter().filter(|it| is_neutral(it) || !is_fenced(it)).collect()
+        labels.into_iter().filter(|it| is_neutral(it) || !is_fenced(it)).collect()
     }
 
     fn cover_with(&self, copy: u64, labels: &[&Label]) -> Cover {
@@ -312,5 +335,14 @@ mod tests {
         assert_eq!(table(&[label('a', 0..2, 1), new('n', 2..8), appended.clone()], 9), "-2 n8 c9");
         assert_eq!(table(&[label('a', 0..8, 1), new('n', 2..8), appended], 9), "a8 c9");
         assert_eq!(table(&[new('n', 0..5)], 4), "n5 -8");
+    }
+
+    #[test]
+    fn a_deleted_topic_with_the_same_id_neither_extends_nor_fences_its_successor() {
+        let mut labels = [label('x', 0..3, 7), label('y', 3..9, 7), Label { copy: 2, ..label('a', 0..3, 1) }];
+        labels.iter_mut().for_each(|it| it.entry.location.object.epoch = 5);
+        assert_eq!(text(Evidence { copy: Some(2), ..evidence(&labels, 3) }), "a3");
+        labels[2].entry.location.object.epoch = 6;
+        assert_eq!(text(evidence(&labels, 3)), "a3");
     }
 }

@@ -130,6 +130,9 @@ pub trait MirrorLog {
     /// Like `led`, but also `None` while the log can't take the source's batches.
     fn copying(&self, key: TopicPartition) -> Option<LocalLog>;
 
+    /// Whether the uploads of a log have fallen behind, and its disk isn't meant to hold all records.
+    fn awaits_uploads(&self, key: TopicPartition) -> bool;
+
     /// The largest timestamp in a log that this broker leads.
     fn newest_ms(&self, key: TopicPartition) -> i64;
 
@@ -139,7 +142,8 @@ pub trait MirrorLog {
     /// Appends batches unchanged. They must continue the log that `copying` returns.
     fn append(&self, key: TopicPartition, batches: &[Batch]);
 
-    /// Begins to replace the log that `copying` returns by an empty log at a later offset.
+    /// Begins to replace the log that `copying` returns by an empty log at a later offset. The first call for a tiered
+    /// log only moves its head, so the copy finds the same gap again.
     fn restart(&self, key: TopicPartition, at: Offset);
 
     /// Moves the start of the log that `copying` returns towards an offset, as far as its records are committed.

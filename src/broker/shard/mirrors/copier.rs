@@ -33,6 +33,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A problem is logged when it has lasted for this many attempts, which is about six seconds.
 const FAILURES_LOGGED: u32 = 8;
 
+/// A partition that waits for its uploads has a problem only after this time.
+const STALLED_MS: i64 = 30_000;
+
 /// One of the connections to a broker of the source. All partitions begin in the lane with index 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Lane {
@@ -58,6 +61,8 @@ struct Entry {
     /// Whether it had records in its last fetch, and that fetch was slow.
     is_busy: bool,
     paused_until: Duration,
+    /// The time of the last good answer.
+    answered_ms: i64,
     /// The number of errors since the last good answer, and the last of them.
     failures: u32,
     problem: Option<Problem>,
@@ -294,11 +299,18 @@ impl Copier {
         self.lookup_due.notify();
     }
 
+    /// A backlog may be larger than the disks, so it is copied no faster than it is uploaded. Later records don't wait,
+    /// because a standby must stay current while its store is away.
+    fn awaits_uploads(&self, key: TopicPartition, entry: &Entry, log: &LocalLog) -> bool {
+        log.end < entry.rules.backlog_end && self.logs.awaits_uploads(key)
+    }
+
     /// What a link has to fetch. `None` ends the link, because no partition needs it.
     pub(super) fn work(&self, lane: Lane) -> Option<Work> {
         let (mut work, mut starts) = (Work::default(), Vec::new());
         for (key, entry) in self.partitions.borrow().iter().filter(|(_, entry)| entry.is_in(lane)) {
             let log = self.logs.copying(*key).filter(|log| log.leader_epoch == entry.leader_epoch);
+            let log = log.filter(|log| !self.awaits_uploads(*key, entry, log));
             let Some((log, source)) = log.filter(|log| entry.copy.may_fetch(log)).zip(entry.source) else {
                 work.has_waiting = true;
                 continue;
@@ -352,7 +364,7 @@ impl Copier {
         self.judge(key, asked, |entry, log| {
             let step = entry.copy.take(data, log, entry.rules, at_ms);
             if matches!(step, Step::Append(_)) {
-                (entry.failures, entry.problem) = (0, None);
+                (entry.answered_ms, entry.failures, entry.problem) = (at_ms, 0, None);
             }
             step
         })
@@ -456,6 +468,9 @@ impl Copier {
             let (log, copy) =
                 (self.logs.led(partition).filter(|log| log.leader_epoch == entry.leader_epoch)?, &entry.copy);
             let open = self.logs.open_transactions(partition, TRANSACTIONS_MAX);
+            let is_stalled = now_ms.saturating_sub(entry.answered_ms) > STALLED_MS;
+            let waiting = (is_stalled && self.awaits_uploads(partition, entry, &log))
+                .then(|| Problem::passing("the copy waits for its uploads to the object store"));
             Some(PartitionReport {
                 partition,
                 leader_epoch: log.leader_epoch,
@@ -466,7 +481,7 @@ impl Copier {
                 tombstones_after_ms: copy.tombstones_after_ms(&log, entry.rules, now_ms),
                 last_producer: copy.last_producer().unwrap_or(ProducerId::NONE),
                 open_transactions: open.iter().map(|producer| producer.id).collect(),
-                problem: entry.stop.clone().or_else(|| entry.problem.clone()),
+                problem: entry.stop.clone().or_else(|| entry.problem.clone()).or(waiting),
             })
         };
         self.partitions.borrow().iter().filter_map(report).collect()
@@ -487,6 +502,7 @@ impl Entry {
             lane: 0,
             is_busy: false,
             paused_until: Duration::ZERO,
+            answered_ms: 0,
             failures: 0,
             problem: None,
         }

@@ -76,6 +76,8 @@ pub(super) async fn changed_topics(
             let topic = &view.topics[name];
             let factor = topics::replication_factor(&cluster, mirror, topic);
             let mut configs = topics::settings(name, &settings, (&defaults, factor), findings);
+            let here = (&*cluster, &node.settings(&cluster));
+            ringlog_mirror::tiering::adopt((name, topic.id), &settings, here, &mut configs, findings);
             if cluster.topic_by_id(topic.id).is_none() {
                 topics::check_replicas(name, topic, factor, findings);
                 Tiering::add_default(&mut configs, &node.settings(&cluster));

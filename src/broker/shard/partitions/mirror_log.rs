@@ -7,15 +7,47 @@ use ringlog_log::producers::ProducerInfo;
 use ringlog_mirror::{Batch, LocalLog};
 use ringlog_replica::ReplicaEvent;
 use ringlog_shard_context::log_access::MirrorLog;
-use ringlog_shard_replicas::{Replicas, move_log_start};
+use ringlog_shard_replicas::{Replicas, move_log_start, tier};
 use ringlog_storage::{LogState, Truncation};
 use ringlog_wire::batch::EndMarker;
 use std::rc::Rc;
+use std::time::Duration;
+
+/// The pause after the active controller has failed to move the start of a tiered copy.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// A backlog is copied at most this far ahead of its uploads. Both limits are well above what begins an upload.
+const WAITING_SEGMENTS_MAX: u64 = 16;
+const WAITING_BYTES_MAX: u64 = 128 << 20;
 
 /// The partitions of a shard, as its mirrors use them.
 pub(super) struct MirrorLogs {
     pub(super) replicas: Rc<Replicas>,
     pub(super) producers: Rc<CopiedProducers>,
+}
+
+impl MirrorLogs {
+    /// Whether a partition is tiered, and starts before an offset in the metadata.
+    fn has_tier_before(&self, key: TopicPartition, start: Offset) -> bool {
+        let view = self.replicas.node().view().read();
+        view.is_tiered(key.topic) && view.tier().head(key).is_none_or(|head| head.start < start)
+    }
+
+    /// Begins to move the start of a tiered partition, unless an earlier request is under way.
+    fn request_start(&self, key: TopicPartition, start: Offset) {
+        let Some(mut partition) = self.replicas.get_mut(key).filter(|it| it.tier().requested_start.is_none())
+        else {
+            return;
+        };
+        partition.tier_mut().requested_start = Some(start);
+        let (replicas, epoch) = (self.replicas.clone(), partition.replica().log().epoch());
+        self.replicas.node().world().spawn(async move {
+            if tier::delete_records(&replicas, key, epoch, start).await.is_err() {
+                replicas.node().world().sleep(RETRY_PAUSE).await;
+            }
+            replicas.get_mut(key).into_iter().for_each(|mut it| it.tier_mut().requested_start = None);
+        });
+    }
 }
 
 impl MirrorLog for MirrorLogs {
@@ -24,7 +56,7 @@ impl MirrorLog for MirrorLogs {
             let (replica, log) = (partition.replica(), partition.replica().log());
             (replica.is_serving() && partition.state() != LogState::Offline).then(|| LocalLog {
                 leader_epoch: log.epoch(),
-                start: log.log_start(),
+                start: log.earliest(),
                 end: log.log_end(),
                 last_epoch: log.last_epoch(),
                 replicated_end: replica.replicated_end(),
@@ -34,13 +66,26 @@ impl MirrorLog for MirrorLogs {
     }
 
     fn copying(&self, key: TopicPartition) -> Option<LocalLog> {
-        let is_open = self
-            .replicas
-            .with(key, |it| it.replica().is_copying_source() && it.state() == LogState::Online)?;
+        let is_open = self.replicas.with(key, |it| {
+            let is_skipping = it.tier().requested_start > Some(it.replica().log().log_end());
+            it.replica().is_copying_source() && it.state() == LogState::Online && !is_skipping
+        })?;
         // An append after the last flush would turn a clean shutdown into an unclean one.
         let is_ready =
             is_open && !self.replicas.reader(key).is_truncating() && !self.replicas.node().is_draining();
         self.led(key).filter(|_| is_ready)
+    }
+
+    fn awaits_uploads(&self, key: TopicPartition) -> bool {
+        self.replicas.with(key, |it| it.tier().waiting_bytes).is_some_and(|bytes| {
+            let conf = self.replicas.reader(key).conf().clone();
+            let keeps_less = conf.copy.is_some_and(|total| {
+                (total.retention_ms, total.retention_bytes) != (conf.retention_ms, conf.retention_bytes)
+            });
+            conf.is_tiered
+                && keeps_less
+                && bytes > WAITING_BYTES_MAX.min(WAITING_SEGMENTS_MAX * conf.segment_bytes)
+        })
     }
 
     fn newest_ms(&self, key: TopicPartition) -> i64 {
@@ -76,14 +121,24 @@ impl MirrorLog for MirrorLogs {
     }
 
     fn restart(&self, key: TopicPartition, at: Offset) {
+        // The head moves first, or a crash would leave a gap between the store and the disk.
+        if self.has_tier_before(key, at) {
+            return self.request_start(key, at);
+        }
         self.replicas.storage().truncate(key, Truncation::Restart(at));
     }
 
     fn move_start(&self, key: TopicPartition, towards: Offset) {
+        let target = self.replicas.with(key, |partition| {
+            let log = partition.replica().log();
+            Some(towards.min(log.high_watermark()).min(log.durable())).filter(|it| *it > log.earliest())
+        });
+        let Some(target) = target.flatten() else { return };
+        if self.has_tier_before(key, target) {
+            return self.request_start(key, target);
+        }
         self.replicas.change_in_task(|table, pending| {
             let partition = table.get_mut(key).expect("the caller has found the log");
-            let log = partition.replica().log();
-            let target = towards.min(log.high_watermark()).min(log.durable());
             move_log_start(&self.replicas, partition, target, pending);
         });
         self.replicas.storage().free_deleted_segments(key);

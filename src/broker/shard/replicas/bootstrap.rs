@@ -36,7 +36,10 @@ pub fn needed_head(node: &NodeContext, partition: &Partition) -> Option<TierHead
         let may_differ = head.manifest.is_some()
             && !partition.replica().is_leading()
             && Some(log.last_epoch()) < entry.unclean_epoch;
-        log.log_end() < head.end()
+        // A mirror that skips deleted records moves the head first, and then restarts the log by itself.
+        let is_copying =
+            partition.is_copy() && partition.replica().is_leading() && log.epoch() == entry.leader_epoch;
+        log.log_end() < head.end() && !is_copying
             || may_differ && log.epochs().epoch_at(head.end() - 1).is_some_and(|it| it != head.last_epoch)
     } else {
         let is_new = log.log_start() == log.log_end() && !state.has_tried;

@@ -40,6 +40,10 @@ pub struct TierState {
     pub is_being_repaired: bool,
     /// How often compaction has made the replica forget aborted transactions.
     pub compactions: u32,
+    /// The start that the leader of a mirrored partition has requested for its head, until it may ask again.
+    pub requested_start: Option<Offset>,
+    /// The bytes that the leader could upload now.
+    pub waiting_bytes: u64,
     pub bootstrap: Bootstrap,
 }
 

@@ -204,9 +204,12 @@ impl Attempt<'_> {
     }
 
     /// Writes the markers that weren't uploaded, because their coordinators won't send them again. Without an unclean election,
-    /// another replica has the markers, and takes over when the logs are compared.
+    /// another replica has the markers, and takes over when the logs are compared. A mirror fetches the markers from its source.
     fn end_transactions(&self, head: TierHead, open: &[OpenTransaction]) -> Result<(), String> {
         let node = self.replicas.node();
+        if node.view().read().mirrored(self.key.topic).is_some_and(|it| it.phase.follows_source()) {
+            return Ok(());
+        }
         let entry = node.view().read().partition(self.key).filter(|it| it.leader == node.id()).cloned();
         let Some(entry) =
             entry.filter(|it| it.replicas.len() == 1 || it.unclean_epoch > Some(head.last_epoch))

@@ -132,7 +132,8 @@ impl Upload {
             || wants_rewrite
             || remote_retention(downloads, partition, head.end(), expiry).is_due(&head);
         let stage = if needs_store { Stage::Planned } else { Stage::Ready };
-        let lifetime = Lifetime::of(conf.retention_ms, is_compacted || conf.retention_bytes.is_some());
+        let (retention_ms, retention_bytes) = expected_retention(downloads, partition);
+        let lifetime = Lifetime::of(retention_ms, is_compacted || retention_bytes.is_some());
         Some(Upload {
             downloads: downloads.clone(),
             key,
@@ -303,10 +304,8 @@ impl Upload {
     fn sizes(&self, partition: &Partition, index: &Index) -> (usize, Option<Entry>, usize) {
         let log = partition.replica().log();
         let block_bytes = self.downloads.budget().block_bytes.min(log.rules().segment_bytes);
-        let span_ms = partition
-            .tier()
-            .conf
-            .and_then(|it| it.retention_ms)
+        let span_ms = expected_retention(&self.downloads, partition)
+            .0
             .map_or(i64::MAX, |ms| ms / MERGED_PARTS_OF_RETENTION);
         let merge = index.due_merge(
             self.mergeable_from().max(self.head.start)..self.upto,
@@ -516,6 +515,13 @@ impl Upload {
             Stage::Planned | Stage::Building(..) | Stage::Encoded(..) => Err(Stop::Outdated),
         }
     }
+}
+
+/// The limits of time and size by which records will go. The records of a mirror's copy go when the source deletes them.
+fn expected_retention(downloads: &Downloads, partition: &Partition) -> (Option<i64>, Option<u64>) {
+    let (own, copy) =
+        (partition.tier().conf.unwrap_or_default(), downloads.replicas().reader(partition.key()).conf().copy);
+    copy.map_or((own.retention_ms, own.retention_bytes), |it| (it.retention_ms, it.retention_bytes))
 }
 
 fn retention(downloads: &Downloads, partition: &Partition, tier_end: Offset, expiry: Expiry) -> Retention {

@@ -191,6 +191,7 @@ impl Uploads {
                 last_round: led.last_round,
             });
         }
+        partition.tier_mut().waiting_bytes = bytes;
     }
 
     pub(super) fn begin_rounds(self: &Rc<Self>, mut survey: Survey) {

@@ -212,6 +212,7 @@ fn follow(state: &ClusterState, mirror: &Str, local: &Topic, source: SourceTopic
         source.configs.into_iter().filter(|(name, _)| is_followed_setting(name)).chain(own).collect();
     // A command from before a pause must not undo the retention that an operator has set since.
     if configs != local.configs && state.mirrored(local.id).is_some_and(|it| it.phase.is_fetching()) {
+        super::tier::check_followed(state, local, &configs)?;
         records.push(MetadataRecord::TopicConfigs { topic: local.id, configs });
     }
     records.extend(change(state, local.id, |topic| {

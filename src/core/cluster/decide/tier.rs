@@ -133,6 +133,15 @@ pub(super) fn check_new_topic(state: &ClusterState, topic: &NewTopic) -> Result<
     check_enabling(&topic.name, &topic.configs)
 }
 
+/// Refuses the settings of a mirror's source if they would compact a copy whose records may have left the disks.
+pub(super) fn check_followed(state: &ClusterState, copy: &Topic, new: &Configs) -> Result<(), CommandError> {
+    if sets_compaction(new) && !sets_compaction(&copy.configs) && state.tier().has_records(copy.id) {
+        let why = "The source has become compacted, which a tiered topic can't. Delete the topic here to copy it again.";
+        return refuse(ErrorCode::InvalidConfig, why);
+    }
+    Ok(())
+}
+
 /// Refuses new settings if the topic can't be tiered, or if the records in the store would be lost.
 pub(super) fn check_change(
     state: &ClusterState,
@@ -143,6 +152,11 @@ pub(super) fn check_change(
     let why = match (is_set(now, ENABLE_KEY), is_set(new, ENABLE_KEY)) {
         (false, _) => {
             return check_enabling(state.topic_by_id(id).map_or("", |topic| &topic.name), new);
+        }
+        (true, false)
+            if state.read_only(id).is_some() && !sets_compaction(now) && state.tier().has_records(id) =>
+        {
+            "A mirrored topic stays tiered until it is promoted, because the mirror wouldn't copy the deleted records again."
         }
         (true, false) if !is_set(new, "remote.log.delete.on.disable") => {
             "It is invalid to disable remote storage without deleting remote data. To keep the remote records and stop \

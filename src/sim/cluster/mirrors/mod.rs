@@ -6,12 +6,14 @@
 //! | `moves` | runs that end with a promotion or a failover |
 //! | `histories` | sources that change their history |
 //! | `backlogs` | old records, which must not count as new |
+//! | `tiered` | copies that are uploaded to an object store |
 //! | `distant` | a source behind a slow link |
 
 mod backlogs;
 mod distant;
 mod histories;
 mod moves;
+mod tiered;
 mod workload;
 
 use super::caller::{Caller, Log, To};
@@ -19,6 +21,7 @@ use super::{CLIENTS, Cluster, ClusterLayout, faults, invariants, run_with_settin
 use crate::broker::SimNode;
 use crate::exec::Exec;
 use crate::net::Host;
+use crate::objects::Bucket;
 use ringlog_admin::mirrors::{self, Action};
 use ringlog_admin::{Place, topics};
 use ringlog_base::{ErrorCode, SortedMap};
@@ -72,9 +75,19 @@ fn source_node(copy: &Cluster, layout: ClusterLayout, mut layers: ConfigLayers, 
 }
 
 /// Runs a scenario with two clusters that have just been started.
-fn run_pair<T>(
+fn run_pair<T>(exec: &Exec, layouts: [ClusterLayout; 2], scenario: impl AsyncFnOnce(Rc<Pair>) -> T) -> T {
+    run_with_stores(exec, layouts, false, async |pair| {
+        pair.watch_invariants();
+        scenario(pair).await
+    })
+}
+
+/// Like `run_pair`, without the invariants. With `has_stores`, each cluster has an object store, and
+/// the source's topics are tiered.
+fn run_with_stores<T>(
     exec: &Exec,
     [source, copy]: [ClusterLayout; 2],
+    has_stores: bool,
     scenario: impl AsyncFnOnce(Rc<Pair>) -> T,
 ) -> T {
     let with_acls = |layout| {
@@ -83,6 +96,10 @@ fn run_pair<T>(
         set(&mut layers, "super.users", "User:ANONYMOUS");
         set(&mut layers, "peer.secret.required", false);
         set(&mut layers, "log.retention.check.interval.ms", 1000);
+        if has_stores {
+            set(&mut layers, "remote.storage.url", "s3://simulated/place");
+            set(&mut layers, "remote.upload.interval.ms", 1000);
+        }
         layers
     };
     run_with_settings(exec, copy, &with_acls(copy), async |copy| {
@@ -90,13 +107,21 @@ fn run_pair<T>(
         let ids = 1..=source.brokers + source.coordinators;
         let nodes = ids.map(|id| source_node(&copy, source, layers.clone(), id)).collect();
         let source = Cluster::of_nodes(exec, copy.network.clone(), source, nodes);
+        for cluster in [&source, &copy].into_iter().filter(|_| has_stores) {
+            let bucket = Bucket::new(exec);
+            cluster.nodes.iter().for_each(|node| _ = node.bucket.get_or_init(|| bucket.for_broker()));
+        }
         source.nodes.iter().chain(&copy.nodes).for_each(SimNode::launch);
-        exec.spawn(CLIENTS, invariants::check_until_end(copy.clone()));
         scenario(Rc::new(Pair { source, copy, places: RefCell::default(), seen: RefCell::default() })).await
     })
 }
 
 impl Pair {
+    /// The invariants hold unless the copy has an unclean election.
+    fn watch_invariants(&self) {
+        self.copy.exec.spawn(CLIENTS, invariants::check_until_end(self.copy.clone()));
+    }
+
     fn any_place(&self) -> Place {
         let places = self.places.borrow();
         places[usize::try_from(self.copy.exec.below(places.len() as u64)).expect("an index")].clone()
@@ -109,7 +134,9 @@ impl Pair {
             ((4 << self.source.exec.below(12)).to_string(), self.copy.layout.min_isr.to_string());
         let own =
             [("segment.bytes", "1048576"), ("segment.ms", &segment_ms), ("min.insync.replicas", &min_isr)];
-        let settings: Vec<_> = own.iter().chain(settings).map(|(key, value)| (*key, Some(*value))).collect();
+        let tiering = tiered::topic_settings(&self.source, settings);
+        let settings: Vec<_> =
+            own.iter().chain(tiering).chain(settings).map(|(key, value)| (*key, Some(*value))).collect();
         let operation =
             topics::create(topics::new_topic(name, partitions, layout.factor, &settings), false, 5000)
                 .catching();

@@ -28,7 +28,7 @@ fn first() -> Place {
     (EVENTS.to_owned(), 0)
 }
 
-fn layouts(exec: &Exec) -> [ClusterLayout; 2] {
+pub(super) fn layouts(exec: &Exec) -> [ClusterLayout; 2] {
     let copy = ClusterLayout::draw(exec);
     [ClusterLayout { brokers: 3, coordinators: 0, factor: 3, min_isr: 2, ..copy }, copy]
 }
@@ -163,7 +163,7 @@ async fn check_refusals(pair: &Pair, producer: &mut Producer) {
     producer.deliver(&mut there, &first(), &batch).await;
 }
 
-async fn promote(pair: Rc<Pair>) -> usize {
+pub(super) async fn promote(pair: Rc<Pair>) -> usize {
     let (mut here, mut there) = (Caller::new(&pair.copy), Caller::new(&pair.source));
     let mut producer = copy_under_faults(&pair).await;
     zip(pair.source.finish(), pair.copy.finish()).await;
@@ -205,7 +205,7 @@ async fn promote(pair: Rc<Pair>) -> usize {
     count
 }
 
-async fn fail_over(pair: Rc<Pair>) -> usize {
+pub(super) async fn fail_over(pair: Rc<Pair>) -> usize {
     let (mut here, mut there) = (Caller::new(&pair.copy), Caller::new(&pair.source));
     copy_under_faults(&pair).await;
     pair.until("all topics are copied", |it| {

@@ -66,6 +66,33 @@ fn follow(epochs: &[i32]) -> MirrorCommand {
     MirrorCommand::Follow { mirror: "m".into(), topic: Box::new(topic), now_ms: 1 }
 }
 
+#[test]
+fn a_copy_is_tiered_from_version_0_4_on_and_keeps_its_records_in_the_store() {
+    let setting = |name: &str, value: &str| SortedMap::from([(name.to_owned(), value.to_owned())]);
+    let (mut state, tiered) = (copying(), setting("remote.storage.enable", "true"));
+    state.apply(&MetadataRecord::TopicConfigs { topic: ID, configs: tiered.clone() });
+    assert!(!state.is_tiered(ID));
+    state.apply(&MetadataRecord::Version(crate::MetadataVersion::V0_4));
+    assert!(state.is_tiered(ID));
+
+    let (mut compact, untiered) = (follow(&[7]), setting("remote.log.delete.on.disable", "true"));
+    if let MirrorCommand::Follow { topic, .. } = &mut compact {
+        topic.configs = setting("cleanup.policy", "compact");
+    }
+    let allowed = |state: &ClusterState| {
+        [
+            error_of(decide(state, Command::Mirror(compact.clone())).1) == ErrorCode::None,
+            crate::check_config_change(state, &crate::ConfigTarget::Topic(ID), &tiered, &untiered).is_ok(),
+        ]
+    };
+    assert_eq!(allowed(&state), [true; 2]);
+    let partition = ringlog_base::TopicPartition { topic: ID, partition: PartitionIndex(0) };
+    let head =
+        Box::new(crate::TierHead { manifest: Some(crate::Location::default()), ..crate::TierHead::empty(0) });
+    state.apply(&MetadataRecord::TierHead { partition, head });
+    assert_eq!(allowed(&state), [false; 2]);
+}
+
 /// A cluster that mirrors a topic with one partition, which is in leader epoch 7 at the source.
 fn copying() -> ClusterState {
     let mut state = cluster();

@@ -1,0 +1,50 @@
+//! Decides whether a copy is tiered. A new copy begins with its source's tiering, and then has settings of its own.
+
+use crate::Findings;
+use crate::topics::subject;
+use ringlog_admin::settings::{Setting, value_of};
+use ringlog_base::{SortedMap, TopicId};
+use ringlog_cluster::{ClusterState, MetadataVersion};
+use ringlog_conf::{EffectiveConf, TopicConf};
+
+const ENABLE: &str = "remote.storage.enable";
+const LOCAL_RETENTION: [&str; 2] = ["local.retention.ms", "local.retention.bytes"];
+
+pub(crate) fn is_adopted(setting: &str) -> bool {
+    setting == ENABLE || LOCAL_RETENTION.contains(&setting)
+}
+
+/// Adds the tiering of the source to the `configs` of a new copy, and notes if the disks have to hold all records.
+pub fn adopt(
+    (name, id): (&str, TopicId),
+    source: &[Setting],
+    (cluster, broker): (&ClusterState, &EffectiveConf<'_>),
+    configs: &mut SortedMap<String, String>,
+    findings: &mut Findings,
+) {
+    if !value_of(source, ENABLE).is_some_and(|it| it.eq_ignore_ascii_case("true")) {
+        return;
+    }
+    let (is_new, has_store) = (cluster.topic_by_id(id).is_none(), broker.startup.remote.url.is_some());
+    if is_new && has_store {
+        configs.insert(ENABLE.to_owned(), "true".to_owned());
+        for (key, value) in LOCAL_RETENTION.into_iter().filter_map(|key| Some((key, value_of(source, key)?)))
+        {
+            configs.insert(key.to_owned(), value.to_owned());
+            // A default of the source's brokers may not fit the topic, and would make every later change invalid.
+            if !TopicConf::check(configs, broker).is_ok_and(|it| it.tiering_conflict(true).is_none()) {
+                configs.remove(key);
+            }
+        }
+    }
+    let why = match () {
+        () if !has_store => "this cluster has no remote.storage.url",
+        () if cluster.metadata_version() < MetadataVersion::V0_4 => "metadata.version isn't raised yet",
+        () if !is_new && !cluster.is_tiered(id) => "the copy lacks remote.storage.enable=true",
+        () => return,
+    };
+    findings.note(
+        subject(name),
+        format!("it is tiered at the source, but the disks here must hold all its records: {why}"),
+    );
+}
