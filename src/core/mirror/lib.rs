@@ -7,6 +7,7 @@
 //! | `copy` | one partition: what its leader fetches, and whether the answer continues its log |
 //! | `session`, `lanes` | the fetch requests to one broker of the source, and the connections that they use |
 //! | `selection`, `topics`, `acls` | which topics, groups and ACLs are copied, and with which settings |
+//! | `tiering` | whether a copy is tiered |
 //! | `offsets` | which offsets of groups may be stored here |
 //! | `coverage`, `omissions` | whether all that is selected is copied, and the lasting list of what is left out |
 //! | `promotion` | what stands in the way of a promotion, and what a failover may lose |
@@ -27,6 +28,7 @@ mod selection;
 mod session;
 mod source;
 pub mod status;
+pub mod tiering;
 pub mod topics;
 
 pub use copy::{Batch, CopyRules, LocalLog, PartitionCopy, Position, Step, why_not_copyable};
