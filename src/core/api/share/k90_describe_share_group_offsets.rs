@@ -2,7 +2,8 @@
 //!
 //! Deviations from Apache Kafka:
 //! - The partitions' leaders supply both numbers, so they are current and respect the log's start. If a leader can't be
-//!   asked, the start offset is that of the last write, and the lag is -1.
+//!   asked, the start offset is that of the last write, and the lag is -1. If the share coordinator can't be asked either,
+//!   the partition has error 15.
 //! - A client that sets Ringlog's tagged field IncludeDetails also gets locks, ages and problems, for `ringlog group`.
 //!   With ListedRecords, it gets so many of each partition's held, delayed, blocked and dead records.
 //! - Groups that don't fit into the response are error 14, so that clients ask for them again.
@@ -43,8 +44,8 @@ const LISTED_MAX: usize = 10_000;
 /// The approximate size of one partition's entry in the response.
 const PARTITION_BYTES: usize = 28;
 
-/// The start offset, the lag and the details of each partition.
-type Positions = SortedMap<TopicPartition, (Offset, i64, Box<ShareDetails>)>;
+/// The start offset unless it is unknown, the lag and the details of each partition.
+type Positions = SortedMap<TopicPartition, (Option<Offset>, i64, Box<ShareDetails>)>;
 
 /// Asks a group's coordinator for its partitions, and then their leaders for the positions.
 struct PositionQuery(Wanted, GroupOp);
@@ -101,10 +102,9 @@ impl NamedTopic {
 
     fn describe(&self, context: &Context<'_>, positions: &Positions) -> DescribedTopic {
         let Failure(error_code, error_message) = self.id.err().unwrap_or_default().into();
-        let partition = |key| DescribedPartition {
-            error_code,
-            error_message: error_message.clone(),
-            ..describe(context, key, positions)
+        let partition = |key| match describe(context, key, positions) {
+            described if self.id.is_ok() => described,
+            described => DescribedPartition { error_code, error_message: error_message.clone(), ..described },
         };
         DescribedTopic {
             topic_name: self.asked.topic_name.clone(),
@@ -147,7 +147,7 @@ impl Query for PositionQuery {
     }
 }
 
-type Position = (TopicPartition, (Offset, i64, Box<ShareDetails>));
+type Position = (TopicPartition, (Option<Offset>, i64, Box<ShareDetails>));
 
 /// Asks the leaders for their positions, and the share coordinators instead of the leaders that don't answer.
 fn ask_for_positions(
@@ -178,14 +178,20 @@ fn ask_for_positions(
         let (places, calls): (Vec<usize>, Vec<_>) = states.iter().enumerate().filter_map(describe).unzip();
         call_leaders(calls.into_iter(), move |context, stored| {
             let position = |((_, state), reply): ((_, StateSummary), _)| match reply {
-                ShareReply::Position { start, lag, details } => (state.partition, (start, lag, details)),
+                ShareReply::Position { start, lag, details } => {
+                    (state.partition, (Some(start), lag, details))
+                }
                 // No leader has loaded the state yet.
                 ShareReply::Failed(ErrorCode::FencedStateEpoch) => {
-                    (state.partition, (state.start, -1, Box::default()))
+                    (state.partition, (Some(state.start), -1, Box::default()))
                 }
                 _ => (
                     state.partition,
-                    (if state_topic.is_some() { -1 } else { state.start }, -1, Box::default()),
+                    (
+                        Some(state.start).filter(|start| state_topic.is_none() || *start == NOT_STARTED),
+                        -1,
+                        Box::default(),
+                    ),
                 ),
             };
             places.into_iter().zip(stored).for_each(|(nth, reply)| replies[nth] = reply);
@@ -276,7 +282,9 @@ fn describe_groups(context: &Context<'_>, groups: Vec<AskedGroup>, listed: Optio
 
 fn describe(context: &Context<'_>, key: TopicPartition, positions: &Positions) -> DescribedPartition {
     let known = positions.get(&key).map(|(start, lag, details)| (*start, *lag, ShareDetails::clone(details)));
-    let (start_offset, lag, details) = known.unwrap_or((-1, -1, ShareDetails::default()));
+    let (start, lag, details) = known.unwrap_or((Some(NOT_STARTED), -1, ShareDetails::default()));
+    let (start_offset, error) =
+        start.map_or((-1, ErrorCode::CoordinatorNotAvailable), |it| (it, ErrorCode::None));
     let leader = context.cluster.partition(key).filter(|_| start_offset >= 0);
     let leader_epoch = leader.map_or(0, |entry| entry.leader_epoch.0);
     DescribedPartition {
@@ -285,6 +293,7 @@ fn describe(context: &Context<'_>, key: TopicPartition, positions: &Positions) -
         leader_epoch,
         lag,
         details,
+        error_code: error.code(),
         ..Default::default()
     }
 }
