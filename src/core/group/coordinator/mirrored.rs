@@ -92,6 +92,7 @@ impl GroupCoordinator {
     fn check_not_moved(&self, id: &Str, topic: &Str) -> Result<(), ErrorCode> {
         let is_subscribed = match self.groups.get(id) {
             Some(Group::Share(_)) => return Err(ErrorCode::GroupIdNotFound),
+            Some(Group::Classic(group)) => group.has_subscriber(topic),
             group => group.is_some_and(|group| !group.is_unused() && group.is_subscribed(topic)),
         };
         let mut committed = self.offsets.of_topic(id, topic).into_iter().flat_map(|offsets| offsets.values());

@@ -206,3 +206,20 @@ fn mirrored_offsets_never_replace_those_of_a_group_that_has_moved() {
     bench.restart();
     assert_eq!([9, -1].map(|offset| mirror(&mut bench, offset)), [(ErrorCode::NonEmptyGroup, 4); 2]);
 }
+
+#[test]
+fn a_joining_group_has_moved_only_with_the_topics_of_its_members() {
+    let mut bench = Bench::new();
+    let member = bench.new_member();
+    bench.join_with(9, join(&member));
+    assert_eq!(bench.state(), Some("PreparingRebalance"));
+    for (topic, expected) in [("t", ErrorCode::NonEmptyGroup), ("u", ErrorCode::None)] {
+        let mut request = commit("", -1, 5);
+        request.topics[0].name = topic.into();
+        let question = bench.ask(GroupOp::CommitMirrored { request, user: Holder::default() });
+        let Some(GroupReply::Commit(response)) = bench.reply(question) else {
+            panic!("a commit has no answer")
+        };
+        assert_eq!(code(response.topics[0].partitions[0].error_code), expected, "{topic}");
+    }
+}
