@@ -126,7 +126,6 @@ def queue(stack, kafka, copy):
     write(kafka.address, "jobs", 0)
     done = work(kafka, STEP)
     move(kafka, copy, topics=1)
-    ringlog(copy.address, "group", "reset", "workers", "--share", "--topic", "jobs", "--to", "latest")
     write(copy.address, "jobs", 1)
     assert done + work(copy, STEP) == numbers(2)
 

@@ -80,7 +80,12 @@ pub mod api {
     pub const DESCRIBE_TRANSACTIONS: SupportedApi = supported(65, "DescribeTransactions", 0, 0);
     pub const LIST_TRANSACTIONS: SupportedApi = supported(66, "ListTransactions", 0, 2);
     pub const CONSUMER_GROUP_HEARTBEAT: SupportedApi = supported(68, "ConsumerGroupHeartbeat", 0, 1);
+    /// ConsumerGroupHeartbeat, in the version of Apache Kafka 4.0.
+    pub const CONSUMER_GROUP_HEARTBEAT_WITH_REGEX: SupportedApi =
+        supported(68, "ConsumerGroupHeartbeat", 1, 1);
     pub const CONSUMER_GROUP_DESCRIBE: SupportedApi = supported(69, "ConsumerGroupDescribe", 0, 1);
+    /// ListConfigResources, in the version that lists groups (KIP-1142).
+    pub const LIST_CONFIG_RESOURCES: SupportedApi = supported(74, "ListConfigResources", 1, 1);
     pub const SHARE_GROUP_HEARTBEAT: SupportedApi = supported(76, "ShareGroupHeartbeat", 1, 1);
     pub const SHARE_GROUP_DESCRIBE: SupportedApi = supported(77, "ShareGroupDescribe", 1, 1);
     pub const STREAMS_GROUP_DESCRIBE: SupportedApi = supported(89, "StreamsGroupDescribe", 0, 1);

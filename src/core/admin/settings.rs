@@ -1,17 +1,21 @@
 //! Reads and changes the settings of topics, groups and brokers.
 
 use super::{Operation, Outcome, Recipient, api};
+use ringlog_wire::Str;
 use ringlog_wire::generated::describe_configs_request::DescribeConfigsResource;
 pub use ringlog_wire::generated::describe_configs_response::DescribeConfigsResourceResult as Setting;
 use ringlog_wire::generated::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use ringlog_wire::generated::{
     DescribeConfigsRequest, DescribeConfigsResponse, IncrementalAlterConfigsRequest,
-    IncrementalAlterConfigsResponse,
+    IncrementalAlterConfigsResponse, ListConfigResourcesRequest, ListConfigResourcesResponse,
 };
 
 /// Operations of IncrementalAlterConfigs.
 const SET: i8 = 0;
 const DELETE: i8 = 1;
+
+/// The resource type of groups.
+const GROUP: i8 = 32;
 
 /// The most topics in one DescribeConfigs request, which keeps it below the limits of brokers.
 pub const REQUEST_TOPICS_MAX: usize = 1000;
@@ -35,7 +39,7 @@ impl Resource {
     fn key(&self) -> (i8, String) {
         match self {
             Resource::Topic(name) => (2, name.clone()),
-            Resource::Group(name) => (32, name.clone()),
+            Resource::Group(name) => (GROUP, name.clone()),
             Resource::Broker(id) => (4, id.map(|id| id.to_string()).unwrap_or_default()),
             Resource::Loggers(id) => (8, id.to_string()),
         }
@@ -98,6 +102,20 @@ pub fn describe(
         let Some(result) = it.results.pop() else { return Ok(Vec::new()) };
         reply.check(&subject, result.error_code, result.error_message.as_ref()).map(|()| result.configs)
     })
+}
+
+/// The groups that have settings of their own, whether or not they exist.
+pub fn list_groups() -> Operation<Vec<Str>> {
+    let request = ListConfigResourcesRequest { resource_types: vec![GROUP] };
+    Operation::new(
+        api::LIST_CONFIG_RESOURCES,
+        Recipient::AnyBroker,
+        request,
+        |it: ListConfigResourcesResponse, reply| {
+            reply.check("the groups with settings", it.error_code, None)?;
+            Ok(it.config_resources.into_iter().map(|it| it.resource_name).collect())
+        },
+    )
 }
 
 /// The name of a topic, and settings of it.

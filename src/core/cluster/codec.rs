@@ -160,6 +160,7 @@ enums! {
         3 Delete { name, deletes_topics },
         4 Follow { mirror, topic, now_ms },
         5 FollowAcls { mirror, acls },
+        40 FollowGroup { group, from, to, topic, is_final },
         6 SetPhase { topics, phase },
         7 Stop { partition, leader_epoch, reason: Long },
         8 Retry { topic },

@@ -116,6 +116,12 @@ impl Phase {
         matches!(self, Phase::Copying | Phase::Promoting { .. })
     }
 
+    /// Whether the offsets and the settings of groups may be stored. They are final if they were read after the copy ended.
+    #[must_use]
+    pub fn takes_groups(self, is_final: bool) -> bool {
+        if is_final { self == Phase::Closing { is_failover: false } } else { self.follows_source() }
+    }
+
     #[must_use]
     pub fn is_promoted(self) -> bool {
         matches!(self, Phase::Promoted { .. })
@@ -195,6 +201,15 @@ pub enum MirrorCommand {
     FollowAcls {
         mirror: Str,
         acls: Vec<AclBinding>,
+    },
+    /// Replace the settings of a group, if they are still `from`, and the copy of `topic` hasn't ended. Settings that were
+    /// read after that end are `is_final`. Needs `MetadataVersion::V0_4`.
+    FollowGroup {
+        group: Str,
+        from: SortedMap<String, String>,
+        to: SortedMap<String, String>,
+        topic: TopicId,
+        is_final: bool,
     },
     /// Move all these topics to a phase, or none. Each must still be in the phase that it is listed with. For
     /// `Phase::Closing`, it also has the `final_end` of each partition.

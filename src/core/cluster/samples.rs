@@ -150,6 +150,13 @@ pub(crate) fn mirror_commands() -> Vec<MirrorCommand> {
         MirrorCommand::Delete { name: "m".into(), deletes_topics: true },
         MirrorCommand::Follow { mirror: "m".into(), topic: topic.into(), now_ms: 5 },
         MirrorCommand::FollowAcls { mirror: "m".into(), acls: vec![acl("a")] },
+        MirrorCommand::FollowGroup {
+            group: "g".into(),
+            from: SortedMap::new(),
+            to: SortedMap::from([("k".into(), "v".into())]),
+            topic: TOPIC,
+            is_final: true,
+        },
         set_phase(Phase::Copying, Phase::Promoting { until_ms: 1, quiet_ms: 2 }),
         set_phase(Phase::Closing { is_failover: false }, Phase::Promoted { is_failover: false }),
         set_phase(Phase::Closing { is_failover: true }, Phase::Promoted { is_failover: true }),

@@ -76,6 +76,10 @@ pub enum GroupOp {
     },
     /// Keeps the offsets that a mirror has stored in these topics from expiring. The reply is `Mirrored`.
     KeepMirrored(ringlog_base::SortedSet<ringlog_base::TopicId>),
+    /// Lists the states of share groups that mirrors have stored. The reply is `Mirrored`.
+    ListMirroredShares,
+    /// Finds out which of these groups are in use in this cluster. The reply is `Moved`.
+    FindMoved(Vec<Str>),
     /// One group of an OffsetFetch, in the form of version 8.
     Fetch {
         request: OffsetFetchRequestGroup,
@@ -142,6 +146,8 @@ pub enum GroupReply {
     OffsetsDeleted(OffsetDeleteResponse),
     /// The groups and partitions that have an offset from a mirror.
     Mirrored(Vec<(Str, ringlog_base::TopicPartition)>),
+    /// Groups, each with a topic that it has consumed and that is no copy, or with `None` because it has working members.
+    Moved(Vec<(Str, Option<ringlog_base::TopicId>)>),
     /// Also the response to `Delete`, if that has deleted a share group.
     Share(ShareGroupReply),
     StreamsHeartbeat(Box<StreamsHeartbeatReply>),
@@ -181,6 +187,8 @@ impl GroupOp {
                 | GroupOp::ConsumerDescribe { .. }
                 | GroupOp::StreamsDescribe { .. }
                 | GroupOp::List { .. }
+                | GroupOp::ListMirroredShares
+                | GroupOp::FindMoved(_)
                 | GroupOp::Share(ShareGroupOp {
                     action: GroupAction::Describe | GroupAction::ListOffsets,
                     ..

@@ -3,7 +3,7 @@
 use super::call::ClientIdentity;
 pub use ringlog_base::Now;
 use ringlog_base::memory::Pool;
-use ringlog_base::{NodeId, SortedMap, TopicPartition};
+use ringlog_base::{NodeId, SortedMap, TopicId, TopicPartition};
 use ringlog_conf::streams::StreamsSettings;
 use ringlog_wire::Str;
 use std::fmt;
@@ -91,6 +91,31 @@ impl fmt::Debug for Leaders {
     }
 }
 
+/// How far a topic that a mirror copies is on its way to this cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CopyStage {
+    Following,
+    /// The copy has ended, and a promotion takes the last positions of groups.
+    Closing,
+    FailingOver,
+}
+
+/// Looks up the stage of a topic. `None` if the topic is promoted, or was never mirrored.
+#[derive(Clone)]
+pub struct Copies(pub Rc<dyn Fn(TopicId) -> Option<CopyStage>>);
+
+impl Copies {
+    pub(super) fn contains(&self, topic: TopicId) -> bool {
+        self.0(topic).is_some()
+    }
+}
+
+impl fmt::Debug for Copies {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Copies")
+    }
+}
+
 /// Settings of a coordinator. A change takes effect with the next event.
 #[derive(Clone, Debug)]
 pub struct GroupSettings {
@@ -127,6 +152,7 @@ pub struct GroupSettings {
     /// Checks topic permissions; `None` if every client may see every topic.
     pub topic_access: Option<Rc<dyn TopicAccess>>,
     pub leaders: Leaders,
+    pub copies: Copies,
 }
 
 impl GroupSettings {
@@ -147,6 +173,7 @@ impl Default for GroupSettings {
         GroupSettings {
             topic_access: None,
             leaders: Leaders(Rc::new(|_| NodeId(0))),
+            copies: Copies(Rc::new(|_| None)),
             initial_rebalance_delay_ms: 3000,
             session_timeout_min_ms: 6000,
             session_timeout_max_ms: 1_800_000,

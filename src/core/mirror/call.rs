@@ -1,7 +1,10 @@
 //! What the brokers of a cluster ask each other about a mirror.
 
 use crate::{Finding, Problem};
-use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ProducerId, SortedMap, TopicId, TopicPartition};
+use ringlog_base::{
+    ErrorCode, LeaderEpoch, Offset, PartitionIndex, ProducerId, SortedMap, TopicId, TopicPartition,
+};
+use ringlog_share::call::MirroredStart;
 use ringlog_wire::Str;
 
 /// The most open transactions that a report names for one partition.
@@ -13,6 +16,13 @@ pub enum MirrorCall {
     Report { mirror: Str },
     /// List the offsets that a mirror has stored at the receiver's coordinators, and keep them from expiring.
     Keep { mirror: Str },
+    /// Like `Commit`, for share groups. The reply has `findings`. This call and the next two need `MetadataVersion::V0_4`.
+    StoreShares { is_final: bool, groups: Vec<GroupStarts> },
+    /// List the mirrored states of share groups, in `stored`.
+    ListShares,
+    /// List those of the groups that are in use in this cluster, in `refused`: with each of their topics that is no copy,
+    /// and with the zero ID if they have working members.
+    FindMoved { groups: Vec<Str> },
     /// Store offsets of groups that the receiver coordinates.
     Commit {
         /// Whether the offsets were read after the copy had ended. Earlier ones are refused from then on, so a request
@@ -27,6 +37,13 @@ pub struct GroupOffsets {
     pub group: Str,
     /// Sorted by topic.
     pub offsets: Vec<GroupOffset>,
+}
+
+/// Where a share group starts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupStarts {
+    pub group: Str,
+    pub topics: Vec<(TopicId, Vec<(PartitionIndex, MirroredStart)>)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,6 +8,7 @@
 //! | `session`, `lanes` | the fetch requests to one broker of the source, and the connections that they use |
 //! | `selection`, `topics`, `acls` | which topics, groups and ACLs are copied, and with which settings |
 //! | `offsets` | which offsets of groups may be stored here |
+//! | `shares`, `group_settings` | where share groups start here, and which settings groups get |
 //! | `promotion` | what stands in the way of a promotion, and what a failover may lose |
 //! | `call` | what brokers ask each other about a mirror |
 //! | `request`, `status`, `finding` | what administrators ask for, and what they are told |
@@ -16,12 +17,14 @@ pub mod acls;
 pub mod call;
 mod copy;
 mod finding;
+pub mod group_settings;
 mod lanes;
 pub mod offsets;
 pub mod promotion;
 pub mod request;
 mod selection;
 mod session;
+pub mod shares;
 mod source;
 pub mod status;
 pub mod topics;

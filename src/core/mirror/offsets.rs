@@ -5,7 +5,7 @@ use crate::{Findings, SourceView};
 use ringlog_base::{
     ErrorCode, LeaderEpoch, Offset, Order, PartitionIndex, SortedMap, SortedSet, TopicId, TopicPartition,
 };
-use ringlog_cluster::{ClusterState, Phase};
+use ringlog_cluster::ClusterState;
 use ringlog_wire::Str;
 use ringlog_wire::generated::offset_fetch_response::OffsetFetchResponseTopic;
 
@@ -15,7 +15,7 @@ pub type Stored = SortedMap<Str, Vec<TopicPartition>>;
 /// The topics whose offsets are copied, by name. Each has the end of the copy in its partitions, or `None` where no
 /// offset may be stored.
 #[derive(Debug, Default)]
-pub struct CopiedEnds(SortedMap<Str, (TopicId, Vec<Option<Offset>>)>);
+pub struct CopiedEnds(pub(crate) SortedMap<Str, (TopicId, Vec<Option<Offset>>)>);
 
 impl CopiedEnds {
     /// Leaves out the partitions whose source has another history, because its offsets mean other records.
@@ -38,6 +38,20 @@ impl CopiedEnds {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub fn topics(&self) -> impl Iterator<Item = TopicId> {
+        self.0.values().map(|(id, _)| *id)
+    }
+
+    pub(crate) fn of_topic(&self, name: &str) -> Option<(TopicId, &[Option<Offset>])> {
+        self.0.get(name).map(|(id, ends)| (*id, ends.as_slice()))
+    }
+
+    /// Whether offsets may be stored in a partition.
+    pub(crate) fn follows(&self, key: TopicPartition) -> bool {
+        let ends = self.0.values().find(|(id, _)| *id == key.topic);
+        ends.and_then(|(_, ends)| *ends.get(usize::try_from(key.partition.0).ok()?)?).is_some()
     }
 
     /// Whether these topics may get offsets in all their partitions.
@@ -82,17 +96,13 @@ impl CopiedEnds {
                 }
             }
         }
-        let follows = |key: &TopicPartition| {
-            let ends = self.0.values().find(|(id, _)| *id == key.topic);
-            ends.and_then(|(_, ends)| *ends.get(usize::try_from(key.partition.0).ok()?)?).is_some()
-        };
         let deletion = |partition| GroupOffset {
             partition,
             offset: -1,
             leader_epoch: LeaderEpoch(-1),
             metadata: Str::EMPTY,
         };
-        offsets.extend(deleted.into_iter().filter(follows).map(deletion));
+        offsets.extend(deleted.into_iter().filter(|key| self.follows(*key)).map(deletion));
         offsets.order_by_key(|it| it.partition);
         GroupOffsets { group: group.clone(), offsets }
     }
@@ -102,12 +112,6 @@ impl CopiedEnds {
 #[must_use]
 pub fn subject(group: &str) -> String {
     format!("group {group}")
-}
-
-/// Whether a topic in this phase takes offsets (`MirrorCall::Commit`).
-#[must_use]
-pub fn is_accepted(phase: Phase, is_final: bool) -> bool {
-    if is_final { phase == Phase::Closing { is_failover: false } } else { phase.follows_source() }
 }
 
 /// Describes why a coordinator here hasn't stored a group's offsets in a topic.

@@ -8,9 +8,12 @@ use bytes::Bytes;
 use ringlog_base::{NodeId, TopicPartition};
 use ringlog_cluster::{Command, CommandOutcome, Heartbeat, HeartbeatReply, StuckFetch, Symptoms};
 use ringlog_metrics::condition::DemotionReason;
-use ringlog_mirror::call::{GroupOffset, GroupOffsets, MirrorCall, MirrorReply, PartitionReport};
+use ringlog_mirror::call::{
+    GroupOffset, GroupOffsets, GroupStarts, MirrorCall, MirrorReply, PartitionReport,
+};
 use ringlog_mirror::{Finding, Problem};
 use ringlog_security::Principal;
+use ringlog_share::call::MirroredStart;
 use ringlog_wire::layout::{Absent, Codec, Decoded, Format};
 use ringlog_wire::{DecodeError, Reader, Str, Writer, codec_or, enums, structs, values};
 use std::time::Duration;
@@ -126,10 +129,18 @@ enums! {
         },
         2 WriteMarker { partition, producer_id, producer_epoch, committed, coordinator_epoch, raised },
     }
+    MirroredStart {
+        1 At(offset),
+        2 Initial(offset),
+        3 Deleted,
+    }
     MirrorCall {
         1 Report { mirror },
         2 Commit { is_final, groups },
         3 Keep { mirror },
+        4 StoreShares { is_final, groups },
+        5 ListShares,
+        6 FindMoved { groups },
     }
 }
 
@@ -147,6 +158,7 @@ structs! {
     Symptoms { disk_wait, stuck_fetches }
     StuckFetch { leader, is_in_sync }
 
+    GroupStarts { group, topics }
     GroupOffsets { group, offsets }
     GroupOffset { partition, offset, leader_epoch, metadata }
     MirrorReply { partitions, findings, refused, stored, coordinators }

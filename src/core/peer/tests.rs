@@ -5,8 +5,11 @@ use ringlog_base::{
     TopicPartition,
 };
 use ringlog_cluster::{Command, CommandOutcome, Heartbeat, HeartbeatReply, HistoryId, VersionRange};
-use ringlog_mirror::call::{GroupOffset, GroupOffsets, MirrorCall, MirrorReply, PartitionReport};
+use ringlog_mirror::call::{
+    GroupOffset, GroupOffsets, GroupStarts, MirrorCall, MirrorReply, PartitionReport,
+};
 use ringlog_mirror::{Finding, Problem};
+use ringlog_share::call::MirroredStart;
 use ringlog_wire::{DecodeError, Writer};
 
 const PROFILE: NodeProfile =
@@ -126,8 +129,14 @@ fn requests() -> Vec<PeerRequest> {
         metadata: "m".into(),
     };
     let groups = vec![GroupOffsets { group: "g".into(), offsets: vec![offset] }];
+    let starts = [MirroredStart::At(4), MirroredStart::Initial(5), MirroredStart::Deleted];
+    let topics = vec![(TopicId([8; 16]), starts.map(|it| (PartitionIndex(1), it)).to_vec())];
+    let shares = vec![GroupStarts { group: "g".into(), topics }];
     vec![
         PeerRequest::Mirror(MirrorCall::Report { mirror: "m".into() }),
+        PeerRequest::Mirror(MirrorCall::StoreShares { is_final: true, groups: shares }),
+        PeerRequest::Mirror(MirrorCall::ListShares),
+        PeerRequest::Mirror(MirrorCall::FindMoved { groups: vec!["g".into()] }),
         PeerRequest::Mirror(MirrorCall::Keep { mirror: "m".into() }),
         PeerRequest::Mirror(MirrorCall::Commit { is_final: true, groups }),
         PeerRequest::OperatorQuery(query::Query::Writers(vec!["id".into()])),

@@ -4,7 +4,7 @@ use crate::acknowledgement::Acknowledgements;
 use crate::{Acquired, MemberKey, Refusal, SessionRequest, ShareSettings};
 use bytes::Bytes;
 use ringlog_base::memory::Holder;
-use ringlog_base::{Call, ErrorCode, LeaderEpoch, Offset, TopicId, TopicPartition};
+use ringlog_base::{Call, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 use ringlog_wire::Str;
 use ringlog_wire::generated::describe_share_group_offsets_response::ShareDetails;
 use ringlog_wire::generated::share_group_describe_response::DescribedGroup;
@@ -12,6 +12,23 @@ use ringlog_wire::generated::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatRes
 
 /// The `end` of a share partition whose start `share.auto.offset.reset` still has to decide.
 pub const NOT_STARTED: Offset = -1;
+
+/// The longest ID of a share group. The ID is part of a record and of a call for each partition, and one heartbeat can
+/// name thousands of partitions in a few bytes.
+pub const GROUP_ID_BYTES_MAX: usize = 255;
+
+/// The answer to `StateOp::Open` while the state follows the source of a mirror.
+pub const FOLLOWS_SOURCE: ErrorCode = ErrorCode::PolicyViolation;
+
+/// Where a group starts in a partition, according to the source of a mirror.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MirroredStart {
+    At(Offset),
+    /// The source names no offset. This offset, or `NOT_STARTED`, applies unless the mirror has stored an offset before.
+    Initial(Offset),
+    /// The source's group no longer has the topic.
+    Deleted,
+}
 
 /// What a fetch got from one partition.
 #[derive(Debug, Default)]
@@ -212,6 +229,12 @@ pub enum GroupAction {
     /// Sets the start offsets of partitions that exist.
     AlterOffsets(Vec<(TopicPartition, Offset)>),
     DeleteOffsets(Vec<TopicId>),
+    /// Stores what a mirror has read at its source. `is_final` says that it was read after the copy had ended.
+    StoreMirrored {
+        topic: TopicId,
+        starts: Vec<(PartitionIndex, MirroredStart)>,
+        is_final: bool,
+    },
     State(TopicPartition, StateOp),
 }
 
@@ -223,5 +246,9 @@ pub enum ShareGroupReply {
     Described(DescribedGroup),
     /// The states that were listed, altered or deleted.
     States(Vec<StateSummary>),
+    /// The mirrored starts are stored.
+    Mirrored {
+        has_members: bool,
+    },
     State(ShareReply),
 }

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | 1000 | | the group's epoch; since when it has had no members, if that was noticed |
 //! | 1001 | member ID | client ID, host, rack, session timeout, subscribed topics |
-//! | 1002 | topic ID, partition | state epoch, leader epoch, version, start, end; in `__share_group_state` also the generation |
+//! | 1002 | topic ID, partition | state epoch, leader epoch, version, start, end; in `__share_group_state` also the generation; for a mirrored state the byte 1 |
 //! | 1003 | topic ID, partition, slot | the chunk's number, and its bytes |
 //!
 //! `__consumer_offsets` has groups, members, and the state with which each partition begins. `__share_group_state` has the
@@ -44,6 +44,8 @@ pub(crate) struct StateHeader {
     pub(crate) end: Offset,
     /// `None` on a group's coordinator, and while the state is replaced.
     pub(crate) generation: Option<StateEpoch>,
+    /// Whether a mirror has stored the state, and no leader has opened it since.
+    pub(crate) is_mirrored: bool,
 }
 
 /// Encodes the records of one group.
@@ -100,6 +102,9 @@ impl Records<'_> {
                 w.i32(it.leader_epoch.0);
                 [it.version, it.start, it.end].into_iter().for_each(|number| w.i64(number));
                 it.generation.into_iter().for_each(|generation| w.i64(generation.0));
+                if it.is_mirrored {
+                    w.bool(true);
+                }
             }
         });
         self.add(STATE_HEADER, &|w| w.topic_partition(partition), value.as_ref().map(|it| it as _));
@@ -186,5 +191,14 @@ fn read_profile(r: &mut Reader) -> Result<Profile, DecodeError> {
 fn read_header(r: &mut Reader) -> Result<StateHeader, DecodeError> {
     let (epoch, leader_epoch) = (StateEpoch(r.i64()?), LeaderEpoch(r.i32()?));
     let (version, start, end) = (r.i64()?, r.i64()?, r.i64()?);
-    Ok(StateHeader { epoch, leader_epoch, version, start, end, generation: optional(r)?.map(StateEpoch) })
+    let is_mirrored = r.remaining() == 1 && r.bool()?;
+    Ok(StateHeader {
+        epoch,
+        leader_epoch,
+        version,
+        start,
+        end,
+        generation: optional(r)?.map(StateEpoch),
+        is_mirrored,
+    })
 }

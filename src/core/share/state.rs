@@ -31,6 +31,10 @@ impl StoredState {
         STATE_BYTES + self.chunk_bytes
     }
 
+    pub(crate) fn is_mirrored(&self) -> bool {
+        self.header.is_some_and(|header| header.is_mirrored)
+    }
+
     /// Replaces the content of a slot.
     pub(crate) fn set_slot(&mut self, slot: i32, chunk: Option<(i64, Bytes)>) {
         let before = self.slots.remove(&slot);
@@ -71,6 +75,7 @@ impl StoredState {
         &mut self,
         partition: TopicPartition,
         start: Offset,
+        is_mirrored: bool,
         epoch: StateEpoch,
         records: &mut Records<'_>,
     ) {
@@ -78,7 +83,7 @@ impl StoredState {
         let slots = std::mem::take(self).slots;
         self.set_header(
             partition,
-            StateHeader { epoch, leader_epoch, version: 0, start, end: start, generation: None },
+            StateHeader { epoch, leader_epoch, version: 0, start, end: start, generation: None, is_mirrored },
             records,
         );
         slots.into_keys().for_each(|slot| records.state_slot(partition, slot, None));
@@ -86,7 +91,7 @@ impl StoredState {
 
     pub(crate) fn delete(mut self, partition: TopicPartition, epoch: StateEpoch, records: &mut Records<'_>) {
         if !self.slots.is_empty() {
-            self.reset(partition, NOT_STARTED, epoch, records);
+            self.reset(partition, NOT_STARTED, false, epoch, records);
         }
         records.state_header(partition, None);
     }
@@ -98,7 +103,7 @@ impl StoredState {
         origin: &LoadedState,
         records: &mut Records<'_>,
     ) {
-        self.reset(partition, NOT_STARTED, StateEpoch::default(), records);
+        self.reset(partition, NOT_STARTED, false, StateEpoch::default(), records);
         for (slot, (number, bytes)) in (0..).zip(&origin.chunks) {
             self.set_slot(slot, Some((*number, bytes.clone())));
             records.state_slot(partition, slot, Some((*number, bytes)));

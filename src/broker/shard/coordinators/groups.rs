@@ -7,15 +7,16 @@ use ringlog_base::memory::PoolKind;
 use ringlog_base::{
     ErrorCode, LeaderEpoch, Now, Offset, ProducerEpoch, ProducerId, ReplyTo, SortedMap, TopicPartition,
 };
-use ringlog_cluster::{NO_LEADER, Topic};
+use ringlog_cluster::{NO_LEADER, Phase, Topic};
 use ringlog_conf::AuthorizerSettings;
 use ringlog_conf::group::GroupOverrides;
 use ringlog_conf::streams::StreamsSettings;
 use ringlog_group::call::{ClientIdentity, GroupOp, GroupReply};
 use ringlog_group::rebalance_history::Rebalance;
 use ringlog_group::{
-    CommittedOffset, GroupCoordinator, GroupJob, GroupRecord, GroupSettings, Leaders, Lookup,
-    MigrationPolicy, OFFSETS_TOPIC, OwnSettings, StreamsSettingsTable, TopicAccess, TopicChange, Topics,
+    CommittedOffset, Copies, CopyStage, GroupCoordinator, GroupJob, GroupRecord, GroupSettings, Leaders,
+    Lookup, MigrationPolicy, OFFSETS_TOPIC, OwnSettings, StreamsSettingsTable, TopicAccess, TopicChange,
+    Topics,
 };
 use ringlog_peer::query::{Answer, EncodedAnswer, Query, ReadPosition, SLICE};
 use ringlog_replica::call::MarkOp;
@@ -157,8 +158,16 @@ fn settings(node: &NodeContext, record_bytes_max: usize) -> GroupSettings {
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let view = node.view().clone();
     let leader = move |key| view.read().partition(key).map_or(NO_LEADER, |entry| entry.leader);
+    let view = node.view().clone();
+    let stage = move |topic| match view.read().mirrored(topic)?.phase {
+        Phase::Promoted { .. } => None,
+        Phase::Closing { is_failover: false } => Some(CopyStage::Closing),
+        Phase::Closing { is_failover: true } => Some(CopyStage::FailingOver),
+        _ => Some(CopyStage::Following),
+    };
     GroupSettings {
         leaders: Leaders(Rc::new(leader)),
+        copies: Copies(Rc::new(stage)),
         initial_rebalance_delay_ms: millis(conf.initial_rebalance_delay),
         session_timeout_min_ms: conf.session_timeout_min_ms,
         session_timeout_max_ms: conf.session_timeout_max_ms,

@@ -213,7 +213,14 @@ impl Job<'_> {
                 .extend(found.into_iter().filter(|it| !it.is_error && it.subject.starts_with("group ")));
             let ends = CopiedEnds::new(&self.node.view().read(), topics, &seen.view, &seen.reports);
             self.response.groups = Vec::from_iter(
-                groups::copy(&mut source, listed, (&ends, Round::DryRun), &mut self.findings).await,
+                groups::copy(
+                    &mut source,
+                    (&seen.view, &selection),
+                    listed,
+                    (&ends, Round::DryRun),
+                    &mut self.findings,
+                )
+                .await,
             );
         }
         Ok(())

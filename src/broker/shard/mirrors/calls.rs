@@ -1,5 +1,6 @@
 //! Gathers the reports of a mirror's partitions from all brokers, and stores offsets at their groups' coordinators.
 
+use super::{group_settings, share_groups};
 use ringlog_base::memory::Holder;
 use ringlog_base::{
     Call, ErrorCode, NodeId, PartitionIndex, SortedMap, SortedSet, TopicId, TopicPartition, join_all,
@@ -7,9 +8,9 @@ use ringlog_base::{
 use ringlog_cluster::owner_shard;
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_group::call::{GroupOp, GroupReply};
-use ringlog_mirror::Finding;
 use ringlog_mirror::call::{GroupOffsets, MirrorCall, MirrorReply, Reports};
-use ringlog_mirror::offsets::{Stored, is_accepted};
+use ringlog_mirror::offsets::Stored;
+use ringlog_mirror::{Finding, Problem};
 use ringlog_peer::{PeerReply, PeerRequest};
 use ringlog_shard_context::message::{PeerLane, ToMirrors};
 use ringlog_shard_context::node::NodeContext;
@@ -24,10 +25,10 @@ use std::time::Duration;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most offsets that a coordinator stores in one step.
-const OFFSETS_PER_CALL_MAX: usize = 2048;
+pub(super) const OFFSETS_PER_CALL_MAX: usize = 2048;
 
 /// The user that the memory of mirrored offsets is billed to.
-const USER: &str = "mirror";
+pub(super) const USER: &str = "mirror";
 
 /// A group and a topic whose offsets weren't all stored.
 pub(super) type Refused = (Str, TopicId, ErrorCode);
@@ -59,8 +60,18 @@ pub(super) async fn keep(node: &NodeContext, mirror: &Str) -> (Stored, bool) {
     let (all, mut stored) =
         (call_all(node, MirrorCall::Keep { mirror: mirror.clone() }).await, Stored::new());
     all.stored.into_iter().for_each(|(group, key)| stored.entry(group).or_default().push(key));
+    (stored, are_all(node, &all.coordinators))
+}
+
+fn are_all(node: &NodeContext, coordinators: &[TopicPartition]) -> bool {
     let expected = node.view().read().topic(OFFSETS_TOPIC).map_or(0, |topic| topic.partitions.len());
-    (stored, SortedSet::from_iter(all.coordinators).len() == expected)
+    SortedSet::from_iter(coordinators.iter().copied()).len() == expected
+}
+
+/// Makes a call that all group coordinators have to answer.
+pub(super) async fn ask_coordinators(node: &NodeContext, call: MirrorCall) -> Result<MirrorReply, Problem> {
+    let all = Some(call_all(node, call).await).filter(|all| are_all(node, &all.coordinators));
+    all.ok_or_else(|| Problem::passing("not all their coordinators here answer"))
 }
 
 /// The reports of a mirror's present leaders, and the findings of its supervisor.
@@ -112,13 +123,13 @@ pub(super) async fn serve(node: &NodeContext, call: MirrorCall) -> MirrorReply {
                 |shard| node.ask_now(shard, |from| ToMirrors::Report { from, mirror: mirror.clone() }.into());
             pending.extend(node.every_shard().map(ask));
         }
+        MirrorCall::StoreShares { is_final, groups } => {
+            all = share_groups::store_here(node, is_final, &groups).await
+        }
+        MirrorCall::ListShares => all = share_groups::list_here(node).await,
+        MirrorCall::FindMoved { groups } => all = group_settings::find_moved(node, &groups).await,
         MirrorCall::Keep { mirror } => {
-            let led = node.view().read().topic(OFFSETS_TOPIC).map_or_else(Vec::new, |topic| {
-                let led = (0..).zip(&topic.partitions).filter(|(_, entry)| entry.leader == node.id());
-                led.map(|(index, _)| TopicPartition { topic: topic.id, partition: PartitionIndex(index) })
-                    .collect()
-            });
-            for coordinator in led {
+            for coordinator in led_coordinators(node) {
                 let ask = |from| ToMirrors::Keep { from, coordinator, mirror: mirror.clone() }.into();
                 pending.push(node.ask_now(owner_shard(coordinator, node.shards()), ask));
             }
@@ -142,8 +153,30 @@ pub(super) async fn serve(node: &NodeContext, call: MirrorCall) -> MirrorReply {
     all
 }
 
-/// Calls a coordinator on this shard.
-async fn call_coordinator(node: &NodeContext, partition: TopicPartition, op: GroupOp) -> GroupReply {
+fn led_coordinators(node: &NodeContext) -> Vec<TopicPartition> {
+    node.view().read().topic(OFFSETS_TOPIC).map_or_else(Vec::new, |topic| {
+        let led = (0..).zip(&topic.partitions).filter(|(_, entry)| entry.leader == node.id());
+        led.map(|(index, _)| TopicPartition { topic: topic.id, partition: PartitionIndex(index) }).collect()
+    })
+}
+
+/// Calls each group coordinator of this broker.
+pub(super) async fn call_led_coordinators(
+    node: &NodeContext,
+    op: &dyn Fn() -> GroupOp,
+) -> Vec<(TopicPartition, GroupReply)> {
+    join_all(
+        led_coordinators(node).into_iter().map(async |key| (key, call_coordinator(node, key, op()).await)),
+    )
+    .await
+}
+
+/// Calls a coordinator of this broker.
+pub(super) async fn call_coordinator(
+    node: &NodeContext,
+    partition: TopicPartition,
+    op: GroupOp,
+) -> GroupReply {
     let mut reply = GroupReply::Failed(ErrorCode::RequestTimedOut);
     node.within(COMMIT_TIMEOUT, async { reply = node.call_here(Call { partition, op }).await }).await;
     reply
@@ -178,7 +211,7 @@ pub(super) async fn commit_here(
     for offsets in offsets.offsets.chunk_by(|one, other| one.partition.topic == other.partition.topic) {
         let (cluster, topic_id) = (node.view().read(), offsets[0].partition.topic);
         let is_open =
-            cluster.mirrored(topic_id).is_some_and(|mirrored| is_accepted(mirrored.phase, is_final));
+            cluster.mirrored(topic_id).is_some_and(|mirrored| mirrored.phase.takes_groups(is_final));
         let Some(topic) = cluster.topic_by_id(topic_id).filter(|_| is_open) else {
             refused.push((group.clone(), topic_id, ErrorCode::FencedLeaderEpoch));
             continue;

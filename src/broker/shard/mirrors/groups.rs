@@ -1,7 +1,7 @@
 //! Copies the committed offsets of the source's groups.
 
-use super::calls;
 use super::source::{Source, problem_of};
+use super::{calls, share_groups};
 use ringlog_admin::{CoordinatorType, cluster, groups};
 use ringlog_base::{ErrorCode, Order, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_group::OFFSETS_TOPIC;
@@ -13,7 +13,7 @@ use ringlog_wire::Str;
 use ringlog_wire::generated::list_groups_response::ListedGroup;
 
 /// The number of groups whose offsets are requested together.
-const GROUPS_AT_ONCE: usize = 64;
+pub(super) const GROUPS_AT_ONCE: usize = 64;
 
 /// The state of a group without members.
 const EMPTY: &str = "Empty";
@@ -21,10 +21,18 @@ const EMPTY: &str = "Empty";
 /// A group of the source.
 pub(super) struct SourceGroup {
     pub(super) name: Str,
-    coordinator: i32,
-    has_members: bool,
+    /// Its type in ListGroups; empty if the source names no type.
+    pub(super) kind: Str,
+    pub(super) coordinator: i32,
+    pub(super) has_members: bool,
     /// The partitions in which it has a copied offset.
     stored: Vec<TopicPartition>,
+}
+
+impl SourceGroup {
+    pub(super) fn is(&self, kind: groups::GroupType) -> bool {
+        self.kind.eq_ignore_ascii_case(kind.name())
+    }
 }
 
 /// How careful a round is.
@@ -58,23 +66,26 @@ pub(super) async fn list(
         for ListedGroup { group_id, group_state, group_type, .. } in
             source.node().world().compute(select).await
         {
-            if group_type.eq_ignore_ascii_case(groups::GroupType::Share.name()) {
-                findings.note(subject(&group_id), "it is a share group, whose position isn't copied");
-            } else {
-                let (name, has_members) =
-                    (group_id.detached(), !group_state.is_empty() && group_state.as_str() != EMPTY);
-                let stored = stored.remove(&name).unwrap_or_default();
-                found.entry(name.clone()).or_insert(SourceGroup { name, coordinator, has_members, stored });
-            }
+            let (name, has_members) =
+                (group_id.detached(), !group_state.is_empty() && group_state.as_str() != EMPTY);
+            let stored = stored.remove(&name).unwrap_or_default();
+            found.entry(name.clone()).or_insert(SourceGroup {
+                name,
+                kind: group_type.detached(),
+                coordinator,
+                has_members,
+                stored,
+            });
         }
     }
     let selection = selection.clone();
     let select = move || Vec::from_iter(stored.into_iter().filter(|(name, _)| selection.has_group(name)));
     for (name, stored) in source.node().world().compute(select).await {
         match source.run(None, &cluster::find_coordinator(CoordinatorType::Group, &name)).await {
-            Ok((coordinator, _)) => drop(
-                found.insert(name.clone(), SourceGroup { name, coordinator, has_members: false, stored }),
-            ),
+            Ok((coordinator, _)) => drop(found.insert(
+                name.clone(),
+                SourceGroup { name, kind: Str::EMPTY, coordinator, has_members: false, stored },
+            )),
             Err(problem) => {
                 findings.error("groups", problem.text);
                 break;
@@ -84,14 +95,18 @@ pub(super) async fn list(
     found.into_values().collect()
 }
 
-/// Copies the offsets of groups in some topics. Returns the groups that have an offset in these topics.
+/// Copies the settings of groups, and their offsets in some topics. Returns the groups that have an offset in these topics.
 pub(super) async fn copy(
     source: &mut Source,
+    scope: (&SourceView, &Selection),
     mut all: Vec<SourceGroup>,
     (ends, round): (&CopiedEnds, Round),
     findings: &mut Findings,
 ) -> SortedSet<Str> {
-    let (node, mut copied) = (source.node().clone(), SortedSet::new());
+    let node = source.node().clone();
+    let mut copied = share_groups::copy_with_settings(source, scope, &all, (ends, round), findings).await;
+    // A share group may have taken the name of a group whose offsets are still stored here.
+    all.retain(|group| !group.is(groups::GroupType::Share) || !group.stored.is_empty());
     all.order_by_key(|group| group.coordinator);
     for at_broker in all.chunk_by(|one, other| one.coordinator == other.coordinator) {
         for some in at_broker.chunks(GROUPS_AT_ONCE) {
@@ -99,7 +114,7 @@ pub(super) async fn copy(
             let Ok(offsets) = read.map_err(|problem| findings.error("groups", problem.text)) else { break };
             copied.extend(offsets.iter().map(|it| it.group.clone()));
             if round != Round::DryRun && !offsets.is_empty() {
-                create_offsets_topic(&node).await;
+                create_group_topic(&node, OFFSETS_TOPIC).await;
                 for (group, topic, error) in calls::commit(&node, round == Round::Last, offsets).await {
                     // The copy of the topic has ended meanwhile, and the promotion takes its last offsets.
                     if round == Round::Regular && error == ErrorCode::FencedLeaderEpoch {
@@ -145,10 +160,10 @@ async fn read(
     Ok(all)
 }
 
-/// Creates `__consumer_offsets` unless a client has done so. A failure shows in the commits.
-async fn create_offsets_topic(node: &NodeContext) {
-    if node.view().read().topic(OFFSETS_TOPIC).is_none() {
+/// Creates a topic of coordinators unless a client has done so. A failure shows in the commits.
+pub(super) async fn create_group_topic(node: &NodeContext, name: &'static str) {
+    if node.view().read().topic(name).is_none() {
         let id = TopicId::from_random(node.world().random(), node.world().random());
-        node.command(vec![ringlog_api::create_group_topic(node.conf(), OFFSETS_TOPIC, id)]).await;
+        node.command(vec![ringlog_api::create_group_topic(node.conf(), name, id)]).await;
     }
 }

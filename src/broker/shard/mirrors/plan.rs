@@ -55,7 +55,14 @@ pub(super) async fn make(
         let listed = groups::list(source, (&view, selection), Stored::new(), findings).await;
         plan.groups = listed.iter().map(|group| group.name.clone()).collect();
         // Without topics, this only shows whether the offsets can be read.
-        groups::copy(source, listed, (&Default::default(), groups::Round::DryRun), findings).await;
+        groups::copy(
+            source,
+            (&view, selection),
+            listed,
+            (&Default::default(), groups::Round::DryRun),
+            findings,
+        )
+        .await;
     }
     if mirror.rules.copies_acls {
         survey::acls(source, mirror, findings).await;

@@ -193,7 +193,7 @@ impl Supervisor {
         let ends = CopiedEnds::new(&self.node.view().read(), &fetching, &view, &reports);
         if !ends.is_empty() && !self.mirror.rules.groups.is_empty() {
             let listed = groups::list(source, (&view, selection), stored, findings).await;
-            groups::copy(source, listed, (&ends, Round::Regular), findings).await;
+            groups::copy(source, (&view, selection), listed, (&ends, Round::Regular), findings).await;
         }
         // Once all topics have moved, this cluster's administrators decide who may use them.
         if !fetching.is_empty() {
@@ -262,7 +262,7 @@ impl Supervisor {
             return findings.error("groups", "not all their coordinators here answer");
         }
         let listed = groups::list(source, (view, selection), stored, findings).await;
-        groups::copy(source, listed, (ends, round), findings).await;
+        groups::copy(source, (view, selection), listed, (ends, round), findings).await;
     }
 
     /// Stores how current the copies of compacted topics are, so that a new leader doesn't take them for outdated.

@@ -8,7 +8,8 @@ use ringlog_base::{Call, ErrorCode, LeaderEpoch, Offset};
 use ringlog_conf::share::OffsetReset;
 use ringlog_replica::call::{PartitionOp, PartitionReply, Patience};
 use ringlog_share::call::{
-    LoadedState, NOT_STARTED, PersistCall, PersistOp, ShareReply, ShareRequest, StateOp, StateWrite,
+    FOLLOWS_SOURCE, LoadedState, NOT_STARTED, PersistCall, PersistOp, ShareReply, ShareRequest, StateOp,
+    StateWrite,
 };
 use ringlog_share::{Refusal, STATE_TOPIC, SharePartition, state_partition};
 use std::rc::Rc;
@@ -168,6 +169,14 @@ impl StateClient<'_> {
                 }
                 ShareReply::Failed(_) if self.site.node.is_draining() || self.hosted.is_forgotten() => {
                     return Err(NOT_LEADER);
+                }
+                // The load waits for the promotion only as long as members wait for it.
+                ShareReply::Failed(FOLLOWS_SOURCE) => {
+                    self.site.forget_absent_members();
+                    if !self.site.room.look().has_members() {
+                        return Err(NO_COORDINATOR);
+                    }
+                    self.site.node.world().sleep(pause).await;
                 }
                 ShareReply::Failed(_) => {
                     self.hosted.stall_write();

@@ -105,6 +105,8 @@ fn needed_operation(op: &GroupOp) -> Option<AclOperation> {
         | GroupOp::CommitInTransaction { .. }
         | GroupOp::CommitMirrored { .. }
         | GroupOp::KeepMirrored(_)
+        | GroupOp::ListMirroredShares
+        | GroupOp::FindMoved(_)
         | GroupOp::ConsumerHeartbeat { .. }
         | GroupOp::StreamsHeartbeat(_)
         | GroupOp::Share(_)

@@ -24,14 +24,11 @@ use ringlog_base::{Call, ErrorCode};
 use ringlog_cluster::CommandOutcome;
 use ringlog_group::call::{GroupCall, GroupOp, GroupReply};
 use ringlog_share::call::{
-    GroupAction, ShareGroupOp, ShareGroupReply, ShareOp, ShareOpReply, ShareReply, ShareRequest, StateSummary,
+    GROUP_ID_BYTES_MAX, GroupAction, ShareGroupOp, ShareGroupReply, ShareOp, ShareOpReply, ShareReply,
+    ShareRequest, StateSummary,
 };
 use ringlog_share::{STATE_TOPIC, ShareSettings};
 use ringlog_wire::Str;
-
-/// The longest ID of a share group. The ID is part of a record and of a call for each partition, and one heartbeat can
-/// name thousands of partitions in a few bytes.
-const GROUP_ID_BYTES_MAX: usize = 255;
 
 /// An error code, and its message if there is one.
 #[derive(Clone, Debug, Default)]

@@ -35,6 +35,9 @@ pub(super) fn decide(state: &ClusterState, command: MirrorCommand) -> Decided {
             }
         }
         MirrorCommand::FollowAcls { mirror, acls } => follow_acls(state, find_mirror(state, &mirror)?, acls),
+        MirrorCommand::FollowGroup { group, from, to, topic, is_final } => {
+            follow_group(state, group, (&from, to), (topic, is_final))?
+        }
         MirrorCommand::SetPhase { topics, phase } => {
             let all: Result<Vec<_>, _> =
                 topics.iter().map(|(id, from, ends)| set_phase(state, *id, (*from, phase), ends)).collect();
@@ -219,6 +222,24 @@ fn follow(state: &ClusterState, mirror: &Str, local: &Topic, source: SourceTopic
         topic.partitions.extend(added);
     }));
     Ok(records)
+}
+
+fn follow_group(
+    state: &ClusterState,
+    group: Str,
+    (from, to): (&SortedMap<String, String>, SortedMap<String, String>),
+    (topic, is_final): (TopicId, bool),
+) -> Records {
+    let target = crate::ConfigTarget::Group(group.clone());
+    let now = state.configs_of(&target);
+    if now == Some(&to) {
+        return Ok(Vec::new());
+    }
+    if now != Some(from) || !state.mirrored(topic).is_some_and(|it| it.phase.takes_groups(is_final)) {
+        return refuse(ErrorCode::InvalidRequest, "The settings or the mirror have changed meanwhile.");
+    }
+    super::check_config_change(state, &target, from, &to)?;
+    Ok(vec![MetadataRecord::GroupConfigs { group, configs: to }])
 }
 
 fn raise_epoch(

@@ -7,8 +7,9 @@ use super::groups::Group;
 use crate::call::{GroupReply, ReplyTo};
 use crate::offsets::OffsetKey;
 use crate::record;
-use crate::settings::Now;
+use crate::settings::{CopyStage, Now};
 use ringlog_base::{ErrorCode, PartitionIndex, SortedSet, TopicId, TopicPartition};
+use ringlog_share::call::{FOLLOWS_SOURCE, GroupAction, ShareGroupOp, StateOp};
 use ringlog_wire::Str;
 use ringlog_wire::generated::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -85,6 +86,62 @@ impl GroupCoordinator {
             let _ = self.store_offset(&key, &again, now);
         }
         self.answer(reply_to, GroupReply::Mirrored(found));
+    }
+
+    /// Refuses a mirror's call that comes too late, and a leader's call that comes before the promotion.
+    pub(super) fn check_mirrored_share(&self, op: &ShareGroupOp) -> Result<(), ErrorCode> {
+        let copies = &self.settings.copies;
+        match (&op.action, self.groups.get(&op.group)) {
+            (GroupAction::StoreMirrored { topic, is_final, .. }, _) => {
+                let expected = if *is_final { CopyStage::Closing } else { CopyStage::Following };
+                if copies.0(*topic) == Some(expected) { Ok(()) } else { Err(ErrorCode::FencedLeaderEpoch) }
+            }
+            (GroupAction::State(partition, StateOp::Open(_)), Some(Group::Share(group)))
+                if group.is_mirrored(*partition) && copies.contains(partition.topic) =>
+            {
+                Err(FOLLOWS_SOURCE)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Deletes a share group whose last state a mirror has deleted. The source may give the name to another kind of group.
+    pub(super) fn delete_emptied_share(&mut self, op: &ShareGroupOp) {
+        if matches!(op.action, GroupAction::StoreMirrored { .. })
+            && self.groups.share(&op.group).is_some_and(|it| it.is_empty() && it.summaries().next().is_none())
+        {
+            self.delete_group(&op.group);
+        }
+    }
+
+    pub(super) fn list_mirrored_shares(&mut self, reply_to: ReplyTo) {
+        let mut found = Vec::new();
+        for group in self.groups.iter() {
+            if let Group::Share(group) = group {
+                found.extend(group.mirrored().map(|partition| (group.id.clone(), partition)));
+            }
+        }
+        self.answer(reply_to, GroupReply::Mirrored(found));
+    }
+
+    pub(super) fn find_moved(&mut self, reply_to: ReplyTo, groups: &[Str]) {
+        let mut moved = Vec::new();
+        for id in groups {
+            let (is_working, mut topics): (bool, SortedSet<TopicId>) = match self.groups.get(id) {
+                Some(Group::Share(group)) => (
+                    !group.is_empty() && group.summaries().any(|it| !group.is_mirrored(it.partition)),
+                    group.summaries().map(|it| it.partition.topic).collect(),
+                ),
+                group => (
+                    group.is_some_and(|group| !group.is_unused()),
+                    self.offsets.topics(id).filter_map(|(name, _)| Some(self.topics.get(name)?.0)).collect(),
+                ),
+            };
+            topics.retain(|topic| !self.settings.copies.contains(*topic));
+            let reasons = topics.into_iter().map(Some).chain(is_working.then_some(None));
+            moved.extend(reasons.map(|topic| (id.clone(), topic)));
+        }
+        self.answer(reply_to, GroupReply::Moved(moved));
     }
 
     /// A group has moved with a topic when a member subscribes to it here, or a client has committed an offset of it.

@@ -294,6 +294,8 @@ impl GroupCoordinator {
             GroupOp::Commit { request, version, .. } => self.commit(reply_to, &request, version, now),
             GroupOp::CommitMirrored { request, .. } => self.commit_mirrored(reply_to, &request, now),
             GroupOp::KeepMirrored(topics) => self.keep_mirrored(reply_to, &topics, now),
+            GroupOp::ListMirroredShares => self.list_mirrored_shares(reply_to),
+            GroupOp::FindMoved(groups) => self.find_moved(reply_to, &groups),
             GroupOp::CommitInTransaction { request, version, .. } => {
                 self.commit_in_transaction(reply_to, &request, version, now);
             }

@@ -36,15 +36,17 @@ impl GroupCoordinator {
     pub(super) fn step_share(&mut self, reply_to: ReplyTo, op: &ShareGroupOp, now: Now) {
         let reply =
             self.share_reply(op, now).unwrap_or_else(|(error, why)| ShareGroupReply::Refused(error, why));
+        self.delete_emptied_share(op);
         self.settle(&op.group);
         self.answer(reply_to, GroupReply::Share(reply));
     }
 
     fn share_reply(&mut self, op: &ShareGroupOp, now: Now) -> Result<ShareGroupReply, (ErrorCode, String)> {
+        self.check_mirrored_share(op).map_err(|error| (error, String::new()))?;
         let (id, is_new) = (&op.group, !self.groups.contains(&op.group));
         let creates = match &op.action {
             GroupAction::Heartbeat(heartbeat) => heartbeat.request.member_epoch == 0,
-            GroupAction::AlterOffsets(_) => true,
+            GroupAction::AlterOffsets(_) | GroupAction::StoreMirrored { .. } => true,
             _ => false,
         };
         // A group that isn't kept gives the answer about a state of a deleted group.
@@ -108,12 +110,14 @@ impl GroupCoordinator {
         deleted
     }
 
-    /// Deletes a share group that has had no members for `offsets.retention.minutes`, unless it is paused.
+    /// Deletes a share group that has had no members for `offsets.retention.minutes`, unless it is paused or
+    /// follows the source of a mirror.
     pub(super) fn expire_share_group(&mut self, id: &Str, now: Now) {
         let Some(group) = self.groups.share(id) else { return };
         let is_paused = self.settings.group_overrides.get(id).is_some_and(|own| own.is_paused);
+        let follows = group.mirrored().any(|it| self.settings.copies.contains(it.topic));
         let mut records = Vec::new();
-        let abandoned_ms = group.abandoned_ms(now.wall_ms, is_paused, &mut records);
+        let abandoned_ms = group.abandoned_ms(now.wall_ms, is_paused || follows, &mut records);
         self.output.records.extend(converted(records));
         if abandoned_ms.is_some_and(|ms| ms >= self.settings.offsets_retention_ms) {
             self.delete_share_states(id, &|_, _| true);

@@ -187,9 +187,10 @@ impl ShareGroup {
         // As in Apache Kafka, a partition that is added to a consumed topic is read from its beginning.
         let start =
             if partitions_of(topic).any(|it| self.states.contains_key(&it)) { 0 } else { NOT_STARTED };
+        let is_mirrored = partitions_of(topic).any(|it| self.is_mirrored(it));
         for partition in partitions_of(topic) {
             if !self.states.contains_key(&partition) {
-                self.reset_state(partition, start, context);
+                self.reset_state(partition, start, is_mirrored, context);
             }
         }
         self.topics.insert(name, topic);

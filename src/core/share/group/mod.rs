@@ -5,6 +5,7 @@
 
 mod assign;
 mod heartbeat;
+mod mirrored;
 #[cfg(test)]
 mod tests;
 
@@ -184,6 +185,12 @@ impl ShareGroup {
                     records,
                 ))
             }
+            GroupAction::StoreMirrored { topic, starts, .. } => {
+                match self.store_mirrored(*topic, starts, context) {
+                    Ok(()) => ShareGroupReply::Mirrored { has_members: !self.is_empty() },
+                    Err(error) => refused(error, ""),
+                }
+            }
             GroupAction::State(partition, op) => ShareGroupReply::State(
                 self.access_state(*partition, op, context).unwrap_or_else(ShareReply::Failed),
             ),
@@ -227,12 +234,12 @@ impl ShareGroup {
         let reply = match (op, has_moved) {
             (StateOp::Verify(_), _) => Ok(ShareReply::Done),
             (StateOp::Open(start), true) => {
+                let mut opened = StateHeader { is_mirrored: false, ..header };
                 if header.end == NOT_STARTED && *start != NOT_STARTED {
-                    state.set_header(
-                        partition,
-                        StateHeader { start: *start, end: *start, ..header },
-                        records,
-                    );
+                    (opened.start, opened.end) = (*start, *start);
+                }
+                if opened != header {
+                    state.set_header(partition, opened, records);
                 }
                 state.read().map(ShareReply::Loaded)
             }
@@ -254,12 +261,13 @@ impl ShareGroup {
         &mut self,
         partition: TopicPartition,
         start: Offset,
+        is_mirrored: bool,
         context: &mut GroupContext<'_>,
     ) -> StateSummary {
         let (before, epoch) =
             (self.states.get(&partition).map_or(0, StoredState::bytes), StateEpoch(context.log_end));
         let records = &mut Records { group: &self.id, out: &mut context.records };
-        self.states.entry(partition).or_default().reset(partition, start, epoch, records);
+        self.states.entry(partition).or_default().reset(partition, start, is_mirrored, epoch, records);
         self.state_bytes = self.state_bytes + STATE_BYTES - before;
         StateSummary { partition, generation: epoch, start, has_members: false }
     }
@@ -275,7 +283,12 @@ impl ShareGroup {
         }
         self.write_header(&mut context.records);
         let alter = |&(partition, start): &(_, Offset)| {
-            self.reset_state(partition, if start == NOT_STARTED { start } else { start.max(0) }, context)
+            self.reset_state(
+                partition,
+                if start == NOT_STARTED { start } else { start.max(0) },
+                false,
+                context,
+            )
         };
         ShareGroupReply::States(offsets.iter().map(alter).collect())
     }

@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `workload` | the clients of both clusters |
 //! | `moves` | runs that end with a promotion or a failover |
+//! | `queues` | share groups and the settings of groups |
 //! | `histories` | sources that change their history |
 //! | `distant` | a source behind a slow link |
 
 mod distant;
 mod histories;
 mod moves;
+mod queues;
 mod workload;
 
 use super::caller::{Caller, Log, To};

@@ -79,6 +79,34 @@ fn epochs(state: &ClusterState) -> Vec<i32> {
 }
 
 #[test]
+fn late_settings_of_a_group_undo_neither_an_operator_nor_a_promotion() {
+    let (mut state, closing) = (cluster(), Phase::Closing { is_failover: false });
+    let order = |value: &str| {
+        SortedMap::from_iter((!value.is_empty()).then(|| ("share.order".to_owned(), value.to_owned())))
+    };
+    let set = |from, to, is_final| MirrorCommand::FollowGroup {
+        group: "g".into(),
+        from: order(from),
+        to: order(to),
+        topic: ID,
+        is_final,
+    };
+    let close = MirrorCommand::SetPhase { topics: vec![(ID, Phase::Copying, vec![0])], phase: closing };
+    for (command, is_done) in [
+        (create(), true),
+        (follow(&[0]), true),
+        (set("", "key", false), true),
+        (set("", "none", false), false),
+        (close, true),
+        (set("key", "", false), false),
+        (set("key", "none", true), true),
+    ] {
+        assert_eq!(mirror(&mut state, command.clone()).is_ok(), is_done, "{command:?}");
+    }
+    assert_eq!(state.group_configs().get("g"), Some(&order("none")));
+}
+
+#[test]
 fn leader_epochs_stay_far_above_those_of_the_source() {
     let mut state = copying();
     mirror(&mut state, follow(&[90, 3]));

@@ -3,10 +3,12 @@
 use super::consumer::{first, id, next, topics};
 use super::transactional::in_transaction;
 use super::*;
+use crate::{Copies, CopyStage};
 use ringlog_base::{LeaderEpoch, PartitionIndex, SortedSet, TopicPartition};
 use ringlog_share::ShareSettings;
 use ringlog_share::call::{
-    GroupAction, Heartbeat, ShareGroupOp, ShareGroupReply, ShareReply, StateOp, StateWrite,
+    FOLLOWS_SOURCE, GroupAction, Heartbeat, MirroredStart, ShareGroupOp, ShareGroupReply, ShareReply,
+    StateOp, StateWrite,
 };
 use ringlog_wire::generated::ShareGroupHeartbeatRequest;
 
@@ -95,10 +97,68 @@ impl Bench {
         old.iter().enumerate().filter(stays).map(|(_, record)| record).chain(new).cloned().collect()
     }
 
+    fn set_stage(&mut self, stage: Option<CopyStage>) {
+        self.coordinator.settings.copies = Copies(std::rc::Rc::new(move |_| stage));
+    }
+
+    /// Stores a start in the first partition of `t`. Returns the start that the group has there afterwards.
+    fn mirror_start(&mut self, start: MirroredStart, is_final: bool) -> Result<Option<Offset>, ErrorCode> {
+        let starts = vec![(PartitionIndex(0), start)];
+        match self.share(GroupAction::StoreMirrored { topic: id("t"), starts, is_final }) {
+            ShareGroupReply::Refused(error, _) => Err(error),
+            _ => Ok(self.coordinator.share_states().next().map(|(_, state)| state.start)),
+        }
+    }
+
     fn restart_with_topics(&mut self, names: &[&str]) {
         self.restart();
         self.step(GroupEvent::Specific(TopicChange::Updated(topics(names))));
     }
+}
+
+#[test]
+fn a_mirrored_start_lasts_and_is_closed_to_members_until_the_promotion() {
+    use MirroredStart::{At, Deleted, Initial};
+    let mut bench = Bench::with_topics(&["t"]);
+    bench.set_stage(Some(CopyStage::Following));
+    assert_eq!([Initial(3), Deleted].map(|it| bench.mirror_start(it, false)), [Ok(Some(3)), Ok(None)]);
+    assert!(bench.group_types().is_empty());
+    assert_eq!(bench.mirror_start(At(5), false), Ok(Some(5)));
+    bench.restart_with_topics(&["t", ringlog_share::STATE_TOPIC]);
+    let records = bench.log.len();
+    bench.pass(2 * bench.coordinator.settings.offsets_retention_ms.unsigned_abs());
+    assert_eq!([Initial(9), At(5)].map(|it| bench.mirror_start(it, false)), [Ok(Some(5)); 2]);
+    assert_eq!(bench.log.len(), records, "an unchanged start isn't written again");
+    bench.share_heartbeat("a", 0).expect("a member may wait");
+    bench.set_stage(Some(CopyStage::Closing));
+    let open = GroupAction::State(
+        TopicPartition { topic: id("t"), partition: PartitionIndex(0) },
+        StateOp::Open(-1),
+    );
+    assert!(matches!(bench.share(open), ShareGroupReply::Refused(FOLLOWS_SOURCE, _)));
+    assert_eq!(bench.mirror_start(At(7), true), Ok(Some(7)));
+    assert_eq!(bench.mirror_start(At(6), false), Err(ErrorCode::FencedLeaderEpoch));
+    bench.set_stage(None);
+    assert_eq!(bench.mirror_start(At(6), true), Err(ErrorCode::FencedLeaderEpoch));
+    assert!(matches!(bench.first_state(StateOp::Open(-1)), ShareReply::Loaded(state) if state.end == 7));
+}
+
+#[test]
+fn the_own_state_in_a_topic_that_is_a_copy_again_is_replaced_when_the_members_have_left() {
+    let mut bench = Bench::with_topics(&["t", ringlog_share::STATE_TOPIC]);
+    bench.set_stage(Some(CopyStage::Following));
+    assert_eq!(bench.mirror_start(MirroredStart::At(7), false), Ok(Some(7)));
+    bench.set_stage(None);
+    bench.share_heartbeat("a", 0).expect("a member joins");
+    let ShareReply::Loaded(own) = bench.first_state(StateOp::Open(-1)) else { panic!("no state") };
+    bench.set_stage(Some(CopyStage::Following));
+    assert_eq!(bench.mirror_start(MirroredStart::At(7), false), Err(ErrorCode::NonEmptyGroup));
+    assert_eq!(bench.share_heartbeat("a", -1), Ok(-1));
+    assert_eq!(bench.mirror_start(MirroredStart::At(7), false), Ok(Some(7)));
+    assert_eq!(
+        bench.first_state(StateOp::Verify(own.epoch)),
+        ShareReply::Failed(ErrorCode::FencedStateEpoch)
+    );
 }
 
 #[test]
