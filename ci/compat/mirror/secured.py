@@ -83,6 +83,11 @@ def check(folder, kafka, copy):
     allow("mirror", "--cluster", "--operation", "describe")
     refuses("lacks Describe on group billing")
     allow("mirror", "--group", "*", "--operation", "describe")
+    refuses("lacks DescribeConfigs on the cluster")
+    allow("mirror", "--cluster", "--operation", "describe-configs")
+    ringlog(kafka.address, "config", "alter", "--group", "billing", "--set", "consumer.session.timeout.ms=50000")
+    refuses("lacks DescribeConfigs on group billing")
+    allow("mirror", "--group", "*", "--operation", "describe-configs")
     wait_for("the mirror is created", lambda: mirror("create", "old", "--acls")[0] == 0, 20, 0.3)
     wait_until_copied(copy.address, 1)
     hide = ["--user", "mirror", "--topic", "secret", "--operation", "all", "--deny"]

@@ -10,6 +10,7 @@
 //! | `tiering` | whether a copy is tiered |
 //! | `offsets` | which offsets of groups may be stored here |
 //! | `coverage`, `omissions` | whether all that is selected is copied, and the lasting list of what is left out |
+//! | `shares`, `group_settings` | where share groups start here, and which settings groups get |
 //! | `promotion` | what stands in the way of a promotion, and what a failover may lose |
 //! | `call` | what brokers ask each other about a mirror |
 //! | `request`, `status`, `finding` | what administrators ask for, and what they are told |
@@ -19,6 +20,7 @@ pub mod call;
 mod copy;
 pub mod coverage;
 mod finding;
+pub mod group_settings;
 mod lanes;
 pub mod offsets;
 pub mod omissions;
@@ -26,6 +28,7 @@ pub mod promotion;
 pub mod request;
 mod selection;
 mod session;
+pub mod shares;
 mod source;
 pub mod status;
 pub mod tiering;

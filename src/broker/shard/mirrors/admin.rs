@@ -273,7 +273,14 @@ impl Job<'_> {
                 groups::list(&mut source, (&seen.view, &selection), Stored::new(), &mut self.findings).await;
             let ends = CopiedEnds::new(&self.node.view().read(), topics, &seen.view, &seen.reports);
             self.response.groups = Vec::from_iter(
-                groups::copy(&mut source, listed, (&ends, Round::DryRun), &mut self.findings).await,
+                groups::copy(
+                    &mut source,
+                    (&seen.view, &selection),
+                    listed,
+                    (&ends, Round::DryRun),
+                    &mut self.findings,
+                )
+                .await,
             );
         }
         // Only the coordinators know which groups have moved, and a dry run doesn't ask them.

@@ -258,7 +258,8 @@ impl Supervisor {
         let mut evidence = RoundEvidence { is_conclusive, ..RoundEvidence::default() };
         if !ends.is_empty() && !self.mirror.rules.groups.is_empty() {
             let listed = groups::list(source, (&view, selection), stored, findings).await;
-            let copied = groups::copy(source, listed, (&ends, Round::Regular), findings).await;
+            let copied =
+                groups::copy(source, (&view, selection), listed, (&ends, Round::Regular), findings).await;
             evidence.settled.extend(copied.iter().map(|name| offsets::subject(name)));
         }
         let watermarks = source.ends_of(&view, &fetching).await;
@@ -341,7 +342,7 @@ impl Supervisor {
             return findings.error("groups", "not all their coordinators here answer");
         }
         let listed = groups::list(source, (view, selection), stored, findings).await;
-        groups::copy(source, listed, (ends, round), findings).await;
+        groups::copy(source, (view, selection), listed, (ends, round), findings).await;
     }
 
     /// Stores how current the copies of compacted topics are, so that a new leader doesn't take them for outdated.

@@ -5,16 +5,18 @@
 //! | `workload` | the clients of both clusters |
 //! | `moves` | runs that end with a promotion or a failover |
 //! | `coverage` | topics and groups that are left out |
+//! | `queues` | share groups and the settings of groups |
 //! | `histories` | sources that change their history |
 //! | `backlogs` | old records, which must not count as new |
 //! | `tiered` | copies that are uploaded to an object store |
 //! | `distant` | a source behind a slow link |
 
-mod coverage;
 mod backlogs;
+mod coverage;
 mod distant;
 mod histories;
 mod moves;
+mod queues;
 mod tiered;
 mod workload;
 
