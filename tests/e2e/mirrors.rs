@@ -67,3 +67,35 @@ fn without_its_source_a_mirror_can_only_fail_over() {
     copy.expect("produce t", "three\n");
     assert_eq!(copy.expect("consume t --from earliest --stop-at-end", ""), "one\ntwo\nthree\n");
 }
+
+#[test]
+fn a_reversal_names_the_records_that_it_cuts_and_refuses_the_wrong_direction() {
+    let (old, new) = pair("mirror-reverse");
+    let reverse = |source: &Cluster| format!("mirror reverse m --source {}", source.broker.address);
+    let refusal =
+        |at: &Cluster, source| String::from_utf8(at.run(&reverse(source), "").stdout).expect("text");
+    let records = |at: &Cluster| at.expect("consume t --from earliest --stop-at-end", "");
+    assert!(refusal(&old, &new).contains("read-only copy at the source"));
+    new.expect("mirror failover m", "");
+    old.expect("produce t", "lost\nlost too\n");
+    old.expect("consume t --group g --stop-at-end", "");
+    new.expect("produce t", "three\n");
+    new.expect("consume t --group g --from earliest --stop-at-end", "");
+    assert!(refusal(&new, &old).contains("hasn't taken it over"));
+    let cuts =
+        json!([{"topic": "t", "partition": 0, "first_lost": 2, "lost_offsets": 2, "copied_anew": null}]);
+    assert_eq!(old.json(&format!("{} --dry-run", reverse(&new)))["cuts"], cuts);
+    assert_eq!(records(&old), "one\ntwo\nlost\nlost too\n");
+    let done = old.run(&reverse(&new), "");
+    assert!(
+        done.status.success() && String::from_utf8_lossy(&done.stderr).contains("t-0: 2 offsets (2 to 3)")
+    );
+    assert_eq!(old.json(&reverse(&new))["reversed"], json!([]), "the command can be repeated");
+    new.expect("produce t", "four\n");
+    old.expect("mirror promote m --quiet 10ms --timeout 4m", "");
+    assert_eq!(records(&old), "one\ntwo\nthree\nfour\n");
+    assert_eq!(old.expect("consume t --group g --stop-at-end", ""), "four\n");
+    assert_eq!(new.json(&reverse(&old))["cuts"], json!([]));
+    old.expect("produce t", "five\n");
+    wait_for("the standby", || (status(&new)["partitions"][0]["copied_end"] == 5).then_some(()));
+}

@@ -48,6 +48,7 @@ pub mod api {
     pub const DELETE_TOPICS: SupportedApi = supported(20, "DeleteTopics", 1, 5);
     pub const DELETE_RECORDS: SupportedApi = supported(21, "DeleteRecords", 0, 2);
     pub const INIT_PRODUCER_ID: SupportedApi = supported(22, "InitProducerId", 0, 4);
+    pub const OFFSET_FOR_LEADER_EPOCH: SupportedApi = supported(23, "OffsetForLeaderEpoch", 2, 4);
     /// AddPartitionsToTxn, in the versions that clients send; later versions are for brokers.
     pub const ADD_PARTITIONS_TO_TXN: SupportedApi = supported(24, "AddPartitionsToTxn", 0, 3);
     pub const END_TXN: SupportedApi = supported(26, "EndTxn", 0, 5);

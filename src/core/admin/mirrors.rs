@@ -16,13 +16,14 @@ pub enum Action {
     Resume = 5,
     Promote = 6,
     Failover = 7,
+    Reverse = 8,
 }
 
 impl Action {
     #[must_use]
     pub fn from_code(code: i8) -> Option<Self> {
-        use Action::{Create, Delete, Failover, Pause, Promote, Resume, Update};
-        [Create, Update, Delete, Pause, Resume, Promote, Failover]
+        use Action::{Create, Delete, Failover, Pause, Promote, Resume, Reverse, Update};
+        [Create, Update, Delete, Pause, Resume, Promote, Failover, Reverse]
             .into_iter()
             .find(|action| *action as i8 == code)
     }

@@ -2,15 +2,21 @@
 
 use super::{Operation, Outcome, Place, Recipient, api, by_topic, per_topic, place_text};
 use bytes::Bytes;
-use ringlog_base::ErrorCode;
+use ringlog_base::{ErrorCode, LeaderEpoch};
 use ringlog_wire::Records;
 use ringlog_wire::generated::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use ringlog_wire::generated::elect_leaders_request::TopicPartitions;
+use ringlog_wire::generated::fetch_request::{FetchPartition, FetchTopic};
+use ringlog_wire::generated::fetch_response::PartitionData;
 use ringlog_wire::generated::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use ringlog_wire::generated::offset_for_leader_epoch_request::{
+    OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
 use ringlog_wire::generated::produce_request::{PartitionProduceData, TopicProduceData};
 use ringlog_wire::generated::{
     DeleteRecordsRequest, DeleteRecordsResponse, ElectLeadersRequest, ElectLeadersResponse, FetchRequest,
-    FetchResponse, ListOffsetsRequest, ListOffsetsResponse, ProduceRequest, ProduceResponse,
+    FetchResponse, ListOffsetsRequest, ListOffsetsResponse, OffsetForLeaderEpochRequest,
+    OffsetForLeaderEpochResponse, ProduceRequest, ProduceResponse,
 };
 
 /// The special timestamps of ListOffsets.
@@ -60,6 +66,49 @@ pub fn offsets(
 /// Sends a fetch that the caller has planned.
 pub fn fetch(leader: i32, request: FetchRequest) -> Operation<FetchResponse> {
     Operation::new(api::FETCH, Recipient::Broker(leader), request, |it, _| Ok(it))
+}
+
+/// Fetches the batch at an offset with `read_committed`, which also names the aborted transactions around the batch.
+pub fn first_committed_batch(leader: i32, place: &Place, fetch_offset: i64) -> Operation<PartitionData> {
+    let partitions = vec![FetchPartition {
+        partition: place.1,
+        fetch_offset,
+        partition_max_bytes: 1,
+        ..Default::default()
+    }];
+    let topics = vec![FetchTopic { topic: place.0.as_str().into(), partitions, ..Default::default() }];
+    let (subject, isolation_level) = (place_text(place), Isolation::ReadCommitted as i8);
+    let request = FetchRequest { max_bytes: 1, isolation_level, topics, ..Default::default() };
+    Operation::new(api::FETCH, Recipient::Broker(leader), request, move |it: FetchResponse, reply| {
+        reply.only(&subject, it.responses.into_iter().flat_map(|it| it.partitions).collect())
+    })
+}
+
+/// For each partition, the largest leader epoch that isn't above the requested epoch, and its end offset.
+pub type EpochEnds = Vec<(Place, (LeaderEpoch, i64))>;
+
+/// Looks up where leader epochs end. Each partition comes with its leader's epoch, and then the epoch to look up.
+pub fn epoch_ends(leader: i32, asked: &[(Place, LeaderEpoch, LeaderEpoch)]) -> Operation<EpochEnds> {
+    let partitions = asked.iter().map(|(place, current, epoch)| {
+        let (partition, current_leader_epoch, leader_epoch) = (place.1, current.0, epoch.0);
+        (place, OffsetForLeaderPartition { partition, current_leader_epoch, leader_epoch })
+    });
+    let topics = per_topic(partitions).into_iter();
+    let topics =
+        topics.map(|(name, partitions)| OffsetForLeaderTopic { topic: name.into(), partitions }).collect();
+    let (api, request) =
+        (api::OFFSET_FOR_LEADER_EPOCH, OffsetForLeaderEpochRequest { replica_id: -1, topics });
+    Operation::new(api, Recipient::Broker(leader), request, |it: OffsetForLeaderEpochResponse, reply| {
+        let mut found = Vec::new();
+        for topic in &it.topics {
+            for it in &topic.partitions {
+                let place = (topic.topic.to_string(), it.partition);
+                reply.check(&place_text(&place), it.error_code, None)?;
+                found.push((place, (LeaderEpoch(it.leader_epoch), it.end_offset)));
+            }
+        }
+        Ok(found)
+    })
 }
 
 /// Appends a batch with `acks=all`, and returns the offset of its first record.

@@ -85,6 +85,8 @@ enums! {
         61 RemoveMirror { name },
         62 MirroredTopic { topic, entry },
         63 DeletedTopics(topics),
+        66 Frozen { topic, until_ms },
+        67 Reversal { topic, entry },
         70 TierStatus(status),
         71 TierHead { partition, head },
     }
@@ -165,6 +167,9 @@ enums! {
         8 Retry { topic },
         9 NoteTombstones { topic, after_ms },
         10 ForgetDeletedTopics { applied },
+        30 Freeze { topics, until_ms },
+        31 Thaw { due_ms },
+        32 Reverse { mirror, topics, now_ms },
     }
     Phase {
         1 Copying,
@@ -220,6 +225,12 @@ structs! {
     MirroredTopic { mirror, phase, skips_deleted, tombstones_after_ms, partitions }
     MirroredPartition { backlog_end, final_end, stop: Long }
     SourceTopic { name, id, replication_factor, configs, skips_deleted, partitions }
+
+    Cut { epoch, offset }
+    Reversal { at_ms, partitions }
+    ReversedPartition { shared_end, cuts }
+    TopicToReverse { id, skips_deleted, tombstones_after_ms, partitions }
+    PartitionToReverse { cut, shared_end, source_epoch, source_end }
 
     ObjectId { epoch, random }
     Location { object, position, len, crc }

@@ -16,6 +16,7 @@ mod node_info;
 mod placement;
 mod readiness;
 mod record;
+mod reversal;
 mod revocations;
 #[cfg(test)]
 mod samples;
@@ -42,6 +43,7 @@ pub use names::{check_topic_name, is_internal_topic};
 pub use node_info::NodeInfo;
 pub use placement::{assignment_error, owner_shard};
 pub use record::MetadataRecord;
+pub use reversal::{Cut, PartitionToReverse, Reversal, ReversedPartition, TopicToReverse};
 pub use sessions::{FenceReason, Heartbeat, HeartbeatReply, SessionRules, Sessions, StuckFetch, Symptoms};
 pub use state::ClusterState;
 pub use tier::{

@@ -82,7 +82,7 @@ impl Mirror {
     }
 }
 
-/// The stages of a mirrored topic. It is writable only in the last one, and never returns from the last two.
+/// The stages of a mirrored topic. It is writable only in the last one, and only a reversal brings it back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     Copying,
@@ -207,6 +207,21 @@ pub enum MirrorCommand {
         partition: TopicPartition,
         leader_epoch: LeaderEpoch,
         reason: String,
+    },
+    /// Let these topics take no batches, so that a reversal can compare their logs.
+    Freeze {
+        topics: Vec<TopicId>,
+        until_ms: i64,
+    },
+    /// End the freezes that last until this time at most.
+    Thaw {
+        due_ms: i64,
+    },
+    /// Create or update a mirror, and turn all these frozen topics into its copies, or none.
+    Reverse {
+        mirror: Box<Mirror>,
+        topics: Vec<crate::TopicToReverse>,
+        now_ms: i64,
     },
     /// Let the stopped partitions of a topic try again.
     Retry {

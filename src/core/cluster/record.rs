@@ -80,6 +80,10 @@ pub enum MetadataRecord {
     MirroredTopic { topic: TopicId, entry: MirroredTopic },
     /// Replaces `ClusterState::deleted_topics`.
     DeletedTopics(Vec<(TopicId, u64)>),
+    /// A topic takes no batches until this time of the wall clock or, with `None`, takes them again.
+    Frozen { topic: TopicId, until_ms: Option<i64> },
+    /// A topic was reversed. Its partitions lose their heads in the object store if these reach beyond the cuts.
+    Reversal { topic: TopicId, entry: crate::Reversal },
     /// Replaces what the cluster knows of its place in the object store.
     TierStatus(TierStatus),
     /// Replaces what a partition has in the object store.
@@ -94,6 +98,8 @@ impl MetadataRecord {
             MetadataRecord::Topic { id, .. } => Some(*id),
             MetadataRecord::Partition { topic, .. }
             | MetadataRecord::PartitionChange { topic, .. }
+            | MetadataRecord::Frozen { topic, .. }
+            | MetadataRecord::Reversal { topic, .. }
             | MetadataRecord::TopicConfigs { topic, .. }
             | MetadataRecord::MirroredTopic { topic, .. }
             | MetadataRecord::RemoveTopic { topic } => Some(*topic),

@@ -90,6 +90,8 @@ pub(crate) fn acl(name: &str) -> AclBinding {
     }
 }
 
+const CUT: Cut = Cut { epoch: LeaderEpoch(1), offset: 2 };
+
 fn mirror() -> Box<Mirror> {
     let password = Secret::new("p").unwrap();
     Box::new(Mirror {
@@ -128,6 +130,14 @@ pub(crate) fn mirror_and_tier_records() -> Vec<MetadataRecord> {
         MetadataRecord::RemoveMirror { name: "m".into() },
         MetadataRecord::MirroredTopic { topic: TOPIC, entry },
         MetadataRecord::DeletedTopics(vec![(TOPIC, 1)]),
+        MetadataRecord::Frozen { topic: TOPIC, until_ms: Some(1) },
+        MetadataRecord::Reversal {
+            topic: TOPIC,
+            entry: Reversal {
+                at_ms: 3,
+                partitions: vec![ReversedPartition { shared_end: 4, cuts: vec![CUT] }],
+            },
+        },
         MetadataRecord::TierStatus(STATUS),
         MetadataRecord::TierHead { partition: PARTITION, head: Box::new(HEAD) },
     ]
@@ -143,6 +153,9 @@ pub(crate) fn mirror_commands() -> Vec<MirrorCommand> {
         skips_deleted: true,
         partitions: vec![(LeaderEpoch(3), 4)],
     };
+    let partitions =
+        vec![PartitionToReverse { cut: CUT, shared_end: 3, source_epoch: LeaderEpoch(4), source_end: 5 }];
+    let reversed = TopicToReverse { id: TOPIC, skips_deleted: true, tombstones_after_ms: 6, partitions };
     let set_phase = |from, phase| MirrorCommand::SetPhase { topics: vec![(TOPIC, from, vec![9])], phase };
     vec![
         MirrorCommand::Create(mirror()),
@@ -154,6 +167,9 @@ pub(crate) fn mirror_commands() -> Vec<MirrorCommand> {
         set_phase(Phase::Closing { is_failover: false }, Phase::Promoted { is_failover: false }),
         set_phase(Phase::Closing { is_failover: true }, Phase::Promoted { is_failover: true }),
         MirrorCommand::Stop { partition: PARTITION, leader_epoch: LeaderEpoch(1), reason: "why".into() },
+        MirrorCommand::Freeze { topics: vec![TOPIC], until_ms: 1 },
+        MirrorCommand::Thaw { due_ms: 1 },
+        MirrorCommand::Reverse { mirror: mirror(), topics: vec![reversed], now_ms: 7 },
         MirrorCommand::Retry { topic: TOPIC },
         MirrorCommand::NoteTombstones { topic: TOPIC, after_ms: 1 },
         MirrorCommand::ForgetDeletedTopics { applied: 1 },

@@ -6,7 +6,7 @@ use super::names::collision_key;
 use super::record::MetadataRecord;
 use super::topics::Topics;
 use super::version::{HistoryId, MetadataVersion};
-use crate::Tier;
+use crate::{Reversal, ReversedPartition, Tier};
 use bytes::Bytes;
 use ringlog_base::limits::{DELEGATION_TOKEN_SHARES, METADATA_ENTRIES_DEFAULT, REQUEST_ELEMENT_BYTES};
 use ringlog_base::shared_names::METADATA_ENTRIES_KEY;
@@ -44,6 +44,8 @@ pub struct ClusterState {
     mirrors: SortedMap<Str, Mirror>,
     mirrored: SortedMap<TopicId, MirroredTopic>,
     deleted_topics: SortedMap<TopicId, u64>,
+    frozen: SortedMap<TopicId, i64>,
+    reversals: SortedMap<TopicId, Reversal>,
     tier: Tier,
     pub(super) next_producer_id: i64,
     pub(super) voters: Vec<VoterEntry>,
@@ -233,6 +235,23 @@ impl ClusterState {
         self.deleted_topics.contains_key(&topic)
     }
 
+    /// The topics that take no batches while a reversal compares their logs, each with the time at which that ends.
+    #[must_use]
+    pub fn frozen(&self) -> &SortedMap<TopicId, i64> {
+        &self.frozen
+    }
+
+    /// `None` if the topic has never been reversed in this cluster.
+    #[must_use]
+    pub fn reversal(&self, topic: TopicId) -> Option<&Reversal> {
+        self.reversals.get(&topic)
+    }
+
+    #[must_use]
+    pub fn reversed(&self, key: TopicPartition) -> Option<&ReversedPartition> {
+        self.reversal(key.topic)?.partitions.get(usize::try_from(key.partition.0).ok()?)
+    }
+
     /// The members of the metadata quorum. Empty as long as the quorum has its configured voters.
     #[must_use]
     pub fn voters(&self) -> &[VoterEntry] {
@@ -320,6 +339,8 @@ impl ClusterState {
                 if let Some(mirror) = ended.and_then(|it| self.mirrors.get_mut(&it.mirror)) {
                     mirror.retired.push((*topic, name));
                 }
+                self.frozen.remove(topic);
+                self.reversals.remove(topic);
                 // A log may begin before its version was raised, and nodes of 0.3.0 must reach the same state.
                 if self.version >= MetadataVersion::OLDEST {
                     self.deleted_topics.insert(*topic, self.applied);
@@ -358,6 +379,9 @@ impl ClusterState {
             }
             MetadataRecord::DeletedTopics(topics) => self.deleted_topics = topics.iter().copied().collect(),
             MetadataRecord::TierStatus(_) | MetadataRecord::TierHead { .. } => {}
+            MetadataRecord::Frozen { topic, until_ms: Some(ms) } => drop(self.frozen.insert(*topic, *ms)),
+            MetadataRecord::Frozen { topic, until_ms: None } => drop(self.frozen.remove(topic)),
+            MetadataRecord::Reversal { topic, entry } => drop(self.reversals.insert(*topic, entry.clone())),
             MetadataRecord::Voters { voters } => self.voters.clone_from(voters),
             MetadataRecord::Acl { acl } => assert!(self.acls.insert(acl), "an ACL is created once"),
             MetadataRecord::RemoveAcl { acl } => {
@@ -417,6 +441,13 @@ impl ClusterState {
         }
         if !self.deleted_topics.is_empty() {
             records.push(MetadataRecord::DeletedTopics(self.deleted_topics().collect()));
+        }
+        for (&topic, &until_ms) in &self.frozen {
+            records.push(MetadataRecord::Frozen { topic, until_ms: Some(until_ms) });
+        }
+        // The reversals come before the heads, which they would remove.
+        for (&topic, entry) in &self.reversals {
+            records.push(MetadataRecord::Reversal { topic, entry: entry.clone() });
         }
         records.extend(self.tier.records());
         records.push(MetadataRecord::ProducerIds { next: self.next_producer_id });

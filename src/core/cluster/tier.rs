@@ -248,6 +248,15 @@ impl Tier {
             }
             MetadataRecord::TopicConfigs { topic, .. } if self.enabled.contains(topic) => self.forget(*topic),
             MetadataRecord::RemoveTopic { topic } => self.forget(*topic),
+            MetadataRecord::Reversal { topic, entry } => {
+                for (index, it) in (0..).zip(&entry.partitions) {
+                    let key =
+                        TopicPartition { topic: *topic, partition: ringlog_base::PartitionIndex(index) };
+                    if self.head(key).zip(it.cuts.last()).is_some_and(|(head, cut)| head.end() > cut.offset) {
+                        self.heads.remove(&key);
+                    }
+                }
+            }
             _ => {}
         }
     }

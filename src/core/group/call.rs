@@ -71,9 +71,13 @@ pub enum GroupOp {
     /// Offsets that a mirror has read at its source, with topics by name and ID. The reply is `Commit`. A topic that the
     /// group consumes in this cluster gets NON_EMPTY_GROUP. The offset -1 deletes an offset.
     CommitMirrored {
+        /// The time of the last reversal, for the topics that have had one.
+        reversed_ms: ringlog_base::SortedMap<ringlog_base::TopicId, i64>,
         request: OffsetCommitRequest,
         user: Holder,
     },
+    /// Moves offsets out of the records that reversals have cut from these topics. The reply is an empty `Mirrored`.
+    Rewind(ringlog_base::SortedMap<Str, ReversedTopic>),
     /// Keeps the offsets that a mirror has stored in these topics from expiring. The reply is `Mirrored`.
     KeepMirrored(ringlog_base::SortedSet<ringlog_base::TopicId>),
     /// One group of an OffsetFetch, in the form of version 8.
@@ -148,6 +152,14 @@ pub enum GroupReply {
     StreamsDescribed(Box<ringlog_wire::generated::streams_group_describe_response::DescribedGroup>),
 }
 
+/// The last reversal of a topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReversedTopic {
+    pub at_ms: i64,
+    /// For each partition, the offset from which its records were replaced.
+    pub shared_ends: Vec<ringlog_base::Offset>,
+}
+
 impl GroupOp {
     /// The group that the request may create or enlarge, and the user that the memory is charged to.
     pub(super) fn claim(&self) -> Option<(&Str, Holder)> {
@@ -158,7 +170,7 @@ impl GroupOp {
             GroupOp::ConsumerHeartbeat { request, client, .. } => {
                 Some((&request.group_id, Holder::named(&client.principal)))
             }
-            GroupOp::Commit { request, user, .. } | GroupOp::CommitMirrored { request, user } => {
+            GroupOp::Commit { request, user, .. } | GroupOp::CommitMirrored { request, user, .. } => {
                 Some((&request.group_id, *user))
             }
             GroupOp::CommitInTransaction { request, user, .. } => Some((&request.group_id, *user)),

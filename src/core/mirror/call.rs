@@ -1,5 +1,6 @@
 //! What the brokers of a cluster ask each other about a mirror.
 
+use crate::reversal::LogOutline;
 use crate::{Finding, Problem};
 use ringlog_base::{ErrorCode, LeaderEpoch, Offset, ProducerId, SortedMap, TopicId, TopicPartition};
 use ringlog_wire::Str;
@@ -11,6 +12,8 @@ pub const TRANSACTIONS_MAX: usize = 16;
 pub enum MirrorCall {
     /// Report on the partitions of a mirror that the receiver leads.
     Report { mirror: Str },
+    /// Describe logs that the receiver leads, and look an epoch up in each.
+    Outline { epochs: Vec<(TopicPartition, LeaderEpoch)> },
     /// List the offsets that a mirror has stored at the receiver's coordinators, and keep them from expiring.
     Keep { mirror: Str },
     /// Store offsets of groups that the receiver coordinates.
@@ -41,6 +44,7 @@ pub struct GroupOffset {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MirrorReply {
     pub partitions: Vec<PartitionReport>,
+    pub outlines: Vec<LogOutline>,
     /// What the mirror's supervisor has found, if it runs at the receiver.
     pub findings: Vec<Finding>,
     /// The groups and topics whose offsets weren't all stored.
@@ -91,6 +95,7 @@ impl PartitionReport {
 impl MirrorReply {
     pub fn merge(&mut self, other: MirrorReply) {
         self.partitions.extend(other.partitions);
+        self.outlines.extend(other.outlines);
         self.findings.extend(other.findings);
         self.refused.extend(other.refused);
         self.stored.extend(other.stored);

@@ -9,6 +9,7 @@
 //! | `selection`, `topics`, `acls` | which topics, groups and ACLs are copied, and with which settings |
 //! | `offsets` | which offsets of groups may be stored here |
 //! | `promotion` | what stands in the way of a promotion, and what a failover may lose |
+//! | `reversal` | where the logs of a former primary are cut, so that they become copies |
 //! | `call` | what brokers ask each other about a mirror |
 //! | `request`, `status`, `finding` | what administrators ask for, and what they are told |
 
@@ -20,6 +21,7 @@ mod lanes;
 pub mod offsets;
 pub mod promotion;
 pub mod request;
+pub mod reversal;
 mod selection;
 mod session;
 mod source;

@@ -9,6 +9,7 @@ use ringlog_base::{NodeId, TopicPartition};
 use ringlog_cluster::{Command, CommandOutcome, Heartbeat, HeartbeatReply, StuckFetch, Symptoms};
 use ringlog_metrics::condition::DemotionReason;
 use ringlog_mirror::call::{GroupOffset, GroupOffsets, MirrorCall, MirrorReply, PartitionReport};
+use ringlog_mirror::reversal::LogOutline;
 use ringlog_mirror::{Finding, Problem};
 use ringlog_security::Principal;
 use ringlog_wire::layout::{Absent, Codec, Decoded, Format};
@@ -100,13 +101,13 @@ bodies! {
         Txn(errors),
         Share(replies),
         Recall,
-        Mirror(reply),
         Backup { is_on_duty, held_epoch, wall_ms, defaults },
         Relay(frame: Uncopied),
     } with_tags |w, r| {
         Hello(reply, profile): put_hello_reply(w, reply, profile), read_hello_reply(r);
         Heartbeat(result): put_heartbeat_reply(w, result), read_heartbeat_reply(r);
         Fetch(reply): reply.encode(w), ReplicaFetchReply::decode(r).map(Self::Fetch);
+        Mirror(reply): put_mirror_reply(w, reply), read_mirror_reply(r);
         OperatorQuery(answers): put_answers(w, answers), read_answers(r).map(Self::OperatorQuery);
     }
 }
@@ -130,6 +131,7 @@ enums! {
         1 Report { mirror },
         2 Commit { is_final, groups },
         3 Keep { mirror },
+        7 Outline { epochs },
     }
 }
 
@@ -149,7 +151,8 @@ structs! {
 
     GroupOffsets { group, offsets }
     GroupOffset { partition, offset, leader_epoch, metadata }
-    MirrorReply { partitions, findings, refused, stored, coordinators }
+    MirrorReply { partitions, findings, refused, stored, coordinators, outlines: Absent }
+    LogOutline { partition, leader_epoch, start, end, epoch_end, newest_ms, is_compacted, is_tiered }
     PartitionReport {
         partition, leader_epoch, log_end, replicated_end, source_end, lag_ms, tombstones_after_ms, last_producer,
         open_transactions, problem: Nullable
@@ -284,4 +287,27 @@ fn read_heartbeat_reply(r: &mut Reader) -> Decoded<PeerReply> {
         Ok(tag == DEMOTION_TAG)
     })?;
     Ok(PeerReply::Heartbeat(result.map(|beat| HeartbeatReply { demotion, ..beat })))
+}
+
+/// The tag of `MirrorReply::outlines`.
+const OUTLINES_TAG: u32 = 7;
+
+fn put_mirror_reply(w: &mut Writer, reply: &MirrorReply) {
+    Peer::put(w, reply);
+    if reply.outlines.is_empty() {
+        return w.no_tagged_fields();
+    }
+    w.uvarint(1);
+    put_tagged(w, OUTLINES_TAG, |w| Peer::put(w, &reply.outlines));
+}
+
+fn read_mirror_reply(r: &mut Reader) -> Decoded<PeerReply> {
+    let mut reply: MirrorReply = Peer::get(r)?;
+    r.tagged_fields(|tag, r| {
+        if tag == OUTLINES_TAG {
+            reply.outlines = Peer::get(r)?;
+        }
+        Ok(tag == OUTLINES_TAG)
+    })?;
+    Ok(PeerReply::Mirror(reply))
 }

@@ -84,6 +84,20 @@ fn hello(credentials: HelloCredentials) -> Hello {
     }
 }
 
+fn outline_reply() -> MirrorReply {
+    let outline = ringlog_mirror::reversal::LogOutline {
+        partition: partition(1),
+        leader_epoch: LeaderEpoch(2),
+        start: 3,
+        end: 4,
+        epoch_end: (LeaderEpoch(5), 6),
+        newest_ms: 7,
+        is_compacted: true,
+        is_tiered: false,
+    };
+    MirrorReply { outlines: vec![outline], ..MirrorReply::default() }
+}
+
 fn mirror_reply() -> MirrorReply {
     let report = |problem| PartitionReport {
         partition: partition(1),
@@ -99,6 +113,7 @@ fn mirror_reply() -> MirrorReply {
     };
     MirrorReply {
         partitions: vec![report(None), report(Some(Problem { is_stop: true, text: "why".into() }))],
+        outlines: Vec::new(),
         findings: vec![Finding { is_error: true, subject: "s".into(), text: "t".into() }],
         refused: vec![("g".into(), TopicId([8; 16]), ErrorCode::InvalidRequest)],
         stored: vec![("h".into(), partition(2))],
@@ -127,6 +142,7 @@ fn requests() -> Vec<PeerRequest> {
     };
     let groups = vec![GroupOffsets { group: "g".into(), offsets: vec![offset] }];
     vec![
+        PeerRequest::Mirror(MirrorCall::Outline { epochs: vec![(partition(1), LeaderEpoch(2))] }),
         PeerRequest::Mirror(MirrorCall::Report { mirror: "m".into() }),
         PeerRequest::Mirror(MirrorCall::Keep { mirror: "m".into() }),
         PeerRequest::Mirror(MirrorCall::Commit { is_final: true, groups }),
@@ -175,6 +191,7 @@ fn replies() -> Vec<PeerReply> {
         PeerReply::Share(crate::share::examples().1),
         PeerReply::Backup { is_on_duty: true, held_epoch: 1 << 40, wall_ms: 7, defaults: vec!["-1".into()] },
         PeerReply::Recall,
+        PeerReply::Mirror(outline_reply()),
         PeerReply::Mirror(mirror_reply()),
         PeerReply::Txn(vec![vec![ErrorCode::None, ErrorCode::InvalidTxnState], vec![]]),
         PeerReply::OperatorQuery(vec![query::Answer::Nothing.encode()]),

@@ -78,6 +78,8 @@ pub enum Writer {
     Mirror,
     /// The copy has ended. The leader appends only the markers that abort its open transactions.
     Markers,
+    /// A reversal is comparing the log with that of another cluster.
+    Nobody,
 }
 
 /// An event for `Replica::step`. Times are wall-clock milliseconds. An `upto` offset is exclusive.

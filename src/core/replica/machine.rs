@@ -278,7 +278,7 @@ impl Replica {
         }
         Err(AppendRejection::of(
             ErrorCode::NotEnoughReplicas,
-            "the topic is a mirror that isn't promoted yet",
+            "the topic is a mirror that isn't promoted yet, or is about to become one",
         ))
     }
 

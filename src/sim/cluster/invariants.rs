@@ -4,7 +4,7 @@
 
 use super::{Cluster, FaultPlan};
 use ringlog_base::{LeaderEpoch, NodeId, Offset, SortedMap, TopicPartition};
-use ringlog_cluster::PartitionEntry;
+use ringlog_cluster::{Cut, PartitionEntry};
 use std::rc::Rc;
 
 /// What was observed of the replicas in a run.
@@ -19,6 +19,8 @@ struct Observations {
     stored: SortedMap<(TopicPartition, i32), Offset>,
     /// The latest metadata of each partition that any node has.
     entries: SortedMap<TopicPartition, PartitionEntry>,
+    /// The last leader epoch before the latest reversal of each partition.
+    reversed: SortedMap<TopicPartition, LeaderEpoch>,
 }
 
 /// Checks the invariants at random intervals until the run ends.
@@ -46,11 +48,13 @@ impl Observations {
                 let stored = if is_replicated(cluster) { facts.end } else { facts.durable };
                 self.stored.insert((facts.partition, node.id()), stored);
                 self.update_metadata(cluster, facts.partition, facts.entry.clone());
+                facts.cut.into_iter().for_each(|cut| self.note_cut(facts.partition, cut));
                 if let Some(epoch) = facts.leads {
                     leading.push((node.id(), epoch, facts));
                 }
             }
         }
+        leading.retain(|(_, epoch, facts)| self.reversed.get(&facts.partition) < Some(epoch));
         for (node, epoch, facts) in &leading {
             let key = facts.partition;
             let first = *self.leaders.entry((key, *epoch)).or_insert(*node);
@@ -68,6 +72,14 @@ impl Observations {
         }
         for (_, _, facts) in &leading {
             self.check_replicas(cluster, facts.partition);
+        }
+    }
+
+    /// A reversal gives up the committed records from its cut on, and no others.
+    fn note_cut(&mut self, key: TopicPartition, cut: Cut) {
+        if self.reversed.get(&key) < Some(&cut.epoch) {
+            self.reversed.insert(key, cut.epoch);
+            self.committed.get_mut(&key).into_iter().for_each(|(end, _)| *end = cut.offset.min(*end));
         }
     }
 

@@ -8,6 +8,7 @@ use ringlog_base::{
 };
 use ringlog_log::producers::ProducerInfo;
 use ringlog_log::rope::Batches;
+use ringlog_mirror::reversal::LogOutline;
 use ringlog_mirror::{Batch, LocalLog};
 use ringlog_share::{BatchSpan, LogBounds, LogEpochs};
 use std::ops::Range;
@@ -129,6 +130,9 @@ pub trait MirrorLog {
 
     /// Like `led`, but also `None` while the log can't take the source's batches.
     fn copying(&self, key: TopicPartition) -> Option<LocalLog>;
+
+    /// Like `led`, for a log that a reversal compares with the source's. `epoch` is the epoch to look up.
+    fn outline(&self, key: TopicPartition, epoch: LeaderEpoch) -> Option<LogOutline>;
 
     /// The largest timestamp in a log that this broker leads.
     fn newest_ms(&self, key: TopicPartition) -> i64;

@@ -313,6 +313,11 @@ pub enum ToMirrors {
         from: Origin,
         call: MirrorCall,
     },
+    /// This shard's part of `MirrorCall::Outline`.
+    Outline {
+        from: Origin,
+        epochs: Vec<(TopicPartition, LeaderEpoch)>,
+    },
     /// This shard's part of `MirrorCall::Report`.
     Report {
         from: Origin,

@@ -59,6 +59,10 @@ impl Job<'_> {
             Action::from_code(self.request.action).ok_or_else(|| invalid("The action is unknown."))?;
         let commands = match action {
             Action::Create | Action::Update => vec![self.define(action).await?],
+            Action::Reverse => {
+                return super::reversal::run(self.node, self.request, &mut self.findings, &mut self.response)
+                    .await;
+            }
             Action::Delete => {
                 let (name, cluster) = (self.request.name.detached(), self.node.view().read());
                 let copies =

@@ -6,7 +6,7 @@ use ringlog_base::{
 };
 use ringlog_cluster::owner_shard;
 use ringlog_group::OFFSETS_TOPIC;
-use ringlog_group::call::{GroupOp, GroupReply};
+use ringlog_group::call::{GroupOp, GroupReply, ReversedTopic};
 use ringlog_mirror::Finding;
 use ringlog_mirror::call::{GroupOffsets, MirrorCall, MirrorReply, Reports};
 use ringlog_mirror::offsets::{Stored, is_accepted};
@@ -112,6 +112,12 @@ pub(super) async fn serve(node: &NodeContext, call: MirrorCall) -> MirrorReply {
                 |shard| node.ask_now(shard, |from| ToMirrors::Report { from, mirror: mirror.clone() }.into());
             pending.extend(node.every_shard().map(ask));
         }
+        MirrorCall::Outline { epochs } => {
+            let ask = |shard| {
+                node.ask_now(shard, |from| ToMirrors::Outline { from, epochs: epochs.clone() }.into())
+            };
+            pending.extend(node.every_shard().map(ask));
+        }
         MirrorCall::Keep { mirror } => {
             let led = node.view().read().topic(OFFSETS_TOPIC).map_or_else(Vec::new, |topic| {
                 let led = (0..).zip(&topic.partitions).filter(|(_, entry)| entry.leader == node.id());
@@ -149,7 +155,25 @@ async fn call_coordinator(node: &NodeContext, partition: TopicPartition, op: Gro
     reply
 }
 
+/// The copies of a mirror that a reversal has made, by name.
+fn reversed_topics(node: &NodeContext, mirror: &str) -> SortedMap<Str, ReversedTopic> {
+    let cluster = node.view().read();
+    let copies = cluster.topics_of_mirror(mirror).filter(|(_, it)| !it.phase.is_promoted());
+    let reversed = copies.filter_map(|(topic, _)| {
+        let reversal = cluster.reversal(topic.id)?;
+        let shared_ends = reversal.partitions.iter().map(|it| it.shared_end).collect();
+        Some((topic.name.clone(), ReversedTopic { at_ms: reversal.at_ms, shared_ends }))
+    });
+    reversed.collect()
+}
+
 pub(super) async fn keep_here(node: &NodeContext, coordinator: TopicPartition, mirror: &str) -> MirrorReply {
+    let reversed = reversed_topics(node, mirror);
+    if !reversed.is_empty()
+        && let GroupReply::Failed(_) = call_coordinator(node, coordinator, GroupOp::Rewind(reversed)).await
+    {
+        return MirrorReply::default();
+    }
     let topics = {
         let cluster = node.view().read();
         cluster
@@ -198,7 +222,9 @@ pub(super) async fn commit_here(
     if !topics.is_empty() {
         let request =
             OffsetCommitRequest { group_id: group.clone(), topics, ..OffsetCommitRequest::default() };
-        let op = GroupOp::CommitMirrored { request, user: Holder::named(USER) };
+        let ids = request.topics.iter().map(|topic| topic.topic_id);
+        let reversed_ms = ids.filter_map(|id| Some((id, node.view().read().reversal(id)?.at_ms))).collect();
+        let op = GroupOp::CommitMirrored { request, user: Holder::named(USER), reversed_ms };
         match call_coordinator(node, coordinator, op).await {
             GroupReply::Commit(response) => refused.extend(response.topics.iter().filter_map(|topic| {
                 let code = topic.partitions.iter().map(|it| it.error_code).find(|code| *code != 0)?;

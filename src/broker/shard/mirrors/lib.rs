@@ -11,16 +11,19 @@
 //! | `promoter` | takes topics from `promoting` to `promoted`; it runs beside the supervisor |
 //! | `calls` | gathers reports from all brokers, and stores offsets at their coordinators |
 //! | `admin`, `plan` | the requests of administrators, and the check before a mirror is created |
+//! | `reversal`, `divergence` | turns topics into copies after a failover, and finds where their logs have to be cut |
 //!
 //! All that must survive a crash is in the metadata or in the logs. The tasks here can end and begin again at any time.
 
 mod admin;
 mod calls;
 mod copier;
+mod divergence;
 mod groups;
 mod link;
 mod plan;
 mod promoter;
+mod reversal;
 mod source;
 mod standby;
 mod supervisor;
@@ -97,6 +100,11 @@ impl Mirrors {
                     self.supervisors.borrow().get(&mirror).map(|it| it.findings()).unwrap_or_default();
                 findings.extend(self.stands_in.borrow().contains(&mirror).then(|| standby::note(node.id())));
                 out.answer(from, Box::new(MirrorReply { partitions, findings, ..MirrorReply::default() }));
+            }
+            ToMirrors::Outline { from, epochs } => {
+                let outlines =
+                    epochs.into_iter().filter_map(|(key, epoch)| self.logs.outline(key, epoch)).collect();
+                out.answer(from, Box::new(MirrorReply { outlines, ..MirrorReply::default() }));
             }
             ToMirrors::RateUsed { mirror, bytes } => {
                 self.copiers.borrow().get(&mirror).into_iter().for_each(|copier| copier.spend(bytes));

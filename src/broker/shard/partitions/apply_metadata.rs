@@ -67,6 +67,7 @@ impl MetadataApplier {
                 }
             }
         }
+        super::reversal::cut_logs(&self.replicas).await;
         super::storage_requests::apply(&self.replicas);
         self.node.with_outbox(|out| out.answer(from, ()));
     }

@@ -13,6 +13,7 @@
 //! | `reports` | lag, usage and state of the replicas, for operators |
 //! | `apply_metadata` | opens, assigns and removes replicas as the metadata demands |
 //! | `copy`, `truncation` | applies a leader's responses to the follower's log |
+//! | `reversal` | cuts the logs of topics that have become copies of another cluster |
 //! | `damage`, `repair`, `set_aside` | damaged logs, and logs without a replica |
 //! | `incomplete` | logs that are missing |
 //! | `created` | remembers which logs were created, so that a crash isn't taken for a loss |
@@ -35,6 +36,7 @@ mod reader;
 mod reads;
 mod repair;
 pub mod reports;
+mod reversal;
 mod set_aside;
 mod share_log;
 mod shortage;

@@ -1,8 +1,9 @@
 //! Appends the batches that a mirror has fetched from another cluster. The leader appends them as a follower would, and
 //! replicates them like any others.
 
-use ringlog_base::{Offset, TopicPartition};
+use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_log::producers::ProducerInfo;
+use ringlog_mirror::reversal::LogOutline;
 use ringlog_mirror::{Batch, LocalLog};
 use ringlog_replica::ReplicaEvent;
 use ringlog_shard_context::log_access::MirrorLog;
@@ -39,6 +40,21 @@ impl MirrorLog for MirrorLogs {
         let is_ready =
             is_open && !self.replicas.reader(key).is_truncating() && !self.replicas.node().is_draining();
         self.led(key).filter(|_| is_ready)
+    }
+
+    fn outline(&self, key: TopicPartition, epoch: LeaderEpoch) -> Option<LogOutline> {
+        let LocalLog { leader_epoch, end, .. } = self.led(key)?;
+        let (newest_ms, was_compacted) = (self.newest_ms(key), self.replicas.reader(key).first_dirty() > 0);
+        self.replicas.with(key, |it| LogOutline {
+            partition: key,
+            leader_epoch,
+            start: it.replica().log().earliest(),
+            end,
+            epoch_end: it.replica().log().epoch_end(epoch),
+            newest_ms,
+            is_compacted: it.replica().log().rules().compacted || was_compacted,
+            is_tiered: it.may_be_tiered(),
+        })
     }
 
     fn newest_ms(&self, key: TopicPartition) -> i64 {

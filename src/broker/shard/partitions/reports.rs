@@ -35,6 +35,8 @@ pub struct ReplicaFacts {
     /// The metadata of the partition, as far as this node knows.
     pub entry: Option<PartitionEntry>,
     pub head: Option<ringlog_cluster::TierHead>,
+    /// The cut of the partition's last reversal.
+    pub cut: Option<ringlog_cluster::Cut>,
 }
 
 /// The followers that are slow or out of sync with leaders on this shard, and the last stable offsets that are stuck.
@@ -118,6 +120,7 @@ pub fn facts(replicas: &Replicas) -> Vec<ReplicaFacts> {
             high_watermark: replica.log().high_watermark(),
             entry: view.partition(*key).cloned(),
             head: view.tier().head(*key),
+            cut: view.reversed(*key).and_then(|it| it.cuts.last().copied()),
         }
     });
     facts.collect()

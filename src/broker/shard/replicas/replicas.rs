@@ -27,6 +27,8 @@ pub struct Replicas {
     step_effects: Cell<ReplicaEffects>,
     /// A high watermark or a follower's log start offset has moved, or a replica has another role.
     changed: Notify,
+    /// The replicas that get no role until their logs are cut for a reversal.
+    uncut: RefCell<ringlog_base::SortedSet<TopicPartition>>,
 }
 
 /// The replicas during a change. Only this file can add or remove one.
@@ -94,8 +96,8 @@ fn missing_partition_error(node: &NodeContext, key: TopicPartition) -> ErrorCode
 
 impl Replicas {
     pub fn new(node: Rc<NodeContext>, storage: LogStorage) -> Rc<Self> {
-        let (table, step_effects, changed) = Default::default();
-        Rc::new(Replicas { node, storage, table, step_effects, changed })
+        let (table, step_effects, changed, uncut) = Default::default();
+        Rc::new(Replicas { node, storage, table, step_effects, changed, uncut })
     }
 
     pub fn node(&self) -> &Rc<NodeContext> {
@@ -166,6 +168,14 @@ impl Replicas {
     /// Waits for a condition that depends on high watermarks, followers' log start offsets or roles.
     pub async fn until(&self, condition: impl FnMut() -> bool) {
         self.changed.until(condition).await;
+    }
+
+    pub(crate) fn note_uncut(&self, key: TopicPartition) {
+        self.uncut.borrow_mut().insert(key);
+    }
+
+    pub fn take_uncut(&self) -> Vec<TopicPartition> {
+        self.uncut.take().into_iter().collect()
     }
 
     pub fn insert(&self, partition: Partition) {

@@ -5,7 +5,7 @@ use super::bootstrap::must_bootstrap;
 use super::replicas::Replicas;
 use super::tier::follow_head;
 use ringlog_base::{BrokerEpoch, NodeId, TopicPartition};
-use ringlog_cluster::{NO_LEADER, PartitionEntry, Topic};
+use ringlog_cluster::{Cut, NO_LEADER, PartitionEntry, Topic};
 use ringlog_io::TimeSlice;
 use ringlog_replica::{AssignedReplica, Assignment, ReplicaEvent, Writer};
 use ringlog_shard_context::message::{IsrDecision, ToCoordinators, ToReplication, ToShares};
@@ -35,6 +35,7 @@ fn assignment(node: &NodeContext, topic: &Topic, entry: &PartitionEntry) -> Assi
         is_withdrawn: node.view().withdrawal().successor(entry).is_some(),
         was_stopped_cleanly: node.clean_epoch().is_some(),
         writer: match state.read_only(topic.id) {
+            None if state.frozen().contains_key(&topic.id) => Writer::Nobody,
             None => Writer::Clients,
             Some(mirrored) if mirrored.phase.follows_source() => Writer::Mirror,
             Some(_) => Writer::Markers,
@@ -63,6 +64,14 @@ pub async fn review_leaders(replicas: Rc<Replicas>) {
     }
 }
 
+/// The cut that reversals demand of an open replica, unless its log has made the cut.
+pub fn due_cut(replicas: &Replicas, key: TopicPartition) -> Option<Cut> {
+    let view = replicas.node().view().read();
+    let (reversed, last_epoch) =
+        (view.reversed(key)?, replicas.with(key, |it| it.replica().log().last_epoch())?);
+    reversed.due(replicas.reader(key).cut_epoch(), last_epoch)
+}
+
 /// Assigns a replica the role that it has in the metadata.
 pub fn assign(replicas: &Replicas, key: TopicPartition) {
     let node = replicas.node();
@@ -72,6 +81,14 @@ pub fn assign(replicas: &Replicas, key: TopicPartition) {
         found.map(|(topic, entry)| (topic.name.clone(), assignment(node, topic, entry)))
     };
     let Some((topic, mut assignment)) = found else { return };
+    if due_cut(replicas, key).is_some() {
+        replicas.note_uncut(key);
+        // A replica that has just been opened would take itself for a follower whose log a leader has checked.
+        if replicas.with(key, |it| it.replica().has_leader()) != Some(true) {
+            return;
+        }
+        assignment.leader = None;
+    }
     assignment.leader.take_if(|_| replicas.get_mut(key).is_some_and(|mut it| must_bootstrap(node, &mut it)));
     tracing::debug!(node = node.id().0, partition = %key, ?assignment, "assigning a replica");
     let leader = assignment.leader.filter(|leader| *leader != node.id());

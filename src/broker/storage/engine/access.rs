@@ -100,6 +100,12 @@ impl LogReader<'_> {
         self.0.first_dirty()
     }
 
+    /// The epoch of the last `LogStorage::note_cut`.
+    #[must_use]
+    pub fn cut_epoch(&self) -> Option<ringlog_base::LeaderEpoch> {
+        self.0.cut_epoch()
+    }
+
     /// Size of all batches.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {

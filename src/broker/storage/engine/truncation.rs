@@ -6,7 +6,7 @@ use super::shared::Engine;
 use crate::StorageError;
 use crate::log::TruncationJob;
 use crate::status::{Claim, LogState, Work};
-use ringlog_base::TopicPartition;
+use ringlog_base::{LeaderEpoch, TopicPartition};
 use ringlog_io::IoError;
 use ringlog_log::state::PriorState;
 use std::rc::Rc;
@@ -41,6 +41,24 @@ impl LogStorage {
         self.engine.world.spawn(run.run());
     }
 
+    /// Notes durably that the owner has cut a log for a leader epoch, which is above that of the last note. The log must
+    /// stay open meanwhile. `LogReader::cut_epoch` shows whether the note was written.
+    pub async fn note_cut(&self, key: TopicPartition, epoch: LeaderEpoch) {
+        let (engine, files) = (&self.engine, self.engine.world.files());
+        let Some(path) = engine.logs.with(key, |log| log.cut_note(epoch)) else { return };
+        let write = async || -> Result<(), StorageError> {
+            files.create(&path).await?;
+            Ok(files.sync_dir(&engine.dir_of(key)).await?)
+        };
+        while let Err(error) = write().await {
+            if !error.is_shortage() {
+                return engine.fail_truncation(key, &error);
+            }
+            engine.reserve.wait_for_room("a truncation", &error).await;
+        }
+        engine.logs.with(key, |log| log.set_cut_epoch(epoch));
+    }
+
     /// Waits until a log isn't being truncated.
     pub async fn wait_for_truncation(&self, key: TopicPartition) {
         let status = self.engine.logs.get(key).map(|log| log.status().clone());
@@ -59,6 +77,19 @@ impl LogStorage {
 }
 
 impl Engine {
+    fn fail_truncation(self: &Rc<Self>, log: TopicPartition, error: &StorageError) {
+        if matches!(error, StorageError::Io(IoError::Failed { .. })) {
+            return self.fail_log_dir(error);
+        }
+        let name = self.name_of(log);
+        tracing::error!(partition = %name, %error, "the log can't be truncated: the partition is offline");
+        self.logs.with(log, |log| log.status().set_state(LogState::Offline));
+        if error.is_damage() {
+            self.metrics.count_damage();
+        }
+        self.report(StorageEvent::Failed { log, error });
+    }
+
     fn is_durable(&self, key: TopicPartition) -> bool {
         self.logs.with(key, |log| log.is_durable()).unwrap_or(true)
     }
@@ -93,7 +124,7 @@ impl TruncationRun {
                     engine.reserve.wait_for_room("a truncation", &error).await
                 }
                 Err(error) => {
-                    self.fail(&error);
+                    engine.fail_truncation(log, &error);
                     break None;
                 }
             }
@@ -101,20 +132,6 @@ impl TruncationRun {
         drop(self);
         engine.signals.plan_due.notify();
         engine.report(StorageEvent::Truncated { log, done });
-    }
-
-    fn fail(&self, error: &StorageError) {
-        let (engine, log) = (&self.engine, self.key);
-        if matches!(error, StorageError::Io(IoError::Failed { .. })) {
-            return engine.fail_log_dir(error);
-        }
-        let name = engine.name_of(log);
-        tracing::error!(partition = %name, %error, "the log can't be truncated: the partition is offline");
-        engine.logs.with(log, |log| log.status().set_state(LogState::Offline));
-        if error.is_damage() {
-            engine.metrics.count_damage();
-        }
-        engine.report(StorageEvent::Failed { log, error });
     }
 
     /// Returns what was removed; `None` if the log is offline or closed.

@@ -108,6 +108,8 @@ pub(crate) struct PartitionLog {
     durable: Offset,
     /// The first offset that compaction hasn't cleaned.
     first_dirty: Offset,
+    /// The leader epoch in the latest note of a cut (`LogStorage::note_cut`).
+    cut_epoch: Option<ringlog_base::LeaderEpoch>,
     /// When the log last got a batch, or else when it was opened, by the wall clock.
     appended_ms: i64,
     /// The generation of the pieces that the log appends.

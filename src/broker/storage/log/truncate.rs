@@ -20,7 +20,7 @@ use crate::log::checkpoint::{CheckpointJob, Checkpointed};
 use crate::source::SegmentSource;
 use crate::status::{Claim, Work};
 use ringlog_base::limits::SEGMENT_HEADER_BYTES;
-use ringlog_base::{Offset, TopicPartition};
+use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_io::{File, Files, IoError};
 use ringlog_log::checkpoint::Checkpoint;
 use ringlog_log::epochs::EpochCache;
@@ -30,6 +30,13 @@ use ringlog_log::segment::{block_ceil, block_floor};
 use ringlog_log::state::PriorState;
 use std::path::PathBuf;
 use std::rc::Rc;
+
+/// The note of a cut is an empty file, whose name is a leader epoch with this suffix.
+const CUT_SUFFIX: &str = ".reversed";
+
+pub(super) fn parse_cut_note(name: &str) -> Option<LeaderEpoch> {
+    name.strip_suffix(CUT_SUFFIX)?.parse().ok().map(LeaderEpoch)
+}
 
 /// The boundary between two batches at which a log is truncated.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,6 +86,20 @@ pub(crate) struct TruncationJob {
 }
 
 impl PartitionLog {
+    pub(crate) fn cut_epoch(&self) -> Option<LeaderEpoch> {
+        self.cut_epoch
+    }
+
+    pub(crate) fn cut_note(&self, epoch: LeaderEpoch) -> PathBuf {
+        self.dir.join(format!("{}{CUT_SUFFIX}", epoch.0))
+    }
+
+    /// Takes the epoch of a note that is durable. The note before it is removed later.
+    pub(crate) fn set_cut_epoch(&mut self, epoch: LeaderEpoch) {
+        let earlier = self.cut_epoch.replace(epoch).map(|earlier| self.cut_note(earlier));
+        self.obsolete_files.extend(earlier);
+    }
+
     /// Blocks all writes except those of the truncation that follows, while the claim lasts. All batches must be durable.
     pub(crate) fn prepare_truncation(&self) -> Claim {
         assert!(self.is_durable(), "no entry with batches of the log is being written");

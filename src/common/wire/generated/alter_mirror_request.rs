@@ -14,6 +14,7 @@ pub struct AlterMirrorRequest {
     pub timeout_ms: i32,
     pub quiet_ms: i32,
     pub deletes_topics: bool,
+    pub cuts_digest: i64,
 }
 
 impl Decode for AlterMirrorRequest {
@@ -33,7 +34,13 @@ impl Decode for AlterMirrorRequest {
         out.timeout_ms = r.i32()?;
         out.quiet_ms = r.i32()?;
         out.deletes_topics = r.bool()?;
-        r.skip_tagged_fields()?;
+        r.tagged_fields(|tag, r| {
+            match tag {
+                10 => out.cuts_digest = r.i64()?,
+                _ => return Ok(false),
+            }
+            Ok(true)
+        })?;
         Ok(out)
     }
 }
@@ -54,7 +61,13 @@ impl Encode for AlterMirrorRequest {
         w.i32(self.timeout_ms);
         w.i32(self.quiet_ms);
         w.bool(self.deletes_topics);
-        w.no_tagged_fields();
+        w.uvarint(u32::from(self.cuts_digest != 0));
+        if self.cuts_digest != 0 {
+            w.tagged_field(10, |w| {
+                w.i64(self.cuts_digest);
+                Ok(())
+            })?;
+        }
         Ok(())
     }
 }

@@ -10,6 +10,8 @@ pub struct AlterMirrorResponse {
     pub topics: Vec<Str>,
     pub groups: Vec<Str>,
     pub findings: Vec<ActionFinding>,
+    pub cuts: Vec<PlannedCut>,
+    pub cuts_digest: i64,
 }
 
 impl Decode for AlterMirrorResponse {
@@ -26,7 +28,14 @@ impl Decode for AlterMirrorResponse {
         out.topics = array(r, flexible, |r| Ok(r.string(flexible)?))?;
         out.groups = array(r, flexible, |r| Ok(r.string(flexible)?))?;
         out.findings = array(r, flexible, |r| Ok(ActionFinding::decode(r, version)?))?;
-        r.skip_tagged_fields()?;
+        r.tagged_fields(|tag, r| {
+            match tag {
+                10 => out.cuts = array(r, flexible, |r| Ok(PlannedCut::decode(r, version)?))?,
+                11 => out.cuts_digest = r.i64()?,
+                _ => return Ok(false),
+            }
+            Ok(true)
+        })?;
         Ok(out)
     }
 }
@@ -47,7 +56,19 @@ impl Encode for AlterMirrorResponse {
             w.string(item, flexible);
         }
         w.array(&self.findings, flexible, version)?;
-        w.no_tagged_fields();
+        w.uvarint(u32::from(!self.cuts.is_empty()) + u32::from(self.cuts_digest != 0));
+        if !self.cuts.is_empty() {
+            w.tagged_field(10, |w| {
+                w.array(&self.cuts, flexible, version)?;
+                Ok(())
+            })?;
+        }
+        if self.cuts_digest != 0 {
+            w.tagged_field(11, |w| {
+                w.i64(self.cuts_digest);
+                Ok(())
+            })?;
+        }
         Ok(())
     }
 }
@@ -79,6 +100,44 @@ impl Encode for ActionFinding {
         w.bool(self.is_error);
         w.string(&self.subject, flexible);
         w.string(&self.text, flexible);
+        w.no_tagged_fields();
+        Ok(())
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Default)]
+pub struct PlannedCut {
+    pub topic: Str,
+    pub partition: i32,
+    pub first_offset: i64,
+    pub end_offset: i64,
+    pub why_anew: Option<Str>,
+}
+
+impl Decode for PlannedCut {
+    #[inline]
+    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
+        let flexible = true;
+        let mut out = PlannedCut::default();
+        out.topic = r.string(flexible)?;
+        out.partition = r.i32()?;
+        out.first_offset = r.i64()?;
+        out.end_offset = r.i64()?;
+        out.why_anew = r.nullable_string(flexible)?;
+        r.skip_tagged_fields()?;
+        Ok(out)
+    }
+}
+
+impl Encode for PlannedCut {
+    #[inline]
+    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
+        let flexible = true;
+        w.string(&self.topic, flexible);
+        w.i32(self.partition);
+        w.i64(self.first_offset);
+        w.i64(self.end_offset);
+        w.nullable_string(self.why_anew.as_deref(), flexible);
         w.no_tagged_fields();
         Ok(())
     }

@@ -104,6 +104,7 @@ fn needed_operation(op: &GroupOp) -> Option<AclOperation> {
         GroupOp::Commit { .. }
         | GroupOp::CommitInTransaction { .. }
         | GroupOp::CommitMirrored { .. }
+        | GroupOp::Rewind(_)
         | GroupOp::KeepMirrored(_)
         | GroupOp::ConsumerHeartbeat { .. }
         | GroupOp::StreamsHeartbeat(_)

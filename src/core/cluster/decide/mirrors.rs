@@ -1,6 +1,6 @@
 //! Decides on mirrors and their topics.
 
-use super::{Decided, refuse, topics};
+use super::{Decided, refuse, reversal, topics};
 use crate::mirror::{
     EPOCH_LEAD, Mirror, MirrorCommand, MirroredPartition, MirroredTopic, Phase, SourceTopic,
     is_followed_setting,
@@ -15,7 +15,7 @@ use ringlog_wire::Str;
 /// Each mirror has tasks and connections on every shard.
 const MIRRORS_MAX: usize = 64;
 
-type Records = Result<Vec<MetadataRecord>, CommandError>;
+pub(super) type Records = Result<Vec<MetadataRecord>, CommandError>;
 
 pub(super) fn decide(state: &ClusterState, command: MirrorCommand) -> Decided {
     let records = match command {
@@ -47,6 +47,11 @@ pub(super) fn decide(state: &ClusterState, command: MirrorCommand) -> Decided {
             change(state, partition.topic, |topic| {
                 topic.partitions[partition.partition.0.unsigned_abs() as usize].stop = Some(reason);
             })
+        }
+        MirrorCommand::Freeze { topics, until_ms } => reversal::freeze(state, &topics, until_ms)?,
+        MirrorCommand::Thaw { due_ms } => reversal::thaw(state, due_ms),
+        MirrorCommand::Reverse { mirror, topics, now_ms } => {
+            reversal::reverse(state, mirror, &topics, now_ms)?
         }
         MirrorCommand::Retry { topic } => {
             change(state, topic, |topic| topic.partitions.iter_mut().for_each(|it| it.stop = None))
@@ -84,7 +89,7 @@ pub fn find_mirror<'a>(state: &'a ClusterState, name: &str) -> Result<&'a Mirror
     state.mirror(name).ok_or_else(missing)
 }
 
-fn create(state: &ClusterState, mirror: Box<Mirror>) -> Records {
+pub(super) fn create(state: &ClusterState, mirror: Box<Mirror>) -> Records {
     if let Some(Mirror { name, source_cluster, source, rules, .. }) = state.mirror(&mirror.name) {
         if (source_cluster, source, rules) == (&mirror.source_cluster, &mirror.source, &mirror.rules) {
             return Ok(Vec::new());
@@ -130,7 +135,7 @@ fn change(
 }
 
 /// Returns the leader epoch for a copy, which is `EPOCH_LEAD` above the source's.
-fn epoch_above(source: LeaderEpoch) -> Result<LeaderEpoch, CommandError> {
+pub(super) fn epoch_above(source: LeaderEpoch) -> Result<LeaderEpoch, CommandError> {
     if source.0 > i32::MAX - 10 * EPOCH_LEAD {
         let why = format!("The source's leader epoch {} leaves no room for higher ones.", source.0);
         return refuse(ErrorCode::InvalidRequest, why);
@@ -221,7 +226,7 @@ fn follow(state: &ClusterState, mirror: &Str, local: &Topic, source: SourceTopic
     Ok(records)
 }
 
-fn raise_epoch(
+pub(super) fn raise_epoch(
     topic: TopicId,
     index: i32,
     entry: &PartitionEntry,

@@ -11,6 +11,7 @@ mod isr;
 mod mirrors;
 mod quotas;
 mod reassign;
+mod reversal;
 mod succession;
 mod tier;
 mod tokens;

@@ -8,7 +8,7 @@ use crate::call::{GroupReply, ReplyTo};
 use crate::offsets::OffsetKey;
 use crate::record;
 use crate::settings::Now;
-use ringlog_base::{ErrorCode, PartitionIndex, SortedSet, TopicId, TopicPartition};
+use ringlog_base::{ErrorCode, PartitionIndex, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_wire::Str;
 use ringlog_wire::generated::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -23,11 +23,20 @@ use ringlog_wire::generated::{OffsetCommitRequest, OffsetCommitResponse};
 const REFRESH_SHARE: i64 = 8;
 
 impl GroupCoordinator {
-    pub(super) fn commit_mirrored(&mut self, reply_to: ReplyTo, request: &OffsetCommitRequest, now: Now) {
+    pub(super) fn commit_mirrored(
+        &mut self,
+        reply_to: ReplyTo,
+        request: &OffsetCommitRequest,
+        reversed_ms: &SortedMap<TopicId, i64>,
+        now: Now,
+    ) {
         let (group, mut topics) = (&request.group_id, Vec::with_capacity(request.topics.len()));
         let exists = self.ensure_group(group, -1, ErrorCode::GroupIdNotFound, now);
         for topic in &request.topics {
-            let allowed = exists.and_then(|()| self.check_not_moved(group, &topic.name));
+            let allowed = exists.and_then(|()| match reversed_ms.get(&topic.topic_id) {
+                Some(at_ms) => self.check_not_returned(group, &topic.name, *at_ms),
+                None => self.check_not_moved(group, &topic.name),
+            });
             let partition = |it: &OffsetCommitRequestPartition| {
                 let error = allowed
                     .and_then(|()| self.store_mirrored(group, topic, it, now))
@@ -130,7 +139,10 @@ impl GroupCoordinator {
         let is_current = self.offsets.get(group, &key.topic, key.partition).is_some_and(|known| {
             (known.offset, known.leader_epoch) == (requested.offset, requested.leader_epoch)
                 && known.metadata == *requested.metadata.unwrap_or(&Str::EMPTY)
+                && known.is_mirrored
         });
+        // Only a later record wins over the offset of a transaction from before a reversal.
+        let is_current = is_current && !self.offsets.pending.has(group, &key.topic, key.partition);
         if is_current { Ok(()) } else { self.store_offset(&key, &requested, now) }
     }
 }

@@ -12,6 +12,7 @@ mod migrate;
 mod mirrored;
 mod operator_queries;
 mod retention;
+mod reversed;
 mod share;
 mod streams;
 #[cfg(test)]
@@ -292,7 +293,10 @@ impl GroupCoordinator {
             GroupOp::Heartbeat(request) => self.heartbeat(reply_to, &request, now),
             GroupOp::Leave(request) => self.leave(reply_to, &request, now),
             GroupOp::Commit { request, version, .. } => self.commit(reply_to, &request, version, now),
-            GroupOp::CommitMirrored { request, .. } => self.commit_mirrored(reply_to, &request, now),
+            GroupOp::CommitMirrored { request, reversed_ms, .. } => {
+                self.commit_mirrored(reply_to, &request, &reversed_ms, now)
+            }
+            GroupOp::Rewind(topics) => self.rewind(reply_to, &topics, now),
             GroupOp::KeepMirrored(topics) => self.keep_mirrored(reply_to, &topics, now),
             GroupOp::CommitInTransaction { request, version, .. } => {
                 self.commit_in_transaction(reply_to, &request, version, now);

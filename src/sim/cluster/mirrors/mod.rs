@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `workload` | the clients of both clusters |
 //! | `moves` | runs that end with a promotion or a failover |
+//! | `reversals` | clusters that swap their roles again and again |
 //! | `histories` | sources that change their history |
 //! | `distant` | a source behind a slow link |
 
 mod distant;
 mod histories;
 mod moves;
+mod reversals;
 mod workload;
 
 use super::caller::{Caller, Log, To};

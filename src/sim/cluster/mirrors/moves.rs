@@ -17,18 +17,18 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// A compacted topic, and a topic that is created while the mirror runs.
-const TABLE: &str = "table";
+pub(super) const TABLE: &str = "table";
 const LATE: &str = "late";
 
 /// A group that stays at the source, and one that begins to consume here.
 const STAYING: &str = "staying";
 const MOVED: &str = "moved";
 
-fn first() -> Place {
+pub(super) fn first() -> Place {
     (EVENTS.to_owned(), 0)
 }
 
-fn layouts(exec: &Exec) -> [ClusterLayout; 2] {
+pub(super) fn layouts(exec: &Exec) -> [ClusterLayout; 2] {
     let copy = ClusterLayout::draw(exec);
     [ClusterLayout { brokers: 3, coordinators: 0, factor: 3, min_isr: 2, ..copy }, copy]
 }
@@ -79,7 +79,7 @@ async fn change_topics(pair: &Pair) {
 }
 
 /// Repeats a promotion or a failover until all topics take writes, while nodes of the copy crash.
-async fn take_over(pair: &Rc<Pair>, request: AlterMirrorRequest, phase: &str) {
+pub(super) async fn take_over(pair: &Rc<Pair>, request: AlterMirrorRequest, phase: &str) {
     let crash = async {
         for _ in 0..pair.copy.exec.below(3) {
             pair.copy.exec.sleep(pair.copy.exec.micros(0, 700_000)).await;
@@ -97,12 +97,12 @@ async fn take_over(pair: &Rc<Pair>, request: AlterMirrorRequest, phase: &str) {
 }
 
 /// The value of each key that a consumer with `read_committed` ends with.
-fn table(log: &Log) -> SortedMap<&Option<Vec<u8>>, &Option<Vec<u8>>> {
+pub(super) fn table(log: &Log) -> SortedMap<&Option<Vec<u8>>, &Option<Vec<u8>>> {
     log.records.values().filter(|it| !it.is_marker && !it.is_aborted).map(|it| (&it.key, &it.value)).collect()
 }
 
 /// Checks that two logs agree where both have a record. Only compaction may have taken records from one of them.
-fn check_agree(place: &Place, one: &Log, other: &Log) {
+pub(super) fn check_agree(place: &Place, one: &Log, other: &Log) {
     for offset in one.start.max(other.start)..one.end.min(other.end) {
         let records = [one, other].map(|log| log.records.get(&offset));
         assert!(
@@ -138,7 +138,7 @@ async fn check_identities(pair: &Pair, of_source: &SortedSet<i64>) {
     }
 }
 
-fn promotion(timeout_ms: i32) -> AlterMirrorRequest {
+pub(super) fn promotion(timeout_ms: i32) -> AlterMirrorRequest {
     AlterMirrorRequest { timeout_ms, quiet_ms: 300, ..Action::Promote.request(MIRROR) }
 }
 

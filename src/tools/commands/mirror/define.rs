@@ -76,6 +76,16 @@ fn parse_throttle(text: &str) -> Result<i64, String> {
     if text == "off" { Ok(0) } else { parse_rate(text) }
 }
 
+impl Definition {
+    pub(super) fn request(
+        &self,
+        action: Action,
+        validate_only: bool,
+    ) -> Result<AlterMirrorRequest, ClientError> {
+        self.settings.request(action, &self.name, validate_only)
+    }
+}
+
 impl Settings {
     fn request(
         &self,
@@ -117,7 +127,7 @@ pub(super) async fn create(
     flags: &Definition,
     is_plan: bool,
 ) -> Result<Report, ClientError> {
-    send(session, flags.settings.request(Action::Create, &flags.name, is_plan)?, "created").await
+    send(session, flags.request(Action::Create, is_plan)?, "created").await
 }
 
 pub(super) async fn alter(session: &mut Session, flags: &Change) -> Result<Report, ClientError> {

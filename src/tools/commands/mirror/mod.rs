@@ -6,10 +6,12 @@
 //! | `define` | `plan`, `create` and `alter` |
 //! | `status` | lag and findings |
 //! | `take_over` | `promote` and `failover` |
+//! | `reverse` | makes the old primary the standby |
 //! | `verify`, `comparison` | compare the records of both clusters |
 
 mod comparison;
 mod define;
+mod reverse;
 mod status;
 mod take_over;
 mod verify;
@@ -48,6 +50,11 @@ pub enum MirrorCommand {
     Promote(take_over::Promote),
     /// Allow writes without the source, which is gone. Open transactions are aborted, and records may be missing.
     Failover(take_over::Failover),
+    /// Make this cluster the standby of the cluster that has taken its topics over, and copy only what differs.
+    ///
+    /// The records that only this cluster has are cut. The command names them first. It creates the mirror, or uses the
+    /// existing mirror of that name.
+    Reverse(reverse::Reverse),
     /// Delete a mirror and its credentials. Promoted topics stay.
     Delete(Delete),
 }
@@ -89,6 +96,7 @@ impl MirrorCommand {
         match self {
             Self::Plan(flags) | Self::Create(flags) => &flags.brokers,
             Self::Alter(flags) => &flags.brokers,
+            Self::Reverse(flags) => &flags.definition.brokers,
             Self::Status(flags) => &flags.brokers,
             Self::Delete(flags) => &flags.brokers,
             Self::Pause(topics)
@@ -111,6 +119,7 @@ pub(crate) async fn run(session: &mut Session, command: &MirrorCommand) -> Resul
         MirrorCommand::Resume(flags) => change(session, flags.request(Action::Resume), "resumed").await,
         MirrorCommand::Promote(flags) => take_over::promote(session, flags).await,
         MirrorCommand::Failover(flags) => take_over::failover(session, flags).await,
+        MirrorCommand::Reverse(flags) => reverse::run(session, flags).await,
         MirrorCommand::Delete(flags) => delete(session, flags).await,
     }
 }

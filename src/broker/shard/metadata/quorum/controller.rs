@@ -295,9 +295,18 @@ impl MetadataQuorum {
     }
 
     /// Lets the metadata forget the deleted topics whose logs all brokers have removed. Only a mirror waits for that.
+    /// The task also thaws the topics of a reversal whose broker has crashed.
     pub(super) async fn forget_topics_task(self: Rc<Self>) {
         loop {
             self.node.world().sleep(FORGET_TOPICS_INTERVAL).await;
+            let due_ms = self.node.world().wall_ms();
+            let is_due = self.state.borrow().cluster.frozen().values().any(|until_ms| *until_ms <= due_ms);
+            if is_due && self.state.borrow().role.acting {
+                self.queue_proposal(
+                    Proposer::Controller,
+                    vec![Command::Mirror(MirrorCommand::Thaw { due_ms })],
+                );
+            }
             let applied = {
                 let state = self.state.borrow();
                 let (cluster, sessions) = (&state.cluster, state.controller.sessions.as_ref());

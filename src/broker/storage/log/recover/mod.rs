@@ -17,7 +17,7 @@ use super::reindex::REBUILT_EXTENSION;
 use super::repair::{DamagedSegment, REPAIRED_FILE_NAME, RepairJob, record_loss};
 use super::scanner::Expected;
 use super::segment::Segment;
-use super::truncate::truncate_file;
+use super::truncate::{parse_cut_note, truncate_file};
 use super::{LogConf, PartitionLog, StorageError};
 use crate::files::remove_if_exists;
 use crate::journal::{Holds, Journal, LOST_FILE_NAME};
@@ -338,6 +338,7 @@ impl Recovery<'_> {
             lost: names.iter().filter_map(|name| parse_loss_file_name(name)).collect(),
             durable: log_end,
             first_dirty,
+            cut_epoch: names.iter().filter_map(|name| parse_cut_note(name)).max(),
             appended_ms: self.open.place.now_ms,
             generation: checkpoint.generation,
             writer: super::append::LogWriter::default(),

@@ -79,6 +79,40 @@ fn epochs(state: &ClusterState) -> Vec<i32> {
 }
 
 #[test]
+fn a_reversal_cuts_only_frozen_logs_whose_leaders_were_compared() {
+    let (mut state, key) =
+        (copying(), ringlog_base::TopicPartition { topic: ID, partition: PartitionIndex(0) });
+    state.apply(&MetadataRecord::RemoveMirror { name: "m".into() });
+    let head = MetadataRecord::TierHead { partition: key, head: Box::new(crate::TierHead::empty(9)) };
+    state.apply(&head);
+    let freeze =
+        |state: &mut ClusterState| mirror(state, MirrorCommand::Freeze { topics: vec![ID], until_ms: 5 });
+    let reverse = |state: &mut ClusterState, freezes: i32| {
+        let MirrorCommand::Create(new) = create() else { unreachable!() };
+        let (cut, source_epoch) = (
+            crate::Cut { epoch: LeaderEpoch(EPOCH_LEAD + 7 + freezes), offset: 0 },
+            LeaderEpoch(2 * EPOCH_LEAD),
+        );
+        let partitions = vec![crate::PartitionToReverse { cut, shared_end: 4, source_epoch, source_end: 8 }];
+        let topics =
+            vec![crate::TopicToReverse { id: ID, skips_deleted: false, tombstones_after_ms: 1, partitions }];
+        mirror(state, MirrorCommand::Reverse { mirror: new, topics, now_ms: 2 })
+    };
+    assert_eq!(freeze(&mut state), ErrorCode::UnsupportedVersion);
+    state.apply(&MetadataRecord::Version(crate::MetadataVersion::V0_4));
+    freeze(&mut state);
+    mirror(&mut state, MirrorCommand::Thaw { due_ms: 5 });
+    assert_eq!(reverse(&mut state, 1), ErrorCode::FencedLeaderEpoch, "producers may write again");
+    freeze(&mut state);
+    assert_eq!(reverse(&mut state, 1), ErrorCode::FencedLeaderEpoch, "producers may have written");
+    assert_eq!([reverse(&mut state, 2), reverse(&mut state, 2)], [ErrorCode::None; 2]);
+    assert_eq!(state.partition(key).unwrap().leader_epoch, LeaderEpoch(3 * EPOCH_LEAD));
+    assert_eq!((state.tier().head(key), state.frozen().len()), (None, 0));
+    state.apply(&head);
+    assert_eq!(ClusterState::decode(state.encode()).as_ref(), Ok(&state), "a snapshot keeps a later head");
+}
+
+#[test]
 fn leader_epochs_stay_far_above_those_of_the_source() {
     let mut state = copying();
     mirror(&mut state, follow(&[90, 3]));

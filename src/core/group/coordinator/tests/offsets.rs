@@ -182,10 +182,38 @@ fn lists_and_descriptions_tell_the_state() {
 }
 
 #[test]
+fn after_a_reversal_only_a_group_that_is_at_work_here_keeps_its_offsets() {
+    let mut bench = Bench::new();
+    let (members, generation) = bench.stable(1);
+    assert_eq!(bench.commit_as(9, commit(&members[0], generation, 9)), ErrorCode::None);
+    let at_ms = bench.now.wall_ms;
+    let mirror = |bench: &mut Bench, offset| {
+        let request = commit("", -1, offset);
+        let reversed_ms = [(request.topics[0].topic_id, at_ms)].into();
+        bench.ask(GroupOp::CommitMirrored { request, user: Holder::default(), reversed_ms });
+        bench.committed(GROUP)
+    };
+    let rewind = |bench: &mut Bench| {
+        let topic = crate::call::ReversedTopic { at_ms, shared_ends: vec![5] };
+        bench.ask(GroupOp::Rewind([("t".into(), topic)].into()));
+        bench.committed(GROUP)
+    };
+    bench.pass(1);
+    assert_eq!([rewind(&mut bench), mirror(&mut bench, 7), rewind(&mut bench)], [5, 7, 7]);
+    assert_eq!(bench.commit_as(9, commit(&members[0], generation, 8)), ErrorCode::None);
+    assert_eq!([rewind(&mut bench), mirror(&mut bench, 7)], [8, 8]);
+    bench.leave(&[(&members[0], None)]);
+    assert_eq!(mirror(&mut bench, 7), 7);
+}
+
+#[test]
 fn mirrored_offsets_never_replace_those_of_a_group_that_has_moved() {
     fn mirror(bench: &mut Bench, offset: i64) -> (ErrorCode, i64) {
-        let question =
-            bench.ask(GroupOp::CommitMirrored { request: commit("", -1, offset), user: Holder::default() });
+        let question = bench.ask(GroupOp::CommitMirrored {
+            request: commit("", -1, offset),
+            user: Holder::default(),
+            reversed_ms: Default::default(),
+        });
         let Some(GroupReply::Commit(response)) = bench.reply(question) else {
             panic!("a commit has no answer")
         };

@@ -1,0 +1,88 @@
+//! Decides on the two steps of a reversal. The topics are frozen, so that their logs can be compared with the source's,
+//! and then become copies.
+
+use super::mirrors::{Records, create, epoch_above, raise_epoch};
+use super::refuse;
+use crate::{
+    ClusterState, MetadataRecord, MetadataVersion, Mirror, MirroredPartition, MirroredTopic, Phase, Reversal,
+    Topic, TopicToReverse,
+};
+use ringlog_base::{ErrorCode, LeaderEpoch, TopicId};
+use ringlog_wire::Str;
+
+fn refuse_changed() -> Records {
+    let why = "A topic or one of its leaders has changed meanwhile, so nothing was cut. Try again.";
+    refuse(ErrorCode::FencedLeaderEpoch, why)
+}
+
+/// Raises the leader epochs too, so a leader in the current epoch of a frozen topic is known to append nothing.
+pub(super) fn freeze(state: &ClusterState, topics: &[TopicId], until_ms: i64) -> Records {
+    if state.metadata_version() < MetadataVersion::V0_4 {
+        let why = "A reversal needs a newer metadata.version. Finish the upgrade of this cluster first.";
+        return refuse(ErrorCode::UnsupportedVersion, why);
+    }
+    let mut records = Vec::new();
+    for &id in topics {
+        let Some(topic) = state.topic_by_id(id).filter(|_| state.read_only(id).is_none()) else {
+            return refuse_changed();
+        };
+        records.push(MetadataRecord::Frozen { topic: id, until_ms: Some(until_ms) });
+        for (index, it) in (0..).zip(&topic.partitions) {
+            records.push(raise_epoch(id, index, it, LeaderEpoch(it.leader_epoch.0 + 1)));
+        }
+    }
+    Ok(records)
+}
+
+pub(super) fn thaw(state: &ClusterState, due_ms: i64) -> Vec<MetadataRecord> {
+    let due = state.frozen().iter().filter(|(_, until_ms)| **until_ms <= due_ms);
+    due.map(|(&topic, _)| MetadataRecord::Frozen { topic, until_ms: None }).collect()
+}
+
+pub(super) fn reverse(
+    state: &ClusterState,
+    mirror: Box<Mirror>,
+    topics: &[TopicToReverse],
+    now_ms: i64,
+) -> Records {
+    // The command was sent twice.
+    if topics.iter().all(|topic| state.reversal(topic.id).is_some_and(|it| it.at_ms == now_ms)) {
+        return Ok(Vec::new());
+    }
+    let name = mirror.name.clone();
+    let mut records = match state.mirror(&name) {
+        Some(now) if now.source_cluster == mirror.source_cluster => {
+            let Mirror { source, rules, .. } = *mirror;
+            vec![MetadataRecord::Mirror(Box::new(Mirror { source, rules, ..now.clone() }))]
+        }
+        _ => create(state, mirror)?,
+    };
+    for topic in topics {
+        records.extend(reverse_topic(state, &name, topic, now_ms)?);
+    }
+    Ok(records)
+}
+
+fn reverse_topic(state: &ClusterState, mirror: &Str, planned: &TopicToReverse, at_ms: i64) -> Records {
+    let &TopicToReverse { id, skips_deleted, tombstones_after_ms, .. } = planned;
+    let is_as_compared = |topic: &&Topic| {
+        let epochs = topic.partitions.iter().map(|it| it.leader_epoch);
+        state.frozen().contains_key(&id) && epochs.eq(planned.partitions.iter().map(|it| it.cut.epoch))
+    };
+    let Some(topic) = state.topic_by_id(id).filter(is_as_compared) else { return refuse_changed() };
+    let mut earlier = state.reversal(id).cloned().unwrap_or_default().partitions.into_iter();
+    let (mut records, mut reversed, mut partitions) = (Vec::new(), Vec::new(), Vec::new());
+    for ((index, entry), it) in (0..).zip(&topic.partitions).zip(&planned.partitions) {
+        records.push(raise_epoch(id, index, entry, epoch_above(it.source_epoch.max(entry.leader_epoch))?));
+        reversed.push(earlier.next().unwrap_or_default().followed_by(it.cut, it.shared_end));
+        partitions.push(MirroredPartition { backlog_end: it.source_end, ..MirroredPartition::default() });
+    }
+    let (mirror, phase) = (mirror.clone(), Phase::Copying);
+    let entry = MirroredTopic { mirror, phase, skips_deleted, tombstones_after_ms, partitions };
+    records.extend([
+        MetadataRecord::Reversal { topic: id, entry: Reversal { at_ms, partitions: reversed } },
+        MetadataRecord::MirroredTopic { topic: id, entry },
+        MetadataRecord::Frozen { topic: id, until_ms: None },
+    ]);
+    Ok(records)
+}
