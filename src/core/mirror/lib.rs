@@ -12,6 +12,7 @@
 //! | `coverage`, `omissions` | whether all that is selected is copied, and the lasting list of what is left out |
 //! | `shares`, `group_settings` | where share groups start here, and which settings groups get |
 //! | `promotion` | what stands in the way of a promotion, and what a failover may lose |
+//! | `reversal` | where the logs of a former primary are cut, so that they become copies |
 //! | `call` | what brokers ask each other about a mirror |
 //! | `request`, `status`, `finding` | what administrators ask for, and what they are told |
 
@@ -26,6 +27,7 @@ pub mod offsets;
 pub mod omissions;
 pub mod promotion;
 pub mod request;
+pub mod reversal;
 mod selection;
 mod session;
 pub mod shares;

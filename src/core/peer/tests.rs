@@ -87,6 +87,20 @@ fn hello(credentials: HelloCredentials) -> Hello {
     }
 }
 
+fn outline_reply() -> MirrorReply {
+    let outline = ringlog_mirror::reversal::LogOutline {
+        partition: partition(1),
+        leader_epoch: LeaderEpoch(2),
+        start: 3,
+        end: 4,
+        epoch_end: (LeaderEpoch(5), 6),
+        newest_ms: 7,
+        is_compacted: true,
+        is_tiered: false,
+    };
+    MirrorReply { outlines: vec![outline], ..MirrorReply::default() }
+}
+
 fn mirror_reply() -> MirrorReply {
     let report = |problem| PartitionReport {
         partition: partition(1),
@@ -102,6 +116,7 @@ fn mirror_reply() -> MirrorReply {
     };
     MirrorReply {
         partitions: vec![report(None), report(Some(Problem { is_stop: true, text: "why".into() }))],
+        outlines: Vec::new(),
         findings: vec![Finding { is_error: true, subject: "s".into(), text: "t".into() }],
         refused: vec![("g".into(), TopicId([8; 16]), ErrorCode::InvalidRequest)],
         stored: vec![("h".into(), partition(2))],
@@ -133,6 +148,7 @@ fn requests() -> Vec<PeerRequest> {
     let topics = vec![(TopicId([8; 16]), starts.map(|it| (PartitionIndex(1), it)).to_vec())];
     let shares = vec![GroupStarts { group: "g".into(), topics }];
     vec![
+        PeerRequest::Mirror(MirrorCall::Outline { epochs: vec![(partition(1), LeaderEpoch(2))] }),
         PeerRequest::Mirror(MirrorCall::Report { mirror: "m".into() }),
         PeerRequest::Mirror(MirrorCall::StoreShares { is_final: true, groups: shares }),
         PeerRequest::Mirror(MirrorCall::ListShares),
@@ -184,6 +200,7 @@ fn replies() -> Vec<PeerReply> {
         PeerReply::Share(crate::share::examples().1),
         PeerReply::Backup { is_on_duty: true, held_epoch: 1 << 40, wall_ms: 7, defaults: vec!["-1".into()] },
         PeerReply::Recall,
+        PeerReply::Mirror(outline_reply()),
         PeerReply::Mirror(mirror_reply()),
         PeerReply::Txn(vec![vec![ErrorCode::None, ErrorCode::InvalidTxnState], vec![]]),
         PeerReply::OperatorQuery(vec![query::Answer::Nothing.encode()]),

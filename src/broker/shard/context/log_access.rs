@@ -8,6 +8,7 @@ use ringlog_base::{
 };
 use ringlog_log::producers::ProducerInfo;
 use ringlog_log::rope::Batches;
+use ringlog_mirror::reversal::LogOutline;
 use ringlog_mirror::{Batch, LocalLog};
 use ringlog_share::{BatchSpan, LogBounds, LogEpochs};
 use std::ops::Range;
@@ -132,6 +133,8 @@ pub trait MirrorLog {
 
     /// Whether the uploads of a log have fallen behind, and its disk isn't meant to hold all records.
     fn awaits_uploads(&self, key: TopicPartition) -> bool;
+    /// Like `led`, for a log that a reversal compares with the source's. `epoch` is the epoch to look up.
+    fn outline(&self, key: TopicPartition, epoch: LeaderEpoch) -> Option<LogOutline>;
 
     /// The largest timestamp in a log that this broker leads.
     fn newest_ms(&self, key: TopicPartition) -> i64;

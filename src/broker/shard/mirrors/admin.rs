@@ -66,6 +66,10 @@ impl Job<'_> {
         let accepted = request::accepted(self.request)?;
         let mut commands = match action {
             Action::Create | Action::Update => vec![self.define(action).await?],
+            Action::Reverse => {
+                return super::reversal::run(self.node, self.request, &mut self.findings, &mut self.response)
+                    .await;
+            }
             Action::Delete => {
                 let (name, cluster) = (self.request.name.detached(), self.node.view().read());
                 let copies =

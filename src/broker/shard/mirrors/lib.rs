@@ -11,12 +11,14 @@
 //! | `promoter` | takes topics from `promoting` to `promoted`; it runs beside the supervisor |
 //! | `calls` | gathers reports from all brokers, and stores offsets at their coordinators |
 //! | `admin`, `plan`, `inspection` | the requests of administrators, and the check before a mirror is created |
+//! | `reversal`, `divergence` | turns topics into copies after a failover, and finds where their logs have to be cut |
 //!
 //! All that must survive a crash is in the metadata or in the logs. The tasks here can end and begin again at any time.
 
 mod admin;
 mod calls;
 mod copier;
+mod divergence;
 mod group_settings;
 mod groups;
 mod hidden;
@@ -24,6 +26,7 @@ mod inspection;
 mod link;
 mod plan;
 mod promoter;
+mod reversal;
 mod share_groups;
 mod source;
 mod standby;
@@ -104,6 +107,11 @@ impl Mirrors {
                     found.unwrap_or_else(|| Vec::from_iter(is_due.then(supervisor::not_compared)));
                 findings.extend(self.stands_in.borrow().contains(&mirror).then(|| standby::note(node.id())));
                 out.answer(from, Box::new(MirrorReply { partitions, findings, ..MirrorReply::default() }));
+            }
+            ToMirrors::Outline { from, epochs } => {
+                let outlines =
+                    epochs.into_iter().filter_map(|(key, epoch)| self.logs.outline(key, epoch)).collect();
+                out.answer(from, Box::new(MirrorReply { outlines, ..MirrorReply::default() }));
             }
             ToMirrors::RateUsed { mirror, bytes } => {
                 self.copiers.borrow().get(&mirror).into_iter().for_each(|copier| copier.spend(bytes));

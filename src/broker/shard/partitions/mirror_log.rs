@@ -2,8 +2,9 @@
 //! replicates them like any others.
 
 use super::copied_producers::CopiedProducers;
-use ringlog_base::{Offset, TopicPartition};
+use ringlog_base::{LeaderEpoch, Offset, TopicPartition};
 use ringlog_log::producers::ProducerInfo;
+use ringlog_mirror::reversal::LogOutline;
 use ringlog_mirror::{Batch, LocalLog};
 use ringlog_replica::ReplicaEvent;
 use ringlog_shard_context::log_access::MirrorLog;
@@ -85,6 +86,21 @@ impl MirrorLog for MirrorLogs {
             conf.is_tiered
                 && keeps_less
                 && bytes > WAITING_BYTES_MAX.min(WAITING_SEGMENTS_MAX * conf.segment_bytes)
+        })
+    }
+
+    fn outline(&self, key: TopicPartition, epoch: LeaderEpoch) -> Option<LogOutline> {
+        let LocalLog { leader_epoch, end, .. } = self.led(key)?;
+        let (newest_ms, was_compacted) = (self.newest_ms(key), self.replicas.reader(key).first_dirty() > 0);
+        self.replicas.with(key, |it| LogOutline {
+            partition: key,
+            leader_epoch,
+            start: it.replica().log().earliest(),
+            end,
+            epoch_end: it.replica().log().epoch_end(epoch),
+            newest_ms,
+            is_compacted: it.replica().log().rules().compacted || was_compacted,
+            is_tiered: it.may_be_tiered(),
         })
     }
 

@@ -15,6 +15,7 @@ pub struct AlterMirrorRequest {
     pub timeout_ms: i32,
     pub quiet_ms: i32,
     pub deletes_topics: bool,
+    pub cuts_digest: i64,
 }
 
 impl Decode for AlterMirrorRequest {
@@ -37,6 +38,7 @@ impl Decode for AlterMirrorRequest {
         r.tagged_fields(|tag, r| {
             match tag {
                 0 => out.accepted = array(r, flexible, |r| Ok(r.string(flexible)?))?,
+                10 => out.cuts_digest = r.i64()?,
                 _ => return Ok(false),
             }
             Ok(true)
@@ -61,13 +63,19 @@ impl Encode for AlterMirrorRequest {
         w.i32(self.timeout_ms);
         w.i32(self.quiet_ms);
         w.bool(self.deletes_topics);
-        w.uvarint(u32::from(!self.accepted.is_empty()));
+        w.uvarint(u32::from(!self.accepted.is_empty()) + u32::from(self.cuts_digest != 0));
         if !self.accepted.is_empty() {
             w.tagged_field(0, |w| {
                 w.array_len(Some(self.accepted.len()), flexible);
                 for item in &self.accepted {
                     w.string(item, flexible);
                 }
+                Ok(())
+            })?;
+        }
+        if self.cuts_digest != 0 {
+            w.tagged_field(10, |w| {
+                w.i64(self.cuts_digest);
                 Ok(())
             })?;
         }

@@ -6,6 +6,7 @@
 //! | `moves` | runs that end with a promotion or a failover |
 //! | `coverage` | topics and groups that are left out |
 //! | `queues` | share groups and the settings of groups |
+//! | `reversals` | clusters that swap their roles again and again |
 //! | `histories` | sources that change their history |
 //! | `backlogs` | old records, which must not count as new |
 //! | `tiered` | copies that are uploaded to an object store |
@@ -17,6 +18,7 @@ mod distant;
 mod histories;
 mod moves;
 mod queues;
+mod reversals;
 mod tiered;
 mod workload;
 

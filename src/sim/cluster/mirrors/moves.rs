@@ -17,14 +17,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// A compacted topic, and a topic that is created while the mirror runs.
-const TABLE: &str = "table";
+pub(super) const TABLE: &str = "table";
 const LATE: &str = "late";
 
 /// A group that stays at the source, and one that begins to consume here.
 const STAYING: &str = "staying";
 const MOVED: &str = "moved";
 
-fn first() -> Place {
+pub(super) fn first() -> Place {
     (EVENTS.to_owned(), 0)
 }
 
@@ -97,12 +97,12 @@ pub(super) async fn take_over(pair: &Rc<Pair>, request: AlterMirrorRequest, phas
 }
 
 /// The value of each key that a consumer with `read_committed` ends with.
-fn table(log: &Log) -> SortedMap<&Option<Vec<u8>>, &Option<Vec<u8>>> {
+pub(super) fn table(log: &Log) -> SortedMap<&Option<Vec<u8>>, &Option<Vec<u8>>> {
     log.records.values().filter(|it| !it.is_marker && !it.is_aborted).map(|it| (&it.key, &it.value)).collect()
 }
 
 /// Checks that two logs agree where both have a record. Only compaction may have taken records from one of them.
-fn check_agree(place: &Place, one: &Log, other: &Log) {
+pub(super) fn check_agree(place: &Place, one: &Log, other: &Log) {
     for offset in one.start.max(other.start)..one.end.min(other.end) {
         let records = [one, other].map(|log| log.records.get(&offset));
         assert!(
