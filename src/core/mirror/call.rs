@@ -19,7 +19,7 @@ pub enum MirrorCall {
     Outline { epochs: Vec<(TopicPartition, LeaderEpoch)> },
     /// List the offsets that a mirror has stored at the receiver's coordinators, and keep them from expiring.
     Keep { mirror: Str },
-    /// Like `Commit`, for share groups. The reply has `findings`. This call and the next two need `MetadataVersion::V0_4`.
+    /// Like `Commit`, for share groups. The reply may have notes. This call and the next two need `MetadataVersion::V0_4`.
     StoreShares { is_final: bool, groups: Vec<GroupStarts> },
     /// List the mirrored states of share groups, in `stored`.
     ListShares,

@@ -16,6 +16,10 @@ const MAGIC_AT: usize = 16;
 /// A partition that has everything counts as current while its source has answered this recently.
 const CURRENT_MS: i64 = 3000;
 
+/// Kafka Streams deletes the records of a repartition topic as soon as it has processed them. After a failover it needs
+/// them again, as far as its offsets here are behind.
+const START_DELAY_MS: i64 = 300_000;
+
 const COPY_AGAIN: &str = "delete the topic here to copy it again";
 
 /// What the leader knows of its own log.
@@ -39,6 +43,8 @@ pub struct LocalLog {
 pub struct CopyRules {
     pub backlog_end: Offset,
     pub skips_deleted: bool,
+    /// Whether the log's start follows the source's only after `START_DELAY_MS`.
+    pub delays_start: bool,
     pub tombstones_after_ms: i64,
 }
 
@@ -77,6 +83,9 @@ pub enum Step {
 pub struct PartitionCopy {
     /// The source's log start offset, from the last answer that has continued the log.
     source_start: Offset,
+    /// The source's log start offset at least `START_DELAY_MS` ago, and a later one with its time.
+    delayed_start: Offset,
+    next_start: Option<(Offset, i64)>,
     source_end: Option<Offset>,
     /// The source's log start offset, if it was found beyond the end of the log.
     resume_at: Option<Offset>,
@@ -125,8 +134,8 @@ impl PartitionCopy {
 
     /// The offset to which the log's start should move, as far as its records are committed.
     #[must_use]
-    pub fn source_start(&self) -> Offset {
-        self.source_start
+    pub fn source_start(&self, rules: CopyRules) -> Offset {
+        if rules.delays_start { self.delayed_start } else { self.source_start }
     }
 
     #[must_use]
@@ -166,6 +175,10 @@ impl PartitionCopy {
 
     /// Notes that the source's end offset was still the same at a time.
     pub fn confirm(&mut self, log: &LocalLog, at_ms: i64) {
+        if let Some((start, _)) = self.next_start.take_if(|(_, seen_ms)| at_ms - *seen_ms >= START_DELAY_MS) {
+            self.delayed_start = start;
+        }
+        self.next_start.get_or_insert((self.source_start, at_ms));
         if let Some((_, reached_ms)) = self.goal.take_if(|(end, _)| *end <= log.replicated_end) {
             self.complete_ms = Some(reached_ms);
         }

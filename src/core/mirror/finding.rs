@@ -25,7 +25,7 @@ fn shortened(mut text: String) -> String {
 /// Why a mirror makes no progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// Whether the source is no longer the one that was copied. Other problems may pass by themselves.
+    /// Whether it lasts until an operator acts, as when the source is no longer the one that was copied.
     pub is_stop: bool,
     pub text: String,
 }
@@ -98,6 +98,11 @@ impl Findings {
             false => Omission { subject, why },
         };
         self.omissions.insert(omission);
+    }
+
+    /// Adds an error, which is an omission if the problem won't pass by itself.
+    pub fn problem(&mut self, subject: impl Display, Problem { is_stop, text }: Problem) {
+        if is_stop { self.left_out(subject, text) } else { self.error(subject, text) }
     }
 
     pub(crate) fn has_error_about(&self, subject: &str) -> bool {

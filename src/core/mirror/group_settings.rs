@@ -59,7 +59,7 @@ pub fn allowed(
     for (key, value) in source.into_iter().rev() {
         configs.insert(key.clone(), value.clone());
         if let Err(why) = group::check(&configs, broker) {
-            findings.error(subject(name), format!("its setting {key}={value} isn't copied: {why}"));
+            findings.left_out(subject(name), format!("its setting {key}={value} isn't copied: {why}"));
             configs.remove(&key);
             configs.extend(here.get(&key).map(|value| (key.clone(), value.clone())));
             if group::check(&configs, broker).is_err() {

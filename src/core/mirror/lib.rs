@@ -8,7 +8,7 @@
 //! | `session`, `lanes` | the fetch requests to one broker of the source, and the connections that they use |
 //! | `selection`, `topics`, `acls` | which topics, groups and ACLs are copied, and with which settings |
 //! | `tiering` | whether a copy is tiered |
-//! | `offsets` | which offsets of groups may be stored here |
+//! | `offsets`, `holdback` | which offsets of groups may be stored here, and when |
 //! | `coverage`, `omissions` | whether all that is selected is copied, and the lasting list of what is left out |
 //! | `shares`, `group_settings` | where share groups start here, and which settings groups get |
 //! | `promotion` | what stands in the way of a promotion, and what a failover may lose |
@@ -22,6 +22,7 @@ mod copy;
 pub mod coverage;
 mod finding;
 pub mod group_settings;
+pub mod holdback;
 mod lanes;
 pub mod offsets;
 pub mod omissions;

@@ -61,7 +61,8 @@ impl Cleanup {
 
 /// Whether the source has taken a partition over from this cluster. A copy stays half of `EPOCH_LEAD` ahead, and the
 /// other quarter allows for elections here since the failover. Two copies of a third cluster have similar epochs.
-fn is_successor(source: LeaderEpoch, own: LeaderEpoch) -> bool {
+#[must_use]
+pub fn is_successor(source: LeaderEpoch, own: LeaderEpoch) -> bool {
     source.0.saturating_sub(own.0) >= EPOCH_LEAD / 4
 }
 

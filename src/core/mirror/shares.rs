@@ -111,9 +111,12 @@ pub fn explain_refusal(group: &str, topic: &str, error: ErrorCode, findings: &mu
         ErrorCode::GroupIdNotFound => {
             "it is a share group, and another kind of group has this name here".to_owned()
         }
-        error => format!("its position can't be stored here now: {}", error.name()),
+        error => {
+            return findings
+                .error(subject(group), format!("its position can't be stored here now: {}", error.name()));
+        }
     };
-    findings.error(subject(group), why);
+    findings.left_out(subject(group), why);
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Performs the requests of administrators, on the shard that has received them.
 
+use super::delivery::Delivery;
 use super::groups::{self, Round};
 use super::hidden::HiddenTopics;
 use super::source::Source;
@@ -67,8 +68,12 @@ impl Job<'_> {
         let mut commands = match action {
             Action::Create | Action::Update => vec![self.define(action).await?],
             Action::Reverse => {
-                return super::reversal::run(self.node, self.request, &mut self.findings, &mut self.response)
-                    .await;
+                super::reversal::run(self.node, self.request, &mut self.findings, &mut self.response).await?;
+                // The obstacles to a reversal can't be accepted, only what the mirror leaves out afterwards.
+                if self.findings.has_error() || accepted.is_empty() {
+                    return Ok(());
+                }
+                Vec::new()
             }
             Action::Delete => {
                 let (name, cluster) = (self.request.name.detached(), self.node.view().read());
@@ -230,9 +235,10 @@ impl Job<'_> {
         };
         coverage::recall(&cluster, name, is_wanted, &mut self.findings);
         let stored = &cluster.mirror_scope(name).omissions;
-        let others = found
-            .into_iter()
-            .filter(|it| it.is_error && !stored.iter().any(|known| known.subject == it.subject));
+        let others = found.into_iter().filter(|it| {
+            (it.is_error || it.subject == coverage::GROUPS)
+                && !stored.iter().any(|known| known.subject == it.subject)
+        });
         self.findings.extend(others.map(|it| Finding { is_error: false, ..it }));
         promotion::find_losses(&cluster, topics, &reports, &mut self.findings);
         reports
@@ -281,7 +287,7 @@ impl Job<'_> {
                     &mut source,
                     (&seen.view, &selection),
                     listed,
-                    (&ends, Round::DryRun),
+                    (&ends, Delivery::direct(Round::DryRun)),
                     &mut self.findings,
                 )
                 .await,

@@ -149,8 +149,13 @@ impl Copier {
                     .unwrap_or_else(|| Entry::new(&topic.name, entry.leader_epoch, self.logs.newest_ms(key)));
                 let (skips_deleted, tombstones_after_ms) =
                     (mirrored.skips_deleted, mirrored.tombstones_after_ms);
-                entry.rules =
-                    CopyRules { backlog_end: partition.backlog_end, skips_deleted, tombstones_after_ms };
+                let delays_start = mirrored.phase == Phase::Copying && topic.name.ends_with("-repartition");
+                entry.rules = CopyRules {
+                    backlog_end: partition.backlog_end,
+                    skips_deleted,
+                    delays_start,
+                    tombstones_after_ms,
+                };
                 entry.stop = partition.stop.clone().map(Problem::stop);
                 entry.set_active(mirrored.phase.is_fetching() && partition.stop.is_none());
                 if entry.is_active && entry.source.is_none() {
@@ -315,7 +320,9 @@ impl Copier {
                 work.has_waiting = true;
                 continue;
             };
-            starts.extend(Some((*key, entry.copy.source_start())).filter(|(_, start)| *start > log.start));
+            starts.extend(
+                Some((*key, entry.copy.source_start(entry.rules))).filter(|(_, start)| *start > log.start),
+            );
             let (position, is_behind) = (entry.copy.position(&log), entry.copy.is_behind(&log));
             work.wanted.insert(
                 *key,

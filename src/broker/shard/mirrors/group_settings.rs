@@ -76,7 +76,7 @@ fn explain(refusal: Refusal) -> Problem {
         Some(ErrorCode::GroupAuthorizationFailed) => &refusal.subject,
         _ => return refusal.into(),
     };
-    Problem::passing(format!(
+    Problem::stop(format!(
         "the mirror's user lacks DescribeConfigs on {resource}, which the settings of groups need"
     ))
 }
@@ -125,7 +125,7 @@ async fn read(
                     own.filter_map(|it| Some((it.name.to_string(), it.value?.to_string()))).collect(),
                 );
             }
-            Err(refusal) => findings.error(subject(name), explain(refusal).text),
+            Err(refusal) => findings.problem(subject(name), explain(refusal)),
         }
     }
     Ok(all)
@@ -139,7 +139,7 @@ async fn store(
     findings: &mut Findings,
 ) -> Result<(), Problem> {
     if node.view().read().metadata_version() < MetadataVersion::V0_4 {
-        changes.iter().for_each(|it| findings.error(subject(&it.group), NEEDS_UPGRADE));
+        changes.iter().for_each(|it| findings.left_out(subject(&it.group), NEEDS_UPGRADE));
         return Ok(());
     }
     let groups = changes.iter().map(|it| it.group.clone()).collect();
@@ -151,7 +151,8 @@ async fn store(
         if topics.iter().any(|topic| phase(*topic).is_some()) {
             findings.note(subject(group), "it has moved here, so its settings no longer follow the source's");
         } else if !topics.is_empty() {
-            findings.error(subject(group), "it is in use here, so the source's other settings aren't copied");
+            findings
+                .left_out(subject(group), "it is in use here, so the source's other settings aren't copied");
         }
         topics.is_empty()
     });

@@ -1,11 +1,13 @@
 //! Copies the committed offsets of the source's groups.
 
+use super::delivery::Delivery;
 use super::source::{Source, problem_of};
 use super::{calls, share_groups};
-use ringlog_admin::{CoordinatorType, cluster, groups};
+use ringlog_admin::{CoordinatorType, Failure, cluster, groups};
 use ringlog_base::{ErrorCode, Order, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_mirror::call::GroupOffsets;
+use ringlog_mirror::holdback::Positions;
 use ringlog_mirror::offsets::{CopiedEnds, Stored, explain_refusal, subject};
 use ringlog_mirror::{Findings, Problem, Selection, SourceView};
 use ringlog_shard_context::node::NodeContext;
@@ -100,34 +102,58 @@ pub(super) async fn copy(
     source: &mut Source,
     scope: (&SourceView, &Selection),
     mut all: Vec<SourceGroup>,
-    (ends, round): (&CopiedEnds, Round),
+    (ends, mut delivery): (&CopiedEnds, Delivery<'_>),
     findings: &mut Findings,
 ) -> SortedSet<Str> {
-    let node = source.node().clone();
-    let mut copied = share_groups::copy_with_settings(source, scope, &all, (ends, round), findings).await;
+    let round = delivery.round;
+    let mut copied =
+        share_groups::copy_with_settings(source, scope, &all, (ends, &mut delivery), findings).await;
     // A share group may have taken the name of a group whose offsets are still stored here.
     all.retain(|group| !group.is(groups::GroupType::Share) || !group.stored.is_empty());
     all.order_by_key(|group| group.coordinator);
+    // A round may be unable to hold all positions back, so another group comes first each time.
+    let first = source.node().world().random().checked_rem(all.len() as u64).unwrap_or(0);
+    all.rotate_left(usize::try_from(first).expect("an index"));
     for at_broker in all.chunk_by(|one, other| one.coordinator == other.coordinator) {
         for some in at_broker.chunks(GROUPS_AT_ONCE) {
             let read = read(source, some, (ends, round), findings).await;
             let Ok(offsets) = read.map_err(|problem| findings.error("groups", problem.text)) else { break };
             copied.extend(offsets.iter().map(|it| it.group.clone()));
-            if round != Round::DryRun && !offsets.is_empty() {
-                create_group_topic(&node, OFFSETS_TOPIC).await;
-                for (group, topic, error) in calls::commit(&node, round == Round::Last, offsets).await {
-                    // The copy of the topic has ended meanwhile, and the promotion takes its last offsets.
-                    if round == Round::Regular && error == ErrorCode::FencedLeaderEpoch {
-                        continue;
-                    }
-                    let topic =
-                        node.view().read().topic_by_id(topic).map(|it| it.name.clone()).unwrap_or_default();
-                    explain_refusal(&group, &topic, error, findings);
-                }
-            }
+            let stored =
+                some.iter().flat_map(|it| it.stored.iter().map(|key| (it.name.clone(), *key))).collect();
+            delivery
+                .deliver(source, (Positions { offsets, starts: Vec::new() }, Some(stored)), findings)
+                .await;
         }
     }
+    delivery.flush(source, true, findings).await;
     copied
+}
+
+pub(super) async fn store(
+    node: &NodeContext,
+    round: Round,
+    offsets: Vec<GroupOffsets>,
+    findings: &mut Findings,
+) {
+    create_group_topic(node, OFFSETS_TOPIC).await;
+    for (group, topic, error) in calls::commit(node, round == Round::Last, offsets).await {
+        // The copy of the topic has ended meanwhile, and the promotion takes its last offsets.
+        if round != Round::Regular || error != ErrorCode::FencedLeaderEpoch {
+            let topic = node.view().read().topic_by_id(topic).map(|it| it.name.clone()).unwrap_or_default();
+            explain_refusal(&group, &topic, error, findings);
+        }
+    }
+}
+
+/// Reports that the source doesn't give out a group's positions.
+pub(super) fn explain_failure(group: &str, failure: Failure, findings: &mut Findings) {
+    match &failure {
+        Failure::Refused(it) if it.code == ErrorCode::GroupAuthorizationFailed.code() => {
+            findings.left_out(subject(group), problem_of(failure).text)
+        }
+        _ => findings.error(subject(group), problem_of(failure).text),
+    }
 }
 
 /// Reads the offsets of groups that have the same coordinator. Groups without an offset to store are left out.
@@ -143,9 +169,7 @@ async fn read(
     let requests: Vec<_> = operations.iter().map(|operation| &operation.request).collect();
     let (replies, mut all) = (source.ask_all(Some(some[0].coordinator), &requests).await?, Vec::new());
     for ((group, operation), reply) in some.iter().zip(&operations).zip(replies) {
-        let topics = operation
-            .read(&reply)
-            .map_err(|error| findings.error(subject(&group.name), problem_of(error).text));
+        let topics = operation.read(&reply).map_err(|error| explain_failure(&group.name, error, findings));
         let Ok(topics) = topics else { continue };
         let offsets = ends.clamp((&group.name, &group.stored), &topics, findings);
         if !offsets.offsets.is_empty() {

@@ -7,7 +7,7 @@
 //! | `copier`, `link` | the partitions of one mirror that this shard leads, and the fetches from one of its brokers |
 //! | `supervisor` | follows the source's topics, settings, ACLs and groups; one broker does that for the cluster |
 //! | `standby` | another broker supervises while that broker can't reach the source |
-//! | `survey`, `hidden`, `groups`, `group_settings`, `share_groups` | one round of that work |
+//! | `survey`, `hidden`, `groups`, `group_settings`, `share_groups`, `delivery` | one round of that work |
 //! | `promoter` | takes topics from `promoting` to `promoted`; it runs beside the supervisor |
 //! | `calls` | gathers reports from all brokers, and stores offsets at their coordinators |
 //! | `admin`, `plan`, `inspection` | the requests of administrators, and the check before a mirror is created |
@@ -18,6 +18,7 @@
 mod admin;
 mod calls;
 mod copier;
+mod delivery;
 mod divergence;
 mod group_settings;
 mod groups;

@@ -1,6 +1,7 @@
 //! The check before a mirror is created or changed: what it would copy, what it can't carry over, and which permissions
 //! its user lacks at the source.
 
+use super::delivery::Delivery;
 use super::hidden::HiddenTopics;
 use super::source::Source;
 use super::survey::Among;
@@ -59,7 +60,7 @@ pub(super) async fn make(
             source,
             (&view, selection),
             listed,
-            (&Default::default(), groups::Round::DryRun),
+            (&Default::default(), Delivery::direct(groups::Round::DryRun)),
             findings,
         )
         .await;

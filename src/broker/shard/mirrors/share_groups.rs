@@ -1,8 +1,9 @@
 //! Copies the start offsets of the source's share groups.
 
 use super::calls;
+use super::delivery::Delivery;
 use super::group_settings::{self, NEEDS_UPGRADE};
-use super::groups::{GROUPS_AT_ONCE, Round, SourceGroup, create_group_topic};
+use super::groups::{GROUPS_AT_ONCE, Round, SourceGroup, create_group_topic, explain_failure};
 use super::source::{Source, problem_of};
 use ringlog_admin::groups::GroupType;
 use ringlog_admin::{CoordinatorType, api, cluster, shares};
@@ -12,6 +13,7 @@ use ringlog_cluster::{MetadataVersion, NO_LEADER};
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_mirror::call::{GroupStarts, MirrorCall, MirrorReply};
+use ringlog_mirror::holdback::Positions;
 use ringlog_mirror::offsets::{CopiedEnds, Stored, subject};
 use ringlog_mirror::shares::{SourceShare, explain_refusal};
 use ringlog_mirror::{Findings, Problem, Selection, SourceView};
@@ -33,15 +35,17 @@ pub(super) async fn copy_with_settings(
     source: &mut Source,
     (view, selection): (&SourceView, &Selection),
     listed: &[SourceGroup],
-    (ends, round): (&CopiedEnds, Round),
+    (ends, delivery): (&CopiedEnds, &mut Delivery<'_>),
     findings: &mut Findings,
 ) -> SortedSet<Str> {
+    let round = delivery.round;
     let at_end = group_settings::copy(source, (view, selection), listed, (ends, round), findings).await;
-    let at_end = at_end.map_err(|problem| findings.error("groups", problem.text)).unwrap_or_default();
+    let at_end = at_end.map_err(|problem| findings.problem("groups", problem)).unwrap_or_default();
     let (node, mut copied) = (source.node().clone(), SortedSet::new());
     let is_upgraded = node.view().read().metadata_version() >= MetadataVersion::V0_4;
     let stores = is_upgraded && round != Round::DryRun;
     let stored = if stores { list_stored(&node, selection, ends).await } else { Ok(Stored::new()) };
+    let knows_stored = stored.is_ok();
     let stored = stored.map_err(|problem| findings.error("groups", problem.text)).unwrap_or_default();
     for (coordinator, shares) in locate(source, listed, stored, findings).await {
         for some in shares.chunks(GROUPS_AT_ONCE) {
@@ -49,9 +53,11 @@ pub(super) async fn copy_with_settings(
             let Ok(starts) = read.map_err(|problem| findings.error("groups", problem.text)) else { break };
             copied.extend(starts.iter().map(|it| it.group.clone()));
             if !is_upgraded {
-                starts.iter().for_each(|it| findings.error(subject(&it.group), NEEDS_UPGRADE));
-            } else if stores && !starts.is_empty() {
-                store(&node, round == Round::Last, starts, findings).await;
+                starts.iter().for_each(|it| findings.left_out(subject(&it.group), NEEDS_UPGRADE));
+            } else {
+                let stored = some.iter().flat_map(|it| it.stored.iter().map(|key| (it.name.clone(), *key)));
+                let positions = Positions { offsets: Vec::new(), starts };
+                delivery.deliver(source, (positions, knows_stored.then(|| stored.collect())), findings).await;
             }
         }
     }
@@ -126,7 +132,7 @@ async fn read(
             Ok(positions) => positions,
             Err(refusal) if refusal.code == ErrorCode::GroupIdNotFound.code() => Vec::new(),
             Err(refusal) => {
-                findings.error(subject(name), problem_of(ringlog_admin::Failure::Refused(refusal)).text);
+                explain_failure(name, ringlog_admin::Failure::Refused(refusal), findings);
                 continue;
             }
         };
@@ -142,7 +148,7 @@ async fn read(
             findings.note(subject(name), text);
         }
         if name.len() > GROUP_ID_BYTES_MAX {
-            findings.error(
+            findings.left_out(
                 subject(name),
                 format!("the name of a share group may have {GROUP_ID_BYTES_MAX} bytes here"),
             );
@@ -154,7 +160,12 @@ async fn read(
 }
 
 /// Stores start offsets at their groups' coordinators, on whichever brokers these are.
-async fn store(node: &NodeContext, is_final: bool, all: Vec<GroupStarts>, findings: &mut Findings) {
+pub(super) async fn store(
+    node: &NodeContext,
+    is_final: bool,
+    all: Vec<GroupStarts>,
+    findings: &mut Findings,
+) {
     create_group_topic(node, OFFSETS_TOPIC).await;
     create_group_topic(node, STATE_TOPIC).await;
     let mut by_broker = SortedMap::<_, Vec<GroupStarts>>::new();
@@ -168,7 +179,14 @@ async fn store(node: &NodeContext, is_final: bool, all: Vec<GroupStarts>, findin
     });
     for (groups, reply) in by_broker.values().zip(join_all(calls).await) {
         match reply {
-            Some(reply) => findings.extend(reply.findings),
+            Some(reply) => {
+                findings.extend(reply.findings);
+                for (group, topic, error) in reply.refused {
+                    let topic =
+                        node.view().read().topic_by_id(topic).map(|it| it.name.clone()).unwrap_or_default();
+                    explain_refusal(&group, &topic, error, findings);
+                }
+            }
             None => groups
                 .iter()
                 .for_each(|it| findings.error(subject(&it.group), "its coordinator here doesn't answer")),
@@ -183,7 +201,7 @@ pub(super) async fn store_here(node: &NodeContext, is_final: bool, groups: &[Gro
             all.chunks(calls::OFFSETS_PER_CALL_MAX).map(move |some| (group, *topic, some))
         })
     });
-    let (parts, mut findings) = (Vec::from_iter(parts), Findings::default());
+    let (parts, mut findings, mut refused) = (Vec::from_iter(parts), Findings::default(), Vec::new());
     for some in parts.chunks(GROUPS_AT_ONCE) {
         let calls = some.iter().map(async |&(group, topic, starts)| {
             let action = GroupAction::StoreMirrored { topic, starts: starts.to_vec(), is_final };
@@ -208,13 +226,11 @@ pub(super) async fn store_here(node: &NodeContext, is_final: bool, groups: &[Gro
             };
             // A call that isn't final is fenced when the copy has ended meanwhile, which is no fault.
             if is_final || error != ErrorCode::FencedLeaderEpoch {
-                let topic =
-                    node.view().read().topic_by_id(topic).map(|it| it.name.clone()).unwrap_or_default();
-                explain_refusal(group, &topic, error, &mut findings);
+                refused.push((group.detached(), topic, error));
             }
         }
     }
-    MirrorReply { findings: findings.into_list(), ..MirrorReply::default() }
+    MirrorReply { findings: findings.into_list(), refused, ..MirrorReply::default() }
 }
 
 /// Answers `MirrorCall::ListShares`.

@@ -2,6 +2,7 @@
 //! the lowest ID, or on a broker that stands in. Two supervisors may work for a moment, so each change checks what it
 //! relies on.
 
+use super::delivery::{self, Delivery, Holding};
 use super::groups::{self, Round};
 use super::hidden::HiddenTopics;
 use super::promoter::Promoter;
@@ -14,6 +15,7 @@ use ringlog_cluster::{Command, CommandOutcome, MetadataVersion, Mirror, MirrorCo
 use ringlog_metrics::condition::Condition;
 use ringlog_mirror::call::Reports;
 use ringlog_mirror::coverage::{self, Coverage, Facts, State};
+use ringlog_mirror::holdback::Holdback;
 use ringlog_mirror::offsets::{self, CopiedEnds};
 use ringlog_mirror::omissions::{self, FailingSince, RoundEvidence};
 use ringlog_mirror::promotion::SourceEnds;
@@ -49,6 +51,7 @@ pub(super) fn not_compared() -> Finding {
 struct Earlier {
     hidden: HiddenTopics,
     log_ends: SourceEnds,
+    holdback: Holdback,
 }
 
 pub(super) struct Supervisor {
@@ -248,19 +251,23 @@ impl Supervisor {
         (selection, earlier): (&Selection, &mut Earlier),
         findings: &mut Findings,
     ) -> Result<RoundEvidence, Problem> {
-        let (stored, _) = calls::keep(&self.node, &self.mirror.name).await;
+        let (mirror, holdback) = (&self.mirror.name, &mut earlier.holdback);
+        delivery::release(&self.node, mirror, holdback, findings).await;
+        // Only an attempt to store positions shows which groups are refused here.
+        let stores = !holdback.is_waiting();
+        let (stored, knows_stored) = calls::keep(&self.node, mirror).await;
         let view = self.follow_topics(source, selection, Among::All(&mut earlier.hidden), findings).await?;
         let (reports, _) = calls::gather(&self.node, &self.mirror.name).await;
         let fetching = self.topics(Phase::is_fetching);
         self.note_tombstones(&fetching, &reports).await;
         let ends = CopiedEnds::new(&self.node.view().read(), &fetching, &view, &reports);
-        let is_conclusive = ends.cover(&self.topics(Phase::follows_source));
+        let is_conclusive = stores && ends.cover(&self.topics(Phase::follows_source));
         let mut evidence = RoundEvidence { is_conclusive, ..RoundEvidence::default() };
         if !ends.is_empty() && !self.mirror.rules.groups.is_empty() {
             let listed = groups::list(source, (&view, selection), stored, findings).await;
-            let copied =
-                groups::copy(source, (&view, selection), listed, (&ends, Round::Regular), findings).await;
-            evidence.settled.extend(copied.iter().map(|name| offsets::subject(name)));
+            let delivery = Delivery::regular(Holding { mirror, view: &view, holdback, knows_stored });
+            let copied = groups::copy(source, (&view, selection), listed, (&ends, delivery), findings).await;
+            evidence.settled.extend(copied.iter().filter(|_| stores).map(|name| offsets::subject(name)));
         }
         let watermarks = source.ends_of(&view, &fetching).await;
         promotion::find_withheld(&self.node.view().read(), &earlier.log_ends, &watermarks, findings);
@@ -269,7 +276,8 @@ impl Supervisor {
         if !fetching.is_empty() {
             self.follow_acls(source, findings).await;
         }
-        let promoted = self.topics(|phase| !phase.follows_source());
+        let mut promoted = self.topics(|phase| !phase.follows_source());
+        promoted.retain(|id| !promotion::is_copied_back(&self.node.view().read(), *id, &view));
         let ends = source.ends_of(&view, &promoted).await;
         promotion::find_late_records(&self.node.view().read(), &promoted, &ends, findings);
         Ok(evidence)
@@ -342,7 +350,7 @@ impl Supervisor {
             return findings.error("groups", "not all their coordinators here answer");
         }
         let listed = groups::list(source, (view, selection), stored, findings).await;
-        groups::copy(source, (view, selection), listed, (ends, round), findings).await;
+        groups::copy(source, (view, selection), listed, (ends, Delivery::direct(round)), findings).await;
     }
 
     /// Stores how current the copies of compacted topics are, so that a new leader doesn't take them for outdated.

@@ -1,11 +1,11 @@
 //! Decides on the two steps of a reversal. The topics are frozen, so that their logs can be compared with the source's,
 //! and then become copies.
 
-use super::mirrors::{Records, create, epoch_above, raise_epoch};
+use super::mirrors::{Records, change_scope, create, epoch_above, raise_epoch};
 use super::refuse;
 use crate::{
-    ClusterState, MetadataRecord, MetadataVersion, Mirror, MirroredPartition, MirroredTopic, Phase, Reversal,
-    Topic, TopicToReverse,
+    ClusterState, MetadataRecord, MetadataVersion, Mirror, MirrorScope, MirroredPartition, MirroredTopic,
+    Phase, Reversal, Topic, TopicToReverse,
 };
 use ringlog_base::{ErrorCode, LeaderEpoch, TopicId};
 use ringlog_wire::Str;
@@ -57,6 +57,12 @@ pub(super) fn reverse(
         }
         _ => create(state, mirror)?,
     };
+    if state.has_mirror_ended(&name) {
+        // The operator has accepted omissions for the earlier takeover, not for the next one.
+        records.extend(change_scope(state, &name, |it| {
+            *it = MirrorScope { expects_topics: true, ..MirrorScope::default() }
+        }));
+    }
     for topic in topics {
         records.extend(reverse_topic(state, &name, topic, now_ms)?);
     }

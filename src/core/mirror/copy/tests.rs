@@ -138,3 +138,16 @@ fn the_lag_in_time_grows_while_the_source_is_silent() {
     copy.take(&answer(&[]), &LOG, CopyRules::default(), NOW + 400);
     assert_eq!(copy.lag_ms(&LOG, NOW + 500), Some(500), "the source has 40 more records");
 }
+
+#[test]
+fn a_delayed_start_follows_without_further_records() {
+    let (mut copy, rules) =
+        (PartitionCopy::default(), CopyRules { delays_start: true, ..CopyRules::default() });
+    copy.take(&PartitionData { log_start_offset: 7, ..answer(&[]) }, &LOG, rules, NOW);
+    assert_eq!(copy.source_start(CopyRules::default()), 7);
+    let starts = [START_DELAY_MS - 1, START_DELAY_MS].map(|after_ms| {
+        copy.confirm(&LOG, NOW + after_ms);
+        copy.source_start(rules)
+    });
+    assert_eq!(starts, [0, 7]);
+}

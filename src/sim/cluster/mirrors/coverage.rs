@@ -4,7 +4,7 @@ use super::histories::{place, run};
 use super::{EVENTS, MIRROR, Pair};
 use crate::broker::ProcessEnd;
 use crate::cluster::caller::{Caller, To};
-use crate::cluster::writer::{commit, committed};
+use crate::cluster::writer::{Producer, commit, committed, delete_records};
 use ringlog_admin::mirrors::{self, Action};
 use ringlog_admin::{groups, topics};
 use ringlog_seeds::Seeds;
@@ -88,6 +88,34 @@ fn only_a_whole_promotion_ends_a_mirror() {
             here.run(&To::Any, &topics::delete(&[EVENTS.to_owned()], 5000)).await;
             until_left_out(pair, &["topic events", "topic third"]).await;
             assert_eq!(here.run(&To::Any, &mirrors::describe(None, false)).await[0].topics.len(), 1);
+        });
+    });
+}
+
+#[test]
+fn a_position_and_a_purge_wait_for_the_results_in_other_topics() {
+    Seeds::new(1, 6).run(|seed| {
+        run(seed, &[], async |pair| {
+            let (mut here, mut there) = (Caller::new(&pair.copy), Caller::new(&pair.source));
+            let (input, mut producer) =
+                (("g-repartition".to_owned(), 0), Producer::start(&mut there, None).await);
+            let after = async |seconds, here: &mut Caller| {
+                pair.copy.exec.sleep(Duration::from_secs(seconds)).await;
+                (committed(here, "g").await[&input].0, here.range(&input).await.0)
+            };
+            let of_results =
+                |action: Action| AlterMirrorRequest { topics: vec![EVENTS.into()], ..action.request(MIRROR) };
+            pair.create_topic(&input.0, 1, &[]).await;
+            producer.write(&mut there, &input).await;
+            commit(&mut there, "g", &input, 0).await;
+            pair.alter(of_results(Action::Pause)).await;
+            assert_eq!(after(15, &mut here).await, (0, 0));
+            producer.write(&mut there, &place()).await;
+            commit(&mut there, "g", &input, 1).await;
+            delete_records(&mut there, &input, 1).await;
+            assert_eq!(after(15, &mut here).await, (0, 0));
+            pair.alter(of_results(Action::Resume)).await;
+            assert_eq!(after(10, &mut here).await, (1, 0));
         });
     });
 }

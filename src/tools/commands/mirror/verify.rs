@@ -15,12 +15,15 @@ use crate::target::{Target, broker_address};
 use clap::Args;
 use ringlog_admin::consumer::{Consumer, Found};
 use ringlog_admin::settings::value_of;
+use ringlog_admin::topology::{Leader, TopicView};
 use ringlog_admin::{AbortedTransactions, place_text};
 use ringlog_base::{Offset, SortedMap, SortedSet};
 use ringlog_client::{ClientError, ClientSecurity};
 use ringlog_io::Runtime as _;
 use ringlog_mirror::coverage::Subject;
+use ringlog_mirror::reversal::is_successor;
 use ringlog_wire::generated::describe_mirrors_response::{DescribedMirror, DescribedTopic};
+use ringlog_wire::generated::metadata_response::MetadataResponseTopic;
 use std::time::Duration;
 
 /// The partitions that are read together. Each gets its share of every fetch response.
@@ -148,6 +151,9 @@ async fn verify_topic(
     let name = topic.name.to_string();
     let (here, there) =
         (copy.topic(&name).await?, source.metadata(Some(std::slice::from_ref(&name))).await?.topics.pop());
+    let epoch =
+        |topic: &MetadataResponseTopic| TopicView::from(topic).leader(0).unwrap_or(Leader::NONE).epoch;
+    let is_copied_back = there.as_ref().is_some_and(|there| is_successor(epoch(there), epoch(&here)));
     let there = there.filter(|it| it.topic_id == here.topic_id).map(|it| it.partitions.len());
     if there != Some(topic.partitions.len()) {
         let has =
@@ -170,7 +176,7 @@ async fn verify_topic(
         let range = |from: Offset, upto: Offset| format!("the offsets {from} to {}", upto - 1);
         let difference = if is_taken_over(topic) {
             end = end.min(partition.copied_end);
-            let is_late = source_ends[nth] > partition.copied_end;
+            let is_late = source_ends[nth] > partition.copied_end && !is_copied_back;
             is_late.then(|| format!("only the source has {}", range(partition.copied_end, source_ends[nth])))
         } else if starts[nth] > source_starts[nth] {
             Some(format!("only the source has {}", range(source_starts[nth], starts[nth])))
