@@ -14,6 +14,7 @@ pub const MIRROR: &str = "mirror";
 pub const SOURCE: &str = "source";
 pub const GROUPS: &str = "groups";
 pub const ACLS: &str = "ACLs";
+pub const GROUP_SETTINGS: &str = "settings of groups";
 /// The topics and groups that the mirror's user may not see.
 pub const HIDDEN: &str = "hidden names";
 /// The subjects for which a list has no room.
@@ -135,7 +136,7 @@ pub fn assess(cluster: &ClusterState, mirror: &str, facts: Facts<'_>) -> Coverag
             _ => (subject.clone(), false),
         };
         let omission = Omission { subject: name, why: text.clone() };
-        let is_omitted = lacks_copy || marked.contains(&omission) || scope.omissions.contains(&omission);
+        let is_omitted = lacks_copy || marked.contains(&omission);
         let is_accepted = [&scope.accepted, facts.accepted].iter().any(|it| it.contains(&omission.subject));
         let state = match (is_omitted, is_accepted) {
             (true, true) => State::Accepted,
@@ -226,7 +227,8 @@ pub fn recall(
 /// Whether the omission concerns a topic that has got its copy since.
 #[must_use]
 pub fn is_mended(cluster: &ClusterState, mirror: &str, omission: &Omission) -> bool {
-    matches!(Subject::of(&omission.subject), Subject::Topic(name) if has_copy(cluster, mirror, name))
+    omission.why != topics::RECREATED
+        && matches!(Subject::of(&omission.subject), Subject::Topic(name) if has_copy(cluster, mirror, name))
 }
 
 /// Reports the topics that have neither a copy, nor an error that says why.

@@ -14,6 +14,16 @@ use std::time::Duration;
 /// About this many bytes of positions are held at most.
 const BYTES_MAX: usize = 8 << 20;
 
+/// Whether a former primary still lacks records that the source had at the reversal. Its groups have positions of their
+/// own, which match its results.
+#[must_use]
+pub fn is_reversing(cluster: &ClusterState, topics: &[TopicId], reports: &Reports) -> bool {
+    promotion::partitions(cluster, topics).any(|(topic, key, partition)| {
+        cluster.reversal(topic.id).is_some()
+            && reports.get(&key).is_none_or(|it| it.log_end < partition.backlog_end)
+    })
+}
+
 #[derive(Debug, Default)]
 pub struct Positions {
     pub offsets: Vec<GroupOffsets>,
@@ -113,6 +123,17 @@ impl Holdback {
         }
         self.seal = Some(Seal { at, topics, ends });
         Ok(())
+    }
+
+    /// Drops the positions if the source has lost records that they wait for, as in an unclean election.
+    pub fn check_source(&mut self, watermarks: &SourceEnds) {
+        if self
+            .seal
+            .as_ref()
+            .is_some_and(|seal| watermarks.iter().any(|(key, at)| seal.ends.get(key) > Some(at)))
+        {
+            *self = Holdback::default();
+        }
     }
 
     /// Ends the wait if the copy has reached the seal in all partitions that haven't stopped.

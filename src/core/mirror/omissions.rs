@@ -1,24 +1,33 @@
 //! Keeps the list of a mirror's omissions from round to round. An entry leaves only on evidence, because the list
 //! matters most when the source is failing.
 
-use crate::coverage::{ACLS, Coverage, GROUPS, State, Subject, UNLISTED};
+use crate::coverage::{ACLS, Coverage, GROUP_SETTINGS, GROUPS, State, Subject, UNLISTED};
 use crate::finding::MORE_ERRORS;
-use crate::{Finding, Findings};
+use crate::{Finding, Findings, SourceView};
 use ringlog_base::{SortedMap, SortedSet};
-use ringlog_cluster::{OMISSIONS_MAX, Omission};
+use ringlog_cluster::{ClusterState, OMISSIONS_MAX, Omission};
 use std::time::Duration;
 
-/// An error about groups or ACLs counts as an omission after this time.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// An error about groups or ACLs counts as an omission after this time. A source often fails in parts, and the errors of its
+/// last minutes must not hold up the failover.
+const PATIENCE: Duration = Duration::from_mins(15);
 
 /// What a round has shown, apart from its findings.
 #[derive(Debug, Default)]
 pub struct RoundEvidence {
-    /// Whether the round was complete, and the source had all copied topics. A source that has lost its metadata lacks
-    /// the omitted topics and groups too.
+    /// Whether the round was complete, and `is_comparable` held.
     pub is_conclusive: bool,
     /// The subjects that were copied, or aren't selected any more.
     pub settled: SortedSet<String>,
+}
+
+/// Whether a round compares the groups of all topics that aren't promoted, with a source that still has most of these
+/// topics. A source that has lost its metadata lacks the omitted topics and groups too.
+#[must_use]
+pub fn is_comparable(cluster: &ClusterState, mirror: &str, source: &SourceView) -> bool {
+    let open = || cluster.topics_of_mirror(mirror).filter(|(_, it)| !it.phase.is_promoted());
+    let gone = open().filter(|(it, _)| source.topic(&it.name, it.id).is_err()).count();
+    open().all(|(_, it)| it.phase.is_fetching()) && (gone == 0 || 2 * gone < open().count())
 }
 
 /// The next list, which has one entry for each subject.
@@ -51,7 +60,7 @@ impl FailingSince {
         let earlier = std::mem::take(&mut self.0);
         for Finding { is_error, subject, text } in found.clone().into_list() {
             let is_group = matches!(Subject::of(&subject), Subject::Group(_));
-            if is_error && (is_group || [GROUPS, ACLS].contains(&subject.as_str())) {
+            if is_error && (is_group || [GROUPS, GROUP_SETTINGS, ACLS].contains(&subject.as_str())) {
                 let since = earlier.get(&subject).copied().unwrap_or(now);
                 if now >= since + PATIENCE {
                     found.left_out(&subject, text);
@@ -66,7 +75,6 @@ impl FailingSince {
 mod tests {
     use super::*;
     use crate::coverage::{Facts, assess};
-    use ringlog_cluster::ClusterState;
 
     fn round(accepted: &[&str], find: impl FnOnce(&mut Findings)) -> Coverage {
         let mut found = Findings::default();
@@ -111,12 +119,12 @@ mod tests {
     #[test]
     fn a_lasting_error_becomes_an_omission() {
         let mut since = FailingSince::default();
-        let counts = [(0, true), (59, true), (60, true), (61, false), (62, true)].map(|(seconds, fails)| {
+        let counts = [(0, true), (14, true), (15, true), (16, false), (17, true)].map(|(minutes, fails)| {
             let find = |found: &mut Findings| {
                 if fails {
                     found.error("group g", "no memory");
                 }
-                since.mark(found, Duration::from_secs(seconds));
+                since.mark(found, Duration::from_mins(minutes));
             };
             round(&[], find).omissions.len()
         });

@@ -4,7 +4,7 @@
 //! while, and the mirror reports records that the source gets later.
 
 use crate::call::{PartitionReport, Reports};
-use crate::reversal::is_successor;
+
 use crate::topics::subject;
 use crate::{Findings, SourceView};
 use ringlog_base::{
@@ -198,17 +198,6 @@ pub fn find_withheld(
             findings.of_partition(true, (&topic.name, key.partition.0), WITHHELD);
         }
     }
-}
-
-/// Whether the source has copied a promoted topic from this cluster since. Its new records are then this cluster's.
-#[must_use]
-pub fn is_copied_back(cluster: &ClusterState, topic: TopicId, source: &SourceView) -> bool {
-    cluster.topic_by_id(topic).is_some_and(|own| {
-        let there = source.topic(&own.name, topic).ok().and_then(|it| it.leader(0));
-        there
-            .zip(own.partitions.first())
-            .is_some_and(|(there, here)| is_successor(there.epoch, here.leader_epoch))
-    })
 }
 
 /// Reports the records that the source has got after these topics were promoted.

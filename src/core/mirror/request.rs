@@ -1,6 +1,6 @@
 //! Reads an administrator's AlterMirror request.
 
-use crate::coverage::{ACLS, GROUPS, HIDDEN, Subject, UNLISTED};
+use crate::coverage::{ACLS, GROUP_SETTINGS, GROUPS, HIDDEN, Subject, UNLISTED};
 use crate::finding::TEXT_BYTES_MAX;
 use ringlog_admin::mirrors::Action;
 use ringlog_base::{ClientTls, ErrorCode, Order, TopicId};
@@ -64,7 +64,7 @@ pub fn definition(
 pub fn accepted(request: &AlterMirrorRequest) -> Result<Vec<String>, CommandError> {
     let is_valid = |it: &Str| {
         let is_known = Subject::of(it) != Subject::General
-            || ["", GROUPS, ACLS, HIDDEN, UNLISTED].contains(&it.as_str());
+            || ["", GROUPS, GROUP_SETTINGS, ACLS, HIDDEN, UNLISTED].contains(&it.as_str());
         is_known && it.len() <= TEXT_BYTES_MAX
     };
     if request.accepted.len() > OMISSIONS_MAX || !request.accepted.iter().all(is_valid) {

@@ -1,7 +1,7 @@
 //! Which topics and groups a mirror copies. Compiling and matching the patterns can be slow, so a shard leaves both to a
 //! helper thread.
 
-use crate::coverage::{ACLS, GROUPS, Subject};
+use crate::coverage::{ACLS, GROUP_SETTINGS, GROUPS, Subject};
 use regex::bytes::{Regex, RegexBuilder};
 use ringlog_admin::topology::TopicView;
 use ringlog_cluster::{MirrorRules, is_internal_topic};
@@ -80,7 +80,7 @@ impl Selection {
             (Subject::Topic(name), _) => self.has_topic_name(name),
             (Subject::Group(name), _) => self.has_group(name),
             (Subject::Acl, _) | (_, ACLS) => self.has_acls,
-            (_, GROUPS) => self.groups.0.is_some(),
+            (_, GROUPS | GROUP_SETTINGS) => self.groups.0.is_some(),
             _ => true,
         }
     }

@@ -1,15 +1,19 @@
 //! Compares the source's topics with those here, and derives the settings of their copies.
 
 use crate::Findings;
+use crate::reversal::is_successor;
 use ringlog_admin::settings::{Resource, Setting, value_of};
 use ringlog_admin::topology::TopicView;
 use ringlog_base::{Offset, SortedMap, plural};
-use ringlog_cluster::{ClusterState, Mirror, SourceTopic, is_followed_setting};
+use ringlog_cluster::{ClusterState, Mirror, SourceTopic, Topic, is_followed_setting};
 use ringlog_conf::topic::{check_value, normalize};
 use ringlog_wire::Str;
 
 pub const ENDED: &str = "the mirror was promoted as a whole, and copies nothing more; delete it when its source is out of use, \
                          or to begin again";
+
+pub(crate) const RECREATED: &str =
+    "the source has a new topic of that name, and this cluster has only the old one";
 
 const MIN_ISR: &str = "min.insync.replicas";
 
@@ -38,6 +42,9 @@ pub fn is_followed(
 ) -> bool {
     let mirrored = cluster.topic(name).and_then(|local| Some((local, cluster.mirrored(local.id)?)));
     if let Some((local, mirrored)) = mirrored.filter(|(_, it)| it.mirror == mirror.name) {
+        if mirrored.phase.follows_source() && topic.error == 0 && local.id != topic.id {
+            findings.left_out(subject(name), RECREATED);
+        }
         return local.id == topic.id && topic.error == 0 && mirrored.phase.is_fetching();
     }
     let local = cluster.topic(name).or(cluster.topic_by_id(topic.id));
@@ -45,8 +52,7 @@ pub fn is_followed(
     let other_mirror = local.and_then(|it| cluster.read_only(it.id)).map(|it| &it.mirror);
     let why = match (local, other_mirror) {
         _ if !is_selected => return false,
-        // The source has copied the topic from here.
-        (Some(local), _) if has_ended && local.id == topic.id => return false,
+        (Some(local), _) if has_ended && is_copied_back(local, topic) => return false,
         _ if has_ended => ENDED,
         _ if is_retired => "it was promoted and then deleted here; only a new mirror copies it again",
         _ if topic.error != 0 => &crate::Problem::of_code(topic.error).text,
@@ -66,6 +72,13 @@ pub fn is_followed(
     };
     findings.left_out(subject(name), why);
     false
+}
+
+/// Whether the source has copied a topic from this cluster. Its new records are then this cluster's.
+#[must_use]
+pub fn is_copied_back(local: &Topic, source: &TopicView) -> bool {
+    let first = source.leader(0).zip(local.partitions.first());
+    local.id == source.id && first.is_some_and(|(there, here)| is_successor(there.epoch, here.leader_epoch))
 }
 
 /// The subject of a finding about a topic.

@@ -117,9 +117,7 @@ impl Job<'_> {
         self.findings = coverage.findings;
         let can_store = cluster.metadata_version() >= MetadataVersion::V0_4;
         if !subjects.is_empty() && !can_store && action != Action::Failover {
-            return Err(invalid(
-                "Accepting needs `ringlog cluster version --raise`. Until then, exclude the name.",
-            ));
+            return Err(invalid("Accepting needs `ringlog cluster version --raise`."));
         }
         let goes_ahead = !self.request.validate_only && !self.findings.has_error();
         Ok((goes_ahead && can_store && !subjects.is_empty())
@@ -234,6 +232,10 @@ impl Job<'_> {
             !topics.is_empty() && (named.is_empty() || !matches!(subject, Subject::Topic(_)))
         };
         coverage::recall(&cluster, name, is_wanted, &mut self.findings);
+        if cluster.metadata_version() < MetadataVersion::V0_4 {
+            let text = "the metadata.version isn't raised, so share groups and the settings of groups weren't copied, and no list says what else is left out";
+            self.findings.note(coverage::MIRROR, text);
+        }
         let stored = &cluster.mirror_scope(name).omissions;
         let others = found.into_iter().filter(|it| {
             (it.is_error || it.subject == coverage::GROUPS)

@@ -31,7 +31,7 @@ pub(super) struct Holding<'a> {
     pub(super) mirror: &'a Str,
     pub(super) view: &'a SourceView,
     pub(super) holdback: &'a mut Holdback,
-    /// Whether all coordinators have listed their copied positions. Otherwise no position counts as a first one.
+    /// Whether the coordinators have listed all positions that exist here. Otherwise no position counts as a first one.
     pub(super) knows_stored: bool,
 }
 

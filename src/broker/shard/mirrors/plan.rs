@@ -40,7 +40,11 @@ pub(super) async fn make(
         .iter()
         .filter(|(name, _)| operations.get(name.as_str()).is_some_and(|it| !AclOperation::Read.is_in(*it)))
     {
-        findings.error(subject(name), "the mirror's user lacks Read on it");
+        // The mirror would create an empty copy, so this error is no omission that could be accepted.
+        findings.error(
+            "source",
+            format!("the mirror's user lacks Read on topic {name}; allow it, or exclude the topic"),
+        );
     }
     let node = source.node().clone();
     for topic in survey::changed_topics(source, mirror, (&view, &followed), findings).await? {

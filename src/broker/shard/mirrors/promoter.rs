@@ -7,7 +7,7 @@ use super::source::Source;
 use super::supervisor::Supervisor;
 use super::survey::Among;
 use ringlog_admin::transactions;
-use ringlog_base::{ProducerId, SortedMap, TopicId};
+use ringlog_base::{PartitionIndex, ProducerId, SortedMap, TopicId, TopicPartition};
 use ringlog_cluster::{MirrorCommand, Phase};
 use ringlog_mirror::call::Reports;
 use ringlog_mirror::offsets::CopiedEnds;
@@ -45,7 +45,7 @@ pub(super) async fn observe(
     stillness.observe(&ends, node.world().mono());
     let (reports, _) = calls::gather(&node, mirror).await;
     let mut names = ProducerNames::new();
-    if reports.values().any(|it| topics.contains(&it.partition.topic) && !it.open_transactions.is_empty()) {
+    if reports.values().any(|it| !it.open_transactions.is_empty() && topics.contains(&it.partition.topic)) {
         for &broker in view.brokers.keys() {
             // Old brokers lack the API, and the mirror's user may lack the permission.
             let listed =
@@ -138,9 +138,13 @@ impl Promoter {
             .await;
         // The steps above have taken time, in which the source must not have changed either.
         let last = observe(&mut self.source, (mirror, &topics), (stillness, quiet), findings).await?;
-        if supervisor.permits(findings) && last.ends == seen.ends && node.world().wall_ms() < until_ms {
+        if supervisor.permits(&self.selection, findings).await
+            && last.ends == seen.ends
+            && node.world().wall_ms() < until_ms
+        {
             let ends = |id: TopicId| {
-                last.ends.iter().filter(|(key, _)| key.topic == id).map(|(_, end)| *end).collect()
+                let first = TopicPartition { topic: id, partition: PartitionIndex(0) };
+                last.ends.range(first..).take_while(|(key, _)| key.topic == id).map(|(_, end)| *end).collect()
             };
             let topics = topics.into_iter().map(|id| (id, from, ends(id))).collect();
             let command = MirrorCommand::SetPhase { topics, phase: Phase::Closing { is_failover: false } };
@@ -176,7 +180,7 @@ impl Promoter {
         supervisor
             .copy_groups(&mut self.source, (&view, &self.selection), (&ends, Round::Last), findings)
             .await;
-        if supervisor.permits(findings) {
+        if supervisor.permits(&self.selection, findings).await {
             open(supervisor, topics, false).await;
         }
         Ok(())

@@ -13,6 +13,7 @@ use ringlog_cluster::{MetadataVersion, NO_LEADER};
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_group::call::{GroupOp, GroupReply};
 use ringlog_mirror::call::{GroupStarts, MirrorCall, MirrorReply};
+use ringlog_mirror::coverage::GROUP_SETTINGS;
 use ringlog_mirror::holdback::Positions;
 use ringlog_mirror::offsets::{CopiedEnds, Stored, subject};
 use ringlog_mirror::shares::{SourceShare, explain_refusal};
@@ -40,7 +41,7 @@ pub(super) async fn copy_with_settings(
 ) -> SortedSet<Str> {
     let round = delivery.round;
     let at_end = group_settings::copy(source, (view, selection), listed, (ends, round), findings).await;
-    let at_end = at_end.map_err(|problem| findings.problem("groups", problem)).unwrap_or_default();
+    let at_end = at_end.map_err(|problem| findings.problem(GROUP_SETTINGS, problem)).unwrap_or_default();
     let (node, mut copied) = (source.node().clone(), SortedSet::new());
     let is_upgraded = node.view().read().metadata_version() >= MetadataVersion::V0_4;
     let stores = is_upgraded && round != Round::DryRun;

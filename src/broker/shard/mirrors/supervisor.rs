@@ -11,11 +11,13 @@ use super::survey::Among;
 use super::{calls, standby, survey};
 use ringlog_base::notify::Notify;
 use ringlog_base::{SortedMap, TopicId};
-use ringlog_cluster::{Command, CommandOutcome, MetadataVersion, Mirror, MirrorCommand, Phase, SourceTopic};
+use ringlog_cluster::{
+    Command, CommandOutcome, MetadataVersion, Mirror, MirrorCommand, Phase, SourceTopic, Topic,
+};
 use ringlog_metrics::condition::Condition;
 use ringlog_mirror::call::Reports;
 use ringlog_mirror::coverage::{self, Coverage, Facts, State};
-use ringlog_mirror::holdback::Holdback;
+use ringlog_mirror::holdback::{Holdback, is_reversing};
 use ringlog_mirror::offsets::{self, CopiedEnds};
 use ringlog_mirror::omissions::{self, FailingSince, RoundEvidence};
 use ringlog_mirror::promotion::SourceEnds;
@@ -140,8 +142,12 @@ impl Supervisor {
     }
 
     /// Whether the findings have no error but accepted omissions, which become notes.
-    pub(super) fn permits(&self, findings: &mut Findings) -> bool {
-        *findings = self.assess(std::mem::take(findings), None).findings;
+    pub(super) async fn permits(&self, selection: &Selection, findings: &mut Findings) -> bool {
+        let coverage = self.assess(std::mem::take(findings), None);
+        if coverage.findings.has_error() {
+            self.store_omissions(&coverage, selection, RoundEvidence::default()).await;
+        }
+        *findings = coverage.findings;
         !findings.has_error()
     }
 
@@ -261,23 +267,27 @@ impl Supervisor {
         let fetching = self.topics(Phase::is_fetching);
         self.note_tombstones(&fetching, &reports).await;
         let ends = CopiedEnds::new(&self.node.view().read(), &fetching, &view, &reports);
-        let is_conclusive = stores && ends.cover(&self.topics(Phase::follows_source));
+        let is_conclusive = stores && omissions::is_comparable(&self.node.view().read(), mirror, &view);
         let mut evidence = RoundEvidence { is_conclusive, ..RoundEvidence::default() };
         if !ends.is_empty() && !self.mirror.rules.groups.is_empty() {
             let listed = groups::list(source, (&view, selection), stored, findings).await;
+            let knows_stored = knows_stored && !is_reversing(&self.node.view().read(), &fetching, &reports);
             let delivery = Delivery::regular(Holding { mirror, view: &view, holdback, knows_stored });
             let copied = groups::copy(source, (&view, selection), listed, (&ends, delivery), findings).await;
             evidence.settled.extend(copied.iter().filter(|_| stores).map(|name| offsets::subject(name)));
         }
         let watermarks = source.ends_of(&view, &fetching).await;
         promotion::find_withheld(&self.node.view().read(), &earlier.log_ends, &watermarks, findings);
+        earlier.holdback.check_source(&watermarks);
         earlier.log_ends = source.log_ends(&view, watermarks).await;
         // Once all topics have moved, this cluster's administrators decide who may use them.
         if !fetching.is_empty() {
             self.follow_acls(source, findings).await;
         }
         let mut promoted = self.topics(|phase| !phase.follows_source());
-        promoted.retain(|id| !promotion::is_copied_back(&self.node.view().read(), *id, &view));
+        let is_copied_back =
+            |own: &Topic| view.topics.get(&own.name).is_some_and(|it| topics::is_copied_back(own, it));
+        promoted.retain(|id| !self.node.view().read().topic_by_id(*id).is_some_and(is_copied_back));
         let ends = source.ends_of(&view, &promoted).await;
         promotion::find_late_records(&self.node.view().read(), &promoted, &ends, findings);
         Ok(evidence)

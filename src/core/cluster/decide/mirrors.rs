@@ -26,8 +26,14 @@ pub(super) fn decide(state: &ClusterState, command: MirrorCommand) -> Decided {
         MirrorCommand::Update { name, source, rules } => {
             let now = find_mirror(state, &name)?;
             let source = source.map_or_else(|| now.source.clone(), |source| *source);
-            let mut records =
-                change_scope(state, &name, |it| it.expects_topics |= rules.topics != now.rules.topics);
+            let reopens = rules.topics != now.rules.topics;
+            if reopens && state.has_mirror_ended(&name) && state.metadata_version() < MetadataVersion::V0_4 {
+                return refuse(
+                    ErrorCode::UnsupportedVersion,
+                    "A promoted mirror takes further topics only after `ringlog cluster version --raise`.",
+                );
+            }
+            let mut records = change_scope(state, &name, |it| it.expects_topics |= reopens);
             records.push(MetadataRecord::Mirror(Box::new(Mirror { source, rules: *rules, ..now.clone() })));
             records
         }
@@ -163,7 +169,14 @@ fn note_ends(state: &ClusterState, ended: &SortedSet<TopicId>) -> Vec<MetadataRe
         return Vec::new();
     };
     let mut others = state.topics_of_mirror(mirror).filter(|(topic, _)| !ended.contains(&topic.id));
-    change_scope(state, mirror, |it| it.expects_topics = others.any(|(_, it)| it.phase.follows_source()))
+    change_scope(state, mirror, |it| {
+        let lacks_copy = |name: &str| state.topic(name).is_none_or(|it| state.mirrored(it.id).is_none());
+        let is_awaited = |subject: &String| {
+            subject.strip_prefix("topic ").is_some_and(lacks_copy) && !it.accepted.contains(subject)
+        };
+        it.expects_topics = others.any(|(_, it)| it.phase.follows_source())
+            || it.omissions.iter().any(|it| is_awaited(&it.subject));
+    })
 }
 
 /// The record that changes a topic which follows its source, if the change has an effect.
