@@ -33,12 +33,14 @@ pub fn differing_defaults(source: &[Setting], broker: &EffectiveConf<'_>) -> Con
     group::describe(&Configs::new(), broker).into_iter().filter_map(differing).collect()
 }
 
-/// Adds the defaults that concern a group. `kind` is its type in ListGroups, and is empty if the group only has settings.
+/// Adds the defaults that concern a group. `kind` is its type in ListGroups, and is empty if the group only has settings,
+/// or while its coordinator is down. Its settings at the source and `here` then show its type.
 #[must_use]
-pub fn effective(kind: &str, own: &Configs, defaults: &Configs) -> Configs {
+pub fn effective(kind: &str, (own, here): (&Configs, &Configs), defaults: &Configs) -> Configs {
     let concerns = |name: &str| {
         let family = name.split('.').next().unwrap_or_default();
-        kind.eq_ignore_ascii_case(family) || kind.is_empty() && own.keys().any(|it| it.starts_with(family))
+        kind.eq_ignore_ascii_case(family)
+            || kind.is_empty() && own.keys().chain(here.keys()).any(|it| it.starts_with(family))
     };
     let inherited = defaults.iter().filter(|(name, _)| concerns(name));
     inherited.chain(own).map(|(name, value)| (name.clone(), value.clone())).collect()
@@ -102,10 +104,15 @@ mod tests {
             ..Setting::default()
         });
         let defaults = differing_defaults(&source, &broker);
-        assert_eq!(effective("Share", &none, &defaults), configs(&[(LIMIT, "20")]));
-        assert_eq!(effective("share", &configs(&[(LIMIT, "3")]), &defaults), configs(&[(LIMIT, "3")]));
-        assert_eq!(effective("streams", &none, &defaults), none);
-        let (wanted, mut findings) = (effective("", &configs(&[ORDER]), &defaults), Findings::default());
+        assert_eq!(effective("Share", (&none, &none), &defaults), configs(&[(LIMIT, "20")]));
+        assert_eq!(
+            effective("share", (&configs(&[(LIMIT, "3")]), &none), &defaults),
+            configs(&[(LIMIT, "3")])
+        );
+        assert_eq!(effective("streams", (&none, &none), &defaults), none);
+        assert_eq!(effective("", (&none, &defaults), &defaults), defaults, "its coordinator is down");
+        let (wanted, mut findings) =
+            (effective("", (&configs(&[ORDER]), &none), &defaults), Findings::default());
         let here = configs(&[(LIMIT, "10"), ("share.paused", "true")]);
         assert_eq!(allowed("g", (wanted, &here), &broker, &mut findings), configs(&[(LIMIT, "10"), ORDER]));
         assert!(findings.has_error());

@@ -53,12 +53,13 @@ pub(super) async fn copy(
                 continue;
             };
             at_end.insert(name.clone(), group_settings::starts_at_end(&own));
-            let (cluster, wanted) = (node.view().read(), group_settings::effective(kind, &own, &defaults));
+            let cluster = node.view().read();
             let letters = own.get(LETTERS_TOPIC).filter(|it| !it.is_empty() && cluster.topic(it).is_none());
             if let Some(topic) = letters.filter(|_| !ends.is_empty()) {
                 findings.note(subject(name), format!("its dead-letter topic {topic} doesn't exist here"));
             }
             let from = cluster.group_configs().get(name).cloned().unwrap_or_default();
+            let wanted = group_settings::effective(kind, (&own, &from), &defaults);
             let to = group_settings::allowed(name, (wanted, &from), &node.settings(&cluster), findings);
             changes.extend((from != to).then(|| Change { group: name.clone(), from, to }));
         }
