@@ -71,7 +71,8 @@ pub struct Mirror {
     pub rules: MirrorRules,
     /// The ACLs that the mirror has created. It removes them when the source does, and no others.
     pub acls: Vec<AclBinding>,
-    /// The topics that were deleted here after their copy had ended. They aren't copied again, and neither are their ACLs.
+    /// The topics that were deleted here, or reversed into another mirror, after their copy had ended.
+    /// They aren't copied again, and neither are their ACLs.
     pub retired: Vec<(TopicId, Str)>,
 }
 

@@ -217,7 +217,8 @@ impl Tier {
     }
 
     /// Whether the store has records of a topic.
-    pub(crate) fn has_records(&self, topic: TopicId) -> bool {
+    #[must_use]
+    pub fn has_records(&self, topic: TopicId) -> bool {
         self.heads().any(|(key, head)| key.topic == topic && head.manifest.is_some())
     }
 

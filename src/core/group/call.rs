@@ -161,9 +161,12 @@ pub enum GroupReply {
 /// The last reversal of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReversedTopic {
+    pub id: ringlog_base::TopicId,
     pub at_ms: i64,
-    /// For each partition, the offset from which its records were replaced.
-    pub shared_ends: Vec<ringlog_base::Offset>,
+    /// For each partition, the offset from which its records were replaced, and its last leader epoch before the reversal.
+    pub shared_ends: Vec<(ringlog_base::Offset, i32)>,
+    /// The end offset of each partition if the topic is failing over; otherwise empty.
+    pub log_ends: Vec<ringlog_base::Offset>,
 }
 
 impl GroupOp {

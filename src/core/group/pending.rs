@@ -49,6 +49,10 @@ impl PendingOffsets {
         self.uses.keys().filter(|key| topics.contains(&key.topic)).cloned()
     }
 
+    pub(super) fn all(&self) -> impl Iterator<Item = (&OffsetKey, &OffsetAndMetadata)> {
+        self.producers.values().flat_map(|offsets| offsets.iter().map(|(key, it)| (key, &**it)))
+    }
+
     pub(super) fn put(&mut self, producer: ProducerId, key: OffsetKey, committed: OffsetAndMetadata) {
         *self.bytes.entry(key.group.clone()).or_default() += pending_bytes(&key, committed.metadata.len());
         *self.uses.entry(key.clone()).or_default() += 1;

@@ -100,13 +100,18 @@ pub enum CopyStage {
     FailingOver,
 }
 
-/// Looks up the stage of a topic. `None` if the topic is promoted, or was never mirrored.
+/// Looks up what mirrors do with a topic.
 #[derive(Clone)]
-pub struct Copies(pub Rc<dyn Fn(TopicId) -> Option<CopyStage>>);
+pub struct Copies {
+    /// `None` if the topic is promoted, or was never mirrored.
+    pub stage: Rc<dyn Fn(TopicId) -> Option<CopyStage>>,
+    /// Whether the topic is a copy that a reversal has made, and isn't promoted yet.
+    pub is_reversed: Rc<dyn Fn(TopicId) -> bool>,
+}
 
 impl Copies {
     pub(super) fn contains(&self, topic: TopicId) -> bool {
-        self.0(topic).is_some()
+        (self.stage)(topic).is_some()
     }
 }
 
@@ -173,7 +178,7 @@ impl Default for GroupSettings {
         GroupSettings {
             topic_access: None,
             leaders: Leaders(Rc::new(|_| NodeId(0))),
-            copies: Copies(Rc::new(|_| None)),
+            copies: Copies { stage: Rc::new(|_| None), is_reversed: Rc::new(|_| false) },
             initial_rebalance_delay_ms: 3000,
             session_timeout_min_ms: 6000,
             session_timeout_max_ms: 1_800_000,

@@ -17,6 +17,9 @@ pub enum MirrorCall {
     Report { mirror: Str },
     /// Describe logs that the receiver leads, and look an epoch up in each.
     Outline { epochs: Vec<(TopicPartition, LeaderEpoch)> },
+    /// Move the offsets of groups back for the last time, in reversed topics that fail over. Each topic comes with the end
+    /// offsets of its partitions.
+    Rewind { log_ends: Vec<(TopicId, Vec<Offset>)> },
     /// List the offsets that a mirror has stored at the receiver's coordinators, and keep them from expiring.
     Keep { mirror: Str },
     /// Like `Commit`, for share groups. The reply may have notes. This call and the next two need `MetadataVersion::V0_4`.

@@ -5,7 +5,7 @@
 
 use crate::call::{GroupOffsets, GroupStarts, Reports};
 use crate::promotion::{self, SourceEnds};
-use crate::{Problem, SourceView};
+use crate::{Findings, Problem, SourceView, coverage};
 use ringlog_base::{TopicId, TopicPartition};
 use ringlog_cluster::ClusterState;
 use ringlog_wire::Str;
@@ -14,14 +14,30 @@ use std::time::Duration;
 /// About this many bytes of positions are held at most.
 const BYTES_MAX: usize = 8 << 20;
 
-/// Whether a former primary still lacks records that the source had at the reversal. Its groups have positions of their
-/// own, which match its results.
+/// Whether a former primary still lacks records that the source had at the reversal. Its groups still have their old
+/// positions, whose results may have been cut, and the source's new groups have no position. A partition without a report counts
+/// as lacking records.
 #[must_use]
 pub fn is_reversing(cluster: &ClusterState, topics: &[TopicId], reports: &Reports) -> bool {
     promotion::partitions(cluster, topics).any(|(topic, key, partition)| {
         cluster.reversal(topic.id).is_some()
             && reports.get(&key).is_none_or(|it| it.log_end < partition.backlog_end)
     })
+}
+
+/// Reports that groups may skip work after a failover. Their results may be in any topic of the mirror.
+pub fn find_unfinished_reversal(
+    cluster: &ClusterState,
+    mirror: &str,
+    reports: &Reports,
+    findings: &mut Findings,
+) {
+    let following = cluster.topics_of_mirror(mirror).filter(|(_, it)| it.phase.follows_source());
+    if is_reversing(cluster, &Vec::from_iter(following.map(|(topic, _)| topic.id)), reports) {
+        let why = "the reversal isn't known to have caught up, so groups may skip work whose results were cut, and new \
+                   groups may have no position";
+        findings.left_out(coverage::GROUPS, why);
+    }
 }
 
 #[derive(Debug, Default)]
@@ -111,7 +127,7 @@ impl Holdback {
     ) -> Result<(), Problem> {
         for (topic, key, partition) in promotion::partitions(cluster, &topics) {
             let has_backlog = reports.get(&key).is_some_and(|it| it.log_end < partition.backlog_end);
-            // A former primary had all earlier results, and its groups' positions are as old as those results.
+            // A former primary's backlog has the results of the work since the failover, so positions wait for that backlog.
             if has_backlog && cluster.reversal(topic.id).is_none()
                 || view.topic(&topic.name, topic.id).is_err()
             {

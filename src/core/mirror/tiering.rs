@@ -14,6 +14,17 @@ pub(crate) fn is_adopted(setting: &str) -> bool {
     setting == ENABLE || LOCAL_RETENTION.contains(&setting)
 }
 
+/// Refuses the reversal of a topic whose source is compacted, if the topic could never take the source's settings.
+pub fn check_compactable(cluster: &ClusterState, id: TopicId, findings: &mut Findings) {
+    let Some(topic) = cluster.topic_by_id(id) else { return };
+    let is_compacted = topic.configs.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"));
+    if !is_compacted && (cluster.is_tiered(id) || cluster.tier().has_records(id)) {
+        let why = "the source has become compacted, which a tiered topic can't; exclude the name, or delete the topic here \
+                   to copy it again";
+        findings.error(subject(&topic.name), why);
+    }
+}
+
 /// Adds the tiering of the source to the `configs` of a new copy, and notes if the disks have to hold all records.
 pub fn adopt(
     (name, id): (&str, TopicId),
@@ -47,4 +58,23 @@ pub fn adopt(
         subject(name),
         format!("it is tiered at the source, but the disks here must hold all its records: {why}"),
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringlog_cluster::MetadataRecord;
+
+    #[test]
+    fn a_tiered_topic_is_not_reversed_into_a_compacted_one() {
+        let refused = ["true", "false"].map(|value| {
+            let (mut cluster, id, mut findings) =
+                (ClusterState::new("c"), TopicId([1; 16]), Findings::default());
+            let configs = SortedMap::from([(ENABLE.to_owned(), value.to_owned())]);
+            cluster.apply(&MetadataRecord::Topic { id, name: "t".into(), configs });
+            check_compactable(&cluster, id, &mut findings);
+            findings.has_error()
+        });
+        assert_eq!(refused, [true, false]);
+    }
 }

@@ -53,6 +53,8 @@ pub fn is_followed(
     let why = match (local, other_mirror) {
         _ if !is_selected => return false,
         (Some(local), _) if has_ended && is_copied_back(local, topic) => return false,
+        // A reversal has given the topic to another mirror.
+        (Some(local), _) if is_retired && local.id == topic.id => return false,
         _ if has_ended => ENDED,
         _ if is_retired => "it was promoted and then deleted here; only a new mirror copies it again",
         _ if topic.error != 0 => &crate::Problem::of_code(topic.error).text,

@@ -143,6 +143,7 @@ enums! {
         5 ListShares,
         6 FindMoved { groups },
         7 Outline { epochs },
+        8 Rewind { log_ends },
     }
 }
 

@@ -331,7 +331,7 @@ impl ReplicaLog {
         self.end = meta.last_offset().checked_add(1).filter(|_| follows)?;
         self.epochs.assign(leader_epoch, base_offset);
         let at_ms = match self.writer {
-            Writer::Clients => now_ms,
+            Writer::Clients | Writer::Nobody => now_ms,
             _ => written_ms(meta.max_timestamp, self.rules.producer_expiry_ms, now_ms),
         };
         match marker {

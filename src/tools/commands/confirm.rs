@@ -37,7 +37,7 @@ impl ConfirmFlags {
         self.dry_run
     }
 
-    fn asks(&self) -> bool {
+    pub(crate) fn asks(&self) -> bool {
         !self.yes && std::io::stdin().is_terminal()
     }
 

@@ -165,9 +165,14 @@ fn settings(node: &NodeContext, record_bytes_max: usize) -> GroupSettings {
         Phase::Closing { is_failover: true } => Some(CopyStage::FailingOver),
         _ => Some(CopyStage::Following),
     };
+    let view = node.view().clone();
+    let is_reversed = move |topic| {
+        let cluster = view.read();
+        cluster.reversal(topic).is_some() && cluster.read_only(topic).is_some()
+    };
     GroupSettings {
         leaders: Leaders(Rc::new(leader)),
-        copies: Copies(Rc::new(stage)),
+        copies: Copies { stage: Rc::new(stage), is_reversed: Rc::new(is_reversed) },
         initial_rebalance_delay_ms: millis(conf.initial_rebalance_delay),
         session_timeout_min_ms: conf.session_timeout_min_ms,
         session_timeout_max_ms: conf.session_timeout_max_ms,

@@ -15,7 +15,7 @@ use ringlog_mirror::call::Reports;
 use ringlog_mirror::coverage::{self, Facts, State, Subject};
 use ringlog_mirror::offsets::{CopiedEnds, Stored};
 use ringlog_mirror::promotion::{self, Stillness};
-use ringlog_mirror::{Finding, Findings, Problem, request, status, topics};
+use ringlog_mirror::{Finding, Findings, Problem, holdback, request, status, topics};
 use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::generated::alter_mirror_response::ActionFinding;
 use ringlog_wire::generated::{
@@ -243,6 +243,9 @@ impl Job<'_> {
         });
         self.findings.extend(others.map(|it| Finding { is_error: false, ..it }));
         promotion::find_losses(&cluster, topics, &reports, &mut self.findings);
+        if !topics.is_empty() {
+            holdback::find_unfinished_reversal(&cluster, name, &reports, &mut self.findings);
+        }
         reports
     }
 

@@ -3,9 +3,9 @@
 use super::{group_settings, share_groups};
 use ringlog_base::memory::Holder;
 use ringlog_base::{
-    Call, ErrorCode, NodeId, PartitionIndex, SortedMap, SortedSet, TopicId, TopicPartition, join_all,
+    Call, ErrorCode, NodeId, Offset, PartitionIndex, SortedMap, SortedSet, TopicId, TopicPartition, join_all,
 };
-use ringlog_cluster::owner_shard;
+use ringlog_cluster::{ClusterState, owner_shard};
 use ringlog_group::OFFSETS_TOPIC;
 use ringlog_group::call::{GroupOp, GroupReply, ReversedTopic};
 use ringlog_mirror::call::{GroupOffsets, MirrorCall, MirrorReply, Reports};
@@ -131,6 +131,7 @@ pub(super) async fn serve(node: &NodeContext, call: MirrorCall) -> MirrorReply {
         MirrorCall::StoreShares { is_final, groups } => {
             all = share_groups::store_here(node, is_final, &groups).await
         }
+        MirrorCall::Rewind { log_ends } => all.coordinators = rewind_here(node, log_ends).await,
         MirrorCall::ListShares => all = share_groups::list_here(node).await,
         MirrorCall::FindMoved { groups } => all = group_settings::find_moved(node, &groups).await,
         MirrorCall::Outline { epochs } => {
@@ -197,12 +198,34 @@ pub(super) async fn call_coordinator(
 fn reversed_topics(node: &NodeContext, mirror: &str) -> SortedMap<Str, ReversedTopic> {
     let cluster = node.view().read();
     let copies = cluster.topics_of_mirror(mirror).filter(|(_, it)| !it.phase.is_promoted());
-    let reversed = copies.filter_map(|(topic, _)| {
-        let reversal = cluster.reversal(topic.id)?;
-        let shared_ends = reversal.partitions.iter().map(|it| it.shared_end).collect();
-        Some((topic.name.clone(), ReversedTopic { at_ms: reversal.at_ms, shared_ends }))
-    });
-    reversed.collect()
+    copies.filter_map(|(topic, _)| reversed_topic(&cluster, topic.id, Vec::new())).collect()
+}
+
+fn reversed_topic(
+    cluster: &ClusterState,
+    id: TopicId,
+    log_ends: Vec<Offset>,
+) -> Option<(Str, ReversedTopic)> {
+    let (topic, reversal) = cluster.topic_by_id(id).zip(cluster.reversal(id))?;
+    let shared_ends = reversal
+        .partitions
+        .iter()
+        .map(|it| (it.shared_end, it.cuts.last().map_or(-1, |cut| cut.epoch.0)))
+        .collect();
+    Some((topic.name.clone(), ReversedTopic { id, at_ms: reversal.at_ms, shared_ends, log_ends }))
+}
+
+/// Answers `MirrorCall::Rewind` with the coordinators that have stored the result.
+async fn rewind_here(node: &NodeContext, log_ends: Vec<(TopicId, Vec<Offset>)>) -> Vec<TopicPartition> {
+    let topics: Option<SortedMap<Str, ReversedTopic>> =
+        log_ends.into_iter().map(|(id, ends)| reversed_topic(&node.view().read(), id, ends)).collect();
+    let Some(topics) = topics else { return Vec::new() };
+    let replies = call_led_coordinators(node, &|| GroupOp::Rewind(topics.clone())).await;
+    replies
+        .into_iter()
+        .filter(|(_, reply)| matches!(reply, GroupReply::Mirrored(_)))
+        .map(|(key, _)| key)
+        .collect()
 }
 
 pub(super) async fn keep_here(node: &NodeContext, coordinator: TopicPartition, mirror: &str) -> MirrorReply {

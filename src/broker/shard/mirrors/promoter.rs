@@ -9,7 +9,7 @@ use super::survey::Among;
 use ringlog_admin::transactions;
 use ringlog_base::{PartitionIndex, ProducerId, SortedMap, TopicId, TopicPartition};
 use ringlog_cluster::{MirrorCommand, Phase};
-use ringlog_mirror::call::Reports;
+use ringlog_mirror::call::{MirrorCall, Reports};
 use ringlog_mirror::offsets::CopiedEnds;
 use ringlog_mirror::promotion::{self, Evidence, ProducerNames, SourceEnds, Stillness};
 use ringlog_mirror::{Findings, Problem, Selection, SourceView};
@@ -208,6 +208,18 @@ async fn open(supervisor: &Supervisor, topics: Vec<TopicId>, is_failover: bool) 
     }
 }
 
+/// Returns whether all coordinators have moved their groups out of the records that these reversed topics have lost. The
+/// groups would skip the new records at those offsets. `reports` has all partitions of the topics.
+async fn rewind(node: &NodeContext, topics: &[TopicId], reports: &Reports) -> bool {
+    let mut log_ends = Vec::new();
+    for &id in topics {
+        let first = TopicPartition { topic: id, partition: PartitionIndex(0) };
+        let own = reports.range(first..).take_while(|(key, _)| key.topic == id);
+        log_ends.push((id, Vec::from_iter(own.map(|(_, it)| it.log_end))));
+    }
+    calls::ask_coordinators(node, MirrorCall::Rewind { log_ends }).await.is_ok()
+}
+
 /// Makes each topic that fails over writable as soon as it is ready. The task is separate, so that it never waits for
 /// the source.
 async fn finish_failovers(supervisor: Rc<Supervisor>, node: Rc<NodeContext>) {
@@ -221,8 +233,12 @@ async fn finish_failovers(supervisor: Rc<Supervisor>, node: Rc<NodeContext>) {
         let mut topics = closing();
         let (reports, _) = calls::gather(&node, &supervisor.mirror().name).await;
         topics.retain(|id| is_settled(&node, std::slice::from_ref(id), &reports));
+        let reversed = Vec::from_iter(topics.extract_if(.., |id| node.view().read().reversal(*id).is_some()));
         if !topics.is_empty() {
             open(&supervisor, topics, true).await;
+        }
+        if !reversed.is_empty() && rewind(&node, &reversed, &reports).await {
+            open(&supervisor, reversed, true).await;
         }
         node.world().sleep(CLOSING_PAUSE).await;
     }

@@ -11,7 +11,7 @@ use ringlog_cluster::{
 };
 use ringlog_mirror::reversal::{self, Cleanup, Comparison};
 use ringlog_mirror::topics::subject;
-use ringlog_mirror::{Findings, Problem, Selection, request};
+use ringlog_mirror::{Findings, Problem, Selection, request, tiering};
 use ringlog_security::acl::AclOperation;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_wire::generated::{AlterMirrorRequest, AlterMirrorResponse};
@@ -126,7 +126,12 @@ impl Job<'_> {
             Some(settings) => Ok((id, Cleanup::new(settings, skips_deleted))),
             None => Err(Problem::passing(format!("it doesn't describe the settings of {name}"))),
         };
-        chosen.into_iter().map(with_cleanup).collect()
+        let topics: Vec<(TopicId, Cleanup)> =
+            chosen.into_iter().map(with_cleanup).collect::<Result<_, Problem>>()?;
+        for (id, _) in topics.iter().filter(|(_, cleanup)| cleanup.tombstone_ms.is_some()) {
+            tiering::check_compactable(&node.view().read(), *id, self.findings);
+        }
+        Ok(topics)
     }
 
     async fn reverse(

@@ -320,7 +320,7 @@ impl Partition {
 
     /// Whether the partition belongs to a mirrored topic that isn't promoted yet.
     pub fn is_copy(&self) -> bool {
-        self.replica.log().writer() != Writer::Clients
+        matches!(self.replica.log().writer(), Writer::Mirror | Writer::Markers)
     }
 
     pub fn evict_producers(&mut self, eviction: Eviction) {

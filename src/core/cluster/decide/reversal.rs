@@ -7,7 +7,7 @@ use crate::{
     ClusterState, MetadataRecord, MetadataVersion, Mirror, MirrorScope, MirroredPartition, MirroredTopic,
     Phase, Reversal, Topic, TopicToReverse,
 };
-use ringlog_base::{ErrorCode, LeaderEpoch, TopicId};
+use ringlog_base::{ErrorCode, LeaderEpoch, SortedSet, TopicId};
 use ringlog_wire::Str;
 
 fn refuse_changed() -> Records {
@@ -50,14 +50,20 @@ pub(super) fn reverse(
         return Ok(Vec::new());
     }
     let name = mirror.name.clone();
+    let (has_ended, ids) =
+        (state.has_mirror_ended(&name), SortedSet::from_iter(topics.iter().map(|it| it.id)));
     let mut records = match state.mirror(&name) {
         Some(now) if now.source_cluster == mirror.source_cluster => {
             let Mirror { source, rules, .. } = *mirror;
-            vec![MetadataRecord::Mirror(Box::new(Mirror { source, rules, ..now.clone() }))]
+            // An ended mirror begins anew. A retired topic would keep ACLs from following the source.
+            let retired =
+                now.retired.iter().filter(|(id, _)| !has_ended && !ids.contains(id)).cloned().collect();
+            vec![MetadataRecord::Mirror(Box::new(Mirror { source, rules, retired, ..now.clone() }))]
         }
         _ => create(state, mirror)?,
     };
-    if state.has_mirror_ended(&name) {
+    records.extend(state.mirrors().filter(|it| it.name != name).filter_map(|it| retire(state, it, &ids)));
+    if has_ended {
         // The operator has accepted omissions for the earlier takeover, not for the next one.
         records.extend(change_scope(state, &name, |it| {
             *it = MirrorScope { expects_topics: true, ..MirrorScope::default() }
@@ -67,6 +73,14 @@ pub(super) fn reverse(
         records.extend(reverse_topic(state, &name, topic, now_ms)?);
     }
     Ok(records)
+}
+
+/// Lets a mirror remember the promoted topics that another mirror takes. A mirror without topics would count as new.
+fn retire(state: &ClusterState, former: &Mirror, ids: &SortedSet<TopicId>) -> Option<MetadataRecord> {
+    let taken = state.topics_of_mirror(&former.name).filter(|(topic, _)| ids.contains(&topic.id));
+    let mut mirror = Box::new(former.clone());
+    mirror.retired.extend(taken.map(|(topic, _)| (topic.id, topic.name.clone())));
+    (mirror.retired.len() > former.retired.len()).then_some(MetadataRecord::Mirror(mirror))
 }
 
 fn reverse_topic(state: &ClusterState, mirror: &Str, planned: &TopicToReverse, at_ms: i64) -> Records {

@@ -103,10 +103,15 @@ impl GroupCoordinator {
         match (&op.action, self.groups.get(&op.group)) {
             (GroupAction::StoreMirrored { topic, is_final, .. }, _) => {
                 let expected = if *is_final { CopyStage::Closing } else { CopyStage::Following };
-                if copies.0(*topic) == Some(expected) { Ok(()) } else { Err(ErrorCode::FencedLeaderEpoch) }
+                if (copies.stage)(*topic) == Some(expected) {
+                    Ok(())
+                } else {
+                    Err(ErrorCode::FencedLeaderEpoch)
+                }
             }
             (GroupAction::State(partition, StateOp::Open(_)), Some(Group::Share(group)))
-                if group.is_mirrored(*partition) && copies.contains(partition.topic) =>
+                if group.is_mirrored(*partition) && copies.contains(partition.topic)
+                    || (copies.is_reversed)(partition.topic) =>
             {
                 Err(FOLLOWS_SOURCE)
             }
@@ -138,7 +143,11 @@ impl GroupCoordinator {
         for id in groups {
             let (is_working, mut topics): (bool, SortedSet<TopicId>) = match self.groups.get(id) {
                 Some(Group::Share(group)) => (
-                    !group.is_empty() && group.summaries().any(|it| !group.is_mirrored(it.partition)),
+                    !group.is_empty()
+                        && group.summaries().any(|it| {
+                            !group.is_mirrored(it.partition)
+                                && !(self.settings.copies.is_reversed)(it.partition.topic)
+                        }),
                     group.summaries().map(|it| it.partition.topic).collect(),
                 ),
                 group => (

@@ -2,45 +2,76 @@
 //! (`docs/adr/0059-reversal.md`).
 
 use super::GroupCoordinator;
-use super::commit::OffsetToCommit;
 use super::groups::Group;
 use crate::call::{GroupReply, ReplyTo, ReversedTopic};
-use crate::offsets::OffsetKey;
-use crate::settings::Now;
-use ringlog_base::{ErrorCode, SortedMap};
+use crate::offsets::{OffsetAndMetadata, OffsetKey};
+use crate::record;
+use crate::settings::{CopyStage, Now};
+use ringlog_base::{ErrorCode, Offset, SortedMap, SortedSet};
 use ringlog_wire::Str;
+
+/// Where an offset has to move back to, if it has to.
+fn rewound(topic: &ReversedTopic, partition: i32, it: &OffsetAndMetadata) -> Option<Offset> {
+    let index = partition.unsigned_abs() as usize;
+    // A late commit still has the leader epoch of a record that was cut.
+    let is_old = |last_epoch: i32| {
+        !it.is_mirrored && (it.commit_ms <= topic.at_ms || (0..=last_epoch).contains(&it.leader_epoch))
+    };
+    let shared_end = topic.shared_ends.get(index).filter(|(_, epoch)| is_old(*epoch)).map(|(end, _)| *end);
+    shared_end.into_iter().chain(topic.log_ends.get(index).copied()).min().filter(|end| *end < it.offset)
+}
 
 impl GroupCoordinator {
     /// Moves offsets out of the records that were cut. A group would skip the source's records at these offsets.
     pub(super) fn rewind(&mut self, reply_to: ReplyTo, topics: &SortedMap<Str, ReversedTopic>, now: Now) {
-        let mut beyond = Vec::new();
+        // The end offsets hold only until the topics take writes.
+        let is_failing_over = |id| (self.settings.copies.stage)(id) == Some(CopyStage::FailingOver);
+        if topics.values().any(|it| !it.log_ends.is_empty() && !is_failing_over(it.id)) {
+            return self.answer(reply_to, GroupReply::Failed(ErrorCode::FencedLeaderEpoch));
+        }
+        for key in self.find_beyond(topics) {
+            let (group, topic, partition) = (&key.group, &key.topic, key.partition);
+            // Either record wins over the offsets of open transactions. The time stays, or the offset would pass for a new commit.
+            if let Some(mut it) = self.offsets.get(group, topic, partition).cloned() {
+                if let Some(offset) = topics.get(topic).and_then(|reversed| rewound(reversed, partition, &it))
+                {
+                    (it.offset, it.leader_epoch) = (offset, -1);
+                    it.commit_rate = self.commit_rate(&key, offset, now);
+                }
+                self.output.records.push(record::offset(group, topic, partition, &(&it).into()));
+                self.offsets.put(group, topic, partition, it);
+            } else {
+                self.offsets.remove(group, topic, partition);
+                self.output.records.push(record::offset_tombstone(group, topic, partition));
+                self.settle(group);
+            }
+        }
+        self.answer(reply_to, GroupReply::Mirrored(Vec::new()));
+    }
+
+    /// The offsets that have to move back, now or after the commit of an open transaction.
+    fn find_beyond(&self, topics: &SortedMap<Str, ReversedTopic>) -> SortedSet<OffsetKey> {
+        let mut beyond = SortedSet::new();
         for group in self.offsets.groups() {
             for (topic, offsets) in self.offsets.topics(group) {
-                let Some(ReversedTopic { at_ms, shared_ends }) = topics.get(topic) else { continue };
-                for (&partition, it) in
-                    offsets.iter().filter(|(_, it)| !it.is_mirrored && it.commit_ms <= *at_ms)
-                {
-                    let end =
-                        shared_ends.get(partition.unsigned_abs() as usize).filter(|end| **end < it.offset);
-                    let key = || OffsetKey { group: group.clone(), topic: topic.clone(), partition };
-                    beyond.extend(end.map(|end| (key(), *end, it.clone())));
+                let Some(reversed) = topics.get(topic) else { continue };
+                for (&partition, it) in offsets {
+                    if rewound(reversed, partition, it).is_some() {
+                        beyond.insert(OffsetKey { group: group.clone(), topic: topic.clone(), partition });
+                    }
                 }
             }
         }
-        for (key, offset, it) in beyond {
-            let (metadata, topic_id, expire_ms) = (Some(&it.metadata), it.topic_id, it.expire_ms);
-            let moved = OffsetToCommit {
-                offset,
-                leader_epoch: -1,
-                metadata,
-                topic_id,
-                expire_ms,
-                is_mirrored: false,
-            };
-            // With a new time, the offset would pass for a client's commit. The next call tries again after an error.
-            let _ = self.store_offset(&key, &moved, Now { wall_ms: it.commit_ms, ..now });
+        for (key, it) in self.offsets.pending.all() {
+            let Some(reversed) = topics.get(&key.topic) else { continue };
+            let known = self.offsets.get(&key.group, &key.topic, key.partition);
+            if known.is_none_or(|known| known.number < it.number)
+                && rewound(reversed, key.partition, it).is_some()
+            {
+                beyond.insert(key.clone());
+            }
         }
-        self.answer(reply_to, GroupReply::Mirrored(Vec::new()));
+        beyond
     }
 
     /// A group keeps its own offsets only while it is at work here. Members or offsets alone may be left over from before

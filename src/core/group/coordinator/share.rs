@@ -74,6 +74,7 @@ impl GroupCoordinator {
             topic: &|name| self.topics.get(name).copied(),
             topic_name: &|id| self.topics.name(id).cloned(),
             leader: &*self.settings.leaders.0,
+            is_reversed: &*self.settings.copies.is_reversed,
             has_room: &|bytes| self.ledger.has_room(id, bytes),
             record_bytes_max: self.settings.record_bytes_max,
             records: Vec::new(),

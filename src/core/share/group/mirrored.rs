@@ -20,7 +20,7 @@ impl ShareGroup {
         self.states.get(&partition).is_some_and(super::StoredState::is_mirrored)
     }
 
-    /// Stores start offsets in one topic. They replace the group's own states too, unless a member subscribes to the topic.
+    /// Stores start offsets in one topic. They replace the group's own states too, unless a member consumes the topic.
     ///
     /// # Errors
     /// Members consume the topic, or the coordinator lacks memory. Nothing has changed then.
@@ -33,7 +33,8 @@ impl ShareGroup {
         let key = |partition: &PartitionIndex| TopicPartition { topic, partition: *partition };
         let name = (context.topic_name)(topic).ok_or(ErrorCode::UnknownTopicId)?;
         let states = || starts.iter().map(|(index, _)| self.states.get(&key(index)));
-        if states().flatten().any(|state| !state.is_mirrored())
+        if !(context.is_reversed)(topic)
+            && states().flatten().any(|state| !state.is_mirrored())
             && self.members.values().any(|member| member.profile.topics.binary_search(&name).is_ok())
         {
             return Err(ErrorCode::NonEmptyGroup);

@@ -29,6 +29,8 @@ pub struct GroupContext<'a> {
     /// The name of a topic, unless the topic is deleted.
     pub topic_name: &'a dyn Fn(TopicId) -> Option<Str>,
     pub leader: &'a dyn Fn(TopicPartition) -> NodeId,
+    /// Whether a topic is a copy that a reversal has made. Members get none of its records.
+    pub is_reversed: &'a dyn Fn(TopicId) -> bool,
     /// Whether the group may grow by so many bytes.
     pub has_room: &'a dyn Fn(usize) -> bool,
     /// The largest record that the log accepts.

@@ -56,6 +56,7 @@ impl Fixture {
             },
             topic_name: &|id| (id == TOPIC).then(|| "t".into()),
             leader: &|_| NodeId(1),
+            is_reversed: &|_| false,
             has_room: &|_| true,
             record_bytes_max: 1 << 20,
             records: Vec::new(),

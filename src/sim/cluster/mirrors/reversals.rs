@@ -31,12 +31,16 @@ fn swapped(pair: &Pair) -> Rc<Pair> {
 
 /// Asks the `copy` once for a reversal. Without a digest, nothing is changed.
 async fn ask(pair: &Pair, digest: Option<i64>) -> Option<AlterMirrorResponse> {
+    Caller::new(&pair.copy).attempt(&To::Any, &mirrors::alter(reversal(pair, digest))).await
+}
+
+fn reversal(pair: &Pair, digest: Option<i64>) -> AlterMirrorRequest {
     let (validate_only, cuts_digest) = (digest.is_none(), digest.unwrap_or(0));
     let mut request = AlterMirrorRequest { validate_only, cuts_digest, ..Action::Reverse.request(MIRROR) };
     let host = if pair.source.nodes[0].host().0 > SOURCE_HOSTS { "source" } else { "node" };
     request.source.bootstrap =
         (1..=pair.source.layout.brokers).map(|id| format!("{host}-{id}:9092").into()).collect();
-    Caller::new(&pair.copy).attempt(&To::Any, &mirrors::alter(request)).await
+    request
 }
 
 async fn preview(pair: &Pair) -> AlterMirrorResponse {
@@ -234,6 +238,33 @@ fn a_replica_that_has_missed_two_reversals_and_the_mirror_cuts_its_log() {
                 copied() - before < shared_end.unsigned_abs() * 1000,
                 "the replica keeps the shared records"
             );
+        });
+    });
+}
+
+#[test]
+fn a_failover_before_the_reversal_has_caught_up_needs_consent_and_leaves_no_offset_beyond_the_end() {
+    Seeds::new(1, 2).run(|seed| {
+        after_failover(seed, async |pair, _| {
+            let (end, mut old) = (write(&pair.source, 200, 4000).await, Caller::new(&pair.copy));
+            let slowly = async |caller: &mut Caller| {
+                let mut request = reversal(&pair, Some(preview(&pair).await.cuts_digest));
+                request.rules.bytes_per_second = 100_000;
+                let done = caller.attempt(&To::Any, &mirrors::alter(request)).await?;
+                done.findings.iter().all(|it| !it.is_error).then_some(())
+            };
+            old.until("the topic is reversed", slowly).await;
+            pair.lines().iter().for_each(|(from, to)| pair.copy.network.cut(*from, *to));
+            commit(&mut old, LEFT, &first(), end).await;
+            pair.until("the topic is a copy", |it| it.topics.len() == 1).await;
+            let mut request = Action::Failover.request(MIRROR);
+            let refused = old.run(&To::Any, &mirrors::alter(request.clone())).await;
+            assert!(refused.left_out.iter().any(|it| it.as_str() == "groups"), "{refused:?}");
+            request.accepted = refused.left_out;
+            take_over(&pair, request, "failed-over").await;
+            let log_end = old.range(&first()).await.1;
+            assert!(log_end < end);
+            assert_eq!(committed(&mut old, LEFT).await[&first()].0, log_end);
         });
     });
 }

@@ -7,12 +7,21 @@ use crate::report::{Report, Table};
 use crate::session::Session;
 use clap::Args;
 use ringlog_admin::mirrors::{self, Action};
+use ringlog_admin::partitions;
+use ringlog_admin::topology::TopicView;
+use ringlog_base::Offset;
 use ringlog_client::ClientError;
+use ringlog_wire::batch::iter_batches;
 use ringlog_wire::generated::alter_mirror_response::PlannedCut;
-use ringlog_wire::generated::{AlterMirrorRequest, AlterMirrorResponse};
+use ringlog_wire::generated::fetch_request::{FetchPartition, FetchTopic};
+use ringlog_wire::generated::{AlterMirrorRequest, AlterMirrorResponse, FetchRequest};
+use std::ops::Range;
 
 /// The cuts are shown this often at most. They change even without producers, when an open transaction times out.
 const ATTEMPTS_MAX: usize = 3;
+
+/// How long a new marker may take to be replicated.
+const MARKER_WAIT_MS: i32 = 2000;
 
 #[derive(Clone, Debug, Args)]
 pub struct Reverse {
@@ -24,12 +33,16 @@ pub struct Reverse {
 
 pub(super) async fn run(session: &mut Session, flags: &Reverse) -> Result<Report, ClientError> {
     let (request, mut attempts) = (flags.definition.request(Action::Reverse, true)?, 0);
+    let mut earlier: Option<AlterMirrorResponse> = None;
     loop {
         let shown = session.run(mirrors::alter(request.clone())).await?;
         if flags.confirm.is_dry_run() {
             return Ok(report(&shown, "would reverse", "the reversal would be refused"));
         } else if shown.topics.is_empty() || shown.findings.iter().any(|it| it.is_error) {
             return Ok(report(&shown, "reversed", "nothing was changed"));
+        }
+        if let Some(earlier) = earlier.as_ref().filter(|_| !flags.confirm.asks()) {
+            check_no_further_loss(session, &earlier.cuts, &shown.cuts).await?;
         }
         flags.confirm.review(session, &request.name, &losses(&shown)).await?;
         let accepted =
@@ -42,7 +55,70 @@ pub(super) async fn run(session: &mut Session, flags: &Reverse) -> Result<Report
             return Ok(report(&done, "reversed", "nothing was changed"));
         }
         eprintln!("ringlog: nothing was cut, because a cluster has changed meanwhile; comparing again");
+        earlier = Some(shown);
     }
+}
+
+/// Without a question, the consent covers only the records that were shown first.
+async fn check_no_further_loss(
+    session: &mut Session,
+    earlier: &[PlannedCut],
+    cuts: &[PlannedCut],
+) -> Result<(), ClientError> {
+    for cut in cuts {
+        let known = earlier.iter().find(|it| it.partition == cut.partition && it.topic == cut.topic);
+        let known = known.map_or(0..0, |it| it.first_offset..it.end_offset);
+        for offsets in outside(cut.first_offset..cut.end_offset, known) {
+            if !are_markers(session, cut, offsets).await? {
+                let why = format!(
+                    "{}-{} would lose more than was shown; stop the producers of this cluster, and try again",
+                    cut.topic, cut.partition
+                );
+                return Err(ClientError::Missing { what: "nothing was changed", why });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The offsets before and after the known offsets.
+fn outside(all: Range<Offset>, known: Range<Offset>) -> [Range<Offset>; 2] {
+    [all.start..all.end.min(known.start), all.start.max(known.end)..all.end]
+}
+
+/// Whether all these offsets can be read, and are transaction markers.
+async fn are_markers(
+    session: &mut Session,
+    cut: &PlannedCut,
+    offsets: Range<Offset>,
+) -> Result<bool, ClientError> {
+    for fetch_offset in offsets {
+        let topic = TopicView::from(&session.topic(cut.topic.as_str()).await?);
+        let Some(leader) = topic.leader(cut.partition) else { return Ok(false) };
+        let wanted = FetchPartition {
+            partition: cut.partition,
+            fetch_offset,
+            partition_max_bytes: 1,
+            ..Default::default()
+        };
+        let topics =
+            vec![FetchTopic { topic: cut.topic.clone(), partitions: vec![wanted], ..Default::default() }];
+        let request = FetchRequest {
+            min_bytes: 1,
+            max_bytes: 1,
+            max_wait_ms: MARKER_WAIT_MS,
+            topics,
+            ..Default::default()
+        };
+        let response = session.run(partitions::fetch(leader.id, request)).await?;
+        let records =
+            response.responses.first().and_then(|it| it.partitions.first()?.records.as_ref()?.0.first());
+        let batch = records.and_then(|records| iter_batches(records).next());
+        if !batch.is_some_and(|(_, meta)| meta.is_control()) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 fn losses(shown: &AlterMirrorResponse) -> Vec<String> {
@@ -80,4 +156,17 @@ fn report(response: &AlterMirrorResponse, done: &'static str, refused: &str) -> 
         report = report.fact(done, &texts(&response.topics)[..]).table(table);
     }
     findings.add_to(report, refused)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_offset_that_was_not_shown_is_checked() {
+        let added = |known| Vec::from_iter(outside(5..8, known).into_iter().flatten());
+        assert_eq!([added(0..0), added(9..9)], [[5, 6, 7]; 2]);
+        assert_eq!(added(6..7), [5, 7]);
+        assert!(added(5..8).is_empty());
+    }
 }

@@ -168,6 +168,36 @@ fn a_reversal_cuts_only_frozen_logs_whose_leaders_were_compared() {
 }
 
 #[test]
+fn a_mirror_that_loses_its_topics_to_a_reversal_stays_ended_until_it_is_reversed() {
+    let mut state = copying();
+    state.apply(&MetadataRecord::Version(crate::MetadataVersion::V0_4));
+    let (closing, promoted) = (Phase::Closing { is_failover: true }, Phase::Promoted { is_failover: true });
+    for (now_ms, former, name) in [(1, "m", "back"), (2, "back", "m"), (3, "m", "back")] {
+        for (from, phase) in [(Phase::Copying, closing), (closing, promoted)] {
+            mirror(&mut state, MirrorCommand::SetPhase { topics: vec![(ID, from, vec![0])], phase });
+        }
+        let mut ended = Box::new(state.mirror(former).unwrap().clone());
+        ended.retired.extend((former == "back").then(|| (TopicId([8; 16]), "deleted".into())));
+        state.apply(&MetadataRecord::Mirror(ended));
+        mirror(&mut state, MirrorCommand::Freeze { topics: vec![ID], until_ms: 5 });
+        let MirrorCommand::Create(mut new) = create() else { unreachable!() };
+        new.name = name.into();
+        let epoch = LeaderEpoch(EPOCH_LEAD + epochs(&state)[0]);
+        let cut = crate::Cut { epoch, offset: 0 };
+        let partitions =
+            vec![crate::PartitionToReverse { cut, shared_end: 0, source_epoch: epoch, source_end: 0 }];
+        let topics =
+            vec![crate::TopicToReverse { id: ID, skips_deleted: false, tombstones_after_ms: 1, partitions }];
+        assert_eq!(
+            mirror(&mut state, MirrorCommand::Reverse { mirror: new, topics, now_ms }),
+            ErrorCode::None
+        );
+        assert!(state.has_mirror_ended(former) && !state.has_mirror_ended(name));
+        assert!(state.mirror(name).unwrap().retired.is_empty());
+    }
+}
+
+#[test]
 fn leader_epochs_stay_far_above_those_of_the_source() {
     let mut state = copying();
     mirror(&mut state, follow(&[90, 3]));

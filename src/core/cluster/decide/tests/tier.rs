@@ -80,6 +80,10 @@ fn only_an_empty_cluster_is_restored_and_it_takes_no_other_topic_meanwhile() {
         topic: old.topic("t").unwrap().clone(),
         heads: vec![old.tier().head(KEY)],
     };
+    let raised = &mut new.clone();
+    raised.apply(&MetadataRecord::Version(crate::MetadataVersion::V0_4));
+    tier(raised, restore.clone());
+    assert_eq!(raised.partition(KEY).unwrap().leader_epoch.0, 5000);
     assert_eq!([tier(new, restore.clone()), tier(new, restore)], [Some(0..10), Some(0..10)]);
     assert_eq!(new.partition(KEY).unwrap().leader_epoch.0, crate::EPOCH_LEAD);
 }

@@ -194,14 +194,24 @@ fn after_a_reversal_only_a_group_that_is_at_work_here_keeps_its_offsets() {
         bench.committed(GROUP)
     };
     let rewind = |bench: &mut Bench| {
-        let topic = crate::call::ReversedTopic { at_ms, shared_ends: vec![5] };
+        let topic = crate::call::ReversedTopic {
+            id: Default::default(),
+            at_ms,
+            shared_ends: vec![(5, 2)],
+            log_ends: Vec::new(),
+        };
         bench.ask(GroupOp::Rewind([("t".into(), topic)].into()));
         bench.committed(GROUP)
     };
     bench.pass(1);
     assert_eq!([rewind(&mut bench), mirror(&mut bench, 7), rewind(&mut bench)], [5, 7, 7]);
-    assert_eq!(bench.commit_as(9, commit(&members[0], generation, 8)), ErrorCode::None);
-    assert_eq!([rewind(&mut bench), mirror(&mut bench, 7)], [8, 8]);
+    // Epoch 2 shows that the record was read before the cut.
+    for (epoch, expected) in [(2, 5), (3, 8), (-1, 8)] {
+        let mut late = commit(&members[0], generation, 8);
+        late.topics[0].partitions[0].committed_leader_epoch = epoch;
+        assert_eq!(bench.commit_as(9, late), ErrorCode::None);
+        assert_eq!([rewind(&mut bench), mirror(&mut bench, 7)], [expected; 2]);
+    }
     bench.leave(&[(&members[0], None)]);
     assert_eq!(mirror(&mut bench, 7), 7);
 }

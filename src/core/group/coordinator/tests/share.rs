@@ -3,7 +3,7 @@
 use super::consumer::{first, id, next, topics};
 use super::transactional::in_transaction;
 use super::*;
-use crate::{Copies, CopyStage};
+use crate::CopyStage;
 use ringlog_base::{LeaderEpoch, PartitionIndex, SortedSet, TopicPartition};
 use ringlog_share::ShareSettings;
 use ringlog_share::call::{
@@ -98,7 +98,7 @@ impl Bench {
     }
 
     fn set_stage(&mut self, stage: Option<CopyStage>) {
-        self.coordinator.settings.copies = Copies(std::rc::Rc::new(move |_| stage));
+        self.coordinator.settings.copies.stage = std::rc::Rc::new(move |_| stage);
     }
 
     /// Stores a start in the first partition of `t`. Returns the start that the group has there afterwards.
@@ -159,6 +159,19 @@ fn the_own_state_in_a_topic_that_is_a_copy_again_is_replaced_when_the_members_ha
         bench.first_state(StateOp::Verify(own.epoch)),
         ShareReply::Failed(ErrorCode::FencedStateEpoch)
     );
+}
+
+#[test]
+fn members_neither_consume_a_reversed_copy_nor_keep_its_positions_out() {
+    let mut bench = Bench::with_topics(&["t", ringlog_share::STATE_TOPIC]);
+    bench.share_heartbeat("a", 0).expect("a member joins");
+    assert!(matches!(bench.first_state(StateOp::Open(-1)), ShareReply::Loaded(_)));
+    bench.set_stage(Some(CopyStage::Following));
+    bench.coordinator.settings.copies.is_reversed = std::rc::Rc::new(|_| true);
+    let partition = TopicPartition { topic: id("t"), partition: PartitionIndex(0) };
+    let opened = bench.share(GroupAction::State(partition, StateOp::Open(-1)));
+    assert!(matches!(opened, ShareGroupReply::Refused(FOLLOWS_SOURCE, _)));
+    assert_eq!(bench.mirror_start(MirroredStart::At(7), false), Ok(Some(7)));
 }
 
 #[test]

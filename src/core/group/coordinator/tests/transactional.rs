@@ -297,3 +297,19 @@ fn newer_clients_are_told_that_a_group_is_not_known() {
     assert_eq!(bench.commit_errors_in_transaction(5, "a", 1, &[0]), [ErrorCode::IllegalGeneration]);
     assert_eq!(bench.commit_errors_in_transaction(6, "a", 1, &[0]), [ErrorCode::GroupIdNotFound]);
 }
+
+#[test]
+fn a_transaction_from_before_a_reversal_commits_no_offset_beyond_the_cut() {
+    let mut ledger = Ledger::new();
+    ledger.commit_plainly(0, 3);
+    for (partition, offset) in [(0, 9), (1, 9), (2, 4)] {
+        assert_eq!(ledger.commit(7, partition, offset), ErrorCode::None);
+    }
+    let (at_ms, shared_ends) = (ledger.now.wall_ms, vec![(5, 2); 3]);
+    let topic =
+        crate::call::ReversedTopic { id: Default::default(), at_ms, shared_ends, log_ends: Vec::new() };
+    ledger.ask(GroupOp::Rewind([("t".into(), topic)].into()));
+    ledger.restart();
+    ledger.mark(7, true);
+    assert_eq!([0, 1, 2].map(|partition| ledger.committed(partition, true)), [Ok(3), Ok(-1), Ok(4)]);
+}
