@@ -78,7 +78,15 @@ pub fn first_committed_batch(leader: i32, place: &Place, fetch_offset: i64) -> O
     }];
     let topics = vec![FetchTopic { topic: place.0.as_str().into(), partitions, ..Default::default() }];
     let (subject, isolation_level) = (place_text(place), Isolation::ReadCommitted as i8);
-    let request = FetchRequest { max_bytes: 1, isolation_level, topics, ..Default::default() };
+    // The leader may have to download the batch from its object store.
+    let request = FetchRequest {
+        min_bytes: 1,
+        max_bytes: 1,
+        max_wait_ms: 500,
+        isolation_level,
+        topics,
+        ..Default::default()
+    };
     Operation::new(api::FETCH, Recipient::Broker(leader), request, move |it: FetchResponse, reply| {
         reply.only(&subject, it.responses.into_iter().flat_map(|it| it.partitions).collect())
     })

@@ -27,7 +27,8 @@ pub struct LogOutline {
     pub newest_ms: i64,
     /// Whether the log is compacted, or has been.
     pub is_compacted: bool,
-    pub is_tiered: bool,
+    /// The end of the partition's head in the object store, or 0 without a head.
+    pub uploaded_end: Offset,
 }
 
 /// How the source deletes the records of a topic.
@@ -131,6 +132,8 @@ pub struct Comparison {
     pub source_offsets: Range<Offset>,
     /// The source's first record that isn't beyond `retention.ms`.
     pub unexpired_from: Offset,
+    /// The result of `aborted_from`, once the source was read at `probe`.
+    pub probed: Option<Offset>,
     pub now_ms: i64,
 }
 
@@ -142,6 +145,11 @@ impl Comparison {
     /// The offsets at the end of the log whose records the source doesn't have.
     fn lost(&self) -> Range<Offset> {
         (if self.shares_records() { self.search.shared_end } else { self.local.start })..self.local.end
+    }
+
+    /// The offset of the cut if the log is kept.
+    fn kept_end(&self) -> Offset {
+        self.probed.unwrap_or(self.search.shared_end)
     }
 
     /// See `MirroredTopic::tombstones_after_ms`. This is the value if the log is kept.
@@ -162,8 +170,8 @@ impl Comparison {
             Some("the clusters have no record in common")
         } else if is_compacted && !is_prefix {
             Some("compaction may have removed older values in favour of records that are cut")
-        } else if local.is_tiered && !self.lost().is_empty() {
-            Some("the object store may have records that are cut")
+        } else if local.uploaded_end > self.kept_end() {
+            Some("the object store has records that are cut")
         } else if cleanup.tombstone_ms.is_some_and(|kept_ms| unseen_ms > kept_ms / 2) {
             Some("the source may remove tombstones before they are copied")
         } else if local.start > self.unexpired_from && !cleanup.has_size_limit {
@@ -227,12 +235,12 @@ pub fn aborted_from(at: Offset, data: &PartitionData) -> Result<Offset, Problem>
     Ok(data.aborted_transactions.iter().flatten().map(|it| it.first_offset.max(0)).fold(at, Offset::min))
 }
 
-/// Describes all partitions of a topic for `MirrorCommand::Reverse`. `probed` returns the results of `aborted_from`.
-pub fn describe(topic: &[Comparison], probed: &dyn Fn(TopicPartition) -> Option<Offset>) -> TopicToReverse {
+/// Describes all partitions of a topic for `MirrorCommand::Reverse`.
+#[must_use]
+pub fn describe(topic: &[Comparison]) -> TopicToReverse {
     let partition = |it: &Comparison| {
         let shared_end = it.search.shared_end;
-        let offset =
-            if it.why_anew().is_some() { 0 } else { probed(it.local.partition).unwrap_or(shared_end) };
+        let offset = if it.why_anew().is_some() { 0 } else { it.kept_end() };
         let cut = Cut { epoch: it.local.leader_epoch, offset };
         PartitionToReverse {
             cut,
@@ -272,7 +280,7 @@ mod tests {
     fn outcome(change: impl FnOnce(&mut Comparison)) -> (Offset, Range<Offset>) {
         let (partition, epoch_end) =
             (TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) }, (LeaderEpoch(2), 60));
-        let (newest_ms, is_compacted, is_tiered) = (900, false, false);
+        let (newest_ms, is_compacted, uploaded_end) = (900, false, 0);
         let mut it = Comparison {
             place: ("t".to_owned(), 0),
             cleanup: Cleanup::default(),
@@ -284,30 +292,39 @@ mod tests {
                 epoch_end,
                 newest_ms,
                 is_compacted,
-                is_tiered,
+                uploaded_end,
             },
             search: Search::new(SOURCE, OWN).after((LeaderEpoch(2), 50), epoch_end),
             source: Leader { id: 1, epoch: SOURCE },
             source_offsets: 10..80,
             unexpired_from: 10,
+            probed: None,
             now_ms: 1000,
         };
         change(&mut it);
-        (describe(std::slice::from_ref(&it), &|_| None).partitions[0].cut.offset, it.lost())
+        (describe(std::slice::from_ref(&it)).partitions[0].cut.offset, it.lost())
     }
 
     #[test]
     fn a_log_is_kept_only_if_it_is_sure_to_become_equal() {
         assert_eq!(outcome(|_| ()), (50, 50..60));
         assert_eq!(outcome(|it| it.local.is_compacted = true), (0, 50..60));
-        assert_eq!(outcome(|it| it.local.is_tiered = true), (0, 50..60));
-        assert_eq!(outcome(|it| (it.local.is_tiered, it.local.end) = (true, 50)), (50, 50..50));
+        assert_eq!(outcome(|it| it.local.uploaded_end = 51), (0, 50..60));
+        assert_eq!(outcome(|it| (it.local.uploaded_end, it.local.end) = (50, 50)), (50, 50..50));
         assert_eq!(outcome(|it| (it.cleanup.tombstone_ms, it.local.end) = (Some(300), 50)), (50, 50..50));
         assert_eq!(outcome(|it| (it.cleanup.tombstone_ms, it.local.end) = (Some(150), 50)), (0, 50..50));
         assert_eq!(outcome(|it| it.local.start = 20), (0, 50..60));
         assert_eq!(outcome(|it| (it.local.start, it.unexpired_from) = (20, 25)), (50, 50..60));
         assert_eq!(outcome(|it| it.local.start = 55), (0, 55..60));
         assert_eq!(outcome(|it| it.source_offsets.start = 50), (0, 10..60));
+    }
+
+    #[test]
+    fn a_tiered_log_is_kept_unless_its_head_reaches_into_the_tail_or_an_aborted_transaction() {
+        let cut = |end, probed| outcome(|it| (it.local.uploaded_end, it.probed) = (end, Some(probed))).0;
+        assert_eq!([cut(30, 50), cut(50, 50), cut(51, 50)], [50, 50, 0]);
+        assert_eq!([cut(40, 40), cut(41, 40)], [40, 0]);
+        assert_eq!(outcome(|it| (it.local.uploaded_end, it.local.is_compacted) = (30, true)).0, 0);
     }
 
     #[test]

@@ -165,7 +165,7 @@ structs! {
     GroupOffsets { group, offsets }
     GroupOffset { partition, offset, leader_epoch, metadata }
     MirrorReply { partitions, findings, refused, stored, coordinators, outlines: Absent }
-    LogOutline { partition, leader_epoch, start, end, epoch_end, newest_ms, is_compacted, is_tiered }
+    LogOutline { partition, leader_epoch, start, end, epoch_end, newest_ms, is_compacted, uploaded_end }
     PartitionReport {
         partition, leader_epoch, log_end, replicated_end, source_end, lag_ms, tombstones_after_ms, last_producer,
         open_transactions, problem: Nullable

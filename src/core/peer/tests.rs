@@ -96,7 +96,7 @@ fn outline_reply() -> MirrorReply {
         epoch_end: (LeaderEpoch(5), 6),
         newest_ms: 7,
         is_compacted: true,
-        is_tiered: false,
+        uploaded_end: 8,
     };
     MirrorReply { outlines: vec![outline], ..MirrorReply::default() }
 }

@@ -77,10 +77,16 @@ pub(super) async fn compare(
             source,
             source_offsets: start..end,
             unexpired_from,
+            probed: None,
             now_ms,
         })
     };
-    parts.into_iter().map(finish).collect()
+    let mut all = parts.into_iter().map(finish).collect::<Result<Vec<Comparison>, Problem>>()?;
+    let probed = probe(source, &all).await?;
+    for it in &mut all {
+        it.probed = probed.get(&it.local.partition).copied();
+    }
+    Ok(all)
 }
 
 /// Takes each search one round further.
@@ -141,7 +147,7 @@ async fn offsets(
 
 /// Returns `aborted_from` for the partitions that need it. Each has its own fetch, because only the first partition of a
 /// fetch is sure to get a batch.
-pub(super) async fn probe(
+async fn probe(
     source: &mut Source,
     all: &[Comparison],
 ) -> Result<SortedMap<TopicPartition, Offset>, Problem> {

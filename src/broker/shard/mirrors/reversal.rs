@@ -185,8 +185,7 @@ impl Job<'_> {
                 "the records to cut have changed since they were shown; stop the producers of this cluster",
             ));
         }
-        let probed = divergence::probe(&mut self.source, &all).await?;
         let topics = all.chunk_by(|one, other| one.place.0 == other.place.0);
-        Ok(Some(topics.map(|topic| reversal::describe(topic, &|key| probed.get(&key).copied())).collect()))
+        Ok(Some(topics.map(reversal::describe).collect()))
     }
 }

@@ -92,6 +92,7 @@ impl MirrorLog for MirrorLogs {
     fn outline(&self, key: TopicPartition, epoch: LeaderEpoch) -> Option<LogOutline> {
         let LocalLog { leader_epoch, end, .. } = self.led(key)?;
         let (newest_ms, was_compacted) = (self.newest_ms(key), self.replicas.reader(key).first_dirty() > 0);
+        let uploaded_end = self.replicas.node().view().read().tier().head(key).map_or(0, |head| head.end());
         self.replicas.with(key, |it| LogOutline {
             partition: key,
             leader_epoch,
@@ -100,7 +101,7 @@ impl MirrorLog for MirrorLogs {
             epoch_end: it.replica().log().epoch_end(epoch),
             newest_ms,
             is_compacted: it.replica().log().rules().compacted || was_compacted,
-            is_tiered: it.may_be_tiered(),
+            uploaded_end,
         })
     }
 

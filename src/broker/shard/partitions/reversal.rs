@@ -37,10 +37,9 @@ async fn cut_log(replicas: &Replicas, key: TopicPartition) {
             let (partition, from, upto) = (node.name_of(key), offset, log.end);
             tracing::info!(%partition, from, upto, suppressed, "this replica cuts its log for a reversal");
         }
-        storage.truncate(
-            key,
-            if offset > log.start { Truncation::To(offset) } else { Truncation::Restart(offset) },
-        );
+        // A restart would forget the leader epochs and producers of the records that only the object store has.
+        let keeps_state = offset > 0 && offset >= log.start;
+        storage.truncate(key, if keeps_state { Truncation::To(offset) } else { Truncation::Restart(offset) });
         storage.wait_for_truncation(key).await;
     }
     if offsets().is_some_and(|log| log.end <= offset) {

@@ -90,7 +90,7 @@ pub(super) struct Upload {
 }
 
 impl Upload {
-    /// `None` unless the replica still leads in this epoch.
+    /// `None` unless the replica still leads in this epoch, and the topic isn't frozen for a reversal.
     pub(super) fn begin(
         downloads: &Rc<Downloads>,
         witnesses: &Witnesses,
@@ -99,6 +99,9 @@ impl Upload {
         progress: Progress,
         step_bytes: Option<usize>,
     ) -> Option<Self> {
+        if downloads.node().view().read().frozen().contains_key(&key.topic) {
+            return None;
+        }
         let (replicas, base) = (downloads.replicas(), downloads.node().view().read().tier().head(key));
         let table = replicas.all();
         let partition = table.get(&key).filter(|it| {

@@ -7,7 +7,7 @@ use crate::{
     ClusterState, MetadataRecord, MetadataVersion, Mirror, MirrorScope, MirroredPartition, MirroredTopic,
     Phase, Reversal, Topic, TopicToReverse,
 };
-use ringlog_base::{ErrorCode, LeaderEpoch, SortedSet, TopicId};
+use ringlog_base::{ErrorCode, LeaderEpoch, PartitionIndex, SortedSet, TopicId, TopicPartition};
 use ringlog_wire::Str;
 
 fn refuse_changed() -> Records {
@@ -93,6 +93,11 @@ fn reverse_topic(state: &ClusterState, mirror: &Str, planned: &TopicToReverse, a
     let mut earlier = state.reversal(id).cloned().unwrap_or_default().partitions.into_iter();
     let (mut records, mut reversed, mut partitions) = (Vec::new(), Vec::new(), Vec::new());
     for ((index, entry), it) in (0..).zip(&topic.partitions).zip(&planned.partitions) {
+        // A head beyond the cut is dropped as a whole, with the records that have left the disks.
+        let head = state.tier().head(TopicPartition { topic: id, partition: PartitionIndex(index) });
+        if head.is_some_and(|head| (1..head.end()).contains(&it.cut.offset)) {
+            return refuse_changed();
+        }
         records.push(raise_epoch(id, index, entry, epoch_above(it.source_epoch.max(entry.leader_epoch))?));
         reversed.push(earlier.next().unwrap_or_default().followed_by(it.cut, it.shared_end));
         partitions.push(MirroredPartition { backlog_end: it.source_end, ..MirroredPartition::default() });

@@ -28,7 +28,9 @@ pub(super) fn decide(state: &ClusterState, command: TierCommand) -> Decided {
             );
         }
         TierCommand::Commit { changes, .. } => {
-            changes.iter().filter_map(|change| commit(state, change)).collect()
+            // A reversal relies on the heads that it has compared.
+            let unfrozen = changes.iter().filter(|it| !state.frozen().contains_key(&it.partition.topic));
+            unfrozen.filter_map(|change| commit(state, change)).collect()
         }
         TierCommand::DeleteRecords { partition, leader_epoch, before }
             if leads(state, partition, leader_epoch) =>

@@ -1,11 +1,12 @@
 //! Runs in which two clusters swap their roles again and again. The old primary becomes an exact copy of the new one.
 
 use super::moves::{TABLE, check_agree, first, layouts, promotion, table, take_over};
-use super::{EVENTS, MIRROR, Pair, SOURCE_HOSTS, run_pair, workload};
+use super::tiered::{bucket, check_cold};
+use super::{EVENTS, MIRROR, Pair, SOURCE_HOSTS, run_pair, run_with_stores, workload};
 use crate::broker::ProcessEnd;
 use crate::cluster::caller::{Caller, To};
 use crate::cluster::writer::{Producer, commit, committed, delete_records};
-use crate::cluster::{CLIENTS, Cluster, ClusterLayout, FaultPlan, faults, invariants};
+use crate::cluster::{CLIENTS, Cluster, ClusterLayout, FaultPlan, faults, health, invariants};
 use crate::exec::Exec;
 use futures_lite::future::zip;
 use ringlog_admin::mirrors::{self, Action};
@@ -208,6 +209,53 @@ fn only_what_was_shown_is_cut_and_only_what_differs_is_fetched() {
             take_over(&pair, promotion(5000), "promoted").await;
             assert_eq!(committed(&mut old, LEFT).await[&first()].0, shared_end);
         });
+    });
+}
+
+/// Reverses a partition whose shared records have left the disks, so the cut is at the start of the local logs.
+async fn reverse_tiered(pair: &Rc<Pair>, uploads_tail: bool) {
+    const OUTAGE: Duration = Duration::from_secs(20);
+    let (back, old) = (swapped(pair), &pair.source);
+    back.places.borrow_mut().push(first());
+    back.watch_invariants();
+    pair.create_topic(EVENTS, 1, &[]).await;
+    let shared_end = write(old, 50, 4000).await;
+    pair.create_mirror().await;
+    check_cold(&back).await;
+    take_over(pair, Action::Failover.request(MIRROR), "failed-over").await;
+    write(&back.source, 5, 0).await;
+    if !uploads_tail {
+        bucket(&back).go_away(OUTAGE);
+    }
+    let end = write(old, 3, 0).await;
+    if uploads_tail {
+        let is_uploaded = async || {
+            let mut replicas = old.nodes.iter().flat_map(|node| node.replicas());
+            replicas.any(|it| it.leads.is_some() && it.head.is_some_and(|head| head.end() == end))
+        };
+        health::wait_until(old, "the tail is uploaded", is_uploaded).await;
+    }
+    let shown = preview(&back).await;
+    assert_eq!(
+        Vec::from_iter(shown.cuts.iter().map(|it| (it.first_offset, it.end_offset, it.why_anew.is_some()))),
+        [(shared_end, end, uploads_tail)]
+    );
+    reverse(&back).await;
+    old.exec.sleep(OUTAGE).await;
+    check_equal(&back).await;
+    check_cold(&back).await;
+    let fetched: u64 = old.nodes.iter().map(|node| node.total(|it| it.mirrored_bytes_total.get())).sum();
+    assert_eq!(fetched > shared_end.unsigned_abs() * 1000, uploads_tail, "{fetched} bytes were fetched");
+}
+
+#[test]
+fn a_tiered_partition_is_copied_anew_only_if_its_tail_was_uploaded() {
+    Seeds::new(1, 4).run(|seed| {
+        for uploads_tail in [false, true] {
+            run_with_stores(&Exec::new(seed), [LAYOUT; 2], true, async |pair| {
+                reverse_tiered(&pair, uploads_tail).await;
+            });
+        }
     });
 }
 

@@ -28,12 +28,12 @@ pub(super) fn topic_settings(
     }
 }
 
-fn bucket(pair: &Pair) -> &Bucket {
+pub(super) fn bucket(pair: &Pair) -> &Bucket {
     pair.copy.nodes[0].bucket.get().expect("the cluster has a store")
 }
 
 /// Waits until the copy has all records, and only in its store. A consumer and a restore must find the source's records.
-async fn check_cold(pair: &Pair) {
+pub(super) async fn check_cold(pair: &Pair) {
     pair.wait_until_copied(&place()).await;
     let mut here = Caller::new(&pair.copy);
     let (id, source) = (

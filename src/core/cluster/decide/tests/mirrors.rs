@@ -142,10 +142,10 @@ fn a_reversal_cuts_only_frozen_logs_whose_leaders_were_compared() {
     state.apply(&head);
     let freeze =
         |state: &mut ClusterState| mirror(state, MirrorCommand::Freeze { topics: vec![ID], until_ms: 5 });
-    let reverse = |state: &mut ClusterState, freezes: i32| {
+    let cut_at = |state: &mut ClusterState, freezes: i32, offset: i64| {
         let MirrorCommand::Create(new) = create() else { unreachable!() };
         let (cut, source_epoch) = (
-            crate::Cut { epoch: LeaderEpoch(EPOCH_LEAD + 7 + freezes), offset: 0 },
+            crate::Cut { epoch: LeaderEpoch(EPOCH_LEAD + 7 + freezes), offset },
             LeaderEpoch(2 * EPOCH_LEAD),
         );
         let partitions = vec![crate::PartitionToReverse { cut, shared_end: 4, source_epoch, source_end: 8 }];
@@ -153,6 +153,7 @@ fn a_reversal_cuts_only_frozen_logs_whose_leaders_were_compared() {
             vec![crate::TopicToReverse { id: ID, skips_deleted: false, tombstones_after_ms: 1, partitions }];
         mirror(state, MirrorCommand::Reverse { mirror: new, topics, now_ms: 2 })
     };
+    let reverse = |state: &mut ClusterState, freezes: i32| cut_at(state, freezes, 0);
     assert_eq!(freeze(&mut state), ErrorCode::UnsupportedVersion);
     state.apply(&MetadataRecord::Version(crate::MetadataVersion::V0_4));
     freeze(&mut state);
@@ -160,6 +161,10 @@ fn a_reversal_cuts_only_frozen_logs_whose_leaders_were_compared() {
     assert_eq!(reverse(&mut state, 1), ErrorCode::FencedLeaderEpoch, "producers may write again");
     freeze(&mut state);
     assert_eq!(reverse(&mut state, 1), ErrorCode::FencedLeaderEpoch, "producers may have written");
+    assert_eq!(cut_at(&mut state, 2, 8), ErrorCode::FencedLeaderEpoch, "the head reaches beyond the cut");
+    let mut kept = state.clone();
+    assert_eq!(cut_at(&mut kept, 2, 9), ErrorCode::None);
+    assert_eq!(kept.tier().head(key), Some(crate::TierHead::empty(9)));
     assert_eq!([reverse(&mut state, 2), reverse(&mut state, 2)], [ErrorCode::None; 2]);
     assert_eq!(state.partition(key).unwrap().leader_epoch, LeaderEpoch(3 * EPOCH_LEAD));
     assert_eq!((state.tier().head(key), state.frozen().len()), (None, 0));

@@ -58,6 +58,17 @@ fn an_upload_counts_only_from_the_leader_on_the_current_manifest_and_in_time() {
 }
 
 #[test]
+fn no_upload_counts_while_its_topic_is_frozen() {
+    let state = &mut tiered();
+    state.apply(&MetadataRecord::Version(crate::MetadataVersion::V0_4));
+    tier(state, upload(0, 0, 10));
+    state.apply(&MetadataRecord::Frozen { topic: KEY.topic, until_ms: Some(5) });
+    assert_eq!(tier(state, upload(0, 10, 20)), Some(0..10));
+    state.apply(&MetadataRecord::Frozen { topic: KEY.topic, until_ms: None });
+    assert_eq!(tier(state, upload(0, 10, 20)), Some(0..20));
+}
+
+#[test]
 fn only_what_was_committed_before_a_saved_epoch_began_may_leave_the_disks() {
     let state = &mut tiered();
     tier(state, upload(0, 0, 10));
