@@ -10,6 +10,9 @@ const UNKNOWN_END: i64 = i64::MAX;
 /// end with aborted records and markers, which the member's offset never passes.
 const STANDSTILL_MS: u64 = 60_000;
 
+/// For this long after a member has given up a task, its reports may still count the task's stores in memory.
+const CLOSING_MS: u64 = 10_000;
+
 /// A member's reports. They aren't stored, so members report again to a new coordinator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
@@ -19,6 +22,8 @@ pub struct Progress {
     pub ends: SortedMap<Task, i64>,
     /// The offset of each warm-up task, and the time at which it last changed.
     watched: SortedMap<Task, (i64, u64)>,
+    /// The reported tasks that the member has given up, and the time from which their offsets are believed again.
+    closing: SortedMap<Task, u64>,
 }
 
 impl Progress {
@@ -40,6 +45,27 @@ impl Progress {
             (task, unchanged.copied().unwrap_or((self.offset(task), now_ms)))
         };
         self.watched = warmups.map(watch).collect();
+        self.closing.retain(|task, until_ms| now_ms < *until_ms && self.offsets.contains_key(task));
+    }
+
+    /// Must be called for the tasks that the member gives up.
+    pub fn close(&mut self, tasks: impl Iterator<Item = Task>, now_ms: u64) {
+        let reported = tasks.filter(|task| self.offsets.contains_key(task));
+        self.closing.extend(reported.map(|task| (task, now_ms + CLOSING_MS)));
+    }
+
+    /// Whether only a new report can tell if the state of a closed task is still there.
+    #[must_use]
+    pub fn is_outdated(&self) -> bool {
+        !self.closing.is_empty()
+    }
+
+    /// The offsets from which the member could go on.
+    pub fn usable_offsets(&self) -> impl Iterator<Item = (Task, i64)> {
+        self.offsets
+            .iter()
+            .filter(|(task, _)| !self.closing.contains_key(*task))
+            .map(|(task, offset)| (*task, *offset))
     }
 
     /// Whether the member could take over a task that it has as a standby or a warm-up task.
@@ -57,10 +83,10 @@ impl Progress {
 
     /// The tasks whose state is within the limit of the ends that the leaders know, even if the member doesn't restore them.
     pub fn near_their_ends(&self, limit: LagLimit<'_>) -> impl Iterator<Item = Task> {
-        let near = move |(task, offset): (&Task, &i64)| {
-            (limit.changelogs?.lag(*task, *offset)? <= limit.records).then_some(*task)
+        let near = move |(task, offset): (Task, i64)| {
+            (limit.changelogs?.lag(task, offset)? <= limit.records).then_some(task)
         };
-        self.offsets.iter().filter_map(near)
+        self.usable_offsets().filter_map(near)
     }
 
     fn offset(&self, task: Task) -> i64 {
@@ -114,6 +140,17 @@ mod tests {
         assert_eq!(caught_up_at(5100, &[], |_| 0), None);
         assert_eq!(caught_up_at(UNKNOWN_END, &[], |_| 0), Some(60));
         assert_eq!(caught_up_at(UNKNOWN_END, &[Some(0..90_000)], |second| second.min(30) * 1000), Some(90));
+    }
+
+    #[test]
+    fn the_offset_of_a_closed_task_counts_only_if_the_member_keeps_reporting_it() {
+        let mut progress = Progress { offsets: [((0, 0), 5), ((0, 1), 6)].into(), ..Progress::default() };
+        progress.close([(0, 0)].into_iter(), 0);
+        let seen = [CLOSING_MS - 1, CLOSING_MS].map(|now_ms| {
+            progress.watch(std::iter::empty(), now_ms);
+            (progress.usable_offsets().count(), progress.is_outdated())
+        });
+        assert_eq!(seen, [(1, true), (2, false)]);
     }
 
     #[test]

@@ -11,6 +11,9 @@ pub const TOPOLOGY_TOPICS_MAX: usize = 10_000;
 /// The most settings of an internal topic. Topics have fewer different ones.
 const SETTINGS_MAX: usize = 100;
 
+/// The memory of a topology and of its layout, for each byte of its record and for each topic that it names.
+const MEMORY_BYTES: (usize, usize) = (4, 512);
+
 /// A topology that is consistent in itself.
 #[derive(Clone, Debug, Default)]
 pub struct Topology {
@@ -84,6 +87,18 @@ impl Topology {
     /// The topology in the layout of both the request's field and Kafka's record.
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
+    }
+
+    /// Approximate memory of a group with this topology and without members.
+    pub fn group_bytes(&self) -> usize {
+        let settings = |it: &Subtopology| {
+            let topics = it.state_changelog_topics.iter().chain(&it.repartition_source_topics);
+            topics.map(|topic| topic.topic_configs.len()).sum::<usize>() + it.copartition_groups.len()
+        };
+        let (all, (per_byte, per_topic)) = (self.subtopologies(), MEMORY_BYTES);
+        4096 + per_byte * self.bytes.len()
+            + per_topic * topics_of(all).count()
+            + 128 * all.iter().map(settings).sum::<usize>()
     }
 
     pub fn epoch(&self) -> i32 {

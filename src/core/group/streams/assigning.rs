@@ -29,6 +29,7 @@ impl AssigningTasks {
         members: &SortedMap<Str, StreamsMember>,
         settings: &StreamsSettings,
         limit: LagLimit<'_>,
+        is_failing_over: bool,
     ) -> Self {
         let zone = |it: &StreamsMember| match settings.tags.is_empty() {
             true => vec![it.profile.rack_id.clone().unwrap_or_default()],
@@ -38,8 +39,8 @@ impl AssigningTasks {
             process: it.profile.process_id.clone(),
             zone: zone(it),
             tasks: it.target.clone(),
-            offsets: it.progress.offsets.iter().map(|(task, offset)| (*task, *offset)).collect(),
-            caught_up: it.caught_up(limit).collect(),
+            offsets: it.progress.usable_offsets().collect(),
+            caught_up: it.caught_up(limit).filter(|_| !it.is_away()).collect(),
             can_warm_up: !it.lacks_offsets,
         };
         let has_state = topology.subtopologies().iter().map(|it| !it.state_changelog_topics.is_empty());
@@ -49,6 +50,7 @@ impl AssigningTasks {
             standbys: settings.standbys,
             warmups_max: settings.warmups_max,
             acceptable_lag: limit.records,
+            is_failing_over,
             small_tasks: limit.changelogs.iter().flat_map(|it| it.small_tasks(limit.records)).collect(),
         };
         let members = members.iter().map(|(id, it)| (id.clone(), it.profile.instance_id.clone())).collect();

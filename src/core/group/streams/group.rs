@@ -3,7 +3,7 @@
 //! target. Every change writes its record, except while the log is replayed.
 
 use super::assigning::AssigningTasks;
-use super::member::{Profile, StreamsMember};
+use super::member::{Profile, StreamsMember, of_role};
 use super::records::{self, Change, Header, Key, StreamsRecord};
 use super::short;
 use crate::consumer::{LEAVE_GROUP_STATIC_MEMBER_EPOCH, Topics};
@@ -21,20 +21,8 @@ use ringlog_streams::{
 use ringlog_wire::Str;
 use std::sync::Arc;
 
-/// The memory of a topology and of its layout, for each byte of its record and for each topic that it names.
-const TOPOLOGY_BYTES: (usize, usize) = (4, 512);
-
-/// Approximate memory of a group with this topology and without members.
-pub(super) fn topology_bytes(topology: &Topology) -> usize {
-    let settings = |it: &ringlog_wire::generated::streams_group_heartbeat_request::Subtopology| {
-        let topics = it.state_changelog_topics.iter().chain(&it.repartition_source_topics);
-        topics.map(|topic| topic.topic_configs.len()).sum::<usize>() + it.copartition_groups.len()
-    };
-    let (all, (per_byte, per_topic)) = (topology.subtopologies(), TOPOLOGY_BYTES);
-    4096 + per_byte * topology.bytes().len()
-        + per_topic * topics_of(all).count()
-        + 128 * all.iter().map(settings).sum::<usize>()
-}
+/// The threads of a process that ends are lost one by one, within this many heartbeat intervals of each other.
+const FAILOVER_HEARTBEATS: u64 = 3;
 
 /// The topology beside the cluster's topics.
 #[derive(Clone, Debug, PartialEq)]
@@ -71,6 +59,8 @@ pub(crate) struct StreamsGroup {
     job: PendingJob,
     /// The end of the wait for further members, after the first member has joined.
     gathers_until_ms: u64,
+    /// When a process has last lost one of several threads, unless the group has been balanced since.
+    failover_ms: Option<u64>,
     /// Changes with the tasks of any member that has an endpoint for interactive queries.
     endpoint_epoch: i32,
     /// Approximate memory of the topology, and of the members as last counted.
@@ -94,7 +84,7 @@ impl StreamsGroup {
     pub(crate) fn new(id: Str, topology: Arc<Topology>) -> Self {
         let (members, resolved, job, gathers_until_ms, endpoint_epoch, warming) = Default::default();
         let (header, assigned, bytes) =
-            (Header { epoch: 1, ..Header::default() }, (1, 0), (topology_bytes(&topology), 0));
+            (Header { epoch: 1, ..Header::default() }, (1, 0), (topology.group_bytes(), 0));
         StreamsGroup {
             id,
             header,
@@ -104,9 +94,21 @@ impl StreamsGroup {
             resolved,
             job,
             gathers_until_ms,
+            failover_ms: None,
             endpoint_epoch,
             bytes,
             warming,
+        }
+    }
+
+    /// An empty group with another topology. The epochs go on, so that former members stay fenced.
+    pub(super) fn with_topology(&self, topology: Arc<Topology>) -> Self {
+        let (header, endpoint_epoch) = (self.header.clone(), self.endpoint_epoch.wrapping_add(1));
+        StreamsGroup {
+            header,
+            assigned: self.assigned,
+            endpoint_epoch,
+            ..Self::new(self.id.clone(), topology)
         }
     }
 
@@ -142,7 +144,7 @@ impl StreamsGroup {
         self.warming.is_some()
     }
 
-    fn lag_limit(&self, settings: &StreamsSettings, now_ms: u64) -> LagLimit<'_> {
+    pub(super) fn lag_limit(&self, settings: &StreamsSettings, now_ms: u64) -> LagLimit<'_> {
         LagLimit {
             records: settings.acceptable_lag,
             changelogs: self.warming.as_ref().map(|it| &it.changelogs),
@@ -243,11 +245,12 @@ impl StreamsGroup {
         &mut self,
         id: &Str,
         profile: Profile,
+        has_lost_tasks: bool,
         settings: &StreamsSettings,
         context: &mut StepContext<'_>,
     ) -> bool {
         let before = self.members.get(id).map(|member| &member.profile);
-        if before == Some(&profile) {
+        if before == Some(&profile) && !has_lost_tasks {
             return false;
         }
         if self.header == (Header { epoch: 1, ..Header::default() }) {
@@ -262,7 +265,11 @@ impl StreamsGroup {
         };
         let reason = match before {
             None => Some(RebalanceReason::Joined),
-            Some(it) if it.instance_id.is_some() && placement(it) == placement(&profile) => None,
+            Some(it)
+                if it.instance_id.is_some() && placement(it) == placement(&profile) && !has_lost_tasks =>
+            {
+                None
+            }
             Some(_) => Some(RebalanceReason::Rejoined),
         };
         if before.and_then(|it| it.user_endpoint.as_ref()) != profile.user_endpoint.as_ref() {
@@ -275,12 +282,15 @@ impl StreamsGroup {
         reason.is_some()
     }
 
-    /// Gives the profile and the tasks of a static member that has left to its successor.
-    pub(super) fn replace_member(&mut self, old: &Str, id: &Str, context: &mut StepContext<'_>) {
-        let StreamsMember { profile, current, target, .. } =
-            self.take_member(old, context).expect("it was found");
-        let current = CurrentAssignment { epoch: 0, previous_epoch: 0, ..current };
-        let new = StreamsMember { profile, current, target, ..StreamsMember::default() };
+    /// Gives the profile and the tasks of a static member that has left to its successor, except for `lost` tasks.
+    pub(super) fn replace_member(
+        &mut self,
+        old: &Str,
+        id: &Str,
+        lost: &[Task],
+        context: &mut StepContext<'_>,
+    ) {
+        let new = self.take_member(old, context).expect("it was found").into_successor(lost);
         context.out.records.extend([
             Key::Member(id).record(&self.id, &new.profile),
             records::target(&self.id, id, &new.target, &self.topology),
@@ -289,7 +299,7 @@ impl StreamsGroup {
         self.members.insert(id.detached(), new);
     }
 
-    fn take_member(&mut self, id: &Str, context: &mut StepContext<'_>) -> Option<StreamsMember> {
+    pub(super) fn take_member(&mut self, id: &Str, context: &mut StepContext<'_>) -> Option<StreamsMember> {
         let member = self.members.remove(id)?;
         context.timers.cancel(&Timer::Session(self.id.clone(), id.clone()));
         context.timers.cancel(&Timer::Rebalance(self.id.clone(), id.clone()));
@@ -336,7 +346,8 @@ impl StreamsGroup {
         }
     }
 
-    /// Increases the group epoch if a member `needs` that, or if the topics or the settings have changed.
+    /// Increases the group epoch if a member `needs` that, or if the topics or the settings have changed, or
+    /// after a failover.
     pub(super) fn update_epoch(
         &mut self,
         needs: bool,
@@ -355,7 +366,9 @@ impl StreamsGroup {
         if has_new_topics && !needs {
             context.out.causes.push(RebalanceCause::without_member(RebalanceReason::TopicsChanged));
         }
-        if needs
+        let wait_ms = FAILOVER_HEARTBEATS * u64::from(settings.heartbeat_ms.unsigned_abs());
+        if self.failover_ms.take_if(|since_ms| context.now.mono_ms >= *since_ms + wait_ms).is_some()
+            || needs
             || has_new_topics
             || (settings.standbys, &settings.tags) != (self.header.standbys, &self.header.tags)
         {
@@ -393,6 +406,7 @@ impl StreamsGroup {
             &self.members,
             settings,
             self.lag_limit(settings, now.mono_ms),
+            self.failover_ms.is_some(),
         );
         if assigning.is_small() {
             assigning.run();
@@ -462,7 +476,7 @@ impl StreamsGroup {
     ) -> bool {
         context.out.records.push(records::current(&self.id, id, &current, &self.topology));
         let member = self.member(id);
-        let is_changed = std::mem::replace(&mut member.current, current).assigned != member.current.assigned;
+        let is_changed = member.set_current(current, context.now.mono_ms);
         if is_changed && member.profile.user_endpoint.is_some() {
             self.endpoint_epoch = self.endpoint_epoch.wrapping_add(1);
         }
@@ -507,8 +521,12 @@ impl StreamsGroup {
         if member.profile.user_endpoint.is_some() {
             self.endpoint_epoch = self.endpoint_epoch.wrapping_add(1);
         }
+        if self.members.values().any(|it| it.profile.process_id == member.profile.process_id) {
+            self.failover_ms = Some(context.now.mono_ms);
+        }
         self.bump_epoch(context);
         if self.is_empty() {
+            self.failover_ms = None;
             self.complete_assignment(self.epoch(), context);
         }
     }
@@ -518,6 +536,10 @@ impl StreamsGroup {
         // Members still have the epoch of the former coordinator, which must not pass for the present one.
         self.endpoint_epoch = i32::try_from(context.now.wall_ms.rem_euclid(1 << 30)).unwrap_or(0);
         self.recount();
+        // The former coordinator may have put off the balancing.
+        let loads = || self.members.values().map(|it| of_role(&it.target, Role::Active).count());
+        let is_uneven = !self.has_warmups() && loads().max() > loads().min().map(|least| least + 1);
+        self.failover_ms = is_uneven.then_some(context.now.mono_ms);
         for member in self.members.values_mut() {
             member.owes_report = member.target.keys().any(|(role, _)| *role != Role::Active);
         }
@@ -543,7 +565,7 @@ impl StreamsGroup {
             Change::Header(None) => return false,
             Change::Header(Some(header)) => self.header = header,
             Change::Topology(Some(topology)) => {
-                (self.bytes.0, self.topology) = (topology_bytes(&topology), topology)
+                (self.bytes.0, self.topology) = (topology.group_bytes(), topology)
             }
             Change::TargetEpoch(Some(assigned)) => self.assigned = assigned,
             Change::Member(id, None) => drop(self.members.remove(&id)),

@@ -20,7 +20,7 @@ use ringlog_wire::generated::streams_group_heartbeat_response::{Status, TaskIds}
 /// interval is this long for each member, and at least the second time.
 const BUSY_HEARTBEAT_MS: (usize, i32) = (10, 200);
 
-/// How often a member with warm-up tasks reports its offsets.
+/// How often a member reports its offsets while it builds or closes copies.
 const WARMUP_OFFSET_INTERVAL_MS: i32 = 1000;
 
 /// One response describes all members. Tasks take far more memory here than there, so the limit is twice the usual.
@@ -30,6 +30,20 @@ fn bytes_max(record_bytes_max: usize) -> usize {
 
 impl StreamsGroup {
     pub(crate) fn heartbeat(
+        &mut self,
+        heartbeat: &StreamsHeartbeat,
+        is_new: bool,
+        context: &mut StepContext<'_>,
+    ) -> Result<StreamsHeartbeatReply, Refusal> {
+        if let Some(topology) = self.new_topology(heartbeat)
+            && self.members().values().all(StreamsMember::is_away)
+        {
+            return self.change_topology(topology, heartbeat, context);
+        }
+        self.serve(heartbeat, is_new, context)
+    }
+
+    fn serve(
         &mut self,
         heartbeat: &StreamsHeartbeat,
         is_new: bool,
@@ -66,10 +80,12 @@ impl StreamsGroup {
             return Err((ErrorCode::CoordinatorLoadInProgress, why.to_owned()));
         }
 
+        let mut lost = Vec::new();
         if let Some(old) = known.filter(|_| is_successor) {
-            self.replace_member(&old, id, context);
+            lost = self.lost_tasks(&old, &report, settings);
+            self.replace_member(&old, id, &lost, context);
         }
-        let has_joined = self.put_member(id, profile, settings, context);
+        let has_joined = self.put_member(id, profile, !lost.is_empty(), settings, context);
         let is_warm = self.take_progress(id, report, settings, context.now.mono_ms);
         // An assignment that is due anyway promotes the task.
         let promotes = is_warm && self.epoch() == self.assignment_epoch();
@@ -86,7 +102,7 @@ impl StreamsGroup {
             self.request_shutdown(id, context);
         }
 
-        let mut response = self.response(heartbeat, delay, settings);
+        let mut response = self.response(heartbeat, delay, settings, context.now.mono_ms);
         // A member reports other tasks than its own if a response was lost.
         let assigned = || without_epochs(&self.members()[id].current.assigned);
         if request.member_epoch == 0
@@ -126,12 +142,7 @@ impl StreamsGroup {
                 ErrorCode::FencedInstanceId,
                 format!("{} was fenced by member {}.", sender(), short(known)),
             )),
-            Some((known, it))
-                if it.current.epoch == LEAVE_GROUP_STATIC_MEMBER_EPOCH
-                    && !self.members().contains_key(id) =>
-            {
-                Ok(Some(known.clone()))
-            }
+            Some((known, it)) if it.is_away() && !self.members().contains_key(id) => Ok(Some(known.clone())),
             Some((known, _)) => Err((
                 ErrorCode::UnreleasedInstanceId,
                 format!(
@@ -149,11 +160,7 @@ impl StreamsGroup {
         heartbeat: &StreamsHeartbeat,
         member: Option<&StreamsMember>,
     ) -> Result<Option<Tasks>, Refusal> {
-        if heartbeat
-            .topology
-            .as_deref()
-            .is_some_and(|it| it.epoch() >= self.topology().epoch() && it != self.topology())
-        {
+        if self.new_topology(heartbeat).is_some() {
             return Err((ErrorCode::InvalidRequest, "Topology updates are not supported yet.".to_owned()));
         }
         let has = |task| member.is_some_and(|it| Role::ALL.iter().any(|role| it.holds(*role, task)));
@@ -258,6 +265,7 @@ impl StreamsGroup {
         heartbeat: &StreamsHeartbeat,
         delay: Option<Delay>,
         settings: &StreamsSettings,
+        now_ms: u64,
     ) -> StreamsGroupHeartbeatResponse {
         let request = &heartbeat.request;
         let member = &self.members()[&request.member_id];
@@ -271,7 +279,8 @@ impl StreamsGroup {
         let busy_ms = i32::try_from(self.members().len() * BUSY_HEARTBEAT_MS.0)
             .unwrap_or(i32::MAX)
             .max(BUSY_HEARTBEAT_MS.1);
-        let offset_ms = member.warmups().next().map_or(i32::MAX, |_| WARMUP_OFFSET_INTERVAL_MS);
+        let is_awaited = member.must_report_soon(self.lag_limit(settings, now_ms));
+        let offset_ms = if is_awaited { WARMUP_OFFSET_INTERVAL_MS } else { i32::MAX };
         let known_epoch = request.endpoint_information_epoch;
         let endpoints =
             (known_epoch != self.endpoint_epoch()).then(|| super::endpoints::list(self)).flatten();

@@ -1,5 +1,6 @@
 //! A member of a streams group, and its steps towards its target.
 
+use crate::consumer::LEAVE_GROUP_STATIC_MEMBER_EPOCH;
 use crate::rebalance_history::{RebalanceCause, RebalanceReason};
 use crate::reconcile::{CurrentAssignment, OwnedPartitions};
 use ringlog_base::SortedSet;
@@ -49,7 +50,7 @@ pub(super) fn of_role(tasks: &Tasks, role: Role) -> impl Iterator<Item = Task> {
     own.flat_map(|(&(_, index), partitions)| partitions.iter().map(move |it| (index, *it)))
 }
 
-fn has(tasks: &Tasks, role: Role, (index, partition): Task) -> bool {
+pub(super) fn has(tasks: &Tasks, role: Role, (index, partition): Task) -> bool {
     tasks.get(&(role, index)).is_some_and(|own| own.contains(&partition))
 }
 
@@ -77,6 +78,39 @@ impl StreamsMember {
         let tasks =
             owned.chain(self.target.values().map(SortedSet::len)).map(crate::consumer::partitions_bytes);
         profile_bytes(id, &self.profile) + tasks.sum::<usize>() + self.progress.bytes()
+    }
+
+    /// Whether it is a static member that has left, and whose tasks wait for its successor.
+    pub(super) fn is_away(&self) -> bool {
+        self.current.epoch == LEAVE_GROUP_STATIC_MEMBER_EPOCH
+    }
+
+    /// The member that replaces this static member, and gets its tasks except for the active tasks `lost`.
+    pub(super) fn into_successor(self, lost: &[Task]) -> Self {
+        let StreamsMember { profile, mut current, mut target, .. } = self;
+        (current.epoch, current.previous_epoch) = (0, 0);
+        for task in lost {
+            take(&mut current.assigned, Role::Active, *task);
+            target.entry((Role::Active, task.0)).or_default().remove(&task.1);
+        }
+        target.retain(|_, partitions| !partitions.is_empty());
+        StreamsMember { profile, current, target, ..StreamsMember::default() }
+    }
+
+    /// Returns whether the member's tasks have changed.
+    pub(super) fn set_current(&mut self, current: CurrentAssignment<TaskKind>, now_ms: u64) -> bool {
+        let before = std::mem::replace(&mut self.current, current);
+        let (held, kept) = (before.held(), without_epochs(&self.current.assigned));
+        let is_closed = |task: &Task| !Role::ALL.into_iter().any(|role| has(&kept, role, *task));
+        self.progress.close(each(&held).map(|(_, task)| task).filter(is_closed), now_ms);
+        before.assigned != self.current.assigned
+    }
+
+    /// Whether the next assignment may depend on a change in the member's reports.
+    pub(super) fn must_report_soon(&self, limit: LagLimit<'_>) -> bool {
+        self.warmups().next().is_some()
+            || self.progress.is_outdated()
+            || self.assigned(Role::Standby).any(|task| !self.progress.is_caught_up(task, limit))
     }
 
     /// The value of one of its client's tags.

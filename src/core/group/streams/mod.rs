@@ -6,6 +6,7 @@
 //! | `request` | checks a heartbeat, and reads its tasks and offsets |
 //! | `group` | the group's state, and all changes of it |
 //! | `heartbeat` | decides on a heartbeat, and builds the response |
+//! | `restart` | instances that return with another topology, or without their state |
 //! | `member` | one member, and its next step towards its target |
 //! | `assigning` | the input of the assignor, for a background job |
 //! | `describe` | what tools and commits see of the group |
@@ -22,6 +23,7 @@ mod heartbeat;
 mod member;
 mod records;
 mod request;
+mod restart;
 
 pub(crate) use assigning::AssigningTasks;
 pub(crate) use group::StreamsGroup;

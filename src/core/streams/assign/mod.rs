@@ -1,12 +1,14 @@
 //! The assignor. It is a function of the previous assignment and of the members' state, in three steps:
 //!
 //! 1. `balance` finds the goal: the member that should run each task in the end.
-//! 2. A task with state stays where its state is until the goal's copy has caught up. The goal gets a warm-up task.
+//! 2. `moves` keeps a task where its state is until the goal's copy has caught up. The goal gets a warm-up task.
 //! 3. `standby` places the standby tasks.
 //!
-//! The group assigns again whenever a warm-up task has caught up. An assignment without warm-up tasks is balanced.
+//! The group assigns again whenever a warm-up task has caught up. An assignment without warm-up tasks is balanced,
+//! except for the stores in memory of a group with a single process.
 
 mod balance;
+mod moves;
 mod standby;
 #[cfg(test)]
 mod tests;
@@ -25,7 +27,8 @@ pub struct Member {
     pub zone: Vec<Str>,
     /// The member's part of the previous assignment.
     pub tasks: Tasks,
-    /// The sum of changelog offsets of each task whose state the member has.
+    /// The sum of changelog offsets of each task whose state the member has. All threads of a process report the
+    /// stores on its disk, but a store in memory belongs to the thread that has it open.
     pub offsets: Vec<(Task, i64)>,
     /// The tasks for which it has enough state to take them over.
     pub caught_up: Vec<Task>,
@@ -46,6 +49,8 @@ pub struct Input {
     pub acceptable_lag: i64,
     /// The tasks whose whole state is within the acceptable lag.
     pub small_tasks: Vec<Task>,
+    /// A process has just lost a thread, and its other threads may be gone too. No copy is given up for the balance.
+    pub is_failing_over: bool,
 }
 
 /// Where a task is. Members and processes are indexes.
@@ -60,13 +65,17 @@ struct Placement {
     /// The member that should run the task in the end.
     goal: Option<usize>,
     offsets: Vec<(usize, i64)>,
-    /// The processes that could take the task over.
+    /// The members that could take the task over.
     caught_up: Vec<usize>,
 }
 
 impl Placement {
     fn replicas(&self) -> impl Iterator<Item = usize> {
         self.warmup.into_iter().chain(self.standbys.iter().copied())
+    }
+
+    fn offset(&self, member: usize) -> Option<i64> {
+        self.offsets.iter().find(|(it, _)| *it == member).map(|(_, offset)| *offset)
     }
 
     /// The members that have some of the task's state, those with a replica first.
@@ -118,10 +127,10 @@ pub fn assign(input: &Input) -> Vec<Tasks> {
         return assigned;
     }
     let processes = Processes::new(&input.members);
-    let mut all = previous(input, &processes);
+    let mut all = previous(input);
     follow_state(&mut all, &processes);
     balance::find_goals(&mut all, &processes);
-    approach_goals(&mut all, input, &processes);
+    moves::approach_goals(&mut all, input, &processes);
     standby::place(&mut all, input, &processes);
     for (index, subtopology) in all.iter().enumerate() {
         for (partition, task) in (0..).zip(&subtopology.tasks) {
@@ -137,7 +146,7 @@ pub fn assign(input: &Input) -> Vec<Tasks> {
     assigned
 }
 
-fn previous(input: &Input, processes: &Processes) -> Vec<Subtopology> {
+fn previous(input: &Input) -> Vec<Subtopology> {
     let new = |&(tasks, is_stateful): &(i32, bool)| Subtopology {
         is_stateful,
         tasks: (0..tasks).map(|_| Placement::default()).collect(),
@@ -166,7 +175,7 @@ fn previous(input: &Input, processes: &Processes) -> Vec<Subtopology> {
             change(task, &|task| task.offsets.push((nth, offset)));
         }
         for task in &member.caught_up {
-            change(*task, &|task| task.caught_up.push(processes.of[nth]));
+            change(*task, &|task| task.caught_up.push(nth));
         }
     }
     all
@@ -179,10 +188,11 @@ fn follow_state(all: &mut [Subtopology], processes: &Processes) {
         let mut counts = SortedMap::<usize, usize>::new();
         for task in subtopology.tasks.iter_mut().filter(|it| it.active.is_none()) {
             let offsets = processes.offsets(task);
+            let caught_up = Vec::from_iter(task.caught_up.iter().map(|it| processes.of[*it]));
             let rank = |member: &usize| {
                 let (process, has_replica) = (processes.of[*member], task.replicas().any(|it| it == *member));
                 let load = (counts.get(member).copied(), totals[*member]);
-                (task.caught_up.contains(&process), offsets.get(&process), has_replica, Reverse(load))
+                (caught_up.contains(&process), offsets.get(&process), has_replica, Reverse(load))
             };
             let Some(best) = task.holders().max_by_key(rank) else { continue };
             task.active = Some(best);
@@ -190,37 +200,4 @@ fn follow_state(all: &mut [Subtopology], processes: &Processes) {
             totals[best] += 1;
         }
     }
-}
-
-/// Whether a task with state may go to its goal now.
-fn may_move(task: &Placement, input: &Input, processes: &Processes) -> bool {
-    let Some((from, to)) = task.active.zip(task.goal) else { return true };
-    let [here, there] = [from, to].map(|member| processes.of[member]);
-    let has_enough = || {
-        let offsets = processes.offsets(task);
-        offsets
-            .get(&here)
-            .is_some_and(|most| most - offsets.get(&there).unwrap_or(&0) <= input.acceptable_lag)
-    };
-    let cannot_warm_up = here == there || input.warmups_max == 0 || !input.members[to].can_warm_up;
-    cannot_warm_up || task.is_small || task.caught_up.contains(&there) || !task.is_running && has_enough()
-}
-
-/// Moves the tasks that may move, and starts warm-up tasks for others. A member that loses a task is left in `standbys`.
-fn approach_goals(all: &mut [Subtopology], input: &Input, processes: &Processes) {
-    let (mut waiting, mut room) = (Vec::new(), input.warmups_max);
-    for Subtopology { is_stateful, tasks } in all {
-        for task in tasks {
-            let has_replica = task.replicas().any(|member| Some(member) == task.goal);
-            task.standbys.extend(task.warmup.take());
-            if !*is_stateful || may_move(task, input, processes) {
-                task.standbys.extend(std::mem::replace(&mut task.active, task.goal));
-            } else if has_replica {
-                (task.warmup, room) = (task.goal, room.saturating_sub(1));
-            } else {
-                waiting.push(task);
-            }
-        }
-    }
-    waiting.into_iter().take(room).for_each(|task| task.warmup = task.goal);
 }

@@ -1,5 +1,7 @@
 //! Places the standby tasks. The copies of a task are always in different processes, and in different zones as far as there
 //! are any. A standby task stays where it is, unless another place is in a better zone or has clearly less load.
+//!
+//! A task is promoted in the thread that has its copy, so the threads of a process get equally many copies.
 
 use super::{Input, Placement, Processes, Subtopology};
 use ringlog_base::{Order, SortedMap, SortedSet};
@@ -16,8 +18,6 @@ type ByLoad = SortedSet<(usize, usize)>;
 struct Loads<'a> {
     processes: &'a Processes,
     counts: Vec<usize>,
-    /// The number of standby tasks that each process has been given here. Its threads take turns.
-    turns: Vec<usize>,
     zone_of: Vec<usize>,
     /// The tags of each zone, and its processes by their load with one more task.
     zones: Vec<(&'a [Str], ByLoad)>,
@@ -28,7 +28,7 @@ struct Loads<'a> {
 impl<'a> Loads<'a> {
     fn new(input: &'a Input, processes: &'a Processes, counts: Vec<usize>) -> Self {
         let (zone_of, zones, order) = Default::default();
-        let mut loads = Loads { processes, turns: counts.clone(), counts, zone_of, zones, order };
+        let mut loads = Loads { processes, counts, zone_of, zones, order };
         let mut indexes = SortedMap::new();
         for (process, members) in processes.members.iter().enumerate() {
             let (tags, load) = (&input.members[members[0]].zone[..], loads.load(process, 1));
@@ -60,12 +60,10 @@ impl<'a> Loads<'a> {
         self.order.insert(self.rank(zone));
     }
 
-    /// Adds a standby task to a process, and returns the member that gets it.
+    /// Adds a standby task to a process, and returns one of its members. `spread_over_threads` has the last word.
     fn add(&mut self, process: usize) -> usize {
         self.change(process, 1);
-        self.turns[process] += 1;
-        let members = &self.processes.members[process];
-        members[self.turns[process] % members.len()]
+        self.processes.members[process][0]
     }
 
     /// In how many tags a zone equals that of one of the processes.
@@ -108,7 +106,7 @@ pub(super) fn place(all: &mut [Subtopology], input: &Input, processes: &Processe
             if !*is_stateful || input.standbys == 0 {
                 continue;
             }
-            candidates.order_by_key(|member| Reverse(task.caught_up.contains(&processes.of[*member])));
+            candidates.order_by_key(|member| Reverse(task.caught_up.contains(member)));
             for member in candidates {
                 find_used(task, processes, &mut used);
                 if task.standbys.len() < input.standbys && !used.contains(&processes.of[member]) {
@@ -119,6 +117,7 @@ pub(super) fn place(all: &mut [Subtopology], input: &Input, processes: &Processe
             stateful.push(task);
         }
     }
+    let kept = Vec::from_iter(stateful.iter().map(|task| task.standbys.clone()));
     let mut loads = Loads::new(input, processes, counts);
     for task in &mut stateful {
         // A warm-up task needs no further copy that would be built just as late.
@@ -129,7 +128,7 @@ pub(super) fn place(all: &mut [Subtopology], input: &Input, processes: &Processe
         }
     }
     // A task that is about to move keeps its copies until then.
-    for task in stateful.into_iter().filter(|task| task.active == task.goal) {
+    for task in stateful.iter_mut().filter(|task| task.active == task.goal && !input.is_failing_over) {
         for nth in 0..task.standbys.len() {
             let from = processes.of[task.standbys[nth]];
             find_used(task, processes, &mut used);
@@ -139,6 +138,51 @@ pub(super) fn place(all: &mut [Subtopology], input: &Input, processes: &Processe
                 loads.change(from, -1);
                 task.standbys[nth] = loads.add(to);
             }
+        }
+    }
+    spread_over_threads(&mut stateful, &kept, input, processes);
+}
+
+/// Evens out the active and standby tasks that the threads of each process will have when all tasks are at their goals.
+/// `kept` has the members that already have a copy of each task.
+fn spread_over_threads(
+    tasks: &mut [&mut Placement],
+    kept: &[Vec<usize>],
+    input: &Input,
+    processes: &Processes,
+) {
+    let (mut copies, mut standbys) = (vec![0_usize; processes.of.len()], Vec::new());
+    for (task, kept) in tasks.iter_mut().zip(kept) {
+        let Placement { active: Some(active), goal: Some(goal), standbys: members, caught_up, .. } =
+            &mut **task
+        else {
+            continue;
+        };
+        copies[*goal] += 1;
+        // The member that hands a task to another process keeps its state as a standby task.
+        copies[*active] += usize::from(processes.of[*active] != processes.of[*goal]);
+        for member in members {
+            let is_kept = kept.contains(member);
+            if processes.of[*member] != processes.of[*goal] {
+                copies[*member] += usize::from(is_kept);
+                standbys.push((is_kept, caught_up.contains(member), *active == *goal, member));
+            } else if !is_kept {
+                *member = *goal;
+            }
+        }
+    }
+    // A copy in memory is built again in its new thread, so the copies that have caught up move last.
+    standbys.order_by_key(|(is_kept, is_caught_up, ..)| (*is_kept, *is_caught_up));
+    standbys.retain(|(is_kept, _, is_at_goal, _)| !is_kept || *is_at_goal && !input.is_failing_over);
+    let mut is_changed = true;
+    while std::mem::take(&mut is_changed) {
+        for (is_counted, _, _, member) in &mut standbys {
+            let from = **member;
+            copies[from] -= usize::from(std::mem::replace(is_counted, true));
+            let threads = processes.members[processes.of[from]].iter().copied();
+            **member = threads.min_by_key(|it| (copies[*it], *it != from)).expect("a process has a member");
+            copies[**member] += 1;
+            is_changed |= **member != from;
         }
     }
 }

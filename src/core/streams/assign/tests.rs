@@ -38,7 +38,7 @@ fn count(input: &Input, role: Role) -> Vec<usize> {
 
 /// Assigns once, and checks what must hold for each assignment.
 fn step(input: &mut Input) {
-    let before = places(input);
+    let (before, old) = (places(input), input.members.clone());
     for (tasks, member) in assign(input).into_iter().zip(&mut input.members) {
         member.tasks = tasks;
     }
@@ -57,6 +57,37 @@ fn step(input: &mut Input) {
             is_warm || before.get(&task).is_none_or(|it| *it == process),
             "{task:?} has moved without its state"
         );
+    }
+    for (member, was) in input.members.iter().zip(&old).filter(|_| !is_alone(input)) {
+        for task in tasks_of(member, Role::Active).filter(|task| input.subtopologies[task.0].1) {
+            let has_state = |it: &Member| holds(it, task) || it.offsets.iter().any(|(own, _)| *own == task);
+            assert!(
+                has_state(was) || !old.iter().any(has_state),
+                "{task:?} has left the thread with its state"
+            );
+        }
+    }
+    for member in &mut input.members {
+        member.caught_up = member.caught_up.iter().copied().filter(|task| holds(member, *task)).collect();
+    }
+}
+
+fn holds(member: &Member, task: Task) -> bool {
+    Role::ALL.into_iter().any(|role| tasks_of(member, role).any(|it| it == task))
+}
+
+fn is_alone(input: &Input) -> bool {
+    input.members.iter().all(|it| it.process == input.members[0].process)
+}
+
+/// Lets each thread report the tasks of its process, as it does if their stores are on disk.
+fn report_disks(input: &mut Input) {
+    let all = input.members.clone();
+    for member in &mut input.members {
+        let threads = all.iter().filter(|it| it.process == member.process);
+        let tasks = threads.flat_map(|it| Role::ALL.into_iter().flat_map(move |role| tasks_of(it, role)));
+        member.offsets =
+            tasks.filter(|task| input.subtopologies[task.0].1).map(|task| (task, 1000)).collect();
     }
 }
 
@@ -149,10 +180,16 @@ fn any_changes_end_in_a_balanced_assignment_that_stays() {
         let subtopologies =
             Vec::from_iter((0..=below(6)).map(|_| (i32::try_from(1 + below(12)).unwrap(), below(3) > 0)));
         let mut input = input(&subtopologies, &[0], below(3));
+        let is_on_disk = below(2) == 0;
         for _ in 0..12 {
             match below(3) {
                 0 if input.members.len() > 1 => drop(input.members.remove(below(input.members.len()))),
                 _ => input.members.insert(below(input.members.len()), member(below(6))),
+            }
+            // A single process is balanced only with stores on disk.
+            input.members.iter_mut().for_each(|it| it.offsets.clear());
+            if is_on_disk || is_alone(&input) {
+                report_disks(&mut input);
             }
             if below(2) == 0 {
                 step(&mut input);
@@ -171,4 +208,67 @@ fn few_tasks_are_shared_by_the_instances_and_not_only_by_their_threads() {
     input.members.extend([1; 4].map(member));
     settle(&mut input);
     assert_eq!(count(&input, Role::Active)[4..].iter().sum::<usize>(), 2);
+}
+
+/// Two instances whose threads have joined one by one.
+fn pair(subtopologies: &[(i32, bool)], threads: usize, standbys: usize) -> Input {
+    let mut input = input(subtopologies, &[], standbys);
+    for nth in 0..2 * threads {
+        input.members.push(member(nth / threads));
+        step(&mut input);
+    }
+    settle(&mut input);
+    input
+}
+
+#[test]
+fn the_last_instance_promotes_each_task_in_the_thread_that_has_its_copy() {
+    for (tasks, threads, lost) in (1..20).flat_map(|tasks| (0..10).map(move |it| (tasks, 1 + it / 2, it % 2)))
+    {
+        let mut input = pair(&[(tasks, true), (3, false), (tasks / 3, true)], threads, 1);
+        let ending = member(lost).process;
+        let copies = |input: &Input| {
+            let own = |it: &Member| {
+                let all = Role::ALL.into_iter().flat_map(|role| tasks_of(it, role));
+                SortedSet::from_iter(all.filter(|task| task.0 != 1))
+            };
+            Vec::from_iter(input.members.iter().filter(|it| it.process != ending).map(own))
+        };
+        let before = copies(&input);
+        let counts = SortedSet::from_iter(before.iter().map(SortedSet::len));
+        assert!(counts.last().unwrap() - counts.first().unwrap() <= 2, "{before:?}");
+        // The sessions of the other instance's threads end one by one.
+        for nth in 0..=threads {
+            input.is_failing_over = nth < threads;
+            if input.is_failing_over {
+                input.members.remove(lost * threads);
+            }
+            step(&mut input);
+            assert_eq!(copies(&input), before, "{tasks} tasks, {threads} threads");
+        }
+    }
+}
+
+#[test]
+fn an_added_thread_gets_stores_in_memory_by_way_of_another_instance() {
+    for standbys in 0..2 {
+        let mut input = pair(&[(12, true)], 1, standbys);
+        input.members.push(member(0));
+        let mut on_disk = input.clone();
+        step(&mut input);
+        assert_eq!(count(&input, Role::Active)[2], 0);
+        settle(&mut input);
+        assert_eq!(count(&input, Role::Active), [4, 4, 4]);
+        report_disks(&mut on_disk);
+        step(&mut on_disk);
+        assert_eq!(count(&on_disk, Role::Active)[0], 4, "a store on disk changes threads at once");
+    }
+}
+
+#[test]
+fn an_added_thread_of_the_only_instance_does_not_stay_idle() {
+    let mut input = input(&[(12, true)], &[0, 0], 0);
+    step(&mut input);
+    input.members.push(member(0));
+    assert_eq!((settle(&mut input), count(&input, Role::Active)), (1, vec![4, 4, 4]));
 }

@@ -73,10 +73,7 @@ impl App {
         }
         for task in new.tasks[0].difference(&old.tasks[0]) {
             let is_cold = task.0 == 1 && !old.has_restored(*task, now);
-            assert!(
-                !(self.is_calm.get() && new.process == NEWCOMER && is_cold),
-                "{id} gets {task:?} without its state"
-            );
+            assert!(!(self.is_calm.get() && is_cold), "{id} gets {task:?} without its state");
             self.starts.set(self.starts.get() + 1);
         }
         members.insert(id.to_owned(), new);
@@ -89,15 +86,18 @@ impl App {
             let alive = Vec::from_iter(members.values().filter(|it| it.lease > now));
             let counts = SortedSet::from_iter(alive.iter().map(|it| it.tasks[0].len()));
             let is_whole = alive.iter().map(|it| it.tasks[0].len()).sum::<usize>() == 2 * PARTITIONS as usize;
-            let is_even =
-                counts.last()? - counts.first()? <= 1 && alive.iter().all(|it| it.tasks[2].is_empty());
+            // The stores are in memory, so a single process moves them only to a thread with less than half of its share.
+            let is_alone = alive.iter().all(|it| it.process == alive[0].process);
+            let spread_max = if is_alone { PARTITIONS as usize / 2 } else { 1 };
+            let is_even = counts.last()? - counts.first()? <= spread_max
+                && alive.iter().all(|it| it.tasks[2].is_empty());
             (alive.len() == count && is_whole && is_even).then_some(())
         };
         Caller::new(&self.cluster).until("the tasks are balanced", is_balanced).await;
     }
 }
 
-/// The process that joins after the faults.
+/// The process that joins after the faults, and then adds a thread.
 const NEWCOMER: u64 = 99;
 
 /// Starts one member after the other until the faults are over, and lets the last one stay.
@@ -136,8 +136,10 @@ async fn scenario(cluster: Rc<Cluster>) -> u64 {
     exec.sleep(4 * SESSION).await;
     app.wait_until_balanced(count as usize).await;
     app.is_calm.set(true);
-    cluster.spawn(restart_again_and_again(app.clone(), NEWCOMER, None));
-    app.wait_until_balanced(count as usize + 1).await;
+    for threads in 1..=2 {
+        cluster.spawn(restart_again_and_again(app.clone(), NEWCOMER, None));
+        app.wait_until_balanced(count as usize + threads).await;
+    }
     cluster.finish().await;
     app.starts.get()
 }

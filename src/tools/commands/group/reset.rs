@@ -19,7 +19,8 @@ pub struct ResetGroup {
     /// The position at which the group will resume.
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true, help = position_help())]
     to: Position,
-    /// Change only this topic, or one partition of it. Without this flag, all partitions with a committed offset.
+    /// Change only this topic, or one partition of it. Without this flag, all partitions with a committed offset,
+    /// except for the repartition topics of a streams group.
     #[arg(long, value_name = "TOPIC[:PARTITION]")]
     topic: Vec<Selector>,
     /// If the group doesn't exist, create a share group instead of a consumer group.
@@ -39,14 +40,14 @@ pub(super) async fn run(session: &mut Session, flags: &ResetGroup) -> Result<Rep
     // Offsets may be set for a new group before its first member joins.
     let info = find(session, &flags.group).await?;
     info.iter().try_for_each(|info| refuse_active_group(&flags.group, info))?;
-    let kind = if flags.share {
-        GroupKind::Share
-    } else {
-        info.map_or(GroupKind::Consumer, |info| GroupKind::of(&info))
-    };
+    let kind =
+        if flags.share { GroupKind::Share } else { info.as_ref().map_or(GroupKind::Consumer, GroupKind::of) };
+    // A streams application fills its repartition topics again, so rewinding them too would process records twice.
+    let mut internal = info.map(|it| it.topics).unwrap_or_default();
+    internal.retain(|_, is_internal| *is_internal);
     let mut committed = kind.offsets(session, &flags.group).await?;
     let places: Vec<Place> = match &flags.topic[..] {
-        [] => committed.keys().cloned().collect(),
+        [] => committed.keys().filter(|(topic, _)| !internal.contains_key(topic)).cloned().collect(),
         topics => partitions_of(&session.select(topics).await?).into_keys().collect(),
     };
     if places.is_empty() {
@@ -57,6 +58,10 @@ pub(super) async fn run(session: &mut Session, flags: &ResetGroup) -> Result<Rep
     let wanted = session.resolve(&places, flags.to, Isolation::ReadUncommitted).await?;
     let subject = format!("group {}", flags.group);
     let mut losses = Vec::from_iter(loss(&subject, &committed, &wanted));
+    if !internal.is_empty() && !losses.is_empty() {
+        losses
+            .push(format!("{subject}: exact results, because its stores keep what it has processed so far"));
+    }
     if kind == GroupKind::Share && wanted.keys().any(|place| committed.contains_key(place)) {
         losses.push(format!(
             "{subject}: its delivery counts, and which records after the new offsets it has finished"

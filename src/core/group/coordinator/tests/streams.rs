@@ -265,12 +265,86 @@ fn a_commit_with_an_older_epoch_counts_only_for_tasks_that_have_stayed() {
 }
 
 #[test]
-fn another_topology_needs_a_classic_group_in_between_and_the_offsets_stay() {
+fn a_group_takes_another_topology_when_no_member_runs_and_the_offsets_stay() {
+    for epoch in [-1, -2] {
+        let (mut bench, mut old) = (with_tasks(4, Pool::unlimited()), Thread::new("a"));
+        old.request.instance_id = Some("i".into());
+        old.beat(&mut bench);
+        let zombie = ("a", old.request.member_epoch);
+        assert_eq!(bench.commit_task(zombie, 0, 7), ErrorCode::None);
+        let (mut changed, end) = (Thread { changelog: "t", ..Thread::new("c") }, bench.end());
+        assert_eq!(
+            (code(changed.send(&mut bench).error_code), bench.end()),
+            (ErrorCode::InvalidRequest, end)
+        );
+        old.leave(&mut bench, epoch);
+        let (mut huge, before) =
+            (Thread { changelog: "t", ..Thread::new("d") }, (bench.described(), bench.end()));
+        huge.request.process_id = Some("p".repeat(30_000).into());
+        let limit = std::mem::replace(&mut bench.coordinator.settings.record_bytes_max, 20_000);
+        assert_ne!(huge.send(&mut bench).error_code, 0);
+        assert_eq!((bench.described(), bench.end()), before, "a member that is refused changes nothing");
+        bench.coordinator.settings.record_bytes_max = limit;
+        changed.beat(&mut bench);
+        assert!(changed.request.member_epoch > zombie.1 && changed.tasks[0].len() == 4);
+        let described = bench.described();
+        assert_ne!(described.topology, before.0.topology);
+        bench.change_coordinator();
+        changed.beat(&mut bench);
+        assert_eq!(bench.described(), described);
+        assert_eq!(bench.commit_task(zombie, 0, 8), ErrorCode::UnknownMemberId);
+        assert_eq!(bench.committed(GROUP), 7);
+    }
+}
+
+#[test]
+fn no_standby_task_moves_until_the_siblings_of_a_lost_thread_have_proved_alive() {
+    let (mut bench, mut threads) =
+        (with_tasks(24, Pool::unlimited()), ["a1", "a2", "b1", "b2", "c1", "c2"].map(Thread::new));
+    Arc::make_mut(&mut bench.coordinator.settings.streams).default.standbys = 1;
+    threads.iter_mut().for_each(|it| it.request.process_id = Some(it.request.member_id.as_str()[..1].into()));
+    bench.run_threads(&mut threads, 0);
+    let [lost, others @ ..] = &mut threads;
+    let before = others.each_ref().map(|it| it.tasks.concat());
+    lost.leave(&mut bench, -1);
+    bench.run_threads(others, LONG);
+    for (thread, had) in others.iter().zip(before) {
+        assert!(had.iter().all(|task| thread.tasks.concat().contains(task)), "{had:?} {:?}", thread.tasks);
+    }
+    let epoch = bench.described().group_epoch;
+    (0..4).for_each(|_| _ = bench.run_threads(others, LONG));
+    assert_eq!(bench.described().group_epoch, epoch + 1);
+}
+
+#[test]
+fn the_standbys_take_over_from_a_static_member_that_returns_without_its_state() {
+    for (offset, expected) in [(LONG, (2, 0)), (0, (0, 2))] {
+        let (mut bench, mut threads) = (with_tasks(4, Pool::unlimited()), ["a", "b"].map(Thread::new));
+        Arc::make_mut(&mut bench.coordinator.settings.streams).default.standbys = 1;
+        threads[1].request.instance_id = Some("i".into());
+        assert_eq!(bench.run_threads(&mut threads, 0), (2, 0));
+        threads[0].request.task_offsets = Some(offsets(threads[0].tasks[1].iter().copied(), LONG));
+        threads[0].beat(&mut bench);
+        threads[1].leave(&mut bench, -2);
+        let task_offsets = Some(offsets(0..4, offset));
+        let request =
+            Request { member_id: "c".into(), member_epoch: 0, task_offsets, ..threads[1].request.clone() };
+        threads[1] = Thread { request, ..Thread::new("c") };
+        threads[1].beat(&mut bench);
+        assert_eq!(threads[1].tasks[0].len(), expected.0);
+        assert_eq!(bench.run_threads(&mut threads, LONG), expected);
+        assert_eq!(threads[0].tasks[0].len(), 4 - expected.0);
+        threads[1].report(LONG, LONG);
+        assert_eq!(bench.run_threads(&mut threads, LONG), (2, 0));
+    }
+}
+
+#[test]
+fn an_empty_group_becomes_a_classic_group_and_back_and_the_offsets_stay() {
     let (mut bench, mut threads) = warming(Pool::unlimited());
     assert_eq!(bench.commit_task(("a", threads[0].request.member_epoch), 0, 7), ErrorCode::None);
     threads.iter_mut().for_each(|thread| thread.leave(&mut bench, -1));
-    let (mut changed, end) = (Thread { changelog: "t", ..Thread::new("c") }, bench.end());
-    assert_eq!((code(changed.send(&mut bench).error_code), bench.end()), (ErrorCode::InvalidRequest, end));
+    let mut changed = Thread { changelog: "t", ..Thread::new("c") };
     let (members, _) = bench.stable(1);
     assert_eq!(code(changed.send(&mut bench).error_code), ErrorCode::GroupIdNotFound);
     bench.leave(&[(&members[0], None)]);
