@@ -93,6 +93,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The group {{ $labels.group }} is {{ $value | humanizeDuration }} behind in {{ $labels.topic }}."
+      - alert: RinglogGroupLagUnknown
+        expr: count by (cluster, group, topic) (ringlog_group_lag_unknown{reason="no_commit"}) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The group {{ $labels.group }} has never committed in {{ $value }} partitions of {{ $labels.topic }}."
       - alert: RinglogShareGroupBehind
         expr: >-
           max by (cluster, group, topic) (ringlog_share_oldest_seconds

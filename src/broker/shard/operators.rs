@@ -25,7 +25,7 @@ impl Shard {
         self.0.coordinators.commits(group, skip, most)
     }
 
-    /// The lag of a committed offset. `None` if the partition isn't on this shard.
+    /// The lag of a committed offset. `None` unless this shard leads the partition.
     #[must_use]
     pub fn consumer_lag(&self, topic: &str, partition: i32, committed: Offset) -> Option<ConsumerLag> {
         let key = self.0.node.view().find(topic, partition)?;

@@ -15,6 +15,8 @@ pub const ACTIVITY_PAGE: &str = "/activity";
 #[serde(default)]
 pub struct ClusterActivity {
     pub shards: Vec<ShardActivity>,
+    /// A shard or a broker hasn't answered, so sums over the shards are too low.
+    pub is_partial: bool,
 }
 
 /// One shard of a broker. Rates are per second.
@@ -189,7 +191,7 @@ mod tests {
             ..ShardActivity::default()
         };
         let shards = vec![shard(1, 0.2, 3.0), shard(1, 0.7, 4.0), shard(2, 0.1, 5.0)];
-        let activity = ClusterActivity { shards };
+        let activity = ClusterActivity { shards, is_partial: false };
         let clients = activity.clients();
         assert_eq!((clients.len(), clients[0].requests, clients[0].bytes()), (1, 12.0, 30.0));
         assert_eq!((activity.busiest(1), activity.brokers()), (0.7, SortedSet::from([1, 2])));

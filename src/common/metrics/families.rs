@@ -38,6 +38,7 @@ families! {
     Gauge TOPIC_SIZE = "topic_size_bytes", "Size of the topic's replicas on this broker.";
     Gauge GROUP_LAG_RECORDS = "group_lag_records", "Records that a group hasn't read.";
     Gauge GROUP_LAG_SECONDS = "group_lag_seconds", "How long the oldest unread record has waited, at least.";
+    Gauge GROUP_LAG_UNKNOWN = "group_lag_unknown", "1 for a partition that a group's lag leaves out, by reason.";
     Gauge GROUP_DRAIN_SECONDS = "group_drain_seconds", "Time until the group has caught up, at this pace.";
     Gauge SHARE_LAG = "share_lag_records",
         "Records that a share group hasn't finished, and that the log still has.";

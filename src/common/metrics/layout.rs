@@ -80,6 +80,7 @@ pub struct ReadProgress {
     pub group: String,
     pub topic: String,
     pub partition: i32,
+    /// Negative if a member has the partition, and the group has never committed there.
     pub committed: i64,
     /// The ID of the member that reads the partition; empty if no member does.
     pub reader: String,

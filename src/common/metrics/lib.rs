@@ -12,6 +12,7 @@
 //! | `activity` | who uses the shards, for `ringlog top` and the diagnosis |
 //! | `condition`, `incidents`, `layout` | the facts that nodes report for a diagnosis |
 //! | `history`, `recent_lines` | restarts, fencings and stalls, and the recent warnings of the log, for a diagnosis |
+//! | `sum` | a sum with unknown parts |
 //! | `text`, `export` | the text formats of Prometheus, and all tables as text |
 
 pub mod activity;
@@ -34,6 +35,7 @@ mod runtime;
 mod shard;
 pub mod shares;
 mod stages;
+mod sum;
 mod table;
 mod text;
 mod top_series;
@@ -48,6 +50,7 @@ pub use process::ProcessFiles;
 pub use runtime::{RuntimeMetrics, RuntimeSnapshot};
 pub use shard::{DisconnectReason, ReplicaCounts, ShardMetrics, ShardSnapshot};
 pub use stages::{FlushTimes, RequestHistograms, RequestTiming, STAGES, Stage, StageHistograms};
+pub use sum::Sum;
 pub use table::{Decimal, Metric, MetricKind};
 pub use text::{MetricsText, Samples, TextFormat};
 pub use top_series::{Sources, TopSeries};

@@ -106,7 +106,8 @@ fn no_spare_replica(facts: &Facts) -> Option<Finding> {
 }
 
 fn skewed_keys(facts: &Facts) -> impl Iterator<Item = Finding> {
-    own_topics(facts).filter_map(|topic| {
+    // The size of a partition without a leader may be unknown, which would make the others look large.
+    own_topics(facts).filter(|topic| topic.partitions.iter().all(|it| it.leader.is_some())).filter_map(|topic| {
         let largest = topic.partitions.iter().max_by_key(|partition| partition.bytes)?;
         let all: u64 = topic.partitions.iter().map(|partition| partition.bytes).sum();
         let others = (all - largest.bytes).checked_div(topic.partitions.len() as u64 - 1)?;

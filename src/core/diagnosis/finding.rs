@@ -91,6 +91,7 @@ kinds! {
     GroupStuck "group_stuck",
     GroupBehind "group_behind",
     GroupAbandoned "group_abandoned",
+    GroupUncommitted "group_uncommitted",
     Uneven "uneven",
     Racks "racks",
     TopicSettings "topic_settings",

@@ -48,6 +48,9 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
     let throttled: Vec<_> =
         throttled.filter(|it| it.what == "consumer_byte_rate" && is_held_back(it)).collect();
     for (group, readings) in groups {
+        let (readings, others): (Vec<&Reading>, Vec<_>) =
+            readings.into_iter().partition(|it| it.progress.committed >= 0);
+        found.extend(uncommitted(group, &others));
         let is_throttled =
             |it: &&Reading| throttled.iter().any(|by| is_member_of(&by.client, &it.progress.reader));
         if let Some(finding) = overrun(group, &readings) {
@@ -55,7 +58,7 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
             let mut expired = facts.incidents(IncidentKind::ExpiredOnArrival);
             let is_explained = expired.any(|(_, by)| readings.iter().any(|it| it.progress.topic == by.name));
             found.extend((!is_explained).then_some(finding));
-        } else if !readings[0].progress.has_members {
+        } else if readings.iter().all(|it| !it.progress.has_members) {
             found.extend(abandoned(group, &readings));
         } else if !rebalancing.contains(group) && !readings.iter().any(is_throttled) {
             found.extend(behind(group, &readings).or_else(|| stuck(group, &readings)));
@@ -182,6 +185,21 @@ fn overrun(group: &str, readings: &[&Reading]) -> Option<Finding> {
             shell_word(group)
         ),
     ))
+}
+
+/// A note, because the member may have begun at the end of the log, or may keep its offsets elsewhere.
+fn uncommitted(group: &str, readings: &[&Reading]) -> Option<Finding> {
+    let is_waiting = |it: &&Reading| !it.progress.reader.is_empty() && stands(it, STANDING_MS);
+    let waiting: Vec<&Reading> = readings.iter().copied().filter(is_waiting).collect();
+    let reader = &waiting.first()?.progress.reader;
+    let finding = Kind::GroupUncommitted.warning(
+        format!("Group {group} has never committed in {}.", partitions(&waiting)),
+        format!("Its lag there is unknown, and may be up to {}.", records(&waiting)),
+        format!(
+            "If member {reader} should have read them, look at its log for a record that it can't process."
+        ),
+    );
+    Some(finding.at(Level::Note))
 }
 
 /// A note, because a job that runs now and then looks the same between its runs.

@@ -277,6 +277,12 @@ fn groups_that_lag_are_told_apart() {
         &["periodic job"],
     );
     only(&group(&all, |it| it.log.start = 1200), Kind::GroupOverrun, Level::Warning, &["200 records of t-0"]);
+    only(
+        &group(&all, |it| it.progress.committed = -1),
+        Kind::GroupUncommitted,
+        Level::Note,
+        &["t-0", "up to 1500"],
+    );
     let slow = group(&[reading(0, 40, 2, 5)], |it| it.progress.read_rate = 1.0);
     only(&slow, Kind::GroupBehind, Level::Warning, &["falls behind"]);
     let partitions = PartitionNames::default();

@@ -117,6 +117,7 @@ pub(crate) fn topics(cluster: &Cluster<'_>) -> Result<Value, Problem> {
         json!({
             "name": name, "internal": topic.is_internal, "partitions": health.partitions,
             "replicas": replicas.unwrap_or(0), "offline": health.offline, "under_replicated": health.under_replicated,
+            "all_replicas": topic.partitions.iter().map(|partition| partition.replica_nodes.len()).sum::<usize>(),
             "error": error_name(topic.error_code), "store_bytes": storage.bytes(name), "mirror": storage.mirror(name),
         })
     };

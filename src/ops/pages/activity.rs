@@ -25,9 +25,11 @@ pub(crate) fn measure(node: &dyn NodeHandle) -> ClusterActivity {
 }
 
 fn ask(node: &dyn NodeHandle) -> ClusterActivity {
-    let shards = node.ask_cluster(&Query::Activity).into_iter().filter_map(|answer| match answer {
+    let answers = node.ask_cluster(&Query::Activity);
+    let is_partial = answers.iter().any(|answer| !matches!(answer, Answer::Activity(_)));
+    let shards = answers.into_iter().filter_map(|answer| match answer {
         Answer::Activity(shard) => Some(*shard),
         _ => None,
     });
-    ClusterActivity { shards: shards.collect() }
+    ClusterActivity { shards: shards.collect(), is_partial }
 }

@@ -2,11 +2,11 @@
 //! doesn't provide: traffic, the lag and the rebalances of groups, and slow requests.
 
 use crate::history::History;
-use crate::lag::{LagScope, PartitionLag, query_lag};
+use crate::lag::{GroupLag, LagScope, Lags, PartitionLag, of_group, query_lag};
 use crate::{findings, rebalances, shares, slow, traffic};
 use bytes::Bytes;
 use ringlog_base::memory::PoolKind;
-use ringlog_base::{NodeId, SortedMap};
+use ringlog_base::{NodeId, SortedSet};
 use ringlog_conf::{BrokerConf, Listener};
 use ringlog_console::{Console, Query, Relay, asset, index};
 use ringlog_http::{Audience, Page, PageRequest, Route, User};
@@ -164,10 +164,10 @@ impl ConsolePages {
     fn traffic(&self) -> Value {
         let reading = self.read_traffic();
         let history = self.history();
-        let topics = reading.topics.iter().map(|(topic, [bytes_in, records, bytes_out, size])| {
+        let topics = reading.topics.iter().map(|(topic, [bytes_in, records, bytes_out, size, replicas])| {
             let counts = json!({
                 "bytes_in": bytes_in, "records_in": records, "bytes_out": bytes_out, "bytes": size,
-                "rates": history.rates(topic),
+                "counted_replicas": replicas, "rates": history.rates(topic),
             });
             (topic.clone(), counts)
         });
@@ -233,34 +233,33 @@ impl Relay for UserRelay<'_> {
 /// The lag of each partition of a group, or the lag of all groups.
 fn lag(node: &dyn NodeHandle, group: Option<&str>) -> Value {
     if let Some(group) = group {
-        let lag = query_lag(node, LagScope::Group(group));
-        let shared = if lag.known.is_empty() { shares::of_group(node, group) } else { Vec::new() };
-        if !shared.is_empty() {
-            return json!({ "partitions": shared.iter().map(shares::partition_json).collect::<Value>(), "unknown": 0 });
-        }
-        return json!({ "partitions": lag.known.iter().map(partition_lag).collect::<Vec<_>>(), "unknown": lag.unknown });
-    }
-    let mut groups: SortedMap<String, Vec<PartitionLag>> = SortedMap::new();
-    for lag in query_lag(node, LagScope::Cluster).known {
-        groups.entry(lag.group.clone()).or_default().push(lag);
-    }
-    let sum = |(group, list): (String, Vec<PartitionLag>)| {
-        let records: i64 = list.iter().map(PartitionLag::records).sum();
-        let waited = list.iter().map(|lag| lag.behind.waited_ms).max();
-        let topics: ringlog_base::SortedSet<&str> = list.iter().map(|lag| lag.topic.as_str()).collect();
-        let lag = json!({
-            "records": records, "ms": waited, "partitions": list.len(), "topics": topics,
-            "keeps_up": list.iter().all(PartitionLag::keeps_up),
+        let lag = of_group(node, group).unwrap_or_default();
+        let unknown = lag.unknown.iter().map(|(it, gap)| {
+            json!({
+                "topic": &*it.topic, "partition": it.partition, "committed": (it.offset >= 0).then_some(it.offset),
+                "records": null, "reader": &*it.reader, "keeps_up": false, "problem": gap.text(),
+            })
         });
-        (group, lag)
-    };
-    let mut groups: serde_json::Map<_, _> = groups.into_iter().map(sum).collect();
-    for list in
-        shares::query(&|query| node.ask_cluster(query)).chunk_by(|one, other| one.group == other.group)
-    {
-        groups.insert(list[0].group.clone(), shares::group_json(list));
+        let known = lag.known.iter().map(partition_lag).chain(lag.shared.iter().map(shares::partition_json));
+        let mut all = group_lag(&lag);
+        all["partitions"] = unknown.chain(known).collect();
+        return all;
     }
-    json!({ "groups": groups })
+    let Lags { groups, is_partial } = query_lag(node, LagScope::Cluster);
+    let groups: serde_json::Map<_, _> =
+        groups.into_iter().map(|(name, lag)| (name, group_lag(&lag))).collect();
+    json!({ "groups": groups, "partial": is_partial })
+}
+
+fn group_lag(lag: &GroupLag) -> Value {
+    let topics = lag.known.iter().map(|it| &*it.topic).chain(lag.shared.iter().map(|it| &*it.topic));
+    let topics = Vec::from_iter(topics.chain(lag.unknown.iter().map(|(it, _)| &*it.topic)));
+    let records = lag.records();
+    json!({
+        "records": records.lower_bound(), "at_least": records.exact().is_none(), "ms": lag.waited_ms(),
+        "partitions": topics.len(), "unknown": lag.unknown.len(), "topics": SortedSet::from_iter(topics),
+        "keeps_up": lag.keeps_up(),
+    })
 }
 
 fn partition_lag(lag: &PartitionLag) -> Value {
@@ -334,8 +333,9 @@ mod tests {
     #[test]
     fn without_shards_there_is_an_answer_all_the_same() {
         assert!(traffic::read(&STARTING).topics.is_empty());
-        assert_eq!(lag(&STARTING, None), json!({ "groups": {} }));
-        assert_eq!(lag(&STARTING, Some("g")), json!({ "partitions": [], "unknown": 0 }));
+        assert_eq!(lag(&STARTING, None), json!({ "groups": {}, "partial": true }));
+        let group = lag(&STARTING, Some("g"));
+        assert_eq!((&group["partitions"], &group["at_least"]), (&json!([]), &json!(true)));
         assert_eq!(rebalances(&STARTING, "g"), json!({ "rebalances": [] }));
         let (console, relay) = (Console::new(Pool::unlimited(), None), &UserRelay::new(&STARTING, None));
         let page = console.view(relay, "cluster", &Query::default()).expect("a page that says what is wrong");

@@ -38,7 +38,7 @@ type Timed = (Duration, Arc<Reading>);
 struct Point {
     at: Duration,
     span: Duration,
-    /// `None` if different shards have answered. The sums of their counters can't be compared.
+    /// `None` if the rates of any topic are unknown.
     total: Option<Rates>,
     /// The topics with traffic, by the hashes of their names, which may be 249 bytes long.
     topics: Vec<(u64, Rates)>,
@@ -62,22 +62,29 @@ fn hash(topic: &str) -> u64 {
     hasher.finish()
 }
 
-/// A topic's rates. Counters that have decreased, because a replica has moved or a broker has restarted, count as 0.
+/// Whether two readings have the counters of the same shards, and of all shards that serve clients.
+fn are_comparable(before: &Reading, after: &Reading) -> bool {
+    before.shards == after.shards && !before.is_partial && !after.is_partial
+}
+
+/// A topic's rates. They are unknown if a counter has decreased, because a replica has moved or a broker has restarted.
 #[expect(clippy::cast_precision_loss, reason = "rates are estimates")]
 fn rates((from, before): &Timed, (to, after): &Timed, topic: &str) -> Option<Rates> {
     let [before_counts, after_counts] =
         [before, after].map(|it| it.topics.get(topic).copied().unwrap_or_default());
     let seconds = to.saturating_sub(*from).as_secs_f64();
-    let rate = |nth: usize| after_counts[nth].saturating_sub(before_counts[nth]) as f64 / seconds;
-    (before.shards == after.shards).then(|| std::array::from_fn(rate))
+    let rate = |nth: usize| Some(after_counts[nth].checked_sub(before_counts[nth])? as f64 / seconds);
+    are_comparable(before, after).then_some([rate(0)?, rate(1)?, rate(2)?])
 }
 
 impl Point {
     fn between(before: &Timed, after: &Timed) -> Self {
         let all = after.1.topics.keys().filter_map(|topic| Some((hash(topic), rates(before, after, topic)?)));
-        let mut topics: Vec<_> = all.filter(|(_, rates)| rates.iter().any(|rate| *rate > 0.0)).collect();
+        let mut topics: Vec<_> = all.collect();
+        let is_known = topics.len() == after.1.topics.len() && are_comparable(&before.1, &after.1);
+        topics.retain(|(_, rates)| rates.iter().any(|rate| *rate > 0.0));
         let sum = |nth: usize| topics.iter().fold(0.0, |sum, (_, rates)| sum + rates[nth]);
-        let total = (before.1.shards == after.1.shards).then(|| std::array::from_fn(sum));
+        let total = is_known.then(|| std::array::from_fn(sum));
         let is_cut = topics.len() > TOPICS_MAX;
         topics.order_by(|(_, a), (_, b)| (b[0] + b[2]).total_cmp(&(a[0] + a[2])));
         topics.truncate(TOPICS_MAX);
@@ -149,8 +156,8 @@ mod tests {
 
     /// The reading at a time, if topic N gets N bytes a second.
     fn reading(seconds: u64, topics: u64, shards: usize) -> Arc<Reading> {
-        let topics = (0..topics).map(|nth| (format!("t{nth}"), [nth * seconds, 0, 0, 0])).collect();
-        Arc::new(Reading { topics, shards, replicas: 0 })
+        let topics = (0..topics).map(|nth| (format!("t{nth}"), [nth * seconds, 0, 0, 0, 0])).collect();
+        Arc::new(Reading { topics, shards, ..Reading::default() })
     }
 
     #[test]
@@ -172,6 +179,22 @@ mod tests {
         }
         let expected = json!([[40, 20, null], [20, 20, null], [0, 20, [1.0, 0.0, 0.0]]]);
         assert_eq!(history.points(at(60), None)["points"], expected);
+    }
+
+    #[test]
+    fn a_restart_or_a_silent_broker_makes_a_gap_and_no_lull() {
+        let mut history = History::default();
+        for (seconds, counted, is_partial) in [(0, 100, false), (20, 5, false), (40, 5, true), (60, 5, true)]
+        {
+            history.record(
+                at(seconds),
+                &Arc::new(Reading { is_partial, ..Reading::clone(&reading(counted, 2, 1)) }),
+            );
+        }
+        assert_eq!(
+            history.points(at(60), None)["points"],
+            json!([[40, 20, null], [20, 20, null], [0, 20, null]])
+        );
     }
 
     #[test]

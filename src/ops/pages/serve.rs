@@ -2,7 +2,7 @@
 
 use crate::logins::ListenerLogins;
 use crate::scrape::Scrape;
-use crate::{activity, console, findings, health, lag, rebalances, shares, slow};
+use crate::{activity, console, findings, health, lag, rebalances, slow};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use ringlog_conf::{AdminListen, BrokerConf, LocalClients, NetSettings};
 use ringlog_diagnosis::{CONDITIONS_PAGE, FINDINGS_PAGE, WARNINGS_PAGE};
@@ -158,8 +158,7 @@ fn routes(pages: &Arc<Pages>, net: &NetSettings) -> Vec<Route> {
             Some(Page::text(slow::page(&*pages.node, &pages.metrics)))
         }),
         route(LAG_PAGE, Operators, "the lag of a group, whose name follows", |pages, request| {
-            let (node, group) = (&*pages.node, group_in(request.rest)?);
-            lag::page(node, &group).or_else(|| shares::page(node, &group)).map(Page::text)
+            lag::page(&*pages.node, &group_in(request.rest)?).map(Page::text)
         }),
         route(REBALANCES_PAGE, Operators, "the last rebalances of a group", |pages, request| {
             rebalances::page(&*pages.node, &group_in(request.rest)?).map(Page::text)

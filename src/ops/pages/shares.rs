@@ -71,13 +71,12 @@ pub(crate) fn write_metrics(list: &[ShareStatus], text: &mut MetricsText) {
     write(families::SHARE_INVALID_HEADERS, |it| it.invalid_headers);
 }
 
-/// The page of `ringlog group lag`. `None` if the group has no share partitions.
-pub(crate) fn page(node: &dyn NodeHandle, group: &str) -> Option<String> {
-    let list = of_group(node, group);
+/// The table of `ringlog group lag`. `None` if the group has no share partitions.
+pub(crate) fn table(list: &[ShareStatus]) -> Option<String> {
     let width = list.iter().map(|it| it.topic.len()).max()?.max("topic".len());
     let mut out =
         format!("{:<width$} partition        start        lag   oldest s      locks  problem\n", "topic");
-    for it in &list {
+    for it in list {
         let ShareStatus { topic, partition, progress: ShareProgress { start, lag, locks, .. }, .. } = it;
         let (seconds, problem) = (it.oldest_ms / 1000, it.problem().unwrap_or_default());
         let problem = printable(&problem);
@@ -86,23 +85,12 @@ pub(crate) fn page(node: &dyn NodeHandle, group: &str) -> Option<String> {
             "{topic:<width$} {partition:>9} {start:>12} {lag:>10} {seconds:>10} {locks:>10}  {problem}"
         );
     }
-    let _ = writeln!(out, "\n{} records aren't finished", list.iter().map(|it| it.progress.lag).sum::<u64>());
     Some(out)
 }
 
-fn keeps_up(it: &ShareStatus) -> bool {
+pub(crate) fn keeps_up(it: &ShareStatus) -> bool {
     let is_young = it.oldest_ms <= KEEPS_UP_MS || it.progress.delayed > 0 && it.standing_ms <= KEEPS_UP_MS;
     it.problem().is_none() && (it.waiting <= SMALL_LAG.unsigned_abs() || it.has_members && is_young)
-}
-
-/// The lag of one group, for the console.
-pub(crate) fn group_json(list: &[ShareStatus]) -> Value {
-    let mut topics: Vec<&str> = list.iter().map(|it| it.topic.as_str()).collect();
-    topics.dedup();
-    json!({
-        "records": list.iter().map(|it| it.progress.lag).sum::<u64>(), "ms": list.iter().map(|it| it.oldest_ms).max(),
-        "partitions": list.len(), "topics": topics, "keeps_up": list.iter().all(keeps_up),
-    })
 }
 
 pub(crate) fn partition_json(it: &ShareStatus) -> Value {

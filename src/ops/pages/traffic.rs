@@ -6,8 +6,8 @@ use ringlog_peer::query::{Answer, NodeHandle, PartitionUse, Query, SLICE};
 /// Shards report their partitions in chunks. At most this many chunks are requested; further partitions are left out.
 const SLICES_MAX: usize = 200;
 
-/// Bytes in, records in, bytes out, and the size of all replicas.
-pub(crate) type TopicTraffic = [u64; 4];
+/// Bytes in, records in, bytes out, the size of the replicas that were reported, and their number.
+pub(crate) type TopicTraffic = [u64; 5];
 
 /// The counters of all topics at one time.
 #[derive(Clone, Debug, Default)]
@@ -17,6 +17,8 @@ pub(crate) struct Reading {
     pub(crate) shards: usize,
     /// The number of replicas that the shards had to report.
     pub(crate) replicas: usize,
+    /// A shard hasn't answered, or has too many partitions.
+    pub(crate) is_partial: bool,
 }
 
 /// Collects the traffic per topic from all shards of all brokers, one chunk of partitions at a time.
@@ -26,11 +28,13 @@ pub(crate) fn read(node: &dyn NodeHandle) -> Reading {
         let answers = node.ask_cluster(&Query::Partitions { after });
         reading.shards = reading.shards.min(answers.iter().filter_map(slice_in).count());
         reading.replicas += answers.iter().filter_map(slice_in).map(<[_]>::len).sum::<usize>();
+        reading.is_partial |= answers.iter().any(|answer| slice_in(answer).is_none());
         after = add_slices(&answers, &mut reading.topics);
         if after.is_none() {
             break;
         }
     }
+    reading.is_partial |= after.is_some();
     reading
 }
 
@@ -44,7 +48,7 @@ fn add_slices(answers: &[Answer], sums: &mut SortedMap<String, TopicTraffic>) ->
     let slices = answers.iter().filter_map(slice_in);
     let end = slices.clone().filter_map(|slice| Some(slice.get(SLICE - 1)?.partition)).min();
     for used in slices.flatten().filter(|used| end.is_none_or(|end| used.partition <= end)) {
-        let counts = [used.produced_bytes, used.produced_records, used.fetched_bytes, used.size_bytes];
+        let counts = [used.produced_bytes, used.produced_records, used.fetched_bytes, used.size_bytes, 1];
         let sum = sums.entry(used.topic.to_string()).or_default();
         sum.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
     }
@@ -78,7 +82,7 @@ mod tests {
             others: |query| vec![slice(10, query), Answer::Unknown],
         };
         let reading = read(&node);
-        assert_eq!(reading.shards, 3);
-        assert_eq!(reading.topics["orders"], [1, 2, 3, 4].map(|count| count * (3000 + 1500 + 300)));
+        assert_eq!((reading.shards, reading.is_partial), (3, true));
+        assert_eq!(reading.topics["orders"], [1, 2, 3, 4, 1].map(|count| count * (3000 + 1500 + 300)));
     }
 }

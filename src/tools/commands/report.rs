@@ -1,6 +1,7 @@
 //! The output of a command: named values ("facts") and tables, as text for people or as JSON for programs.
 
 use ringlog_base::escape::{printable, printable_json};
+use ringlog_metrics::Sum;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use std::fmt::{self, Display, Write};
@@ -47,6 +48,23 @@ impl From<i32> for Cell {
 impl From<usize> for Cell {
     fn from(number: usize) -> Self {
         Cell::Number(i64::try_from(number).unwrap_or(i64::MAX))
+    }
+}
+
+/// A lower bound is null in JSON, so that no script takes it for the sum.
+impl From<Sum> for Cell {
+    fn from(sum: Sum) -> Self {
+        sum.exact().map_or_else(|| Cell::Formatted(sum.to_string(), serde_json::Value::Null), Cell::Number)
+    }
+}
+
+impl Cell {
+    /// A sum of sizes.
+    pub(crate) fn bytes(sum: Sum) -> Self {
+        sum.exact().map_or_else(
+            || Cell::Formatted(sum.text(super::units::size_text), serde_json::Value::Null),
+            Cell::Bytes,
+        )
     }
 }
 

@@ -318,11 +318,16 @@ impl CoordinatorHost<GroupCoordinator> {
         }
     }
 
+    /// Brokers of release 0.3.0 would take a partition without a commit for one with a negative offset.
+    pub(super) fn lists_uncommitted(&self) -> bool {
+        self.node().view().read().metadata_version() >= ringlog_cluster::MetadataVersion::V0_4
+    }
+
     pub(super) fn commits(&self, group: Option<&str>, mut skip: usize, most: usize) -> Vec<CommittedOffset> {
         let now_ms = self.node().now().mono_ms;
-        let mut commits = Vec::new();
+        let (mut commits, with_uncommitted) = (Vec::new(), self.lists_uncommitted());
         self.for_each_ready(|coordinator| {
-            coordinator.list_committed_offsets(group, now_ms, &mut skip, most, &mut commits)
+            coordinator.list_committed_offsets(group, with_uncommitted, now_ms, &mut skip, most, &mut commits)
         });
         commits
     }

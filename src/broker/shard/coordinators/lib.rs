@@ -99,7 +99,8 @@ impl Coordinators {
     /// The progress of at most `most` committed offsets, without the first `skip`.
     pub fn read_progress(&self, mut skip: usize, most: usize) -> Vec<ReadProgress> {
         let (now, mut list) = (self.node.now(), Vec::new());
-        self.groups.for_each_ready(|coordinator| coordinator.list_progress(now, &mut skip, most, &mut list));
+        let with_uncommitted = self.groups.lists_uncommitted();
+        self.groups.for_each_ready(|it| it.list_progress(with_uncommitted, now, &mut skip, most, &mut list));
         list
     }
 

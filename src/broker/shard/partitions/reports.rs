@@ -90,11 +90,11 @@ pub fn log_position(replicas: &Replicas, key: TopicPartition, committed: Offset)
     Some(LogPosition { start: replica.log().earliest(), stable, end, waited_ms, write_rate })
 }
 
-/// The lag of a committed offset. `None` if the partition isn't on this shard.
+/// The lag of a committed offset. `None` unless this shard leads the partition, because a follower may be far behind.
 pub fn consumer_lag(replicas: &Replicas, key: TopicPartition, committed: Offset) -> Option<ConsumerLag> {
     let now_ms = replicas.node().now().mono_ms;
     let table = replicas.all();
-    let partition = table.get(&key)?;
+    let partition = table.get(&key).filter(|it| it.replica().is_serving())?;
     let end = partition.replica().log().high_watermark();
     // Deleted records can't be read any more, so they don't count.
     let oldest = committed.max(partition.replica().log().earliest());

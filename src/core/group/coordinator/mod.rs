@@ -17,6 +17,7 @@ mod streams;
 #[cfg(test)]
 mod tests;
 mod transactional;
+mod uncommitted;
 
 use super::call::{GroupOp, GroupReply, ReplyTo};
 use super::classic::{ClassicGroup, Join};

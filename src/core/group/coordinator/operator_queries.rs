@@ -2,6 +2,7 @@
 
 use super::GroupCoordinator;
 use super::groups::Group;
+use super::uncommitted::fill;
 use crate::rebalance_history::{
     PartitionOwners, Rebalance, RebalanceHistory, RebalanceReason, RestlessGroup,
 };
@@ -23,6 +24,7 @@ pub struct CommittedOffset {
     pub group: Str,
     pub topic: Str,
     pub partition: i32,
+    /// May be `NONE` or `AT_LEADER`.
     pub offset: Offset,
     /// The rate at which commits advance, in records per second.
     pub rate: f64,
@@ -45,19 +47,25 @@ impl GroupCoordinator {
     }
 
     /// Appends the committed offsets of one group, or of all groups, to `list` until it has `most` entries. The first
-    /// `skip` offsets are omitted, and `skip` is reduced by the number omitted.
+    /// `skip` offsets are omitted, and `skip` is reduced by the number omitted. The entries of a group follow each other.
     pub fn list_committed_offsets(
         &self,
         group: Option<&str>,
+        with_uncommitted: bool,
         now_ms: u64,
         skip: &mut usize,
         most: usize,
         list: &mut Vec<CommittedOffset>,
     ) {
-        let groups = self.offsets.groups().filter(|id| group.is_none_or(|group| group == id.as_str()));
+        let groups = self.reading_groups().filter(|id| group.is_none_or(|group| group == id.as_str()));
         for id in groups {
-            // The members that read the partitions are looked up only if a single group is requested.
-            let owners = group.map(|group| self.owners(group)).unwrap_or_default();
+            if list.len() >= most {
+                return;
+            }
+            let owners = self.owners(id);
+            if with_uncommitted {
+                fill(list, self.uncommitted(id, &owners).chain(self.shared(id)), skip, most);
+            }
             for (topic, partitions) in self.offsets.topics(id) {
                 let skipped = partitions.len().min(*skip);
                 *skip -= skipped;
@@ -69,7 +77,7 @@ impl GroupCoordinator {
                         group: id.clone(),
                         topic: topic.clone(),
                         partition: *partition,
-                        offset: committed.offset,
+                        offset: committed.offset.max(CommittedOffset::NONE),
                         rate: committed.commit_rate.rate(now_ms, committed.offset),
                         reader: owners.get(&(topic.clone(), *partition)).cloned().unwrap_or_default(),
                     });
@@ -123,16 +131,38 @@ impl GroupCoordinator {
     }
 
     /// Appends the progress of all committed offsets to `list`. `skip` and `most` work as in `list_committed_offsets`.
-    pub fn list_progress(&self, now: Now, skip: &mut usize, most: usize, list: &mut Vec<ReadProgress>) {
+    pub fn list_progress(
+        &self,
+        with_uncommitted: bool,
+        now: Now,
+        skip: &mut usize,
+        most: usize,
+        list: &mut Vec<ReadProgress>,
+    ) {
         let since = |wall_ms: i64| now.wall_ms.saturating_sub(wall_ms).max(0).unsigned_abs();
-        for id in self.offsets.groups() {
-            let mut owners = None;
+        for id in self.reading_groups() {
+            if list.len() >= most {
+                return;
+            }
+            let owners = self.owners(id);
             let settled_ms = match self.rebalance_histories.get(id) {
                 Some(history) if history.is_rebalancing() => 0,
                 history => history.and_then(RebalanceHistory::last_end_ms).map_or(u64::MAX, since),
             };
             // Only a group without members may be deleted.
             let has_members = self.groups.get(id).is_some_and(|group| group.check_delete().is_err());
+            let uncommitted = self.uncommitted(id, &owners).map(|it| ReadProgress {
+                group: id.to_string(),
+                topic: it.topic.to_string(),
+                partition: it.partition,
+                committed: it.offset,
+                reader: it.reader.to_string(),
+                has_members,
+                settled_ms,
+                standing_ms: settled_ms,
+                ..ReadProgress::default()
+            });
+            fill(list, uncommitted.take_while(|_| with_uncommitted), skip, most);
             for (topic, partitions) in self.offsets.topics(id) {
                 let skipped = partitions.len().min(*skip);
                 *skip -= skipped;
@@ -140,8 +170,7 @@ impl GroupCoordinator {
                     if list.len() >= most {
                         return;
                     }
-                    let reader =
-                        owners.get_or_insert_with(|| self.owners(id)).get(&(topic.clone(), *partition));
+                    let reader = owners.get(&(topic.clone(), *partition));
                     let rate = committed.commit_rate;
                     list.push(ReadProgress {
                         group: id.to_string(),

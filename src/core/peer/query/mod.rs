@@ -100,7 +100,7 @@ pub enum Answer {
         list: Vec<Rebalance>,
     },
     CommittedOffsets(Vec<CommittedOffset>),
-    /// The lag of the positions whose partitions the shard has, each with its index in the query.
+    /// The lag of the positions whose partitions the shard leads, each with its index in the query.
     Lag(Vec<(usize, ConsumerLag)>),
     Shares(Vec<ShareStatus>),
     Writers(Vec<TransactionalWriter>),

@@ -55,11 +55,12 @@ export function trafficCharts({ topic = "", isShown, onTraffic = () => {} }) {
     onTraffic(traffic);
     const { points } = await get("history", { topic });
     const shown = topic ? [traffic.topics[topic]] : Object.values(traffic.topics);
+    const isKnown = traffic.measured && shown.every((counts) => counts?.rates);
     for (const [nth, one] of charts) {
       // A rate is the average of a span, so it is drawn in the span's middle. The first one also covers its beginning.
       const past = points.map(([age, span, rates]) => [age + span / 2, rates?.[nth]]);
       const first = points.slice(0, 1).map(([age, span, rates]) => [age + span, rates?.[nth]]);
-      const now = traffic.measured ? shown.reduce((sum, counts) => sum + (counts?.rates?.[nth] ?? 0), 0) : undefined;
+      const now = isKnown ? shown.reduce((sum, counts) => sum + counts.rates[nth], 0) : undefined;
       one.update([...first, ...past, [0, now]]);
     }
   }, isShown);

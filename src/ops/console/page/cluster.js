@@ -2,7 +2,7 @@
 import { brokerState, brokerTone, fullIn } from "./broker.js";
 import { trafficCharts } from "./chart.js";
 import { BYTES_IN, get, RECORDS_IN, repeat } from "./data.js";
-import { badge, byteRate, bytes, count, duration, h, link, NOTHING, number, rate, section, table } from "./dom.js";
+import { badge, bounded, byteRate, bytes, count, duration, h, link, NOTHING, number, rate, section, table } from "./dom.js";
 import { clusterTroubles, onFindings, troubles } from "./findings.js";
 
 const LIST_MAX = 5;
@@ -80,8 +80,8 @@ export function clusterPage({ isShown, report }) {
   ], "Measuring");
   const groups = topList("Groups that are behind", [
     { id: "name", title: "Group", text: (row) => row.name, href: (row) => `#/group/${encodeURIComponent(row.name)}` },
-    { id: "records", title: "Records", text: (row) => number(row.records), class: "number" },
-    { id: "time", title: "Time", text: (row) => duration(row.ms), class: "number" },
+    { id: "records", title: "Records", text: (row) => bounded(row.records, row.at_least, number), class: "number" },
+    { id: "time", title: "Time", text: (row) => bounded(row.ms, row.at_least, duration), class: "number" },
   ], "Loading");
 
   const charts = trafficCharts({
@@ -89,7 +89,7 @@ export function clusterPage({ isShown, report }) {
     onTraffic: (traffic) => {
       const all = Object.entries(traffic.topics).map(([name, { rates }]) => ({ name, rates }));
       const written = all.filter(({ rates }) => rates?.[RECORDS_IN] > 0);
-      topics.setEmpty(traffic.measured ? "Nobody is writing now." : "Measuring");
+      topics.setEmpty(traffic.measured && all.every(({ rates }) => rates) ? "Nobody is writing now." : "Measuring");
       topics.update(written.sort((a, b) => b.rates[BYTES_IN] - a.rates[BYTES_IN]).slice(0, LIST_MAX));
     },
   });
@@ -104,9 +104,11 @@ export function clusterPage({ isShown, report }) {
     draw();
   }, isShown, report, 5000);
   repeat(async () => {
-    const lag = Object.entries((await get("lag")).groups).map(([name, one]) => ({ name, ...one }));
+    const { groups: all, partial } = await get("lag");
+    const lag = Object.entries(all).map(([name, one]) => ({ name, ...one }));
     const behind = lag.filter((group) => !group.keeps_up).sort((a, b) => b.ms - a.ms);
-    groups.setEmpty(lag.length > 0 ? "All groups keep up." : "No group has read anything yet.");
+    const calm = lag.length > 0 ? "All groups keep up." : "No group has read anything yet.";
+    groups.setEmpty(partial ? "The lag of some groups is unknown." : calm);
     groups.update(behind.slice(0, LIST_MAX));
   }, isShown, report, 5000);
 

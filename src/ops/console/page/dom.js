@@ -33,6 +33,12 @@ export function count(value, noun) {
   return `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
 }
 
+// A sum. If some of its parts are unknown, it is only a lower bound, and a lower bound of 0 says nothing.
+export function bounded(sum, isPartial, format) {
+  if (!isPartial) return format(sum);
+  return sum > 0 ? `at least ${format(sum)}` : "unknown";
+}
+
 export function bytes(value) {
   if (isMissing(value)) return NOTHING;
   const units = ["B", "kB", "MB", "GB", "TB", "PB"];

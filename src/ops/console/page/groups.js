@@ -1,13 +1,14 @@
 // Groups of all types: how far they are behind, their members, and why they were rebalanced.
 import { replayLetters, setOffsets, setPaused } from "./changes.js";
 import { get, repeat } from "./data.js";
-import { count, duration, h, NOTHING, number, rate, section, setText, table } from "./dom.js";
+import { bounded, count, duration, h, NOTHING, number, rate, section, setText, table } from "./dom.js";
 import { heldNotice } from "./transactions.js";
 
 // The lag of a group that keeps up is only what it has read since its last commit.
-const lagTone = (lag) => (lag?.keeps_up ? "dim" : lag?.ms > 60_000 ? "warn" : "");
+const lagTone = (lag) => (lag?.keeps_up ? "dim" : lag?.ms > 60_000 || lag?.unknown > 0 ? "warn" : "");
 
 function progress(row) {
+  if (row.problem) return row.problem;
   if (row.committed === row.stable) return "waits for a transaction";
   if (row.keeps_up) return row.records === 0 ? "caught up" : "keeps up";
   if (row.drain_seconds !== null) return `catches up in ${duration(row.drain_seconds * 1000)}`;
@@ -26,12 +27,12 @@ const GROUPS = [
     class: "number minor",
   },
   {
-    id: "records", title: "Records behind", value: (row) => row.lag?.records, text: (row) => number(row.lag?.records),
-    class: "number",
+    id: "records", title: "Records behind", value: (row) => row.lag?.records, class: "number",
+    text: (row) => bounded(row.lag?.records, row.lag?.at_least, number),
   },
   {
-    id: "time", title: "Time behind", value: (row) => row.lag?.ms, text: (row) => duration(row.lag?.ms),
-    class: "number",
+    id: "time", title: "Time behind", value: (row) => row.lag?.ms, class: "number",
+    text: (row) => bounded(row.lag?.ms, row.lag?.at_least, duration),
     tone: (row) => lagTone(row.lag),
   },
 ];
@@ -93,7 +94,10 @@ const LAG = [
     class: "number minor", tone: (row) => (row.stable === undefined ? "dim" : "warn"),
   },
   { id: "end", title: "End", value: (row) => row.end, text: (row) => number(row.end), class: "number minor" },
-  { id: "records", title: "Behind", value: (row) => row.records, text: (row) => number(row.records), class: "number" },
+  {
+    id: "records", title: "Behind", value: (row) => row.records ?? Number.MAX_VALUE, class: "number",
+    text: (row) => bounded(row.records, row.records === null, number),
+  },
   {
     id: "time", title: "Time behind", value: (row) => row.ms, class: "number", tone: lagTone,
     text: (row) => `${row.at_least ? "≥ " : ""}${duration(row.ms)}`,
@@ -105,7 +109,7 @@ const LAG = [
   {
     id: "drain", title: "Progress", value: (row) => row.drain_seconds ?? Infinity, class: "minor",
     text: progress,
-    tone: (row) => (row.committed === row.stable || row.drain_seconds === null ? "warn" : row.keeps_up ? "good" : ""),
+    tone: (row) => (row.committed === row.stable || !Number.isFinite(row.drain_seconds) ? "warn" : row.keeps_up ? "good" : ""),
   },
 ];
 
@@ -173,9 +177,8 @@ export function groupPage({ words, isShown, report }) {
     const [group, behind, why] = await Promise.all([
       get("group", { name }), get("lag", { group: name }), get("rebalances", { group: name }),
     ]);
-    const records = behind.partitions.reduce((sum, one) => sum + one.records, 0);
-    const keepsUp = records > 0 && behind.partitions.every((one) => one.keeps_up);
-    const lagText = keepsUp ? "keeps up" : `${count(records, "record")} behind`;
+    const records = bounded(behind.records, behind.at_least, (sum) => `${count(sum, "record")} behind`);
+    const lagText = behind.records > 0 && behind.keeps_up ? "keeps up" : records.replace("unknown", "lag unknown");
     const assignor = group.assignor ? ` · assignor ${group.assignor}` : "";
     setText(facts, `${group.state} · ${count(group.members.length, "member")} · ${lagText} · ` +
       `coordinator ${group.coordinator}${assignor}`);

@@ -103,12 +103,13 @@ export function topicPage({ words, isShown, report }) {
 
   repeat(load, isShown, report, 5000);
   repeat(async () => {
-    const { groups } = await get("lag");
+    const { groups, partial } = await get("lag");
     const names = Object.keys(groups).filter((group) => groups[group].topics.includes(name));
     const links = names.flatMap((group, nth) => [
       nth > 0 && ", ", h("a", { href: `#/group/${encodeURIComponent(group)}` }, group),
     ]);
-    const text = names.length > 0 ? ["Read by ", ...links.filter(Boolean)] : ["No group reads this topic."];
+    const nobody = partial ? "No group is known to read this topic." : "No group reads this topic.";
+    const text = names.length > 0 ? ["Read by ", ...links.filter(Boolean)] : [nobody];
     readers.replaceChildren(...text);
   }, isShown, report, 10_000);
 

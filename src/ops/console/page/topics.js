@@ -1,7 +1,7 @@
 // All topics, with a search.
 import { createTopic } from "./changes.js";
 import { BYTES_IN, BYTES_OUT, get, RECORDS_IN, repeat, watchTraffic } from "./data.js";
-import { byteRate, bytes, count, h, number, rate, setText, table } from "./dom.js";
+import { bounded, byteRate, bytes, count, h, number, rate, setText, table } from "./dom.js";
 
 const topicState = (topic) => {
   if (topic.error) return topic.error;
@@ -42,7 +42,10 @@ const COLUMNS = [
     id: "out", title: "Read", value: (row) => row.rates?.[BYTES_OUT], text: (row) => byteRate(row.rates?.[BYTES_OUT]),
     class: "number minor",
   },
-  { id: "size", title: "On all disks", value: (row) => row.bytes, text: (row) => bytes(row.bytes), class: "number" },
+  {
+    id: "size", title: "On all disks", value: (row) => row.bytes, class: "number",
+    text: (row) => bounded(row.bytes, row.counted_replicas < row.all_replicas, bytes),
+  },
   {
     id: "store", title: "In the store", value: (row) => row.store_bytes, text: (row) => bytes(row.store_bytes),
     concerns: (row) => row.store_bytes !== null, class: "number minor",

@@ -28,8 +28,10 @@ pub use reset::ResetGroup;
 use ringlog_admin::groups::{self, Group, GroupType};
 use ringlog_admin::retry::is_coordinator_loading;
 use ringlog_admin::shares;
-use ringlog_base::{ErrorCode, SortedMap, SortedSet};
+use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_client::ClientError;
+use ringlog_metrics::Sum;
+use ringlog_wire::generated::list_groups_response::ListedGroup;
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum GroupCommand {
@@ -123,13 +125,13 @@ impl GroupKind {
         }
     }
 
-    /// The sum of the group's lag if it is known, and tables about its partitions.
+    /// The sum of the group's lag, and tables about its partitions.
     async fn lag(
         self,
         session: &mut Session,
         group: &str,
         info: &Group,
-    ) -> Result<(Option<i64>, Vec<Table>), ClientError> {
+    ) -> Result<(Sum, Vec<Table>), ClientError> {
         match self {
             GroupKind::Consumer => {
                 lag::lag_table(session, group, info).await.map(|(lag, table)| (lag, vec![table]))
@@ -169,53 +171,60 @@ pub(crate) async fn run(session: &mut Session, command: &GroupCommand) -> Result
     }
 }
 
+/// Where a listed group is in its partitions, according to the broker `id`.
+async fn standings(
+    session: &mut Session,
+    id: i32,
+    group: &ListedGroup,
+) -> Result<lag::Standings, ClientError> {
+    let mut kinds = [GroupType::Consumer, GroupType::Share, GroupType::Streams].into_iter();
+    let kind =
+        kinds.find(|it| group.group_type.eq_ignore_ascii_case(it.name())).unwrap_or(GroupType::Classic);
+    if kind == GroupType::Share {
+        let positions = session.run(shares::positions(&group.group_id, 0).at(id)).await?;
+        return Ok(positions.into_iter().map(|(place, it)| (place, lag::of_share(&it))).collect());
+    }
+    let committed = session.run(groups::committed_offsets(&group.group_id, None).at(id)).await?;
+    let info = match &*group.group_state {
+        "Empty" => None,
+        _ => Some(session.run(groups::describe(&group.group_id, kind).at(id)).await?),
+    };
+    Ok(lag::of_consumers(&committed, info.as_ref()))
+}
+
 async fn list(session: &mut Session) -> Result<Report, ClientError> {
     let (mut groups, mut problems) = (Vec::new(), Vec::new());
     for (id, listed) in session.run_each(groups::list).await? {
         let mut is_answering = true;
         // The requests reuse the connection to the coordinator, because a cluster may have thousands of groups.
         for group in listed.map_err(|error| problems.push(explain(&error))).unwrap_or_default() {
-            let (mut offsets, mut lags) = (SortedMap::new(), Vec::new());
-            let read = if !is_answering {
-                Ok(())
-            } else if group.group_type.eq_ignore_ascii_case(GroupType::Share.name()) {
-                session.run(shares::positions(&group.group_id, 0).at(id)).await.map(|found| {
-                    let started = found.iter().filter(|(_, it)| it.start_offset >= 0);
-                    lags.extend(started.map(|(_, it)| shares::known(it.lag)));
-                })
-            } else {
-                session
-                    .run(groups::committed_offsets(&group.group_id, None).at(id))
-                    .await
-                    .map(|it| offsets = it)
-            };
+            let read = if is_answering { standings(session, id, &group).await.map(Some) } else { Ok(None) };
             // A broker that is gone or still loading would time out for each of its groups, so skip the rest.
-            if let Err(error) = read
-                && !matches!(error, ClientError::Refused { code, .. } if !is_coordinator_loading(code))
+            if let Err(error) = &read
+                && !matches!(error, ClientError::Refused { code, .. } if !is_coordinator_loading(*code))
             {
                 is_answering = false;
-                problems.push(explain(&error));
+                problems.push(explain(error));
             }
-            groups.push((group, id, offsets, lags));
+            groups.push((group, id, read.ok().flatten()));
         }
     }
-    let places: SortedSet<&Place> = groups.iter().flat_map(|(_, _, offsets, _)| offsets.keys()).collect();
-    let ends =
-        lag::ends(session, &places.into_iter().cloned().collect::<Vec<_>>()).await.unwrap_or_else(|error| {
-            problems.push(explain(&error));
-            SortedMap::new()
-        });
+    let all = Vec::from_iter(groups.iter().filter_map(|(.., standings)| standings.as_ref()));
+    let logs = lag::Logs::of(session, &all).await.map_err(|error| problems.push(explain(&error))).ok();
     let mut table = Table::new("groups", &["group", "type", "state", "coordinator", "lag"]);
-    for (group, coordinator, offsets, mut lags) in groups {
+    for (group, coordinator, standings) in groups {
         let text = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty()).into();
-        // If the end of one partition is unknown, a sum of the others would look better than the truth.
-        lags.extend(offsets.iter().map(|(place, at)| Some(((*ends.get(place)?)? - at).max(0))));
+        let lag = match (standings, &logs) {
+            (Some(standings), _) if standings.is_empty() => None,
+            (Some(standings), Some(logs)) => Some(logs.sum(&standings)),
+            _ => Some(Sum::UNKNOWN),
+        };
         table.row([
             group.group_id.to_string().into(),
             text(&group.group_type),
             text(&group.group_state),
             coordinator.into(),
-            lags.iter().copied().sum::<Option<i64>>().filter(|_| !lags.is_empty()).into(),
+            lag.into(),
         ]);
     }
     table.rows.sort_by_cached_key(|row| row[0].to_string());
@@ -250,9 +259,9 @@ pub(crate) async fn lag(session: &mut Session, name: &str) -> Result<Report, Cli
     let info = members::describe(session, name).await?;
     let (behind, tables) = GroupKind::of(&info).lag(session, name, &info).await?;
     let unknown =
-        "the lag of some partitions isn't known; `ringlog cluster health` shows whether they have a leader";
+        "the lag of some partitions isn't known: the group has no position there yet, or they have no leader";
     let report = Report {
-        problems: Vec::from_iter(behind.is_none().then(|| unknown.to_owned())),
+        problems: Vec::from_iter(behind.exact().is_none().then(|| unknown.to_owned())),
         ..Report::default()
     };
     let report = report.fact("group", name).fact("state", info.state.as_str()).fact("lag", behind);

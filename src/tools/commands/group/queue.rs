@@ -123,7 +123,9 @@ pub(super) async fn records(session: &mut Session, flags: &ListRecords) -> Resul
             ]);
         }
     }
-    let sum = |count: fn(&Position) -> i64| positions.values().map(|it| count(it).max(0)).sum::<i64>();
+    let sum = |count: fn(&Position) -> i64| {
+        positions.values().map(|it| known(count(it))).collect::<ringlog_metrics::Sum>()
+    };
     let report = Report { problems, ..Report::default() }.fact("unfinished", sum(|it| it.lag));
     let report =
         report.fact("held", sum(|it| it.details.locks)).fact("delayed", sum(|it| it.details.delayed));

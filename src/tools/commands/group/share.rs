@@ -1,5 +1,6 @@
 //! The start offsets of share groups, which take the place of committed offsets.
 
+use super::lag::{Logs, Standings, of_share};
 use crate::contents::place_text;
 use crate::offsets::Place;
 use crate::report::{Cell, Table};
@@ -8,6 +9,7 @@ use crate::units::millis_text;
 use ringlog_admin::shares::{self, Position, known};
 use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
+use ringlog_metrics::Sum;
 
 /// The partitions for which a group has a state. Each position lists `listed_records` of each state.
 pub(super) async fn positions(
@@ -19,10 +21,7 @@ pub(super) async fn positions(
 }
 
 /// The sum of the lag, the lag of each partition, and the problems if there are any. Only Ringlog has the columns after the lag.
-pub(super) async fn tables(
-    session: &mut Session,
-    group: &str,
-) -> Result<(Option<i64>, Vec<Table>), ClientError> {
+pub(super) async fn tables(session: &mut Session, group: &str) -> Result<(Sum, Vec<Table>), ClientError> {
     const COLUMNS: &[&str] = &[
         "topic",
         "partition",
@@ -37,8 +36,8 @@ pub(super) async fn tables(
         "dead letters",
     ];
     let positions = positions(session, group, 0).await?;
-    let places: Vec<Place> = positions.keys().cloned().collect();
-    let ends = super::lag::ends(session, &places).await?;
+    let standings: Standings = positions.iter().map(|(place, it)| (place.clone(), of_share(it))).collect();
+    let logs = Logs::of(session, &[&standings]).await?;
     let (mut offsets, mut problems) =
         (Table::new("offsets", COLUMNS), Table::new("problems", &["partition", "problem"]));
     for (place, Position { start_offset, lag, details, .. }) in &positions {
@@ -47,7 +46,7 @@ pub(super) async fn tables(
             place.0.as_str().into(),
             place.1.into(),
             known(*start_offset).into(),
-            ends.get(place).copied().flatten().into(),
+            logs.end(place).into(),
             known(*lag).into(),
             known(details.oldest_age_ms).filter(|_| *lag > 0).map(age).into(),
         ];
@@ -59,6 +58,6 @@ pub(super) async fn tables(
             problems.row([place_text(place).into(), details.problem.as_str().into()]);
         }
     }
-    let sum = positions.values().filter(|it| it.start_offset >= 0).map(|it| known(it.lag)).sum();
+    let sum = logs.sum(&standings);
     Ok((sum, if problems.rows.is_empty() { vec![offsets] } else { vec![offsets, problems] }))
 }

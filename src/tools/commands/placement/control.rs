@@ -110,7 +110,13 @@ pub(crate) async fn control_moves(session: &mut Session, flags: &Moves) -> Resul
 async fn in_progress(session: &mut Session) -> Result<Vec<Change>, ClientError> {
     let moves = moves::under_way(session).await?.into_iter();
     Ok(moves
-        .map(|((topic, partition), it)| Change { topic, partition, from: it.before, to: it.after, bytes: 0 })
+        .map(|((topic, partition), it)| Change {
+            topic,
+            partition,
+            from: it.before,
+            to: it.after,
+            bytes: None,
+        })
         .collect())
 }
 
@@ -124,16 +130,16 @@ async fn list(session: &mut Session) -> Result<Report, ClientError> {
     for change in changes {
         let place = (change.topic.clone(), change.partition);
         let new = change.to.iter().filter(|broker| !change.from.contains(broker));
-        let copied: i64 = new.filter_map(|broker| sizes.of_replica(&place, *broker)).sum();
-        let change = Change { bytes: sizes.of_partition(&place).unwrap_or(0), ..change };
+        let copied = new.map(|broker| sizes.of_replica(&place, *broker)).collect();
+        let change = Change { bytes: sizes.of_partition(&place), ..change };
         let is_listed = lists.get(&place.0).is_some_and(|lists| throttle::has_partition(lists, place.1));
         table.row([
             place.0.into(),
             place.1.into(),
             change.from[..].into(),
             change.to[..].into(),
-            Cell::Bytes(change.bytes_to_copy()),
-            Cell::Bytes(copied),
+            Cell::bytes(change.bytes_to_copy()),
+            Cell::bytes(copied),
             (is_listed && !rates.rows.is_empty()).into(),
         ]);
     }
@@ -188,7 +194,7 @@ pub(crate) async fn move_partition(session: &mut Session, flags: &Move) -> Resul
     if let Some(id) = flags.to.iter().find(|id| !running.contains(id) && !from.contains(id)) {
         return refusal(format!("the cluster has no broker {id} that runs; see `ringlog cluster brokers`"));
     }
-    let bytes = session.replica_sizes().await?.of_partition(place).unwrap_or(0);
+    let bytes = session.replica_sizes().await?.of_partition(place);
     let changes =
         vec![Change { topic: place.0.clone(), partition: place.1, from, to: flags.to.clone(), bytes }];
     let report = Report::default().table(table_of(&changes));

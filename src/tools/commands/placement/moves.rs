@@ -8,6 +8,7 @@ use ringlog_admin::{Place, Refusal};
 use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_client::ClientError;
 use ringlog_io::Runtime as _;
+use ringlog_metrics::Sum;
 use std::time::Duration;
 
 /// Timeout of the request that starts partition reassignments, in ms.
@@ -48,7 +49,7 @@ async fn move_in_turn(
     at_once: u16,
     factor: Factor,
 ) -> Result<(), ClientError> {
-    let (count, bytes) = (changes.len(), changes.iter().map(Change::bytes_to_copy).sum::<i64>());
+    let (count, bytes) = (changes.len(), changes.iter().map(|it| it.bytes_to_copy().exact()).collect());
     let mut progress = Progress { begun: session.world.mono(), told: session.world.mono(), count, bytes };
     let mut waiting = changes.into_iter().peekable();
     let mut moving: SortedMap<(String, i32), i64> = SortedMap::new();
@@ -60,7 +61,7 @@ async fn move_in_turn(
             begin(session, &next, factor).await?;
         }
         moving.extend(next.into_iter().map(|change| {
-            let bytes = change.bytes_to_copy();
+            let bytes = change.bytes_to_copy().lower_bound();
             ((change.topic, change.partition), bytes)
         }));
         let under_way = under_way(session).await?;
@@ -119,7 +120,7 @@ struct Progress {
     begun: Duration,
     told: Duration,
     count: usize,
-    bytes: i64,
+    bytes: Sum,
 }
 
 impl Progress {
@@ -131,14 +132,15 @@ impl Progress {
     }
 
     fn line(&self, now: Duration, done: usize, bytes: i64) -> String {
-        let megabytes = |bytes: i64| bytes / 1_000_000;
+        let megabytes = |bytes: i64| (bytes / 1_000_000).to_string();
         let text = format!(
             "{done} of {} partitions have moved, {} of {} MB",
             self.count,
             megabytes(bytes),
-            megabytes(self.bytes)
+            self.bytes.text(megabytes)
         );
-        let left = u64::try_from(self.bytes - bytes).unwrap_or(0);
+        let Some(all) = self.bytes.exact() else { return text };
+        let left = u64::try_from(all - bytes).unwrap_or(0);
         match u64::try_from(bytes) {
             Ok(bytes) if bytes > 0 => {
                 let seconds =
@@ -156,8 +158,12 @@ mod tests {
 
     #[test]
     fn progress_has_a_forecast_once_something_has_moved() {
-        let progress =
-            Progress { begun: Duration::from_secs(10), told: Duration::ZERO, count: 8, bytes: 400_000_000 };
+        let progress = Progress {
+            begun: Duration::from_secs(10),
+            told: Duration::ZERO,
+            count: 8,
+            bytes: Sum::Exactly(400_000_000),
+        };
         let line = |seconds, done, bytes| progress.line(Duration::from_secs(seconds), done, bytes);
         assert_eq!(line(15, 0, 0), "0 of 8 partitions have moved, 0 of 400 MB");
         assert_eq!(line(30, 2, 100_000_000), "2 of 8 partitions have moved, 100 of 400 MB; about 60 s left");

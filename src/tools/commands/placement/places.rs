@@ -1,6 +1,7 @@
 //! The placement and sizes of a cluster's replicas. The package `balance` decides where they should move.
 
 use super::moves;
+use crate::contents::ReplicaSizes;
 use crate::maintenance;
 use crate::report::{Cell, Table};
 use crate::session::Session;
@@ -8,6 +9,7 @@ use ringlog_admin::place_text;
 use ringlog_balance::{Broker, Partition, Placements};
 use ringlog_base::SortedSet;
 use ringlog_client::ClientError;
+use ringlog_metrics::Sum;
 
 /// A planned reassignment of one partition's replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,14 +18,14 @@ pub(super) struct Change {
     pub(super) partition: i32,
     pub(super) from: Vec<i32>,
     pub(super) to: Vec<i32>,
-    /// Size of one replica.
-    pub(super) bytes: i64,
+    /// Size of one replica, if a broker reports it.
+    pub(super) bytes: Option<i64>,
 }
 
 impl Change {
     /// The bytes that the new replicas have to copy; 0 if only the order of the replicas changes.
-    pub(super) fn bytes_to_copy(&self) -> i64 {
-        self.to.iter().filter(|broker| !self.from.contains(broker)).map(|_| self.bytes).sum()
+    pub(super) fn bytes_to_copy(&self) -> Sum {
+        self.to.iter().filter(|broker| !self.from.contains(broker)).map(|_| self.bytes).collect()
     }
 }
 
@@ -33,6 +35,7 @@ pub(super) struct Places {
     /// Topic and index of each partition.
     names: Vec<(String, i32)>,
     partitions: Vec<Partition>,
+    sizes: ReplicaSizes,
     /// The in-sync replicas of each partition.
     in_sync: Vec<Vec<i32>>,
     /// The partitions without a leader.
@@ -70,7 +73,7 @@ impl Places {
             }
         }
         let removing = moving.into_values().flat_map(|moving| moving.removing).collect();
-        Ok(Places { brokers, names, partitions, in_sync, offline, removing })
+        Ok(Places { brokers, names, partitions, sizes, in_sync, offline, removing })
     }
 
     /// Whether reassignments are still removing replicas from one of these brokers. Until they finish, the broker may
@@ -142,7 +145,13 @@ impl Places {
     pub(super) fn changes(&self, changes: Vec<ringlog_balance::Change>) -> Vec<Change> {
         let change = |(index, to): ringlog_balance::Change| {
             let ((topic, partition), before) = (self.names[index].clone(), &self.partitions[index]);
-            Change { topic, partition, from: before.replicas.clone(), to, bytes: before.bytes }
+            Change {
+                topic,
+                partition,
+                from: before.replicas.clone(),
+                to,
+                bytes: self.sizes.of_partition(&self.names[index]),
+            }
         };
         changes.into_iter().map(change).collect()
     }
@@ -156,7 +165,7 @@ pub(super) fn table_of(changes: &[Change]) -> Table {
             change.partition.into(),
             change.from[..].into(),
             change.to[..].into(),
-            Cell::Bytes(change.bytes_to_copy()),
+            Cell::bytes(change.bytes_to_copy()),
         ]);
     }
     table

@@ -59,6 +59,8 @@ pub(super) struct View {
 
 const HELP: &str = "q quit  p pause | b bytes  r requests  e records | c clients  t topics  a APIs";
 
+const PARTIAL: &str = "SUMS TOO LOW: a broker doesn't answer";
+
 /// A heading and its rows. Numbers come first, so that names of any length don't move them.
 type Rows = (String, Vec<String>);
 
@@ -111,7 +113,8 @@ impl View {
                 .map(|line| line.trim_end().to_owned() + "\n")
                 .collect::<String>()
         };
-        lists.into_iter().map(text).collect::<Vec<_>>().join("\n")
+        let warning = activity.is_partial.then(|| format!("{PARTIAL}\n"));
+        lists.into_iter().map(text).chain(warning).collect::<Vec<_>>().join("\n")
     }
 
     /// Renders the whole screen.
@@ -148,6 +151,7 @@ impl View {
         let state = match &self.problem {
             Some(problem) => format!("OLD NUMBERS: {}", printable(problem)),
             None if self.paused => "PAUSED".to_owned(),
+            None if activity.is_partial => PARTIAL.to_owned(),
             None => format!("per second, for the last {seconds:.0} s, by {:?}", self.sort).to_lowercase(),
         };
         format!("cluster {}   {brokers}   {state}", printable(cluster))
@@ -289,7 +293,7 @@ mod tests {
             clients: (0..clients).map(client).collect(),
             ..ShardActivity::default()
         };
-        ClusterActivity { shards: vec![shard] }
+        ClusterActivity { shards: vec![shard], is_partial: false }
     }
 
     #[test]

@@ -1,0 +1,67 @@
+//! The partitions that a group reads without a committed offset. A lag that left them out would look better than it is.
+
+use super::groups::Group;
+use super::{CommittedOffset, GroupCoordinator};
+use crate::rebalance_history::PartitionOwners;
+use ringlog_base::Offset;
+use ringlog_wire::Str;
+
+impl CommittedOffset {
+    /// The offset of a partition without a commit, as in OffsetFetch.
+    pub const NONE: Offset = -1;
+    /// The offset of a share group's partition, whose leader has the position.
+    pub const AT_LEADER: Offset = -2;
+}
+
+impl GroupCoordinator {
+    /// The groups with committed offsets, and then the other groups.
+    pub(super) fn reading_groups(&self) -> impl Iterator<Item = &Str> {
+        let others = self.groups.iter().map(Group::id).filter(|id| self.offsets.topics(id).next().is_none());
+        self.offsets.groups().chain(others)
+    }
+
+    /// The partitions of `owners` without a committed offset.
+    pub(super) fn uncommitted(
+        &self,
+        group: &Str,
+        owners: &PartitionOwners,
+    ) -> impl Iterator<Item = CommittedOffset> {
+        let lacking =
+            owners.iter().filter(move |((topic, index), _)| self.offsets.get(group, topic, *index).is_none());
+        lacking.map(move |((topic, partition), reader)| CommittedOffset {
+            group: group.clone(),
+            topic: topic.clone(),
+            partition: *partition,
+            offset: CommittedOffset::NONE,
+            rate: 0.0,
+            reader: reader.clone(),
+        })
+    }
+
+    /// The partitions for which a share group has a state.
+    pub(super) fn shared(&self, group: &Str) -> impl Iterator<Item = CommittedOffset> {
+        let states =
+            if let Some(Group::Share(it)) = self.groups.get(group) { Some(it.summaries()) } else { None };
+        states.into_iter().flatten().filter_map(move |state| {
+            Some(CommittedOffset {
+                group: group.clone(),
+                topic: self.topics.name(state.partition.topic)?.clone(),
+                partition: state.partition.partition.0,
+                offset: CommittedOffset::AT_LEADER,
+                rate: 0.0,
+                reader: Str::EMPTY,
+            })
+        })
+    }
+}
+
+/// Appends entries to `list` until it has `most`, without the first `skip`. Reduces `skip` by the number omitted.
+pub(super) fn fill<T>(
+    list: &mut Vec<T>,
+    mut entries: impl Iterator<Item = T>,
+    skip: &mut usize,
+    most: usize,
+) {
+    *skip -= entries.by_ref().take(*skip).count();
+    list.extend(entries.take(most.saturating_sub(list.len())));
+}
