@@ -328,6 +328,8 @@ def _(state):
 
     lists = alter(250, 2, TOPIC, "leader.replication.throttled.replicas", 2, WORDS)
     yield "long lists", 1, {**lists, "ValidateOnly": True}
+    deleted = [{"Name": f"setting-{nth}", "ConfigOperation": 1, "Value": None} for nth in range(64)]
+    yield "all settings of all topics", 1, {"Resources": Many(TOPICS, {"ResourceType": 2, "ResourceName": TOPIC, "Configs": deleted})}
     yield "groups", 1, alter(GROUPS, 32, GROUP, "consumer.session.timeout.ms", 0, "50000")
     yield "a default of all topics", 1, alter(1, 4, "", "log.retention.ms", 0, "86400000")
 

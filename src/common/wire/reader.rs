@@ -348,6 +348,17 @@ impl Reader {
         self.nullable_length(flexible, Reader::i32)
     }
 
+    /// Decodes one element of an array whose length the caller has read and counted.
+    ///
+    /// # Errors
+    /// The errors of the element's decoder.
+    pub fn element<T: crate::Decode>(&mut self, version: i16) -> Result<T, DecodeError> {
+        let enclosing_text = self.enclosing_text;
+        let element = T::decode(self, version);
+        self.enclosing_text = enclosing_text;
+        element
+    }
+
     /// Decodes the tagged fields of a structure (KIP-482). `field` gets each tag with a reader over the field's bytes,
     /// and returns whether it knows the tag. Unknown tags are skipped.
     ///

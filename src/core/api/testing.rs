@@ -43,6 +43,8 @@ pub(super) type Permission = (AclOperation, ResourceType, &'static str);
 
 /// The broker with ID 1. It is alone in its cluster unless `cluster` created it.
 pub(super) struct Fixture {
+    /// Decides whether requests have a memory limit.
+    pub(super) reader: fn(Bytes) -> Reader,
     pub(super) cluster: ClusterState,
     pub(super) withdrawal: ringlog_cluster::Withdrawal,
     pub(super) conf: BrokerConf,
@@ -102,6 +104,7 @@ impl Fixture {
         let (records, _) = decide(&cluster, command);
         records.iter().for_each(|record| cluster.apply(record));
         Fixture {
+            reader: Reader::new,
             cluster,
             conf: BrokerConf::defaults(),
             node: NodeInfo {
@@ -285,7 +288,7 @@ impl Fixture {
             client: Rc::new(self.client.clone()),
             bytes: writer.len(),
         };
-        let body = &mut Reader::new(writer.into_pieces().concat().into());
+        let body = &mut (self.reader)(writer.into_pieces().concat().into());
         self.held.take();
         let plan = self.with_context(&header, |context| super::plan(context, body)).expect("a valid request");
         match self.perform(header.clone(), plan) {

@@ -1,13 +1,16 @@
 //! Resolves the resources of configuration requests and checks changes to them. Shared by DescribeConfigs, AlterConfigs
 //! and IncrementalAlterConfigs. The messages are Apache Kafka's (`ConfigAdminManager`, `ConfigHelper`).
 
+use super::many_settings::{Changed, Named, Resource, change_in_parts};
 use super::{Context, Plan, denied, error_and_message};
-use ringlog_base::{ErrorCode, NodeId, Order, Seen, SortedMap};
+use crate::{PlanContinuation, steps};
+use ringlog_base::{ErrorCode, LookupMap, NodeId, Seen, SortedMap};
 use ringlog_cluster::{Command, CommandError, CommandOutcome, ConfigTarget, check_topic_name};
 use ringlog_conf::TopicConf;
 use ringlog_conf::dynamic::{check_level, find_static_keys, normalize_dynamic_value};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::Str;
+use std::rc::Rc;
 
 /// Kafka's codes of the resource types.
 pub(super) const TOPIC: i8 = 2;
@@ -26,8 +29,6 @@ pub(super) struct ConfigResult {
     pub(super) message: Option<Str>,
 }
 
-/// Resource type and name.
-type Resource = (i8, Str);
 /// The command that changes the resource; `None` if nothing has to change.
 type CheckedChange = Result<Option<Command>, CommandError>;
 
@@ -166,54 +167,63 @@ pub(super) fn normalize(target: &ConfigTarget, name: &str, value: &str) -> Strin
     }
 }
 
-/// Commits the changes that passed their checks. `finish` makes the response. A resource that is named twice is
-/// rejected.
-pub(super) fn commit(
-    items: Vec<(Resource, CheckedChange)>,
-    validate_only: bool,
-    finish: impl FnOnce(&Context<'_>, Vec<ConfigResult>) -> Plan + 'static,
-) -> Plan {
-    let twice = repeated(&items);
-    let mut commands = Vec::new();
-    let mut decided = Vec::with_capacity(items.len());
-    for ((resource, checked), twice) in items.into_iter().zip(twice) {
-        let sent = match checked {
-            _ if twice => Err(invalid("Each resource must appear at most once.")),
-            Ok(command) => {
-                let command = command.filter(|_| !validate_only);
-                let sent = command.is_some();
-                commands.extend(command);
-                Ok(sent)
-            }
-            Err(refusal) => Err(refusal),
-        };
-        decided.push((resource, sent));
-    }
-    Plan::Cluster(
-        commands,
-        Box::new(move |context, outcomes| {
-            let mut outcomes = outcomes.into_iter();
-            let answer = |((kind, name), sent): (Resource, Result<bool, CommandError>)| {
-                let refusal = match sent.map(|sent| if sent { outcomes.next() } else { None }) {
-                    Err(refusal) | Ok(Some(CommandOutcome::Refused(refusal))) => Some(refusal),
-                    Ok(_) => None,
-                };
-                let (error, message) = error_and_message(refusal);
-                ConfigResult { kind, name, error, message }
-            };
-            let answers = decided.into_iter().map(answer).collect();
-            finish(context, answers)
-        }),
-    )
+/// What differs between AlterConfigs and IncrementalAlterConfigs.
+pub(super) struct Alteration<T> {
+    /// Resource type and name.
+    pub(super) key: fn(&T) -> (i8, Str),
+    /// The size of the text that `check` parses.
+    pub(super) text_bytes: fn(&Named<T>) -> usize,
+    pub(super) check: fn(&Context<'_>, &T, bool) -> CheckedChange,
 }
 
-/// Returns, for each item, whether another item specifies the same resource.
-fn repeated<T>(items: &[(Resource, T)]) -> Vec<bool> {
-    let mut order: Vec<usize> = (0..items.len()).collect();
-    order.order_by_key(|index| &items[*index].0);
-    let mut repeated = vec![false; items.len()];
-    for same in order.chunk_by(|a, b| items[*a].0 == items[*b].0).filter(|same| same.len() > 1) {
-        same.iter().for_each(|index| repeated[*index] = true);
+/// Commits the changes that pass their checks. `finish` makes the response. A resource that is named twice is rejected.
+pub(super) fn alter<T: Resource>(
+    context: &Context<'_>,
+    resources: Vec<Named<T>>,
+    validate_only: bool,
+    Alteration { key, text_bytes, check }: Alteration<T>,
+    finish: impl FnOnce(&Context<'_>, Vec<ConfigResult>) -> Plan + 'static,
+) -> Plan {
+    let (mut seen, mut repeated) = (Seen::with_capacity(resources.len()), LookupMap::default());
+    for it in resources.iter().filter(|it| !seen.is_first(key(&it.head))) {
+        repeated.insert(key(&it.head), ());
     }
-    repeated
+    let repeated = Rc::new(repeated);
+    let change = move |context: &Context<'_>, part: Vec<Named<T>>, then: PlanContinuation<Changed<T, ()>>| {
+        let repeated = repeated.clone();
+        let check = move |context: &Context<'_>, it: Named<T>| {
+            let checked = match repeated.get(&key(&it.head)) {
+                Some(()) => Err(invalid("Each resource must appear at most once.")),
+                None => check(context, &it.whole(context), validate_only),
+            };
+            (it, checked.map(|command| command.filter(|_| !validate_only)))
+        };
+        steps::map(context, part, text_bytes, check, |_, checked| commit(checked, then))
+    };
+    let answer = move |(it, result): (Named<T>, Result<(), CommandError>)| {
+        let ((kind, name), (error, message)) = (key(&it.head), error_and_message(result.err()));
+        ConfigResult { kind, name, error, message }
+    };
+    let finish = move |context: &Context<'_>, all: Changed<T, ()>| {
+        finish(context, all.into_iter().map(answer).collect())
+    };
+    change_in_parts(context, resources, Rc::new(change), Box::new(finish))
+}
+
+fn commit<T: 'static>(
+    checked: Vec<(Named<T>, CheckedChange)>,
+    then: PlanContinuation<Changed<T, ()>>,
+) -> Plan {
+    let mut commands = Vec::new();
+    let mut send = |command: Option<Command>| command.map(|it| commands.push(it)).is_some();
+    let sent: Vec<_> = checked.into_iter().map(|(it, checked)| (it, checked.map(&mut send))).collect();
+    let then = move |context: &Context<'_>, outcomes: Vec<CommandOutcome>| {
+        let mut outcomes = outcomes.into_iter();
+        let mut outcome = |is_sent: bool| match if is_sent { outcomes.next() } else { None } {
+            Some(CommandOutcome::Refused(refusal)) => Err(refusal),
+            _ => Ok(()),
+        };
+        then(context, sent.into_iter().map(|(it, sent)| (it, sent.and_then(&mut outcome))).collect())
+    };
+    Plan::Cluster(commands, Box::new(then))
 }

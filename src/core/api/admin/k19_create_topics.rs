@@ -3,8 +3,9 @@
 //! The response is sent when every shard has the partitions, so a client can produce at once (row 16). Kafka's
 //! behaviour is described in `docs/kafka-behaviour.md`, rows 20 to 22.
 
+use super::many_settings::{self, Changed, Named, change_in_parts};
 use super::{Api, Context, Plan};
-use crate::steps;
+use crate::{PlanContinuation, steps};
 use ringlog_base::limits::RECORDS_PER_PROPOSAL_MAX;
 use ringlog_base::{ErrorCode, NodeId, Seen, SortedMap, SortedSet};
 use ringlog_cluster::{
@@ -16,6 +17,7 @@ use ringlog_wire::generated::create_topics_request::CreatableTopic;
 use ringlog_wire::generated::create_topics_response::{CreatableTopicConfigs, CreatableTopicResult};
 use ringlog_wire::generated::{CreateTopicsRequest, CreateTopicsResponse};
 use ringlog_wire::{DecodeError, Reader, Str};
+use std::rc::Rc;
 
 pub(crate) const API: Api = Api { key: 19, name: "CreateTopics", min: 2, served_min: 2, max: 7, plan };
 
@@ -36,31 +38,60 @@ pub(crate) fn with_defaults(
 }
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
-    steps::decode(context, body, plan_decoded)
+    many_settings::decode(context, body, plan_decoded)
 }
 
-fn plan_decoded(context: &Context<'_>, request: CreateTopicsRequest) -> Plan {
-    let CreateTopicsRequest { mut topics, validate_only, .. } = request;
-    let creatable = topics.iter().filter(|topic| authorize(context, topic).is_ok());
+fn plan_decoded(
+    context: &Context<'_>,
+    request: CreateTopicsRequest,
+    mut topics: Vec<Named<CreatableTopic>>,
+) -> Plan {
+    let creatable = topics.iter().map(|it| &it.head).filter(|topic| authorize(context, topic).is_ok());
     if creatable.map(|topic| records(context, topic)).sum::<usize>() > RECORDS_PER_PROPOSAL_MAX {
         let refusal = || Err(CommandError::new(ErrorCode::PolicyViolation, EXCESSIVE));
-        return answer(context, topics.into_iter().map(|topic| (topic.name, refusal())).collect());
+        return answer(context, topics.into_iter().map(|topic| (topic, refusal())).collect());
     }
     // The response lists each topic once.
     let (mut seen, mut repeated) = (Seen::with_capacity(topics.len()), SortedSet::new());
-    topics.retain(|topic| {
+    topics.retain(|Named { head: topic, .. }| {
         let is_first = seen.is_first(topic.name.clone());
         repeated.extend((!is_first).then(|| topic.name.clone()));
         is_first
     });
-    let check = move |context: &Context<'_>, topic: CreatableTopic| {
-        let checked = match repeated.contains(&topic.name) {
-            false => check(context, &topic),
+    let (repeated, validate_only) = (Rc::new(repeated), request.validate_only);
+    let change = move |context: &Context<'_>, part, then| {
+        create_part(context, part, repeated.clone(), validate_only, then)
+    };
+    change_in_parts(context, topics, Rc::new(change), Box::new(answer))
+}
+
+fn create_part(
+    context: &Context<'_>,
+    topics: Vec<Named<CreatableTopic>>,
+    repeated: Rc<SortedSet<Str>>,
+    validate_only: bool,
+    then: PlanContinuation<Changed<CreatableTopic, Topic>>,
+) -> Plan {
+    let check = move |context: &Context<'_>, topic: Named<CreatableTopic>| {
+        let checked = match repeated.contains(&topic.head.name) {
+            false => check(context, &topic.whole(context)),
             true => Err(CommandError::new(ErrorCode::InvalidRequest, "Duplicate topic name.")),
         };
-        (topic.name, checked)
+        (topic, checked)
     };
-    steps::map(context, topics, text_bytes, check, move |_, checked| create(checked, validate_only, answer))
+    // The results of all parts are kept, so `answer` takes dropped settings from the request again.
+    let then = |context: &Context<'_>, mut results: Changed<CreatableTopic, Topic>| {
+        let large = results.iter_mut().filter(|(named, _)| named.has_dropped_settings());
+        large.flat_map(|(_, result)| result).for_each(|topic| topic.configs.clear());
+        then(context, results)
+    };
+    steps::map(
+        context,
+        topics,
+        |it| text_bytes(&it.head),
+        check,
+        move |_, checked| create(checked, validate_only, then),
+    )
 }
 
 /// Creates topics with different names for another API, as if its client had asked for them.
@@ -86,7 +117,7 @@ fn authorize(context: &Context<'_>, topic: &CreatableTopic) -> Result<(), Comman
 type CheckedTopic = Result<(NewTopic, usize), CommandError>;
 
 /// The outcome for each topic.
-type Results = Vec<(Str, Result<Topic, CommandError>)>;
+type Results<K = Str> = Vec<(K, Result<Topic, CommandError>)>;
 
 fn check(context: &Context<'_>, topic: &CreatableTopic) -> CheckedTopic {
     authorize(context, topic)?;
@@ -96,10 +127,10 @@ fn check(context: &Context<'_>, topic: &CreatableTopic) -> CheckedTopic {
     counted.map(|()| (new, partitions)).map_err(|(error, why)| CommandError::new(error, why))
 }
 
-fn create(
-    checked: Vec<(Str, CheckedTopic)>,
+fn create<K: 'static>(
+    checked: Vec<(K, CheckedTopic)>,
     validate_only: bool,
-    finish: impl FnOnce(&Context<'_>, Results) -> Plan + 'static,
+    finish: impl FnOnce(&Context<'_>, Results<K>) -> Plan + 'static,
 ) -> Plan {
     let mut commands = Vec::new();
     let mut send = |(new, partitions)| {
@@ -122,13 +153,17 @@ fn create(
     Plan::Cluster(commands, Box::new(then))
 }
 
-fn answer(context: &Context<'_>, results: Results) -> Plan {
+fn answer(context: &Context<'_>, results: Changed<CreatableTopic, Topic>) -> Plan {
     steps::list(
         context,
         results,
-        |context, (name, result), entries| match result {
+        |context, (named, result), entries| match result {
+            Ok(topic) if named.has_dropped_settings() => {
+                let configs = settings(context, &named.whole(context));
+                entries.push(&created(context, &Topic { configs, ..topic.clone() }));
+            }
             Ok(topic) => entries.push(&created(context, topic)),
-            Err(refusal) => entries.push(&refused(name.clone(), refusal.clone())),
+            Err(refusal) => entries.push(&refused(named.head.name.clone(), refusal.clone())),
         },
         |_, _| CreateTopicsResponse::default(),
     )
@@ -155,15 +190,11 @@ fn new_topic(context: &Context<'_>, topic: &CreatableTopic) -> Result<NewTopic, 
         let why = format!("Topic '{}' already exists.", topic.name);
         return Err(CommandError::new(ErrorCode::TopicAlreadyExists, why));
     }
-    let mut configs = SortedMap::new();
-    for config in &topic.configs {
-        let Some(value) = &config.value else {
-            let why = format!("Null value not supported for topic configs: {}", config.name);
-            return Err(CommandError::new(ErrorCode::InvalidConfig, why));
-        };
-        configs.insert(config.name.to_string(), normalize(&config.name, value));
+    if let Some(config) = topic.configs.iter().find(|config| config.value.is_none()) {
+        let why = format!("Null value not supported for topic configs: {}", config.name);
+        return Err(CommandError::new(ErrorCode::InvalidConfig, why));
     }
-    let configs = with_defaults(context, &topic.name, configs);
+    let configs = settings(context, topic);
     super::config_resource::check_topic(context, &configs)?;
     let mut assignment = SortedMap::new();
     for manual in &topic.assignments {
@@ -191,6 +222,18 @@ fn new_topic(context: &Context<'_>, topic: &CreatableTopic) -> Result<NewTopic, 
         assignment,
         configs,
     })
+}
+
+/// The settings that a new topic gets.
+fn settings(context: &Context<'_>, topic: &CreatableTopic) -> SortedMap<String, String> {
+    let mut configs = SortedMap::new();
+    for config in &topic.configs {
+        configs.insert(
+            config.name.to_string(),
+            normalize(&config.name, config.value.as_deref().unwrap_or_default()),
+        );
+    }
+    with_defaults(context, &topic.name, configs)
 }
 
 fn refused(name: Str, refusal: CommandError) -> CreatableTopicResult {

@@ -9,6 +9,7 @@
 //! Resources that don't fit into the response are error 7, except for topics without documentation.
 
 use super::config_resource::{BROKER, GROUP, LOGGER, TOPIC, authorize, invalid};
+use super::many_settings::{self, Named};
 use super::{Api, Context, Plan};
 use crate::steps::{self, Entries, RESPONSE_FULL};
 use ringlog_base::{ErrorCode, Seen, SortedSet};
@@ -31,16 +32,20 @@ pub(crate) const API: Api = Api { key: 32, name: "DescribeConfigs", min: 1, serv
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
     body.count_elements_as(steps::CHEAP_VALUES);
-    steps::decode(context, body, plan_decoded)
+    many_settings::decode(context, body, plan_decoded)
 }
 
-fn plan_decoded(context: &Context<'_>, mut request: DescribeConfigsRequest) -> Plan {
+fn plan_decoded(
+    context: &Context<'_>,
+    request: DescribeConfigsRequest,
+    mut resources: Vec<Named<DescribeConfigsResource>>,
+) -> Plan {
     // Duplicate resources are answered only once. A response entry is about a hundred times the size of a request
     // entry, so duplicates could make the response huge.
-    let mut seen = Seen::with_capacity(request.resources.len());
-    let mut resources = std::mem::take(&mut request.resources);
-    resources.retain(|resource| seen.is_first((resource.resource_type, resource.resource_name.clone())));
-    let add = move |context: &Context<'_>, resource: &DescribeConfigsResource, entries: &mut Entries| {
+    let mut seen = Seen::with_capacity(resources.len());
+    resources.retain(|it| seen.is_first((it.head.resource_type, it.head.resource_name.clone())));
+    let add = move |context: &Context<'_>, named: &Named<DescribeConfigsResource>, entries: &mut Entries| {
+        let resource = &named.head;
         // Topics stay in a full response, because tools ask for all topics in one request and don't retry. Without
         // documentation, the number of topics bounds the size of these entries.
         let may_be_left_out = resource.resource_type != TOPIC || request.include_documentation;
@@ -49,7 +54,7 @@ fn plan_decoded(context: &Context<'_>, mut request: DescribeConfigsRequest) -> P
             false => settings(context, resource),
         };
         entries.push(&match settings {
-            Ok(all) => described(resource, all, &request),
+            Ok(all) => described(&named.whole(context), all, &request),
             Err(CommandError { error, message }) => DescribeConfigsResult {
                 error_code: error.code(),
                 error_message: Some(message.into()),

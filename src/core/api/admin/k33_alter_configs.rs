@@ -5,34 +5,38 @@
 //! those of IncrementalAlterConfigs.
 
 use super::config_resource::{
-    ConfigResult, authorize, check, check_names, commit, normalize, resolve_target,
+    Alteration, ConfigResult, alter, authorize, check, check_names, normalize, resolve_target,
 };
 use super::k19_create_topics::with_defaults;
+use super::many_settings::{self, Named};
 use super::{Api, Context, Plan};
-use crate::steps;
 use ringlog_base::SortedMap;
 use ringlog_cluster::{Command, CommandError, ConfigTarget};
 use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::alter_configs_request::AlterConfigsResource;
 use ringlog_wire::generated::alter_configs_response::AlterConfigsResourceResponse;
 use ringlog_wire::generated::{AlterConfigsRequest, AlterConfigsResponse};
-use ringlog_wire::{Decode, DecodeError, Reader};
+use ringlog_wire::{DecodeError, Reader};
 
 pub(crate) const API: Api = Api { key: 33, name: "AlterConfigs", min: 0, served_min: 0, max: 2, plan };
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
-    let request = AlterConfigsRequest::decode(body, context.header.version)?;
-    let validate_only = request.validate_only;
-    let text_bytes = |resource: &AlterConfigsResource| {
-        resource.configs.iter().filter_map(|config| config.value.as_deref()).map(str::len).sum()
+    many_settings::decode(context, body, plan_decoded)
+}
+
+fn plan_decoded(
+    context: &Context<'_>,
+    request: AlterConfigsRequest,
+    resources: Vec<Named<AlterConfigsResource>>,
+) -> Plan {
+    let alteration = Alteration::<AlterConfigsResource> {
+        key: |it| (it.resource_type, it.resource_name.clone()),
+        text_bytes: |it| {
+            it.head.configs.iter().filter_map(|config| config.value.as_deref()).map(str::len).sum()
+        },
+        check: |context, it, validate_only| replaced(context, it, validate_only).map(Some),
     };
-    let check = move |context: &Context<'_>, resource: AlterConfigsResource| {
-        let checked = replaced(context, &resource, validate_only).map(Some);
-        ((resource.resource_type, resource.resource_name), checked)
-    };
-    Ok(steps::map(context, request.resources, text_bytes, check, move |_, items| {
-        commit(items, validate_only, answer)
-    }))
+    alter(context, resources, request.validate_only, alteration, answer)
 }
 
 fn answer(context: &Context<'_>, answers: Vec<ConfigResult>) -> Plan {

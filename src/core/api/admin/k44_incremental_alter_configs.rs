@@ -11,10 +11,11 @@
 //! - Without permission, an invalid change to a broker is error 31 instead of 42.
 
 use super::config_resource::{
-    ConfigResult, LOGGER, authorize, check, check_names, commit, invalid, normalize, resolve_target,
+    Alteration, ConfigResult, LOGGER, alter, authorize, check, check_names, invalid, normalize,
+    resolve_target,
 };
+use super::many_settings::{self, Named};
 use super::{Api, Context, Plan};
-use crate::steps;
 use ringlog_base::{ErrorCode, SortedSet};
 use ringlog_cluster::{Command, CommandError, ConfigEdit, ConfigTarget, apply_edit};
 use ringlog_conf::loggers::{LogLevel, ROOT_LOGGER, is_logger};
@@ -23,7 +24,7 @@ use ringlog_security::acl::AclOperation;
 use ringlog_wire::generated::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use ringlog_wire::generated::incremental_alter_configs_response::AlterConfigsResourceResponse;
 use ringlog_wire::generated::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
-use ringlog_wire::{Decode, DecodeError, Reader, Str};
+use ringlog_wire::{DecodeError, Reader, Str};
 
 pub(crate) const API: Api =
     Api { key: 44, name: "IncrementalAlterConfigs", min: 0, served_min: 0, max: 1, plan };
@@ -34,20 +35,26 @@ const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
 fn plan(context: &Context<'_>, body: &mut Reader) -> Result<Plan, DecodeError> {
-    let request = IncrementalAlterConfigsRequest::decode(body, context.header.version)?;
-    let validate_only = request.validate_only;
-    let loggers = request.resources.iter().filter(|resource| resource.resource_type == LOGGER);
-    let loggers: Vec<_> = loggers.filter(|_| !validate_only).cloned().collect();
-    let text_bytes = |resource: &AlterConfigsResource| {
-        resource.configs.iter().filter_map(|config| config.value.as_deref()).map(str::len).sum()
+    many_settings::decode(context, body, plan_decoded)
+}
+
+fn plan_decoded(
+    context: &Context<'_>,
+    request: IncrementalAlterConfigsRequest,
+    resources: Vec<Named<AlterConfigsResource>>,
+) -> Plan {
+    let loggers = resources.iter().map(|it| &it.head).filter(|resource| resource.resource_type == LOGGER);
+    let loggers: Vec<_> = loggers.filter(|_| !request.validate_only).cloned().collect();
+    let alteration = Alteration::<AlterConfigsResource> {
+        key: |it| (it.resource_type, it.resource_name.clone()),
+        text_bytes: |it| {
+            it.head.configs.iter().filter_map(|config| config.value.as_deref()).map(str::len).sum()
+        },
+        check: changed,
     };
-    let check = move |context: &Context<'_>, resource: AlterConfigsResource| {
-        let checked = changed(context, &resource, validate_only);
-        ((resource.resource_type, resource.resource_name), checked)
-    };
-    Ok(steps::map(context, request.resources, text_bytes, check, move |_, items| {
-        commit(items, validate_only, move |context, answers| answer(context, &loggers, answers))
-    }))
+    alter(context, resources, request.validate_only, alteration, move |context, answers| {
+        answer(context, &loggers, answers)
+    })
 }
 
 /// Sets the log levels that were accepted, and responds.

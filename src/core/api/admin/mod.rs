@@ -27,6 +27,7 @@ pub(super) mod k74_list_config_resources;
 pub(super) mod k75_describe_topic_partitions;
 pub(super) mod k80_add_raft_voter;
 pub(super) mod k81_remove_raft_voter;
+mod many_settings;
 pub(super) mod tokens;
 
 use super::access::{OPERATIONS_UNASKED, denial};
