@@ -3,6 +3,7 @@
 mod benches;
 mod counting;
 mod fuzz_smoke;
+mod idle_groups;
 mod pools;
 
 #[expect(unreachable_pub, reason = "the fuzz package is a library too, and its targets are in other crates")]

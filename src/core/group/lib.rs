@@ -8,14 +8,17 @@
 //! Invariant: a response is sent only after every record appended before it is durable. A committed offset or an
 //! assignment that a client has seen therefore survives a crash, and no client sees state that a crash could undo.
 
+mod bit_table;
 pub mod call;
 mod classic;
 mod consumer;
 mod coordinator;
+mod group_offsets;
 mod job;
 pub mod lag;
 mod migration;
 mod offsets;
+mod packed_offsets;
 mod partition;
 pub mod pattern;
 mod pending;
@@ -27,7 +30,7 @@ mod streams;
 mod timers;
 
 pub use consumer::Topics;
-pub use coordinator::{CommittedOffset, GroupCoordinator, GroupEffects, GroupEvent, TopicChange};
+pub use coordinator::{Activity, CommittedOffset, GroupCoordinator, GroupEffects, GroupEvent, TopicChange};
 pub use job::GroupJob;
 pub use partition::{OFFSETS_TOPIC, partition_of};
 pub use record::{GroupRecord, is_offset_key, lower_commit};

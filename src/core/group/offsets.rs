@@ -1,10 +1,12 @@
 //! The committed offsets of a coordinator's groups.
 
+use super::group_offsets::{GROUP_BYTES, GroupOffsets, OFFSET_BYTES, TOPIC_BYTES, TopicOffsets};
 use super::lag::CommitRate;
 use super::pending::PendingOffsets;
-use ringlog_base::{Offset, Order, ProducerId, SortedMap, SortedSet, TopicId};
+use ringlog_base::{Offset, ProducerId, SortedMap, SortedSet, TopicId};
 use ringlog_wire::Str;
 use ringlog_wire::generated::OffsetCommitValue;
+use std::borrow::Cow;
 
 /// The group and the partition that an offset is committed for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,46 +62,79 @@ impl From<&OffsetAndMetadata> for OffsetCommitValue {
     }
 }
 
-/// The offsets are boxed, because a `SortedMap` has room for at least four values, and many topics have few
-/// partitions.
-pub(super) type OffsetsByPartition = SortedMap<i32, Box<OffsetAndMetadata>>;
+/// A coordinator that loads its log packs after this many offsets. All coordinators of a broker may load at once.
+const LOADED_UNPACKED_MAX: usize = 2048;
 
-/// The offsets of one group.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct GroupOffsets {
-    topics: SortedMap<Str, OffsetsByPartition>,
-    /// Approximate memory of `topics`.
-    bytes: usize,
+/// Packing rewrites a group's packed offsets too. A loading coordinator rewrites at most this many for each record.
+const REPACKED_PER_RECORD_MAX: usize = 32;
+
+/// The groups that have got more unpacked offsets.
+#[derive(Debug, Default)]
+struct Grown {
+    groups: SortedSet<Str>,
+    unpacked: usize,
+    /// The number of packed offsets that these groups had.
+    packed: usize,
 }
 
-/// Approximate memory overhead per group, per topic and per offset, not counting strings.
-const GROUP_BYTES: usize = 768;
-const TOPIC_BYTES: usize = 320;
-const OFFSET_BYTES: usize = size_of::<OffsetAndMetadata>() + 48;
-
 /// The offsets of all groups of a coordinator.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(super) struct CommittedOffsets {
     groups: SortedMap<Str, GroupOffsets>,
     pub(super) pending: PendingOffsets,
     /// The number of commits so far.
     commits: u64,
+    grown: Grown,
+    /// For each group, the deleted topics whose offsets still need tombstones. Readers don't see these offsets.
+    deleted: SortedMap<Str, Vec<Str>>,
 }
 
 impl CommittedOffsets {
     /// Approximate memory of a group's offsets, including those of open transactions.
     pub(super) fn bytes(&self, group: &str) -> usize {
-        self.groups.get(group).map_or(0, |offsets| GROUP_BYTES + offsets.bytes) + self.pending.bytes(group)
+        self.groups.get(group).map_or(0, GroupOffsets::bytes) + self.pending.bytes(group)
     }
 
-    /// The memory that a commit would add.
+    /// The memory that a commit would add. Unpacking doesn't count, because the group can be packed again.
     pub(super) fn growth(&self, key: &OffsetKey, metadata_bytes: usize) -> usize {
         let first_of_topic = TOPIC_BYTES + key.topic.len() + OFFSET_BYTES + metadata_bytes;
-        let Some(offsets) = self.groups.get(&key.group) else { return GROUP_BYTES + first_of_topic };
-        let Some(partitions) = offsets.topics.get(&key.topic) else { return first_of_topic };
-        match partitions.get(&key.partition) {
+        let partitions = self.of_topic(&key.group, &key.topic);
+        match partitions.get(key.partition) {
             Some(known) => metadata_bytes.saturating_sub(known.metadata.len()),
-            None => OFFSET_BYTES + metadata_bytes,
+            None if partitions.has_unpacked() => OFFSET_BYTES + metadata_bytes,
+            None if self.has_unpacked(&key.group) => first_of_topic,
+            None => GROUP_BYTES + first_of_topic,
+        }
+    }
+
+    /// The number of a group's committed offsets.
+    pub(super) fn count(&self, group: &str) -> usize {
+        self.groups.get(group).map_or(0, GroupOffsets::len)
+    }
+
+    pub(super) fn has_unpacked(&self, group: &str) -> bool {
+        self.groups.get(group).is_some_and(GroupOffsets::has_unpacked)
+    }
+
+    pub(super) fn pack(&mut self, group: &str) {
+        if let Some(offsets) = self.groups.get_mut(group) {
+            offsets.pack(self.pending.has_group(group));
+        }
+    }
+
+    /// The groups that have got more unpacked offsets since the previous call.
+    pub(super) fn take_grown(&mut self) -> SortedSet<Str> {
+        std::mem::take(&mut self.grown).groups
+    }
+
+    pub(super) fn pack_grown(&mut self) {
+        self.take_grown().iter().for_each(|group| self.pack(group));
+    }
+
+    /// Bounds the unpacked offsets while the log is replayed.
+    pub(super) fn pack_replayed(&mut self) {
+        if self.grown.unpacked >= LOADED_UNPACKED_MAX.max(self.grown.packed / REPACKED_PER_RECORD_MAX) {
+            self.pack_grown();
         }
     }
 
@@ -108,23 +143,25 @@ impl CommittedOffsets {
         !self.groups.contains_key(group) && !self.pending.has_group(group)
     }
 
-    pub(super) fn get(&self, group: &str, topic: &str, partition: i32) -> Option<&OffsetAndMetadata> {
-        self.of_topic(group, topic)?.get(&partition).map(Box::as_ref)
+    pub(super) fn get(&self, group: &str, topic: &str, partition: i32) -> Option<Cow<'_, OffsetAndMetadata>> {
+        self.of_topic(group, topic).get(partition)
     }
 
     /// A group's offsets in one topic.
-    pub(super) fn of_topic(&self, group: &str, topic: &str) -> Option<&OffsetsByPartition> {
-        self.groups.get(group)?.topics.get(topic)
+    pub(super) fn of_topic(&self, group: &str, topic: &str) -> TopicOffsets<'_> {
+        let offsets = self.groups.get(group).filter(|_| !self.is_deleted(group, topic));
+        offsets.map(|it| it.topic(topic)).unwrap_or_default()
     }
 
-    /// The groups that have committed offsets.
-    pub(super) fn groups(&self) -> impl Iterator<Item = &Str> {
-        self.groups.keys()
+    /// The groups whose committed offsets meet a condition.
+    pub(super) fn groups_with(&self, is_wanted: fn(&GroupOffsets) -> bool) -> impl Iterator<Item = &Str> {
+        self.groups.iter().filter(move |(_, offsets)| is_wanted(offsets)).map(|(group, _)| group)
     }
 
     /// A group's offsets, by topic.
-    pub(super) fn topics(&self, group: &str) -> impl Iterator<Item = (&Str, &OffsetsByPartition)> {
-        self.groups.get(group).into_iter().flat_map(|offsets| &offsets.topics)
+    pub(super) fn topics(&self, group: &str) -> impl Iterator<Item = (Str, TopicOffsets<'_>)> {
+        let all = self.groups.get(group).into_iter().flat_map(GroupOffsets::topics);
+        all.filter(move |(topic, _)| !self.is_deleted(group, topic))
     }
 
     pub(super) fn put(&mut self, group: &Str, topic: &Str, partition: i32, mut committed: OffsetAndMetadata) {
@@ -164,19 +201,12 @@ impl CommittedOffsets {
         if !self.groups.contains_key(group) {
             self.groups.insert(group.detached(), GroupOffsets::default());
         }
-        let GroupOffsets { topics, bytes } = self.groups.get_mut(group).expect("it was inserted above");
-        if !topics.contains_key(topic) {
-            topics.insert(topic.detached(), SortedMap::new());
-            *bytes += TOPIC_BYTES + topic.len();
-        }
-        let partitions = topics.get_mut(topic).expect("it was inserted above");
-        *bytes += committed.metadata.len();
-        if let Some(known) = partitions.get_mut(&partition) {
-            *bytes -= known.metadata.len();
-            **known = committed;
-        } else {
-            *bytes += OFFSET_BYTES;
-            partitions.insert(partition, Box::new(committed));
+        let offsets = self.groups.get_mut(group).expect("it was inserted above");
+        if offsets.insert(topic, partition, committed) {
+            self.grown.unpacked += 1;
+            if self.grown.groups.insert(group.clone()) {
+                self.grown.packed += offsets.packed_len();
+            }
         }
     }
 
@@ -187,50 +217,79 @@ impl CommittedOffsets {
     }
 
     fn remove_committed(&mut self, group: &str, topic: &str, partition: i32) -> bool {
-        let Some(GroupOffsets { topics, bytes }) = self.groups.get_mut(group) else { return false };
-        let Some(partitions) = topics.get_mut(topic) else { return false };
-        let Some(removed) = partitions.remove(&partition) else { return false };
-        *bytes -= OFFSET_BYTES + removed.metadata.len();
-        if partitions.is_empty() {
-            *bytes -= TOPIC_BYTES + topic.len();
-            topics.remove(topic);
-        }
-        if topics.is_empty() {
+        let Some(offsets) = self.groups.get_mut(group) else { return false };
+        let is_removed = offsets.remove(topic, partition);
+        if offsets.is_empty() {
             self.groups.remove(group);
+            self.deleted.remove(group);
         }
-        true
+        is_removed
     }
 
     /// Removes all offsets of a group and returns their partitions.
     pub(super) fn remove_group(&mut self, group: &str) -> Vec<(Str, i32)> {
-        let topics = self.groups.remove(group).unwrap_or_default().topics;
-        let gone = topics
-            .into_iter()
-            .flat_map(|(topic, partitions)| partitions.into_keys().map(move |index| (topic.clone(), index)));
-        let mut gone: SortedSet<_> = gone.collect();
+        let offsets = self.groups.remove(group).unwrap_or_default();
+        self.deleted.remove(group);
+        let mut gone: SortedSet<_> = offsets.topics().flat_map(|(topic, it)| partitions(topic, it)).collect();
         gone.extend(self.pending.forget_group(group));
         gone.into_iter().collect()
     }
 
-    /// Removes all offsets in these topics and returns what was removed.
-    pub(super) fn remove_topics(&mut self, topics: &[Str]) -> Vec<OffsetKey> {
-        let mut gone = Vec::new();
+    /// Hides the committed offsets in these topics until `remove_deleted` removes them.
+    pub(super) fn mark_deleted(&mut self, topics: &[Str]) {
+        let topics: SortedSet<&Str> = topics.iter().collect();
         for (group, offsets) in &self.groups {
-            for topic in topics {
-                let indexes = offsets.topics.get(topic).into_iter().flat_map(SortedMap::keys);
-                gone.extend(indexes.map(|index| OffsetKey {
-                    group: group.clone(),
-                    topic: topic.clone(),
-                    partition: *index,
-                }));
+            for (topic, _) in offsets.topics().filter(|(topic, _)| topics.contains(&topic)) {
+                let deleted = self.deleted.entry(group.clone()).or_default();
+                if let Err(place) = deleted.binary_search(&topic) {
+                    deleted.insert(place, topic);
+                }
             }
         }
-        gone.extend(self.pending.of_topics(topics));
-        gone.order();
-        gone.dedup();
-        for key in &gone {
-            self.remove(&key.group, &key.topic, key.partition);
+    }
+
+    pub(super) fn is_deleted(&self, group: &str, topic: &str) -> bool {
+        self.deleted.get(group).is_some_and(|all| all.binary_search_by(|it| it.as_str().cmp(topic)).is_ok())
+    }
+
+    /// A group that still has offsets in deleted topics.
+    pub(super) fn next_with_deleted(&self) -> Option<Str> {
+        self.deleted.keys().next().cloned()
+    }
+
+    /// Removes a group's offsets in deleted topics and returns their partitions.
+    pub(super) fn remove_deleted(&mut self, group: &str) -> Vec<(Str, i32)> {
+        let topics = self.deleted.remove(group).unwrap_or_default();
+        let gone: Vec<_> =
+            topics.iter().flat_map(|it| partitions(it.clone(), self.of_topic(group, it))).collect();
+        for (topic, partition) in &gone {
+            self.remove_committed(group, topic, *partition);
         }
         gone
+    }
+}
+
+fn partitions(topic: Str, offsets: TopicOffsets<'_>) -> impl Iterator<Item = (Str, i32)> {
+    offsets.iter().map(move |(partition, _)| (topic.clone(), partition))
+}
+
+/// Compares what the offsets mean, whether they are packed or not.
+#[cfg(test)]
+impl PartialEq for CommittedOffsets {
+    fn eq(&self, other: &Self) -> bool {
+        let listed = |all: &Self| {
+            let mut list = Vec::new();
+            for group in all.groups.keys() {
+                for (topic, offsets) in all.topics(group) {
+                    for (partition, it) in offsets.iter() {
+                        let key = OffsetKey { group: group.clone(), topic: topic.clone(), partition };
+                        let replaced_by = all.pending.later_than(&key, it.number);
+                        list.push((key, OffsetCommitValue::from(&*it), replaced_by));
+                    }
+                }
+            }
+            list
+        };
+        (listed(self), &self.pending, self.commits) == (listed(other), &other.pending, other.commits)
     }
 }

@@ -34,7 +34,7 @@ impl PendingOffsets {
 
     /// Whether an open transaction has an offset for this group.
     pub(super) fn has_group(&self, group: &str) -> bool {
-        self.of_group(group).next().is_some()
+        self.bytes.contains_key(group)
     }
 
     /// The partitions for which open transactions have offsets of this group.
@@ -68,6 +68,9 @@ impl PendingOffsets {
 
     /// Removes the pending offsets of a partition. Returns false if the partition had no pending offset.
     pub(super) fn forget(&mut self, group: &str, topic: &str, partition: i32) -> bool {
+        if !self.has_group(group) {
+            return false;
+        }
         let key = OffsetKey { group: Str::from(group), topic: Str::from(topic), partition };
         if !self.uses.contains_key(&key) {
             return false;
@@ -86,6 +89,12 @@ impl PendingOffsets {
             self.forget(group, &key.topic, key.partition);
         }
         keys.into_iter().map(|key| (key.topic, key.partition)).collect()
+    }
+
+    /// The number of a partition's pending offsets that follow the commit with this number.
+    #[cfg(test)]
+    pub(super) fn later_than(&self, key: &OffsetKey, number: u64) -> usize {
+        self.producers.values().filter(|all| all.get(key).is_some_and(|it| it.number > number)).count()
     }
 
     fn unuse(&mut self, key: &OffsetKey, pending: &OffsetAndMetadata) {

@@ -17,6 +17,10 @@ pub(super) enum Timer {
     Sync(Str),
     /// The next check for expired offsets.
     Retention,
+    /// The next step of removing the offsets of deleted topics.
+    DeletedTopics,
+    /// The next check whether idle groups have to be packed.
+    Packing,
 }
 
 pub(super) type Timers = ringlog_base::Timers<Timer>;

@@ -110,12 +110,14 @@ fn committed_offsets(node: &dyn NodeHandle, scope: LagScope<'_>) -> Vec<Committe
         }
         let is_last = slices.iter().all(|slice| slice.len() < SLICE);
         let keyed = |it: CommittedOffset| ((it.group.clone(), it.topic.clone(), it.partition), it);
-        commits.extend(slices.into_iter().flatten().map(keyed));
-        if is_last {
+        // Shards list abandoned groups last, so the limit drops what arrives last, whatever its name.
+        let room = LAG_SERIES_MAX - commits.len();
+        commits.extend(slices.into_iter().flatten().map(keyed).take(room));
+        if is_last || commits.len() == LAG_SERIES_MAX {
             break;
         }
     }
-    commits.into_values().take(LAG_SERIES_MAX).collect()
+    commits.into_values().collect()
 }
 
 /// Queries the lag of each offset. `None` if no broker that answers has the partition.

@@ -14,7 +14,7 @@ use ringlog_conf::streams::StreamsSettings;
 use ringlog_group::call::{ClientIdentity, GroupOp, GroupReply};
 use ringlog_group::rebalance_history::Rebalance;
 use ringlog_group::{
-    CommittedOffset, GroupCoordinator, GroupJob, GroupRecord, GroupSettings, Leaders, Lookup,
+    Activity, CommittedOffset, GroupCoordinator, GroupJob, GroupRecord, GroupSettings, Leaders, Lookup,
     MigrationPolicy, OFFSETS_TOPIC, OwnSettings, StreamsSettingsTable, TopicAccess, TopicChange, Topics,
 };
 use ringlog_peer::query::{Answer, EncodedAnswer, Query, ReadPosition, SLICE};
@@ -321,9 +321,11 @@ impl CoordinatorHost<GroupCoordinator> {
     pub(super) fn commits(&self, group: Option<&str>, mut skip: usize, most: usize) -> Vec<CommittedOffset> {
         let now_ms = self.node().now().mono_ms;
         let mut commits = Vec::new();
-        self.for_each_ready(|coordinator| {
-            coordinator.list_committed_offsets(group, now_ms, &mut skip, most, &mut commits)
-        });
+        for activity in Activity::ALL {
+            self.for_each_ready(|coordinator| {
+                coordinator.list_committed_offsets(activity, group, now_ms, &mut skip, most, &mut commits)
+            });
+        }
         commits
     }
 

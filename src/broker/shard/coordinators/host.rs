@@ -5,9 +5,10 @@ use super::replay::{Loader, Replay};
 use futures_lite::future::or;
 use ringlog_base::notify::Notify;
 use ringlog_base::{
-    Call, CoordinatorEffects, CoordinatorEvent, ErrorCode, LeaderEpoch, Now, Offset, ReplyTo, Semaphore,
-    SortedMap, TopicPartition,
+    Call, CoordinatorEffects, CoordinatorEvent, ErrorCode, LeaderEpoch, Now, Offset, Order, ReplyTo,
+    Semaphore, SortedMap, TopicPartition,
 };
+use ringlog_io::{TimeSlice, take_turn};
 use ringlog_shard_context::log_access::{Author, CoordinatorLog, LogPart, LogRecord};
 use ringlog_shard_context::message::{Calls, ShardMessage};
 use ringlog_shard_context::node::NodeContext;
@@ -115,6 +116,8 @@ pub(super) struct CoordinatorHost<M: CoordinatorMachine> {
     timers_due: Notify,
     /// Limits the jobs that hold a compiled subscription regex.
     pattern_jobs: Rc<Semaphore>,
+    /// Lets only one of the loading coordinators apply records in a turn of the shard.
+    load_turns: Rc<Semaphore>,
 }
 
 struct State<M: CoordinatorMachine> {
@@ -187,6 +190,7 @@ impl<M: CoordinatorMachine> CoordinatorHost<M> {
             state: RefCell::new(state),
             timers_due: Notify::default(),
             pattern_jobs: Rc::new(Semaphore::new(PATTERN_JOBS_MAX)),
+            load_turns: Rc::new(Semaphore::new(1)),
         })
     }
 
@@ -221,7 +225,10 @@ impl<M: CoordinatorMachine> CoordinatorHost<M> {
         let (mut from, mut reported) = (None, false);
         loop {
             let applied = match self.log.clone().read(key, epoch, from).await {
-                LogPart::Batches(bytes) => loader.take(&bytes).ok_or_else(|| "a batch is damaged".to_owned()),
+                LogPart::Batches(bytes) => {
+                    let _turn = take_turn(&self.load_turns, self.node.world()).await;
+                    loader.take(&bytes).ok_or_else(|| "a batch is damaged".to_owned())
+                }
                 LogPart::End(end) => return self.take_into_service(key, loader.finish(), end),
                 LogPart::NotLeader => return,
                 LogPart::Unreadable(error) => Err(error),
@@ -229,7 +236,6 @@ impl<M: CoordinatorMachine> CoordinatorHost<M> {
             let error = match applied {
                 Ok(next) => {
                     from = Some(next);
-                    self.node.world().yield_now().await;
                     continue;
                 }
                 Err(error) => error,
@@ -467,14 +473,18 @@ impl<M: CoordinatorMachine> CoordinatorHost<M> {
 
     /// Fires the timers that are due. Returns whether any timer fired, and the time until the next timer.
     fn tick(&self, out: &mut Outbox) -> (bool, Option<Duration>) {
-        let timers: Vec<(TopicPartition, u64)> = {
+        let mut timers: Vec<(TopicPartition, u64)> = {
             let state = self.state.borrow();
             state.all_ready().filter_map(|(key, machine)| Some((key, machine.deadline_ms()?))).collect()
         };
+        // The longest overdue come first, because the slice may end before the others.
+        timers.order_by_key(|(_, at_ms)| *at_ms);
         let accepts = |key| self.log.append_error(key).is_none();
         let (due, wait) = due_timers(&timers, self.node.now().mono_ms, accepts);
         let ticked = !due.is_empty();
-        self.step_each(due.into_iter().map(|key| (key, Event::<M>::Tick)), out);
+        let slice = TimeSlice::begin(self.node.world());
+        let in_time = due.into_iter().take_while(|_| !slice.is_over(self.node.world()));
+        self.step_each(in_time.map(|key| (key, Event::<M>::Tick)), out);
         (ticked, wait)
     }
 }

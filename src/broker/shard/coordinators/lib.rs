@@ -12,7 +12,7 @@ mod shares;
 mod txns;
 
 use host::CoordinatorHost;
-use ringlog_group::CommittedOffset;
+use ringlog_group::{Activity, CommittedOffset};
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::layout::ReadProgress;
 use ringlog_shard_context::LISTED_MAX;
@@ -99,7 +99,9 @@ impl Coordinators {
     /// The progress of at most `most` committed offsets, without the first `skip`.
     pub fn read_progress(&self, mut skip: usize, most: usize) -> Vec<ReadProgress> {
         let (now, mut list) = (self.node.now(), Vec::new());
-        self.groups.for_each_ready(|coordinator| coordinator.list_progress(now, &mut skip, most, &mut list));
+        for activity in Activity::ALL {
+            self.groups.for_each_ready(|it| it.list_progress(activity, now, &mut skip, most, &mut list));
+        }
         list
     }
 

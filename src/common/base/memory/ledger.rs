@@ -5,6 +5,7 @@ use crate::SortedMap;
 use crate::limits::REQUEST_GROUP_BYTES;
 use std::borrow::Borrow;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Account {
@@ -100,6 +101,16 @@ impl<K: Borrow<str> + Ord + for<'a> From<&'a str>> Ledger<K> {
     pub fn has_spare_room(&self, name: &str, bytes: usize) -> bool {
         let holder = self.accounts.get(name).and_then(|account| account.holder);
         bytes <= self.pool.room_for_new_state(holder.unwrap_or_default())
+    }
+
+    /// Whether growth that isn't checked has taken half of the eighth that an entry's holder should leave free, or has
+    /// filled the pool.
+    #[must_use]
+    pub fn is_overdrawn(&self, name: &str) -> bool {
+        let (billed, limit) = (self.pool.billed.load(Relaxed), self.pool.limit());
+        let holder = || self.accounts.get(name).and_then(|account| account.holder).unwrap_or_default();
+        let most = limit - limit / 16;
+        billed > most && (billed > limit || self.pool.held_by(holder()) > most)
     }
 
     fn update(&mut self, name: &str, changed: &dyn Fn(Account) -> Account) {

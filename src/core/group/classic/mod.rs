@@ -30,7 +30,7 @@ pub(super) use sync::sync_error;
 /// Approximate memory of a pending member (a member ID that was issued but hasn't joined yet), including its timer.
 const PENDING_MEMBER_BYTES: usize = 448;
 
-/// Approximate memory of the last chunks of a group's maps, which stay allocated after the last member has left.
+/// Approximate memory of the last chunks of a group's maps.
 const TREE_ROOTS_BYTES: usize = 2048;
 
 /// The state of a group.
@@ -125,8 +125,15 @@ impl ClassicGroup {
     pub(super) fn bytes(&self) -> usize {
         let pending: usize = self.pending_join.iter().map(|id| id.len() + PENDING_MEMBER_BYTES).sum();
         let texts: usize = self.protocol_type.iter().chain(&self.protocol).map(|text| text.len()).sum();
-        let trees = if self.protocol_type.is_some() || pending > 0 { TREE_ROOTS_BYTES } else { 0 };
+        let trees = if !self.members.is_empty() || pending > 0 { TREE_ROOTS_BYTES } else { 0 };
         self.members.bytes() + pending + texts + trees + self.subscribed.as_deref().map_or(0, size_of_val)
+    }
+
+    /// Frees the maps of a group without members, because a map keeps its last chunk.
+    pub(super) fn shrink_if_empty(&mut self) {
+        if self.members.is_empty() && self.pending_join.is_empty() && self.pending_sync.is_empty() {
+            (self.members, self.pending_join, self.pending_sync) = Default::default();
+        }
     }
 
     fn is_leader(&self, member: &str) -> bool {

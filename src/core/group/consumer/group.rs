@@ -113,14 +113,26 @@ impl ConsumerGroup {
 
     /// Approximate memory of the group.
     pub(crate) fn bytes(&self) -> usize {
-        self.size + GROUP_TREES_BYTES + self.members.len() * MEMBER_TREES_BYTES
+        let trees = if self.members.is_empty() { 0 } else { GROUP_TREES_BYTES };
+        self.size + trees + self.members.len() * MEMBER_TREES_BYTES
+    }
+
+    /// Frees what a group without members doesn't need: the last chunks of its maps, and old tables of all topics.
+    pub(crate) fn shrink_if_empty(&mut self) {
+        if self.members.is_empty() {
+            (self.members, self.seen_topics) = (Members::new(self.id.clone(), Vec::new()), SeenTopics(None));
+            self.regexes.shrink_if_empty();
+            self.target.shrink_if_empty();
+        }
     }
 
     /// Counts the group's memory again. This visits every member, so it is only done after changes.
     pub(crate) fn recount(&mut self) {
+        self.shrink_if_empty();
         let (members, matches) = (self.members.iter().map(ConsumerMember::bytes), self.regexes.matches());
         let matches = matches.values().flatten().chain(matches.keys()).map(name_bytes);
-        self.size = 256 + members.chain(matches).sum::<usize>() + self.target.bytes();
+        let header = if self.members.is_empty() { 0 } else { 256 };
+        self.size = header + members.chain(matches).sum::<usize>() + self.target.bytes();
     }
 
     /// Whether the group's memory limit allows a member to have a subscription of `bytes`. The member's partitions are
@@ -133,6 +145,7 @@ impl ConsumerGroup {
     ) -> bool {
         let growth = match known {
             Some(known) => bytes.saturating_sub(known.subscription_bytes()),
+            None if self.members.is_empty() => bytes + MEMBER_TREES_BYTES + GROUP_TREES_BYTES,
             None => bytes + MEMBER_TREES_BYTES,
         };
         context.ledger.has_room(&self.id, growth)

@@ -31,6 +31,12 @@ impl Regexes {
         &self.matches
     }
 
+    pub(super) fn shrink_if_empty(&mut self) {
+        if self.matches.is_empty() {
+            (self.matches, self.matched_topics) = Default::default();
+        }
+    }
+
     pub(super) fn has_job(&self) -> bool {
         self.job.exists()
     }

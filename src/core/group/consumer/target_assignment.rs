@@ -55,6 +55,12 @@ impl TargetAssignment {
         self.timestamp_ms
     }
 
+    pub(super) fn shrink_if_empty(&mut self) {
+        if self.by_member.is_empty() {
+            self.by_member.clear();
+        }
+    }
+
     pub(super) fn has_job(&self) -> bool {
         self.job.exists()
     }

@@ -148,6 +148,10 @@ impl GroupCoordinator {
         requested: &OffsetToCommit<'_>,
         now: Now,
     ) -> Result<(), ErrorCode> {
+        // The tombstones of a deleted topic must precede the offsets of a new topic with the same name.
+        if self.offsets.is_deleted(&key.group, &key.topic) {
+            self.remove_deleted_offsets(&key.group);
+        }
         let growth = self.offsets.growth(key, requested.metadata_bytes());
         let committed = self.record_offset(key, requested, growth, now)?;
         self.offsets.put(&key.group, &key.topic, key.partition, committed);
@@ -190,6 +194,9 @@ impl GroupCoordinator {
         now: Now,
     ) -> Result<OffsetAndMetadata, ErrorCode> {
         self.check_metadata(requested.metadata)?;
+        // A new value may need more bits than the packed value that it replaces.
+        let is_packed = || self.offsets.of_topic(&key.group, &key.topic).is_packed(key.partition);
+        let growth = growth.max(usize::from(self.ledger.is_overdrawn(&key.group) && is_packed()));
         if !self.ledger.has_room(&key.group, growth) {
             return Err(ErrorCode::CoordinatorNotAvailable);
         }

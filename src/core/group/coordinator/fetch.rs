@@ -4,7 +4,7 @@ use super::GroupCoordinator;
 use super::groups::Group;
 use crate::call::{GroupReply, ReplyTo};
 use crate::offsets::OffsetAndMetadata;
-use ringlog_base::{ErrorCode, SortedMap, SortedSet};
+use ringlog_base::{ErrorCode, SortedMap, SortedSet, TopicId};
 use ringlog_wire::Str;
 use ringlog_wire::generated::offset_fetch_request::OffsetFetchRequestGroup;
 use ringlog_wire::generated::offset_fetch_response::{
@@ -27,10 +27,10 @@ impl GroupCoordinator {
             return self.answer(reply_to, GroupReply::Fetch(reply));
         }
         let of_topic = |topic: &Str, indexes: &mut dyn Iterator<Item = i32>| {
-            let committed = self.offsets.of_topic(group, topic);
+            let (committed, id) = (self.offsets.of_topic(group, topic), self.topic_id(topic, TopicId::ZERO));
             let one = |index| match stable && self.offsets.pending.has(group, topic, index) {
                 true => unstable(index),
-                false => fetched(index, committed.and_then(|all| all.get(&index)).map(Box::as_ref)),
+                false => fetched(index, committed.get(index).as_deref().filter(|it| is_of_topic(it, id))),
             };
             indexes.map(one).collect()
         };
@@ -65,13 +65,22 @@ impl GroupCoordinator {
     fn partitions_with_offsets(&self, group: &Str, pending: bool) -> SortedMap<Str, SortedSet<i32>> {
         let mut all: SortedMap<Str, SortedSet<i32>> = SortedMap::new();
         for (topic, partitions) in self.offsets.topics(group) {
-            all.insert(topic.clone(), partitions.keys().copied().collect());
+            let id = self.topic_id(&topic, TopicId::ZERO);
+            let current = partitions.iter().filter(|(_, it)| is_of_topic(it, id));
+            let indexes: SortedSet<i32> = current.map(|(index, _)| index).collect();
+            all.extend((!indexes.is_empty()).then_some((topic, indexes)));
         }
         for key in self.offsets.pending.of_group(group).filter(|_| pending) {
             all.entry(key.topic.clone()).or_default().insert(key.partition);
         }
         all
     }
+}
+
+/// False for an offset of a deleted topic whose name a new topic has taken. The log keeps the offset if its coordinator
+/// failed before it had written the tombstone.
+fn is_of_topic(committed: &OffsetAndMetadata, id: TopicId) -> bool {
+    committed.topic_id == id || committed.topic_id == TopicId::ZERO || id == TopicId::ZERO
 }
 
 /// The response for a partition whose offset an open transaction may change at any moment.

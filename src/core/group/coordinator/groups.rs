@@ -14,6 +14,7 @@ use ringlog_base::{ErrorCode, SortedMap};
 use ringlog_share::{ShareGroup, ShareRecord};
 use ringlog_wire::Str;
 use ringlog_wire::generated::list_groups_response::ListedGroup;
+use std::ops::Bound;
 
 /// Kafka's names of the group types.
 const CLASSIC: &str = "classic";
@@ -36,12 +37,23 @@ pub(super) enum Group {
 /// All groups of a coordinator. The kinds share one namespace of IDs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Groups {
-    by_id: SortedMap<Str, Group>,
+    /// The groups are boxed, because half of the room in a map may be unused.
+    by_id: SortedMap<Str, Box<Group>>,
 }
 
 impl Groups {
     pub(super) fn get(&self, id: &str) -> Option<&Group> {
-        self.by_id.get(id)
+        self.by_id.get(id).map(Box::as_ref)
+    }
+
+    fn get_mut(&mut self, id: &str) -> Option<&mut Group> {
+        self.by_id.get_mut(id).map(Box::as_mut)
+    }
+
+    /// The ID that follows `id`, or the first ID.
+    pub(super) fn id_after(&self, id: Option<&Str>) -> Option<Str> {
+        let from = id.map_or(Bound::Unbounded, Bound::Excluded);
+        self.by_id.range::<Str, _>((from, Bound::Unbounded)).next().map(|(id, _)| id.clone())
     }
 
     pub(super) fn contains(&self, id: &str) -> bool {
@@ -57,7 +69,7 @@ impl Groups {
     }
 
     pub(super) fn share(&mut self, id: &str) -> Option<&mut ShareGroup> {
-        if let Group::Share(group) = self.by_id.get_mut(id)? { Some(group) } else { None }
+        if let Group::Share(group) = self.get_mut(id)? { Some(group) } else { None }
     }
 
     /// Applies a record of a share group. Compaction may have removed the group's earlier records.
@@ -77,7 +89,7 @@ impl Groups {
         if !matches!(self.get(&id), Some(Group::Streams(_))) && !record.is_tombstone {
             self.insert(Group::Streams(Box::new(StreamsGroup::new(id.detached(), Default::default()))));
         }
-        if let Some(Group::Streams(group)) = self.by_id.get_mut(&id)
+        if let Some(Group::Streams(group)) = self.get_mut(&id)
             && !group.replay(record)
         {
             self.remove(&id);
@@ -85,7 +97,7 @@ impl Groups {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Group> {
-        self.by_id.values()
+        self.by_id.values().map(Box::as_ref)
     }
 
     /// A copy of the IDs, for loops that change the groups.
@@ -95,11 +107,11 @@ impl Groups {
 
     /// Adds a group. Returns the group that had its ID before.
     pub(super) fn insert(&mut self, group: Group) -> Option<Group> {
-        self.by_id.insert(group.id().clone(), group)
+        self.by_id.insert(group.id().clone(), Box::new(group)).map(|before| *before)
     }
 
     pub(super) fn remove(&mut self, id: &str) -> Option<Group> {
-        self.by_id.remove(id)
+        self.by_id.remove(id).map(|group| *group)
     }
 
     /// Removes a group if it uses the consumer protocol.
@@ -118,7 +130,7 @@ impl Groups {
 
     /// Changes a group. `None` if the group doesn't exist.
     pub(super) fn change<T>(&mut self, id: &str, change: impl FnOnce(&mut Group) -> T) -> Option<T> {
-        self.by_id.get_mut(id).map(change)
+        self.get_mut(id).map(change)
     }
 }
 
@@ -159,7 +171,10 @@ impl Group {
     pub(super) fn end_step(&mut self, wrote_records: bool) -> bool {
         match self {
             // A classic group can gain members without writing a record.
-            Group::Classic(_) => true,
+            Group::Classic(group) => {
+                group.shrink_if_empty();
+                true
+            }
             // A share group has no rebalances.
             Group::Share(_) => false,
             Group::Consumer(_) | Group::Streams(_) if !wrote_records => false,

@@ -6,12 +6,11 @@
 use super::GroupCoordinator;
 use super::groups::Group;
 use crate::rebalance_history::RebalanceHistory;
-use ringlog_wire::Str;
 
 /// Approximate memory of a group without members and offsets. The group ID is stored three times: in the group, in the
 /// offset table and in the memory ledger.
 fn empty_group_bytes(id: &str) -> usize {
-    2 * size_of::<(Str, Group)>() + 512 + 3 * id.len()
+    size_of::<Group>() + 288 + 3 * id.len()
 }
 
 impl GroupCoordinator {
@@ -21,6 +20,7 @@ impl GroupCoordinator {
             Some(bytes) => self.ledger.set(id, bytes),
             None => {
                 self.rebalance_histories.remove(id);
+                self.idle.cancel(&id.into());
                 self.ledger.remove(id);
             }
         }

@@ -5,6 +5,7 @@ use super::GroupCoordinator;
 use super::commit::OffsetToCommit;
 use super::groups::Group;
 use crate::call::{GroupReply, ReplyTo};
+use crate::group_offsets::GroupOffsets;
 use crate::offsets::OffsetKey;
 use crate::record;
 use crate::settings::Now;
@@ -51,9 +52,9 @@ impl GroupCoordinator {
     pub(super) fn keep_mirrored(&mut self, reply_to: ReplyTo, topics: &SortedSet<TopicId>, now: Now) {
         let (mut found, mut old) = (Vec::new(), Vec::new());
         let old_ms = now.wall_ms.saturating_sub(self.settings.offsets_retention_ms / REFRESH_SHARE);
-        for group in self.offsets.groups() {
+        for group in self.offsets.groups_with(GroupOffsets::may_have_mirrored) {
             for (topic, offsets) in self.offsets.topics(group) {
-                for (&index, it) in
+                for (index, it) in
                     offsets.iter().filter(|(_, it)| it.is_mirrored && topics.contains(&it.topic_id))
                 {
                     found.push((
@@ -61,10 +62,10 @@ impl GroupCoordinator {
                         TopicPartition { topic: it.topic_id, partition: PartitionIndex(index) },
                     ));
                     // A later record would win over the offset that a transaction is about to commit.
-                    if it.commit_ms <= old_ms && !self.offsets.pending.has(group, topic, index) {
+                    if it.commit_ms <= old_ms && !self.offsets.pending.has(group, &topic, index) {
                         old.push((
                             OffsetKey { group: group.clone(), topic: topic.clone(), partition: index },
-                            it.clone(),
+                            it.into_owned(),
                         ));
                     }
                 }
@@ -94,7 +95,7 @@ impl GroupCoordinator {
             Some(Group::Share(_)) => return Err(ErrorCode::GroupIdNotFound),
             group => group.is_some_and(|group| !group.is_unused() && group.is_subscribed(topic)),
         };
-        let mut committed = self.offsets.of_topic(id, topic).into_iter().flat_map(|offsets| offsets.values());
+        let mut committed = self.offsets.of_topic(id, topic).iter().map(|(_, it)| it);
         let has_committed = committed.any(|it| !it.is_mirrored)
             || self.offsets.pending.of_group(id).any(|key| key.topic == *topic);
         if is_subscribed || has_committed { Err(ErrorCode::NonEmptyGroup) } else { Ok(()) }

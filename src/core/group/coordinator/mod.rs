@@ -6,6 +6,7 @@ mod commit;
 mod consumer;
 mod fetch;
 mod groups;
+mod idle;
 mod member;
 mod memory;
 mod migrate;
@@ -30,7 +31,7 @@ use super::streams::StreamsGroup;
 use super::timers::{Timer, Timers};
 use bytes::Bytes;
 use groups::{Group, Groups};
-pub use operator_queries::CommittedOffset;
+pub use operator_queries::{Activity, CommittedOffset};
 use ringlog_base::memory::Ledger;
 use ringlog_base::{CoordinatorEffects, CoordinatorEvent, ErrorCode, Offset};
 use ringlog_wire::{DecodeError, Str};
@@ -104,6 +105,9 @@ pub struct GroupCoordinator {
     rebalance_histories: RebalanceHistories,
     /// The memory that is charged for each group.
     ledger: Ledger<Str>,
+    /// The groups that may be packed, by the time of their last use. A group may have got members since.
+    idle: ringlog_base::Timers<Str>,
+    removal: retention::Removal,
     timers: Timers,
     /// The output of the step in progress.
     output: Output,
@@ -127,6 +131,8 @@ impl GroupCoordinator {
             topics: Topics::default(),
             offsets: CommittedOffsets::default(),
             rebalance_histories: RebalanceHistories::default(),
+            idle: ringlog_base::Timers::default(),
+            removal: retention::Removal::default(),
             timers: Timers::default(),
             output: Output::default(),
             pending_replies: VecDeque::new(),
@@ -156,6 +162,7 @@ impl GroupCoordinator {
             DecodedRecord::Offset { group, topic, partition, value: Some(value) } => {
                 self.groups.ensure_exists(&group, value.commit_timestamp);
                 self.offsets.put(&group, &topic, partition, (&value).into());
+                self.offsets.pack_replayed();
             }
             DecodedRecord::Consumer(kept) => {
                 let known = self.groups.remove_consumer(&kept.group);
@@ -168,6 +175,7 @@ impl GroupCoordinator {
                 self.groups.remove(&id);
                 let mut group = known.unwrap_or_else(|| ConsumerGroup::new(id));
                 if group.replay(kept) {
+                    group.shrink_if_empty();
                     self.groups.insert(Group::Consumer(group));
                 }
             }
@@ -181,6 +189,7 @@ impl GroupCoordinator {
     /// Ends the replay. The log is read up to `end`, which is durable. Requests are accepted from now on.
     pub fn loaded(&mut self, end: Offset, now: Now, out: &mut GroupEffects) {
         (self.appended, self.durable) = (end, end);
+        self.offsets.pack_grown();
         for id in self.groups.ids() {
             self.step_group(&id, now, Group::start);
             self.open_account(&id);
@@ -188,7 +197,7 @@ impl GroupCoordinator {
         // Start the rebalance histories last, so that they only use memory that the groups and offsets leave free.
         for id in self.groups.ids() {
             let owners = self.groups.get(&id).and_then(|group| group.owners(&self.topics));
-            self.rebalance_histories.begin(&id, owners, |bytes| self.ledger.has_spare_room(&id, bytes));
+            self.rebalance_histories.begin(&id, owners, |bytes| idle::can_spare(&self.ledger, &id, bytes));
             self.settle(&id);
         }
         self.timers.set(Timer::Retention, now.mono_ms + self.settings.retention_check_ms);
@@ -220,14 +229,22 @@ impl GroupCoordinator {
         match event {
             GroupEvent::Request { reply_to, op } => {
                 let claim = op.claim().map(|(id, user)| (id.clone(), user));
-                claim.iter().for_each(|(id, user)| self.ledger.bill(id, *user));
+                if let Some((id, user)) = &claim {
+                    if !self.groups.contains(id) {
+                        self.pack_idle(now.mono_ms);
+                    }
+                    self.ledger.bill(id, *user);
+                }
                 self.request(reply_to, *op, now);
-                claim.iter().for_each(|(id, _)| self.settle(id));
+                if let Some((id, _)) = &claim {
+                    self.settle(id);
+                    self.note_use(id, now.mono_ms);
+                }
             }
             GroupEvent::Durable { upto } => self.durable = self.durable.max(upto),
             GroupEvent::Tick => self.tick(now),
             GroupEvent::Specific(TopicChange::Updated(topics)) => self.topics = topics,
-            GroupEvent::Specific(TopicChange::Deleted(topics)) => self.delete_topic_offsets(&topics),
+            GroupEvent::Specific(TopicChange::Deleted(topics)) => self.delete_topic_offsets(&topics, now),
             GroupEvent::Stalled => return self.fail_pending_replies(ErrorCode::CoordinatorNotAvailable, out),
             GroupEvent::Close => {
                 self.is_closing = true;
@@ -235,6 +252,7 @@ impl GroupCoordinator {
             }
             GroupEvent::Resign(error) => return self.resign(error, now, out),
         }
+        self.pack_after_growth(now.mono_ms);
         self.flush_output(out);
     }
 
@@ -332,6 +350,8 @@ impl GroupCoordinator {
                     self.step_classic(&id, now, |group, context| group.sync_timed_out(context));
                 }
                 Timer::Retention => self.remove_expired(now),
+                Timer::DeletedTopics => self.continue_topic_deletion(now),
+                Timer::Packing => self.packing_timer_fired(now.mono_ms),
             }
         }
     }
@@ -381,8 +401,8 @@ impl GroupCoordinator {
             ledger,
             ..
         } = self;
-        let result = groups.change(id, |group| {
-            let records = out.records.len();
+        let (result, is_abandoned) = groups.change(id, |group| {
+            let (records, was_used) = (out.records.len(), !group.is_unused());
             let result = handle(group, &mut StepContext { now, settings, topics, ledger, timers, out });
             if group.end_step(out.records.len() != records)
                 && (!out.causes.is_empty() || histories.get(id).is_some_and(RebalanceHistory::is_rebalancing))
@@ -390,13 +410,16 @@ impl GroupCoordinator {
                 let mut history = histories.remove(id).unwrap_or_default();
                 let before = history.bytes();
                 history.record_step(std::mem::take(&mut out.causes), group.progress(topics), now);
-                if ledger.has_spare_room(id, history.bytes().saturating_sub(before)) {
+                if history.bytes() <= before || idle::can_spare(ledger, id, history.bytes() - before) {
                     histories.put(group.id(), history);
                 }
             }
-            result
+            (result, was_used && group.is_unused())
         })?;
         self.settle(id);
+        if is_abandoned {
+            self.note_use(id, now.mono_ms);
+        }
         Some(result)
     }
 

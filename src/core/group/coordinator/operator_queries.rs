@@ -30,7 +30,41 @@ pub struct CommittedOffset {
     pub reader: Str,
 }
 
+/// How much a group is in use. Lists of all offsets have a limit, so abandoned groups must come last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Activity {
+    HasMembers,
+    /// Consumers that assign their partitions themselves have committed since the group was last packed.
+    Commits,
+    Idle,
+}
+
+impl Activity {
+    pub const ALL: [Activity; 3] = [Activity::HasMembers, Activity::Commits, Activity::Idle];
+}
+
 impl GroupCoordinator {
+    fn activity(&self, group: &Group) -> Activity {
+        match group {
+            _ if !group.is_unused() => Activity::HasMembers,
+            Group::Classic(it) if it.protocol_type().is_empty() && self.offsets.has_unpacked(&it.id) => {
+                Activity::Commits
+            }
+            _ => Activity::Idle,
+        }
+    }
+
+    /// The groups with this activity: all of them, or `only` one.
+    fn groups_by(&self, activity: Activity, only: Option<&str>) -> impl Iterator<Item = &Str> {
+        let all = only.is_none().then(|| self.groups.iter()).into_iter().flatten();
+        let groups = all.chain(only.and_then(|id| self.groups.get(id)));
+        // The first test spares most groups a lookup.
+        let is_wanted = move |it: &&Group| {
+            it.is_unused() != (activity == Activity::HasMembers) && self.activity(it) == activity
+        };
+        groups.filter(is_wanted).map(Group::id)
+    }
+
     /// A group's recent rebalances. `None` if the group doesn't exist.
     #[must_use]
     pub fn rebalances(&self, group: &str) -> Option<Vec<Rebalance>> {
@@ -48,14 +82,14 @@ impl GroupCoordinator {
     /// `skip` offsets are omitted, and `skip` is reduced by the number omitted.
     pub fn list_committed_offsets(
         &self,
+        activity: Activity,
         group: Option<&str>,
         now_ms: u64,
         skip: &mut usize,
         most: usize,
         list: &mut Vec<CommittedOffset>,
     ) {
-        let groups = self.offsets.groups().filter(|id| group.is_none_or(|group| group == id.as_str()));
-        for id in groups {
+        for id in self.groups_by(activity, group) {
             // The members that read the partitions are looked up only if a single group is requested.
             let owners = group.map(|group| self.owners(group)).unwrap_or_default();
             for (topic, partitions) in self.offsets.topics(id) {
@@ -68,10 +102,10 @@ impl GroupCoordinator {
                     list.push(CommittedOffset {
                         group: id.clone(),
                         topic: topic.clone(),
-                        partition: *partition,
+                        partition,
                         offset: committed.offset,
                         rate: committed.commit_rate.rate(now_ms, committed.offset),
-                        reader: owners.get(&(topic.clone(), *partition)).cloned().unwrap_or_default(),
+                        reader: owners.get(&(topic.clone(), partition)).cloned().unwrap_or_default(),
                     });
                 }
             }
@@ -123,9 +157,16 @@ impl GroupCoordinator {
     }
 
     /// Appends the progress of all committed offsets to `list`. `skip` and `most` work as in `list_committed_offsets`.
-    pub fn list_progress(&self, now: Now, skip: &mut usize, most: usize, list: &mut Vec<ReadProgress>) {
+    pub fn list_progress(
+        &self,
+        activity: Activity,
+        now: Now,
+        skip: &mut usize,
+        most: usize,
+        list: &mut Vec<ReadProgress>,
+    ) {
         let since = |wall_ms: i64| now.wall_ms.saturating_sub(wall_ms).max(0).unsigned_abs();
-        for id in self.offsets.groups() {
+        for id in self.groups_by(activity, None) {
             let mut owners = None;
             let settled_ms = match self.rebalance_histories.get(id) {
                 Some(history) if history.is_rebalancing() => 0,
@@ -141,12 +182,12 @@ impl GroupCoordinator {
                         return;
                     }
                     let reader =
-                        owners.get_or_insert_with(|| self.owners(id)).get(&(topic.clone(), *partition));
+                        owners.get_or_insert_with(|| self.owners(id)).get(&(topic.clone(), partition));
                     let rate = committed.commit_rate;
                     list.push(ReadProgress {
                         group: id.to_string(),
                         topic: topic.to_string(),
-                        partition: *partition,
+                        partition,
                         committed: committed.offset,
                         reader: reader.map(ToString::to_string).unwrap_or_default(),
                         has_members,

@@ -19,6 +19,7 @@ use ringlog_wire::generated::{
 
 mod classic;
 mod consumer;
+mod idle;
 mod jobs;
 mod memory;
 mod migration;

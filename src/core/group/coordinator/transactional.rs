@@ -117,6 +117,10 @@ impl GroupCoordinator {
             expire_ms: None,
             is_mirrored: false,
         };
+        // The tombstones of a deleted topic with this name must come first, and can't be part of the transaction.
+        if self.offsets.is_deleted(&key.group, &key.topic) {
+            return Err(ErrorCode::CoordinatorLoadInProgress);
+        }
         // Running applications must be able to commit when the memory pool is full. So one pending offset per committed
         // offset skips the memory check, unless a long group ID would make the pending offset much larger.
         let replaces = self.offsets.growth(&key, requested.metadata_bytes()) == 0
@@ -169,5 +173,6 @@ impl GroupCoordinator {
     /// Applies the marker of a transaction, in order.
     pub fn replay_marker(&mut self, producer: ProducerId, committed: bool, wall_ms: i64) {
         self.end_transaction(producer, committed, wall_ms);
+        self.offsets.pack_replayed();
     }
 }

@@ -118,7 +118,7 @@ fn deleting_needs_an_empty_group() {
     assert_eq!(bench.delete(), ErrorCode::None);
     bench.restart();
     assert_eq!((bench.state(), bench.committed(GROUP)), (None, -1));
-    assert_eq!(bench.coordinator.offsets.groups().count(), 0);
+    assert_eq!(bench.coordinator.offsets.groups_with(|_| true).count(), 0);
     assert_eq!(bench.coordinator.ledger.pool().used(), 0);
 }
 
