@@ -219,20 +219,21 @@ fn committed_offsets(node: &dyn NodeHandle, scope: LagScope<'_>, lags: &mut Lags
                 continue;
             };
             open.extend(slice.get(SLICE - 1).map(|last| last.group.clone()));
-            commits
-                .extend(slice.into_iter().map(|it| ((it.group.clone(), it.topic.clone(), it.partition), it)));
+            let mut slice = slice.into_iter();
+            // Shards list abandoned groups last, so the limit drops what arrives last, whatever its name.
+            let fitting = slice.by_ref().take(LAG_SERIES_MAX - commits.len());
+            commits.extend(fitting.map(|it| ((it.group.clone(), it.topic.clone(), it.partition), it)));
+            cut.extend(slice.next().map(|it| it.group));
         }
-        if open.is_empty() {
+        if open.is_empty() || commits.len() == LAG_SERIES_MAX {
             break;
         }
     }
-    let mut commits = commits.into_values();
-    let listed = commits.by_ref().take(LAG_SERIES_MAX).collect();
-    for group in cut.into_iter().chain(open).chain(commits.next().map(|it| it.group)) {
+    for group in cut.into_iter().chain(open) {
         lags.is_partial = true;
         lags.of(&group).is_cut = true;
     }
-    listed
+    commits.into_values().collect()
 }
 
 /// Queries the lag of each offset. `None` if the partition's leader doesn't answer.

@@ -14,9 +14,9 @@ use ringlog_conf::streams::StreamsSettings;
 use ringlog_group::call::{ClientIdentity, GroupOp, GroupReply};
 use ringlog_group::rebalance_history::Rebalance;
 use ringlog_group::{
-    CommittedOffset, Copies, CopyStage, GroupCoordinator, GroupJob, GroupRecord, GroupSettings, Leaders,
-    Lookup, MigrationPolicy, OFFSETS_TOPIC, OwnSettings, StreamsSettingsTable, TopicAccess, TopicChange,
-    Topics,
+    Activity, CommittedOffset, Copies, CopyStage, GroupCoordinator, GroupJob, GroupRecord, GroupSettings,
+    Leaders, Lookup, MigrationPolicy, OFFSETS_TOPIC, OwnSettings, StreamsSettingsTable, TopicAccess,
+    TopicChange, Topics,
 };
 use ringlog_peer::query::{Answer, EncodedAnswer, Query, ReadPosition, SLICE};
 use ringlog_replica::call::MarkOp;
@@ -340,9 +340,18 @@ impl CoordinatorHost<GroupCoordinator> {
     pub(super) fn commits(&self, group: Option<&str>, mut skip: usize, most: usize) -> Vec<CommittedOffset> {
         let now_ms = self.node().now().mono_ms;
         let (mut commits, with_uncommitted) = (Vec::new(), self.lists_uncommitted());
-        self.for_each_ready(|coordinator| {
-            coordinator.list_committed_offsets(group, with_uncommitted, now_ms, &mut skip, most, &mut commits)
-        });
+        for activity in Activity::ALL {
+            self.for_each_ready(|coordinator| {
+                coordinator.list_committed_offsets(
+                    (activity, group),
+                    with_uncommitted,
+                    now_ms,
+                    &mut skip,
+                    most,
+                    &mut commits,
+                )
+            });
+        }
         commits
     }
 

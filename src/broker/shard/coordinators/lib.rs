@@ -12,7 +12,7 @@ mod shares;
 mod txns;
 
 use host::CoordinatorHost;
-use ringlog_group::CommittedOffset;
+use ringlog_group::{Activity, CommittedOffset};
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::layout::ReadProgress;
 use ringlog_shard_context::LISTED_MAX;
@@ -100,7 +100,11 @@ impl Coordinators {
     pub fn read_progress(&self, mut skip: usize, most: usize) -> Vec<ReadProgress> {
         let (now, mut list) = (self.node.now(), Vec::new());
         let with_uncommitted = self.groups.lists_uncommitted();
-        self.groups.for_each_ready(|it| it.list_progress(with_uncommitted, now, &mut skip, most, &mut list));
+        for activity in Activity::ALL {
+            self.groups.for_each_ready(|it| {
+                it.list_progress(with_uncommitted, activity, now, &mut skip, most, &mut list)
+            });
+        }
         list
     }
 

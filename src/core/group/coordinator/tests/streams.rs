@@ -395,7 +395,14 @@ fn operators_see_assigned_partitions_without_a_commit() {
     let (mut bench, mut thread) = (with_tasks(4, Pool::unlimited()), Thread::new("a"));
     let listed = |bench: &Bench, with_uncommitted, mut skip| {
         let mut list = Vec::new();
-        bench.coordinator.list_committed_offsets(None, with_uncommitted, 0, &mut skip, 2, &mut list);
+        bench.coordinator.list_committed_offsets(
+            (crate::Activity::HasMembers, None),
+            with_uncommitted,
+            0,
+            &mut skip,
+            2,
+            &mut list,
+        );
         Vec::from_iter(list.iter().map(|it| (it.partition, it.offset)))
     };
     thread.beat(&mut bench);
