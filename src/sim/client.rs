@@ -63,6 +63,7 @@ pub const SHARE_FETCH: Call = Call(78, 2);
 pub const SHARE_ACKNOWLEDGE: Call = Call(79, 2);
 pub const DESCRIBE_SHARE_OFFSETS: Call = Call(90, 1);
 pub const ALTER_SHARE_OFFSETS: Call = Call(91, 0);
+pub const DELETE_SHARE_OFFSETS: Call = Call(92, 0);
 
 pub const DESCRIBE_QUORUM: Call = Call(55, 2);
 pub const ADD_RAFT_VOTER: Call = Call(80, 1);

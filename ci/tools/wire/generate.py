@@ -268,6 +268,12 @@ OWN_TAG = {"versions": "0+", "taggedVersions": "0+", "tag": 10000}
 OWN_FIELDS = {
     "OffsetCommitValue": [{"name": "Mirrored", "type": "bool", **OWN_TAG, "versions": "4+", "taggedVersions": "4+"}],
     "StreamsGroupMemberMetadataValue": [{"name": "ShutdownBy", "type": "string", **OWN_TAG}],
+    "DeleteShareGroupOffsetsRequest": [{"name": "Chosen", "type": "ChosenRecords", **OWN_TAG, "fields": [
+        {"name": name, "type": kind, "versions": "0+"} for name, kind in (
+            ("Action", "int8"), ("TopicName", "string"), ("PartitionIndex", "int32"), ("StartOffset", "int64"),
+            ("EndOffset", "int64"))
+    ]}],
+    "DeleteShareGroupOffsetsResponse": [{"name": "ChangedRecords", "type": "int64", "default": "-1", **OWN_TAG}],
     "DescribeShareGroupOffsetsRequest": [{"name": "IncludeDetails", "type": "bool", **OWN_TAG},
                                          {"name": "ListedRecords", "type": "int32", **OWN_TAG, "tag": 10001}],
     "DescribeShareGroupOffsetsResponsePartition": [{"name": "Details", "type": "ShareDetails", **OWN_TAG, "fields": [

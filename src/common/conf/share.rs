@@ -72,6 +72,14 @@ pub struct ShareSettings {
     pub copies_record: bool,
 }
 
+/// Whether a topic with these settings takes dead letters.
+#[must_use]
+pub fn takes_letters(configs: &SortedMap<String, String>) -> bool {
+    configs
+        .get("errors.deadletterqueue.group.enable")
+        .is_some_and(|it| it.trim().eq_ignore_ascii_case("true"))
+}
+
 impl ShareSettings {
     /// Combines the settings of a group, which were checked before, with those of the broker.
     #[must_use]

@@ -69,6 +69,8 @@ families! {
         "Records that were rejected or out of deliveries, and got no dead letter.";
     Counter SHARE_EXPIRED = "share_expired_total",
         "Unfinished offsets that retention or DeleteRecords has removed.";
+    Counter SHARE_CUT_DELAYS = "share_cut_delays_total",
+        "Records whose delay was cut to 7 days.";
     Counter SHARE_INVALID_HEADERS = "share_invalid_headers_total",
         "Records whose header deliver-at isn't a time.";
     Gauge FINDINGS = "findings", "Problems of this node and of its clients and groups, by kind and level.";

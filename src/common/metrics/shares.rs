@@ -19,6 +19,8 @@ pub struct ShareCounts {
     pub given_up: u64,
     /// Unfinished offsets that retention or DeleteRecords has removed.
     pub expired: u64,
+    /// Records that will be delivered before the time in their headers. Other brokers don't get this number.
+    pub cut_delays: u64,
 }
 
 /// How far a group has come in a partition.
@@ -125,6 +127,8 @@ impl ShareStatus {
                     self.retention_percent
                 )
             }),
+            (self.counts.cut_delays > 0 && self.progress.delayed + blocked > 0)
+                .then(|| format!("delays were cut to the limit of 7 days: {}", self.counts.cut_delays)),
             self.is_paused.then(|| "the group is paused".to_owned()),
             self.lacks_memory().then(|| "too many records are unfinished".to_owned()),
             (is_full && blocked > 0).then(|| {

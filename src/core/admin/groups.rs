@@ -275,12 +275,23 @@ pub fn offset_records(group: &str, require_stable: bool) -> Operation<Vec<Offset
 /// Commits offsets as a member with its epoch. A coordinator accepts a commit without a member only while the group is
 /// empty.
 pub fn commit(group: &str, offsets: &SortedMap<Place, i64>, member: Option<(&str, i32)>) -> Operation<()> {
+    commit_with_metadata(group, offsets, member, "")
+}
+
+/// Like `commit`, and stores a text with each offset.
+pub fn commit_with_metadata(
+    group: &str,
+    offsets: &SortedMap<Place, i64>,
+    member: Option<(&str, i32)>,
+    metadata: &str,
+) -> Operation<()> {
     let partitions = offsets.iter().map(|(place, at)| {
         (
             place,
             OffsetCommitRequestPartition {
                 partition_index: place.1,
                 committed_offset: *at,
+                committed_metadata: Some(metadata.into()),
                 ..Default::default()
             },
         )

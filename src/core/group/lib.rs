@@ -33,6 +33,7 @@ pub use partition::{OFFSETS_TOPIC, partition_of};
 pub use record::{GroupRecord, is_offset_key, lower_commit};
 pub use ringlog_streams::Lookup;
 pub use settings::{
-    GroupSettings, Leaders, MigrationPolicy, Now, OwnSettings, StreamsSettingsTable, TopicAccess,
+    GroupSettings, Leaders, LetterTopics, MigrationPolicy, Now, OwnSettings, StreamsSettingsTable,
+    TopicAccess,
 };
 pub use streams::{StreamsHeartbeat, StreamsHeartbeatReply};

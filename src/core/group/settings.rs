@@ -91,6 +91,16 @@ impl fmt::Debug for Leaders {
     }
 }
 
+/// Looks up whether a topic takes dead letters.
+#[derive(Clone)]
+pub struct LetterTopics(pub Rc<dyn Fn(&str) -> bool>);
+
+impl fmt::Debug for LetterTopics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("LetterTopics")
+    }
+}
+
 /// Settings of a coordinator. A change takes effect with the next event.
 #[derive(Clone, Debug)]
 pub struct GroupSettings {
@@ -127,9 +137,16 @@ pub struct GroupSettings {
     /// Checks topic permissions; `None` if every client may see every topic.
     pub topic_access: Option<Rc<dyn TopicAccess>>,
     pub leaders: Leaders,
+    pub letter_topics: LetterTopics,
 }
 
 impl GroupSettings {
+    /// Whether a group's offsets in a topic say which dead letters were replayed. These offsets never expire, because the
+    /// next replay would run the old letters again.
+    pub(super) fn is_replay_position(&self, group: &str, topic: &str) -> bool {
+        group.ends_with(ringlog_share::replay::POSITION_SUFFIX) && (self.letter_topics.0)(topic)
+    }
+
     /// The session timeout of a group's members (consumer protocol).
     pub(super) fn session_ms(&self, group: &str) -> u64 {
         self.group_overrides.get(group).and_then(|own| own.session_ms).unwrap_or(self.consumer_session_ms)
@@ -147,6 +164,7 @@ impl Default for GroupSettings {
         GroupSettings {
             topic_access: None,
             leaders: Leaders(Rc::new(|_| NodeId(0))),
+            letter_topics: LetterTopics(Rc::new(|_| false)),
             initial_rebalance_delay_ms: 3000,
             session_timeout_min_ms: 6000,
             session_timeout_max_ms: 1_800_000,

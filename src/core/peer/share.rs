@@ -4,7 +4,8 @@ use crate::codec::{Detached, Peer};
 use ringlog_base::{Call, LeaderEpoch, TopicPartition};
 use ringlog_share::MemberKey;
 use ringlog_share::call::{
-    LoadedState, PersistCall, PersistOp, Refresh, ShareReply, ShareRequest, StateEpoch, StateOp, StateWrite,
+    Intervention, LoadedState, PersistCall, PersistOp, Presence, RecordAction, Refresh, ShareReply,
+    ShareRequest, StateEpoch, StateOp, StateWrite,
 };
 use ringlog_wire::generated::describe_share_group_offsets_response::ShareDetails;
 use ringlog_wire::layout::{Absent, Codec, Decoded};
@@ -20,6 +21,18 @@ enums! {
         1 Done,
         2 Loaded(state),
         3 Position { start, lag, details },
+        20 Members(presences),
+        21 Changed(count),
+    }
+    Presence {
+        0 Member,
+        1 Left,
+        2 TimedOut,
+        3 Unknown,
+    }
+    RecordAction {
+        0 Release,
+        1 Remove,
     }
 }
 
@@ -29,6 +42,7 @@ structs! {
     LoadedState { epoch, end, chunks }
     StateWrite { epoch, version, start, end, replaces_from, chunks }
     Refresh { group: Detached, generation, is_started, has_members, listed: Absent }
+    Intervention { group: Detached, generation, action, from, upto }
 }
 
 values! {
@@ -53,6 +67,7 @@ fn put_request(w: &mut Writer, request: &ShareRequest) {
         ShareRequest::State { group, partition, op } => match op {
             StateOp::Load(leader_epoch) => put_subject(1, group, *partition, w).i32(leader_epoch.0),
             StateOp::Write(write) => Peer::put(put_subject(2, group, *partition, w), write),
+            StateOp::FindMembers(members) => Peer::put(put_subject(20, group, *partition, w), members),
             StateOp::Open(start) => put_subject(6, group, *partition, w).i64(*start),
             StateOp::Verify(generation) => put_subject(7, group, *partition, w).i64(generation.0),
         },
@@ -70,6 +85,10 @@ fn put_request(w: &mut Writer, request: &ShareRequest) {
             Peer::put(w, refresh);
             (refresh.listed > 0).then(|| w.u16(refresh.listed));
         }
+        ShareRequest::Intervene(intervention) => {
+            w.i8(21);
+            Peer::put(w, intervention);
+        }
         ShareRequest::Append(batch) => {
             w.i8(4);
             w.nullable_bytes(Some(batch), true);
@@ -80,13 +99,14 @@ fn put_request(w: &mut Writer, request: &ShareRequest) {
 fn read_request(r: &mut Reader) -> Decoded<ShareRequest> {
     let code = r.i8()?;
     Ok(match code {
-        1 | 2 | 6 | 7 => ShareRequest::State {
+        1 | 2 | 6 | 7 | 20 => ShareRequest::State {
             group: r.string(true)?.detached(),
             partition: r.topic_partition()?,
             op: match code {
                 1 => StateOp::Load(LeaderEpoch(r.i32()?)),
                 2 => StateOp::Write(Peer::get(r)?),
                 6 => StateOp::Open(r.i64()?),
+                20 => StateOp::FindMembers(Peer::get(r)?),
                 _ => StateOp::Verify(StateEpoch(r.i64()?)),
             },
         },
@@ -106,6 +126,7 @@ fn read_request(r: &mut Reader) -> Decoded<ShareRequest> {
             ShareRequest::Refresh(Refresh { listed, ..refresh })
         }
         4 => ShareRequest::Append(r.bytes(true)?),
+        21 => ShareRequest::Intervene(Peer::get(r)?),
         _ => return Err(DecodeError::Value),
     })
 }
@@ -152,4 +173,40 @@ pub(super) fn examples() -> (Vec<Call<ShareRequest>>, Vec<ShareReply>) {
     ];
     let partition = TopicPartition { partition: PartitionIndex(10), ..partition };
     (ops.map(|op| Call { partition, op }).into(), replies)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringlog_base::{PartitionIndex, TopicId};
+
+    fn bytes_of<T: PartialEq + std::fmt::Debug>(value: &T) -> Vec<u8>
+    where
+        Peer: Codec<T>,
+    {
+        let mut w = Writer::new();
+        Peer::put(&mut w, value);
+        let bytes = w.into_pieces().concat();
+        assert_eq!(Peer::get(&mut Reader::new(bytes.clone().into())).as_ref(), Ok(value));
+        bytes
+    }
+
+    #[test]
+    fn calls_about_locks_keep_their_bytes() {
+        let long = i64::to_be_bytes;
+        let partition = TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(2) };
+        let find = ShareRequest::State {
+            group: "g".into(),
+            partition,
+            op: StateOp::FindMembers(vec![MemberKey(3)]),
+        };
+        assert_eq!(bytes_of(&find), [&[20, 2, b'g'][..], &[1; 16], &[0, 0, 0, 2, 2], &long(3)].concat());
+        let (generation, action) = (StateEpoch(3), RecordAction::Remove);
+        let remove =
+            ShareRequest::Intervene(Intervention { group: "g".into(), generation, action, from: 4, upto: 5 });
+        assert_eq!(bytes_of(&remove), [&[21, 2, b'g'][..], &long(3), &[1], &long(4), &long(5)].concat());
+        let all = vec![Presence::Member, Presence::Left, Presence::TimedOut, Presence::Unknown];
+        assert_eq!(bytes_of(&ShareReply::Members(all)), [20, 5, 0, 1, 2, 3]);
+        assert_eq!(bytes_of(&ShareReply::Changed(6)), [&[21][..], &long(6)].concat());
+    }
 }

@@ -65,9 +65,22 @@ pub enum StateOp {
     Open(Offset),
     /// Succeeds if this is the present generation. FENCED_STATE_EPOCH is certain, even from a deposed coordinator.
     Verify(StateEpoch),
+    /// Reply with the `Presence` of each of these holders of locks. Needs `MetadataVersion::V0_4`.
+    FindMembers(Vec<MemberKey>),
     /// Like `PersistOp::Load`. Only a leader of 0.3.0 sends this and `Write`, while `__share_group_state` can't be created.
     Load(LeaderEpoch),
     Write(StateWrite),
+}
+
+/// What a group's coordinator knows about the holder of a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Presence {
+    Member,
+    Left,
+    /// The member's heartbeats have stopped.
+    TimedOut,
+    /// The holder is no member. It has never been one, or this coordinator doesn't remember its end.
+    Unknown,
 }
 
 /// A call to a share coordinator about the state of one share partition.
@@ -102,6 +115,8 @@ pub enum ShareRequest {
     Persist(PersistCall),
     /// To a consumed partition.
     Refresh(Refresh),
+    /// To a consumed partition. The reply comes when the change is durable. Needs `MetadataVersion::V0_4`.
+    Intervene(Intervention),
     /// To a partition of a dead letter topic: append this batch with `acks=all`.
     Append(Bytes),
 }
@@ -116,6 +131,44 @@ pub struct Refresh {
     pub has_members: bool,
     /// The position lists this many records of each `RecordState`.
     pub listed: u16,
+}
+
+/// What an operator does to unfinished records. The number is the code in DeleteShareGroupOffsets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecordAction {
+    /// Ends their locks and delays.
+    Release = 0,
+    /// Finishes them, without dead letters.
+    Remove = 1,
+}
+
+impl RecordAction {
+    /// What the action does to some records, for a person to confirm.
+    #[must_use]
+    pub fn step(self, records: &dyn std::fmt::Display) -> String {
+        match self {
+            RecordAction::Release => {
+                format!(
+                    "the held and delayed records of {records} will be delivered now, even if their jobs still run"
+                )
+            }
+            RecordAction::Remove => {
+                format!(
+                    "the unfinished records of {records} will count as finished, without a delivery or a dead letter"
+                )
+            }
+        }
+    }
+}
+
+/// An operator's change of the unfinished records from `from` up to `upto`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Intervention {
+    pub group: Str,
+    pub generation: StateEpoch,
+    pub action: RecordAction,
+    pub from: Offset,
+    pub upto: Offset,
 }
 
 /// A member of a share group.
@@ -156,7 +209,14 @@ pub enum ShareReply {
     Failed(ErrorCode),
     Done,
     Loaded(LoadedState),
-    Position { start: Offset, lag: i64, details: Box<ShareDetails> },
+    Position {
+        start: Offset,
+        lag: i64,
+        details: Box<ShareDetails>,
+    },
+    Members(Vec<Presence>),
+    /// The number of offsets that an `Intervention` has changed.
+    Changed(u64),
 }
 
 /// What a group's coordinator knows about one share partition.

@@ -226,23 +226,13 @@ fn given_offsets(body: &Value) -> Result<Offsets, Problem> {
 }
 
 /// The committed offsets of a group in these partitions.
-pub(crate) fn committed(
-    cluster: &Cluster<'_>,
-    group: &str,
-    topic: &str,
-    wanted: &Offsets,
-) -> Result<Offsets, Problem> {
+fn committed(cluster: &Cluster<'_>, group: &str, topic: &str, wanted: &Offsets) -> Result<Offsets, Problem> {
     let places: Vec<Place> = wanted.keys().map(|partition| (topic.to_owned(), *partition)).collect();
     let found = cluster.run(groups::committed_offsets(group, Some(&places)))?;
     Ok(found.into_iter().map(|((_, partition), offset)| (partition, offset)).collect())
 }
 
-pub(crate) fn commit(
-    cluster: &Cluster<'_>,
-    group: &str,
-    topic: &str,
-    wanted: &Offsets,
-) -> Result<(), Problem> {
+fn commit(cluster: &Cluster<'_>, group: &str, topic: &str, wanted: &Offsets) -> Result<(), Problem> {
     let offsets =
         wanted.iter().map(|(partition, offset)| ((topic.to_owned(), *partition), *offset)).collect();
     let coordinator = cluster.coordinator(CoordinatorType::Group, group)?;

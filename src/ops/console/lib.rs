@@ -53,6 +53,7 @@ use calls::{Cluster, Problem};
 use ringlog_base::memory::Pool;
 use ringlog_http::Page;
 use ringlog_schemas::SchemaRegistry;
+use ringlog_share::call::RecordAction;
 use serde_json::{Value, json};
 use space::SpaceHistory;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -102,6 +103,10 @@ impl Console {
             "groups" => groups::list(&cluster),
             "group" => groups::describe(&cluster, query),
             "queue" => queues::records(&cluster, query),
+            "record-key" => {
+                let _reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
+                queues::key(&cluster, query, &self.work_memory)
+            }
             "broker" => broker::describe(&cluster, query),
             "held" => topic::held(&cluster, query),
             "acls" => acls::list(&cluster),
@@ -129,6 +134,8 @@ impl Console {
             "group-offsets" => &changes::set_offsets,
             "pause" => &queues::set_paused,
             "replay" => &replay,
+            "release-record" => &|cluster, body| queues::change_record(cluster, body, RecordAction::Release),
+            "remove-record" => &|cluster, body| queues::change_record(cluster, body, RecordAction::Remove),
             "produce" => &produce::produce,
             "add-acls" => &acls::add,
             "remove-acl" => &acls::remove,

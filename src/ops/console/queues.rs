@@ -1,11 +1,11 @@
 //! The daily work with a share group: its waiting records, its pause, and the replay of its dead letters.
 
 use super::calls::{Cluster, Problem};
-use super::changes::{self, is_preview, report, text};
+use super::changes::{is_preview, number, report, text};
 use super::messages::wait_for_memory;
 use super::query::Query;
 use super::reading::{Reading, consumer_conf, leader_of};
-use super::topic::{Offsets, find, offsets};
+use super::topic::{find, offsets};
 use bytes::Bytes;
 use futures_lite::future::block_on;
 use ringlog_admin::consumer::{Consumer, Found};
@@ -16,7 +16,8 @@ use ringlog_admin::settings::{self, Resource, Setting, value_of};
 use ringlog_admin::shares::{self, LETTERS_TOPIC, PAUSED, known};
 use ringlog_base::memory::{Pool, WorkMemory};
 use ringlog_base::{Order, plural};
-use ringlog_share::replay::{Place, Replay, ReplayClient, Stored, position_group};
+use ringlog_share::call::RecordAction;
+use ringlog_share::replay::{Mode, Passed, Place, Replay, ReplayClient, Stored, position_group, read_keys};
 use ringlog_share::{MemberKey, RecordState};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -62,6 +63,44 @@ pub(crate) fn records(cluster: &Cluster<'_>, query: &Query) -> Result<Value, Pro
     )
 }
 
+fn record_at(topic: &str, partition: Option<i64>, offset: Option<i64>) -> Result<(Place, i64), Problem> {
+    match (partition.and_then(|it| i32::try_from(it).ok()), offset) {
+        (Some(partition), Some(offset)) if (0..i64::MAX).contains(&offset) => {
+            Ok(((topic.to_owned(), partition), offset))
+        }
+        _ => Err(Problem::Request("A partition and an offset are needed.".to_owned())),
+    }
+}
+
+/// The key of one record. The list lacks the keys, because each would cost a fetch every few seconds.
+pub(crate) fn key(cluster: &Cluster<'_>, query: &Query, pool: &Arc<Pool>) -> Result<Value, Problem> {
+    let (place, offset) =
+        record_at(query.required("topic")?, query.number("partition")?, query.number("offset")?)?;
+    let keys = block_on(read_keys(&mut Client { cluster, pool, memory: None }, &place, &[offset].into()))?;
+    let key = keys
+        .get(&offset)
+        .ok_or_else(|| Problem::Request("The record is gone, or can't be decoded.".to_owned()))?;
+    Ok(json!({ "key": key }))
+}
+
+/// Releases or removes one record of a share group. The body is `{"group", "topic", "partition", "offset"}`.
+pub(crate) fn change_record(
+    cluster: &Cluster<'_>,
+    body: &Value,
+    action: RecordAction,
+) -> Result<Value, Problem> {
+    let (is_preview, group) = (is_preview(body)?, text(body, "group")?);
+    let (place, offset) =
+        record_at(text(body, "topic")?, number(body, "partition")?, number(body, "offset")?)?;
+    if !is_preview
+        && cluster.run(shares::change_records(group, action as i8, &place, &(offset..offset + 1)))? == 0
+    {
+        let why = "Nothing was changed. The record is finished, or has neither a lock nor a delay to end.";
+        return Err(Problem::Request(why.to_owned()));
+    }
+    Ok(report(is_preview, &[action.step(&format_args!("{}:{}@{offset}", place.0, place.1))]))
+}
+
 /// Pauses or resumes a share group. The body is `{"group", "paused"}`.
 pub(crate) fn set_paused(cluster: &Cluster<'_>, body: &Value) -> Result<Value, Problem> {
     let (is_preview, group) = (is_preview(body)?, text(body, "group")?);
@@ -87,7 +126,7 @@ pub(crate) fn replay(cluster: &Cluster<'_>, body: &Value, pool: &Arc<Pool>) -> R
         return Err(Problem::Request(format!("{group} has no topic for dead letters.")));
     }
     let [starts, ends] = offsets(cluster, &find(cluster, &name)?, ReadUncommitted, [EARLIEST, LATEST])?;
-    let replayed = changes::committed(cluster, &position_group(group), &name, &ends)?;
+    let replayed = cluster.run(shares::replay_positions(&position_group(group), &name))?;
     let topics = cluster.run(shares::positions(group, 0))?.into_iter().map(|((topic, _), _)| topic).collect();
     let now_ms = crate::wall_ms();
     let mut replay = Replay {
@@ -95,17 +134,22 @@ pub(crate) fn replay(cluster: &Cluster<'_>, body: &Value, pool: &Arc<Pool>) -> R
         topics,
         letters_max: u64::MAX,
         record_bytes_max: RECORD_BYTES_MAX,
-        is_preview,
+        mode: if is_preview { Mode::Count } else { Mode::Write },
         now_ms,
         ..Replay::default()
     };
+    for topic in replay.destinations() {
+        replay.hazards.extend(cluster.run(shares::replay_hazard(&topic))?.map(|why| (topic, why)));
+    }
     let (mut budget, mut left) = (REPLAYED_MAX, 0);
     for (partition, end) in ends {
-        let start = starts.get(&partition).max(replayed.get(&partition)).map_or(0, |start| *start);
+        let passed = Passed::read(replayed.get(&partition), starts.get(&partition).map_or(0, |start| *start));
+        let start = passed.offset();
         let upto = block_on(replay.run(
             &mut Client { cluster, pool, memory: None },
             &(name.clone(), partition),
-            start..end.min(start + budget),
+            passed,
+            end.min(start + budget),
         ))?;
         (budget, left) = (budget - (upto - start), left + (end - upto).max(0));
     }
@@ -147,7 +191,8 @@ impl ReplayClient for Client<'_> {
         super::produce::send(self.cluster, leader_of(self.cluster, place)?, place, batch).map(drop)
     }
 
-    async fn commit(&mut self, group: &str, (topic, index): &Place, offset: i64) -> Result<(), Problem> {
-        changes::commit(self.cluster, group, topic, &Offsets::from([(*index, offset)]))
+    async fn commit(&mut self, group: &str, place: &Place, passed: &Passed) -> Result<(), Problem> {
+        let offsets = [(place.clone(), passed.offset())].into();
+        self.cluster.run(groups::commit_with_metadata(group, &offsets, None, &passed.metadata()))
     }
 }

@@ -70,6 +70,9 @@ struct RecordHistory {
     /// A member has sent a rejection, in any round.
     was_rejected: bool,
     has_letter: bool,
+    /// When an operator first asked to remove the record, and when a removal in this round was first confirmed.
+    removal_asked_at: Option<Duration>,
+    removed_at: Option<Duration>,
 }
 
 /// What has happened in a run.
@@ -102,6 +105,8 @@ pub(super) struct History {
     /// When fetches were given up. Each may have used up a delivery of any record.
     lost_fetches: Vec<Duration>,
     pub(super) counts: ShareCounts,
+    /// The number of unfinished records that an operator has removed.
+    pub(super) removed: u64,
 }
 
 /// The partitions of a topic that a broker takes itself to lead, with their leader epochs.
@@ -119,6 +124,7 @@ impl History {
             records: SortedMap::new(),
             lost_fetches: Vec::new(),
             counts: ShareCounts::default(),
+            removed: 0,
         }
     }
 
@@ -145,6 +151,20 @@ impl History {
         self.partitions[partition as usize].deleted = before.max(self.deleted(partition));
     }
 
+    pub(super) fn note_removal(
+        &mut self,
+        partition: i32,
+        offsets: Range<Offset>,
+        is_confirmed: bool,
+        now: Duration,
+    ) {
+        for offset in offsets {
+            let record = self.records.entry((partition, offset)).or_default();
+            if is_confirmed { &mut record.removed_at } else { &mut record.removal_asked_at }
+                .get_or_insert(now);
+        }
+    }
+
     pub(super) fn deleted(&self, partition: i32) -> Offset {
         self.partitions[partition as usize].deleted
     }
@@ -153,6 +173,7 @@ impl History {
     pub(super) fn begin_again(&mut self, starts: &[Offset]) {
         self.partitions.iter_mut().zip(starts).for_each(|(partition, start)| partition.start = *start);
         self.records.values_mut().for_each(|it| (it.deliveries, it.has_letter) = (Vec::new(), false));
+        self.records.values_mut().for_each(|it| it.removed_at = None);
         self.lost_fetches.clear();
     }
 
@@ -191,6 +212,8 @@ impl History {
         let due_ms = record.headers.get("deliver-at").map_or(0, |it| it.parse().expect("a time"));
         assert!(!plan.has_delays || due_ms <= fetch.wall_ms, "{place:?} is early: {due_ms}, {fetch:?}");
         self.note_stored(partition, record);
+        let is_removed = self.records[&place].removed_at.is_some_and(|at| at <= fetch.sent_at);
+        assert!(!is_removed || fetch.is_deposed, "{place:?} was removed before {fetch:?}");
         let deliveries = &mut self.records.get_mut(&place).expect("it was just noted").deliveries;
         for before in deliveries.iter().filter(|_| plan.is_ordered || !fetch.is_deposed) {
             let (Some((outcome, said_at)), Some(confirmed_at)) = (before.said, before.confirmed_at) else {
@@ -272,6 +295,7 @@ impl History {
         let is_used_up =
             |count: i16, since| count as usize + lost_since(since) >= self.plan.deliveries_max as usize;
         has_said(Outcome::Accept)
+            || record.removal_asked_at.is_some_and(|when| when <= at)
             || match self.plan.has_letters {
                 true => record.has_letter,
                 false if record.deliveries.is_empty() => is_used_up(0, Duration::ZERO),
@@ -313,9 +337,11 @@ impl History {
         }
     }
 
-    /// Checks that no two members have held records of one key at the same time. A deletion ends a lock.
+    /// Checks that no two members have held records of one key at the same time. A deletion or a removal ends a lock.
     fn check_locks(&self, records: &[(Place, &RecordHistory)]) {
-        let kept = records.iter().filter(|(place, _)| place.1 >= self.deleted(place.0));
+        let kept = records
+            .iter()
+            .filter(|(place, it)| place.1 >= self.deleted(place.0) && it.removal_asked_at.is_none());
         let mut locks: Vec<_> =
             kept.flat_map(|(place, it)| it.deliveries.iter().map(move |it| (place, it))).collect();
         locks.retain(|(_, it)| it.fetch.answered_at < it.held_until);

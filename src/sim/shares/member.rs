@@ -70,6 +70,7 @@ pub(super) async fn work(caller: Caller) {
             (member.id, member.epoch, member.held) = (new_id(), 0, Vec::new());
         }
     }
+    queue.history.borrow_mut().let_go(&member.held, queue.exec.now());
     member.heartbeat(-1).await;
 }
 

@@ -9,6 +9,7 @@ mod admin;
 mod caller;
 mod history;
 mod member;
+mod operator;
 mod record;
 mod tests;
 mod writer;

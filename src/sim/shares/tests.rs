@@ -1,13 +1,15 @@
 //! The share group on a single broker. `cluster::shares` runs it on clusters.
 
-use super::{Queue, ShareCounts, SharePlan};
+use super::caller::Caller;
+use super::{Queue, ShareCounts, SharePlan, operator};
 use crate::exec::Exec;
 use crate::workload::{SimRun, draw_settings};
 use ringlog_conf::ConfigLayers;
 use ringlog_seeds::Seeds;
 
-fn run(seed: u64) -> ShareCounts {
-    let (exec, mut layers, mut counts) = (Exec::new(seed), ConfigLayers::default(), ShareCounts::default());
+/// Also returns the number of records that the operator has removed.
+fn run(seed: u64, has_operator: bool) -> (ShareCounts, u64) {
+    let (exec, mut layers, mut counts) = (Exec::new(seed), ConfigLayers::default(), Default::default());
     draw_settings(&exec, &mut layers);
     let plan = SharePlan::draw(&exec, seed, 3000, &mut layers);
     let run = SimRun::new(&exec, layers);
@@ -26,15 +28,29 @@ fn run(seed: u64) -> ShareCounts {
     };
     run.run_to_end(async {
         run.node.start().await;
-        counts = Queue::create(&exec, plan, std::slice::from_ref(&run.node), 1).await.run(faults).await;
+        let queue = Queue::create(&exec, plan, std::slice::from_ref(&run.node), 1).await;
+        let disturb = async || {
+            if has_operator {
+                queue.spawn(&queue.writers, operator::remove_records(Caller::new(&queue)));
+            }
+            faults().await;
+        };
+        counts = (queue.run(disturb).await, queue.history.borrow().removed);
     });
     counts
 }
 
 #[test]
 fn a_share_group_finishes_each_record_once() {
-    let runs = Seeds::new(2, 300).run(run);
+    let runs = Seeds::new(2, 300).run(|seed| run(seed, false).0);
     runs.assert_mean_above(50.0, "accepted records", |run| run.accepted);
     runs.assert_mean_above(10.0, "redeliveries", |run| run.redelivered);
     runs.assert_mean_above(2.0, "dead letters", |run| run.letters);
+}
+
+#[test]
+fn removed_records_stay_removed_and_all_others_are_finished() {
+    Seeds::new(2, 100)
+        .run(|seed| run(seed, true).1)
+        .assert_mean_above(2.0, "removed records", |count| *count);
 }

@@ -22,7 +22,9 @@ use ringlog_replica::call::{MarkOp, PartitionOp, PartitionReply, ReadOp};
 use ringlog_replica::{FetchPosition, IsrProposal, WaitingFetch};
 use ringlog_security::quota::Limit;
 use ringlog_security::sasl::Revocation;
-use ringlog_share::call::{PersistCall, Refresh, ShareOp, ShareOpReply, ShareReply, ShareRequest};
+use ringlog_share::call::{
+    Intervention, PersistCall, Refresh, ShareOp, ShareOpReply, ShareReply, ShareRequest,
+};
 use ringlog_share::{Acquired, MemberKey};
 use ringlog_tier::packing::Lifetime;
 use ringlog_txn::call::{TxnOp, TxnReply, VerifyOp};
@@ -224,6 +226,12 @@ pub enum ToShares {
         from: Origin,
         partition: TopicPartition,
         refresh: Refresh,
+    },
+    /// Execute `ShareRequest::Intervene`. The answer is a list of one `ShareReply`.
+    Intervene {
+        from: Origin,
+        partition: TopicPartition,
+        intervention: Box<Intervention>,
     },
     /// The high watermarks of these partitions have moved.
     Advanced(Vec<TopicPartition>),

@@ -10,11 +10,12 @@ use ringlog_base::{
 use ringlog_cluster::{NO_LEADER, Topic};
 use ringlog_conf::AuthorizerSettings;
 use ringlog_conf::group::GroupOverrides;
+use ringlog_conf::share::takes_letters;
 use ringlog_conf::streams::StreamsSettings;
 use ringlog_group::call::{ClientIdentity, GroupOp, GroupReply};
 use ringlog_group::rebalance_history::Rebalance;
 use ringlog_group::{
-    CommittedOffset, GroupCoordinator, GroupJob, GroupRecord, GroupSettings, Leaders, Lookup,
+    CommittedOffset, GroupCoordinator, GroupJob, GroupRecord, GroupSettings, Leaders, LetterTopics, Lookup,
     MigrationPolicy, OFFSETS_TOPIC, OwnSettings, StreamsSettingsTable, TopicAccess, TopicChange, Topics,
 };
 use ringlog_peer::query::{Answer, EncodedAnswer, Query, ReadPosition, SLICE};
@@ -84,8 +85,7 @@ impl CoordinatorMachine for GroupCoordinator {
         self.set_record_bytes_max(bytes_max);
         step(self);
         for group in self.take_expired_groups() {
-            let what =
-                "a share group has expired, because it has had no members for offsets.retention.minutes";
+            let what = "a share group has expired, because it has neither members nor positions";
             tracing::info!(group = group.as_str(), "{what}");
         }
         if let Some(group) = self.take_oversized_group()
@@ -157,8 +157,12 @@ fn settings(node: &NodeContext, record_bytes_max: usize) -> GroupSettings {
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let view = node.view().clone();
     let leader = move |key| view.read().partition(key).map_or(NO_LEADER, |entry| entry.leader);
+    let view = node.view().clone();
+    let is_for_letters =
+        move |name: &str| view.read().topic(name).is_some_and(|it| takes_letters(&it.configs));
     GroupSettings {
         leaders: Leaders(Rc::new(leader)),
+        letter_topics: LetterTopics(Rc::new(is_for_letters)),
         initial_rebalance_delay_ms: millis(conf.initial_rebalance_delay),
         session_timeout_min_ms: conf.session_timeout_min_ms,
         session_timeout_max_ms: conf.session_timeout_max_ms,
@@ -280,9 +284,7 @@ impl CoordinatorHost<GroupCoordinator> {
             self.node().world().sleep(REFRESH_PAUSE).await;
             for key in self.keys() {
                 let mut calls = Vec::new();
-                self.with_ready(key, |it| {
-                    calls.extend(it.share_states().map(|(group, state)| state.refresh(group, 0)))
-                });
+                self.with_ready(key, |it| calls = it.share_refreshes(self.node().now()));
                 self.node().call_leaders(calls).await;
             }
         }

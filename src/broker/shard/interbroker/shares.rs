@@ -103,15 +103,26 @@ impl InterBroker {
             }
             ShareRequest::Persist(op) => self.node.call_here(Call { partition, op }).await,
             ShareRequest::Refresh(refresh) => {
-                let message = |from| ToShares::Refresh { from, partition, refresh };
-                let mut replies: Vec<ShareReply> =
-                    self.node.ask(owner_shard(partition, self.node.shards()), message).await;
-                replies.remove(0)
+                self.ask_shares(partition, |from| ToShares::Refresh { from, partition, refresh }).await
+            }
+            ShareRequest::Intervene(intervention) => {
+                let intervention = Box::new(intervention);
+                self.ask_shares(partition, |from| ToShares::Intervene { from, partition, intervention }).await
             }
             ShareRequest::Append(batch) => {
                 self.append(partition, batch).await.map_or_else(ShareReply::Failed, |()| ShareReply::Done)
             }
         }
+    }
+
+    async fn ask_shares(
+        &self,
+        partition: TopicPartition,
+        message: impl FnOnce(Origin) -> ToShares,
+    ) -> ShareReply {
+        let mut replies: Vec<ShareReply> =
+            self.node.ask(owner_shard(partition, self.node.shards()), message).await;
+        replies.remove(0)
     }
 
     async fn append(&self, partition: TopicPartition, batch: Bytes) -> Result<(), ErrorCode> {

@@ -1,5 +1,5 @@
-//! The work of a share partition for which no request waits: scans for keys and delays, and dead letters. Jobs
-//! decode the batches.
+//! The work of a share partition for which no request waits: scans for keys and delays, dead letters, and the search for
+//! holders that have left. Jobs decode the batches.
 
 use super::hosted::Hosted;
 use super::site::Site;
@@ -7,10 +7,12 @@ use bytes::Bytes;
 use ringlog_base::digest::DigestKey;
 use ringlog_base::memory::WorkMemory;
 use ringlog_base::{Offset, PartitionIndex, TopicPartition};
+use ringlog_cluster::MetadataVersion;
 use ringlog_conf::TopicConf;
+use ringlog_conf::share::takes_letters;
 use ringlog_io::resize_work_memory;
 use ringlog_metrics::shares::LetterProblem;
-use ringlog_share::call::{ShareReply, ShareRequest};
+use ringlog_share::call::{ShareReply, ShareRequest, StateOp};
 use ringlog_share::{DeadLetterJob, LetterFormat, Refusal, ScanJob, SharePartition};
 use ringlog_wire::batch::window_bytes;
 use std::cell::{Cell, RefCell};
@@ -49,11 +51,12 @@ pub(super) struct Problems {
     pub(super) letter: Option<LetterProblem>,
 }
 
-/// Runs at most one task for scans and one for dead letters.
+/// Runs at most one task of each kind.
 pub(super) struct Background {
     site: Rc<Site>,
     is_scanning: Cell<bool>,
     is_sending_letters: Cell<bool>,
+    is_checking_holders: Cell<bool>,
     invalid_headers: Cell<u64>,
     /// Why keys and headers can't be read.
     scan_problem: RefCell<Option<String>>,
@@ -68,6 +71,7 @@ impl Background {
             site,
             is_scanning,
             is_sending_letters,
+            is_checking_holders: Cell::new(false),
             invalid_headers,
             scan_problem,
             letter_problem,
@@ -81,6 +85,28 @@ impl Background {
         if machine.has_dead_records() && !self.is_sending_letters.replace(true) {
             self.site.node.world().spawn(self.clone().dead_letter_task(hosted.clone()));
         }
+    }
+
+    /// Asks the group's coordinator whether the holders of keys are still members, and ends the locks of the others.
+    pub(super) fn check_holders(self: &Rc<Self>, hosted: &Rc<Hosted>) {
+        let asked_ms = self.site.node.now().mono_ms;
+        let holders = hosted.look(|it| it.key_holders(asked_ms)).unwrap_or_default();
+        if holders.is_empty()
+            || self.site.node.view().read().metadata_version() < MetadataVersion::V0_4
+            || self.is_checking_holders.replace(true)
+        {
+            return;
+        }
+        let (this, hosted) = (self.clone(), hosted.clone());
+        self.site.node.world().spawn(async move {
+            if let Some(call) = this.site.to_group(StateOp::FindMembers(holders.clone()))
+                && let ShareReply::Members(found) = this.site.call(call.partition, call.op).await
+            {
+                _ = hosted
+                    .step(|it, _| it.release_departed(asked_ms, &holders.into_iter().zip(found).collect()));
+            }
+            this.is_checking_holders.set(false);
+        });
     }
 
     pub(super) fn problems(&self) -> Problems {
@@ -105,8 +131,13 @@ impl Background {
         let job: ScanJob = self.site.node.run_job(Box::new(job), |_| true).await.into_job();
         drop(memory);
         let scanned = job.finish().map_err(|error| format!("a batch from offset {from} on: {error}"))?;
+        let cut_delays = || hosted.look(|it| it.counts().cut_delays).unwrap_or(0);
+        let cut_before = cut_delays();
         while hosted.step(|machine, now| machine.classify(now, &scanned)) == Ok(true) {
             self.site.node.world().yield_now().await;
+        }
+        if cut_delays() > cut_before {
+            self.site.warn_of_cut_delays(from, cut_delays() - cut_before);
         }
         if scanned.invalid_headers > 0 && hosted.look(|it| it.settings().has_delays) == Some(true) {
             self.invalid_headers.update(|count| count + scanned.invalid_headers);
@@ -186,8 +217,7 @@ impl Background {
     fn letter_partition(&self, name: &str) -> Result<(TopicPartition, TopicConf), LetterProblem> {
         let view = self.site.node.view().read();
         let topic = view.topic(name).ok_or_else(|| LetterProblem::NoTopic { topic: name.to_owned() })?;
-        let is_enabled = topic.configs.get("errors.deadletterqueue.group.enable");
-        if !is_enabled.is_some_and(|value| value.trim().eq_ignore_ascii_case("true")) {
+        if !takes_letters(&topic.configs) {
             return Err(LetterProblem::NotEnabled { topic: name.to_owned() });
         }
         if topic.id == self.site.key.topic {

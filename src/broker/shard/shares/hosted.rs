@@ -111,7 +111,11 @@ impl Hosted {
     pub(super) async fn refresh(self: &Rc<Self>, refresh: &Refresh) -> Result<ShareReply, Refusal> {
         self.site.forget_absent_members();
         self.splits.drop_unused();
-        self.step(|it, now| it.forget_unused_keys(now.mono_ms))?;
+        self.step(|it, now| {
+            it.forget_unused_keys(now.mono_ms);
+            it.forget_revoked(now.mono_ms);
+        })?;
+        self.background.check_holders(self);
         self.observer.position(self, refresh).await
     }
 

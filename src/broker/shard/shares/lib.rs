@@ -9,7 +9,7 @@
 //! | `serve` | acknowledgements and acquisitions |
 //! | `room` | wakes waiting fetches, here and on other brokers |
 //! | `split` | cuts a member's records out of their batches |
-//! | `background` | scans for keys and delays, and dead letters |
+//! | `background` | scans for keys and delays, dead letters, and the keys of members that have left |
 //! | `status` | what operators see |
 
 mod background;
@@ -112,6 +112,11 @@ impl Shares {
                     .inspect(|hosted| hosted.require(refresh.generation, out));
                 let hosted = refresh.is_started.then(|| self.open(partition, &refresh.group));
                 world.spawn(self.clone().answer_refresh(from, hosted, refresh));
+            }
+            ToShares::Intervene { from, partition, intervention } => {
+                self.find(partition, &intervention.group)
+                    .inspect(|it| it.require(intervention.generation, out));
+                world.spawn(self.clone().answer_intervention(from, partition, *intervention));
             }
             ToShares::Advanced(partitions) => {
                 self.of_partitions(&partitions).iter().for_each(|hosted| _ = hosted.change(out, |_, _| ()));

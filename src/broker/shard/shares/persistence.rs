@@ -43,11 +43,11 @@ struct StateClient<'a> {
 
 impl StateClient<'_> {
     async fn read_state(&self) -> Result<LoadedState, Refusal> {
-        let open = || self.to_group(StateOp::Open(NOT_STARTED));
+        let open = || self.site.to_group(StateOp::Open(NOT_STARTED));
         let mut origin = loaded(self.call_coordinator(open).await?)?;
         if origin.end == NOT_STARTED {
             let start = self.first_offset().await?;
-            origin = loaded(self.call_coordinator(|| self.to_group(StateOp::Open(start))).await?)?;
+            origin = loaded(self.call_coordinator(|| self.site.to_group(StateOp::Open(start))).await?)?;
         }
         self.hosted.begin_load(origin.epoch);
         let load = || {
@@ -134,11 +134,6 @@ impl StateClient<'_> {
 
     async fn write(&self, write: StateWrite) -> Result<ShareReply, Refusal> {
         self.call_coordinator(|| self.to_share_coordinator(PersistOp::Write(write.clone()))).await
-    }
-
-    fn to_group(&self, op: StateOp) -> Option<Call<ShareRequest>> {
-        let op = ShareRequest::State { group: self.site.group.clone(), partition: self.site.key, op };
-        Some(Call { partition: self.site.node.view().group_partition(&self.site.group)?, op })
     }
 
     fn to_share_coordinator(&self, op: PersistOp) -> Option<Call<ShareRequest>> {

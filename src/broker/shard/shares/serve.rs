@@ -9,7 +9,7 @@ use ringlog_io::TimeSlice;
 use ringlog_shard_context::message::{ShareAttempt, ShareAttempted, TaskAnswer};
 use ringlog_shard_context::rounds::detach_short;
 use ringlog_share::acknowledgement::Acknowledgements;
-use ringlog_share::call::{Fetched, Refresh, ShareMember, ShareOpReply, ShareReply};
+use ringlog_share::call::{Fetched, Intervention, Refresh, ShareMember, ShareOpReply, ShareReply};
 use ringlog_share::{Acquisition, MemberKey, Refusal, SharePartition};
 use std::rc::Rc;
 use std::time::Duration;
@@ -21,6 +21,9 @@ const PERSIST_WAIT: Duration = Duration::from_secs(20);
 /// How long a fetch, or the question of a coordinator, waits for the states that it has begun to load. Later fetches don't
 /// wait, so that a partition whose coordinator is away holds up no others.
 const LOAD_WAIT: Duration = Duration::from_secs(1);
+
+/// How long an operator's change waits to be stored. A broker that has forwarded the call waits for 5 s.
+const INTERVENTION_WAIT: Duration = Duration::from_secs(4);
 
 /// A fetch looks at the clock after this many partitions that have nothing for it.
 const SKIPPED_PER_CHECK: usize = 256;
@@ -153,6 +156,29 @@ impl Shares {
             room.step(|room| room.recall(member.key));
         }
         self.answer(from, Box::new(result));
+    }
+
+    pub(super) async fn answer_intervention(
+        self: Rc<Self>,
+        from: Origin,
+        key: TopicPartition,
+        asked: Intervention,
+    ) {
+        let Intervention { group, action, from: first, upto, .. } = asked;
+        let (until, code) = (self.node.world().mono() + INTERVENTION_WAIT, |(error, _): Refusal| error);
+        let outcome = async {
+            let hosted = self.open(key, &group).map_err(code)?;
+            self.node.within(INTERVENTION_WAIT, hosted.loaded()).await;
+            let (count, version) =
+                hosted.step(|it, _| (it.intervene(action, &(first..upto)), it.version())).map_err(code)?;
+            if let Ok(count @ 1..) = count {
+                let (group, partition) = (group.as_str(), self.node.name_of(key));
+                let what = "an operator has released or removed records of a share group";
+                tracing::info!(?group, %partition, ?action, first, last = upto - 1, count, "{what}");
+            }
+            hosted.durable(version, until, |_| false).await.map_err(code).and(count)
+        };
+        self.answer(from, vec![outcome.await.map_or_else(ShareReply::Failed, ShareReply::Changed)]);
     }
 
     pub(super) async fn answer_refresh(

@@ -1,11 +1,11 @@
 //! What never changes about a share partition.
 
 use super::room::Room;
-use ringlog_base::{Call, LeaderEpoch, TopicPartition};
+use ringlog_base::{Call, LeaderEpoch, Offset, TopicPartition};
 use ringlog_shard_context::log_access::ShareLog;
 use ringlog_shard_context::node::NodeContext;
 use ringlog_share::ShareSettings;
-use ringlog_share::call::{ShareReply, ShareRequest};
+use ringlog_share::call::{ShareReply, ShareRequest, StateOp};
 use ringlog_wire::Str;
 use std::rc::Rc;
 
@@ -31,6 +31,21 @@ impl Site {
     /// Calls the leader of a partition, on any broker.
     pub(super) async fn call(&self, partition: TopicPartition, op: ShareRequest) -> ShareReply {
         self.node.call_leaders(vec![Call { partition, op }]).await.remove(0)
+    }
+
+    /// A call to the group's coordinator.
+    pub(super) fn to_group(&self, op: StateOp) -> Option<Call<ShareRequest>> {
+        let op = ShareRequest::State { group: self.group.clone(), partition: self.key, op };
+        Some(Call { partition: self.node.view().group_partition(&self.group)?, op })
+    }
+
+    /// Unlike the lines of `warn`, this line has no condition, so doctor shows the line itself.
+    pub(super) fn warn_of_cut_delays(&self, from: Offset, records: u64) {
+        if let Some(suppressed) = self.node.may_log("cut delay") {
+            let (group, partition) = (self.group.as_str(), self.node.name_of(self.key));
+            let what = "a header deliver-at is more than 7 days ahead; the delay is cut to 7 days";
+            tracing::warn!(?group, %partition, from, records, suppressed, "{what}");
+        }
     }
 
     pub(super) fn forget_absent_members(&self) {

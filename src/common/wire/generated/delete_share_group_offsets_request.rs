@@ -6,6 +6,7 @@ use crate::{Decode, DecodeError, Encode, EncodeError, Reader, Str, Writer};
 pub struct DeleteShareGroupOffsetsRequest {
     pub group_id: Str,
     pub topics: Vec<DeleteShareGroupOffsetsRequestTopic>,
+    pub chosen: ChosenRecords,
 }
 
 impl Decode for DeleteShareGroupOffsetsRequest {
@@ -18,7 +19,13 @@ impl Decode for DeleteShareGroupOffsetsRequest {
         let mut out = DeleteShareGroupOffsetsRequest::default();
         out.group_id = r.string(flexible)?;
         out.topics = array(r, flexible, |r| Ok(DeleteShareGroupOffsetsRequestTopic::decode(r, version)?))?;
-        r.skip_tagged_fields()?;
+        r.tagged_fields(|tag, r| {
+            match tag {
+                10000 => out.chosen = ChosenRecords::decode(r, version)?,
+                _ => return Ok(false),
+            }
+            Ok(true)
+        })?;
         Ok(out)
     }
 }
@@ -29,7 +36,13 @@ impl Encode for DeleteShareGroupOffsetsRequest {
         let flexible = true;
         w.string(&self.group_id, flexible);
         w.array(&self.topics, flexible, version)?;
-        w.no_tagged_fields();
+        w.uvarint(u32::from(self.chosen != ChosenRecords::default()));
+        if self.chosen != ChosenRecords::default() {
+            w.tagged_field(10000, |w| {
+                self.chosen.encode(w, version)?;
+                Ok(())
+            })?;
+        }
         Ok(())
     }
 }
@@ -55,6 +68,44 @@ impl Encode for DeleteShareGroupOffsetsRequestTopic {
     fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
         let flexible = true;
         w.string(&self.topic_name, flexible);
+        w.no_tagged_fields();
+        Ok(())
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Default)]
+pub struct ChosenRecords {
+    pub action: i8,
+    pub topic_name: Str,
+    pub partition_index: i32,
+    pub start_offset: i64,
+    pub end_offset: i64,
+}
+
+impl Decode for ChosenRecords {
+    #[inline]
+    fn decode(r: &mut Reader, _: i16) -> Result<Self, DecodeError> {
+        let flexible = true;
+        let mut out = ChosenRecords::default();
+        out.action = r.i8()?;
+        out.topic_name = r.string(flexible)?;
+        out.partition_index = r.i32()?;
+        out.start_offset = r.i64()?;
+        out.end_offset = r.i64()?;
+        r.skip_tagged_fields()?;
+        Ok(out)
+    }
+}
+
+impl Encode for ChosenRecords {
+    #[inline]
+    fn encode(&self, w: &mut Writer, _: i16) -> Result<(), EncodeError> {
+        let flexible = true;
+        w.i8(self.action);
+        w.string(&self.topic_name, flexible);
+        w.i32(self.partition_index);
+        w.i64(self.start_offset);
+        w.i64(self.end_offset);
         w.no_tagged_fields();
         Ok(())
     }

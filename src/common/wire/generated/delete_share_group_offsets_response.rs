@@ -3,12 +3,25 @@ use crate::collections::array;
 use crate::{Decode, DecodeError, Encode, EncodeError, Reader, Str, Writer};
 use ringlog_base::TopicId;
 
-#[derive(Clone, Debug, PartialEq, Default)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct DeleteShareGroupOffsetsResponse {
     pub throttle_time_ms: i32,
     pub error_code: i16,
     pub error_message: Option<Str>,
     pub responses: Vec<DeleteShareGroupOffsetsResponseTopic>,
+    pub changed_records: i64,
+}
+
+impl Default for DeleteShareGroupOffsetsResponse {
+    fn default() -> Self {
+        DeleteShareGroupOffsetsResponse {
+            throttle_time_ms: 0,
+            error_code: 0,
+            error_message: None,
+            responses: Vec::new(),
+            changed_records: -1,
+        }
+    }
 }
 
 impl Decode for DeleteShareGroupOffsetsResponse {
@@ -24,7 +37,13 @@ impl Decode for DeleteShareGroupOffsetsResponse {
         out.error_message = r.nullable_string(flexible)?;
         out.responses =
             array(r, flexible, |r| Ok(DeleteShareGroupOffsetsResponseTopic::decode(r, version)?))?;
-        r.skip_tagged_fields()?;
+        r.tagged_fields(|tag, r| {
+            match tag {
+                10000 => out.changed_records = r.i64()?,
+                _ => return Ok(false),
+            }
+            Ok(true)
+        })?;
         Ok(out)
     }
 }
@@ -37,7 +56,13 @@ impl Encode for DeleteShareGroupOffsetsResponse {
         w.error_code(self.error_code);
         w.nullable_string(self.error_message.as_deref(), flexible);
         w.array(&self.responses, flexible, version)?;
-        w.no_tagged_fields();
+        w.uvarint(u32::from(self.changed_records != -1));
+        if self.changed_records != -1 {
+            w.tagged_field(10000, |w| {
+                w.i64(self.changed_records);
+                Ok(())
+            })?;
+        }
         Ok(())
     }
 }

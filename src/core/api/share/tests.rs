@@ -93,7 +93,7 @@ fn offsets(fixture: &mut Fixture, partitions: Option<Vec<i32>>) -> (i16, Vec<(i1
 }
 
 fn delete(fixture: &mut Fixture) -> i16 {
-    let request = DeleteShareGroupOffsetsRequest { group_id: "g".into(), topics: vec![] };
+    let request = DeleteShareGroupOffsetsRequest { group_id: "g".into(), ..Default::default() };
     fixture.ask::<DeleteShareGroupOffsetsResponse>(92, 0, &request).message().error_code
 }
 

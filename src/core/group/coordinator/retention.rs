@@ -31,7 +31,7 @@ impl GroupCoordinator {
         let retention = self.settings.offsets_retention_ms;
         let mut expired = Vec::new();
         for (topic, partitions) in self.offsets.topics(id) {
-            if group.is_subscribed(topic) {
+            if group.is_subscribed(topic) || self.settings.is_replay_position(id, topic) {
                 continue;
             }
             for (index, committed) in partitions {

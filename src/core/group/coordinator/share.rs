@@ -7,8 +7,10 @@ use crate::consumer::Topics;
 use crate::record::GroupRecord;
 use crate::settings::Now;
 use crate::timers::Timer;
-use ringlog_base::{ErrorCode, TopicId};
-use ringlog_share::call::{GroupAction, ShareGroupOp, ShareGroupReply, StateOp, StateSummary};
+use ringlog_base::{Call, ErrorCode, TopicId};
+use ringlog_share::call::{
+    GroupAction, Presence, ShareGroupOp, ShareGroupReply, ShareRequest, StateOp, StateSummary,
+};
 use ringlog_share::{GroupContext, ShareGroup, StateRecord};
 use ringlog_wire::Str;
 
@@ -28,7 +30,7 @@ pub(super) fn start(group: &mut ShareGroup, context: &mut StepContext<'_>) {
 
 pub(super) fn session_timed_out(group: &mut ShareGroup, member: &Str, context: &mut StepContext<'_>) {
     let mut records = Vec::new();
-    group.remove_member(member, &mut records);
+    group.remove_member(member, Presence::TimedOut, &mut records);
     context.out.records.extend(converted(records));
 }
 
@@ -108,18 +110,41 @@ impl GroupCoordinator {
         deleted
     }
 
-    /// Deletes a share group that has had no members for `offsets.retention.minutes`, unless it is paused.
+    /// Deletes a share group that has had no members for `offsets.retention.minutes`, unless it is paused or has a
+    /// position. Without its position, the group would skip the waiting records or repeat the finished ones.
     pub(super) fn expire_share_group(&mut self, id: &Str, now: Now) {
         let Some(group) = self.groups.share(id) else { return };
         let is_paused = self.settings.group_overrides.get(id).is_some_and(|own| own.is_paused);
         let mut records = Vec::new();
         let abandoned_ms = group.abandoned_ms(now.wall_ms, is_paused, &mut records);
         self.output.records.extend(converted(records));
-        if abandoned_ms.is_some_and(|ms| ms >= self.settings.offsets_retention_ms) {
+        if abandoned_ms.is_some_and(|ms| ms >= self.settings.offsets_retention_ms) && !group.has_position() {
             self.delete_share_states(id, &|_, _| true);
             self.delete_group(id);
             self.output.expired.push(id.clone());
         }
+    }
+
+    /// The calls that keep the states of share groups loaded on their leaders. When memory gets short, the groups that have
+    /// been unused for `offsets.retention.minutes` are left out, so that their leaders drop them.
+    pub fn share_refreshes(&mut self, now: Now) -> Vec<Call<ShareRequest>> {
+        let pool = self.ledger.pool();
+        let is_short = pool.used() > pool.limit() / 2;
+        let ids = self
+            .groups
+            .iter()
+            .filter_map(|it| if let Group::Share(it) = it { Some(it.id.clone()) } else { None });
+        let mut calls = Vec::new();
+        for id in ids.collect::<Vec<_>>() {
+            let Some(group) = self.groups.share(&id) else { continue };
+            if is_short {
+                group.rest_if_unused_since(now.wall_ms.saturating_sub(self.settings.offsets_retention_ms));
+            }
+            if !group.is_resting() {
+                calls.extend(group.summaries().map(|state| state.refresh(&id, 0)));
+            }
+        }
+        calls
     }
 
     /// The share groups that have expired since the previous call.

@@ -311,7 +311,7 @@ structs! {
         standing_ms, expired_ago_ms, invalid_headers, letter_problem, scan_problem
     }
     ShareProgress { start, lag, locks, delayed, blocked, dead, is_full }
-    ShareCounts { delivered, redelivered, accepted, timed_out, dead_letters, given_up, expired }
+    ShareCounts { delivered, redelivered, accepted, timed_out, dead_letters, given_up, expired, cut_delays: Absent }
     LogPosition { start, stable, end, waited_ms, write_rate }
     SlowRequestText { time, description }
     ApiUse { api, requests, errors }

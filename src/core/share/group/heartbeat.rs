@@ -1,7 +1,8 @@
 //! ShareGroupHeartbeat: members join, change their subscriptions, learn their assignments, and leave.
 
-use super::{GroupContext, Member, NO_MEMORY, Profile, ShareGroup, assign, refused};
-use crate::call::{Heartbeat, NOT_STARTED, ShareGroupReply};
+use super::{DEPARTED_MAX, GroupContext, Member, NO_MEMORY, Profile, ShareGroup, assign, refused};
+use crate::MemberKey;
+use crate::call::{Heartbeat, NOT_STARTED, Presence, ShareGroupReply};
 use crate::records::{Records, StateRecord};
 use crate::state::STATE_BYTES;
 use ringlog_base::limits::group_bytes_max;
@@ -97,7 +98,7 @@ impl ShareGroup {
                 return refused(ErrorCode::FencedMemberEpoch, &why);
             }
             Some(_) if epoch == -1 => {
-                self.remove_member(id, &mut context.records);
+                self.remove_member(id, Presence::Left, &mut context.records);
                 return ShareGroupReply::Heartbeat(response);
             }
             _ => {}
@@ -196,8 +197,12 @@ impl ShareGroup {
     }
 
     /// Removes a member that has left, or whose session has timed out.
-    pub fn remove_member(&mut self, id: &str, out: &mut Vec<StateRecord>) {
+    pub fn remove_member(&mut self, id: &str, how: Presence, out: &mut Vec<StateRecord>) {
         let Some(member) = self.members.remove(id) else { return };
+        if self.departed.len() == DEPARTED_MAX {
+            self.departed.pop_front();
+        }
+        self.departed.push_back((MemberKey::of(id), how));
         self.member_bytes -= member.profile.bytes(id);
         (self.header.epoch, self.is_stale) = (self.header.epoch.saturating_add(1), true);
         Records { group: &self.id, out }.member(id, None);

@@ -8,14 +8,17 @@ mod heartbeat;
 #[cfg(test)]
 mod tests;
 
-use crate::STATE_TOPIC;
-use crate::call::{GroupAction, NOT_STARTED, ShareGroupReply, ShareReply, StateEpoch, StateOp, StateSummary};
+use crate::call::{
+    GroupAction, NOT_STARTED, Presence, ShareGroupReply, ShareReply, StateEpoch, StateOp, StateSummary,
+};
 use crate::records::{Content, GroupHeader, Records, ShareRecord, StateHeader, StateRecord};
 use crate::state::{STATE_BYTES, StoredState};
+use crate::{MemberKey, STATE_TOPIC};
 use ringlog_base::limits::GROUP_MEMBER_OVERHEAD_BYTES;
 use ringlog_base::{ErrorCode, NodeId, Offset, SortedMap, SortedSet, TopicId, TopicPartition};
 use ringlog_wire::Str;
 use ringlog_wire::generated::share_group_describe_response as describe;
+use std::collections::VecDeque;
 
 /// What a group can see and do during a step.
 pub struct GroupContext<'a> {
@@ -80,7 +83,15 @@ pub struct ShareGroup {
     states: SortedMap<TopicPartition, StoredState>,
     member_bytes: usize,
     state_bytes: usize,
+    /// The last members that were removed, oldest first. They aren't stored.
+    departed: VecDeque<(MemberKey, Presence)>,
+    /// The `empty_since_ms` of the time without use in which the group has come to rest.
+    resting_since_ms: Option<i64>,
 }
+
+/// A group remembers this many removed members. An unused group forgets them after this time.
+const DEPARTED_MAX: usize = 256;
+const DEPARTED_KEPT_MS: i64 = 300_000;
 
 const NO_MEMORY: &str = "The coordinator has no memory for this group. See memory.bytes.";
 
@@ -162,7 +173,34 @@ impl ShareGroup {
         if self.header.empty_since_ms != before {
             Records { group: &self.id, out }.group(Some(self.header));
         }
+        if before.is_some_and(|since_ms| wall_ms.saturating_sub(since_ms) > DEPARTED_KEPT_MS) {
+            self.departed = VecDeque::new();
+        }
         self.header.empty_since_ms.map(|since_ms| wall_ms.saturating_sub(since_ms))
+    }
+
+    /// Whether the group has begun to read a partition that still exists.
+    #[must_use]
+    pub fn has_position(&self) -> bool {
+        self.summaries().any(|state| state.start != NOT_STARTED)
+    }
+
+    /// Lets the group rest until its next use, if it was last used before this time.
+    pub fn rest_if_unused_since(&mut self, wall_ms: i64) {
+        self.resting_since_ms = self.header.empty_since_ms.filter(|since_ms| *since_ms <= wall_ms);
+    }
+
+    /// Whether the leaders may drop the group's states from their memory.
+    #[must_use]
+    pub fn is_resting(&self) -> bool {
+        self.resting_since_ms.is_some() && self.resting_since_ms == self.header.empty_since_ms
+    }
+
+    fn presence_of(&self, asked: &[MemberKey]) -> Vec<Presence> {
+        let members = self.members.keys().map(|id| (MemberKey::of(id), Presence::Member));
+        let mut known = SortedMap::new();
+        self.departed.iter().copied().chain(members).for_each(|(key, it)| _ = known.insert(key, it));
+        asked.iter().map(|key| known.get(key).copied().unwrap_or(Presence::Unknown)).collect()
     }
 
     /// Handles a call.
@@ -226,6 +264,7 @@ impl ShareGroup {
         // A write is never refused for lack of memory, because it may be the one that frees some. The leader has the limit.
         let reply = match (op, has_moved) {
             (StateOp::Verify(_), _) => Ok(ShareReply::Done),
+            (StateOp::FindMembers(asked), _) => return Ok(ShareReply::Members(self.presence_of(asked))),
             (StateOp::Open(start), true) => {
                 if header.end == NOT_STARTED && *start != NOT_STARTED {
                     state.set_header(

@@ -238,3 +238,17 @@ fn a_moving_window_uses_the_same_keys_again_and_a_torn_write_keeps_the_old_end()
     assert!(load(&it.group).unwrap().chunks.iter().map(|(number, _)| *number).eq([0, 8, 9]));
     assert_eq!(load(&replay(it.log[..it.log.len() - 1].iter())).unwrap().end, 7);
 }
+
+#[test]
+fn a_leader_learns_how_each_holder_has_gone() {
+    let mut it = Fixture::new();
+    for (member, epoch) in [("back", 0), ("back", -1), ("back", 0), ("left", 0), ("left", -1), ("silent", 0)]
+    {
+        it.heartbeat(member, epoch).unwrap();
+    }
+    it.group.remove_member("silent", Presence::TimedOut, &mut it.log);
+    assert_eq!(
+        it.state(StateOp::FindMembers(["back", "left", "silent", "other"].map(MemberKey::of).into())),
+        ShareReply::Members(vec![Presence::Member, Presence::Left, Presence::TimedOut, Presence::Unknown])
+    );
+}

@@ -42,6 +42,7 @@ impl SharePartition {
         member: MemberKey,
         acks: &Acknowledgements,
     ) -> Result<(), Refusal> {
+        let acks = &*self.without_revoked(member, acks);
         self.check(now_ms, member, acks)?;
         let (settings, mut counts) = (self.settings.clone(), self.counts);
         self.change(&acks.ranges, &mut |index, offsets, state| {

@@ -71,9 +71,12 @@ impl SharePartition {
         let key = record.key.filter(|_| self.settings.is_ordered);
         let is_blocked = key.is_some_and(|key| !self.keys.add(key, record.offset));
         let due_ms = record.deliver_at_ms.min(now.wall_ms + DELAY_MS_MAX);
-        if !self.settings.has_delays || due_ms <= now.wall_ms {
+        // A second look at the header would bring back a delay that was cut, or that an operator has ended.
+        let is_known = self.has_times && record.offset < self.end;
+        if !self.settings.has_delays || is_known || due_ms <= now.wall_ms {
             return (is_blocked, 0);
         }
+        self.counts.cut_delays += u64::from(due_ms < record.deliver_at_ms);
         let delay_ms = due_ms.unsigned_abs().next_multiple_of(DUE_STEP_MS) - now.wall_ms.unsigned_abs();
         // The two clocks are rounded separately, which must not make the record early.
         (is_blocked, now.mono_ms + delay_ms + 1)

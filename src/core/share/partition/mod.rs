@@ -5,6 +5,7 @@
 //! | `unfinished` | the records below `end` that aren't finished |
 //! | `acquire` | which records a fetch gets |
 //! | `acknowledge` | how locks end: acknowledgements, closed sessions and timeouts; dead letters |
+//! | `intervene` | what operators do to chosen records, and the locks of members that have left |
 //! | `classify`, `key_order` | order by key, and delays |
 //! | `holders` | who holds locks |
 //! | `persistence` | the stored form, and what has to be written |
@@ -19,6 +20,7 @@ mod acquire;
 mod classify;
 mod epochs;
 mod holders;
+mod intervene;
 mod key_order;
 mod persistence;
 mod report;
@@ -35,7 +37,7 @@ use crate::ShareSettings;
 use holders::Holders;
 use key_order::KeyOrder;
 use persistence::Storing;
-use ringlog_base::Offset;
+use ringlog_base::{Offset, SortedMap};
 use ringlog_metrics::shares::ShareCounts;
 use std::ops::Range;
 use unfinished::{Change, Phase, State, Unfinished, chunk_of, count};
@@ -70,6 +72,8 @@ pub struct SharePartition {
     end: Offset,
     unfinished: Unfinished,
     holders: Holders,
+    /// The locks that operators have ended, with the times at which they would have run out.
+    revoked: SortedMap<(MemberKey, Offset), u64>,
     /// With order by key or delays, the offset up to which the records were scanned. No later record is delivered.
     scanned: Offset,
     /// Whether the due times of all unfinished records are known.
@@ -150,7 +154,7 @@ impl SharePartition {
     /// Approximate memory.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.unfinished.bytes() + self.keys.bytes()
+        self.unfinished.bytes() + self.keys.bytes() + self.revoked.len() * intervene::REVOKED_BYTES
     }
 
     /// The bytes by which the partition may grow. It leaves half as much as it has to the group's other partitions.

@@ -15,7 +15,7 @@ use super::{LogBounds, SharePartition};
 use crate::ShareSettings;
 use crate::call::{Chunk, LoadedState, NOT_STARTED, StateEpoch, StateWrite};
 use bytes::Bytes;
-use ringlog_base::{LeaderEpoch, Now, Offset, SortedSet};
+use ringlog_base::{LeaderEpoch, Now, Offset, SortedMap, SortedSet};
 use ringlog_wire::{DecodeError, Reader, Writer};
 use std::ops::Range;
 
@@ -174,6 +174,7 @@ impl SharePartition {
             end,
             unfinished,
             holders,
+            revoked: SortedMap::new(),
             scanned: 0,
             keys: super::KeyOrder::default(),
             epochs,

@@ -1,5 +1,7 @@
 //! A share partition beside a log of batches of ten records, and a coordinator that stores its writes.
 
+mod intervene;
+
 use super::*;
 use crate::Rivals;
 use crate::acknowledgement::Acknowledgements;

@@ -1,5 +1,5 @@
 // Groups of all types: how far they are behind, their members, and why they were rebalanced.
-import { replayLetters, setOffsets, setPaused } from "./changes.js";
+import { cancel, destroy, open, replayLetters, setOffsets, setPaused } from "./changes.js";
 import { get, repeat } from "./data.js";
 import { count, duration, h, NOTHING, number, rate, section, setText, table } from "./dom.js";
 import { heldNotice } from "./transactions.js";
@@ -132,6 +132,30 @@ const WAITING = [
   counted("deliveries", "Deliveries"), { id: "reason", title: "Waits for", text: reason },
 ];
 
+const recordName = (row) => `${row.topic}:${row.partition}@${row.offset}`;
+
+async function showKey(row) {
+  const { topic, partition, offset } = row;
+  const text = h("p", {}, "Loading");
+  open(`The key of ${recordName(row)}`, [text, h("div", { class: "buttons" }, cancel("Close"))]);
+  try {
+    setText(text, (await get("record-key", { topic, partition, offset })).key ?? "The record has no key.");
+  } catch (error) {
+    setText(text, error.message);
+  }
+}
+
+function recordButtons(group, done) {
+  const button = (verb, press) => ({
+    id: verb, title: "", text: () => verb, about: (row) => `${verb} ${recordName(row)}`, class: "action", press,
+  });
+  const change = (verb, name, danger) => button(verb, (row) => destroy({
+    name, body: { group, topic: row.topic, partition: row.partition, offset: row.offset },
+    title: `${verb} ${recordName(row)}`, verb, danger, done,
+  }));
+  return [button("Key", showKey), change("Release", "release-record", false), change("Remove", "remove-record", true)];
+}
+
 // The first line of each rebalance says when it was, the others why and what moved.
 function rebalance([title, ...lines]) {
   const causes = lines.filter((text) => text.startsWith("  because ")).map((text) => text.trim());
@@ -155,7 +179,7 @@ export function groupPage({ words, isShown, report }) {
     descending: true, empty: "The group hasn't begun to read.",
   });
   const waiting = table({
-    label: "Waiting records", columns: WAITING, key: (row) => `${row.topic}-${row.partition}-${row.offset}`, sort: "state",
+    label: "Waiting records", columns: [...WAITING, ...recordButtons(name, () => load())], key: recordName, sort: "state",
     empty: "No record is held, delayed or blocked.",
   });
   const queue = section("The first held, delayed and blocked records", waiting.element);

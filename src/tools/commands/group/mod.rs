@@ -7,10 +7,12 @@
 //! | `reset` | new committed offsets |
 //! | `delete` | deletes groups, or some of their offsets |
 //! | `share` | the start offsets of share groups, and how far they are behind |
-//! | `queue` | the waiting records, the pause and the dead letters of a share group |
+//! | `queue` | the unfinished records and the pause of a share group |
+//! | `letters` | the dead letters of a share group |
 
 mod delete;
 mod lag;
+mod letters;
 mod members;
 mod queue;
 mod reset;
@@ -22,14 +24,16 @@ use super::report::{Report, Table};
 use super::session::{BrokerFlags, Session};
 use clap::Subcommand;
 use delete::{DeleteGroups, DeleteOffsets};
+use letters::{ListLetters, ReplayLetters, SkipLetters};
 pub(crate) use members::{describe as describe_group, readers};
-use queue::{ListRecords, ReplayLetters};
+use queue::{ChangeRecords, ListRecords};
 pub use reset::ResetGroup;
 use ringlog_admin::groups::{self, Group, GroupType};
 use ringlog_admin::retry::is_coordinator_loading;
 use ringlog_admin::shares;
 use ringlog_base::{ErrorCode, SortedMap, SortedSet};
 use ringlog_client::ClientError;
+use ringlog_share::call::RecordAction;
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum GroupCommand {
@@ -53,6 +57,10 @@ pub enum GroupCommand {
     DeleteOffsets(DeleteOffsets),
     /// List the records of a share group that members hold, or that wait for their time, their key or their dead letter.
     Records(ListRecords),
+    /// End the locks and delays of chosen records of a share group, so that they are delivered now.
+    Release(ChangeRecords),
+    /// Let a share group skip chosen records, or all that wait. Members may be running. Other groups still get the records.
+    Remove(ChangeRecords),
     /// Give the members of a share group no further records. They can finish those that they hold.
     Pause {
         /// Name of the share group.
@@ -67,8 +75,12 @@ pub enum GroupCommand {
         #[command(flatten)]
         brokers: BrokerFlags,
     },
-    /// Write the records of a share group's dead letters to their topics again. The next replay takes only newer letters.
+    /// List the dead letters of a share group that wait for a replay.
+    Letters(ListLetters),
+    /// Write the records of a share group's dead letters to their topics again. The next replay leaves these letters out.
     Replay(ReplayLetters),
+    /// Leave chosen dead letters out of all later replays.
+    SkipLetters(SkipLetters),
 }
 
 /// How a group stores its progress. The subcommands leave all differences between the kinds to this type.
@@ -147,6 +159,10 @@ impl GroupCommand {
             | GroupCommand::Pause { brokers, .. }
             | GroupCommand::Resume { brokers, .. }
             | GroupCommand::Records(ListRecords { brokers, .. })
+            | GroupCommand::Release(ChangeRecords { brokers, .. })
+            | GroupCommand::Remove(ChangeRecords { brokers, .. })
+            | GroupCommand::Letters(ListLetters { brokers, .. })
+            | GroupCommand::SkipLetters(SkipLetters { brokers, .. })
             | GroupCommand::Replay(ReplayLetters { brokers, .. })
             | GroupCommand::Reset(ResetGroup { brokers, .. })
             | GroupCommand::Delete(DeleteGroups { brokers, .. })
@@ -165,7 +181,11 @@ pub(crate) async fn run(session: &mut Session, command: &GroupCommand) -> Result
         GroupCommand::Records(flags) => queue::records(session, flags).await,
         GroupCommand::Pause { group, .. } => queue::set_paused(session, group, true).await,
         GroupCommand::Resume { group, .. } => queue::set_paused(session, group, false).await,
-        GroupCommand::Replay(flags) => queue::replay(session, flags).await,
+        GroupCommand::Release(flags) => queue::change(session, flags, RecordAction::Release).await,
+        GroupCommand::Remove(flags) => queue::change(session, flags, RecordAction::Remove).await,
+        GroupCommand::Letters(flags) => letters::list(session, flags).await,
+        GroupCommand::Replay(flags) => letters::replay(session, flags).await,
+        GroupCommand::SkipLetters(flags) => letters::skip(session, flags).await,
     }
 }
 

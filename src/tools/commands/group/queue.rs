@@ -1,33 +1,24 @@
-//! `ringlog group records`, `pause`, `resume` and `replay`: the daily work with a share group.
+//! `ringlog group records`, `release`, `remove`, `pause` and `resume`: the daily work with a share group.
 
+use super::letters::Keys;
 use super::{members, share};
-use crate::confirm::{ConfirmFlags, counted, named};
-use crate::consume::brokers::consumer_conf;
-use crate::contents::{Selector, partitions_of, place_text};
-use crate::offsets::{EARLIEST, Isolation, LATEST, Place};
+use crate::advice::explain;
+use crate::confirm::ConfirmFlags;
+use crate::contents::{Selector, place_text};
+use crate::offsets::{Isolation, LATEST, Place};
 use crate::report::{Cell, Report, Table};
 use crate::session::{BrokerFlags, Session};
 use crate::settings::{Assignment, Changes, Resource};
 use crate::units::millis_text;
-use bytes::Bytes;
 use clap::{Args, ValueEnum};
-use ringlog_admin::consumer::{Consumer, Found};
-use ringlog_admin::groups::{self, Group, GroupType};
-use ringlog_admin::partitions;
-use ringlog_admin::retry::is_leader_moving;
-use ringlog_admin::routing::Transport as _;
+use ringlog_admin::groups::{Group, GroupType};
 use ringlog_admin::settings::value_of;
-use ringlog_admin::shares::{LETTERS_TOPIC, PAUSED, Position, known};
-use ringlog_base::limits::FRAME_BYTES_MAX;
-use ringlog_base::{SortedMap, SortedSet};
+use ringlog_admin::shares::{self, PAUSED, Position, known};
+use ringlog_base::SortedMap;
 use ringlog_client::ClientError;
-use ringlog_io::Runtime;
-use ringlog_share::replay::{Replay, ReplayClient, Stored, position_group};
+use ringlog_share::call::RecordAction;
+use ringlog_share::replay::Choice;
 use ringlog_share::{MemberKey, RecordState};
-use std::ops::Range;
-
-/// The most records that a replay names as gone.
-const GONE_NAMED_MAX: usize = 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum State {
@@ -54,27 +45,27 @@ pub struct ListRecords {
     /// The most records of each state in each partition.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(i32).range(1..=10_000))]
     limit: i32,
+    /// Don't read the records' keys from their topics.
+    #[arg(long)]
+    no_keys: bool,
     #[command(flatten)]
     pub(crate) brokers: BrokerFlags,
 }
 
 #[derive(Clone, Debug, Args)]
-pub struct ReplayLetters {
+pub struct ChangeRecords {
     /// Name of the share group.
     group: String,
-    /// Write the records to this topic, instead of their own. Other groups of their own topics then don't get them again.
-    #[arg(long, value_name = "TOPIC")]
-    to: Option<String>,
-    /// Replay at most this many letters.
-    #[arg(long, value_name = "N")]
-    limit: Option<u64>,
+    /// The records, such as jobs:0@17, jobs:0@17-20, or all of jobs:0 or jobs.
+    #[arg(required = true)]
+    records: Vec<Choice>,
     #[command(flatten)]
     confirm: ConfirmFlags,
     #[command(flatten)]
     pub(crate) brokers: BrokerFlags,
 }
 
-async fn share_group(session: &mut Session, name: &str) -> Result<Group, ClientError> {
+pub(super) async fn share_group(session: &mut Session, name: &str) -> Result<Group, ClientError> {
     let info = members::describe(session, name).await?;
     let why = format!("{name} is a consumer group, and this command is for share groups");
     if info.kind == GroupType::Share {
@@ -86,24 +77,25 @@ async fn share_group(session: &mut Session, name: &str) -> Result<Group, ClientE
 
 pub(super) async fn records(session: &mut Session, flags: &ListRecords) -> Result<Report, ClientError> {
     const COLUMNS: &[&str] =
-        &["topic", "partition", "offset", "state", "deliveries", "for", "waits for offset", "member"];
+        &["topic", "partition", "offset", "state", "deliveries", "for", "waits for offset", "member", "key"];
     let info = share_group(session, &flags.group).await?;
     session.select(&flags.topic).await?;
     let members: SortedMap<MemberKey, String> =
         info.members.iter().map(|it| (MemberKey::of(&it.id), it.text())).collect();
     let mut positions = share::positions(session, &flags.group, flags.limit).await?;
     positions.retain(|place, _| flags.topic.is_empty() || flags.topic.iter().any(|it| it.matches(place)));
+    for position in positions.values_mut() {
+        position.details.records.retain(|it| flags.state.is_none_or(|state| state as i8 == it.state));
+    }
+    let listed =
+        positions.iter().flat_map(|(place, it)| it.details.records.iter().map(move |it| (place, it.offset)));
+    let keys = Keys::read(session, listed.filter(|_| !flags.no_keys).collect()).await;
     let (mut table, mut problems) = (Table::new("records", COLUMNS), Vec::new());
     for (place, position) in &positions {
         if position.start_offset >= 0 && position.details.locks < 0 {
             problems.push(format!("{}: its leader doesn't list its records", place_text(place)));
         }
-        for record in position
-            .details
-            .records
-            .iter()
-            .filter(|it| flags.state.is_none_or(|state| state as i8 == it.state))
-        {
+        for record in &position.details.records {
             let time =
                 |ms: i64| Cell::Formatted(millis_text(ms.unsigned_abs().next_multiple_of(1000)), ms.into());
             let member = || {
@@ -120,11 +112,12 @@ pub(super) async fn records(session: &mut Session, flags: &ListRecords) -> Resul
                 known(record.remaining_ms).map(time).into(),
                 known(record.predecessor).into(),
                 (record.state == RecordState::Held as i8).then(member).into(),
+                keys.of(place, record.offset),
             ]);
         }
     }
     let sum = |count: fn(&Position) -> i64| positions.values().map(|it| count(it).max(0)).sum::<i64>();
-    let report = Report { problems, ..Report::default() }.fact("unfinished", sum(|it| it.lag));
+    let report = keys.noted_in(Report { problems, ..Report::default() }).fact("unfinished", sum(|it| it.lag));
     let report =
         report.fact("held", sum(|it| it.details.locks)).fact("delayed", sum(|it| it.details.delayed));
     Ok(report.fact("blocked", sum(|it| it.details.blocked)).table(table))
@@ -152,121 +145,60 @@ pub(super) async fn set_paused(
     Ok(Report::default().fact(if is_paused { "paused" } else { "resumed" }, group))
 }
 
-/// The letters of a group that no replay has passed, in each partition of their topic.
-async fn unread_letters(
+/// Releases or removes the chosen records.
+pub(super) async fn change(
     session: &mut Session,
-    group: &str,
-) -> Result<SortedMap<Place, Range<i64>>, ClientError> {
-    let settings = session.settings(&Resource::Group(group.to_owned())).await?;
-    let Some(topic) = value_of(&settings, LETTERS_TOPIC).filter(|name| !name.is_empty()) else {
-        let why = format!("group {group} has no {LETTERS_TOPIC}, so it has no letters");
-        return Err(ClientError::Missing { what: "nothing was replayed", why });
-    };
-    let places: Vec<Place> = partitions_of(&[session.topic(topic).await?]).into_keys().collect();
-    let replayed = session.run(groups::committed_offsets(&position_group(group), None)).await?;
-    let starts = session.list_offsets(&places, EARLIEST, Isolation::ReadUncommitted).await?;
-    let ends = session.list_offsets(&places, LATEST, Isolation::ReadUncommitted).await?;
-    let unread = |place: Place| {
-        let start = starts[&place].max(replayed.get(&place).copied()).unwrap_or(0);
-        let end = ends[&place].unwrap_or(0);
-        (place, start..end)
-    };
-    Ok(places.into_iter().map(unread).collect())
-}
-
-pub(super) async fn replay(session: &mut Session, flags: &ReplayLetters) -> Result<Report, ClientError> {
+    flags: &ChangeRecords,
+    action: RecordAction,
+) -> Result<Report, ClientError> {
     let group = &flags.group;
     share_group(session, group).await?;
-    let topics: SortedSet<String> =
-        share::positions(session, group, 0).await?.into_keys().map(|(topic, _)| topic).collect();
-    let target = match &flags.to {
-        Some(name) => {
-            Some((name.clone(), i32::try_from(session.topic(name).await?.partitions.len()).unwrap_or(1)))
+    let positions = share::positions(session, group, 0).await?;
+    let (mut ranges, mut steps) = (Vec::new(), Vec::new());
+    for choice in &flags.records {
+        let places: Vec<Place> =
+            positions.keys().filter(|it| choice.within(it, 0).is_some()).cloned().collect();
+        if places.is_empty() {
+            let why = format!("group {group} doesn't consume {choice}");
+            return Err(ClientError::Missing { what: "nothing was changed", why });
         }
-        None => None,
-    };
-    let unread = unread_letters(session, group).await?;
-    let run = async |session: &mut Session, is_preview| {
-        let (letters_max, now_ms) = (flags.limit.unwrap_or(u64::MAX), session.world.wall_ms());
-        let (group, topics, target) = (group.clone(), topics.clone(), target.clone());
-        let mut replay = Replay {
-            group,
-            topics,
-            target,
-            letters_max,
-            record_bytes_max: FRAME_BYTES_MAX,
-            is_preview,
-            now_ms,
-            ..Replay::default()
-        };
-        let consumer = Consumer::new(consumer_conf(Isolation::ReadUncommitted));
-        let mut client = Client { session, consumer, leaders: SortedMap::new() };
-        for (place, offsets) in &unread {
-            replay.run(&mut client, place, offsets.clone()).await?;
+        // Records that arrive after the question stay.
+        for (place, end) in bounds(session, &places, LATEST).await? {
+            ranges.extend(choice.within(&place, end).map(|offsets| (choice, place, offsets)));
         }
-        Ok::<_, ClientError>(replay)
-    };
-    let planned = run(session, true).await?;
-    let steps = planned.steps();
-    if let Some(preview) =
-        flags.confirm.without_loss().review(session, &format!("the letters of group {group}"), &steps).await?
-    {
-        return Ok(Report { problems: planned.obstacles, ..preview });
+        steps.push(action.step(choice));
     }
-    let replay = run(session, false).await?;
-    let gone: Vec<String> = replay
-        .gone
-        .iter()
-        .take(GONE_NAMED_MAX)
-        .map(|(place, offset)| format!("{}@{offset}", place_text(place)))
-        .collect();
-    let problem = format!(
-        "{} had no copy, and their topics no longer have the {}",
-        counted(replay.gone.len(), "letter"),
-        named("record", &gone)
-    );
-    let problems =
-        (!gone.is_empty()).then_some(problem).into_iter().chain(replay.obstacles.clone()).collect();
-    let report = Report { problems, ..Report::default() };
-    Ok(report.fact("replayed", replay.letters() as usize - replay.gone.len()))
+    let (confirm, fact, kind) = match action {
+        RecordAction::Release => (flags.confirm.without_loss(), "released", "held or delayed"),
+        RecordAction::Remove => (flags.confirm.clone(), "removed", "unfinished"),
+    };
+    if let Some(preview) = confirm.review(session, &format!("group {group}"), &steps).await? {
+        return Ok(preview);
+    }
+    let (mut changed, mut problems) = (0, Vec::new());
+    for (choice, place, offsets) in ranges {
+        match session.run(shares::change_records(group, action as i8, &place, &offsets)).await {
+            Ok(0) if choice.offsets.is_some() => problems.push(format!("{choice}: no record is {kind}")),
+            Ok(count) => changed += count,
+            Err(error) => problems.push(explain(&error)),
+        }
+    }
+    Ok(Report { problems, ..Report::default() }.fact(fact, changed))
 }
 
-struct Client<'a> {
-    session: &'a mut Session,
-    consumer: Consumer,
-    /// The leaders of the partitions that get records.
-    leaders: SortedMap<Place, i32>,
-}
-
-impl ReplayClient for Client<'_> {
-    type Error = ClientError;
-
-    async fn fetch(&mut self, place: &Place, offset: i64, bytes: i32) -> Result<Stored, ClientError> {
-        self.consumer.set_partition_bytes_max(bytes);
-        Ok(match self.consumer.read(self.session, place, offset).await? {
-            Found::Batches(batches, _) => Stored::Batches(batches),
-            Found::Deleted(start) => Stored::AbsentUpto(start),
-            Found::End(_) => Stored::AbsentUpto(i64::MAX),
-        })
-    }
-
-    async fn produce(&mut self, place: &Place, batch: Bytes) -> Result<(), ClientError> {
-        let until = self.session.retry_until();
-        loop {
-            if !self.leaders.contains_key(place) {
-                let leader = self.session.leaders(std::slice::from_ref(place)).await?.into_keys().next();
-                self.leaders.extend(leader.map(|leader| (place.clone(), leader)));
-            }
-            match self.session.run(partitions::write(self.leaders[place], place, batch.clone())).await {
-                Err(ClientError::Refused { code, .. })
-                    if is_leader_moving(code) && self.session.back_off(until).await => {}
-                other => return other.map(drop),
-            }
-            self.leaders.remove(place);
-        }
-    }
-
-    async fn commit(&mut self, group: &str, place: &Place, offset: i64) -> Result<(), ClientError> {
-        self.session.run(groups::commit(group, &SortedMap::from([(place.clone(), offset)]), None)).await
-    }
+/// The start or the end of each partition. An unknown offset is an error.
+pub(super) async fn bounds(
+    session: &mut Session,
+    places: &[Place],
+    which: i64,
+) -> Result<SortedMap<Place, i64>, ClientError> {
+    let found = session.list_offsets(places, which, Isolation::ReadUncommitted).await?;
+    let bound = |place: &Place| match found.get(place) {
+        Some(Some(offset)) => Ok((place.clone(), *offset)),
+        _ => Err(ClientError::Missing {
+            what: "offset",
+            why: format!("{} doesn't report it", place_text(place)),
+        }),
+    };
+    places.iter().map(bound).collect()
 }

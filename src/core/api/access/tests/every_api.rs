@@ -193,7 +193,7 @@ const SHARE_GROUPS: &[Row] = &[
         client.ask::<AlterShareGroupOffsetsResponse>(&request).error_code
     }),
     (92, GROUP, |client| {
-        let request = DeleteShareGroupOffsetsRequest { group_id: text("g"), topics: vec![] };
+        let request = DeleteShareGroupOffsetsRequest { group_id: text("g"), ..Default::default() };
         client.ask::<DeleteShareGroupOffsetsResponse>(&request).error_code
     }),
 ];

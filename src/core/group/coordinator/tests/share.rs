@@ -162,6 +162,52 @@ fn a_deleted_topic_takes_its_states_along() {
     assert_eq!(bench.compacted(bench.log.len(), false).len(), 1, "only the group's own record is left");
 }
 
+const MONTH_MS: u64 = 30 * 24 * 3_600_000;
+
+#[test]
+fn a_share_group_expires_only_without_positions() {
+    let mut bench = Bench::with_topics(&["t", "u"]);
+    bench.used_share_group();
+    bench.pass(MONTH_MS);
+    assert_eq!(bench.shared_topics(), "tu");
+    bench.step(GroupEvent::Specific(TopicChange::Deleted(vec!["t".into()])));
+    bench.pass(700_000);
+    assert!(bench.group_types().is_empty());
+}
+
+#[test]
+fn an_abandoned_share_group_rests_from_a_shortage_of_memory_until_its_next_member() {
+    let memory = ringlog_base::memory::Pool::new(1 << 20);
+    let mut bench = Bench::with(GroupSettings { memory: memory.clone(), ..GroupSettings::default() });
+    bench.restart_with_topics(&["t"]);
+    let rests = |bench: &mut Bench, taken| {
+        memory.resize(0, taken);
+        let calls = bench.coordinator.share_refreshes(bench.now);
+        memory.resize(taken, 0);
+        calls.is_empty()
+    };
+    bench.used_share_group();
+    bench.pass(700_000);
+    assert!(!rests(&mut bench, 600_000));
+    bench.pass(MONTH_MS);
+    assert_eq!([0, 600_000, 0].map(|taken| rests(&mut bench, taken)), [false, true, true]);
+    bench.share_heartbeat("a", 0).unwrap();
+    assert!(!rests(&mut bench, 0));
+}
+
+#[test]
+fn only_the_position_of_a_replay_outlasts_the_retention_of_offsets() {
+    for (group, is_for_letters, groups) in [("q.replay", true, 1), ("q.replay", false, 0), ("q", true, 0)] {
+        let letter_topics = crate::LetterTopics(std::rc::Rc::new(move |_| is_for_letters));
+        let mut bench = Bench::with(GroupSettings { letter_topics, ..GroupSettings::default() });
+        bench.restart_with_topics(&["t"]);
+        let request = OffsetCommitRequest { group_id: group.into(), ..commit("", -1, 5) };
+        bench.ask(GroupOp::Commit { request, version: 9, user: Holder::default() });
+        bench.pass(MONTH_MS);
+        assert_eq!(bench.group_types().len(), groups, "{group}, {is_for_letters}");
+    }
+}
+
 #[test]
 fn a_silent_member_is_removed_even_by_the_next_coordinator() {
     let (mut bench, session_ms) = (Bench::with_topics(&["t"]), ShareSettings::default().session_ms);

@@ -2,10 +2,17 @@
 //! and the console both use this, each with its own client.
 //!
 //! A letter that has no copy of its record names where the record is, and it is read from there. The consumer group
-//! `position_group` notes how far the letters are replayed, so a replay that is interrupted repeats at most one round.
+//! `position_group` notes which letters are replayed, so a replay that is interrupted repeats at most one round.
+
+mod choice;
+#[cfg(test)]
+mod tests;
+
+pub use choice::{Choice, Passed};
 
 use crate::dead_letter::{GROUP, KEY, NULL_VALUE, OFFSET, PARTITION, TIMESTAMP, TOPIC};
 use bytes::Bytes;
+use ringlog_base::escape::shell_word;
 use ringlog_base::{Offset, SortedMap, SortedSet, plural};
 use ringlog_wire::batch::{BatchBuilder, Codec, RecordView, iter_batches, visit_record_starts};
 use std::ops::Range;
@@ -20,13 +27,19 @@ const ROUND_BYTES: usize = 1 << 20;
 /// The size of a fetch of letters.
 const FETCH_BYTES: i32 = 256 << 10;
 
+/// A listed key is cut after this many bytes.
+const KEY_BYTES_MAX: usize = 256;
+
+/// The end of the name of a `position_group`.
+pub const POSITION_SUFFIX: &str = ".replay";
+
 /// A topic and a partition.
 pub type Place = (String, i32);
 
 /// The consumer group whose offsets say which of a share group's letters were replayed.
 #[must_use]
 pub fn position_group(group: &str) -> String {
-    format!("{group}.replay")
+    format!("{group}{POSITION_SUFFIX}")
 }
 
 /// What a partition has at an offset.
@@ -52,12 +65,12 @@ pub trait ReplayClient {
     /// Appends a batch with `acks=all`.
     fn produce(&mut self, place: &Place, batch: Bytes) -> impl Future<Output = Result<(), Self::Error>>;
 
-    /// Commits an offset of the letters' topic for a consumer group.
+    /// Commits an offset of the letters' topic and its metadata for a consumer group.
     fn commit(
         &mut self,
         group: &str,
         place: &Place,
-        offset: Offset,
+        passed: &Passed,
     ) -> impl Future<Output = Result<(), Self::Error>>;
 }
 
@@ -145,6 +158,64 @@ fn visit(
     next.filter(|next| *next > offsets.start)
 }
 
+fn key_text(key: &[u8]) -> String {
+    let shown = &key[..key.len().min(KEY_BYTES_MAX)];
+    let text = shown.utf8_chunks().map(|it| it.valid().to_owned() + &it.invalid().escape_ascii().to_string());
+    text.collect::<String>() + if shown.len() < key.len() { "..." } else { "" }
+}
+
+/// Reads the keys of some records of a partition, as text. A record without a key has `None`. The result lacks the records
+/// that are gone or can't be decoded.
+///
+/// # Errors
+/// A fetch has failed.
+pub async fn read_keys<C: ReplayClient>(
+    client: &mut C,
+    place: &Place,
+    offsets: &SortedSet<Offset>,
+) -> Result<SortedMap<Offset, Option<String>>, C::Error> {
+    let (mut keys, mut next) = (SortedMap::new(), 0);
+    while let Some(&from) = offsets.range(next..Offset::MAX).next() {
+        next = match client.fetch(place, from, BATCH_BYTES as i32).await? {
+            Stored::AbsentUpto(upto) => upto.max(from + 1),
+            Stored::Batches(batches) => visit(&batches, &(from..Offset::MAX), 2 * KEY_BYTES_MAX, |view| {
+                keys.extend(offsets.contains(&view.offset).then(|| (view.offset, view.key.map(key_text))));
+            })
+            .unwrap_or(from + 1),
+        };
+    }
+    Ok(keys)
+}
+
+/// A letter that no replay has passed.
+#[derive(Clone, Debug)]
+pub struct ListedLetter {
+    pub letter: (Place, Offset),
+    pub record: (Place, Offset),
+    pub has_copy: bool,
+    /// The key of the copy, as text.
+    pub key: Option<String>,
+}
+
+/// What a replay does with the letters that it finds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Mode {
+    #[default]
+    Write,
+    Count,
+    List,
+}
+
+/// How far a replay has come in one partition of letters.
+struct Cursor {
+    /// The offsets that are passed once the present round is written.
+    planned: Passed,
+    /// The offset after the last letter that wasn't chosen.
+    chosen_from: Offset,
+    /// For each letter of the present round: the offsets that are passed with it, of which it has the last.
+    spans: Vec<Range<Offset>>,
+}
+
 /// The records of neighbouring letters that go to one partition.
 struct OpenBatch {
     to: Place,
@@ -153,7 +224,7 @@ struct OpenBatch {
 }
 
 /// One replay of a share group's letters.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Replay {
     pub group: String,
     /// The topics that the group consumes. Whoever may write letters must not get records into other topics.
@@ -164,8 +235,12 @@ pub struct Replay {
     pub letters_max: u64,
     /// The replay stops before a record that decompresses to more bytes.
     pub record_bytes_max: usize,
-    /// Only count the letters.
-    pub is_preview: bool,
+    /// The topics that must get no records, each with the reason.
+    pub hazards: SortedMap<String, String>,
+    /// Only the letters of these records are replayed, unless the list is empty. The flag is set when a letter is found.
+    pub chosen: Vec<(Choice, bool)>,
+    pub mode: Mode,
+    pub listed: Vec<ListedLetter>,
     pub now_ms: i64,
     /// The number of letters that were found, by the topics of their records.
     pub found: SortedMap<String, u64>,
@@ -196,7 +271,15 @@ impl Replay {
         self.found.iter().map(step).collect()
     }
 
-    /// Replays the letters within some offsets of a partition. Returns the offset up to which it has come.
+    /// The topics that may get records.
+    #[must_use]
+    pub fn destinations(&self) -> Vec<String> {
+        self.target
+            .as_ref()
+            .map_or_else(|| self.topics.iter().cloned().collect(), |(topic, _)| vec![topic.clone()])
+    }
+
+    /// Replays the letters of a partition that lie below `end` and aren't passed. Returns the offset up to which it has come.
     ///
     /// # Errors
     /// A request has failed. The next replay begins with the letter at fault.
@@ -204,21 +287,28 @@ impl Replay {
         &mut self,
         client: &mut C,
         place: &Place,
-        mut offsets: Range<Offset>,
+        mut passed: Passed,
+        end: Offset,
     ) -> Result<Offset, C::Error> {
         let (position_group, obstacles) = (position_group(&self.group), self.obstacles.len());
-        if !self.is_preview && !offsets.is_empty() {
+        let mut offsets = passed.offset()..end;
+        if self.mode == Mode::Write && !offsets.is_empty() {
             // A user who may not commit must find out before any record is written.
-            client.commit(&position_group, place, offsets.start).await?;
+            client.commit(&position_group, place, &passed).await?;
         }
+        let mut cursor = Cursor { planned: passed.clone(), chosen_from: 0, spans: Vec::new() };
         while !offsets.is_empty() && self.letters() < self.letters_max && self.obstacles.len() == obstacles {
             let (letters, mut next) = match client.fetch(place, offsets.start, FETCH_BYTES).await? {
-                Stored::Batches(batches) => self.read_letters(&batches, place, &offsets),
+                Stored::Batches(batches) => self.read_letters(&batches, place, &offsets, &mut cursor),
                 Stored::AbsentUpto(next) => (Vec::new(), next.min(offsets.end)),
             };
-            if !self.is_preview {
+            if self.mode == Mode::Write {
                 let outcome = self.produce(client, place, letters, &mut next).await;
-                client.commit(&position_group, place, next).await?;
+                cursor.spans.drain(..).filter(|it| it.end <= next).for_each(|it| passed.add(it));
+                if cursor.chosen_from == 0 {
+                    passed.add(0..next);
+                }
+                client.commit(&position_group, place, &passed).await?;
                 outcome?;
             }
             offsets.start = next;
@@ -226,32 +316,43 @@ impl Replay {
         Ok(offsets.start)
     }
 
-    /// The letters of the next round, and the offset after them. A preview only counts them.
+    /// The letters that the next round writes, and the offset after them.
     fn read_letters(
         &mut self,
         batches: &[u8],
         place: &Place,
         offsets: &Range<Offset>,
+        cursor: &mut Cursor,
     ) -> (Vec<Letter>, Offset) {
         let (mut letters, mut bytes, mut end) = (Vec::new(), 0, None);
         let mut takes = |view: &RecordView<'_>, replay: &mut Self| {
             if bytes >= ROUND_BYTES || replay.letters() >= replay.letters_max {
                 return false;
-            } else if view.cut.is_some() {
-                replay.stop_at(place, view.offset, "it is too large");
-                return false;
             }
-            let Some(letter) = Letter::read(view, &replay.group) else { return true };
+            let letter = match replay.choose(view, cursor) {
+                Ok(Some(letter)) => letter,
+                Ok(None) => return true,
+                Err(why) => {
+                    replay.stop_at(place, view.offset, &why);
+                    return false;
+                }
+            };
             let topic = &letter.source.0;
-            if !replay.topics.contains(topic) {
-                let why = format!("the group has no offsets for its topic {topic}, or you may not see them");
-                replay.stop_at(place, view.offset, &why);
-                return false;
-            }
             *replay.found.entry(topic.clone()).or_default() += 1;
-            if !replay.is_preview {
-                bytes += size_of::<Letter>() + topic.len() + letter.copy.as_ref().map_or(0, Record::bytes);
-                letters.push(letter);
+            match replay.mode {
+                Mode::Count => {}
+                Mode::List => replay.listed.push(ListedLetter {
+                    letter: (place.clone(), letter.position),
+                    record: (letter.source, letter.offset),
+                    has_copy: letter.copy.is_some(),
+                    key: letter.copy.and_then(|it| it.key).as_deref().map(key_text),
+                }),
+                Mode::Write => {
+                    bytes +=
+                        size_of::<Letter>() + topic.len() + letter.copy.as_ref().map_or(0, Record::bytes);
+                    cursor.spans.push(cursor.chosen_from..view.offset + 1);
+                    letters.push(letter);
+                }
             }
             true
         };
@@ -260,17 +361,51 @@ impl Replay {
             end = end.or_else(|| (!takes(view, self)).then_some(view.offset));
             visited = view.offset + 1;
         });
-        if end.or(next).is_none() {
+        if end.or(next).is_none() && cursor.planned.contains(visited) {
+            visited += 1;
+        } else if end.or(next).is_none() {
             self.stop_at(place, visited, "it can't be decoded");
         }
         (letters, end.or(next).unwrap_or(visited).min(offsets.end))
     }
 
+    /// Returns the letter in a record if this replay is for it, or the reason why the replay has to stop.
+    fn choose(&mut self, view: &RecordView<'_>, cursor: &mut Cursor) -> Result<Option<Letter>, String> {
+        if cursor.planned.contains(view.offset) {
+            return Ok(None);
+        } else if view.cut.is_some() {
+            return Err("it is too large".to_owned());
+        }
+        let Some(letter) = Letter::read(view, &self.group) else { return Ok(None) };
+        let mut is_chosen = self.chosen.is_empty();
+        for (_, is_found) in
+            self.chosen.iter_mut().filter(|(it, _)| it.contains(&letter.source, letter.offset))
+        {
+            (*is_found, is_chosen) = (true, true);
+        }
+        let topic = &letter.source.0;
+        if !is_chosen {
+            cursor.chosen_from = view.offset + 1;
+            Ok(None)
+        } else if self.mode == Mode::List {
+            Ok(Some(letter))
+        } else if !self.topics.contains(topic) {
+            Err(format!("the group has no offsets for its topic {topic}, or you may not see them"))
+        } else if let Some(why) = self.hazards.get(self.target.as_ref().map_or(topic, |(target, _)| target)) {
+            Err(why.clone())
+        } else if cursor.planned.try_add(cursor.chosen_from..view.offset + 1) {
+            Ok(Some(letter))
+        } else {
+            Err("too many letters were replayed out of their order. Replay or skip the older letters first"
+                .to_owned())
+        }
+    }
+
     fn stop_at(&mut self, (topic, index): &Place, offset: Offset, why: &str) {
-        let (group, next) = (position_group(&self.group), offset + 1);
+        let (group, letter) = (shell_word(&self.group), format!("{topic}:{index}@{offset}"));
         self.obstacles.push(format!(
-            "The replay stops before the letter {topic}-{index}@{offset}, because {why}. \
-             `ringlog group reset {group} --topic {topic}:{index} --to {next}` skips it."
+            "The replay stops before the letter {letter}, because {why}. \
+             `ringlog group skip-letters {group} {letter}` skips it."
         ));
     }
 
@@ -330,137 +465,5 @@ impl Replay {
         }
         *next = end;
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::dead_letter::tests::{format, letters};
-    use std::task::{Context, Poll, Waker};
-
-    /// A topic `t` with one batch, and a topic `letters`.
-    #[derive(Default)]
-    struct Client {
-        source: Bytes,
-        letters: Bytes,
-        produced: Vec<(Place, Record)>,
-        committed: Offset,
-        /// So many records are accepted, if there is a limit.
-        room: Option<usize>,
-    }
-
-    impl ReplayClient for Client {
-        type Error = ();
-
-        async fn fetch(&mut self, (topic, _): &Place, _: Offset, _: i32) -> Result<Stored, ()> {
-            let batches = if topic == "t" { self.source.clone() } else { self.letters.clone() };
-            Ok(if batches.is_empty() { Stored::AbsentUpto(Offset::MAX) } else { Stored::Batches(batches) })
-        }
-
-        async fn produce(&mut self, place: &Place, batch: Bytes) -> Result<(), ()> {
-            if self.room == Some(self.produced.len()) {
-                return Err(());
-            }
-            visit(&batch, &(0..Offset::MAX), 1 << 20, |view| {
-                self.produced.push((place.clone(), Record::of(view)))
-            })
-            .map(drop)
-            .ok_or(())
-        }
-
-        async fn commit(&mut self, _: &str, _: &Place, offset: Offset) -> Result<(), ()> {
-            self.committed = offset;
-            Ok(())
-        }
-    }
-
-    fn source() -> Bytes {
-        let batch = BatchBuilder::new(Codec::Lz4, 0).record_with_headers(
-            0,
-            Some(b"k"),
-            Some(&vec![7; 300_000]),
-            &[(b"trace", b"x"), (TOPIC.as_bytes(), b"other"), (KEY.as_bytes(), b"own")],
-        );
-        batch.record(0, None, Some(b"")).record(0, Some(b"k"), None).build()
-    }
-
-    fn run(client: &mut Client, change: impl FnOnce(&mut Replay)) -> Replay {
-        let mut replay = Replay {
-            group: "g".into(),
-            topics: ["t".into()].into(),
-            letters_max: 9,
-            record_bytes_max: 1 << 20,
-            ..Replay::default()
-        };
-        change(&mut replay);
-        let (place, offsets) = (("letters".to_owned(), 0), client.committed..3);
-        let outcome =
-            std::pin::pin!(replay.run(client, &place, offsets)).poll(&mut Context::from_waker(Waker::noop()));
-        assert!(matches!(outcome, Poll::Ready(outcome) if outcome.is_ok() == client.room.is_none()));
-        replay
-    }
-
-    #[test]
-    fn records_come_back_unchanged_from_their_letters_or_from_their_topic() {
-        let mut expected = Vec::new();
-        visit(&source(), &(0..3), 1 << 20, |view| expected.push((("t".to_owned(), 3), Record::of(view))));
-        for (copies, is_compacted) in [(true, false), (true, true), (false, false), (false, true)] {
-            let (letters, _) = letters(format(copies, is_compacted, 1 << 20), &source(), 0..3);
-            let mut client =
-                Client { source: if copies { Bytes::new() } else { source() }, letters, ..Client::default() };
-            assert_eq!(
-                [2, 9, 9].map(|most| run(&mut client, |it| it.letters_max = most).letters()),
-                [2, 1, 0]
-            );
-            assert_eq!(client.produced, expected, "{copies}, {is_compacted}");
-        }
-    }
-
-    #[test]
-    fn a_replay_writes_nothing_that_is_gone_or_is_not_the_groups_own() {
-        let client = || Client {
-            letters: letters(format(false, false, 1 << 20), &source(), 0..3).0,
-            ..Client::default()
-        };
-        let changes: [fn(&mut Replay); 4] =
-            [|_| (), |it| it.is_preview = true, |it| it.group.push('2'), |it| it.topics.clear()];
-        let outcomes = changes.map(|change| {
-            let mut client = client();
-            let replay = run(&mut client, change);
-            (replay.letters(), replay.gone.len(), client.produced.len(), client.committed)
-        });
-        assert_eq!(outcomes, [(3, 3, 0, 3), (3, 0, 0, 0), (0, 0, 0, 3), (0, 0, 0, 0)]);
-    }
-
-    #[test]
-    fn a_replay_passes_no_letter_that_it_has_not_replayed() {
-        let letters = letters(format(false, false, 1 << 20), &source(), 0..3).0;
-        let mut client = Client { source: source(), letters, ..Client::default() };
-        let replay = run(&mut client, |it| it.record_bytes_max = 1000);
-        assert_eq!((replay.letters(), replay.obstacles.len(), client.committed), (0, 1, 0));
-        client.room = Some(1);
-        (0..2).for_each(|_| drop(run(&mut client, |_| ())));
-        assert_eq!((client.produced.len(), client.committed), (1, 1), "a second attempt repeats nothing");
-    }
-
-    #[test]
-    fn a_batch_that_cannot_be_decoded_stops_a_replay() {
-        let letters = letters(format(false, false, 1 << 20), &source(), 0..3).0;
-        let mut damaged = source().to_vec();
-        damaged[61..].fill(0xff);
-        for letters in [letters, damaged.clone().into()] {
-            let mut client = Client { source: damaged.clone().into(), letters, ..Client::default() };
-            let replay = run(&mut client, |_| ());
-            assert_eq!((replay.gone.len(), replay.obstacles.len(), client.committed), (0, 1, 0));
-        }
-    }
-
-    #[test]
-    fn another_record_at_the_offset_of_a_letter_is_not_replayed() {
-        let letters = letters(format(false, false, 1 << 20), &source(), 0..1).0;
-        let source = BatchBuilder::new(Codec::None, 5).record(5, None, Some(b"new")).build();
-        let mut client = Client { source, letters, ..Client::default() };
-        assert_eq!((run(&mut client, |_| ()).gone.len(), client.produced.len()), (1, 0));
     }
 }

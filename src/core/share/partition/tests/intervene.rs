@@ -1,0 +1,93 @@
+//! Operators' changes, members that have left, and delays that are cut.
+
+use super::*;
+use crate::DELAY_MS_MAX;
+use crate::call::Presence;
+use crate::call::RecordAction::{Release, Remove};
+
+#[test]
+fn a_member_finishes_its_other_records_after_an_operator_has_taken_some() {
+    let mut it = Fixture::new(ShareSettings::default(), 10);
+    it.fetch(1, 10);
+    assert_eq!(it.partition.intervene(Release, &(2..5)), Ok(3));
+    assert_eq!(it.partition.intervene(Remove, &(7..8)), Ok(1));
+    assert_eq!([it.fetch(2, 1), it.fetch(1, 1)], [[(2, 2, 1)], [(3, 3, 1)]]);
+    assert_eq!(it.ack(2, 4, 4, ACCEPT), Err(ErrorCode::InvalidRecordState));
+    it.ack(1, 0, 9, ACCEPT).unwrap();
+    it.store();
+    it.change_leader();
+    assert_eq!(it.fetch(3, 10), [(2, 2, 1), (4, 4, 1)]);
+}
+
+#[test]
+fn a_removal_ahead_of_the_group_keeps_the_records_before_it_and_their_delays() {
+    for case in 0..8 {
+        let (is_ordered, has_delays, moves) = (case & 1 > 0, case & 2 > 0, case & 4 > 0);
+        let mut it =
+            Fixture::new(settings(|it| (it.is_ordered, it.has_delays) = (is_ordered, has_delays)), 10);
+        it.record = |offset| (None, if offset == 10 { 9000 } else { 0 });
+        it.fetch(1, 10);
+        it.ack(1, 0, 9, ACCEPT).unwrap();
+        it.log_end = 30;
+        it.set_log_start(0);
+        assert_eq!(it.partition.intervene(Remove, &(15..31)), Err(ErrorCode::OffsetOutOfRange));
+        assert_eq!([(); 2].map(|()| it.partition.intervene(Remove, &(15..25))), [Ok(10), Ok(0)]);
+        it.store();
+        if moves {
+            it.change_leader();
+        }
+        assert_eq!(it.fetch(1, 50), [(10 + i64::from(has_delays), 14, 1), (25, 29, 1)], "{case}");
+    }
+}
+
+#[test]
+fn a_removal_far_ahead_of_the_group_is_refused_but_a_purge_is_not() {
+    let mut it = Fixture::new(ShareSettings::default(), 1 << 40);
+    assert_eq!(it.partition.intervene(Remove, &(1 << 39..1 << 40)), Err(ErrorCode::PolicyViolation));
+    assert_eq!(it.partition.intervene(Remove, &(0..1 << 40)), Ok(1 << 40));
+}
+
+#[test]
+fn a_cut_delay_is_counted_and_neither_it_nor_a_released_delay_comes_back() {
+    for is_ordered in [false, true] {
+        let mut it = Fixture::new(settings(|it| (it.is_ordered, it.has_delays) = (is_ordered, true)), 10);
+        it.record = |offset| (None, if offset < 3 { 4 * DELAY_MS_MAX } else { DELAY_MS_MAX });
+        assert_eq!((it.fetch(1, 10), it.partition.counts().cut_delays), (vec![], 3));
+        it.store();
+        assert_eq!(it.partition.intervene(Release, &(9..20)), Ok(1));
+        it.store();
+        it.change_leader();
+        assert_eq!(it.fetch(1, 10), [(9, 9, 1)]);
+        it.pass(DELAY_MS_MAX.unsigned_abs() + 100);
+        it.change_leader();
+        assert_eq!(it.fetch(1, 9), [(0, 8, 1)]);
+    }
+}
+
+#[test]
+fn a_key_goes_on_when_its_holder_is_gone() {
+    // Whether the lock ends if it is as old as the question, two seconds older, and a session timeout older.
+    for (presence, is_inherited, expected) in [
+        (Presence::Member, true, [false, false, false]),
+        (Presence::Left, true, [false, true, true]),
+        (Presence::Left, false, [false, true, true]),
+        (Presence::TimedOut, false, [false, false, true]),
+        (Presence::Unknown, true, [false, false, true]),
+        (Presence::Unknown, false, [false, false, false]),
+    ] {
+        let ends = [0, 2000, 45_000].map(|asked_ms| {
+            let mut it = Fixture::new(settings(|it| (it.is_ordered, it.lock_ms) = (true, 3_600_000)), 10);
+            it.record = |_| (Some(1), 0);
+            it.fetch(1, 10);
+            it.store();
+            if is_inherited {
+                it.change_leader();
+            }
+            it.pass(50_000);
+            assert_eq!(it.partition.key_holders(it.now_ms), [MemberKey(1)]);
+            it.partition.release_departed(asked_ms, &[(MemberKey(1), presence)].into());
+            !it.fetch(2, 10).is_empty()
+        });
+        assert_eq!(ends, expected, "{presence:?}, {is_inherited}");
+    }
+}
