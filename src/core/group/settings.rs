@@ -121,6 +121,16 @@ impl fmt::Debug for Copies {
     }
 }
 
+/// Looks up whether a topic takes dead letters.
+#[derive(Clone)]
+pub struct LetterTopics(pub Rc<dyn Fn(&str) -> bool>);
+
+impl fmt::Debug for LetterTopics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("LetterTopics")
+    }
+}
+
 /// Settings of a coordinator. A change takes effect with the next event.
 #[derive(Clone, Debug)]
 pub struct GroupSettings {
@@ -158,9 +168,16 @@ pub struct GroupSettings {
     pub topic_access: Option<Rc<dyn TopicAccess>>,
     pub leaders: Leaders,
     pub copies: Copies,
+    pub letter_topics: LetterTopics,
 }
 
 impl GroupSettings {
+    /// Whether a group's offsets in a topic say which dead letters were replayed. These offsets never expire, because the
+    /// next replay would run the old letters again.
+    pub(super) fn is_replay_position(&self, group: &str, topic: &str) -> bool {
+        group.ends_with(ringlog_share::replay::POSITION_SUFFIX) && (self.letter_topics.0)(topic)
+    }
+
     /// The session timeout of a group's members (consumer protocol).
     pub(super) fn session_ms(&self, group: &str) -> u64 {
         self.group_overrides.get(group).and_then(|own| own.session_ms).unwrap_or(self.consumer_session_ms)
@@ -179,6 +196,7 @@ impl Default for GroupSettings {
             topic_access: None,
             leaders: Leaders(Rc::new(|_| NodeId(0))),
             copies: Copies { stage: Rc::new(|_| None), is_reversed: Rc::new(|_| false) },
+            letter_topics: LetterTopics(Rc::new(|_| false)),
             initial_rebalance_delay_ms: 3000,
             session_timeout_min_ms: 6000,
             session_timeout_max_ms: 1_800_000,

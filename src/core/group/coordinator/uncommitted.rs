@@ -14,12 +14,6 @@ impl CommittedOffset {
 }
 
 impl GroupCoordinator {
-    /// The groups with committed offsets, and then the other groups.
-    pub(super) fn reading_groups(&self) -> impl Iterator<Item = &Str> {
-        let others = self.groups.iter().map(Group::id).filter(|id| self.offsets.topics(id).next().is_none());
-        self.offsets.groups().chain(others)
-    }
-
     /// The partitions of `owners` without a committed offset.
     pub(super) fn uncommitted(
         &self,
