@@ -1,5 +1,6 @@
 //! A client of a cluster. It has the connections of the commands, and repeats what fails.
 
+use crate::broker::SimNode;
 use crate::cluster::{CLIENTS, Cluster};
 use crate::disk::Disk;
 use crate::net;
@@ -88,6 +89,10 @@ impl Log {
     }
 }
 
+pub(super) fn client_address(node: &SimNode) -> String {
+    node.conf().cluster.peer_advertised.replace("9093", "9092")
+}
+
 pub(super) struct Caller {
     pub(super) cluster: Rc<Cluster>,
     world: World,
@@ -109,7 +114,7 @@ impl Caller {
 
     async fn open(&self, broker: i32) -> Option<BrokerConnection> {
         let node = self.cluster.nodes.iter().find(|node| node.id() == broker)?;
-        let address = node.conf().cluster.peer_advertised.replace("9093", "9092");
+        let address = client_address(node);
         let options = ConnectOptions::new("sim", TIMEOUT, None, None);
         BrokerConnection::open_within(&self.world, &address, &options, Duration::from_secs(1)).await.ok()
     }

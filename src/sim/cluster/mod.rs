@@ -6,6 +6,8 @@
 #[cfg(feature = "slow-tests")]
 mod absent;
 mod caller;
+#[cfg(feature = "slow-tests")]
+mod combined;
 mod consumer;
 mod faults;
 #[cfg(feature = "slow-tests")]

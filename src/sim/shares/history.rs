@@ -180,7 +180,7 @@ impl History {
         tracing::debug!(?place, count, ?fetch, "a record is delivered");
 
         assert!(
-            self.writes[record.write.expect("a value has its write") as usize],
+            !plan.has_own_writers || self.writes[record.write.expect("a value has its write") as usize],
             "{place:?} isn't committed"
         );
         assert!(
@@ -257,6 +257,14 @@ impl History {
         assert!(has_cause, "{place:?} has the letter {letter:?} after {record:?}");
         record.has_letter = true;
         self.counts.letters += 1;
+    }
+
+    /// Each known record with its key, and whether a member has accepted or rejected it.
+    pub(super) fn outcomes(&self) -> impl Iterator<Item = (Place, Option<&[u8]>, bool)> {
+        let is_final = |it: &Delivery| matches!(it.said, Some((Outcome::Accept | Outcome::Reject, _)));
+        self.records
+            .iter()
+            .map(move |(place, it)| (*place, it.key.as_deref(), it.deliveries.iter().any(is_final)))
     }
 
     /// Whether the record may have been finished at this time.

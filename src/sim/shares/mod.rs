@@ -1,5 +1,6 @@
 //! A share group under faults, on one broker or on a cluster. `writer` fills a topic, `member` works on its records,
-//! `admin` sets the group up and asks for its lag, and `history` checks the deliveries.
+//! `admin` sets the group up and asks for its lag, and `history` checks the deliveries. `guest` lends the members to
+//! another scenario.
 //!
 //! A run has one round, or two with altered offsets between them. In each round the clients work during the faults. Then
 //! the group must show that it still accepts, redelivers and writes dead letters, and the members finish the remaining
@@ -7,6 +8,8 @@
 
 mod admin;
 mod caller;
+#[cfg(feature = "slow-tests")]
+pub(crate) mod guest;
 mod history;
 mod member;
 mod record;
@@ -26,7 +29,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-const GROUP: &str = "queue";
+pub(crate) const GROUP: &str = "queue";
 /// The faults of a cluster know the topic by this name.
 const TOPIC: &str = "topic-0";
 const LETTERS: &str = "letters";
@@ -35,7 +38,7 @@ const LETTERS: &str = "letters";
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// What a seed has drawn for its share group.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SharePlan {
     pub(crate) partitions: i32,
     /// The usual pause of a client, in microseconds.
@@ -45,6 +48,8 @@ pub(crate) struct SharePlan {
     keys: u64,
     /// Whether some batches are so long that the stored state has several chunks.
     has_long_batches: bool,
+    /// Whether `writer` fills the topic, so that each value names its write.
+    has_own_writers: bool,
     is_ordered: bool,
     has_delays: bool,
     has_letters: bool,
@@ -65,6 +70,7 @@ impl SharePlan {
             deliveries_max: [2, 3, 5, 100][exec.below(4) as usize],
             keys: if has_long_batches { 2000 } else { 4 << exec.below(5) << u8::from(is_compacted) },
             has_long_batches,
+            has_own_writers: true,
             is_ordered: exec.chance(40),
             has_delays: exec.chance(30),
             // The smallest sample of seeds must have dead letters too.
@@ -125,7 +131,13 @@ impl Queue {
         brokers: &[Rc<SimNode>],
         factor: i16,
     ) -> Rc<Self> {
-        let queue = Rc::new(Queue {
+        let queue = Queue::new(exec, plan, brokers, factor);
+        admin::set_up(&mut Caller::new(&queue)).await;
+        queue
+    }
+
+    fn new(exec: &Exec, plan: SharePlan, brokers: &[Rc<SimNode>], factor: i16) -> Rc<Self> {
+        Rc::new(Queue {
             exec: exec.clone(),
             plan,
             brokers: brokers.to_vec(),
@@ -136,9 +148,7 @@ impl Queue {
             members: Rc::default(),
             history: RefCell::new(History::new(plan)),
             to_exceed: Cell::new(None),
-        });
-        admin::set_up(&mut Caller::new(&queue)).await;
-        queue
+        })
     }
 
     /// Runs the rounds. `faults` returns when the brokers have recovered. Returns what has happened during the faults.

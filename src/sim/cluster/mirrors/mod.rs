@@ -9,10 +9,10 @@
 
 mod distant;
 mod histories;
-mod moves;
+pub(super) mod moves;
 mod workload;
 
-use super::caller::{Caller, Log, To};
+use super::caller::{Caller, Log, To, client_address};
 use super::{CLIENTS, Cluster, ClusterLayout, faults, invariants, run_with_settings, settings};
 use crate::broker::SimNode;
 use crate::exec::Exec;
@@ -26,13 +26,13 @@ use ringlog_wire::generated::describe_mirrors_response::DescribedMirror;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-const MIRROR: &str = "old";
+pub(super) const MIRROR: &str = "old";
 const EVENTS: &str = "events";
 
 /// The hosts of the source follow this one. Its nodes have the same IDs as those of the copy.
 const SOURCE_HOSTS: i32 = 200;
 
-struct Pair {
+pub(super) struct Pair {
     source: Rc<Cluster>,
     copy: Rc<Cluster>,
     /// The partitions of the source.
@@ -89,11 +89,15 @@ fn run_pair<T>(
         let source = Cluster::of_nodes(exec, copy.network.clone(), source, nodes);
         source.nodes.iter().chain(&copy.nodes).for_each(SimNode::launch);
         exec.spawn(CLIENTS, invariants::check_until_end(copy.clone()));
-        scenario(Rc::new(Pair { source, copy, places: RefCell::default(), seen: RefCell::default() })).await
+        scenario(Pair::new(source, copy)).await
     })
 }
 
 impl Pair {
+    pub(super) fn new(source: Rc<Cluster>, copy: Rc<Cluster>) -> Rc<Self> {
+        Rc::new(Pair { source, copy, places: RefCell::default(), seen: RefCell::default() })
+    }
+
     fn any_place(&self) -> Place {
         let places = self.places.borrow();
         places[usize::try_from(self.copy.exec.below(places.len() as u64)).expect("an index")].clone()
@@ -118,10 +122,10 @@ impl Pair {
         self.places.borrow_mut().extend((0..partitions).map(|index| (name.to_owned(), index)));
     }
 
-    async fn create_mirror(&self) {
+    pub(super) async fn create_mirror(&self) {
         let mut request = Action::Create.request(MIRROR);
-        request.source.bootstrap =
-            (1..=self.source.layout.brokers).map(|id| format!("source-{id}:9092").into()).collect();
+        let brokers = self.source.nodes.iter().filter(|node| node.id() <= self.source.layout.brokers);
+        request.source.bootstrap = brokers.map(|node| client_address(node).into()).collect();
         request.rules.replication_factor = self.copy.layout.factor;
         let create = async |caller: &mut Caller| {
             caller.attempt(&To::Any, &mirrors::alter(request.clone())).await;
@@ -130,7 +134,7 @@ impl Pair {
         Caller::new(&self.copy).until("the mirror is created", create).await;
     }
 
-    async fn alter(&self, request: AlterMirrorRequest) {
+    pub(super) async fn alter(&self, request: AlterMirrorRequest) {
         Caller::new(&self.copy).run(&To::Any, &mirrors::alter(request)).await;
     }
 
@@ -145,7 +149,7 @@ impl Pair {
     }
 
     /// Waits until a partition has the same first and last offset in both clusters.
-    async fn wait_until_copied(&self, place: &Place) {
+    pub(super) async fn wait_until_copied(&self, place: &Place) {
         let mut source = Caller::new(&self.source);
         let compare = async |caller: &mut Caller| {
             (source.range(place).await == caller.range(place).await).then_some(())
@@ -154,7 +158,7 @@ impl Pair {
     }
 
     /// The network's lines from the source's nodes to those of the copy, and back.
-    fn lines(&self) -> Vec<(Host, Host)> {
+    pub(super) fn lines(&self) -> Vec<(Host, Host)> {
         let from = |one: &Rc<SimNode>| {
             Vec::from_iter(self.copy.nodes.iter().map(|other| (one.host(), other.host())))
         };
@@ -166,7 +170,7 @@ impl Pair {
             .collect()
     }
 
-    async fn inject_fault(&self) {
+    pub(super) async fn inject_fault(&self) {
         let exec = &self.copy.exec;
         match exec.below(5) {
             0 | 1 => faults::inject(&self.source).await,

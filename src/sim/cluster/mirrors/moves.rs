@@ -79,7 +79,7 @@ async fn change_topics(pair: &Pair) {
 }
 
 /// Repeats a promotion or a failover until all topics take writes, while nodes of the copy crash.
-async fn take_over(pair: &Rc<Pair>, request: AlterMirrorRequest, phase: &str) {
+pub(in crate::cluster) async fn take_over(pair: &Rc<Pair>, request: AlterMirrorRequest, phase: &str) {
     let crash = async {
         for _ in 0..pair.copy.exec.below(3) {
             pair.copy.exec.sleep(pair.copy.exec.micros(0, 700_000)).await;
@@ -138,7 +138,7 @@ async fn check_identities(pair: &Pair, of_source: &SortedSet<i64>) {
     }
 }
 
-fn promotion(timeout_ms: i32) -> AlterMirrorRequest {
+pub(in crate::cluster) fn promotion(timeout_ms: i32) -> AlterMirrorRequest {
     AlterMirrorRequest { timeout_ms, quiet_ms: 300, ..Action::Promote.request(MIRROR) }
 }
 

@@ -2,8 +2,10 @@
 
 use super::Settings;
 use crate::cluster::caller::{Log, Record};
+use crate::exec::Exec;
+use crate::world::wall_ms;
 use ringlog_base::{Offset, SortedMap, SortedSet, TopicPartition};
-use ringlog_wire::batch::visit_records;
+use ringlog_wire::batch::{iter_batches, visit_records};
 use std::ops::Range;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,14 +27,17 @@ impl Content {
 #[derive(Clone)]
 struct Batch {
     end: Offset,
+    producer: i64,
     bytes: usize,
     acknowledged_ms: i64,
 }
 
 #[derive(Clone)]
-pub(super) struct Ledger {
-    pub(super) key: TopicPartition,
+pub(in crate::cluster) struct Ledger {
+    pub(in crate::cluster) key: TopicPartition,
+    exec: Exec,
     is_compacted: bool,
+    retention_ms: Option<i64>,
     /// Such a partition must have no transactions, because the ledger doesn't know the sizes of markers.
     retention_bytes: Option<usize>,
     /// Includes the batches that aren't acknowledged yet, which a leader counts too.
@@ -42,19 +47,21 @@ pub(super) struct Ledger {
     /// A reader may be quicker than the acknowledgement, so its records are judged at the end.
     seen: SortedMap<Offset, Record>,
     /// The highest offset that DeleteRecords was given.
-    pub(super) deleted: Offset,
+    pub(in crate::cluster) deleted: Offset,
     /// The offsets that a restore has named as lost.
     lost: SortedSet<Offset>,
     /// The rising offsets that the group has committed, each with the time of the response.
-    pub(super) commits: Vec<(i64, Offset)>,
+    pub(in crate::cluster) commits: Vec<(i64, Offset)>,
 }
 
 impl Ledger {
-    pub(super) fn new(key: TopicPartition, settings: Settings) -> Self {
+    pub(super) fn new(exec: &Exec, key: TopicPartition, settings: Settings) -> Self {
         let value = |name| settings.iter().find(|it| it.0 == name).map(|it| it.1);
         Ledger {
             key,
-            is_compacted: value("cleanup.policy") == Some("compact"),
+            exec: exec.clone(),
+            is_compacted: value("cleanup.policy").is_some_and(|it| it.contains("compact")),
+            retention_ms: value("retention.ms").and_then(|it| it.parse().ok()).filter(|ms| *ms >= 0),
             retention_bytes: value("retention.bytes").map(|it| it.parse().expect("a number")),
             sent_bytes: 0,
             batches: SortedMap::new(),
@@ -76,11 +83,12 @@ impl Ledger {
             end += 1;
         });
         visited.expect("a batch can be read");
-        self.batches.insert(base, Batch { end, bytes: batch.len(), acknowledged_ms: now_ms });
+        let producer = iter_batches(batch).next().expect("a batch").1.producer_id.0;
+        self.batches.insert(base, Batch { end, producer, bytes: batch.len(), acknowledged_ms: now_ms });
     }
 
     /// The end of the records that were acknowledged before a time.
-    pub(super) fn end_before(&self, ms: i64) -> Offset {
+    pub(in crate::cluster) fn end_before(&self, ms: i64) -> Offset {
         self.batches.values().rfind(|it| it.acknowledged_ms < ms).map_or(0, |it| it.end)
     }
 
@@ -90,14 +98,53 @@ impl Ledger {
         records.map(|(offset, it)| (*offset, it.timestamp)).collect()
     }
 
-    /// Whether DeleteRecords or `retention.bytes` allow the log to start at an offset.
+    /// The records that neither DeleteRecords, `retention.ms` nor compaction may have removed by now.
+    fn kept(&self) -> impl Iterator<Item = (&Offset, &Content)> {
+        let oldest_ms = self.retention_ms.map_or(i64::MIN, |ms| wall_ms(&self.exec) - ms);
+        let is_obsolete = |at: Offset, it: &Content| {
+            it.is_aborted
+                || self.written.range(at + 1..).any(|(_, later)| later.key == it.key && !later.is_aborted)
+        };
+        let records = self.written.range(self.deleted..).filter(move |(_, it)| it.timestamp >= oldest_ms);
+        records.filter(move |(at, it)| !(self.is_compacted && is_obsolete(**at, it)))
+    }
+
+    /// The offsets and timestamps of the committed records that every replica must still serve.
+    pub(in crate::cluster) fn live(&self) -> Vec<(Offset, i64)> {
+        self.kept().filter(|(_, it)| !it.is_aborted).map(|(at, it)| (*at, it.timestamp)).collect()
+    }
+
+    /// Checks a record that a share group has delivered. Returns its timestamp, unless the producer still waits for its response.
+    pub(in crate::cluster) fn check_delivered(&self, offset: Offset, key: Option<&[u8]>) -> Option<i64> {
+        let written = self.written.get(&offset)?;
+        assert!(
+            !written.is_aborted && written.key.as_deref() == key,
+            "{}: {offset} is delivered with the key {key:?}: {written:?}",
+            self.key
+        );
+        Some(written.timestamp)
+    }
+
+    /// Notes that a failover has aborted a producer's records from an offset on, whatever has become of them at the source.
+    pub(in crate::cluster) fn abort(&mut self, producer: i64, from: Offset) {
+        for (base, batch) in self.batches.iter().filter(|(_, it)| it.producer == producer && it.end > from) {
+            for (offset, content) in self.written.range_mut(*base..batch.end) {
+                content.is_aborted = true;
+                self.seen.remove(offset);
+            }
+        }
+    }
+
+    /// Whether DeleteRecords or retention allow the log to start at an offset.
     pub(super) fn may_start_at(&self, start: Offset) -> bool {
         let gone = || self.batches.range(..start).map(|(_, it)| it.bytes).sum::<usize>();
-        start <= self.deleted || self.retention_bytes.is_some_and(|least| self.sent_bytes - gone() >= least)
+        start <= self.deleted
+            || self.retention_ms.is_some() && self.kept().next().is_none_or(|(at, _)| start <= *at)
+            || self.retention_bytes.is_some_and(|least| self.sent_bytes - gone() >= least)
     }
 
     /// The ledger of a restored partition, which ends at an offset.
-    pub(super) fn cut_at(mut self, end: Offset, is_empty: bool) -> Self {
+    pub(in crate::cluster) fn cut_at(mut self, end: Offset, is_empty: bool) -> Self {
         self.batches.split_off(&end);
         // DeleteRecords can move the end of an empty tier into a batch that isn't uploaded.
         if let Some(last) = self.batches.values_mut().next_back().filter(|_| is_empty) {
@@ -126,7 +173,7 @@ impl Ledger {
     }
 
     /// Checks that a log has each acknowledged record at its offset, and that no reader has ever found another.
-    pub(super) fn check_whole(&mut self, log: &Log) {
+    pub(in crate::cluster) fn check_whole(&mut self, log: &Log) {
         self.check_part(log);
         let (key, start, end) = (self.key, log.start, log.end);
         assert!(start >= self.deleted && self.may_start_at(start), "{key} starts at {start}");

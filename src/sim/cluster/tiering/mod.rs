@@ -16,13 +16,13 @@
 mod ledger;
 mod links;
 mod losses;
-mod restore;
+pub(super) mod restore;
 mod runs;
 mod scenarios;
 mod slow_reads;
 mod upkeep;
 mod watch;
-mod workload;
+pub(super) mod workload;
 
 use super::caller::{Caller, To};
 use super::mirrors::{set, settings_of};
@@ -39,7 +39,7 @@ use ringlog_admin::settings::{self, Resource};
 use ringlog_admin::{Place, topics};
 use ringlog_backup::{Verified, verify};
 use ringlog_base::{ErrorCode, Offset, PartitionIndex, SortedMap, TopicPartition};
-use ringlog_conf::BrokerConf;
+use ringlog_conf::{BrokerConf, ConfigLayers};
 use ringlog_io::FlushScope;
 use ringlog_shard::ReplicaFacts;
 use ringlog_tier::Snapshot;
@@ -52,22 +52,25 @@ const URL: &str = "s3://simulated/place";
 type Settings<'a> = &'a [(&'a str, &'a str)];
 
 /// Records leave the disks as soon as they may.
-const COLD: Settings = &[("local.retention.ms", "1")];
+pub(super) const COLD: Settings = &[("local.retention.ms", "1")];
 const COMPACTED: Settings = &[("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.0")];
 
 #[derive(Clone, Copy, Debug)]
-struct Plan {
-    layout: ClusterLayout,
-    interval_ms: u64,
+pub(super) struct Plan {
+    pub(super) layout: ClusterLayout,
+    pub(super) interval_ms: u64,
     /// Whether rounds, blocks and caches have their smallest sizes.
-    is_tight: bool,
+    pub(super) is_tight: bool,
 }
 
 /// What has happened in a cluster. A run in which none of it happens proves nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Work {
+pub(super) struct Work {
+    /// Fetches with aborted records, and fetches with gaps that compaction has left.
+    pub(super) aborts: u64,
+    pub(super) gaps: u64,
     /// Fetches below the leader's local log: those with records, with aborted records, and with an error of the store.
-    cold_reads: u64,
+    pub(super) cold_reads: u64,
     cold_aborts: u64,
     failed_reads: u64,
     /// Replicas that have begun at the tier's end.
@@ -79,37 +82,76 @@ struct Work {
     rewrites: u64,
 }
 
+/// A standby shares the ledgers of its source, because its readers must find the same records.
+type Ledgers = Rc<RefCell<SortedMap<SimPartition, Ledger>>>;
+
+#[derive(Clone, Copy)]
+struct Setup {
+    /// Tells the clusters of a run apart.
+    number: i32,
+    /// Adds the scenario's own settings to those of the brokers.
+    configure: fn(&mut ConfigLayers),
+}
+
+impl Setup {
+    fn next(self) -> Self {
+        Setup { number: self.number + 1, ..self }
+    }
+}
+
 /// A cluster with its store.
-struct Site {
-    cluster: Rc<Cluster>,
-    exec: Exec,
+pub(super) struct Site {
+    pub(super) cluster: Rc<Cluster>,
+    pub(super) exec: Exec,
     plan: Plan,
-    bucket: Bucket,
+    pub(super) bucket: Bucket,
     /// The tasks that end with the cluster.
-    tasks: TaskGroup,
-    ledgers: RefCell<SortedMap<SimPartition, Ledger>>,
+    pub(super) tasks: TaskGroup,
+    ledgers: Ledgers,
+    setup: Setup,
     work: RefCell<Work>,
 }
 
-fn named(place: SimPartition) -> Place {
+pub(super) fn named(place: SimPartition) -> Place {
     (topic_name(place.0), place.1)
 }
 
 /// Runs a scenario with a cluster that has just been started.
 fn run_site<T>(exec: &Exec, plan: Plan, scenario: impl AsyncFnOnce(Rc<Site>) -> T) -> T {
+    run_configured_site(exec, plan, |_| {}, scenario)
+}
+
+pub(super) fn run_configured_site<T>(
+    exec: &Exec,
+    plan: Plan,
+    configure: fn(&mut ConfigLayers),
+    scenario: impl AsyncFnOnce(Rc<Site>) -> T,
+) -> T {
+    let setup = Setup { number: 0, configure };
     let (_end, network) = (EndTasksOnDrop(exec.clone()), CloseNetworkOnDrop(Network::new(exec)));
-    exec.run(scenario(Site::launch(exec, &network.0, Bucket::new(exec), plan, 0)), STEPS_MAX)
+    exec.run(
+        scenario(Site::launch(exec, &network.0, Bucket::new(exec), plan, setup, Rc::default())),
+        STEPS_MAX,
+    )
 }
 
 impl Site {
-    /// `number` tells the clusters of a run apart.
-    fn launch(exec: &Exec, network: &Network, bucket: Bucket, plan: Plan, number: i32) -> Rc<Self> {
+    fn launch(
+        exec: &Exec,
+        network: &Network,
+        bucket: Bucket,
+        plan: Plan,
+        setup: Setup,
+        ledgers: Ledgers,
+    ) -> Rc<Self> {
+        let number = setup.number;
         tracing::info!(at = ?exec.now(), ?plan, number, "a cluster starts");
         let (layout, mut layers) = (plan.layout, settings_of(exec, plan.layout));
         let voters: Vec<_> = layout.voters().map(|id| format!("{id}@site{number}-{id}:9093")).collect();
         set(&mut layers, "remote.upload.interval.ms", plan.interval_ms);
         // The pool for uploads and downloads gets its memory only if the URL is set while the memory is divided.
         set(&mut layers, "remote.storage.url", if plan.is_tight { "" } else { URL });
+        (setup.configure)(&mut layers);
         let node = |id| {
             layout.configure(id, &mut layers);
             set(&mut layers, "cluster.id", format!("Site{number}AAAAAAAAAAAAAAAAA"));
@@ -126,8 +168,8 @@ impl Site {
         };
         let nodes = (1..=layout.brokers + layout.coordinators).map(node).collect();
         let cluster = Cluster::of_nodes(exec, network.clone(), layout, nodes);
-        let (tasks, (ledgers, work)) = (network.next_process(), Default::default());
-        let site = Rc::new(Site { cluster, exec: exec.clone(), plan, bucket, tasks, ledgers, work });
+        let (tasks, work) = (network.next_process(), RefCell::default());
+        let site = Rc::new(Site { cluster, exec: exec.clone(), plan, bucket, tasks, ledgers, setup, work });
         exec.spawn(tasks, watch::replicas(site.clone()));
         exec.spawn(tasks, watch::store(site.clone()));
         site
@@ -135,10 +177,25 @@ impl Site {
 
     /// Starts a second cluster, with empty disks and the same place in the store.
     fn launch_another(&self, layout: ClusterLayout) -> Rc<Self> {
-        Site::launch(&self.exec, &self.cluster.network, self.bucket.client(), Plan { layout, ..self.plan }, 1)
+        self.launch_on(&self.bucket, layout)
     }
 
-    fn cut_power(&self) {
+    fn launch_on(&self, bucket: &Bucket, layout: ClusterLayout) -> Rc<Self> {
+        let (network, plan) = (&self.cluster.network, Plan { layout, ..self.plan });
+        Site::launch(&self.exec, network, bucket.client(), plan, self.setup.next(), Rc::default())
+    }
+
+    /// Starts a cluster with a store of its own, which is going to mirror all topics.
+    pub(super) fn launch_standby(&self) -> Rc<Self> {
+        let (network, bucket) = (&self.cluster.network, Bucket::new(&self.exec));
+        let site =
+            Site::launch(&self.exec, network, bucket, self.plan, self.setup.next(), self.ledgers.clone());
+        let places = self.places().into_iter().map(|place| (place, PartitionHistory::default()));
+        site.cluster.histories.borrow_mut().extend(places);
+        site
+    }
+
+    pub(super) fn cut_power(&self) {
         self.exec.kill(self.tasks);
         self.cluster.nodes.iter().for_each(|node| node.end_now(ProcessEnd::PowerCut));
     }
@@ -150,11 +207,11 @@ impl Site {
         node.launch();
     }
 
-    fn caller(&self) -> Caller {
+    pub(super) fn caller(&self) -> Caller {
         Caller::new(&self.cluster)
     }
 
-    fn ledger(&self, place: SimPartition) -> RefMut<'_, Ledger> {
+    pub(super) fn ledger(&self, place: SimPartition) -> RefMut<'_, Ledger> {
         RefMut::map(self.ledgers.borrow_mut(), |all| all.get_mut(&place).expect("the topic was created"))
     }
 
@@ -168,15 +225,16 @@ impl Site {
         self.ledgers.borrow().keys().copied().collect()
     }
 
-    fn work(&self) -> Work {
+    pub(super) fn work(&self) -> Work {
         *self.work.borrow()
     }
 
-    async fn create_topic(&self, topic: u32, partitions: i32, settings: Settings<'_>) {
+    pub(super) async fn create_topic(&self, topic: u32, partitions: i32, settings: Settings<'_>) {
         let (name, segment_ms) = (topic_name(topic), (100 << self.exec.below(4)).to_string());
         let own =
             [("remote.storage.enable", "true"), ("segment.bytes", "1048576"), ("segment.ms", &segment_ms)];
-        let all: Vec<_> = own.iter().chain(settings).map(|(key, value)| (*key, Some(*value))).collect();
+        let own = own.iter().filter(|(key, _)| settings.iter().all(|it| it.0 != *key));
+        let all: Vec<_> = own.chain(settings).map(|(key, value)| (*key, Some(*value))).collect();
         let new = topics::new_topic(&name, partitions, self.plan.layout.factor, &all);
         let operation = topics::create(new, false, 5000).catching();
         let create = async |caller: &mut Caller| match caller.attempt(&To::Any, &operation).await? {
@@ -188,23 +246,23 @@ impl Site {
         let id = self.caller().topic(&name).await.topic_id;
         for index in 0..partitions {
             let key = TopicPartition { topic: id, partition: PartitionIndex(index) };
-            self.add_ledger((topic, index), Ledger::new(key, settings));
+            self.add_ledger((topic, index), Ledger::new(&self.exec, key, settings));
         }
     }
 
-    async fn alter(&self, resource: Resource, settings: Settings<'_>) {
+    pub(super) async fn alter(&self, resource: Resource, settings: Settings<'_>) {
         let changes: Vec<_> = settings.iter().map(|(key, value)| (*key, Some(*value))).collect();
         self.caller().run(&To::Any, &settings::alter(&resource, &changes, false)).await;
     }
 
     /// The leader with the highest epoch.
-    fn leader(&self, place: SimPartition) -> Option<(&Rc<SimNode>, ReplicaFacts)> {
+    pub(super) fn leader(&self, place: SimPartition) -> Option<(&Rc<SimNode>, ReplicaFacts)> {
         let (key, nodes) = (self.ledger(place).key, self.cluster.nodes.iter());
         let all = nodes.flat_map(|node| node.replicas().into_iter().map(move |it| (node, it)));
         all.filter(|(_, it)| it.partition == key && it.leads.is_some()).max_by_key(|(_, it)| it.leads)
     }
 
-    async fn until(&self, what: &str, holds: impl Fn() -> bool) {
+    pub(super) async fn until(&self, what: &str, holds: impl Fn() -> bool) {
         health::wait_until(&self.cluster, what, async || holds()).await;
     }
 
@@ -214,7 +272,7 @@ impl Site {
         self.until(what, || self.leader(place).and_then(|(_, it)| offset(it)) >= Some(end)).await;
     }
 
-    async fn until_saved(&self, place: SimPartition) {
+    pub(super) async fn until_saved(&self, place: SimPartition) {
         self.until_past("a restore would find the records", place, |it| Some(it.head?.restorable_end)).await;
     }
 
@@ -228,7 +286,7 @@ impl Site {
     }
 
     /// Reads all partitions from their earliest offsets. Nobody may be writing.
-    async fn check_logs(&self) {
+    pub(super) async fn check_logs(&self) {
         for place in self.places() {
             let log = workload::read_whole(self, place).await;
             self.ledger(place).check_whole(&log);
@@ -236,7 +294,7 @@ impl Site {
     }
 
     /// Waits until the newest snapshot leads to every object, also those of late writes. Nobody may be writing.
-    async fn until_swept(&self) -> Verified {
+    pub(super) async fn until_swept(&self) -> Verified {
         self.bucket.set_fault_percent(0);
         self.until("no call is late", || self.bucket.is_settled()).await;
         let until = self.exec.now() + health::RECOVERY_TIME_MAX;

@@ -18,7 +18,7 @@ use ringlog_wire::generated::fetch_response::{AbortedTransaction, PartitionData}
 use std::rc::Rc;
 
 /// A place that is prepared for a new cluster.
-pub(super) struct Restored {
+pub(in crate::cluster) struct Restored {
     bucket: Bucket,
     claim: Claim,
     pub(super) plan: Plan,
@@ -54,7 +54,7 @@ impl Restored {
     }
 }
 
-pub(super) async fn prepare(old: &Site, bucket: Bucket, options: Options) -> Restored {
+pub(in crate::cluster) async fn prepare(old: &Site, bucket: Bucket, options: Options) -> Restored {
     let attempt = async |_: &mut _| {
         let plan = Plan::make(&bucket, options.clone()).await.ok()?;
         restore::prepare(&bucket, &|| old.exec.below(u64::MAX), plan).await.ok()
@@ -64,7 +64,7 @@ pub(super) async fn prepare(old: &Site, bucket: Bucket, options: Options) -> Res
 }
 
 /// Compares the prepared logs with the ledgers, which is much quicker than starting a cluster.
-pub(super) async fn check_store(old: &Site, restored: &Restored) {
+pub(in crate::cluster) async fn check_store(old: &Site, restored: &Restored) {
     const SOUND: &str = "a restored index is sound";
     let store = restored.bucket.direct();
     let state = read_snapshot(&store, restored.claim.first_epoch()).await.expect(SOUND).state;
@@ -100,7 +100,12 @@ pub(super) async fn check_store(old: &Site, restored: &Restored) {
 
 /// Ends a cluster, and returns its successor, which suffers some faults while it is restored. The state must be at least as
 /// recent as `since_ms`.
-pub(super) async fn replace(old: &Site, layout: ClusterLayout, since_ms: i64, fault_count: u64) -> Rc<Site> {
+pub(in crate::cluster) async fn replace(
+    old: &Site,
+    layout: ClusterLayout,
+    since_ms: i64,
+    fault_count: u64,
+) -> Rc<Site> {
     old.cut_power();
     // A late snapshot would leave it open which state is restored.
     old.until("no call is late", || old.bucket.is_settled()).await;
@@ -123,13 +128,7 @@ pub(super) async fn launch(
     layout: ClusterLayout,
     fault_count: u64,
 ) -> Rc<Site> {
-    let new = Site::launch(
-        &old.exec,
-        &old.cluster.network,
-        restored.bucket.client(),
-        super::Plan { layout, ..old.plan },
-        1,
-    );
+    let new = old.launch_on(&restored.bucket, layout);
     old.places().into_iter().for_each(|place| new.add_ledger(place, restored.ledger(old, place)));
     let command = TierCommand::BeginRestore { claim: restored.claim, brokers: layout.brokers as u16 };
     let begin = async |_: &mut _| {

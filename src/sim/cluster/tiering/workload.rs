@@ -13,9 +13,9 @@ use ringlog_base::{ErrorCode, Offset};
 use ringlog_wire::generated::{FetchResponse, ListOffsetsResponse};
 use std::rc::Rc;
 
-pub(super) const GROUP: &str = "readers";
+pub(in crate::cluster) const GROUP: &str = "readers";
 
-pub(super) struct Writer {
+pub(in crate::cluster) struct Writer {
     site: Rc<Site>,
     pub(super) caller: Caller,
     pub(super) producer: Producer,
@@ -24,14 +24,14 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) async fn start(site: &Rc<Site>, transactional_id: Option<&'static str>) -> Self {
+    pub(in crate::cluster) async fn start(site: &Rc<Site>, transactional_id: Option<&'static str>) -> Self {
         let mut caller = site.caller();
         let producer = Producer::start(&mut caller, transactional_id).await;
         Writer { site: site.clone(), caller, producer, aborts: transactional_id.map(|_| true) }
     }
 
     /// Returns the batch and its offset.
-    pub(super) async fn write(&mut self, place: SimPartition) -> (Bytes, Offset) {
+    pub(in crate::cluster) async fn write(&mut self, place: SimPartition) -> (Bytes, Offset) {
         let batch = self.producer.batch(&self.caller, &named(place));
         self.site.ledger(place).sent_bytes += batch.len();
         let offset = self.producer.deliver(&mut self.caller, &named(place), &batch).await;
@@ -54,7 +54,11 @@ impl Writer {
     }
 }
 
-pub(super) async fn produce(site: Rc<Site>, transactional_id: Option<&'static str>, places: &[SimPartition]) {
+pub(in crate::cluster) async fn produce(
+    site: Rc<Site>,
+    transactional_id: Option<&'static str>,
+    places: &[SimPartition],
+) {
     let mut writer = Writer::start(&site, transactional_id).await;
     while !site.cluster.ending.get() {
         writer.write_some(places, 1 + site.exec.below(6)).await;
@@ -62,7 +66,7 @@ pub(super) async fn produce(site: Rc<Site>, transactional_id: Option<&'static st
 }
 
 /// Keeps the group at the end of a partition, where the tier may not be yet.
-pub(super) async fn follow_end(site: Rc<Site>, place: SimPartition) {
+pub(in crate::cluster) async fn follow_end(site: Rc<Site>, place: SimPartition) {
     let mut caller = site.caller();
     while !site.cluster.ending.get() {
         let end = site.ledger(place).end_before(i64::MAX);
@@ -72,7 +76,7 @@ pub(super) async fn follow_end(site: Rc<Site>, place: SimPartition) {
     }
 }
 
-pub(super) async fn delete_before(site: &Site, place: SimPartition, offset: Offset) {
+pub(in crate::cluster) async fn delete_before(site: &Site, place: SimPartition, offset: Offset) {
     site.ledger(place).deleted = offset;
     delete_records(&mut site.caller(), &named(place), offset).await;
 }
@@ -89,7 +93,7 @@ pub(super) async fn trim(site: Rc<Site>, place: SimPartition) {
 }
 
 /// Reads stretches of random partitions from random offsets.
-pub(super) async fn browse(site: Rc<Site>) {
+pub(in crate::cluster) async fn browse(site: Rc<Site>) {
     let mut router = Router::new(site.cluster.clone());
     while !site.cluster.ending.get() {
         let place = site.cluster.random_partitions(1)[0];
@@ -127,6 +131,8 @@ async fn read_stretch(site: &Site, router: &mut Router, place: SimPartition) -> 
         let mut log = Log { start: position, end: position, ..Log::default() };
         log.extend(Some(data).filter(|it| it.error_code == 0)?);
         site.ledger(place).check_part(&log);
+        work.aborts += u64::from(log.records.values().any(|it| it.is_aborted));
+        work.gaps += u64::from((log.records.len() as i64) < log.end - log.start);
         work.cold_reads += u64::from(is_cold && log.end > position);
         work.cold_aborts += u64::from(is_cold && log.records.values().any(|it| it.is_aborted));
         let rest = u64::try_from(data.last_stable_offset - log.end).unwrap_or(0);
@@ -136,7 +142,7 @@ async fn read_stretch(site: &Site, router: &mut Router, place: SimPartition) -> 
 }
 
 /// Reads a partition from its earliest offset, and begins again if retention overtakes the reader.
-pub(super) async fn read_whole(site: &Site, place: SimPartition) -> Log {
+pub(in crate::cluster) async fn read_whole(site: &Site, place: SimPartition) -> Log {
     let (mut caller, name) = (site.caller(), named(place));
     let (start, end) = caller.range(&name).await;
     let mut log = Log { start, end: start, ..Log::default() };
