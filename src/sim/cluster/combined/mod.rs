@@ -1,4 +1,4 @@
-//! Any combination of features on one topic, under the usual faults. The topic passes through up to three clusters, by a
+//! Any combination of features on one topic, under the usual faults. The topic passes to new clusters, by a
 //! mirror and by a restore. The clients and most checks are those of `tiering`, `mirrors` and `crate::shares`.
 //!
 //! | file | duty |
@@ -46,17 +46,12 @@ fn configure(layers: &mut ConfigLayers) {
     BROKER_SETTINGS.iter().for_each(|(key, value)| set(layers, key, value));
 }
 
-/// The settings of the topic that belong to each cluster.
-fn tier_settings(draw: &Draw) -> Vec<(&'static str, &'static str)> {
-    match (draw.has(Feature::Tiering), draw.has(Feature::Compaction)) {
-        (false, _) => vec![("remote.storage.enable", "false")],
-        (true, true) => vec![("remote.storage.enable", "true")],
-        (true, false) => [&[("remote.storage.enable", "true")], COLD].concat(),
-    }
-}
-
 async fn create_topic(site: &Site, draw: &Draw) {
-    let mut settings = tier_settings(draw);
+    let mut settings = match (draw.has(Feature::Tiering), draw.has(Feature::Compaction)) {
+        (false, _) => vec![("remote.storage.enable", "false")],
+        (true, true) => Vec::new(),
+        (true, false) => COLD.to_vec(),
+    };
     if draw.has(Feature::Compaction) {
         let policy = if draw.deletes() { "compact,delete" } else { "compact" };
         settings.extend([("cleanup.policy", policy), ("min.cleanable.dirty.ratio", "0.0")]);
@@ -75,6 +70,13 @@ async fn restore(old: &Rc<Primary>) -> Rc<Primary> {
     site.cluster.ending.set(false);
     site.exec.spawn(site.tasks, old.clone().write());
     old.until_last_jobs_are_written().await;
+    let restored = lose_all_disks(site, &old.draw).await;
+    old.jobs.stop().await;
+    old.hand_over(restored, &[Feature::Restore], &positions).await
+}
+
+/// Returns the restored cluster, which has at least what the old cluster has now.
+async fn lose_all_disks(site: &Site, draw: &Draw) -> Rc<Site> {
     let since_ms = wall_ms(&site.exec);
     let is_saved = async |_: &mut _| {
         site.exec.sleep(Duration::from_secs(1)).await;
@@ -83,11 +85,10 @@ async fn restore(old: &Rc<Primary>) -> Rc<Primary> {
     };
     site.caller().until("a restore would find the last jobs", is_saved).await;
     let restored = restore::replace(site, site.cluster.layout, since_ms, site.exec.below(2)).await;
-    old.jobs.stop().await;
-    if old.draw.has(Feature::Quotas) {
+    if draw.has(Feature::Quotas) {
         quotas::check_restored(&restored).await;
     }
-    old.hand_over(restored, &[Feature::Restore], &positions).await
+    restored
 }
 
 /// Returns the features that have had an effect, for each cluster that has taken writes.

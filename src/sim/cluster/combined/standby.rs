@@ -3,7 +3,7 @@
 use super::features::Feature;
 use super::jobs::{self, Positions};
 use super::primary::{Primary, ends, has_tiered};
-use super::{PLACES, TOPIC, quotas, refusals, tier_settings};
+use super::{PLACES, TOPIC, lose_all_disks, quotas, refusals};
 use crate::cluster::caller::{Caller, Log};
 use crate::cluster::mirrors::moves::{promotion, take_over};
 use crate::cluster::mirrors::{MIRROR, Pair};
@@ -13,7 +13,6 @@ use crate::cluster::writer::committed;
 use crate::cluster::{faults, health, invariants, reassignments};
 use crate::workload::{SimPartition, topic_name};
 use ringlog_admin::mirrors::Action;
-use ringlog_admin::settings::Resource;
 use ringlog_backup::restore::Options;
 use ringlog_base::Offset;
 use std::rc::Rc;
@@ -27,7 +26,14 @@ async fn group_offset(site: &Site) -> Option<Offset> {
     committed(&mut site.caller(), GROUP).await.get(&named(PLACES[0])).map(|it| it.0)
 }
 
-/// Returns the former standby.
+/// Ends the clients of a cluster, and returns the share group's last positions.
+async fn quiesce(source: &Primary) -> Positions {
+    source.site.cluster.finish().await;
+    source.jobs.stop().await;
+    source.jobs.check_positions().await
+}
+
+/// Returns the cluster that takes the writes from then on.
 pub(super) async fn move_topic(source: &Rc<Primary>) -> Rc<Primary> {
     let (site, cluster) = (source.site.launch_standby(), &source.site.cluster);
     let standby = Standby { pair: Pair::new(cluster.clone(), site.cluster.clone()), site };
@@ -40,6 +46,13 @@ pub(super) async fn move_topic(source: &Rc<Primary>) -> Rc<Primary> {
     if source.draw.has(Feature::Failover) {
         standby.fail_over(source).await;
         source.hand_over(standby.site, &[Feature::Mirroring, Feature::Failover], &positions).await
+    } else if source.draw.has(Feature::Restore) && cluster.exec.chance(50) {
+        // Both clusters are lost, and only the standby's store is left.
+        let positions = quiesce(source).await;
+        standby.check_caught_up(source, &positions).await;
+        source.site.cut_power();
+        let restored = Box::pin(lose_all_disks(&standby.site, &source.draw)).await;
+        source.hand_over(restored, &[Feature::Mirroring, Feature::Restore], &positions).await
     } else {
         let positions = standby.promote(source).await;
         source.hand_over(standby.site, &[Feature::Mirroring], &positions).await
@@ -61,10 +74,7 @@ impl Standby {
             self.pair.alter(request).await;
         }
         site.caller().topic(&topic_name(TOPIC)).await;
-        if draw.has(Feature::Tiering) {
-            site.alter(Resource::Topic(topic_name(TOPIC)), &tier_settings(draw)).await;
-            site.bucket.set_fault_percent(site.exec.below(6));
-        }
+        site.bucket.set_fault_percent(site.exec.below(6));
         site.exec.spawn(site.tasks, invariants::check_until_end(site.cluster.clone()));
         site.cluster.spawn(browse(site.clone()));
         if draw.has(Feature::Moves) {
@@ -118,9 +128,7 @@ impl Standby {
 
     /// Returns the share group's last positions at the source.
     async fn promote(&self, source: &Primary) -> Positions {
-        source.site.cluster.finish().await;
-        source.jobs.stop().await;
-        let (positions, offset) = (source.jobs.check_positions().await, group_offset(&source.site).await);
+        let (positions, offset) = (quiesce(source).await, group_offset(&source.site).await);
         take_over(&self.pair, promotion(5000), "promoted").await;
         source.site.cut_power();
         health::wait_until_healthy(&self.site.cluster).await;
@@ -140,8 +148,7 @@ impl Standby {
         self.pair.lines().iter().for_each(|(from, to)| site.cluster.network.cut(*from, *to));
         let least = group_offset(site).await;
         site.exec.sleep(site.exec.micros(0, 1_000_000)).await;
-        source.site.cluster.finish().await;
-        source.jobs.stop().await;
+        quiesce(source).await;
         let partitions = source.site.caller().topic(&topic_name(TOPIC)).await.partitions;
         let source_epoch = partitions.iter().map(|it| it.leader_epoch).max().expect("a partition");
         source.site.cut_power();
