@@ -9,6 +9,7 @@
 //! | `selection`, `topics`, `acls` | which topics, groups and ACLs are copied, and with which settings |
 //! | `tiering` | whether a copy is tiered |
 //! | `offsets` | which offsets of groups may be stored here |
+//! | `shares`, `group_settings` | where share groups start here, and which settings groups get |
 //! | `promotion` | what stands in the way of a promotion, and what a failover may lose |
 //! | `call` | what brokers ask each other about a mirror |
 //! | `request`, `status`, `finding` | what administrators ask for, and what they are told |
@@ -17,12 +18,14 @@ pub mod acls;
 pub mod call;
 mod copy;
 mod finding;
+pub mod group_settings;
 mod lanes;
 pub mod offsets;
 pub mod promotion;
 pub mod request;
 mod selection;
 mod session;
+pub mod shares;
 mod source;
 pub mod status;
 pub mod tiering;

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `workload` | the clients of both clusters |
 //! | `moves` | runs that end with a promotion or a failover |
+//! | `queues` | share groups and the settings of groups |
 //! | `histories` | sources that change their history |
 //! | `backlogs` | old records, which must not count as new |
 //! | `tiered` | copies that are uploaded to an object store |
@@ -13,6 +14,7 @@ mod backlogs;
 mod distant;
 mod histories;
 pub(super) mod moves;
+mod queues;
 mod tiered;
 mod workload;
 
