@@ -92,6 +92,10 @@ pub(crate) fn acl(name: &str) -> AclBinding {
 
 const CUT: Cut = Cut { epoch: LeaderEpoch(1), offset: 2 };
 
+fn omissions() -> Vec<Omission> {
+    vec![Omission { subject: "s".into(), why: "w".into() }]
+}
+
 fn mirror() -> Box<Mirror> {
     let password = Secret::new("p").unwrap();
     Box::new(Mirror {
@@ -128,6 +132,14 @@ pub(crate) fn mirror_and_tier_records() -> Vec<MetadataRecord> {
     vec![
         MetadataRecord::Mirror(mirror()),
         MetadataRecord::RemoveMirror { name: "m".into() },
+        MetadataRecord::MirrorScope {
+            name: "m".into(),
+            scope: Box::new(MirrorScope {
+                omissions: omissions(),
+                accepted: vec!["a".into()],
+                expects_topics: true,
+            }),
+        },
         MetadataRecord::MirroredTopic { topic: TOPIC, entry },
         MetadataRecord::DeletedTopics(vec![(TOPIC, 1)]),
         MetadataRecord::Frozen { topic: TOPIC, until_ms: Some(1) },
@@ -178,6 +190,8 @@ pub(crate) fn mirror_commands() -> Vec<MirrorCommand> {
         MirrorCommand::Thaw { due_ms: 1 },
         MirrorCommand::Reverse { mirror: mirror(), topics: vec![reversed], now_ms: 7 },
         MirrorCommand::Retry { topic: TOPIC },
+        MirrorCommand::Accept { mirror: "m".into(), subjects: vec!["a".into()] },
+        MirrorCommand::NoteOmissions { mirror: "m".into(), omissions: omissions() },
         MirrorCommand::NoteTombstones { topic: TOPIC, after_ms: 1 },
         MirrorCommand::ForgetDeletedTopics { applied: 1 },
     ]

@@ -153,7 +153,7 @@ impl GroupCoordinator {
                 ),
                 group => (
                     group.is_some_and(|group| !group.is_unused()),
-                    self.offsets.topics(id).filter_map(|(name, _)| Some(self.topics.get(name)?.0)).collect(),
+                    self.offsets.topics(id).filter_map(|(name, _)| Some(self.topics.get(&name)?.0)).collect(),
                 ),
             };
             topics.retain(|topic| !self.settings.copies.contains(*topic));

@@ -9,6 +9,7 @@ use crate::record;
 use crate::settings::{CopyStage, Now};
 use ringlog_base::{ErrorCode, Offset, SortedMap, SortedSet};
 use ringlog_wire::Str;
+use std::borrow::Cow;
 
 /// Where an offset has to move back to, if it has to.
 fn rewound(topic: &ReversedTopic, partition: i32, it: &OffsetAndMetadata) -> Option<Offset> {
@@ -32,7 +33,7 @@ impl GroupCoordinator {
         for key in self.find_beyond(topics) {
             let (group, topic, partition) = (&key.group, &key.topic, key.partition);
             // Either record wins over the offsets of open transactions. The time stays, or the offset would pass for a new commit.
-            if let Some(mut it) = self.offsets.get(group, topic, partition).cloned() {
+            if let Some(mut it) = self.offsets.get(group, topic, partition).map(Cow::into_owned) {
                 if let Some(offset) = topics.get(topic).and_then(|reversed| rewound(reversed, partition, &it))
                 {
                     (it.offset, it.leader_epoch) = (offset, -1);
@@ -52,11 +53,11 @@ impl GroupCoordinator {
     /// The offsets that have to move back, now or after the commit of an open transaction.
     fn find_beyond(&self, topics: &SortedMap<Str, ReversedTopic>) -> SortedSet<OffsetKey> {
         let mut beyond = SortedSet::new();
-        for group in self.offsets.groups() {
+        for group in self.offsets.groups_with(|_| true) {
             for (topic, offsets) in self.offsets.topics(group) {
-                let Some(reversed) = topics.get(topic) else { continue };
-                for (&partition, it) in offsets {
-                    if rewound(reversed, partition, it).is_some() {
+                let Some(reversed) = topics.get(&topic) else { continue };
+                for (partition, it) in offsets.iter() {
+                    if rewound(reversed, partition, &it).is_some() {
                         beyond.insert(OffsetKey { group: group.clone(), topic: topic.clone(), partition });
                     }
                 }
@@ -82,7 +83,7 @@ impl GroupCoordinator {
         topic: &Str,
         reversed_ms: i64,
     ) -> Result<(), ErrorCode> {
-        let mut committed = self.offsets.of_topic(id, topic).into_iter().flat_map(|offsets| offsets.values());
+        let mut committed = self.offsets.of_topic(id, topic).iter().map(|(_, it)| it);
         let has_committed = committed.any(|it| !it.is_mirrored && it.commit_ms > reversed_ms);
         match self.groups.get(id) {
             Some(Group::Share(_)) => Err(ErrorCode::GroupIdNotFound),

@@ -254,7 +254,11 @@ fn a_joining_group_has_moved_only_with_the_topics_of_its_members() {
     for (topic, expected) in [("t", ErrorCode::NonEmptyGroup), ("u", ErrorCode::None)] {
         let mut request = commit("", -1, 5);
         request.topics[0].name = topic.into();
-        let question = bench.ask(GroupOp::CommitMirrored { request, user: Holder::default() });
+        let question = bench.ask(GroupOp::CommitMirrored {
+            reversed_ms: Default::default(),
+            request,
+            user: Holder::default(),
+        });
         let Some(GroupReply::Commit(response)) = bench.reply(question) else {
             panic!("a commit has no answer")
         };
