@@ -3,6 +3,7 @@
 mod benches;
 mod counting;
 mod fuzz_smoke;
+#[cfg(feature = "slow-tests")]
 mod idle_groups;
 mod pools;
 
