@@ -144,6 +144,9 @@ impl Standby {
             let has_jobs = || site.leader(place).is_some_and(|(_, it)| it.high_watermark >= end);
             site.until("the last jobs are copied", has_jobs).await;
         }
+        // The mirror then has read the groups while these jobs were waiting.
+        let has_followed = async |_: &mut Caller| (group_offset(site).await >= Some(copied[0])).then_some(());
+        site.caller().until("the groups are copied again", has_followed).await;
         site.exec.sleep(site.exec.micros(0, 2_000_000)).await;
         self.pair.lines().iter().for_each(|(from, to)| site.cluster.network.cut(*from, *to));
         let least = group_offset(site).await;
