@@ -25,6 +25,7 @@ static SETTINGS: LazyLock<ShareSettings> = LazyLock::new(|| ShareSettings {
 
 fn step(group: &mut ShareGroup, action: &GroupAction) -> (ShareGroupReply, Vec<StateRecord>) {
     let mut context = GroupContext {
+        is_reversed: &|_| false,
         now_ms: 0,
         log_end: EPOCH.0,
         topic: &|name| (name != STATE_TOPIC).then_some((PARTITION.topic, 1)),

@@ -30,7 +30,9 @@ mod streams;
 mod timers;
 
 pub use consumer::Topics;
-pub use coordinator::{Activity, CommittedOffset, GroupCoordinator, GroupEffects, GroupEvent, TopicChange};
+pub use coordinator::{
+    Activity, CommittedOffset, GroupCoordinator, GroupEffects, GroupEvent, Listing, TopicChange,
+};
 pub use job::GroupJob;
 pub use partition::{OFFSETS_TOPIC, partition_of};
 pub use record::{GroupRecord, is_offset_key, lower_commit};

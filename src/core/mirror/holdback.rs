@@ -160,18 +160,19 @@ impl Holdback {
             *self = Holdback::default();
             return Release::Ready(Positions::default());
         }
-        for (_, key, _) in promotion::partitions(cluster, topics).filter(|(.., it)| it.stop.is_none()) {
-            let report = reports.get(&key);
-            let is_stopped = report.and_then(|it| it.problem.as_ref()).is_some_and(|it| it.is_stop);
-            if ends.get(&key).is_some_and(|end| report.is_none_or(|it| it.replicated_end < *end)) {
-                if is_stopped {
-                    // The source may have lost all its topics, and the results with them. The next round reads again.
-                    *self = Holdback::default();
-                    return Release::Ready(Positions::default());
-                }
-                return Release::Waiting(key, *at);
-            }
+        let lacks = |key: &TopicPartition| {
+            ends.get(key).is_some_and(|end| reports.get(key).is_none_or(|it| it.replicated_end < *end))
+        };
+        let lacking = promotion::partitions(cluster, topics)
+            .filter(|(.., it)| it.stop.is_none())
+            .map(|it| it.1)
+            .find(lacks);
+        let Some(key) = lacking else { return Release::Ready(std::mem::take(self).held) };
+        if reports.get(&key).and_then(|it| it.problem.as_ref()).is_some_and(|it| it.is_stop) {
+            // The source may have lost all its topics, and the results with them. The next round reads again.
+            *self = Holdback::default();
+            return Release::Ready(Positions::default());
         }
-        Release::Ready(std::mem::take(self).held)
+        Release::Waiting(key, *at)
     }
 }

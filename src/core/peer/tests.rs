@@ -152,6 +152,7 @@ fn requests() -> Vec<PeerRequest> {
         PeerRequest::Mirror(MirrorCall::Report { mirror: "m".into() }),
         PeerRequest::Mirror(MirrorCall::StoreShares { is_final: true, groups: shares }),
         PeerRequest::Mirror(MirrorCall::ListShares),
+        PeerRequest::Mirror(MirrorCall::Rewind { log_ends: vec![(TopicId([8; 16]), vec![5])] }),
         PeerRequest::Mirror(MirrorCall::FindMoved { groups: vec!["g".into()] }),
         PeerRequest::Mirror(MirrorCall::Keep { mirror: "m".into() }),
         PeerRequest::Mirror(MirrorCall::Commit { is_final: true, groups }),

@@ -16,8 +16,8 @@ use ringlog_group::call::{ClientIdentity, GroupOp, GroupReply};
 use ringlog_group::rebalance_history::Rebalance;
 use ringlog_group::{
     Activity, CommittedOffset, Copies, CopyStage, GroupCoordinator, GroupJob, GroupRecord, GroupSettings,
-    Leaders, LetterTopics, Lookup, MigrationPolicy, OFFSETS_TOPIC, OwnSettings, StreamsSettingsTable,
-    TopicAccess, TopicChange, Topics,
+    Leaders, LetterTopics, Listing, Lookup, MigrationPolicy, OFFSETS_TOPIC, OwnSettings,
+    StreamsSettingsTable, TopicAccess, TopicChange, Topics,
 };
 use ringlog_peer::query::{Answer, EncodedAnswer, Query, ReadPosition, SLICE};
 use ringlog_replica::call::MarkOp;
@@ -345,8 +345,7 @@ impl CoordinatorHost<GroupCoordinator> {
         for activity in Activity::ALL {
             self.for_each_ready(|coordinator| {
                 coordinator.list_committed_offsets(
-                    (activity, group),
-                    with_uncommitted,
+                    Listing { activity, group, with_uncommitted },
                     now_ms,
                     &mut skip,
                     most,

@@ -102,7 +102,13 @@ impl Coordinators {
         let with_uncommitted = self.groups.lists_uncommitted();
         for activity in Activity::ALL {
             self.groups.for_each_ready(|it| {
-                it.list_progress(with_uncommitted, activity, now, &mut skip, most, &mut list)
+                it.list_progress(
+                    ringlog_group::Listing { activity, group: None, with_uncommitted },
+                    now,
+                    &mut skip,
+                    most,
+                    &mut list,
+                )
             });
         }
         list

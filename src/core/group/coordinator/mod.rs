@@ -33,7 +33,7 @@ use super::streams::StreamsGroup;
 use super::timers::{Timer, Timers};
 use bytes::Bytes;
 use groups::{Group, Groups};
-pub use operator_queries::{Activity, CommittedOffset};
+pub use operator_queries::{Activity, CommittedOffset, Listing};
 use ringlog_base::memory::Ledger;
 use ringlog_base::{CoordinatorEffects, CoordinatorEvent, ErrorCode, Offset};
 use ringlog_wire::{DecodeError, Str};

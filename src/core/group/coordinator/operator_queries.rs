@@ -45,6 +45,16 @@ impl Activity {
     pub const ALL: [Activity; 3] = [Activity::HasMembers, Activity::Commits, Activity::Idle];
 }
 
+/// What a list of offsets includes.
+#[derive(Clone, Copy, Debug)]
+pub struct Listing<'a> {
+    pub activity: Activity,
+    /// `None` stands for all groups.
+    pub group: Option<&'a str>,
+    /// Whether the partitions that a group reads without a commit are listed too.
+    pub with_uncommitted: bool,
+}
+
 impl GroupCoordinator {
     fn activity(&self, group: &Group) -> Activity {
         match group {
@@ -84,8 +94,7 @@ impl GroupCoordinator {
     /// `skip` offsets are omitted, and `skip` is reduced by the number omitted. The entries of a group follow each other.
     pub fn list_committed_offsets(
         &self,
-        (activity, group): (Activity, Option<&str>),
-        with_uncommitted: bool,
+        Listing { activity, group, with_uncommitted }: Listing<'_>,
         now_ms: u64,
         skip: &mut usize,
         most: usize,
@@ -166,15 +175,14 @@ impl GroupCoordinator {
     /// Appends the progress of all committed offsets to `list`. `skip` and `most` work as in `list_committed_offsets`.
     pub fn list_progress(
         &self,
-        with_uncommitted: bool,
-        activity: Activity,
+        Listing { activity, group, with_uncommitted }: Listing<'_>,
         now: Now,
         skip: &mut usize,
         most: usize,
         list: &mut Vec<ReadProgress>,
     ) {
         let since = |wall_ms: i64| now.wall_ms.saturating_sub(wall_ms).max(0).unsigned_abs();
-        for id in self.groups_by(activity, None) {
+        for id in self.groups_by(activity, group) {
             if list.len() >= most {
                 return;
             }

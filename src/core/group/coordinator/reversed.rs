@@ -87,6 +87,7 @@ impl GroupCoordinator {
         let has_committed = committed.any(|it| !it.is_mirrored && it.commit_ms > reversed_ms);
         match self.groups.get(id) {
             Some(Group::Share(_)) => Err(ErrorCode::GroupIdNotFound),
+            Some(Group::Classic(group)) if !group.has_subscriber(topic) => Ok(()),
             Some(group) if has_committed && !group.is_unused() && group.is_subscribed(topic) => {
                 Err(ErrorCode::NonEmptyGroup)
             }

@@ -49,7 +49,13 @@ fn idle_groups_are_packed_to_make_room_and_groups_with_members_are_not() {
     assert_eq!(bench.coordinator.rebalances(GROUP).unwrap().len(), 1);
     let mut listed = Vec::new();
     for activity in Activity::ALL {
-        bench.coordinator.list_committed_offsets((activity, None), false, 0, &mut 0, usize::MAX, &mut listed);
+        bench.coordinator.list_committed_offsets(
+            crate::Listing { activity, group: None, with_uncommitted: false },
+            0,
+            &mut 0,
+            usize::MAX,
+            &mut listed,
+        );
     }
     assert_eq!((listed[0].group.as_str(), listed.len()), (GROUP, 10_001));
     bench.restart();

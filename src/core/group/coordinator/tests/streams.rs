@@ -396,8 +396,7 @@ fn operators_see_assigned_partitions_without_a_commit() {
     let listed = |bench: &Bench, with_uncommitted, mut skip| {
         let mut list = Vec::new();
         bench.coordinator.list_committed_offsets(
-            (crate::Activity::HasMembers, None),
-            with_uncommitted,
+            crate::Listing { activity: crate::Activity::HasMembers, group: None, with_uncommitted },
             0,
             &mut skip,
             2,
