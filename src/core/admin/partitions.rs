@@ -68,8 +68,13 @@ pub fn fetch(leader: i32, request: FetchRequest) -> Operation<FetchResponse> {
     Operation::new(api::FETCH, Recipient::Broker(leader), request, |it, _| Ok(it))
 }
 
-/// Fetches the batch at an offset with `read_committed`, which also names the aborted transactions around the batch.
-pub fn first_committed_batch(leader: i32, place: &Place, fetch_offset: i64) -> Operation<PartitionData> {
+/// Fetches the batch at an offset. With `read_committed`, the answer also names the aborted transactions around the batch.
+pub fn first_batch(
+    leader: i32,
+    place: &Place,
+    fetch_offset: i64,
+    isolation: Isolation,
+) -> Operation<PartitionData> {
     let partitions = vec![FetchPartition {
         partition: place.1,
         fetch_offset,
@@ -77,7 +82,7 @@ pub fn first_committed_batch(leader: i32, place: &Place, fetch_offset: i64) -> O
         ..Default::default()
     }];
     let topics = vec![FetchTopic { topic: place.0.as_str().into(), partitions, ..Default::default() }];
-    let (subject, isolation_level) = (place_text(place), Isolation::ReadCommitted as i8);
+    let (subject, isolation_level) = (place_text(place), isolation as i8);
     // The leader may have to download the batch from its object store.
     let request = FetchRequest {
         min_bytes: 1,

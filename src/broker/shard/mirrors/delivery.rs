@@ -23,16 +23,16 @@ const COMMITTING: &str = "PrepareCommit";
 const NOTED_WAIT: Duration = Duration::from_secs(10);
 
 pub(super) struct Delivery<'a> {
-    pub(super) round: Round,
+    round: Round,
     holding: Option<Holding<'a>>,
 }
 
-pub(super) struct Holding<'a> {
-    pub(super) mirror: &'a Str,
-    pub(super) view: &'a SourceView,
-    pub(super) holdback: &'a mut Holdback,
+struct Holding<'a> {
+    mirror: &'a Str,
+    view: &'a SourceView,
+    holdback: &'a mut Holdback,
     /// Whether the coordinators have listed all positions that exist here. Otherwise no position counts as a first one.
-    pub(super) knows_stored: bool,
+    knows_stored: bool,
 }
 
 impl<'a> Delivery<'a> {
@@ -40,8 +40,17 @@ impl<'a> Delivery<'a> {
         Delivery { round, holding: None }
     }
 
-    pub(super) fn regular(holding: Holding<'a>) -> Self {
-        Delivery { round: Round::Regular, holding: Some(holding) }
+    pub(super) fn regular(
+        mirror: &'a Str,
+        view: &'a SourceView,
+        holdback: &'a mut Holdback,
+        knows_stored: bool,
+    ) -> Self {
+        Delivery { round: Round::Regular, holding: Some(Holding { mirror, view, holdback, knows_stored }) }
+    }
+
+    pub(super) fn round(&self) -> Round {
+        self.round
     }
 
     /// `stored` has the groups and partitions that have a copied position; `None` if they are unknown.

@@ -153,7 +153,8 @@ async fn probe(
 ) -> Result<SortedMap<TopicPartition, Offset>, Problem> {
     let (mut by_leader, mut found) = (SortedMap::<_, Vec<_>>::new(), SortedMap::new());
     for (it, at) in all.iter().filter_map(|it| Some((it, it.probe()?))) {
-        let operation = partitions::first_committed_batch(it.source.id, &it.place, at);
+        let operation =
+            partitions::first_batch(it.source.id, &it.place, at, partitions::Isolation::ReadCommitted);
         by_leader.entry(it.source.id).or_default().push((it.local.partition, at, operation));
     }
     for (leader, probes) in by_leader {

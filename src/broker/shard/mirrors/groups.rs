@@ -105,7 +105,7 @@ pub(super) async fn copy(
     (ends, mut delivery): (&CopiedEnds, Delivery<'_>),
     findings: &mut Findings,
 ) -> SortedSet<Str> {
-    let round = delivery.round;
+    let round = delivery.round();
     let mut copied =
         share_groups::copy_with_settings(source, scope, &all, (ends, &mut delivery), findings).await;
     // A share group may have taken the name of a group whose offsets are still stored here.

@@ -39,7 +39,7 @@ pub(super) async fn copy_with_settings(
     (ends, delivery): (&CopiedEnds, &mut Delivery<'_>),
     findings: &mut Findings,
 ) -> SortedSet<Str> {
-    let round = delivery.round;
+    let round = delivery.round();
     let at_end = group_settings::copy(source, (view, selection), listed, (ends, round), findings).await;
     let at_end = at_end.map_err(|problem| findings.problem(GROUP_SETTINGS, problem)).unwrap_or_default();
     let (node, mut copied) = (source.node().clone(), SortedSet::new());

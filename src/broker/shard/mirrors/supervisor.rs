@@ -2,7 +2,7 @@
 //! the lowest ID, or on a broker that stands in. Two supervisors may work for a moment, so each change checks what it
 //! relies on.
 
-use super::delivery::{self, Delivery, Holding};
+use super::delivery::{self, Delivery};
 use super::groups::{self, Round};
 use super::hidden::HiddenTopics;
 use super::promoter::Promoter;
@@ -272,7 +272,7 @@ impl Supervisor {
         if !ends.is_empty() && !self.mirror.rules.groups.is_empty() {
             let listed = groups::list(source, (&view, selection), stored, findings).await;
             let knows_stored = knows_stored && !is_reversing(&self.node.view().read(), &fetching, &reports);
-            let delivery = Delivery::regular(Holding { mirror, view: &view, holdback, knows_stored });
+            let delivery = Delivery::regular(mirror, &view, holdback, knows_stored);
             let copied = groups::copy(source, (&view, selection), listed, (&ends, delivery), findings).await;
             evidence.settled.extend(copied.iter().filter(|_| stores).map(|name| offsets::subject(name)));
         }

@@ -7,21 +7,18 @@ use crate::report::{Report, Table};
 use crate::session::Session;
 use clap::Args;
 use ringlog_admin::mirrors::{self, Action};
-use ringlog_admin::partitions;
+use ringlog_admin::partitions::{self, Isolation};
 use ringlog_admin::topology::TopicView;
 use ringlog_base::Offset;
 use ringlog_client::ClientError;
 use ringlog_wire::batch::iter_batches;
 use ringlog_wire::generated::alter_mirror_response::PlannedCut;
-use ringlog_wire::generated::fetch_request::{FetchPartition, FetchTopic};
-use ringlog_wire::generated::{AlterMirrorRequest, AlterMirrorResponse, FetchRequest};
+
+use ringlog_wire::generated::{AlterMirrorRequest, AlterMirrorResponse};
 use std::ops::Range;
 
 /// The cuts are shown this often at most. They change even without producers, when an open transaction times out.
 const ATTEMPTS_MAX: usize = 3;
-
-/// How long a new marker may take to be replicated.
-const MARKER_WAIT_MS: i32 = 2000;
 
 #[derive(Clone, Debug, Args)]
 pub struct Reverse {
@@ -95,24 +92,11 @@ async fn are_markers(
     for fetch_offset in offsets {
         let topic = TopicView::from(&session.topic(cut.topic.as_str()).await?);
         let Some(leader) = topic.leader(cut.partition) else { return Ok(false) };
-        let wanted = FetchPartition {
-            partition: cut.partition,
-            fetch_offset,
-            partition_max_bytes: 1,
-            ..Default::default()
-        };
-        let topics =
-            vec![FetchTopic { topic: cut.topic.clone(), partitions: vec![wanted], ..Default::default() }];
-        let request = FetchRequest {
-            min_bytes: 1,
-            max_bytes: 1,
-            max_wait_ms: MARKER_WAIT_MS,
-            topics,
-            ..Default::default()
-        };
-        let response = session.run(partitions::fetch(leader.id, request)).await?;
-        let records =
-            response.responses.first().and_then(|it| it.partitions.first()?.records.as_ref()?.0.first());
+        let place = (cut.topic.to_string(), cut.partition);
+        let answer = session
+            .run(partitions::first_batch(leader.id, &place, fetch_offset, Isolation::ReadUncommitted))
+            .await?;
+        let records = answer.records.as_ref().and_then(|it| it.0.first());
         let batch = records.and_then(|records| iter_batches(records).next());
         if !batch.is_some_and(|(_, meta)| meta.is_control()) {
             return Ok(false);
