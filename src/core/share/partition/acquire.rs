@@ -196,6 +196,7 @@ impl SharePartition {
         };
         self.change(&absent, &mut |_, _, state| Some(state).filter(|it| it.phase != Phase::Available));
         self.change(&taken, &mut |_, _, state| Some(locked(state)));
+        self.forget_reacquired(acquisition.demand.member, &taken);
         let new =
             taken.iter().map(|offsets| (overlap(offsets, &(self.end..Offset::MAX)), locked(State::NEW)));
         self.unfinished.extend(&new.collect::<Vec<_>>());

@@ -36,6 +36,8 @@ impl SharePartition {
             let room = REVOKED_MAX.saturating_sub(self.revoked.len());
             self.revoked.extend(held.take(room).map(|offset| ((member, offset), until_ms)));
         }
+        // Otherwise the scan reads the delay from the header again.
+        let knows_times = self.has_times || !self.settings.has_delays;
         let mut timed = SortedSet::new();
         self.change(&[known], &mut |_, offsets, state| {
             let deliveries = match (action, state.phase) {
@@ -45,6 +47,13 @@ impl SharePartition {
                 (RecordAction::Release, Phase::Delayed) => {
                     timed.insert(chunk_of(offsets.start));
                     Some(state.deliveries)
+                }
+                (RecordAction::Release, phase)
+                    if state.due_ms().is_some() && (knows_times || phase == Phase::Blocked) =>
+                {
+                    timed.insert(chunk_of(offsets.start));
+                    changed += count(&offsets);
+                    return Some(state.to(phase, 0));
                 }
                 (RecordAction::Release, _) => return Some(state),
             };
@@ -85,16 +94,12 @@ impl SharePartition {
         if self.revoked.is_empty() {
             return Cow::Borrowed(acks);
         }
-        let holds_again = |offset: Offset| {
-            let mut held = self.unfinished.in_phase(Phase::Acquired, offset..offset + 1);
-            held.any(|(_, state)| self.holders.holder(state.holder).member == member)
-        };
         let mut kept = Acknowledgements::default();
         for (offsets, outcome) in acks.ranges.iter().zip(&acks.outcomes) {
             let revoked =
                 self.revoked.range((member, offsets.start)..(member, offsets.end)).map(|(key, _)| key.1);
             let mut from = offsets.start;
-            for upto in revoked.filter(|offset| !holds_again(*offset)).chain([offsets.end]) {
+            for upto in revoked.chain([offsets.end]) {
                 if from < upto {
                     kept.ranges.push(from..upto);
                     kept.outcomes.push(*outcome);
@@ -103,6 +108,17 @@ impl SharePartition {
             }
         }
         Cow::Owned(kept)
+    }
+
+    /// Forgets the revoked locks of records that their member has acquired again.
+    pub(super) fn forget_reacquired(&mut self, member: MemberKey, taken: &[Range<Offset>]) {
+        for offsets in taken {
+            let keys = (member, offsets.start)..(member, offsets.end);
+            let found: Vec<_> = self.revoked.range(keys).map(|(key, _)| *key).collect();
+            for key in found {
+                self.revoked.remove(&key);
+            }
+        }
     }
 
     /// Forgets the revoked locks that would have run out, unless their members still hold other records.

@@ -161,7 +161,8 @@ impl SharePartition {
     fn room(&self) -> usize {
         let (bytes, locks) = (self.bytes(), self.unfinished.count(Phase::Acquired) as usize);
         let granted = self.pool_room.saturating_sub(bytes / 2).min(BYTES_MAX.saturating_sub(bytes));
-        granted.max((BYTES_MIN + locks * RUN_BYTES).saturating_sub(bytes))
+        let lock_bytes = locks * RUN_BYTES + self.revoked.len() * intervene::REVOKED_BYTES;
+        granted.max((BYTES_MIN + lock_bytes).saturating_sub(bytes))
     }
 
     /// The first unfinished offset.

@@ -91,3 +91,25 @@ fn a_key_goes_on_when_its_holder_is_gone() {
         assert_eq!(ends, expected, "{presence:?}, {is_inherited}");
     }
 }
+
+#[test]
+fn a_lock_that_follows_a_revoked_lock_expires_like_any_other() {
+    let mut it = Fixture::new(ShareSettings::default(), 10);
+    it.fetch(1, 10);
+    assert_eq!(it.partition.intervene(Release, &(0..10)), Ok(10));
+    assert_eq!(it.fetch(1, 10), [(0, 9, 1)]);
+    it.pass(31_000);
+    assert_eq!(it.ack(1, 0, 9, ACCEPT), Err(ErrorCode::InvalidRecordState));
+}
+
+#[test]
+fn a_release_ends_the_delay_of_a_blocked_record() {
+    let mut it = Fixture::new(settings(|it| (it.is_ordered, it.has_delays) = (true, true)), 10);
+    it.record = |offset| (Some(1), if offset == 1 { 9000 } else { 0 });
+    it.fetch(1, 10);
+    assert_eq!(it.partition.intervene(Release, &(1..10)), Ok(1));
+    assert!(it.fetch(2, 10).is_empty());
+    it.ack(1, 0, 0, ACCEPT).unwrap();
+    it.store();
+    assert_eq!(it.fetch(2, 10), [(1, 1, 1)]);
+}
