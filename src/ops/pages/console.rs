@@ -233,7 +233,8 @@ impl Relay for UserRelay<'_> {
 /// The lag of each partition of a group, or the lag of all groups.
 fn lag(node: &dyn NodeHandle, group: Option<&str>) -> Value {
     if let Some(group) = group {
-        let lag = of_group(node, group).unwrap_or_default();
+        // A group whose coordinator is loading, or has no leader, looks like a group without offsets.
+        let lag = of_group(node, group).unwrap_or_else(|| GroupLag { is_cut: true, ..GroupLag::default() });
         let unknown = lag.unknown.iter().map(|(it, gap)| {
             json!({
                 "topic": &*it.topic, "partition": it.partition, "committed": (it.offset >= 0).then_some(it.offset),

@@ -6,7 +6,7 @@
 use crate::shares;
 use ringlog_base::escape::printable;
 use ringlog_base::limits::LAG_SERIES_MAX;
-use ringlog_base::{Offset, SortedMap, SortedSet};
+use ringlog_base::{Offset, Order, SortedMap, SortedSet};
 use ringlog_group::CommittedOffset;
 use ringlog_group::lag::drained_in;
 use ringlog_metrics::families::{
@@ -212,20 +212,28 @@ fn committed_offsets(node: &dyn NodeHandle, scope: LagScope<'_>, lags: &mut Lags
             answers.extend(node.ask_other_brokers(&query));
         }
         let mut continued = std::mem::take(&mut open);
+        let (has_missed, mut slices) = (lags.is_partial, Vec::new());
         for answer in answers {
-            let Answer::CommittedOffsets(slice) = answer else {
+            if let Answer::CommittedOffsets(slice) = answer {
+                // The first group may have begun in a chunk that never arrived.
+                cut.extend(slice.first().filter(|_| has_missed).map(|first| first.group.clone()));
+                open.extend(slice.get(SLICE - 1).map(|last| last.group.clone()));
+                slices.push(slice);
+            } else {
                 lags.is_partial = true;
                 cut.append(&mut continued);
-                continue;
-            };
-            open.extend(slice.get(SLICE - 1).map(|last| last.group.clone()));
+            }
+        }
+        // Shards list abandoned groups last, so each gets an equal part of the room.
+        slices.order_by_key(Vec::len);
+        let (count, cut_before) = (slices.len(), cut.len());
+        for (nth, slice) in slices.into_iter().enumerate() {
             let mut slice = slice.into_iter();
-            // Shards list abandoned groups last, so the limit drops what arrives last, whatever its name.
-            let fitting = slice.by_ref().take(LAG_SERIES_MAX - commits.len());
+            let fitting = slice.by_ref().take((LAG_SERIES_MAX - commits.len()) / (count - nth));
             commits.extend(fitting.map(|it| ((it.group.clone(), it.topic.clone(), it.partition), it)));
             cut.extend(slice.next().map(|it| it.group));
         }
-        if open.is_empty() || commits.len() == LAG_SERIES_MAX {
+        if open.is_empty() || cut.len() > cut_before || commits.len() == LAG_SERIES_MAX {
             break;
         }
     }
@@ -475,6 +483,25 @@ mod tests {
         write_metrics(&node, &mut text);
         let sample = r#"lag_unknown{group="unread",topic="t",partition="1",reason="no_commit"} 1"#;
         assert!(text.finish().contains(sample));
+    }
+
+    #[test]
+    fn every_shard_gets_a_part_of_the_limit() {
+        let others = |query: &Query| -> Vec<Answer> {
+            let Answer::CommittedOffsets(slice) = with_gaps(query) else { return Vec::new() };
+            let of_shard = |shard: u8| {
+                let renamed = |it: CommittedOffset| CommittedOffset {
+                    group: format!("{}{shard}", it.group).into(),
+                    ..it
+                };
+                Answer::CommittedOffsets(slice.iter().cloned().map(renamed).collect())
+            };
+            (0..20).map(of_shard).collect()
+        };
+        let node = FakeNode { others, ..NODE };
+        let listed = committed_offsets(&node, LagScope::Cluster, &mut Lags::default());
+        assert_eq!(listed.len(), LAG_SERIES_MAX);
+        assert_eq!(listed.iter().filter(|it| it.group.starts_with("unread")).count(), 40);
     }
 
     #[test]
