@@ -101,7 +101,8 @@ fn answer_changed(context: &Context<'_>, reply: &ShareReply) -> Plan {
         // Clients repeat a request after the errors of coordinators, and a second release could hit the next holder.
         _ => (
             ErrorCode::RequestTimedOut,
-            "The partition's leader hasn't confirmed the change. It may still take effect.",
+            "The partition's leader hasn't confirmed the change. It may still take effect, unless the topic is a \
+             mirror's copy that isn't promoted.",
         ),
     };
     refuse(context, failure.into())

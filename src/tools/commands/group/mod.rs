@@ -278,8 +278,8 @@ async fn stored_offsets(
 pub(crate) async fn lag(session: &mut Session, name: &str) -> Result<Report, ClientError> {
     let info = members::describe(session, name).await?;
     let (behind, tables) = GroupKind::of(&info).lag(session, name, &info).await?;
-    let unknown =
-        "the lag of some partitions isn't known: the group has no position there yet, or they have no leader";
+    let unknown = "the lag of some partitions isn't known: the group has no position there yet, they have no leader, \
+         or their topic is a mirror's copy that isn't promoted";
     let report = Report {
         problems: Vec::from_iter(behind.exact().is_none().then(|| unknown.to_owned())),
         ..Report::default()

@@ -20,6 +20,8 @@ use ringlog_share::call::RecordAction;
 use ringlog_share::replay::Choice;
 use ringlog_share::{MemberKey, RecordState};
 
+const MAY_BE_COPY: &str = "the topic may be a mirror's copy that isn't promoted";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum State {
     /// A member has the record's lock.
@@ -93,7 +95,8 @@ pub(super) async fn records(session: &mut Session, flags: &ListRecords) -> Resul
     let (mut table, mut problems) = (Table::new("records", COLUMNS), Vec::new());
     for (place, position) in &positions {
         if position.start_offset >= 0 && position.details.locks < 0 {
-            problems.push(format!("{}: its leader doesn't list its records", place_text(place)));
+            problems
+                .push(format!("{}: its leader doesn't list its records; {MAY_BE_COPY}", place_text(place)));
         }
         for record in &position.details.records {
             let time =
@@ -161,7 +164,7 @@ pub(super) async fn change(
         let places: Vec<Place> =
             positions.keys().filter(|it| choice.within(it, 0).is_some()).cloned().collect();
         if places.is_empty() {
-            let why = format!("group {group} doesn't consume {choice}");
+            let why = format!("group {group} doesn't consume {choice} here; {MAY_BE_COPY}");
             return Err(ClientError::Missing { what: "nothing was changed", why });
         }
         // Records that arrive after the question stay.
