@@ -88,7 +88,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors."
       - alert: RinglogGroupBehind
-        expr: max by (cluster, group, topic) (ringlog_group_lag_seconds) > 300
+        expr: max by (cluster, group, topic) (ringlog_group_lag_seconds{group!~".*[.]replay"}) > 300
         for: 10m
         labels: { severity: warning }
         annotations:

@@ -13,3 +13,6 @@ pub const METADATA_ENTRIES_KEY: &str = "metadata.max.entries";
 
 /// The text that is shown instead of an address if clients on several hosts use the same client ID.
 pub const SEVERAL_HOSTS: &str = "several addresses";
+
+/// The end of the name of the consumer group that stores which dead letters of a share group were replayed.
+pub const REPLAY_SUFFIX: &str = ".replay";

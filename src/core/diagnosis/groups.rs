@@ -5,6 +5,7 @@ use crate::facts::{Facts, Reading};
 use crate::finding::{Finding, Kind, Level, names, time};
 use crate::partitions::refuses_records;
 use ringlog_base::escape::shell_word;
+use ringlog_base::shared_names::REPLAY_SUFFIX;
 use ringlog_base::{SortedMap, SortedSet, plural};
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::incidents::IncidentKind;
@@ -41,7 +42,9 @@ pub(crate) fn judge(facts: &Facts) -> Vec<Finding> {
         found.extend(rebalancing.insert(group).then_some(finding));
     }
     let mut groups: SortedMap<&str, Vec<&Reading>> = SortedMap::new();
-    for reading in &facts.readings {
+    // The position of a replay has no consumers, and stays for as long as its topic.
+    let is_replay = |it: &Reading| !it.progress.has_members && it.progress.group.ends_with(REPLAY_SUFFIX);
+    for reading in facts.readings.iter().filter(|it| !is_replay(it)) {
         groups.entry(&reading.progress.group).or_default().push(reading);
     }
     let throttled = facts.incidents(IncidentKind::Throttled).map(|(_, it)| it);

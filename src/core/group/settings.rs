@@ -175,7 +175,7 @@ impl GroupSettings {
     /// Whether a group's offsets in a topic say which dead letters were replayed. These offsets never expire, because the
     /// next replay would run the old letters again.
     pub(super) fn is_replay_position(&self, group: &str, topic: &str) -> bool {
-        group.ends_with(ringlog_share::replay::POSITION_SUFFIX) && (self.letter_topics.0)(topic)
+        group.ends_with(ringlog_base::shared_names::REPLAY_SUFFIX) && (self.letter_topics.0)(topic)
     }
 
     /// The session timeout of a group's members (consumer protocol).

@@ -6,6 +6,7 @@ use ringlog_base::{
     ErrorCode, LeaderEpoch, Offset, Order, PartitionIndex, SortedMap, SortedSet, TopicId, TopicPartition,
 };
 use ringlog_cluster::ClusterState;
+use ringlog_share::replay::cut_metadata;
 use ringlog_wire::Str;
 use ringlog_wire::generated::offset_fetch_response::OffsetFetchResponseTopic;
 
@@ -87,6 +88,8 @@ impl CopiedEnds {
                     let leader_epoch =
                         LeaderEpoch(if it.committed_offset > end { -1 } else { it.committed_leader_epoch });
                     let metadata = it.metadata.clone().unwrap_or_default();
+                    let metadata =
+                        cut_metadata(group, it.committed_offset, &metadata, end).map_or(metadata, Str::from);
                     offsets.push(GroupOffset {
                         partition,
                         offset: it.committed_offset.min(end),

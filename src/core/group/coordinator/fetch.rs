@@ -79,7 +79,7 @@ impl GroupCoordinator {
 
 /// False for an offset of a deleted topic whose name a new topic has taken. The log keeps the offset if its coordinator
 /// failed before it had written the tombstone.
-fn is_of_topic(committed: &OffsetAndMetadata, id: TopicId) -> bool {
+pub(super) fn is_of_topic(committed: &OffsetAndMetadata, id: TopicId) -> bool {
     committed.topic_id == id || committed.topic_id == TopicId::ZERO || id == TopicId::ZERO
 }
 

@@ -3,6 +3,7 @@
 
 use super::GroupCoordinator;
 use super::commit::OffsetToCommit;
+use super::fetch::is_of_topic;
 use super::groups::Group;
 use crate::call::{GroupReply, ReplyTo};
 use crate::group_offsets::GroupOffsets;
@@ -36,8 +37,8 @@ impl GroupCoordinator {
         let exists = self.ensure_group(group, -1, ErrorCode::GroupIdNotFound, now);
         for topic in &request.topics {
             let allowed = exists.and_then(|()| match reversed_ms.get(&topic.topic_id) {
-                Some(at_ms) => self.check_not_returned(group, &topic.name, *at_ms),
-                None => self.check_not_moved(group, &topic.name),
+                Some(at_ms) => self.check_not_returned(group, &topic.name, topic.topic_id, *at_ms),
+                None => self.check_not_moved(group, &topic.name, topic.topic_id),
             });
             let partition = |it: &OffsetCommitRequestPartition| {
                 let error = allowed
@@ -165,13 +166,14 @@ impl GroupCoordinator {
 
     /// A group has moved with a topic when a member subscribes to it here, or a client has committed an offset of it.
     /// The committed offset still shows the move while the group restarts and has no members.
-    fn check_not_moved(&self, id: &Str, topic: &Str) -> Result<(), ErrorCode> {
+    fn check_not_moved(&self, id: &Str, topic: &Str, topic_id: TopicId) -> Result<(), ErrorCode> {
         let is_subscribed = match self.groups.get(id) {
             Some(Group::Share(_)) => return Err(ErrorCode::GroupIdNotFound),
             Some(Group::Classic(group)) => group.has_subscriber(topic),
             group => group.is_some_and(|group| !group.is_unused() && group.is_subscribed(topic)),
         };
-        let mut committed = self.offsets.of_topic(id, topic).iter().map(|(_, it)| it);
+        let mut committed =
+            self.offsets.of_topic(id, topic).iter().map(|(_, it)| it).filter(|it| is_of_topic(it, topic_id));
         let has_committed = committed.any(|it| !it.is_mirrored)
             || self.offsets.pending.of_group(id).any(|key| key.topic == *topic);
         if is_subscribed || has_committed { Err(ErrorCode::NonEmptyGroup) } else { Ok(()) }
@@ -208,6 +210,7 @@ impl GroupCoordinator {
             (known.offset, known.leader_epoch) == (requested.offset, requested.leader_epoch)
                 && known.metadata == *requested.metadata.unwrap_or(&Str::EMPTY)
                 && known.is_mirrored
+                && is_of_topic(&known, topic.topic_id)
         });
         // Only a later record wins over the offset of a transaction from before a reversal.
         let is_current = is_current && !self.offsets.pending.has(group, &key.topic, key.partition);

@@ -1,12 +1,14 @@
 //! Committed offsets and recent rebalances of groups, for operators.
 
 use super::GroupCoordinator;
+use super::fetch::is_of_topic;
 use super::groups::Group;
 use super::uncommitted::fill;
+use crate::offsets::OffsetAndMetadata;
 use crate::rebalance_history::{
     PartitionOwners, Rebalance, RebalanceHistory, RebalanceReason, RestlessGroup,
 };
-use ringlog_base::{Now, Offset};
+use ringlog_base::{Now, Offset, TopicId};
 use ringlog_metrics::condition::Condition;
 use ringlog_metrics::layout::ReadProgress;
 use ringlog_wire::Str;
@@ -53,6 +55,14 @@ pub struct Listing<'a> {
     pub group: Option<&'a str>,
     /// Whether the partitions that a group reads without a commit are listed too.
     pub with_uncommitted: bool,
+}
+
+fn listed_offset(committed: &OffsetAndMetadata, topic: TopicId) -> Offset {
+    if committed.offset >= 0 && is_of_topic(committed, topic) {
+        committed.offset
+    } else {
+        CommittedOffset::NONE
+    }
 }
 
 impl GroupCoordinator {
@@ -111,6 +121,7 @@ impl GroupCoordinator {
             for (topic, partitions) in self.offsets.topics(id) {
                 let skipped = partitions.len().min(*skip);
                 *skip -= skipped;
+                let topic_id = self.topic_id(&topic, TopicId::ZERO);
                 for (partition, committed) in partitions.iter().skip(skipped) {
                     if list.len() >= most {
                         return;
@@ -119,7 +130,7 @@ impl GroupCoordinator {
                         group: id.clone(),
                         topic: topic.clone(),
                         partition,
-                        offset: committed.offset.max(CommittedOffset::NONE),
+                        offset: listed_offset(&committed, topic_id),
                         rate: committed.commit_rate.rate(now_ms, committed.offset),
                         reader: owners.get(&(topic.clone(), partition)).cloned().unwrap_or_default(),
                     });
@@ -208,6 +219,7 @@ impl GroupCoordinator {
             for (topic, partitions) in self.offsets.topics(id) {
                 let skipped = partitions.len().min(*skip);
                 *skip -= skipped;
+                let topic_id = self.topic_id(&topic, TopicId::ZERO);
                 for (partition, committed) in partitions.iter().skip(skipped) {
                     if list.len() >= most {
                         return;
@@ -218,7 +230,7 @@ impl GroupCoordinator {
                         group: id.to_string(),
                         topic: topic.to_string(),
                         partition,
-                        committed: committed.offset,
+                        committed: listed_offset(&committed, topic_id),
                         reader: reader.map(ToString::to_string).unwrap_or_default(),
                         has_members,
                         settled_ms,

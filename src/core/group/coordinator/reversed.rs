@@ -2,24 +2,35 @@
 //! (`docs/adr/0059-reversal.md`).
 
 use super::GroupCoordinator;
+use super::fetch::is_of_topic;
 use super::groups::Group;
 use crate::call::{GroupReply, ReplyTo, ReversedTopic};
 use crate::offsets::{OffsetAndMetadata, OffsetKey};
 use crate::record;
 use crate::settings::{CopyStage, Now};
-use ringlog_base::{ErrorCode, Offset, SortedMap, SortedSet};
+use ringlog_base::{ErrorCode, Offset, SortedMap, SortedSet, TopicId};
+use ringlog_share::replay::cut_metadata;
 use ringlog_wire::Str;
 use std::borrow::Cow;
 
-/// Where an offset has to move back to, if it has to.
-fn rewound(topic: &ReversedTopic, partition: i32, it: &OffsetAndMetadata) -> Option<Offset> {
+/// Where an offset has to move back to, and its metadata there. `None` if both stay.
+fn rewound(
+    group: &str,
+    topic: &ReversedTopic,
+    partition: i32,
+    it: &OffsetAndMetadata,
+) -> Option<(Offset, Str)> {
     let index = partition.unsigned_abs() as usize;
     // A late commit still has the leader epoch of a record that was cut.
     let is_old = |last_epoch: i32| {
         !it.is_mirrored && (it.commit_ms <= topic.at_ms || (0..=last_epoch).contains(&it.leader_epoch))
     };
     let shared_end = topic.shared_ends.get(index).filter(|(_, epoch)| is_old(*epoch)).map(|(end, _)| *end);
-    shared_end.into_iter().chain(topic.log_ends.get(index).copied()).min().filter(|end| *end < it.offset)
+    let end = shared_end.into_iter().chain(topic.log_ends.get(index).copied()).min()?;
+    match cut_metadata(group, it.offset, &it.metadata, end) {
+        Some(metadata) => Some((it.offset.min(end), metadata.into())),
+        None => (end < it.offset).then(|| (end, it.metadata.clone())),
+    }
 }
 
 impl GroupCoordinator {
@@ -34,9 +45,10 @@ impl GroupCoordinator {
             let (group, topic, partition) = (&key.group, &key.topic, key.partition);
             // Either record wins over the offsets of open transactions. The time stays, or the offset would pass for a new commit.
             if let Some(mut it) = self.offsets.get(group, topic, partition).map(Cow::into_owned) {
-                if let Some(offset) = topics.get(topic).and_then(|reversed| rewound(reversed, partition, &it))
+                if let Some((offset, metadata)) =
+                    topics.get(topic).and_then(|reversed| rewound(group, reversed, partition, &it))
                 {
-                    (it.offset, it.leader_epoch) = (offset, -1);
+                    (it.offset, it.leader_epoch, it.metadata) = (offset, -1, metadata);
                     it.commit_rate = self.commit_rate(&key, offset, now);
                 }
                 self.output.records.push(record::offset(group, topic, partition, &(&it).into()));
@@ -57,7 +69,7 @@ impl GroupCoordinator {
             for (topic, offsets) in self.offsets.topics(group) {
                 let Some(reversed) = topics.get(&topic) else { continue };
                 for (partition, it) in offsets.iter() {
-                    if rewound(reversed, partition, &it).is_some() {
+                    if rewound(group, reversed, partition, &it).is_some() {
                         beyond.insert(OffsetKey { group: group.clone(), topic: topic.clone(), partition });
                     }
                 }
@@ -67,7 +79,7 @@ impl GroupCoordinator {
             let Some(reversed) = topics.get(&key.topic) else { continue };
             let known = self.offsets.get(&key.group, &key.topic, key.partition);
             if known.is_none_or(|known| known.number < it.number)
-                && rewound(reversed, key.partition, it).is_some()
+                && rewound(&key.group, reversed, key.partition, it).is_some()
             {
                 beyond.insert(key.clone());
             }
@@ -81,9 +93,11 @@ impl GroupCoordinator {
         &self,
         id: &Str,
         topic: &Str,
+        topic_id: TopicId,
         reversed_ms: i64,
     ) -> Result<(), ErrorCode> {
-        let mut committed = self.offsets.of_topic(id, topic).iter().map(|(_, it)| it);
+        let mut committed =
+            self.offsets.of_topic(id, topic).iter().map(|(_, it)| it).filter(|it| is_of_topic(it, topic_id));
         let has_committed = committed.any(|it| !it.is_mirrored && it.commit_ms > reversed_ms);
         match self.groups.get(id) {
             Some(Group::Share(_)) => Err(ErrorCode::GroupIdNotFound),

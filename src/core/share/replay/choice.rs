@@ -1,6 +1,7 @@
 //! Which records an operator means, and which letters earlier replays have passed.
 
 use super::Place;
+use ringlog_base::shared_names::REPLAY_SUFFIX;
 use ringlog_base::{Offset, Order};
 use std::fmt;
 use std::ops::Range;
@@ -66,6 +67,19 @@ impl fmt::Display for Choice {
             None => Ok(()),
         }
     }
+}
+
+/// The metadata of a replay's position without the ranges from `end` on, where other letters will be written. `None` if the
+/// commit has nothing to cut.
+#[must_use]
+pub fn cut_metadata(group: &str, offset: Offset, metadata: &str, end: Offset) -> Option<String> {
+    if !group.ends_with(REPLAY_SUFFIX) {
+        return None;
+    }
+    let Passed { below, ahead } = Passed::read(Some(&(offset, metadata.to_owned())), 0);
+    let kept = ahead.iter().filter(|it| it.start < end).map(|it| it.start..it.end.min(end));
+    let cut = Passed { below, ahead: kept.collect() };
+    (cut.ahead != ahead).then(|| cut.metadata())
 }
 
 /// The offsets of one partition of letters that no replay has to read again.

@@ -8,11 +8,12 @@ mod choice;
 #[cfg(test)]
 mod tests;
 
-pub use choice::{Choice, Passed};
+pub use choice::{Choice, Passed, cut_metadata};
 
 use crate::dead_letter::{GROUP, KEY, NULL_VALUE, OFFSET, PARTITION, TIMESTAMP, TOPIC};
 use bytes::Bytes;
 use ringlog_base::escape::shell_word;
+use ringlog_base::shared_names::REPLAY_SUFFIX;
 use ringlog_base::{Offset, SortedMap, SortedSet, plural};
 use ringlog_wire::batch::{BatchBuilder, Codec, RecordView, iter_batches, visit_record_starts};
 use std::ops::Range;
@@ -30,16 +31,13 @@ const FETCH_BYTES: i32 = 256 << 10;
 /// A listed key is cut after this many bytes.
 const KEY_BYTES_MAX: usize = 256;
 
-/// The end of the name of a `position_group`.
-pub const POSITION_SUFFIX: &str = ".replay";
-
 /// A topic and a partition.
 pub type Place = (String, i32);
 
 /// The consumer group whose offsets say which of a share group's letters were replayed.
 #[must_use]
 pub fn position_group(group: &str) -> String {
-    format!("{group}{POSITION_SUFFIX}")
+    format!("{group}{REPLAY_SUFFIX}")
 }
 
 /// What a partition has at an offset.

@@ -181,3 +181,13 @@ fn a_malformed_choice_never_means_more_records() {
         assert!(text.parse::<Choice>().is_err(), "{text}");
     }
 }
+
+#[test]
+fn replayed_ranges_are_cut_at_the_end_of_a_copy() {
+    let metadata = "replayed 2+3 5+1";
+    for (end, expected) in [(21, None), (20, Some("replayed 2+3")), (13, Some("replayed 2+1")), (4, Some(""))]
+    {
+        assert_eq!(cut_metadata("q.replay", 10, metadata, end).as_deref(), expected);
+        assert_eq!(cut_metadata("q", 10, metadata, end), None);
+    }
+}
