@@ -69,7 +69,7 @@ fn no_command_succeeds_over_an_incomplete_copy() {
         status(&copy)["other_subjects"].to_string().contains("left out").then_some(())
     });
     assert!(status(&copy)["lag"].is_null());
-    copy.refused("mirror verify m");
+    copy.refused("mirror verify m --timeout 1s");
     for command in ["status m", "failover m", "promote m --quiet 10ms --timeout 1s"] {
         assert!(copy.refused(&format!("mirror {command}")).contains("--accept 'topic other'"), "{command}");
     }

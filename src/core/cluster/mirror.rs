@@ -94,6 +94,16 @@ pub struct Omission {
     pub why: String,
 }
 
+impl Omission {
+    /// Stands from a reversal or an upgrade until the next complete round. Only a failover is refused meanwhile.
+    #[must_use]
+    pub fn positions_pending() -> Self {
+        let why =
+            "their positions haven't been copied since the reversal or the upgrade, so they may skip work";
+        Omission { subject: "groups".to_owned(), why: why.to_owned() }
+    }
+}
+
 /// What a mirror answers for, beyond the topics that it copies. It needs `MetadataVersion::V0_4`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MirrorScope {

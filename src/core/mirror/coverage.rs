@@ -177,6 +177,9 @@ fn add_progress(cluster: &ClusterState, mirror: &str, reports: &Reports, coverag
     if !rules.groups.is_empty() {
         // Offsets are clamped to the ends of the copies.
         coverage.raise(GROUPS, general.max(worst.min(State::Behind)));
+        if cluster.mirror_scope(mirror).omissions.contains(&Omission::positions_pending()) {
+            coverage.raise(GROUPS, State::Behind);
+        }
     }
     if rules.copies_acls {
         coverage.raise(ACLS, general);
@@ -217,7 +220,8 @@ pub fn recall(
     is_wanted: impl Fn(Subject<'_>) -> bool,
     found: &mut Findings,
 ) {
-    for it in &cluster.mirror_scope(mirror).omissions {
+    let pending = Omission::positions_pending();
+    for it in cluster.mirror_scope(mirror).omissions.iter().filter(|it| **it != pending) {
         if is_wanted(Subject::of(&it.subject)) && !is_mended(cluster, mirror, it) {
             found.left_out(&it.subject, &it.why);
         }

@@ -9,7 +9,7 @@ use super::{calls, inspection, plan, promoter, survey};
 use ringlog_admin::mirrors::Action;
 use ringlog_base::{ErrorCode, TopicId};
 use ringlog_cluster::{
-    Command, CommandError, CommandOutcome, MetadataVersion, Mirror, MirrorCommand, Phase, decide,
+    Command, CommandError, CommandOutcome, MetadataVersion, Mirror, MirrorCommand, Omission, Phase, decide,
 };
 use ringlog_mirror::call::Reports;
 use ringlog_mirror::coverage::{self, Facts, State, Subject};
@@ -116,7 +116,9 @@ impl Job<'_> {
         self.response.left_out = coverage.subjects(State::LeftOut).map(Into::into).collect();
         self.findings = coverage.findings;
         let can_store = cluster.metadata_version() >= MetadataVersion::V0_4;
-        if !subjects.is_empty() && !can_store && action != Action::Failover {
+        let can_accept = can_store || action == Action::Failover;
+        self.response.left_out.retain(|_| can_accept);
+        if !subjects.is_empty() && !can_accept {
             return Err(invalid("Accepting needs `ringlog cluster version --raise`."));
         }
         let goes_ahead = !self.request.validate_only && !self.findings.has_error();
@@ -237,6 +239,10 @@ impl Job<'_> {
             self.findings.note(coverage::MIRROR, text);
         }
         let stored = &cluster.mirror_scope(name).omissions;
+        let pending = Omission::positions_pending();
+        if !topics.is_empty() && stored.contains(&pending) {
+            self.findings.left_out(pending.subject, pending.why);
+        }
         let others = found.into_iter().filter(|it| {
             (it.is_error || it.subject == coverage::GROUPS)
                 && !stored.iter().any(|known| known.subject == it.subject)

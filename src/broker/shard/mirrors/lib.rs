@@ -162,7 +162,7 @@ impl Mirrors {
             copiers.extract_if(.., |name, it| current(name).is_none_or(|mirror| !it.works_for(mirror)));
         obsolete.for_each(|(_, copier)| copier.end());
         let obsolete = supervisors.extract_if(.., |name, it| {
-            !supervises(name) || current(name).is_none_or(|mirror| !it.works_for(mirror))
+            !supervises(name) || current(name).is_none_or(|mirror| !it.works_for(&cluster, mirror))
         });
         obsolete.for_each(|(_, supervisor)| supervisor.end());
         for mirror in cluster.mirrors().filter(|_| !node.is_draining()) {
@@ -171,7 +171,7 @@ impl Mirrors {
             if supervises(&mirror.name) {
                 supervisors
                     .entry(mirror.name.clone())
-                    .or_insert_with(|| Supervisor::start(node, mirror))
+                    .or_insert_with(|| Supervisor::start(node, &cluster, mirror))
                     .wake();
             }
         }

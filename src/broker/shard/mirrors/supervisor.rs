@@ -12,7 +12,7 @@ use super::{calls, standby, survey};
 use ringlog_base::notify::Notify;
 use ringlog_base::{SortedMap, TopicId};
 use ringlog_cluster::{
-    Command, CommandOutcome, MetadataVersion, Mirror, MirrorCommand, Phase, SourceTopic, Topic,
+    ClusterState, Command, CommandOutcome, MetadataVersion, Mirror, MirrorCommand, Phase, SourceTopic, Topic,
 };
 use ringlog_metrics::condition::Condition;
 use ringlog_mirror::call::Reports;
@@ -48,6 +48,10 @@ pub(super) fn not_compared() -> Finding {
     Finding { is_error: true, subject: coverage::MIRROR.into(), text: coverage::NOT_COMPARED.into() }
 }
 
+fn last_reversal_ms(cluster: &ClusterState, mirror: &Mirror) -> Option<i64> {
+    cluster.topics_of_mirror(&mirror.name).filter_map(|(it, _)| Some(cluster.reversal(it.id)?.at_ms)).max()
+}
+
 /// What a round leaves for the next one.
 #[derive(Default)]
 struct Earlier {
@@ -60,6 +64,8 @@ pub(super) struct Supervisor {
     node: Rc<NodeContext>,
     /// The mirror as it was when the tasks were started.
     mirror: Mirror,
+    /// The time of the last reversal then. Findings and positions from before a reversal are void.
+    reversed_ms: Option<i64>,
     /// What the last round has found, and what keeps topics from being promoted.
     round_findings: RefCell<Vec<Finding>>,
     promotion_findings: RefCell<Vec<Finding>>,
@@ -73,12 +79,14 @@ pub(super) struct Supervisor {
 }
 
 impl Supervisor {
-    pub(super) fn start(node: &Rc<NodeContext>, mirror: &Mirror) -> Rc<Self> {
+    pub(super) fn start(node: &Rc<NodeContext>, cluster: &ClusterState, mirror: &Mirror) -> Rc<Self> {
+        let reversed_ms = last_reversal_ms(cluster, mirror);
         let (states, promotion_findings, lasting_errors, changed, is_ended) = Default::default();
         let (node, mirror) = (node.clone(), mirror.clone());
         let supervisor = Rc::new(Supervisor {
             node,
             mirror,
+            reversed_ms,
             round_findings: RefCell::new(vec![not_compared()]),
             states,
             promotion_findings,
@@ -90,10 +98,11 @@ impl Supervisor {
         supervisor
     }
 
-    pub(super) fn works_for(&self, mirror: &Mirror) -> bool {
+    pub(super) fn works_for(&self, cluster: &ClusterState, mirror: &Mirror) -> bool {
         let own = &self.mirror;
         (&own.source_cluster, &own.source, &own.rules)
             == (&mirror.source_cluster, &mirror.source, &mirror.rules)
+            && self.reversed_ms == last_reversal_ms(cluster, mirror)
     }
 
     pub(super) fn wake(&self) {

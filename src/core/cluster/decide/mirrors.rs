@@ -236,8 +236,8 @@ fn create_topic(state: &ClusterState, mirror: Str, source: SourceTopic, now_ms: 
     let SourceTopic { id, skips_deleted, .. } = source;
     // A broker that hasn't applied the deletion would take its old log for a replica of the new topic.
     if state.was_deleted(id) {
-        let why = "A topic with this ID was deleted here, and not all brokers have removed its records yet. Start the \
-                   brokers that are down, or unregister them.";
+        let why = "A topic with this ID was deleted here, and not all brokers have removed its records yet. If this lasts, \
+                   start the brokers that are down, or unregister them.";
         return refuse(ErrorCode::BrokerNotAvailable, why);
     }
     let (mut records, _) = topics::create(state, new_topic(&source), false)?;

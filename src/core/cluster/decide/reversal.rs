@@ -5,7 +5,7 @@ use super::mirrors::{Records, change_scope, create, epoch_above, raise_epoch};
 use super::refuse;
 use crate::{
     ClusterState, MetadataRecord, MetadataVersion, Mirror, MirrorScope, MirroredPartition, MirroredTopic,
-    Phase, Reversal, Topic, TopicToReverse,
+    Omission, Phase, Reversal, Topic, TopicToReverse,
 };
 use ringlog_base::{ErrorCode, LeaderEpoch, PartitionIndex, SortedSet, TopicId, TopicPartition};
 use ringlog_wire::Str;
@@ -49,7 +49,7 @@ pub(super) fn reverse(
     if topics.iter().all(|topic| state.reversal(topic.id).is_some_and(|it| it.at_ms == now_ms)) {
         return Ok(Vec::new());
     }
-    let name = mirror.name.clone();
+    let (name, copies_groups) = (mirror.name.clone(), !mirror.rules.groups.is_empty());
     let (has_ended, ids) =
         (state.has_mirror_ended(&name), SortedSet::from_iter(topics.iter().map(|it| it.id)));
     let mut records = match state.mirror(&name) {
@@ -63,12 +63,13 @@ pub(super) fn reverse(
         _ => create(state, mirror)?,
     };
     records.extend(state.mirrors().filter(|it| it.name != name).filter_map(|it| retire(state, it, &ids)));
-    if has_ended {
-        // The operator has accepted omissions for the earlier takeover, not for the next one.
-        records.extend(change_scope(state, &name, |it| {
-            *it = MirrorScope { expects_topics: true, ..MirrorScope::default() }
-        }));
-    }
+    records.extend(change_scope(state, &name, |it| {
+        if has_ended {
+            // The operator has accepted omissions for the earlier takeover, not for the next one.
+            *it = MirrorScope { expects_topics: true, ..MirrorScope::default() };
+        }
+        it.omissions.extend(copies_groups.then(Omission::positions_pending));
+    }));
     for topic in topics {
         records.extend(reverse_topic(state, &name, topic, now_ms)?);
     }

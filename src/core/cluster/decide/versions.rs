@@ -2,7 +2,9 @@
 //! the version, because only that shard knows their versions.
 
 use super::{Decided, refuse};
-use crate::{ClusterState, CommandOutcome, HistoryId, MetadataRecord, MetadataVersion};
+use crate::{
+    ClusterState, CommandOutcome, HistoryId, MetadataRecord, MetadataVersion, MirrorScope, Omission,
+};
 use ringlog_base::ErrorCode;
 
 /// Writes the first records of a new cluster.
@@ -24,8 +26,21 @@ pub(super) fn raise(state: &ClusterState, version: MetadataVersion, validate_onl
             format!("The level is {current}, and can't be lowered."),
         );
     }
-    let record = (version > current && !validate_only).then_some(MetadataRecord::Version(version));
-    Ok((record.into_iter().collect(), CommandOutcome::Done))
+    if version == current || validate_only {
+        return Ok((Vec::new(), CommandOutcome::Done));
+    }
+    let mut records = vec![MetadataRecord::Version(version)];
+    if current < MetadataVersion::V0_4 && version >= MetadataVersion::V0_4 {
+        // Share groups weren't copied so far, and the source may be gone before they are.
+        for mirror in
+            state.mirrors().filter(|it| !it.rules.groups.is_empty() && !state.has_mirror_ended(&it.name))
+        {
+            let scope =
+                MirrorScope { omissions: vec![Omission::positions_pending()], ..MirrorScope::default() };
+            records.push(MetadataRecord::MirrorScope { name: mirror.name.clone(), scope: Box::new(scope) });
+        }
+    }
+    Ok((records, CommandOutcome::Done))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use crate::call::{GroupReply, ReplyTo, ReversedTopic};
 use crate::offsets::{OffsetAndMetadata, OffsetKey};
 use crate::record;
 use crate::settings::{CopyStage, Now};
+use ringlog_base::shared_names::REPLAY_SUFFIX;
 use ringlog_base::{ErrorCode, Offset, SortedMap, SortedSet, TopicId};
 use ringlog_share::replay::cut_metadata;
 use ringlog_wire::Str;
@@ -26,6 +27,8 @@ fn rewound(
         !it.is_mirrored && (it.commit_ms <= topic.at_ms || (0..=last_epoch).contains(&it.leader_epoch))
     };
     let shared_end = topic.shared_ends.get(index).filter(|(_, epoch)| is_old(*epoch)).map(|(end, _)| *end);
+    // The replayed records may have been cut in their own topics, so only the source's position of a replay counts.
+    let shared_end = shared_end.map(|end| if group.ends_with(REPLAY_SUFFIX) { 0 } else { end });
     let end = shared_end.into_iter().chain(topic.log_ends.get(index).copied()).min()?;
     match cut_metadata(group, it.offset, &it.metadata, end) {
         Some(metadata) => Some((it.offset.min(end), metadata.into())),

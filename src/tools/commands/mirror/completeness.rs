@@ -46,7 +46,7 @@ fn is_omitted(mirror: &DescribedMirror, subject: &str) -> bool {
 }
 
 impl Completeness<'_> {
-    /// Waits until the description accounts for each selected topic. Returns the topics that it still lacks.
+    /// Waits until the description has each selected topic that isn't accepted as left out. Returns the topics that it still lacks.
     pub(super) async fn topics(&mut self, mirror: &mut DescribedMirror) -> Result<Vec<String>, ClientError> {
         let mut open = SourceView::from(self.source.metadata(None).await?).topics;
         open.retain(|name, it| self.selection.has_topic(name, it));
@@ -57,7 +57,10 @@ impl Completeness<'_> {
         }
         loop {
             mirror.topics.iter().for_each(|it| drop(open.remove(&it.name)));
-            open.retain(|name, _| !is_omitted(mirror, &topics::subject(name)));
+            // A topic that was just deleted here is left out for a moment.
+            open.retain(|name, _| {
+                !super::subjects(mirror, State::Accepted).any(|it| it == topics::subject(name))
+            });
             if open.is_empty() || !self.copy.is_before(self.until) {
                 return Ok(open.keys().map(|name| format!("topic {name}: it has no copy")).collect());
             }

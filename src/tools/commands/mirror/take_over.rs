@@ -82,8 +82,13 @@ pub(super) async fn promote(session: &mut Session, flags: &Promote) -> Result<Re
         return Ok(outcome(&response, report, "the promotion would have to wait"));
     }
     let open = open_topics(session, name, wanted).await?;
-    let effects = Vec::from_iter(
+    let mut effects = Vec::from_iter(
         (!open.is_empty()).then(|| format!("{} will never follow the source again", topics_text(&open))),
+    );
+    effects.extend(
+        wanted
+            .is_empty()
+            .then(|| "selected topics that get their copy meanwhile are promoted too".to_owned()),
     );
     flags.confirm.without_loss().review(session, name, &effects).await?;
     let timeout = Duration::from_millis(flags.timeout.unsigned_abs().into());

@@ -41,7 +41,12 @@ fn create() -> MirrorCommand {
         password: Secret::new("secret").unwrap(),
     });
     let source = MirrorSource { bootstrap: vec!["k:9092".into()], tls, login };
-    let rules = MirrorRules { topics: ".*".into(), bytes_per_second: 7, ..MirrorRules::default() };
+    let rules = MirrorRules {
+        topics: ".*".into(),
+        groups: ".*".into(),
+        bytes_per_second: 7,
+        ..MirrorRules::default()
+    };
     MirrorCommand::Create(Box::new(Mirror {
         name: "m".into(),
         source_cluster: "s".into(),
@@ -166,6 +171,7 @@ fn a_reversal_cuts_only_frozen_logs_whose_leaders_were_compared() {
     assert_eq!(cut_at(&mut kept, 2, 9), ErrorCode::None);
     assert_eq!(kept.tier().head(key), Some(crate::TierHead::empty(9)));
     assert_eq!([reverse(&mut state, 2), reverse(&mut state, 2)], [ErrorCode::None; 2]);
+    assert_eq!(state.mirror_scope("m").omissions, [crate::Omission::positions_pending()]);
     assert_eq!(state.partition(key).unwrap().leader_epoch, LeaderEpoch(3 * EPOCH_LEAD));
     assert_eq!((state.tier().head(key), state.frozen().len()), (None, 0));
     state.apply(&head);
@@ -296,4 +302,13 @@ fn an_id_is_used_again_only_when_all_brokers_have_applied_its_deletion() {
         mirror(&mut state, MirrorCommand::ForgetDeletedTopics { applied });
         assert_eq!(mirror(&mut state, follow(&[7])), error);
     }
+}
+
+#[test]
+fn after_an_upgrade_the_positions_count_as_not_copied() {
+    let (mut state, version) = (copying(), crate::MetadataVersion::V0_4);
+    for record in decide(&state, Command::RaiseVersion { version, validate_only: false }).0 {
+        state.apply(&record);
+    }
+    assert_eq!(state.mirror_scope("m").omissions, [crate::Omission::positions_pending()]);
 }
