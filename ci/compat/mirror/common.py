@@ -37,7 +37,9 @@ def positions(bootstrap, group):
 def wait_until_copied(bootstrap, topics, seconds=120):
     def has_all():
         found = status(bootstrap)
-        return len(found.get("topics", ())) == topics and found["lag"] == 0
+        listed = found.get("topics", ())
+        has_ended = all((it["state"], it["copy"]) == ("promoted", "complete") for it in listed)
+        return len(listed) == topics and found["lag"] == (None if has_ended else 0)
     try:
         wait_for("the copy has caught up", has_all, seconds, 0.2)
     except AssertionError:
