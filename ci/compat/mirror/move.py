@@ -14,7 +14,7 @@ from common import Client, create_topics, follow, member_command, read_topic, ri
 import languages
 
 CLIENTS = "java,java-848,confluent-kafka,confluent-kafka-848,franz-go,franz-go-848"
-STEP, TRANSFERS = 3000, 40_000
+STEP, TRANSFERS = 3000, 100_000
 
 
 def write(bootstrap, step):
