@@ -1,4 +1,4 @@
-//! Holds the positions of groups back until the copy has all that the source had when they were read.
+//! Delays each group position until the copy has every record that was written before the position was read.
 //!
 //! An application commits a position after it has written its results, often to other topics. If the position arrived
 //! here before the results, the application would skip that work after a failover.

@@ -12,7 +12,7 @@ use ringlog_wire::Str;
 /// What a round knows about one share group.
 pub struct SourceShare<'a> {
     pub name: &'a Str,
-    /// The source's answer, which was read after the ends of the copy.
+    /// The group's positions at the source. They were read later than the copy's end offsets.
     pub positions: &'a [(Place, Position)],
     /// The partitions in which the group has a mirrored start offset.
     pub stored: &'a [TopicPartition],

@@ -82,7 +82,7 @@ pub enum StateOp {
     Open(Offset),
     /// Succeeds if this is the present generation. FENCED_STATE_EPOCH is certain, even from a deposed coordinator.
     Verify(StateEpoch),
-    /// Reply with the `Presence` of each of these holders of locks. Needs `MetadataVersion::V0_4`.
+    /// Reply with the `Presence` of each lock holder. Needs `MetadataVersion::V0_4`.
     FindMembers(Vec<MemberKey>),
     /// Like `PersistOp::Load`. Only a leader of 0.3.0 sends this and `Write`, while `__share_group_state` can't be created.
     Load(LeaderEpoch),

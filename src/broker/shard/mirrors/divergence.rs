@@ -126,7 +126,7 @@ async fn outlines(
     replies.into_iter().flatten().flat_map(|reply| reply.outlines).map(|it| (it.partition, it)).collect()
 }
 
-/// Looks a timestamp up at the source, in the partitions that have one.
+/// Looks up the source's offsets by timestamp. Partitions without a timestamp are skipped.
 async fn offsets(
     source: &mut Source,
     parts: &[Part],

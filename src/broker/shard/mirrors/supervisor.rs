@@ -64,7 +64,7 @@ pub(super) struct Supervisor {
     node: Rc<NodeContext>,
     /// The mirror as it was when the tasks were started.
     mirror: Mirror,
-    /// The time of the last reversal then. Findings and positions from before a reversal are void.
+    /// The time of the last reversal before this supervisor started. A later reversal invalidates its findings.
     reversed_ms: Option<i64>,
     /// What the last round has found, and what keeps topics from being promoted.
     round_findings: RefCell<Vec<Finding>>,

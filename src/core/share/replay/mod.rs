@@ -206,7 +206,7 @@ pub enum Mode {
 
 /// How far a replay has come in one partition of letters.
 struct Cursor {
-    /// The offsets that are passed once the present round is written.
+    /// The offsets that will count as done after this round is written.
     planned: Passed,
     /// The offset after the last letter that wasn't chosen.
     chosen_from: Offset,

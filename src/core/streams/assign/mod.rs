@@ -27,7 +27,7 @@ pub struct Member {
     pub zone: Vec<Str>,
     /// The member's part of the previous assignment.
     pub tasks: Tasks,
-    /// The sum of changelog offsets of each task whose state the member has. All threads of a process report the
+    /// For each task with local state, the sum of its changelog offsets. All threads of a process report the
     /// stores on its disk, but a store in memory belongs to the thread that has it open.
     pub offsets: Vec<(Task, i64)>,
     /// The tasks for which it has enough state to take them over.
