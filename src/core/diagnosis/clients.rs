@@ -256,7 +256,7 @@ fn throttled(incident: &Incident) -> Option<Finding> {
             format!("It has to pause for {} of {}, so it falls behind or times out.", time(*paused_ms), time(*span_ms)),
             format!(
                 "If that isn't intended, find the quota with `ringlog quota list`, and change it with `ringlog quota \
-                 set {quota}=N` or `ringlog quota remove {quota}`, for the same --user or --client-id."
+                 set {quota}=N` or `ringlog quota remove {quota}`, for the user, client ID or default that has it."
             ),
         )
     })

@@ -115,8 +115,8 @@ fn rebalances<'a>(facts: &Facts, condition: &'a Condition) -> Option<(&'a str, F
             } else if reason.contains("in time") {
                 SLOW_POLL
             } else {
-                "Look why that process ends and starts again, or exceeds its max.poll.interval.ms: its log says so. \
-                 With group.instance.id, a restart needs no rebalance."
+                "A member leaves if it exceeds max.poll.interval.ms, or if its process ends; its log says which. For slow \
+                 records, raise that setting or lower max.poll.records. For restarts, set group.instance.id."
             };
             (group, format!("keeps rebalancing: {rebalances} times in the last minute{cause}"), advice)
         }
@@ -148,7 +148,7 @@ fn barrier(facts: &Facts, group: &str) -> Option<String> {
     let own = facts.readings.iter().filter(|it| it.progress.group == group && it.progress.committed >= 0);
     let oldest = own.filter(|it| lag(it) > SMALL_LAG && waited_ms(it) >= LATE_MS).max_by_key(waited_ms)?;
     Some(format!(
-        " It doesn't get past offset {} of {}, so its members may fail on a record there.",
+        " It doesn't get past offset {} of {}, so a record there may take its members too long, or make them fail.",
         oldest.progress.committed,
         partitions(&[oldest])
     ))

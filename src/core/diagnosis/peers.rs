@@ -161,8 +161,8 @@ fn links(facts: &Facts, found: &[Finding]) -> Vec<Finding> {
     let finding = |((id, node), text): ((i32, i32), String)| {
         let finding = Kind::PeerUnreachable.warning(
             format!("{}.", capitalized(&text)),
-            format!("Both run, but node {id} can't copy the partitions that node {node} leads."),
-            "Repair the network or the firewall between the two, or what the reason names.",
+            format!("Both run, but replication between them stalls, so producers with acks=all may wait."),
+            "Repair what the reason names, or look for a firewall or lost packets at both machines.",
         );
         Finding { brokers: vec![id, node], ..finding }
     };

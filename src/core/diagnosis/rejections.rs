@@ -82,7 +82,8 @@ fn missing_topic(facts: &Facts, topic: &str, errors: &[&Incident]) -> Option<Fin
         None => (
             format!("topic {topic}, which doesn't exist"),
             format!(
-                "The topic was deleted, was never created, or is misspelled. To create it: `ringlog topic create {word}`."
+                "Compare the spelling with `ringlog topic list`. If the topic was deleted or never created: \
+                 `ringlog topic create {word}`."
             ),
         ),
     };
