@@ -14,8 +14,10 @@ use ringlog_base::{LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex};
 /// How to choose the leader if several replicas are eligible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Election {
-    /// The current leader, if it may still lead.
+    /// The current leader, if it may still lead and doesn't have to yield to another replica.
     Keep,
+    /// The current leader, even if it has to yield. This is for commands that wait for no handover.
+    OnlyIfNeeded,
     /// The preferred replica, if it may lead.
     Preferred,
     /// Like `Keep`, but if no replica can lead without data loss, elects a replica that may have lost records.
@@ -140,6 +142,9 @@ impl Draft<'_> {
         let (isr, now) = (&self.entry.isr, self.entry.leader);
         let may_lead = |node: &NodeId| isr.contains(node) && (self.context.active)(*node);
         let preferred = Some(self.entry.preferred()).filter(|_| self.context.election == Election::Preferred);
+        if self.context.election == Election::OnlyIfNeeded && may_lead(&now) {
+            return Some(now);
+        }
         let first = self.first_active(isr)?;
         let mut wanted = preferred.into_iter().chain([now]).filter(may_lead);
         // If all candidates are in maintenance, moving the leadership between them gains nothing.

@@ -195,7 +195,7 @@ fn remove_from_isr(state: &ClusterState, id: NodeId) -> Vec<MetadataRecord> {
 
 fn remove_all_from_isr(state: &ClusterState, ids: &[NodeId]) -> Vec<MetadataRecord> {
     let active = |node: NodeId| !ids.contains(&node) && state.is_active(node);
-    let overrides = StateOverrides { active: Some(&active), ..StateOverrides::none(Election::Keep) };
+    let overrides = StateOverrides { active: Some(&active), ..StateOverrides::none(Election::OnlyIfNeeded) };
     let is_concerned =
         |entry: &PartitionEntry| ids.iter().any(|id| entry.leader == *id || entry.isr.contains(id));
     let concerned = state.partitions().filter(|(_, _, entry)| is_concerned(entry));
@@ -226,7 +226,7 @@ fn elect_leaderless(state: &ClusterState, id: NodeId) -> Vec<MetadataRecord> {
 /// replica, because no complete replica is left to wait for. After its election it compares its log with the others,
 /// and the longest log leads (`docs/adr/0043-replicated.md`).
 fn drop_lossy_replica(state: &ClusterState, id: NodeId, has_kept_disk: bool) -> Vec<MetadataRecord> {
-    let overrides = StateOverrides { lossy: Some(id), ..StateOverrides::none(Election::Keep) };
+    let overrides = StateOverrides { lossy: Some(id), ..StateOverrides::none(Election::OnlyIfNeeded) };
     let concerned =
         state.partitions().filter(|(_, _, entry)| entry.isr.contains(&id) || entry.elr.contains(&id));
     let stays = |entry: &PartitionEntry| has_kept_disk && entry.isr.is_empty() && entry.elr == [id];

@@ -206,7 +206,8 @@ fn update_elrs(state: &ClusterState, target: &ConfigTarget, number: Option<&str>
             ConfigTarget::Brokers if !topic.configs.contains_key(MIN_ISR) => number(1),
             _ => continue,
         };
-        let overrides = StateOverrides { min_isr: Some(min_isr), ..StateOverrides::none(Election::Keep) };
+        let overrides =
+            StateOverrides { min_isr: Some(min_isr), ..StateOverrides::none(Election::OnlyIfNeeded) };
         for (index, entry) in (0i32..).zip(&topic.partitions) {
             records.extend(state.partition_change(topic, PartitionIndex(index), entry.clone(), &overrides));
         }
